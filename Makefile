@@ -36,16 +36,16 @@ check: lint ## what to run before each commit
 	$(RACE) -cpu 1 $(VIRTUAL) $(SLOWEST)
 	$(RACE) $(OTHERS) $(SLOWEST)
 	$(RACE) -p 1 $(REALTIME) $(SLOWEST)
-	$(GO) test -count=1 -run 'Simulation|Steadiness|Takeover|AllocateNothing|Renamed' ./legion ./router ./stats ./node # not for the race detector
+	$(GO) test -count=1 -run 'Simulation|Steadiness|Takeover|AllocateNothing|Renamed' ./legion ./router ./internal/stats ./node # not for the race detector
 
 tools: ## Debian packages the tests use, when this user may install them
 	sh e2e/tools.sh
 
 test: tools check ## all but the long ones
-	RAPID_SEED=1 $(GO) test -count=1 -p 1 -json -timeout 20m -tags processes ./e2e/... ./router/auth/... ./webdav $(SLOWEST)
+	RAPID_SEED=1 $(GO) test -count=1 -p 1 -json -timeout 20m -tags processes ./e2e/... ./internal/auth/... ./internal/webdav $(SLOWEST)
 
 e2e: tools ## the long ones
-	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "processes long" ./e2e/... ./router/transform ./router/auth/spnego $(SLOWEST)
+	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "processes long" ./e2e/... ./internal/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -run 'Simulation$$|Steadiness' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderFire ./cachefsm -v -fire.seeds=200

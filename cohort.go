@@ -16,7 +16,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/router"
 )

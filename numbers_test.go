@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // What goes on between clients and the servers behind moves the numbers of a node.
@@ -17,7 +17,7 @@ func TestNumbersOfServers(t *testing.T) {
 	t.Run("node", func(t *testing.T) {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) }))
 		defer server.Close()
-		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), need.Addr(t), need.Addr(t)
+		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), testenv.Addr(t), testenv.Addr(t)
 		client := begin(t, fmt.Sprintf("http-metrics = %s\nhttp-to = http:%s\nhttp-to = http:%s\n", metrics, good, dead), func(*Node) {})
 		res, err := client.Post("http://x/", "text/plain", strings.NewReader("hello")) // the second server has the first turn
 		if err != nil {

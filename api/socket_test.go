@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // serve serves n in a new directory until the test ends.
@@ -268,7 +268,7 @@ func TestMayAsk(t *testing.T) {
 // TestOtherUser connects as somebody else to a socket whose mode keeps nobody out. Only root can try that.
 func TestOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		need.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "only root can become somebody else")
 	}
 	base, err := os.MkdirTemp("/tmp", "api-")
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 func TestThreeNodesAgree(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // Local is a table of this node alone: the same ops, no cluster, nothing kept over a restart.

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 	"go.etcd.io/bbolt"
 
-	"github.com/cohortd/cohort/synced"
+	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
 // startRaft opens the stores and starts raft on them.
@@ -227,7 +227,7 @@ func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 	if err := d.finish(); err != nil {
 		return fmt.Errorf("finish what was interrupted in %s: %w", dir, err)
 	}
-	return synced.Dir(dir)
+	return atomicfile.Dir(dir)
 }
 
 // dropParts removes a snapshot that was begun and never ended, or with "" all of them; raft passes them over, and keeps them.

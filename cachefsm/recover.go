@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/cohortd/cohort/synced"
+	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
 // Files are those of a group on which nothing runs.
@@ -190,5 +190,5 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := frozen.Persist(sink); err != nil {
 		return err
 	}
-	return synced.Dir(o.Dir)
+	return atomicfile.Dir(o.Dir)
 }

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // run owns everything about one guardian until nothing of it is left, or it is handed on.

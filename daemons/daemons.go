@@ -27,8 +27,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // Timing is the times of one grant. A guardian never uses the numbers of an ini.

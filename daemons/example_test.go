@@ -7,8 +7,8 @@ import (
 	"os/signal"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // A node runs one daemon of a legion as long as it holds the lease.

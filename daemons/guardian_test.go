@@ -18,9 +18,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func TestStopToPlan(t *testing.T) {
@@ -670,7 +670,7 @@ func TestGuardianByHand(t *testing.T) {
 }
 
 func TestMemory(t *testing.T) {
-	need.Program(t, "go")
+	testenv.Program(t, "go")
 	bin := t.TempDir() + "/tiny"
 	if out, err := exec.Command("go", "build", "-o", bin, "./testdata/tiny").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

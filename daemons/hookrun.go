@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // hookRun is hook commands, run one after the other.

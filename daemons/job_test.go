@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // deaf ignores SIGTERM.

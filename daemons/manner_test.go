@@ -13,14 +13,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // A program gets a user, its groups, a directory and variables of its own; and dies with its guardian all the same, which the
 // kernel forgets when credentials change.
 func TestManner(t *testing.T) {
 	if os.Geteuid() != 0 {
-		need.Missing(t, "only root may make a program another user's")
+		testenv.Missing(t, "only root may make a program another user's")
 	}
 	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
 		nobody, err := user.Lookup("nobody")
@@ -76,7 +76,7 @@ func TestStateOfMannerIsItsOwn(t *testing.T) {
 // A daemon of another user could not be signalled without CAP_KILL: it is not started, or ended with its cgroup.
 func TestAnotherUserWithoutCapKill(t *testing.T) {
 	if os.Getuid() != 0 {
-		need.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "only root can become somebody else")
 	}
 	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
 		f := newField(t)

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // A frame on the control channel, numbers big endian:

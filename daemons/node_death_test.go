@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // The four forms of a command of which uWSGI leaves three behind when its master is killed: core/daemons.c sets
@@ -25,11 +25,11 @@ func TestNodeKilled(t *testing.T) {
 			return "sleep 1000; true", "sleep 1000"
 		},
 		"other credentials": func(t *testing.T) (string, string) {
-			need.Program(t, "memcached")
+			testenv.Program(t, "memcached")
 			if os.Getuid() != 0 {
-				need.Missing(t, "only root can become somebody else")
+				testenv.Missing(t, "only root can become somebody else")
 			}
-			port := fmt.Sprintf("-p %d", need.Port(t))
+			port := fmt.Sprintf("-p %d", testenv.Port(t))
 			return "exec memcached -u nobody -l 127.0.0.1 " + port, port
 		},
 		"double fork, own session, pipe held": func(*testing.T) (string, string) {

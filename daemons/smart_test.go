@@ -11,14 +11,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func TestSmartMemcached(t *testing.T) {
-	need.Program(t, "memcached")
+	testenv.Program(t, "memcached")
 	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
 		f := newField(t)
-		port := need.Port(t)
+		port := testenv.Port(t)
 		command := fmt.Sprintf("memcached -d -l 127.0.0.1 -p %d -P %s", port, f.path("pid"))
 		if os.Getuid() == 0 {
 			command += " -u root"

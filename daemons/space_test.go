@@ -12,15 +12,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // needSpace is for tests where a user like this one gets a pid namespace. What holds there has a test of its own.
 func needSpace(t *testing.T) {
 	t.Helper()
 	if err := tryNamespace("/proc/self/exe"); err != nil {
-		need.Missing(t, fmt.Sprintf("no pid namespaces here: %v", err))
+		testenv.Missing(t, fmt.Sprintf("no pid namespaces here: %v", err))
 	}
 }
 

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // options are for tests and for Sweep.

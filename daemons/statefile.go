@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/synced"
+	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
 // note is the state file of one guardian: it is there before the guardian may start anything, and goes when everything is
@@ -43,7 +43,7 @@ func (n *note) write(path string) error {
 		return err
 	}
 	if len(n.UnlordHooks) > 0 { // a machine that was lost runs them at its next start
-		return synced.Write(path, b)
+		return atomicfile.Write(path, b)
 	}
 	if err := os.WriteFile(path+".new", b, 0o600); err != nil {
 		return err

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // What is to be undone after a power loss waits for the disk. Nothing else does: a lordship waits for it.
@@ -16,7 +16,7 @@ func TestOnlyWhatIsToBeUndoneIsSynced(t *testing.T) {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "x"+noteSuffix)
 		n := note{Token: newToken(), UnlordHooks: hooks}
-		told := need.Told(t, dir)
+		told := testenv.Told(t, dir)
 		if err := n.write(path); err != nil {
 			t.Fatal(err)
 		}

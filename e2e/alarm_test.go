@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestErrorTracker runs the shipped example before a server that is dead. However often clients ask for it, the tracker is
@@ -46,7 +46,7 @@ func TestErrorTracker(t *testing.T) {
 	}))
 	defer tracker.Close()
 
-	c := newCrew(t, 1, example(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", need.Addr(t)), nil)
+	c := newCrew(t, 1, example(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.Addr(t)), nil)
 	c.startAll()
 	c.ready()
 	const times = 5

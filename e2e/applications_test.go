@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // The ten lines of examples/hello are a whole node.
@@ -27,7 +27,7 @@ func TestSmallestProgram(t *testing.T) {
 	if said, err := exec.Command("go", "build", "-o", dir+"/hello", "../examples/hello").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, said)
 	}
-	addr, log := need.Addr(t), &logBuffer{}
+	addr, log := testenv.Addr(t), &logBuffer{}
 	cmd := exec.Command(dir+"/hello", "--http-socket", addr)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, log, log, time.Second
 	if err := cmd.Start(); err != nil {
@@ -58,7 +58,7 @@ func TestGoProgramWithANodeInside(t *testing.T) {
 	if said, err := exec.Command("go", "build", "-o", shop, "../examples/shop").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, said)
 	}
-	addr, log := need.Addr(t), &logBuffer{}
+	addr, log := testenv.Addr(t), &logBuffer{}
 	ini, err := filepath.Abs("../examples/shop/shop.ini")
 	if err != nil {
 		t.Fatal(err)
@@ -118,8 +118,8 @@ func waitFor(t *testing.T, log *logBuffer, what string, holds func() bool) {
 // an answer.
 func TestProgramsBesideTheNode(t *testing.T) {
 	t.Parallel()
-	need.Program(t, "uwsgi")
-	need.Program(t, "python3")
+	testenv.Program(t, "uwsgi")
+	testenv.Program(t, "python3")
 	c := newCrew(t, 1, `[uwsgi]
 cache2 = name=c,items=10
 app = name=own,cmd=python3 hello.py,mount=/hello
@@ -194,7 +194,7 @@ server(os.environ["COHORT_SOCKET"], App).serve_forever()
 // of them is killed, while both are exchanged since a file was touched, and while both are since the ini has another command.
 func TestProcessesOfAnApplication(t *testing.T) {
 	t.Parallel()
-	need.Program(t, "python3")
+	testenv.Program(t, "python3")
 	const ini = `[uwsgi]
 app = name=slow,cmd=python3 slow.py VERSION,ready=/,instances=2,touch=release
 disable-logging = true
@@ -265,7 +265,7 @@ while True:
 // of which a process dies kills no other one.
 func TestFarmOfPrograms(t *testing.T) {
 	t.Parallel()
-	need.Program(t, "python3")
+	testenv.Program(t, "python3")
 	c := newCrew(t, 1, `[uwsgi]
 mule = name=farm,cmd=python3 hoarder.py,instances=3,queue=1000
 route = ^/(\w+)$ mule:farm $1
@@ -364,11 +364,11 @@ http.server.HTTPServer(("127.0.0.1", 3000), Tracker).handle_request()' 2>/dev/nu
 
 // The examples of the release run word for word, in a network of their own: they name ports.
 func TestExamplesAsTheyStand(t *testing.T) {
-	need.Program(t, "memcached")
-	need.Program(t, "curl")
-	need.Program(t, "python3")
+	testenv.Program(t, "memcached")
+	testenv.Program(t, "curl")
+	testenv.Program(t, "python3")
 	if said, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		need.Missing(t, "no network of one's own: "+string(said))
+		testenv.Missing(t, "no network of one's own: "+string(said))
 	}
 	examples, err := filepath.Abs("../examples")
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestBooksOfUWSGI is the file that uWSGI shows for its plugin webdav, but for paths and names: with it a client that
@@ -18,7 +18,7 @@ import (
 // not store twice.
 func TestBooksOfUWSGI(t *testing.T) {
 	t.Parallel()
-	vdirsyncer := need.Program(t, "vdirsyncer")
+	vdirsyncer := testenv.Program(t, "vdirsyncer")
 	dir, work := t.TempDir(), t.TempDir()
 	c := newCrew(t, 1, fmt.Sprintf(`[uwsgi]
 plugin = webdav

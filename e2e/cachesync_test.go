@@ -9,14 +9,14 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // A cluster takes over the cache of a uWSGI that still runs, once, with its numbers as numbers.
 func TestCacheOfUWSGITakenOver(t *testing.T) {
 	t.Parallel()
-	program := need.Program(t, "uwsgi")
-	socket, web, dead := need.Addr(t), need.Addr(t), need.Addr(t)
+	program := testenv.Program(t, "uwsgi")
+	socket, web, dead := testenv.Addr(t), testenv.Addr(t), testenv.Addr(t)
 	log := &logBuffer{}
 	peer := exec.Command(program, "--socket", socket, "--http-socket", web, "--master", "--die-on-term", "--plugin", "cache,router_cache",
 		"--cache2", "name=c,items=100", "--add-cache-item", "c hello=world", "--route", "^/inc cacheinc:key=n,name=c,expires=1000", "--route", "^/inc break:200 OK")

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/e2e/memnet"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/node"
 )
 

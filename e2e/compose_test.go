@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // takeover bounds how long a legion may be without a lord when a machine dies: the granter's wait, an
@@ -26,7 +26,7 @@ const takeover = 5100*time.Millisecond + 1500*time.Millisecond + time.Second
 func TestCompose(t *testing.T) {
 	c := &containers{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
 	for _, n := range allNodes {
-		c.http[n] = strconv.Itoa(need.Port(t))
+		c.http[n] = strconv.Itoa(testenv.Port(t))
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

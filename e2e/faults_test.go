@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/beats"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // trouble is something that happens to the lord, n1.
@@ -118,7 +118,7 @@ func (x trouble) happens(t *testing.T) string {
 	if x.orphan.work > 0 && x.setup.ini != noSpace.ini && !isolated && mayIsolate() {
 		t.Error("the daemons are not in a pid namespace of their own, although one can be made here")
 	}
-	at := beats.Now()
+	at := heartbeat.Now()
 	heal := x.blow(f)
 	old, _ = f.watch.newestBefore(at) // on a machine that stood still it may not be the same any more
 	began := time.Duration(0)
@@ -144,20 +144,20 @@ func (x trouble) happens(t *testing.T) string {
 	default:
 		hold = min(hold, 10*time.Second)
 	}
-	time.Sleep(hold - (beats.Now() - at))           // part of what is done to it
+	time.Sleep(hold - (heartbeat.Now() - at))       // part of what is done to it
 	for x.same && !f.same(old, at) && !t.Failed() { // the machine stood still: it has to hold for as long another time
-		at = beats.Now()
+		at = heartbeat.Now()
 		old, _ = f.watch.newest()
 		time.Sleep(hold)
 	}
-	healed := beats.Now()
+	healed := heartbeat.Now()
 	if heal != nil {
 		heal()
 	}
 	f.rules(lord)
 	var except []uint64
 	if x.orphan.work > 0 && !isolated {
-		last := max(f.watch.lastOf(old, beats.Now()), healed) // they may have ended before
+		last := max(f.watch.lastOf(old, heartbeat.Now()), healed) // they may have ended before
 		if most := x.orphan.during(healed, last); last > healed+most {
 			t.Errorf("daemons of the old epoch beat until %v after the node was back, want at most %v", last-healed, most)
 		}
@@ -270,7 +270,7 @@ func everyLink(x fault) func(f *field) func() {
 
 // daysApart has each machine count its monotonic and its boot time from another moment, as machines do.
 func daysApart(f *field) {
-	need.Program(f.t, "unshare")
+	testenv.Program(f.t, "unshare")
 	for i, p := range f.nodes[1:] {
 		p.under = []string{"unshare", "-T", "--boottime", strconv.Itoa((i + 1) * 86400), "--monotonic", strconv.Itoa((i + 1) * 40000)}
 	}
@@ -289,13 +289,13 @@ func (f *field) intoGroup(kind string) {
 		}
 		group := filepath.Join(m[1], fmt.Sprintf("e2e-%d-%d", os.Getpid(), time.Now().UnixNano()))
 		if err := os.Mkdir(group, 0o755); err != nil {
-			need.Missing(f.t, fmt.Sprintf("no cgroup can be made here: %v", err))
+			testenv.Missing(f.t, fmt.Sprintf("no cgroup can be made here: %v", err))
 		}
 		f.t.Cleanup(func() { removeGroup(group) })
 		f.nodes[0].group = group
 		return
 	}
-	need.Missing(f.t, "no "+kind+" hierarchy is mounted here")
+	testenv.Missing(f.t, "no "+kind+" hierarchy is mounted here")
 }
 
 // removeGroup removes a cgroup and those in it.

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // bound is until when something must have happened: what is waited for on purpose, and what is left to be done by
@@ -159,7 +159,7 @@ func (f *field) rules(p *proc) uint64 {
 	f.t.Helper()
 	var epoch uint64
 	until(f.t, p.name+" rules and runs everything", func() bool {
-		s, ok := f.watch.view(p.name, beats.Now()-time.Second)
+		s, ok := f.watch.view(p.name, heartbeat.Now()-time.Second)
 		if !ok || len(s.Legions) == 0 || !s.Legions[0].IsLord {
 			return false
 		}
@@ -198,7 +198,7 @@ func (f *field) same(epoch uint64, at time.Duration) bool {
 	if now == epoch {
 		return true
 	}
-	stall := stalled(at, beats.Now())
+	stall := stalled(at, heartbeat.Now())
 	if stall > 200*time.Millisecond { // a renewal is half a dozen such stretches of work, in turn, in three processes
 		f.t.Logf("epoch %d followed %d while the machine stood still for %v", now, epoch, stall)
 	} else {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // TestKilledInAHook kills the lord's process in the middle of a hook, which beats and ignores SIGTERM. No other epoch
@@ -48,7 +48,7 @@ func TestKilledInAHook(t *testing.T) {
 			f := newField(t, tt.setup)
 			epoch := f.rules(f.nodes[0])
 			tt.enter(f, epoch)
-			at := beats.Now()
+			at := heartbeat.Now()
 			f.nodes[0].kill()
 			_, began := f.next(epoch)
 			if took, most := began-at, afterLease.during(at, began); took > most {
@@ -73,7 +73,7 @@ func TestLordWhoseUndoFails(t *testing.T) {
 	t.Parallel()
 	f := newField(t, setup{ini: "legion-unlord = l cmd:false\n", run: []string{"obey"}})
 	epoch := f.rules(f.nodes[0])
-	at := beats.Now()
+	at := heartbeat.Now()
 	s, err := f.nodes[0].status()
 	if err != nil {
 		t.Fatal(err)
@@ -139,12 +139,12 @@ func TestSlowLordHook(t *testing.T) {
 		ini:  fmt.Sprintf("legion-attach-daemon = l BEATD obey\nlegion-lord = l cmd:timeout -s KILL %d BEATD deaf; true\n", takes/time.Second),
 		want: map[string]int{"deaf": 1},
 	})
-	at := beats.Now()
+	at := heartbeat.Now()
 	epoch := f.rules(f.nodes[0])
 	until(t, "the daemon runs", func() bool { return f.watch.beating(epoch)["obey"] == 1 })
 	f.same(epoch, at)
-	var hook, daemon beats.Span
-	for _, s := range beats.Lives(f.watch.board.Spans()) {
+	var hook, daemon heartbeat.Span
+	for _, s := range heartbeat.Lives(f.watch.board.Spans()) {
 		switch {
 		case s.Epoch == epoch && s.Kind == "deaf":
 			hook = s
@@ -152,7 +152,7 @@ func TestSlowLordHook(t *testing.T) {
 			daemon = s
 		}
 	}
-	least := takes - time.Second - stalled(at, beats.Now()) // the time of who ends it goes on in a stall
+	least := takes - time.Second - stalled(at, heartbeat.Now()) // the time of who ends it goes on in a stall
 	if daemon.First <= hook.Last || hook.Last-hook.First < least {
 		t.Errorf("the hook ran %v and the daemon began %v after its end, want %v and after it", hook.Last-hook.First, daemon.First-hook.Last, least)
 	}

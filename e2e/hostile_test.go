@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // TestHostilePackets sends nodes 10,000 datagrams a second of whatever a stranger on the wire can make, records what
@@ -39,7 +39,7 @@ func TestHostilePackets(t *testing.T) {
 	if len(kept) < 100 {
 		t.Fatalf("%d packets between the nodes, want more to send again", len(kept))
 	}
-	at := beats.Now()
+	at := heartbeat.Now()
 	epoch := f.rules(n1)
 	members := f.members()
 
@@ -62,7 +62,7 @@ func TestHostilePackets(t *testing.T) {
 		return now[1].boot > members[1].boot && now[2].boot > members[2].boot
 	})
 	kept = append(kept, f.wire.record(true)...)
-	at = beats.Now()
+	at = heartbeat.Now()
 	epoch = f.rules(n1)
 	members = f.members()
 	f.replayAll(kept)
@@ -71,7 +71,7 @@ func TestHostilePackets(t *testing.T) {
 	n1.kill()
 	f.rules(n2)
 	n1.start()
-	at = beats.Now()
+	at = heartbeat.Now()
 	epoch = f.rules(n1)
 	f.ready()
 	kept = append(kept, f.wire.record(false)...)
@@ -82,7 +82,7 @@ func TestHostilePackets(t *testing.T) {
 	var flooding sync.WaitGroup
 	flooding.Go(func() { f.flood(3*time.Second, kept) })
 	time.Sleep(500 * time.Millisecond)
-	at = beats.Now()
+	at = heartbeat.Now()
 	n1.kill()
 	_, began := f.next(epoch)
 	if took, most := began-at, afterTicket.during(at, began); took > most {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // example reads one of the shipped examples without its own listening line: each node here has an address
@@ -92,8 +92,8 @@ func pass(status int) bool { return status == http.StatusOK }
 // startUWSGI runs a real uWSGI with the routing lines of ini and gives its address.
 func startUWSGI(t *testing.T, ini string) string {
 	t.Helper()
-	path := need.Program(t, "uwsgi")
-	addr := need.Addr(t)
+	path := testenv.Program(t, "uwsgi")
+	addr := testenv.Addr(t)
 	dir := t.TempDir()
 	var lines []string
 	for _, line := range strings.Split(ini, "\n") {

@@ -29,8 +29,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/crypto/cryptobyte"
 
-	"github.com/cohortd/cohort/e2e/need"
-	"github.com/cohortd/cohort/e2e/servers"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
 )
 
 // atOnce is how many logins are under way together.
@@ -65,14 +65,14 @@ func TestManyLoginsAtOnce(t *testing.T) {
 		v.storm(again(login))
 	})
 	for name, action := range map[string]string{
-		"radius":   "radius:realm=R,server=" + serve(t, "freeradius", servers.FreeRADIUS) + ",secret=" + servers.Secret + ",message_authenticator=auto",
-		"ldapauth": "ldapauth:R,url=ldap://" + serve(t, "slapd", servers.OpenLDAP) + ";basedn=" + servers.Base + ";binddn=" + servers.Root + ";bindpw=" + servers.RootPassword,
+		"radius":   "radius:realm=R,server=" + serve(t, "freeradius", testservers.FreeRADIUS) + ",secret=" + testservers.Secret + ",message_authenticator=auto",
+		"ldapauth": "ldapauth:R,url=ldap://" + serve(t, "slapd", testservers.OpenLDAP) + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword,
 	} {
 		t.Run(name, func(t *testing.T) {
 			separator := map[bool]string{true: ";", false: ","}[name == "ldapauth"]
 			v := loginCrew(t, "route = ^/login "+action+separator+"timeout=60"+separator+"cache=0\n")
 			login := func(int) int {
-				status, _ := v.get("/login", servers.User, servers.Password)
+				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
 			until(t, "a login comes in", func() bool { return login(0) == http.StatusOK })
@@ -80,7 +80,7 @@ func TestManyLoginsAtOnce(t *testing.T) {
 		})
 	}
 	t.Run("spnego", func(t *testing.T) {
-		kdc := servers.StartKDC(t, "aes256-cts-hmac-sha1-96")
+		kdc := testservers.StartKDC(t, "aes256-cts-hmac-sha1-96")
 		v := loginCrew(t, "route = ^/login spnego:HTTP@localhost,keytab="+kdc.Path("http.keytab")+"\n")
 		var headers []string
 		v.storm(func() func(int) int {
@@ -97,7 +97,7 @@ func TestManyLoginsAtOnce(t *testing.T) {
 }
 
 // tickets are headers for atOnce logins of alice: one ticket of a real KDC, with a proof of its own for each (RFC 4121, 4.1).
-func tickets(t *testing.T, kdc *servers.KDC) []string {
+func tickets(t *testing.T, kdc *testservers.KDC) []string {
 	t.Helper()
 	kdc.Run("", "kvno", "HTTP/localhost")
 	cache, err := credentials.LoadCCache(kdc.Path("tickets"))
@@ -212,7 +212,7 @@ func (w waits) String() string { return fmt.Sprintf("%d, median %v, p99 %v", w.n
 // beside has a process of its own ask for /free, one request after the other, until do has ended: all must be answered.
 func (v *visitor) beside(do func()) waits {
 	v.t.Helper()
-	cmd := exec.Command(need.Program(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
+	cmd := exec.Command(testenv.Program(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
 	var out bytes.Buffer
 	cmd.Stderr = &out // which curl does not hold back
 	if err := cmd.Start(); err != nil {

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
-	"github.com/cohortd/cohort/e2e/servers"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
 )
 
 // TestLoginServersComeAndGo: the log and cohort status tell of a server that goes down, and of its return, once each and not with
@@ -21,22 +21,22 @@ func TestLoginServersComeAndGo(t *testing.T) {
 		program, action string
 		prepare         func(dir, addr string) (*exec.Cmd, error)
 	}{
-		"radius":          {"freeradius", "radius:realm=R,server=%s,secret=" + servers.Secret + ",message_authenticator=auto,timeout=1,cache=0", servers.FreeRADIUS},
-		"radius over TLS": {"freeradius", "radius:realm=R,server=%s,transport=tls,ca=DIR/ca.pem,cert=DIR/client.pem,key=DIR/client.key,timeout=1,cache=0", servers.FreeRADIUSOverTLS},
-		"ldapauth":        {"slapd", "ldapauth:R,url=ldap://%s;basedn=" + servers.Base + ";binddn=" + servers.Root + ";bindpw=" + servers.RootPassword + ";cache=0", servers.OpenLDAP},
+		"radius":          {"freeradius", "radius:realm=R,server=%s,secret=" + testservers.Secret + ",message_authenticator=auto,timeout=1,cache=0", testservers.FreeRADIUS},
+		"radius over TLS": {"freeradius", "radius:realm=R,server=%s,transport=tls,ca=DIR/ca.pem,cert=DIR/client.pem,key=DIR/client.key,timeout=1,cache=0", testservers.FreeRADIUSOverTLS},
+		"ldapauth":        {"slapd", "ldapauth:R,url=ldap://%s;basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword + ";cache=0", testservers.OpenLDAP},
 	} {
 		t.Run(name, func(t *testing.T) {
-			need.Program(t, tt.program)
-			dir, addr := t.TempDir(), need.Addr(t)
+			testenv.Program(t, tt.program)
+			dir, addr := t.TempDir(), testenv.Addr(t)
 			cmd, err := tt.prepare(dir, addr)
 			if err != nil {
 				t.Fatal(err)
 			}
 			again := exec.Command(cmd.Path, cmd.Args[1:]...)
-			server := servers.Run(t, cmd, nil)
+			server := testservers.Run(t, cmd, nil)
 			v := loginCrew(t, "route = ^/login "+strings.ReplaceAll(fmt.Sprintf(tt.action, addr), "DIR", dir)+"\n")
 			login := func() int {
-				status, _ := v.get("/login", servers.User, servers.Password)
+				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
 			until(t, "a login comes in", func() bool { return login() == http.StatusOK })
@@ -60,7 +60,7 @@ func TestLoginServersComeAndGo(t *testing.T) {
 			if s := known(); s.Down == "" || s.Since.IsZero() {
 				t.Errorf("the status has %+v of a server that is gone", s)
 			}
-			servers.Run(t, again, nil)
+			testservers.Run(t, again, nil)
 			until(t, "a login comes in again", func() bool { return login() == http.StatusOK })
 			if s := known(); s.Down != "" || s.Since.IsZero() {
 				t.Errorf("the status has %+v of a server that is back", s)

@@ -12,31 +12,31 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
-	"github.com/cohortd/cohort/e2e/servers"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
 )
 
 // serve starts a server of another maker, and ends it with the test.
 func serve(t *testing.T, program string, prepare func(dir, addr string) (*exec.Cmd, error)) (addr string) {
 	t.Helper()
-	need.Program(t, program)
-	dir, addr := t.TempDir(), need.Addr(t)
+	testenv.Program(t, program)
+	dir, addr := t.TempDir(), testenv.Addr(t)
 	cmd, err := prepare(dir, addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	servers.Run(t, cmd, nil)
+	testservers.Run(t, cmd, nil)
 	return addr
 }
 
 // TestExamplesOfLogins: a share behind each of the four ways to log in, as uWSGI 1.9.9 announced them, but for names and secrets. Who
 // has the right password, or a ticket, reads and writes; nobody else does anything.
 func TestExamplesOfLogins(t *testing.T) {
-	kdc := servers.StartKDC(t, "aes256-cts-hmac-sha1-96")
+	kdc := testservers.StartKDC(t, "aes256-cts-hmac-sha1-96")
 	for name, action := range map[string]string{
 		"basicauth": "basicauth:CardDAV,alice:wonderland",
-		"radius":    "radius:realm=Staff,server=" + serve(t, "freeradius", servers.FreeRADIUS) + ",secret=" + servers.Secret + ",message_authenticator=auto",
-		"ldapauth":  "ldapauth:LDAP auth realm,url=ldap://" + serve(t, "slapd", servers.OpenLDAP) + ";basedn=" + servers.Base + ";binddn=" + servers.Root + ";bindpw=" + servers.RootPassword,
+		"radius":    "radius:realm=Staff,server=" + serve(t, "freeradius", testservers.FreeRADIUS) + ",secret=" + testservers.Secret + ",message_authenticator=auto",
+		"ldapauth":  "ldapauth:LDAP auth realm,url=ldap://" + serve(t, "slapd", testservers.OpenLDAP) + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword,
 		"spnego":    "spnego:HTTP@localhost,keytab=" + kdc.Path("http.keytab"),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -72,8 +72,8 @@ func TestExamplesOfLogins(t *testing.T) {
 }
 
 // asker gives the status of what curl asks, as who can log in, as who cannot, or as nobody.
-func asker(t *testing.T, back string, kdc *servers.KDC, url string) func(who, method, path, body string) int {
-	need.Program(t, "curl")
+func asker(t *testing.T, back string, kdc *testservers.KDC, url string) func(who, method, path, body string) int {
+	testenv.Program(t, "curl")
 	return func(who, method, path, body string) (status int) {
 		t.Helper()
 		args := []string{"-sS", "-o", "/dev/null", "-w", "%{http_code}", "-X", method, url + path, "-H", "Depth: 0"}
@@ -84,11 +84,11 @@ func asker(t *testing.T, back string, kdc *servers.KDC, url string) func(who, me
 		case who == "good" && back == "spnego":
 			args = append(args, "--negotiate", "-u", ":")
 		case who == "good":
-			args = append(args, "-u", servers.User+":"+servers.Password)
+			args = append(args, "-u", testservers.User+":"+testservers.Password)
 		case who == "bad" && back == "spnego":
 			args = append(args, "-H", "Authorization: Negotiate "+strings.Repeat("YIIB", 20))
 		case who == "bad":
-			args = append(args, "-u", servers.User+":looking-glass")
+			args = append(args, "-u", testservers.User+":looking-glass")
 		}
 		out, err := kdc.Command("curl", args...).CombinedOutput()
 		if _, bad := fmt.Sscan(string(out), &status); err != nil || bad != nil {

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // loggers are the options of request logs as people collect them: lines in JSON, routes that look ahead, several loggers.
@@ -37,8 +37,8 @@ log-req-encoder = format:ones <${msg}> ${msgnl}
 // The same options give the same lines as with uWSGI.
 func TestRequestLogsAsUWSGI(t *testing.T) {
 	t.Parallel()
-	program := need.Program(t, "uwsgi")
-	dir, web := t.TempDir(), need.Addr(t)
+	program := testenv.Program(t, "uwsgi")
+	dir, web := t.TempDir(), testenv.Addr(t)
 	c := newCrew(t, 1, loggers, nil)
 	write(t, filepath.Join(dir, "uwsgi.ini"), loggers)
 	for _, dir := range []string{dir, c.dir} { // uWSGI logs no request that a rule has answered

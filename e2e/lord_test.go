@@ -13,18 +13,18 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // legionCrew runs the shipped legion example on three nodes of valor 30, 20 and 10. All three would start
 // their memcacheds on the same ports and pidfile, so a second copy could not even come up unnoticed.
 func legionCrew(t *testing.T) *crew {
-	need.Program(t, "memcached")
+	testenv.Program(t, "memcached")
 	dir := t.TempDir()
 	ini := example(t, "legion.ini",
 		"\nlegion = legion1 100 bf-cbc:abc", "",
-		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(need.Port(t)), "11312", strconv.Itoa(need.Port(t)))
+		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.Port(t)), "11312", strconv.Itoa(testenv.Port(t)))
 	c := newCrew(t, 3, ini, func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("legion1 %d bf-cbc:abc", 30-10*i), "--legion-preempt-delay", "legion1 0"}
 	})
@@ -129,12 +129,12 @@ func TestFailover(t *testing.T) {
 			c.settled(lord)
 			c.placeLeader(lord, onLord)
 			lord.kill()
-			began := beats.Now()
+			began := heartbeat.Now()
 			until(t, "both daemons run elsewhere", func() bool {
 				ds := c.memcacheds()
 				return len(ds) == 2 && ds[0].node == ds[1].node && ds[0].node != lord.name
 			})
-			ended := beats.Now()
+			ended := heartbeat.Now()
 			took := ended - began
 			times = append(times, took)
 			if most := afterTicket.during(began, ended); took > most {
@@ -245,7 +245,7 @@ func TestRestart(t *testing.T) {
 		p.stop()
 	}
 	for _, p := range c.nodes {
-		p.gossip, p.http = need.Addr(t), need.Addr(t)
+		p.gossip, p.http = testenv.Addr(t), testenv.Addr(t)
 	}
 	c.startAll()
 	c.ready()
@@ -315,12 +315,12 @@ func TestMinority(t *testing.T) {
 		s, err := left.status()
 		return err == nil && !s.Legions[0].IsLord && s.Legions[0].ValidFor == 0
 	})
-	began := beats.Now()
+	began := heartbeat.Now()
 	out, code := c.cohort("cache", "inc", "x", "--data", left.data)
 	if code != 4 || !strings.Contains(out, "quorum") {
 		t.Errorf("cohort cache inc without a quorum = %d, %q; want 4 and a reason", code, out)
 	}
-	ended := beats.Now()
+	ended := heartbeat.Now()
 	if took, most := ended-began, (bound{5500 * time.Millisecond, 1500 * time.Millisecond}).during(began, ended); took > most {
 		t.Errorf("the answer took %s, want at most %s", took, most)
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // TestNoise loads every core and the disk of the nodes' data, and nothing may come of it: the lord rules on, with
@@ -34,18 +34,18 @@ func TestNoise(t *testing.T) {
 		noise(t, "while :; do :; done")
 	}
 	noise(t, "while :; do dd if=/dev/zero of="+filepath.Join(c.dir, "noise")+" bs=1M count=64 conv=fsync 2>/dev/null; done")
-	slowest, looked := time.Duration(0), beats.Now()
+	slowest, looked := time.Duration(0), heartbeat.Now()
 	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		began := beats.Now()
+		began := heartbeat.Now()
 		now := c.reign(lord)
-		if stall := stalledLord(looked, beats.Now()); now != before && stall > 500*time.Millisecond { // that is not our noise
+		if stall := stalledLord(looked, heartbeat.Now()); now != before && stall > 500*time.Millisecond { // that is not our noise
 			t.Logf("%+v followed %+v while the machine stood still for %v", now, before, stall)
 			lord = c.waitLord()
 			before = c.reign(lord)
 		} else if now != before {
 			t.Fatalf("after %v of noise: %+v, want %+v as before", during-time.Until(end), now, before)
 		}
-		looked = beats.Now()
+		looked = heartbeat.Now()
 		slowest = max(slowest, looked-began)
 	}
 	t.Logf("%v of noise on %d cores and the disk: no lordship lost; slowest answer to status %v", during, runtime.NumCPU(), slowest.Round(time.Millisecond))

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // binary is cohort as it is shipped, and beatd what the tests have it run; both are built once for all tests.
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 		}
 		defer os.RemoveAll(dir)
 		binary, beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
-		for out, pkg := range map[string]string{binary: "../cmd/cohort", beatd: "./beats/beatd"} {
+		for out, pkg := range map[string]string{binary: "../cmd/cohort", beatd: "./heartbeat/beatd"} {
 			build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", out, pkg)
 			build.Env = append(os.Environ(), "CGO_ENABLED=0")
 			if said, err := build.CombinedOutput(); err != nil {
@@ -90,7 +90,7 @@ func newCrew(t *testing.T, n int, ini string, extra func(i int) []string) *crew 
 	for i := range n {
 		p := &proc{name: fmt.Sprintf("n%d", i+1), crew: c}
 		p.data = filepath.Join(memory, p.name)
-		p.gossip, p.http = need.Addr(t), need.Addr(t)
+		p.gossip, p.http = testenv.Addr(t), testenv.Addr(t)
 		if extra != nil {
 			p.args = extra(i)
 		}

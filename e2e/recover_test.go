@@ -16,7 +16,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // recoveryCrew is three nodes with a daemon on the lord, n1 at first, and 30 visits.
@@ -148,7 +148,7 @@ func TestBackup(t *testing.T) {
 // TestRecoverForTheNodesUser: root recovers a node that runs as somebody else, who must be able to read its data again.
 func TestRecoverForTheNodesUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		need.Missing(t, "only root can write for others")
+		testenv.Missing(t, "only root can write for others")
 		return
 	}
 	const nobody = 65534

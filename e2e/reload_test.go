@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestReload: a lord that many clients ask is told again and again to read its ini anew. Nobody is refused, nothing that was
@@ -32,7 +32,7 @@ func TestReload(t *testing.T) {
 	changes := c.nodes[1].counter("legion.l.lord_changes")
 	load := startFlood(lord.http, "/asked", 6, false)
 
-	lasted, began := true, beats.Now()
+	lasted, began := true, heartbeat.Now()
 	stays := func(when string, after api.Status) {
 		t.Helper()
 		err := same(before, after)
@@ -42,7 +42,7 @@ func TestReload(t *testing.T) {
 			until(t, "the strongest rules", func() bool { return c.lord() == lord })
 			before, lasted = c.whole(lord), false
 		}
-		began = beats.Now()
+		began = heartbeat.Now()
 	}
 	hangUp := func(programs int) {
 		t.Helper()
@@ -106,7 +106,7 @@ func TestReload(t *testing.T) {
 // TestWrk: wrk keeps its connections, sends the next request the moment it has an answer, and repeats none. It has no error
 // to tell of while the node reads its ini anew and becomes another program.
 func TestWrk(t *testing.T) {
-	wrk := need.Program(t, "wrk")
+	wrk := testenv.Program(t, "wrk")
 	c := upgradeCrew(t, 1)
 	n := c.nodes[0]
 	write(t, c.file, upgradeIni+"disable-logging = true\n")
@@ -115,7 +115,7 @@ func TestWrk(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	began := beats.Now()
+	began := heartbeat.Now()
 	load := exec.CommandContext(ctx, wrk, "-c", "20", "-t", "2", "-d", "5m", "--timeout", "30s", "http://"+n.http+"/wrk")
 	load.Cancel = func() error { return load.Process.Signal(os.Interrupt) } // it prints what it has seen
 	var out strings.Builder
@@ -139,7 +139,7 @@ func TestWrk(t *testing.T) {
 	stop()
 	load.Wait() //nolint:errcheck // it was interrupted
 	said := out.String()
-	if stall := stalled(began, beats.Now()); stall > 150*time.Millisecond && strings.Contains(said, "Socket errors") {
+	if stall := stalled(began, heartbeat.Now()); stall > 150*time.Millisecond && strings.Contains(said, "Socket errors") {
 		// wrk may have been kept from asking for longer than a program that leaves waits for the next request.
 		t.Logf("work of 10 ms took %v, and wrk says\n%s", stall, said)
 	} else if !strings.Contains(said, "requests in") || strings.Contains(said, "Socket errors") || strings.Contains(said, "Non-2xx") {
@@ -164,7 +164,7 @@ func TestSecretsAreChanged(t *testing.T) {
 		}
 		write(t, c.file, ini)
 		for _, p := range c.nodes {
-			at := beats.Now()
+			at := heartbeat.Now()
 			out, code := c.cohort("reload", "--data", p.data)
 			after := c.whole(c.nodes[0])
 			err := same(before, after)

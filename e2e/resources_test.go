@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // tally is increments of one counter: what was answered counts for certain, what failed may have.
@@ -97,7 +97,7 @@ func TestFullDisk(t *testing.T) {
 			old := f.rules(f.nodes[0])
 			stop := f.count(f.nodes...)
 			filler := filepath.Join(p.data, "filler")
-			at := beats.Now()
+			at := heartbeat.Now()
 			fill(t, filler)
 			until(t, "the node with the full disk ends", func() bool {
 				if _, err := f.nodes[1].cache(api.CacheRequest{Verb: "update", Key: "much", Value: make([]byte, 60<<10)}); err != nil {
@@ -136,7 +136,7 @@ func (f *field) smallDisk(p *proc, size int) {
 		f.t.Fatal(err)
 	}
 	if err := unix.Mount("e2e", p.data, "tmpfs", 0, "size="+strconv.Itoa(size)+",mode=700"); err != nil {
-		need.Missing(f.t, "a disk cannot be mounted here, which takes root and CAP_SYS_ADMIN: "+err.Error())
+		testenv.Missing(f.t, "a disk cannot be mounted here, which takes root and CAP_SYS_ADMIN: "+err.Error())
 	}
 	f.t.Cleanup(func() {
 		f.killMarked()
@@ -180,19 +180,19 @@ func TestNoDescriptors(t *testing.T) {
 	for ruled := false; !ruled && !t.Failed(); { // once lordship is lost, it can have no other guardian either
 		limitFiles(t, pid, was)
 		old = f.rules(lord)
-		at := beats.Now()
+		at := heartbeat.Now()
 		limitFiles(t, pid, uint64(len(open)/2))
 		time.Sleep(7 * time.Second) // longer than a lease
 		ruled = f.same(old, at)
 	}
-	at := beats.Now()
+	at := heartbeat.Now()
 	f.send(syscall.SIGKILL, f.guardian(lord))
 	epoch, began := f.next(old)
 	if took, most := began-at, afterLease.during(at, began); took > most {
 		t.Errorf("the next daemons ran after %v, want at most %v", took, most)
 	}
 	until(t, "another node rules", func() bool {
-		s, ok := f.watch.view("n2", beats.Now()-time.Second)
+		s, ok := f.watch.view("n2", heartbeat.Now()-time.Second)
 		return ok && s.Legions[0].IsLord && s.Legions[0].Epoch >= epoch // n3 may have come first
 	})
 	limitFiles(t, pid, was)

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // samples tell how long a little work took, so that a bound on work can be told from a busy machine.
@@ -31,18 +31,18 @@ type sample struct {
 // a time, so that it notes too when the machine stands still then.
 func measureSlowness() {
 	runtime.LockOSThread()
-	for from := beats.Now(); ; {
+	for from := heartbeat.Now(); ; {
 		s := sample{from: from}
 		for last := from; last-from < 250*time.Millisecond; {
 			time.Sleep(nap)
-			now := beats.Now()
+			now := heartbeat.Now()
 			s.overslept = max(s.overslept, now-last-nap)
 			last = now
 		}
-		wall, cpu := beats.Now(), threadTime()
+		wall, cpu := heartbeat.Now(), threadTime()
 		for threadTime()-cpu < 10*time.Millisecond { //nolint:revive // asking is the work
 		}
-		s.to, s.cpu = beats.Now(), threadTime()-cpu
+		s.to, s.cpu = heartbeat.Now(), threadTime()-cpu
 		s.wall, from = s.to-wall, s.to
 		samples.Lock()
 		samples.all = append(samples.all, s)

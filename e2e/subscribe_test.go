@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // shopOf starts an application in a real uWSGI that answers with its name.
@@ -29,7 +29,7 @@ func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop fun
 	if err := os.WriteFile(filepath.Join(dir, "app.sh"), fmt.Appendf(nil, "#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\n%s'\n", name), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(need.Program(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", need.Addr(t)}, args...)...)
+	cmd := exec.Command(testenv.Program(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", testenv.Addr(t)}, args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // no Pdeathsig: it means the thread, and some tests end theirs
 	if err := cmd.Start(); err != nil {
@@ -76,7 +76,7 @@ func asked(addr, host string) string {
 // killed, stopped, and while the node becomes another program.
 func TestApplicationsAnnounceThemselves(t *testing.T) {
 	t.Parallel()
-	router, log := need.Addr(t), &logBuffer{}
+	router, log := testenv.Addr(t), &logBuffer{}
 	c := newCrew(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nhttp-subscription-fallback-key = shop.org\n", nil)
 	c.startAll()
 	n := c.nodes[0]
@@ -138,7 +138,7 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 // Who has no key for a host gets none of its requests.
 func TestAnnouncementsAreSigned(t *testing.T) {
 	t.Parallel()
-	router, log, dir := need.Addr(t), &logBuffer{}, t.TempDir()
+	router, log, dir := testenv.Addr(t), &logBuffer{}, t.TempDir()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -168,8 +168,8 @@ func TestAnnouncementsAreSigned(t *testing.T) {
 // A node announces itself to the router of a real uWSGI, and says when it goes.
 func TestNodeAnnouncesItself(t *testing.T) {
 	t.Parallel()
-	web, router, log := need.Addr(t), need.Addr(t), &logBuffer{}
-	peer := exec.Command(need.Program(t, "uwsgi"), "--plugin", "http", "--http", web, "--http-subscription-server", router, "--master", "--die-on-term")
+	web, router, log := testenv.Addr(t), testenv.Addr(t), &logBuffer{}
+	peer := exec.Command(testenv.Program(t, "uwsgi"), "--plugin", "http", "--http", web, "--http-subscription-server", router, "--master", "--die-on-term")
 	peer.Stdout, peer.Stderr = log, log
 	peer.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := peer.Start(); err != nil {
@@ -178,7 +178,7 @@ func TestNodeAnnouncesItself(t *testing.T) {
 	defer func() { syscall.Kill(-peer.Process.Pid, syscall.SIGKILL); peer.Wait() }()
 	waitFor(t, log, "uWSGI listens", func() bool { return strings.Contains(log.tail(1<<20), "spawned uWSGI http 1") })
 
-	ini := "[uwsgi]\nsocket = " + need.Addr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
+	ini := "[uwsgi]\nsocket = " + testenv.Addr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
 	c := newCrew(t, 1, ini, nil)
 	c.nodes[0].http = "" // it would take the place of socket
 	c.startAll()

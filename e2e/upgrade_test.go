@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // upgraded is what `cohort upgrade --json` prints.
@@ -161,7 +161,7 @@ func same(before, after api.Status) error {
 // excused says whether a lordship may have ended since then because the machine stood still for seconds, and tells of it. Then it
 // is the next one that has to last.
 func (c *crew) excused(since time.Duration, why error) bool {
-	stall := stalledLord(since, beats.Now())
+	stall := stalledLord(since, heartbeat.Now())
 	if stall < 500*time.Millisecond {
 		return false
 	}
@@ -225,13 +225,13 @@ func TestUpgrade(t *testing.T) {
 	for _, p := range c.nodes[1:] {
 		changes[p] = p.counter("legion.l.lord_changes")
 	}
-	at := beats.Now()
+	at := heartbeat.Now()
 	single := startFlood(lord.http, "/single", 6, false)
 	kept := startFlood(lord.http, "/kept", 3, true)
 	var gaps []time.Duration
 	lasted := true
 	for i := range 10 {
-		began := beats.Now()
+		began := heartbeat.Now()
 		u, out, code := lord.upgrade([]string{next, binary}[i%2])
 		gaps = append(gaps, u.Gap)
 		after, err := lord.status()
@@ -261,7 +261,7 @@ func TestUpgrade(t *testing.T) {
 		}
 		took := time.Duration(f.longest.Load())
 		t.Logf("%s: %d requests, the longest took %s", name, f.answered.Load(), took.Round(time.Millisecond))
-		if most := afterTicket.during(at, beats.Now()); took > most { // what a rule waits that says nothing
+		if most := afterTicket.during(at, heartbeat.Now()); took > most { // what a rule waits that says nothing
 			t.Errorf("%s: a request took %s, want at most %s", name, took, most)
 		}
 	}

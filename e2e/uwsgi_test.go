@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/beats"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // uwsgi is what was done to three nodes of uWSGI 2.0.21, and how long daemons of two lords were alive there.
@@ -88,7 +88,7 @@ var fourForms = setup{
 		"legion-attach-daemon = l exec setpriv --reuid=65534 --clear-groups BEATD other\n",
 	want: map[string]int{"obey": 1, "first": 1, "second": 1, "other": 1},
 	begin: func(f *field) {
-		need.Program(f.t, "setpriv")
+		testenv.Program(f.t, "setpriv")
 		for _, path := range []string{f.watch.path, f.dir, filepath.Dir(f.dir), filepath.Dir(beatd)} {
 			if err := os.Chmod(path, 0o777); err != nil {
 				f.t.Fatal(err)
@@ -133,7 +133,7 @@ func TestDaemonsComeBack(t *testing.T) {
 	epoch := f.rules(f.nodes[0])
 	for kind := range f.want { // uWSGI: 0.3 s and 1.7 s
 		pid := f.pidOf(epoch, kind)
-		at := beats.Now()
+		at := heartbeat.Now()
 		f.send(syscall.SIGKILL, pid)
 		until(t, "another one beats", func() bool { return f.pidOf(epoch, kind) != pid && f.runs(epoch) })
 		began := time.Duration(0)
@@ -209,7 +209,7 @@ func TestPidfilesOfOthers(t *testing.T) {
 // TestColdStart: from the start of three empty nodes to the daemons. uWSGI takes 9 s to the lord, and one more.
 func TestColdStart(t *testing.T) {
 	t.Parallel()
-	at := beats.Now()
+	at := heartbeat.Now()
 	f := newField(t, setup{run: []string{"obey"}})
 	_, began := f.watch.newest()
 	took, most := began-at, bound{2 * time.Second, 5 * time.Second}.during(at, began)

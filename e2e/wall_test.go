@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // A wall clock of its own for each node: the machine has one for all, and setting that would hit everything else on it.
@@ -110,7 +110,7 @@ func ownWall(f *field) {
 		if err := os.WriteFile(p.binary, binary, 0o700); err != nil {
 			f.t.Fatal(err)
 		}
-		p.http = need.Addr(f.t)
+		p.http = testenv.Addr(f.t)
 		p.setWall(0)
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // watch is the checker: it knows from beats and from the kernel alone who ran when, and from what nodes answered who
@@ -28,13 +28,13 @@ import (
 type watch struct {
 	t     *testing.T
 	path  string // of the board
-	board *beats.Board
+	board *heartbeat.Board
 
 	mu       sync.Mutex
 	held     map[process]int // pidfds of all that ever beat, -1 if it was dead when we looked
 	together []together      // who was seen alive beside whom
 	views    map[string]view // what each node last answered
-	claims   map[claim]beats.Span
+	claims   map[claim]heartbeat.Span
 
 	stop    chan struct{}
 	running sync.WaitGroup
@@ -49,7 +49,7 @@ type process struct {
 // together are two that were alive at once.
 type together struct {
 	old   process
-	young beats.Span
+	young heartbeat.Span
 }
 
 type view struct {
@@ -66,7 +66,7 @@ type claim struct {
 func newWatch(t *testing.T, data ...string) *watch {
 	t.Helper()
 	w := &watch{
-		t: t, held: map[process]int{}, views: map[string]view{}, claims: map[claim]beats.Span{}, stop: make(chan struct{}),
+		t: t, held: map[process]int{}, views: map[string]view{}, claims: map[claim]heartbeat.Span{}, stop: make(chan struct{}),
 	}
 	f, err := os.CreateTemp("/dev/shm", "cohort-beats-")
 	if err != nil {
@@ -74,7 +74,7 @@ func newWatch(t *testing.T, data ...string) *watch {
 	}
 	f.Close()
 	w.path = f.Name()
-	if w.board, err = beats.Create(w.path); err != nil {
+	if w.board, err = heartbeat.Create(w.path); err != nil {
 		t.Fatal(err)
 	}
 	w.running.Go(w.look)
@@ -125,7 +125,7 @@ func (w *watch) look() {
 	}
 }
 
-func (w *watch) hold(s beats.Span) {
+func (w *watch) hold(s heartbeat.Span) {
 	p := process{s.PID, s.Start, s.Epoch}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,7 +134,7 @@ func (w *watch) hold(s beats.Span) {
 	}
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == nil {
-		if start, e := beats.StartOf(s.PID); e != nil || start != s.Start { // somebody else by now
+		if start, e := heartbeat.StartOf(s.PID); e != nil || start != s.Start { // somebody else by now
 			unix.Close(fd)
 			err = unix.ESRCH
 		}
@@ -177,12 +177,12 @@ func (w *watch) left() []process {
 func (w *watch) ask(dir string) {
 	client := api.NewClient(dir)
 	for {
-		asked := beats.Now()
+		asked := heartbeat.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		s, err := client.Status(ctx)
 		cancel()
 		if err == nil {
-			w.answered(filepath.Base(dir), s, asked, beats.Now())
+			w.answered(filepath.Base(dir), s, asked, heartbeat.Now())
 		}
 		select {
 		case <-w.stop:
@@ -205,7 +205,7 @@ func (w *watch) answered(node string, s api.Status, asked, at time.Duration) {
 		key := claim{node, l.Epoch}
 		c, ok := w.claims[key]
 		if !ok {
-			c = beats.Span{Epoch: l.Epoch, Kind: "lord " + node, First: at, Last: at}
+			c = heartbeat.Span{Epoch: l.Epoch, Kind: "lord " + node, First: at, Last: at}
 		}
 		c.Last = max(c.Last, asked)
 		w.claims[key] = c
@@ -221,7 +221,7 @@ func (w *watch) view(node string, since time.Duration) (api.Status, bool) {
 }
 
 // newest is the greatest epoch that has run anything, and when it began to.
-func (w *watch) newest() (epoch uint64, began time.Duration) { return w.newestBefore(beats.Now()) }
+func (w *watch) newest() (epoch uint64, began time.Duration) { return w.newestBefore(heartbeat.Now()) }
 
 // newestBefore is the same as it was at a time.
 func (w *watch) newestBefore(at time.Duration) (epoch uint64, began time.Duration) {
@@ -236,7 +236,7 @@ func (w *watch) newestBefore(at time.Duration) (epoch uint64, began time.Duratio
 // beating is what beats in an epoch now, by kind.
 func (w *watch) beating(epoch uint64) map[string]int {
 	out := map[string]int{}
-	now := beats.Now()
+	now := heartbeat.Now()
 	for _, s := range w.board.Spans() {
 		if s.Epoch == epoch && now-s.Last < 200*time.Millisecond {
 			out[s.Kind]++
@@ -258,10 +258,10 @@ func (w *watch) lastOf(epoch uint64, until time.Duration) time.Duration {
 
 // verdict is what the checker has to say in the end.
 type verdict struct {
-	acting beats.Overlap // the worst time in which two epochs acted, whatever was excepted
-	living beats.Overlap // the same, with programs that stood still counted as alive
-	wrong  []string      // all complaints, save those about programs that stood still
-	still  []string      // and those
+	acting heartbeat.Overlap // the worst time in which two epochs acted, whatever was excepted
+	living heartbeat.Overlap // the same, with programs that stood still counted as alive
+	wrong  []string          // all complaints, save those about programs that stood still
+	still  []string          // and those
 }
 
 // judge looks at everything that was written down so far, but for the epochs that are excepted.
@@ -270,31 +270,31 @@ func (w *watch) judge(except ...uint64) verdict {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var v verdict
-	v.acting, v.living = beats.Longest(beats.Overlaps(spans)), beats.Longest(beats.Overlaps(beats.Lives(spans)))
-	spans = slices.DeleteFunc(spans, func(s beats.Span) bool { return slices.Contains(except, s.Epoch) })
+	v.acting, v.living = heartbeat.Longest(heartbeat.Overlaps(spans)), heartbeat.Longest(heartbeat.Overlaps(heartbeat.Lives(spans)))
+	spans = slices.DeleteFunc(spans, func(s heartbeat.Span) bool { return slices.Contains(except, s.Epoch) })
 	met := slices.DeleteFunc(slices.Clone(w.together), func(t together) bool {
 		return slices.Contains(except, t.old.epoch) || slices.Contains(except, t.young.Epoch)
 	})
-	complain := func(to *[]string, what string, all []beats.Overlap) {
+	complain := func(to *[]string, what string, all []heartbeat.Overlap) {
 		if len(all) > 0 {
-			*to = append(*to, fmt.Sprintf("%s, %d times; worst: %v", what, len(all), beats.Longest(all)))
+			*to = append(*to, fmt.Sprintf("%s, %d times; worst: %v", what, len(all), heartbeat.Longest(all)))
 		}
 	}
-	complain(&v.wrong, "two epochs acted at once", beats.Overlaps(spans))
-	complain(&v.still, "two epochs lived at once", beats.Overlaps(beats.Lives(spans)))
+	complain(&v.wrong, "two epochs acted at once", heartbeat.Overlaps(spans))
+	complain(&v.still, "two epochs lived at once", heartbeat.Overlaps(heartbeat.Lives(spans)))
 	if len(met) > 0 {
 		v.still = append(v.still, fmt.Sprintf("pid %d of epoch %d was alive when %v had begun, and %d more of the kind",
 			met[0].old.pid, met[0].old.epoch, met[0].young, len(met)-1))
 	}
-	complain(&v.wrong, "two copies of a daemon in one epoch", beats.Copies(spans))
-	if back := beats.Backwards(spans); len(back) > 0 {
+	complain(&v.wrong, "two copies of a daemon in one epoch", heartbeat.Copies(spans))
+	if back := heartbeat.Backwards(spans); len(back) > 0 {
 		v.wrong = append(v.wrong, "epochs that do not grow: "+back[0])
 	}
-	claims := []beats.Span{}
+	claims := []heartbeat.Span{}
 	for _, c := range w.claims {
 		claims = append(claims, c)
 	}
-	complain(&v.wrong, "two lords at once", beats.Overlaps(claims))
+	complain(&v.wrong, "two lords at once", heartbeat.Overlaps(claims))
 	holders := map[uint64]string{}
 	for c := range w.claims {
 		if other, ok := holders[c.epoch]; ok {
@@ -333,7 +333,7 @@ func TestTheCheckerNotices(t *testing.T) {
 		}, "two epochs acted at once"},
 		"two copies": {func(w *watch) {
 			first, second := w.beatd(1, "obey"), w.beatd(1, "obey")
-			until(w.t, "both beat", func() bool { return len(beats.Copies(w.board.Spans())) > 0 })
+			until(w.t, "both beat", func() bool { return len(heartbeat.Copies(w.board.Spans())) > 0 })
 			second.end()
 			first.end()
 		}, "two copies of a daemon"},
@@ -432,7 +432,7 @@ func (l loose) signal(sig syscall.Signal) {
 func (l loose) beside(epoch uint64) loose {
 	l.w.t.Helper()
 	_, began := l.w.newest()
-	until(l.w.t, "the older epoch beats, too", func() bool { return l.w.lastOf(epoch, beats.Now()) > began })
+	until(l.w.t, "the older epoch beats, too", func() bool { return l.w.lastOf(epoch, heartbeat.Now()) > began })
 	return l
 }
 

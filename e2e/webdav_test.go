@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestShare is a share behind a rule that asks who clients are: without a login nobody reads or changes anything,
@@ -114,7 +114,7 @@ http-socket-modifier1 = 35
 
 // litmus runs all five suites, 104 tests, of which none may fail, be left out, or draw a warning.
 func litmus(t *testing.T, url string, login ...string) {
-	cmd := exec.Command(need.Program(t, "litmus"), append([]string{url}, login...)...)
+	cmd := exec.Command(testenv.Program(t, "litmus"), append([]string{url}, login...)...)
 	cmd.Dir = t.TempDir()
 	said, err := cmd.CombinedOutput()
 	passed := strings.Count(string(said), " pass\n")

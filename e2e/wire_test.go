@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // wire is a network of a crew's own: each node lives in a network namespace whose only way out ends here, in a program
@@ -90,7 +90,7 @@ func needDevice(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
-		need.Missing(t, fmt.Sprintf("%v; in a container: docker run --cap-add NET_ADMIN --cap-add SYS_ADMIN --device %s", err, path))
+		testenv.Missing(t, fmt.Sprintf("%v; in a container: docker run --cap-add NET_ADMIN --cap-add SYS_ADMIN --device %s", err, path))
 	}
 	f.Close()
 }

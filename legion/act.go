@@ -6,7 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 const releaseWait = time.Second // for one try to have a Release agreed

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // emptyWard is the ward of a legion that runs nothing: it is down as soon as it is told to end.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // guard is a model of guardians: each runs some daemons that take their time to obey TERM.

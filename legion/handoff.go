@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // keepPatience is how long Run goes on after its end was asked for, when things are to be kept and something is

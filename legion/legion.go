@@ -21,7 +21,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // Control is the group in which leases are agreed.

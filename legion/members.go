@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // Member is one node of the legion as this node knows it.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 var sample = announcement{

@@ -7,8 +7,8 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // simSeat is one legion on one node: what Legion is, but for goroutines, hooks and seals.

@@ -3,7 +3,7 @@ package legion
 import (
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // simQueue is what is going to happen: a heap of four branches, in the order of time and then of asking.

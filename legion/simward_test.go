@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // simDaemons is how many daemons a lord has.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/alarm"
-	"github.com/cohortd/cohort/alarm/report"
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/router"
 )
 

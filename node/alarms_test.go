@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/alarm"
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/alarm"
-	"github.com/cohortd/cohort/alarm/report"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/cohortd/cohort/cluster"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // The control leader is kept off lords: one dead machine then never costs an election and a lease at once.

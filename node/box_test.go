@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/daemons/cron"
-	"github.com/cohortd/cohort/e2e/memnet"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/legion"
 )
 

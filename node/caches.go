@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
-	routercache "github.com/cohortd/cohort/router/cache"
+	routercache "github.com/cohortd/cohort/internal/actions/cache"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // store is one place caches live in: the cache group, or this node's own memory.

@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
 // busy is a store in which somebody counts whenever it was read.

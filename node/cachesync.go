@@ -10,9 +10,9 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/gateway"
-	"github.com/cohortd/cohort/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
 const (

@@ -13,9 +13,9 @@ import (
 
 	"github.com/jcmturner/gokrb5/v8/keytab"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/router/auth"
 )
 
 // anybody lets everybody in as root.

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/cron"
+	"github.com/cohortd/cohort/internal/cron"
 )
 
 // openCrons has the jobs of the ini run by the clock.

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/daemons/cron"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
 )
 
 // errands are all runs of jobs on all machines.

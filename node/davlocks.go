@@ -7,8 +7,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/webdav"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/webdav"
 )
 
 // cacheTable is the table of the cache group: caches, and the locks of shares.

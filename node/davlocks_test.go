@@ -16,9 +16,9 @@ import (
 
 	xwebdav "golang.org/x/net/webdav"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/webdav"
 )
 
 // sharing has all machines serve one directory.

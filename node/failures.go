@@ -9,7 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/router/auth"
+	"github.com/cohortd/cohort/internal/auth"
 )
 
 // failuresCache is where the nodes count failed logins together: a cache of its own in the cache group. No ini can

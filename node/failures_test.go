@@ -18,10 +18,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/e2e/memnet"
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/router/auth"
 )
 
 // asking has the user u with the password right, and bears so many failures.

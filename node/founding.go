@@ -15,8 +15,8 @@ import (
 	"unicode"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/synced"
+	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // foundingFile notes whom this node founds a cluster with, before it does. Only the founder has one, and
@@ -218,7 +218,7 @@ func (n *Node) found(voters []string) error {
 		if err != nil {
 			return err
 		}
-		if err := synced.Write(filepath.Join(n.cfg.Data, foundingFile), b); err != nil {
+		if err := atomicfile.Write(filepath.Join(n.cfg.Data, foundingFile), b); err != nil {
 			return fmt.Errorf("note the founding of the cluster: %w", err)
 		}
 	}

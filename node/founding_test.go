@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/cohortd/cohort/cluster"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // TestAwaits reads what an operator is told of a node that is in no cluster.

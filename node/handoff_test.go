@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/daemons/touch"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
 )
 

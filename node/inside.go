@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cohortd/cohort/alarm/report"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/cron"
-	"github.com/cohortd/cohort/daemons/phase"
-	"github.com/cohortd/cohort/daemons/touch"
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/touch"
 )
 
 // openJobs prepares everything that runs commands once.
@@ -133,7 +133,7 @@ func (n *Node) startAndExit(ctx context.Context, ready func()) error {
 	}
 	do.Limit = n.cfg.Phases.ExitLimit
 	for _, s := range n.cfg.Phases.Exit {
-		if err := do.Do(context.WithoutCancel(ctx), []phase.Step{s}); err != nil {
+		if err := do.Do(context.WithoutCancel(ctx), []hooks.Step{s}); err != nil {
 			n.log.Warn("a step at the exit failed", "err", err)
 		}
 	}
@@ -141,7 +141,7 @@ func (n *Node) startAndExit(ctx context.Context, ready func()) error {
 }
 
 // doing is a part that does steps and is ready when they are done.
-func (n *Node) doing(steps []phase.Step) func(ctx context.Context, ready func()) error {
+func (n *Node) doing(steps []hooks.Step) func(ctx context.Context, ready func()) error {
 	return func(ctx context.Context, ready func()) error {
 		if err := n.doer().Do(ctx, steps); err != nil {
 			return err
@@ -153,8 +153,8 @@ func (n *Node) doing(steps []phase.Step) func(ctx context.Context, ready func())
 }
 
 // doer does steps once there is a node.
-func (n *Node) doer() phase.Doer {
-	return phase.Doer{Run: n.jobs.Run, Log: n.log, Patience: n.cfg.Phases.Patience, Alarm: func(name, text string) error {
+func (n *Node) doer() hooks.Doer {
+	return hooks.Doer{Run: n.jobs.Run, Log: n.log, Patience: n.cfg.Phases.Patience, Alarm: func(name, text string) error {
 		return n.alarms.Raise(name, report.Event{Kind: "hook", Text: text})
 	}}
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/e2e/memnet"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/router/auth"
+	"github.com/cohortd/cohort/internal/auth"
 )
 
 // authStatus is what the rules that ask who clients are have said, in the words of the API.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cohortd/cohort/alarm"
-	"github.com/cohortd/cohort/alarm/report"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 const (

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/alarm"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 func TestLookout(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/daemons/mule"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/mule"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -14,25 +14,25 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/cohortd/cohort/alarm"
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/clock"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/cron"
-	"github.com/cohortd/cohort/daemons/phase"
-	"github.com/cohortd/cohort/daemons/touch"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/router/auth"
-	"github.com/cohortd/cohort/stats"
-	"github.com/cohortd/cohort/webdav"
 )
 
 // Deps is what the world gives to a node. The zero value is the real world.
@@ -61,7 +61,7 @@ type Deps struct {
 type runJob = func(context.Context, cron.Order) cron.Outcome
 
 // Exit is the error of a node that a hook has ended: the code that its process is to end with.
-type Exit = phase.Exit
+type Exit = hooks.Exit
 
 // Node is one node. It does nothing until Run.
 type Node struct {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // docs/parity.md has a row for everything that rules can name, and for nothing else but what it says is not

@@ -9,11 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/alarm"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -18,9 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/config"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 // programPatience is for each question to a new binary.

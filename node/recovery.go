@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/synced"
+	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // Survivor is what the data directory of a node holds that does not run.
@@ -131,7 +131,7 @@ const (
 // halfway notes that a command changes a data directory, until done.
 func halfway(data, command string) (done func() error, err error) {
 	path := filepath.Join(data, halfwayFile)
-	return func() error { return os.Remove(path) }, synced.Write(path, []byte(command))
+	return func() error { return os.Remove(path) }, atomicfile.Write(path, []byte(command))
 }
 
 // whole fails for a data directory that a command has left halfway.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/router/auth/spnego"
+	"github.com/cohortd/cohort/internal/auth/spnego"
 )
 
 // replaysCache is where the nodes remember together which tokens of Kerberos were shown to one of them: a cache of its own in

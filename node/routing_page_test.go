@@ -14,7 +14,7 @@ import (
 
 	"github.com/dlclark/regexp2"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // example is one ini of a page, with the files it names and what is done with it.

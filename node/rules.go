@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/router"
-	routercache "github.com/cohortd/cohort/router/cache"
 )
 
 // rules compiles everything a request goes through.

@@ -13,10 +13,10 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cohortd/cohort/config"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/phase"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/hooks"
 )
 
 // Settled is what Settle has done that New must know.
@@ -88,9 +88,9 @@ func Settle(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Log
 }
 
 // startDoer does steps before there is a node.
-func startDoer(cfg *config.Config, log *slog.Logger) phase.Doer {
+func startDoer(cfg *config.Config, log *slog.Logger) hooks.Doer {
 	common := daemons.Charge{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
-	return phase.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
+	return hooks.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
 }
 
 // Enter goes to the directory of chdir, if there is one.

@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/webdav"
 )
 
 // openShares has the gateway give the requests of WebDAV's modifier to the shares, if there are any.

@@ -12,15 +12,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/alarm/report"
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/cron"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/stats"
 )
 
 // watcher has the requests of clients counted.

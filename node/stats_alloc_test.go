@@ -7,7 +7,7 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // nowhere is a ResponseWriter that costs nothing.

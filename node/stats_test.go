@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/alarm/report"
-	"github.com/cohortd/cohort/config"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/cron"
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/stats"
 )
 
 // ask asks a node on a page of its own, or where clients come in.

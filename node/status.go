@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/cluster"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	routercache "github.com/cohortd/cohort/router/cache"
+	routercache "github.com/cohortd/cohort/internal/actions/cache"
 )
 
 // inc adds one to a counter, as a rule of this node does.

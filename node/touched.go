@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/touch"
+	"github.com/cohortd/cohort/internal/touch"
 )
 
 // touchedCache has how often each file of cluster-touch was touched, on all nodes together. No ini can name it.

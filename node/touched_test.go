@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/touch"
+	"github.com/cohortd/cohort/internal/touch"
 )
 
 // A file that is touched on one node has each node run its command once, also one that was cut off meanwhile.

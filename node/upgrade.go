@@ -11,8 +11,8 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/cluster"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/gateway"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 // Only where other machines come in without TLS can somebody listen between.

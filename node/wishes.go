@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/daemons/phase"
-	"github.com/cohortd/cohort/daemons/touch"
+	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/touch"
 )
 
 // wish is what a touched file asks of the node itself, in the place of a command. env is what a command would find.
@@ -90,11 +90,11 @@ func (n *Node) wishRenew(app string) wish {
 }
 
 // wishHook does a step. One that ends the node has its way.
-func (n *Node) wishHook(s phase.Step) wish {
+func (n *Node) wishHook(s hooks.Step) wish {
 	return func(ctx context.Context, env []string) error {
 		do := n.doer()
 		do.Env = env
-		err := do.Do(ctx, []phase.Step{s})
+		err := do.Do(ctx, []hooks.Step{s})
 		if end := Exit(0); errors.As(err, &end) {
 			if n.next.Load() != nil {
 				return daemons.ErrNotBegun // the next program ends

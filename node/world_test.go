@@ -17,10 +17,10 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/daemons/cron"
-	"github.com/cohortd/cohort/e2e/memnet"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/spell"
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 // Keys reads "key=value,key=value" as core/utils.c does: a backslash takes the next byte as it is, only the
@@ -16,7 +16,7 @@ func (s *Scope) Keys(args string, known ...string) (map[string]string, error) {
 	keys := map[string]string{}
 	for _, item := range Items(args, ',') {
 		key, value, ok := strings.Cut(item, "=")
-		near, misspelt := spell.Nearest(key, known, 2)
+		near, misspelt := suggest.Nearest(key, known, 2)
 		switch {
 		case item == "":
 		case !ok:

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // chdir: is for one request, and the process stays where it is.
@@ -120,7 +120,7 @@ func TestXattr(t *testing.T) {
 	long := strings.Repeat("v", 1000)
 	for name, value := range map[string]string{"user.name": "value\x00!", "user.long": long} {
 		if err := unix.Setxattr(file, name, []byte(value), 0); err != nil {
-			need.Missing(t, fmt.Sprintf("the file system of %s has no attributes: %v", file, err))
+			testenv.Missing(t, fmt.Sprintf("the file system of %s has no attributes: %v", file, err))
 		}
 	}
 	r := asked("/")

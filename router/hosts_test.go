@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // hosts writes the two files and gives the keys that name them.
@@ -83,7 +83,7 @@ func TestHosts(t *testing.T) {
 
 // The tcp wrappers' own tester agrees.
 func TestHostsAsTCPD(t *testing.T) {
-	tcpdmatch := need.Program(t, "tcpdmatch")
+	tcpdmatch := testenv.Program(t, "tcpdmatch")
 	for _, tt := range wrappers {
 		if tt.addr == "unix:" || tt.addr == "nonsense" || strings.Contains(tt.name, "name") || strings.Contains(tt.name, "user") {
 			continue // it looks names and users up

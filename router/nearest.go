@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cohortd/cohort/spell"
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 // maybe is what to add to "there is no such name": the name that was probably meant, if one is near.
@@ -14,7 +14,7 @@ func maybe[V any](name string, known map[string]V) string {
 	if len(name) < 6 {
 		most = 1
 	}
-	near, found := spell.Nearest(name, slices.Sorted(maps.Keys(known)), most)
+	near, found := suggest.Nearest(name, slices.Sorted(maps.Keys(known)), most)
 	if !found {
 		return ""
 	}

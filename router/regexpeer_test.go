@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // subjectTexts are held against every pattern.
@@ -47,7 +47,7 @@ func TestEnginesAgree(t *testing.T) {
 // each match and its groups, as package regexp does.
 func perl(t *testing.T, pairs [][2]string) [][]int {
 	t.Helper()
-	need.Program(t, "perl")
+	testenv.Program(t, "perl")
 	const script = `no warnings; while (<STDIN>) { chomp; my ($p, $t) = map { pack("H*", $_) } split /,/, $_, 2;
 		if ($t =~ /$p/) { print join(" ", map { (defined $-[$_] ? $-[$_] : -1, defined $+[$_] ? $+[$_] : -1) } 0..$#+), "\n" } else { print "\n" } }`
 	var in bytes.Buffer

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // client is what the verbs that ask a node have in common.

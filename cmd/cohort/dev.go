@@ -20,8 +20,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cluster"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // devIni is what the three nodes of `cohort dev` run; the rest is given on their command lines.

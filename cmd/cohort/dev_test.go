@@ -24,7 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // show is a real `cohort dev` of a test, in a process group of its own as in a terminal.
@@ -180,7 +180,7 @@ func rules(t *testing.T, data string) bool {
 // TestDev is the first hour of a newcomer: start, paste every command that it prints, Ctrl-C.
 func TestDev(t *testing.T) {
 	t.Parallel()
-	need.Program(t, "curl")
+	testenv.Program(t, "curl")
 	s := startDev(t, os.Getenv("PATH"), "--restart-after", "1s")
 	s.until("^ready after")
 	lines, _ := s.until("^The log goes on here")

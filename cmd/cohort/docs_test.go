@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 var update = flag.Bool("update", false, "write docs/options.md")
@@ -61,8 +61,8 @@ func TestOptionsExample(t *testing.T) {
 
 // TestPagesWithANode runs the commands of pages, each against a real node with the ini that stands above it.
 func TestPagesWithANode(t *testing.T) {
-	need.Program(t, "curl")
-	need.Program(t, "python3")
+	testenv.Program(t, "curl")
+	testenv.Program(t, "python3")
 	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "running"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()

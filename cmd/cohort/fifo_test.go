@@ -8,13 +8,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // Whoever has put a pipe there before the node could ask it for anything.
 func TestFIFOOfAnother(t *testing.T) {
 	if os.Getuid() != 0 {
-		need.Missing(t, "only root can make what belongs to others")
+		testenv.Missing(t, "only root can make what belongs to others")
 	}
 	path := filepath.Join(t.TempDir(), "pipe")
 	if err := unix.Mkfifo(path, 0o600); err != nil {

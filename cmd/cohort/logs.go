@@ -9,8 +9,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cohortd/cohort/config"
-	"github.com/cohortd/cohort/logger"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/logger"
 )
 
 // logs are a node's log and the files that it and that of requests go to.

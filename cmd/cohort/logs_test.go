@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // A file that has lines of the log and of requests is put aside once, and both go on in the new one.

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/logger"
+	"github.com/cohortd/cohort/internal/logger"
 	"github.com/cohortd/cohort/node"
 )
 

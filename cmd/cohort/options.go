@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // optionsIntro stands above the tables of docs/options.md.

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func TestNumbersLast(t *testing.T) {
@@ -211,7 +211,7 @@ func TestFollowerKeepsTheLastLines(t *testing.T) {
 func TestColours(t *testing.T) {
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		need.Missing(t, "no pseudo terminal here: "+err.Error())
+		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
 	}
 	defer terminal.Close()
 	t.Setenv("TERM", "xterm")

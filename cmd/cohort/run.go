@@ -15,8 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cohortd/cohort/cluster"
-	"github.com/cohortd/cohort/config"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/node"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestMain makes the test binary cohort itself when it is called by that name. So the scripts run real processes, with the race
@@ -49,7 +49,7 @@ func TestScripts(t *testing.T) {
 			e.Setenv("GORACE", "atexit_sleep_ms=0") // a second for each command otherwise
 			e.Setenv("TMPDIR", e.WorkDir)
 			for i := 1; i <= 3; i++ {
-				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(need.Port(t)))
+				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.Port(t)))
 			}
 			e.Defer(func() { // a shell waits for its node, whatever it is told, and the script for the shell
 				for _, pid := range marked("WORK=" + e.WorkDir) {

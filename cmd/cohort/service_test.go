@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // serviceManager is what systemd listens on.
@@ -168,7 +168,7 @@ func TestServiceUnit(t *testing.T) {
 			t.Errorf("the unit lacks %s", line)
 		}
 	}
-	need.Program(t, "systemd-analyze")
+	testenv.Program(t, "systemd-analyze")
 	// It looks for the programs, too: this one is there for sure.
 	unit := filepath.Join(t.TempDir(), "cohort.service")
 	if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/local/bin/cohort"), []byte("/bin/true")), 0o600); err != nil {

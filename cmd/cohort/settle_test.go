@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // A node goes where its ini says and becomes who it says, with sockets and daemons that fit, and another program does not
@@ -23,7 +23,7 @@ func TestSettled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	need.Program(t, "curl")
+	testenv.Program(t, "curl")
 	own, err := exec.LookPath("cohort")
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +88,7 @@ func TestSettled(t *testing.T) {
 // Who checks is root, and who will read the files is not.
 func TestCheckReadsAsTheNode(t *testing.T) {
 	if os.Getuid() != 0 {
-		need.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "only root can become somebody else")
 	}
 	dir := t.TempDir()
 	for _, path := range []string{filepath.Dir(dir), dir} {
@@ -97,7 +97,7 @@ func TestCheckReadsAsTheNode(t *testing.T) {
 		}
 	}
 	t.Chdir(dir)
-	if out, err := exec.Command(need.Program(t, "openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2",
+	if out, err := exec.Command(testenv.Program(t, "openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2",
 		"-subj", "/CN=x", "-keyout", "key", "-out", "crt").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // pseudoTerminal is a terminal and who sits before it.
@@ -21,7 +21,7 @@ func pseudoTerminal(t *testing.T) (user *os.File, path string) {
 	t.Helper()
 	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		need.Missing(t, "no pseudo terminal here: "+err.Error())
+		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
 	}
 	t.Cleanup(func() { user.Close() })
 	raw, err := user.SyscallConn()
@@ -42,7 +42,7 @@ func pseudoTerminal(t *testing.T) (user *os.File, path string) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(path); err != nil {
-		need.Missing(t, "no pseudo terminals here: "+err.Error())
+		testenv.Missing(t, "no pseudo terminals here: "+err.Error())
 	}
 	return user, path
 }

@@ -5,7 +5,7 @@ package deadline
 import (
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // StartMargin is how much more than the soft time must be left for anything to be started.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/clock"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // at is a moment on clocks that all agree.

@@ -16,12 +16,12 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/cohortd/cohort/e2e/servers"
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/testservers"
 	"github.com/cohortd/cohort/router"
-	"github.com/cohortd/cohort/router/auth"
 )
 
-var authorization = "Basic " + base64.StdEncoding.EncodeToString([]byte(servers.User+":"+servers.Password))
+var authorization = "Basic " + base64.StdEncoding.EncodeToString([]byte(testservers.User+":"+testservers.Password))
 
 // rememberedLogin compares a request whose login is remembered with one whose bcrypt hash of cost 10 is computed.
 func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error) {
@@ -30,12 +30,12 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 		return nil, 0, err
 	}
 	defer os.RemoveAll(dir)
-	hash, err := bcrypt.GenerateFromPassword([]byte(servers.Password), 10)
+	hash, err := bcrypt.GenerateFromPassword([]byte(testservers.Password), 10)
 	if err != nil {
 		return nil, 0, err
 	}
 	file := filepath.Join(dir, "users")
-	if err := os.WriteFile(file, []byte(servers.User+":"+string(hash)+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(testservers.User+":"+string(hash)+"\n"), 0o600); err != nil {
 		return nil, 0, err
 	}
 	stack := auth.New(auth.Config{})
@@ -195,9 +195,9 @@ func uwsgiLogin(plugins, rule string) site {
 }
 
 func radiusAction(addr string) string {
-	return "radius:realm=R,server=" + addr + ",secret=" + servers.Secret
+	return "radius:realm=R,server=" + addr + ",secret=" + testservers.Secret
 }
 
 func ldapAction(addr string) string {
-	return "ldapauth:R,url=ldap://" + addr + ";basedn=" + servers.Base + ";binddn=" + servers.Root + ";bindpw=" + servers.RootPassword
+	return "ldapauth:R,url=ldap://" + addr + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword
 }

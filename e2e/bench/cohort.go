@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/cluster"
+	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // cohort is three real nodes, and clients that speak the port's own frames over TLS.

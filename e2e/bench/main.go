@@ -19,7 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/servers"
+	"github.com/cohortd/cohort/internal/testservers"
 )
 
 func main() {
@@ -49,8 +49,8 @@ func main() {
 		{"the same, then answer 200 without a file (reported)", web(ourCountOnly, uwsgiCountOnly, 0)},
 		{"the bound of this machine: nginx, which answers 200 and counts nothing, against the same uWSGI (reported)", web(nginxPlain, uwsgiCountOnly, 0)},
 		{"a login that is remembered against bcrypt of cost 10", rememberedLogin},
-		{"logins against a RADIUS server, uWSGI's router_radius on the same", logins(radiusAction, servers.FreeRADIUS, "router_radius")},
-		{"logins against an LDAP server, uWSGI's ldap plugin on the same", logins(ldapAction, servers.OpenLDAP, "ldap")},
+		{"logins against a RADIUS server, uWSGI's router_radius on the same", logins(radiusAction, testservers.FreeRADIUS, "router_radius")},
+		{"logins against an LDAP server, uWSGI's ldap plugin on the same", logins(ldapAction, testservers.OpenLDAP, "ldap")},
 		{"a share's 1,000 files listed, against apache's mod_dav", listing(1000, 1/1.2)},
 		{"a share's 20,000 files listed, against apache's mod_dav", listing(20_000, 1)},
 		{"a gigabyte put into a share against copying it from a connection into a file", upload},

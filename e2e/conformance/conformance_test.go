@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/need"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // mostExcepted is how many cases may be called wrong for a product.
@@ -73,7 +73,7 @@ func TestCohort(t *testing.T) {
 
 // The control: what the cases say of uWSGI is so.
 func TestUWSGI(t *testing.T) {
-	uwsgi := need.Program(t, "uwsgi")
+	uwsgi := testenv.Program(t, "uwsgi")
 	each(t, func(t *testing.T, s *script) {
 		for _, w := range s.play(t, uwsgi, "--ini", "{ini}") {
 			t.Error(w)
@@ -130,8 +130,8 @@ func fileExists(path string) bool {
 // play runs the case against a command, in which {ini} and {dir} stand for the case's, and says what is wrong.
 func (s *script) play(t *testing.T, bin string, args ...string) (wrong []string) {
 	dir := t.TempDir()
-	port := strconv.Itoa(need.Port(t))
-	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(need.Port(t)), "{backend}", serve(t, httpBackend), "{ubackend}", serve(t, uwsgiBackend))
+	port := strconv.Itoa(testenv.Port(t))
+	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.Port(t)), "{backend}", serve(t, httpBackend), "{ubackend}", serve(t, uwsgiBackend))
 	ini := s.write(t, dir, expand)
 	for i := range args {
 		args[i] = strings.NewReplacer("{ini}", ini+s.keys["ini-suffix"], "{dir}", dir).Replace(args[i])

@@ -1,24 +1,24 @@
 package main
 
 const (
-	parseFile   = "router/auth/parse.go"
-	guardFile   = "router/auth/guard.go"
+	parseFile   = "internal/auth/parse.go"
+	guardFile   = "internal/auth/guard.go"
 	sharedFile  = "node/replays.go"
-	radiusFile  = "router/auth/radius/packet.go"
-	ldapFile    = "router/auth/ldap/ldap.go"
-	acceptFile  = "router/auth/spnego/acceptor.go"
-	replaysFile = "router/auth/spnego/spnego.go"
-	pacFile     = "router/auth/spnego/pac.go"
-	cookieFile  = "router/auth/cookie.go"
+	radiusFile  = "internal/auth/radius/packet.go"
+	ldapFile    = "internal/auth/ldap/ldap.go"
+	acceptFile  = "internal/auth/spnego/acceptor.go"
+	replaysFile = "internal/auth/spnego/spnego.go"
+	pacFile     = "internal/auth/spnego/pac.go"
+	cookieFile  = "internal/auth/cookie.go"
 )
 
-func authTest(run string) suite   { return suite{pkg: "./router/auth", run: run} }
-func radiusTest(run string) suite { return suite{pkg: "./router/auth/radius", run: run} }
-func spnegoTest(run string) suite { return suite{pkg: "./router/auth/spnego", run: run} }
+func authTest(run string) suite   { return suite{pkg: "./internal/auth", run: run} }
+func radiusTest(run string) suite { return suite{pkg: "./internal/auth/radius", run: run} }
+func spnegoTest(run string) suite { return suite{pkg: "./internal/auth/spnego", run: run} }
 
 // ldapTest needs a directory, a real one.
 func ldapTest(run string) suite {
-	return suite{pkg: "./router/auth/ldap", run: run, flags: "-tags=processes"}
+	return suite{pkg: "./internal/auth/ldap", run: run, flags: "-tags=processes"}
 }
 
 // ofTheLogins are rules of who may come in.
@@ -46,38 +46,38 @@ func ofTheLogins() []mutant {
 		},
 		{
 			"clients may say who they are by headers",
-			one("router/auth/stack.go", "		scope.Unsee(router.Identities...)\n", ""),
+			one("internal/auth/stack.go", "		scope.Unsee(router.Identities...)\n", ""),
 			authTest("TestIdentitiesOfClients"),
 		},
 		{
 			"a path may be spelt so that the rule does not see it",
-			one("router/auth/stack.go", "		scope.OnePath()\n", ""),
+			one("internal/auth/stack.go", "		scope.OnePath()\n", ""),
 			authTest("TestSpellingsOfPaths"),
 		},
 		{
 			"clients may go on with HTTP/2 to the server behind the rules",
-			one("gateway/proxyhttp.go", "	if carriesRequests(q.head.Get(\"Upgrade\")) {", "	if false {"),
-			suite{pkg: "./gateway", run: "TestNoUpgradeToHTTP"},
+			one("internal/gateway/proxyhttp.go", "	if carriesRequests(q.head.Get(\"Upgrade\")) {", "	if false {"),
+			suite{pkg: "./internal/gateway", run: "TestNoUpgradeToHTTP"},
 		},
 		{
 			"a back end that cannot tell lets in",
-			one("router/auth/guard.go", "res = Result{Outcome: Unavailable, Reason: fmt.Sprintf(\"panic", "res = Result{Outcome: Accept, User: \"x\", Reason: fmt.Sprintf(\"panic"),
+			one("internal/auth/guard.go", "res = Result{Outcome: Unavailable, Reason: fmt.Sprintf(\"panic", "res = Result{Outcome: Accept, User: \"x\", Reason: fmt.Sprintf(\"panic"),
 			authTest("TestChains"),
 		},
 		{
 			"an unknown user costs nothing",
-			one("router/auth/htpasswd.go", "		v = table.decoy\n", ""),
+			one("internal/auth/htpasswd.go", "		v = table.decoy\n", ""),
 			authTest("TestDecoy"),
 		},
 		{
 			"everybody may write the password file",
-			one("router/auth/htpasswd.go", "info.Mode().Perm()&0o002 != 0:", "info.Mode().Perm()&0o100000 != 0:"),
+			one("internal/auth/htpasswd.go", "info.Mode().Perm()&0o002 != 0:", "info.Mode().Perm()&0o100000 != 0:"),
 			authTest("TestMistakes"),
 		},
 		{
 			"LDAP: an answer to something else lets in",
-			one("router/auth/ldap/binder.go", " answer.Children[0].Value != b.last ||", ""),
-			suite{pkg: "./router/auth/ldap", run: "TestOnlyItsOwnAnswerCounts"},
+			one("internal/auth/ldap/binder.go", " answer.Children[0].Value != b.last ||", ""),
+			suite{pkg: "./internal/auth/ldap", run: "TestOnlyItsOwnAnswerCounts"},
 		},
 		{
 			"RADIUS: the Response Authenticator is not looked at",
@@ -102,7 +102,7 @@ func ofTheLogins() []mutant {
 		{
 			"LDAP: what is typed is part of the filter",
 			one(ldapFile, "goldap.EscapeFilter(typed) + \")\" + d.filter", "typed + \")\" + d.filter"),
-			suite{pkg: "./router/auth/ldap", run: "FuzzFilter"},
+			suite{pkg: "./internal/auth/ldap", run: "FuzzFilter"},
 		},
 		{
 			"LDAP: a name that the directory finds is the one that was typed",
@@ -116,8 +116,8 @@ func ofTheLogins() []mutant {
 		},
 		{
 			"LDAP by Kerberos: a server need not show who it is",
-			one("router/auth/krb5/login.go", "err == nil && !l.done {", "err == nil && !l.done && l.begun && false {"),
-			suite{pkg: "./router/auth/krb5", run: "TestLogin"},
+			one("internal/auth/krb5/login.go", "err == nil && !l.done {", "err == nil && !l.done && l.begun && false {"),
+			suite{pkg: "./internal/auth/krb5", run: "TestLogin"},
 		},
 		{
 			"SPNEGO: a ticket for another service counts",
@@ -166,7 +166,7 @@ func ofTheLogins() []mutant {
 		},
 		{
 			"cookies: applications see them",
-			one("router/auth/stack.go", "			scope.OwnCookies()\n", ""),
+			one("internal/auth/stack.go", "			scope.OwnCookies()\n", ""),
 			authTest("TestNobodyElseSeesTheCookie"),
 		},
 		{

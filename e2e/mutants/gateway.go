@@ -2,16 +2,16 @@ package main
 
 // ofTheGateway are about clients, and the servers in front and behind.
 func ofTheGateway() []mutant {
-	noticed := func(run string) suite { return suite{pkg: "./gateway", run: run} }
+	noticed := func(run string) suite { return suite{pkg: "./internal/gateway", run: run} }
 	return []mutant{
 		{
 			"a value of a packet may end its line",
-			one("gateway/packet.go", "strings.IndexFunc(value, isWrong) >= 0", "strings.IndexFunc(value, isWrong) == -2"),
+			one("internal/gateway/packet.go", "strings.IndexFunc(value, isWrong) >= 0", "strings.IndexFunc(value, isWrong) == -2"),
 			noticed("TestPackets"),
 		},
 		{
 			"a packet may say how the body is framed",
-			one("gateway/packet.go", "case header == \"Expect\", slices.Contains(hopByHop, header):", "case header == \"Expect\", slices.Contains(hopByHop[:1], header):"),
+			one("internal/gateway/packet.go", "case header == \"Expect\", slices.Contains(hopByHop, header):", "case header == \"Expect\", slices.Contains(hopByHop[:1], header):"),
 			noticed("TestPackets"),
 		},
 		{
@@ -21,27 +21,27 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"what must not be done twice is sent to another server",
-			one("gateway/retry.go", "return !u.asked || l != nil && isIdempotent(r)", "return true"),
+			one("internal/gateway/retry.go", "return !u.asked || l != nil && isIdempotent(r)", "return true"),
 			noticed("TestRetry"),
 		},
 		{
 			"whoever names a host gets its requests",
-			one("gateway/subscription/pool.go", "if p.Keys != nil {", "if false {"),
-			suite{pkg: "./gateway/subscription", run: "TestSignatures"},
+			one("internal/gateway/subscription/pool.go", "if p.Keys != nil {", "if false {"),
+			suite{pkg: "./internal/gateway/subscription", run: "TestSignatures"},
 		},
 		{
 			"an announcement counts twice",
-			one("gateway/subscription/pool.go", "packet.Time <= all[i].time", "packet.Time < all[i].time"),
-			suite{pkg: "./gateway/subscription", run: "TestSignatures"},
+			one("internal/gateway/subscription/pool.go", "packet.Time <= all[i].time", "packet.Time < all[i].time"),
+			suite{pkg: "./internal/gateway/subscription", run: "TestSignatures"},
 		},
 		{
 			"a site for clients with certificates is reached over another name",
-			one("gateway/sni.go", "return strings.HasPrefix(wanted, \"!\") && wanted != g.authorities(met, own)", "return false && wanted != g.authorities(met, own)"),
+			one("internal/gateway/sni.go", "return strings.HasPrefix(wanted, \"!\") && wanted != g.authorities(met, own)", "return false && wanted != g.authorities(met, own)"),
 			noticed("TestSNI"),
 		},
 		{
 			"harakiri does not count while a client sends its body",
-			one("gateway/body.go", "if !b.until.IsZero() && b.until.Before(deadline) {", "if false {"),
+			one("internal/gateway/body.go", "if !b.until.IsZero() && b.until.Before(deadline) {", "if false {"),
 			noticed("TestHarakiriOfBodies"),
 		},
 		{
@@ -51,7 +51,7 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"http-to may be the node itself",
-			one("gateway/peers.go", "case ours(t.addrs[0]):", "case false:"),
+			one("internal/gateway/peers.go", "case ours(t.addrs[0]):", "case false:"),
 			noticed("TestHTTPToOneself"),
 		},
 	}

@@ -143,13 +143,13 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R12: a lord that may begin a job no more keeps its time",
-			one("daemons/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
-			suite{pkg: "./daemons/cron", run: "TestJobsOfALegion"},
+			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
+			suite{pkg: "./internal/cron", run: "TestJobsOfALegion"},
 		},
 		{
 			"R12: a lord whose hooks fail keeps the times of jobs that waited for them",
-			one("daemons/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
-			suite{pkg: "./daemons/cron", run: "TestJobThatWasAllowedAndNotBegun"},
+			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
+			suite{pkg: "./internal/cron", run: "TestJobThatWasAllowedAndNotBegun"},
 		},
 		{
 			"R16: a lord hook that failed and cannot be undone is told nobody",
@@ -158,8 +158,8 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R12: a lord that hears too late that it may begin a job keeps its time",
-			one("daemons/cron/runner.go", "			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n", ""),
-			suite{pkg: "./daemons/cron", run: "TestJobsOfALegion"},
+			one("internal/cron/runner.go", "			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n", ""),
+			suite{pkg: "./internal/cron", run: "TestJobsOfALegion"},
 		},
 		{
 			"R33: the lord outside of the cluster expires",

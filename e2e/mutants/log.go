@@ -4,11 +4,11 @@ const (
 	machineFile = "cachefsm/machine.go"
 	laneFile    = "cachefsm/lane.go"
 	freshFile   = "cachefsm/fresh.go"
-	packetFile  = "cluster/packet.go"
+	packetFile  = "internal/cluster/packet.go"
 )
 
 func cacheTest(run string) suite   { return suite{pkg: "./cachefsm", run: run} }
-func clusterTest(run string) suite { return suite{pkg: "./cluster", run: run} }
+func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run: run} }
 
 // ofTheLog are rules of what all nodes agree on.
 func ofTheLog() []mutant {
@@ -25,7 +25,7 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a copy of a node looks newer with each start",
-			one("cluster/clone.go", "return errors.Join(found, c.id.takeBack()) // a copy", "return found // a copy"),
+			one("internal/cluster/clone.go", "return errors.Join(found, c.id.takeBack()) // a copy", "return found // a copy"),
 			clusterTest("TestCopyThatIsStartedAgain"),
 		},
 		{
@@ -230,17 +230,17 @@ func ofTheCluster() []mutant {
 	return []mutant{
 		{
 			"a data directory may be older than its node",
-			one("cluster/clone.go", "known >= c.id.Counter {", "known > 1<<31 {"),
+			one("internal/cluster/clone.go", "known >= c.id.Counter {", "known > 1<<31 {"),
 			clusterTest("TestOldDataIsRefused"),
 		},
 		{
 			"who was lost a moment ago is looked for when the others are",
-			one("cluster/join.go", "if c.aloneNow() || c.view.lostLately() {", "if false {"),
+			one("internal/cluster/join.go", "if c.aloneNow() || c.view.lostLately() {", "if false {"),
 			clusterTest("TestShortOutage"),
 		},
 		{
 			"a start waits for those who do not answer",
-			one("cluster/join.go", "results[i] == nil && !c.aloneNow() {", "results[i] == nil && c.resumed != nil {"),
+			one("internal/cluster/join.go", "results[i] == nil && !c.aloneNow() {", "results[i] == nil && c.resumed != nil {"),
 			clusterTest("TestReadyWithoutTheSilentOne"),
 		},
 		{
@@ -262,42 +262,42 @@ func ofTheCluster() []mutant {
 		},
 		{
 			"any certificate is taken",
-			one("cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
+			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
 			clusterTest("TestVerify"),
 		},
 		{
 			"any certificate is taken, on real sockets",
-			one("cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
+			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
 			clusterTest("TestListenerChecksTheDialler"),
 		},
 		{
 			"whoever answers at an address is taken for the node that was there",
-			one("cluster/hello.go", "if want != \"\" && id != want {", "if false {"),
+			one("internal/cluster/hello.go", "if want != \"\" && id != want {", "if false {"),
 			clusterTest("TestAnotherNodeAtAnAddress"),
 		},
 		{
 			"two nodes with one identity live on",
-			one("cluster/clone.go", "if found.Boot < c.id.Boot() && time.Since(since) > clonePatience {", "if false {"),
+			one("internal/cluster/clone.go", "if found.Boot < c.id.Boot() && time.Since(since) > clonePatience {", "if false {"),
 			clusterTest("TestCopiedIdentitiesMeetLater"),
 		},
 		{
 			"a node of another cluster is let in",
-			one("cluster/hello.go", "{ return ours != \"\" && theirs != \"\" && ours != theirs }", "{ return false && ours != theirs }"),
+			one("internal/cluster/hello.go", "{ return ours != \"\" && theirs != \"\" && ours != theirs }", "{ return false && ours != theirs }"),
 			clusterTest("TestOtherClusterIsNotGossipedIn"),
 		},
 		{
 			"R29: the counter of boots does not grow",
-			one("cluster/identity.go", "			i.Counter++\n", "			i.Counter = max(i.Counter, 1)\n"),
+			one("internal/cluster/identity.go", "			i.Counter++\n", "			i.Counter = max(i.Counter, 1)\n"),
 			clusterTest("TestIdentityStays"),
 		},
 		{
 			"two nodes use one data directory",
-			one("cluster/identity.go", "	if errors.Is(err, unix.EWOULDBLOCK) {\n", "	if err = nil; errors.Is(err, unix.EWOULDBLOCK) {\n"),
+			one("internal/cluster/identity.go", "	if errors.Is(err, unix.EWOULDBLOCK) {\n", "	if err = nil; errors.Is(err, unix.EWOULDBLOCK) {\n"),
 			clusterTest("TestIdentityRefusals"),
 		},
 		{
 			"a secret that can be guessed is taken",
-			one("cluster/config.go", "const shortestSecret = 32", "const shortestSecret = 1"),
+			one("internal/cluster/config.go", "const shortestSecret = 32", "const shortestSecret = 1"),
 			clusterTest("TestCheck"),
 		},
 	}
@@ -313,13 +313,13 @@ func ofTheDoors() []mutant {
 		},
 		{
 			"a rule that cannot count lets the request pass",
-			one("router/cache/access.go", "	if a.open {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
-			suite{pkg: "./router/cache", run: "TestFull"},
+			one("internal/actions/cache/access.go", "	if a.open {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
+			suite{pkg: "./internal/actions/cache", run: "TestFull"},
 		},
 		{
 			"rules read what their own node has",
-			one("router/cache/access.go", "fresh: true, wait: deadline}", "fresh: false, wait: deadline}"),
-			suite{pkg: "./router/cache", run: "TestReadsAreFreshUnlessARuleSaysOtherwise"},
+			one("internal/actions/cache/access.go", "fresh: true, wait: deadline}", "fresh: false, wait: deadline}"),
+			suite{pkg: "./internal/actions/cache", run: "TestReadsAreFreshUnlessARuleSaysOtherwise"},
 		},
 		{
 			"anybody may ask the admin socket",
@@ -333,8 +333,8 @@ func ofTheDoors() []mutant {
 		},
 		{
 			"control bytes in a path are let pass",
-			one("gateway/gateway.go", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return true\n", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return false\n"),
-			suite{pkg: "./gateway", run: "TestRefusals"},
+			one("internal/gateway/gateway.go", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return true\n", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return false\n"),
+			suite{pkg: "./internal/gateway", run: "TestRefusals"},
 		},
 	}
 }

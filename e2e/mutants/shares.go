@@ -1,103 +1,103 @@
 package main
 
-func sharesTest(run string) suite { return suite{pkg: "./webdav", run: run, flags: "-short"} }
+func sharesTest(run string) suite { return suite{pkg: "./internal/webdav", run: run, flags: "-short"} }
 
 // ofTheShares are rules of WebDAV: what clients' data hangs on.
 func ofTheShares() []mutant {
 	return []mutant{
 		{
 			"shares: conditions are not looked at once the body has come",
-			one("webdav/put.go", "release, old, err := c.heldPut(c.uidTargets(kind, c.name)...)", "release, old, err := func() {}, old, error(nil)"),
+			one("internal/webdav/put.go", "release, old, err := c.heldPut(c.uidTargets(kind, c.name)...)", "release, old, err := func() {}, old, error(nil)"),
 			sharesTest("TestOneWriterWins"),
 		},
 		{
 			"shares: writers do not wait for each other",
-			one("webdav/holds.go", "		if !h.busy(targets) {", "		if true {"),
+			one("internal/webdav/holds.go", "		if !h.busy(targets) {", "		if true {"),
 			sharesTest("TestOneWriterWins|TestHoldWaits"),
 		},
 		{
 			"shares: an upload that broke off is stored",
-			one("webdav/put.go", "want >= 0 && want != n", "false"),
+			one("internal/webdav/put.go", "want >= 0 && want != n", "false"),
 			sharesTest("TestTornUpload"),
 		},
 		{
 			"shares: MOVE does not look at its source first",
-			one("webdav/copy.go", "	if t.source, err = t.t.lstat(t.name); err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
+			one("internal/webdav/copy.go", "	if t.source, err = t.t.lstat(t.name); err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
 			sharesTest("TestMethods|TestRandomTrees"),
 		},
 		{
 			"shares: what was being replaced when a node died is not put back",
-			one("webdav/tree.go", "			if old {", "			if false {"),
+			one("internal/webdav/tree.go", "			if old {", "			if false {"),
 			sharesTest("TestSweep"),
 		},
 		{
 			"shares: a tree may be copied into itself",
-			one("webdav/copy.go", " || inside(to, t.name) || inside(t.name, to):", ":"),
+			one("internal/webdav/copy.go", " || inside(to, t.name) || inside(t.name, to):", ":"),
 			sharesTest("TestMethods|TestRandomTrees"),
 		},
 		{
 			"shares: locks of members do not protect their collection",
-			one("webdav/holds.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
+			one("internal/webdav/holds.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
 			sharesTest("TestMethods|TestRandomLocks"),
 		},
 		{
 			"shares: a token of another user counts",
-			one("webdav/holds.go", "l.Principal == c.Principal && slices.Contains", "slices.Contains"),
+			one("internal/webdav/holds.go", "l.Principal == c.Principal && slices.Contains", "slices.Contains"),
 			sharesTest("TestLocksOfSeveralUsers"),
 		},
 		{
 			"shares: an upload loses the properties of the file",
-			one("webdav/put.go", "		if len(p) > 0 {", "		if false {"),
+			one("internal/webdav/put.go", "		if len(p) > 0 {", "		if false {"),
 			sharesTest("TestPutKeepsModeAndProperties"),
 		},
 		{
 			"shares: a PROPPATCH that is refused in part is done in part",
-			one("webdav/proppatch.go", "		c.patched(info.IsDir(), patches, refused)\n		return nil\n", ""),
+			one("internal/webdav/proppatch.go", "		c.patched(info.IsDir(), patches, refused)\n		return nil\n", ""),
 			sharesTest("TestProppatchIsWhole"),
 		},
 		{
 			"shares: names of the share's own are served",
-			one("webdav/names.go", "	return kept(segment) || s.cfg", "	return s.cfg"),
+			one("internal/webdav/names.go", "	return kept(segment) || s.cfg", "	return s.cfg"),
 			sharesTest("TestHostileNames|TestListing"),
 		},
 		{
 			"shares: a fragment is a part of the path",
-			one("webdav/names.go", ` || strings.Contains(lower, "#")`, ""),
+			one("internal/webdav/names.go", ` || strings.Contains(lower, "#")`, ""),
 			sharesTest("TestMethods"),
 		},
 		{
 			"shares: document types are read",
-			one("webdav/xmlread.go", `		return errors.New("a document type is not taken")`, "		return nil"),
+			one("internal/webdav/xmlread.go", `		return errors.New("a document type is not taken")`, "		return nil"),
 			sharesTest("TestHostileBodies"),
 		},
 		{
 			"shares: every upload within a tick has one tag",
-			one("webdav/put.go", "return time.Unix(int64(seconds), int64(now.Nanosecond()))", "return time.Unix(int64(seconds), 0)"),
+			one("internal/webdav/put.go", "return time.Unix(int64(seconds), int64(now.Nanosecond()))", "return time.Unix(int64(seconds), 0)"),
 			sharesTest("TestEntityTags"),
 		},
 		{
 			"books: a UID can be there twice",
-			one("webdav/put.go", "	if err := c.unique(kind, c.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
+			one("internal/webdav/put.go", "	if err := c.unique(kind, c.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
 			sharesTest("TestBooks"),
 		},
 		{
 			"books: writers of one UID do not wait for each other",
-			one("webdav/entries.go", "	if k == nil {\n		return nil\n	}\n	return []Target", "	if k != nil {\n		return nil\n	}\n	return []Target"),
+			one("internal/webdav/entries.go", "	if k == nil {\n		return nil\n	}\n	return []Target", "	if k != nil {\n		return nil\n	}\n	return []Target"),
 			sharesTest("TestOneUIDWins"),
 		},
 		{
 			"books: what is gone is not told",
-			one("webdav/contents.go", "			changed = append(changed, listed{base: was.base})", "			changed = changed[:len(changed):len(changed)]"),
+			one("internal/webdav/contents.go", "			changed = append(changed, listed{base: was.base})", "			changed = changed[:len(changed):len(changed)]"),
 			sharesTest("TestSync|TestEveryTokenLeadsHere"),
 		},
 		{
 			"books: half an answer has the token of the whole",
-			one("webdav/sync.go", "		now = advanced(old, changed)\n", ""),
+			one("internal/webdav/sync.go", "		now = advanced(old, changed)\n", ""),
 			sharesTest("TestSync|TestEveryTokenLeadsHere"),
 		},
 		{
 			"books: homes of others can be reached as a destination",
-			one("webdav/copy.go", "t.hidden(to)", "t.deniedName(to)"),
+			one("internal/webdav/copy.go", "t.hidden(to)", "t.deniedName(to)"),
 			sharesTest("TestHomesArePrivate"),
 		},
 	}

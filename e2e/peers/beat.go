@@ -10,12 +10,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 // beat is the daemon: it says on the board that it lives. It ends by SIGTERM, as daemons do.
 func beat(path string) error {
-	board, err := beats.Open(path)
+	board, err := heartbeat.Open(path)
 	if err != nil {
 		return err
 	}
@@ -26,13 +26,13 @@ func beat(path string) error {
 	return err
 }
 
-func alive(s beats.Span) bool { return beats.Now()-s.Last < 100*time.Millisecond }
+func alive(s heartbeat.Span) bool { return heartbeat.Now()-s.Last < 100*time.Millisecond }
 
 // settled waits until exactly one daemon has lived for two seconds.
-func settled(board *beats.Board) (beats.Span, error) {
-	for end := beats.Now() + patience; beats.Now() < end; time.Sleep(20 * time.Millisecond) {
-		var living []beats.Span
-		for _, s := range beats.Lives(board.Spans()) {
+func settled(board *heartbeat.Board) (heartbeat.Span, error) {
+	for end := heartbeat.Now() + patience; heartbeat.Now() < end; time.Sleep(20 * time.Millisecond) {
+		var living []heartbeat.Span
+		for _, s := range heartbeat.Lives(board.Spans()) {
 			if alive(s) {
 				living = append(living, s)
 			}
@@ -41,12 +41,12 @@ func settled(board *beats.Board) (beats.Span, error) {
 			return living[0], nil
 		}
 	}
-	return beats.Span{}, errors.New("no daemon came up, or more than one")
+	return heartbeat.Span{}, errors.New("no daemon came up, or more than one")
 }
 
 // another is the daemon that began after a moment, if there is one.
-func another(board *beats.Board, first beats.Span, after time.Duration) *beats.Span {
-	for _, s := range beats.Lives(board.Spans()) {
+func another(board *heartbeat.Board, first heartbeat.Span, after time.Duration) *heartbeat.Span {
+	for _, s := range heartbeat.Lives(board.Spans()) {
 		if s.PID != first.PID && s.First > after {
 			return &s
 		}
@@ -57,12 +57,12 @@ func another(board *beats.Board, first beats.Span, after time.Duration) *beats.S
 // finding is a row of the table.
 type finding struct{ after, both, left string }
 
-func findings(board *beats.Board, first beats.Span, next *beats.Span, at time.Duration) finding {
+func findings(board *heartbeat.Board, first heartbeat.Span, next *heartbeat.Span, at time.Duration) finding {
 	if next == nil {
 		return finding{after: fmt.Sprintf("never, in %v", patience), both: "-", left: "-"}
 	}
 	f := finding{after: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), both: "0", left: "0"}
-	for _, s := range beats.Lives(board.Spans()) {
+	for _, s := range heartbeat.Lives(board.Spans()) {
 		if s.PID != first.PID {
 			continue
 		}

@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cohortd/cohort/e2e/beats"
+	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
 func main() {
@@ -97,7 +97,7 @@ const patience = 90 * time.Second
 // trial is one blow to one peer.
 func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	path := filepath.Join(dir, "beats")
-	board, err := beats.Create(path)
+	board, err := heartbeat.Create(path)
 	if err != nil {
 		return f, err
 	}
@@ -121,18 +121,18 @@ func trial(p peer, b blow, dir, self string) (f finding, err error) {
 		return f, err
 	}
 	time.Sleep(3 * time.Second) // whatever is still being settled
-	at := beats.Now()
+	at := heartbeat.Now()
 	b.strike(holder)
-	var next *beats.Span
+	var next *heartbeat.Span
 	healed := b.heal == nil
-	for end := at + patience; beats.Now() < end; time.Sleep(5 * time.Millisecond) {
-		if !healed && beats.Now()-at > b.stall {
+	for end := at + patience; heartbeat.Now() < end; time.Sleep(5 * time.Millisecond) {
+		if !healed && heartbeat.Now()-at > b.stall {
 			b.heal(holder)
 			healed = true
 		}
 		if next == nil {
 			if next = another(board, first, at); next != nil {
-				end = max(beats.Now(), at+b.stall) + afterwards
+				end = max(heartbeat.Now(), at+b.stall) + afterwards
 			}
 		}
 	}

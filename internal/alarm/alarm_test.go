@@ -1,0 +1,289 @@
+package alarm
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+)
+
+// The addresses of the three ways in that a tracker has.
+var trackers = map[string]string{
+	"airbrake v2": "errors airbrake:http://10.0.0.9/notifier_api/v2/notices;apikey=" + trackerKey,
+	"airbrake v3": "errors airbrake:http://10.0.0.9;projectid=7;apikey=" + trackerKey + ";env=production",
+	"sentry":      "errors sentry:http://" + trackerKey + "@10.0.0.9/42",
+}
+
+func TestTrackersAreToldOnce(t *testing.T) {
+	for name, line := range trackers {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, parsed(t, line), func(w *world) {
+				w.Publish(badGateway())
+				panicked := report.Event{Kind: Panic, Text: "panic: \x00<nil> & \xff", Stack: []report.Frame{{Function: "a.b", File: "a.go", Line: 3}, {Function: "a.c", File: "a.go", Line: 9}}}
+				w.Publish(panicked)
+				w.Publish(report.Event{Kind: Lord, Text: "not for error trackers"})
+				time.Sleep(time.Minute)
+				notices, _ := w.tracker.seen()
+				if len(notices) != 2 {
+					t.Fatalf("%d notices, want 2\n%s", len(notices), &w.said)
+				}
+				if n := notices[0]; n.kind != ServerError || n.message != badGateway().Text || n.frames != 1 || !strings.Contains(n.text, "node.ini") {
+					t.Errorf("the first notice is %+v", n)
+				}
+				if n := notices[1]; n.kind != Panic || !strings.HasPrefix(n.message, "panic: ") || n.frames != 2 {
+					t.Errorf("the second notice is %+v", n)
+				}
+				for _, secret := range []string{"token=abc", "am9lOndlbGNvbWU"} {
+					if strings.Contains(notices[0].text, secret) {
+						t.Errorf("the notice has %q in it: %s", secret, notices[0].text)
+					}
+				}
+				if s := w.stats(); s != (Stats{Raised: 2, Delivered: 2}) {
+					t.Errorf("Stats = %+v", s)
+				}
+			})
+		})
+	}
+}
+
+func TestAnswersOfTrackers(t *testing.T) {
+	no := func(status int, header string) answer { return answer{status: status, header: header} }
+	second := time.Second
+	for name, tt := range map[string]struct {
+		answers []answer
+		asked   []time.Duration
+		want    Stats
+	}{
+		"201":                          {nil, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
+		"201 after a while":            {[]answer{{status: 201, after: 9 * second}}, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
+		"400 is for ever":              {[]answer{no(400, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"422 is for ever":              {[]answer{no(422, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"301 is no yes":                {[]answer{no(301, "Location: /other")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"429 says how long":            {[]answer{no(429, "Retry-After: 30")}, []time.Duration{0, 30 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Airbrake":              {[]answer{no(429, "X-RateLimit-Delay: 7")}, []time.Duration{0, 7 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Sentry":                {[]answer{no(429, "X-Sentry-Rate-Limits: 60:error:key, 2700::organization")}, []time.Duration{0, 60 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 alone":                    {[]answer{no(429, "")}, []time.Duration{0, second}, Stats{Raised: 1, Delivered: 1}},
+		"500 is tried again":           {[]answer{no(500, ""), no(502, ""), no(503, "Retry-After: 5")}, []time.Duration{0, second, 3 * second, 8 * second}, Stats{Raised: 1, Delivered: 1}},
+		"none is tried again":          {[]answer{{after: -1}}, []time.Duration{0, 11 * second}, Stats{Raised: 1, Delivered: 1}},
+		"500 for ever comes to an end": {slices.Repeat([]answer{no(500, "")}, 99), []time.Duration{0, second, 3 * second, 7 * second, 15 * second, 31 * second, 63 * second, 123 * second}, Stats{Raised: 1, Failed: 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, parsed(t, trackers["airbrake v3"]), func(w *world) {
+				w.tracker.answers = tt.answers
+				w.Publish(badGateway())
+				time.Sleep(time.Hour)
+				if _, asked := w.tracker.seen(); !slices.Equal(asked, tt.asked) {
+					t.Errorf("asked at %v, want %v", asked, tt.asked)
+				}
+				if s := w.stats(); s != tt.want {
+					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.said)
+				}
+				if told := len(w.lines("alarm not delivered")); told != int(tt.want.Failed) {
+					t.Errorf("the log has %d lines of failures, want %d", told, tt.want.Failed)
+				}
+			})
+		})
+	}
+}
+
+// Whoever raises alarms never waits, and what waits to be told is bounded.
+func TestNobodyListens(t *testing.T) {
+	cfg := parsed(t, trackers["sentry"])
+	cfg.Freq = time.Millisecond
+	bubble(t, cfg, func(w *world) {
+		w.net.Isolate("tracker")
+		const events = 5000
+		began := time.Now()
+		for i := range events {
+			w.Publish(report.Event{Kind: Panic, Text: fmt.Sprint("number ", i)})
+			if i%10 == 0 {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+		if took := time.Since(began); took != events/10*10*time.Millisecond {
+			t.Errorf("raising took %v", took)
+		}
+		s := w.stats()
+		if waiting := len(w.alarms[0].queue); waiting > mostWaiting || s.Raised != events || s.Dropped < events-2*mostWaiting {
+			t.Errorf("%d events wait, %+v", waiting, s)
+		}
+		w.stop()
+		for after, want := range []int{0, 0, 1} { // the node waits 2 s and no longer
+			synctest.Wait()
+			if got := len(w.lines("not delivered before the end")); got != want {
+				t.Errorf("%d s after the end the log is\n%s", after, &w.said)
+			}
+			time.Sleep(time.Second)
+		}
+	})
+}
+
+// A night of the same event comes to a handful of messages that account for all of it.
+func TestStorm(t *testing.T) {
+	bubble(t, parsed(t, trackers["airbrake v2"]), func(w *world) {
+		const events = 36_000
+		for range events {
+			w.Publish(badGateway())
+			time.Sleep(time.Second)
+		}
+		w.stop()
+		notices, _ := w.tracker.seen()
+		if len(notices) < 5 || len(notices) > 25 {
+			t.Errorf("%d notices of %d events", len(notices), events)
+		}
+		told := 0
+		for _, n := range notices {
+			more := 1
+			if i := strings.Index(n.message, "(repeated "); i >= 0 {
+				if _, err := fmt.Sscanf(strings.ReplaceAll(n.message[i:], "once", "1 times"), "(repeated %d times)", &more); err != nil {
+					t.Errorf("%q: %v", n.message, err)
+				}
+			}
+			told += more
+		}
+		if told != events {
+			t.Errorf("the notices tell of %d events, want %d", told, events)
+		}
+	})
+}
+
+// What is raised last is still told, as long as the node has time for it.
+func TestLastWords(t *testing.T) {
+	for name, tt := range map[string]struct {
+		answers []answer
+		takes   time.Duration
+		want    Stats
+	}{
+		"heard at once":       {nil, 0, Stats{Raised: 1, Delivered: 1}},
+		"heard in time":       {[]answer{{status: 201, after: time.Second}}, time.Second, Stats{Raised: 1, Delivered: 1}},
+		"refused twice":       {[]answer{{status: 500}, {status: 500}}, 0, Stats{Raised: 1, Failed: 1}},
+		"heard the last time": {[]answer{{status: 500}}, 0, Stats{Raised: 1, Delivered: 1}},
+		"nobody answers":      {[]answer{{after: -1}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+		"an answer too late":  {[]answer{{status: 201, after: time.Minute}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, parsed(t, trackers["sentry"]), func(w *world) {
+				w.tracker.answers = tt.answers
+				w.Publish(badGateway())
+				synctest.Wait()
+				w.stop()
+				if tt.takes > 0 {
+					time.Sleep(tt.takes - time.Millisecond)
+					synctest.Wait()
+					if s := w.stats(); s != (Stats{Raised: 1}) {
+						t.Errorf("before %v Stats = %+v", tt.takes, s)
+					}
+					time.Sleep(time.Millisecond)
+					synctest.Wait()
+				}
+				if s := w.stats(); s != tt.want {
+					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.said)
+				}
+			})
+		})
+	}
+}
+
+// In uWSGI one line of the log that raises an alarm to the log becomes hundreds.
+func TestAnAlarmRaisesNoAlarm(t *testing.T) {
+	cfg := parsed(t, "loud log:", "other log")
+	cfg.Lines = []Line{{Alarms: []string{"loud", "other"}, Pattern: regexp.MustCompile(`disk`)}, {Alarms: []string{"loud"}, Pattern: regexp.MustCompile(`full|alarm`)}}
+	bubble(t, cfg, func(w *world) {
+		w.log.Info("disk full")
+		time.Sleep(time.Hour)
+		if lines := w.lines("disk full"); len(lines) != 3 { // itself, and one of each alarm
+			t.Errorf("one event gave %d lines:\n%s", len(lines), &w.said)
+		}
+		if lines := w.lines("alarm=loud"); len(lines) != 1 || !strings.Contains(lines[0], `kind=log text="level=INFO msg=\"disk full\""`) {
+			t.Errorf("the alarm said %q", lines)
+		}
+	})
+}
+
+func TestLinesOfTheLog(t *testing.T) {
+	cfg := parsed(t, "a log", "b log")
+	line := func(not bool, pattern string, alarms ...string) {
+		cfg.Lines = append(cfg.Lines, Line{Alarms: alarms, Pattern: regexp.MustCompile(pattern), Not: not})
+	}
+	line(true, `harmless`, "a")
+	line(false, `^TERRIBLE`, "a", "b")
+	line(false, `^level=ERROR .* part=disk free=0$`, "b")
+	bubble(t, cfg, func(w *world) {
+		w.log.Info("daemon output", "daemon", "app", "line", "TERRIBLE but harmless")
+		w.log.With("part", "app").Info("daemon output", "line", "TERRIBLE ALARM")
+		w.log.Info("TERRIBLE is no line of a daemon here")
+		w.log.With("part", "disk").WithGroup("of").Error("no room", "x", 1, "free", 0) // free is of.free
+		w.log.With("part", "disk").Error("no room", "free", 0)
+		w.log.Debug("level=ERROR part=disk free=0, and the log does not even want it")
+		time.Sleep(time.Minute)
+		for name, want := range map[string]uint64{"a": 1, "b": 3} {
+			for _, s := range w.Status() {
+				if s.Name == name && s.Stats.Raised != want {
+					t.Errorf("%s was raised %d times, want %d\n%s", name, s.Stats.Raised, want, &w.said)
+				}
+			}
+		}
+	})
+}
+
+func TestWebHooks(t *testing.T) {
+	bubble(t, parsed(t, "hook http://joe:welcome@10.0.0.9/hook;method=PUT", "raw curl:http://10.0.0.9/hook;auth_user=joe;auth_pass=welcome"), func(w *world) {
+		for _, name := range []string{"hook", "raw"} {
+			if err := w.Raise(name, badGateway()); err != nil {
+				t.Error(err)
+			}
+			synctest.Wait()
+		}
+		notices, _ := w.tracker.seen()
+		if len(notices) != 2 {
+			t.Fatalf("%d notices, want 2\n%s", len(notices), &w.said)
+		}
+		if n := notices[0]; n.kind != "PUT joe:welcome application/json" || !strings.HasPrefix(n.text, `{"alarm":"hook","event":"5xx","level":"error","text":"502 Bad Gateway: connect: connection refused","node":"n1",`) {
+			t.Errorf("the hook was asked %+v", n)
+		}
+		if n := notices[1]; n.kind != "POST joe:welcome application/x-www-form-urlencoded" || n.text != badGateway().Text+" [GET http://example.com/pay?token=[hidden] from 10.1.2.3]" {
+			t.Errorf("curl asked %+v", n)
+		}
+		if err := w.Test(w.t.Context(), "hook"); err != nil {
+			t.Errorf("Test = %v", err)
+		}
+		if err := w.Test(w.t.Context(), "nobody"); err == nil || !strings.Contains(err.Error(), "there are hook, raw") {
+			t.Errorf("Test of no alarm = %v", err)
+		}
+	})
+}
+
+// A command is a real process, so this one test takes real time.
+func TestCommand(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "said")
+	cfg := parsed(t, "cat cmd:cat > "+file+"; echo $COHORT_ALARM $COHORT_EVENT", "bad cmd:echo no disk; exit 3", "slow cmd:sleep 1000 & wait", "much cmd:yes | head -c 1000000")
+	var said pages
+	s := New(cfg, Deps{Log: slog.New(slog.NewTextHandler(&said, nil)), Node: "n1"})
+	if err := s.Test(t.Context(), "cat"); err != nil {
+		t.Error(err)
+	}
+	if b, err := os.ReadFile(file); err != nil || string(b) != "test of the alarm cat on node n1\n" || !strings.Contains(said.String(), `said="cat test"`) {
+		t.Errorf("the command got %q (%v), and the log is\n%s", b, err, &said)
+	}
+	if err := s.Test(t.Context(), "bad"); err == nil || !strings.Contains(err.Error(), "exit status 3") {
+		t.Errorf("a command that fails: %v", err)
+	}
+	before := len(said.String())
+	if err := s.Test(t.Context(), "much"); err != nil || len(said.String())-before > 3*mostSaid {
+		t.Errorf("a command that says much: %v, and %d bytes in the log", err, len(said.String())-before)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if err := s.Test(ctx, "slow"); err == nil || !strings.Contains(err.Error(), "too long") {
+		t.Errorf("a command that does not end: %v", err)
+	}
+}

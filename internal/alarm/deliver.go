@@ -1,0 +1,136 @@
+package alarm
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+)
+
+// mostWaiting bounds the events of one alarm that wait to be told.
+const mostWaiting = 256
+
+// alarm is one way to tell somebody.
+type alarm struct {
+	spec    Spec
+	tell    tell
+	prepare func(report.Event) report.Event
+	log     *slog.Logger
+
+	mu   sync.Mutex
+	gate *gate
+
+	queue chan report.Event
+
+	raised, delivered, repeated, dropped, failed atomic.Uint64
+}
+
+func (a *alarm) raise(e report.Event) {
+	a.raised.Add(1)
+	if e.At.IsZero() {
+		e.At = time.Now()
+	}
+	a.mu.Lock()
+	verdict := a.gate.admit(time.Now(), e)
+	a.mu.Unlock()
+	switch verdict {
+	case passes:
+		a.push(e)
+	case counted:
+		a.repeated.Add(1)
+	case tooMany:
+		a.dropped.Add(1)
+	}
+}
+
+func (a *alarm) push(e report.Event) {
+	if byClients(e) && len(a.queue) >= mostWaiting/2 { // the rest is for what they cannot cause
+		a.dropped.Add(1)
+		return
+	}
+	select {
+	case a.queue <- e:
+	default:
+		a.dropped.Add(1)
+	}
+}
+
+// run tells what waits. When ctx has ended it goes on until nothing waits any more, or last ends too.
+func (a *alarm) run(ctx, last context.Context) {
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for last.Err() == nil {
+		ending := ctx.Err() != nil
+		timer.Reset(a.sum(ending))
+		if ending && len(a.queue) == 0 {
+			return
+		}
+		select {
+		case e := <-a.queue:
+			a.deliver(ctx, last, e)
+		case <-timer.C:
+		case <-ctx.Done():
+		}
+	}
+	if n := len(a.queue); n > 0 {
+		a.dropped.Add(uint64(n))
+		a.log.Warn("alarms not delivered before the end", "alarm", a.spec.Name, "events", n)
+	}
+}
+
+// sum queues what was counted long enough, or all of it, and says when to look again.
+func (a *alarm) sum(all bool) time.Duration {
+	now := time.Now()
+	a.mu.Lock()
+	sums, next := a.gate.due(now, all)
+	a.mu.Unlock()
+	for _, e := range sums {
+		a.push(e)
+	}
+	return next
+}
+
+const (
+	mostTries = 8
+	firstWait = time.Second
+	mostWait  = time.Minute // that we choose; a server may ask for more
+)
+
+// deliver tells one event, if need be in several attempts. When ctx ends, the one that is under way or next is the last.
+func (a *alarm) deliver(ctx, last context.Context, e report.Event) {
+	e = a.prepare(e)
+	wait := firstWait
+	for try := 1; ; try++ {
+		ending := ctx.Err() != nil
+		err := a.tell(last, e)
+		var no *refusal
+		refused := errors.As(err, &no)
+		switch {
+		case err == nil:
+			a.delivered.Add(1)
+			return
+		case try == mostTries, refused && no.final, ending, last.Err() != nil:
+			a.failed.Add(1)
+			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "tries", try, "text", e.Text)
+			return
+		case refused && no.wait > 0:
+			pause(ctx, no.wait)
+		default:
+			pause(ctx, wait)
+		}
+		wait = min(2*wait, mostWait)
+	}
+}
+
+func pause(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}

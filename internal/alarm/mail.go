@@ -1,0 +1,287 @@
+package alarm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"mime"
+	"mime/quotedprintable"
+	"net"
+	"net/mail"
+	"net/netip"
+	"net/smtp"
+	"net/textproto"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+)
+
+// letter is where a mail goes and what stands on it.
+type letter struct {
+	target
+	from    string
+	to      []string
+	subject string // empty: the beginning of the message
+}
+
+// toMail is an alarm by mail, in the words of uWSGI's curl. The scheme may be the name of the action.
+func toMail(scheme string) func(string) (Spec, error) {
+	return func(args string) (Spec, error) {
+		if !strings.Contains(strings.SplitN(args, ";", 2)[0], "://") {
+			args = scheme + "://" + strings.TrimPrefix(args, "//")
+		}
+		t, err := parseTarget(args, "mail_to", "mail_from", "subject", "ssl", "auth_user", "auth_pass")
+		if err != nil {
+			return Spec{}, err
+		}
+		if t.url.Scheme != "smtp" && t.url.Scheme != "smtps" {
+			return Spec{}, errors.New("the address begins neither with smtp:// nor with smtps://")
+		}
+		l := letter{target: t, subject: t.options["subject"]}
+		if l.to, err = addresses(t.options["mail_to"]); err != nil {
+			return Spec{}, fmt.Errorf("mail_to: %w", err)
+		}
+		from, err := addresses(cmp.Or(t.options["mail_from"], defaultSender()))
+		if err != nil {
+			return Spec{}, fmt.Errorf("mail_from: %w", err)
+		}
+		l.from = from[0]
+		_, password := t.login()
+		return Spec{To: t.url.Host, secrets: []string{password}, open: func(o outlet) tell {
+			return func(ctx context.Context, e report.Event) error { return l.send(ctx, o, e) }
+		}}, nil
+	}
+}
+
+func defaultSender() string {
+	host, err := os.Hostname()
+	if err != nil {
+		host = "localhost"
+	}
+	return "cohort@" + host
+}
+
+func addresses(list string) (all []string, err error) {
+	parsed, err := mail.ParseAddressList(list)
+	if err != nil {
+		return nil, fmt.Errorf("%q are no mail addresses with commas between", list)
+	}
+	for _, a := range parsed {
+		all = append(all, a.Address)
+	}
+	return all, nil
+}
+
+// send hands the mail to the server. An answer of 5xx is for ever, as SMTP has it.
+func (l letter) send(ctx context.Context, o outlet, e report.Event) error {
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
+	defer cancel()
+	err := l.talk(ctx, o, e)
+	var said *textproto.Error
+	if errors.As(err, &said) {
+		err = &refusal{err: err, final: said.Code >= 500}
+	}
+	if err != nil {
+		return fmt.Errorf("mail to %s: %w", l.url.Host, err)
+	}
+	return nil
+}
+
+func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
+	conn, err := l.connectTo(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // ends whatever waits for the server
+	c, err := smtp.NewClient(conn, l.url.Hostname())
+	if err != nil {
+		return err
+	}
+	if err := c.Hello(ownName(conn)); err != nil {
+		return err
+	}
+	if err := l.introduce(c); err != nil {
+		return err
+	}
+	if err := c.Mail(l.from); err != nil {
+		return err
+	}
+	if err := l.address(c, o); err != nil {
+		return err
+	}
+	w, err := c.Data()
+	if err != nil {
+		return err
+	}
+	if _, err := w.Write(l.text(e)); err != nil {
+		return err
+	}
+	if err := w.Close(); err != nil {
+		return err
+	}
+	c.Quit() //nolint:errcheck // the server has the mail
+	return nil
+}
+
+// address says who gets the mail. It fails if nobody does: one whom the server refuses keeps it from no other.
+func (l letter) address(c *smtp.Client, o outlet) (err error) {
+	taken := false
+	for _, to := range l.to {
+		refused := c.Rcpt(to)
+		if refused == nil {
+			taken = true
+			continue
+		}
+		o.log.Warn("somebody gets no mail", "to", to, "err", refused)
+		if err == nil || isFinal(err) { // what may change is worth another try
+			err = refused
+		}
+	}
+	if taken {
+		return nil
+	}
+	return err
+}
+
+func isFinal(err error) bool {
+	var said *textproto.Error
+	return errors.As(err, &said) && said.Code >= 500
+}
+
+// ownName is what this machine calls itself: many servers refuse a name without a domain, and RFC 5321 has an address then.
+func ownName(conn net.Conn) string {
+	if host, err := os.Hostname(); err == nil && strings.Contains(host, ".") {
+		return host
+	}
+	own, err := netip.ParseAddrPort(conn.LocalAddr().String())
+	switch ip := own.Addr().Unmap().WithZone(""); {
+	case err != nil:
+		return "localhost"
+	case ip.Is4():
+		return "[" + ip.String() + "]"
+	default:
+		return "[IPv6:" + ip.String() + "]"
+	}
+}
+
+// mostTalk is what is heard of a server for one mail, certificates included. Its lines are kept in memory as a whole.
+const mostTalk = 1 << 20
+
+// brief is a connection of which no more than left bytes are read.
+type brief struct {
+	net.Conn
+	left int
+}
+
+// Read implements net.Conn.
+func (b *brief) Read(p []byte) (int, error) {
+	if b.left == 0 {
+		return 0, errors.New("the server talks too much")
+	}
+	n, err := b.Conn.Read(p[:min(len(p), b.left)])
+	b.left -= n
+	return n, err
+}
+
+func (l letter) connectTo(ctx context.Context, o outlet) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, l.connect)
+	defer cancel()
+	port := map[string]string{"smtp": "25", "smtps": "465"}[l.url.Scheme]
+	conn, err := o.dial(ctx, "tcp", net.JoinHostPort(l.url.Hostname(), cmp.Or(l.url.Port(), port)))
+	if err != nil {
+		return nil, err
+	}
+	conn = &brief{conn, mostTalk}
+	if l.url.Scheme == "smtp" {
+		return conn, nil
+	}
+	secured := tls.Client(conn, l.named())
+	if err := secured.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return secured, nil
+}
+
+func (l letter) named() *tls.Config {
+	c := l.tls()
+	c.ServerName = l.url.Hostname()
+	return c
+}
+
+// introduce makes the connection safe, where the server can, and logs in.
+func (l letter) introduce(c *smtp.Client) error {
+	user, password := l.login()
+	wanted, local := l.says("ssl"), isLocal(l.url.Hostname())
+	switch can, _ := c.Extension("STARTTLS"); {
+	case l.url.Scheme == "smtps": // it is
+	case can && (wanted || !local):
+		cfg := l.named()
+		// As mail servers do among themselves. Who is told a password has to prove its name.
+		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || !wanted && user == ""
+		if err := c.StartTLS(cfg); err != nil {
+			return err
+		}
+	case wanted:
+		return &refusal{err: errors.New("ssl was asked for, and the server has no STARTTLS"), final: true}
+	}
+	if user == "" {
+		return nil
+	}
+	if _, secured := c.TLSConnectionState(); !secured && !local {
+		return &refusal{err: errors.New("the server has no STARTTLS, and the password is not sent for all to read"), final: true}
+	}
+	if err := c.Auth(smtp.PlainAuth("", user, password, l.url.Hostname())); err != nil {
+		return fmt.Errorf("log in: %w", err)
+	}
+	return nil
+}
+
+// text is the mail. Nothing in an event can add a line to its head.
+func (l letter) text(e report.Event) []byte {
+	var b bytes.Buffer
+	line := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
+	subject := l.subject
+	if subject == "" {
+		first, _, _ := strings.Cut(e.Text, "\n")
+		subject = cut(fmt.Sprintf("%s on %s: %s", e.Kind, e.Node, strings.TrimSpace(first)), 120)
+	}
+	line("From", l.from)
+	line("To", strings.Join(l.to, ", "))
+	line("Subject", mime.QEncoding.Encode("utf-8", strings.Map(printable, subject)))
+	line("Date", e.At.Format(time.RFC1123Z))
+	line("Auto-Submitted", "auto-generated")
+	line("MIME-Version", "1.0")
+	line("Content-Type", "text/plain; charset=utf-8")
+	line("Content-Transfer-Encoding", "quoted-printable")
+	b.WriteString("\r\n")
+	w := quotedprintable.NewWriter(&b)
+	fmt.Fprintf(w, "%s\r\n\r\nnode: %s\r\nevent: %s\r\ntime: %s\r\n", e.Message(), e.Node, e.Kind, e.At.Format(time.RFC3339))
+	if e.Where != "" {
+		fmt.Fprintf(w, "rule: %s\r\n", e.Where)
+	}
+	if r := e.Request; r != nil {
+		fmt.Fprintf(w, "request: %s %s\r\nclient: %s\r\n", r.Method, r.URL, r.Client)
+	}
+	for _, f := range e.Stack {
+		fmt.Fprintf(w, "%s %s:%d\r\n", f.Function, f.File, f.Line)
+	}
+	w.Close()
+	return b.Bytes()
+}
+
+// isLocal is what smtp.PlainAuth takes for this machine.
+func isLocal(host string) bool { return host == "localhost" || host == "127.0.0.1" || host == "::1" }
+
+func printable(r rune) rune {
+	if r < ' ' || r == 0x7f {
+		return ' '
+	}
+	return r
+}

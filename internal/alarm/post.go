@@ -1,0 +1,207 @@
+package alarm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+)
+
+// request puts an event into an HTTP request.
+type request func(ctx context.Context, e report.Event) (*http.Request, error)
+
+// toHTTP is an address whose scheme may be the name of the action: "https://..." as "http:https://...".
+func toHTTP(scheme string, write func(t target, alarm string) request) func(string) (Spec, error) {
+	return func(args string) (Spec, error) {
+		if strings.HasPrefix(args, "//") {
+			args = scheme + ":" + args
+		}
+		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl") // the last one says nothing here
+		if err != nil {
+			return Spec{}, err
+		}
+		if t.url.Scheme != "http" && t.url.Scheme != "https" {
+			return Spec{}, errors.New("the address begins neither with http:// nor with https://")
+		}
+		if _, err := http.NewRequest(t.options["method"], "http://host", nil); err != nil {
+			return Spec{}, fmt.Errorf("%q is no method", t.options["method"])
+		}
+		_, password := t.login()
+		return t.poster(password, func(alarm string) request { return write(t, alarm) }), nil
+	}
+}
+
+// toURL is uWSGI's curl: it posts the message as it is, or sends it as mail.
+func toURL(args string) (Spec, error) {
+	address := strings.TrimPrefix(args, "url=")
+	if strings.HasPrefix(address, "smtp://") || strings.HasPrefix(address, "smtps://") {
+		return toMail("smtp")(args)
+	}
+	return toHTTP("http", postText)(args)
+}
+
+func toAirbrake(args string) (Spec, error) {
+	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl")
+	if err != nil {
+		return Spec{}, err
+	}
+	tracker, err := report.Airbrake(t.url.String(), t.options["apikey"], t.options["projectid"], t.options["env"])
+	if err != nil {
+		return Spec{}, err
+	}
+	return t.tracked(tracker, cmp.Or(t.options["apikey"], t.url.Query().Get("key"))), nil
+}
+
+func toSentry(args string) (Spec, error) {
+	t, err := parseTarget(args, "env")
+	if err != nil {
+		return Spec{}, err
+	}
+	tracker, err := report.Sentry(t.url.String(), t.options["env"])
+	if err != nil {
+		return Spec{}, err
+	}
+	return t.tracked(tracker, t.url.User.Username()), nil
+}
+
+func (t target) tracked(tracker *report.Tracker, key string) Spec {
+	s := t.poster(key, func(string) request { return tracker.Request })
+	s.On = Errors()
+	return s
+}
+
+// postText sends the message as curl does in uWSGI.
+func postText(t target, _ string) request {
+	return func(ctx context.Context, e report.Event) (*http.Request, error) {
+		return t.request(ctx, "application/x-www-form-urlencoded", []byte(e.Line()))
+	}
+}
+
+// postJSON sends all that is known.
+func postJSON(t target, alarm string) request {
+	return func(ctx context.Context, e report.Event) (*http.Request, error) {
+		body, err := json.Marshal(struct {
+			Alarm    string            `json:"alarm"`
+			Event    string            `json:"event"`
+			Level    report.Level      `json:"level"`
+			Text     string            `json:"text"`
+			Repeated int               `json:"repeated,omitempty"`
+			Node     string            `json:"node"`
+			Time     time.Time         `json:"time"`
+			Where    string            `json:"where,omitempty"`
+			Request  *report.Request   `json:"request,omitempty"`
+			Tags     map[string]string `json:"tags,omitempty"`
+			Stack    []report.Frame    `json:"stack,omitempty"`
+		}{alarm, e.Kind, e.Level, e.Message(), e.Repeated, e.Node, e.At, e.Where, e.Request, e.Tags, e.Stack})
+		if err != nil {
+			return nil, err
+		}
+		return t.request(ctx, "application/json", body)
+	}
+}
+
+func (t target) request(ctx context.Context, kind string, body []byte) (*http.Request, error) {
+	address := *t.url
+	address.User = nil
+	req, err := http.NewRequestWithContext(ctx, cmp.Or(t.options["method"], http.MethodPost), address.String(), bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", kind)
+	if user, password := t.login(); user != "" {
+		req.SetBasicAuth(user, password)
+	}
+	return req, nil
+}
+
+// poster is an alarm that sends HTTP requests. write makes them, for the alarm of a name.
+func (t target) poster(secret string, write func(alarm string) request) Spec {
+	return Spec{To: t.url.Host, secrets: []string{secret}, open: func(o outlet) tell {
+		client := t.client(o)
+		request := write(o.name)
+		return func(ctx context.Context, e report.Event) error {
+			req, err := request(ctx, e)
+			if err != nil {
+				return &refusal{err: err, final: true}
+			}
+			req.Header.Set("User-Agent", "cohort/"+e.Version)
+			return post(client, req)
+		}
+	}}
+}
+
+// client keeps no connection: alarms are rare.
+func (t target) client(o outlet) *http.Client {
+	return &http.Client{
+		Timeout:       t.timeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // most turn a POST into a GET
+		Transport: &http.Transport{
+			Proxy:             http.ProxyFromEnvironment,
+			DisableKeepAlives: true,
+			TLSClientConfig:   t.tls(),
+			DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				ctx, cancel := context.WithTimeout(ctx, t.connect)
+				defer cancel()
+				return o.dial(ctx, network, addr)
+			},
+		},
+	}
+}
+
+func (t target) tls() *tls.Config {
+	return &tls.Config{InsecureSkipVerify: t.says("ssl_insecure")} //nolint:gosec // asked for
+}
+
+// mostRead is what is read of an answer.
+const mostRead = 4 << 10
+
+// post sends a request and judges the answer.
+func post(client *http.Client, req *http.Request) error {
+	resp, err := client.Do(req)
+	if err != nil {
+		var told *url.Error
+		if errors.As(err, &told) { // it repeats the address, which may be a secret
+			err = told.Err
+		}
+		return fmt.Errorf("ask %s: %w", req.URL.Host, err)
+	}
+	defer resp.Body.Close()
+	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostRead)) // only to tell why
+	if resp.StatusCode/100 == 2 {
+		return nil
+	}
+	return &refusal{
+		err:   fmt.Errorf("%s answered %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(said)),
+		wait:  waitFor(resp.Header, time.Now()),
+		final: resp.StatusCode < 500 && resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusRequestTimeout,
+	}
+}
+
+// longestWait is the most that a server can have us wait.
+const longestWait = time.Hour
+
+// waitFor is how long a server wants to be left alone: Retry-After, or what Airbrake and Sentry have for it.
+func waitFor(h http.Header, now time.Time) time.Duration {
+	limit, _, _ := strings.Cut(h.Get("X-Sentry-Rate-Limits"), ":")
+	for _, text := range []string{h.Get("Retry-After"), h.Get("X-RateLimit-Delay"), limit} {
+		if n, err := strconv.ParseFloat(text, 64); err == nil && n > 0 {
+			return time.Duration(min(n, longestWait.Seconds()) * float64(time.Second))
+		}
+		if at, err := http.ParseTime(text); err == nil && at.After(now) {
+			return min(at.Sub(now), longestWait)
+		}
+	}
+	return 0
+}

@@ -1,0 +1,48 @@
+package alarm
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+)
+
+// What is raised when a number goes up and down, a look a second.
+func TestThresholds(t *testing.T) {
+	zero := int64(0)
+	for name, tt := range map[string]struct {
+		Threshold
+		numbers []int64 // below 0: there is none
+		want    string  // looks
+	}{
+		"once for each time that it comes there": {Threshold{}, []int64{1, 9, 10, 11, 10, 9, 10}, "2 6"},
+		"again as long as it stays":              {Threshold{Rate: 2 * time.Second}, []int64{10, 10, 10, 10, 10, 1}, "0 2 4"},
+		"set back":                               {Threshold{Reset: &zero}, []int64{10, 0, 10}, "0 2"},
+		"no such number":                         {Threshold{}, []int64{-1, 10, -1, 10}, "1 3"},
+	} {
+		tt.Metric, tt.Value, tt.Alarm = "hits", 10, "ops"
+		thresholds := Thresholds{All: []Threshold{tt.Threshold}}
+		now, raised, resets := time.Unix(1, 0), []string{}, 0
+		for i, is := range tt.numbers {
+			value := func(metric string) (int64, bool) { return is, is >= 0 && metric == "hits" }
+			raise := func(alarm string, e report.Event) {
+				raised = append(raised, fmt.Sprint(i))
+				if alarm != "ops" || e.Text != fmt.Sprintf("hits is %d, and the threshold is 10", is) {
+					t.Errorf("%s: %s is told %q", name, alarm, e.Text)
+				}
+			}
+			thresholds.Look(now, value, raise, func(_ string, to int64) {
+				resets++
+				if to != 0 {
+					t.Errorf("%s: set to %d", name, to)
+				}
+			})
+			now = now.Add(time.Second)
+		}
+		if got := strings.Join(raised, " "); got != tt.want || (resets > 0) != (tt.Reset != nil) {
+			t.Errorf("%s: raised at %s, and set %d times; want %s", name, got, resets, tt.want)
+		}
+	}
+}

@@ -1,0 +1,126 @@
+package alarm
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/memnet"
+)
+
+func TestMain(m *testing.M) {
+	for _, name := range []string{"HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy", "ALL_PROXY", "all_proxy"} {
+		os.Unsetenv(name) // there is none in a bubble
+	}
+	os.Exit(m.Run())
+}
+
+// pages is a log that can be read.
+type pages struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (p *pages) Write(line []byte) (int, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.b.Write(line)
+}
+
+func (p *pages) String() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.b.String()
+}
+
+// world is the alarms of a node, and an error tracker at 10.0.0.9, inside of a bubble.
+type world struct {
+	*System
+	t       *testing.T
+	net     *memnet.Net
+	tracker *tracker
+	said    pages        // the log
+	log     *slog.Logger // as the parts of a node have it
+	stop    func()
+}
+
+// config is the Config that lines of an ini come to.
+func parsed(t *testing.T, alarms ...string) (c Config) {
+	t.Helper()
+	for _, text := range alarms {
+		s, err := Parse(text)
+		if err != nil {
+			t.Fatalf("Parse(%q): %v", text, err)
+		}
+		c.Alarms = append(c.Alarms, s)
+	}
+	return c
+}
+
+// bubble runs a test in virtual time. Whatever it leaves behind is an error.
+func bubble(t *testing.T, cfg Config, f func(w *world)) {
+	t.Helper()
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{t: t, net: memnet.New(t), tracker: &tracker{began: time.Now()}}
+		own, there := w.net.Host("node", "10.0.0.1"), w.net.Host("tracker", "10.0.0.9")
+		listener, err := there.Listen(":80")
+		if err != nil {
+			t.Fatal(err)
+		}
+		server := &http.Server{Handler: w.tracker}
+		var running sync.WaitGroup
+		running.Go(func() { server.Serve(listener) }) //nolint:errcheck // it ends with the test
+		base := slog.New(slog.NewTextHandler(&w.said, nil))
+		w.System = New(cfg, Deps{
+			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},
+			Dial: func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
+		})
+		w.log = slog.New(w.Listen(base.Handler()))
+		ctx, cancel := context.WithCancel(t.Context())
+		ready := make(chan struct{})
+		running.Go(func() {
+			if err := w.Run(ctx, func() { close(ready) }, func() time.Duration { return 2 * time.Second }); err != nil {
+				t.Errorf("Run = %v", err)
+			}
+		})
+		<-ready
+		w.stop = sync.OnceFunc(func() {
+			cancel()
+			synctest.Wait()
+		})
+		defer running.Wait()
+		defer server.Close()
+		defer cancel()
+		f(w)
+	})
+}
+
+// lines are those of the log that have a text in them.
+func (w *world) lines(with string) (found []string) {
+	for line := range strings.Lines(w.said.String()) {
+		if strings.Contains(line, with) {
+			found = append(found, line)
+		}
+	}
+	return found
+}
+
+func (w *world) stats() Stats { return w.Status()[0].Stats }
+
+// an event as a proxy has it whose server is down.
+func badGateway() report.Event {
+	return report.Event{
+		Kind: ServerError, Text: "502 Bad Gateway: connect: connection refused", Where: "node.ini:7",
+		Request: &report.Request{Method: "GET", URL: "http://example.com/pay?token=abcdef", Client: "10.1.2.3", Header: map[string]string{"User-Agent": "curl/8", "Authorization": "Basic am9lOndlbGNvbWU="}},
+	}
+}

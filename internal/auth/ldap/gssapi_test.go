@@ -1,0 +1,89 @@
+//go:build processes
+
+package ldap
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/router"
+)
+
+// The account that searches logs in with a ticket: a real KDC gives it, and a real slapd takes it. Its users log in with
+// passwords as ever.
+func TestGSSAPI(t *testing.T) {
+	for _, enctype := range []string{"aes256-cts-hmac-sha1-96", "aes128-cts-hmac-sha256-128"} {
+		t.Run(enctype, func(t *testing.T) {
+			host, _ := os.Hostname() // as the server's configuration has it
+			kdc := testservers.StartKDC(t, enctype)
+			keys, own := kdc.Path("ldap.keytab"), kdc.Path("proxy.keytab")
+			kdc.Admin("addprinc -randkey ldap/"+host, "ktadd -k "+keys+" ldap/"+host, "addprinc -randkey proxy", "ktadd -k "+own+" proxy")
+			t.Setenv("KRB5_CONFIG", kdc.Path("krb5.conf"))
+			t.Setenv("KRB5_KTNAME", keys)
+			s := newServer(t, `authz-regexp "uid=([^,]*),.*cn=gssapi,cn=auth" "cn=$1,dc=example,dc=org"`)
+			before := now(t)
+			d := open(t, "url="+s.unix, testenv.Example(t, "auth.md", "sasl=gssapi", "web@EXAMPLE.ORG", "proxy@TEST.LOCAL", "/etc/cohort/web.keytab", own))
+			want(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+			want(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
+
+			kdc.Run("", "kinit", "-k", "-t", own, "proxy")
+			if out := kdc.Run("", "ldapwhoami", "-Q", "-Y", "GSSAPI", "-H", "ldapi://"+strings.ReplaceAll(strings.TrimPrefix(s.unix, "ldapi://"), "/", "%2F")); strings.TrimSpace(out) != "dn:"+proxy {
+				t.Errorf("with the same keytab ldapwhoami says %q", out)
+			}
+
+			// Its ticket is good for new connections while no KDC is there.
+			kdc.Stop()
+			d.pool.servers[0].leaveOut(net.ErrClosed)
+			recovers(t, d, 20*time.Second)
+			other := open(t, "url="+s.unix, "sasl=gssapi", "binddn=proxy", "keytab="+own)
+			if got := login(t, other, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "KDC") {
+				t.Errorf("without a KDC: %s, %q", got.Outcome, got.Reason)
+			}
+			kdc.Start()
+			recovers(t, other, 20*time.Second)
+
+			// The server has a new key, and our ticket is sealed with the old one.
+			kdc.Admin("ktadd -k " + keys + ".new ldap/" + host)
+			if err := os.Rename(keys+".new", keys); err != nil {
+				t.Fatal(err)
+			}
+			s.Kill()
+			s.start("/usr/sbin/slapd")
+			recovers(t, d, 20*time.Second)
+			other.Close()
+			leavesNothing(t, d, before)
+		})
+	}
+}
+
+func TestGSSAPIMistakes(t *testing.T) {
+	dir := t.TempDir()
+	conf, damaged, loose := filepath.Join(dir, "krb5.conf"), filepath.Join(dir, "damaged"), filepath.Join(dir, "loose")
+	os.WriteFile(conf, []byte("[libdefaults]\n"), 0o600)
+	os.WriteFile(damaged, []byte("\x05\x02\x00\x00\x00\x05abcde"), 0o600)
+	os.WriteFile(loose, []byte("\x05\x02"), 0o600)
+	os.Chmod(loose, 0o604)
+	t.Setenv("KRB5_CONFIG", conf)
+	for args, want := range map[string]string{
+		"sasl=gssapi":            "sasl=gssapi needs binddn=",
+		"sasl=gssapi;binddn=a@B": "needs binddn=, here a principal such as web@EXAMPLE.ORG, and keytab=",
+		"sasl=gssapi;binddn=a@B;bindpw=c;keytab=" + damaged: "and no password",
+		"keytab=" + damaged:                              "keytab= is for nothing else",
+		"sasl=gssapi;binddn=a;keytab=" + damaged:         "has no default_realm",
+		"sasl=gssapi;binddn=a@B;keytab=" + damaged:       "it is damaged",
+		"sasl=gssapi;binddn=a@B;keytab=" + loose:         "chmod o-rw",
+		"sasl=gssapi;binddn=a@B;keytab=" + dir + "/none": "no such file",
+	} {
+		_, err := New("R,url=ldap://localhost;basedn=dc=x;"+args, &router.Scope{Action: "ldapauth"})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("New(...%s) = %v, want ...%s", args, err, want)
+		}
+	}
+}

@@ -1,0 +1,34 @@
+//go:build processes
+
+package ldap
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// The example of docs/auth.md, with a dead server before the real one. The page's authority is one that the system trusts.
+func TestPageExample(t *testing.T) {
+	s := newServer(t)
+	file := filepath.Join(t.TempDir(), "ldap.secret")
+	if err := os.WriteFile(file, []byte("proxy;pw\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	args := strings.TrimPrefix(testenv.Example(t, "auth.md", "ldapauth:",
+		"ldaps://ldap1.example.org", "ldaps://127.0.0.1:1", "ldaps://ldap2.example.org", s.tls,
+		"ou=people,dc=example,dc=org", users, "cn=web,dc=example,dc=org", proxy, "/etc/cohort/ldap.secret", file), "ldapauth:")
+	a, err := New(args+";ca="+s.ca, &router.Scope{Action: "ldapauth"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := a.(*directory)
+	t.Cleanup(func() { d.Close() })
+	want(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+	want(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
+}

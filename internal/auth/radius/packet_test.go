@@ -1,0 +1,282 @@
+package radius
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/md5"
+	"encoding/binary"
+	"errors"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	codec "layeh.com/radius"
+	"layeh.com/radius/rfc2865"
+	"layeh.com/radius/rfc2869"
+	"layeh.com/radius/rfc3162"
+
+	"github.com/cohortd/cohort/internal/auth"
+)
+
+const secret = "testing-secret-of-24-byte"
+
+var here = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1}
+
+// attribute is one as it stands in a packet.
+func attribute(t codec.Type, value string) []byte {
+	return append([]byte{byte(t), byte(len(value) + 2)}, value...)
+}
+
+// respond is what a server that knows the secret answers to a request.
+func respond(request []byte, code codec.Code, signed bool, secret string, attributes ...[]byte) []byte {
+	b := slices.Concat([]byte{byte(code), request[1], 0, 0}, request[authenticator:headLength])
+	if signed {
+		b = append(b, attribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))...)
+	}
+	b = append(b, slices.Concat(attributes...)...)
+	binary.BigEndian.PutUint16(b[2:], uint16(len(b)))
+	if signed {
+		mac := hmac.New(md5.New, []byte(secret))
+		mac.Write(b)
+		copy(b[signature:], mac.Sum(nil))
+	}
+	return rehash(b, request, secret)
+}
+
+// signedTwice is an answer with two Message-Authenticators, of which the last is right.
+func signedTwice(request []byte) []byte {
+	zeros := attribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))
+	b := respond(request, codec.CodeAccessAccept, false, secret, zeros, zeros)
+	copy(b[authenticator:], request[authenticator:headLength])
+	mac := hmac.New(md5.New, []byte(secret))
+	mac.Write(b)
+	copy(b[len(b)-md5.Size:], mac.Sum(nil))
+	return rehash(b, request, secret)
+}
+
+// rehash gives the answer b the right Response Authenticator, in place.
+func rehash(b, request []byte, secret string) []byte {
+	sum := md5.Sum(slices.Concat(b[:authenticator], request[authenticator:headLength], b[headLength:], []byte(secret)))
+	copy(b[authenticator:], sum[:])
+	return b
+}
+
+func testBackend(t testing.TB, args string) *Backend {
+	t.Helper()
+	b, _, err := newBackend(args)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return b
+}
+
+func testRequest(t testing.TB, b *Backend) *request {
+	t.Helper()
+	q, err := b.login(auth.Credentials{User: "alice", Password: "wonderland", Remote: "192.0.2.1"}, 7, []byte(secret), here)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return q
+}
+
+// What is sent can be read by a server, and is signed before all else.
+func TestRequest(t *testing.T) {
+	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",nas_port=9,nas_id=me,called=front")
+	q := testRequest(t, b)
+	if got := codec.Type(q.wire[headLength]); got != rfc2869.MessageAuthenticator_Type {
+		t.Errorf("the first attribute is %d, want Message-Authenticator", got)
+	}
+	zeroed := slices.Clone(q.wire)
+	copy(zeroed[signature:], make([]byte, md5.Size))
+	mac := hmac.New(md5.New, []byte(secret))
+	mac.Write(zeroed)
+	if !hmac.Equal(mac.Sum(nil), q.wire[signature:signature+md5.Size]) {
+		t.Error("the Message-Authenticator is wrong")
+	}
+	attributes, err := codec.ParseAttributes(q.wire[headLength:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	for typ, want := range map[codec.Type]string{
+		rfc2865.UserName_Type: "alice", rfc2865.NASPort_Type: "\x00\x00\x00\x09", rfc2865.NASIPAddress_Type: "\x7f\x00\x00\x01",
+		rfc2865.NASIdentifier_Type: "me", rfc2865.CalledStationID_Type: "front", rfc2865.CallingStationID_Type: "192.0.2.1",
+	} {
+		if got := string(attributes.Get(typ)); got != want {
+			t.Errorf("attribute %d is %q, want %q", typ, got, want)
+		}
+	}
+	hidden := attributes.Get(rfc2865.UserPassword_Type)
+	if password, err := codec.UserPassword(hidden, []byte(secret), q.wire[authenticator:headLength]); err != nil || string(password) != "wonderland" {
+		t.Errorf("the password reads %q, %v", password, err)
+	}
+	six, err := newStatus(1, []byte(secret), &net.UDPAddr{IP: net.IPv6loopback})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if attributes, err := codec.ParseAttributes(six.wire[headLength:]); err != nil || string(attributes.Get(rfc3162.NASIPv6Address_Type)) != string(net.IPv6loopback) {
+		t.Errorf("from an IPv6 address: %v, %v", attributes, err)
+	}
+	if again := testRequest(t, b); bytes.Equal(again.wire[authenticator:headLength], q.wire[authenticator:headLength]) {
+		t.Error("two requests have the same Request Authenticator")
+	}
+}
+
+func TestJudge(t *testing.T) {
+	q := testRequest(t, testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret))
+	group := attribute(rfc2865.Class_Type, "staff")
+	signature := attribute(rfc2869.MessageAuthenticator_Type, strings.Repeat("\x01", md5.Size))
+	answer := func(signed bool) []byte { return respond(q.wire, codec.CodeAccessAccept, signed, secret, group) }
+	for name, tt := range map[string]struct {
+		packet       []byte
+		need, anyway error // with needSigned, and without
+	}{
+		"signed":                  {answer(true), nil, nil},
+		"unsigned":                {answer(false), errUnsigned, nil},
+		"padding behind":          {append(answer(true), 0, 1, 2), nil, nil},
+		"nothing":                 {nil, errShort, errShort},
+		"cut":                     {answer(true)[:30], errShort, errShort},
+		"length below the head":   {rehash(append([]byte{2, 7, 0, 19}, make([]byte, 16)...), q.wire, secret), errShort, errShort},
+		"length beyond all":       {append([]byte{2, 7, 255, 255}, make([]byte, 70000)...), errShort, errShort},
+		"another identifier":      {rehash(func() []byte { b := answer(true); b[1]++; return b }(), q.wire, secret), errStray, errStray},
+		"another secret":          {respond(q.wire, codec.CodeAccessAccept, true, "other"), errForged, errForged},
+		"code changed":            {func() []byte { b := answer(true); b[0] = 3; return b }(), errForged, errForged},
+		"code changed and hashed": {rehash(func() []byte { b := answer(true); b[0] = 3; return b }(), q.wire, secret), errSignature, errSignature},
+		"signature changed":       {respond(q.wire, codec.CodeAccessAccept, false, secret, signature), errSignature, errSignature},
+		"two signatures":          {signedTwice(q.wire), errSignature, errSignature},
+		"short signature":         {respond(q.wire, codec.CodeAccessAccept, false, secret, attribute(rfc2869.MessageAuthenticator_Type, "x")), errSignature, errSignature},
+		"attribute of no length":  {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 0}), errMalformed, errMalformed},
+		"attribute beyond":        {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 9, 1}), errMalformed, errMalformed},
+		"another kind":            {respond(q.wire, 11, true, secret), nil, nil}, // Access-Challenge
+		"accounting":              {respond(q.wire, codec.CodeAccountingResponse, true, secret), errCode, errCode},
+	} {
+		for _, c := range []struct {
+			need bool
+			want error
+		}{{true, tt.need}, {false, tt.anyway}} {
+			if _, err := q.judge(tt.packet, c.need); !errors.Is(err, c.want) {
+				t.Errorf("%s, signature needed %v: judge = %v, want %v", name, c.need, err, c.want)
+			}
+		}
+	}
+	if a, err := q.judge(answer(true), true); err != nil || !a.signed || a.Code != codec.CodeAccessAccept || !slices.Equal(a.all(rfc2865.Class_Type), []string{"staff"}) {
+		t.Errorf("judge = %+v, %v", a, err)
+	}
+}
+
+// No bit of an answer can be changed on the way.
+func TestEachBitCounts(t *testing.T) {
+	q := testRequest(t, testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret))
+	good := respond(q.wire, codec.CodeAccessReject, true, secret, attribute(rfc2865.Class_Type, "staff"))
+	for bit := range len(good) * 8 {
+		bad := slices.Clone(good)
+		bad[bit/8] ^= 1 << (bit % 8)
+		if _, err := q.judge(bad, true); err == nil {
+			t.Errorf("an answer with bit %d of byte %d changed counts", bit%8, bit/8)
+		}
+	}
+}
+
+func TestUnfit(t *testing.T) {
+	long := func(n int) string { return strings.Repeat("x", n) }
+	for _, tt := range []struct {
+		proto, user, password string
+		fit                   bool
+	}{
+		{"pap", "alice", "x", true},
+		{"pap", "alice", "", false},
+		{"pap", "", "x", false},
+		{"pap", long(253), long(128), true},
+		{"pap", long(254), "x", false},
+		{"pap", "alice", long(129), false},
+		{"pap", "alice", "\xff", true},
+		{"pap", "alice\x00", "x", false},
+		{"pap", "alice", "x\n", false},
+		{"chap", "alice", long(129), true},
+		{"mschapv2", "alice", long(257), false},
+		{"mschapv2", "alice", "\xff", false},
+		{"mschapv2", "alic\xff", "x", false},
+	} {
+		if why := protocols[tt.proto].unfit(tt.user, tt.password); (why == "") != tt.fit {
+			t.Errorf("%s of %.20q, %.20q is unfit because %q, want fit %v", tt.proto, tt.user, tt.password, why, tt.fit)
+		}
+	}
+}
+
+// An accepted user's groups are text that nothing else can be mistaken for.
+func TestAccepted(t *testing.T) {
+	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",groups=class|filter-id")
+	q := testRequest(t, b)
+	a, err := q.judge(respond(q.wire, codec.CodeAccessAccept, true, secret,
+		attribute(rfc2865.FilterID_Type, "admins"), attribute(rfc2865.Class_Type, "staff"), attribute(rfc2865.Class_Type, "a,admins"),
+		attribute(rfc2865.Class_Type, "x\r\ny"), attribute(rfc2865.Class_Type, "\xff\xfe"), attribute(rfc2865.Class_Type, ""),
+		attribute(rfc2865.UserName_Type, "Alice"), attribute(rfc2865.SessionTimeout_Type, "\x00\x00\x00\x0a")), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := b.accepted("alice", a)
+	if r.Outcome != auth.Accept || r.User != "Alice" || !slices.Equal(r.Groups, []string{"staff", "admins"}) {
+		t.Errorf("accepted = %+v", r)
+	}
+	if left := time.Until(r.Until); left <= 9*time.Second || left > 10*time.Second {
+		t.Errorf("it is remembered for %v, want 10s", left)
+	}
+}
+
+// Whatever answers are made of, and whoever made them, nothing panics, and none counts that has no signature.
+func FuzzAnswer(f *testing.F) {
+	b, _, err := newBackend("realm=R,server=127.0.0.1:1812,proto=mschapv2,groups=class|filter-id,secret=" + secret)
+	if err != nil {
+		f.Fatal(err)
+	}
+	q := testRequest(f, b)
+	f.Add(byte(2), true, true, attribute(rfc2865.Class_Type, "staff"))
+	f.Add(byte(2), true, false, attribute(rfc2865.VendorSpecific_Type, "\x00\x00\x01\x37\x1a\x2d\x01S=0123456789012345678901234567890123456789"))
+	f.Add(byte(11), true, true, attribute(rfc2865.State_Type, ""))
+	f.Add(byte(3), true, true, []byte{25, 1, 0})
+	f.Add(byte(2), false, false, q.wire)
+	f.Fuzz(func(t *testing.T, code byte, made, signed bool, data []byte) {
+		packet := data
+		if made {
+			packet = respond(q.wire, codec.Code(code), signed, secret, data)
+		}
+		a, err := q.judge(packet, true)
+		if err != nil {
+			return
+		}
+		if !made || !signed {
+			t.Fatalf("the answer %x counts", packet)
+		}
+		if a.Code == codec.CodeAccessAccept && q.proven(a.Packet) == nil {
+			t.Fatalf("the answer %x proves a password", packet)
+		}
+		for _, group := range b.accepted("alice", a).Groups {
+			if !isName(group) || strings.Contains(group, ",") {
+				t.Fatalf("a group is %q", group)
+			}
+		}
+	})
+}
+
+// The packets of a stream are found again, however they come, and a wrong length ends it.
+func FuzzFramed(f *testing.F) {
+	f.Add([]byte{2, 0, 0, 20})
+	f.Add(slices.Concat([]byte{2, 0, 0, 20}, make([]byte, 16), []byte{3, 1, 0, 21}, make([]byte, 17)))
+	f.Add([]byte{2, 0, 0, 19, 0})
+	f.Fuzz(func(t *testing.T, stream []byte) {
+		r := bytes.NewReader(stream)
+		buf := make([]byte, mostLength)
+		for {
+			start := len(stream) - r.Len()
+			packet, err := framed(r, buf)
+			if err != nil {
+				return
+			}
+			if len(packet) < headLength || !bytes.Equal(packet, stream[start:start+len(packet)]) {
+				t.Fatalf("at %d of %x is %x", start, stream, packet)
+			}
+		}
+	})
+}

@@ -1,0 +1,315 @@
+//go:build processes
+
+package spnego
+
+import (
+	"io"
+	"log/slog"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/router"
+)
+
+const aes256 = "aes256-cts-hmac-sha1-96"
+
+// serve serves rules: those given, and one that says who the client is. It gives http://localhost:PORT.
+func serve(t testing.TB, actions ...string) string {
+	t.Helper()
+	stack := auth.New(auth.Config{})
+	t.Cleanup(func() { stack.Close() })
+	var rules []router.Rule
+	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER} ${AUTH_TYPE} ${HTTP_AUTHORIZATION}]", "break:") {
+		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+	}
+	site, err := router.Compile(rules, router.Core().With(Menu(stack, nil, nil)), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := httptest.NewServer(site)
+	t.Cleanup(s.Close)
+	return strings.Replace(s.URL, "127.0.0.1", "localhost", 1)
+}
+
+// strict is a client that is content only when the server has shown what it must. Its arguments are an URL, the
+// service, the mechanism of its tokens (for SPNEGO with those to negotiate, in this order, such as spnego+ntlm+krb5)
+// and the flags that it asks for.
+const strict = `
+import base64, http.client, sys, urllib.parse
+import gssapi
+from gssapi.raw import RequirementFlag as F
+
+url, service, mechs, flags = urllib.parse.urlsplit(sys.argv[1]), sys.argv[2], sys.argv[3].split("+"), sys.argv[4:]
+known = {"spnego": "1.3.6.1.5.5.2", "krb5": "1.2.840.113554.1.2.2", "ntlm": "1.3.6.1.4.1.311.2.2.10"}
+mechs = [gssapi.OID.from_int_seq(known[m]) for m in mechs]
+creds = None
+if len(mechs) > 1:
+    creds = gssapi.raw.acquire_cred(None, mechs=mechs, usage="initiate").creds
+    gssapi.raw.set_neg_mechs(creds, mechs[1:])
+    creds = gssapi.Credentials(base=creds)
+wanted = [getattr(F, f) for f in flags]
+ctx = gssapi.SecurityContext(name=gssapi.Name(service, gssapi.NameType.hostbased_service), mech=mechs[0], creds=creds, flags=wanted, usage="initiate")
+conn, token = http.client.HTTPConnection(url.netloc), ctx.step()
+for leg in range(5):
+    conn.request("GET", url.path or "/", headers={"Authorization": "Negotiate " + base64.b64encode(token).decode()})
+    answer = conn.getresponse()
+    said, body = answer.getheader("WWW-Authenticate", ""), answer.read().decode()
+    print(answer.status, body.strip())
+    if not said.startswith("Negotiate "):
+        break
+    token = ctx.step(base64.b64decode(said[10:]))
+    if ctx.complete or not token:
+        break
+print("not complete" if not ctx.complete else "mutual" if F.mutual_authentication in ctx.actual_flags else "one-sided")
+`
+
+func python(t testing.TB) string {
+	t.Helper()
+	const program = "/usr/bin/python3" // for which Debian has gssapi
+	if exec.Command(program, "-c", "import gssapi").Run() != nil {
+		testenv.Missing(t, "not installed: python3-gssapi; make tools installs it")
+	}
+	return program
+}
+
+// kdc is a real one, with clients of its users.
+type kdc struct {
+	*testservers.KDC
+	t testing.TB
+}
+
+func startKDC(t testing.TB, enctype string) *kdc {
+	t.Helper()
+	return &kdc{testservers.StartKDC(t, enctype), t}
+}
+
+// strictly asks as the strict client, and gives what it says.
+func (k *kdc) strictly(url string, args ...string) string {
+	k.t.Helper()
+	script := k.Path("strict.py")
+	for path, text := range map[string]string{script: strict, k.Path("ntlm"): "TEST:alice:wonderland\n"} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			k.t.Fatal(err)
+		}
+	}
+	cmd := exec.Command(python(k.t), append([]string{script, url}, args...)...)
+	cmd.Env = append(k.Env, "NTLM_USER_FILE="+k.Path("ntlm"))
+	out, _ := cmd.CombinedOutput() // the test sees what it says
+	return strings.Join(strings.Fields(string(out)), " ")
+}
+
+func (k *kdc) curl(args ...string) string {
+	k.t.Helper()
+	return k.Run("", "curl", append([]string{"-sS", "-i", "--negotiate", "-u", ":"}, args...)...)
+}
+
+const (
+	alice      = "200 [alice@TEST.LOCAL Negotiate ]"
+	turnedAway = "401 Unauthorized"
+)
+
+// With each encryption type, and with each way to wrap a ticket, real clients get in, and are content.
+func TestRealClients(t *testing.T) {
+	for _, enctype := range []string{aes256, "aes128-cts-hmac-sha1-96", "aes256-cts-hmac-sha384-192", "aes128-cts-hmac-sha256-128"} {
+		k := startKDC(t, enctype)
+		url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
+		if got := k.curl(url); !strings.Contains(got, "200 OK") || !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || !strings.Contains(got, "Www-Authenticate: Negotiate oY") {
+			t.Errorf("%s: curl gets %s", enctype, got)
+		}
+		for _, tt := range []struct {
+			mechs string
+			flags []string
+			want  string
+		}{
+			{"spnego", []string{"mutual_authentication"}, alice + " mutual"},
+			{"spnego", []string{"mutual_authentication", "replay_detection", "out_of_sequence_detection", "integrity"}, alice + " mutual"},
+			{"spnego", []string{"integrity"}, alice + " one-sided"},
+			{"krb5", []string{"mutual_authentication"}, alice + " mutual"},
+			{"krb5", []string{"integrity"}, alice + " one-sided"},
+			{"spnego", []string{"mutual_authentication", "delegate_to_peer"}, alice + " mutual"},
+		} {
+			if got := k.strictly(url, append([]string{"HTTP@localhost", tt.mechs}, tt.flags...)...); got != tt.want {
+				t.Errorf("%s, %s with %q: the client says %s, want %s", enctype, tt.mechs, tt.flags, got, tt.want)
+			}
+		}
+	}
+}
+
+// watched counts how many PACs are looked at.
+type watched struct {
+	gokrb5
+	pacs *atomic.Int32
+}
+
+func (w watched) checksum(k key, usage uint32, text []byte) ([]byte, error) {
+	if usage == usagePAC {
+		w.pacs.Add(1)
+	}
+	return w.gokrb5.checksum(k, usage, text)
+}
+
+// The KDC of MIT signs a PAC too, which tells of no groups.
+func TestRealPAC(t *testing.T) {
+	for _, enctype := range []string{aes256, "aes128-cts-hmac-sha1-96", "aes256-cts-hmac-sha384-192", "aes128-cts-hmac-sha256-128"} {
+		k := startKDC(t, enctype)
+		b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+k.Path("http.keytab"), NewMemory(), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pacs := new(atomic.Int32)
+		b.lib = watched{pacs: pacs}
+		stack := auth.New(auth.Config{})
+		menu := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) { return b, nil }})
+		s := httptest.NewServer(site(t, stack, menu, "spnego:"))
+		defer s.Close()
+		if got := k.curl(strings.Replace(s.URL, "127.0.0.1", "localhost", 1)); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || pacs.Load() != 1 {
+			t.Errorf("%s: curl gets %s, and %d PACs were looked at, want alice by one", enctype, got, pacs.Load())
+		}
+	}
+}
+
+// Once in, a browser needs no ticket any more. This machine is as good as TLS.
+func TestRealCookie(t *testing.T) {
+	k := startKDC(t, aes256)
+	url := serve(t, "spnego:HTTP@localhost,cookie=600,keytab="+k.Path("http.keytab"))
+	jar := filepath.Join(t.TempDir(), "jar")
+	if got := k.curl("-c", jar, url); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") {
+		t.Fatalf("with a ticket curl gets %s", got)
+	}
+	for want, args := range map[string][]string{"[alice@TEST.LOCAL Negotiate ]": {"-b", jar}, "Unauthorized": nil} {
+		if got := k.Run("", "curl", append(args, "-sS", url)...); got != want {
+			t.Errorf("curl %q gets %s, want %s", args, got, want)
+		}
+	}
+}
+
+// What a real client of NTLM sends is refused; one that would rather have NTLM is led to Kerberos, and believes
+// that nobody changed its list.
+func TestRealNTLM(t *testing.T) {
+	k := startKDC(t, aes256)
+	needNTLM(t)
+	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
+	for _, tt := range []struct {
+		mechs string
+		flags string
+		want  string
+	}{
+		{"ntlm", "integrity", turnedAway + " not complete"},
+		{"spnego+ntlm", "integrity", turnedAway + " not complete"},
+		{"spnego+krb5+ntlm", "mutual_authentication", alice + " mutual"},
+		{"spnego+ntlm+krb5", "mutual_authentication", turnedAway + " " + alice + " mutual"},
+		{"spnego+ntlm+krb5", "integrity", turnedAway + " " + alice + " one-sided"},
+	} {
+		if got := k.strictly(url, "HTTP@localhost", tt.mechs, tt.flags); got != tt.want {
+			t.Errorf("%s with %s: the client says %s, want %s", tt.mechs, tt.flags, got, tt.want)
+		}
+	}
+}
+
+func needNTLM(t *testing.T) {
+	t.Helper()
+	const asks = "import gssapi; print([m.dotted_form for m in gssapi.raw.indicate_mechs()])"
+	out, err := exec.Command(python(t), "-c", asks).Output()
+	if err != nil || !strings.Contains(string(out), "1.3.6.1.4.1.311.2.2.10") {
+		testenv.Missing(t, "not installed: gss-ntlmssp; make tools installs it")
+	}
+}
+
+// Keys of RC4 count where the rule says so.
+func TestRealRC4(t *testing.T) {
+	k := startKDC(t, aes256+" arcfour-hmac")
+	os.Remove(k.Path("http.keytab"))
+	k.Admin("ktadd -k " + k.Path("http.keytab") + " -e arcfour-hmac:normal HTTP/localhost")
+	_, err := newBackend("HTTP@localhost,keytab="+k.Path("http.keytab"), NewMemory(), nil)
+	if err == nil || !strings.Contains(err.Error(), "rc4-hmac is too weak") {
+		t.Errorf("a keytab of RC4 gives %v", err)
+	}
+	url := serve(t, "spnego:HTTP@localhost,weak=rc4,keytab="+k.Path("http.keytab"))
+	for _, mechs := range []string{"spnego", "krb5"} {
+		if got := k.strictly(url, "HTTP@localhost", mechs, "mutual_authentication"); got != alice+" mutual" {
+			t.Errorf("weak=rc4, %s: the client says %s", mechs, got)
+		}
+	}
+}
+
+// Whoever has a ticket gets in while there is no KDC: it is never asked.
+func TestWithoutKDC(t *testing.T) {
+	k := startKDC(t, aes256)
+	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
+	k.Run("", "kvno", "HTTP/localhost@TEST.LOCAL")
+	k.Stop()
+	for range 3 {
+		if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
+			t.Errorf("without a KDC the client says %s", got)
+		}
+	}
+}
+
+// A ticket for another service is refused, though its key is in the same keytab.
+func TestRealOtherService(t *testing.T) {
+	k := startKDC(t, aes256)
+	keytab := ",keytab=" + k.Path("http.keytab")
+	url := serve(t, "spnego:HTTP@localhost"+keytab)
+	for service, want := range map[string]string{"HTTP@localhost": alice + " mutual", "HTTP@127.0.0.1": turnedAway + " not complete"} {
+		if got := k.strictly(url, service, "spnego", "mutual_authentication"); got != want {
+			t.Errorf("with a ticket for %s the client says %s, want %s", service, got, want)
+		}
+	}
+	url = serve(t, "spnego:HTTP"+keytab)
+	if got := k.strictly(url, "HTTP@127.0.0.1", "spnego", "mutual_authentication"); got != alice+" mutual" {
+		t.Errorf("where every host counts the client says %s", got)
+	}
+}
+
+// While the service's key changes nobody who has a ticket is kept out: ktadd leaves the old key in the keytab.
+func TestRotation(t *testing.T) {
+	k := startKDC(t, aes256)
+	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
+	check := func(when string) {
+		t.Helper()
+		if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
+			t.Errorf("%s the client says %s", when, got)
+		}
+	}
+	check("with the first key")
+	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
+	check("with a ticket for the first key")
+	k.Login("bob", "builder")
+	k.Login("alice", "wonderland")
+	check("with a ticket for the second key")
+	k.Admin("cpw -randkey HTTP/localhost")
+	k.Login("alice", "wonderland")
+	if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != turnedAway+" not complete" {
+		t.Errorf("with a key that is not in the keytab the client says %s", got)
+	}
+	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
+	k.Login("alice", "wonderland")
+	check("with the fourth key")
+}
+
+// What curl sends counts once.
+func TestRealReplay(t *testing.T) {
+	k := startKDC(t, aes256)
+	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
+	said := k.curl("-v", url)
+	_, rest, _ := strings.Cut(said, "> Authorization: Negotiate ")
+	token, _, _ := strings.Cut(rest, "\n")
+	if !strings.Contains(said, "200 OK") || len(token) < 100 {
+		t.Fatalf("curl says %s", said)
+	}
+	again := k.Run("", "curl", "-sS", "-i", "-H", "Authorization: Negotiate "+strings.TrimSpace(token), url)
+	if !strings.Contains(again, " 401 ") || strings.Contains(again, "alice") {
+		t.Errorf("the second time it is answered %s", again)
+	}
+	if got := k.curl(url); !strings.Contains(got, "200 OK") {
+		t.Errorf("the next time curl gets %s", got)
+	}
+}

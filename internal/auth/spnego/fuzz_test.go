@@ -1,0 +1,125 @@
+package spnego
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/jcmturner/gokrb5/v8/messages"
+
+	"github.com/cohortd/cohort/internal/auth"
+)
+
+// panicSeeds made gokrb5's own reader panic: a list without mechanisms, and ciphers shorter than their checksum.
+func panicSeeds(t testing.TB) [][]byte {
+	short := func(change func(*messages.APReq)) []byte {
+		return forge(t, func(f *forged) { f.change = change }).spnego()
+	}
+	return [][]byte{
+		initToken(t, nil, []byte("x"), nil),
+		initToken(t, nil, forge(t).krb5(), nil),
+		short(func(m *messages.APReq) { m.Ticket.EncPart.Cipher = []byte("short") }),
+		short(func(m *messages.APReq) { m.Ticket.EncPart.Cipher = nil }),
+		short(func(m *messages.APReq) { m.EncryptedAuthenticator.Cipher = []byte("short") }),
+		short(func(m *messages.APReq) { m.Ticket.SName.NameString = nil }),
+	}
+}
+
+// Whatever a stranger sends, nothing panics, and nobody becomes anybody but who the ticket says.
+func FuzzToken(f *testing.F) {
+	for _, token := range panicSeeds(f) {
+		f.Add(token)
+	}
+	alice := forge(f)
+	for _, token := range [][]byte{
+		alice.spnego(), alice.krb5(), initToken(f, []oid{oidWindows, oidKerberos}, alice.krb5(), []byte("mic")),
+		initToken(f, []oid{oidNTLM, oidKerberos}, []byte("NTLMSSP\x00\x01"), nil), must(resp(1, oidKerberos, alice.krb5(), []byte("mic"))),
+	} {
+		f.Add(token)
+	}
+	b := backend(f, "HTTP@localhost")
+	f.Fuzz(func(t *testing.T, token []byte) {
+		switch got := present(t, b, token); {
+		case got.Outcome == auth.Accept && got.User != "alice@TEST.LOCAL":
+			t.Errorf("%x gives %+v", token, got)
+		case got.Outcome != auth.Accept && got.User != "", got.Outcome == auth.Reject && got.Answer != "", got.Outcome == auth.Unavailable:
+			t.Errorf("%x gives %+v", token, got)
+		}
+	})
+}
+
+// What stands inside of a seal comes from the KDC or from clients with a ticket, and is no more trusted.
+func FuzzSealed(f *testing.F) {
+	alice := forge(f)
+	key := key{18, alice.grant.Key.KeyValue}
+	for _, s := range []struct {
+		usage uint32
+		what  func(apReq) sealed
+		key   []byte
+	}{
+		{usageTicket, func(m apReq) sealed { return m.ticket }, alice.key.KeyValue},
+		{usageAuthenticator, func(m apReq) sealed { return m.authenticator }, key.value},
+	} {
+		m := must(parseAPReq(alice.apReq()))
+		key.value = s.key
+		f.Add(must(gokrb5{}.open(key, s.usage, s.what(m).cipher)))
+	}
+	f.Fuzz(func(t *testing.T, plain []byte) {
+		if g, err := parseGrant(plain); err == nil && g.end.IsZero() {
+			t.Errorf("%x is a ticket without an end", plain)
+		}
+		if a, err := parseAuthenticator(plain); err == nil && (a.seconds.IsZero() || a.micros < 0 || a.micros >= 1e6) {
+			t.Errorf("%x is made at no time: %+v", plain, a)
+		}
+	})
+}
+
+func FuzzKeytab(f *testing.F) {
+	f.Add(append([]byte{5, 2}, rawEntry(7, nil)...))
+	f.Add(append([]byte{5, 2}, rawEntry(7, []byte{0, 0, 1, 7})...))
+	f.Add([]byte{5, 2, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0})
+	f.Fuzz(func(t *testing.T, text []byte) {
+		all, err := parseKeytab(text)
+		for _, k := range all {
+			if len(k.key.value) > len(text) || err != nil {
+				t.Errorf("%x gives %+v, %v", text, all, err)
+			}
+		}
+	})
+}
+
+// Each byte of a token must be there, and each bit counts, but for 48 that nobody signs: 31 of the options, of
+// which only user to user would keep out, the type of the service's name, the version of the session key, and the
+// one by which Windows' name of Kerberos differs. None of them makes somebody else of the client.
+func TestMangled(t *testing.T) {
+	b := backend(t, "HTTP@localhost")
+	token := forge(t, func(f *forged) { f.proof.Cksum = contextSum(0) }).krb5()
+	present := func(token []byte) auth.Result {
+		b.replays = NewMemory()
+		return present(t, b, token)
+	}
+	if got := present(token); got.Outcome != auth.Accept {
+		t.Fatal(got)
+	}
+	for n := range token {
+		if got := present(token[:n]); got.Outcome != auth.Reject {
+			t.Errorf("the first %d of %d bytes are %+v", n, len(token), got)
+		}
+	}
+	unsigned := 0
+	for i := range token {
+		for bit := range 8 {
+			other := bytes.Clone(token)
+			other[i] ^= 1 << bit
+			got := present(other)
+			if got.Outcome == auth.Accept {
+				unsigned++
+			}
+			if got.Outcome == auth.Unavailable || got.Outcome == auth.Accept && got.User != "alice@TEST.LOCAL" {
+				t.Errorf("bit %d of byte %d of %x changed, it is %+v", bit, i, token, got)
+			}
+		}
+	}
+	if unsigned != 31+8+8+1 {
+		t.Errorf("%d bits can be changed, want 48", unsigned)
+	}
+}

@@ -1,0 +1,175 @@
+package spnego
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/auth"
+)
+
+// rawEntry is an entry as bytes, with or without the long version.
+func rawEntry(short uint8, long []byte) []byte {
+	entry := []byte("\x00\x02\x00\x01R\x00\x04HTTP\x00\x01h\x00\x00\x00\x01\x00\x00\x00\x00")
+	entry = append(entry, short)
+	entry = append(entry, "\x00\x11\x00\x10kkkkkkkkkkkkkkkk"...)
+	entry = append(entry, long...)
+	return append(binary.BigEndian.AppendUint32(nil, uint32(len(entry))), entry...)
+}
+
+func TestParseKeytab(t *testing.T) {
+	head := []byte{5, 2}
+	hole := append([]byte{0xff, 0xff, 0xff, 0xfb}, "gone!"...)
+	one := keytabKey{realm: "R", name: []string{"HTTP", "h"}, version: 7, key: key{17, bytes.Repeat([]byte("k"), 16)}}
+	long := one
+	long.version = 263
+	join := func(parts ...[]byte) []byte { return bytes.Join(append([][]byte{head}, parts...), nil) }
+	for name, tt := range map[string]struct {
+		text []byte
+		want []keytabKey
+		bad  bool
+	}{
+		"empty":                 {text: head},
+		"one":                   {text: join(rawEntry(7, nil)), want: []keytabKey{one}},
+		"a long version":        {text: join(rawEntry(7, []byte{0, 0, 1, 7})), want: []keytabKey{long}},
+		"a long version of 0":   {text: join(rawEntry(7, []byte{0, 0, 0, 0})), want: []keytabKey{one}},
+		"flags behind":          {text: join(rawEntry(7, []byte{0, 0, 1, 7, 0, 0, 0, 0})), want: []keytabKey{long}},
+		"a hole":                {text: join(hole, rawEntry(7, nil), hole), want: []keytabKey{one}},
+		"a hole to the end":     {text: join(rawEntry(7, nil), []byte{0xff, 0xff, 0, 0, 1}), want: []keytabKey{one}},
+		"one that is written":   {text: join(rawEntry(7, nil), []byte{0, 0, 0, 0}, rawEntry(8, nil)), want: []keytabKey{one}},
+		"nothing":               {bad: true},
+		"another format":        {text: []byte{5, 1}, bad: true},
+		"no keytab":             {text: []byte("# comment"), bad: true},
+		"a length cut":          {text: join([]byte{0, 0}), bad: true},
+		"an entry cut":          {text: join(rawEntry(7, nil)[:30]), bad: true},
+		"a key cut":             {text: join([]byte{0, 0, 0, 4, 0, 2, 0, 9}), bad: true},
+		"a name cut":            {text: join([]byte{0, 0, 0, 5, 0, 9, 0, 1, 'R'}), bad: true},
+		"a length beyond":       {text: join([]byte{0x7f, 0xff, 0xff, 0xff}), bad: true},
+		"the smallest of holes": {text: join([]byte{0x80, 0, 0, 0}, rawEntry(7, nil))},
+	} {
+		got, err := parseKeytab(tt.text)
+		if !reflect.DeepEqual(got, tt.want) || (err != nil) != tt.bad {
+			t.Errorf("%s: parseKeytab = %+v, %v, want %+v", name, got, err, tt.want)
+		}
+	}
+}
+
+// What is wrong with a keytab is said at the start, and nothing of its keys.
+func TestKeytabAtTheStart(t *testing.T) {
+	weak, other, short := good, good, good
+	weak.enctype, other.service, short.service = 23, "HTTP/other", "HTTP"
+	for name, tt := range map[string]struct {
+		entries []entry
+		mode    os.FileMode
+		args    string
+		want    string
+	}{
+		"good":                    {entries: []entry{good}},
+		"read by its group":       {entries: []entry{good}, mode: 0o640},
+		"read by everybody":       {entries: []entry{good}, mode: 0o604, want: "can be read or written by everybody, who can then make tickets: chmod o-rw"},
+		"written by everybody":    {entries: []entry{good}, mode: 0o602, want: "can be read or written by everybody"},
+		"without the service":     {entries: []entry{other, short}, want: `has no key for HTTP/localhost; it has keys for ["HTTP/other@TEST.LOCAL" "HTTP@TEST.LOCAL"]`},
+		"any host":                {entries: []entry{other}, args: "HTTP"},
+		"without any host":        {entries: []entry{short}, args: "HTTP", want: "has no key for HTTP/any host"},
+		"with weak keys":          {entries: []entry{weak}, want: "no key for HTTP/localhost counts: rc4-hmac is too weak, and the rule has no weak=rc4"},
+		"with weak keys, allowed": {entries: []entry{weak}, args: "HTTP@localhost,weak=rc4"},
+		"of another service":      {entries: []entry{good}, args: "imap@localhost", want: "has no key for imap/localhost"},
+	} {
+		path := writeKeytab(t, tt.entries...)
+		if tt.mode != 0 {
+			if err := os.Chmod(path, tt.mode); err != nil {
+				t.Fatal(err)
+			}
+		}
+		args := tt.args
+		if args == "" {
+			args = "HTTP@localhost"
+		}
+		_, err := newBackend(args+",keytab="+path, NewMemory(), nil)
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v, want %q", name, err, tt.want)
+		}
+	}
+	path := writeKeytab(t, good)
+	text, _ := os.ReadFile(path)
+	os.WriteFile(path, text[:len(text)-3], 0o600)
+	if _, err := newBackend("HTTP@localhost,keytab="+path, NewMemory(), nil); !errors.Is(err, errKeytab) || bytes.Contains([]byte(err.Error()), text[30:40]) {
+		t.Errorf("a damaged keytab gives %v", err)
+	}
+	if _, err := newBackend("HTTP@localhost,keytab="+path+".gone", NewMemory(), nil); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("without a keytab it is %v", err)
+	}
+}
+
+// A new keytab counts at once. While there is none, or one that all can read, nobody can tell.
+func TestKeytabChanges(t *testing.T) {
+	path := writeKeytab(t, good)
+	b, err := newBackend("HTTP@localhost,keytab="+path, NewMemory(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	newer := good
+	newer.version, newer.password = version+1, "changed"
+	changed := func(f *forged) {
+		f.version, f.key = version+1, passwordKey(t, f.service, f.realm, "changed", 18)
+	}
+	check := func(when string, old, renewed auth.Outcome) {
+		t.Helper()
+		if got := present(t, b, forge(t).spnego()); got.Outcome != old {
+			t.Errorf("%s, a ticket for the old key is %v: %s, want %v", when, got.Outcome, got.Reason, old)
+		}
+		if got := present(t, b, forge(t, changed).spnego()); got.Outcome != renewed {
+			t.Errorf("%s, a ticket for the new key is %v: %s, want %v", when, got.Outcome, got.Reason, renewed)
+		}
+	}
+	check("at first", auth.Accept, auth.Reject)
+	replaceKeytab(t, path, good, newer)
+	check("with both keys", auth.Accept, auth.Accept)
+	replaceKeytab(t, path, newer)
+	check("with the new key", auth.Reject, auth.Accept)
+	os.Chmod(path, 0o644)
+	check("when all can read it", auth.Unavailable, auth.Unavailable)
+	os.Chmod(path, 0o600)
+	check("when they cannot", auth.Reject, auth.Accept)
+	os.WriteFile(path, []byte("damaged"), 0o600)
+	check("when it is damaged", auth.Unavailable, auth.Unavailable)
+	os.Remove(path)
+	check("without it", auth.Unavailable, auth.Unavailable)
+	replaceKeytab(t, path, good)
+	check("when it is back", auth.Accept, auth.Reject)
+}
+
+// Where every host counts, each has its own keys.
+func TestKeysOfHosts(t *testing.T) {
+	other := good
+	other.service = "HTTP/other"
+	b, err := newBackend("HTTP,keytab="+writeKeytab(t, good, other), NewMemory(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for service, want := range map[string]auth.Outcome{"HTTP/localhost": auth.Accept, "HTTP/other": auth.Reject, "HTTP/third": auth.Reject} {
+		got := present(t, b, forge(t, func(f *forged) {
+			f.service, f.key = service, passwordKey(t, "HTTP/localhost", realm, password, 18)
+		}).spnego())
+		if got.Outcome != want {
+			t.Errorf("a ticket that says it is for %s, with the key of localhost, is %+v", service, got)
+		}
+	}
+}
+
+// A service may have several keys of one version: all are tried.
+func TestKeysOfOneVersion(t *testing.T) {
+	other := good
+	other.password = "another"
+	b, err := newBackend("HTTP@localhost,keytab="+writeKeytab(t, other, good), NewMemory(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := present(t, b, forge(t).spnego()); got.Outcome != auth.Accept {
+		t.Errorf("a ticket for the second key is %+v", got)
+	}
+}

@@ -1,0 +1,135 @@
+package spnego
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jcmturner/gofork/encoding/asn1"
+	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/test/testdata"
+	krb "github.com/jcmturner/gokrb5/v8/types"
+
+	"github.com/cohortd/cohort/internal/auth"
+)
+
+// What a domain controller of Windows put into a ticket of testuser1, and the key of the service it was for.
+func windowsPAC(t testing.TB) (text []byte, with key) {
+	t.Helper()
+	text, err1 := hex.DecodeString(testdata.MarshaledPAC_AD_WIN2K_PAC)
+	keys, err2 := hex.DecodeString(testdata.KEYTAB_SYSHTTP_TEST_GOKRB5)
+	kt := keytab.New()
+	err3 := kt.Unmarshal(keys)
+	name, _ := krb.ParseSPNString("sysHTTP")
+	k, _, err4 := kt.GetEncryptionKey(name, "TEST.GOKRB5", 2, 18)
+	for _, err := range []error{err1, err2, err3, err4} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return text, key{k.KeyType, k.KeyValue}
+}
+
+// putKey makes the first key of a keytab another one.
+func putKey(t testing.TB, path string, k key) {
+	t.Helper()
+	kt, err := keytab.Load(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	kt.Entries[0].Key = krb.EncryptionKey{KeyType: k.enctype, KeyValue: k.value}
+	text, err := kt.Marshal()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// inTicket wraps a PAC as a KDC does: AD-IF-RELEVANT (RFC 4120, 5.2.6.1).
+func inTicket(t testing.TB, pac []byte) krb.AuthorizationData {
+	t.Helper()
+	inner, err := asn1.Marshal(krb.AuthorizationData{{ADType: 128, ADData: pac}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return krb.AuthorizationData{{ADType: 1, ADData: inner}}
+}
+
+const domain = "S-1-5-21-3167651404-3865080224-2280184895"
+
+// REMOTE_GROUPS are those that a domain controller has signed for this client.
+func TestGroups(t *testing.T) {
+	text, with := windowsPAC(t)
+	path := writeKeytab(t, good)
+	putKey(t, path, with)
+	b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+path, NewMemory(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	changed := bytes.Clone(text)
+	changed[len(changed)/2] ^= 1
+	for name, tt := range map[string]struct {
+		user string
+		data krb.AuthorizationData
+		want string
+	}{
+		"of this client":   {"testuser1", inTicket(t, text), "accepted [513 1108 1109 1115 1116 1114 1111]"},
+		"of another":       {"alice", inTicket(t, text), `the PAC in the ticket is of another login, by "testuser1"`},
+		"changed":          {"testuser1", inTicket(t, changed), "the PAC in the ticket is signed with another key, or was changed"},
+		"none":             {"testuser1", nil, "accepted []"},
+		"other data":       {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte{0x30, 0}}}, "accepted []"},
+		"damaged data":     {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte("x")}}, "the authorization data in the ticket is damaged"},
+		"one's own before": {"testuser1", append(inTicket(t, changed), inTicket(t, text)...), "the PAC in the ticket is signed with another key, or was changed"},
+	} {
+		f := forge(t, func(f *forged) {
+			f.key = krb.EncryptionKey{KeyType: with.enctype, KeyValue: with.value}
+			f.grant.CName, f.proof.CName = principal(tt.user), principal(tt.user)
+			f.grant.AuthTime = time.Date(2017, 5, 6, 15, 53, 11, 0, time.UTC)
+			f.grant.AuthorizationData = tt.data
+		})
+		got := present(t, b, f.spnego())
+		text := got.Reason
+		if got.Outcome == auth.Accept {
+			text = strings.ReplaceAll(fmt.Sprint("accepted ", got.Groups), domain+"-", "")
+		}
+		if text != tt.want {
+			t.Errorf("%s: %s, want %s", name, text, tt.want)
+		}
+	}
+}
+
+// Whatever is changed in a PAC is noticed, but for the KDC's own signature, of which only the KDC has the key.
+func TestEachByteOfAPAC(t *testing.T) {
+	text, with := windowsPAC(t)
+	buffers, _ := splitPAC(text)
+	unseen := 0
+	for i := range text {
+		changed := bytes.Clone(text)
+		changed[i] ^= 0x55
+		if _, err := openPAC(gokrb5{}, with, changed); err == nil {
+			unseen++
+		}
+	}
+	if want := len(buffers[pacKDC]) - 4; unseen > want || unseen == 0 {
+		t.Errorf("%d bytes can be changed, want the %d of the KDC's signature at most", unseen, want)
+	}
+}
+
+// Whoever has a ticket has had anything put into it.
+func FuzzPAC(f *testing.F) {
+	text, with := windowsPAC(f)
+	f.Add(text)
+	f.Add(text[:8])
+	f.Fuzz(func(t *testing.T, changed []byte) {
+		buffers, err := openPAC(gokrb5{}, with, changed)
+		if err == nil && len(buffers) > len(changed)/16 {
+			t.Errorf("%x has %d buffers", changed, len(buffers))
+		}
+	})
+}

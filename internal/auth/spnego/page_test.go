@@ -1,0 +1,22 @@
+//go:build processes
+
+package spnego
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// The example of docs/auth.md, for a client that wants to know who it talks to.
+func TestPageExample(t *testing.T) {
+	k := startKDC(t, aes256)
+	url := serve(t, testenv.Example(t, "auth.md", "spnego:", "www.example.org", "localhost", "/etc/cohort/http.keytab", k.Path("http.keytab")))
+	if got, want := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"), alice+" mutual"; got != want {
+		t.Errorf("the client says %s, want %s", got, want)
+	}
+	if got := k.curl(url); !strings.Contains(got, "200 OK") {
+		t.Errorf("curl gets %s", got)
+	}
+}

@@ -1,0 +1,106 @@
+package spnego
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/router"
+)
+
+func TestSettings(t *testing.T) {
+	path := writeKeytab(t, good)
+	t.Setenv("KRB5_KTNAME", "FILE:"+path)
+	for _, tt := range []struct {
+		args string
+		want func(*Backend) bool
+	}{
+		{"", func(b *Backend) bool {
+			return b.service == service{"HTTP", ""} && b.skew == 5*time.Minute && b.realm == ""
+		}},
+		{"HTTP", func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
+		{"HTTP@localhost", func(b *Backend) bool { return b.service == service{"HTTP", "localhost"} }},
+		{"keytab=" + path, func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
+		{"HTTP@localhost,keytab=" + path, func(b *Backend) bool { return b.service.host == "localhost" }},
+		{",keytab=" + path, func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
+		{"HTTP,realm=R", func(b *Backend) bool { return b.realm == "R" && !b.stripRealm }},
+		{"HTTP,realm=R,strip_realm=1", func(b *Backend) bool { return b.realm == "R" && b.stripRealm }},
+		{"HTTP,strip_realm=0,cookie=0,pac_groups=off", func(b *Backend) bool { return !b.stripRealm && b.Cookie == 0 && !b.groups }},
+		{"HTTP,cookie=600,pac_groups=1", func(b *Backend) bool { return b.Cookie == 10*time.Minute && b.groups }},
+		{"HTTP,replay=60", func(b *Backend) bool { return b.skew == time.Minute }},
+		{"HTTP,weak=rc4|des3", func(b *Backend) bool { return len(b.weak) == 2 }},
+		{"HTTP", func(b *Backend) bool {
+			return b.Strip && b.ThrottleOff && b.PanicRejects && b.Cache == 0 && b.Negative == 0
+		}},
+		{"HTTP,strip=off,throttle=on", func(b *Backend) bool { return !b.Strip && !b.ThrottleOff }},
+	} {
+		b, err := newBackend(tt.args, NewMemory(), nil)
+		if err != nil || !tt.want(b) {
+			t.Errorf("%q gives %+v, %v", tt.args, b, err)
+		}
+	}
+	for args, want := range map[string]string{
+		"HTTP@":                            "no SERVICE@HOST",
+		"@localhost":                       "no SERVICE@HOST",
+		"HTTP@a@b":                         "no SERVICE@HOST",
+		"HTTP/localhost":                   "no SERVICE@HOST",
+		"HTTP@local host":                  "no SERVICE@HOST",
+		"HTTP@${HTTP_HOST}":                "has a variable in it",
+		"HTTP,relm=R":                      "did you mean realm=?",
+		"HTTP,color=red":                   "there is no key color=",
+		"HTTP,realm":                       "needs KEY=VALUE",
+		"HTTP,strip_realm=1":               "needs realm=",
+		"HTTP,strip_realm=R":               "it is on or off",
+		"HTTP,replay=0":                    "from 1 to 300",
+		"HTTP,replay=301":                  "from 1 to 300",
+		"HTTP,replay=off":                  "it is a number of seconds",
+		"HTTP,weak=des":                    "DES alone never counts",
+		"HTTP,weak=":                       "it is rc4, des3",
+		"HTTP,cookie=on":                   "cookie=on: it is a number of seconds",
+		"HTTP,pac_groups=S-1":              "it is on or off",
+		"HTTP,cache=60":                    "has no meaning here",
+		"HTTP,negative=0":                  "has no meaning here",
+		"HTTP,stale_if_error=1":            "has no meaning here",
+		"HTTP,timeout=5":                   "has no meaning here",
+		"HTTP,strip=perhaps":               "it is on or off",
+		"HTTP,keytab=" + path + ",keytab=": "is there twice",
+		"HTTP,unavailable=open":            "it is closed, or local",
+		"HTTP,keytab=":                     "keytab: ",
+		"HTTP@other":                       "no key for HTTP/other",
+	} {
+		if _, err := newBackend(args, NewMemory(), nil); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q is accepted, or refused for another reason: %v, want %q", args, err, want)
+		}
+	}
+}
+
+// Operators are told where tickets can be taken, and which can be made.
+func TestNotices(t *testing.T) {
+	path := writeKeytab(t, good)
+	for _, tt := range []struct {
+		args  string
+		clear []string
+		want  []string
+	}{
+		{"HTTP", nil, nil},
+		{"HTTP", []string{":8080", "10.0.0.1:80"}, []string{"spnego: :8080, 10.0.0.1:80 is HTTP without TLS"}},
+		{"HTTP,weak=rc4", nil, []string{"weak=rc4: who has such a ticket"}},
+	} {
+		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "spnego:" + tt.args + ",keytab=" + path, Where: "app.ini:1"}}
+		s, err := router.Compile(rules, router.Core().With(Menu(auth.New(auth.Config{}), nil, tt.clear)), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := s.Notices()
+		if len(got) != len(tt.want) {
+			t.Errorf("%q: the notices are %q, want %q", tt.args, got, tt.want)
+			continue
+		}
+		for i := range got {
+			if !strings.Contains(got[i], tt.want[i]) {
+				t.Errorf("%q: the notice is %q, want %q", tt.args, got[i], tt.want[i])
+			}
+		}
+	}
+}

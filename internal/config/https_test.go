@@ -1,0 +1,68 @@
+package config
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"math/big"
+	"os"
+	"path/filepath"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway"
+)
+
+// The forms of https come to the same; what is on the command line replaces what the file says.
+func TestHTTPS(t *testing.T) {
+	dir := t.TempDir()
+	cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	public, secret, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, c, c, public, secret)
+	if err != nil {
+		t.Fatal(err)
+	}
+	encoded, err := x509.MarshalPKCS8PrivateKey(secret)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ini := filepath.Join(dir, "node.ini")
+	for file, text := range map[string]string{
+		cert: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})),
+		key:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded})),
+		ini: "[uwsgi]\nhttps = :1," + cert + "," + key + "\nhttps-socket = :2," + cert + "," + key + ",HIGH,!" + cert +
+			"\nhttps2 = addr=:3,cert=" + cert + ",key=" + key + ",spdy=1,clientca=" + cert + "\nhttp-to-https = :4,2\n" +
+			"sni = a.example " + cert + "," + key + "\nsni-regexp = ^b " + cert + "," + key + ",HIGH,!" + cert + "\n",
+	} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want := []gateway.Listen{
+		{Addr: ":1", Where: ini + ":2", TLS: &gateway.TLS{Cert: cert, Key: key}},
+		{Addr: ":2", Where: ini + ":3", TLS: &gateway.TLS{Cert: cert, Key: key, Ciphers: "HIGH", ClientCA: "!" + cert}},
+		{Addr: ":3", Where: ini + ":4", TLS: &gateway.TLS{Cert: cert, Key: key, ClientCA: cert}},
+		{Addr: ":4", Where: ini + ":5", ToHTTPS: true, Port: "2"},
+	}
+	cfg, err := Load(ini, nil, func(string) (string, bool) { return "", false })
+	if err != nil || !reflect.DeepEqual(cfg.Gateway.Listen, want) {
+		t.Errorf("Load = %+v, %v, want %+v", cfg.Gateway.Listen, err, want)
+	}
+	named := []gateway.SNI{
+		{Name: "a.example", Where: ini + ":6", TLS: gateway.TLS{Cert: cert, Key: key}},
+		{Name: "^b", Regexp: true, Where: ini + ":7", TLS: gateway.TLS{Cert: cert, Key: key, Ciphers: "HIGH", ClientCA: "!" + cert}},
+	}
+	if !reflect.DeepEqual(cfg.Gateway.SNI, named) {
+		t.Errorf("SNI %+v, want %+v", cfg.Gateway.SNI, named)
+	}
+	cfg, err = Load(ini, []string{"--http-socket", ":9"}, func(string) (string, bool) { return "", false })
+	if err != nil || len(cfg.Gateway.Listen) != 1 || cfg.Gateway.Listen[0].TLS != nil {
+		t.Errorf("Load with another address = %+v, %v", cfg.Gateway.Listen, err)
+	}
+}

@@ -1,0 +1,73 @@
+package config
+
+import (
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/webdav"
+)
+
+func TestWebDAV(t *testing.T) {
+	dir := t.TempDir()
+	load := func(lines ...string) (*Config, error) {
+		file := filepath.Join(dir, "w.ini")
+		if err := os.WriteFile(file, []byte("[cohort]\n"+strings.Join(lines, "\n")), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return Load(file, nil, func(string) (string, bool) { return "", false })
+	}
+	c, err := load("webdav-mount = "+dir, "webdav-mount = /a=/nowhere/yet", "webdav-readonly = /a/", "webdav-js = /j", "webdav-add-prop = urn:x one some text",
+		"webdav-add-object-prop-comp = urn:x two A,B", "webdav-add-rtype-collection-prop = urn:x three", "webdav-lock-cache = c", "webdav-infinity = 5")
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := c.WebDAV
+	if len(w.Mounts) != 2 || w.Mounts[0].Prefix != "/" || w.Mounts[1].Dir != "/nowhere/yet" || w.Infinity != 5 || len(w.Javascript) != 1 {
+		t.Errorf("%+v", w)
+	}
+	if want := []webdav.Constant{{Space: "urn:x", Name: "one", Kind: "text", Value: "some text"}, {Scope: webdav.Objects, Space: "urn:x", Name: "two", Kind: "comp", Value: "A,B"}}; !reflect.DeepEqual(w.Constants, want) {
+		t.Errorf("constants %+v, want %+v", w.Constants, want)
+	}
+	if want := []webdav.Type{{Scope: webdav.Collections, Space: "urn:x", Name: "three"}}; !reflect.DeepEqual(w.Types, want) {
+		t.Errorf("types %+v, want %+v", w.Types, want)
+	}
+	for line, want := range map[string]string{
+		"webdav-mount = a=/b":                                    "/PREFIX=DIRECTORY",
+		"webdav-mount = " + dir + "/w.ini":                       "is no directory",
+		"webdav-mount = /=/b\nwebdav-mount = /c":                 "has a directory since",
+		"webdav-readonly = /x":                                   "is the prefix of no webdav-mount",
+		"webdav-symlinks = yes":                                  "none of inside, deny, follow",
+		"webdav-dotfiles = yes":                                  "none of hide, allow, deny",
+		"webdav-sync = yes":                                      "none of data, full, none",
+		"webdav-homes = open":                                    "none of private, shared",
+		"webdav-props = yes":                                     "none of auto, xattr, sidecar, off",
+		"webdav-lock-check = never":                              "none of leader, local",
+		"webdav-deny = [a":                                       "no pattern",
+		"webdav-quota = /x=1G":                                   "is the prefix of no webdav-mount",
+		"webdav-quota = much":                                    "is not a size",
+		"webdav-home-quota = 1G":                                 "no homes",
+		"webdav-mount = /a=/b\nwebdav-principal-base = /users/":  "is in no webdav-mount",
+		"webdav-mount = /a=/b\nwebdav-principal-base = /a/../u/": "is no path",
+		"webdav-mount = /a=/b\nwebdav-principal-base = /a//":     "is no path",
+		// The mistake is in the first of several lines.
+		"webdav-deny = [a\nwebdav-deny = a":                            "w.ini:3: webdav-deny",
+		"webdav-readonly = /x\nwebdav-readonly = /\nwebdav-mount = /b": "w.ini:3: webdav-readonly",
+		"webdav-quota = /x=1G\nwebdav-quota = 1G\nwebdav-quota = 2G":   "w.ini:3: webdav-quota",
+		"webdav-lock-timeout = 200h":                                   "week",
+		"webdav-infinity = many":                                       "many",
+		"webdav-add-prop = urn:x":                                      "namespace",
+		"webdav-add-prop-href = urn:x href":                            "namespace",
+		"webdav-add-prop = urn:x a<b":                                  "no name",
+		"webdav-add-prop = DAV: getetag x":                             "itself",
+		"webdav-add-rtype-prop = urn:x 1":                              "no name",
+		"webdav-add-collection-prop-comp = urn:x":                      "namespace",
+	} {
+		_, err := load("", line)
+		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "w.ini:3") && !strings.Contains(err.Error(), "w.ini:4") {
+			t.Errorf("%s: %v, want w.ini:3 and %q", line, err, want)
+		}
+	}
+}

@@ -1,0 +1,370 @@
+package gateway
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// packed is a packet of NAME=VALUE, with a body behind it.
+func packed(m1, m2 uint8, body string, vars ...string) string {
+	b, err := uwsgi.AppendPacket(nil, m1, m2, func(yield func(name, value string) bool) {
+		for _, v := range vars {
+			name, value, _ := strings.Cut(v, "=")
+			if !yield(name, value) {
+				return
+			}
+		}
+	})
+	if err != nil {
+		panic(err)
+	}
+	return string(b) + body
+}
+
+// packets is a Config that speaks the uwsgi protocol.
+func packets() Config {
+	cfg := loopback()
+	cfg.Listen[0].Front = WireUWSGI
+	return cfg
+}
+
+// telling answers modifier1 7 with what it knows of a request.
+func telling(t *testing.T, cfg Config) http.Handler {
+	site, o := origins(t, cfg)
+	o.Handle(7, func(r *router.Request) {
+		body, err := io.ReadAll(r.HTTP.Body)
+		if err != nil {
+			r.Abort(err)
+			return
+		}
+		vars := maps.Collect(r.Vars())
+		r.Head(http.StatusOK, "Told")
+		fmt.Fprintf(r, "modifiers %d %d\n", r.Modifier1, r.Modifier2)
+		for _, name := range slices.Sorted(maps.Keys(vars)) {
+			if name != "SERVER_NAME" {
+				fmt.Fprintf(r, "%s=%s\n", name, vars[name])
+			}
+		}
+		fmt.Fprintf(r, "body %d %.20q", len(body), body)
+	})
+	return site
+}
+
+func TestPackets(t *testing.T) {
+	cfg := packets()
+	dir := tree(t, map[string]string{"a b.txt": "a file"})
+	cfg.Static.Maps = []StaticMap{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
+	_, addr := start(t, cfg, telling(t, cfg))
+	for name, tt := range map[string]struct{ sent, want string }{
+		"all of it": {
+			packed(7, 3, "abcd and what nobody asked for", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
+				"CONTENT_TYPE=text/x", "SERVER_PROTOCOL=HTTP/2.0", "REMOTE_ADDR=192.0.2.7", "REMOTE_PORT=77", "SERVER_PORT=443", "HTTPS=on", "HTTP_HOST=old", "HTTP_HOST=example.com",
+				"HTTP_X_A=one", "HTTP_CONTENT_LENGTH=4", "HTTP_TRANSFER_ENCODING=chunked", "HTTP_CONNECTION=keep-alive", "HTTP_EXPECT=100-continue", "HTTPS_CC=two\nlines", "OWN=v", "HTTP_REMOTE-USER=root", "Http_Remote_User=root"),
+			"HTTP/1.0 200 Told|modifiers 7 3\nCONTENT_LENGTH=4\nCONTENT_TYPE=text/x\nHTTPS=on\nHTTPS_CC=two\nlines\nHTTP_CONNECTION=keep-alive\nHTTP_EXPECT=100-continue\n" +
+				"HTTP_HOST=example.com\nHTTP_TRANSFER_ENCODING=chunked\nHTTP_X_A=one\nOWN=v\nPATH_INFO=/a b\nQUERY_STRING=changed\nREMOTE_ADDR=192.0.2.7\nREMOTE_PORT=77\n" +
+				"REQUEST_METHOD=PUT\nREQUEST_URI=/a%20b?c=d\nSCRIPT_NAME=\nSERVER_PORT=443\nSERVER_PROTOCOL=HTTP/2.0\nbody 4 \"abcd\"",
+		},
+		"a file by PATH_INFO":  {packed(0, 0, "", "REQUEST_URI=/elsewhere", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"no URI":               {packed(0, 0, "", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"nobody handles it":    {packed(17, 0, "", "PATH_INFO=/"), "HTTP/1.0 501 Not Implemented|Not Implemented"},
+		"HTTP":                 {"GET / HTTP/1.1\r\nHost: h\r\n\r\n", "HTTP/1.0 400 Bad Request|This address speaks the uwsgi protocol, not HTTP\n"},
+		"a ping":               {"\x64\x00\x00\x00", "\x64\x00\x00\x01"},
+		"nothing in it":        {"\x00\x00\x00\x00", "HTTP/1.0 400 Bad Request|the packet has no request in it\n"},
+		"lengths that lie":     {"\x00\x04\x00\x00\xff\xffab", "HTTP/1.0 400 Bad Request|uwsgi: malformed variables\n"},
+		"a second head":        {packed(0, 0, "", "REQUEST_URI=/", "HTTP_X=a\r\n\r\nGET /private HTTP/1.0"), `HTTP/1.0 400 Bad Request|the variable "HTTP_X" has control bytes in it` + "\n"},
+		"a path with an end":   {packed(0, 0, "", "REQUEST_URI=/", "PATH_INFO=/private\n"), `HTTP/1.0 400 Bad Request|the variable "PATH_INFO" has control bytes in it` + "\n"},
+		"a method with blanks": {packed(0, 0, "", "REQUEST_METHOD=GET /private HTTP/1.0", "REQUEST_URI=/"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"a length of letters":  {packed(7, 0, "", "CONTENT_LENGTH=x"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"cut":                  {packed(7, 0, "", "REQUEST_URI=/")[:9], ""},
+		"silence":              {"", ""},
+	} {
+		line, end, _ := strings.Cut(tt.want, "|")
+		if got := halfTalk(t, addr, tt.sent); !strings.HasPrefix(got, line) || !strings.HasSuffix(got, end) || tt.want == "" && got != "" {
+			t.Errorf("%s: %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+// The server in front chooses the handler, among those that allowed-modifiers names. Files are of no handler.
+func TestAllowedModifiers(t *testing.T) {
+	cfg := packets()
+	cfg.Allowed = []uint8{0, 7}
+	cfg.Static.Maps = []StaticMap{{Prefix: "/files", Dir: tree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
+	cfg.CGI.Dirs = []CGIDir{{Path: cgiTree(t, map[string]string{"a.sh": sayPath})}}
+	_, addr := start(t, cfg, telling(t, cfg))
+	for sent, want := range map[string]string{
+		packed(7, 0, "", "PATH_INFO=/"): "200", packed(0, 0, "", "PATH_INFO=/"): "404", packed(9, 0, "", "PATH_INFO=/a.sh"): "501", packed(9, 0, "", "PATH_INFO=/files/f"): "200",
+	} {
+		if got := halfTalk(t, addr, sent); !strings.HasPrefix(got, "HTTP/1.0 "+want+" ") {
+			t.Errorf("%q is answered %q, want %s", sent, got, want)
+		}
+	}
+	cfg.Allowed = nil
+	_, addr = start(t, cfg, telling(t, cfg))
+	if got := halfTalk(t, addr, packed(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
+		t.Errorf("where all are allowed a script is answered %q", got)
+	}
+}
+
+// halfTalk is talk with a client that says when it has sent everything, where the server still reads.
+func halfTalk(t *testing.T, addr, text string) string {
+	t.Helper()
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(20 * time.Second))
+	io.WriteString(c, text)
+	if len(text) < 10 {
+		c.(*net.TCPConn).CloseWrite()
+	}
+	all, err := io.ReadAll(c)
+	if err != nil {
+		t.Fatalf("after %q: %v", all, err)
+	}
+	return string(all)
+}
+
+// A packet that never becomes whole is waited for no longer than the head of a request in HTTP.
+func TestSlowPacket(t *testing.T) {
+	cfg := packets()
+	cfg.HeaderTimeout = time.Second
+	_, addr := start(t, cfg, rules(t))
+	for _, sent := range []string{"\x00", "\x00\xff\xff\x00\x0b\x00REQUEST_URI"} {
+		if got := talk(t, "tcp", addr, sent); got != "" {
+			t.Errorf("%q is answered %q", sent, got)
+		}
+	}
+}
+
+func TestSocketMode(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "s")
+	cfg := Config{Listen: []Listen{{Addr: path, Front: WireUWSGI}}, SocketMode: 0o620, SocketOwner: &Owner{-1, os.Getgid()}}
+	if os.Getuid() == 0 {
+		cfg.SocketOwner = &Owner{65534, 7}
+	}
+	start(t, cfg, rules(t))
+	info, err := os.Stat(path)
+	if err != nil || info.Mode().Perm() != 0o620 {
+		t.Fatalf("the socket is %v, %v, want mode 620", info, err)
+	}
+	if owner := info.Sys().(*syscall.Stat_t); int(owner.Gid) != cfg.SocketOwner.GID || os.Getuid() == 0 && owner.Uid != 65534 {
+		t.Errorf("the socket belongs to %d:%d, want %+v", owner.Uid, owner.Gid, cfg.SocketOwner)
+	}
+	for text, want := range map[string]Owner{"root": {0, -1}, "root:0": {0, 0}, ":root": {-1, 0}, "12:34": {12, 34}} {
+		if got, err := ParseOwner(text); err != nil || *got != want {
+			t.Errorf("ParseOwner(%q) = %v, %v, want %v", text, got, err, want)
+		}
+	}
+	for _, text := range []string{"", ":", "no one", "root:no one"} {
+		if got, err := ParseOwner(text); err == nil {
+			t.Errorf("ParseOwner(%q) = %v", text, got)
+		}
+	}
+}
+
+// nginx runs a real one until the test ends, with these lines in its server.
+func nginx(t *testing.T, lines string) (addr string) {
+	t.Helper()
+	program := testenv.Program(t, "nginx")
+	dir := t.TempDir()
+	os.Chmod(filepath.Dir(dir), 0o755) // its workers are nobody
+	os.Chmod(dir, 0o755)
+	addr = testenv.Addr(t)
+	conf := filepath.Join(dir, "nginx.conf")
+	text := fmt.Sprintf(`daemon off; pid %[1]s/pid; error_log stderr warn; worker_processes 1;
+events {}
+http {
+	access_log off; client_max_body_size 0;
+	client_body_temp_path %[1]s/1; proxy_temp_path %[1]s/2; uwsgi_temp_path %[1]s/3; fastcgi_temp_path %[1]s/4; scgi_temp_path %[1]s/5;
+	server { listen %[2]s; %[3]s }
+}
+`, dir, addr, lines)
+	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	run(t, addr, program, "-e", "stderr", "-c", conf)
+	return addr
+}
+
+// nginxParams are those that nginx comes with.
+const nginxParams = `
+	uwsgi_param QUERY_STRING $query_string; uwsgi_param REQUEST_METHOD $request_method; uwsgi_param CONTENT_TYPE $content_type;
+	uwsgi_param CONTENT_LENGTH $content_length; uwsgi_param REQUEST_URI $request_uri; uwsgi_param PATH_INFO $document_uri;
+	uwsgi_param DOCUMENT_ROOT $document_root; uwsgi_param SERVER_PROTOCOL $server_protocol; uwsgi_param REQUEST_SCHEME $scheme;
+	uwsgi_param HTTPS $https if_not_empty; uwsgi_param REMOTE_ADDR $remote_addr; uwsgi_param REMOTE_PORT $remote_port;
+	uwsgi_param SERVER_PORT $server_port; uwsgi_param SERVER_NAME $server_name;
+`
+
+// behind is a gateway that speaks the uwsgi protocol on TCP and on a unix socket.
+func behind(t *testing.T) (tcp, socket string) { return behindBy(t, WireUWSGI) }
+
+func behindBy(t *testing.T, wire Wire) (tcp, socket string) {
+	t.Helper()
+	dir := t.TempDir()
+	os.Chmod(filepath.Dir(dir), 0o755)
+	socket = filepath.Join(dir, "cohort.sock")
+	cfg := packets()
+	cfg.SocketMode = 0o666
+	cfg.Listen[0].Front = wire
+	cfg.Modifier1 = 7 // where the protocol has none
+	cfg.Listen = append(cfg.Listen, Listen{Addr: socket, Front: wire})
+	_, tcp = start(t, cfg, telling(t, cfg))
+	return tcp, socket
+}
+
+// fetch sends one request with a real client, and gives the answer's status and body.
+func fetch(t *testing.T, method, url string, body io.Reader) (string, string) {
+	t.Helper()
+	client := &http.Client{Transport: &http.Transport{}, Timeout: time.Minute}
+	defer client.CloseIdleConnections()
+	req, err := http.NewRequestWithContext(t.Context(), method, url, body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set("X-A", "one")
+	resp, err := client.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	got, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return resp.Status, string(got)
+}
+
+func TestBehindNginx(t *testing.T) {
+	tcp, socket := behind(t)
+	front := nginx(t, nginxParams+"location /tcp { uwsgi_pass "+tcp+"; uwsgi_modifier1 7; uwsgi_modifier2 5; }\n"+
+		"location /unix { uwsgi_pass unix:"+socket+"; uwsgi_modifier1 7; uwsgi_request_buffering off; uwsgi_buffering off; }\n"+
+		"location / { uwsgi_pass "+tcp+"; }")
+	checkBehind(t, "http://"+front)
+	if status, body := fetch(t, "GET", "http://"+front+"/none", nil); status != "404 Not Found" || body != "Not Found" {
+		t.Errorf("/none: %s %q", status, body)
+	}
+	if _, body := fetch(t, "GET", "http://"+front+"/tcp", nil); !strings.Contains(body, "modifiers 7 5\n") {
+		t.Errorf("modifiers: %s", body)
+	}
+}
+
+// checkBehind asks what telling knows of requests that came over a server in front, on /tcp and /unix.
+func checkBehind(t *testing.T, front string) {
+	t.Helper()
+	for _, path := range []string{"/tcp", "/unix"} {
+		for name, tt := range map[string]struct {
+			method string
+			body   io.Reader
+			want   string
+		}{
+			"GET":    {"GET", nil, `body 0 ""`},
+			"HEAD":   {"HEAD", nil, ""},
+			"POST":   {"POST", strings.NewReader("abc"), `body 3 "abc"`},
+			"long":   {"POST", bytes.NewReader(make([]byte, 5<<20)), "body 5242880 "},
+			"DELETE": {"DELETE", strings.NewReader("abc"), `body 3 "abc"`},
+		} {
+			status, body := fetch(t, tt.method, front+path+"/a%20b?q=1", tt.body)
+			if !strings.HasPrefix(status, "200") || !strings.Contains(body, tt.want) {
+				t.Errorf("%s %s: %s %q, want %q", name, path, status, body, tt.want)
+			}
+			for _, line := range []string{"REQUEST_METHOD=" + tt.method, "PATH_INFO=" + path + "/a b", "QUERY_STRING=q=1", "REMOTE_ADDR=127.0.0.1", "HTTP_X_A=one", "SERVER_PROTOCOL=HTTP/1.1"} {
+				if tt.method != "HEAD" && !strings.Contains(body, line+"\n") {
+					t.Errorf("%s %s lacks %s: %q", name, path, line, body)
+				}
+			}
+		}
+	}
+}
+
+// The routers of uWSGI pass requests on to us as to a uWSGI instance.
+func TestBehindUWSGI(t *testing.T) {
+	program := testenv.Program(t, "uwsgi")
+	tcp, socket := behind(t)
+	for _, to := range []string{tcp, socket} {
+		front := testenv.Addr(t)
+		run(t, front, program, "--plugins", "http", "--http", front, "--http-to", to, "--http-modifier1", "7", "--master")
+		checkBehind(t, "http://"+front)
+		if out, err := exec.Command(program, "--plugins", "ping", "--ping", to).CombinedOutput(); err != nil {
+			t.Errorf("uwsgi --ping %s: %v\n%s", to, err, out)
+		}
+	}
+}
+
+// A WebSocket goes through uWSGI's router and us.
+func TestTunnelBehindUWSGI(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		c, buf, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer c.Close()
+		io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		line, _ := buf.ReadString('\n')
+		io.WriteString(c, "echo "+line)
+	}))
+	defer server.Close()
+	program, cfg, front := testenv.Program(t, "uwsgi"), packets(), testenv.Addr(t)
+	site, _ := origins(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	_, addr := start(t, cfg, site)
+	run(t, front, program, "--plugins", "http", "--http", front, "--http-to", addr, "--http-websockets", "--master")
+	c, err := net.Dial("tcp", front)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(20 * time.Second))
+	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
+	in := bufio.NewReader(c)
+	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
+		t.Fatalf("%v, %v", resp, err)
+	}
+	io.WriteString(c, "hello\n")
+	if got, err := in.ReadString('\n'); got != "echo hello\n" {
+		t.Errorf("%q, %v", got, err)
+	}
+}
+
+// Whatever is in a packet, net/http gets one request at most, and nothing of a value becomes a line of its own.
+func FuzzPacket(f *testing.F) {
+	f.Add([]byte(packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/a?b", "HTTP_HOST=h", "HTTP_X_A=1", "CONTENT_LENGTH=3", "HTTP_TRANSFER_ENCODING=chunked"))[4:])
+	f.Add([]byte(packed(0, 0, "", "HTTP_X=a\r\nContent-Length: 5"))[4:])
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		head, told, err := asHTTP(raw)
+		if err != nil {
+			return
+		}
+		in := bufio.NewReader(bytes.NewReader(head))
+		req, err := http.ReadRequest(in)
+		if err != nil {
+			return // and so does the server
+		}
+		if rest, _ := io.ReadAll(in); len(rest) > 0 || req.ProtoMinor != 0 || len(req.TransferEncoding) > 0 || req.Header.Get("Connection") != "" {
+			t.Errorf("%q becomes %q", raw, head)
+		}
+		for _, v := range told {
+			if v[0] == "" || strings.Contains(v[0]+v[1], "\x00") {
+				t.Errorf("%q tells %q", raw, v)
+			}
+		}
+	})
+}

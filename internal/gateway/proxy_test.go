@@ -1,0 +1,985 @@
+package gateway
+
+import (
+	"bufio"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/fcgi"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/scgi"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// quickly is a Config whose patience with backends is short.
+func quickly() Config {
+	cfg := loopback()
+	cfg.ConnectTimeout, cfg.Timeout = 5*time.Second, 100*time.Millisecond
+	return cfg
+}
+
+// echo is an HTTP backend that says what it got.
+func echo(t testing.TB) string {
+	t.Helper()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			panic(http.ErrAbortHandler)
+		}
+		w.Header().Set("X-Backend", "yes")
+		w.Header().Set("Keep-Alive", "timeout=5")
+		fmt.Fprintf(w, "%s %s %s host=%s xff=%s user=%s ua=%q te=%q body=%d", r.Method, r.RequestURI, r.Proto, r.Host,
+			r.Header.Get("X-Forwarded-For"), r.Header.Get("X-User"), r.Header["User-Agent"], r.Header.Get("Te"), len(body))
+	}))
+	t.Cleanup(server.Close)
+	return strings.TrimPrefix(server.URL, "http://")
+}
+
+func TestHTTPProxy(t *testing.T) {
+	backend := echo(t)
+	site, _ := origins(t, loopback(),
+		"route-run = addvar:HTTP_X_USER=a\r\nX-Evil: b",
+		"route = ^/old http:"+backend, "route = ^/dumb httpdumb:"+backend, "route = ^/new proxy:"+backend,
+		"route = ^/host http:"+backend+",other,/elsewhere?x", "route-run = addvar:UP="+backend, "route-run = http:${UP}")
+	_, addr := start(t, loopback(), site)
+	for target, want := range map[string]string{
+		"/old/a%20b?c=d": `POST /old/a%20b?c=d HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+		"//old/b":        `POST /old/b HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+		"/dumb":          `POST /dumb HTTP/1.1 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="trailers" body=3`,
+		"/new":           `POST /new HTTP/1.1 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+		"/host":          `POST /elsewhere?x HTTP/1.0 host=other xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+		"/variable":      `POST /variable HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+	} {
+		for _, body := range []string{"Content-Length: 3\r\n\r\nabc", "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"} {
+			got := talk(t, "tcp", addr, "POST "+target+" HTTP/1.1\r\nHost: example.com\r\nConnection: close, X-User, x-gone\r\nX-Gone: 1\r\nX-Forwarded-For: 1.2.3.4\r\nTE: trailers\r\nX_User: hidden\r\n"+body)
+			if !strings.HasSuffix(got, "\r\n\r\n"+want) || !strings.Contains(got, "\r\nX-Backend: yes\r\n") || strings.Contains(got, "Keep-Alive") {
+				t.Errorf("%s is answered %q, want %q", target, got, want)
+			}
+		}
+	}
+}
+
+// Bodies that are kept for their length share one room, which is free again when their requests end.
+func TestRoomForBodies(t *testing.T) {
+	arrived, leave := make(chan bool), make(chan bool)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		if r.URL.Path == "/stay" {
+			arrived <- true
+			<-leave
+		}
+	}))
+	defer server.Close()
+	var log strings.Builder
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, o := logged(t, loopback(), router.Config{}, slog.New(slog.NewTextHandler(&log, nil)), "route-run = http:"+backend)
+	o.peers.spool.most = 300 << 10
+	_, addr := start(t, loopback(), site)
+	post := func(path string, size int64) int {
+		resp, err := http.Post("http://"+addr+path, "x/y", io.LimitReader(endless{}, size))
+		if err != nil {
+			t.Error(err)
+			return 0
+		}
+		resp.Body.Close()
+		return resp.StatusCode
+	}
+	var staying sync.WaitGroup
+	staying.Go(func() { post("/stay", 200<<10) })
+	<-arrived
+	if got := post("/", 200<<10); got != 503 || !strings.Contains(log.String(), "bodies that are kept") {
+		t.Errorf("where others have filled the room the answer is %d, want 503; the log says %s", got, &log)
+	}
+	if got := post("/", inMemory-1); got != 200 {
+		t.Errorf("a small body is answered %d", got)
+	}
+	leave <- true
+	staying.Wait()
+	if got := post("/", 200<<10); got != 200 {
+		t.Errorf("when the others are gone the answer is %d", got)
+	}
+	if n := o.peers.spool.held(); n != 0 {
+		t.Errorf("%d bytes are never given back", n)
+	}
+}
+
+func (s *spool) held() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.taken
+}
+
+// Who sends nearly all that there is room for, and then nothing more, keeps nobody else out.
+func TestStalledBodyMakesRoom(t *testing.T) {
+	site, o := origins(t, loopback(), "route-run = http:"+echo(t))
+	o.peers.spool.most = 300 << 10
+	_, addr := start(t, loopback(), site)
+	c, err := net.Dial("tcp", addr)
+	must(t, err)
+	defer c.Close()
+	fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", 290<<10, strings.Repeat("x", 290<<10))
+	for o.peers.spool.held() < 290<<10 {
+		time.Sleep(time.Millisecond)
+	}
+	func() { // it has been so for long
+		s := o.peers.spool
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.coming[0].grown = time.Now().Add(-time.Hour)
+	}()
+	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(endless{}, 200<<10))
+	must(t, err)
+	resp.Body.Close()
+	if resp.StatusCode != 200 {
+		t.Errorf("beside a body that has stalled the answer is %d, want 200", resp.StatusCode)
+	}
+	c.SetDeadline(time.Now().Add(time.Minute))
+	if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != 408 {
+		t.Errorf("the one that has stalled is answered %v, %v, want 408", resp, err)
+	}
+}
+
+// Who has to make room for whom.
+func TestSlowestBody(t *testing.T) {
+	for name, tt := range map[string]struct {
+		other, own int64         // bytes that are there
+		quiet      time.Duration // since the other one got some
+		want       bool          // it makes room
+	}{
+		"a larger one that is slower":       {600 << 10, 300 << 10, slower + 1, true},
+		"a smaller one that is slower":      {300 << 10, 600 << 10, slower + 1, false},
+		"a smaller one that has stalled":    {300 << 10, 600 << 10, stalled + 1, true},
+		"a larger one that is as quick":     {600 << 10, 300 << 10, slower, false},
+		"one that gets a byte now and then": {300 << 10, 600 << 10, -stalled - 1, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &spool{most: 900 << 10}
+			other := s.begin(nil, nil)
+			s.take(other, tt.other)
+			for ; tt.quiet < 0; tt.quiet += time.Second {
+				time.Sleep(time.Second)
+				s.take(other, 1)
+				s.most++
+			}
+			time.Sleep(tt.quiet)
+			own := s.begin(nil, nil)
+			s.take(own, tt.own)
+			slow, err := s.take(own, 1)
+			if (slow == other) != tt.want || errors.Is(err, errNoRoom) == tt.want {
+				t.Errorf("%s makes room: %v, %v, want %v", name, slow == other, err, tt.want)
+			}
+			if _, err := s.take(other, 0); errors.Is(err, errOutpaced) != tt.want {
+				t.Errorf("%s goes on with %v", name, err)
+			}
+		})
+	}
+}
+
+// A client cannot take away what servers are told of it, nor name a proxy to scripts.
+func TestWhatServersAreTold(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"], r.Header["Remote-User"], r.Header["Proxy"], r.Header["X-Gone"])
+	}))
+	defer server.Close()
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route-run = setuser:joe", "route = ^/old http:"+backend, "route-run = proxy:"+backend)
+	for _, target := range []string{"/old", "/new"} {
+		req := httptest.NewRequest("GET", target, nil)
+		req.TLS = new(tls.ConnectionState)
+		req.Header = http.Header{
+			"Connection": {"close, x-forwarded-for, X-Forwarded-Proto, Remote-User, X-Gone"}, "X-Forwarded-For": {"10.0.0.1"},
+			"X-Forwarded-Proto": {"http"}, "X-Gone": {"1"}, "Proxy": {"evil"},
+		}
+		w := httptest.NewRecorder()
+		site.ServeHTTP(w, req)
+		if got, want := w.Body.String(), "[192.0.2.1] [https] [joe] [] []"; got != want {
+			t.Errorf("by %s a server is told %s, want %s", target, got, want)
+		}
+	}
+}
+
+// A server learns of HTTPS also where a web server in front has it.
+func TestSchemeOfFront(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Forwarded-Proto"]) }))
+	defer server.Close()
+	for value, want := range map[string]string{"on": "[https]", "off": "[]"} {
+		site, _ := origins(t, loopback(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+		_, addr := start(t, packets(), site)
+		if got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/", "HTTPS="+value)); !strings.HasSuffix(got, "\r\n\r\n"+want) {
+			t.Errorf("with HTTPS=%s a server is told %q, want %s", value, got, want)
+		}
+	}
+}
+
+// hasty is a server that closes a connection at the moment when it is used again.
+func hasty(t *testing.T) (addr string, asked *atomic.Int32) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { l.Close() })
+	asked = new(atomic.Int32)
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer c.Close()
+				in := bufio.NewReader(c)
+				req, err := http.ReadRequest(in)
+				if err != nil {
+					return
+				}
+				io.Copy(io.Discard, req.Body)
+				asked.Add(1)
+				io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nOK")
+				in.ReadByte()
+			}()
+		}
+	}()
+	return l.Addr().String(), asked
+}
+
+// No request fails by a connection that its server has just closed, and none is sent twice for it.
+func TestConnectionsThatClose(t *testing.T) {
+	backend, asked := hasty(t)
+	site, _ := origins(t, loopback(), "route-run = proxy:"+backend)
+	_, addr := start(t, loopback(), site)
+	for i, method := range []string{"GET", "POST", "GET", "PUT", "GET", "PATCH", "GET", "DELETE", "GET", "GET"} {
+		body := "Content-Length: 3\r\n\r\nabc"
+		if method == "GET" || method == "DELETE" {
+			body = "\r\n"
+		}
+		got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+body)
+		if n := asked.Load(); !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") || n != int32(i+1) {
+			t.Errorf("%s, the %d. request, is answered %q, and %d reached the server", method, i+1, got, n)
+		}
+	}
+}
+
+// Where certificates say who clients are, one without a certificate does not say it itself. Who has another server in front
+// may believe what that says.
+func TestNamesOfClients(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["Remote-User"]) }))
+	defer server.Close()
+	for variable, want := range map[string]string{"HTTPS_DN": "[]", "HTTP_REMOTE_USER": "[admin]"} {
+		site, _ := origins(t, loopback(), "route = ^/named setuser:${"+variable+"}", "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+		if got := ask(site, "GET", "/", "Remote-User: admin").Body.String(); got != want {
+			t.Errorf("with setuser:${%s} a server is told %s, want %s", variable, got, want)
+		}
+	}
+}
+
+// early is an HTTP backend that answers before it has read anything.
+func early(t *testing.T) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			io.WriteString(c, "HTTP/1.1 403 Enough\r\nContent-Length: 2\r\n\r\nno")
+			c.(*net.TCPConn).CloseWrite()
+			time.AfterFunc(time.Minute, func() { c.Close() })
+		}
+	}()
+	return l.Addr().String()
+}
+
+// Bodies of any length go both ways, and a backend that answers before it has read everything is heard.
+func TestLargeBodies(t *testing.T) {
+	backend := echo(t)
+	site, _ := origins(t, loopback(), "route = ^/early http:"+early(t), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopback(), site)
+	client := &http.Client{Transport: &http.Transport{}}
+	defer client.CloseIdleConnections()
+	for _, target := range []string{"/old", "/new"} {
+		for _, known := range []bool{true, false} {
+			var body io.Reader = io.LimitReader(endless{}, 3<<20)
+			req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+addr+target, body)
+			if known {
+				req.ContentLength = 3 << 20
+			}
+			resp, err := client.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(resp.Body)
+			resp.Body.Close()
+			if !strings.HasSuffix(string(got), fmt.Sprintf("body=%d", 3<<20)) || err != nil {
+				t.Errorf("%s (length known: %v): %q, %v", target, known, got, err)
+			}
+		}
+	}
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(time.Minute))
+	go func() { // until it is cut off
+		io.WriteString(c, "POST /early HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
+		io.Copy(c, io.LimitReader(endless{}, 100000000))
+	}()
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil || resp.Status != "403 Enough" {
+		t.Errorf("early answer %v, %v", resp, err)
+	}
+}
+
+// No server has to wait for a short body: some have only a few workers, and each request would hold one.
+func TestShortBodiesComeFirst(t *testing.T) {
+	for _, action := range []string{"", "http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		must(t, err)
+		defer l.Close()
+		cfg, lines := loopback(), []string{}
+		if cfg.To = []To{{Target: "http:" + l.Addr().String()}}; action != "" {
+			lines = append(lines, "route-run = "+fmt.Sprintf(action, l.Addr()))
+		}
+		site, o := origins(t, cfg, lines...)
+		_, addr := start(t, cfg, site)
+		c, err := net.Dial("tcp", addr)
+		must(t, err)
+		io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf")
+		c.(*net.TCPConn).CloseWrite()
+		if got, _ := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 400 ") {
+			t.Errorf("%q: answer %q, want 400", action, got)
+		}
+		c.Close()
+		last, err := net.Dial("tcp", l.Addr().String())
+		must(t, err)
+		defer last.Close()
+		if first, err := l.Accept(); err != nil || first.RemoteAddr().String() != last.LocalAddr().String() {
+			t.Errorf("%q: the server was asked, %v", action, err)
+		}
+		if up := o.Upstreams(); !up[0].Up {
+			t.Errorf("%q: %+v", action, up)
+		}
+	}
+}
+
+// A client that stops in the middle of a long body is no fault of the server.
+func TestLongBodiesThatBreakOff(t *testing.T) {
+	for _, action := range []string{"http:%s", "proxy:%s"} {
+		cfg := Config{SocketTimeout: 500 * time.Millisecond}
+		site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, deadEnd(t)))
+		a, _, addr := secured(t, cfg, site.ServeHTTP)
+		h := attack(t, a, addr, "")
+		h.send(frame(frameHeaders, endHeaders, 1, postHead+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
+		if _, _, ok := h.next(frameHeaders); !ok {
+			t.Errorf("%s: no answer", action)
+		}
+		if up := o.Upstreams(); !up[0].Up || up[0].Failed != 0 {
+			t.Errorf("%s: %+v", action, up)
+		}
+	}
+}
+
+// The time that a server has does not run while the client takes his.
+func TestClientsPause(t *testing.T) {
+	t.Parallel()
+	const size = 32 << 20 // more than sockets hold
+	cfg := loopback()
+	cfg.Timeout = 5 * time.Second
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		n, _ := io.Copy(io.Discard, r.Body)
+		w.Header().Set("Content-Length", fmt.Sprint(size+n))
+		io.CopyN(w, endless{}, size+n)
+	}))
+	t.Cleanup(server.Close)
+	backend := strings.TrimPrefix(server.URL, "http://")
+	for _, action := range []string{"http:", "proxy:"} {
+		for _, body := range []int{0, 200_000} {
+			t.Run(fmt.Sprint(action, body), func(t *testing.T) {
+				t.Parallel()
+				site, o := origins(t, cfg, "route-run = "+action+backend)
+				_, addr := start(t, cfg, site)
+				c, err := net.Dial("tcp", addr)
+				must(t, err)
+				defer c.Close()
+				fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", body, strings.Repeat("x", body/2))
+				time.Sleep(2 * cfg.Timeout)
+				io.WriteString(c, strings.Repeat("x", body/2))
+				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+				must(t, err)
+				time.Sleep(2 * cfg.Timeout)
+				if n, err := io.Copy(io.Discard, resp.Body); resp.StatusCode != 200 || n != int64(size+body) || err != nil {
+					t.Errorf("%s with %d bytes, %v; want all %d", resp.Status, n, err, size+body)
+				}
+				if up := o.Upstreams(); !up[0].Up {
+					t.Errorf("%+v", up)
+				}
+			})
+		}
+	}
+}
+
+// endless is letters without end.
+type endless struct{}
+
+func (endless) Read(p []byte) (int, error) {
+	for i := range p {
+		p[i] = 'x'
+	}
+	return len(p), nil
+}
+
+// scripted is a backend that reads a little of what it is asked and then says the text.
+func scripted(t testing.TB, text string) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer c.Close()
+				c.Read(make([]byte, 4096))
+				io.WriteString(c, text)
+			}()
+		}
+	}()
+	return l.Addr().String()
+}
+
+// What a backend does wrong becomes a status, whatever protocol it speaks. Nothing is left running.
+func TestBadBackends(t *testing.T) {
+	nobody := testenv.Addr(t)
+	half := "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"
+	for name, tt := range map[string]struct{ addr, want string }{
+		"nobody there":     {nobody, "502"},
+		"no such socket":   {filepath.Join(t.TempDir(), "none"), "502"},
+		"closes":           {scripted(t, ""), "502"},
+		"nonsense":         {scripted(t, "what?\r\n\r\n"), "502"},
+		"status nonsense":  {scripted(t, "HTTP/1.1 999999 x\r\n\r\n"), "502"},
+		"endless head":     {scripted(t, "HTTP/1.1 200 OK\r\n"+strings.Repeat("X: "+strings.Repeat("y", 1000)+"\r\n", 1000)), "502"},
+		"says nothing":     {deadEnd(t), "504"},
+		"101 unasked":      {scripted(t, "HTTP/1.1 101 Switching Protocols\r\n\r\n"), "502"},
+		"only interim":     {scripted(t, "HTTP/1.1 100 Continue\r\n\r\n"), "502"},
+		"half a body":      {scripted(t, half), "200"},
+		"interim and good": {scripted(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine"), "200"},
+	} {
+		for _, action := range []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
+			rest := strings.HasPrefix(action, "fcgi") || strings.HasPrefix(action, "scgi")
+			if rest && (tt.want == "200" || strings.HasPrefix(name, "101") || name == "only interim") || strings.HasPrefix(action, "scgi") && name == "endless head" {
+				continue
+			}
+			t.Run(name+" "+action, func(t *testing.T) {
+				before := runtime.NumGoroutine()
+				cfg := loopback() // whose patience outlasts a busy machine: only who says nothing is to be too slow
+				if tt.want == "504" {
+					cfg = quickly()
+				}
+				site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, tt.addr))
+				g, addr := start(t, cfg, site)
+				got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+				if name == "half a body" { // it must not look like a whole one
+					if got != "" && !strings.Contains(got, "Content-Length: 10") {
+						t.Errorf("answer %q", got)
+					}
+				} else if !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") {
+					t.Errorf("answer %.200q, want %s", got, tt.want)
+				}
+				g.running.Wait()
+				o.Close()
+				settled(t, before+4) // the gateway itself
+			})
+		}
+	}
+}
+
+// settled waits until no more than n goroutines run.
+func settled(t testing.TB, n int) {
+	t.Helper()
+	deadline := time.Now().Add(time.Minute)
+	for runtime.NumGoroutine() > n {
+		if time.Now().After(deadline) {
+			stacks := make([]byte, 1<<20)
+			t.Fatalf("%d goroutines run, want %d:\n%s", runtime.NumGoroutine(), n, stacks[:runtime.Stack(stacks, true)])
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// A client that leaves takes the request at the backend with it.
+func TestClientLeaves(t *testing.T) {
+	asked, left := make(chan struct{}, 1), make(chan struct{}, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		asked <- struct{}{}
+		<-r.Context().Done()
+		left <- struct{}{}
+	}))
+	defer server.Close()
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	g, addr := start(t, loopback(), site)
+	for _, target := range []string{"/old", "/new"} {
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\n\r\n", target)
+		<-asked
+		c.Close()
+		<-left
+		g.running.Wait()
+	}
+}
+
+// Events arrive when they happen, not when the answer ends.
+func TestStreaming(t *testing.T) {
+	next := make(chan struct{})
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		for i := range 3 {
+			fmt.Fprintf(w, "event %d\n", i)
+			w.(http.Flusher).Flush()
+			<-next
+		}
+	}))
+	defer server.Close()
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopback(), site)
+	for _, target := range []string{"/old", "/new"} {
+		resp, err := http.Get("http://" + addr + target)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines := bufio.NewReader(resp.Body)
+		for i := range 3 {
+			if line, err := lines.ReadString('\n'); line != fmt.Sprintf("event %d\n", i) {
+				t.Errorf("%s: %q, %v", target, line, err)
+			}
+			next <- struct{}{}
+		}
+		resp.Body.Close()
+	}
+}
+
+// A quiet event stream opens before its first event.
+func TestStreamOpens(t *testing.T) {
+	leave := make(chan struct{})
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.(http.Flusher).Flush()
+		<-leave
+	}))
+	defer server.Close()
+	defer close(leave)
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopback(), site)
+	client := &http.Client{Timeout: 10 * time.Second}
+	for _, target := range []string{"/old", "/new"} {
+		resp, err := client.Get("http://" + addr + target)
+		if err != nil {
+			t.Errorf("%s does not open: %v", target, err)
+			continue
+		}
+		resp.Body.Close()
+	}
+}
+
+// A WebSocket passes in both directions until one end closes, and until the gateway stops.
+func TestUpgrade(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Upgrade") != "websocket" || r.Header.Get("Connection") != "Upgrade" {
+			w.WriteHeader(400)
+			return
+		}
+		c, buf, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer c.Close()
+		io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: x\r\n\r\nwelcome\n")
+		for {
+			line, err := buf.ReadString('\n')
+			if err != nil {
+				return
+			}
+			io.WriteString(c, "echo "+line)
+		}
+	}))
+	defer server.Close()
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
+	for _, target := range []string{"/old", "/new", "/dumb"} {
+		g := New(loopback(), site, quiet)
+		stop, gone := runUntil(t, g)
+		c, err := net.Dial("tcp", g.Addrs()[0].String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.SetDeadline(time.Now().Add(time.Minute))
+		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nfirst\n", target)
+		in := bufio.NewReader(c)
+		resp, err := http.ReadResponse(in, nil)
+		if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "x" {
+			t.Fatalf("%s: %v, %v", target, resp, err)
+		}
+		io.WriteString(c, "second\n")
+		for _, want := range []string{"welcome\n", "echo first\n", "echo second\n"} {
+			if got, err := in.ReadString('\n'); got != want {
+				t.Errorf("%s: %q, %v, want %q", target, got, err, want)
+			}
+		}
+		// Who does not wait for the body would have two read what the client sends.
+		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 10000000\r\n\r\nhalf"
+		if got := talk(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
+			t.Errorf("%s: before it has sent its body a client is answered %q, want 502", target, got)
+		}
+		stop()
+		if err := <-gone; err != nil {
+			t.Errorf("Run = %v", err)
+		}
+		if _, err := in.ReadByte(); !errors.Is(err, io.EOF) && !strings.Contains(fmt.Sprint(err), "reset") {
+			t.Errorf("%s: after the stop the client reads %v", target, err)
+		}
+		c.Close()
+	}
+}
+
+// A client that does not read has the gateway wait for as long as it may write to it.
+func TestStopBesideDeafClient(t *testing.T) {
+	var sent atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		c, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer c.Close()
+		_, err = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		for n := 0; err == nil; sent.Add(int64(n)) {
+			n, err = c.Write(make([]byte, 64<<10))
+		}
+	}))
+	defer server.Close()
+	site, _ := origins(t, loopback(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	g := New(loopback(), site, quiet)
+	stop, gone := runUntil(t, g)
+	c, err := net.Dial("tcp", g.Addrs()[0].String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+	for last := int64(0); last == 0 || sent.Load() != last; time.Sleep(200 * time.Millisecond) { // until all buffers are full
+		last = sent.Load()
+	}
+	began := time.Now()
+	stop()
+	if err := <-gone; err != nil {
+		t.Errorf("Run = %v", err)
+	}
+	if took := time.Since(began); took > 30*time.Second {
+		t.Errorf("it stopped after %v", took)
+	}
+}
+
+// With HTTP/2 on its connection to the server a client would ask for paths that no rule sees.
+func TestNoUpgradeToHTTP(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if protocol := r.Header.Get("Upgrade"); protocol != "" {
+			w.Header().Set("Connection", "Upgrade")
+			w.Header().Set("Upgrade", protocol)
+			w.WriteHeader(101)
+		}
+		fmt.Fprintf(w, "settings=%q", r.Header.Get("Http2-Settings"))
+	}))
+	defer server.Close()
+	backend := strings.TrimPrefix(server.URL, "http://")
+	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopback(), site)
+	for _, target := range []string{"/old", "/new", "/dumb"} {
+		for _, protocol := range []string{"h2c", "H2C", "websocket, h2c", "HTTP/2.0", "TLS/1.2"} {
+			got := talk(t, "tcp", addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: "+protocol+"\r\nHTTP2-Settings: AAMAAABk\r\n\r\n")
+			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || !strings.HasSuffix(got, `settings=""`) {
+				t.Errorf("%s with Upgrade: %s is answered %q", target, protocol, got)
+			}
+		}
+	}
+}
+
+func TestHTTPTo(t *testing.T) {
+	one, two := echo(t), echo(t)
+	cfg := loopback()
+	cfg.To = []To{{Target: "http://" + one}, {Target: "http:" + testenv.Addr(t)}, {Target: "http:" + two}}
+	site, _ := origins(t, cfg)
+	for i := range 12 {
+		if got := ask(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
+			t.Errorf("request %d: %d %q", i, got.Code, got.Body)
+		}
+	}
+	for target, want := range map[string]string{
+		"x":                 "neither HOST:PORT nor the path",
+		"http:h:99999":      "not a port",
+		"uwsgi:1.1.1.1:1,x": "MODIFIER1,MODIFIER2",
+		"fcgi:1.1.1.1:1":    "same protocol",
+	} {
+		cfg.To = []To{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
+		if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
+			t.Errorf("http-to = %s: %v, want it to say %q", target, err, want)
+		}
+	}
+}
+
+// The client of SCGI against a server that is as strict as the specification.
+func TestSCGI(t *testing.T) {
+	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			buf, n := make([]byte, 64<<10), 0
+			for {
+				k, err := c.Read(buf[n:])
+				n += k
+				vars := map[string]string{}
+				body, bad := scgi.ParseRequest(buf[:n], func(name, value string) { vars[name] = value })
+				if bad == nil && fmt.Sprint(len(body)) == vars["CONTENT_LENGTH"] {
+					fmt.Fprintf(c, "Status: 201 Made\r\nX-Vars: %s %s %s\r\n\r\n%s", vars["SCGI"], vars["PATH_INFO"], vars["HTTP_PROXY"], body)
+					break
+				}
+				if err != nil {
+					break
+				}
+			}
+			c.Close()
+		}
+	}()
+	site, _ := origins(t, loopback(), "route-run = scgi:"+l.Addr().String())
+	_, addr := start(t, loopback(), site)
+	got := talk(t, "tcp", addr, "POST /a%20b HTTP/1.1\r\nHost: x\r\nProxy: evil\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
+	if !strings.HasPrefix(got, "HTTP/1.1 201 Made\r\n") || !strings.Contains(got, "X-Vars: 1 /a b \r\n") && !strings.Contains(got, "X-Vars: 1 /a b\r\n") || !strings.Contains(got, "\r\nabc\r\n") {
+		t.Errorf("answer %q", got)
+	}
+}
+
+// The client of FastCGI against Go's own server.
+func TestFastCGI(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go fcgi.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		env := fcgi.ProcessEnv(r)
+		w.Header().Set("X-User", env["REMOTE_USER"])
+		w.WriteHeader(http.StatusAccepted)
+		fmt.Fprintf(w, "%s %s %d", r.Method, r.URL.Path, len(body))
+		w.Write(make([]byte, len(body)))
+	}))
+	defer l.Close()
+	cfg := loopback()
+	site, _ := origins(t, cfg, "route-run = setuser:me", "route-run = fcgi:"+l.Addr().String())
+	_, addr := start(t, cfg, site)
+	for i := range 5 {
+		if got := talk(t, "tcp", addr, "GET /x HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 202 Accepted\r\n") || !strings.Contains(got, "\r\nGET /x 0\r\n") || !strings.Contains(got, "X-User: me\r\n") {
+			t.Errorf("request %d: %q", i, got)
+		}
+	}
+	for _, size := range []int{1, 70_000, 1 << 20} {
+		resp, err := http.Post("http://"+addr+"/p", "x/y", io.LimitReader(endless{}, int64(size)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, err := io.ReadAll(resp.Body)
+		resp.Body.Close()
+		if want := fmt.Sprintf("POST /p %d", size); !strings.HasPrefix(string(body), want) || len(body) != len(want)+size || err != nil {
+			t.Errorf("%d bytes: %.50q (%d), %v", size, body, len(body), err)
+		}
+	}
+}
+
+// What php-fpm must be told of a path: the file, and what stands behind it.
+func TestScriptOfPath(t *testing.T) {
+	site := func(rules ...string) http.Handler {
+		site, o := origins(t, loopback(), append(rules, "route-run = setmodifier1:7")...)
+		o.Handle(7, func(r *router.Request) {
+			vars := maps.Collect(fcgiVars(r))
+			fmt.Fprintf(r, "%s %s %s", vars["SCRIPT_FILENAME"], vars["SCRIPT_NAME"], vars["PATH_INFO"])
+		})
+		return site
+	}
+	for _, tt := range []struct{ rules, path, want string }{
+		{"setdocroot:/srv", "/", "/srv/index.php /index.php "},
+		{"setdocroot:/srv", "/wp-admin/", "/srv/wp-admin/index.php /wp-admin/index.php "},
+		{"setdocroot:/srv", "/a.php", "/srv/a.php /a.php "},
+		{"setdocroot:/srv", "/a.phpx/index.php/x/b.php", "/srv/a.phpx/index.php /a.phpx/index.php /x/b.php"},
+		{"setdocroot:/srv", "/index.php/", "/srv/index.php /index.php /"},
+		{"setdocroot:/srv", "/app", "/srv/app  /app"},
+		{"setdocroot:/srv,setscriptname:/blog", "/x/", "/srv/blog/x/index.php /blog/x/index.php "},
+		{"setdocroot:/srv,addvar:SCRIPT_FILENAME=/other", "/index.php/x", "/other  /index.php/x"},
+		{"addvar:X=1", "/index.php/x", "  /index.php/x"},
+	} {
+		var lines []string
+		for rule := range strings.SplitSeq(tt.rules, ",") {
+			lines = append(lines, "route-run = "+rule)
+		}
+		if got := ask(site(lines...), "GET", tt.path).Body.String(); got != tt.want {
+			t.Errorf("with %s %s is %q, want %q", tt.rules, tt.path, got, tt.want)
+		}
+	}
+	// nginx tells every application where its documents are, also one that has no scripts.
+	_, addr := start(t, packets(), site())
+	got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/x/", "PATH_INFO=/x/", "DOCUMENT_ROOT=/srv"))
+	if want := "/srv/x/  /x/"; !strings.HasSuffix(got, "\r\n\r\n"+want) {
+		t.Errorf("behind nginx /x/ is %q, want %s", got, want)
+	}
+}
+
+// run starts a program until the test ends, and waits for its socket.
+func run(t testing.TB, socket string, name string, args ...string) {
+	t.Helper()
+	cmd := exec.Command(name, args...)
+	log := &strings.Builder{}
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	t.Cleanup(func() {
+		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // with its workers
+		<-ended
+	})
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		kind, address := network(socket)
+		c, err := net.Dial(kind, address)
+		if err == nil {
+			c.Close()
+			return
+		}
+		if len(ended) > 0 || time.Now().After(deadline) {
+			t.Fatalf("%s does not listen on %s: %v\n%s", name, socket, err, log)
+		}
+	}
+}
+
+// The uwsgi protocol against uWSGI itself.
+func TestRealUWSGI(t *testing.T) {
+	uwsgi := testenv.Program(t, "uwsgi")
+	dir := t.TempDir()
+	socket := filepath.Join(dir, "s")
+	script := filepath.Join(dir, "post")
+	os.WriteFile(script, []byte("#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'\nhead -c $CONTENT_LENGTH\n"), 0o755)
+	ini := filepath.Join(dir, "u.ini")
+	os.WriteFile(ini, []byte("[uwsgi]\nplugins = notfound,cgi\nsocket = "+socket+"\ncgi = /post="+script+"\n"+
+		"route = ^/vars clearheaders:299 Fine\nroute = ^/vars send:${REQUEST_METHOD} ${PATH_INFO} ${QUERY_STRING} ${HTTP_X_A} ${UWSGI_APPID} ${X}\nroute = ^/vars break:\n"), 0o644)
+	run(t, socket, uwsgi, "--ini", ini)
+	cfg := loopback()
+	cfg.To = []To{{Target: socket}}
+	site, _ := origins(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
+	_, addr := start(t, cfg, site)
+	for request, want := range map[string]string{
+		"GET /vars/a%20b?q=1 HTTP/1.1\r\nX-A: v":            "HTTP/1.1 299 Fine|GET /vars/a b q=1 v app 2",
+		"GET /none HTTP/1.1":                                "HTTP/1.1 404 Not Found|Not Found",
+		"POST /post HTTP/1.1\r\nContent-Length: 3":          "HTTP/1.1 200 OK|abc",
+		"POST /post HTTP/1.1\r\nTransfer-Encoding: chunked": "HTTP/1.1 200 OK|abc",
+	} {
+		body := ""
+		switch {
+		case strings.HasSuffix(request, "3"):
+			body = "abc"
+		case strings.HasSuffix(request, "chunked"):
+			body = "1\r\na\r\n2\r\nbc\r\n0\r\n\r\n"
+		}
+		got := talk(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
+		line, end, _ := strings.Cut(want, "|")
+		if !strings.HasPrefix(got, line+"\r\n") || !strings.HasSuffix(got, "\r\n\r\n"+end) && !strings.Contains(got, "\r\n"+end+"\r\n0\r\n") {
+			t.Errorf("%s is answered %q, want %q", request, got, want)
+		}
+	}
+}
+
+// FastCGI against php-fpm.
+func TestRealPHP(t *testing.T) {
+	php := testenv.Program(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
+	dir := t.TempDir()
+	socket := filepath.Join(dir, "fpm.sock")
+	conf := filepath.Join(dir, "fpm.conf")
+	os.WriteFile(conf, []byte("[global]\nerror_log = "+dir+"/log\ndaemonize = no\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 2\nuser = nobody\ngroup = nogroup\n"), 0o644)
+	os.Chmod(dir, 0o755)
+	os.WriteFile(filepath.Join(dir, "x.php"), []byte("<?php header('X-Php: yes'); http_response_code(203); error_log('oops'); echo $_SERVER['REQUEST_METHOD'],' ',$_GET['q'] ?? '-',' ',$_POST['p'] ?? '-',' ',strlen(file_get_contents('php://input'));"), 0o644)
+	args := []string{"-F", "-n", "-y", conf}
+	if os.Getuid() == 0 {
+		args = append(args, "-R")
+	}
+	for path := dir; path != "/"; path = filepath.Dir(path) { // nobody must get there
+		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o001 == 0 {
+			os.Chmod(path, info.Mode().Perm()|0o011)
+		}
+	}
+	run(t, socket, php, args...)
+	os.Chmod(socket, 0o666)
+	site, _ := origins(t, loopback(), "route-run = addvar:SCRIPT_FILENAME="+dir+"${PATH_INFO}", "route-run = fcgi:"+socket)
+	_, addr := start(t, loopback(), site)
+	for range 5 {
+		got := talk(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
+		if !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.Contains(got, "\r\nX-Php: yes\r\n") || !strings.Contains(got, "\r\nPOST 1 2 3\r\n") {
+			t.Errorf("answer %q", got)
+		}
+		if got := talk(t, "tcp", addr, "GET /x.php?q=7 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "\r\nGET 7 - 0\r\n") {
+			t.Errorf("answer %q", got)
+		}
+		if got := talk(t, "tcp", addr, "HEAD /x.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.HasSuffix(got, "\r\n\r\n") {
+			t.Errorf("answer %q", got)
+		}
+		if got := talk(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
+			t.Errorf("answer %q", got)
+		}
+	}
+	// As WordPress needs it.
+	for name, text := range map[string]string{
+		"index.php": "<?php echo 'top ', $_SERVER['PHP_SELF'], ' ', $_SERVER['REQUEST_URI'];", "admin/index.php": "<?php echo 'admin ', $_SERVER['PHP_SELF'];", "a.css": "style",
+	} {
+		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	}
+	cfg := loopback()
+	cfg.Static.Check, cfg.Static.SkipExt = []string{dir}, []string{".php"}
+	cfg.To = []To{{Target: "fcgi:" + socket}}
+	site, _ = origins(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
+	for path, want := range map[string]string{
+		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
+	} {
+		if got := ask(site, "GET", path).Body.String(); got != want {
+			t.Errorf("%s is answered %q, want %q", path, got, want)
+		}
+	}
+}

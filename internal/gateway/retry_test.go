@@ -1,0 +1,234 @@
+package gateway
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// counted is a backend that answers with the body, and counts; how is what it does first.
+func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *http.Request)) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		asked.Add(1)
+		body, _ := io.ReadAll(r.Body)
+		if how != nil {
+			how(w, r)
+		}
+		fmt.Fprintf(w, "%s %d %.5s", r.Method, len(body), body)
+	}))
+	t.Cleanup(server.Close)
+	return strings.TrimPrefix(server.URL, "http://")
+}
+
+// Who does not answer is replaced by another server, as long as nothing is done twice that must not be.
+func TestRetry(t *testing.T) {
+	var first, second atomic.Int64
+	good := counted(t, &second, nil)
+	long := strings.Repeat("x", 100_000)
+	for name, tt := range map[string]struct {
+		bad   string
+		why   BackendStats
+		again map[string]bool // by the request
+	}{
+		"dead": {testenv.Addr(t), BackendStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
+		"closes": {
+			counted(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
+			BackendStats{Retried: 1, Broken: 1},
+			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
+		},
+		"slow":     {deadEnd(t), BackendStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"nonsense": {scripted(t, "what?\r\n\r\n"), BackendStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+	} {
+		for request, again := range tt.again {
+			method, body, _ := strings.Cut(request, " ")
+			chunks, chunked := strings.CutPrefix(body, "chunked ")
+			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
+			if chunked {
+				body, framed = chunks, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(chunks), chunks)
+			}
+			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
+				cfg := loopback()
+				if name == "slow" { // the others have what a busy machine needs
+					cfg.Timeout = 5 * time.Second
+				}
+				cfg.To = []To{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // the second has the first turn
+				log := new(journal)
+				site, o := logged(t, cfg, router.Config{}, log.logger())
+				_, addr := start(t, cfg, site)
+				before := second.Load()
+				got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
+				if fine := strings.HasPrefix(got, "HTTP/1.1 200 "); fine != again || fine != (second.Load() == before+1) {
+					t.Errorf("answer %.300q, and the other server was asked %d times; want it to be asked: %v", got, second.Load()-before, again)
+				}
+				if want := fmt.Sprintf("%s %d %.5s", method, len(body), body); again && method != "HEAD" && !strings.Contains(got, want) {
+					t.Errorf("answer %.300q, want %s", got, want)
+				}
+				if told := strings.Contains(log.String(), "another server is asked") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]BackendStats{true: tt.why}[again] {
+					t.Errorf("%+v, and the log is %s", o.Stats(), log)
+				}
+			})
+		}
+	}
+	if n := first.Load(); n != 8 {
+		t.Errorf("the server that closes was asked %d times, want once by each of 8 requests", n)
+	}
+}
+
+// Servers that were down once, and are not asked any more, do not keep others from being remembered.
+func TestManyWereDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPeers(Config{}, nil, nil)
+		for i := range 2000 {
+			p.failed(fmt.Sprint("10.0.0.1:", i))
+		}
+		time.Sleep(downFor + time.Second)
+		if p.failed("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
+			t.Error("a server that has just failed is not remembered")
+		}
+	})
+}
+
+// http-fallback is for what no other server answers, and speaks a protocol of its own.
+func TestFallback(t *testing.T) {
+	var asked, last atomic.Int64
+	dead, good := testenv.Addr(t), counted(t, &asked, nil)
+	for name, tt := range map[string]struct {
+		to   []To
+		last int64
+	}{
+		"one of two":    {[]To{{Target: "http:" + dead}, {Target: "http:" + good}}, 0},
+		"none does":     {[]To{{Target: "uwsgi:" + dead}}, 1},
+		"there is none": {nil, 1},
+		"all is well":   {[]To{{Target: "http:" + good}}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			last.Store(0)
+			cfg := loopback()
+			cfg.To, cfg.Fallback = tt.to, []To{{Target: "http:" + counted(t, &last, nil)}}
+			site, _ := logged(t, cfg, router.Config{}, new(journal).logger())
+			_, addr := start(t, cfg, site)
+			got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || last.Load() != tt.last {
+				t.Errorf("answer %.300q, and the fallback was asked %d times, want %d", got, last.Load(), tt.last)
+			}
+		})
+	}
+}
+
+// The same in a protocol that wants to know the length of a body first.
+func TestRetryOfPackets(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			length := 0
+			uwsgi.ReadPacket(c, func(name, value string) {
+				if name == "CONTENT_LENGTH" {
+					fmt.Sscan(value, &length)
+				}
+			})
+			body := make([]byte, length)
+			io.ReadFull(c, body)
+			fmt.Fprintf(c, "HTTP/1.0 200 OK\r\n\r\n%d %.5s", length, body)
+			c.Close()
+		}
+	}()
+	for _, n := range []int{0, 3, 70_000} { // in memory, and in a file
+		for _, chunked := range []bool{true, false} {
+			cfg := loopback()
+			cfg.To = []To{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
+			site, _ := origins(t, cfg)
+			_, addr := start(t, cfg, site)
+			body := strings.Repeat("x", n)
+			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", n, body)
+			if chunked {
+				framed = fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", n, body)
+				if n == 0 {
+					framed = "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
+				}
+			}
+			got := talk(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
+			if want := fmt.Sprintf("%d %.5s", n, body); !strings.Contains(got, want) {
+				t.Errorf("%d bytes, chunked %v: %.300q, want %s", n, chunked, got, want)
+			}
+		}
+	}
+}
+
+// Requests that wait for a server hold up nobody, and leave nothing behind.
+func TestStuckRequestsAreAlone(t *testing.T) {
+	before := runtime.NumGoroutine()
+	free := make(chan struct{})
+	var asked atomic.Int64
+	backend := counted(t, &asked, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stuck" {
+			<-free
+		}
+	})
+	cfg := loopback()
+	cfg.To = []To{{Target: "http:" + backend}, {Target: "http:" + testenv.Addr(t)}}
+	site, o := origins(t, cfg)
+	g, addr := start(t, cfg, site)
+	const many = 50
+	var stuck sync.WaitGroup
+	for range many {
+		stuck.Go(func() { halfTalk(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") })
+	}
+	for asked.Load() < many {
+		time.Sleep(time.Millisecond)
+	}
+	for i := range many {
+		if got := talk(t, "tcp", addr, "GET /fine HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
+			t.Fatalf("request %d beside the stuck ones: %q", i, got)
+		}
+	}
+	close(free)
+	stuck.Wait()
+	g.running.Wait()
+	o.Close()
+	settled(t, before+8) // the gateway, and the backend with what it has not closed yet
+}
+
+// uWSGI's router is told of the workers that belong to it. Here that is the node itself, which must not ask itself.
+func TestHTTPToOneself(t *testing.T) {
+	for _, tt := range []struct {
+		listen, to string
+		ours       bool
+	}{
+		{"127.0.0.1:3031", "127.0.0.1:3031", true},
+		{"127.0.0.1:3031", "localhost:3031", true},
+		{":3031", "127.0.0.1:3031", true},
+		{"0.0.0.0:3031", "[::1]:3031", true},
+		{"/run/app.sock", "unix:/run//app.sock", true},
+		{"127.0.0.1:3031", "127.0.0.1:3032", false},
+		{"127.0.0.1:3031", "192.0.2.1:3031", false},
+		{":3031", "192.0.2.1:3031", false},
+		{"/run/app.sock", "/run/other.sock", false},
+		{"/run/app.sock", "127.0.0.1:3031", false},
+	} {
+		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []To{{Target: tt.to}}}
+		if _, o := origins(t, cfg); (o.to == nil) != tt.ours {
+			t.Errorf("on %s http-to = %s is this node: %v, want %v", tt.listen, tt.to, o.to == nil, tt.ours)
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package gateway
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// The one who counts requests learns on which address each came in, and who has answered it.
+func TestCameIn(t *testing.T) {
+	cfg := loopback()
+	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "file"), []byte("x"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	cfg.Static.Check = []string{dir}
+	site, _ := origins(t, cfg, "route = ^/rule return:200")
+	seen := &seeing{done: make(chan string, 1)}
+	site.Watch(seen)
+	g, addr := start(t, cfg, site)
+	seen.gateway = g
+	for _, tt := range []struct{ network, addr, path, want string }{
+		{"tcp", addr, "/file", "0 file"}, {"unix", cfg.Listen[1].Addr, "/rule", "1 rules"}, {"tcp", addr, "/nothing", "0 handler"},
+	} {
+		talk(t, tt.network, tt.addr, "GET "+tt.path+" HTTP/1.0\r\n\r\n")
+		if got := <-seen.done; got != tt.want {
+			t.Errorf("%s on %s is %q, want %q", tt.path, tt.addr, got, tt.want)
+		}
+	}
+	if q := g.Queues(); len(q) != 2 || q[0].Most < 1 || q[0].Waiting != 0 || q[1] != (Queue{}) {
+		t.Errorf("queues %+v", q)
+	}
+	ask(site, "GET", "/rule")
+	if got := <-seen.done; got != "-1 rules" {
+		t.Errorf("a request that came in on no address is %q", got)
+	}
+}
+
+// seeing is a router.Watcher that says what it sees.
+type seeing struct {
+	gateway *Gateway
+	done    chan string
+}
+
+func (s *seeing) Begin(*router.Request) {}
+
+func (s *seeing) End(r *router.Request) {
+	at := s.gateway.CameIn(r.Context())
+	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.Origin]string{router.ByHandler: "handler", router.ByRules: "rules", router.ByFile: "file"}[r.By]
+}
+
+// The bodies of requests are counted by where they come in, however they are framed.
+func TestReceived(t *testing.T) {
+	cfg := loopback()
+	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
+	cfg.To = []To{{Target: "http:" + echo(t)}}
+	site, _ := origins(t, cfg)
+	g, addr := start(t, cfg, site)
+	for _, tt := range []struct{ network, addr, text string }{
+		{"tcp", addr, "GET / HTTP/1.0\r\n\r\n"},
+		{"tcp", addr, "POST / HTTP/1.0\r\nContent-Length: 5\r\n\r\nhello"},
+		{"unix", cfg.Listen[1].Addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n"},
+	} {
+		if got := talk(t, tt.network, tt.addr, tt.text); !strings.Contains(got, " 200 ") {
+			t.Errorf("%q is answered %q", tt.text, got)
+		}
+	}
+	if got := g.Received(); !slices.Equal(got, []uint64{5, 7}) {
+		t.Errorf("received were %d bytes, want 5 and 7", got)
+	}
+}
+
+// Servers that the ini names are counted; those that a request names are not, for there may be any number of them.
+func TestUpstreams(t *testing.T) {
+	backend, dead := echo(t), testenv.Addr(t)
+	cfg := loopback()
+	cfg.To = []To{{Target: "http:" + backend}}
+	cfg.Mounts = []Mount{{Prefix: "/dead", Target: "http:" + dead}}
+	site, o := origins(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
+	timed := map[string]int{}
+	o.Timed(func(addr string) func(time.Duration) {
+		return func(took time.Duration) {
+			if took > 0 {
+				timed[addr]++
+			}
+		}
+	})
+	for path, want := range map[string]int{"/": 200, "/rule": 200, "/any/" + backend: 200, "/any/127.0.0.1:1": 502, "/dead/x": 502, "/gone": 502} {
+		if got := ask(site, "GET", path); got.Code != want {
+			t.Errorf("%s: %d %s, want %d", path, got.Code, got.Body, want)
+		}
+	}
+	want := []Upstream{{backend, true, 3, 0}, {dead, false, 0, 2}}
+	slices.SortFunc(want, func(a, b Upstream) int { return strings.Compare(a.Address, b.Address) })
+	if got := o.Upstreams(); !slices.Equal(got, want) {
+		t.Errorf("upstreams %+v, want %+v", got, want)
+	}
+	if len(timed) != 1 || timed[backend] != 3 {
+		t.Errorf("answers were timed %v, want 3 of %s", timed, backend)
+	}
+}
+
+// Addresses that are not for clients get the same rights and the same messages.
+func TestOpen(t *testing.T) {
+	cfg := Config{SocketMode: 0o660}
+	path := filepath.Join(t.TempDir(), "stats")
+	l, err := cfg.Open(t.Context(), Listen{Addr: path, Where: "app.ini:4"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o660 {
+		t.Errorf("%v, %v", info, err)
+	}
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	_, err = cfg.Open(t.Context(), Listen{Addr: taken.Addr().String(), Where: "app.ini:5"})
+	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another program listens there") {
+		t.Errorf("Open = %v", err)
+	}
+}

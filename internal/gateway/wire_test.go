@@ -1,0 +1,103 @@
+package gateway
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/fastcgi"
+	"github.com/cohortd/cohort/internal/gateway/scgi"
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// nginx passes the same requests on in its other protocols.
+func TestWires(t *testing.T) {
+	for wire, name := range map[Wire]string{WireSCGI: "scgi", WireFastCGI: "fastcgi"} {
+		t.Run(name, func(t *testing.T) {
+			tcp, socket := behindBy(t, wire)
+			front := nginx(t, strings.ReplaceAll(nginxParams, "uwsgi_param", name+"_param")+
+				"location /tcp { "+name+"_pass "+tcp+"; }\n"+
+				"location /unix { "+name+"_pass unix:"+socket+"; "+name+"_request_buffering off; "+name+"_buffering off; }\n")
+			checkBehind(t, "http://"+front)
+			for range 200 { // now and then the end of an answer was lost
+				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Told" || !strings.Contains(body, `body 3 "abc"`) {
+					t.Fatalf("one of many: %s %q", status, body)
+				}
+			}
+			if got := talk(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address speaks "+name+"\n") {
+				t.Errorf("who speaks HTTP is told %q", got)
+			}
+		})
+	}
+}
+
+// What http-var says is known of requests that come by HTTP alone, and remap-modifier counts wherever they come from.
+func TestVarsAndModifiers(t *testing.T) {
+	cfg := loopback()
+	cfg.Listen = append(cfg.Listen, Listen{Addr: testenv.Addr(t), Front: WireUWSGI})
+	cfg.Modifier1, cfg.Remap = 3, map[uint8]uint8{3: 7, 0: 7}
+	site, o := logged(t, cfg, router.Config{Vars: [][2]string{{"SITE", "shop"}}}, new(journal).logger())
+	o.Handle(7, func(r *router.Request) {
+		site, _ := r.Var("SITE")
+		r.WriteString("site " + site + ".") //nolint:errcheck // the client sees it
+	})
+	g, addr := start(t, cfg, site)
+	if got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
+		t.Errorf("by HTTP: %q", got)
+	}
+	packet, err := uwsgi.AppendPacket(nil, 0, 0, func(yield func(string, string) bool) { yield("REQUEST_URI", "/") })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := talk(t, "tcp", g.Addrs()[1].String(), string(packet)); !strings.HasSuffix(got, "site .") {
+		t.Errorf("by a packet: %q", got)
+	}
+}
+
+// recorded is a connection whose client has said all it will say, a few bytes at a time.
+type recordedConn struct {
+	net.Conn
+	in  io.Reader
+	out bytes.Buffer
+}
+
+func (c *recordedConn) Read(p []byte) (int, error)       { return c.in.Read(p[:min(len(p), 7)]) }
+func (c *recordedConn) Write(p []byte) (int, error)      { return c.out.Write(p) }
+func (c *recordedConn) Close() error                     { return nil }
+func (c *recordedConn) SetWriteDeadline(time.Time) error { return nil }
+
+// What strangers send is a packet and a body, or an error, and takes no more memory than it has bytes.
+func FuzzWires(f *testing.F) {
+	vars := func(yield func(string, string) bool) {
+		_ = yield("CONTENT_LENGTH", "3") && yield("REQUEST_METHOD", "POST") && yield("REQUEST_URI", "/")
+	}
+	f.Add(append(scgi.AppendRequest(nil, 3, vars), "abc"...), false)
+	f.Add(fastcgi.AppendRecord(fastcgi.AppendRecord(fastcgi.AppendRequest(nil, false, vars), fastcgi.Stdin, []byte("abc")), fastcgi.Stdin, nil), true)
+	f.Fuzz(func(t *testing.T, b []byte, fast bool) {
+		wire := WireSCGI
+		if fast {
+			wire = WireFastCGI
+		}
+		client := &recordedConn{in: bytes.NewReader(b)}
+		w := &wired{Conn: client, wire: wire}
+		got, _ := io.ReadAll(w)
+		if len(got) > 2*len(b)+uwsgi.HeaderSize {
+			t.Errorf("%d bytes become %d", len(b), len(got))
+		}
+		if len(got) > 0 {
+			if _, err := uwsgi.ReadPacket(bytes.NewReader(got), func(string, string) {}); err != nil {
+				t.Errorf("%q becomes %q: %v", b, got, err)
+			}
+			io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") //nolint:errcheck // memory takes it
+			w.Close()
+			if !strings.Contains(client.out.String(), "Status: 200 OK\r\n\r\n") {
+				t.Errorf("the answer is %q", client.out.String())
+			}
+		}
+	})
+}

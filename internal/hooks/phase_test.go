@@ -1,0 +1,115 @@
+package hooks
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cohortd/cohort/daemons"
+)
+
+// What each handler makes of a file that holds "old", and of one that is not there.
+func TestFiles(t *testing.T) {
+	for _, tt := range []struct{ do, args, old, none string }{
+		{"write", "F new text", "new text", "new text"},
+		{"writen", "F new", "new\n", "new\n"},
+		{"append", "F new", "oldnew", "new"},
+		{"appendn", "F new", "oldnew\n", "new\n"},
+		{"appendn", "F", "old\n", "\n"},
+		{"create", "F", "", ""},
+		{"unlink", "F", "gone", "fails"},
+		{"mkdir", "F", "fails", "a directory"},
+		{"chmod", "F 200", "old -w-------", "fails"},
+		{"writefifo", "F new", "new", "fails"}, // a file here, so it is written over
+	} {
+		for there, want := range map[bool]string{true: tt.old, false: tt.none} {
+			path := filepath.Join(t.TempDir(), "f")
+			if there {
+				if err := os.WriteFile(path, []byte("old"), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s := Step{Do: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
+			err := errors.Join(s.Check(), Doer{}.Do(t.Context(), []Step{s}))
+			if got := look(path, err); got != want {
+				t.Errorf("%s:%s with the file there: %v, gives %q (%v), want %q", tt.do, tt.args, there, got, err, want)
+			}
+		}
+	}
+}
+
+func look(path string, err error) string {
+	if err != nil {
+		return "fails"
+	}
+	info, err := os.Stat(path)
+	switch {
+	case err != nil:
+		return "gone"
+	case info.IsDir():
+		return "a directory"
+	}
+	text, _ := os.ReadFile(path) // root reads all
+	if mode := info.Mode().String()[1:]; mode == "-w-------" {
+		return "old " + mode
+	}
+	return string(text)
+}
+
+func TestVariable(t *testing.T) {
+	t.Setenv("COLOUR", "red")
+	if err := (Doer{}).Do(t.Context(), []Step{{Do: "putenv", Args: "COLOUR=a=b"}}); err != nil || os.Getenv("COLOUR") != "a=b" {
+		t.Errorf("COLOUR = %q, %v", os.Getenv("COLOUR"), err)
+	}
+}
+
+// The first step that fails ends them and is named, with what it said last; safeexec may fail.
+func TestOrder(t *testing.T) {
+	var ran []string
+	d := Doer{Log: slog.New(slog.DiscardHandler), Limit: 5, Run: func(_ context.Context, j daemons.Job) daemons.Outcome {
+		ran = append(ran, j.Command)
+		if j.Limit != 5 || j.Name != "exec-asap" {
+			t.Errorf("the job is %+v", j)
+		}
+		if j.Command == "bad" {
+			return daemons.Outcome{Code: 3, Tail: []string{"first", "no such user"}}
+		}
+		return daemons.Outcome{}
+	}}
+	step := func(do, args string) Step { return Step{Option: "exec-asap", Where: "x.ini:7", Do: do, Args: args} }
+	err := d.Do(t.Context(), []Step{step("exec", "one"), step("print", "hello"), step("safeexec", "bad"), step("exec", "bad"), step("exec", "three")})
+	if got := strings.Join(ran, " "); got != "one bad bad" {
+		t.Errorf("ran %q, want one and the two bad ones", got)
+	}
+	if err == nil || err.Error() != "x.ini:7: exec-asap = bad: exit status 3; it said: no such user" {
+		t.Errorf("Do = %v", err)
+	}
+}
+
+// What the next program is to do has neither been done nor failed, and whoever asked for it has to know.
+func TestNotBegun(t *testing.T) {
+	d := Doer{Log: slog.New(slog.DiscardHandler), Run: func(context.Context, daemons.Job) daemons.Outcome {
+		return daemons.Outcome{Code: -1, Err: daemons.ErrNotBegun}
+	}}
+	for _, do := range []string{"exec", "safeexec"} {
+		if err := d.Do(t.Context(), []Step{{Do: do, Args: "true"}}); !errors.Is(err, daemons.ErrNotBegun) {
+			t.Errorf("Do(%s) = %v, want ErrNotBegun", do, err)
+		}
+	}
+}
+
+// Neither the start nor the end of a node waits for a file system that is gone.
+func TestFileThatHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		gone := make(chan error)
+		defer close(gone)
+		if err := unlessItHangs(func() error { return <-gone }); err == nil {
+			t.Error("what hangs was done")
+		}
+	})
+}

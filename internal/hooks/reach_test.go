@@ -1,0 +1,142 @@
+package hooks
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// What each of the handlers that wait takes for there, and what not.
+func TestAwait(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	tcp, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tcp.Close()
+	unix, err := net.Listen("unix", filepath.Join(dir, "s"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close()
+	for _, tt := range []struct{ do, there, not string }{
+		{"wait_for_fs", dir, dir + "/none"},
+		{"wait_for_file", file, dir},
+		{"wait_for_dir", dir, file},
+		{"wait_for_mountpoint", "/proc", "/proc/self"},
+		{"wait_for_socket", tcp.Addr().String(), file},
+		{"wait_for_socket", unix.Addr().String(), dir + "/none"},
+		{"wait_for_interface", "lo", "none"},
+	} {
+		d := Doer{Patience: time.Nanosecond}
+		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.there}}); err != nil {
+			t.Errorf("%s:%s: %v", tt.do, tt.there, err)
+		}
+		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.not}}); err == nil || !strings.Contains(err.Error(), "waited 1ns in vain") {
+			t.Errorf("%s:%s: %v, want that it waits in vain", tt.do, tt.not, err)
+		}
+	}
+}
+
+// A pipe gets its text when its reader comes, and nobody is waited for longer than a minute.
+func TestSpinningFIFO(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		began, steps := time.Now(), []Step{{Do: "spinningfifo", Args: path + " hello you"}}
+		if err := (Doer{}).Do(t.Context(), steps); err == nil || time.Since(began) != time.Minute {
+			t.Errorf("without a reader: %v after %v", err, time.Since(began))
+		}
+		done := make(chan error)
+		go func() { done <- Doer{}.Do(t.Context(), steps) }()
+		time.Sleep(10 * time.Second)
+		reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer reader.Close()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+		text := make([]byte, 20)
+		if n, err := syscall.Read(int(reader.Fd()), text); err != nil || string(text[:n]) != "hello you" {
+			t.Errorf("the reader got %q, %v", text[:max(n, 0)], err)
+		}
+	})
+}
+
+// A reader that does not read keeps no hook waiting: that of the end would keep the node.
+func TestFullFIFO(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fifo")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	done := make(chan error, 1)
+	go func() {
+		done <- Doer{}.Do(t.Context(), []Step{{Do: "writefifo", Args: path + " " + strings.Repeat("x", 100_000)}})
+	}()
+	select {
+	case err := <-done:
+		if err == nil {
+			t.Error("a pipe has taken more than it has room for")
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("the hook waits for the reader")
+	}
+}
+
+// A URL whose server refuses, or never answers, is a failure.
+func TestAsk(t *testing.T) {
+	asked := make(chan string, 3)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		asked <- r.Method + " " + r.URL.String()
+		switch r.URL.Path {
+		case "/no":
+			w.WriteHeader(http.StatusServiceUnavailable)
+		case "/never":
+			<-r.Context().Done()
+		}
+	}))
+	defer server.Close()
+	do := func(d Doer, path string) string {
+		s := Step{Do: "http", Args: strings.TrimPrefix(server.URL, "http:") + path}
+		if err := s.Check(); err != nil {
+			return err.Error()
+		}
+		if err := d.Do(t.Context(), []Step{s}); err != nil {
+			return err.Error()
+		}
+		return ""
+	}
+	if err := do(Doer{}, "/yes?a=b"); err != "" {
+		t.Error(err)
+	}
+	if err := do(Doer{}, "/no"); !strings.HasSuffix(err, ": 503 Service Unavailable") {
+		t.Errorf("/no: %q", err)
+	}
+	if err := do(Doer{Limit: 50 * time.Millisecond}, "/never"); !strings.Contains(err, context.DeadlineExceeded.Error()) {
+		t.Errorf("/never: %q", err)
+	}
+	if first, second := <-asked, <-asked; first != "GET /yes?a=b" || second != "GET /no" {
+		t.Errorf("the server was asked for %q and %q", first, second)
+	}
+}

@@ -1,0 +1,162 @@
+package stats
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+)
+
+// scrape reads the metrics of a node as Prometheus does.
+func scrape(t *testing.T, n Node) string {
+	t.Helper()
+	w := httptest.NewRecorder()
+	Pages(func() Node { return n }, func() string { return "" }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	if w.Code != http.StatusOK {
+		t.Fatalf("/metrics: %d %s", w.Code, w.Body)
+	}
+	return w.Body.String()
+}
+
+func TestMetricsAreAsTheyShouldBe(t *testing.T) {
+	text := scrape(t, full())
+	problems, err := promlint.New(strings.NewReader(text)).Lint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range problems {
+		if strings.HasPrefix(p.Metric, "cohort_") {
+			t.Errorf("%s: %s", p.Metric, p.Text)
+		}
+	}
+	for _, line := range []string{
+		`cohort_http_requests_total{code="200",listener=":8080",method="GET"} 1`,
+		`cohort_http_request_duration_seconds_bucket{listener=":8080",le="0.0025"} 0`,
+		`cohort_http_request_duration_seconds_bucket{listener=":8080",le="0.005"} 1`,
+		`cohort_http_request_duration_seconds_sum{listener=":8080"} 0.003`,
+		`cohort_http_in_flight 1`,
+		`cohort_daemon_up{daemon="memcached",legion="l1"} 1`,
+		`cohort_daemon_ready{daemon="memcached",legion="l1"} 1`,
+		`cohort_daemon_starts_total{daemon="memcached",legion="l1"} 5`,
+		`cohort_daemon_restarts_total{daemon="memcached",legion="l1"} 3`,
+		`cohort_daemon_exits_total{daemon="memcached",legion="l1",reason="good"} 1`,
+		`cohort_daemon_exits_total{daemon="memcached",legion="l1",reason="failed"} 2`,
+		`cohort_daemon_exits_total{daemon="memcached",legion="l1",reason="killed"} 1`,
+		`cohort_raft_commit_seconds_sum{group="cache"} 1`,
+		`cohort_daemon_rss_bytes{daemon="memcached",legion="l1"} 2.097152e+06`,
+		`cohort_daemon_cpu_seconds_total{daemon="memcached",legion="l1"} 1`,
+		`cohort_cron_runs_total{job="backup",result="good"} 4`,
+		`cohort_cron_runs_total{job="backup",result="failed"} 2`,
+		`cohort_cron_runs_total{job="backup",result="missed"} 1`,
+		`cohort_cron_duration_seconds{job="backup"} 1.5`,
+		`cohort_cron_running{job="backup"} 1`,
+		`cohort_alarm_raised_total{alarm="ops"} 9`,
+		`cohort_alarm_delivered_total{alarm="ops"} 2`,
+		`cohort_alarm_repeated_total{alarm="ops"} 5`,
+		`cohort_alarm_dropped_total{alarm="ops"} 1`,
+		`cohort_alarm_failed_total{alarm="ops"} 3`,
+		`cohort_log_dropped_total 6`,
+		`cohort_daemon_backoff_seconds{daemon="memcached",legion="l1"} 3`,
+		`cohort_http_received_bytes_total{listener=":8080"} 700`,
+		`cohort_upstream_latency_seconds_sum{upstream="127.0.0.1:8000"} 1`,
+		`cohort_upstream_retries_total{reason="unreached"} 1`,
+		`cohort_upstream_retries_total{reason="late"} 2`,
+		`cohort_upstream_retries_total{reason="broken"} 3`,
+		`cohort_cache_bytes{cache="limits",scope="cluster"} 4000`,
+		`cohort_cache_ops_total{cache="limits",op="change",scope="cluster"} 3`,
+		`cohort_route_requests_total{code="200",route="shop"} 1`,
+		`cohort_route_request_duration_seconds_sum{route="shop"} 0.003`,
+		`cohort_auth_total{method="basicauth",result="accepted"} 9`,
+		`cohort_legion_members{legion="l1",state="live"} 2`,
+		`cohort_metric{name="mymetric",scope="node"} 5`,
+	} {
+		if !strings.Contains(text, "\n"+line+"\n") {
+			t.Errorf("there is no %s in\n%s", line, grep(text, line[:strings.IndexAny(line, "{ ")]))
+		}
+	}
+	if strings.Contains(text, `name="shared"`) {
+		t.Error("a number of the cluster is told by a node that is not to")
+	}
+}
+
+func grep(text, what string) string {
+	var found []string
+	for line := range strings.Lines(text) {
+		if strings.Contains(line, what) {
+			found = append(found, line)
+		}
+	}
+	return strings.Join(found, "")
+}
+
+// One odd name in an ini must not take all metrics away.
+func TestOddNames(t *testing.T) {
+	n := full()
+	n.Caches = append(n.Caches, n.Caches[0], Cache{Name: "\xff\n\""})
+	text := scrape(t, n)
+	if !strings.Contains(text, "cohort_cache_items{cache=\"\uFFFD\\n\\\"\",scope=\"node\"} 0") || !strings.Contains(text, "\ngo_goroutines ") {
+		t.Error(grep(text, "cohort_cache_items"))
+	}
+}
+
+// Alerts, the dashboard and the page name only metrics that there are, and the page has all of them.
+func TestMetricsThatAreNamed(t *testing.T) {
+	there := map[string]bool{}
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (cohort_\w+) (\w+)`).FindAllStringSubmatch(scrape(t, full()), -1) {
+		there[m[1]] = true
+		if m[2] == "histogram" {
+			there[m[1]+"_bucket"] = true
+		}
+	}
+	for _, file := range []string{"../../examples/alerts.yml", "../../examples/dashboard.json", "../../docs/stats.md"} {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		names := regexp.MustCompile(`\bcohort_\w+`).FindAllString(string(text), -1)
+		if len(names) < 10 {
+			t.Errorf("%s names %d metrics: they were not found", file, len(names))
+		}
+		for _, name := range names {
+			if !there[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // that the page greps for
+				t.Errorf("%s names %s, which there is not", file, name)
+			}
+		}
+		if strings.HasSuffix(file, ".md") {
+			for name := range there {
+				if !strings.Contains(string(text), "`"+name+"`") && !strings.HasSuffix(name, "_bucket") {
+					t.Errorf("%s lacks %s", file, name)
+				}
+			}
+		}
+	}
+}
+
+func TestHealthPages(t *testing.T) {
+	why := "the node is starting"
+	pages := Pages(full, func() string { return why })
+	ask := func(method, path string) (int, string) {
+		w := httptest.NewRecorder()
+		pages.ServeHTTP(w, httptest.NewRequest(method, path, nil))
+		body, _ := io.ReadAll(w.Body)
+		return w.Code, string(body)
+	}
+	if code, body := ask("GET", "/readyz"); code != 503 || body != why+"\n" {
+		t.Errorf("/readyz: %d %q", code, body)
+	}
+	if code, body := ask("GET", "/livez"); code != 200 || body != "ok\n" {
+		t.Errorf("/livez: %d %q", code, body)
+	}
+	why = ""
+	if code, _ := ask("HEAD", "/readyz"); code != 200 {
+		t.Errorf("/readyz of a node that is ready: %d", code)
+	}
+	if code, _ := ask("POST", "/readyz"); code != 405 {
+		t.Errorf("POST /readyz: %d", code)
+	}
+}

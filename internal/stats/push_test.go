@@ -1,0 +1,218 @@
+package stats
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// recorded are the lines of a file that has what a uWSGI 2.0.21 has sent to a server.
+func recorded(t *testing.T, name string) []string {
+	t.Helper()
+	text, err := os.ReadFile("testdata/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	if len(lines) < 10 {
+		t.Fatalf("%s has %d lines", name, len(lines))
+	}
+	return lines
+}
+
+// A server of StatsD finds the names that uWSGI sends, and adds up to what there is, however often it is sent.
+func TestStatsD(t *testing.T) {
+	server, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	var requests atomic.Uint64
+	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // reading says so
+	turns := make(chan bool)                                // one for each push, so that no datagram is lost
+	now := func() Node {
+		<-turns
+		n := full()
+		n.Load.Total.Requests = requests.Add(7)
+		n.Metrics = []Metric{{"mymetric", -5, false, true}, {"of us all", 1000 + int64(requests.Load()), true, true}, {"theirs", 9, true, false}}
+		return n
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var pushing sync.WaitGroup
+	c := Config{StatsD: []StatsD{{Addr: server.LocalAddr().String(), Prefix: "myapp"}}, PushEvery: time.Millisecond}
+	pushing.Go(func() { c.Push(ctx, now, slog.New(slog.DiscardHandler)) })
+
+	kinds, sums := map[string]string{}, map[string]int64{}
+	read := func() (last bool) {
+		buf := make([]byte, 64<<10)
+		n, _, err := server.ReadFrom(buf)
+		if err != nil || n > datagram {
+			t.Fatalf("a datagram of %d bytes, %v", n, err)
+		}
+		for line := range strings.SplitSeq(string(buf[:n]), "\n") {
+			m := regexp.MustCompile(`^([^:|@\s]+):(-?\d+)\|([cg])$`).FindStringSubmatch(line)
+			if m == nil {
+				t.Fatalf("%q is no line of StatsD", line)
+			}
+			var value int64
+			fmt.Sscan(m[2], &value)
+			kinds[m[1]] = m[3]
+			if m[3] == "c" {
+				value += sums[m[1]]
+			}
+			sums[m[1]] = value
+			last = m[1] == "myapp.of_us_all"
+		}
+		return last
+	}
+	for range 10 {
+		turns <- true
+		for !read() {
+		}
+	}
+	cancel()
+	close(turns)
+	pushing.Wait()
+	for sums["myapp.worker.0.requests"] < int64(requests.Load()) { // what was sent at the end
+		read()
+	}
+	if got := sums["myapp.worker.0.requests"]; got != int64(requests.Load()) {
+		t.Errorf("the server counts %d requests, want %d", got, requests.Load())
+	}
+	for _, line := range recorded(t, "uwsgi-statsd.txt") {
+		name, _, _ := strings.Cut(line, ":")
+		if kinds[name] == "" && !strings.Contains(name, "worker.1.core.") {
+			t.Errorf("there is no %s", name)
+		}
+	}
+	if kinds["myapp.theirs"] != "" || kinds["myapp.of_us_all"] != "c" || sums["myapp.of_us_all"] >= 1000 {
+		t.Errorf("of the numbers of the cluster the server has %v, %d", kinds["myapp.theirs"], sums["myapp.of_us_all"])
+	}
+	if sums["myapp.mymetric"] != -5 {
+		t.Errorf("mymetric is %d, want -5", sums["myapp.mymetric"])
+	}
+}
+
+// A gauge with a sign is a difference to StatsD, so it begins at 0.
+func TestNegativeGauge(t *testing.T) {
+	if got := (figure{value: -5}).statsd("a", 3); got != "a:0|g\na:-5|g" {
+		t.Errorf("got %q", got)
+	}
+}
+
+// Graphite gets each line that uWSGI sends, in its form.
+func TestCarbon(t *testing.T) {
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	var pushing sync.WaitGroup
+	defer pushing.Wait()
+	defer cancel()
+	now := func() Node {
+		n := full()
+		n.Sockets[0].Name = "127.0.0.1:3031"
+		return n
+	}
+	c := Config{Carbon: Carbon{Servers: []string{server.Addr().String()}, Every: time.Millisecond, Timeout: time.Minute, Root: "uwsgi", Metrics: true}}
+	pushing.Go(func() { c.Push(ctx, now, slog.New(slog.DiscardHandler)) })
+	conn, err := server.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := io.ReadAll(conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	host, _ := os.Hostname()
+	got := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		m := regexp.MustCompile(`^(\S+) (-?\d+) \d{10}\n$`).FindStringSubmatch(line)
+		if m == nil {
+			t.Fatalf("%q is no line of Graphite", line)
+		}
+		got[strings.Replace(m[1], "."+host+".", ".host.", 1)] = m[2]
+	}
+	for _, line := range recorded(t, "uwsgi-carbon.txt") {
+		if name, _, _ := strings.Cut(line, " "); got[name] == "" {
+			t.Errorf("there is no %s", name)
+		}
+	}
+	for name, want := range map[string]string{"requests": "1", "tx": "1000", "avg_rt": "3000", "worker1.requests": "1", "mymetric": "5", "rss_size": "16777216"} {
+		if got := got["uwsgi.host.127_0_0_1:3031."+name]; got != want {
+			t.Errorf("%s is %q, want %s", name, got, want)
+		}
+	}
+}
+
+// The average of a time in which nobody came is as the ini wants it.
+func TestCarbonIdle(t *testing.T) {
+	for idle, want := range map[string]string{"last": "avg_rt 3000 ", "zero": "avg_rt 0 ", "none": ""} {
+		write := Carbon{Idle: idle, NoWorkers: true}.writer()
+		if first := string(write(full(), time.Now())[0]); !strings.Contains(first, "avg_rt 3000 ") {
+			t.Errorf("%s: after a request: %s", idle, first)
+		}
+		second := string(write(full(), time.Now())[0])
+		if want == "" && strings.Contains(second, "avg_rt") || !strings.Contains(second, want) {
+			t.Errorf("%s: when nobody came: %s", idle, second)
+		}
+	}
+}
+
+// Nor does one that does not read, when a node becomes its next program: leases last for seconds then.
+func TestDeafServer(t *testing.T) {
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		if c, err := server.Accept(); err == nil {
+			defer c.Close()
+			io.ReadFull(c, make([]byte, 1<<20)) //nolint:errcheck // then the rest fails, too
+			cancel()
+			<-t.Context().Done()
+		}
+	}()
+	began := time.Now()
+	e := errand{network: "tcp", addr: server.Addr().String()}
+	if err := e.send(ctx, time.Minute, [][]byte{make([]byte, 64<<20)}); err == nil {
+		t.Error("64 MB were taken by who reads one")
+	}
+	if took := time.Since(began); took > 30*time.Second {
+		t.Errorf("it was tried for %v", took)
+	}
+}
+
+// A server that takes nothing holds nobody up, and the log says it once.
+func TestDeadServer(t *testing.T) {
+	nobody := testenv.Addr(t)
+	var asked atomic.Int64
+	ctx, cancel := context.WithCancel(t.Context())
+	now := func() Node {
+		if asked.Add(1) == 5 {
+			cancel()
+		}
+		return full()
+	}
+	var log strings.Builder
+	c := Config{Carbon: Carbon{Servers: []string{nobody}, Every: time.Millisecond, Timeout: time.Minute}}
+	c.Push(ctx, now, slog.New(slog.NewTextHandler(&log, nil)))
+	if n := strings.Count(log.String(), "statistics not sent"); n != 1 {
+		t.Errorf("the log says it %d times:\n%s", n, &log)
+	}
+}

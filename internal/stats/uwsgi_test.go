@@ -1,0 +1,305 @@
+package stats
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
+)
+
+// full is a node that has everything once.
+func full() Node {
+	q := NewRequests([]string{":8080"}, []string{"shop"})
+	now := time.Unix(1_800_000_000, 0)
+	first, second := q.Begin(0, now), q.Begin(0, now)
+	q.End(first, now, Answer{Method: "GET", Status: 200, Size: 1000, Took: 3 * time.Millisecond, File: true, Route: 1})
+	q.Show(second, []string{"REQUEST_METHOD=GET"})
+	return Node{
+		Version: "1.2", Ready: true, Began: now, Programs: 1, Dir: "/srv/app", Mapped: 1 << 30, Resident: 1 << 24, Load: q.Load(),
+		Sockets:   []Socket{{":8080", "http", 1, 100, 700}},
+		Crons:     []Cron{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Good: 4, Failed: 2, Missed: 1, Took: 1500 * time.Millisecond}},
+		Daemons:   []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
+		Alarms:    []Alarm{{"ops", 9, 2, 5, 1, 3}},
+		Caches:    []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, Most: 100, Key: 64, Block: 8, Hits: 5, Misses: 2, Full: 1, Changes: 3, Changed: now}},
+		Legions:   []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, View: 4839, Quorum: 2, Lord: "a", LordValor: 200, Rules: true, Since: now, Term: 7, Elections: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []Packets{{"in", "taken", 9}}}},
+		Groups:    []Group{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Times{Took: time.Second}}},
+		Upstreams: []Upstream{{"127.0.0.1:8000", true, 10, 1, &Times{Took: time.Second}}},
+		Retried:   Retries{1, 2, 3},
+		Unlogged:  6,
+		Logins:    []Login{{"basicauth", "accepted", 4}, {"basicauth", "accepted", 5}},
+		Metrics:   []Metric{{"mymetric", 5, false, true}, {"shared", 6, true, false}},
+		Events:    []Event{{"gateway.refused", 8}},
+		Cohort:    map[string]any{"node": "one"},
+	}
+}
+
+func sample(t *testing.T) []byte {
+	t.Helper()
+	text, err := os.ReadFile("testdata/uwsgi-stats.json") // as a uWSGI 2.0.21 has sent it, with other names
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+func ours(t *testing.T, c Config) []byte {
+	t.Helper()
+	text, err := c.JSON(full())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+// shape is the type of each key by its path. What there may be many of is one: workers, cores, and their metrics.
+func shape(t *testing.T, text []byte) map[string]string {
+	t.Helper()
+	var all any
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.UseNumber()
+	if err := d.Decode(&all); err != nil {
+		t.Fatalf("%v in %s", err, text)
+	}
+	shapes := map[string]string{}
+	numbered := regexp.MustCompile(`\b(worker|core|socket)\.\d+`)
+	var walk func(path string, v any)
+	walk = func(path string, v any) {
+		switch v := v.(type) {
+		case map[string]any:
+			shapes[path] = "object"
+			for key, value := range v {
+				walk(path+"/"+numbered.ReplaceAllString(key, "$1.N"), value)
+			}
+		case []any:
+			shapes[path] = "list"
+			for _, value := range v {
+				walk(path+"[]", value)
+			}
+		case json.Number:
+			shapes[path] = "integer"
+			if strings.ContainsAny(v.String(), ".eE") {
+				shapes[path] = "fraction"
+			}
+		case string:
+			shapes[path] = "string"
+		default:
+			shapes[path] = "other"
+		}
+	}
+	walk("", all)
+	return shapes
+}
+
+// Whoever reads uWSGI's statistics finds each of its keys here, with the same type.
+func TestEveryKeyOfUWSGI(t *testing.T) {
+	theirs, mine := shape(t, sample(t)), shape(t, ours(t, Config{}))
+	known, _ := json.Marshal(report{Spoolers: []reportSpooler{{}}, Crons: []reportCron{}, Workers: []reportWorker{}, Sockets: []reportSocket{}, Legions: []reportLegion{}, Locks: []map[string]int{}})
+	for path, kind := range shape(t, known) { // there are none of these yet, but their type is known
+		if strings.HasPrefix(path, "/spoolers") {
+			mine[path] = kind
+		}
+	}
+	if len(theirs) < 100 {
+		t.Fatalf("the sample has %d keys only", len(theirs))
+	}
+	for path, kind := range theirs {
+		if strings.HasPrefix(path, "/locks[]") {
+			continue // the locks are those of uWSGI's own memory
+		}
+		if mine[path] != kind {
+			t.Errorf("%s is %q, want %q", path, mine[path], kind)
+		}
+	}
+}
+
+// keys are those of the first object at a path, in their order.
+func keys(t *testing.T, text []byte, path ...string) (all []string) {
+	t.Helper()
+	raw := json.RawMessage(text)
+	for _, key := range path {
+		var list []json.RawMessage
+		var object map[string]json.RawMessage
+		if key == "" {
+			if err := json.Unmarshal(raw, &list); err != nil || len(list) == 0 {
+				t.Fatalf("%q: no list with anything in it: %v", path, err)
+			}
+			raw = list[0]
+			continue
+		}
+		if err := json.Unmarshal(raw, &object); err != nil {
+			t.Fatalf("%q: %v", path, err)
+		}
+		raw = object[key]
+	}
+	d := json.NewDecoder(bytes.NewReader(raw))
+	if _, err := d.Token(); err != nil {
+		t.Fatalf("%q: %v", path, err)
+	}
+	for d.More() {
+		key, err := d.Token()
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, key.(string))
+		var skipped json.RawMessage
+		if err := d.Decode(&skipped); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return all
+}
+
+func TestKeysHaveTheirOrder(t *testing.T) {
+	for _, path := range [][]string{
+		nil,
+		{"daemons", ""},
+		{"caches", ""},
+		{"sockets", ""},
+		{"workers", ""},
+		{"workers", "", "apps", ""},
+		{"workers", "", "cores", ""},
+		{"legions", ""},
+		{"legions", "", "members", ""},
+		{"metrics", "core.busy_workers"},
+	} {
+		want, got := keys(t, sample(t), path...), keys(t, ours(t, Config{}), path...)
+		if path == nil {
+			want = append(want, "cohort")
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%q has the keys\n%q, want\n%q", path, got, want)
+		}
+	}
+}
+
+// topWorker are the keys without which uwsgitop breaks off.
+var topWorker = []string{
+	"id", "pid", "requests", "exceptions", "status", "avg_rt", "rss", "vsz", "tx", "respawn_count", "harakiri_count", "running_time", "last_spawn",
+}
+
+// telegraf is what inputs.uwsgi takes out of the object: it wants whole numbers that fit.
+type telegraf struct {
+	PID, UID, GID, Load int
+	Version             string
+	ListenQueue         int `json:"listen_queue"`
+	ListenQueueErrors   int `json:"listen_queue_errors"`
+	SignalQueue         int `json:"signal_queue"`
+	Workers             []struct {
+		ID, PID, Accepting, Requests, Exceptions, Signals, RSS, VSZ, TX int
+
+		Status        string
+		DeltaRequests int `json:"delta_requests"`
+		HarakiriCount int `json:"harakiri_count"`
+		SignalQueue   int `json:"signal_queue"`
+		RunningTime   int `json:"running_time"`
+		LastSpawn     int `json:"last_spawn"`
+		RespawnCount  int `json:"respawn_count"`
+		AvgRT         int `json:"avg_rt"`
+		Apps          []struct {
+			ID, Modifier1, Requests, Exceptions int
+
+			StartupTime int `json:"startup_time"`
+		}
+		Cores []struct {
+			ID, Requests int
+
+			StaticRequests    int `json:"static_requests"`
+			RoutedRequests    int `json:"routed_requests"`
+			OffloadedRequests int `json:"offloaded_requests"`
+			WriteErrors       int `json:"write_errors"`
+			ReadErrors        int `json:"read_errors"`
+			InRequest         int `json:"in_request"`
+		}
+	}
+}
+
+// readAsOthers reads statistics as uwsgitop and telegraf do.
+func readAsOthers(t *testing.T, text []byte) telegraf {
+	t.Helper()
+	var top struct {
+		Version string
+		Workers []map[string]any
+	}
+	if err := json.Unmarshal(text, &top); err != nil || top.Version == "" || len(top.Workers) == 0 {
+		t.Fatalf("uwsgitop: %v, %+v", err, top)
+	}
+	for _, w := range top.Workers {
+		for _, key := range topWorker {
+			if w[key] == nil {
+				t.Errorf("uwsgitop: a worker has no %s", key)
+			}
+		}
+	}
+	var all telegraf
+	if err := json.Unmarshal(text, &all); err != nil {
+		t.Fatalf("telegraf: %v", err)
+	}
+	if all.PID == 0 || all.Workers[0].PID == 0 || all.Workers[0].Status == "" || all.Workers[0].LastSpawn == 0 || len(all.Workers[0].Apps) == 0 {
+		t.Errorf("telegraf finds nothing in %+v", all)
+	}
+	return all
+}
+
+func TestOthersReadIt(t *testing.T) {
+	readAsOthers(t, sample(t))
+	for _, c := range []Config{{}, {Minified: true}, {NoMetrics: true}} {
+		w := readAsOthers(t, ours(t, c)).Workers[0]
+		if w.Requests != 1 || w.TX != 1000 || w.AvgRT != 3000 || w.Status != "busy" || len(w.Cores) != 2 || w.Cores[0].StaticRequests != 1 || w.Cores[1].InRequest != 1 {
+			t.Errorf("%+v gives %+v", c, w)
+		}
+	}
+}
+
+func TestWhatIsLeftOut(t *testing.T) {
+	all := string(ours(t, Config{}))
+	for what, c := range map[string]Config{`"cores"`: {NoCores: true}, `"metrics"`: {NoMetrics: true}, "\n": {Minified: true}} {
+		if text := string(ours(t, c)); !strings.Contains(all, what) || strings.Contains(text, what) {
+			t.Errorf("%+v: %q is there, or was not there before: %s", c, what, text)
+		}
+	}
+	if !strings.Contains(all, `"respawns": 3`) {
+		t.Error("the starts of daemons are not told as they are")
+	}
+}
+
+// The real uWSGI has the same keys today, where it is installed.
+func TestLiveUWSGI(t *testing.T) {
+	program := testenv.Program(t, "uwsgi")
+	dir := t.TempDir()
+	at := filepath.Join(dir, "stats")
+	var text []byte
+	read := func() bool {
+		conn, err := net.Dial("unix", at)
+		if err != nil {
+			return false
+		}
+		defer conn.Close()
+		text, err = io.ReadAll(conn)
+		return err == nil && strings.Contains(string(text), `"last_spawn":1`) // the worker is there
+	}
+	cmd := exec.Command(program, "--master", "--socket", filepath.Join(dir, "app"), "--stats", at, "--enable-metrics", "--cache2", "name=limits,items=10")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	testservers.Run(t, cmd, read)
+	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }) // its workers, too
+	live, mine := shape(t, text), shape(t, ours(t, Config{}))
+	for path, kind := range live {
+		if !strings.HasPrefix(path, "/locks[]") && mine[path] != kind {
+			t.Errorf("%s is %q, want %q", path, mine[path], kind)
+		}
+	}
+	if len(live) < 80 {
+		t.Errorf("uwsgi told %d keys only: %s", len(live), text)
+	}
+}

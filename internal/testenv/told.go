@@ -1,0 +1,36 @@
+package testenv
+
+import (
+	"encoding/binary"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// Told is what happens in a directory: what is opened, it itself without a name, and what gets its name.
+func Told(t testing.TB, dir string) func() []string {
+	t.Helper()
+	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { unix.Close(fd) })
+	if _, err := unix.InotifyAddWatch(fd, dir, unix.IN_OPEN|unix.IN_MOVED_TO); err != nil {
+		t.Fatal(err)
+	}
+	return func() (told []string) {
+		b := make([]byte, 4096)
+		n, _ := unix.Read(fd, b)
+		for b = b[:max(n, 0)]; len(b) > 0; {
+			end := unix.SizeofInotifyEvent + binary.NativeEndian.Uint32(b[12:])
+			what := "open "
+			if binary.NativeEndian.Uint32(b[4:])&unix.IN_MOVED_TO != 0 {
+				what = "name "
+			}
+			told = append(told, what+strings.TrimRight(string(b[unix.SizeofInotifyEvent:end]), "\x00"))
+			b = b[end:]
+		}
+		return told
+	}
+}

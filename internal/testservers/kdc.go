@@ -1,0 +1,130 @@
+package testservers
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// clientConfiguration is for the programs of MIT. Names of hosts are taken as they are.
+const clientConfiguration = `[libdefaults]
+	default_realm = TEST.LOCAL
+	dns_lookup_kdc = false
+	dns_lookup_realm = false
+	dns_canonicalize_hostname = false
+	rdns = false
+	udp_preference_limit = 1
+	qualify_shortname = ""
+	ticket_lifetime = 1h
+	permitted_enctypes = ENCTYPES
+	allow_weak_crypto = true
+[realms]
+	TEST.LOCAL = {
+		kdc = 127.0.0.1:PORT
+		disable_encrypted_timestamp = false
+	}
+[domain_realm]
+	localhost = TEST.LOCAL
+`
+
+const serverConfiguration = `[kdcdefaults]
+	kdc_listen = 127.0.0.1:PORT
+	kdc_tcp_listen = 127.0.0.1:PORT
+[realms]
+	TEST.LOCAL = {
+		database_name = DIR/principal
+		key_stash_file = DIR/stash
+		acl_file = DIR/acl
+		max_life = 1h
+		supported_enctypes = KEYTYPES
+		master_key_type = aes256-cts-hmac-sha1-96
+	}
+[logging]
+	kdc = FILE:DIR/kdc.log
+`
+
+// KDC is a real one, of MIT, for the realm TEST.LOCAL with the users alice and bob.
+type KDC struct {
+	t      testing.TB
+	dir    string
+	Env    []string // of programs that know it
+	server *Process
+}
+
+// StartKDC starts one from nothing, with keys of this encryption type.
+func StartKDC(t testing.TB, enctype string) *KDC {
+	t.Helper()
+	k := &KDC{t: t, dir: t.TempDir()}
+	for _, program := range []string{"krb5kdc", "kdb5_util", "kadmin.local", "kinit", "kvno"} {
+		testenv.Program(t, program)
+	}
+	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.Port(t)), "ENCTYPES", enctype, "KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
+	for name, text := range map[string]string{"krb5.conf": clientConfiguration, "kdc.conf": serverConfiguration, "acl": ""} {
+		if err := os.WriteFile(k.Path(name), []byte(fill.Replace(text)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	k.Env = append(os.Environ(),
+		"KRB5_CONFIG="+k.Path("krb5.conf"), "KRB5_KDC_PROFILE="+k.Path("kdc.conf"), "KRB5CCNAME=FILE:"+k.Path("tickets"),
+		"KRB5_KTNAME=", "PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin")
+	k.Run("", "kdb5_util", "create", "-s", "-r", "TEST.LOCAL", "-P", "master")
+	k.Admin("addprinc -pw wonderland alice", "addprinc -pw builder bob", "addprinc -randkey HTTP/localhost", "addprinc -randkey HTTP/127.0.0.1",
+		"ktadd -k "+k.Path("http.keytab")+" HTTP/localhost HTTP/127.0.0.1")
+	k.Start()
+	k.Login("alice", "wonderland")
+	return k
+}
+
+// Path is a file of its directory.
+func (k *KDC) Path(name string) string { return filepath.Join(k.dir, name) }
+
+// Command is a program that knows this KDC.
+func (k *KDC) Command(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(testenv.Program(k.t, name), args...)
+	cmd.Env, cmd.Dir = k.Env, k.dir
+	return cmd
+}
+
+// Run runs a program to its end, and gives what it says.
+func (k *KDC) Run(input, name string, args ...string) string {
+	k.t.Helper()
+	cmd := k.Command(name, args...)
+	cmd.Stdin = strings.NewReader(input)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		k.t.Fatalf("%s %q: %v\n%s", name, args, err, out)
+	}
+	return string(out)
+}
+
+// Admin has kadmin do something.
+func (k *KDC) Admin(commands ...string) {
+	k.t.Helper()
+	k.Run(strings.Join(commands, "\n")+"\n", "kadmin.local", "-r", "TEST.LOCAL")
+}
+
+// Start starts the server, and returns when it answers.
+func (k *KDC) Start() {
+	k.t.Helper()
+	log := k.Path("kdc.log")
+	os.Remove(log) // of an earlier one
+	k.server = Run(k.t, k.Command("krb5kdc", "-n", "-r", "TEST.LOCAL"), func() bool {
+		text, _ := os.ReadFile(log)
+		return bytes.Contains(text, []byte("commencing operation"))
+	}, log)
+}
+
+// Stop ends the server without a word.
+func (k *KDC) Stop() { k.server.Kill() }
+
+// Login gets a user's first ticket.
+func (k *KDC) Login(user, password string) {
+	k.t.Helper()
+	k.Run(password+"\n", "kinit", user+"@TEST.LOCAL")
+}

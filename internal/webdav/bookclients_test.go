@@ -1,0 +1,172 @@
+//go:build processes
+
+package webdav
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// vdirsyncer keeps a directory of files, one for each entry, and a book the same.
+type vdirsyncer struct {
+	t             *testing.T
+	program, work string
+	book          string // the directory here
+	there         string // the one of the server
+	url           string
+}
+
+// pair has vdirsyncer know of a collection that is here alone, and of the server by its name alone.
+func pair(t *testing.T, kind, extension string) *vdirsyncer {
+	program := testenv.Program(t, "vdirsyncer")
+	url, dir := serveShare(t, Config{Sync: syncNone})
+	v := &vdirsyncer{t: t, program: program, work: t.TempDir(), there: filepath.Join(dir, "ours"), url: url + "/dav/ours/"}
+	v.book = filepath.Join(v.work, "here", "ours")
+	if err := os.MkdirAll(v.book, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	v.write(filepath.Join(v.work, "config"), fmt.Sprintf(`[general]
+status_path = "%[1]s/status"
+
+[pair both]
+a = "here"
+b = "there"
+collections = ["from a", "from b"]
+conflict_resolution = "b wins"
+
+[storage here]
+type = "filesystem"
+path = "%[1]s/here"
+fileext = "%[2]s"
+
+[storage there]
+type = "%[3]s"
+url = "%[4]s/"
+`, v.work, extension, kind, url))
+	v.run("discover")
+	return v
+}
+
+func (v *vdirsyncer) write(path, content string) {
+	v.t.Helper()
+	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
+		v.t.Fatal(err)
+	}
+}
+
+// run runs it, and answers yes to whatever it asks.
+func (v *vdirsyncer) run(args ...string) {
+	v.t.Helper()
+	cmd := exec.Command(v.program, append([]string{"-c", filepath.Join(v.work, "config"), "-vDEBUG"}, args...)...)
+	cmd.Env = append(os.Environ(), "HOME="+v.work, "LC_ALL=C.UTF-8")
+	cmd.Stdin = strings.NewReader(strings.Repeat("y\n", 20))
+	if said, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(said), "error:") {
+		v.t.Fatalf("vdirsyncer %q: %v:\n%s", args, err, said)
+	}
+}
+
+// same wants both sides to have these entries, which are told by a part of their text.
+func (v *vdirsyncer) same(parts ...string) {
+	v.t.Helper()
+	for _, dir := range []string{v.book, v.there} {
+		files, err := filepath.Glob(filepath.Join(dir, "[a-zA-Z0-9]*"))
+		if err != nil || len(files) != len(parts) {
+			v.t.Fatalf("%s has %q, %v, want %q", dir, files, err, parts)
+		}
+		var all strings.Builder
+		for _, f := range files {
+			data, err := os.ReadFile(f)
+			if err != nil {
+				v.t.Fatal(err)
+			}
+			all.Write(data)
+		}
+		for _, part := range parts {
+			if !strings.Contains(all.String(), part) {
+				v.t.Fatalf("%s lacks %q:\n%s", dir, part, &all)
+			}
+		}
+	}
+}
+
+// curl changes an entry as another client would.
+func (v *vdirsyncer) curl(args ...string) {
+	v.t.Helper()
+	cmd := exec.Command(testenv.Program(v.t, "curl"), append([]string{"-sS", "--fail-with-body"}, args...)...)
+	if said, err := cmd.CombinedOutput(); err != nil {
+		v.t.Fatalf("curl %q: %v: %s", args, err, said)
+	}
+}
+
+// everyWay has entries made, changed and deleted on both sides, and one changed on both. entry makes one of a UID and
+// a title.
+func (v *vdirsyncer) everyWay(extension string, entry func(uid, title string) string) {
+	v.t.Helper()
+	here := func(uid string) string { return filepath.Join(v.book, uid+extension) }
+	v.write(here("one"), entry("one", "First"))
+	v.write(here("two"), entry("two", "Second"))
+	v.run("sync")
+	v.same("First", "Second")
+
+	v.curl("-X", "PUT", "--data-binary", entry("three", "Third"), v.url+"three"+extension)
+	v.write(here("one"), entry("one", "Changed here"))
+	v.run("sync")
+	v.same("Changed here", "Second", "Third")
+
+	if err := os.Remove(here("two")); err != nil {
+		v.t.Fatal(err)
+	}
+	v.write(here("one"), entry("one", "Mine"))
+	stored, err := filepath.Glob(filepath.Join(v.there, "one*"))
+	if err != nil || len(stored) != 1 {
+		v.t.Fatalf("the server has %q, %v", stored, err)
+	}
+	v.curl("-X", "PUT", "--data-binary", entry("one", "Theirs"), v.url+filepath.Base(stored[0]))
+	v.run("sync")
+	v.same("Theirs", "Third")
+
+	v.curl("-X", "DELETE", v.url+"three"+extension)
+	v.run("sync")
+	v.same("Theirs")
+}
+
+func TestAddressBookClients(t *testing.T) {
+	khard := testenv.Program(t, "khard")
+	v := pair(t, "carddav", ".vcf")
+	v.everyWay(".vcf", func(uid, title string) string {
+		return vcard(uid, "N:"+title+";;;;", "EMAIL:"+uid+"@example.com")
+	})
+	config := filepath.Join(v.work, "khard.conf")
+	v.write(config, "[addressbooks]\n[[ours]]\npath = "+v.book+"\n")
+	cmd := exec.Command(khard, "-c", config, "email", "--parsable")
+	cmd.Env = append(os.Environ(), "HOME="+v.work, "LC_ALL=C.UTF-8")
+	if said, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(said), "one@example.com") {
+		t.Errorf("khard: %v: %s", err, said)
+	}
+	if r, err := http.Get(v.url); err != nil || r.Body.Close() != nil || r.StatusCode != http.StatusOK {
+		t.Errorf("the book as a page: %v, %v", r, err)
+	}
+}
+
+func TestCalendarClients(t *testing.T) {
+	khal := testenv.Program(t, "khal")
+	v := pair(t, "caldav", ".ics")
+	v.everyWay(".ics", func(uid, title string) string {
+		return event(uid, "SUMMARY:"+title, "DTSTART:20260105T100000Z", "DTEND:20260105T110000Z", "RRULE:FREQ=WEEKLY")
+	})
+	config := filepath.Join(v.work, "khal.conf")
+	v.write(config, "[calendars]\n[[ours]]\npath = "+v.book+"\n[locale]\ntimeformat = %H:%M\ndateformat = %Y-%m-%d\nlongdateformat = %Y-%m-%d\n"+
+		"datetimeformat = %Y-%m-%d %H:%M\nlongdatetimeformat = %Y-%m-%d %H:%M\nlocal_timezone = UTC\ndefault_timezone = UTC\n[sqlite]\npath = "+v.work+"/khal.db\n")
+	cmd := exec.Command(khal, "-c", config, "list", "2026-07-06", "1d")
+	cmd.Env = append(os.Environ(), "HOME="+v.work, "LC_ALL=C.UTF-8")
+	if said, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(said), "10:00-11:00 Theirs") {
+		t.Errorf("khal: %v: %s", err, said)
+	}
+}

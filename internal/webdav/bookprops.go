@@ -1,0 +1,105 @@
+package webdav
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/webdav/book"
+)
+
+// bookProperties are what clients of address books and calendars ask for, by name.
+func (s *Server) bookProperties() (all []*liveProperty) {
+	add := func(space, local string, content func([]byte, *entry) ([]byte, bool)) {
+		all = append(all, &liveProperty{name: xmlName{space, local}, quiet: true, add: content})
+	}
+	home := func(b []byte, e *entry) ([]byte, bool) { return appendHrefElement(b, e.home()), true }
+	for _, kind := range bookKinds {
+		space := kind.element.space
+		add(space, kind.element.local+"-home-set", home)
+		add(space, kind.data.local, func(b []byte, e *entry) ([]byte, bool) { return appendObject(b, e, kind) })
+		add(space, "max-resource-size", ofBooks(kind, strconv.Itoa(book.MostBytes)))
+		add(space, "supported-"+kind.data.local, ofBooks(kind, kind.supported))
+		var collations []byte
+		for _, c := range book.Collations {
+			collations = appendElement(collations, xmlName{space, "supported-collation"}, c)
+		}
+		add(space, "supported-collation-set", ofBooks(kind, string(collations)))
+	}
+	add(nameComponents.space, nameComponents.local, componentSet)
+	add(davSpace, "principal-URL", func(b []byte, e *entry) ([]byte, bool) {
+		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
+	})
+	add(calendarSpace, "calendar-user-address-set", func(b []byte, e *entry) ([]byte, bool) { // iPhones want one
+		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
+	})
+	add(davSpace, "supported-report-set", supportedReports)
+	add(davSpace, "current-user-privilege-set", privileges)
+	add(davSpace, "sync-token", syncToken)
+	add(serverSpace, "getctag", syncToken)
+	return all
+}
+
+func appendHrefElement(b []byte, path string) []byte {
+	return append(appendEscaped(append(b, "<D:href>"...), path), "</D:href>"...)
+}
+
+// book is the kind of book that an entry of an answer is, or nil.
+func (e *entry) book() *bookKind {
+	if !e.collection() {
+		return nil
+	}
+	kind, err := e.bookAt(e.name)
+	if err != nil {
+		e.s.deps.Log.Debug("webdav properties not read", "name", e.name, "err", err)
+	}
+	return kind
+}
+
+// ofBooks is a property that all books of a kind have.
+func ofBooks(kind *bookKind, content string) func([]byte, *entry) ([]byte, bool) {
+	return func(b []byte, e *entry) ([]byte, bool) { return append(b, content...), e.book() == kind }
+}
+
+func supportedReports(b []byte, e *entry) ([]byte, bool) {
+	kind := e.book()
+	if kind == nil {
+		return b, e.collection()
+	}
+	for _, r := range kind.reports() {
+		if r.name.local == "sync-collection" && e.m.readOnly {
+			continue
+		}
+		b = append(appendOpen(append(b, "<D:supported-report><D:report>"...), r.name), "/></D:report></D:supported-report>"...)
+	}
+	return b, true
+}
+
+// privileges are what the user may do (RFC 3744, 5.4): phones show books that they cannot write to otherwise.
+func privileges(b []byte, e *entry) ([]byte, bool) {
+	for _, p := range strings.Fields("read write write-properties write-content bind unbind") {
+		b = append(b, "<D:privilege><D:"+p+"/></D:privilege>"...)
+		if e.m.readOnly {
+			break
+		}
+	}
+	return b, true
+}
+
+// syncToken is the state that a book is in.
+func syncToken(b []byte, e *entry) ([]byte, bool) {
+	if e.book() == nil {
+		return b, false
+	}
+	entries, err := e.settled(e.name)
+	if err != nil {
+		return b, false
+	}
+	_, token := packState(entries)
+	if !e.m.readOnly {
+		if _, err := e.keepState(e.name, entries); err != nil {
+			e.log("state of a book not kept", 500, err)
+			return b, false
+		}
+	}
+	return appendText(b, token), true
+}

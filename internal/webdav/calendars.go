@@ -1,0 +1,198 @@
+package webdav
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/book"
+)
+
+var calendar = &bookKind{
+	element: xmlName{calendarSpace, "calendar"}, media: "text/calendar", data: xmlName{calendarSpace, "calendar-data"},
+	inside: "calendar-collection-location-ok", collation: "i;ascii-casemap", read: book.Calendar, filter: calendarFilter,
+	supported: `<C:calendar-data xmlns:C="` + calendarSpace + `" content-type="text/calendar" version="2.0"/>`,
+}
+
+// nameComponents is what a calendar is for, such as tasks alone. A client says it when it makes the calendar.
+var (
+	nameComponents = xmlName{calendarSpace, "supported-calendar-component-set"}
+	nameTimezone   = xmlName{calendarSpace, "calendar-timezone"}
+)
+
+// serveMkcalendar makes a calendar (RFC 4791, 5.3.1).
+func (c *call) serveMkcalendar() error {
+	body, err := readXML(c.r.Body)
+	if err != nil {
+		return badXML(err)
+	}
+	if body == nil {
+		body = &element{}
+	} else if body.name != (xmlName{calendarSpace, "mkcalendar"}) {
+		return failText(http.StatusBadRequest, "the body of MKCALENDAR is a mkcalendar")
+	}
+	p, err := c.initial(body, calendar)
+	if err != nil {
+		return err
+	}
+	return c.makeCollection(p)
+}
+
+// valueOf is the XML in a property that was set for a collection, or nil.
+func (c *call) valueOf(dir string, name xmlName) (*element, error) {
+	info, err := c.t.stat(dir)
+	if err != nil {
+		return nil, err
+	}
+	p, err := c.dead.load(dir, info)
+	if err != nil {
+		return nil, err
+	}
+	own := p.find(name)
+	if own == nil {
+		return nil, nil
+	}
+	return readXML(strings.NewReader("<value>" + own.value + "</value>"))
+}
+
+// takes says whether a calendar is for entries like this one.
+func (c *call) takes(dir string, entry *book.Component) error {
+	set, err := c.valueOf(dir, nameComponents)
+	if err != nil || set == nil {
+		return err
+	}
+	for _, comp := range set.elements() {
+		if upper(comp.attribute("name")) == entry.Kind() {
+			return nil
+		}
+	}
+	return failEntry(http.StatusForbidden, calendar, "supported-calendar-component", nil)
+}
+
+func componentSet(b []byte, e *entry) ([]byte, bool) {
+	for _, name := range book.Components {
+		b = append(appendAttribute(appendOpen(b, xmlName{calendarSpace, "comp"}), "name", name), "/>"...)
+	}
+	return b, e.book() == calendar
+}
+
+// calendarFilter reads the filter of a calendar-query.
+func calendarFilter(k *bookKind, c *call, body *element) (func(*book.Component) bool, error) {
+	r := &filterReader{kind: k}
+	filter := book.Filter{Name: "VCALENDAR"}
+	if e := k.filterOf(body); e != nil {
+		parts, err := r.parts(e)
+		if err != nil {
+			return nil, err
+		}
+		if len(parts) != 1 {
+			return nil, r.unsupported()
+		}
+		if filter, err = r.component(parts[0]); err != nil {
+			return nil, err
+		}
+	}
+	floating, err := c.floating(body)
+	if err != nil {
+		return nil, err
+	}
+	return book.NewQuery(filter, floating).Matches, nil
+}
+
+// floating is the zone of times that have none: what the query says, or the calendar, or UTC.
+func (c *call) floating(body *element) (*book.Zone, error) {
+	for _, e := range body.elements() {
+		if e.name == (xmlName{calendarSpace, "timezone"}) {
+			return book.ReadZone([]byte(e.text())), nil
+		}
+	}
+	own, err := c.valueOf(c.name, nameTimezone)
+	if err != nil || own == nil {
+		return &book.Zone{}, err
+	}
+	return book.ReadZone([]byte(own.text())), nil
+}
+
+func (r *filterReader) component(e *element) (f book.Filter, err error) {
+	if f.Name = upper(e.attribute("name")); e.name.local != "comp-filter" || f.Name == "" {
+		return f, r.unsupported()
+	}
+	parts, err := r.parts(e)
+	if err != nil {
+		return f, err
+	}
+	for _, part := range parts {
+		switch part.name.local {
+		case "is-not-defined":
+			f.Absent = true
+		case "time-range":
+			if !slices.Contains(book.Components, f.Name) {
+				return f, r.unsupported()
+			}
+			f.Range, err = r.timeRange(part)
+		case "prop-filter":
+			var p book.PropFilter
+			p, err = r.prop(part)
+			f.Props = append(f.Props, p)
+		default:
+			var inner book.Filter
+			inner, err = r.component(part)
+			f.Parts = append(f.Parts, inner)
+		}
+		if err != nil {
+			return f, err
+		}
+	}
+	return f, nil
+}
+
+// timeRange reads a time-range, whose ends are in UTC.
+func (r *filterReader) timeRange(e *element) (*book.Range, error) {
+	var t book.Range
+	for _, end := range []struct {
+		name string
+		at   *time.Time
+	}{{"start", &t.Start}, {"end", &t.End}} {
+		text := e.attribute(end.name)
+		if text == "" {
+			continue
+		}
+		at, err := time.Parse("20060102T150405Z", text)
+		if err != nil {
+			return nil, failEntry(http.StatusForbidden, r.kind, "valid-filter", err)
+		}
+		*end.at = at
+	}
+	if t == (book.Range{}) || !t.End.IsZero() && !t.End.After(t.Start) {
+		return nil, failEntry(http.StatusForbidden, r.kind, "valid-filter", nil)
+	}
+	return &t, nil
+}
+
+// expanded reads whether a client wants instances by themselves.
+func (c *call) expanded(o *object, body, data *element) error {
+	all := data.elements()
+	i := slices.IndexFunc(all, func(e *element) bool { return e.name == xmlName{calendarSpace, "expand"} })
+	if i < 0 {
+		return nil
+	}
+	times, floating, err := c.span(calendar, body, all[i])
+	if err == nil {
+		o.times = book.NewExpansion(*times, floating)
+	}
+	return err
+}
+
+// span reads a time range that has both ends, and the zone of times without one.
+func (c *call) span(kind *bookKind, body, e *element) (*book.Range, *book.Zone, error) {
+	times, err := (&filterReader{kind: kind}).timeRange(e)
+	if err != nil {
+		return nil, nil, err
+	}
+	if times.Start.IsZero() || times.End.IsZero() {
+		return nil, nil, failEntry(http.StatusForbidden, kind, "valid-filter", nil)
+	}
+	floating, err := c.floating(body)
+	return times, floating, err
+}

@@ -1,0 +1,189 @@
+//go:build processes
+
+package webdav
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// crashEnv tells this test's own binary to send one request to a share, for the test that kills it meanwhile.
+const crashEnv = "COHORT_TEST_CRASH"
+
+// steps are the system calls that change a directory or a file's attributes. Between two of them nothing happens that a
+// client could see: what is written, is written to a file without a name of its own.
+const steps = "?renameat,renameat2,?linkat,?unlinkat,?mkdirat,?symlinkat,?fsetxattr,?fdatasync,?fsync,?utimensat,?fchmod"
+
+// A process that is killed at any step of a change leaves what was there before, or what is to be there after it, once the
+// share is swept; and never a third.
+func TestKilledAtEachStep(t *testing.T) {
+	if dir, request, ok := strings.Cut(os.Getenv(crashEnv), "\n"); ok {
+		runtime.LockOSThread() // strace counts the calls of each thread
+		askOnce(t, dir, request)
+		return
+	}
+	strace := testenv.Program(t, "strace")
+	for _, request := range []string{
+		"PUT /dav/new\n\nnew",
+		"PUT /dav/file\n\nnew",
+		"PROPPATCH /dav/file\n\n" + setBody("p", "new"),
+		"PROPPATCH /dav/dir\n\n" + setBody("p", "new"),
+		"PROPPATCH /dav/file\n\n" + setBody("p", "of "+noise(8<<10)), // more than an attribute takes
+		"MKCOL /dav/new",
+		"DELETE /dav/file",
+		"DELETE /dav/dir",
+		"MOVE /dav/file\nDestination: /dav/new",
+		"MOVE /dav/file\nDestination: /dav/other",
+		"MOVE /dav/file\nDestination: /dav/dir",
+		"MOVE /dav/dir\nDestination: /dav/new",
+		"MOVE /dav/dir\nDestination: /dav/full",
+		"MOVE /dav/dir\nDestination: /dav/file",
+		"COPY /dav/file\nDestination: /dav/new",
+		"COPY /dav/file\nDestination: /dav/other",
+		"COPY /dav/dir\nDestination: /dav/new",
+		"COPY /dav/dir\nDestination: /dav/full",
+		"COPY /dav/file\nDestination: /dav/full",
+		"PUT /dav/book/new\n\n" + vcard("new"),
+		"DELETE /dav/book/card",
+		"MOVE /dav/book/card\nDestination: /dav/book/new",
+	} {
+		name, _, _ := strings.Cut(request, "\n\n")
+		t.Run(strings.ReplaceAll(strings.ReplaceAll(name, "\nDestination:", ""), "/dav/", ""), func(t *testing.T) {
+			t.Parallel()
+			before, after := crashShare(t).state(), crashShare(t)
+			if w := after.ask(request); w.Code/100 != 2 {
+				t.Fatalf("%d %s", w.Code, w.Body)
+			}
+			killedAtEachStep(t, strace, request, before, after.state())
+		})
+	}
+}
+
+func killedAtEachStep(t *testing.T, strace, request string, before, after map[string]string) {
+	log := filepath.Join(t.TempDir(), "steps")
+	s, err := traced(t, request, strace, "-f", "-o", log, "-e", "trace="+steps)
+	if state := s.state(); err != nil || !maps.Equal(state, after) {
+		t.Fatalf("%q, want %q; %v", state, after, err)
+	}
+	text, err := os.ReadFile(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	onDisk(t, string(text))
+	calls := regexp.MustCompile(`(?m)^\d+ +(\w+)\(`).FindAllStringSubmatch(string(text), -1)
+	if len(calls) < 3 { // two are of the start
+		t.Fatalf("no steps in\n%s", text)
+	}
+	nth := map[string]int{} // strace counts each call for itself
+	for _, call := range calls {
+		nth[call[1]]++
+		step := fmt.Sprintf("%s %d", call[1], nth[call[1]])
+		s, err := traced(t, request, strace, "-f", "-o", os.DevNull, "-e", fmt.Sprintf("inject=%s:signal=KILL:when=%d", call[1], nth[call[1]]))
+		if err == nil {
+			t.Fatalf("%s: it was not killed", step)
+		}
+		if state := s.state(); !maps.Equal(state, before) && !maps.Equal(state, after) {
+			t.Errorf("killed at %s: %q, which is neither %q nor %q", step, state, before, after)
+		}
+		s.uidsHold(step)
+	}
+}
+
+// changes are steps that succeeded, and that a loss of power would take back.
+var changes = regexp.MustCompile(`(?m)^\d+ +(?:fsetxattr|renameat2?|linkat|unlinkat|mkdirat|symlinkat)\(.* = 0$`)
+
+// onDisk wants something to be brought to disk after the last change, before the answer.
+func onDisk(t *testing.T, trace string) {
+	t.Helper()
+	all := changes.FindAllStringIndex(trace, -1)
+	if last := all[len(all)-1]; !strings.Contains(trace[last[1]:], "fsync") {
+		t.Errorf("it is answered before this is on disk: %s", trace[last[0]:last[1]])
+	}
+}
+
+// uidsHold wants the book to know the UIDs of its entries.
+func (s *share) uidsHold(step string) {
+	s.t.Helper()
+	book := s.files()
+	for _, uid := range []string{"card", "new"} {
+		there := strings.Contains(book["book/card"]+book["book/new"], "UID:"+uid+"\r\n")
+		if w := s.ask("PUT /dav/book/another" + uid + "\n\n" + vcard(uid)); (w.Code == http.StatusConflict) != there {
+			s.t.Errorf("killed at %s: status %d for another entry with the UID %s, which is there: %v", step, w.Code, uid, there)
+		}
+	}
+}
+
+// traced has another process send a request to a share, under strace, and sweeps after it.
+func traced(t *testing.T, request string, strace ...string) (*share, error) {
+	s := crashShare(t)
+	c := exec.Command(strace[0], append(strace[1:], os.Args[0], "-test.run=^TestKilledAtEachStep$")...)
+	c.Env = append(os.Environ(), crashEnv+"="+s.dir+"\n"+request)
+	out, err := c.CombinedOutput()
+	var died *exec.ExitError
+	if err != nil && (!errors.As(err, &died) || died.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL) {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	s.Sweep(t.Context())
+	return s, err
+}
+
+// crashShare has files and directories with properties.
+func crashShare(t *testing.T) *share {
+	s := newShare(t, Config{Sync: syncFull})
+	s.put("file", "file")
+	s.put("other", "other")
+	s.put("dir/a", "dir/a")
+	s.put("dir/sub/b", "dir/sub/b")
+	s.put("full/c", "full/c")
+	s.want(http.StatusCreated, "MKCOL /dav/book\n\n"+addressbookBody)
+	s.want(http.StatusCreated, "PUT /dav/book/card\n\n"+vcard("card"))
+	for _, name := range []string{"file", "other", "dir", "dir/a", "full"} {
+		s.want(http.StatusMultiStatus, "PROPPATCH /dav/"+name+"\n\n"+setBody("p", "of "+name))
+	}
+	return s
+}
+
+// state is what clients see: names, contents and properties.
+func (s *share) state() map[string]string {
+	s.t.Helper()
+	all := s.files()
+	maps.DeleteFunc(all, func(name, _ string) bool { return strings.Contains(name, reserved) })
+	for name := range all {
+		_, value, _ := strings.Cut(s.want(http.StatusMultiStatus, "PROPFIND /dav/"+name+"\nDepth: 0\n\n"+propBody("p")).Body.String(), "of ")
+		value, _, _ = strings.Cut(value, "<")
+		all[name] += " " + value
+	}
+	return all
+}
+
+// noise is a text that takes its whole length however it is packed, and always the same.
+func noise(length int) string {
+	b := make([]byte, length/2)
+	rand.NewChaCha8([32]byte{}).Read(b)
+	return hex.EncodeToString(b)
+}
+
+// askOnce sends one request to a share of a directory that is there.
+func askOnce(t *testing.T, dir, request string) {
+	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}}, Deps{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if w := (&share{s, dir, t}).ask(request); w.Code/100 != 2 {
+		t.Fatalf("%d %s", w.Code, w.Body)
+	}
+}

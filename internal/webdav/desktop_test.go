@@ -1,0 +1,94 @@
+//go:build processes
+
+package webdav
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// script runs lines of a shell, each of which must succeed, in an environment of its own.
+func script(t *testing.T, lines string, run ...string) string {
+	t.Helper()
+	home := t.TempDir()
+	cmd := exec.Command(run[0], append(run[1:], "sh", "-exc", lines)...)
+	cmd.Env = append(os.Environ(), "HOME="+home, "XDG_RUNTIME_DIR="+home, "LC_ALL=C.UTF-8")
+	cmd.Dir = home
+	said, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v:\n%s", run[0], err, said)
+	}
+	return string(said)
+}
+
+// davfs2 has a share be a file system: it locks what it writes, and renames with the lock in its hands. The mount is in a
+// namespace of its own, so that nothing of it stays behind. No directory is listed: with Linux 6.18 davfs2 1.6.1 cannot do that,
+// whatever the server.
+func TestDavfs2(t *testing.T) {
+	program, unshare := testenv.Program(t, "mount.davfs"), testenv.Program(t, "unshare")
+	if os.Geteuid() != 0 {
+		testenv.Missing(t, "only root can mount")
+	}
+	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {
+		testenv.Missing(t, "no FUSE: "+err.Error())
+	} else {
+		f.Close()
+	}
+	url, dir := serveShare(t, Config{Sync: syncNone})
+	conf := filepath.Join(t.TempDir(), "conf")
+	if err := os.WriteFile(conf, []byte("ask_auth 0\ndelay_upload 0\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	said := script(t, fmt.Sprintf(`mount -t tmpfs -o mode=775,gid=davfs2 none /var/cache/davfs2
+mkdir at
+%s -o conf=%s %s/dav/ at
+mkdir at/d
+echo one > at/d/f
+mv at/d/f at/d/g
+echo two >> at/d/g
+cp at/d/g "at/é & é"
+rm at/d/g
+cat "at/é & é"
+umount at`, program, conf, url), unshare, "--mount")
+	if !strings.HasSuffix(strings.Split(said, "+ umount")[0], "one\ntwo\n") {
+		t.Errorf("read back:\n%s", said)
+	}
+	wantFiles(t, dir, map[string]string{"d/": "", "é & é": "one\ntwo\n"})
+}
+
+// gvfs is what file managers of GNOME and its kin open shares with.
+func TestGio(t *testing.T) {
+	program, session := testenv.Program(t, "gio"), testenv.Program(t, "dbus-run-session")
+	if _, err := os.Stat("/usr/libexec/gvfsd-dav"); err != nil {
+		testenv.Missing(t, "not installed: gvfs-backends; make tools installs it")
+	}
+	url, dir := serveShare(t, Config{Sync: syncNone})
+	_, port, err := net.SplitHostPort(strings.TrimPrefix(url, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	said := script(t, strings.ReplaceAll(fmt.Sprintf(`at=dav://127.0.0.1:%s/dav
+echo one > f
+GIO mount $at/
+GIO mkdir $at/d
+GIO copy f $at/d/f
+GIO rename $at/d/f g
+GIO copy $at/d/g "$at/é & é"
+GIO move $at/d/g $at/h
+GIO remove $at/h
+GIO info -a standard::size "$at/é & é"
+GIO list $at/
+GIO cat "$at/é & é"
+GIO mount -u $at/`, port), "GIO", program), session, "--")
+	if !strings.Contains(said, "standard::size: 4") || !strings.Contains(said, "\none\n") {
+		t.Errorf("read back:\n%s", said)
+	}
+	wantFiles(t, dir, map[string]string{"d/": "", "é & é": "one\n"})
+}

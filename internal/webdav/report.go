@@ -1,0 +1,239 @@
+package webdav
+
+import (
+	"errors"
+	"io/fs"
+	"net/http"
+	"slices"
+
+	"github.com/cohortd/cohort/internal/webdav/book"
+)
+
+// serveReport answers the questions about books: which entries fit a filter, these entries, and what was changed.
+func (c *call) serveReport() error {
+	info, err := c.t.stat(c.name)
+	if err != nil {
+		return err
+	}
+	if err := c.ifLists(info); err != nil {
+		return err
+	}
+	body, err := readLongXML(c.r.Body, 4) // vdirsyncer names all entries of a book at once
+	if err != nil {
+		return badXML(err)
+	}
+	if body == nil {
+		return failText(http.StatusBadRequest, "a REPORT has a body")
+	}
+	kind, err := c.bookAt(c.name)
+	if err != nil {
+		return err
+	}
+	if kind != nil {
+		for _, r := range kind.reports() {
+			if r.name == body.name {
+				return r.serve(c, kind, body)
+			}
+		}
+	}
+	return failCondition(http.StatusForbidden, "supported-report")
+}
+
+// report is a question that books of a kind answer.
+type report struct {
+	name  xmlName
+	serve func(*call, *bookKind, *element) error
+}
+
+func (k *bookKind) reports() []report {
+	all := []report{
+		{xmlName{k.element.space, k.element.local + "-query"}, (*call).serveQuery},
+		{xmlName{k.element.space, k.element.local + "-multiget"}, (*call).serveMultiget},
+		{xmlName{davSpace, "sync-collection"}, (*call).serveSync},
+	}
+	if k == calendar {
+		all = append(all, report{xmlName{calendarSpace, "free-busy-query"}, (*call).serveFreeBusy})
+	}
+	return all
+}
+
+// reporter begins the answer to a report, which tells of the properties that its body names.
+func (c *call) reporter(kind *bookKind, body *element) (*teller, error) {
+	var what wanted
+	what.object.kind = kind
+	for _, e := range body.elements() {
+		switch {
+		case e.is("allprop"):
+			what.all = true
+		case e.is("propname"):
+			what.namesOnly = true
+		case e.is("prop"):
+			for _, p := range e.elements() {
+				what.names = append(what.names, p.name)
+				if p.name == kind.data && !what.object.asked {
+					what.object.asked = true
+					what.object.part = selected(p)
+					if err := c.expanded(&what.object, body, p); err != nil {
+						return nil, err
+					}
+				}
+			}
+		}
+	}
+	if len(what.names) > mostNames {
+		return nil, failText(http.StatusBadRequest, "a report has a thousand properties at most")
+	}
+	return newTeller(c, what), nil
+}
+
+// object is the text of the entry that a report tells of.
+type object struct {
+	kind  *bookKind
+	asked bool
+	part  map[string]bool // properties that are wanted, and whether with their values; nil: all
+	times *book.Expansion // instances are wanted by themselves; nil: the entry is
+	text  []byte
+}
+
+// selected reads which part of a vCard a client wants.
+func selected(data *element) map[string]bool {
+	var part map[string]bool
+	for _, e := range data.elements() {
+		if e.name != (xmlName{cardSpace, "prop"}) {
+			continue
+		}
+		if part == nil {
+			part = map[string]bool{}
+		}
+		part[upper(e.attribute("name"))] = e.attribute("novalue") != "yes"
+	}
+	return part
+}
+
+// appendObject is the property with an entry's text. Only reports have it.
+func appendObject(b []byte, e *entry, kind *bookKind) ([]byte, bool) {
+	o := &e.what.object
+	if o.kind != kind || o.text == nil {
+		return b, false
+	}
+	if o.times != nil {
+		return appendText(b, string(o.times.Of(o.text))), true
+	}
+	if o.part != nil {
+		return appendText(b, string(book.Select(o.text, o.part))), true
+	}
+	return appendText(b, string(o.text)), true
+}
+
+// tellEntry tells of an entry, or that it is gone.
+func (t *teller) tellEntry(name string, info fs.FileInfo) error {
+	if info != nil && t.what.object.asked {
+		text, now, err := t.readEntry(name)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+		if len(text) > book.MostBytes {
+			text = nil // it was written past the server, and is no entry
+		}
+		t.what.object.text, info = text, now
+	}
+	if info == nil {
+		return t.tellGone(t.m.href(name, false))
+	}
+	return t.tell(name, info)
+}
+
+func (t *teller) tellGone(href string) error {
+	t.buf = appendText(append(t.buf, "<D:response><D:href>"...), href)
+	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 404 Not Found</D:status></D:response>"...)
+	if len(t.buf) >= flushAt {
+		return t.flush()
+	}
+	return t.r.Context().Err()
+}
+
+// tellMore says that the answer has not everything in it.
+func (t *teller) tellMore() {
+	t.buf = t.m.appendHref(append(t.buf, "<D:response><D:href>"...), t.name, true)
+	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
+}
+
+// serveMultiget tells of the entries that the body names.
+func (c *call) serveMultiget(kind *bookKind, body *element) error {
+	t, err := c.reporter(kind, body)
+	if err != nil {
+		return err
+	}
+	for _, e := range body.elements() {
+		if !e.is("href") || err != nil {
+			continue
+		}
+		m, name, _, wrong := c.located(e.text())
+		if wrong != nil || m != c.m || dirOf(name) != c.name || name == root || c.hidden(name) {
+			err = t.tellGone(e.text())
+			continue
+		}
+		var info fs.FileInfo
+		if info, err = c.entry(name); err == nil {
+			err = t.tellEntry(name, info)
+		}
+	}
+	return t.end(err)
+}
+
+// serveQuery tells of the entries that a filter is about.
+func (c *call) serveQuery(kind *bookKind, body *element) error {
+	matches, err := kind.filter(kind, c, body)
+	if err != nil {
+		return err
+	}
+	most, err := limitOf(body, kind.element.space)
+	if err != nil {
+		return err
+	}
+	all, err := c.contents(c.name)
+	if err != nil {
+		return err
+	}
+	t, err := c.reporter(kind, body)
+	if err != nil {
+		return err
+	}
+	told := 0
+	for _, e := range all {
+		if err := c.r.Context().Err(); err != nil {
+			return t.end(err)
+		}
+		text, info, err := c.readEntry(join(c.name, e.base))
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+			continue
+		}
+		if err != nil {
+			return t.end(err)
+		}
+		entry, _, err := kind.read(text)
+		if err != nil || !matches(entry) {
+			continue // what is no entry fits no filter
+		}
+		if told++; told > most {
+			t.tellMore()
+			break
+		}
+		if t.what.object.asked {
+			t.what.object.text = text
+		}
+		if err := t.tell(join(c.name, e.base), info); err != nil {
+			return t.end(err)
+		}
+	}
+	return t.end(c.r.Context().Err())
+}
+
+// attribute is the value of an attribute without a namespace.
+func (e *element) attribute(local string) string {
+	i := slices.IndexFunc(e.attrs, func(a xmlAttribute) bool { return a.name == xmlName{"", local} })
+	if i < 0 {
+		return ""
+	}
+	return e.attrs[i].value
+}

@@ -1,0 +1,188 @@
+package webdav
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// A share's directory may come late, and be exchanged.
+func TestDirectoryIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "later")
+		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, Sync: syncNone}, Deps{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &share{server, dir, t}
+		if w := s.want(503, "GET /dav/f"); w.Header().Get("Retry-After") == "" {
+			t.Error("no Retry-After")
+		}
+		s.put("f", "first")
+		s.want(200, "GET /dav/f")
+		if err := os.Rename(dir, dir+".old"); err != nil {
+			t.Fatal(err)
+		}
+		s.put("f", "second")
+		time.Sleep(2 * recheck)
+		if got := s.want(200, "GET /dav/f").Body.String(); got != "second" {
+			t.Errorf("GET: %q", got)
+		}
+	})
+}
+
+// What a crash has left is removed when nobody can be writing it any more. That is not seen from the time that a client gives
+// a file, and the kernel's cannot be set: here it is the sweep that comes later.
+func TestSweep(t *testing.T) {
+	s := newShare(t, Config{})
+	s.put("d/"+tempPrefix+"put", "")
+	s.put("d/"+oldPrefix+"gone/f", "")
+	s.put("d/"+oldPrefix+"kept/dir/g", "was being replaced")
+	s.put("d/f", "")
+	yesterday := time.Now().Add(-25 * time.Hour)
+	for _, name := range []string{tempPrefix + "put", "f"} {
+		if err := os.Chtimes(filepath.Join(s.dir, "d", name), yesterday, yesterday); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want := map[string]string{"d/": "", "d/f": "", "d/dir/": "", "d/dir/g": "was being replaced"}
+	s.Sweep(t.Context())
+	if _, err := os.Stat(filepath.Join(s.dir, "d", tempPrefix+"put")); err != nil {
+		t.Errorf("an upload of a file from yesterday is swept away under who writes it: %v", err)
+	}
+	tree, err := s.mounts[0].open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := tree.sweep(t.Context(), root, time.Now().Add(time.Hour)); err != nil {
+		t.Error(err)
+	}
+	if files := s.files(); !maps.Equal(files, want) {
+		t.Errorf("files %q, want %q", files, want)
+	}
+}
+
+// A node that starts while no file can be made, as on a full disk, has the properties of before, and keeps new ones with them.
+func TestStartWhereNoFileCanBeMade(t *testing.T) {
+	s := newShare(t, Config{})
+	s.put("f", "F")
+	if err := unix.Setxattr(filepath.Join(s.dir, "f"), "user.test", nil, 0); err != nil {
+		testenv.Missing(t, "the file system has no attributes: "+err.Error())
+	}
+	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "before"))
+	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o555)); err != nil {
+		t.Fatal(err)
+	}
+	server, err := New(s.cfg, Deps{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Server = server
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	me := unix.Getuid()
+	if me == 0 { // whom no rights stop
+		if err := unix.Setfsuid(65534); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.wantProp("/dav/f", "p", "before")
+	if tree := s.mounts[0].tree; tree.probed {
+		t.Error("a file was made: nothing is tested")
+	}
+	if err := errors.Join(unix.Setfsuid(me), os.Chmod(s.dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	s.mounts[0].checked = time.Time{} // a while has passed
+	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("q", "after"))
+	if !s.mounts[0].tree.probed {
+		t.Error("nobody has looked again what the file system can do")
+	}
+	wantFiles(t, s.dir, map[string]string{"f": "F"}) // and no sidecar
+}
+
+func TestLongestPrefix(t *testing.T) {
+	inner := t.TempDir()
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Where: "test"}, {Prefix: "/dav/inner/", Dir: inner, Where: "test"}}})
+	s.want(201, "PUT /dav/inner/f\n\nx")
+	if _, err := os.Stat(filepath.Join(inner, "f")); err != nil {
+		t.Error(err)
+	}
+	s.want(201, "PUT /davx\n\nx")
+	if len(s.files()) != 0 {
+		t.Errorf("files %q", s.files())
+	}
+	if body := s.want(207, "PROPFIND /dav/inner\nDepth: 1").Body.String(); !strings.Contains(body, "<D:href>/dav/inner/f</D:href>") {
+		t.Errorf("PROPFIND: %s", body)
+	}
+}
+
+// The same directory under two prefixes has the same locks.
+func TestOneDirectoryTwice(t *testing.T) {
+	dir := t.TempDir()
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Where: "test"}, {Prefix: "/two", Dir: dir, Where: "test"}}})
+	s.lock("/one/f", "exclusive", "0")
+	s.want(423, "PUT /two/f\n\nx")
+}
+
+// A large file and a large directory do not keep a node from stopping. What was deleted is removed later.
+func TestLongRequestsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShare(t, Config{})
+		s.put("d/e/f", "F")
+		s.put("large", "")
+		if err := os.Truncate(filepath.Join(s.dir, "large"), copyPiece+1); err != nil {
+			t.Fatal(err)
+		}
+		for _, request := range []struct {
+			method, path string
+			want         int
+		}{{"COPY", "/dav/large", 503}, {"DELETE", "/dav/d", 204}} {
+			r := httptest.NewRequest(request.method, request.path, nil).WithContext(stopping{t.Context(), s.dir})
+			r.Header.Set("Destination", "/dav/copy")
+			w := httptest.NewRecorder()
+			s.Serve(w, r, request.path, "")
+			if w.Code != request.want {
+				t.Errorf("%s: status %d, want %d", request.method, w.Code, request.want)
+			}
+		}
+		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 3 {
+			t.Errorf("left are %v, %v; want what is to be removed later, too", left, err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go s.Count(ctx)
+		synctest.Wait()
+		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 1 {
+			t.Errorf("left are %v, %v; want one file", left, err)
+		}
+	})
+}
+
+// stopping is the context of a node that stops when the first bytes of a copy are in a directory.
+type stopping struct {
+	context.Context
+	dir string
+}
+
+func (s stopping) Err() error {
+	copies, _ := filepath.Glob(filepath.Join(s.dir, tempPrefix+"*"))
+	for _, name := range copies {
+		if info, err := os.Stat(name); err == nil && info.Size() > 0 {
+			return context.Canceled
+		}
+	}
+	return nil
+}
