@@ -15,18 +15,18 @@ import (
 // note is the state file of one guardian: it is there before the guardian may start anything, and goes when everything is
 // down and undone. It has no secrets; the ticket is not in it.
 type note struct {
-	Token       string
-	PID         int    // of the guardian
-	Start       uint64 // of the guardian, see process
-	Kernel      string // the kernel's boot id: after a reboot the pid says nothing
-	Legion      string
-	Epoch       uint64
-	Node        string
-	Boot        uint64
-	Leaf        leaf
-	UnlordHooks []string      `json:",omitempty"`
-	HookTimeout time.Duration `json:",omitempty"`
-	EndsIn      time.Duration // how long the guardian takes at most once its node is dead
+	Token       string        `json:"Token"`
+	PID         int           `json:"PID"`    // of the guardian
+	Start       uint64        `json:"Start"`  // of the guardian, see process
+	Kernel      string        `json:"Kernel"` // the kernel's boot id: after a reboot the pid says nothing
+	Legion      string        `json:"Legion"`
+	Epoch       uint64        `json:"Epoch"`
+	Node        string        `json:"Node"`
+	Boot        uint64        `json:"Boot"`
+	Leaf        leaf          `json:"Leaf"`
+	UnlordHooks []string      `json:"UnlordHooks,omitempty"`
+	HookTimeout time.Duration `json:"HookTimeout,omitempty"`
+	EndsIn      time.Duration `json:"EndsIn"` // how long the guardian takes at most once its node is dead
 }
 
 const noteSuffix = ".guardian"

@@ -14,23 +14,23 @@ const keepPatience = 2 * time.Second
 
 // Handoff is what a legion leaves to the program that goes on as the same boot (R29).
 type Handoff struct {
-	Sequence  uint64        // of the last announcement: others take only greater ones
-	Over      uint64        // epochs up to this one have ended here, whatever the table says
-	Epoch     uint64        // that this node rules in; 0: it does not rule
-	Numbers   lord.Numbers  // of that epoch
-	Seq       uint64        // of the last renewal
-	Since     clock.Reading // the lease ends at Since + Numbers.Lease
-	Stepped   bool          // stepped down, at SteppedAt
-	SteppedAt clock.Reading
-	Joined    bool     // the join hooks were run
-	Present   []string // members whose node-joined hooks were run
-	Heard     []Heard  // the last word of each other node
+	Sequence  uint64        `json:"Sequence"` // of the last announcement: others take only greater ones
+	Over      uint64        `json:"Over"`     // epochs up to this one have ended here, whatever the table says
+	Epoch     uint64        `json:"Epoch"`    // that this node rules in; 0: it does not rule
+	Numbers   lord.Numbers  `json:"Numbers"`  // of that epoch
+	Seq       uint64        `json:"Seq"`      // of the last renewal
+	Since     clock.Reading `json:"Since"`    // the lease ends at Since + Numbers.Lease
+	Stepped   bool          `json:"Stepped"`  // stepped down, at SteppedAt
+	SteppedAt clock.Reading `json:"SteppedAt"`
+	Joined    bool          `json:"Joined"`  // the join hooks were run
+	Present   []string      `json:"Present"` // members whose node-joined hooks were run
+	Heard     []Heard       `json:"Heard"`   // the last word of each other node
 }
 
 // Heard is an announcement as it came.
 type Heard struct {
-	At     clock.Reading
-	Sealed []byte
+	At     clock.Reading `json:"At"`
+	Sealed []byte        `json:"Sealed"`
 }
 
 // Keep makes the end of Run leave all as it is for another program: it releases nothing and says no farewell, and

@@ -32,41 +32,44 @@ const HandoffFormat = 1
 //
 // On the way it is in a sealed memfd that COHORT_HANDOFF names: the format, a digest, and this as JSON.
 type Handoff struct {
-	Version string // of the program that leaves
-	Count   int    // how many programs of this boot have left, that one included
-	Node    string
-	ID      string
-	Boot    uint64
-	Began   clock.Reading // the boot
-	Stopped clock.Reading // the program that leaves began to stop
-	Left    clock.Reading // and had stopped
+	Version string        `json:"Version"` // of the program that leaves
+	Count   int           `json:"Count"`   // how many programs of this boot have left, that one included
+	Node    string        `json:"Node"`
+	ID      string        `json:"ID"`
+	Boot    uint64        `json:"Boot"`
+	Began   clock.Reading `json:"Began"`   // the boot
+	Stopped clock.Reading `json:"Stopped"` // the program that leaves began to stop
+	Left    clock.Reading `json:"Left"`    // and had stopped
 
-	Keys      []cluster.Root
-	Draining  bool
-	Control   uint64   // sequence of the group
-	Cache     uint64   // the same
-	Peers     []string // where the other nodes are
-	Self      string   `json:",omitempty"` // the address by which they know this one
-	Legions   map[string]*legion.Handoff
-	Guardians []guardianHandoff // of the epochs in Legions, and of no legion
+	Keys      []cluster.Root             `json:"Keys"`
+	Draining  bool                       `json:"Draining"`
+	Control   uint64                     `json:"Control"`        // sequence of the group
+	Cache     uint64                     `json:"Cache"`          // the same
+	Peers     []string                   `json:"Peers"`          // where the other nodes are
+	Self      string                     `json:"Self,omitempty"` // the address by which they know this one
+	Legions   map[string]*legion.Handoff `json:"Legions"`
+	Guardians []guardianHandoff          `json:"Guardians"` // of the epochs in Legions, and of no legion
 
 	// A program that does not know these passes over them: its node ends what Jobs are, as it ends itself.
-	Jobs    []guardianHandoff      `json:",omitempty"` // of commands of no legion that run once
-	Touched map[string]touch.Stamp `json:",omitempty"` // files that commands wait for, as they were at the last one
-	Alarms  []int                  `json:",omitempty"` // files of alarm-fd
+	Jobs    []guardianHandoff      `json:"Jobs,omitempty"`    // of commands of no legion that run once
+	Touched map[string]touch.Stamp `json:"Touched,omitempty"` // files that commands wait for, as they were at the last one
+	Alarms  []int                  `json:"Alarms,omitempty"`  // files of alarm-fd
 
-	Wishes     []syscall.Signal      `json:",omitempty"` // what signals asked for that nobody has done yet
-	Texts      map[string][]byte     `json:",omitempty"` // of the files of the ini, as they were when the next program checked them
-	Messages   map[string][][]byte   `json:",omitempty"` // that wait for mules
-	Subscribed []subscription.Server `json:",omitempty"` // to this node
+	Wishes     []syscall.Signal      `json:"Wishes,omitempty"`     // what signals asked for that nobody has done yet
+	Texts      map[string][]byte     `json:"Texts,omitempty"`      // of the files of the ini, as they were when the next program checked them
+	Messages   map[string][][]byte   `json:"Messages,omitempty"`   // that wait for mules
+	Subscribed []subscription.Server `json:"Subscribed,omitempty"` // to this node
 
 	// Files, by number; none is 0.
-	Lock, Admin, TCP, UDP int            `json:",omitempty"`
-	HTTP                  map[string]int `json:",omitempty"` // by address
-	Mules                 map[string]int `json:",omitempty"` // by name
+	Lock  int            `json:"Lock,omitempty"`
+	Admin int            `json:"Admin,omitempty"`
+	TCP   int            `json:"TCP,omitempty"`
+	UDP   int            `json:"UDP,omitempty"`
+	HTTP  map[string]int `json:"HTTP,omitempty"`  // by address
+	Mules map[string]int `json:"Mules,omitempty"` // by name
 
-	Failed string // why it is the program that leaves that goes on, after all
-	Ending bool   // the next program is to end as soon as it can: this one was told to while it left
+	Failed string `json:"Failed"` // why it is the program that leaves that goes on, after all
+	Ending bool   `json:"Ending"` // the next program is to end as soon as it can: this one was told to while it left
 
 	program *program          // in the program that leaves: the next
 	texts   map[string][]byte // in the program that leaves: those of its own ini
@@ -75,9 +78,9 @@ type Handoff struct {
 
 // guardianHandoff is one guardian. See daemons.Handoff.
 type guardianHandoff struct {
-	State   []byte
-	Control int  `json:",omitempty"`
-	Jobs    bool `json:",omitempty"`
+	State   []byte `json:"State"`
+	Control int    `json:"Control,omitempty"`
+	Jobs    bool   `json:"Jobs,omitempty"`
 }
 
 // take takes the guardian out of the handoff.

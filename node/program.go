@@ -81,16 +81,19 @@ func (b *program) run(ctx context.Context, dir string, env []string, args ...str
 	return out.Bytes(), nil
 }
 
+// versionProbe is the part of the output of `cohort version --json` that a node reads from a new binary.
+type versionProbe struct {
+	Version string `json:"version"`
+	Handoff int    `json:"handoff"`
+}
+
 // version asks it for its version, and whether it reads what this program would leave to it.
 func (b *program) version(ctx context.Context) (string, error) {
 	out, err := b.run(ctx, "", nil, "version", "--json")
 	if err != nil {
 		return "", err
 	}
-	var v struct {
-		Version string
-		Handoff int
-	}
+	var v versionProbe
 	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
 		return "", fmt.Errorf("%s is no cohort: `version --json` printed %.200q", b.name, out)
 	}

@@ -12,15 +12,15 @@ import (
 
 // Lock is one write lock (RFC 4918, 6).
 type Lock struct {
-	Token     string        // a URI
-	Path      string        // key of what is locked
-	Href      string        // the same as the client named it, for other clients to see
-	Deep      bool          // everything below is locked, too
-	Shared    bool          // others may share it
-	Owner     string        // XML with which the client says who it is
-	Principal string        // name of the user; empty: nobody was asked
-	TTL       time.Duration // as granted last
-	Expires   time.Time
+	Token     string        `json:"Token"`     // a URI
+	Path      string        `json:"Path"`      // key of what is locked
+	Href      string        `json:"Href"`      // the same as the client named it, for other clients to see
+	Deep      bool          `json:"Deep"`      // everything below is locked, too
+	Shared    bool          `json:"Shared"`    // others may share it
+	Owner     string        `json:"Owner"`     // XML with which the client says who it is
+	Principal string        `json:"Principal"` // name of the user; empty: nobody was asked
+	TTL       time.Duration `json:"TTL"`       // as granted last
+	Expires   time.Time     `json:"Expires"`
 }
 
 // How many locks there may be; clients that forget to unlock must not take all memory.

@@ -18,17 +18,17 @@ import (
 // Numbers are the times of one grant. Holder and guardian use the numbers of the grant, never their own
 // ini: nodes with different files still agree on when a lease ends.
 type Numbers struct {
-	Lease     time.Duration // L: a renewal sent at t holds until t+L
-	Renew     time.Duration // R: how often the holder renews
-	Retry     time.Duration // how often an unanswered renewal is sent again
-	Soft      time.Duration // G: this long before the end it is lord no more and stops what it runs
-	Kill      time.Duration // K: this long before the end all is killed
-	Stall     time.Duration // S: how long the last killer may be kept from running
-	Reap      time.Duration // Kd: from SIGKILL to reaped
-	Grace     time.Duration // crash-grace: TERM to KILL when the node died
-	StopGrace time.Duration // stop-grace: TERM to KILL when all goes to plan
-	Offer     time.Duration // offer-timeout: how long a grant may wait for its first renewal
-	Rho       float64       // most that a clock's rate may be off, as a fraction
+	Lease     time.Duration `json:"Lease"`     // L: a renewal sent at t holds until t+L
+	Renew     time.Duration `json:"Renew"`     // R: how often the holder renews
+	Retry     time.Duration `json:"Retry"`     // how often an unanswered renewal is sent again
+	Soft      time.Duration `json:"Soft"`      // G: this long before the end it is lord no more and stops what it runs
+	Kill      time.Duration `json:"Kill"`      // K: this long before the end all is killed
+	Stall     time.Duration `json:"Stall"`     // S: how long the last killer may be kept from running
+	Reap      time.Duration `json:"Reap"`      // Kd: from SIGKILL to reaped
+	Grace     time.Duration `json:"Grace"`     // crash-grace: TERM to KILL when the node died
+	StopGrace time.Duration `json:"StopGrace"` // stop-grace: TERM to KILL when all goes to plan
+	Offer     time.Duration `json:"Offer"`     // offer-timeout: how long a grant may wait for its first renewal
+	Rho       float64       `json:"Rho"`       // most that a clock's rate may be off, as a fraction
 }
 
 // Defaults are the numbers for ordinary hosts. They bear raft elections and stalls of a second without losing the lord.

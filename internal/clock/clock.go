@@ -14,9 +14,9 @@ import (
 // Reading is one moment on this machine's clocks. Readings of different machines, or of the same machine
 // before and after a reboot, cannot be compared.
 type Reading struct {
-	Boot time.Duration // CLOCK_BOOTTIME: counts on during suspend, slewed
-	Mono time.Duration // CLOCK_MONOTONIC: stands still during suspend, slewed
-	Raw  time.Duration // CLOCK_MONOTONIC_RAW: stands still during suspend, never slewed
+	Boot time.Duration `json:"Boot"` // CLOCK_BOOTTIME: counts on during suspend, slewed
+	Mono time.Duration `json:"Mono"` // CLOCK_MONOTONIC: stands still during suspend, slewed
+	Raw  time.Duration `json:"Raw"`  // CLOCK_MONOTONIC_RAW: stands still during suspend, never slewed
 }
 
 // Clock is where a part that holds or grants leases gets its time from; System outside of tests.

@@ -74,7 +74,10 @@ func deriveRoot(secret, clusterName string) []byte {
 
 // Root is what a secret was made into, for another program of the same node: as secret as the secret. Proof tells which
 // secret and cluster it belongs to, to those who have the root.
-type Root struct{ Root, Proof []byte }
+type Root struct {
+	Root  []byte `json:"Root"`
+	Proof []byte `json:"Proof"`
+}
 
 // Roots are those of k.
 func (k *Keys) Roots() (all []Root) {

@@ -15,16 +15,16 @@ import (
 
 // Run is one run of a job.
 type Run struct {
-	Node      string
-	Scheduled time.Time // the time that it began for; zero: somebody asked for it
-	Began     time.Time
-	Ended     bool
-	Took      time.Duration
-	Code      int    // of its exit
-	Signal    string // that ended it
-	Limited   bool   // it took longer than its limit
-	Error     string // why it could not be run
-	Lines     []string
+	Node      string        `json:"Node"`
+	Scheduled time.Time     `json:"Scheduled"` // the time that it began for; zero: somebody asked for it
+	Began     time.Time     `json:"Began"`
+	Ended     bool          `json:"Ended"`
+	Took      time.Duration `json:"Took"`
+	Code      int           `json:"Code"`    // of its exit
+	Signal    string        `json:"Signal"`  // that ended it
+	Limited   bool          `json:"Limited"` // it took longer than its limit
+	Error     string        `json:"Error"`   // why it could not be run
+	Lines     []string      `json:"Lines"`
 }
 
 // What is kept of the output of a run.
@@ -85,8 +85,8 @@ func (j *job) forget(run *Run) {
 
 // record is what the disk keeps of a job.
 type record struct {
-	Last time.Time
-	Runs []*Run
+	Last time.Time `json:"Last"`
+	Runs []*Run    `json:"Runs"`
 }
 
 func (r *Runner) file(j *job) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }

@@ -11,7 +11,10 @@ import (
 )
 
 // Owner is whom a file belongs to; -1: who made it.
-type Owner struct{ UID, GID int }
+type Owner struct {
+	UID int `json:"UID"`
+	GID int `json:"GID"`
+}
 
 // ParseOwner reads USER, USER:GROUP or :GROUP, in names or numbers.
 func ParseOwner(text string) (*Owner, error) {

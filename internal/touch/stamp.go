@@ -42,9 +42,9 @@ func ParseEvent(name string) Event {
 
 // Stamp is what tells a file from what it was before. The zero one is of no file.
 type Stamp struct {
-	Inode uint64 `json:",omitempty"`
-	Size  int64  `json:",omitempty"`
-	Time  int64  `json:",omitempty"` // of its last change of content, in nanoseconds
+	Inode uint64 `json:"Inode,omitempty"`
+	Size  int64  `json:"Size,omitempty"`
+	Time  int64  `json:"Time,omitempty"` // of its last change of content, in nanoseconds
 }
 
 // stampOf looks at a file. One that cannot be looked at is not there.

@@ -28,8 +28,8 @@ type journal struct {
 
 // record is one line: a lock that was granted or refreshed, or the token of one that is gone.
 type record struct {
-	Lock *Lock  `json:",omitempty"`
-	Gone string `json:",omitempty"`
+	Lock *Lock  `json:"Lock,omitempty"`
+	Gone string `json:"Gone,omitempty"`
 }
 
 // open reads the locks that have not expired.
