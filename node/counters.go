@@ -1,66 +1,177 @@
 package node
 
 import (
-	"reflect"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/router"
 )
 
-// counters are the numbers an operator may ask about: whatever the parts count.
+// counters returns the counters of all components, sorted by name. The names appear in `cohort status` and as metric labels.
 func (n *Node) counters() []api.Counter {
 	all := []api.Counter{}
-	add := func(part string, stats any) { all = appendCounters(all, part, reflect.ValueOf(stats)) }
-	for _, l := range n.legions {
-		add("legion."+l.Name(), l.Stats())
+	add := func(prefix string, values map[string]uint64) {
+		for name, value := range values {
+			all = append(all, api.Counter{Name: prefix + "." + name, Value: value})
+		}
 	}
-	add("group.control", n.control.Stats())
-	add("group.cache", n.cache.Stats())
-	add("tickets", n.tickets.Stats())
-	add("rules", n.router.Stats())
-	add("gateway", n.gateway.Stats())
-	add("backends", n.origins.Stats())
-	add("auth.throttle", n.auth.Throttled())
+	for _, l := range n.legions {
+		add("legion."+l.Name(), legionCounters(l.Stats()))
+	}
+	add("group.control", groupCounters(n.control.Stats()))
+	add("group.cache", groupCounters(n.cache.Stats()))
+	add("tickets", ticketCounters(n.tickets.Stats()))
+	add("rules", routerCounters(n.router.Stats()))
+	add("gateway", gatewayCounters(n.gateway.Stats()))
+	add("backends", backendCounters(n.origins.Stats()))
+	add("auth.throttle", throttleCounters(n.auth.Throttled()))
 	if n.failures != nil {
-		add("auth.cluster", n.failures.Stats())
+		add("auth.cluster", loginFailureCounters(n.failures.Stats()))
 	}
 	if n.locks != nil {
-		add("locks", n.locks.Stats())
+		add("locks", lockCounters(n.locks.Stats()))
 	}
 	for _, a := range n.alarms.Status() {
-		add("alarm."+a.Name, a.Stats)
+		add("alarm."+a.Name, alarmCounters(a.Stats))
 	}
 	if n.cluster != nil {
-		add("port", n.cluster.Stats())
+		add("port", clusterCounters(n.cluster.Stats()))
 	}
 	slices.SortFunc(all, func(a, b api.Counter) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
-// appendCounters takes the counters out of a part's Stats, and of what is nested in them.
-func appendCounters(all []api.Counter, part string, stats reflect.Value) []api.Counter {
-	for i := range stats.NumField() {
-		name := part + "." + snake(stats.Type().Field(i).Name)
-		switch f := stats.Field(i); f.Kind() {
-		case reflect.Uint64:
-			all = append(all, api.Counter{Name: name, Value: f.Uint()})
-		case reflect.Struct:
-			all = appendCounters(all, name, f)
-		}
+func legionCounters(s legion.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"announced":           s.Announced,
+		"heard":               s.Heard,
+		"refused.foreign":     s.Refused.Foreign,
+		"refused.malformed":   s.Refused.Malformed,
+		"refused.bad_seal":    s.Refused.BadSeal,
+		"refused.old_boot":    s.Refused.OldBoot,
+		"refused.old_news":    s.Refused.OldNews,
+		"renewals":            s.Renewals,
+		"renewals_unanswered": s.RenewalsUnanswered,
+		"gained":              s.Gained,
+		"lost":                s.Lost,
+		"lord_changes":        s.LordChanges,
+		"alarms":              s.Alarms,
+		"hooks_failed":        s.HooksFailed,
+		"grants":              s.Grants,
+		"expires":             s.Expires,
+		"handovers":           s.Handovers,
+		"revokes":             s.Revokes,
 	}
-	return all
 }
 
-// snake turns LateHeartbeats into late_heartbeats.
-func snake(name string) string {
-	var b strings.Builder
-	for i, r := range name {
-		if unicode.IsUpper(r) && i > 0 {
-			b.WriteByte('_')
-		}
-		b.WriteRune(unicode.ToLower(r))
+func groupCounters(s cachefsm.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"term":            s.Term,
+		"applied":         s.Applied,
+		"committed":       s.Committed,
+		"ops":             s.Ops,
+		"batches":         s.Batches,
+		"forwarded":       s.Forwarded,
+		"retries":         s.Retries,
+		"reads":           s.Reads,
+		"read_rounds":     s.ReadRounds,
+		"ticks":           s.Ticks,
+		"late_heartbeats": s.LateHeartbeats,
 	}
-	return b.String()
+}
+
+func ticketCounters(s legion.TicketStats) map[string]uint64 {
+	return map[string]uint64{
+		"applied": s.Applied,
+		"refused": s.Refused,
+	}
+}
+
+func routerCounters(s router.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"requests":  s.Requests,
+		"failures":  s.Failures,
+		"overdue":   s.Overdue,
+		"cut_short": s.CutShort,
+	}
+}
+
+func gatewayCounters(s gateway.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"refused": s.Refused,
+	}
+}
+
+func backendCounters(s gateway.BackendStats) map[string]uint64 {
+	return map[string]uint64{
+		"retried":   s.Retried,
+		"unreached": s.Unreached,
+		"late":      s.Late,
+		"broken":    s.Broken,
+	}
+}
+
+func throttleCounters(s auth.ThrottleStats) map[string]uint64 {
+	return map[string]uint64{
+		"address": s.Address,
+		"user":    s.User,
+		"pair":    s.Pair,
+		"bans":    s.Bans,
+	}
+}
+
+func loginFailureCounters(s FailuresStats) map[string]uint64 {
+	return map[string]uint64{
+		"told":    s.Told,
+		"dropped": s.Dropped,
+		"lost":    s.Lost,
+	}
+}
+
+func lockCounters(s webdav.ClusterStats) map[string]uint64 {
+	return map[string]uint64{
+		"locks": s.Locks,
+		"asked": s.Asked,
+		"lost":  s.Lost,
+	}
+}
+
+func alarmCounters(s alarm.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"raised":    s.Raised,
+		"delivered": s.Delivered,
+		"repeated":  s.Repeated,
+		"dropped":   s.Dropped,
+		"failed":    s.Failed,
+	}
+}
+
+func clusterCounters(s cluster.Stats) map[string]uint64 {
+	return map[string]uint64{
+		"packets_refused":   s.PacketsRefused,
+		"packets_dropped":   s.PacketsDropped,
+		"handshakes_failed": s.HandshakesFailed,
+		"silent":            s.Silent,
+		"evicted":           s.Evicted,
+		"unknown_bytes":     s.UnknownBytes,
+		"foreign":           s.Foreign,
+		"plain":             s.Plain,
+		"plain_refused":     s.PlainRefused,
+		"frames_out":        s.FramesOut,
+		"writes_out":        s.WritesOut,
+		"frames_in":         s.FramesIn,
+		"sends_dropped":     s.SendsDropped,
+		"dials":             s.Dials,
+		"dials_failed":      s.DialsFailed,
+		"gossip_in":         s.GossipIn,
+		"gossip_news":       s.GossipNews,
+	}
 }
