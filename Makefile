@@ -1,15 +1,15 @@
-# Every target can be run on a fresh clone. `make test` installs the Debian packages it needs when it may.
+# Every target works on a fresh clone. `make test` needs only Go; the slower targets install Debian packages as root.
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 BUILD    = CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)"
 TOOL     = $(GO) tool -modfile=tools.mod
-# Each suite has its time budget as -timeout, and says which ten tests took longest.
+# Turns `go test -json` into a report of failures, measurements and the ten slowest tests.
 SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build run check lint test e2e compose-test mutants bench fuzz tools clean
+.PHONY: build run lint test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
@@ -19,50 +19,76 @@ run: ## three nodes on this machine, with commands to try
 
 lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
-	$(GO) vet ./...
-	$(TOOL) staticcheck ./...
+	$(GO) vet -tags integration,compose ./...
+	$(TOOL) staticcheck -tags integration,compose ./...
 
-# Packages fall into three: those of virtual time, those of real processes against real deadlines, and the rest.
-# Virtual time gets one processor: where two run timers of one bubble, the race detector of Go 1.26 crashes now and
-# then, with a SIGSEGV or "ThreadSanitizer: CHECK failed" (golang/go#78156). Real time gets the machine for itself: beside
-# compilers and simulations a program took longer to begin than a lease lasts.
+test: ## the quick tier: needs only Go
+	$(GO) test ./...
+
+# Packages that use virtual time run on one processor under the race detector: Go 1.26 occasionally crashes when two
+# processors run the timers of one synctest bubble (golang/go#78156). Packages with real deadlines run one at a time.
+CORE     = ./node ./legion ./cachefsm/... ./internal/cluster ./daemons/...
 VIRTUAL  = ./node $$(grep -rl testing/synctest --include=*_test.go . | xargs dirname | sort -u)
-REALTIME = ./daemons ./cmd/cohort
-OTHERS   = $$($(GO) list ./... | grep -vxF "$$($(GO) list $(VIRTUAL) $(REALTIME))")
-# A random input that fails is a bug that was there before: it is for the long ones to find, not for somebody's commit.
-RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 20m -race -shuffle=on
+REALTIME = ./daemons/... ./cmd/cohort
+# $(call except,A,B) lists the packages of A that are not in B.
+except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
+# A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
+RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 30m -race -shuffle=on
 
-check: lint ## what to run before each commit
-	$(RACE) -cpu 1 $(VIRTUAL) $(SLOWEST)
-	$(RACE) $(OTHERS) $(SLOWEST)
-	$(RACE) -p 1 $(REALTIME) $(SLOWEST)
-	$(GO) test -count=1 -run 'Simulation|Steadiness|Takeover|AllocateNothing|Renamed' ./legion ./router ./internal/stats ./node # not for the race detector
+test-race-core: ## the quick tier of the core packages under the race detector
+	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
 
-tools: ## Debian packages the tests use, when this user may install them
-	sh e2e/tools.sh
+test-race: tools ## every package under the race detector
+	status=0; \
+	$(RACE) -cpu 1 -tags integration $(call except,$(VIRTUAL),$(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
+	$(RACE) -cpu 1 $(SERVERS) $(SLOWEST) || status=1; \
+	$(RACE) -tags integration $(call except,./...,$(VIRTUAL) $(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
+	$(RACE) -p 1 -tags integration $(REALTIME) $(SLOWEST) || status=1; \
+	exit $$status
 
-test: tools check ## all but the long ones
-	RAPID_SEED=1 $(GO) test -count=1 -p 1 -json -timeout 20m -tags processes ./e2e/... ./internal/auth/... ./internal/webdav $(SLOWEST)
+# The integration tests of these packages spend their time in other programs, so test-race runs only their quick tier.
+SERVERS = ./e2e/... ./internal/auth/ldap ./internal/auth/radius ./internal/auth/spnego ./internal/webdav/...
 
-e2e: tools ## the long ones
-	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "processes long" ./e2e/... ./internal/actions/transform ./internal/auth/spnego $(SLOWEST)
+test-integration: tools ## real servers, clients, processes and deadlines
+	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 30m $(SLOWEST)
+
+test-simulation: ## the randomized tests with more seeds than the quick tier
+	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
+	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=10 -limit.seeds=3
+	$(GO) test -count=1 -run 'UnderFire' ./cachefsm -fire.seeds=20
+
+PARTS = lint test test-race test-integration test-simulation mutants compose-test
+
+test-all: ## every part; continues after a failure and lists the failed parts
+	@failed=; for part in $(PARTS); do $(MAKE) $$part || failed="$$failed $$part"; done; \
+	if [ -n "$$failed" ]; then echo "failed:$$failed"; exit 1; fi; echo "passed: $(PARTS)"
+
+tools: ## the Debian packages for the integration tests (as root)
+	sh e2e/tools.sh integration
+
+e2e: tools ## the long fault tests
+	sh e2e/tools.sh bench
+	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration long" ./e2e/... ./internal/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -run 'Simulation$$|Steadiness' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderFire ./cachefsm -v -fire.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
-compose-test: tools ## the shipped docker-compose.yml, with its lord killed, cut off and restarted
+COMPOSE_TEST ?= TestCompose
+compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted
+	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
-	$(GO) test -count=1 -timeout 30m -tags compose -run Compose -v ./e2e/...
+	$(GO) test -count=1 -timeout 30m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e
 
-mutants: ## takes one rule away after the other: the tests named for it must fail
-	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants
+mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
+	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'
 
-bench: tools ## ours against the named peer, in the same run, as ratios
+bench: tools ## benchmarks as ratios against peers in the same run
+	sh e2e/tools.sh bench
 	cd e2e/bench && $(GO) run . $(BENCH)
 
 FUZZTIME ?= 10s
-fuzz: ## each decoder of strangers' bytes for FUZZTIME
+fuzz: ## each decoder of untrusted input for FUZZTIME
 	sh e2e/fuzz.sh $(FUZZTIME)
 
 clean:

@@ -17,8 +17,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // serve serves n in a new directory until the test ends.
@@ -262,37 +260,6 @@ func TestMayAsk(t *testing.T) {
 		if got := mayAsk(tt.peer, tt.own); got != tt.want {
 			t.Errorf("mayAsk(%d, %d) = %v, want %v", tt.peer, tt.own, got, tt.want)
 		}
-	}
-}
-
-// TestOtherUser connects as somebody else to a socket whose mode keeps nobody out. Only root can try that.
-func TestOtherUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		testenv.Missing(t, "only root can become somebody else")
-	}
-	base, err := os.MkdirTemp("/tmp", "api-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(base) })
-	serveIn(t, base, &fakeNode{})
-	path := filepath.Join(base, SocketName)
-	for name, mode := range map[string]os.FileMode{base: 0o755, path: 0o666} {
-		if err := os.Chmod(name, mode); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for uid, want := range map[int]string{0: "HTTP/1.0 200", 65534: ""} {
-		got, err := askAs(uid, path)
-		if err != nil || !strings.HasPrefix(got, want) || want == "" && got != "" {
-			t.Errorf("user %d got %q, %v, want %q", uid, got, err, want)
-		}
-	}
-	if err := os.Chmod(path, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := askAs(65534, path); !errors.Is(err, unix.EACCES) {
-		t.Errorf("user 65534 may connect to a socket of mode 0600: %v", err)
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build integration
+
 package daemons
 
 import (
@@ -10,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -418,33 +419,4 @@ func TestSupervisorOfNothing(t *testing.T) {
 		cancel()
 		<-done
 	}
-}
-
-func FuzzParseState(f *testing.F) {
-	c := Charge{Legion: "blue", Epoch: 7, Daemons: []Daemon{{Name: "d", Command: "sleep 1"}}, Env: []string{"A=b"}}
-	g := newHandle(c, options{}, slog.New(slog.DiscardHandler))
-	g.keep(message{kind: kindLine, tag: "d", text: "a line"})
-	g.passing.rest, g.passing.unsent = []byte("rest"), []byte("unsent")
-	state, err := g.state()
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.Add(state)
-	g.charge.Daemons[0].Manner = Manner{Dir: "/x", As: &syscall.Credential{Uid: 1}}
-	if state, err = g.state(); err != nil {
-		f.Fatal(err)
-	}
-	f.Add(state)
-	f.Fuzz(func(t *testing.T, b []byte) {
-		e, err := parseState(b)
-		if err != nil {
-			return
-		}
-		c := codec{b: []byte{mannerVersion}}
-		e.fields(&c)
-		again, err := parseState(c.b)
-		if err != nil || len(again.status) != len(e.status) || again.pid != e.pid || again.since != e.since {
-			t.Fatalf("read again: %+v, %v; want %+v", again, err, e)
-		}
-	})
 }

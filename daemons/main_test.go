@@ -1,3 +1,5 @@
+//go:build integration
+
 package daemons
 
 import (
@@ -107,13 +109,6 @@ func (p pulse) last(t *testing.T) time.Duration {
 		t.Fatalf("beats: %v, %d bytes", err, len(b))
 	}
 	return time.Duration(binary.NativeEndian.Uint64(b))
-}
-
-// quick is a lease that tests can wait for: after 3.5 s without a renewal daemons are asked to end, after 4 s they are killed,
-// and after 6 s the kernel kills the guardian. What is left is for a machine that stands still.
-var quick = Timing{
-	Lease: 8 * time.Second, Soft: 4500 * time.Millisecond, Kill: 4 * time.Second,
-	Grace: 300 * time.Millisecond, StopGrace: 2 * time.Second, Wait: 8200 * time.Millisecond,
 }
 
 // field is one test's programs: they carry a variable by which they are found, wherever they have got to.

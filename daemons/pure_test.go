@@ -548,3 +548,10 @@ func TestBrandsDiffer(t *testing.T) {
 		seen[b] = mark
 	}
 }
+
+// quick is a lease that tests can wait for: after 3.5 s without a renewal daemons are asked to end, after 4 s they are killed,
+// and after 6 s the kernel kills the guardian. What is left is for a machine that stands still.
+var quick = Timing{
+	Lease: 8 * time.Second, Soft: 4500 * time.Millisecond, Kill: 4 * time.Second,
+	Grace: 300 * time.Millisecond, StopGrace: 2 * time.Second, Wait: 8200 * time.Millisecond,
+}

@@ -22,8 +22,15 @@ import (
 // election, and a second.
 const takeover = 5100*time.Millisecond + 1500*time.Millisecond + time.Second
 
-// TestCompose runs the shipped docker-compose.yml as a user would and takes it apart.
-func TestCompose(t *testing.T) {
+// first is the node with the highest valor. It takes over if another node was elected before it started.
+const first = "n1"
+
+// TestComposeLimitAndFailover is the container test of the CI run: one limit over three containers, then the lord is killed.
+func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
+
+// composeUpAndKillLord starts the shipped docker-compose.yml, checks the limit, and kills and restarts the lord's
+// container. It returns the running containers and the first lord's epoch.
+func composeUpAndKillLord(t *testing.T) (*containers, uint64) {
 	c := &containers{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
 	for _, n := range allNodes {
 		c.http[n] = strconv.Itoa(testenv.Port(t))
@@ -35,7 +42,6 @@ func TestCompose(t *testing.T) {
 		c.compose("down", "-v", "--timeout", "5")
 	})
 	c.must("up", "-d", "--build")
-	const first = "n1" // is the strongest, and takes over if another one was faster
 	c.wait(90*time.Second, "three nodes, one lord, its memcached", func() bool { return c.lord() == first && c.healthy() == 3 && c.daemon(first) })
 	c.oneDaemon(first)
 	flooded := time.Now()
@@ -63,6 +69,13 @@ func TestCompose(t *testing.T) {
 		c.must("start", first)
 		c.wait(60*time.Second, "the killed node back", func() bool { return c.healthy() == 3 && c.lord() != "" })
 	})
+
+	return c, epoch
+}
+
+// TestCompose also partitions, pauses and restarts the containers.
+func TestCompose(t *testing.T) {
+	c, epoch := composeUpAndKillLord(t)
 
 	c.step("the lord is disconnected from the network", func(t *testing.T) {
 		// The strongest node takes over again once it has been eligible for the preempt delay.

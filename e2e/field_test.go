@@ -1,4 +1,4 @@
-//go:build processes
+//go:build integration
 
 package e2e
 
@@ -15,8 +15,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/e2e/heartbeat"
@@ -114,22 +112,6 @@ func newField(t *testing.T, s setup) *field {
 		f.rules(f.nodes[0])
 	}
 	return f
-}
-
-// memoryDir is where nodes keep their data whose disk is not what is tried: others at work on the same one would cost
-// elections. Where there is little memory it is a directory as any.
-func memoryDir(t *testing.T) string {
-	t.Helper()
-	var fs unix.Statfs_t
-	if err := unix.Statfs("/dev/shm", &fs); err != nil || fs.Bavail*uint64(fs.Bsize) < 1<<30 {
-		return t.TempDir()
-	}
-	dir, err := os.MkdirTemp("/dev/shm", "cohort-data-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
 }
 
 // write writes the ini, and settles what shall beat.

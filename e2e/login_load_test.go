@@ -1,4 +1,4 @@
-//go:build processes && long
+//go:build integration && long
 
 package e2e
 

@@ -1,5 +1,3 @@
-//go:build processes
-
 package e2e
 
 import (
@@ -21,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -38,10 +38,8 @@ func TestMain(m *testing.M) {
 		defer os.RemoveAll(dir)
 		binary, beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
 		for out, pkg := range map[string]string{binary: "../cmd/cohort", beatd: "./heartbeat/beatd"} {
-			build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", out, pkg)
-			build.Env = append(os.Environ(), "CGO_ENABLED=0")
-			if said, err := build.CombinedOutput(); err != nil {
-				fmt.Fprintf(os.Stderr, "build %s: %v\n%s", pkg, err, said)
+			if err := testenv.Build(out, pkg); err != nil {
+				fmt.Fprintln(os.Stderr, err)
 				return 1
 			}
 		}
@@ -49,24 +47,26 @@ func TestMain(m *testing.M) {
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
 			_ = f.Value.Set("4") // crews mostly wait for leases to end, whatever the number of cores
 		}
-		go measureSlowness() // as long as the process lives
 		return m.Run()
 	}())
 }
 
 // proc is one node as a real process.
 type proc struct {
-	name, data, gossip, http string    // http may be empty: it serves none
-	args                     []string  // options after the file
-	under                    []string  // a command that runs the node, if it is not run directly
-	port                     *wirePort // nil: on the machine's own network
-	group                    string    // directory of a cgroup it is put into; empty: none
-	binary                   string    // of this node, if it is another one
+	name, data, gossip, http string       // http may be empty: it serves none
+	args                     []string     // options after the file
+	under                    []string     // a command that runs the node, if it is not run directly
+	port                     netNamespace // nil: on the machine's own network
+	group                    string       // directory of a cgroup it is put into; empty: none
+	binary                   string       // of this node, if it is another one
 	crew                     *crew
 	cmd                      *exec.Cmd
 	done                     chan struct{} // closed when the process is gone
 	log                      *logBuffer
 }
+
+// netNamespace runs a function inside a network namespace.
+type netNamespace interface{ inside(func() error) error }
 
 // crew is a few nodes that form one cluster, with the mark by which all processes they ever started are
 // found again.
@@ -81,6 +81,7 @@ type crew struct {
 // newCrew writes the ini and prepares n nodes; nothing runs yet. extra gives further options for node i.
 func newCrew(t *testing.T, n int, ini string, extra func(i int) []string) *crew {
 	t.Helper()
+	testenv.DependOnSources(t)
 	c := &crew{t: t, dir: t.TempDir()}
 	c.mark = "E2E_CREW=" + filepath.Base(filepath.Dir(c.dir)) + "-" + strconv.Itoa(os.Getpid())
 	c.file = filepath.Join(c.dir, "node.ini")
@@ -477,4 +478,20 @@ func (b *logBuffer) tail(n int) string {
 	}
 	s := kept.String()
 	return s[max(0, len(s)-n):]
+}
+
+// memoryDir is where nodes keep their data whose disk is not what is tried: others at work on the same one would cost
+// elections. Where there is little memory it is a directory as any.
+func memoryDir(t *testing.T) string {
+	t.Helper()
+	var fs unix.Statfs_t
+	if err := unix.Statfs("/dev/shm", &fs); err != nil || fs.Bavail*uint64(fs.Bsize) < 1<<30 {
+		return t.TempDir()
+	}
+	dir, err := os.MkdirTemp("/dev/shm", "cohort-data-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
 }

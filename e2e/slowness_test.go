@@ -1,4 +1,4 @@
-//go:build processes
+//go:build integration
 
 package e2e
 
@@ -25,6 +25,9 @@ type sample struct {
 	wall, cpu time.Duration // of the work
 	overslept time.Duration // the most by which a sleep before the work was too long
 }
+
+// The sampler runs for the lifetime of the test binary.
+func init() { go measureSlowness() }
 
 // measureSlowness works for 10 ms, four times a second, and notes how long it was kept from it. The work is longer than
 // the kernel's time slices: a shorter one would be let through at once however many wait. In between it sleeps a little at

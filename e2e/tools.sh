@@ -1,47 +1,64 @@
 #!/bin/sh
-# Installs the Debian packages the tests use. Without root it only says what is missing: the tests that
-# need a missing tool then skip with that reason, and fail where CI is set.
+# Installs the Debian packages that the named test tiers need. The quick tier (go test ./...) needs none.
+#
+#	sh e2e/tools.sh integration|compose|bench...
+#
+# Without root it only lists what is missing. A test whose tool is missing is skipped, or fails if CI is set.
 set -eu
 need=""
 want() { command -v "$1" >/dev/null 2>&1 || need="$need $2"; }
-want memcached memcached
-want redis-server redis-server
-want tcpdmatch tcpd
-want openssl openssl
-want uwsgi uwsgi-core
-want curl curl
-want debootstrap debootstrap
-want docker docker.io
-want docker-compose docker-compose
-want etcd etcd-server
-want nginx nginx-light
-want caddy caddy
-want apache2 apache2-bin
-want wrk wrk
-want php-fpm8.2 php-fpm
-want slapd slapd
-want ldapwhoami ldap-utils
-want freeradius freeradius
-want radclient freeradius-utils
-[ -e /usr/lib/uwsgi/plugins/ldap_plugin.so ] || need="$need uwsgi-plugin-ldap"
-want krb5kdc krb5-kdc
-want kadmin.local krb5-admin-server
-want kinit krb5-user
-/usr/bin/python3 -c 'import gssapi' 2>/dev/null || need="$need python3-gssapi"
-[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
-want strace strace
-want litmus litmus
-want cadaver cadaver
-want rclone rclone
-want vdirsyncer vdirsyncer
-want khard khard
-want khal khal
-want mount.davfs davfs2
-want gio libglib2.0-bin
-want dbus-run-session dbus-daemon
-[ -e /usr/libexec/gvfsd-dav ] || need="$need gvfs-backends"
-[ -e /usr/lib/"$(uname -m)"-linux-gnu/sasl2/libdigestmd5.so ] || need="$need libsasl2-modules"
-[ -e /usr/lib/"$(uname -m)"-linux-gnu/sasl2/libgssapiv2.so ] || need="$need libsasl2-modules-gssapi-mit"
+for tier in "$@"; do
+	case $tier in
+	integration)
+		want memcached memcached
+		want redis-server redis-server
+		want tcpdmatch tcpd
+		want openssl openssl
+		want uwsgi uwsgi-core
+		want curl curl
+		want nginx nginx-light
+		want wrk wrk
+		want php-fpm8.2 php-fpm
+		want slapd slapd
+		want ldapwhoami ldap-utils
+		want freeradius freeradius
+		want radclient freeradius-utils
+		[ -e /usr/lib/uwsgi/plugins/ldap_plugin.so ] || need="$need uwsgi-plugin-ldap"
+		want krb5kdc krb5-kdc
+		want kadmin.local krb5-admin-server
+		want kinit krb5-user
+		/usr/bin/python3 -c 'import gssapi' 2>/dev/null || need="$need python3-gssapi"
+		[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
+		want strace strace
+		want litmus litmus
+		want cadaver cadaver
+		want rclone rclone
+		want vdirsyncer vdirsyncer
+		want khard khard
+		want khal khal
+		want mount.davfs davfs2
+		want gio libglib2.0-bin
+		want dbus-run-session dbus-daemon
+		[ -e /usr/libexec/gvfsd-dav ] || need="$need gvfs-backends"
+		[ -e /usr/lib/"$(uname -m)"-linux-gnu/sasl2/libdigestmd5.so ] || need="$need libsasl2-modules"
+		[ -e /usr/lib/"$(uname -m)"-linux-gnu/sasl2/libgssapiv2.so ] || need="$need libsasl2-modules-gssapi-mit"
+		;;
+	compose)
+		want debootstrap debootstrap
+		want docker docker.io
+		want docker-compose docker-compose
+		;;
+	bench)
+		want etcd etcd-server
+		want caddy caddy
+		want apache2 apache2-bin
+		;;
+	*)
+		echo "unknown tier: $tier" >&2
+		exit 2
+		;;
+	esac
+done
 [ -n "$need" ] || exit 0
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
 	echo "missing:$need (install them to run every test)" >&2

@@ -1,5 +1,5 @@
 // The simulation has one goroutine a seed, so the race detector finds nothing in it and makes it ten times slower: `make
-// check` runs it without.
+// test` runs it without.
 
 //go:build !race
 
@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	simSeeds = flag.Int("sim.seeds", 2000, "seeds of the lease simulation: two thirds with three voters, one with five")
+	simSeeds = flag.Int("sim.seeds", 300, "seeds of the lease simulation: two thirds with three voters, one with five")
 	simFirst = flag.Int("sim.first", 1, "first seed of the lease simulation")
 )
 

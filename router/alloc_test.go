@@ -1,4 +1,4 @@
-// The race detector allocates, so these are not for it: `make check` runs them without.
+// The race detector allocates, so these are not for it: `make test` runs them without.
 
 //go:build !race
 

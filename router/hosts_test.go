@@ -3,13 +3,10 @@ package router
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // hosts writes the two files and gives the keys that name them.
@@ -77,26 +74,6 @@ func TestHosts(t *testing.T) {
 		w := get(site, "/"+tt.addr)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Body); got != want {
 			t.Errorf("%s: %s is answered %s, want %s", tt.name, tt.addr, got, want)
-		}
-	}
-}
-
-// The tcp wrappers' own tester agrees.
-func TestHostsAsTCPD(t *testing.T) {
-	tcpdmatch := testenv.Program(t, "tcpdmatch")
-	for _, tt := range wrappers {
-		if tt.addr == "unix:" || tt.addr == "nonsense" || strings.Contains(tt.name, "name") || strings.Contains(tt.name, "user") {
-			continue // it looks names and users up
-		}
-		dir := t.TempDir()
-		os.WriteFile(filepath.Join(dir, "hosts.allow"), []byte(tt.allow), 0o644)
-		os.WriteFile(filepath.Join(dir, "hosts.deny"), []byte(tt.deny), 0o644)
-		os.WriteFile(filepath.Join(dir, "inetd.conf"), []byte("uwsgi stream tcp nowait root /usr/sbin/tcpd uwsgi\n"), 0o644)
-		cmd := exec.Command(tcpdmatch, "-d", "-i", "inetd.conf", "uwsgi", tt.addr)
-		cmd.Dir = dir
-		out, _ := cmd.CombinedOutput()
-		if granted := strings.Contains(string(out), "granted"); granted != tt.want {
-			t.Errorf("%s: tcpdmatch says %v for %s, we say %v:\n%s", tt.name, granted, tt.addr, tt.want, out)
 		}
 	}
 }

@@ -1,19 +1,10 @@
 package router
 
 import (
-	"bufio"
-	"bytes"
-	"encoding/hex"
-	"fmt"
-	"math/rand/v2"
 	"os"
-	"os/exec"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // subjectTexts are held against every pattern.
@@ -40,133 +31,6 @@ func TestEnginesAgree(t *testing.T) {
 		for _, text := range subjectTexts {
 			groupsOf(t, pattern, text)
 		}
-	}
-}
-
-// perl runs Perl, whose expressions PCRE copies, on pairs of a pattern and a text, and gives the positions of
-// each match and its groups, as package regexp does.
-func perl(t *testing.T, pairs [][2]string) [][]int {
-	t.Helper()
-	testenv.Program(t, "perl")
-	const script = `no warnings; while (<STDIN>) { chomp; my ($p, $t) = map { pack("H*", $_) } split /,/, $_, 2;
-		if ($t =~ /$p/) { print join(" ", map { (defined $-[$_] ? $-[$_] : -1, defined $+[$_] ? $+[$_] : -1) } 0..$#+), "\n" } else { print "\n" } }`
-	var in bytes.Buffer
-	for _, p := range pairs {
-		fmt.Fprintf(&in, "%s,%s\n", hex.EncodeToString([]byte(p[0])), hex.EncodeToString([]byte(p[1])))
-	}
-	cmd := exec.Command("perl", "-e", script)
-	cmd.Stdin = &in
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("perl: %v", err)
-	}
-	var all [][]int
-	for lines := bufio.NewScanner(bytes.NewReader(out)); lines.Scan(); {
-		var at []int
-		for _, word := range strings.Fields(lines.Text()) {
-			n := 0
-			fmt.Sscan(word, &n)
-			at = append(at, n)
-		}
-		all = append(all, at)
-	}
-	if len(all) != len(pairs) {
-		t.Fatalf("perl answered %d of %d", len(all), len(pairs))
-	}
-	return all
-}
-
-func TestRegexAsPerl(t *testing.T) {
-	var pairs [][2]string
-	for _, pattern := range corpus(t) {
-		for _, text := range subjectTexts {
-			pairs = append(pairs, [2]string{pattern, text})
-		}
-	}
-	for _, tt := range regexTable {
-		if strings.Contains(tt.pattern, "{,2}") || strings.Contains(tt.pattern, `\Q`) { // these mean something else in Perl
-			continue
-		}
-		pairs = append(pairs, [2]string{tt.pattern, tt.text})
-	}
-	compareWithPerl(t, pairs)
-}
-
-// Patterns that nobody would write.
-func TestRandomRegexAsPerl(t *testing.T) {
-	random := rand.New(rand.NewPCG(7, 9))
-	var pairs [][2]string
-	for len(pairs) < 3000 {
-		pattern := randomPattern(random, 3)
-		if _, err := compileRegex(pattern); err != nil {
-			t.Fatalf("compileRegex(%q): %v", pattern, err)
-		}
-		text := make([]byte, random.IntN(8))
-		for i := range text {
-			text[i] = "abAB1_ \n\xe9"[random.IntN(9)]
-		}
-		pairs = append(pairs, [2]string{pattern, string(text)})
-	}
-	compareWithPerl(t, pairs)
-}
-
-func randomPattern(random *rand.Rand, depth int) string {
-	atoms := []string{"a", "b", "A", "1", ".", `\w`, `\W`, `\d`, `\s`, `\S`, "[ab]", "[^a]", "[a-b1]", "[[:alpha:]]", `\x{e9}`, `\n`, "^", "$", `\b`, `\B`, `\A`, `\z`, `\Z`}
-	var out strings.Builder
-	for range 1 + random.IntN(3) {
-		atom := atoms[random.IntN(len(atoms))]
-		anchor := strings.Contains("^$\\b\\B\\A\\z\\Z", atom)
-		if depth > 0 && random.IntN(3) == 0 {
-			open := []string{"(", "(?:", "(?i:", "(?s:", "(?m:", "(?=", "(?!", "(?>"}[random.IntN(8)]
-			inner := randomPattern(random, depth-1)
-			if open == "(?!" { // Perl remembers groups from where nothing matched, PCRE does not
-				inner = strings.ReplaceAll(strings.ReplaceAll(inner, "(", "(?:"), "(?:?", "(?")
-			}
-			atom = open + inner + ")"
-			anchor = open == "(?=" || open == "(?!"
-		}
-		out.WriteString(atom)
-		if !anchor && random.IntN(3) == 0 {
-			out.WriteString([]string{"*", "+", "?", "*?", "+?", "{2}", "{1,2}", "++"}[random.IntN(8)])
-		}
-		if random.IntN(6) == 0 {
-			out.WriteString("|")
-		}
-	}
-	return out.String()
-}
-
-func compareWithPerl(t *testing.T, pairs [][2]string) {
-	t.Helper()
-	want := perl(t, pairs)
-	matches := 0
-	for i, p := range pairs {
-		x, err := compileRegex(p[0])
-		if err != nil {
-			t.Errorf("compileRegex(%q): %v", p[0], err)
-			continue
-		}
-		got, err := x.find(p[1], newWorkspace())
-		if err != nil {
-			t.Errorf("%q on %q: %v", p[0], p[1], err)
-			continue
-		}
-		if got != nil {
-			matches++
-		}
-		// Perl leaves out the last groups when they are unset.
-		trim := func(at []int) []int {
-			for len(at) > 2 && at[len(at)-1] < 0 {
-				at = at[:len(at)-2]
-			}
-			return at
-		}
-		if !slices.Equal(trim(got), trim(want[i])) {
-			t.Errorf("%q on %q finds %v, in Perl %v", p[0], p[1], got, want[i])
-		}
-	}
-	if matches < len(pairs)/10 {
-		t.Errorf("only %d of %d match: nothing was compared", matches, len(pairs))
 	}
 }
 

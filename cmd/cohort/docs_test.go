@@ -3,22 +3,15 @@ package main
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"flag"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 var update = flag.Bool("update", false, "write docs/options.md")
@@ -56,57 +49,6 @@ func TestOptionsExample(t *testing.T) {
 	}
 	if c, err := config.Load(filepath.Join(dir, "node.ini"), nil, os.LookupEnv); err != nil || len(c.Notices) > 0 {
 		t.Errorf("Load = %v, notices %q", err, c.Notices)
-	}
-}
-
-// TestPagesWithANode runs the commands of pages, each against a real node with the ini that stands above it.
-func TestPagesWithANode(t *testing.T) {
-	testenv.Program(t, "curl")
-	testenv.Program(t, "python3")
-	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "running"} {
-		t.Run(page, func(t *testing.T) {
-			t.Parallel()
-			runPage(t, "../../docs/"+page+".md")
-		})
-	}
-}
-
-func runPage(t *testing.T, path string) {
-	page, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, part := range strings.Split(string(page), "\n```ini\n")[1:] {
-		dir := t.TempDir()
-		ini, behind, _ := strings.Cut(part, "```\n")
-		if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		for _, file := range regexp.MustCompile("(?ms)^```\\w+ (\\S+)\n(.*?)^```$").FindAllStringSubmatch(behind, -1) {
-			if err := os.WriteFile(filepath.Join(dir, file[1]), []byte(file[2]), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		startNode(t, dir, strings.Count(ini, "\ncache2"), strings.Count(ini, "attach-daemon"))
-		runConsoles(t, dir, "\n"+behind)
-	}
-}
-
-func runConsoles(t *testing.T, dir, page string) {
-	for _, console := range block(t, page, "console") {
-		for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
-			command, want, _ := strings.Cut(example, "\n")
-			ctx, cancel := context.WithTimeout(t.Context(), 2*patience) // some wait until something is so
-			cmd := exec.CommandContext(ctx, "sh", "-c", command)
-			cmd.Dir, cmd.WaitDelay = dir, time.Second
-			cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
-			out, err := cmd.CombinedOutput()
-			cancel()
-			if refused := strings.HasPrefix(want, "cohort: "); (err != nil) != refused || !like(strings.TrimSpace(string(out)), strings.TrimSpace(want)) {
-				got := string(out)
-				t.Errorf("%s\nprinted %s (%v)\nwant    %s", command, got, err, want)
-			}
-		}
 	}
 }
 
@@ -183,45 +125,3 @@ func like(got, want string) bool {
 	expr = columns.ReplaceAllString(expr, " {2,}")
 	return regexp.MustCompile(`\A` + expr + `\z`).MatchString(got)
 }
-
-// startNode runs node.ini in dir, where it keeps its data in ./data, until the test ends. It comes back when the node has
-// its caches, is lord, and has started its daemons.
-func startNode(t *testing.T, dir string, caches, daemons int) {
-	t.Helper()
-	bin, err := exec.LookPath("cohort")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var log bytes.Buffer
-	cmd := exec.Command(bin, "run", "node.ini")
-	cmd.Dir, cmd.Stderr = dir, &log
-	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		err := cmd.Process.Signal(syscall.SIGTERM)
-		if err := cmd.Wait(); err != nil {
-			t.Errorf("the node ended with %v", err)
-		}
-		if t.Failed() {
-			t.Logf("%v; its log:\n%s", err, &log)
-		}
-	})
-	eventually(t, "the node is lord", func() bool {
-		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())
-		return err == nil && len(s.Caches) >= caches && len(leaderless(s))+len(lordless(s)) == 0 &&
-			len(s.Daemons) >= daemons && !slices.ContainsFunc(s.Daemons, beginning) && isReady(filepath.Join(dir, "data", "cohort.sock"))
-	})
-}
-
-func isReady(socket string) bool {
-	resp, err := clientOf(socket).Get("http://node/readyz")
-	if err != nil {
-		return false
-	}
-	resp.Body.Close()
-	return resp.StatusCode == http.StatusOK
-}
-
-func beginning(d api.Daemon) bool { return d.State == "waiting" || d.State == "starting" }

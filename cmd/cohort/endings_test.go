@@ -1,8 +1,8 @@
+//go:build integration
+
 package main
 
 import (
-	"context"
-	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
@@ -34,20 +34,6 @@ func TestNoSignalIsLostBeforeTheLastLook(t *testing.T) {
 			t.Fatal("a second look says something else")
 		}
 	}
-}
-
-// successorOf is the name by which the test binary is a program that soon makes way for another.
-const successorOf = "becomes-another"
-
-func becomeAnother() {
-	_, e := untilAsked(context.Background(), endSignals())
-	fmt.Println("now")
-	if e.leave() {
-		os.Exit(7)
-	}
-	err := syscall.Exec("/bin/sleep", []string{"sleep", "3"}, os.Environ())
-	fmt.Fprintln(os.Stderr, err)
-	os.Exit(1)
 }
 
 // A signal ends the process whenever it comes while one program makes way for another: the first is told, or the next is

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func TestNumbersLast(t *testing.T) {
@@ -205,26 +203,6 @@ func TestFollowerKeepsTheLastLines(t *testing.T) {
 	}
 	if _, err := f.Write(bytes.Repeat([]byte("a"), longest+1)); err != nil || len(f.half) > 0 {
 		t.Errorf("a line without an end: %v, %d bytes kept", err, len(f.half))
-	}
-}
-
-func TestColours(t *testing.T) {
-	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
-	}
-	defer terminal.Close()
-	t.Setenv("TERM", "xterm")
-	t.Setenv("NO_COLOR", "")
-	if s := newScreen(terminal); !s.colours || s.paint("n1") == s.paint("n2") || !strings.Contains(s.paint("n1"), "n1\x1b[0m") {
-		t.Errorf("on a terminal n1 is %q, n2 is %q", s.paint("n1"), s.paint("n2"))
-	}
-	if s := newScreen(new(bytes.Buffer)); s.paint("n1") != "n1" {
-		t.Errorf("in a file n1 is %q", s.paint("n1"))
-	}
-	t.Setenv("NO_COLOR", "1")
-	if s := newScreen(terminal); s.paint("n1") != "n1" {
-		t.Errorf("with NO_COLOR n1 is %q", s.paint("n1"))
 	}
 }
 

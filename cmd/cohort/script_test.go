@@ -18,8 +18,6 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestMain makes the test binary cohort itself when it is called by that name. So the scripts run real processes, with the race
@@ -33,36 +31,6 @@ func TestMain(m *testing.M) {
 
 // patience bounds every wait for a real process.
 const patience = 45 * time.Second
-
-// TestScripts runs testdata/*.txtar. Beside testscript's own commands there are:
-//
-//	exits CODE COMMAND...    the command ends with this code
-//	until REGEXP COMMAND...  runs the command again and again until its output matches
-//	get STATUS PATH URL      asks over the unix socket PATH and wants this status
-//	gone FILE                the process whose pid the file holds is no more
-//
-// and $PORT1 to $PORT3, which are free.
-func TestScripts(t *testing.T) {
-	testscript.Run(t, testscript.Params{
-		Dir: "testdata",
-		Setup: func(e *testscript.Env) error {
-			e.Setenv("GORACE", "atexit_sleep_ms=0") // a second for each command otherwise
-			e.Setenv("TMPDIR", e.WorkDir)
-			for i := 1; i <= 3; i++ {
-				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.Port(t)))
-			}
-			e.Defer(func() { // a shell waits for its node, whatever it is told, and the script for the shell
-				for _, pid := range marked("WORK=" + e.WorkDir) {
-					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may be gone
-				}
-			})
-			return nil
-		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits": scriptExits, "until": scriptUntil, "get": scriptGet, "gone": scriptGone,
-		},
-	})
-}
 
 func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
@@ -151,4 +119,18 @@ func alive(pid int) bool {
 	}
 	_, behind, _ := strings.Cut(string(stat), ") ")
 	return !strings.HasPrefix(behind, "Z")
+}
+
+// successorOf is the name by which the test binary is a program that soon makes way for another.
+const successorOf = "becomes-another"
+
+func becomeAnother() {
+	_, e := untilAsked(context.Background(), endSignals())
+	fmt.Println("now")
+	if e.leave() {
+		os.Exit(7)
+	}
+	err := syscall.Exec("/bin/sleep", []string{"sleep", "3"}, os.Environ())
+	fmt.Fprintln(os.Stderr, err)
+	os.Exit(1)
 }

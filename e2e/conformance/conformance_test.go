@@ -1,5 +1,3 @@
-//go:build processes
-
 package conformance
 
 import (
@@ -9,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -37,10 +34,8 @@ func TestMain(m *testing.M) {
 		}
 		defer os.RemoveAll(dir)
 		cohort = filepath.Join(dir, "cohort")
-		build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", cohort, "../../cmd/cohort")
-		build.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if said, err := build.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "build: %v\n%s", err, said)
+		if err := testenv.Build(cohort, "../../cmd/cohort"); err != nil {
+			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
 		flag.Parse()
@@ -52,6 +47,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestCohort(t *testing.T) {
+	testenv.DependOnSources(t)
 	excepted := exceptions(t)
 	each(t, func(t *testing.T, s *script) {
 		if s.keys["quirk"] != "" {
@@ -66,16 +62,6 @@ func TestCohort(t *testing.T) {
 			t.Skip("not followed: ", why)
 		}
 		for _, w := range wrong {
-			t.Error(w)
-		}
-	})
-}
-
-// The control: what the cases say of uWSGI is so.
-func TestUWSGI(t *testing.T) {
-	uwsgi := testenv.Program(t, "uwsgi")
-	each(t, func(t *testing.T, s *script) {
-		for _, w := range s.play(t, uwsgi, "--ini", "{ini}") {
 			t.Error(w)
 		}
 	})

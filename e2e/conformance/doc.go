@@ -1,5 +1,5 @@
 // Package conformance compares cohort with uWSGI, request by request: each file in cases is a configuration, requests,
-// and what the real uWSGI 2.0.21 answered. The test (go test -tags processes ./e2e/conformance) runs each against the
+// and what the real uWSGI 2.0.21 answered. The test (go test -tags integration ./e2e/conformance) runs each against the
 // cohort binary, and against uwsgi itself as a control.
 //
 // A case begins with "key: value" lines:

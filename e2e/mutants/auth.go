@@ -18,7 +18,7 @@ func spnegoTest(run string) suite { return suite{pkg: "./internal/auth/spnego", 
 
 // ldapTest needs a directory, a real one.
 func ldapTest(run string) suite {
-	return suite{pkg: "./internal/auth/ldap", run: run, flags: "-tags=processes"}
+	return suite{pkg: "./internal/auth/ldap", run: run, flags: "-tags=integration"}
 }
 
 // ofTheLogins are rules of who may come in.

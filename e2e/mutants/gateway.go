@@ -2,7 +2,7 @@ package main
 
 // ofTheGateway are about clients, and the servers in front and behind.
 func ofTheGateway() []mutant {
-	noticed := func(run string) suite { return suite{pkg: "./internal/gateway", run: run} }
+	noticed := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"a value of a packet may end its line",

@@ -6,7 +6,9 @@ const (
 	deadlineFile = "daemons/deadline/deadline.go"
 )
 
-func daemonsTest(run string) suite { return suite{pkg: "./daemons", run: run} }
+func daemonsTest(run string) suite {
+	return suite{pkg: "./daemons", run: run, flags: "-tags=integration"}
+}
 
 // ofTheGuardian are rules of the process that ends what a lord ran.
 func ofTheGuardian() []mutant {

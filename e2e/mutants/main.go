@@ -1,13 +1,14 @@
 // Mutants shows that the tests notice: it takes away one rule after the other and looks that the tests named for it
 // fail. The tree stays as it is; the compiler is shown a changed copy of a file in its place (go build -overlay).
 //
-//	go run ./e2e/mutants [-run REGEXP] [-list] [-v]
+//	go run ./e2e/mutants [-pkg DIR] [-run REGEXP] [-list] [-v]
 //
 // The same tests must pass without a change. A mutant that survives, that does not build, or whose line is not there
 // any more is an error: tests that cannot fail, and mutants that change nothing, prove nothing.
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -23,21 +24,25 @@ import (
 
 func main() {
 	only := flag.String("run", "", "only mutants whose rule matches this regular expression")
+	pkg := flag.String("pkg", "", "only mutants that change this package directory or one below it, such as ./legion")
 	list := flag.Bool("list", false, "print the mutants and the tests that must notice them")
 	verbose := flag.Bool("v", false, "print what the tests say")
 	flag.Parse()
-	if err := run(*only, *list, *verbose); err != nil {
+	if err := run(*only, *pkg, *list, *verbose); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func run(only string, list, verbose bool) error {
+func run(only, pkg string, list, verbose bool) error {
 	chosen, err := regexp.Compile(only)
 	if err != nil {
 		return err
 	}
-	todo := slices.DeleteFunc(mutants(), func(m mutant) bool { return !chosen.MatchString(m.rule) })
+	todo := slices.DeleteFunc(mutants(), func(m mutant) bool { return !chosen.MatchString(m.rule) || !m.changes(pkg) })
+	if len(todo) == 0 {
+		return errors.New("no mutant matches -pkg and -run")
+	}
 	if list {
 		for _, m := range todo {
 			fmt.Printf("%-90s %s\n", m.rule, m.noticed)
@@ -55,7 +60,7 @@ func run(only string, list, verbose bool) error {
 	}
 	defer os.RemoveAll(work)
 	bench := bench{root: root, work: work, verbose: verbose}
-	if bad := bench.unchanged(todo, only == ""); bad > 0 {
+	if bad := bench.unchanged(todo, only == "" && (pkg == "" || filepath.Clean(pkg) == "legion")); bad > 0 {
 		return fmt.Errorf("%d suites do not pass on the tree as it is; what they say of mutants would mean nothing", bad)
 	}
 	bad := bench.all(todo)

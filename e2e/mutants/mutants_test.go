@@ -101,3 +101,12 @@ func TestAMutantThatFitsNowhereIsAnError(t *testing.T) {
 		}
 	}
 }
+
+func TestMutantsAreSelectedByPackage(t *testing.T) {
+	m := mutant{edits: one("cachefsm/lord/table.go", "a", "b")}
+	for dir, want := range map[string]bool{"": true, "./cachefsm": true, "cachefsm/lord/": true, "./cachefsm/...": true, "./cache": false, "./legion": false} {
+		if got := m.changes(dir); got != want {
+			t.Errorf("changes(%q) = %t, want %t", dir, got, want)
+		}
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -64,4 +65,10 @@ func (m mutant) overlay(root, work string) (string, error) {
 	}
 	path := filepath.Join(dir, "overlay.json")
 	return path, os.WriteFile(path, b, 0o600)
+}
+
+// changes reports whether m edits a file in the directory dir or below it. The empty string matches every mutant.
+func (m mutant) changes(dir string) bool {
+	dir = filepath.Clean(strings.TrimSuffix(dir, "/..."))
+	return dir == "." || slices.ContainsFunc(m.edits, func(e edit) bool { return strings.HasPrefix(e.file, dir+"/") })
 }

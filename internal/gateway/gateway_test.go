@@ -347,3 +347,35 @@ func ExampleNew() {
 	// 200 OK <nil>
 	// <nil>
 }
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestToHTTPS(t *testing.T) {
+	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", ToHTTPS: true}, {Addr: "127.0.0.1:0", ToHTTPS: true, Port: "8443"}}}
+	g, _ := start(t, cfg, http.NotFoundHandler())
+	for request, want := range map[string][2]string{
+		"GET /a?b=c HTTP/1.1\r\nHost: example.com\r\n":         {"https://example.com/a?b=c", "https://example.com:8443/a?b=c"},
+		"GET /%2f HTTP/1.1\r\nHost: example.com:80\r\n":        {"https://example.com/%2f", "https://example.com:8443/%2f"},
+		"POST / HTTP/1.1\r\nHost: [::1]:80\r\n":                {"https://[::1]/", "https://[::1]:8443/"},
+		"GET / HTTP/1.1\r\nHost: [::1]\r\n":                    {"https://[::1]/", "https://[::1]:8443/"},
+		"OPTIONS * HTTP/1.1\r\nHost: h\r\n":                    {"https://h/", "https://h:8443/"},
+		"GET http://other/x HTTP/1.1\r\nHost: example.com\r\n": {"https://other/x", "https://other:8443/x"},
+		"GET / HTTP/1.0\r\n":                                   {"", ""},
+	} {
+		for i, addr := range g.Addrs() {
+			got := talk(t, "tcp", addr.String(), request+"Connection: close\r\n\r\n")
+			status, location := "HTTP/1.1 301 ", "\r\nLocation: "+want[i]+"\r\n"
+			if want[i] == "" {
+				status, location = "HTTP/1.0 400 ", ""
+			}
+			if !strings.HasPrefix(got, status) || !strings.Contains(got, location) {
+				t.Errorf("%q = %q, want %s%q", request, got, status, location)
+			}
+		}
+	}
+}

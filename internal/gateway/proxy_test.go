@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/http/fcgi"
 	"net/http/httptest"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -380,62 +379,6 @@ func TestShortBodiesComeFirst(t *testing.T) {
 	}
 }
 
-// A client that stops in the middle of a long body is no fault of the server.
-func TestLongBodiesThatBreakOff(t *testing.T) {
-	for _, action := range []string{"http:%s", "proxy:%s"} {
-		cfg := Config{SocketTimeout: 500 * time.Millisecond}
-		site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, deadEnd(t)))
-		a, _, addr := secured(t, cfg, site.ServeHTTP)
-		h := attack(t, a, addr, "")
-		h.send(frame(frameHeaders, endHeaders, 1, postHead+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
-		if _, _, ok := h.next(frameHeaders); !ok {
-			t.Errorf("%s: no answer", action)
-		}
-		if up := o.Upstreams(); !up[0].Up || up[0].Failed != 0 {
-			t.Errorf("%s: %+v", action, up)
-		}
-	}
-}
-
-// The time that a server has does not run while the client takes his.
-func TestClientsPause(t *testing.T) {
-	t.Parallel()
-	const size = 32 << 20 // more than sockets hold
-	cfg := loopback()
-	cfg.Timeout = 5 * time.Second
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		n, _ := io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Length", fmt.Sprint(size+n))
-		io.CopyN(w, endless{}, size+n)
-	}))
-	t.Cleanup(server.Close)
-	backend := strings.TrimPrefix(server.URL, "http://")
-	for _, action := range []string{"http:", "proxy:"} {
-		for _, body := range []int{0, 200_000} {
-			t.Run(fmt.Sprint(action, body), func(t *testing.T) {
-				t.Parallel()
-				site, o := origins(t, cfg, "route-run = "+action+backend)
-				_, addr := start(t, cfg, site)
-				c, err := net.Dial("tcp", addr)
-				must(t, err)
-				defer c.Close()
-				fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", body, strings.Repeat("x", body/2))
-				time.Sleep(2 * cfg.Timeout)
-				io.WriteString(c, strings.Repeat("x", body/2))
-				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
-				must(t, err)
-				time.Sleep(2 * cfg.Timeout)
-				if n, err := io.Copy(io.Discard, resp.Body); resp.StatusCode != 200 || n != int64(size+body) || err != nil {
-					t.Errorf("%s with %d bytes, %v; want all %d", resp.Status, n, err, size+body)
-				}
-				if up := o.Upstreams(); !up[0].Up {
-					t.Errorf("%+v", up)
-				}
-			})
-		}
-	}
-}
-
 // endless is letters without end.
 type endless struct{}
 
@@ -604,66 +547,6 @@ func TestStreamOpens(t *testing.T) {
 			continue
 		}
 		resp.Body.Close()
-	}
-}
-
-// A WebSocket passes in both directions until one end closes, and until the gateway stops.
-func TestUpgrade(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Upgrade") != "websocket" || r.Header.Get("Connection") != "Upgrade" {
-			w.WriteHeader(400)
-			return
-		}
-		c, buf, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			return
-		}
-		defer c.Close()
-		io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: x\r\n\r\nwelcome\n")
-		for {
-			line, err := buf.ReadString('\n')
-			if err != nil {
-				return
-			}
-			io.WriteString(c, "echo "+line)
-		}
-	}))
-	defer server.Close()
-	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
-	for _, target := range []string{"/old", "/new", "/dumb"} {
-		g := New(loopback(), site, quiet)
-		stop, gone := runUntil(t, g)
-		c, err := net.Dial("tcp", g.Addrs()[0].String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.SetDeadline(time.Now().Add(time.Minute))
-		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nfirst\n", target)
-		in := bufio.NewReader(c)
-		resp, err := http.ReadResponse(in, nil)
-		if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "x" {
-			t.Fatalf("%s: %v, %v", target, resp, err)
-		}
-		io.WriteString(c, "second\n")
-		for _, want := range []string{"welcome\n", "echo first\n", "echo second\n"} {
-			if got, err := in.ReadString('\n'); got != want {
-				t.Errorf("%s: %q, %v, want %q", target, got, err, want)
-			}
-		}
-		// Who does not wait for the body would have two read what the client sends.
-		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 10000000\r\n\r\nhalf"
-		if got := talk(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
-			t.Errorf("%s: before it has sent its body a client is answered %q, want 502", target, got)
-		}
-		stop()
-		if err := <-gone; err != nil {
-			t.Errorf("Run = %v", err)
-		}
-		if _, err := in.ReadByte(); !errors.Is(err, io.EOF) && !strings.Contains(fmt.Sprint(err), "reset") {
-			t.Errorf("%s: after the stop the client reads %v", target, err)
-		}
-		c.Close()
 	}
 }
 
@@ -887,99 +770,6 @@ func run(t testing.TB, socket string, name string, args ...string) {
 		}
 		if len(ended) > 0 || time.Now().After(deadline) {
 			t.Fatalf("%s does not listen on %s: %v\n%s", name, socket, err, log)
-		}
-	}
-}
-
-// The uwsgi protocol against uWSGI itself.
-func TestRealUWSGI(t *testing.T) {
-	uwsgi := testenv.Program(t, "uwsgi")
-	dir := t.TempDir()
-	socket := filepath.Join(dir, "s")
-	script := filepath.Join(dir, "post")
-	os.WriteFile(script, []byte("#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'\nhead -c $CONTENT_LENGTH\n"), 0o755)
-	ini := filepath.Join(dir, "u.ini")
-	os.WriteFile(ini, []byte("[uwsgi]\nplugins = notfound,cgi\nsocket = "+socket+"\ncgi = /post="+script+"\n"+
-		"route = ^/vars clearheaders:299 Fine\nroute = ^/vars send:${REQUEST_METHOD} ${PATH_INFO} ${QUERY_STRING} ${HTTP_X_A} ${UWSGI_APPID} ${X}\nroute = ^/vars break:\n"), 0o644)
-	run(t, socket, uwsgi, "--ini", ini)
-	cfg := loopback()
-	cfg.To = []To{{Target: socket}}
-	site, _ := origins(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
-	_, addr := start(t, cfg, site)
-	for request, want := range map[string]string{
-		"GET /vars/a%20b?q=1 HTTP/1.1\r\nX-A: v":            "HTTP/1.1 299 Fine|GET /vars/a b q=1 v app 2",
-		"GET /none HTTP/1.1":                                "HTTP/1.1 404 Not Found|Not Found",
-		"POST /post HTTP/1.1\r\nContent-Length: 3":          "HTTP/1.1 200 OK|abc",
-		"POST /post HTTP/1.1\r\nTransfer-Encoding: chunked": "HTTP/1.1 200 OK|abc",
-	} {
-		body := ""
-		switch {
-		case strings.HasSuffix(request, "3"):
-			body = "abc"
-		case strings.HasSuffix(request, "chunked"):
-			body = "1\r\na\r\n2\r\nbc\r\n0\r\n\r\n"
-		}
-		got := talk(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
-		line, end, _ := strings.Cut(want, "|")
-		if !strings.HasPrefix(got, line+"\r\n") || !strings.HasSuffix(got, "\r\n\r\n"+end) && !strings.Contains(got, "\r\n"+end+"\r\n0\r\n") {
-			t.Errorf("%s is answered %q, want %q", request, got, want)
-		}
-	}
-}
-
-// FastCGI against php-fpm.
-func TestRealPHP(t *testing.T) {
-	php := testenv.Program(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
-	dir := t.TempDir()
-	socket := filepath.Join(dir, "fpm.sock")
-	conf := filepath.Join(dir, "fpm.conf")
-	os.WriteFile(conf, []byte("[global]\nerror_log = "+dir+"/log\ndaemonize = no\n[www]\nlisten = "+socket+"\npm = static\npm.max_children = 2\nuser = nobody\ngroup = nogroup\n"), 0o644)
-	os.Chmod(dir, 0o755)
-	os.WriteFile(filepath.Join(dir, "x.php"), []byte("<?php header('X-Php: yes'); http_response_code(203); error_log('oops'); echo $_SERVER['REQUEST_METHOD'],' ',$_GET['q'] ?? '-',' ',$_POST['p'] ?? '-',' ',strlen(file_get_contents('php://input'));"), 0o644)
-	args := []string{"-F", "-n", "-y", conf}
-	if os.Getuid() == 0 {
-		args = append(args, "-R")
-	}
-	for path := dir; path != "/"; path = filepath.Dir(path) { // nobody must get there
-		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o001 == 0 {
-			os.Chmod(path, info.Mode().Perm()|0o011)
-		}
-	}
-	run(t, socket, php, args...)
-	os.Chmod(socket, 0o666)
-	site, _ := origins(t, loopback(), "route-run = addvar:SCRIPT_FILENAME="+dir+"${PATH_INFO}", "route-run = fcgi:"+socket)
-	_, addr := start(t, loopback(), site)
-	for range 5 {
-		got := talk(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
-		if !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.Contains(got, "\r\nX-Php: yes\r\n") || !strings.Contains(got, "\r\nPOST 1 2 3\r\n") {
-			t.Errorf("answer %q", got)
-		}
-		if got := talk(t, "tcp", addr, "GET /x.php?q=7 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "\r\nGET 7 - 0\r\n") {
-			t.Errorf("answer %q", got)
-		}
-		if got := talk(t, "tcp", addr, "HEAD /x.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.HasSuffix(got, "\r\n\r\n") {
-			t.Errorf("answer %q", got)
-		}
-		if got := talk(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
-			t.Errorf("answer %q", got)
-		}
-	}
-	// As WordPress needs it.
-	for name, text := range map[string]string{
-		"index.php": "<?php echo 'top ', $_SERVER['PHP_SELF'], ' ', $_SERVER['REQUEST_URI'];", "admin/index.php": "<?php echo 'admin ', $_SERVER['PHP_SELF'];", "a.css": "style",
-	} {
-		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
-		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
-	}
-	cfg := loopback()
-	cfg.Static.Check, cfg.Static.SkipExt = []string{dir}, []string{".php"}
-	cfg.To = []To{{Target: "fcgi:" + socket}}
-	site, _ = origins(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
-	for path, want := range map[string]string{
-		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
-	} {
-		if got := ask(site, "GET", path).Body.String(); got != want {
-			t.Errorf("%s is answered %q, want %q", path, got, want)
 		}
 	}
 }

@@ -15,27 +15,6 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// nginx passes the same requests on in its other protocols.
-func TestWires(t *testing.T) {
-	for wire, name := range map[Wire]string{WireSCGI: "scgi", WireFastCGI: "fastcgi"} {
-		t.Run(name, func(t *testing.T) {
-			tcp, socket := behindBy(t, wire)
-			front := nginx(t, strings.ReplaceAll(nginxParams, "uwsgi_param", name+"_param")+
-				"location /tcp { "+name+"_pass "+tcp+"; }\n"+
-				"location /unix { "+name+"_pass unix:"+socket+"; "+name+"_request_buffering off; "+name+"_buffering off; }\n")
-			checkBehind(t, "http://"+front)
-			for range 200 { // now and then the end of an answer was lost
-				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Told" || !strings.Contains(body, `body 3 "abc"`) {
-					t.Fatalf("one of many: %s %q", status, body)
-				}
-			}
-			if got := talk(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address speaks "+name+"\n") {
-				t.Errorf("who speaks HTTP is told %q", got)
-			}
-		})
-	}
-}
-
 // What http-var says is known of requests that come by HTTP alone, and remap-modifier counts wherever they come from.
 func TestVarsAndModifiers(t *testing.T) {
 	cfg := loopback()

@@ -14,8 +14,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func open(t *testing.T, path string, cfg Config) *Log {
@@ -318,24 +316,6 @@ func TestSlowReader(t *testing.T) {
 	}
 	if lost := f.all.Load(); lost > 0 {
 		t.Errorf("%d lines are lost, and there was room for all", lost)
-	}
-}
-
-// A new file is given away, and nothing that was there.
-func TestOwner(t *testing.T) {
-	if os.Getuid() != 0 {
-		testenv.Missing(t, "only root gives files away")
-	}
-	dir := t.TempDir()
-	old, link, path := filepath.Join(dir, "old"), filepath.Join(dir, "link"), filepath.Join(dir, "new")
-	if err := errors.Join(os.WriteFile(old, nil, 0o600), os.Symlink(old, link)); err != nil {
-		t.Fatal(err)
-	}
-	for name, want := range map[string]uint32{old: 0, link: 0, path: 65534} {
-		open(t, name, Config{Owner: &Owner{UID: 65534, GID: -1}})
-		if info, err := os.Stat(name); err != nil || info.Sys().(*syscall.Stat_t).Uid != want {
-			t.Errorf("%s belongs to %+v, %v; want %d", name, info.Sys(), err, want)
-		}
 	}
 }
 

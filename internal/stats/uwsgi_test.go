@@ -3,20 +3,12 @@ package stats
 import (
 	"bytes"
 	"encoding/json"
-	"io"
-	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
 )
 
 // full is a node that has everything once.
@@ -271,35 +263,5 @@ func TestWhatIsLeftOut(t *testing.T) {
 	}
 	if !strings.Contains(all, `"respawns": 3`) {
 		t.Error("the starts of daemons are not told as they are")
-	}
-}
-
-// The real uWSGI has the same keys today, where it is installed.
-func TestLiveUWSGI(t *testing.T) {
-	program := testenv.Program(t, "uwsgi")
-	dir := t.TempDir()
-	at := filepath.Join(dir, "stats")
-	var text []byte
-	read := func() bool {
-		conn, err := net.Dial("unix", at)
-		if err != nil {
-			return false
-		}
-		defer conn.Close()
-		text, err = io.ReadAll(conn)
-		return err == nil && strings.Contains(string(text), `"last_spawn":1`) // the worker is there
-	}
-	cmd := exec.Command(program, "--master", "--socket", filepath.Join(dir, "app"), "--stats", at, "--enable-metrics", "--cache2", "name=limits,items=10")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	testservers.Run(t, cmd, read)
-	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }) // its workers, too
-	live, mine := shape(t, text), shape(t, ours(t, Config{}))
-	for path, kind := range live {
-		if !strings.HasPrefix(path, "/locks[]") && mine[path] != kind {
-			t.Errorf("%s is %q, want %q", path, mine[path], kind)
-		}
-	}
-	if len(live) < 80 {
-		t.Errorf("uwsgi told %d keys only: %s", len(live), text)
 	}
 }

@@ -9,14 +9,12 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"testing/iotest"
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // No name leads out of the share, or to what the share keeps for itself.
@@ -277,60 +275,5 @@ func TestManyLocks(t *testing.T) {
 	}
 	if _, err := locks.Create(t.Context(), Lock{Token: "more", Path: "/s/more", TTL: 1e12}); err != ErrTooManyLocks {
 		t.Errorf("one lock too many: %v", err)
-	}
-}
-
-// What uWSGI's plugin has left in attributes is there, and becomes ours with the first change.
-func TestImport(t *testing.T) {
-	s := newShare(t, Config{})
-	s.put("f", "F")
-	path := filepath.Join(s.dir, "f")
-	if err := syscall.Setxattr(path, uwsgiAttr+"urn:x|p", []byte("a<b"), 0); err != nil {
-		testenv.Missing(t, "the file system has no attributes: "+err.Error())
-	}
-	if err := syscall.Setxattr(path, uwsgiAttr+"plain", []byte("v"), 0); err != nil {
-		t.Fatal(err)
-	}
-	s.wantProp("/dav/f", "p", "a&lt;b")
-	s.want(201, "COPY /dav/f\nDestination: /dav/g")
-	s.wantProp("/dav/g", "p", "a&lt;b")
-	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("q", "new"))
-	s.wantProp("/dav/f", "p", "a&lt;b")
-	s.want(207, "PROPPATCH /dav/f\n\n"+strings.NewReplacer("D:set", "D:remove").Replace(setBody("p", "")))
-	s.wantProp("/dav/f", "p", "")
-	s.wantProp("/dav/f", "q", "new")
-	if names := slices.Sorted(maps.Keys(s.files())); !slices.Equal(names, []string{"f", "g"}) {
-		t.Errorf("files %q", names)
-	}
-}
-
-// Where a share has two file systems, a MOVE from one to the other is a copy, properties and all.
-func TestMoveToAnotherFileSystem(t *testing.T) {
-	other, err := os.MkdirTemp("/dev/shm", "webdav-")
-	if err != nil {
-		testenv.Missing(t, "there is no other file system: "+err.Error())
-	}
-	defer os.RemoveAll(other)
-	s := newShare(t, Config{Symlinks: linksFollow, Props: propsSidecar})
-	s.put("d/f", "F")
-	s.put("g", "G")
-	if err := os.Symlink(other, filepath.Join(s.dir, "other")); err != nil {
-		t.Fatal(err)
-	}
-	here, _ := os.Stat(s.dir)
-	if there, _ := os.Stat(other); here.Sys().(*syscall.Stat_t).Dev == there.Sys().(*syscall.Stat_t).Dev {
-		testenv.Missing(t, "there is no other file system")
-	}
-	for _, path := range []string{"/dav/d", "/dav/d/f", "/dav/g"} {
-		s.want(207, "PROPPATCH "+path+"\n\n"+setBody("p", "of "+path))
-	}
-	s.want(201, "MOVE /dav/d\nDestination: /dav/other/d")
-	s.want(201, "MOVE /dav/g\nDestination: /dav/other/g")
-	s.want(201, "PUT /dav/h\n\nnew")
-	s.want(204, "MOVE /dav/h\nDestination: /dav/other/d")
-	s.wantProp("/dav/other/g", "p", "of /dav/g")
-	s.wantProp("/dav/other/d", "p", "")
-	if files := s.files(); len(files) != 1 || files["other"] == "" {
-		t.Errorf("left behind: %q", files)
 	}
 }

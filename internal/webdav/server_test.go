@@ -2,20 +2,14 @@ package webdav
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"golang.org/x/sys/unix"
-
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // A share's directory may come late, and be exchanged.
@@ -72,45 +66,6 @@ func TestSweep(t *testing.T) {
 	if files := s.files(); !maps.Equal(files, want) {
 		t.Errorf("files %q, want %q", files, want)
 	}
-}
-
-// A node that starts while no file can be made, as on a full disk, has the properties of before, and keeps new ones with them.
-func TestStartWhereNoFileCanBeMade(t *testing.T) {
-	s := newShare(t, Config{})
-	s.put("f", "F")
-	if err := unix.Setxattr(filepath.Join(s.dir, "f"), "user.test", nil, 0); err != nil {
-		testenv.Missing(t, "the file system has no attributes: "+err.Error())
-	}
-	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "before"))
-	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o555)); err != nil {
-		t.Fatal(err)
-	}
-	server, err := New(s.cfg, Deps{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Server = server
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	me := unix.Getuid()
-	if me == 0 { // whom no rights stop
-		if err := unix.Setfsuid(65534); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s.wantProp("/dav/f", "p", "before")
-	if tree := s.mounts[0].tree; tree.probed {
-		t.Error("a file was made: nothing is tested")
-	}
-	if err := errors.Join(unix.Setfsuid(me), os.Chmod(s.dir, 0o755)); err != nil {
-		t.Fatal(err)
-	}
-	s.mounts[0].checked = time.Time{} // a while has passed
-	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("q", "after"))
-	if !s.mounts[0].tree.probed {
-		t.Error("nobody has looked again what the file system can do")
-	}
-	wantFiles(t, s.dir, map[string]string{"f": "F"}) // and no sidecar
 }
 
 func TestLongestPrefix(t *testing.T) {

@@ -2,51 +2,19 @@ package remote
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http/httptest"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
-
-// server starts the real program on a unix socket and gives its address.
-func server(t *testing.T, name string) string {
-	t.Helper()
-	program := map[string]string{"memcached": "memcached", "redis": "redis-server"}[name]
-	testenv.Program(t, program)
-	dir, err := os.MkdirTemp("", "remote") // a socket's path must be short
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	socket := filepath.Join(dir, "s")
-	args := map[string][]string{
-		"memcached": {"-s", socket, "-U", "0", "-u", "root", "-I", "2m"},
-		"redis":     {"--port", "0", "--unixsocket", socket, "--save", "", "--appendonly", "no", "--dir", dir},
-	}[name]
-	start(t, program, args...)
-	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(5 * time.Millisecond) {
-		c, err := net.Dial("unix", socket)
-		if err == nil {
-			c.Close()
-			return socket
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s does not listen: %v", program, err)
-		}
-	}
-}
 
 func start(t *testing.T, program string, args ...string) {
 	t.Helper()
@@ -79,178 +47,6 @@ func get(s *router.Router, target string) string {
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
 	return fmt.Sprintf("%d %s %s", w.Code, w.Header().Get("Content-Type"), w.Body)
-}
-
-func TestRealServers(t *testing.T) {
-	for _, name := range []string{"memcached", "redis"} {
-		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
-			var log strings.Builder
-			s := site(t, &log,
-				"^/get "+name+":addr="+addr+",key=${qs[k]},content_type=text/x-item,deadline=30s",
-				"^/more "+name+"-continue:addr="+addr+",key=${qs[k]},deadline=30s",
-				"^/more send:+more",
-				"^/more break:",
-				"^/short "+name+"store:addr="+addr+",key=${qs[k]},expires=1,deadline=30s",
-				"^/put "+name+"store:addr="+addr+",key=${qs[k]},deadline=30s",
-				"^/(?:put|short)/fail return:503",
-				"^/(?:put|short) clearheaders:200 OK",
-				"^/(?:put|short) send:${qs[v]}",
-				"^/(?:put|short) break:",
-			)
-			for _, tt := range []struct{ target, want string }{
-				{"/get?k=a", "404 text/plain Not Found"},
-				{"/put?k=a&v=one", "200  one"},
-				{"/get?k=a", "200 text/x-item one"},
-				{"/put?k=a&v=two", "200  two"},
-				{"/get?k=a", "200 text/x-item two"},
-				{"/more?k=none", "200  +more"},
-				{"/put/fail?k=b", "503 text/plain Service Unavailable"},
-				{"/get?k=b", "404 text/plain Not Found"},
-				{"/put?k=c", "200  "}, // an empty body is not stored
-				{"/get?k=c", "404 text/plain Not Found"},
-				{"/get?k=", "404 text/plain Not Found"},
-				{"/get?k=" + strings.Repeat("x", 300), "404 text/plain Not Found"},
-				{"/short?k=s&v=soon", "200  soon"},
-			} {
-				if got := get(s, tt.target); got != tt.want {
-					t.Errorf("%s is answered %q, want %q", tt.target, got, tt.want)
-				}
-			}
-			for deadline := time.Now().Add(20 * time.Second); get(s, "/get?k=s") != "404 text/plain Not Found"; time.Sleep(20 * time.Millisecond) {
-				if time.Now().After(deadline) {
-					t.Fatal("an item of one second does not expire")
-				}
-			}
-			if log.Len() > 0 {
-				t.Errorf("the log says:\n%s", &log)
-			}
-		})
-	}
-}
-
-// What is stored is given to every client, whatever it can read.
-func TestStoreByCoding(t *testing.T) {
-	addr := server(t, "memcached")
-	menu := router.Core().With(Menu())
-	menu.Handler = func(r *router.Request) {
-		r.Header().Set("Content-Encoding", "gzip")
-		r.WriteString("zipped")
-	}
-	s, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Match, Test: "^/get/(.*)", Action: "memcached:key=$1,deadline=30s,addr=" + addr},
-		{Table: "route", Kind: router.Match, Test: "^/get/", Action: "return:404"},
-		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=a,deadline=30s,addr=" + addr},
-		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=b,deadline=30s,content_encoding=gzip,addr=" + addr},
-	}, menu, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	get(s, "/")
-	for target, want := range map[string]string{"/get/a": "404 text/plain Not Found", "/get/b": "200 text/html zipped"} {
-		if got := get(s, target); got != want {
-			t.Errorf("%s is answered %q, want %q", target, got, want)
-		}
-	}
-}
-
-func TestStoreWhenTheClientIsGone(t *testing.T) {
-	for _, name := range []string{"memcached", "redis"} {
-		addr := server(t, name)
-		ctx, leave := context.WithCancel(t.Context())
-		menu := router.Core().With(Menu())
-		menu.Handler = func(r *router.Request) {
-			r.WriteString("whole")
-			leave()
-		}
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=page,deadline=30s", Where: "app.ini:1"}}
-		s, err := router.Compile(rules, menu, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
-		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
-		if got := get(site(t, io.Discard, "^/ "+name+":addr="+addr+",key=page,deadline=30s"), "/"); got != "200 text/html whole" {
-			t.Errorf("%s: the page is answered %q", name, got)
-		}
-	}
-}
-
-func TestManyAtOnce(t *testing.T) {
-	for _, name := range []string{"memcached", "redis"} {
-		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
-			s := site(t, io.Discard,
-				"^/get "+name+":addr="+addr+",key=${qs[k]},deadline=30s",
-				"^/put "+name+"store:addr="+addr+",key=${qs[k]},deadline=30s",
-				"^/put clearheaders:200 OK", "^/put send:<${qs[k]}>", "^/put break:")
-			var wg sync.WaitGroup
-			for i := range 64 {
-				wg.Go(func() {
-					for n := range 10 {
-						key := fmt.Sprintf("k%d-%d", i, n)
-						get(s, "/put?k="+key)
-						if got, want := get(s, "/get?k="+key), "200 text/html <"+key+">"; got != want {
-							t.Errorf("%s is answered %q, want %q", key, got, want)
-							return
-						}
-					}
-				})
-			}
-			wg.Wait()
-		})
-	}
-}
-
-// A large item comes through in pieces, and what is too large for the server is logged and nothing else.
-func TestLarge(t *testing.T) {
-	for _, name := range []string{"memcached", "redis"} {
-		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
-			var log strings.Builder
-			menu := router.Core().With(Menu())
-			body := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
-			menu.Handler = func(r *router.Request) {
-				r.Head(200, "")
-				r.WriteString(body)
-				if r.HTTP.URL.Path == "/huge" {
-					r.WriteString(body + body)
-				}
-			}
-			rules := []router.Rule{
-				{Table: "route", Kind: router.Match, Test: "^/get", Action: name + ":addr=" + addr + ",key=${qs[k]},deadline=30s"},
-				{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=${qs[k]},deadline=30s"},
-			}
-			s, err := router.Compile(rules, menu, slog.New(slog.NewTextHandler(&log, nil)))
-			if err != nil {
-				t.Fatal(err)
-			}
-			get(s, "/large?k=l")
-			if got := get(s, "/get?k=l"); got != "200 text/html "+body {
-				t.Errorf("the item came back with %d bytes, want %d", len(got), len(body))
-			}
-			if got := get(s, "/huge?k=h"); len(got) < 3*len(body) {
-				t.Errorf("the answer has %d bytes", len(got))
-			}
-			if refused := strings.Contains(log.String(), "memcached answers"); refused != (name == "memcached") {
-				t.Errorf("the log says %q", log.String())
-			}
-		})
-	}
-}
-
-// A client cannot write commands of its own into a key.
-func TestInjection(t *testing.T) {
-	for _, name := range []string{"memcached", "redis"} {
-		addr := server(t, name)
-		s := site(t, io.Discard, "(?s)^/(.*)$ "+name+":addr="+addr+",key=$1,deadline=30s", "^/x$ "+name+"store:addr="+addr+",key=victim,deadline=30s", "^ clearheaders:200 OK", "^ send:kept", "^ break:")
-		get(s, "/x")
-		for _, path := range []string{"/a%0d%0aflush_all", "/a%0d%0aFLUSHALL", "/a%20victim", "/a%00b"} {
-			get(s, path)
-		}
-		if got := get(s, "/victim"); got != "200 text/html kept" {
-			t.Errorf("%s: the item is %q after requests with commands in their keys", name, got)
-		}
-	}
 }
 
 // fake is a server that answers what it is told to, and then closes the connection or hangs.

@@ -1,4 +1,4 @@
-//go:build processes && race
+//go:build integration && race
 
 package radius
 

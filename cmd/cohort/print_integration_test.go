@@ -1,0 +1,32 @@
+//go:build integration
+
+package main
+
+import (
+	"bytes"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+func TestColours(t *testing.T) {
+	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	if err != nil {
+		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
+	}
+	defer terminal.Close()
+	t.Setenv("TERM", "xterm")
+	t.Setenv("NO_COLOR", "")
+	if s := newScreen(terminal); !s.colours || s.paint("n1") == s.paint("n2") || !strings.Contains(s.paint("n1"), "n1\x1b[0m") {
+		t.Errorf("on a terminal n1 is %q, n2 is %q", s.paint("n1"), s.paint("n2"))
+	}
+	if s := newScreen(new(bytes.Buffer)); s.paint("n1") != "n1" {
+		t.Errorf("in a file n1 is %q", s.paint("n1"))
+	}
+	t.Setenv("NO_COLOR", "1")
+	if s := newScreen(terminal); s.paint("n1") != "n1" {
+		t.Errorf("with NO_COLOR n1 is %q", s.paint("n1"))
+	}
+}

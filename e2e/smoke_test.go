@@ -1,0 +1,59 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+)
+
+// TestSmokeLimitAndLordFailover exercises both main jobs on three real node processes. It asserts no deadline, so it
+// also passes on a busy machine.
+func TestSmokeLimitAndLordFailover(t *testing.T) {
+	const limit = 10
+	c := newCrew(t, 3, fmt.Sprintf(`[cohort]
+legion = web 100 bf-cbc:smoke-test-secret
+legion-attach-daemon = web exec sleep 3600
+cache2 = name=limiter,items=100,blocksize=8
+route-run = cacheinc:key=${REMOTE_ADDR},expires=3600,var=N,deadline=60s
+route-if = >:${N};%d break:429
+route-run = return:200
+`, limit), nil)
+	c.startAll()
+	c.ready()
+	defer c.watchSpans()()
+
+	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
+	status := func(p *proc) int {
+		resp, err := client.Get("http://" + p.http + "/")
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		return resp.StatusCode
+	}
+	for i := range 3 * limit {
+		want := http.StatusOK
+		if i >= limit {
+			want = http.StatusTooManyRequests
+		}
+		if got := status(c.nodes[i%3]); got != want {
+			t.Errorf("request %d: status %d, want %d", i+1, got, want)
+		}
+	}
+
+	var lord *proc
+	runsOnLord := func() bool {
+		lord = c.lord()
+		running := c.daemons()
+		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m marked) bool { return m.node != lord.name })
+	}
+	until(t, "the daemon runs on the lord only", runsOnLord)
+	lord.kill()
+	until(t, "the daemon runs on the next lord only", runsOnLord)
+
+	if got := status(lord); got != http.StatusTooManyRequests {
+		t.Errorf("after the failover: status %d, want 429", got)
+	}
+}

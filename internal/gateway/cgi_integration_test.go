@@ -1,0 +1,60 @@
+//go:build integration
+
+package gateway
+
+import (
+	"bufio"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+// When the client leaves, or the script is silent for too long, the script and all that it started are killed.
+func TestCGIIsKilled(t *testing.T) {
+	dir := cgiTree(t, map[string]string{
+		"run.sh": "#!/bin/sh\ntrap '' TERM\nsh -c 'trap \"\" TERM; echo $$ >child; while :; do sleep 1; done' &\nwhile ! test -s child; do sleep 0.01; done\nprintf 'X-A: b\\n\\nbegun\\n'\nwait\n",
+	})
+	cfg := loopback()
+	cfg.Modifier1, cfg.CGI = 9, CGI{Dirs: []CGIDir{{Path: dir}}}
+	for name, timeout := range map[string]time.Duration{"the client leaves": time.Hour, "silence": 100 * time.Millisecond} {
+		os.Remove(filepath.Join(dir, "child"))
+		cfg.CGI.Timeout = timeout
+		if timeout < time.Second {
+			cfg.CGI.Timeout = 5 * time.Second // for a slow machine to begin in
+		}
+		site, _ := origins(t, cfg)
+		g, addr := start(t, cfg, site)
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		io.WriteString(c, "GET /run.sh HTTP/1.1\r\nHost: x\r\n\r\n")
+		in := bufio.NewReader(c)
+		if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 200 {
+			t.Fatalf("%s: %v, %v", name, resp, err)
+		}
+		if timeout == time.Hour {
+			c.Close()
+		} else if _, err := io.Copy(io.Discard, in); err != nil {
+			t.Errorf("%s: the connection ended with %v", name, err)
+		}
+		g.running.Wait()
+		c.Close()
+		text, err := os.ReadFile(filepath.Join(dir, "child"))
+		pid, bad := strconv.Atoi(strings.TrimSpace(string(text)))
+		if err != nil || bad != nil {
+			t.Fatalf("%v, %v", err, bad)
+		}
+		for deadline := time.Now().Add(time.Minute); !gone(pid); time.Sleep(time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%s: the script's child %d lives on", name, pid)
+			}
+		}
+	}
+}

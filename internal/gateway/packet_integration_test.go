@@ -1,0 +1,118 @@
+//go:build integration
+
+package gateway
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// The routers of uWSGI pass requests on to us as to a uWSGI instance.
+func TestBehindUWSGI(t *testing.T) {
+	program := testenv.Program(t, "uwsgi")
+	tcp, socket := behind(t)
+	for _, to := range []string{tcp, socket} {
+		front := testenv.Addr(t)
+		run(t, front, program, "--plugins", "http", "--http", front, "--http-to", to, "--http-modifier1", "7", "--master")
+		checkBehind(t, "http://"+front)
+		if out, err := exec.Command(program, "--plugins", "ping", "--ping", to).CombinedOutput(); err != nil {
+			t.Errorf("uwsgi --ping %s: %v\n%s", to, err, out)
+		}
+	}
+}
+
+// A WebSocket goes through uWSGI's router and us.
+func TestTunnelBehindUWSGI(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		c, buf, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer c.Close()
+		io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		line, _ := buf.ReadString('\n')
+		io.WriteString(c, "echo "+line)
+	}))
+	defer server.Close()
+	program, cfg, front := testenv.Program(t, "uwsgi"), packets(), testenv.Addr(t)
+	site, _ := origins(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	_, addr := start(t, cfg, site)
+	run(t, front, program, "--plugins", "http", "--http", front, "--http-to", addr, "--http-websockets", "--master")
+	c, err := net.Dial("tcp", front)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(20 * time.Second))
+	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
+	in := bufio.NewReader(c)
+	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
+		t.Fatalf("%v, %v", resp, err)
+	}
+	io.WriteString(c, "hello\n")
+	if got, err := in.ReadString('\n'); got != "echo hello\n" {
+		t.Errorf("%q, %v", got, err)
+	}
+}
+
+// A packet that never becomes whole is waited for no longer than the head of a request in HTTP.
+func TestSlowPacket(t *testing.T) {
+	cfg := packets()
+	cfg.HeaderTimeout = time.Second
+	_, addr := start(t, cfg, rules(t))
+	for _, sent := range []string{"\x00", "\x00\xff\xff\x00\x0b\x00REQUEST_URI"} {
+		if got := talk(t, "tcp", addr, sent); got != "" {
+			t.Errorf("%q is answered %q", sent, got)
+		}
+	}
+}
+
+// nginx runs a real one until the test ends, with these lines in its server.
+func nginx(t *testing.T, lines string) (addr string) {
+	t.Helper()
+	program := testenv.Program(t, "nginx")
+	dir := t.TempDir()
+	os.Chmod(filepath.Dir(dir), 0o755) // its workers are nobody
+	os.Chmod(dir, 0o755)
+	addr = testenv.Addr(t)
+	conf := filepath.Join(dir, "nginx.conf")
+	text := fmt.Sprintf(`daemon off; pid %[1]s/pid; error_log stderr warn; worker_processes 1;
+events {}
+http {
+	access_log off; client_max_body_size 0;
+	client_body_temp_path %[1]s/1; proxy_temp_path %[1]s/2; uwsgi_temp_path %[1]s/3; fastcgi_temp_path %[1]s/4; scgi_temp_path %[1]s/5;
+	server { listen %[2]s; %[3]s }
+}
+`, dir, addr, lines)
+	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	run(t, addr, program, "-e", "stderr", "-c", conf)
+	return addr
+}
+
+func TestBehindNginx(t *testing.T) {
+	tcp, socket := behind(t)
+	front := nginx(t, nginxParams+"location /tcp { uwsgi_pass "+tcp+"; uwsgi_modifier1 7; uwsgi_modifier2 5; }\n"+
+		"location /unix { uwsgi_pass unix:"+socket+"; uwsgi_modifier1 7; uwsgi_request_buffering off; uwsgi_buffering off; }\n"+
+		"location / { uwsgi_pass "+tcp+"; }")
+	checkBehind(t, "http://"+front)
+	if status, body := fetch(t, "GET", "http://"+front+"/none", nil); status != "404 Not Found" || body != "Not Found" {
+		t.Errorf("/none: %s %q", status, body)
+	}
+	if _, body := fetch(t, "GET", "http://"+front+"/tcp", nil); !strings.Contains(body, "modifiers 7 5\n") {
+		t.Errorf("modifiers: %s", body)
+	}
+}

@@ -1,0 +1,69 @@
+//go:build integration
+
+package gateway
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/router"
+)
+
+// Who does not answer is replaced by another server, as long as nothing is done twice that must not be.
+func TestRetry(t *testing.T) {
+	var first, second atomic.Int64
+	good := counted(t, &second, nil)
+	long := strings.Repeat("x", 100_000)
+	for name, tt := range map[string]struct {
+		bad   string
+		why   BackendStats
+		again map[string]bool // by the request
+	}{
+		"dead": {testenv.Addr(t), BackendStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
+		"closes": {
+			counted(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
+			BackendStats{Retried: 1, Broken: 1},
+			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
+		},
+		"slow":     {deadEnd(t), BackendStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"nonsense": {scripted(t, "what?\r\n\r\n"), BackendStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+	} {
+		for request, again := range tt.again {
+			method, body, _ := strings.Cut(request, " ")
+			chunks, chunked := strings.CutPrefix(body, "chunked ")
+			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
+			if chunked {
+				body, framed = chunks, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(chunks), chunks)
+			}
+			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
+				cfg := loopback()
+				if name == "slow" { // the others have what a busy machine needs
+					cfg.Timeout = 5 * time.Second
+				}
+				cfg.To = []To{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // the second has the first turn
+				log := new(journal)
+				site, o := logged(t, cfg, router.Config{}, log.logger())
+				_, addr := start(t, cfg, site)
+				before := second.Load()
+				got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
+				if fine := strings.HasPrefix(got, "HTTP/1.1 200 "); fine != again || fine != (second.Load() == before+1) {
+					t.Errorf("answer %.300q, and the other server was asked %d times; want it to be asked: %v", got, second.Load()-before, again)
+				}
+				if want := fmt.Sprintf("%s %d %.5s", method, len(body), body); again && method != "HEAD" && !strings.Contains(got, want) {
+					t.Errorf("answer %.300q, want %s", got, want)
+				}
+				if told := strings.Contains(log.String(), "another server is asked") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]BackendStats{true: tt.why}[again] {
+					t.Errorf("%+v, and the log is %s", o.Stats(), log)
+				}
+			})
+		}
+	}
+	if n := first.Load(); n != 8 {
+		t.Errorf("the server that closes was asked %d times, want once by each of 8 requests", n)
+	}
+}
