@@ -1,10 +1,10 @@
 #!/bin/sh
-# Runs every fuzz target for the time given, one on each processor; of all packages, or of those that are named:
+# Runs every fuzz target for the time given, one per CPU, in all packages or in the named ones:
 #
 #	sh e2e/fuzz.sh 1h ./legion ./cachefsm/...
 #
-# Go keeps an input that failed under its package's testdata/fuzz: commit it, or better what it shows as a seed with
-# a comment, with the mend.
+# Go saves a failing input under the testdata/fuzz directory of its package. Commit it with the fix, or better, add
+# an equivalent seed with a comment.
 set -eu
 
 # Called by this script itself: one target.

@@ -52,12 +52,12 @@ func TestEachLineOfTheReleaseIsShown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, _ := strings.Cut(string(page), "\n## The release 1.9.9, line by line\n")
+	_, rest, _ := strings.Cut(string(page), "\n## uWSGI 1.9.9 release notes\n")
 	table, _, _ := strings.Cut(rest, "\n## ")
 	rows := 0
 	for line := range strings.Lines(table) {
 		cells := strings.Split(line, " | ")
-		if !strings.HasPrefix(line, "| ") || len(cells) != 3 || strings.HasPrefix(line, "| announced") || strings.HasPrefix(line, "| ---") {
+		if !strings.HasPrefix(line, "| ") || len(cells) != 3 || strings.HasPrefix(line, "| Release note") || strings.HasPrefix(line, "| ---") {
 			continue
 		}
 		rows++

@@ -33,7 +33,7 @@ func TestParityPageIsWhole(t *testing.T) {
 			heading = strings.TrimSpace(line[3:])
 		}
 		cells := strings.Split(line, "|")
-		if len(cells) < 4 || strings.TrimSpace(cells[2]) == "not there" {
+		if len(cells) < 4 || strings.TrimSpace(cells[2]) == "not supported" {
 			continue
 		}
 		for _, m := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cells[1], -1) {
@@ -61,6 +61,6 @@ func TestParityPageIsWhole(t *testing.T) {
 	}
 	compare("condition", conditions, "Conditions")
 	compare("variable", vars, "Variables")
-	compare("action", actions, "Core actions", "Redirect and rewrite", "Authentication and access", "Caches", "Others that need only the request",
-		"Transformations", "Files", "Other servers", "CGI")
+	compare("action", actions, "Core actions", "Redirect and rewrite", "Authentication and access", "Caches", "Other actions",
+		"Transformations", "Files", "Proxying", "CGI")
 }

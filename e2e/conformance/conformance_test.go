@@ -85,13 +85,13 @@ func each(t *testing.T, run func(*testing.T, *script)) {
 	}
 }
 
-// exceptions are the rows of docs/parity.md under "Cases that are not followed", each with its reason.
+// exceptions are the rows of docs/parity.md under "Conformance exceptions", each with its reason.
 func exceptions(t *testing.T) map[string]string {
 	page, err := os.ReadFile("../../docs/parity.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, found := strings.Cut(string(page), "\n## Cases that are not followed\n")
+	_, section, found := strings.Cut(string(page), "\n## Conformance exceptions\n")
 	if !found {
 		t.Fatal("docs/parity.md does not say which cases are not followed")
 	}

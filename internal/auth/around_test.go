@@ -123,7 +123,7 @@ func TestParametersOfPaths(t *testing.T) {
 	}
 }
 
-// The first rule that lets a client in decides: docs/auth.md, What a rule guards.
+// The first rule that lets a client in decides: docs/auth.md, Protecting paths.
 func TestFirstRuleDecides(t *testing.T) {
 	staff := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff", Action: "basicauth:Staff,bob:1", Where: "app.ini:2"}
 	admins := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff/admin", Action: "basicauth:Admins,root:1", Where: "app.ini:1"}
