@@ -25,7 +25,7 @@ var floors = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that knows all parts.
-	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/stats", "api", "internal/clock"},
+	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock"},
 	// Fills in each part's Config, and asks each part whether it makes sense.
 	"internal/config": {"internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest"},
 	// The parts.
@@ -36,12 +36,14 @@ var floors = map[string][]string{
 	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // and its simulation keeps to daemons/deadline
 	"daemons":          {"daemons/deadline", "internal/clock", "internal/atomicfile"},
 	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi"},
-	"internal/webdav":  {"internal/webdav/book", "cachefsm/davlock", "cachefsm/op", "internal/clock"},
+	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
 	"internal/stats":   {},
 	// Below the parts.
 	"internal/alarm/report":         {},
 	"internal/actions/cache":        {"router"},
-	"internal/webdav/book":          {},
+	"internal/webdav/davxml":        {},
+	"internal/webdav/lock":          {"cachefsm/davlock", "cachefsm/op", "internal/clock"},
+	"internal/webdav/vobject":       {},
 	"internal/actions/transform":    {"router"},
 	"internal/cron":                 {"internal/atomicfile"},
 	"daemons/deadline":              {"internal/clock"},
@@ -91,7 +93,7 @@ var outside = map[string]string{
 	"golang.org/x/net/webdav":              "internal/webdav",
 	"github.com/dlclark/regexp2":           "router",
 	"github.com/go-crypt/x":                "internal/auth",
-	"github.com/teambition/rrule-go":       "internal/webdav/book",
+	"github.com/teambition/rrule-go":       "internal/webdav/vobject",
 	"github.com/go-ldap/ldap":              "internal/auth/ldap",
 	"github.com/jcmturner":                 "internal/auth",
 	"layeh.com/radius":                     "internal/auth/radius",

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
@@ -136,7 +136,7 @@ func loginFailureCounters(s FailuresStats) map[string]uint64 {
 	}
 }
 
-func lockCounters(s webdav.ClusterStats) map[string]uint64 {
+func lockCounters(s lock.ClusterStats) map[string]uint64 {
 	return map[string]uint64{
 		"locks": s.Locks,
 		"asked": s.Asked,

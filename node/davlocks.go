@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // cacheTable is the table of the cache group: caches, and the locks of shares.
@@ -21,14 +21,14 @@ func (n *Node) joinLocks() {
 	if n.cluster == nil {
 		return
 	}
-	n.locks.Join(webdav.ClusterDeps{Group: n.cache, Table: n.held, Call: n.askOfLocks, Clock: n.deps.Clock, Log: n.log.With("part", "webdav")})
+	n.locks.Join(lock.ClusterDeps{Group: n.cache, Table: n.held, Call: n.askOfLocks, Clock: n.deps.Clock, Log: n.log.With("part", "webdav")})
 	n.cluster.Handle(lockFrame, n.locks.Answer)
 }
 
 func (n *Node) askOfLocks(ctx context.Context, to string, question []byte) ([]byte, error) {
 	b, err := n.cluster.Call(ctx, to, lockFrame, question)
 	if errors.Is(err, cluster.ErrNoHandler) {
-		return nil, webdav.ErrOutdated
+		return nil, lock.ErrOutdated
 	}
 	return b, err
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -165,8 +166,8 @@ func TestNobodyGetsWhatIsHeldElsewhere(t *testing.T) {
 					holder = w.others(holder)[0]
 				}
 				var lost atomic.Int64
-				targets := []webdav.Target{{Path: "//f", Need: webdav.NeedWrite}}
-				release, _, err := holder.running().locks.Hold(w.t.Context(), webdav.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
+				targets := []lock.Target{{Path: "//f", Need: lock.NeedWrite}}
+				release, _, err := holder.running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
 				if err != nil {
 					w.t.Fatal(err)
 				}
@@ -175,7 +176,7 @@ func TestNobodyGetsWhatIsHeldElsewhere(t *testing.T) {
 					w.t.Fatal("it was lost in good times")
 				}
 				w.net.Isolate(holder.name)
-				next, _, err := w.others(holder)[0].running().locks.Hold(w.t.Context(), webdav.Claim{Targets: targets})
+				next, _, err := w.others(holder)[0].running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets})
 				if got := w.now(); err != nil || lost.Load() == 0 || int64(got) < lost.Load() {
 					w.t.Errorf("held again at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
 				}
@@ -196,15 +197,15 @@ func TestALateLockIsRefused(t *testing.T) {
 		w.ready(3)
 		rest := w.others(w.lockLeader())
 		slow := rest[0].running().locks
-		lock := webdav.Lock{Token: "late", Path: "//f", TTL: time.Hour}
-		done, _, err := slow.Hold(w.t.Context(), webdav.Claim{Targets: []webdav.Target{{Path: lock.Path}}})
+		late := lock.Lock{Token: "late", Path: "//f", TTL: time.Hour}
+		done, _, err := slow.Hold(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path}}})
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		w.net.Isolate(rest[0].name)
 		granted := make(chan error)
-		go func() { _, err := slow.Create(w.t.Context(), lock); granted <- err }()
-		release, blocked, err := rest[1].running().locks.Hold(w.t.Context(), webdav.Claim{Targets: []webdav.Target{{Path: lock.Path, Need: webdav.NeedWrite}}})
+		go func() { _, err := slow.Create(w.t.Context(), late); granted <- err }()
+		release, blocked, err := rest[1].running().locks.Hold(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path, Need: lock.NeedWrite}}})
 		if err != nil || len(blocked) > 0 {
 			w.t.Fatalf("%v, %v", blocked, err)
 		}
@@ -213,7 +214,7 @@ func TestALateLockIsRefused(t *testing.T) {
 			w.t.Error("it is locked while somebody writes")
 		}
 		time.Sleep(time.Second)
-		if locks := rest[1].running().locks.List(lock.Path, false); len(locks) > 0 {
+		if locks := rest[1].running().locks.List(late.Path, false); len(locks) > 0 {
 			w.t.Errorf("locks %v, want none", locks)
 		}
 		release()
@@ -229,15 +230,15 @@ func TestHoldsOutliveTheirLeader(t *testing.T) {
 		led := w.lockLeader()
 		rest := w.others(led)
 		var lost atomic.Bool
-		targets := []webdav.Target{{Path: "//f", Need: webdav.NeedWrite}}
-		release, _, err := rest[0].running().locks.Hold(w.t.Context(), webdav.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
+		targets := []lock.Target{{Path: "//f", Need: lock.NeedWrite}}
+		release, _, err := rest[0].running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		led.kill()
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
-		if _, _, err := rest[1].running().locks.Hold(ctx, webdav.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
+		if _, _, err := rest[1].running().locks.Hold(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
 			w.t.Fatalf("held twice: %v, lost %v", err, lost.Load())
 		}
 		release()

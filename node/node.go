@@ -31,6 +31,7 @@ import (
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
@@ -90,8 +91,8 @@ type Node struct {
 	wishes  *touch.Watcher  // nil: the node itself waits for none
 	router  *router.Router
 	origins *gateway.Origins
-	shares  *webdav.Server  // nil: there are none
-	locks   *webdav.Cluster // of shares; nil: a cluster of one
+	shares  *webdav.Server // nil: there are none
+	locks   *lock.Cluster  // of shares; nil: a cluster of one
 	held    *davlock.Table
 	auth    *auth.Stack // what the rules that ask who clients are have together
 	gateway *gateway.Gateway
@@ -154,7 +155,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
-		n.locks = webdav.NewCluster(cfg.WebDAV.LocksHere())
+		n.locks = lock.NewCluster(cfg.WebDAV.LocksHere())
 	}
 	if err = n.openShares(); err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/webdav"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -22,7 +23,7 @@ func (n *Node) openShares() (err error) {
 		if !n.deps.Memory {
 			file = filepath.Join(n.cfg.Data, "webdav-locks")
 		}
-		d.Locks, d.Alike = webdav.NewLocal(file), false
+		d.Locks, d.Alike = lock.NewLocal(file), false
 	}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {

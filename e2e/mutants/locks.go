@@ -1,13 +1,13 @@
 package main
 
-const officeFile = "internal/webdav/office.go"
+const officeFile = "internal/webdav/lock/office.go"
 
 // ofTheLocks are rules of the locks that hold on every node.
 func ofTheLocks() []mutant {
 	return []mutant{
 		{
 			"locks: who writes looks on his own node",
-			one("internal/webdav/cluster.go", "	if c.look && claim.writes() {", "	if claim.writes() {"),
+			one("internal/webdav/lock/cluster.go", "	if c.look && claim.writes() {", "	if claim.writes() {"),
 			nodeTest("TestALockIsKnownEverywhereAtOnce"),
 		},
 		{

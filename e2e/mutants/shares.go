@@ -12,8 +12,8 @@ func ofTheShares() []mutant {
 		},
 		{
 			"shares: writers do not wait for each other",
-			one("internal/webdav/holds.go", "		if !h.busy(targets) {", "		if true {"),
-			sharesTest("TestOneWriterWins|TestHoldWaits"),
+			one("internal/webdav/lock/holds.go", "		if !h.busy(targets) {", "		if true {"),
+			sharesTest("TestOneWriterWins"),
 		},
 		{
 			"shares: an upload that broke off is stored",
@@ -37,12 +37,12 @@ func ofTheShares() []mutant {
 		},
 		{
 			"shares: locks of members do not protect their collection",
-			one("internal/webdav/holds.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
-			sharesTest("TestMethods|TestRandomLocks"),
+			one("internal/webdav/lock/holds.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
+			suite{pkg: "./internal/webdav/lock", run: "TestRandomLocks", flags: "-rapid.nofailfile"},
 		},
 		{
 			"shares: a token of another user counts",
-			one("internal/webdav/holds.go", "l.Principal == c.Principal && slices.Contains", "slices.Contains"),
+			one("internal/webdav/lock/holds.go", "l.Principal == c.Principal && slices.Contains", "slices.Contains"),
 			sharesTest("TestLocksOfSeveralUsers"),
 		},
 		{
@@ -67,7 +67,7 @@ func ofTheShares() []mutant {
 		},
 		{
 			"shares: document types are read",
-			one("internal/webdav/xmlread.go", `		return errors.New("a document type is not taken")`, "		return nil"),
+			one("internal/webdav/davxml/read.go", `		return errors.New("a document type is not taken")`, "		return nil"),
 			sharesTest("TestHostileBodies"),
 		},
 		{
@@ -82,7 +82,7 @@ func ofTheShares() []mutant {
 		},
 		{
 			"books: writers of one UID do not wait for each other",
-			one("internal/webdav/entries.go", "	if k == nil {\n		return nil\n	}\n	return []Target", "	if k != nil {\n		return nil\n	}\n	return []Target"),
+			one("internal/webdav/entries.go", "	if k == nil {\n		return nil\n	}\n	return []lock.Target", "	if k != nil {\n		return nil\n	}\n	return []lock.Target"),
 			sharesTest("TestOneUIDWins"),
 		},
 		{

@@ -4,37 +4,38 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // bookProperties are what clients of address books and calendars ask for, by name.
 func (s *Server) bookProperties() (all []*liveProperty) {
 	add := func(space, local string, content func([]byte, *entry) ([]byte, bool)) {
-		all = append(all, &liveProperty{name: xmlName{space, local}, quiet: true, add: content})
+		all = append(all, &liveProperty{name: davxml.Name{Space: space, Local: local}, quiet: true, add: content})
 	}
 	home := func(b []byte, e *entry) ([]byte, bool) { return appendHrefElement(b, e.home()), true }
 	for _, kind := range bookKinds {
-		space := kind.element.space
-		add(space, kind.element.local+"-home-set", home)
-		add(space, kind.data.local, func(b []byte, e *entry) ([]byte, bool) { return appendObject(b, e, kind) })
-		add(space, "max-resource-size", ofBooks(kind, strconv.Itoa(book.MostBytes)))
-		add(space, "supported-"+kind.data.local, ofBooks(kind, kind.supported))
+		space := kind.element.Space
+		add(space, kind.element.Local+"-home-set", home)
+		add(space, kind.data.Local, func(b []byte, e *entry) ([]byte, bool) { return appendObject(b, e, kind) })
+		add(space, "max-resource-size", ofBooks(kind, strconv.Itoa(vobject.MostBytes)))
+		add(space, "supported-"+kind.data.Local, ofBooks(kind, kind.supported))
 		var collations []byte
-		for _, c := range book.Collations {
-			collations = appendElement(collations, xmlName{space, "supported-collation"}, c)
+		for _, c := range vobject.Collations {
+			collations = davxml.AppendElement(collations, davxml.Name{Space: space, Local: "supported-collation"}, c)
 		}
 		add(space, "supported-collation-set", ofBooks(kind, string(collations)))
 	}
-	add(nameComponents.space, nameComponents.local, componentSet)
-	add(davSpace, "principal-URL", func(b []byte, e *entry) ([]byte, bool) {
+	add(nameComponents.Space, nameComponents.Local, componentSet)
+	add(davxml.Namespace, "principal-URL", func(b []byte, e *entry) ([]byte, bool) {
 		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
 	})
 	add(calendarSpace, "calendar-user-address-set", func(b []byte, e *entry) ([]byte, bool) { // iPhones want one
 		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
 	})
-	add(davSpace, "supported-report-set", supportedReports)
-	add(davSpace, "current-user-privilege-set", privileges)
-	add(davSpace, "sync-token", syncToken)
+	add(davxml.Namespace, "supported-report-set", supportedReports)
+	add(davxml.Namespace, "current-user-privilege-set", privileges)
+	add(davxml.Namespace, "sync-token", syncToken)
 	add(serverSpace, "getctag", syncToken)
 	return all
 }
@@ -66,10 +67,10 @@ func supportedReports(b []byte, e *entry) ([]byte, bool) {
 		return b, e.collection()
 	}
 	for _, r := range kind.reports() {
-		if r.name.local == "sync-collection" && e.m.readOnly {
+		if r.name.Local == "sync-collection" && e.m.readOnly {
 			continue
 		}
-		b = append(appendOpen(append(b, "<D:supported-report><D:report>"...), r.name), "/></D:report></D:supported-report>"...)
+		b = append(davxml.AppendOpen(append(b, "<D:supported-report><D:report>"...), r.name), "/></D:report></D:supported-report>"...)
 	}
 	return b, true
 }
@@ -101,5 +102,5 @@ func syncToken(b []byte, e *entry) ([]byte, bool) {
 			return b, false
 		}
 	}
-	return appendText(b, token), true
+	return davxml.AppendText(b, token), true
 }

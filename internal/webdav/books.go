@@ -6,7 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // Namespaces of books.
@@ -18,21 +19,21 @@ const (
 
 // bookKind is what a book is for. A book is a directory whose record says so: it has entries and nothing else.
 type bookKind struct {
-	element xmlName // in its resourcetype
-	media   string  // type of its entries
-	data    xmlName // the property with an entry's text
-	inside  string  // the precondition that a collection in it breaks
+	element davxml.Name // in its resourcetype
+	media   string      // type of its entries
+	data    davxml.Name // the property with an entry's text
+	inside  string      // the precondition that a collection in it breaks
 
 	supported string // XML that says which data entries can have
 	collation string // how texts are compared where a filter does not say
-	read      func(data []byte) (entry *book.Component, uid string, err error)
-	filter    func(k *bookKind, c *call, query *element) (matches func(*book.Component) bool, err error)
+	read      func(data []byte) (entry *vobject.Component, uid string, err error)
+	filter    func(k *bookKind, c *call, query *davxml.Element) (matches func(*vobject.Component) bool, err error)
 }
 
 var (
 	addressBook = &bookKind{
-		element: xmlName{cardSpace, "addressbook"}, media: "text/vcard", data: xmlName{cardSpace, "address-data"},
-		inside: "addressbook-collection-location-ok", collation: "i;unicode-casemap", read: book.Card, filter: cardFilter,
+		element: davxml.Name{Space: cardSpace, Local: "addressbook"}, media: "text/vcard", data: davxml.Name{Space: cardSpace, Local: "address-data"},
+		inside: "addressbook-collection-location-ok", collation: "i;unicode-casemap", read: vobject.Card, filter: cardFilter,
 		supported: `<C:address-data-type xmlns:C="` + cardSpace + `" content-type="text/vcard" version="3.0"/>` +
 			`<C:address-data-type xmlns:C="` + cardSpace + `" content-type="text/vcard" version="4.0"/>`,
 	}
@@ -40,7 +41,7 @@ var (
 )
 
 // nameType is live, so no client sets it; in the record of a book it has the name of its kind.
-var nameType = xmlName{davSpace, "resourcetype"}
+var nameType = davxml.Name{Space: davxml.Namespace, Local: "resourcetype"}
 
 // bookAt is what kind of book a directory is; nil: none. The last answer is remembered: a listing asks for each file.
 func (c *call) bookAt(dir string) (*bookKind, error) {
@@ -59,7 +60,7 @@ func (c *call) bookAt(dir string) (*bookKind, error) {
 	if own := p.find(nameType); own != nil {
 		kind = nil
 		for _, k := range bookKinds {
-			if k.element.local == own.value {
+			if k.element.Local == own.value {
 				kind = k
 			}
 		}
@@ -81,7 +82,7 @@ func (c *call) bookAround(name string) (*bookKind, error) {
 func (s *Server) takeTypes() {
 	s.cfg.Types = slices.DeleteFunc(slices.Clone(s.cfg.Types), func(t Type) bool {
 		for _, kind := range bookKinds {
-			if kind.element == (xmlName{t.Space, t.Name}) {
+			if kind.element == (davxml.Name{Space: t.Space, Local: t.Name}) {
 				if s.implied == nil {
 					s.implied = kind
 				}
@@ -107,7 +108,7 @@ func (s *Server) impliedBook(m *mount, dir string) *bookKind {
 func (s *Server) isHome(m *mount, at string) bool {
 	named := false
 	for _, c := range s.cfg.Constants {
-		if c.Space == s.implied.element.space && strings.HasSuffix(c.Name, "-home-set") {
+		if c.Space == s.implied.element.Space && strings.HasSuffix(c.Name, "-home-set") {
 			if named = true; strings.TrimRight(c.Value, "/") == at {
 				return true
 			}
@@ -133,7 +134,7 @@ func (c *call) readEntry(name string) (data []byte, info fs.FileInfo, err error)
 	if !info.Mode().IsRegular() {
 		return nil, nil, fs.ErrNotExist
 	}
-	data, err = io.ReadAll(io.LimitReader(f, book.MostBytes+1))
+	data, err = io.ReadAll(io.LimitReader(f, vobject.MostBytes+1))
 	return data, info, err
 }
 

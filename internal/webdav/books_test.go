@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 const addressbookBody = `<D:mkcol xmlns:D="DAV:"><D:set><D:prop><D:resourcetype><D:collection/><C:addressbook xmlns:C="urn:ietf:params:xml:ns:carddav"/></D:resourcetype>` +
@@ -218,12 +220,12 @@ func TestEntryIsUnchanged(t *testing.T) {
 		strings.Replace(query(""), "<D:getetag/>", "<D:getetag/><C:address-data/>", 1),
 	} {
 		body := s.want(207, "REPORT /dav/b/\nDepth: 1\n\n"+report).Body.String()
-		root, err := readXML(strings.NewReader(body))
+		root, err := davxml.Parse(strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
-		prop := root.child("response").child("propstat").child("prop")
-		if prop.child("getetag").text() != tag || prop.elements()[1].text() != card {
+		prop := root.Child("response").Child("propstat").Child("prop")
+		if prop.Child("getetag").Text() != tag || prop.Children()[1].Text() != card {
 			t.Errorf("REPORT: %s", body)
 		}
 		if strings.Contains(report, "multiget") && strings.Count(body, "404 Not Found") != 2 {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // Whatever a REPORT asks, the answer is one, and XML where it says so.
@@ -39,7 +41,7 @@ func FuzzReport(f *testing.F) {
 			if !strings.HasPrefix(w.Header().Get("Content-Type"), "application/xml") {
 				continue
 			}
-			if _, err := readXML(strings.NewReader(said)); err != nil {
+			if _, err := davxml.Parse(strings.NewReader(said)); err != nil {
 				t.Fatalf("%q: %v: %s", body, err, said)
 			}
 		}

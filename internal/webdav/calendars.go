@@ -6,30 +6,31 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 var calendar = &bookKind{
-	element: xmlName{calendarSpace, "calendar"}, media: "text/calendar", data: xmlName{calendarSpace, "calendar-data"},
-	inside: "calendar-collection-location-ok", collation: "i;ascii-casemap", read: book.Calendar, filter: calendarFilter,
+	element: davxml.Name{Space: calendarSpace, Local: "calendar"}, media: "text/calendar", data: davxml.Name{Space: calendarSpace, Local: "calendar-data"},
+	inside: "calendar-collection-location-ok", collation: "i;ascii-casemap", read: vobject.Calendar, filter: calendarFilter,
 	supported: `<C:calendar-data xmlns:C="` + calendarSpace + `" content-type="text/calendar" version="2.0"/>`,
 }
 
 // nameComponents is what a calendar is for, such as tasks alone. A client says it when it makes the calendar.
 var (
-	nameComponents = xmlName{calendarSpace, "supported-calendar-component-set"}
-	nameTimezone   = xmlName{calendarSpace, "calendar-timezone"}
+	nameComponents = davxml.Name{Space: calendarSpace, Local: "supported-calendar-component-set"}
+	nameTimezone   = davxml.Name{Space: calendarSpace, Local: "calendar-timezone"}
 )
 
 // serveMkcalendar makes a calendar (RFC 4791, 5.3.1).
 func (c *call) serveMkcalendar() error {
-	body, err := readXML(c.r.Body)
+	body, err := davxml.Parse(c.r.Body)
 	if err != nil {
 		return badXML(err)
 	}
 	if body == nil {
-		body = &element{}
-	} else if body.name != (xmlName{calendarSpace, "mkcalendar"}) {
+		body = &davxml.Element{}
+	} else if body.Name != (davxml.Name{Space: calendarSpace, Local: "mkcalendar"}) {
 		return failText(http.StatusBadRequest, "the body of MKCALENDAR is a mkcalendar")
 	}
 	p, err := c.initial(body, calendar)
@@ -40,7 +41,7 @@ func (c *call) serveMkcalendar() error {
 }
 
 // valueOf is the XML in a property that was set for a collection, or nil.
-func (c *call) valueOf(dir string, name xmlName) (*element, error) {
+func (c *call) valueOf(dir string, name davxml.Name) (*davxml.Element, error) {
 	info, err := c.t.stat(dir)
 	if err != nil {
 		return nil, err
@@ -53,17 +54,17 @@ func (c *call) valueOf(dir string, name xmlName) (*element, error) {
 	if own == nil {
 		return nil, nil
 	}
-	return readXML(strings.NewReader("<value>" + own.value + "</value>"))
+	return davxml.Parse(strings.NewReader("<value>" + own.value + "</value>"))
 }
 
 // takes says whether a calendar is for entries like this one.
-func (c *call) takes(dir string, entry *book.Component) error {
+func (c *call) takes(dir string, entry *vobject.Component) error {
 	set, err := c.valueOf(dir, nameComponents)
 	if err != nil || set == nil {
 		return err
 	}
-	for _, comp := range set.elements() {
-		if upper(comp.attribute("name")) == entry.Kind() {
+	for _, comp := range set.Children() {
+		if upper(comp.Attr("name")) == entry.Kind() {
 			return nil
 		}
 	}
@@ -71,16 +72,16 @@ func (c *call) takes(dir string, entry *book.Component) error {
 }
 
 func componentSet(b []byte, e *entry) ([]byte, bool) {
-	for _, name := range book.Components {
-		b = append(appendAttribute(appendOpen(b, xmlName{calendarSpace, "comp"}), "name", name), "/>"...)
+	for _, name := range vobject.Components {
+		b = append(davxml.AppendAttr(davxml.AppendOpen(b, davxml.Name{Space: calendarSpace, Local: "comp"}), "name", name), "/>"...)
 	}
 	return b, e.book() == calendar
 }
 
 // calendarFilter reads the filter of a calendar-query.
-func calendarFilter(k *bookKind, c *call, body *element) (func(*book.Component) bool, error) {
+func calendarFilter(k *bookKind, c *call, body *davxml.Element) (func(*vobject.Component) bool, error) {
 	r := &filterReader{kind: k}
-	filter := book.Filter{Name: "VCALENDAR"}
+	filter := vobject.Filter{Name: "VCALENDAR"}
 	if e := k.filterOf(body); e != nil {
 		parts, err := r.parts(e)
 		if err != nil {
@@ -97,25 +98,25 @@ func calendarFilter(k *bookKind, c *call, body *element) (func(*book.Component) 
 	if err != nil {
 		return nil, err
 	}
-	return book.NewQuery(filter, floating).Matches, nil
+	return vobject.NewQuery(filter, floating).Matches, nil
 }
 
 // floating is the zone of times that have none: what the query says, or the calendar, or UTC.
-func (c *call) floating(body *element) (*book.Zone, error) {
-	for _, e := range body.elements() {
-		if e.name == (xmlName{calendarSpace, "timezone"}) {
-			return book.ReadZone([]byte(e.text())), nil
+func (c *call) floating(body *davxml.Element) (*vobject.Zone, error) {
+	for _, e := range body.Children() {
+		if e.Name == (davxml.Name{Space: calendarSpace, Local: "timezone"}) {
+			return vobject.ReadZone([]byte(e.Text())), nil
 		}
 	}
 	own, err := c.valueOf(c.name, nameTimezone)
 	if err != nil || own == nil {
-		return &book.Zone{}, err
+		return &vobject.Zone{}, err
 	}
-	return book.ReadZone([]byte(own.text())), nil
+	return vobject.ReadZone([]byte(own.Text())), nil
 }
 
-func (r *filterReader) component(e *element) (f book.Filter, err error) {
-	if f.Name = upper(e.attribute("name")); e.name.local != "comp-filter" || f.Name == "" {
+func (r *filterReader) component(e *davxml.Element) (f vobject.Filter, err error) {
+	if f.Name = upper(e.Attr("name")); e.Name.Local != "comp-filter" || f.Name == "" {
 		return f, r.unsupported()
 	}
 	parts, err := r.parts(e)
@@ -123,20 +124,20 @@ func (r *filterReader) component(e *element) (f book.Filter, err error) {
 		return f, err
 	}
 	for _, part := range parts {
-		switch part.name.local {
+		switch part.Name.Local {
 		case "is-not-defined":
 			f.Absent = true
 		case "time-range":
-			if !slices.Contains(book.Components, f.Name) {
+			if !slices.Contains(vobject.Components, f.Name) {
 				return f, r.unsupported()
 			}
 			f.Range, err = r.timeRange(part)
 		case "prop-filter":
-			var p book.PropFilter
+			var p vobject.PropFilter
 			p, err = r.prop(part)
 			f.Props = append(f.Props, p)
 		default:
-			var inner book.Filter
+			var inner vobject.Filter
 			inner, err = r.component(part)
 			f.Parts = append(f.Parts, inner)
 		}
@@ -148,13 +149,13 @@ func (r *filterReader) component(e *element) (f book.Filter, err error) {
 }
 
 // timeRange reads a time-range, whose ends are in UTC.
-func (r *filterReader) timeRange(e *element) (*book.Range, error) {
-	var t book.Range
+func (r *filterReader) timeRange(e *davxml.Element) (*vobject.Range, error) {
+	var t vobject.Range
 	for _, end := range []struct {
 		name string
 		at   *time.Time
 	}{{"start", &t.Start}, {"end", &t.End}} {
-		text := e.attribute(end.name)
+		text := e.Attr(end.name)
 		if text == "" {
 			continue
 		}
@@ -164,28 +165,28 @@ func (r *filterReader) timeRange(e *element) (*book.Range, error) {
 		}
 		*end.at = at
 	}
-	if t == (book.Range{}) || !t.End.IsZero() && !t.End.After(t.Start) {
+	if t == (vobject.Range{}) || !t.End.IsZero() && !t.End.After(t.Start) {
 		return nil, failEntry(http.StatusForbidden, r.kind, "valid-filter", nil)
 	}
 	return &t, nil
 }
 
 // expanded reads whether a client wants instances by themselves.
-func (c *call) expanded(o *object, body, data *element) error {
-	all := data.elements()
-	i := slices.IndexFunc(all, func(e *element) bool { return e.name == xmlName{calendarSpace, "expand"} })
+func (c *call) expanded(o *object, body, data *davxml.Element) error {
+	all := data.Children()
+	i := slices.IndexFunc(all, func(e *davxml.Element) bool { return e.Name == davxml.Name{Space: calendarSpace, Local: "expand"} })
 	if i < 0 {
 		return nil
 	}
 	times, floating, err := c.span(calendar, body, all[i])
 	if err == nil {
-		o.times = book.NewExpansion(*times, floating)
+		o.times = vobject.NewExpansion(*times, floating)
 	}
 	return err
 }
 
 // span reads a time range that has both ends, and the zone of times without one.
-func (c *call) span(kind *bookKind, body, e *element) (*book.Range, *book.Zone, error) {
+func (c *call) span(kind *bookKind, body, e *davxml.Element) (*vobject.Range, *vobject.Zone, error) {
 	times, err := (&filterReader{kind: kind}).timeRange(e)
 	if err != nil {
 		return nil, nil, err

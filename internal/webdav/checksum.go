@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // Clients of ownCloud and Nextcloud, and rclone, say in OC-Checksum what an upload must add up to, as SHA1:HEX, and ask for the
@@ -24,7 +26,7 @@ const (
 	sumAttr   = "user.cohort.sum" // of a file: the entity tag that it had then, and its checksums
 )
 
-var nameChecksums = xmlName{"http://owncloud.org/ns", "checksums"}
+var nameChecksums = davxml.Name{Space: "http://owncloud.org/ns", Local: "checksums"}
 
 // sumKinds are ownCloud's, but for those that Go does not have. The first two are kept of each file that came with any: rclone
 // sends the one and asks for the other.
@@ -125,5 +127,5 @@ func checksumsProperty(b []byte, e *entry) ([]byte, bool) {
 	}
 	defer f.Close()
 	sums := keptSums(f, e.info)
-	return append(appendText(append(b, "<x:checksum>"...), sums), "</x:checksum>"...), sums != ""
+	return append(davxml.AppendText(append(b, "<x:checksum>"...), sums), "</x:checksum>"...), sums != ""
 }

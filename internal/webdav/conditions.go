@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // entityTag is strong: an upload is a new file, and has a time of its own, down to the nanosecond. Collections
@@ -124,10 +126,10 @@ const patience = 20 * time.Second
 
 // hold has the targets for this request alone, until release. conditions are looked at by the caller, once it
 // holds them; where a lock is in the way they come first.
-func (c *call) hold(targets ...Target) (release func(), err error) {
+func (c *call) hold(targets ...lock.Target) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(c.r.Context(), patience)
 	defer cancel()
-	release, blocked, err := c.s.deps.Locks.Hold(ctx, Claim{
+	release, blocked, err := c.s.deps.Locks.Hold(ctx, lock.Claim{
 		Principal: c.user, Tokens: c.lists.tokens(), Targets: targets, Lost: func() { c.lost.Store(true) },
 	})
 	if c.synced = err == nil && len(blocked) == 0; c.synced || err != nil {
@@ -148,7 +150,7 @@ func (c *call) hold(targets ...Target) (release func(), err error) {
 }
 
 // held is hold, with the resource as it is then, for which the conditions hold.
-func (c *call) held(targets ...Target) (release func(), info fs.FileInfo, err error) {
+func (c *call) held(targets ...lock.Target) (release func(), info fs.FileInfo, err error) {
 	if release, err = c.hold(targets...); err != nil {
 		return nil, nil, err
 	}
@@ -163,6 +165,10 @@ func (c *call) held(targets ...Target) (release func(), info fs.FileInfo, err er
 }
 
 // own is the target of the request's resource, and members that of the collection around a name.
-func (c *call) own(deep bool) Target { return Target{c.key(c.name), deep, NeedWrite} }
+func (c *call) own(deep bool) lock.Target {
+	return lock.Target{Path: c.key(c.name), Deep: deep, Need: lock.NeedWrite}
+}
 
-func (c *call) members(name string) Target { return Target{c.key(dirOf(name)), false, NeedMembers} }
+func (c *call) members(name string) lock.Target {
+	return lock.Target{Path: c.key(dirOf(name)), Deep: false, Need: lock.NeedMembers}
+}

@@ -11,6 +11,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // Config is what the ini says of the shares. Sizes and times of zero mean the default.
@@ -87,7 +89,7 @@ func checkName(space, name string) error {
 	switch {
 	case !isLocalName(name):
 		return fmt.Errorf("%q is no name of an XML element", name)
-	case space == davSpace && slices.Contains(computed, name):
+	case space == davxml.Namespace && slices.Contains(computed, name):
 		return fmt.Errorf("the server tells %s itself", name)
 	}
 	return nil

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // transfer is a COPY or MOVE that was looked at and may begin.
@@ -34,7 +36,7 @@ func (c *call) serveCopy() error {
 		return failText(http.StatusBadRequest, "COPY has Depth 0 or infinity")
 	}
 	t := &transfer{call: c, deep: deep}
-	return t.run(t.copy, Target{c.key(c.name), true, NeedNothing})
+	return t.run(t.copy, lock.Target{Path: c.key(c.name), Deep: true, Need: lock.NeedNothing})
 }
 
 func (c *call) serveMove() error {
@@ -49,7 +51,7 @@ func (c *call) serveMove() error {
 }
 
 // run looks at everything, then acts, and answers.
-func (t *transfer) run(act func() error, targets ...Target) error {
+func (t *transfer) run(act func() error, targets ...lock.Target) error {
 	overwrite := strings.ToUpper(t.r.Header.Get("Overwrite"))
 	if overwrite != "" && overwrite != "T" && overwrite != "F" {
 		return failText(http.StatusBadRequest, "Overwrite is T or F")
@@ -61,7 +63,7 @@ func (t *transfer) run(act func() error, targets ...Target) error {
 	if err != nil {
 		return err
 	}
-	targets = append(append(targets, Target{t.key(t.to), true, NeedWrite}, t.members(t.to)), t.uidTargets(kind, t.to)...)
+	targets = append(append(targets, lock.Target{Path: t.key(t.to), Deep: true, Need: lock.NeedWrite}, t.members(t.to)), t.uidTargets(kind, t.to)...)
 	release, err := t.hold(targets...)
 	if err != nil {
 		return err
@@ -271,7 +273,7 @@ func (t *transfer) copy() error {
 	temp := join(dirOf(t.to), tempName(tempPrefix))
 	err = t.copyOne(t.name, temp, t.source)
 	if err == nil && t.lost.Load() {
-		err = ErrNoQuorum
+		err = lock.ErrNoQuorum
 	}
 	if err == nil {
 		err = t.charged(func() error { return t.put(temp) }, change{name: t.to, more: t.way.taken(), less: there})

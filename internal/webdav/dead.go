@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // Attributes of files.
@@ -249,8 +251,8 @@ func imported(f *os.File) (p properties) {
 			space, local = "", rest
 		}
 		if isLocalName(local) {
-			value := string(appendText(nil, string(attribute(f, name))))
-			p = append(p, property{name: xmlName{space, local}, value: value})
+			value := string(davxml.AppendText(nil, string(attribute(f, name))))
+			p = append(p, property{name: davxml.Name{Space: space, Local: local}, value: value})
 		}
 	}
 	return p

@@ -6,15 +6,16 @@ import (
 	"net/http"
 	"os"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/lock"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // uidTargets is what writers of one book hold one after the other, so that a UID is in it once. No client can lock it.
-func (c *call) uidTargets(k *bookKind, name string) []Target {
+func (c *call) uidTargets(k *bookKind, name string) []lock.Target {
 	if k == nil {
 		return nil
 	}
-	return []Target{{c.key(join(dirOf(name), uidDir)), false, NeedNothing}}
+	return []lock.Target{{Path: c.key(join(dirOf(name), uidDir)), Deep: false, Need: lock.NeedNothing}}
 }
 
 // bound refuses a body that is longer than an entry can be, before it comes if it says so.
@@ -22,13 +23,13 @@ func (k *bookKind) bound(c *call) error {
 	if k == nil {
 		return nil
 	}
-	if c.r.ContentLength > book.MostBytes {
+	if c.r.ContentLength > vobject.MostBytes {
 		return k.tooLong()
 	}
 	c.r.Body = struct {
 		io.Reader
 		io.Closer
-	}{io.LimitReader(c.r.Body, book.MostBytes+1), c.r.Body} // check sees the one byte more
+	}{io.LimitReader(c.r.Body, vobject.MostBytes+1), c.r.Body} // check sees the one byte more
 	return nil
 }
 
@@ -42,7 +43,7 @@ func (k *bookKind) checkFile(c *call, f *os.File) (uid string, err error) {
 	if k == nil {
 		return "", nil
 	}
-	data, err := io.ReadAll(io.NewSectionReader(f, 0, book.MostBytes+1))
+	data, err := io.ReadAll(io.NewSectionReader(f, 0, vobject.MostBytes+1))
 	if err != nil {
 		return "", err
 	}
@@ -51,15 +52,15 @@ func (k *bookKind) checkFile(c *call, f *os.File) (uid string, err error) {
 
 // check says whether a text can be an entry of a book, and which UID it has.
 func (k *bookKind) check(c *call, dir string, data []byte) (uid string, err error) {
-	if len(data) > book.MostBytes {
+	if len(data) > vobject.MostBytes {
 		return "", k.tooLong()
 	}
 	entry, uid, err := k.read(data)
 	switch {
-	case errors.Is(err, book.ErrVersion):
-		return "", failEntry(http.StatusForbidden, k, "supported-"+k.data.local, err)
+	case errors.Is(err, vobject.ErrVersion):
+		return "", failEntry(http.StatusForbidden, k, "supported-"+k.data.Local, err)
 	case err != nil:
-		return "", failEntry(http.StatusForbidden, k, "valid-"+k.data.local, err)
+		return "", failEntry(http.StatusForbidden, k, "valid-"+k.data.Local, err)
 	case k == calendar:
 		err = c.takes(dir, entry)
 	}
@@ -68,7 +69,7 @@ func (k *bookKind) check(c *call, dir string, data []byte) (uid string, err erro
 
 // failEntry is a precondition of the books' own namespaces.
 func failEntry(status int, k *bookKind, condition string, err error, hrefs ...string) error {
-	return &failure{status: status, space: k.element.space, condition: condition, hrefs: hrefs, err: err}
+	return &failure{status: status, space: k.element.Space, condition: condition, hrefs: hrefs, err: err}
 }
 
 // fits says whether what is copied or moved can be at its destination: a book takes entries, and no collections.

@@ -10,6 +10,9 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // failure is why a request was not carried out: its status, and what the answer says of it.
@@ -47,7 +50,7 @@ func failureOf(err error) *failure {
 	switch {
 	case errors.As(err, &f):
 		return f
-	case errors.As(err, &long), errors.Is(err, errLongXML):
+	case errors.As(err, &long), errors.Is(err, davxml.ErrTooLarge):
 		status = http.StatusRequestEntityTooLarge
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
 		status = http.StatusNotFound
@@ -61,7 +64,7 @@ func failureOf(err error) *failure {
 		status = http.StatusInsufficientStorage
 	case errors.Is(err, syscall.ENAMETOOLONG):
 		status = http.StatusRequestURITooLong
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, ErrTooManyLocks), errors.Is(err, ErrNoQuorum):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, lock.ErrTooManyLocks), errors.Is(err, lock.ErrNoQuorum):
 		status = http.StatusServiceUnavailable
 	case errors.As(err, &path) && !errors.As(err, &errno):
 		status = http.StatusForbidden // an os.Root: the name leads out of the directory
@@ -114,12 +117,12 @@ var errBegun = errors.New("the answer has begun")
 const kindXML = `application/xml; charset="utf-8"`
 
 func conditionBody(f *failure) []byte {
-	b := append([]byte(xmlHead), `<D:error xmlns:D="DAV:">`...)
+	b := append([]byte(davxml.Header), `<D:error xmlns:D="DAV:">`...)
 	var inner []byte
 	for _, href := range f.hrefs {
-		inner = append(appendText(append(inner, "<D:href>"...), href), "</D:href>"...)
+		inner = append(davxml.AppendText(append(inner, "<D:href>"...), href), "</D:href>"...)
 	}
-	b = appendElement(b, xmlName{cmp.Or(f.space, davSpace), f.condition}, string(inner))
+	b = davxml.AppendElement(b, davxml.Name{Space: cmp.Or(f.space, davxml.Namespace), Local: f.condition}, string(inner))
 	return append(b, "</D:error>"...)
 }
 

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // mostFilters bounds how much each entry of a book is compared with.
@@ -20,9 +21,9 @@ type filterReader struct {
 func upper(name string) string { return strings.ToUpper(strings.TrimSpace(name)) }
 
 // filterOf is the filter element in the body of a query, or nil.
-func (k *bookKind) filterOf(body *element) *element {
-	for _, e := range body.elements() {
-		if e.name == (xmlName{k.element.space, "filter"}) {
+func (k *bookKind) filterOf(body *davxml.Element) *davxml.Element {
+	for _, e := range body.Children() {
+		if e.Name == (davxml.Name{Space: k.element.Space, Local: "filter"}) {
 			return e
 		}
 	}
@@ -35,9 +36,9 @@ func (r *filterReader) unsupported() error {
 }
 
 // parts gives the local names of elements that belong to filters.
-func (r *filterReader) parts(e *element) (parts []*element, err error) {
-	for _, p := range e.elements() {
-		if p.name.space != r.kind.element.space {
+func (r *filterReader) parts(e *davxml.Element) (parts []*davxml.Element, err error) {
+	for _, p := range e.Children() {
+		if p.Name.Space != r.kind.element.Space {
 			return nil, r.unsupported()
 		}
 		if r.count++; r.count > mostFilters {
@@ -49,11 +50,11 @@ func (r *filterReader) parts(e *element) (parts []*element, err error) {
 }
 
 // anyOf reads the attribute test (RFC 6352, 10.5).
-func anyOf(e *element) bool { return e.attribute("test") != "allof" }
+func anyOf(e *davxml.Element) bool { return e.Attr("test") != "allof" }
 
 // cardFilter reads the filter of an addressbook-query.
-func cardFilter(k *bookKind, _ *call, body *element) (func(*book.Component) bool, error) {
-	filter := book.Filter{Name: "VCARD"}
+func cardFilter(k *bookKind, _ *call, body *davxml.Element) (func(*vobject.Component) bool, error) {
+	filter := vobject.Filter{Name: "VCARD"}
 	if e := k.filterOf(body); e != nil {
 		r := &filterReader{kind: k}
 		filter.Any = anyOf(e)
@@ -70,11 +71,11 @@ func cardFilter(k *bookKind, _ *call, body *element) (func(*book.Component) bool
 			filter.Props = append(filter.Props, one)
 		}
 	}
-	return book.NewQuery(filter, &book.Zone{}).Matches, nil
+	return vobject.NewQuery(filter, &vobject.Zone{}).Matches, nil
 }
 
-func (r *filterReader) prop(e *element) (p book.PropFilter, err error) {
-	if p.Name = upper(e.attribute("name")); e.name.local != "prop-filter" || p.Name == "" {
+func (r *filterReader) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
+	if p.Name = upper(e.Attr("name")); e.Name.Local != "prop-filter" || p.Name == "" {
 		return p, r.unsupported()
 	}
 	parts, err := r.parts(e)
@@ -82,7 +83,7 @@ func (r *filterReader) prop(e *element) (p book.PropFilter, err error) {
 		return p, err
 	}
 	for _, part := range parts {
-		switch part.name.local {
+		switch part.Name.Local {
 		case "is-not-defined":
 			p.Absent = true
 		case "time-range":
@@ -108,8 +109,8 @@ func (r *filterReader) prop(e *element) (p book.PropFilter, err error) {
 	return p, nil
 }
 
-func (r *filterReader) param(e *element) (p book.ParamFilter, err error) {
-	if p.Name = upper(e.attribute("name")); p.Name == "" {
+func (r *filterReader) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
+	if p.Name = upper(e.Attr("name")); p.Name == "" {
 		return p, r.unsupported()
 	}
 	parts, err := r.parts(e)
@@ -117,7 +118,7 @@ func (r *filterReader) param(e *element) (p book.ParamFilter, err error) {
 		return p, err
 	}
 	for _, part := range parts {
-		switch part.name.local {
+		switch part.Name.Local {
 		case "is-not-defined":
 			p.Absent = true
 		case "text-match":
@@ -133,20 +134,20 @@ func (r *filterReader) param(e *element) (p book.ParamFilter, err error) {
 	return p, nil
 }
 
-func (r *filterReader) text(e *element) (t book.Text, err error) {
-	t = book.Text{Collation: e.attribute("collation"), Kind: e.attribute("match-type"), Negate: e.attribute("negate-condition") == "yes"}
+func (r *filterReader) text(e *davxml.Element) (t vobject.Text, err error) {
+	t = vobject.Text{Collation: e.Attr("collation"), Kind: e.Attr("match-type"), Negate: e.Attr("negate-condition") == "yes"}
 	if t.Collation == "" || t.Collation == "default" {
 		t.Collation = r.kind.collation
 	}
 	if t.Kind == "" {
 		t.Kind = "contains"
 	}
-	if !slices.Contains(book.Collations, t.Collation) {
+	if !slices.Contains(vobject.Collations, t.Collation) {
 		return t, failEntry(http.StatusForbidden, r.kind, "supported-collation", nil)
 	}
-	if !slices.Contains(book.Kinds, t.Kind) {
+	if !slices.Contains(vobject.Kinds, t.Kind) {
 		return t, r.unsupported()
 	}
-	t.Value = book.Collate(t.Collation, e.text())
+	t.Value = vobject.Collate(t.Collation, e.Text())
 	return t, nil
 }

@@ -6,14 +6,15 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // serveFreeBusy tells when the owner of a calendar is busy, and not with what.
-func (c *call) serveFreeBusy(kind *bookKind, body *element) error {
+func (c *call) serveFreeBusy(kind *bookKind, body *davxml.Element) error {
 	r := &filterReader{kind: kind}
 	parts, err := r.parts(body)
-	if err != nil || len(parts) != 1 || parts[0].name.local != "time-range" {
+	if err != nil || len(parts) != 1 || parts[0].Name.Local != "time-range" {
 		return failText(http.StatusBadRequest, "a free-busy-query has one time-range")
 	}
 	times, floating, err := c.span(kind, body, parts[0])
@@ -24,7 +25,7 @@ func (c *call) serveFreeBusy(kind *bookKind, body *element) error {
 	if err != nil {
 		return err
 	}
-	busy := book.NewBusy(*times, floating)
+	busy := vobject.NewBusy(*times, floating)
 	for _, e := range all {
 		text, _, err := c.readEntry(join(c.name, e.base))
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {

@@ -1,10 +1,11 @@
 package webdav
 
 import (
-	"bytes"
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // What cannot be read is refused: without it the rest may hold where the whole does not.
@@ -47,64 +48,9 @@ func FuzzIf(f *testing.F) {
 	})
 }
 
-// What was read is written as XML that reads the same.
-func FuzzXML(f *testing.F) {
-	for _, seed := range []string{
-		`<D:propfind xmlns:D="DAV:"><D:prop><x:a xmlns:x="urn:x"/></D:prop></D:propfind>`, `<a xmlns="u"><b xmlns=""><c xml:lang="de" d="&amp;">t</c></b></a>`,
-		`<a xmlns:p="1"><p:b xmlns:p="2" p:c=""/><p:d/></a>`, `<!DOCTYPE a><a/>`, `<a><![CDATA[<]]></a>`, `<a><![CDATA[]]></a>`, `<a b="&#10;">&#13;</a>`,
-	} {
-		f.Add([]byte(seed))
-	}
-	f.Fuzz(func(t *testing.T, body []byte) {
-		root, err := readXML(bytes.NewReader(body))
-		if err != nil || root == nil {
-			return
-		}
-		text := root.outer()
-		again, err := readXML(strings.NewReader(text))
-		if err != nil {
-			t.Fatalf("%q becomes %q, which cannot be read: %v", body, text, err)
-		}
-		if !same(root, again) {
-			t.Fatalf("%q becomes %q, which is something else", body, text)
-		}
-		if once := again.outer(); once != text {
-			t.Fatalf("%q is not stable: %q", text, once)
-		}
-	})
-}
-
-// same compares what RFC 4918, 4.3, wants kept.
-func same(a, b *element) bool {
-	if a.name != b.name || a.lang != b.lang || len(a.attrs) != len(b.attrs) || plain(a.text()) != plain(b.text()) || len(a.elements()) != len(b.elements()) {
-		return false
-	}
-	for i := range a.attrs {
-		if a.attrs[i].name != b.attrs[i].name || plain(a.attrs[i].value) != plain(b.attrs[i].value) {
-			return false
-		}
-	}
-	for i, child := range a.elements() {
-		if !same(child, b.elements()[i]) {
-			return false
-		}
-	}
-	return true
-}
-
-// plain is a text as XML can say it.
-func plain(text string) string {
-	return strings.Map(func(r rune) rune {
-		if escapeRune(r, 3) == "\ufffd" {
-			return '\ufffd'
-		}
-		return r
-	}, strings.ToValidUTF8(text, "\ufffd"))
-}
-
 func FuzzPacked(f *testing.F) {
-	small, _ := properties{{xmlName{"urn:x", "a"}, "de", "<b/>"}, {xmlName{"", "c"}, "", ""}}.pack()
-	large, _ := properties{{xmlName{"urn:x", "a"}, "", strings.Repeat("long ", 1000)}}.pack()
+	small, _ := properties{{davxml.Name{Space: "urn:x", Local: "a"}, "de", "<b/>"}, {davxml.Name{Space: "", Local: "c"}, "", ""}}.pack()
+	large, _ := properties{{davxml.Name{Space: "urn:x", Local: "a"}, "", strings.Repeat("long ", 1000)}}.pack()
 	f.Add(small)
 	f.Add(large)
 	f.Add([]byte{recordVersion, packedPlain, 255, 255, 255, 255, 15})

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // Clients find books in steps: /.well-known/carddav (RFC 6764) leads to a share; there current-user-principal (RFC 5397)
@@ -108,7 +108,7 @@ func (c *call) folded(path string) string {
 	if c.t.probed && !c.t.fold {
 		return path
 	}
-	return book.Fold(path)
+	return vobject.Fold(path)
 }
 
 // collection is the path of a name, with a slash at its end.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // No name leads out of the share, or to what the share keeps for itself.
@@ -111,8 +111,8 @@ func TestHostileBodies(t *testing.T) {
 		"entities":            {`<!DOCTYPE x [<!ENTITY a "b">]><propfind xmlns="DAV:"><prop><a/></prop></propfind>`, 400},
 		"an entity":           {`<propfind xmlns="DAV:"><prop>&a;</prop></propfind>`, 400},
 		"too deep":            {`<propfind xmlns="DAV:"><prop>` + nested + `</prop></propfind>`, 400},
-		"too long":            {strings.Repeat(" ", mostXML+1), 413},
-		"too many elements":   {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", mostElements) + `</prop></propfind>`, 400},
+		"too long":            {strings.Repeat(" ", davxml.MaxBytes+1), 413},
+		"too many elements":   {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", davxml.MaxElements) + `</prop></propfind>`, 400},
 		"too many names":      {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", mostNames+1) + `</prop></propfind>`, 400},
 		"an unknown prefix":   {`<D:propfind/>`, 400},
 		"an empty prefix":     {`<D:propfind xmlns:D="DAV:" xmlns:e=""/>`, 400},
@@ -124,7 +124,7 @@ func TestHostileBodies(t *testing.T) {
 		"another body":        {`<propertyupdate xmlns="DAV:"/>`, 400},
 		"an encoding":         {`<?xml version="1.0" encoding="utf-7"?><propfind xmlns="DAV:"><allprop/></propfind>`, 400},
 		"long namespaces":     {`<propfind xmlns="DAV:" xmlns:a="` + strings.Repeat("\n", 10_000) + `"><prop>` + strings.Repeat("<a:a/>", mostNames) + `</prop></propfind>`, 400},
-		"many prefixes":       {`<propfind xmlns="DAV:"` + declarations(mostScope) + `><allprop/></propfind>`, 400},
+		"many prefixes":       {`<propfind xmlns="DAV:"` + declarations(davxml.MaxBindings) + `><allprop/></propfind>`, 400},
 		"a prefix for each":   {`<propfind xmlns="DAV:"><prop>` + strings.Repeat(`<a:a xmlns:a="x"/>`, mostNames) + `</prop></propfind>`, 207},
 		"colons":              {`<propfind xmlns="DAV:"><prop><a:b:c xmlns:a="x"/></prop></propfind>`, 400},
 		"a byte order mark":   {"\ufeff" + `<propfind xmlns="DAV:"><allprop/></propfind>`, 207},
@@ -263,17 +263,5 @@ func TestDeniedInAnySpelling(t *testing.T) {
 				t.Errorf("%q is denied: %v, want %v; case is ignored: %v", tt.name, got, want, tree.fold)
 			}
 		}
-	}
-}
-
-func TestManyLocks(t *testing.T) {
-	locks := NewLocal("")
-	for i := range davlock.MostOfPrincipal {
-		if _, err := locks.Create(t.Context(), Lock{Token: fmt.Sprint(i), Path: fmt.Sprintf("/s/%d", i), TTL: 1e12}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if _, err := locks.Create(t.Context(), Lock{Token: "more", Path: "/s/more", TTL: 1e12}); err != ErrTooManyLocks {
-		t.Errorf("one lock too many: %v", err)
 	}
 }

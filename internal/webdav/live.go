@@ -11,12 +11,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // liveProperty is a property that the server computes. add appends its content, which is XML, and says whether
 // the resource has it.
 type liveProperty struct {
-	name  xmlName
+	name  davxml.Name
 	quiet bool // told only when it is asked for by name (RFC 4331, 2)
 	add   func(b []byte, e *entry) (content []byte, has bool)
 
@@ -39,7 +42,7 @@ func (scope Scope) has(collection bool) bool {
 // prepareLive fills in what properties there are: those of RFC 4918, 15, RFC 4331 and RFC 5397, and those of the
 // configuration.
 func (s *Server) prepareLive() {
-	s.live = map[xmlName]*liveProperty{}
+	s.live = map[davxml.Name]*liveProperty{}
 	for _, c := range s.cfg.Constants {
 		s.addLive(constantProperty(c))
 	}
@@ -60,15 +63,15 @@ func (s *Server) addLive(p *liveProperty) {
 		}
 		return
 	}
-	p.opening = string(append(appendOpen(nil, p.name), '>'))
-	p.closing = string(appendClose(nil, p.name))
+	p.opening = string(append(davxml.AppendOpen(nil, p.name), '>'))
+	p.closing = string(davxml.AppendClose(nil, p.name))
 	s.live[p.name] = p
 	s.all = append(s.all, p)
 }
 
 func (s *Server) davProperties() []*liveProperty {
 	dav := func(local string, add func([]byte, *entry) ([]byte, bool)) *liveProperty {
-		return &liveProperty{name: xmlName{davSpace, local}, add: add}
+		return &liveProperty{name: davxml.Name{Space: davxml.Namespace, Local: local}, add: add}
 	}
 	quiet := func(p *liveProperty) *liveProperty {
 		p.quiet = true
@@ -87,7 +90,7 @@ func (s *Server) davProperties() []*liveProperty {
 		}),
 		dav("getcontenttype", func(b []byte, e *entry) ([]byte, bool) {
 			kind := e.media(e.name)
-			return appendText(b, kind), kind != "" && !e.collection()
+			return davxml.AppendText(b, kind), kind != "" && !e.collection()
 		}),
 		dav("supportedlock", supportedLock),
 		dav("lockdiscovery", lockDiscovery),
@@ -106,11 +109,11 @@ func (s *Server) resourceType(b []byte, e *entry) ([]byte, bool) {
 	}
 	for _, t := range s.cfg.Types {
 		if t.Scope.has(e.collection()) {
-			b = append(appendOpen(b, xmlName{t.Space, t.Name}), "/>"...)
+			b = append(davxml.AppendOpen(b, davxml.Name{Space: t.Space, Local: t.Name}), "/>"...)
 		}
 	}
 	if kind := e.book(); kind != nil {
-		b = append(appendOpen(b, kind.element), "/>"...)
+		b = append(davxml.AppendOpen(b, kind.element), "/>"...)
 	}
 	if s.cfg.PrincipalBase != "" && e.isPrincipal(e.name) {
 		b = append(b, "<D:principal/>"...)
@@ -131,7 +134,7 @@ func displayName(b []byte, e *entry) ([]byte, bool) {
 	if e.name == root {
 		base = e.m.prefix[strings.LastIndexByte(e.m.prefix, '/')+1:]
 	}
-	return appendText(b, base), true
+	return davxml.AppendText(b, base), true
 }
 
 // creationDate is the oldest time that a file has. Not all file systems keep the one of its birth.
@@ -163,7 +166,7 @@ func lockDiscovery(b []byte, e *entry) ([]byte, bool) {
 }
 
 // appendLock tells of a lock. Others than its owner do not learn its token: it would let them write.
-func appendLock(b []byte, l Lock, owns bool) []byte {
+func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 	scope, depth := "exclusive", "0"
 	if l.Shared {
 		scope = "shared"
@@ -181,11 +184,11 @@ func appendLock(b []byte, l Lock, owns bool) []byte {
 	b = append(b, "</D:timeout>"...)
 	if owns {
 		b = append(b, "<D:locktoken><D:href>"...)
-		b = appendText(b, l.Token)
+		b = davxml.AppendText(b, l.Token)
 		b = append(b, "</D:href></D:locktoken>"...)
 	}
 	b = append(b, "<D:lockroot><D:href>"...)
-	b = appendText(b, l.Href)
+	b = davxml.AppendText(b, l.Href)
 	return append(b, "</D:href></D:lockroot></D:activelock>"...)
 }
 
@@ -245,16 +248,16 @@ func constantProperty(c Constant) *liveProperty {
 	var content []byte
 	switch c.Kind {
 	case constantHref:
-		content = append(appendText([]byte("<D:href>"), c.Value), "</D:href>"...)
+		content = append(davxml.AppendText([]byte("<D:href>"), c.Value), "</D:href>"...)
 	case constantComp:
 		for name := range strings.SplitSeq(c.Value, ",") {
-			comp := xmlName{c.Space, "comp"}
-			content = append(appendAttribute(appendOpen(content, comp), "name", strings.TrimSpace(name)), "/>"...)
+			comp := davxml.Name{Space: c.Space, Local: "comp"}
+			content = append(davxml.AppendAttr(davxml.AppendOpen(content, comp), "name", strings.TrimSpace(name)), "/>"...)
 		}
 	default:
-		content = appendText(nil, c.Value)
+		content = davxml.AppendText(nil, c.Value)
 	}
-	return &liveProperty{name: xmlName{c.Space, c.Name}, add: func(b []byte, e *entry) ([]byte, bool) {
+	return &liveProperty{name: davxml.Name{Space: c.Space, Local: c.Name}, add: func(b []byte, e *entry) ([]byte, bool) {
 		return append(b, content...), c.Scope.has(e.collection())
 	}}
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // mostOwner is how many bytes of XML the owner of a lock may have.
@@ -33,7 +35,7 @@ func (c *call) serveLock() error {
 	defer release()
 	l.Href = c.m.href(c.name, c.isCollection())
 	l, err = c.s.deps.Locks.Create(c.r.Context(), l)
-	var conflict *Conflict
+	var conflict *lock.Conflict
 	if errors.As(err, &conflict) {
 		return c.conflicting(conflict.With)
 	}
@@ -55,9 +57,9 @@ func (c *call) serveLock() error {
 }
 
 // lockWanted reads the request. Without a body it is one to refresh.
-func (c *call) lockWanted() (l Lock, refresh bool, err error) {
-	l = Lock{Path: c.key(c.name), Deep: true, Principal: c.user, TTL: c.lockTime()}
-	body, err := readXML(c.r.Body)
+func (c *call) lockWanted() (l lock.Lock, refresh bool, err error) {
+	l = lock.Lock{Path: c.key(c.name), Deep: true, Principal: c.user, TTL: c.lockTime()}
+	body, err := davxml.Parse(c.r.Body)
 	if err != nil {
 		return l, false, badXML(err)
 	}
@@ -71,13 +73,13 @@ func (c *call) lockWanted() (l Lock, refresh bool, err error) {
 	default:
 		return l, false, failText(http.StatusBadRequest, "LOCK has Depth 0 or infinity")
 	}
-	scope, kind := body.child("lockscope"), body.child("locktype")
-	if !body.is("lockinfo") || scope == nil || kind == nil || kind.child("write") == nil || (scope.child("shared") == nil) == (scope.child("exclusive") == nil) {
+	scope, kind := body.Child("lockscope"), body.Child("locktype")
+	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil || (scope.Child("shared") == nil) == (scope.Child("exclusive") == nil) {
 		return l, false, failText(http.StatusBadRequest, "the body of LOCK is a lockinfo with lockscope and locktype; locks are exclusive or shared, and for writing")
 	}
-	l.Shared = scope.child("shared") != nil
-	if owner := body.child("owner"); owner != nil {
-		l.Owner = owner.inner()
+	l.Shared = scope.Child("shared") != nil
+	if owner := body.Child("owner"); owner != nil {
+		l.Owner = owner.InnerXML()
 	}
 	if len(l.Owner) > mostOwner {
 		return l, false, failText(http.StatusRequestEntityTooLarge, "the owner of a lock is told in 4 KiB")
@@ -118,7 +120,7 @@ func (c *call) prepareLock(deep bool) (release func(), created bool, err error) 
 		if err != nil {
 			return nil, false, err
 		}
-		targets := []Target{{c.key(c.name), deep, NeedNothing}}
+		targets := []lock.Target{{Path: c.key(c.name), Deep: deep, Need: lock.NeedNothing}}
 		if info == nil {
 			targets = append(targets, c.members(c.name))
 			if err := c.parentIsThere(c.name); err != nil {
@@ -171,7 +173,7 @@ func (c *call) emptyFile() error {
 
 // conflicting tells of the locks in the way: in one status where they cover the resource, else member by member
 // (RFC 4918, 9.10.9).
-func (c *call) conflicting(with []Lock) error {
+func (c *call) conflicting(with []lock.Lock) error {
 	own := c.key(c.name)
 	var hrefs []string
 	covered := false
@@ -182,7 +184,7 @@ func (c *call) conflicting(with []Lock) error {
 	if covered {
 		return failCondition(http.StatusLocked, "no-conflicting-lock", hrefs...)
 	}
-	b := append([]byte(xmlHead), `<D:multistatus xmlns:D="DAV:">`...)
+	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:">`...)
 	for _, href := range hrefs {
 		b = appendResponse(b, href, http.StatusLocked)
 	}
@@ -193,7 +195,7 @@ func (c *call) conflicting(with []Lock) error {
 
 func appendResponse(b []byte, href string, status int) []byte {
 	b = append(b, "<D:response><D:href>"...)
-	b = appendText(b, href)
+	b = davxml.AppendText(b, href)
 	return append(b, "</D:href><D:status>"+statusLine(status)+"</D:status></D:response>"...)
 }
 
@@ -222,8 +224,8 @@ func (c *call) refresh(ttl time.Duration) error {
 }
 
 // granted answers with the lock.
-func (c *call) granted(status int, l Lock) {
-	b := append([]byte(xmlHead), `<D:prop xmlns:D="DAV:"><D:lockdiscovery>`...)
+func (c *call) granted(status int, l lock.Lock) {
+	b := append([]byte(davxml.Header), `<D:prop xmlns:D="DAV:"><D:lockdiscovery>`...)
 	b = appendLock(b, l, true)
 	c.send(status, kindXML, append(b, "</D:lockdiscovery></D:prop>"...))
 }
@@ -254,9 +256,9 @@ func (c *call) serveUnlock() error {
 // lockRefused is the answer to a token that is none, or another user's.
 func (c *call) lockRefused(err error, status int) error {
 	switch {
-	case errors.Is(err, ErrNoLock):
+	case errors.Is(err, lock.ErrNoLock):
 		return failCondition(status, "lock-token-matches-request-uri")
-	case errors.Is(err, ErrNotYours):
+	case errors.Is(err, lock.ErrNotYours):
 		return fail(http.StatusForbidden)
 	}
 	return err

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/net/webdav"
+
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // lockSystem is the locks of a share for the Handler of golang.org/x/net/webdav, of whose requests it knows nothing.
@@ -29,7 +31,7 @@ func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
 }
 
 // claim waits for others as a request does. Such a Handler gives no context.
-func (s lockSystem) claim(c Claim) (release func(), blocked []Lock, err error) {
+func (s lockSystem) claim(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	return s.s.deps.Locks.Hold(ctx, c)
@@ -37,7 +39,7 @@ func (s lockSystem) claim(c Claim) (release func(), blocked []Lock, err error) {
 
 // Confirm implements webdav.LockSystem: each name must be covered by a lock of the conditions.
 func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webdav.Condition) (release func(), err error) {
-	var c Claim
+	var c lock.Claim
 	for _, condition := range conditions {
 		if !condition.Not && condition.Token != "" {
 			c.Tokens = append(c.Tokens, condition.Token)
@@ -51,7 +53,7 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		if err != nil {
 			return nil, err
 		}
-		c.Targets = append(c.Targets, Target{s.key(own), false, NeedWrite})
+		c.Targets = append(c.Targets, lock.Target{Path: s.key(own), Deep: false, Need: lock.NeedWrite})
 	}
 	release, blocked, err := s.claim(c)
 	if err != nil {
@@ -61,7 +63,7 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		return nil, webdav.ErrConfirmationFailed
 	}
 	for _, t := range c.Targets {
-		if !slices.ContainsFunc(s.s.deps.Locks.List(t.Path, false), func(l Lock) bool { return slices.Contains(c.Tokens, l.Token) }) {
+		if !slices.ContainsFunc(s.s.deps.Locks.List(t.Path, false), func(l lock.Lock) bool { return slices.Contains(c.Tokens, l.Token) }) {
 			release()
 			return nil, webdav.ErrConfirmationFailed
 		}
@@ -75,14 +77,14 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	if err != nil {
 		return "", err
 	}
-	l := Lock{Token: newToken(), Path: s.key(name), Href: s.m.href(name, false), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lasting(d.Duration)}
-	release, _, err := s.claim(Claim{Targets: []Target{{l.Path, l.Deep, NeedNothing}}})
+	l := lock.Lock{Token: newToken(), Path: s.key(name), Href: s.m.href(name, false), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lasting(d.Duration)}
+	release, _, err := s.claim(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Need: lock.NeedNothing}}})
 	if err != nil {
 		return "", err
 	}
 	defer release()
 	_, err = s.s.deps.Locks.Create(context.Background(), l)
-	var conflict *Conflict
+	var conflict *lock.Conflict
 	if errors.As(err, &conflict) {
 		return "", webdav.ErrLocked
 	}
@@ -98,12 +100,12 @@ func lasting(d time.Duration) time.Duration {
 }
 
 // find finds the lock of a token, wherever it is.
-func (s lockSystem) find(token string) (l Lock, err error) {
+func (s lockSystem) find(token string) (l lock.Lock, err error) {
 	if err := s.s.deps.Locks.Sync(context.Background()); err != nil {
 		return l, err
 	}
 	all := s.s.deps.Locks.List(s.key(root), true)
-	i := slices.IndexFunc(all, func(l Lock) bool { return l.Token == token })
+	i := slices.IndexFunc(all, func(l lock.Lock) bool { return l.Token == token })
 	if i < 0 {
 		return l, webdav.ErrNoSuchLock
 	}
@@ -132,9 +134,9 @@ func (s lockSystem) Unlock(_ time.Time, token string) error {
 // theirs is an error in the words of golang.org/x/net/webdav.
 func theirs(err error) error {
 	switch {
-	case errors.Is(err, ErrNoLock):
+	case errors.Is(err, lock.ErrNoLock):
 		return webdav.ErrNoSuchLock
-	case errors.Is(err, ErrNotYours):
+	case errors.Is(err, lock.ErrNotYours):
 		return webdav.ErrForbidden
 	}
 	return err

@@ -3,49 +3,51 @@ package webdav
 import (
 	"net/http"
 	"slices"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // newCollection reads what the body of a MKCOL wants the collection to be like (RFC 5689): the properties of its
 // record. Without a body there are none.
 func (c *call) newCollection() (p properties, err error) {
-	body, err := readXML(c.r.Body)
+	body, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
 		return nil, &failure{status: http.StatusUnsupportedMediaType, text: "a collection is made without a body, or with a mkcol", err: err}
 	case body == nil:
 		return nil, nil
-	case !body.is("mkcol"):
+	case !body.Is("mkcol"):
 		return nil, failText(http.StatusUnsupportedMediaType, "the body of MKCOL is a mkcol")
 	}
 	return c.initial(body, nil)
 }
 
 // initial reads the properties that a new collection is to have.
-func (c *call) initial(body *element, kind *bookKind) (p properties, err error) {
-	for _, set := range body.elements() {
-		if !set.is("set") {
+func (c *call) initial(body *davxml.Element, kind *bookKind) (p properties, err error) {
+	for _, set := range body.Children() {
+		if !set.Is("set") {
 			continue
 		}
-		for _, prop := range set.elements() {
-			if !prop.is("prop") {
+		for _, prop := range set.Children() {
+			if !prop.Is("prop") {
 				continue
 			}
-			for _, e := range prop.elements() {
+			for _, e := range prop.Children() {
 				switch {
-				case e.name == nameType:
+				case e.Name == nameType:
 					if kind, err = kindOf(e); err != nil {
 						return nil, err
 					}
-				case c.s.live[e.name] != nil && e.name != nameDisplay && !slices.Contains(setOnce, e.name):
+				case c.s.live[e.Name] != nil && e.Name != nameDisplay && !slices.Contains(setOnce, e.Name):
 					return nil, failCondition(http.StatusForbidden, "cannot-modify-protected-property")
 				default:
-					p = p.set(property{name: e.name, lang: e.lang, value: e.inner()})
+					p = p.set(property{name: e.Name, lang: e.Lang, value: e.InnerXML()})
 				}
 			}
 		}
 	}
 	if kind != nil {
-		p = p.set(property{name: nameType, value: kind.element.local})
+		p = p.set(property{name: nameType, value: kind.element.Local})
 	}
 	if len(p) > mostNames {
 		return nil, failText(http.StatusBadRequest, "a collection has a thousand properties at most")
@@ -57,16 +59,16 @@ func (c *call) initial(body *element, kind *bookKind) (p properties, err error) 
 }
 
 // setOnce are properties that a client can say when it makes a book, and not change later.
-var setOnce = []xmlName{nameComponents}
+var setOnce = []davxml.Name{nameComponents}
 
 // kindOf reads a resourcetype: a collection, or one that is a book.
-func kindOf(e *element) (kind *bookKind, err error) {
+func kindOf(e *davxml.Element) (kind *bookKind, err error) {
 	refused := failCondition(http.StatusForbidden, "valid-resourcetype")
 	collection := false
-	for _, t := range e.elements() {
-		i := slices.IndexFunc(bookKinds, func(k *bookKind) bool { return k.element == t.name })
+	for _, t := range e.Children() {
+		i := slices.IndexFunc(bookKinds, func(k *bookKind) bool { return k.element == t.Name })
 		switch {
-		case t.is("collection"):
+		case t.Is("collection"):
 			collection = true
 		case i < 0 || kind != nil:
 			return nil, refused

@@ -1,15 +1,12 @@
 package webdav
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
 // model is a tree in memory: what a share must be after the same requests. Names are without a slash at their
@@ -186,71 +183,4 @@ func (m model) compare(rt *rapid.T, s *share) {
 			rt.Fatalf("left over: %s", left)
 		}
 	}
-}
-
-// The table of locks does what a naive one does.
-func TestRandomLocks(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) {
-		locks, naive := NewLocal(""), map[string]Lock{}
-		path := rapid.SampledFrom([]string{"/s", "/s/a", "/s/a/b", "/s/ab", "/s/a/b/c", "/t"})
-		covers := func(l Lock, p string) bool { return l.Path == p || l.Deep && davlock.IsBelow(l.Path, p) }
-		for i := range rapid.IntRange(1, 30).Draw(rt, "requests") {
-			p := path.Draw(rt, "path")
-			switch rapid.IntRange(0, 3).Draw(rt, "kind") {
-			case 0, 1:
-				l := Lock{Token: fmt.Sprint(i), Path: p, Deep: rapid.Bool().Draw(rt, "deep"), Shared: rapid.Bool().Draw(rt, "shared"), TTL: 1e15}
-				free := true
-				for _, o := range naive {
-					if (covers(o, p) || l.Deep && davlock.IsBelow(p, o.Path)) && !(o.Shared && l.Shared) {
-						free = false
-					}
-				}
-				granted, err := locks.Create(rt.Context(), l)
-				if (err == nil) != free {
-					rt.Fatalf("Create(%+v): %v with %v", l, err, naive)
-				}
-				if free {
-					naive[l.Token] = granted
-				}
-			case 2:
-				self := rapid.Bool().Draw(rt, "self")
-				if err := locks.Drop(rt.Context(), p, self); err != nil {
-					rt.Fatal(err)
-				}
-				maps.DeleteFunc(naive, func(_ string, l Lock) bool { return davlock.IsBelow(p, l.Path) || self && l.Path == p })
-			case 3:
-				deep, token := rapid.Bool().Draw(rt, "deep"), fmt.Sprint(rapid.IntRange(0, 30).Draw(rt, "token"))
-				want := naiveBlocked(naive, p, deep, token, covers)
-				release, blocked, err := locks.Hold(rt.Context(), Claim{Tokens: []string{token}, Targets: []Target{{p, deep, NeedWrite}}})
-				if err != nil || len(blocked) != want {
-					rt.Fatalf("Hold(%s, %v, %s): %v, %v, want %d of %v", p, deep, token, blocked, err, want, naive)
-				}
-				if release != nil {
-					release()
-				}
-			}
-		}
-	})
-}
-
-func naiveBlocked(naive map[string]Lock, p string, deep bool, token string, covers func(Lock, string) bool) int {
-	blocked := map[string]bool{}
-	look := func(at string) {
-		known, ok := naive[token]
-		if ok && covers(known, at) {
-			return
-		}
-		for _, l := range naive {
-			if covers(l, at) {
-				blocked[l.Token] = true
-			}
-		}
-	}
-	look(p)
-	for _, l := range naive {
-		if deep && davlock.IsBelow(p, l.Path) {
-			look(l.Path)
-		}
-	}
-	return len(blocked)
 }

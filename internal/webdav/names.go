@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // Names that a share keeps for itself, in every directory. No client sees or touches them.
@@ -65,7 +65,7 @@ func encodedTrap(raw string) bool {
 
 // kept says whether the last segment of a name is the share's own.
 func kept(base string) bool {
-	base = book.Visible(base)
+	base = vobject.Visible(base)
 	return len(base) >= len(reserved) && strings.EqualFold(base[:len(reserved)], reserved)
 }
 
@@ -74,7 +74,7 @@ func kept(base string) bool {
 func (c *call) denied(segment string) bool {
 	s, spelt := c.s, func(text string) string { return text }
 	if c.t.fold {
-		spelt = book.Fold
+		spelt = vobject.Fold
 	}
 	segment = spelt(segment)
 	return kept(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||

@@ -7,11 +7,13 @@ import (
 	"errors"
 	"io"
 	"slices"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // property is a dead property: its name, language, and the XML in it, which means the same wherever it is put.
 type property struct {
-	name  xmlName
+	name  davxml.Name
 	lang  string
 	value string
 }
@@ -19,7 +21,7 @@ type property struct {
 // properties are the dead properties of one resource, in the order in which they were first set.
 type properties []property
 
-func (p properties) find(name xmlName) *property {
+func (p properties) find(name davxml.Name) *property {
 	for i := range p {
 		if p[i].name == name {
 			return &p[i]
@@ -39,7 +41,7 @@ func (p properties) set(one property) properties {
 }
 
 // without gives a copy that lacks the property.
-func (p properties) without(name xmlName) properties {
+func (p properties) without(name davxml.Name) properties {
 	return slices.DeleteFunc(slices.Clone(p), func(o property) bool { return o.name == name })
 }
 
@@ -67,7 +69,7 @@ var errTooLarge = errors.New("the properties of the resource are too large")
 func (p properties) pack() ([]byte, error) {
 	b := binary.AppendUvarint([]byte{recordVersion, packedPlain}, uint64(len(p)))
 	for _, one := range p {
-		for _, text := range []string{one.name.space, one.name.local, one.lang, one.value} {
+		for _, text := range []string{one.name.Space, one.name.Local, one.lang, one.value} {
 			b = binary.AppendUvarint(b, uint64(len(text)))
 			b = append(b, text...)
 		}
@@ -117,7 +119,7 @@ func unpack(b []byte) (properties, error) {
 	var p properties
 	for range count {
 		var one property
-		for _, text := range []*string{&one.name.space, &one.name.local, &one.lang, &one.value} {
+		for _, text := range []*string{&one.name.Space, &one.name.Local, &one.lang, &one.value} {
 			size, n := binary.Uvarint(body)
 			if n <= 0 || size > uint64(len(body)-n) {
 				return nil, errPacked

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"slices"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // mostNames is how many properties one request may name.
@@ -16,7 +18,7 @@ const mostNames = 1000
 type wanted struct {
 	all       bool // allprop; names are what is included
 	namesOnly bool // propname
-	names     []xmlName
+	names     []davxml.Name
 	object    object // of a report
 }
 
@@ -56,33 +58,33 @@ func (c *call) servePropfind() error {
 }
 
 func (c *call) wanted() (wanted, error) {
-	root, err := readXML(c.r.Body)
+	root, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
 		return wanted{}, badXML(err)
 	case root == nil:
 		return wanted{all: true}, nil
-	case !root.is("propfind"):
+	case !root.Is("propfind"):
 		return wanted{}, failText(http.StatusBadRequest, "the body of PROPFIND is a propfind")
 	}
 	var w wanted
 	kinds := 0
-	for _, e := range root.elements() {
+	for _, e := range root.Children() {
 		switch {
-		case e.is("allprop"):
+		case e.Is("allprop"):
 			w.all = true
-		case e.is("propname"):
+		case e.Is("propname"):
 			w.namesOnly = true
-		case e.is("prop"):
-		case e.is("include"):
+		case e.Is("prop"):
+		case e.Is("include"):
 			kinds--
 		default:
 			continue
 		}
 		kinds++
-		if e.is("prop") || e.is("include") {
-			for _, p := range e.elements() {
-				w.names = append(w.names, p.name)
+		if e.Is("prop") || e.Is("include") {
+			for _, p := range e.Children() {
+				w.names = append(w.names, p.Name)
 			}
 		}
 	}
@@ -95,7 +97,7 @@ func (c *call) wanted() (wanted, error) {
 // badXML is the answer to a body that cannot be read.
 func badXML(err error) error {
 	var long *http.MaxBytesError
-	if errors.Is(err, errLongXML) || errors.As(err, &long) {
+	if errors.Is(err, davxml.ErrTooLarge) || errors.As(err, &long) {
 		return err
 	}
 	return &failure{status: http.StatusBadRequest, text: err.Error(), err: err}
@@ -110,7 +112,7 @@ type teller struct {
 	begun   bool
 	told    int // resources
 	entry   entry
-	missing []xmlName
+	missing []davxml.Name
 
 	room *room // that quota told last
 }
@@ -118,7 +120,7 @@ type teller struct {
 func newTeller(c *call, what wanted) *teller {
 	what.names = once(what.names)
 	t := &teller{call: c, what: what, buf: make([]byte, 0, 4<<10)}
-	t.buf = append(t.buf, xmlHead+`<D:multistatus xmlns:D="DAV:">`...)
+	t.buf = append(t.buf, davxml.Header+`<D:multistatus xmlns:D="DAV:">`...)
 	t.dead = what.all || what.namesOnly
 	for _, name := range what.names {
 		// these are live, and what a client has said of them counts
@@ -128,16 +130,16 @@ func newTeller(c *call, what wanted) *teller {
 }
 
 // once leaves out names that were there before.
-func once(names []xmlName) []xmlName {
-	seen := map[xmlName]bool{}
-	return slices.DeleteFunc(names, func(name xmlName) bool {
+func once(names []davxml.Name) []davxml.Name {
+	seen := map[davxml.Name]bool{}
+	return slices.DeleteFunc(names, func(name davxml.Name) bool {
 		again := seen[name]
 		seen[name] = true
 		return again
 	})
 }
 
-var nameDisplay = xmlName{davSpace, "displayname"}
+var nameDisplay = davxml.Name{Space: davxml.Namespace, Local: "displayname"}
 
 const flushAt = 32 << 10
 
@@ -238,7 +240,7 @@ func (t *teller) tell(name string, info fs.FileInfo) error {
 	if len(t.missing) > 0 {
 		b = append(b, "<D:propstat><D:prop>"...)
 		for _, name := range t.missing {
-			b = append(appendOpen(b, name), "/>"...)
+			b = append(davxml.AppendOpen(b, name), "/>"...)
 		}
 		b = append(b, "</D:prop><D:status>HTTP/1.1 404 Not Found</D:status></D:propstat>"...)
 	}
@@ -250,13 +252,13 @@ func (t *teller) tell(name string, info fs.FileInfo) error {
 }
 
 // skips says whether a dead property is one that nobody sees.
-func (s *Server) skips(name xmlName) bool {
+func (s *Server) skips(name davxml.Name) bool {
 	if name == nameType || len(s.cfg.SkipProps) == 0 {
 		return name == nameType
 	}
-	full := name.local
-	if name.space != "" {
-		full = name.space + "|" + name.local
+	full := name.Local
+	if name.Space != "" {
+		full = name.Space + "|" + name.Local
 	}
 	return slices.Contains(s.cfg.SkipProps, full)
 }
@@ -265,11 +267,11 @@ func (t *teller) nameAll(b []byte, e *entry, dead properties) []byte {
 	for _, live := range t.s.all {
 		mark := len(b)
 		if content, has := live.add(b, e); has && dead.find(live.name) == nil {
-			b = append(appendOpen(content[:mark], live.name), "/>"...)
+			b = append(davxml.AppendOpen(content[:mark], live.name), "/>"...)
 		}
 	}
 	for _, p := range dead {
-		b = append(appendOpen(b, p.name), "/>"...)
+		b = append(davxml.AppendOpen(b, p.name), "/>"...)
 	}
 	return b
 }
@@ -283,7 +285,7 @@ func (t *teller) addAll(b []byte, e *entry, dead properties) []byte {
 	for _, p := range dead {
 		b = appendDead(b, p)
 	}
-	var rest []xmlName
+	var rest []davxml.Name
 	for _, name := range t.what.names {
 		if live := t.s.live[name]; dead.find(name) == nil && (live == nil || live.quiet) {
 			rest = append(rest, name)
@@ -292,7 +294,7 @@ func (t *teller) addAll(b []byte, e *entry, dead properties) []byte {
 	return t.addNamed(b, e, rest, dead)
 }
 
-func (t *teller) addNamed(b []byte, e *entry, names []xmlName, dead properties) []byte {
+func (t *teller) addNamed(b []byte, e *entry, names []davxml.Name, dead properties) []byte {
 	for _, name := range names {
 		if p := dead.find(name); p != nil {
 			b = appendDead(b, *p)
@@ -321,15 +323,15 @@ func (p *liveProperty) append(b []byte, e *entry) ([]byte, bool) {
 }
 
 func appendDead(b []byte, p property) []byte {
-	b = appendOpen(b, p.name)
+	b = davxml.AppendOpen(b, p.name)
 	if p.lang != "" {
-		b = appendAttribute(b, "xml:lang", p.lang)
+		b = davxml.AppendAttr(b, "xml:lang", p.lang)
 	}
 	if p.value == "" {
 		return append(b, "/>"...)
 	}
 	b = append(append(b, '>'), p.value...)
-	return appendClose(b, p.name)
+	return davxml.AppendClose(b, p.name)
 }
 
 // statusLine is how a multistatus spells a status.

@@ -3,6 +3,8 @@ package webdav
 import (
 	"net/http"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // patch is one step of a PROPPATCH.
@@ -40,7 +42,7 @@ func (c *call) serveProppatch() error {
 			continue
 		}
 		p = p.set(one.property)
-		if one.name == (xmlName{microsoftSpace, "Win32LastModifiedTime"}) {
+		if one.name == (davxml.Name{Space: microsoftSpace, Local: "Win32LastModifiedTime"}) {
 			if at, err := http.ParseTime(one.value); err == nil {
 				modified, timed = at, true
 			}
@@ -63,25 +65,25 @@ func (c *call) serveProppatch() error {
 const microsoftSpace = "urn:schemas-microsoft-com:"
 
 func (c *call) patches() (patches []patch, err error) {
-	root, err := readXML(c.r.Body)
+	root, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
 		return nil, badXML(err)
-	case root == nil || !root.is("propertyupdate"):
+	case root == nil || !root.Is("propertyupdate"):
 		return nil, failText(http.StatusBadRequest, "the body of PROPPATCH is a propertyupdate")
 	}
-	for _, step := range root.elements() {
-		if !step.is("set") && !step.is("remove") {
+	for _, step := range root.Children() {
+		if !step.Is("set") && !step.Is("remove") {
 			continue
 		}
-		for _, prop := range step.elements() {
-			if !prop.is("prop") {
+		for _, prop := range step.Children() {
+			if !prop.Is("prop") {
 				continue
 			}
-			for _, e := range prop.elements() {
-				p := patch{remove: step.is("remove"), property: property{name: e.name}}
+			for _, e := range prop.Children() {
+				p := patch{remove: step.Is("remove"), property: property{name: e.Name}}
 				if !p.remove {
-					p.lang, p.value = e.lang, e.inner()
+					p.lang, p.value = e.Lang, e.InnerXML()
 				}
 				patches = append(patches, p)
 			}
@@ -94,8 +96,8 @@ func (c *call) patches() (patches []patch, err error) {
 }
 
 // refused are the properties that cannot be changed: the server computes them.
-func (c *call) refused(patches []patch) map[xmlName]bool {
-	refused := map[xmlName]bool{}
+func (c *call) refused(patches []patch) map[davxml.Name]bool {
+	refused := map[davxml.Name]bool{}
 	for _, p := range patches {
 		if c.s.live[p.name] != nil && p.name != nameDisplay || c.dead.how == propsOff {
 			refused[p.name] = true
@@ -105,15 +107,15 @@ func (c *call) refused(patches []patch) map[xmlName]bool {
 }
 
 // patched answers: for each property what became of it.
-func (c *call) patched(collection bool, patches []patch, refused map[xmlName]bool) {
+func (c *call) patched(collection bool, patches []patch, refused map[davxml.Name]bool) {
 	done := http.StatusOK
 	if len(refused) > 0 {
 		done = http.StatusFailedDependency
 	}
-	b := append([]byte(xmlHead), `<D:multistatus xmlns:D="DAV:"><D:response><D:href>`...)
+	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:"><D:response><D:href>`...)
 	b = c.m.appendHref(b, c.name, collection)
 	b = append(b, "</D:href>"...)
-	told := map[xmlName]bool{}
+	told := map[davxml.Name]bool{}
 	for _, refusal := range []bool{true, false} {
 		status, why := done, ""
 		if refusal {
@@ -123,7 +125,7 @@ func (c *call) patched(collection bool, patches []patch, refused map[xmlName]boo
 		for _, p := range patches {
 			if refused[p.name] == refusal && !told[p.name] {
 				told[p.name] = true
-				names = append(appendOpen(names, p.name), "/>"...)
+				names = append(davxml.AppendOpen(names, p.name), "/>"...)
 			}
 		}
 		if names == nil {

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // servePut stores a file. The body becomes a file of its own first, without holding anything; when it is complete,
@@ -141,13 +143,13 @@ func (c *call) parentIsThere(name string) error {
 }
 
 // heldPut holds the name, the membership of the collection around if a file is new in it, and more.
-func (c *call) heldPut(more ...Target) (release func(), old fs.FileInfo, err error) {
+func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
 	for {
 		before, err := c.look(c.name)
 		if err != nil {
 			return nil, nil, err
 		}
-		targets := append([]Target{c.own(false)}, more...)
+		targets := append([]lock.Target{c.own(false)}, more...)
 		if before == nil {
 			targets = append(targets, c.members(c.name))
 		}

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // Quota is how many bytes the files of a share, or of a user's home, can have (RFC 4331).
@@ -246,7 +248,7 @@ func (c *call) settle(bills []bill, act func() error) (err error) {
 		}
 	}
 	if c.lost.Load() { // while it waited
-		return ErrNoQuorum
+		return lock.ErrNoQuorum
 	}
 	return act()
 }

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"io/fs"
 	"net/http"
-	"slices"
 
-	"github.com/cohortd/cohort/internal/webdav/book"
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
 // serveReport answers the questions about books: which entries fit a filter, these entries, and what was changed.
@@ -18,7 +18,7 @@ func (c *call) serveReport() error {
 	if err := c.ifLists(info); err != nil {
 		return err
 	}
-	body, err := readLongXML(c.r.Body, 4) // vdirsyncer names all entries of a book at once
+	body, err := davxml.ParseLarge(c.r.Body, 4) // vdirsyncer names all entries of a book at once
 	if err != nil {
 		return badXML(err)
 	}
@@ -31,7 +31,7 @@ func (c *call) serveReport() error {
 	}
 	if kind != nil {
 		for _, r := range kind.reports() {
-			if r.name == body.name {
+			if r.name == body.Name {
 				return r.serve(c, kind, body)
 			}
 		}
@@ -41,36 +41,36 @@ func (c *call) serveReport() error {
 
 // report is a question that books of a kind answer.
 type report struct {
-	name  xmlName
-	serve func(*call, *bookKind, *element) error
+	name  davxml.Name
+	serve func(*call, *bookKind, *davxml.Element) error
 }
 
 func (k *bookKind) reports() []report {
 	all := []report{
-		{xmlName{k.element.space, k.element.local + "-query"}, (*call).serveQuery},
-		{xmlName{k.element.space, k.element.local + "-multiget"}, (*call).serveMultiget},
-		{xmlName{davSpace, "sync-collection"}, (*call).serveSync},
+		{davxml.Name{Space: k.element.Space, Local: k.element.Local + "-query"}, (*call).serveQuery},
+		{davxml.Name{Space: k.element.Space, Local: k.element.Local + "-multiget"}, (*call).serveMultiget},
+		{davxml.Name{Space: davxml.Namespace, Local: "sync-collection"}, (*call).serveSync},
 	}
 	if k == calendar {
-		all = append(all, report{xmlName{calendarSpace, "free-busy-query"}, (*call).serveFreeBusy})
+		all = append(all, report{davxml.Name{Space: calendarSpace, Local: "free-busy-query"}, (*call).serveFreeBusy})
 	}
 	return all
 }
 
 // reporter begins the answer to a report, which tells of the properties that its body names.
-func (c *call) reporter(kind *bookKind, body *element) (*teller, error) {
+func (c *call) reporter(kind *bookKind, body *davxml.Element) (*teller, error) {
 	var what wanted
 	what.object.kind = kind
-	for _, e := range body.elements() {
+	for _, e := range body.Children() {
 		switch {
-		case e.is("allprop"):
+		case e.Is("allprop"):
 			what.all = true
-		case e.is("propname"):
+		case e.Is("propname"):
 			what.namesOnly = true
-		case e.is("prop"):
-			for _, p := range e.elements() {
-				what.names = append(what.names, p.name)
-				if p.name == kind.data && !what.object.asked {
+		case e.Is("prop"):
+			for _, p := range e.Children() {
+				what.names = append(what.names, p.Name)
+				if p.Name == kind.data && !what.object.asked {
 					what.object.asked = true
 					what.object.part = selected(p)
 					if err := c.expanded(&what.object, body, p); err != nil {
@@ -90,22 +90,22 @@ func (c *call) reporter(kind *bookKind, body *element) (*teller, error) {
 type object struct {
 	kind  *bookKind
 	asked bool
-	part  map[string]bool // properties that are wanted, and whether with their values; nil: all
-	times *book.Expansion // instances are wanted by themselves; nil: the entry is
+	part  map[string]bool    // properties that are wanted, and whether with their values; nil: all
+	times *vobject.Expansion // instances are wanted by themselves; nil: the entry is
 	text  []byte
 }
 
 // selected reads which part of a vCard a client wants.
-func selected(data *element) map[string]bool {
+func selected(data *davxml.Element) map[string]bool {
 	var part map[string]bool
-	for _, e := range data.elements() {
-		if e.name != (xmlName{cardSpace, "prop"}) {
+	for _, e := range data.Children() {
+		if e.Name != (davxml.Name{Space: cardSpace, Local: "prop"}) {
 			continue
 		}
 		if part == nil {
 			part = map[string]bool{}
 		}
-		part[upper(e.attribute("name"))] = e.attribute("novalue") != "yes"
+		part[upper(e.Attr("name"))] = e.Attr("novalue") != "yes"
 	}
 	return part
 }
@@ -117,12 +117,12 @@ func appendObject(b []byte, e *entry, kind *bookKind) ([]byte, bool) {
 		return b, false
 	}
 	if o.times != nil {
-		return appendText(b, string(o.times.Of(o.text))), true
+		return davxml.AppendText(b, string(o.times.Of(o.text))), true
 	}
 	if o.part != nil {
-		return appendText(b, string(book.Select(o.text, o.part))), true
+		return davxml.AppendText(b, string(vobject.Select(o.text, o.part))), true
 	}
-	return appendText(b, string(o.text)), true
+	return davxml.AppendText(b, string(o.text)), true
 }
 
 // tellEntry tells of an entry, or that it is gone.
@@ -132,7 +132,7 @@ func (t *teller) tellEntry(name string, info fs.FileInfo) error {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
-		if len(text) > book.MostBytes {
+		if len(text) > vobject.MostBytes {
 			text = nil // it was written past the server, and is no entry
 		}
 		t.what.object.text, info = text, now
@@ -144,7 +144,7 @@ func (t *teller) tellEntry(name string, info fs.FileInfo) error {
 }
 
 func (t *teller) tellGone(href string) error {
-	t.buf = appendText(append(t.buf, "<D:response><D:href>"...), href)
+	t.buf = davxml.AppendText(append(t.buf, "<D:response><D:href>"...), href)
 	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 404 Not Found</D:status></D:response>"...)
 	if len(t.buf) >= flushAt {
 		return t.flush()
@@ -159,18 +159,18 @@ func (t *teller) tellMore() {
 }
 
 // serveMultiget tells of the entries that the body names.
-func (c *call) serveMultiget(kind *bookKind, body *element) error {
+func (c *call) serveMultiget(kind *bookKind, body *davxml.Element) error {
 	t, err := c.reporter(kind, body)
 	if err != nil {
 		return err
 	}
-	for _, e := range body.elements() {
-		if !e.is("href") || err != nil {
+	for _, e := range body.Children() {
+		if !e.Is("href") || err != nil {
 			continue
 		}
-		m, name, _, wrong := c.located(e.text())
+		m, name, _, wrong := c.located(e.Text())
 		if wrong != nil || m != c.m || dirOf(name) != c.name || name == root || c.hidden(name) {
-			err = t.tellGone(e.text())
+			err = t.tellGone(e.Text())
 			continue
 		}
 		var info fs.FileInfo
@@ -182,12 +182,12 @@ func (c *call) serveMultiget(kind *bookKind, body *element) error {
 }
 
 // serveQuery tells of the entries that a filter is about.
-func (c *call) serveQuery(kind *bookKind, body *element) error {
+func (c *call) serveQuery(kind *bookKind, body *davxml.Element) error {
 	matches, err := kind.filter(kind, c, body)
 	if err != nil {
 		return err
 	}
-	most, err := limitOf(body, kind.element.space)
+	most, err := limitOf(body, kind.element.Space)
 	if err != nil {
 		return err
 	}
@@ -227,13 +227,4 @@ func (c *call) serveQuery(kind *bookKind, body *element) error {
 		}
 	}
 	return t.end(c.r.Context().Err())
-}
-
-// attribute is the value of an attribute without a namespace.
-func (e *element) attribute(local string) string {
-	i := slices.IndexFunc(e.attrs, func(a xmlAttribute) bool { return a.name == xmlName{"", local} })
-	if i < 0 {
-		return ""
-	}
-	return e.attrs[i].value
 }

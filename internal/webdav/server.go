@@ -19,6 +19,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
 // Server serves the shares of a Config. It is an http.Handler.
@@ -26,7 +29,7 @@ type Server struct {
 	cfg    Config
 	deps   Deps
 	mounts []*mount // the longest prefix first
-	live   map[xmlName]*liveProperty
+	live   map[davxml.Name]*liveProperty
 	all    []*liveProperty // in the order in which they are told
 	davs   []string        // the DAV line, for shares that can be changed and for those that cannot
 	page   *page
@@ -41,7 +44,7 @@ type Server struct {
 
 // Deps is what a Server needs of others.
 type Deps struct {
-	Locks Locks                    // nil: a table of its own, which is not kept
+	Locks lock.Locks               // nil: a table of its own, which is not kept
 	Alike bool                     // other machines ask the same table: keys of locks name shares, not directories
 	Kind  func(name string) string // content type that belongs to a file's name; empty: unknown. nil: always unknown
 	Log   *slog.Logger             // nil: none
@@ -69,7 +72,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 		return nil, err
 	}
 	if deps.Locks == nil {
-		deps.Locks = NewLocal("")
+		deps.Locks = lock.NewLocal("")
 	}
 	if deps.Kind == nil {
 		deps.Kind = func(string) string { return "" }

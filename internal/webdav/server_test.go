@@ -141,3 +141,26 @@ func (s stopping) Err() error {
 	}
 	return nil
 }
+
+// Locks name shares, and where one is in another they are the same.
+func TestSharesAreNamedAlike(t *testing.T) {
+	c := Config{Mounts: []Mount{{Prefix: "/", Dir: "/www"}, {Prefix: "/c", Dir: "/srv/docs"}, {Prefix: "/b/", Dir: "/srv/docs/"}, {Prefix: "/all", Dir: "/srv"}, {Prefix: "/z", Dir: "/x"}, {Prefix: "/y", Dir: "/x"}, {Prefix: "/w", Dir: "/ww"}}}
+	for dir, want := range map[string]string{"/www": "/", "/srv": "/all/", "/srv/docs": "/all//docs", "/x": "/y/", "/ww": "/w/"} {
+		if got := c.top(dir); got != want {
+			t.Errorf("top(%s) = %q, want %q", dir, got, want)
+		}
+	}
+	dir := t.TempDir()
+	s, err := New(Config{Mounts: []Mount{{Prefix: "/all", Dir: dir}, {Prefix: "/d", Dir: filepath.Join(dir, "d")}}, Sync: syncNone}, Deps{Alike: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	both := &share{s, dir, t}
+	both.want(201, "MKCOL /all/d")
+	both.want(201, "PUT /all/d/f\n\nx")
+	token := both.lock("/all/d", "exclusive", "infinity")
+	both.want(423, "PUT /d/f\n\ny")
+	both.want(423, "PUT /d/g\n\ny")
+	both.want(204, "UNLOCK /d\nLock-Token: "+token)
+	both.want(204, "PUT /d/f\n\ny")
+}

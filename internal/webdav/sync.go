@@ -5,11 +5,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
 // serveSync tells what was changed in a book since a client looked last (RFC 6578). The token of the answer is for the
 // state that the answer is of, even where that is only a part of the way to the present one.
-func (c *call) serveSync(kind *bookKind, body *element) error {
+func (c *call) serveSync(kind *bookKind, body *davxml.Element) error {
 	token, most, err := syncWanted(body)
 	if err != nil {
 		return err
@@ -51,7 +53,7 @@ func (c *call) serveSync(kind *bookKind, body *element) error {
 	if more {
 		t.tellMore()
 	}
-	t.buf = append(appendText(append(t.buf, "<D:sync-token>"...), token), "</D:sync-token>"...)
+	t.buf = append(davxml.AppendText(append(t.buf, "<D:sync-token>"...), token), "</D:sync-token>"...)
 	return t.end(err)
 }
 
@@ -71,26 +73,26 @@ func advanced(old, changes []listed) []listed {
 }
 
 // syncWanted reads what a sync-collection says beside its properties.
-func syncWanted(body *element) (token string, most int, err error) {
-	if e := body.child("sync-token"); e != nil {
-		token = strings.TrimSpace(e.text())
+func syncWanted(body *davxml.Element) (token string, most int, err error) {
+	if e := body.Child("sync-token"); e != nil {
+		token = strings.TrimSpace(e.Text())
 	}
-	if e := body.child("sync-level"); e != nil && strings.TrimSpace(e.text()) != "1" {
+	if e := body.Child("sync-level"); e != nil && strings.TrimSpace(e.Text()) != "1" {
 		return "", 0, failCondition(http.StatusForbidden, "sync-traversal-supported") // a book has no collections in it
 	}
-	most, err = limitOf(body, davSpace)
+	most, err = limitOf(body, davxml.Namespace)
 	return token, most, err
 }
 
 // limitOf is how many entries a client wants at most.
-func limitOf(body *element, space string) (int, error) {
-	for _, e := range body.elements() {
-		if e.name != (xmlName{space, "limit"}) {
+func limitOf(body *davxml.Element, space string) (int, error) {
+	for _, e := range body.Children() {
+		if e.Name != (davxml.Name{Space: space, Local: "limit"}) {
 			continue
 		}
-		for _, n := range e.elements() {
-			if n.name == (xmlName{space, "nresults"}) {
-				most, err := strconv.ParseUint(strings.TrimSpace(n.text()), 10, 31)
+		for _, n := range e.Children() {
+			if n.Name == (davxml.Name{Space: space, Local: "nresults"}) {
+				most, err := strconv.ParseUint(strings.TrimSpace(n.Text()), 10, 31)
 				if err != nil || most == 0 {
 					return 0, failText(http.StatusBadRequest, "nresults is a number above 0")
 				}

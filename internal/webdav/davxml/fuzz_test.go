@@ -1,0 +1,62 @@
+package davxml
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+)
+
+// What was read is written as XML that reads the same.
+func FuzzXML(f *testing.F) {
+	for _, seed := range []string{
+		`<D:propfind xmlns:D="DAV:"><D:prop><x:a xmlns:x="urn:x"/></D:prop></D:propfind>`, `<a xmlns="u"><b xmlns=""><c xml:lang="de" d="&amp;">t</c></b></a>`,
+		`<a xmlns:p="1"><p:b xmlns:p="2" p:c=""/><p:d/></a>`, `<!DOCTYPE a><a/>`, `<a><![CDATA[<]]></a>`, `<a><![CDATA[]]></a>`, `<a b="&#10;">&#13;</a>`,
+	} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		root, err := Parse(bytes.NewReader(body))
+		if err != nil || root == nil {
+			return
+		}
+		text := root.OuterXML()
+		again, err := Parse(strings.NewReader(text))
+		if err != nil {
+			t.Fatalf("%q becomes %q, which cannot be read: %v", body, text, err)
+		}
+		if !same(root, again) {
+			t.Fatalf("%q becomes %q, which is something else", body, text)
+		}
+		if once := again.OuterXML(); once != text {
+			t.Fatalf("%q is not stable: %q", text, once)
+		}
+	})
+}
+
+// same compares what RFC 4918, 4.3, wants kept.
+func same(a, b *Element) bool {
+	if a.Name != b.Name || a.Lang != b.Lang || len(a.attrs) != len(b.attrs) || plain(a.Text()) != plain(b.Text()) || len(a.Children()) != len(b.Children()) {
+		return false
+	}
+	for i := range a.attrs {
+		if a.attrs[i].name != b.attrs[i].name || plain(a.attrs[i].value) != plain(b.attrs[i].value) {
+			return false
+		}
+	}
+	for i, child := range a.Children() {
+		if !same(child, b.Children()[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+// plain is a text as XML can say it.
+func plain(text string) string {
+	return strings.Map(func(r rune) rune {
+		if escapeRune(r, 3) == "\ufffd" {
+			return '\ufffd'
+		}
+		return r
+	}, strings.ToValidUTF8(text, "\ufffd"))
+}

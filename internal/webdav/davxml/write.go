@@ -1,0 +1,164 @@
+package davxml
+
+import (
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+// Header begins every body of XML. Windows understands DAV: only with a prefix.
+const Header = `<?xml version="1.0" encoding="utf-8"?>` + "\n"
+
+// AppendText adds text, or the value of an attribute. What XML cannot say becomes U+FFFD.
+func AppendText(b []byte, text string) []byte {
+	plain := 0
+	for i := 0; i < len(text); {
+		c, n := rune(text[i]), 1
+		if c >= utf8.RuneSelf {
+			c, n = utf8.DecodeRuneInString(text[i:])
+		}
+		escaped := escapeRune(c, n)
+		if escaped != "" {
+			b = append(append(b, text[plain:i]...), escaped...)
+			plain = i + n
+		}
+		i += n
+	}
+	return append(b, text[plain:]...)
+}
+
+// escapeRune is what stands for a character of n bytes; empty: itself.
+func escapeRune(c rune, n int) string {
+	switch {
+	case c == '&':
+		return "&amp;"
+	case c == '<':
+		return "&lt;"
+	case c == '>':
+		return "&gt;"
+	case c == '"':
+		return "&#34;"
+	case c == '\t':
+		return "&#9;"
+	case c == '\n':
+		return "&#10;"
+	case c == '\r':
+		return "&#13;"
+	case c < ' ', c == utf8.RuneError && n == 1, c == 0xfffe, c == 0xffff:
+		return "\ufffd"
+	}
+	return ""
+}
+
+// AppendOpen begins an element: <D:local> for those of DAV:, with a declaration of their own for others.
+func AppendOpen(b []byte, n Name) []byte {
+	b = append(b, '<')
+	b = appendQName(b, n)
+	switch n.Space {
+	case Namespace, "":
+	default:
+		b = append(b, ` xmlns:x="`...)
+		b = AppendText(b, n.Space)
+		b = append(b, '"')
+	}
+	return b
+}
+
+func appendQName(b []byte, n Name) []byte {
+	switch n.Space {
+	case Namespace:
+		b = append(b, "D:"...)
+	case "":
+	default:
+		b = append(b, "x:"...)
+	}
+	return append(b, n.Local...)
+}
+
+// AppendElement adds an element with its content, which is XML.
+func AppendElement(b []byte, n Name, inner string) []byte {
+	b = AppendOpen(b, n)
+	if inner == "" {
+		return append(b, "/>"...)
+	}
+	b = append(append(b, '>'), inner...)
+	return AppendClose(b, n)
+}
+
+func AppendClose(b []byte, n Name) []byte {
+	b = append(b, "</"...)
+	b = appendQName(b, n)
+	return append(b, '>')
+}
+
+// InnerXML is what is in the element, as XML that means the same wherever it is put.
+func (e *Element) InnerXML() string {
+	var b []byte
+	for _, c := range e.content {
+		b = appendContent(b, c, nil)
+	}
+	return string(b)
+}
+
+// OuterXML is the element itself, as inner.
+func (e *Element) OuterXML() string {
+	return string(appendContent(nil, content{element: e}, nil))
+}
+
+// appendContent adds what a client sent. The scope has what is declared around it, as far as it was written.
+func appendContent(b []byte, c content, scope []binding) []byte {
+	e := c.element
+	if e == nil {
+		return AppendText(b, c.text)
+	}
+	declared := slices.Clone(e.declared)
+	need := func(prefix, space string) {
+		if prefix == "xml" || slices.ContainsFunc(declared, func(d binding) bool { return d.prefix == prefix }) {
+			return
+		}
+		for _, d := range slices.Backward(scope) {
+			if d.prefix == prefix {
+				if d.space != space {
+					break
+				}
+				return
+			}
+		}
+		declared = append(declared, binding{prefix, space})
+	}
+	need(e.prefix, e.Name.Space)
+	for _, a := range e.attrs {
+		if a.prefix != "" {
+			need(a.prefix, a.name.Space)
+		}
+	}
+	tag := qualified(e.prefix, e.Name.Local)
+	b = append(append(b, '<'), tag...)
+	for _, d := range declared {
+		b = AppendAttr(b, strings.TrimSuffix("xmlns:"+d.prefix, ":"), d.space)
+	}
+	for _, a := range e.attrs {
+		b = AppendAttr(b, qualified(a.prefix, a.name.Local), a.value)
+	}
+	if len(e.content) == 0 {
+		return append(b, "/>"...)
+	}
+	b = append(b, '>')
+	scope = append(slices.Clip(scope), declared...)
+	for _, c := range e.content {
+		b = appendContent(b, c, scope)
+	}
+	return append(append(append(b, "</"...), tag...), '>')
+}
+
+func qualified(prefix, local string) string {
+	if prefix == "" {
+		return local
+	}
+	return prefix + ":" + local
+}
+
+func AppendAttr(b []byte, name, value string) []byte {
+	b = append(append(append(b, ' '), name...), `="`...)
+	return append(AppendText(b, value), '"')
+}

@@ -1,0 +1,301 @@
+package lock
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+// oneLog is an Agreed without other machines: what two nodes ask n1, which leads. Clusters that can break are in package node.
+type oneLog struct {
+	mu      sync.Mutex
+	index   uint64
+	table   *davlock.Table
+	applied chan struct{}
+	before  func() // if not nil, what happens while the next op is on its way
+}
+
+func (l *oneLog) Do(_ context.Context, o []byte) (op.Result, error) {
+	l.mu.Lock()
+	before := l.before
+	l.before = nil
+	l.mu.Unlock()
+	if before != nil {
+		before()
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.index++
+	at := time.Duration(time.Now().UnixNano())
+	l.table.Advance(at)
+	close(l.applied)
+	l.applied = make(chan struct{})
+	return l.table.Apply(l.index, at, o), nil
+}
+
+func (l *oneLog) Read(ctx context.Context, o []byte, _ bool) (op.Result, error) {
+	return l.table.Read(o), ctx.Err()
+}
+
+func (l *oneLog) Applied() <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.applied
+}
+
+func (*oneLog) Leader() string                     { return "n1" }
+func (*oneLog) Leading() (uint64, bool)            { return 7, true }
+func (*oneLog) Members() (voters, others []string) { return []string{"n1", "n2"}, nil }
+
+type bubbleClock struct{}
+
+func (bubbleClock) Now() clock.Reading {
+	return clock.Reading{Boot: time.Duration(time.Now().UnixNano())}
+}
+
+// leading tests the table of a node that leads; tell is what the other one answers.
+func leading(t *testing.T, tell func() ([]byte, error), test func(t *testing.T, c *Cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := context.WithCancel(t.Context())
+		log := &oneLog{table: davlock.New(), applied: make(chan struct{})}
+		c := NewCluster(false)
+		c.Join(ClusterDeps{Group: log, Table: log.table, Clock: bubbleClock{}, Log: slog.New(slog.DiscardHandler), Call: func(ctx context.Context, to string, question []byte) ([]byte, error) {
+			if to == "n1" {
+				return c.Answer(ctx, "n1", question)
+			}
+			return tell()
+		}})
+		var running sync.WaitGroup
+		running.Go(func() { _ = c.Run(ctx, func() {}) })
+		time.Sleep(time.Second)
+		test(t, c)
+		stop()
+		running.Wait()
+	})
+}
+
+// While a node runs an earlier version, which writes whatever is locked, nobody else does; and who tries is told at once.
+func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
+	var upgraded atomic.Bool
+	tell := func() ([]byte, error) {
+		if !upgraded.Load() {
+			return nil, ErrOutdated
+		}
+		return appendHeld(nil), nil
+	}
+	leading(t, tell, func(t *testing.T, c *Cluster) {
+		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
+		if _, _, err := c.Hold(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrOutdated) || time.Since(began) > time.Second {
+			t.Errorf("Hold: %v after %v", err, time.Since(began))
+		}
+		upgraded.Store(true)
+		time.Sleep(time.Second)
+		release, _, err := c.Hold(t.Context(), claim)
+		if err != nil {
+			t.Fatal(err)
+		}
+		release()
+	})
+}
+
+// Who wants a path no more says so, and that may be heard before the question for it: then nobody must get it.
+func TestAHoldThatWasGivenBackBefore(t *testing.T) {
+	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+		claim := Claim{Targets: []Target{{"/s", false, NeedWrite}}}
+		for _, question := range [][]byte{askFree(7), askHold(7, claim)} {
+			if _, err := c.Answer(t.Context(), "n2", question); err != nil {
+				t.Fatal(err)
+			}
+		}
+		began := time.Now()
+		release, _, err := c.Hold(t.Context(), claim)
+		if err != nil {
+			t.Fatal(err)
+		}
+		release()
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the path is free after %v", took)
+		}
+	})
+}
+
+// holdsNothing is what the other node tells a new leader.
+func holdsNothing() ([]byte, error) { return appendHeld(nil), nil }
+
+// wantHeld asks for more time, as another node does.
+func wantHeld(t *testing.T, c *Cluster, id uint64) {
+	t.Helper()
+	if a, err := c.Answer(t.Context(), "n2", askKeep([]uint64{id})); err != nil || !bytes.Equal(a, answer{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
+		t.Errorf("hold %d is not good any more: %q, %v", id, a, err)
+	}
+}
+
+// A question without an answer may have been heard, and may as well come to the leader when the path was given under the next
+// one. It must neither keep its own node waiting nor take the path away.
+func TestAQuestionWithoutAnAnswer(t *testing.T) {
+	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+		synctest.Wait()
+		call, first := c.Call, []byte(nil)
+		c.Call = func(ctx context.Context, to string, question []byte) ([]byte, error) {
+			a, err := call(ctx, to, question)
+			if first == nil {
+				first = question
+				return nil, errors.New("the connection is lost")
+			}
+			return a, err
+		}
+		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
+		release, _, err := c.Hold(t.Context(), claim)
+		if took := time.Since(began); err != nil || took > time.Second {
+			t.Fatalf("held after %v: %v", took, err)
+		}
+		defer release()
+		over, end := context.WithCancel(t.Context())
+		end()
+		if _, err := c.Answer(over, "n1", first); err != nil {
+			t.Fatal(err)
+		}
+		if b, err := c.Answer(t.Context(), "n2", askHold(9, claim)); err != nil || b[0] != later {
+			t.Errorf("another node is answered %q, %v while the path is held", b, err)
+		}
+	})
+}
+
+// What an id holds anew is not taken away with what it held before.
+func TestAHoldBesideALateOne(t *testing.T) {
+	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+		hold := func() {
+			if b, err := c.Answer(t.Context(), "n2", askHold(7, Claim{Targets: []Target{{"/s", false, NeedWrite}}})); err != nil || b[0] != granted {
+				t.Errorf("the leader answers %q, %v", b, err)
+			}
+		}
+		hold()
+		again, log := false, c.Group.(*oneLog)
+		log.mu.Lock()
+		log.before = func() { hold(); again = true }
+		log.mu.Unlock()
+		time.Sleep(lapseAfter + time.Second)
+		synctest.Wait()
+		if !again {
+			t.Fatal("no fence was made for the late hold")
+		}
+		wantHeld(t, c, 7)
+	})
+}
+
+// A writer knows that its time is over before anybody else can have the path: a new leader that asks gives it away at once, the
+// old one a second later.
+func TestAHoldThatRanOutIsLost(t *testing.T) {
+	for name, hangs := range map[string]bool{"a new leader asks": false, "no answer comes": true} {
+		t.Run(name, func(t *testing.T) {
+			leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+				synctest.Wait()
+				var cut, lost atomic.Bool
+				call := c.Call
+				c.Call = func(ctx context.Context, to string, question []byte) ([]byte, error) {
+					if !cut.Load() {
+						return call(ctx, to, question)
+					}
+					if hangs {
+						<-ctx.Done()
+					}
+					return nil, errors.New("the network is cut")
+				}
+				time.Sleep(100 * time.Millisecond) // so that it runs out between two looks
+				release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", false, NeedWrite}}, Lost: func() { lost.Store(true) }})
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer release()
+				cut.Store(true)
+				time.Sleep(keepFor - 50*time.Millisecond)
+				if lost.Load() {
+					t.Error("it was lost early")
+				}
+				time.Sleep(100 * time.Millisecond)
+				if !hangs {
+					if b, err := c.Answer(t.Context(), "n2", askTell(8)); err != nil || !bytes.Equal(b, appendHeld(nil)) {
+						t.Errorf("the new leader is told %q, %v", b, err)
+					}
+				}
+				if !lost.Load() {
+					t.Error("the writer does not know that others may have the path")
+				}
+			})
+		})
+	}
+}
+
+// Whatever another node sends is refused, or means the same when it is written again.
+func FuzzQuestion(f *testing.F) {
+	f.Add(askHold(7, Claim{Principal: "ann", Tokens: []string{"t"}, Targets: []Target{{"/s/a", true, NeedMembers}}}))
+	f.Add(answer{status: blockedBy, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
+	f.Add(appendHeld([]*grant{{id: 5, targets: []Target{{"/s", false, NeedWrite}}}}))
+	f.Add(askKeep([]uint64{1, 2}))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if a, err := parseAnswer(b); err == nil {
+			again, err := parseAnswer(a.encode())
+			if a.locks = a.locks[:min(len(a.locks), mostTold)]; err != nil || !reflect.DeepEqual(a, again) {
+				t.Errorf("%+v is read again as %+v, %v", a, again, err)
+			}
+		}
+		if held, err := readHeld(b); err == nil {
+			for id, targets := range held {
+				again, err := readHeld(appendHeld([]*grant{{id: id, targets: targets}}))
+				if err != nil || !reflect.DeepEqual(again[id], targets) {
+					t.Errorf("%+v is read again as %+v, %v", targets, again, err)
+				}
+			}
+		}
+		r := op.Read(b)
+		id, c := readClaim(&r)
+		if again := askHold(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
+			t.Errorf("%x is written again as %x", b, again)
+		}
+	})
+}
+
+// All that a node asks comes over one connection, which keeps so many workers busy at a time: the renewals of its leases must
+// not wait until its writers have what they want.
+func TestWritersDoNotCrowdOut(t *testing.T) {
+	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+		release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", true, NeedWrite}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer release()
+		workers := make(chan bool, 1024)
+		ask := func(question []byte) {
+			workers <- true
+			defer func() { <-workers }()
+			if _, err := c.Answer(t.Context(), "n2", question); err != nil {
+				t.Error(err)
+			}
+		}
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		for i := range uint64(1100) {
+			writers.Go(func() { ask(askHold(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, NeedWrite}}})) })
+		}
+		synctest.Wait()
+		began := time.Now()
+		ask(askKeep(nil))
+		ask(askHold(2000, Claim{Targets: []Target{{"/other", false, NeedWrite}}}))
+		if took := time.Since(began); took > 100*time.Millisecond {
+			t.Errorf("a node with many writers was answered after %v", took)
+		}
+		wantHeld(t, c, 2000) // nobody else wants it
+	})
+}

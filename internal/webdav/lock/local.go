@@ -1,0 +1,151 @@
+package lock
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/davlock"
+)
+
+// Local is the table of locks of one process. With a file it is kept over restarts; a machine that loses power
+// may lose the last second of it. It starts no goroutine.
+type Local struct {
+	mu      sync.Mutex
+	journal journal
+	opened  bool
+	locks   *davlock.Set
+	holds   *holds
+}
+
+// NewLocal makes a table that is kept in a file; without a name it is not kept. The file is read when the table
+// is first used.
+func NewLocal(file string) *Local {
+	return &Local{journal: journal{name: file}, locks: davlock.NewSet(), holds: newHolds()}
+}
+
+// lock takes the mutex, and makes the table one of this moment.
+func (s *Local) lock() (now time.Time, err error) {
+	s.mu.Lock()
+	if !s.opened {
+		locks, err := s.journal.open()
+		if err != nil {
+			s.mu.Unlock()
+			return now, fmt.Errorf("read the locks of before: %w", err)
+		}
+		for _, l := range locks {
+			s.locks.Put(*l)
+		}
+		s.opened = true
+	}
+	now = time.Now()
+	s.locks.Expire(now)
+	return now, nil
+}
+
+// Create implements Locks.
+func (s *Local) Create(_ context.Context, l Lock) (Lock, error) {
+	now, err := s.lock()
+	if err != nil {
+		return Lock{}, err
+	}
+	defer s.mu.Unlock()
+	if with := s.locks.Conflicts(l); len(with) > 0 {
+		return Lock{}, &Conflict{with}
+	}
+	if !s.locks.HasRoom(l) {
+		return Lock{}, ErrTooManyLocks
+	}
+	l.Expires = now.Add(l.TTL)
+	s.locks.Put(l)
+	if err := s.keep(record{Lock: &l}); err != nil {
+		s.locks.Remove(l.Token)
+		return Lock{}, err
+	}
+	return l, nil
+}
+
+// find is the lock of the token, if it covers the path and is the principal's.
+func (s *Local) find(token, path, principal string) (Lock, error) {
+	l, ok := s.locks.Find(token, path)
+	switch {
+	case !ok:
+		return l, ErrNoLock
+	case l.Principal != principal:
+		return l, ErrNotYours
+	}
+	return l, nil
+}
+
+// Refresh implements Locks.
+func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl time.Duration) (Lock, error) {
+	now, err := s.lock()
+	if err != nil {
+		return Lock{}, err
+	}
+	defer s.mu.Unlock()
+	l, err := s.find(token, path, principal)
+	if err != nil {
+		return Lock{}, err
+	}
+	l.TTL, l.Expires = ttl, now.Add(ttl)
+	s.locks.Put(l)
+	return l, s.keep(record{Lock: &l})
+}
+
+// Unlock implements Locks.
+func (s *Local) Unlock(_ context.Context, token, path, principal string) error {
+	if _, err := s.lock(); err != nil {
+		return err
+	}
+	defer s.mu.Unlock()
+	if _, err := s.find(token, path, principal); err != nil {
+		return err
+	}
+	s.locks.Remove(token)
+	return s.keep(record{Gone: token})
+}
+
+// Drop implements Locks.
+func (s *Local) Drop(_ context.Context, path string, self bool) error {
+	if _, err := s.lock(); err != nil {
+		return err
+	}
+	defer s.mu.Unlock()
+	for _, l := range s.locks.Under(path, self) {
+		s.locks.Remove(l.Token)
+		if err := s.keep(record{Gone: l.Token}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// List implements Locks.
+func (s *Local) List(path string, below bool) []Lock {
+	if _, err := s.lock(); err != nil {
+		return nil // who wants to change something is told
+	}
+	defer s.mu.Unlock()
+	return list(s.locks, path, below)
+}
+
+// Sync implements Locks. There are no others.
+func (s *Local) Sync(context.Context) error { return nil }
+
+// Hold implements Locks.
+func (s *Local) Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
+	return s.holds.hold(ctx, c.Targets, func() ([]Lock, error) {
+		if _, err := s.lock(); err != nil {
+			return nil, err
+		}
+		defer s.mu.Unlock()
+		return c.blocked(s.locks), nil
+	})
+}
+
+// keep writes down what changed. It makes the file short again when most of it is history.
+func (s *Local) keep(r record) error {
+	return s.journal.add(r, s.locks.Len(), s.locks.All())
+}

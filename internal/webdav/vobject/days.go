@@ -1,0 +1,125 @@
+package vobject
+
+import (
+	"slices"
+	"time"
+
+	"github.com/teambition/rrule-go"
+)
+
+// set are the starts in one period, in their order. ok is false if the steps did not suffice.
+func (r *rule) set(period time.Time, left *steps) (set []time.Time, ok bool) {
+	if r.Freq >= rrule.HOURLY {
+		set = r.inDay(period)
+	} else {
+		end := r.forwardOne(period)
+		for d := period; d.Before(end); d = d.AddDate(0, 0, 1) {
+			if !left.take(1) {
+				return nil, false
+			}
+			if !r.inMonth(d) { // the first of the next one follows
+				d = time.Date(d.Year(), d.Month()+1, 0, 0, 0, 0, 0, time.UTC)
+				continue
+			}
+			if !r.onDay(d) {
+				continue
+			}
+			times, ok := r.daily(left)
+			if !ok {
+				return nil, false
+			}
+			for _, s := range times {
+				set = append(set, d.Add(time.Duration(s)*time.Second))
+			}
+		}
+	}
+	if len(r.Bysetpos) == 0 {
+		return set, true
+	}
+	var picked []time.Time
+	for i, t := range set {
+		if has(r.Bysetpos, i+1) || has(r.Bysetpos, i-len(set)) {
+			picked = append(picked, t)
+		}
+	}
+	return picked, true
+}
+
+// forwardOne is the end of a period, whatever the interval.
+func (r *rule) forwardOne(period time.Time) time.Time {
+	one := *r
+	one.Interval = 1
+	return one.forward(period, 1)
+}
+
+// inDay are the starts in an hour, a minute or a second.
+func (r *rule) inDay(period time.Time) (set []time.Time) {
+	if !r.onDay(period) || !allows(r.Byhour, period.Hour()) || r.Freq > rrule.HOURLY && !allows(r.Byminute, period.Minute()) ||
+		r.Freq > rrule.MINUTELY && !allows(r.Bysecond, period.Second()) {
+		return nil
+	}
+	minutes, seconds := r.Byminute, r.Bysecond
+	if r.Freq > rrule.HOURLY {
+		minutes = []int{period.Minute()}
+	}
+	if r.Freq > rrule.MINUTELY {
+		seconds = []int{period.Second()}
+	}
+	for _, s := range timesOf([]int{period.Hour()}, minutes, seconds) {
+		set = append(set, midnight(period).Add(time.Duration(s)*time.Second))
+	}
+	return set
+}
+
+func (r *rule) inMonth(d time.Time) bool { return allows(r.Bymonth, int(d.Month())) }
+
+// onDay says whether the rule has starts on a day.
+func (r *rule) onDay(d time.Time) bool {
+	if !r.inMonth(d) {
+		return false
+	}
+	month, year := daysIn(d.Year(), d.Month()), time.Date(d.Year(), 12, 31, 0, 0, 0, 0, time.UTC).YearDay()
+	return fromEitherEnd(r.Bymonthday, d.Day(), month) && fromEitherEnd(r.Byyearday, d.YearDay(), year) && r.inWeek(d) && r.onWeekday(d, month, year)
+}
+
+func daysIn(year int, month time.Month) int {
+	return time.Date(year, month+1, 0, 0, 0, 0, 0, time.UTC).Day()
+}
+
+// fromEitherEnd says whether a list has the nth of so many, where -1 is the last one.
+func fromEitherEnd(list []int, nth, of int) bool {
+	return len(list) == 0 || has(list, nth) || has(list, nth-of-1)
+}
+
+// inWeek says whether a day is in one of the weeks. The first week of a year is the one with four days in it.
+func (r *rule) inWeek(d time.Time) bool {
+	if len(r.Byweekno) == 0 {
+		return true
+	}
+	nth, year := r.weekNumber(d)
+	last, _ := r.weekNumber(time.Date(year, 12, 28, 0, 0, 0, 0, time.UTC))
+	return fromEitherEnd(r.Byweekno, nth, last)
+}
+
+func (r *rule) weekNumber(d time.Time) (nth, year int) {
+	middle := r.week(d).AddDate(0, 0, 3)
+	return (middle.YearDay()-1)/7 + 1, middle.Year()
+}
+
+// onWeekday says whether a day is one of the weekdays, as each Monday or the last Friday of the month or year.
+func (r *rule) onWeekday(d time.Time, month, year int) bool {
+	if len(r.Byweekday) == 0 {
+		return true
+	}
+	nth, of := d.Day(), month
+	if r.Freq == rrule.YEARLY && len(r.Bymonth) == 0 {
+		nth, of = d.YearDay(), year
+	}
+	is := (int(d.Weekday()) + 6) % 7
+	return slices.ContainsFunc(r.Byweekday, func(w rrule.Weekday) bool {
+		if w.Day() != is {
+			return false
+		}
+		return w.N() == 0 || r.Freq > rrule.MONTHLY || w.N() == (nth-1)/7+1 || w.N() == -((of-nth)/7+1)
+	})
+}

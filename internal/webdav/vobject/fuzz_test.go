@@ -1,0 +1,94 @@
+package vobject
+
+import (
+	"bytes"
+	"testing"
+	"time"
+)
+
+// What is taken as a card has a UID, and a part of it is made of its lines.
+func FuzzCard(f *testing.F) {
+	for _, seed := range []string{
+		"BEGIN:VCARD\r\nVERSION:3.0\r\nUID:a\r\nitem1.TEL;TYPE=home,\"a;b\";PREF:+1\r\n 23\r\nNOTE:a\\nb\r\nEND:VCARD\r\n",
+		"BEGIN:VCARD\nVERSION:4.0\nUID;X=^n:a\n\tb\nEND:vcard", "BEGIN:VCARD", "A;B=\"", ":", "BEGIN:VCARD\nA;B=C",
+	} {
+		f.Add([]byte(seed))
+	}
+	filter := Filter{Name: "VCARD", Any: true, Props: []PropFilter{{Name: "G.TEL", Texts: []Text{{Value: "ß", Collation: "i;unicode-casemap"}}}, {Name: "NOTE", Params: []ParamFilter{{Name: "TYPE", Absent: true}}}}}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		card, uid, err := Card(data)
+		if err != nil {
+			return
+		}
+		if uid == "" || card.Name != "VCARD" {
+			t.Fatalf("Card(%q) = %+v, UID %q", data, card, uid)
+		}
+		NewQuery(filter, &Zone{}).Matches(card)
+		part := Select(data, map[string]bool{"UID": true, "TEL": true})
+		for line := range bytes.Lines(part) {
+			if !bytes.Contains(data, line) {
+				t.Fatalf("Select(%q) has the line %q", data, line)
+			}
+		}
+	})
+}
+
+// No entry of a calendar takes longer than its steps.
+func FuzzCalendar(f *testing.F) {
+	for _, seed := range []string{
+		object("VEVENT\nDTSTART;TZID=Anywhere:20260105T100000\nDURATION:P1DT2H\nRRULE:FREQ=WEEKLY;BYDAY=MO\nEXDATE:20260105T100000Z"),
+		object("VTODO\nDTSTART;VALUE=DATE:20260105\nDUE:20260106\nRDATE;VALUE=PERIOD:20260105T100000Z/PT1H"),
+		object("VFREEBUSY\nFREEBUSY:20260105T100000Z/P1W"), object("VJOURNAL"),
+		object("VEVENT\nDTSTART:00010101T000000\nRRULE:FREQ=SECONDLY;BYMONTH=2;BYMONTHDAY=30;COUNT=1;BYSETPOS=1"),
+	} {
+		f.Add([]byte(seed), int64(1767607200), int64(3600))
+	}
+	f.Fuzz(func(t *testing.T, data []byte, start, length int64) {
+		entry, uid, err := Calendar(data)
+		if err != nil {
+			return
+		}
+		if uid == "" || entry.Kind() == "" {
+			t.Fatalf("Calendar(%q) = %+v, UID %q", data, entry, uid)
+		}
+		from := time.Unix(start%(1<<40), 0).UTC()
+		part := Filter{Name: entry.Kind(), Range: &Range{from, from.Add(time.Duration(length%(1<<30)) * time.Second)}}
+		q := NewQuery(Filter{Name: "VCALENDAR", Parts: []Filter{part}}, &Zone{})
+		q.Matches(entry)
+		expanded := NewExpansion(*part.Range, &Zone{}).Of(data)
+		if len(expanded) > MostBytes || bytes.Count(expanded, []byte("\n")) > mostLines {
+			return // more than is taken from anybody
+		}
+		if again, err := parse(expanded); err != nil || again.Name != "VCALENDAR" {
+			t.Fatalf("expanded, %q = %q: %v", data, expanded, err)
+		}
+		if spent := mostSteps - q.left; spent > mostStepsEntry {
+			t.Fatalf("%q takes %d steps", data, spent)
+		}
+	})
+}
+
+// A rule gives starts in their order, from its own start on, and ends after its steps.
+func FuzzRule(f *testing.F) {
+	for _, seed := range []string{
+		"FREQ=YEARLY;BYDAY=-1SU;BYMONTH=3", "FREQ=MONTHLY;BYSETPOS=-1;BYDAY=MO,TU", "FREQ=HOURLY;INTERVAL=7;BYHOUR=3", "FREQ=WEEKLY;WKST=SU;UNTIL=20300101",
+		"FREQ=SECONDLY;BYMONTH=2;BYMONTHDAY=30", "FREQ=YEARLY;BYWEEKNO=53;INTERVAL=9999999999", "FREQ=DAILY;COUNT=-1", "FREQ=MINUTELY;BYSECOND=59;BYYEARDAY=366",
+	} {
+		f.Add(seed, int64(0))
+	}
+	f.Fuzz(func(t *testing.T, text string, at int64) {
+		start := time.Unix(at%(1<<36), 0).UTC()
+		r, err := parseRule(text, start)
+		if err != nil {
+			return
+		}
+		left, last := steps(20_000), time.Time{}
+		r.each(start, start.AddDate(50, 0, 0), &left, func(at time.Time) bool {
+			if at.Before(start) || !last.IsZero() && !at.After(last) {
+				t.Fatalf("%q from %v: %v behind %v", text, start, at, last)
+			}
+			last = at
+			return true
+		})
+	})
+}

@@ -1,0 +1,160 @@
+package vobject
+
+import (
+	"strings"
+	"time"
+)
+
+// series are the instances of a component that has a start: the first, those of RRULE and those of RDATE, without what
+// EXDATE takes away, and what components of their own tell.
+type series struct {
+	*clock
+	c        *Component
+	start    stamp
+	zone     *Zone
+	first    time.Time
+	length   time.Duration
+	excluded map[int64]bool // in Unix seconds
+}
+
+// instance is one time of a component. Its local time is that of the zone in which the component begins.
+type instance struct{ start, end, local time.Time }
+
+// zoneSpan is more than local time is ever from UTC.
+const zoneSpan = 26 * time.Hour
+
+// newSeries is for a component whose DTSTART is the moment first, written as start.
+func (k *clock) newSeries(c *Component, first time.Time, start stamp) *series {
+	s := &series{clock: k, c: c, start: start, zone: k.zone(c.find("DTSTART")), first: first, excluded: k.excluded(c)}
+	if start.date {
+		s.length = day
+	}
+	if d, err := parseDuration(c.text("DURATION")); err == nil {
+		s.length = max(d, 0)
+	}
+	for _, name := range []string{"DTEND", "DUE"} {
+		if end, _, ok := k.time(c, name); ok {
+			s.length = max(end.Sub(first), 0)
+		}
+	}
+	return s
+}
+
+// each calls found with the instances in the range, until it wants no more. It is false where there may be others: the
+// steps did not suffice, or a rule cannot be read.
+func (s *series) each(r *Range, found func(instance) (more bool)) (complete bool) {
+	told, more := map[int64]bool{}, true
+	try := func(start, end, local time.Time) bool {
+		at := start.Unix()
+		if more && !s.excluded[at] && !told[at] && r.overlaps(start, end) {
+			told[at] = true
+			more = s.left.take(1) && found(instance{start, end, local})
+		}
+		return more
+	}
+	if !try(s.first, s.first.Add(s.length), s.start.Time) {
+		return s.left >= 0
+	}
+	if moved := s.c.find("RECURRENCE-ID"); moved != nil {
+		// With RANGE=THISANDFUTURE it speaks of all later ones, too: they may be anywhere behind it.
+		return moved.param("RANGE") == "" || !r.End.IsZero() && !r.End.After(s.first)
+	}
+	for i := range s.c.Props {
+		switch p := &s.c.Props[i]; p.Name {
+		case "RDATE":
+			if !s.dates(p, try) {
+				return s.left >= 0
+			}
+		case "RRULE":
+			if !s.left.take(len(p.Value) / 16) {
+				return false
+			}
+			rule, err := parseRule(p.Value, s.start.Time)
+			if err != nil || !s.starts(rule, r, try) || s.left < 0 {
+				return false
+			}
+		}
+	}
+	return s.left >= 0
+}
+
+// dates are the dates, times or periods of an RDATE.
+func (s *series) dates(p *Property, try func(start, end, local time.Time) bool) bool {
+	z := s.clock.zone(p)
+	for text := range strings.SplitSeq(p.Value, ",") {
+		from, _, _ := strings.Cut(text, "/")
+		at, err := parseStamp(from)
+		if err != nil {
+			continue
+		}
+		start, end, ok := s.period(text, z)
+		if !ok {
+			start = s.moment(at, z)
+			end = start.Add(s.length)
+		}
+		if !try(start, end, at.Time) {
+			return false
+		}
+	}
+	return true
+}
+
+// starts are the instances of a rule. It is false if the steps did not suffice.
+func (s *series) starts(rule *rule, r *Range, try func(start, end, local time.Time) bool) bool {
+	from, to := rule.start, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
+	if !r.Start.IsZero() {
+		from = r.Start.Add(-s.length - zoneSpan)
+	}
+	if !r.End.IsZero() {
+		to = r.End.Add(zoneSpan)
+	}
+	if u := rule.until; !u.IsZero() && u.Add(zoneSpan).Before(to) {
+		to = u.Add(zoneSpan)
+	}
+	return rule.each(from, to, &s.left, func(local time.Time) bool {
+		if local.Before(from) { // of those that are counted
+			return true
+		}
+		at := s.moment(stamp{local, s.start.date, s.start.utc}, s.zone)
+		return !rule.ended(local, at) && try(at, at.Add(s.length), local)
+	})
+}
+
+// excluded are the moments at which a component has no instance of its own, in Unix seconds.
+func (k *clock) excluded(c *Component) map[int64]bool {
+	excluded := map[int64]bool{}
+	if c.find("RECURRENCE-ID") != nil || !k.left.take(len(k.calendar.Parts)) {
+		return excluded
+	}
+	add := func(p *Property) {
+		for text := range strings.SplitSeq(p.Value, ",") {
+			if s, err := parseStamp(text); err == nil && k.left.take(1) {
+				excluded[k.moment(s, k.zone(p)).Unix()] = true
+			}
+		}
+	}
+	for i := range c.Props {
+		if p := &c.Props[i]; p.Name == "EXDATE" {
+			add(p)
+		}
+	}
+	for _, other := range k.calendar.Parts {
+		if p := other.find("RECURRENCE-ID"); p != nil && other.Name == c.Name {
+			add(p)
+		}
+	}
+	return excluded
+}
+
+// ended says whether a start is behind UNTIL, which is a day, a local time or a moment.
+func (r *rule) ended(local, at time.Time) bool {
+	switch {
+	case r.until.IsZero():
+		return false
+	case r.until.utc:
+		return at.After(r.until.Time)
+	case r.until.date:
+		return !local.Before(r.until.Add(day))
+	}
+	return local.After(r.until.Time)
+}

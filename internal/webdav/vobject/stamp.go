@@ -1,0 +1,61 @@
+package vobject
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// stamp is a date or a time as iCalendar writes it: local, kept as if it were UTC, unless utc is set.
+type stamp struct {
+	time.Time
+	date bool
+	utc  bool
+}
+
+func parseStamp(text string) (stamp, error) {
+	text = strings.TrimSpace(text)
+	switch len(text) {
+	case len("20060102"):
+		t, err := time.Parse("20060102", text)
+		return stamp{t, true, false}, err
+	case len("20060102T150405Z"):
+		t, err := time.Parse("20060102T150405Z", text)
+		return stamp{t, false, true}, err
+	}
+	t, err := time.Parse("20060102T150405", text)
+	return stamp{t, false, false}, err
+}
+
+// mostSpan keeps sums of times in their bounds.
+const mostSpan = 200 * 366 * day
+
+// parseDuration reads as much as P1W, -PT15M and P1DT2H.
+func parseDuration(text string) (time.Duration, error) {
+	wrong := fmt.Errorf("%.40q is no duration", text)
+	text, negative := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(text)), "-")
+	text, ok := strings.CutPrefix(strings.TrimPrefix(text, "+"), "P")
+	if !ok {
+		return 0, wrong
+	}
+	units := map[byte]time.Duration{'W': 7 * day, 'D': day, 'H': time.Hour, 'M': time.Minute, 'S': time.Second}
+	sum := 0.0
+	for text = strings.Replace(text, "T", "", 1); text != ""; {
+		end := strings.IndexAny(text, "WDHMS")
+		if end < 1 {
+			return 0, wrong
+		}
+		n, err := strconv.ParseUint(text[:end], 10, 40)
+		if err != nil {
+			return 0, wrong
+		}
+		sum += float64(n) * float64(units[text[end]])
+		text = text[end+1:]
+	}
+	d := time.Duration(min(sum, float64(mostSpan)))
+	if negative {
+		return -d, nil
+	}
+	return d, nil
+}

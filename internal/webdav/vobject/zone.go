@@ -1,0 +1,156 @@
+package vobject
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Zone is how far local time is from UTC at which time. Its zero value is UTC.
+type Zone struct {
+	observances []observance // of a VTIMEZONE
+	known       *time.Location
+}
+
+// observance is a part of a VTIMEZONE: standard time or the one of summer.
+type observance struct {
+	onsets []time.Time // local, each with the offset of before
+	rule   *rule
+	years  map[int][]time.Time // what the rule gives
+	from   time.Duration       // the offset before an onset
+	offset time.Duration
+}
+
+// ReadZone reads the time zone that a calendar says its local times are of.
+func ReadZone(data []byte) *Zone {
+	calendar, err := parse(data)
+	if err != nil {
+		return &Zone{}
+	}
+	for _, c := range calendar.Parts {
+		if c.Name == "VTIMEZONE" {
+			return newZone(c)
+		}
+	}
+	return &Zone{}
+}
+
+func newZone(c *Component) *Zone {
+	z := &Zone{}
+	for _, part := range c.Parts {
+		start, err := parseStamp(part.text("DTSTART"))
+		offset, ok := parseOffset(part.text("TZOFFSETTO"))
+		if err != nil || !ok {
+			continue
+		}
+		from, _ := parseOffset(part.text("TZOFFSETFROM"))
+		o := observance{onsets: []time.Time{start.Time}, from: from, offset: offset}
+		for _, p := range part.Props {
+			switch p.Name {
+			case "RRULE":
+				if r, err := parseRule(p.Value, start.Time); err == nil {
+					o.rule = r
+				}
+			case "RDATE":
+				for text := range strings.SplitSeq(p.Value, ",") {
+					if at, err := parseStamp(text); err == nil {
+						o.onsets = append(o.onsets, at.Time)
+					}
+				}
+			}
+		}
+		z.observances = append(z.observances, o)
+	}
+	return z
+}
+
+// parseOffset reads +0100 or -053000.
+func parseOffset(text string) (time.Duration, bool) {
+	if len(text) != 5 && len(text) != 7 {
+		return 0, false
+	}
+	n, err := strconv.Atoi(text[1:])
+	if err != nil || text[0] != '+' && text[0] != '-' || n < 0 {
+		return 0, false
+	}
+	if len(text) == 5 {
+		n *= 100
+	}
+	offset := time.Duration(n/10000)*time.Hour + time.Duration(n/100%100)*time.Minute + time.Duration(n%100)*time.Second
+	if text[0] == '-' {
+		offset = -offset
+	}
+	return offset, true
+}
+
+// utc is the moment of a local time.
+func (z *Zone) utc(local time.Time, left *steps) time.Time {
+	if z.known != nil {
+		return time.Date(local.Year(), local.Month(), local.Day(), local.Hour(), local.Minute(), local.Second(), 0, z.known)
+	}
+	var latest, first time.Time
+	var offset, before time.Duration
+	for i := range z.observances {
+		o := &z.observances[i]
+		if !left.take(1) {
+			break
+		}
+		if first.IsZero() || o.onsets[0].Before(first) {
+			first, before = o.onsets[0], o.from
+		}
+		if onset, has := o.before(local, left); has && (latest.IsZero() || onset.After(latest)) {
+			latest, offset = onset, o.offset
+		}
+	}
+	if latest.IsZero() {
+		offset = before
+	}
+	return local.Add(-offset)
+}
+
+// before is the last onset that is not after a local time.
+func (o *observance) before(local time.Time, left *steps) (last time.Time, has bool) {
+	if !left.take(len(o.onsets)) {
+		return last, false
+	}
+	take := func(t time.Time) {
+		if !t.After(local) && (!has || t.After(last)) {
+			last, has = t, true
+		}
+	}
+	for _, t := range o.onsets {
+		take(t)
+	}
+	if o.rule == nil || !has {
+		return last, has
+	}
+	year := local.Year()
+	if until := o.rule.until; !until.IsZero() {
+		year = min(year, until.Year())
+	}
+	for _, t := range append(o.inYear(year-1, left), o.inYear(year, left)...) {
+		take(t)
+	}
+	return last, has
+}
+
+// inYear are the onsets of the rule in a year. They are remembered: an entry has many times in few years.
+func (o *observance) inYear(year int, left *steps) []time.Time {
+	if known, ok := o.years[year]; ok {
+		return known
+	}
+	var onsets []time.Time
+	first := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
+	o.rule.each(first, first.AddDate(1, 0, 0).Add(-1), left, func(t time.Time) bool {
+		if !t.Before(first) && !o.rule.ended(t, t.Add(-o.from)) {
+			onsets = append(onsets, t)
+		}
+		return left.take(1)
+	})
+	if o.years == nil {
+		o.years = map[int][]time.Time{}
+	}
+	o.years[year] = slices.Clip(onsets)
+	return o.years[year]
+}
