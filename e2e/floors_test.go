@@ -27,7 +27,8 @@ var floors = map[string][]string{
 	// The only package that knows all parts.
 	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock"},
 	// Fills in each part's Config, and asks each part whether it makes sense.
-	"internal/config": {"internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest"},
+	"internal/config":        {"internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest"},
+	"internal/config/syntax": {},
 	// The parts.
 	"internal/alarm":   {"internal/alarm/report"},
 	"api":              {},
@@ -98,7 +99,7 @@ var outside = map[string]string{
 	"github.com/jcmturner":                 "internal/auth",
 	"layeh.com/radius":                     "internal/auth/radius",
 	"github.com/spf13/cobra":               "cmd/cohort",
-	"go.yaml.in/yaml":                      "internal/config",
+	"go.yaml.in/yaml":                      "internal/config/syntax",
 	"github.com/andybalholm/brotli":        "internal/actions/transform",
 	"github.com/klauspost/compress":        "internal/actions/transform",
 	"github.com/fsnotify/fsnotify":         "internal/touch",

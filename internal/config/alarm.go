@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/router"
 )
@@ -46,7 +47,7 @@ func (r *reader) setAlarm(e entry) error {
 	if err != nil {
 		return err
 	}
-	if !isName(spec.Name) {
+	if !syntax.IsName(spec.Name) {
 		return errors.New("the name comes first, of letters, digits, and . - _ between them")
 	}
 	if _, err := r.alarm(spec.Name); err == nil {

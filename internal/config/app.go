@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
@@ -58,7 +59,7 @@ func (r *reader) setApp(e entry) error {
 
 func (a app) check() error {
 	switch {
-	case !isName(a.name):
+	case !syntax.IsName(a.name):
 		return errors.New("it needs name=NAME, of letters, digits, and . - _")
 	case a.command == "":
 		return errors.New("it needs cmd=COMMAND")

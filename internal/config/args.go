@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // argument is an option of the command line, or a file.
@@ -64,7 +66,7 @@ func (r *reader) commandLine(list []argument) {
 	s := &source{file: commandLine}
 	for _, a := range list {
 		if a.file != "" {
-			r.include(s, entry{}, a.file, byName)
+			r.include(s, entry{}, a.file, syntax.Auto)
 			continue
 		}
 		r.feed(s, a.entry)

@@ -20,6 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
@@ -86,7 +87,7 @@ func LoadAgain(path string, args []string, env func(string) (string, bool), text
 	}
 	words := r.arguments(args)
 	if path != "" {
-		r.include(nil, entry{}, path, byName)
+		r.include(nil, entry{}, path, syntax.Auto)
 		if r.first == nil {
 			return r.result()
 		}

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // TestLanguage reads node.ini of each script, or the file that its first line names, and compares the options
@@ -45,7 +47,7 @@ func speak(t *testing.T, s script) {
 
 	r := newReader(lookup)
 	words := r.arguments(args)
-	r.include(nil, entry{}, name, byName)
+	r.include(nil, entry{}, name, syntax.Auto)
 	r.commandLine(words)
 	entries := r.entries
 	for _, step := range []func([]entry) []entry{r.inherit, r.earliest, r.expanded} {
@@ -105,8 +107,8 @@ func askUWSGI(t *testing.T, name string, args, env []string) (options string, fo
 		return "", false
 	}
 	kind := "--ini"
-	if f := byName.of(name); f != iniFormat {
-		kind = map[format]string{yamlFormat: "--yaml", jsonFormat: "--json", xmlFormat: "--xml"}[f]
+	if f := syntax.Auto.Resolve(name); f != syntax.INI {
+		kind = map[syntax.Format]string{syntax.YAML: "--yaml", syntax.JSON: "--json", syntax.XML: "--xml"}[f]
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), longestLook)
 	defer cancel()

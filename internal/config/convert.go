@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // Conversion is a file of uWSGI's options as an ini of cohort's.
@@ -30,7 +32,7 @@ type Remark struct {
 // keeps the names of the sections. Files that it includes are not converted.
 func Convert(path string, env func(string) (string, bool)) (*Conversion, error) {
 	r := newReader(env)
-	r.include(nil, entry{}, path, byName)
+	r.include(nil, entry{}, path, syntax.Auto)
 	if r.first == nil {
 		_, err := r.result()
 		return nil, err
@@ -52,7 +54,7 @@ func (w *converter) write(path string) {
 	w.Conversion = Conversion{Remarks: []Remark{}, Mistakes: []string{}}
 	w.out.Reset()
 	w.header(path)
-	if w.file.format == iniFormat {
+	if w.file.format == syntax.INI {
 		w.ini()
 	} else {
 		w.document()
@@ -91,9 +93,9 @@ func (w *converter) section(name string) string {
 // ini goes through the lines of an ini, and leaves all as they are that can stay.
 func (w *converter) ini() {
 	text, _ := w.magic(w.file).text(w.text)
-	doc := parseIni(text)
+	doc := syntax.INI.Parse(text)
 	entries := map[int]entry{}
-	for _, e := range doc.entries {
+	for _, e := range entriesOf(doc) {
 		entries[e.line] = e
 	}
 	for i, line := range strings.Split(strings.TrimSuffix(w.text, "\n"), "\n") {
@@ -117,11 +119,11 @@ func (w *converter) ini() {
 // document writes the options of another format, section by section.
 func (w *converter) document() {
 	text, _ := w.magic(w.file).text(w.text)
-	doc := w.file.format.parse(text)
-	for _, wrong := range doc.wrong {
-		w.remark(wrong.line, cmp.Or(wrong.section, "the file"), "lost", wrong.err.Error())
-		if wrong.section == "" || w.file.counts(wrong.section) {
-			w.Mistakes = append(w.Mistakes, (&Error{File: w.file.file, Line: wrong.line, Err: wrong.err}).Error())
+	doc := w.file.format.Parse(text)
+	for _, wrong := range doc.Errors {
+		w.remark(wrong.Line, cmp.Or(wrong.Section, "the file"), "lost", wrong.Err.Error())
+		if wrong.Section == "" || w.file.counts(wrong.Section) {
+			w.Mistakes = append(w.Mistakes, (&Error{File: w.file.file, Line: wrong.Line, Err: wrong.Err}).Error())
 		}
 	}
 	section, begun := "", map[string]bool{}
@@ -131,8 +133,8 @@ func (w *converter) document() {
 			fmt.Fprintf(&w.out, "[%s]\n", strings.ReplaceAll(w.section(name), "%", "%%"))
 		}
 	}
-	lines := w.lines(doc.entries)
-	for i, e := range doc.entries {
+	lines := w.lines(entriesOf(doc))
+	for i, e := range entriesOf(doc) {
 		begin(e.section)
 		for line := range strings.Lines(e.comment) {
 			fmt.Fprintf(&w.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
@@ -144,7 +146,7 @@ func (w *converter) document() {
 		}
 		w.option(e, lines[i])
 	}
-	for _, name := range doc.sections {
+	for _, name := range doc.Sections {
 		if !begun[name] { // it is empty, and may be the one that counts
 			begin(name)
 		}
@@ -157,12 +159,12 @@ func (w *converter) lines(entries []entry) []string {
 	m := w.magic(w.file)
 	m.marked = true
 	text, _ := m.text(w.text)
-	lettered := w.file.format.parse(text).entries
+	lettered := entriesOf(w.file.format.Parse(text))
 	if len(lettered) != len(entries) {
 		lettered = entries
 	}
 	result := *w.file
-	result.format = iniFormat
+	result.format = syntax.INI
 	m = w.magic(&result)
 	lines := make([]string, len(entries))
 	for i, e := range entries {
@@ -183,7 +185,7 @@ func lineOf(e entry) string {
 
 // reads says whether an ini gives this entry and no other.
 func reads(ini string, want entry) bool {
-	got := parseIni(ini).entries
+	got := entriesOf(syntax.INI.Parse(ini))
 	return len(got) == 1 && got[0].section == want.section && got[0].key == want.key && got[0].value == want.value
 }
 
@@ -205,7 +207,7 @@ func (w *converter) option(e entry, line string) {
 			why = err
 		}
 	}
-	isFree := isName(e.key) && w.options[e.key].name == "" && known(e.key).class == unknown
+	isFree := syntax.IsName(e.key) && w.options[e.key].name == "" && known(e.key).class == unknown
 	switch {
 	case fate == works, !w.gone[e.key] && (w.asked.used[e.key] || w.used[e.key] && !isFree):
 		fmt.Fprintln(&w.out, line)
@@ -248,10 +250,10 @@ var fileWords = []string{"include", "ini", "yaml", "json", "xml", "inherit"}
 // note takes note of the names and sections that the lines of a file ask for, also of those lines that do not hold here.
 func (w *converter) note(s *source) {
 	text, _ := w.magic(s).text(w.texts[s.path])
-	for _, e := range s.format.parse(text).entries {
+	for _, e := range entriesOf(s.format.Parse(text)) {
 		w.asked.mention(e)
 		if slices.Contains(fileWords, w.options[e.key].name) && e.value != "" {
-			named := locate(s, e, e.value, byName)
+			named := locate(s, e, e.value, syntax.Auto)
 			w.taken[named.path+":"+named.section] = true
 		}
 	}
@@ -280,7 +282,7 @@ func (w *converter) check(env func(string) (string, bool)) (again bool) {
 	if w.file.section != "" {
 		name += ":" + w.file.section
 	}
-	r.include(nil, entry{}, name, iniFormat)
+	r.include(nil, entry{}, name, syntax.INI)
 	r.run()
 	for _, e := range r.entries {
 		if fate, _ := r.fate(e.key); (fate == strange || fate == cannotBe) && !e.placeholder && !w.gone[e.key] {

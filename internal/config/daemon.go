@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // uwsgiGrace is how long uWSGI waits for a daemon before it kills it (core/daemons.c).
@@ -88,7 +89,7 @@ func programOf(command, otherwise string) string {
 		if strings.Contains(w, "=") || w == "exec" {
 			continue
 		}
-		if base := path.Base(strings.Trim(w, `"'`)); isName(base) {
+		if base := path.Base(strings.Trim(w, `"'`)); syntax.IsName(base) {
 			return base
 		}
 		break

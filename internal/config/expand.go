@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"iter"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // expanded sends all values through the three passes, one after the other: $(NAME), @(FILE), %(name). What one
@@ -39,12 +41,12 @@ func (r *reader) environment() *scope {
 func (r *reader) contents() *scope {
 	return r.scope("@(", func(e entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
-			r.failOnce("@("+file, e.place, fmt.Errorf("%s: %s %w", label(e.key), shown(file), errURL))
+			r.failOnce("@("+file, e.place, fmt.Errorf("%s: %s %w", syntax.Label(e.key), shown(file), errURL))
 			return "", false
 		}
 		text, err := readText(file, longestValue)
 		if err != nil {
-			r.failOnce("@("+file, e.place, fmt.Errorf("%s: %s %w", label(e.key), shown(file), err))
+			r.failOnce("@("+file, e.place, fmt.Errorf("%s: %s %w", syntax.Label(e.key), shown(file), err))
 			return "", false
 		}
 		text = strings.TrimSuffix(strings.TrimSuffix(text, "\n"), "\r")
@@ -95,7 +97,7 @@ func (r *reader) placeholders(entries []entry) *scope {
 // something else.
 func (r *reader) matters(e entry, name string) bool {
 	o, ours := r.options[e.key]
-	return isName(name) && ours && !o.template && !e.placeholder
+	return syntax.IsName(name) && ours && !o.template && !e.placeholder
 }
 
 // scope holds the values that one kind of reference can have. Each is expanded once.
@@ -134,14 +136,14 @@ func (s *scope) expand(e entry, value string) string {
 			continue
 		}
 		if s.put += len(replacement); s.put > mostBytes {
-			s.failOnce("too much", e.place, fmt.Errorf("%s: all that is put in for %s...) has more than %d MiB", label(e.key), s.open, mostBytes>>20))
+			s.failOnce("too much", e.place, fmt.Errorf("%s: all that is put in for %s...) has more than %d MiB", syntax.Label(e.key), s.open, mostBytes>>20))
 			return value
 		}
 		value = value[:start] + replacement + value[end+1:]
 		from = start + len(replacement)
 		replaced++
 	}
-	s.failOnce("too long "+e.place.String(), e.place, fmt.Errorf("%s: what it names makes it too long", label(e.key)))
+	s.failOnce("too long "+e.place.String(), e.place, fmt.Errorf("%s: what it names makes it too long", syntax.Label(e.key)))
 	return value[:min(len(value), longestValue)]
 }
 
@@ -175,11 +177,11 @@ func (s *scope) value(e entry, name string) (string, bool) {
 		return value, true
 	}
 	if s.underway[name] {
-		s.failOnce("endless "+name, e.place, fmt.Errorf("%s: %s%s) leads back to itself", label(e.key), s.open, shown(name)))
+		s.failOnce("endless "+name, e.place, fmt.Errorf("%s: %s%s) leads back to itself", syntax.Label(e.key), s.open, shown(name)))
 		return "", false
 	}
 	if len(s.underway) > deepest {
-		s.failOnce("deep "+s.open, e.place, fmt.Errorf("%s: %s%s) is too deep: %d names lead to it", label(e.key), s.open, shown(name), deepest))
+		s.failOnce("deep "+s.open, e.place, fmt.Errorf("%s: %s%s) is too deep: %d names lead to it", syntax.Label(e.key), s.open, shown(name), deepest))
 		return "", false
 	}
 	s.underway[name] = true
@@ -197,7 +199,7 @@ func (s *scope) value(e entry, name string) (string, bool) {
 func unresolved(value string) (reference string, found bool) {
 	for _, open := range []string{"$(", "%("} {
 		if _, rest, ok := strings.Cut(value, open); ok {
-			if name, _, closed := strings.Cut(rest, ")"); closed && isName(name) {
+			if name, _, closed := strings.Cut(rest, ")"); closed && syntax.IsName(name) {
 				return open + name + ")", true
 			}
 		}
@@ -205,32 +207,8 @@ func unresolved(value string) (reference string, found bool) {
 	return "", false
 }
 
-// isName tells whether s looks like the name of an option or a variable, so that it may be repeated in a
-// message: anything else could be a secret that slipped.
-func isName(s string) bool {
-	if s == "" || len(s) > 64 {
-		return false
-	}
-	for _, c := range []byte(s) {
-		switch {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '-', c == '_', c == '.':
-		default:
-			return false
-		}
-	}
-	return true
-}
-
-// label names an option at the head of a message.
-func label(key string) string {
-	if isName(key) {
-		return key
-	}
-	return "this"
-}
-
 func quoteName(s string) string {
-	if isName(strings.TrimLeft(s, "-")) {
+	if syntax.IsName(strings.TrimLeft(s, "-")) {
 		return `"` + s + `"`
 	}
 	return "this"

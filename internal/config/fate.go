@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // fate is what becomes of an option.
@@ -47,7 +49,7 @@ func (r *reader) fate(key string) (fate, error) {
 	}
 	near, misspelt := r.nearest(key)
 	switch {
-	case !isName(key):
+	case !syntax.IsName(key):
 		return strange, errors.New("this is no option: write NAME = VALUE, with letters, digits and - in the name")
 	case misspelt:
 		return strange, misspelling{key, near}

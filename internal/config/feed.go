@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // feed takes one entry that counts. What stands in an if or a for goes through it; the rest goes on at once.
@@ -129,7 +131,7 @@ func (r *reader) setting(e entry) (entry, error) {
 }
 
 // reads makes the function of an option that reads a file in its place.
-func (r *reader) reads(f format) func(*source, entry) {
+func (r *reader) reads(f syntax.Format) func(*source, entry) {
 	return func(s *source, e entry) {
 		if e.value == "" {
 			r.fail(e.place, fmt.Errorf("%s: no value: it wants FILE[:SECTION]", e.key))
@@ -161,7 +163,7 @@ func (r *reader) inherit(entries []entry) []entry {
 		if by == nil {
 			by = &source{file: commandLine}
 		}
-		r.include(by, e, e.value, byName)
+		r.include(by, e, e.value, syntax.Auto)
 		entries = insertFile(entries, r.entries)
 	}
 	r.entries = entries

@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -11,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // seeds are the inis of all scripts and examples.
@@ -45,100 +46,46 @@ func seeds(f testing.TB) []string {
 	return texts
 }
 
-// FuzzIni reads any text as an ini, and looks that each entry stands where its place says.
-func FuzzIni(f *testing.F) {
+// FuzzMagicVariables checks that magic variable expansion accepts any text.
+func FuzzMagicVariables(f *testing.F) {
 	for _, text := range seeds(f) {
 		f.Add(text)
 	}
 	f.Add("[x\n=\n%\n[]\r\n a = %(b) %%( $(")
-	f.Fuzz(func(t *testing.T, text string) {
-		m := newReader(nil).magic(&source{file: "node.ini", path: "/a/node.ini", format: iniFormat})
+	f.Fuzz(func(_ *testing.T, text string) {
+		m := newReader(nil).magic(&source{file: "node.ini", path: "/a/node.ini", format: syntax.INI})
 		m.text(text)
-		lines := strings.Split(text, "\n")
-		for _, e := range checkDocument(t, parseIni(text), text) {
-			if line := lines[e.line-1]; !strings.Contains(line, e.key) || !strings.Contains(line, e.value) {
-				t.Fatalf("entry %q = %q is not on line %d, %q", e.key, e.value, e.line, line)
-			}
-		}
 	})
-}
-
-// FuzzYAML reads any text as YAML.
-func FuzzYAML(f *testing.F) {
-	for _, text := range formatSeeds(f, "node.yaml") {
-		f.Add(text)
-	}
-	f.Add("uwsgi: &a {a: [*a, b], ? [c] : d}\n--- []\n---\n? !!binary x\n")
-	f.Fuzz(func(t *testing.T, text string) { checkDocument(t, parseYAML(text), text) })
-}
-
-// FuzzJSON reads any text as JSON. Whoever else reads JSON finds the same options there.
-func FuzzJSON(f *testing.F) {
-	for _, text := range formatSeeds(f, "node.json") {
-		f.Add(text)
-	}
-	f.Add(`{"uwsgi": {"a": [1, {"b": []}], "c": {}}} `)
-	f.Fuzz(func(t *testing.T, text string) {
-		entries := checkDocument(t, parseJSON(text), text)
-		var plain map[string]map[string]any
-		if json.Unmarshal([]byte(text), &plain) != nil {
-			return
-		}
-		last, spelt := map[[2]string]string{}, map[[2]string]int{}
-		for _, e := range entries {
-			last[[2]string{e.section, e.key}] = e.value
-		}
-		for section, options := range plain {
-			for key := range options {
-				spelt[[2]string{section, strings.TrimSpace(key)}]++
-			}
-			for key, value := range options {
-				text, isText := value.(string)
-				if got := last[[2]string{section, strings.TrimSpace(key)}]; isText && got != text && strings.TrimSpace(key) == key && spelt[[2]string{section, key}] == 1 {
-					t.Fatalf("%s: %q = %q, want %q", section, key, got, text)
-				}
-			}
-		}
-	})
-}
-
-// FuzzXML reads any text as XML.
-func FuzzXML(f *testing.F) {
-	for _, text := range formatSeeds(f, "node.xml") {
-		f.Add(text)
-	}
-	f.Add("<uwsgi id='x'><a><b/></a><c>&lt;</c></uwsgi><uwsgi/>")
-	f.Fuzz(func(t *testing.T, text string) { checkDocument(t, parseXML(text), text) })
 }
 
 // FuzzConvert converts any file. What it makes is read as the same options, unless it says what was lost.
 func FuzzConvert(f *testing.F) {
 	for _, text := range seeds(f) {
-		f.Add(text, byte(iniFormat))
+		f.Add(text, byte(syntax.INI))
 	}
 	for _, text := range formatSeeds(f, "node.yaml") {
-		f.Add(text, byte(yamlFormat))
+		f.Add(text, byte(syntax.YAML))
 	}
 	for _, text := range formatSeeds(f, "node.json") {
-		f.Add(text, byte(jsonFormat))
+		f.Add(text, byte(syntax.JSON))
 	}
 	for _, lines := range []string{ // each once became something else
 		"for = node\nset = %(_)=n1\nendfor", "[%]uwsgi]\nnode = n1", "[uwsgi% ]\nnode = n1", "[uwsgi%]]\nnode = n1",
 		"a b = 1", "base", "a% = 1\ndata = %(a)", "ini = :x\n[x]\nbase = 1", "set = set = base = /srv%% ",
 		"node% = n1", "data = /srv% ", "data = /srv/%T", "home = /srv/app\nmax-fd = %(home)", "x = http\nplugins = %(x),%(x)", "set = set=x=1", "=\nset=%(_)=", "%=n", "set = a%= b",
 	} {
-		f.Add("[uwsgi]\n"+lines+"\n", byte(iniFormat))
+		f.Add("[uwsgi]\n"+lines+"\n", byte(syntax.INI))
 	}
-	f.Add(`{"a]": {"x": 1}, "uwsgi": {}}`, byte(jsonFormat))
+	f.Add(`{"a]": {"x": 1}, "uwsgi": {}}`, byte(syntax.JSON))
 	for _, text := range []string{`{"uwsgi":{"data":"\u0025n"}}`, `{"uwsgi":{"data":"a%'b"}}`, `{"uwsgi":{"data":"%x b"}}`, `{"uwsgi":{"include":"%p:x"},"x":{}}`} {
-		f.Add(text, byte(jsonFormat))
+		f.Add(text, byte(syntax.JSON))
 	}
 	for _, text := range []string{"uwsgi:\n", "uwsgi:\n  data: a% # x\n", "uwsgi:\n  processes: %k\n  data: %d\n  node: %n%%\n"} {
-		f.Add(text, byte(yamlFormat))
+		f.Add(text, byte(syntax.YAML))
 	}
-	f.Add("<uwsgi><data>%x</data></uwsgi>", byte(xmlFormat))
+	f.Add("<uwsgi><data>%x</data></uwsgi>", byte(syntax.XML))
 	f.Fuzz(func(t *testing.T, text string, kind byte) {
-		name := map[format]string{yamlFormat: "node.yaml", jsonFormat: "node.json", xmlFormat: "node.xml"}[format(kind)]
+		name := map[syntax.Format]string{syntax.YAML: "node.yaml", syntax.JSON: "node.json", syntax.XML: "node.xml"}[syntax.Format(kind)]
 		file := filepath.Join(t.TempDir(), cmp.Or(name, "node.ini"))
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -158,25 +105,6 @@ func FuzzConvert(f *testing.F) {
 			t.Fatalf("%s\nbecomes\n%s\nwhich is not the same: %q", text, c.Text, c.Mistakes)
 		}
 	})
-}
-
-// checkDocument looks that all places are lines of the text.
-func checkDocument(t *testing.T, doc document, text string) []entry {
-	lines := strings.Count(text, "\n") + 1
-	for _, e := range doc.entries {
-		if e.line < 1 || e.line > lines {
-			t.Fatalf("entry %q stands on line %d of %d", e.key, e.line, lines)
-		}
-		if !slices.Contains(doc.sections, e.section) && e.section != "" {
-			t.Fatalf("entry %q stands in section %q, and there are only %q", e.key, e.section, doc.sections)
-		}
-	}
-	for _, w := range doc.wrong {
-		if w.line < 0 || w.line > lines || w.err == nil {
-			t.Fatalf("%v stands on line %d of %d", w.err, w.line, lines)
-		}
-	}
-	return doc.entries
 }
 
 // formatSeeds are the files of one name in the scripts of the language.
@@ -208,7 +136,7 @@ func FuzzLoad(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text, args string) {
 		r := newReader(func(name string) (string, bool) { return "%(" + name + ")", len(name) == 1 })
 		words := r.arguments(strings.Fields(args))
-		r.give("node.ini", "", byName, text)
+		r.give("node.ini", "", syntax.Auto, text)
 		r.commandLine(words)
 		r.run()
 		c := checkPlaces(t, r, strings.Count(text, "\n")+1)

@@ -6,15 +6,17 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // give has a text read as if it stood in a file.
-func (r *reader) give(file, section string, f format, text string) {
+func (r *reader) give(file, section string, f syntax.Format, text string) {
 	path, err := filepath.Abs(file)
 	if err != nil {
 		path = file
 	}
-	s := &source{file: file, path: path, section: section, format: f.of(file)}
+	s := &source{file: file, path: path, section: section, format: f.Resolve(file)}
 	r.opened(s, place{})
 	r.read(s, text)
 }
@@ -26,7 +28,7 @@ func read(t testing.TB, file, section, text string, env map[string]string) (entr
 		value, found := env[name]
 		return value, found
 	})
-	r.give(file, section, byName, text)
+	r.give(file, section, syntax.Auto, text)
 	list := r.entries
 	for _, step := range r.steps() {
 		list = step(list)

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // keyedTable makes the rows of daemons of which more is to be said than their command.
@@ -169,7 +170,7 @@ func (r *reader) shape(d *daemons.Daemon, k keyed) (err error) {
 
 func (r *reader) rename(d *daemons.Daemon, name string) error {
 	switch old := d.Name; {
-	case !isName(name):
+	case !syntax.IsName(name):
 		return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", name)
 	case old != name && r.hasDaemon(name):
 		return fmt.Errorf("there is a daemon %q already: give this one another name", name)

@@ -1,5 +1,7 @@
 package config
 
+import "github.com/cohortd/cohort/internal/config/syntax"
+
 // languageTable makes the rows of the words that act at once, while the lines behind them are still to be read.
 func languageTable(r *reader) []option {
 	row := func(name, help string, now func(*source, entry), aliases ...string) option {
@@ -8,11 +10,11 @@ func languageTable(r *reader) []option {
 	rows := []option{
 		row("set", "NAME=VALUE: the same as the line NAME = VALUE", r.set),
 		row("set-placeholder", "NAME=VALUE: a value for %(NAME), and never an option", r.set, "set-ph"),
-		row("include", "FILE[:SECTION]: read the file here; its name tells whether it is ini, yaml, json or xml", r.reads(byName)),
-		row("ini", "[FILE]:SECTION or FILE: read an ini file here, or another section of this one", r.reads(iniFormat)),
-		row("yaml", "FILE[:SECTION]: read a YAML file here", r.reads(yamlFormat), "yml"),
-		row("json", "FILE[:SECTION]: read a JSON file here", r.reads(jsonFormat), "js"),
-		row("xml", "FILE[:ID]: read an XML file here", r.reads(xmlFormat), "xmlconfig"),
+		row("include", "FILE[:SECTION]: read the file here; its name tells whether it is ini, yaml, json or xml", r.reads(syntax.Auto)),
+		row("ini", "[FILE]:SECTION or FILE: read an ini file here, or another section of this one", r.reads(syntax.INI)),
+		row("yaml", "FILE[:SECTION]: read a YAML file here", r.reads(syntax.YAML), "yml"),
+		row("json", "FILE[:SECTION]: read a JSON file here", r.reads(syntax.JSON), "js"),
+		row("xml", "FILE[:ID]: read an XML file here", r.reads(syntax.XML), "xmlconfig"),
 		{name: "inherit", help: "FILE[:SECTION]: read the file behind all others; its name may have %(), $() and @()", group: groupLanguage, kind: list, set: ignore},
 		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: a new option that stands for others, with $1 for the first word of its value; they come before all that are not made so", r.declare),
 		row("declare-option2", "NAME=OPTION=VALUE[;OPTION=VALUE...]: the same, and they stay where they are", r.declare),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -35,7 +36,7 @@ func (r *reader) setLegion(e entry) error {
 	}
 	cipher, secret, found := strings.Cut(secret, ":")
 	n, err := strconv.ParseInt(valor, 10, 64)
-	if err != nil || !found || cipher == "" || secret == "" || !isName(name) {
+	if err != nil || !found || cipher == "" || secret == "" || !syntax.IsName(name) {
 		return errLegionForm
 	}
 	if n < 0 || n > mostValor {
@@ -79,7 +80,7 @@ func (r *reader) legion(name string) (*legion.Config, error) {
 		names = append(names, l.Name)
 	}
 	switch {
-	case !isName(name):
+	case !syntax.IsName(name):
 		return nil, errors.New("the name of a legion comes first")
 	case len(names) == 0:
 		return nil, fmt.Errorf("there is no legion %q: add legion = %s VALOR CIPHER:SECRET", name, name)

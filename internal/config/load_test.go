@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 var update = flag.Bool("update", false, "write what came into the scripts")
@@ -215,7 +217,7 @@ func TestNoSecretIsTold(t *testing.T) {
 		"cron = -1 -1 -1 -1 -1 app --pass " + secret,
 	} {
 		r := newReader(func(string) (string, bool) { return "", false })
-		r.give("node.ini", "", byName, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
+		r.give("node.ini", "", syntax.Auto, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
 		r.run()
 		c, err := r.result()
 		if told := fmt.Sprint(err, c.Notices, c.Summary()); strings.Contains(told, secret) {

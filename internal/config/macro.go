@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // macro is an option that declare-option made: other options, with $1 to stand for the first word of the value.
@@ -21,7 +23,7 @@ func (r *reader) declare(_ *source, e entry) {
 	name = strings.TrimSpace(name)
 	_, again := r.macros[name]
 	switch {
-	case !found || !isName(name):
+	case !found || !syntax.IsName(name):
 		r.fail(e.place, fmt.Errorf("%s wants NAME=OPTION=VALUE[;OPTION=VALUE...]", e.key))
 		return
 	case again, r.options[name].name != "", known(name).class != unknown:

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // magic gives the values of %x: facts of the file that is being read, of the first one, and of the machine.
@@ -82,7 +84,7 @@ func (m magic) line(line string) (out string, vanished []string) {
 
 // atEnd tells of a percent sign that uWSGI would take the end of the line with it, or the quote that ends a text.
 func (m magic) atEnd(after string) bool {
-	return after == "" || after == "\r" || m.file.format != iniFormat && (after[0] == '"' || after[0] == '\'')
+	return after == "" || after == "\r" || m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\'')
 }
 
 // value gives the value of one magic letter. The letters in upper case tell of the first file that was opened.

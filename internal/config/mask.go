@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // hidden stands in the place of a secret.
@@ -30,7 +31,7 @@ func maskRest(value string) string {
 func maskCipher(value string) string {
 	fields := strings.Fields(value)
 	for i, f := range fields {
-		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && isName(cipher) {
+		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && syntax.IsName(cipher) {
 			fields[i] = cipher + ":" + hidden
 			return strings.Join(fields[:i+1], " ") // a secret with blanks has them in what is taken for an IV
 		}

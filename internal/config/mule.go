@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // MostMessages is how many messages wait for a mule when the ini says nothing, each of up to 64 KiB.
@@ -49,7 +51,7 @@ func (r *reader) setMule(e entry) error {
 		}
 	}
 	switch {
-	case !isName(m.name):
+	case !syntax.IsName(m.name):
 		return errors.New("it needs name=NAME, of letters, digits, and . - _")
 	case m.command == "":
 		return errors.New("it needs cmd=COMMAND")

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // pluginNames are the plugins of uWSGI whose work is built in or will be: to name one changes nothing.
@@ -49,7 +51,7 @@ func strangePlugin(name string, names, interpreters []string) error {
 		return fmt.Errorf("%q %s", name, known("module").why)
 	case found:
 		return fmt.Errorf("there is no plugin %q: did you mean %s?", name, near)
-	case !isName(name):
+	case !syntax.IsName(name):
 		return errors.New("plugins are named without path and ending, with commas between")
 	}
 	return fmt.Errorf("there is no plugin %q: all that cohort can do is built in, so leave it out", name)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // What is here sets one value; options that need more have a method of reader in the file of their part.
@@ -29,7 +31,7 @@ func add(p *[]string) func(entry) error {
 // word takes what may become part of a path, a certificate and a line of a table.
 func word(p *string) func(entry) error {
 	return func(e entry) error {
-		if !isName(e.value) || strings.Trim(e.value, ".") == "" {
+		if !syntax.IsName(e.value) || strings.Trim(e.value, ".") == "" {
 			return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", e.value)
 		}
 		*p = e.value

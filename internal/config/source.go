@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // Bounds of what one start may read. No file of options comes near them; what does is a mistake or a trap.
@@ -23,7 +25,7 @@ type source struct {
 	file    string // as it was given
 	path    string // the same, absolute
 	section string // the one that counts; empty: uwsgi and cohort
-	format  format
+	format  syntax.Format
 	strict  bool    // what stands in a section of another name is judged as in [cohort]
 	by      *source // the source that includes it
 	block   *block  // the if or for whose lines are being read
@@ -65,15 +67,15 @@ func splitPath(path string) (file, section string) {
 }
 
 // include reads a file where by stands. at is the option that asks for it; the file of the command line has none.
-func (r *reader) include(by *source, at entry, name string, f format) {
+func (r *reader) include(by *source, at entry, name string, f syntax.Format) {
 	s := locate(by, at, name, f)
 	if s.path == r.converted {
-		s.format = iniFormat
+		s.format = syntax.INI
 	}
 	err := s.allowed()
 	if err == nil {
 		if r.files++; r.files > mostFiles || s.nesting() > mostNesting {
-			r.stop(at.place, fmt.Errorf("%s: too many files: at most %d, and %d within each other", label(at.key), mostFiles, mostNesting))
+			r.stop(at.place, fmt.Errorf("%s: too many files: at most %d, and %d within each other", syntax.Label(at.key), mostFiles, mostNesting))
 			return
 		}
 		var text string
@@ -92,13 +94,13 @@ func (r *reader) include(by *source, at entry, name string, f format) {
 }
 
 // locate says which file a name means where by stands.
-func locate(by *source, at entry, name string, f format) *source {
+func locate(by *source, at entry, name string, f syntax.Format) *source {
 	s := &source{by: by, strict: at.section == "cohort"}
 	s.file, s.section = splitPath(name)
 	if s.file == "" && by != nil {
 		s.file, f = by.file, by.format
 	}
-	s.format = f.of(s.file)
+	s.format = f.Resolve(s.file)
 	s.path = s.file
 	if path, err := filepath.Abs(s.file); err == nil {
 		s.path = path
@@ -174,18 +176,18 @@ func (r *reader) read(s *source, text string) {
 	for _, v := range vanished {
 		r.notice(place{s.file, v.line}, "%s", v.text)
 	}
-	doc := s.format.parse(text)
+	doc := s.format.Parse(text)
 	counted := false
-	for _, w := range doc.wrong {
-		if w.section == "" || s.counts(w.section) {
+	for _, w := range doc.Errors {
+		if w.Section == "" || s.counts(w.Section) {
 			counted = true // would, if it could be read
-			r.fail(place{s.file, w.line}, w.err)
+			r.fail(place{s.file, w.Line}, w.Err)
 		}
 	}
-	for _, section := range doc.sections {
+	for _, section := range doc.Sections {
 		counted = counted || s.counts(section)
 	}
-	for _, e := range doc.entries {
+	for _, e := range entriesOf(doc) {
 		e.file = s.file
 		switch {
 		case s.counts(e.section):
@@ -201,7 +203,7 @@ func (r *reader) read(s *source, text string) {
 	r.endOf(s)
 	switch nothing := fmt.Sprintf("has no section %s: nothing in it counts", s.wanted()); {
 	case counted:
-	case s == r.first, s.by != nil && s.by.file == commandLine && len(doc.sections) > 0: // a node that runs by nothing would close its ports and end its daemons on a reload
+	case s == r.first, s.by != nil && s.by.file == commandLine && len(doc.Sections) > 0: // a node that runs by nothing would close its ports and end its daemons on a reload
 		r.fail(place{file: s.file}, errors.New(nothing))
 	default:
 		r.notice(place{file: s.file}, "%s", nothing)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 // stranger judges an entry that is no option of ours.
@@ -36,7 +38,7 @@ func (r *reader) namesake(e entry) {
 func (r *reader) unknown(e entry, why error) {
 	var misspelt misspelling
 	errors.As(why, &misspelt)
-	if e.fromCommandLine() && isName(e.key) && misspelt.near == "" {
+	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.near == "" {
 		why = fmt.Errorf("there is no option %q: --help lists them all", e.key)
 	}
 	lenient := e.section != "cohort" && misspelt.near == "" && !e.fromCommandLine()

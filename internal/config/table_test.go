@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
 func TestTable(t *testing.T) {
@@ -42,7 +44,7 @@ func TestKnown(t *testing.T) {
 		}
 	}
 	for name, o := range uwsgiOptions() {
-		if o.class == unknown || !isName(name) || (o.class == accepted || o.class == refused) && o.why == "" {
+		if o.class == unknown || !syntax.IsName(name) || (o.class == accepted || o.class == refused) && o.why == "" {
 			t.Errorf("known(%q) = %+v", name, o)
 		}
 	}

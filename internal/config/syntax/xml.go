@@ -1,4 +1,4 @@
-package config
+package syntax
 
 import (
 	"encoding/xml"
@@ -10,18 +10,18 @@ import (
 
 // parseXML reads the elements in <uwsgi> and <cohort>, at any depth: each is an option, an empty one is 1. An id makes
 // them a section of that name.
-func parseXML(text string) (doc document) {
+func parseXML(text string) (doc Document) {
 	decoder := xml.NewDecoder(strings.NewReader(text))
 	section, inside := "", false
 	for {
 		token, err := decoder.Token()
 		line, _ := decoder.InputPos()
-		var syntax *xml.SyntaxError
+		var syntaxErr *xml.SyntaxError
 		switch {
 		case errors.Is(err, io.EOF):
 			return doc
-		case errors.As(err, &syntax):
-			doc.fail(syntax.Line, fmt.Errorf("this is no XML: %s", syntax.Msg))
+		case errors.As(err, &syntaxErr):
+			doc.fail(syntaxErr.Line, fmt.Errorf("this is no XML: %s", syntaxErr.Msg))
 			return doc
 		case err != nil:
 			doc.fail(line, fmt.Errorf("this is no XML: %w", err))
@@ -40,15 +40,15 @@ func parseXML(text string) (doc document) {
 						section = a.Value
 					}
 				}
-				doc.sections = append(doc.sections, section)
+				doc.Sections = append(doc.Sections, section)
 			}
 		case xml.EndElement:
-			inside = false // of options xmlOption takes the end, and outside nothing is inside
+			inside = false // Resolve options xmlOption takes the end, and outside nothing is inside
 		}
 	}
 }
 
-func (d *document) xmlOption(decoder *xml.Decoder, section, name string) {
+func (d *Document) xmlOption(decoder *xml.Decoder, section, name string) {
 	line, _ := decoder.InputPos()
 	var body struct {
 		Text  string     `xml:",chardata"`
@@ -60,10 +60,10 @@ func (d *document) xmlOption(decoder *xml.Decoder, section, name string) {
 	value := strings.TrimSpace(body.Text)
 	switch {
 	case len(body.Inner) > 0:
-		d.failIn(section, line, fmt.Errorf("%s holds further elements, and no option does", label(name)))
+		d.failIn(section, line, fmt.Errorf("%s holds further elements, and no option does", Label(name)))
 		return
 	case value == "":
 		value = "1"
 	}
-	d.entries = append(d.entries, entry{place: place{line: line}, section: section, key: name, value: value})
+	d.Entries = append(d.Entries, Entry{Line: line, Section: section, Key: name, Value: value})
 }

@@ -1,4 +1,4 @@
-package config
+package syntax
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 // parseYAML reads mappings of options, one for each section. What repeats is a list, or stands there again; where
 // the order of different options counts, a section may be a list of mappings too. Scalars are taken as they are
 // written, whatever YAML takes them for.
-func parseYAML(text string) (doc document) {
+func parseYAML(text string) (doc Document) {
 	defer doc.clamp(1 + strings.Count(text, "\n"))
 	decoder := yaml.NewDecoder(strings.NewReader(text))
 	for {
@@ -30,7 +30,7 @@ func parseYAML(text string) (doc document) {
 	}
 }
 
-func (d *document) yamlSections(top *yaml.Node) {
+func (d *Document) yamlSections(top *yaml.Node) {
 	if top.Kind != yaml.MappingNode {
 		if top.Value != "" || len(top.Content) > 0 {
 			d.fail(top.Line, errors.New("options stand in a section: write cohort: and indent them below it"))
@@ -39,7 +39,7 @@ func (d *document) yamlSections(top *yaml.Node) {
 	}
 	for i := 0; i+1 < len(top.Content); i += 2 {
 		name, body := top.Content[i].Value, top.Content[i+1]
-		d.sections = append(d.sections, name)
+		d.Sections = append(d.Sections, name)
 		switch body.Kind {
 		case yaml.MappingNode:
 			d.yamlOptions(name, body)
@@ -53,13 +53,13 @@ func (d *document) yamlSections(top *yaml.Node) {
 			}
 		default:
 			if body.Value != "" {
-				d.failIn(name, body.Line, fmt.Errorf("section %s holds no options: write them as NAME: VALUE, indented below it", label(name)))
+				d.failIn(name, body.Line, fmt.Errorf("section %s holds no options: write them as NAME: VALUE, indented below it", Label(name)))
 			}
 		}
 	}
 }
 
-func (d *document) yamlOptions(section string, options *yaml.Node) {
+func (d *Document) yamlOptions(section string, options *yaml.Node) {
 	for i := 0; i+1 < len(options.Content); i += 2 {
 		key, value := options.Content[i], options.Content[i+1]
 		values, comment := []*yaml.Node{value}, key.HeadComment
@@ -72,15 +72,15 @@ func (d *document) yamlOptions(section string, options *yaml.Node) {
 				v = v.Alias
 			}
 			if key.Kind != yaml.ScalarNode || v.Kind != yaml.ScalarNode {
-				d.failIn(section, line, fmt.Errorf("%s is neither a text nor a list of texts", label(key.Value)))
+				d.failIn(section, line, fmt.Errorf("%s is neither a text nor a list of texts", Label(key.Value)))
 				continue
 			}
 			if v == value || v == value.Alias {
 				line = key.Line // a value may begin below its name
 			}
-			d.entries = append(d.entries, entry{
-				place: place{line: line}, section: section,
-				key: strings.TrimSpace(key.Value), value: v.Value, comment: comment,
+			d.Entries = append(d.Entries, Entry{
+				Line: line, Section: section,
+				Key: strings.TrimSpace(key.Value), Value: v.Value, Comment: comment,
 			})
 			comment = ""
 		}
@@ -88,12 +88,12 @@ func (d *document) yamlOptions(section string, options *yaml.Node) {
 }
 
 // clamp keeps places in the file: to YAML there are more line breaks than to everybody else.
-func (d *document) clamp(lines int) {
-	for i := range d.entries {
-		d.entries[i].line = min(d.entries[i].line, lines)
+func (d *Document) clamp(lines int) {
+	for i := range d.Entries {
+		d.Entries[i].Line = min(d.Entries[i].Line, lines)
 	}
-	for i := range d.wrong {
-		d.wrong[i].line = min(d.wrong[i].line, lines)
+	for i := range d.Errors {
+		d.Errors[i].Line = min(d.Errors[i].Line, lines)
 	}
 }
 

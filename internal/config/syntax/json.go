@@ -1,4 +1,4 @@
-package config
+package syntax
 
 import (
 	"encoding/json"
@@ -9,16 +9,16 @@ import (
 )
 
 // parseJSON reads an object of options for each section. What repeats is a list, or stands there again: the order
-// of the file counts. As in uWSGI, true is 1, false and null are 0.
-func parseJSON(text string) (doc document) {
+// Resolve the file counts. As in uWSGI, true is 1, false and null are 0.
+func parseJSON(text string) (doc Document) {
 	j := &jsonReader{text: text, decoder: json.NewDecoder(strings.NewReader(text)), line: 1, doc: &doc}
 	j.decoder.UseNumber()
 	err := j.sections()
-	var syntax *json.SyntaxError
+	var syntaxErr *json.SyntaxError
 	switch {
 	case err == nil:
-	case errors.As(err, &syntax):
-		doc.fail(1+strings.Count(text[:min(int(syntax.Offset), len(text))], "\n"), fmt.Errorf("this is no JSON: %w", err))
+	case errors.As(err, &syntaxErr):
+		doc.fail(1+strings.Count(text[:min(int(syntaxErr.Offset), len(text))], "\n"), fmt.Errorf("this is no JSON: %w", err))
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		doc.fail(1+strings.Count(strings.TrimRight(text, "\n"), "\n"), errors.New("this is no JSON: the end is missing"))
 	default:
@@ -30,9 +30,9 @@ func parseJSON(text string) (doc document) {
 type jsonReader struct {
 	decoder *json.Decoder
 	text    string
-	line    int // of the last token
+	line    int // Resolve the last token
 	counted int // bytes of text up to it
-	doc     *document
+	doc     *Document
 }
 
 // next gives the next token; nil is the null of JSON.
@@ -65,7 +65,7 @@ func (j *jsonReader) sections() error {
 		case err != nil:
 			return err
 		case t == json.Delim('{'):
-			j.doc.sections = append(j.doc.sections, section)
+			j.doc.Sections = append(j.doc.Sections, section)
 			err = j.options(section)
 		case t == json.Delim('['):
 			j.doc.failIn(section, j.line, errJSONSections)
@@ -117,21 +117,21 @@ func (j *jsonReader) options(section string) error {
 }
 
 func (j *jsonReader) value(section, key string, t json.Token) error {
-	e := entry{place: place{line: j.line}, section: section, key: strings.TrimSpace(key)}
+	e := Entry{Line: j.line, Section: section, Key: strings.TrimSpace(key)}
 	switch v := t.(type) {
 	case string:
-		e.value = v
+		e.Value = v
 	case json.Number:
-		e.value = v.String()
+		e.Value = v.String()
 	case bool:
-		e.value = map[bool]string{true: "1", false: "0"}[v]
+		e.Value = map[bool]string{true: "1", false: "0"}[v]
 	case nil:
-		e.value = "0"
+		e.Value = "0"
 	default:
-		j.doc.failIn(section, j.line, fmt.Errorf("%s is neither a text nor a list of texts", label(key)))
+		j.doc.failIn(section, j.line, fmt.Errorf("%s is neither a text nor a list of texts", Label(key)))
 		return j.skip()
 	}
-	j.doc.entries = append(j.doc.entries, e)
+	j.doc.Entries = append(j.doc.Entries, e)
 	return nil
 }
 

@@ -1,0 +1,76 @@
+// Package syntax parses the configuration file formats (INI, YAML, JSON and XML) into a common list of key-value
+// entries with line numbers. It does not interpret the entries: includes, placeholders and options are handled by
+// package config. All functions are safe for concurrent use.
+package syntax
+
+import (
+	"path/filepath"
+	"strings"
+)
+
+// Format is what a file is written in. All of them give the same list of options.
+type Format int
+
+const (
+	Auto Format = iota // the end of the file's name tells
+	INI
+	YAML
+	JSON
+	XML
+)
+
+// Document is what a file holds.
+type Document struct {
+	Entries  []Entry  // in file order
+	Sections []string // in file order, including empty sections
+	Errors   []Error
+}
+
+// Entry is one key-value pair as written in the file.
+type Entry struct {
+	Line       int    // 1-based
+	Section    string // empty before the first section
+	Key, Value string
+	Comment    string // the comment above the entry; YAML only
+}
+
+// Error is a syntax error in a file or in one of its sections.
+type Error struct {
+	Line    int    // 1-based; 0 if unknown
+	Section string // empty if the error affects the whole file
+	Err     error
+}
+
+func (d *Document) fail(line int, err error) { d.failIn("", line, err) }
+
+func (d *Document) failIn(section string, line int, err error) {
+	d.Errors = append(d.Errors, Error{line, section, err})
+}
+
+// Resolve decides by the name of the file where the option that names it does not.
+func (f Format) Resolve(file string) Format {
+	if f != Auto {
+		return f
+	}
+	switch strings.ToLower(filepath.Ext(file)) {
+	case ".yaml", ".yml":
+		return YAML
+	case ".json", ".js":
+		return JSON
+	case ".xml":
+		return XML
+	}
+	return INI
+}
+
+func (f Format) Parse(text string) Document {
+	switch f {
+	case YAML:
+		return parseYAML(text)
+	case JSON:
+		return parseJSON(text)
+	case XML:
+		return parseXML(text)
+	}
+	return parseINI(text)
+}
