@@ -14,13 +14,21 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
+// alarmParser parses the options for alarms.
+type alarmParser struct {
+	*parserState
+	own        map[string]bool // "alarm-on NAME": it was given
+	alarmKinds [][2]string     // alarms, and what raises them whatever alarm-on says
+	thresholds []entry         // alarm-metric
+}
+
 const (
 	mostAlarmSize = 1 << 20
 	mostBacktrace = 1000
 )
 
-// alarmTable makes the rows of who is to hear of what.
-func alarmTable(r *reader) []option {
+// options makes the rows of who is to hear of what.
+func (r *alarmParser) options() []option {
 	a := &r.config.Alarm
 	rows := []option{
 		{name: "alarm", help: "NAME ACTION:ARGS: a way to tell people: log, cmd:COMMAND, https://URL, curl:URL, smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN", kind: list, first: true, mask: maskAlarm, set: r.setAlarm},
@@ -42,7 +50,7 @@ func alarmTable(r *reader) []option {
 	return rows
 }
 
-func (r *reader) setAlarm(e entry) error {
+func (r *alarmParser) setAlarm(e entry) error {
 	spec, err := alarm.Parse(e.value)
 	if err != nil {
 		return err
@@ -60,7 +68,7 @@ func (r *reader) setAlarm(e entry) error {
 	return nil
 }
 
-func (r *reader) alarm(name string) (*alarm.Spec, error) {
+func (r *alarmParser) alarm(name string) (*alarm.Spec, error) {
 	all := r.config.Alarm.Alarms
 	if i := slices.IndexFunc(all, func(s alarm.Spec) bool { return s.Name == name }); i >= 0 {
 		return &all[i], nil
@@ -69,7 +77,7 @@ func (r *reader) alarm(name string) (*alarm.Spec, error) {
 }
 
 // setAlarmOn replaces what an alarm listens to by itself; a second line for it adds to the first.
-func (r *reader) setAlarmOn(e entry) error {
+func (r *alarmParser) setAlarmOn(e entry) error {
 	name, list := cutWord(e.value)
 	a, err := r.alarm(name)
 	if err != nil {
@@ -88,7 +96,7 @@ func (r *reader) setAlarmOn(e entry) error {
 }
 
 // alarmFor adds one kind of event to an alarm, whatever alarm-on says of it.
-func (r *reader) alarmFor(kind string) func(entry) error {
+func (r *alarmParser) alarmFor(kind string) func(entry) error {
 	return func(e entry) error {
 		a, err := r.alarm(e.value)
 		if err == nil {
@@ -99,7 +107,7 @@ func (r *reader) alarmFor(kind string) func(entry) error {
 }
 
 // setThreshold leaves it to the start to find the number: uWSGI has many that no option makes.
-func (r *reader) setThreshold(e entry) error {
+func (r *alarmParser) setThreshold(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return err
@@ -139,7 +147,7 @@ func (r *reader) setThreshold(e entry) error {
 }
 
 // setAlarmFile reads NAME FD[:BYTES] MESSAGE.
-func (r *reader) setAlarmFile(e entry) error {
+func (r *alarmParser) setAlarmFile(e entry) error {
 	name, rest := cutWord(e.value)
 	file, text := cutWord(rest)
 	if text == "" {
@@ -165,7 +173,7 @@ func (r *reader) setAlarmFile(e entry) error {
 }
 
 // logAlarm reads NAME,... REGEXP.
-func (r *reader) logAlarm(not bool) func(entry) error {
+func (r *alarmParser) logAlarm(not bool) func(entry) error {
 	return func(e entry) error {
 		names, pattern := cutWord(e.value)
 		if pattern == "" {
@@ -187,27 +195,8 @@ func (r *reader) logAlarm(not bool) func(entry) error {
 	}
 }
 
-// hookAlarm takes alarm:NAME MESSAGE of a legion's hook.
-func (r *reader) hookAlarm(e entry, legion, args string) error {
-	h, err := alarm.ParseHook(args)
-	if err != nil {
-		return err
-	}
-	if _, err := r.alarm(h.Alarm); err != nil {
-		return err
-	}
-	h.Legion, h.Kind = legion, r.hookKind(e)
-	r.config.Alarm.Hooks = append(r.config.Alarm.Hooks, h)
-	return nil
-}
-
-// hookKind is the hook of a legion that an option is for.
-func (r *reader) hookKind(e entry) string {
-	return strings.TrimPrefix(r.options[e.key].name, "legion-")
-}
-
 // finishAlarms does what must not depend on the order of the options.
-func (r *reader) finishAlarms() {
+func (r *alarmParser) finishAlarms() {
 	for _, k := range r.alarmKinds {
 		if a, err := r.alarm(k[0]); err == nil && !slices.Contains(a.On, k[1]) {
 			a.On = append(a.On, k[1])
@@ -224,7 +213,7 @@ func (r *reader) finishAlarms() {
 }
 
 // isNumber says whether a name is one of a metric of the ini, or has the form of those of uWSGI.
-func (r *reader) isNumber(name string) bool {
+func (r *alarmParser) isNumber(name string) bool {
 	return slices.ContainsFunc(r.config.Router.Metrics, func(m router.MetricSpec) bool { return m.Name == name }) || stats.IsNumber(name)
 }
 

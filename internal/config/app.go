@@ -30,7 +30,7 @@ type app struct {
 const mostInstances = 100
 
 // setApp keeps the app until the data directory is known, where its sockets are.
-func (r *reader) setApp(e entry) error {
+func (r *daemonParser) setApp(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return fmt.Errorf("%w; a comma of the command itself needs a backslash before it", err)
@@ -76,7 +76,7 @@ func (a app) check() error {
 // mostSocket is how long the path of a unix socket may be (unix(7)).
 const mostSocket = 107
 
-func (r *reader) finishApps() {
+func (r *daemonParser) finishApps() {
 	for _, a := range r.apps {
 		if err := r.finishApp(a); err != nil {
 			r.fail(a.place, fmt.Errorf("%s: %w", a.key, err))
@@ -84,7 +84,7 @@ func (r *reader) finishApps() {
 	}
 }
 
-func (r *reader) finishApp(a app) error {
+func (r *daemonParser) finishApp(a app) error {
 	all := App{Name: a.name, Touch: a.touch, Sockets: map[string]string{}}
 	m := gateway.Mount{Prefix: a.prefix, Where: a.place.String(), Own: &gateway.Own{Ready: a.ready}}
 	for i := range a.instances {
@@ -114,7 +114,7 @@ func instance(name string, i int) string {
 }
 
 // socket is the path of a socket in the data directory, as it may stand in a command.
-func (r *reader) socket(name string) (string, error) {
+func (r *daemonParser) socket(name string) (string, error) {
 	path, err := filepath.Abs(filepath.Join(r.config.Data, name))
 	switch {
 	case err != nil:
@@ -128,7 +128,7 @@ func (r *reader) socket(name string) (string, error) {
 }
 
 // addInstance adds the daemon of one process of an application, and says where that listens.
-func (r *reader) addInstance(a app, name string) (string, error) {
+func (r *daemonParser) addInstance(a app, name string) (string, error) {
 	if r.hasDaemon(name) {
 		return "", fmt.Errorf("there is a daemon %q already: give this one another name", name)
 	}

@@ -17,7 +17,7 @@ type argument struct {
 
 // arguments reads the options that stand after the file on the command line. What they say is known to every
 // if-opt of the files, as far as no if or for of their own stands before it.
-func (r *reader) arguments(args []string) (list []argument) {
+func (r *preprocessor) arguments(args []string) (list []argument) {
 	for i := 0; i < len(args); i++ {
 		word, at := args[i], place{commandLine, i + 1}
 		name, dashes := strings.CutPrefix(word, "--")
@@ -62,7 +62,7 @@ func isFileName(word string) bool {
 }
 
 // commandLine sends the words of the command line on their way, in their order.
-func (r *reader) commandLine(list []argument) {
+func (r *preprocessor) commandLine(list []argument) {
 	s := &source{file: commandLine}
 	for _, a := range list {
 		if a.file != "" {
@@ -76,7 +76,7 @@ func (r *reader) commandLine(list []argument) {
 
 // takesValue tells whether the next word belongs to an option. Of an option that is not ours nobody knows,
 // and a word that is no option itself is taken for its value.
-func (r *reader) takesValue(key string) bool {
+func (r *preprocessor) takesValue(key string) bool {
 	o, ours := r.options[key]
 	return !ours || o.kind != yesNo && o.kind != mark
 }

@@ -44,22 +44,22 @@ func isEnd(key string) bool {
 }
 
 // opens tells whether an option begins a block.
-func (r *reader) opens(key string) bool {
+func (r *preprocessor) opens(key string) bool {
 	o, ours := r.options[key]
 	return ours && o.block
 }
 
 // strayEnd is an end without a beginning, which uWSGI passes over.
-func (r *reader) strayEnd(_ *source, e entry) {
+func (r *preprocessor) strayEnd(_ *source, e entry) {
 	r.notice(e.place, "%s closes nothing: no if or for is open", e.key)
 }
 
-func (r *reader) strayElse(_ *source, e entry) {
+func (r *preprocessor) strayElse(_ *source, e entry) {
 	r.fail(e.place, fmt.Errorf("%s stands outside of an if", e.key))
 }
 
 // otherwise turns an if around at its else.
-func (r *reader) otherwise(b *block, e entry) {
+func (r *preprocessor) otherwise(b *block, e entry) {
 	if b.loop != nil {
 		r.fail(e.place, fmt.Errorf("else stands in %s of %s: only an if has one", b.opener.key, b.opener.place))
 		return
@@ -68,7 +68,7 @@ func (r *reader) otherwise(b *block, e entry) {
 }
 
 // open begins a loop.
-func (r *reader) loop(items func(value string) ([]string, error)) func(*source, entry) {
+func (r *preprocessor) loop(items func(value string) ([]string, error)) func(*source, entry) {
 	return func(s *source, e entry) {
 		list, err := items(e.value)
 		if err != nil {

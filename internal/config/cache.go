@@ -4,10 +4,30 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"slices"
+	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	routercache "github.com/cohortd/cohort/internal/actions/cache"
 )
+
+// cacheParser parses the options for caches.
+type cacheParser struct {
+	*parserState
+}
+
+// options returns the option definitions for caches.
+func (r *cacheParser) options() []option {
+	return []option{
+		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]: a cache; the first one is the default", group: groupCaches, kind: list, first: true, set: r.setCache},
+		{name: "cache-sync", help: "HOST:PORT[,NAME]: take over the cache of that name from a uWSGI that still runs, once; without NAME the first one there goes into the first one here", group: groupCaches, kind: list, set: r.setCacheSync},
+		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: an item that is in the cache from the start, unless its key is there", group: groupCaches, kind: list, set: r.setCacheItem},
+		{name: "load-file-in-cache", help: "[CACHE ]FILE: what is in the file is an item from the start, under its path, unless that is there", group: groupCaches, kind: list, set: r.setCacheFile(false)},
+		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: the same, compressed", group: groupCaches, kind: list, set: r.setCacheFile(true)},
+		{name: "check-cache", help: "answer GET with the item whose key is the request's URI, after the rules: yes for the first cache, or the name of one", group: groupCaches, kind: yesNo, set: r.setCheckCache},
+	}
+}
 
 // cacheKeys is what cache2 takes. A text says why a key of uWSGI's has no effect here.
 var cacheKeys = []struct{ name, ignored string }{
@@ -59,7 +79,7 @@ const (
 	expiryKey      = "an item is gone when its time is over, and never seen again"
 )
 
-func (r *reader) setCache(e entry) error {
+func (r *cacheParser) setCache(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return err
@@ -87,7 +107,7 @@ func (r *reader) setCache(e entry) error {
 	return spec.Check()
 }
 
-func (r *reader) setCacheKey(spec *cache.Spec, e entry, p pair) (err error) {
+func (r *cacheParser) setCacheKey(spec *cache.Spec, e entry, p pair) (err error) {
 	switch p.key {
 	case "name":
 		err = word(&spec.Name)(entry{value: p.value})
@@ -113,7 +133,7 @@ func (r *reader) setCacheKey(spec *cache.Spec, e entry, p pair) (err error) {
 
 // spanBlocks lets a value be as long as all blocks together where there is a bitmap of them. As in uWSGI (core/cache.c) the
 // key alone asks for that, whatever its value.
-func (r *reader) spanBlocks(spec *cache.Spec, e entry, pairs []pair) (err error) {
+func (r *cacheParser) spanBlocks(spec *cache.Spec, e entry, pairs []pair) (err error) {
 	given := map[string]string{}
 	for _, p := range pairs {
 		given[p.key] = p.value
@@ -138,7 +158,7 @@ func (r *reader) spanBlocks(spec *cache.Spec, e entry, pairs []pair) (err error)
 	return nil
 }
 
-func (r *reader) otherCacheKey(e entry, key string) error {
+func (r *cacheParser) otherCacheKey(e entry, key string) error {
 	names := make([]string, 0, len(cacheKeys))
 	for _, k := range cacheKeys {
 		if k.name == key {
@@ -151,4 +171,50 @@ func (r *reader) otherCacheKey(e entry, key string) error {
 		return fmt.Errorf("%s is no key of a cache: did you mean %s?", quoteName(key), near)
 	}
 	return fmt.Errorf("%s is no key of a cache: there are name, items, blocksize, keysize, scope and unavailable", quoteName(key))
+}
+
+// setCacheFile reads [CACHE ]FILE.
+func (r *cacheParser) setCacheFile(zipped bool) func(entry) error {
+	return func(e entry) error {
+		preset := routercache.Preset{Key: e.value, Where: e.place.String()}
+		if cache, path := cutWord(e.value); path != "" {
+			preset.Cache, preset.Key = cache, path
+		}
+		data, err := os.ReadFile(preset.Key)
+		if err == nil && len(data) == 0 {
+			err = errors.New("the file is empty")
+		}
+		if zipped {
+			data = routercache.Compressed(data)
+		}
+		preset.Value = string(data)
+		r.config.Pages.Presets = append(r.config.Pages.Presets, preset)
+		return err
+	}
+}
+
+// setCacheItem reads [CACHE ]KEY=VALUE: as in uWSGI a blank before the = ends the name of the cache.
+func (r *cacheParser) setCacheItem(e entry) error {
+	key, value, ok := strings.Cut(e.value, "=")
+	if !ok {
+		return errors.New("it needs [CACHE ]KEY=VALUE")
+	}
+	preset := routercache.Preset{Key: key, Value: value, Where: e.place.String()}
+	if cache, rest, named := strings.Cut(key, " "); named {
+		preset.Cache, preset.Key = cache, rest
+	}
+	r.config.Pages.Presets = append(r.config.Pages.Presets, preset)
+	return nil
+}
+
+func (r *cacheParser) setCheckCache(e entry) error {
+	switch strings.ToLower(e.value) {
+	case "false", "off", "no", "0":
+		r.config.Pages.Check = nil
+		return nil
+	case "true", "on", "yes", "1", "":
+		e.value = ""
+	}
+	r.config.Pages.Check = &routercache.CheckOption{Cache: e.value, Where: e.place.String()}
+	return nil
 }

@@ -17,7 +17,7 @@ type CacheSync struct {
 	Spec  cache.Spec
 }
 
-func (r *reader) setCacheSync(e entry) error {
+func (r *cacheParser) setCacheSync(e entry) error {
 	addr, name, named := strings.Cut(e.value, ",")
 	if _, port, err := net.SplitHostPort(addr); err != nil || port == "" {
 		return fmt.Errorf("%q is not HOST:PORT: it is an address of socket in the ini of uWSGI", addr)

@@ -19,7 +19,7 @@ func (r *reader) check() {
 	r.blame(c.Cluster.Check(), r.seen["cluster"], said)
 	r.blame(c.Raft.Check(), r.seen["cluster"], said)
 	for _, l := range c.Legions {
-		at := r.legionPlaces[l.Name]
+		at := r.parsers.legions.legionPlaces[l.Name]
 		if timing, given := r.seen["legion-timing "+l.Name]; given {
 			at = timing
 		}

@@ -7,10 +7,35 @@ import (
 	"strings"
 )
 
+// clusterParser parses the options for cluster membership and Raft.
+type clusterParser struct {
+	*parserState
+}
+
+// options returns the option definitions for cluster membership and Raft.
+func (r *clusterParser) options() []option {
+	c := r.config
+	return []option{
+		{name: "cluster", help: "IP:PORT: the one port of all traffic between nodes, TCP and UDP; a cluster of one without it", group: groupCluster, set: address(&c.Cluster.Bind, true)},
+		{name: "cluster-advertise", help: "IP:PORT: address the other nodes reach this one at", group: groupCluster, value: "that of cluster", set: address(&c.Cluster.Advertise, false)},
+		{name: "cluster-join", help: "HOST:PORT,...: where to look for other nodes; the same line may stand on every node", group: groupCluster, kind: places, set: r.setJoin},
+		{name: "cluster-expect", help: "N: how many nodes there are: a new cluster begins once so many have found each other, and a legion wants the votes of most of them", group: groupCluster, set: count(&c.Cluster.Expect, 1, 1000)},
+		{name: "cluster-secret", help: "TEXT: what all nodes know and no stranger does, 32 characters or more; needed off loopback. `cohort secret` makes one", group: groupCluster, slot: "secret", mask: maskAll, set: secret(&c.Cluster.Secret)},
+		{name: "cluster-secret-file", help: "FILE: the same, read from a file that only its owner may read", group: groupCluster, slot: "secret", set: r.setSecretFile},
+		{name: "cluster-old-secret", help: "TEXT: a second secret that is accepted, while the nodes get a new one (docs/running.md)", group: groupCluster, mask: maskAll, set: secret(&c.Cluster.OldSecret)},
+		{name: "cluster-name", help: "NAME: name of the cluster, part of its keys", group: groupCluster, value: "cohort", set: word(&c.Cluster.Name)},
+		{name: "cluster-role", help: "voter|client: a client never votes and keeps no log", group: groupCluster, value: "voter", set: choice(&c.Cluster.Client, "voter", "client")},
+		{name: "cluster-reap", help: "TIME: how long a node that is lost keeps its vote; `cohort forget` ends that at once", group: groupCluster, value: "24h", set: positive(&c.Raft.Reap)},
+		{name: "control-timeout", help: "TIME: heartbeat, election and lease of the group that agrees on lords", group: groupCluster, value: "500ms", set: positive(&c.Raft.ControlTimeout)},
+		{name: "cache-timeout", help: "TIME: the same for the group that agrees on caches", group: groupCluster, value: "1s", set: positive(&c.Raft.CacheTimeout)},
+		{name: "raft-log", help: "bolt|wal: what the logs are kept in", group: groupCluster, value: "bolt", set: choice(&c.Raft.WAL, "bolt", "wal")},
+	}
+}
+
 // longestSecret bounds what is read of a secret file.
 const longestSecret = 4096
 
-func (r *reader) setJoin(e entry) error {
+func (r *clusterParser) setJoin(e entry) error {
 	for addr := range strings.SplitSeq(e.value, ",") {
 		if addr = strings.TrimSpace(addr); addr == "" {
 			continue
@@ -24,7 +49,7 @@ func (r *reader) setJoin(e entry) error {
 }
 
 // setSecretFile reads the secret from a file. The last line break is not part of it.
-func (r *reader) setSecretFile(e entry) error {
+func (r *clusterParser) setSecretFile(e entry) error {
 	info, err := os.Stat(e.value) // before it is opened: to open a pipe would wait for its writer
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -54,7 +79,7 @@ func (r *reader) setSecretFile(e entry) error {
 var errSecretFile = errors.New("must hold one line with the secret, and nothing else")
 
 // judgeCluster tells what does not go together.
-func (r *reader) judgeCluster() {
+func (r *clusterParser) judgeCluster() {
 	c := r.config.Cluster
 	if _, wrong := r.seen["cluster"]; wrong && c.Bind == "" {
 		return // which is told already

@@ -14,27 +14,27 @@ type condition struct {
 	name    string
 	aliases []string // also as if-ALIAS and so on
 	help    string
-	test    func(r *reader, value string) (holds bool, item *string, err error)
+	test    func(r *preprocessor, value string) (holds bool, item *string, err error)
 }
 
 var conditions = []condition{
-	{name: "env", help: "NAME[=VALUE]: there is an environment variable NAME", test: func(r *reader, value string) (bool, *string, error) {
+	{name: "env", help: "NAME[=VALUE]: there is an environment variable NAME", test: func(r *preprocessor, value string) (bool, *string, error) {
 		return given(value, r.env)
 	}},
-	{name: "opt", help: "NAME[=VALUE]: an option or placeholder NAME stands above, or on the command line", test: func(r *reader, value string) (bool, *string, error) {
+	{name: "opt", help: "NAME[=VALUE]: an option or placeholder NAME stands above, or on the command line", test: func(r *preprocessor, value string) (bool, *string, error) {
 		return given(value, r.soFar)
 	}},
 	{name: "exists", help: "PATH: there is such a file or directory", test: onPath(func(p string) bool { return exists(p) })},
 	{name: "file", help: "PATH: there is such a file", test: onPath(isFile)},
 	{name: "dir", aliases: []string{"directory"}, help: "PATH: there is such a directory", test: onPath(isDir)},
-	{name: "plugin", help: "NAME: the work of uWSGI's plugin NAME is built in", test: func(_ *reader, value string) (bool, *string, error) {
+	{name: "plugin", help: "NAME: the work of uWSGI's plugin NAME is built in", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		return slices.Contains(strings.Fields(pluginNames), value), &value, nil
 	}},
-	{name: "hostname", help: "NAME: the host is called NAME", test: func(_ *reader, value string) (bool, *string, error) {
+	{name: "hostname", help: "NAME: the host is called NAME", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		host, err := os.Hostname()
 		return host == value, &value, err
 	}},
-	{name: "hostname-match", help: "REGEX: the host's name matches", test: func(_ *reader, value string) (bool, *string, error) {
+	{name: "hostname-match", help: "REGEX: the host's name matches", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		re, err := regexp.Compile(value)
 		if err != nil {
 			return false, nil, errors.New("this is no regular expression")
@@ -42,7 +42,7 @@ var conditions = []condition{
 		host, err := os.Hostname()
 		return re.MatchString(host), &value, err
 	}},
-	{name: "reload", help: "the options are read again by a running node; at its start they are not", test: func(r *reader, _ string) (bool, *string, error) {
+	{name: "reload", help: "the options are read again by a running node; at its start they are not", test: func(r *preprocessor, _ string) (bool, *string, error) {
 		return r.again, nil, nil
 	}},
 }
@@ -60,8 +60,8 @@ func given(value string, lookup func(string) (string, bool)) (bool, *string, err
 	return !equal || got == want, &got, nil
 }
 
-func onPath(test func(string) bool) func(*reader, string) (bool, *string, error) {
-	return func(_ *reader, value string) (bool, *string, error) {
+func onPath(test func(string) bool) func(*preprocessor, string) (bool, *string, error) {
+	return func(_ *preprocessor, value string) (bool, *string, error) {
 		if value == "" {
 			return false, nil, errors.New("wants PATH")
 		}
@@ -80,7 +80,7 @@ func isDir(path string) bool {
 }
 
 // soFar is the first value of an option as it is written, on the command line or above.
-func (r *reader) soFar(name string) (string, bool) {
+func (r *preprocessor) soFar(name string) (string, bool) {
 	r.used[name] = true
 	if value, found := r.ahead[name]; found {
 		return value, true
@@ -90,7 +90,7 @@ func (r *reader) soFar(name string) (string, bool) {
 }
 
 // when begins the block of an if.
-func (r *reader) when(c condition, not bool) func(*source, entry) {
+func (r *preprocessor) when(c condition, not bool) func(*source, entry) {
 	return func(s *source, e entry) {
 		holds, item, err := c.test(r, e.value)
 		if err != nil {

@@ -10,8 +10,16 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 )
 
-// cronTable makes the rows of what runs by the clock.
-func cronTable(r *reader) []option {
+// cronParser parses the options for scheduled jobs.
+type cronParser struct {
+	*parserState
+	legions *legionParser
+
+	cronLimit time.Duration // of jobs that have none of their own
+}
+
+// options makes the rows of what runs by the clock.
+func (r *cronParser) options() []option {
 	return []option{
 		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: a command that runs on every node when the clock shows this. -1 is any, -N every N; crontab's 0 3 * * mon-fri, @daily and @every 90s work too", group: groupDaemons, kind: list, set: r.setCron(false, false)},
 		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: list, set: r.setCron(false, true)},
@@ -25,11 +33,11 @@ func cronTable(r *reader) []option {
 // unlimited marks a job until all is read: cron-harakiri is not for it.
 const unlimited = -1
 
-func (r *reader) setCron(ofLegion, unique bool) func(entry) error {
+func (r *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 	return func(e entry) error {
 		job, line := cron.Job{Unique: unique}, e.value
 		if ofLegion {
-			l, rest, err := r.legionOf(e.value)
+			l, rest, err := r.legions.legionOf(e.value)
 			if err != nil {
 				return err
 			}
@@ -47,7 +55,7 @@ func (r *reader) setCron(ofLegion, unique bool) func(entry) error {
 var cronKeys = []string{"minute", "hour", "day", "month", "week", "every", "tz", "legion", "unique", "harakiri", "name", "jitter", "missed"}
 
 // setCron2 reads KEY=VALUE,... COMMAND. Without a = in the first word all of it is the command, as in uWSGI.
-func (r *reader) setCron2(e entry) error {
+func (r *cronParser) setCron2(e entry) error {
 	keys, command := cutWord(e.value)
 	if !strings.Contains(keys, "=") {
 		keys, command = "", e.value
@@ -87,14 +95,14 @@ func (r *reader) setCron2(e entry) error {
 	return r.addCron(e, job)
 }
 
-func (r *reader) setCronKey(job *cron.Job, p pair) (err error) {
+func (r *cronParser) setCronKey(job *cron.Job, p pair) (err error) {
 	switch p.key {
 	case "tz":
 		if job.Zone, err = time.LoadLocation(p.value); err != nil || p.value == "" {
 			err = fmt.Errorf("%q is no time zone: write a name such as Europe/Berlin or UTC", p.value)
 		}
 	case "legion":
-		_, err = r.legion(p.value)
+		_, err = r.legions.legion(p.value)
 		job.Legion = p.value
 	case "unique":
 		job.Unique = parseFlag(p.value)
@@ -121,7 +129,7 @@ func (r *reader) setCronKey(job *cron.Job, p pair) (err error) {
 	return nil
 }
 
-func (r *reader) addCron(e entry, job cron.Job) error {
+func (r *cronParser) addCron(e entry, job cron.Job) error {
 	if job.Zone == nil {
 		job.Zone = time.Local
 	}
@@ -145,7 +153,7 @@ func (r *reader) addCron(e entry, job cron.Job) error {
 }
 
 // finishCrons gives the common limit to those that have none of their own.
-func (r *reader) finishCrons() {
+func (r *cronParser) finishCrons() {
 	for i := range r.config.Crons {
 		switch j := &r.config.Crons[i]; j.Limit {
 		case 0:

@@ -13,6 +13,33 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
+// daemonParser parses the options for daemons, apps and mules.
+type daemonParser struct {
+	*parserState
+	legions *legionParser
+
+	stopGrace time.Duration // of all daemons; 0: each its own
+	apps      []app
+	mules     []mule
+	isolate   daemons.Isolation
+	muleTouch []string // touch-mules-reload
+}
+
+// options returns the option definitions for daemons, apps and mules.
+func (r *daemonParser) options() []option {
+	return append([]option{
+		{name: "attach-daemon", help: "COMMAND: a program that is kept running on every node", group: groupDaemons, kind: list, set: r.setDaemon},
+		{name: "legion-attach-daemon", help: "NAME COMMAND: a program that runs only where the legion's lord is", group: groupDaemons, kind: list, set: r.legionDaemon(false)},
+		{name: "smart-attach-daemon", help: "PIDFILE[,TRIES] COMMAND: the same for a program that goes to the background and writes PIDFILE", group: groupDaemons, kind: list, set: r.setSmartDaemon},
+		{name: "legion-smart-attach-daemon", help: "NAME PIDFILE[,TRIES] COMMAND: the same, only where the legion's lord is", group: groupDaemons, kind: list, set: r.legionDaemon(true)},
+		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: an application: a program that is kept running, and gets the requests below PREFIX. It listens on the unix socket that is %(sock) in COMMAND, and COHORT_SOCKET in its environment. With ready it gets none before it answers PATH well. instances: that many processes; they are exchanged one after the other when FILE is touched, and when this line has changed", group: groupDaemons, kind: list, template: true, set: r.setApp},
+		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: a program that is kept running and gets the messages of the action mule:NAME, each of which goes to one of its processes: whoever connects to the unix socket that is %(sock) in COMMAND, and COHORT_SOCKET in its environment, reads one message. queue: so many may wait", group: groupDaemons, kind: list, template: true, set: r.setMule},
+		{name: "touch-mules-reload", help: "FILE: when it is touched new processes take the place of those of all mules, one after the other", group: groupDaemons, kind: list, set: add(&r.muleTouch)},
+		{name: "daemons-stop-grace", help: "TIME: from SIGTERM to SIGKILL of every daemon, and of commands that run once; a daemon of a legion has at most the stop-grace of legion-timing", group: groupDaemons, value: "3s", set: positive(&r.stopGrace)},
+		{name: pidNamespace, help: "auto|off|on: have the kernel kill daemons together with their guardian, those in the background too; needs CAP_SYS_ADMIN. Inside they have other pids: a pidfile that a daemon writes is of no use outside. auto: only daemons of legions, but for smart ones and those that share a legion with one. on: all daemons, and no start where it is not possible. Hooks are outside", group: groupDaemons, value: "auto", set: r.setIsolation},
+	}, r.keyedOptions()...)
+}
+
 // uwsgiGrace is how long uWSGI waits for a daemon before it kills it (core/daemons.c).
 const uwsgiGrace = 3 * time.Second
 
@@ -20,13 +47,13 @@ const pidNamespace = "daemon-pid-namespace"
 
 var errNoBackground = errors.New("the command is missing: write PIDFILE[,TRIES] COMMAND")
 
-func (r *reader) setDaemon(e entry) error { return r.addDaemon(e, "", e.value) }
+func (r *daemonParser) setDaemon(e entry) error { return r.addDaemon(e, "", e.value) }
 
-func (r *reader) setSmartDaemon(e entry) error { return r.addSmartDaemon(e, "", e.value) }
+func (r *daemonParser) setSmartDaemon(e entry) error { return r.addSmartDaemon(e, "", e.value) }
 
-func (r *reader) legionDaemon(smart bool) func(entry) error {
+func (r *daemonParser) legionDaemon(smart bool) func(entry) error {
 	return func(e entry) error {
-		l, rest, err := r.legionOf(e.value)
+		l, rest, err := r.legions.legionOf(e.value)
 		switch {
 		case err != nil:
 			return err
@@ -37,7 +64,7 @@ func (r *reader) legionDaemon(smart bool) func(entry) error {
 	}
 }
 
-func (r *reader) addSmartDaemon(e entry, legion, rest string) error {
+func (r *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 	file, command := cutWord(rest)
 	if command == "" {
 		return errNoBackground
@@ -61,7 +88,7 @@ func (r *reader) addSmartDaemon(e entry, legion, rest string) error {
 	return nil
 }
 
-func (r *reader) addDaemon(e entry, legion, command string) error {
+func (r *daemonParser) addDaemon(e entry, legion, command string) error {
 	if command == "" {
 		return errors.New("the command is missing")
 	}
@@ -77,7 +104,7 @@ func (r *reader) addDaemon(e entry, legion, command string) error {
 }
 
 // daemonName is the name of the program, with a number from the second one on.
-func (r *reader) daemonName(command string) string {
+func (r *daemonParser) daemonName(command string) string {
 	return numbered(programOf(command, "daemon"), r.hasDaemon)
 }
 
@@ -106,7 +133,7 @@ func numbered(name string, taken func(string) bool) string {
 	return free
 }
 
-func (r *reader) hasDaemon(name string) bool {
+func (r *daemonParser) hasDaemon(name string) bool {
 	for _, d := range r.config.Daemons {
 		if d.Name == name {
 			return true
@@ -115,7 +142,7 @@ func (r *reader) hasDaemon(name string) bool {
 	return false
 }
 
-func (r *reader) setIsolation(e entry) error {
+func (r *daemonParser) setIsolation(e entry) error {
 	for _, i := range []daemons.Isolation{daemons.IsolateAuto, daemons.IsolateOff, daemons.IsolateOn} {
 		if e.value == i.String() {
 			r.isolate = i
@@ -125,7 +152,7 @@ func (r *reader) setIsolation(e entry) error {
 	return fmt.Errorf("%q is none of auto, off and on", e.value)
 }
 
-func (r *reader) finishDaemons() {
+func (r *daemonParser) finishDaemons() {
 	r.config.StopGrace = cmp.Or(r.stopGrace, uwsgiGrace)
 	for i := range r.config.Daemons {
 		d := &r.config.Daemons[i]

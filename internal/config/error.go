@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
-	"slices"
 	"strings"
 )
 
@@ -50,24 +49,44 @@ type remark struct {
 	text string
 }
 
-func (r *reader) fail(at place, err error) {
+// diagnostics collects the errors and notices of one Load, and the order of the files, by which they are sorted.
+type diagnostics struct {
+	mistakes []*Error
+	remarks  []remark
+	told     map[string]bool // topics already reported by failOnce or noticeOnce
+
+	file       place            // the main file, or the command line if there is none
+	rank       map[string]int   // the order in which files were opened
+	includedAt map[string]place // where each file was first included
+}
+
+func newDiagnostics() *diagnostics {
+	return &diagnostics{
+		told:       map[string]bool{},
+		file:       place{file: commandLine},
+		rank:       map[string]int{},
+		includedAt: map[string]place{},
+	}
+}
+
+func (r *diagnostics) fail(at place, err error) {
 	r.mistakes = append(r.mistakes, &Error{File: at.file, Line: at.line, Err: err})
 }
 
 // failOnce tells of each topic only where it was met first.
-func (r *reader) failOnce(topic string, at place, err error) {
+func (r *diagnostics) failOnce(topic string, at place, err error) {
 	if !r.told[topic] {
 		r.told[topic] = true
 		r.fail(at, err)
 	}
 }
 
-func (r *reader) notice(at place, format string, args ...any) {
+func (r *diagnostics) notice(at place, format string, args ...any) {
 	r.remarks = append(r.remarks, remark{at, fmt.Sprintf(format, args...)})
 }
 
 // noticeOnce tells of each topic only where it was met first.
-func (r *reader) noticeOnce(topic string, at place, format string, args ...any) {
+func (r *diagnostics) noticeOnce(topic string, at place, format string, args ...any) {
 	if r.told[topic] {
 		return
 	}
@@ -75,39 +94,8 @@ func (r *reader) noticeOnce(topic string, at place, format string, args ...any) 
 	r.notice(at, format, args...)
 }
 
-// result puts mistakes and notices in the order in which they stand in the files, file by file as they were opened,
-// what was given on the command line last. A file that was read twice says the same twice, which is told once.
-func (r *reader) result() (*Config, error) {
-	slices.SortStableFunc(r.mistakes, func(a, b *Error) int {
-		return r.comparePlaces(place{a.File, a.Line}, place{b.File, b.Line})
-	})
-	slices.SortStableFunc(r.remarks, func(a, b remark) int { return r.comparePlaces(a.place, b.place) })
-	told := map[string]bool{}
-	for _, n := range r.remarks {
-		text := n.place.String() + ": " + n.text
-		if n.file != commandLine && told[text] {
-			continue
-		}
-		told[text] = true
-		r.config.Notices = append(r.config.Notices, text)
-	}
-	var errs []error
-	for _, e := range r.mistakes {
-		e.From = r.from(e.File)
-		if text := e.Error(); e.File == commandLine || !told[text] {
-			told[text] = true
-			errs = append(errs, e)
-		}
-	}
-	r.config.Texts = map[string][]byte{}
-	for file, text := range r.texts {
-		r.config.Texts[file] = []byte(text)
-	}
-	return r.config, errors.Join(errs...)
-}
-
 // from are the places that led to a file, the nearest first.
-func (r *reader) from(file string) (chain []string) {
+func (r *diagnostics) from(file string) (chain []string) {
 	for range mostNesting {
 		at, found := r.includedAt[file]
 		if !found || at.file == commandLine {
@@ -119,11 +107,11 @@ func (r *reader) from(file string) (chain []string) {
 	return chain
 }
 
-func (r *reader) comparePlaces(a, b place) int {
+func (r *diagnostics) comparePlaces(a, b place) int {
 	return cmp.Or(cmp.Compare(r.rankOf(a.file), r.rankOf(b.file)), cmp.Compare(a.line, b.line))
 }
 
-func (r *reader) rankOf(file string) int {
+func (r *diagnostics) rankOf(file string) int {
 	rank, found := r.rank[file]
 	switch {
 	case file == commandLine:

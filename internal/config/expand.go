@@ -10,7 +10,7 @@ import (
 
 // expanded sends all values through the three passes, one after the other: $(NAME), @(FILE), %(name). What one
 // puts in, the next may find something in.
-func (r *reader) expanded(entries []entry) []entry {
+func (r *preprocessor) expanded(entries []entry) []entry {
 	for _, pass := range r.passes(entries) {
 		for i, e := range entries {
 			entries[i].value = pass.expand(e, e.value)
@@ -20,14 +20,14 @@ func (r *reader) expanded(entries []entry) []entry {
 }
 
 // passes are made one by one, since the last one looks at what the others left.
-func (r *reader) passes(entries []entry) iter.Seq2[int, *scope] {
+func (r *preprocessor) passes(entries []entry) iter.Seq2[int, *scope] {
 	return func(yield func(int, *scope) bool) {
 		_ = yield(0, r.environment()) && yield(1, r.contents()) && yield(2, r.placeholders(entries))
 	}
 }
 
 // environment replaces $(NAME) by the environment variable. One that is not set stays as it is written.
-func (r *reader) environment() *scope {
+func (r *preprocessor) environment() *scope {
 	return r.scope("$(", func(e entry, name string) (string, bool) {
 		value, found := r.env(name)
 		if !found && r.matters(e, name) {
@@ -38,7 +38,7 @@ func (r *reader) environment() *scope {
 }
 
 // contents replaces @(FILE) by what stands in the file, without the last line break.
-func (r *reader) contents() *scope {
+func (r *preprocessor) contents() *scope {
 	return r.scope("@(", func(e entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
 			r.failOnce("@("+file, e.place, fmt.Errorf("%s: %s %w", syntax.Label(e.key), shown(file), errURL))
@@ -57,7 +57,7 @@ func (r *reader) contents() *scope {
 // placeholders replaces %(name) by the first value that any option or unknown key of that name was given,
 // wherever it stands; the command line comes before the file. A name that nobody defines stays as it is
 // written.
-func (r *reader) placeholders(entries []entry) *scope {
+func (r *preprocessor) placeholders(entries []entry) *scope {
 	first := make(map[string]string, len(entries))
 	for _, fromCommandLine := range []bool{true, false} {
 		for _, e := range entries {
@@ -95,14 +95,14 @@ func (r *reader) placeholders(entries []entry) *scope {
 
 // matters tells whether a name that nothing defines is worth a word: log-format is full of %(name) that stand for
 // something else.
-func (r *reader) matters(e entry, name string) bool {
+func (r *preprocessor) matters(e entry, name string) bool {
 	o, ours := r.options[e.key]
 	return syntax.IsName(name) && ours && !o.template && !e.placeholder
 }
 
 // scope holds the values that one kind of reference can have. Each is expanded once.
 type scope struct {
-	*reader
+	*preprocessor
 	open     string // what a reference begins with; ")" ends it
 	raw      func(e entry, name string) (string, bool)
 	known    map[string]string
@@ -110,8 +110,8 @@ type scope struct {
 	put      int             // bytes put in
 }
 
-func (r *reader) scope(open string, raw func(e entry, name string) (string, bool)) *scope {
-	return &scope{reader: r, open: open, raw: raw, known: map[string]string{}, underway: map[string]bool{}}
+func (r *preprocessor) scope(open string, raw func(e entry, name string) (string, bool)) *scope {
+	return &scope{preprocessor: r, open: open, raw: raw, known: map[string]string{}, underway: map[string]bool{}}
 }
 
 // expand replaces every reference in a value, the innermost first. e is the entry that wants to know.

@@ -4,12 +4,56 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
+// preprocessor implements uWSGI's configuration language: includes, conditions, loops, macros, magic variables and
+// placeholders. It turns files and command-line arguments into a flat list of entries and does not parse option values.
+type preprocessor struct {
+	*diagnostics
+	options map[string]option // by name and by alias
+	env     func(string) (string, bool)
+	start   time.Time // the value of %t and %T
+	again   bool      // a running node is reloading its configuration
+
+	entries   []entry
+	raw       map[string]string // the first value of each name, before expansion
+	ahead     map[string]string // like raw, for the command line, which is processed after the file
+	used      map[string]bool   // names referenced by a %(name) or an if-opt
+	macros    map[string]macro
+	expanding []string // stack of the macros being expanded
+	added     int      // number of entries, including directives
+	size      int      // total bytes of those entries
+	full      bool     // a limit was exceeded; ignore further input
+
+	first     *source            // the main file
+	sources   map[string]*source // by file name as given
+	texts     map[string]string  // file contents by absolute path
+	converted string             // path of a file that is parsed as INI regardless of its extension; see Convert
+	taken     map[string]bool    // "path:section" of each section that was read
+	files     int                // number of files opened
+}
+
+func newPreprocessor(d *diagnostics, options map[string]option, env func(string) (string, bool)) *preprocessor {
+	return &preprocessor{
+		diagnostics: d,
+		options:     options,
+		env:         env,
+		start:       time.Now(),
+		raw:         map[string]string{},
+		ahead:       map[string]string{},
+		used:        map[string]bool{},
+		macros:      map[string]macro{},
+		sources:     map[string]*source{},
+		texts:       map[string]string{},
+		taken:       map[string]bool{},
+	}
+}
+
 // feed takes one entry that counts. What stands in an if or a for goes through it; the rest goes on at once.
-func (r *reader) feed(s *source, e entry) {
+func (r *preprocessor) feed(s *source, e entry) {
 	b := s.block
 	switch {
 	case r.full:
@@ -37,7 +81,7 @@ func (r *reader) feed(s *source, e entry) {
 
 // mention notes what a line asks for that does not count today, or else what it asks for would be strange here and
 // not elsewhere.
-func (r *reader) mention(e entry) {
+func (r *preprocessor) mention(e entry) {
 	for i, rest := range strings.Split(e.value, "%(") {
 		if name, _, closed := strings.Cut(rest, ")"); closed && i > 0 {
 			for name := range strings.FieldsSeq(name) {
@@ -52,7 +96,7 @@ func (r *reader) mention(e entry) {
 }
 
 // add lets an option act that acts at once, and keeps all others.
-func (r *reader) add(s *source, e entry) {
+func (r *preprocessor) add(s *source, e entry) {
 	if r.full {
 		return
 	}
@@ -75,7 +119,7 @@ func (r *reader) add(s *source, e entry) {
 	r.keep(e)
 }
 
-func (r *reader) keep(e entry) {
+func (r *preprocessor) keep(e entry) {
 	if _, given := r.raw[e.key]; !given {
 		r.raw[e.key] = e.value
 	}
@@ -83,7 +127,7 @@ func (r *reader) keep(e entry) {
 }
 
 // stop ends the reading of everything, where to go on makes no sense.
-func (r *reader) stop(at place, err error) {
+func (r *preprocessor) stop(at place, err error) {
 	if !r.full {
 		r.full = true
 		r.fail(at, err)
@@ -91,7 +135,7 @@ func (r *reader) stop(at place, err error) {
 }
 
 // endOf looks that nothing is left open at the end of a source.
-func (r *reader) endOf(s *source) {
+func (r *preprocessor) endOf(s *source) {
 	if s.block == nil {
 		return
 	}
@@ -104,7 +148,7 @@ func (r *reader) endOf(s *source) {
 }
 
 // set reads NAME=VALUE, which stands for the line NAME = VALUE. set-placeholder takes no name of an option.
-func (r *reader) set(s *source, e entry) {
+func (r *preprocessor) set(s *source, e entry) {
 	made, err := r.setting(e)
 	if err != nil {
 		r.fail(e.place, err)
@@ -117,7 +161,7 @@ func (r *reader) set(s *source, e entry) {
 	r.add(s, made)
 }
 
-func (r *reader) setting(e entry) (entry, error) {
+func (r *preprocessor) setting(e entry) (entry, error) {
 	made := e
 	name, value, found := strings.Cut(e.value, "=")
 	made.key, made.value, made.placeholder = strings.TrimSpace(name), strings.TrimSpace(value), e.key != "set"
@@ -131,7 +175,7 @@ func (r *reader) setting(e entry) (entry, error) {
 }
 
 // reads makes the function of an option that reads a file in its place.
-func (r *reader) reads(f syntax.Format) func(*source, entry) {
+func (r *preprocessor) reads(f syntax.Format) func(*source, entry) {
 	return func(s *source, e entry) {
 		if e.value == "" {
 			r.fail(e.place, fmt.Errorf("%s: no value: it wants FILE[:SECTION]", e.key))
@@ -143,7 +187,7 @@ func (r *reader) reads(f syntax.Format) func(*source, entry) {
 
 // inherit reads the files of inherit when all others are read: only then can %() be known that their names
 // hold. Their options come behind those of the other files, and before those of the command line.
-func (r *reader) inherit(entries []entry) []entry {
+func (r *preprocessor) inherit(entries []entry) []entry {
 	for i := 0; i < len(entries); i++ {
 		e := entries[i]
 		if e.key != "inherit" || e.placeholder {

@@ -12,6 +12,13 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
+// gatewayParser parses the options for listeners, proxying, static files and CGI.
+type gatewayParser struct {
+	*parserState
+	protocol gateway.Wire // of socket; empty: HTTP
+	abstract bool         // abstract-socket
+}
+
 const (
 	mostHeader = 1 << 20
 	mostBody   = 1 << 40
@@ -19,8 +26,8 @@ const (
 	mostMemory = 1 << 40
 )
 
-// gatewayTable makes the rows of clients in, files, scripts and other servers out.
-func gatewayTable(r *reader) []option {
+// options makes the rows of clients in, files, scripts and other servers out.
+func (r *gatewayParser) options() []option {
 	g := &r.config.Gateway
 	s := &g.Static
 	rows := []option{
@@ -106,15 +113,15 @@ func gatewayTable(r *reader) []option {
 		{name: "cgi-unset", help: "NAME: leave this variable out of the environment of scripts", kind: list, set: add(&g.CGI.Unset)},
 		{name: "cgi-timeout", help: "TIME: for a script to say something, 504 beyond", value: "60s", set: positive(&g.CGI.Timeout)},
 	}
-	rows = append(rows, expiresTable(r)...)
+	rows = append(rows, r.expiresOptions()...)
 	for i := range rows {
 		rows[i].group = groupGateway
 	}
 	return rows
 }
 
-// expiresTable makes the rows of when files expire.
-func expiresTable(r *reader) []option {
+// expiresOptions makes the rows of when files expire.
+func (r *gatewayParser) expiresOptions() []option {
 	var rows []option
 	for _, o := range []struct{ name, help string }{
 		{"static-expires", "REGEX SECONDS: files whose path matches expire so long from now"},
@@ -130,7 +137,7 @@ func expiresTable(r *reader) []option {
 }
 
 // listen leaves it to the gateway to judge the address.
-func (r *reader) listen(e entry, l gateway.Listen) error {
+func (r *gatewayParser) listen(e entry, l gateway.Listen) error {
 	l.Where = e.place.String()
 	if r.abstract && l.Addr != "" && !strings.ContainsAny(l.Addr, ":@") {
 		l.Addr = "@" + l.Addr
@@ -139,9 +146,9 @@ func (r *reader) listen(e entry, l gateway.Listen) error {
 	return nil
 }
 
-func (r *reader) setListen(e entry) error { return r.listen(e, gateway.Listen{Addr: e.value}) }
+func (r *gatewayParser) setListen(e entry) error { return r.listen(e, gateway.Listen{Addr: e.value}) }
 
-func (r *reader) setProtocol(e entry) error {
+func (r *gatewayParser) setProtocol(e entry) error {
 	all := []string{"uwsgi", "http", "scgi", "fastcgi"}
 	if !slices.Contains(all, e.value) {
 		return fmt.Errorf("%q is none of %s", e.value, strings.Join(all, ", "))
@@ -159,7 +166,7 @@ func isOpen(addr string) bool {
 }
 
 // setFront is for addresses that a web server in front connects to.
-func (r *reader) setFront(wire gateway.Wire) func(entry) error {
+func (r *gatewayParser) setFront(wire gateway.Wire) func(entry) error {
 	return func(e entry) error {
 		if wire != "" && isOpen(e.value) {
 			r.notice(e.place, "%s = %s: whoever can connect there is believed what it says of its clients: see that only the server in front can", e.key, e.value)
@@ -169,7 +176,7 @@ func (r *reader) setFront(wire gateway.Wire) func(entry) error {
 }
 
 // setSocketMode takes an octal number. As in uWSGI a socket without one is for everybody.
-func (r *reader) setSocketMode(e entry) error {
+func (r *gatewayParser) setSocketMode(e entry) error {
 	if e.value == "yes" || e.value == "true" || e.value == "" {
 		e.value = "666"
 	}
@@ -181,13 +188,13 @@ func (r *reader) setSocketMode(e entry) error {
 	return nil
 }
 
-func (r *reader) setSocketOwner(e entry) (err error) {
+func (r *gatewayParser) setSocketOwner(e entry) (err error) {
 	r.config.Gateway.SocketOwner, err = gateway.ParseOwner(e.value)
 	return err
 }
 
 // setHTTPS takes ADDRESS,CERT,KEY[,CIPHERS[,CLIENTCA]].
-func (r *reader) setHTTPS(e entry) error {
+func (r *gatewayParser) setHTTPS(e entry) error {
 	parts := append(strings.SplitN(e.value, ",", 5), "", "")
 	if len(parts) < 5 {
 		return errors.New("it needs HOST:PORT,CERT,KEY")
@@ -195,7 +202,7 @@ func (r *reader) setHTTPS(e entry) error {
 	return r.listenTLS(e, parts[0], gateway.TLS{Cert: parts[1], Key: parts[2], Ciphers: parts[3], ClientCA: parts[4]})
 }
 
-func (r *reader) setSNI(regexp bool) func(entry) error {
+func (r *gatewayParser) setSNI(regexp bool) func(entry) error {
 	return func(e entry) error {
 		name, rest := cutWord(e.value)
 		parts := append(strings.SplitN(rest, ",", 4), "", "")
@@ -208,12 +215,12 @@ func (r *reader) setSNI(regexp bool) func(entry) error {
 	}
 }
 
-func (r *reader) setSNIDir(e entry) error {
+func (r *gatewayParser) setSNIDir(e entry) error {
 	r.config.Gateway.SNIDir.Path, r.config.Gateway.SNIDir.Where = e.value, e.place.String()
 	return nil
 }
 
-func (r *reader) setHTTPS2(e entry) error {
+func (r *gatewayParser) setHTTPS2(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return err
@@ -240,7 +247,7 @@ func (r *reader) setHTTPS2(e entry) error {
 	return r.listenTLS(e, addr, t)
 }
 
-func (r *reader) listenTLS(e entry, addr string, t gateway.TLS) error {
+func (r *gatewayParser) listenTLS(e entry, addr string, t gateway.TLS) error {
 	switch {
 	case addr == "" || t.Cert == "" || t.Key == "":
 		return errors.New("it needs an address, a file with the certificate, and one with its key")
@@ -250,7 +257,7 @@ func (r *reader) listenTLS(e entry, addr string, t gateway.TLS) error {
 	return r.listen(e, gateway.Listen{Addr: addr, TLS: &t})
 }
 
-func (r *reader) setToHTTPS(e entry) error {
+func (r *gatewayParser) setToHTTPS(e entry) error {
 	addr, port, _ := strings.Cut(e.value, ",")
 	if port != "" {
 		if _, err := parseCount(port, 1, 65535); err != nil {
@@ -260,7 +267,7 @@ func (r *reader) setToHTTPS(e entry) error {
 	return r.listen(e, gateway.Listen{Addr: addr, ToHTTPS: true, Port: port})
 }
 
-func (r *reader) setRemap(e entry) error {
+func (r *gatewayParser) setRemap(e entry) error {
 	r.config.Gateway.Remap = map[uint8]uint8{}
 	for pair := range strings.SplitSeq(e.value, ",") {
 		from, to, _ := strings.Cut(strings.TrimSpace(pair), ":")
@@ -274,7 +281,7 @@ func (r *reader) setRemap(e entry) error {
 	return nil
 }
 
-func (r *reader) setHTTPVar(e entry) error {
+func (r *gatewayParser) setHTTPVar(e entry) error {
 	name, value, ok := strings.Cut(e.value, "=")
 	if !ok || name == "" {
 		return errors.New("it needs NAME=TEXT")
@@ -283,17 +290,17 @@ func (r *reader) setHTTPVar(e entry) error {
 	return nil
 }
 
-func (r *reader) setHTTPTo(e entry) error {
+func (r *gatewayParser) setHTTPTo(e entry) error {
 	r.config.Gateway.To = append(r.config.Gateway.To, gateway.To{Target: e.value, Where: e.place.String()})
 	return nil
 }
 
-func (r *reader) setFallback(e entry) error {
+func (r *gatewayParser) setFallback(e entry) error {
 	r.config.Gateway.Fallback = append(r.config.Gateway.Fallback, gateway.To{Target: e.value, Where: e.place.String()})
 	return nil
 }
 
-func (r *reader) setMount(e entry) error {
+func (r *gatewayParser) setMount(e entry) error {
 	prefix, target, ok := strings.Cut(e.value, "=")
 	if !ok {
 		return errors.New("it needs /PREFIX=KIND:ADDRESS")
@@ -302,19 +309,19 @@ func (r *reader) setMount(e entry) error {
 	return nil
 }
 
-func (r *reader) setDefaultApp(e entry) error {
+func (r *gatewayParser) setDefaultApp(e entry) error {
 	r.config.Gateway.DefaultApp, r.config.Gateway.DefaultWhere = e.value, e.place.String()
 	return nil
 }
 
 // setHeader takes the larger size: uWSGI has one for its router and one for the workers behind.
-func (r *reader) setHeader(e entry) error {
+func (r *gatewayParser) setHeader(e entry) error {
 	n, err := parseSize(e.value, mostHeader)
 	r.config.Gateway.MaxHeader = max(r.config.Gateway.MaxHeader, n)
 	return err
 }
 
-func (r *reader) setStaticMap(whole bool) func(entry) error {
+func (r *gatewayParser) setStaticMap(whole bool) func(entry) error {
 	return func(e entry) error {
 		prefix, dir, ok := strings.Cut(e.value, "=")
 		if !ok {
@@ -326,7 +333,7 @@ func (r *reader) setStaticMap(whole bool) func(entry) error {
 	}
 }
 
-func (r *reader) setStaticCache(e entry) error {
+func (r *gatewayParser) setStaticCache(e entry) error {
 	if e.value == "0" {
 		r.config.Gateway.Static.Cache = -1
 		return nil
@@ -334,12 +341,12 @@ func (r *reader) setStaticCache(e entry) error {
 	return size(&r.config.Gateway.Static.Cache, mostMemory)(e)
 }
 
-func (r *reader) setHonourRange(e entry) error {
+func (r *gatewayParser) setHonourRange(e entry) error {
 	r.config.Gateway.Static.WholeFiles = !parseFlag(e.value)
 	return nil
 }
 
-func (r *reader) setExpires(of string, mtime bool) func(entry) error {
+func (r *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 	return func(e entry) error {
 		separator := " "
 		if strings.HasSuffix(of, "-type") {
@@ -359,7 +366,7 @@ func (r *reader) setExpires(of string, mtime bool) func(entry) error {
 	}
 }
 
-func (r *reader) setCGI(e entry) error {
+func (r *gatewayParser) setCGI(e entry) error {
 	mount, path, ok := strings.Cut(e.value, "=")
 	if !ok {
 		mount, path = "", e.value
@@ -368,7 +375,7 @@ func (r *reader) setCGI(e entry) error {
 	return nil
 }
 
-func (r *reader) setCGIHelper(e entry) error {
+func (r *gatewayParser) setCGIHelper(e entry) error {
 	ext, command, ok := strings.Cut(e.value, "=")
 	if !ok {
 		return errors.New("it needs ENDING=COMMAND")
@@ -377,7 +384,7 @@ func (r *reader) setCGIHelper(e entry) error {
 	return nil
 }
 
-func (r *reader) setAllowed(e entry) error {
+func (r *gatewayParser) setAllowed(e entry) error {
 	r.config.Gateway.Allowed = nil
 	for item := range strings.SplitSeq(e.value, ",") {
 		var n uint8

@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// keyedTable makes the rows of daemons of which more is to be said than their command.
-func keyedTable(r *reader) []option {
+// keyedOptions makes the rows of daemons of which more is to be said than their command.
+func (r *daemonParser) keyedOptions() []option {
 	rows := []option{
 		{name: "attach-control-daemon", help: "COMMAND: as attach-daemon, and the node stops when it ends", set: r.setVitalDaemon},
 		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]: as attach-daemon. touch: a new process takes the place of the old one when a file is touched. control: the node stops when it ends. pidfile: it goes to the background and writes FILE; with daemonize it does not, and the node writes FILE", set: r.setKeyedDaemon},
@@ -29,7 +29,7 @@ func keyedTable(r *reader) []option {
 	return rows
 }
 
-func (r *reader) setVitalDaemon(e entry) error {
+func (r *daemonParser) setVitalDaemon(e entry) error {
 	err := r.addDaemon(e, "", e.value)
 	if err == nil {
 		r.lastDaemon().Vital = true
@@ -37,10 +37,12 @@ func (r *reader) setVitalDaemon(e entry) error {
 	return err
 }
 
-func (r *reader) lastDaemon() *daemons.Daemon { return &r.config.Daemons[len(r.config.Daemons)-1] }
+func (r *daemonParser) lastDaemon() *daemons.Daemon {
+	return &r.config.Daemons[len(r.config.Daemons)-1]
+}
 
-func (r *reader) setNamedLegionDaemon(e entry) error {
-	l, rest, err := r.legionOf(e.value)
+func (r *daemonParser) setNamedLegionDaemon(e entry) error {
+	l, rest, err := r.legions.legionOf(e.value)
 	if err != nil {
 		return err
 	}
@@ -48,7 +50,7 @@ func (r *reader) setNamedLegionDaemon(e entry) error {
 }
 
 // addNamedDaemon adds one whose pidfile the node writes. Nobody looks at the file then, so TRIES have no meaning.
-func (r *reader) addNamedDaemon(e entry, legion, rest string) error {
+func (r *daemonParser) addNamedDaemon(e entry, legion, rest string) error {
 	file, command := cutWord(rest)
 	file, _, _ = strings.Cut(file, ",")
 	if file == "" || command == "" {
@@ -67,15 +69,15 @@ func writePID(d *daemons.Daemon, file string) {
 	d.Isolate = daemons.IsolateOff
 }
 
-func (r *reader) setKeyedLegionDaemon(e entry) error {
-	l, rest, err := r.legionOf(e.value)
+func (r *daemonParser) setKeyedLegionDaemon(e entry) error {
+	l, rest, err := r.legions.legionOf(e.value)
 	if err != nil {
 		return err
 	}
 	return r.addKeyedDaemon(e, l.Name, rest)
 }
 
-func (r *reader) setKeyedDaemon(e entry) error { return r.addKeyedDaemon(e, "", e.value) }
+func (r *daemonParser) setKeyedDaemon(e entry) error { return r.addKeyedDaemon(e, "", e.value) }
 
 // keyed is a daemon as its keys have it.
 type keyed struct {
@@ -88,7 +90,7 @@ type keyed struct {
 // again, whoever fails waits longer each time, reads from /dev/null, and all processes of a daemon are stopped.
 var idleKeys = map[string]bool{"reloadsignal": true, "reload_signal": true, "max_throttle": true, "stdin": true, "notifypid": true, "ns_pid": true}
 
-func (r *reader) addKeyedDaemon(e entry, legion, value string) error {
+func (r *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	pairs, err := parsePairs(value)
 	if err != nil {
 		return fmt.Errorf("%w; a comma of the command itself needs a backslash before it", err)
@@ -122,7 +124,7 @@ func (r *reader) addKeyedDaemon(e entry, legion, value string) error {
 }
 
 // shape gives a new daemon what its keys say.
-func (r *reader) shape(d *daemons.Daemon, k keyed) (err error) {
+func (r *daemonParser) shape(d *daemons.Daemon, k keyed) (err error) {
 	switch {
 	case k.legion != "" && k.control:
 		return errors.New("control is for daemons of no legion: a node that is not lord runs none of its daemons")
@@ -132,7 +134,7 @@ func (r *reader) shape(d *daemons.Daemon, k keyed) (err error) {
 		return errors.New("daemonize needs pidfile=FILE")
 	}
 	if k.legion != "" {
-		if _, err := r.legion(k.legion); err != nil {
+		if _, err := r.legions.legion(k.legion); err != nil {
 			return err
 		}
 	}
@@ -168,7 +170,7 @@ func (r *reader) shape(d *daemons.Daemon, k keyed) (err error) {
 	return nil
 }
 
-func (r *reader) rename(d *daemons.Daemon, name string) error {
+func (r *daemonParser) rename(d *daemons.Daemon, name string) error {
 	switch old := d.Name; {
 	case !syntax.IsName(name):
 		return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", name)

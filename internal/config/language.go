@@ -2,8 +2,8 @@ package config
 
 import "github.com/cohortd/cohort/internal/config/syntax"
 
-// languageTable makes the rows of the words that act at once, while the lines behind them are still to be read.
-func languageTable(r *reader) []option {
+// directives makes the rows of the words that act at once, while the lines behind them are still to be read.
+func (r *preprocessor) directives() []option {
 	row := func(name, help string, now func(*source, entry), aliases ...string) option {
 		return option{name: name, help: help, group: groupLanguage, kind: list, now: now, aliases: aliases}
 	}

@@ -14,6 +14,40 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
+// legionParser parses the options for legions.
+type legionParser struct {
+	*parserState
+	alarms *alarmParser
+
+	legionPlaces map[string]place
+	own          map[string]bool // "option legion": a legion was given this for itself
+}
+
+// options returns the option definitions for legions.
+func (r *legionParser) options() []option {
+	return []option{
+		{name: "legion", help: "NAME VALOR CIPHER:SECRET: be a member of a legion; the member of the highest valor is its lord, valor 0 only votes", group: groupLegions, kind: list, first: true, mask: maskCipher, set: r.setLegion},
+		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: as legion; the address is for uWSGI's datagrams", group: groupLegions, kind: list, first: true, mask: maskCipher, set: r.setLegionMcast},
+		{name: "legion-node", help: "NAME IP:PORT: a uWSGI node that announcements are sent to", group: groupLegions, kind: list, set: r.setLegionNode},
+		{name: "legion-old-secret", help: "NAME SECRET: a second secret that is accepted, while the nodes get a new one (docs/running.md)", group: groupLegions, kind: list, mask: maskRest, set: r.setLegionOldSecret},
+		{name: "legion-quorum", help: "NAME VOTES: votes a legion needs before it names a lord; fewer where a legion lives on some nodes only", group: groupLegions, value: "majority of cluster-expect", kind: list, set: r.setQuorum},
+		{name: "legion-scroll", help: "NAME TEXT: a text that this node shows to the others", group: groupLegions, kind: list, set: r.setScroll},
+		{name: "legion-lord", help: "NAME cmd:COMMAND: runs when this node becomes lord", group: groupLegions, kind: list, set: r.hook(hookLord)},
+		{name: "legion-unlord", help: "NAME cmd:COMMAND: runs when this node is lord no more, and undoes what legion-lord did on this machine; after a crash at the next start, when another node may be lord", group: groupLegions, kind: list, set: r.hook(hookUnlord)},
+		{name: "legion-setup", help: "NAME cmd:COMMAND: runs at the start of the node. Nothing that it starts outlives it, as with the hooks below: attach-daemon is for that", group: groupLegions, kind: list, set: r.hook(hookSetup)},
+		{name: "legion-death", help: "NAME cmd:COMMAND: runs at the end of the node", group: groupLegions, kind: list, set: r.hook(hookDeath)},
+		{name: "legion-join", help: "NAME cmd:COMMAND: runs when the legion first has its quorum", group: groupLegions, kind: list, set: r.hook(hookJoin)},
+		{name: "legion-node-joined", help: "NAME cmd:COMMAND: runs when a member came", group: groupLegions, kind: list, set: r.hook(hookNodeJoined)},
+		{name: "legion-node-left", help: "NAME cmd:COMMAND: runs when a member went", group: groupLegions, kind: list, set: r.hook(hookNodeLeft)},
+		{name: "legion-hook-timeout", help: "[NAME] TIME: most time each hook may take", group: groupLegions, value: "30s", kind: list, set: r.legionTime(hookTimeout, false)},
+		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node stands back whose legion-lord failed", group: groupLegions, value: "3s", kind: list, set: r.legionTime(lordError, true)},
+		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a stronger member must be well before it takes over", group: groupLegions, value: "10s", kind: list, set: r.legionTime(preemptDelay, true)},
+		{name: "legion-preempt", help: "[NAME] yes|no: no: a lord stays lord as long as it is well", group: groupLegions, value: "yes", kind: list, set: r.setPreempt},
+		{name: "legion-announce", help: "[NAME] TIME: how often a member says that it is there", group: groupLegions, value: "1s", kind: list, set: r.legionTime(announce, false)},
+		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: times of the lease, each may be left out", group: groupLegions, kind: list, set: r.setTiming},
+	}
+}
+
 // errLegionForm repeats nothing of the line: the secret may stand anywhere in a line of the wrong form.
 var errLegionForm = errors.New("wants NAME VALOR CIPHER:SECRET, such as legion1 100 bf-cbc:abc")
 
@@ -22,7 +56,7 @@ const mostValor = 65535
 
 // setLegion reads NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. The form without an address came with uWSGI
 // 1.9.9's example of legion daemons; what stands second is a number then.
-func (r *reader) setLegion(e entry) error {
+func (r *legionParser) setLegion(e entry) error {
 	name, rest := cutWord(e.value)
 	second, rest := cutWord(rest)
 	addr, valor := "", second
@@ -57,7 +91,7 @@ func (r *reader) setLegion(e entry) error {
 	return nil
 }
 
-func (r *reader) setLegionMcast(e entry) error {
+func (r *legionParser) setLegionMcast(e entry) error {
 	if err := r.setLegion(e); err != nil {
 		return err
 	}
@@ -69,7 +103,7 @@ func (r *reader) setLegionMcast(e entry) error {
 	return nil
 }
 
-func (r *reader) legion(name string) (*legion.Config, error) {
+func (r *legionParser) legion(name string) (*legion.Config, error) {
 	for i := range r.config.Legions {
 		if l := &r.config.Legions[i]; l.Name == name {
 			return l, nil
@@ -89,7 +123,7 @@ func (r *reader) legion(name string) (*legion.Config, error) {
 }
 
 // legionOf takes the name of a legion off a value.
-func (r *reader) legionOf(value string) (*legion.Config, string, error) {
+func (r *legionParser) legionOf(value string) (*legion.Config, string, error) {
 	name, rest := cutWord(value)
 	l, err := r.legion(name)
 	if err != nil {
@@ -101,7 +135,7 @@ func (r *reader) legionOf(value string) (*legion.Config, string, error) {
 	return l, rest, nil
 }
 
-func (r *reader) setLegionNode(e entry) error {
+func (r *legionParser) setLegionNode(e entry) error {
 	l, addr, err := r.legionOf(e.value)
 	if err == nil {
 		err = checkHostPort(addr, false)
@@ -113,7 +147,7 @@ func (r *reader) setLegionNode(e entry) error {
 	return nil
 }
 
-func (r *reader) setLegionOldSecret(e entry) error {
+func (r *legionParser) setLegionOldSecret(e entry) error {
 	l, value, err := r.legionOf(e.value)
 	if err == nil {
 		err = checkSecret(value)
@@ -125,7 +159,7 @@ func (r *reader) setLegionOldSecret(e entry) error {
 	return nil
 }
 
-func (r *reader) setQuorum(e entry) error {
+func (r *legionParser) setQuorum(e entry) error {
 	l, votes, err := r.legionOf(e.value)
 	if err != nil {
 		return err
@@ -134,7 +168,7 @@ func (r *reader) setQuorum(e entry) error {
 	return err
 }
 
-func (r *reader) setScroll(e entry) error {
+func (r *legionParser) setScroll(e entry) error {
 	l, scroll, err := r.legionOf(e.value)
 	if err != nil {
 		return err
@@ -152,7 +186,7 @@ func hookNodeJoined(l *legion.Config) *[]string { return &l.NodeJoined }
 func hookNodeLeft(l *legion.Config) *[]string   { return &l.NodeLeft }
 
 // hook reads NAME ACTION:ARGS. Of uWSGI's actions those that run a command or raise an alarm are built.
-func (r *reader) hook(field func(*legion.Config) *[]string) func(entry) error {
+func (r *legionParser) hook(field func(*legion.Config) *[]string) func(entry) error {
 	return func(e entry) error {
 		l, action, err := r.legionOf(e.value)
 		if err != nil {
@@ -188,7 +222,7 @@ func preemptDelay(l *legion.Config) *time.Duration { return &l.PreemptDelay }
 func announce(l *legion.Config) *time.Duration     { return &l.Announce }
 
 // legionTime reads [NAME] TIME.
-func (r *reader) legionTime(field func(*legion.Config) *time.Duration, zero bool) func(entry) error {
+func (r *legionParser) legionTime(field func(*legion.Config) *time.Duration, zero bool) func(entry) error {
 	return func(e entry) error {
 		name, value := optionalName(e.value)
 		d, err := parseTime(value)
@@ -202,7 +236,7 @@ func (r *reader) legionTime(field func(*legion.Config) *time.Duration, zero bool
 	}
 }
 
-func (r *reader) setPreempt(e entry) error {
+func (r *legionParser) setPreempt(e entry) error {
 	name, value := optionalName(e.value)
 	return r.eachLegion(e, name, func(l *legion.Config) { l.NoPreempt = !parseFlag(value) })
 }
@@ -215,7 +249,7 @@ func optionalName(s string) (name, value string) {
 }
 
 // eachLegion sets something of one legion, or of all that were not given their own.
-func (r *reader) eachLegion(e entry, name string, set func(*legion.Config)) error {
+func (r *legionParser) eachLegion(e entry, name string, set func(*legion.Config)) error {
 	if name != "" {
 		l, err := r.legion(name)
 		if err != nil {
@@ -234,7 +268,7 @@ func (r *reader) eachLegion(e entry, name string, set func(*legion.Config)) erro
 }
 
 // setTiming reads NAME key=time,...: the times of a lease, which the holder and its guardian get with it.
-func (r *reader) setTiming(e entry) error {
+func (r *legionParser) setTiming(e entry) error {
 	l, rest, err := r.legionOf(e.value)
 	if err != nil {
 		return err
@@ -268,7 +302,7 @@ func (r *reader) setTiming(e entry) error {
 
 // finishLegions judges what depends on the cluster: uWSGI's datagrams are not spoken, so a legion with an
 // address has nobody to talk to unless our own port is there.
-func (r *reader) finishLegions() {
+func (r *legionParser) finishLegions(stopGrace time.Duration) {
 	for i := range r.config.Legions {
 		l := &r.config.Legions[i]
 		if l.Quorum == 0 {
@@ -279,14 +313,14 @@ func (r *reader) finishLegions() {
 		if l.Addr != "" || len(l.Nodes) > 0 {
 			r.judgeDatagrams(l, at)
 		}
-		r.judgeGrace(l)
+		r.judgeGrace(l, stopGrace)
 		if expect := r.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
 			r.notice(at, "legion %q wants %d votes and cluster-expect is %d: there is no lord until more nodes come", l.Name, l.Quorum, expect)
 		}
 	}
 }
 
-func (r *reader) judgeDatagrams(l *legion.Config, at place) {
+func (r *legionParser) judgeDatagrams(l *legion.Config, at place) {
 	switch {
 	case r.config.Cluster.Bind != "":
 		r.notice(at, "legion %q: uWSGI's datagrams are not spoken yet, so uWSGI nodes take no part; the nodes of this cluster do, over the cluster's port", l.Name)
@@ -299,19 +333,38 @@ func (r *reader) judgeDatagrams(l *legion.Config, at place) {
 }
 
 // judgeGrace tells of daemons that were given more time to stop than their legion has.
-func (r *reader) judgeGrace(l *legion.Config) {
+func (r *legionParser) judgeGrace(l *legion.Config, stopGrace time.Duration) {
 	most := l.Numbers.StopGrace
-	if r.stopGrace > most && slices.ContainsFunc(r.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
+	if stopGrace > most && slices.ContainsFunc(r.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
 		r.notice(r.seen["daemons-stop-grace"], "daemons-stop-grace: the daemons of legion %q have %gs to stop and not %gs, since the legion has no more: add legion-timing = %s stop-grace=%gs",
-			l.Name, most.Seconds(), r.stopGrace.Seconds(), l.Name, r.stopGrace.Seconds())
+			l.Name, most.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())
 	}
 }
 
 // defaultQuorum is a majority of the nodes the cluster starts with: then nobody rules on its own word alone, such as
 // a node that has another legion secret, or hears no announcements. Alone, one vote is a majority.
-func (r *reader) defaultQuorum() int {
+func (r *legionParser) defaultQuorum() int {
 	if r.config.Cluster.Bind == "" {
 		return 1
 	}
 	return r.config.Cluster.Expect/2 + 1
+}
+
+// hookAlarm takes alarm:NAME MESSAGE of a legion's hook.
+func (r *legionParser) hookAlarm(e entry, legion, args string) error {
+	h, err := alarm.ParseHook(args)
+	if err != nil {
+		return err
+	}
+	if _, err := r.alarms.alarm(h.Alarm); err != nil {
+		return err
+	}
+	h.Legion, h.Kind = legion, r.hookKind(e)
+	r.config.Alarm.Hooks = append(r.config.Alarm.Hooks, h)
+	return nil
+}
+
+// hookKind is the hook of a legion that an option is for.
+func (r *legionParser) hookKind(e entry) string {
+	return strings.TrimPrefix(r.optionsByName[e.key].name, "legion-")
 }

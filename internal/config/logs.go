@@ -13,6 +13,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
+// logParser parses the options for logging.
+type logParser struct {
+	*parserState
+}
+
 // Logs is where a node's log goes, and that of requests.
 type Logs struct {
 	File     string        // opened as who has started the node; empty: the standard error
@@ -24,8 +29,8 @@ type Logs struct {
 	Rotate   []string      // files; when one is touched files of logs are put aside
 }
 
-// logTable makes the rows of the files of logs.
-func logTable(r *reader) []option {
+// options makes the rows of the files of logs.
+func (r *logParser) options() []option {
 	l := &r.config.Logs
 	rows := []option{
 		{name: "logto", help: "FILE: log there, and not on the standard error; opened before the node becomes uid. HOST:PORT is logger = socket:HOST:PORT", set: r.logTo(&l.File)},
@@ -57,7 +62,7 @@ func logTable(r *reader) []option {
 }
 
 // logTo takes an address, too, as uWSGI does.
-func (r *reader) logTo(file *string) func(entry) error {
+func (r *logParser) logTo(file *string) func(entry) error {
 	return func(e entry) error {
 		if strings.Contains(e.value, ":") && !strings.Contains(e.value, "/") {
 			return addLoggerOf(&r.config.Logs.Lines, "socket:")(e)
@@ -84,7 +89,7 @@ func addLoggerOf(p *logger.Plan, kind string) func(entry) error {
 	}
 }
 
-func (r *reader) addRoute(p *logger.Plan) func(entry) error {
+func (r *logParser) addRoute(p *logger.Plan) func(entry) error {
 	return func(e entry) error {
 		name, pattern := cutWord(e.value)
 		if pattern == "" {
@@ -99,7 +104,7 @@ func (r *reader) addRoute(p *logger.Plan) func(entry) error {
 	}
 }
 
-func (r *reader) addEncoder(p *logger.Plan) func(entry) error {
+func (r *logParser) addEncoder(p *logger.Plan) func(entry) error {
 	return func(e entry) error {
 		encoder, err := logger.ParseEncoder(e.value)
 		if err == nil && encoder.For != "" {
@@ -112,7 +117,7 @@ func (r *reader) addEncoder(p *logger.Plan) func(entry) error {
 
 // findLogger sees to it that a plan has a logger of that name. Lines of requests may go to any; uWSGI knows only those of
 // its own lines there.
-func (r *reader) findLogger(p *logger.Plan, name string) error {
+func (r *logParser) findLogger(p *logger.Plan, name string) error {
 	if p.Named(name) {
 		return nil
 	}

@@ -18,7 +18,7 @@ type macro struct {
 // declare reads NAME=OPTION=VALUE;OPTION=VALUE. Options of declare-option take effect before all that are not
 // of its kind, wherever they stand, which matters to the order of rules; those of declare-option2 do not.
 // uWSGI reads $( ), @( ) and %( ) in the latter only; here they are read in both.
-func (r *reader) declare(_ *source, e entry) {
+func (r *preprocessor) declare(_ *source, e entry) {
 	name, text, found := strings.Cut(e.value, "=")
 	name = strings.TrimSpace(name)
 	_, again := r.macros[name]
@@ -46,7 +46,7 @@ func (r *reader) declare(_ *source, e entry) {
 }
 
 // expandMacro puts the parts of a macro in the place of its entry. A $N without a word N stays.
-func (r *reader) expandMacro(s *source, m macro, e entry) {
+func (r *preprocessor) expandMacro(s *source, m macro, e entry) {
 	if slices.Contains(r.expanding, e.key) {
 		r.failOnce("macro "+e.key, e.place, fmt.Errorf("%s is declared by itself", e.key))
 		return
@@ -74,7 +74,7 @@ func (r *reader) expandMacro(s *source, m macro, e entry) {
 }
 
 // earliest puts what declare-option made before the rest.
-func (r *reader) earliest(entries []entry) []entry {
+func (r *preprocessor) earliest(entries []entry) []entry {
 	sorted := slices.Clone(entries)
 	slices.SortStableFunc(sorted, func(a, b entry) int {
 		switch {

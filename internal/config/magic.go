@@ -27,7 +27,7 @@ type magic struct {
 // letterMark stands for the percent sign of a letter that stays. All formats have it in a text as it is.
 const letterMark = "\ue000"
 
-func (r *reader) magic(file *source) magic {
+func (r *preprocessor) magic(file *source) magic {
 	return magic{file: file, first: cmp.Or(r.first, file), start: r.start}
 }
 

@@ -27,7 +27,7 @@ type mule struct {
 }
 
 // setMule keeps the mule until the data directory is known, where its socket is.
-func (r *reader) setMule(e entry) error {
+func (r *daemonParser) setMule(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return fmt.Errorf("%w. No code runs inside of cohort: cmd=COMMAND is a program that fetches messages", err)
@@ -60,7 +60,7 @@ func (r *reader) setMule(e entry) error {
 	return nil
 }
 
-func (r *reader) finishMules() {
+func (r *daemonParser) finishMules() {
 	for _, m := range r.mules {
 		if err := r.finishMule(m); err != nil {
 			r.fail(m.place, fmt.Errorf("%s: %w", m.key, err))
@@ -68,7 +68,7 @@ func (r *reader) finishMules() {
 	}
 }
 
-func (r *reader) finishMule(m mule) error {
+func (r *daemonParser) finishMule(m mule) error {
 	socket, err := r.socket("mule-" + m.name)
 	if err != nil {
 		return err

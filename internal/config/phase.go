@@ -10,11 +10,17 @@ import (
 	"github.com/cohortd/cohort/internal/hooks"
 )
 
+// hookParser parses the options for startup and shutdown hooks.
+type hookParser struct {
+	*parserState
+	alarms *alarmParser
+}
+
 // exitLimit is how long a command at the exit may take where the ini says nothing.
 const exitLimit = 5 * time.Second
 
-// phaseTable makes the rows of what is done at points of a node's life: a command for each, and a hook for more.
-func phaseTable(r *reader) []option {
+// options makes the rows of what is done at points of a node's life: a command for each, and a hook for more.
+func (r *hookParser) options() []option {
 	p := &r.config.Phases
 	p.ExitLimit = exitLimit
 	rows := []option{
@@ -47,7 +53,7 @@ func phaseTable(r *reader) []option {
 }
 
 // waitTable makes the rows of what the start waits for. Each is a hook of the first moment.
-func (r *reader) waitTable() (rows []option) {
+func (r *hookParser) waitTable() (rows []option) {
 	for _, w := range []struct {
 		thing, help string
 		aliases     []string
@@ -66,7 +72,7 @@ func (r *reader) waitTable() (rows []option) {
 	return rows
 }
 
-func (r *reader) setExec(steps *[]hooks.Step) func(entry) error {
+func (r *hookParser) setExec(steps *[]hooks.Step) func(entry) error {
 	return func(e entry) error {
 		*steps = append(*steps, hooks.Step{Option: e.key, Where: e.place.String(), Do: "exec", Args: e.value})
 		return nil
@@ -74,11 +80,11 @@ func (r *reader) setExec(steps *[]hooks.Step) func(entry) error {
 }
 
 // setPhaseHook reads HANDLER:ARGS. As in uWSGI hooks come before the commands of the same point.
-func (r *reader) setPhaseHook(steps *[]hooks.Step) func(entry) error {
+func (r *hookParser) setPhaseHook(steps *[]hooks.Step) func(entry) error {
 	return func(e entry) error { return r.addStep(steps, e, e.value) }
 }
 
-func (r *reader) addStep(steps *[]hooks.Step, e entry, deed string) error {
+func (r *hookParser) addStep(steps *[]hooks.Step, e entry, deed string) error {
 	s, err := r.step(e, deed)
 	if err != nil {
 		return err
@@ -91,7 +97,7 @@ func (r *reader) addStep(steps *[]hooks.Step, e entry, deed string) error {
 	return nil
 }
 
-func (r *reader) step(e entry, deed string) (hooks.Step, error) {
+func (r *hookParser) step(e entry, deed string) (hooks.Step, error) {
 	do, args, found := strings.Cut(deed, ":")
 	if !found && do != "exit" {
 		return hooks.Step{}, errors.New("it wants HANDLER:ARGS, such as print:hello")
@@ -102,7 +108,7 @@ func (r *reader) step(e entry, deed string) (hooks.Step, error) {
 	}
 	if do == "alarm" {
 		name, _ := cutWord(args)
-		if _, err := r.alarm(name); err != nil {
+		if _, err := r.alarms.alarm(name); err != nil {
 			return s, err
 		}
 	}
@@ -110,7 +116,7 @@ func (r *reader) step(e entry, deed string) (hooks.Step, error) {
 }
 
 // setTouchHook reads FILE HANDLER:ARGS.
-func (r *reader) setTouchHook(e entry) error {
+func (r *hookParser) setTouchHook(e entry) error {
 	file, deed := cutWord(e.value)
 	s, err := r.step(e, deed)
 	if err == nil {

@@ -11,6 +11,25 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
+// processParser parses the options for the node and its process.
+type processParser struct {
+	*parserState
+	strict *bool // nil: as the section has it
+}
+
+// options returns the option definitions for the node and its process.
+func (r *processParser) options() []option {
+	c := r.config
+	return append([]option{
+		{name: "node", help: "NAME: name of this node", group: groupNode, value: "host name", set: word(&c.Node)},
+		{name: "data", help: "DIR: where everything is kept that must outlive a restart", group: groupNode, value: "./cohort-data/NODE if it is there, else $COHORT_DATA", set: text(&c.Data)},
+		{name: "strict", help: "no: mistakes in names of options are only warned of; yes: they stop the node in [uwsgi] too", group: groupNode, kind: yesNo, first: true, set: r.setStrict},
+		{name: "plugin", aliases: []string{"plugins", "need-plugin", "need-plugins"}, help: "NAME,...: accepted; all that cohort can do is built in", group: groupNode, kind: list, idle: true, set: setPlugins},
+		{name: "master", help: "accepted; a node is always its own master", group: groupNode, kind: yesNo, idle: true, set: ignore},
+		{name: "die-on-term", help: "accepted; SIGTERM always stops a node", group: groupNode, kind: yesNo, idle: true, set: ignore},
+	}, r.processOptions()...)
+}
+
 // Process is what a node makes of its process before anything else; see node.Settle.
 type Process struct {
 	Dir    string         // where relative names of files begin; empty: where it was started
@@ -26,8 +45,8 @@ type Process struct {
 	TouchStop   []string // files; when one is touched the node stops
 }
 
-// processTable makes the rows of what a node makes of its process.
-func processTable(r *reader) []option {
+// processOptions makes the rows of what a node makes of its process.
+func (r *processParser) processOptions() []option {
 	p := &r.config.Process
 	p.Umask = -1
 	return []option{
@@ -48,7 +67,7 @@ func processTable(r *reader) []option {
 	}
 }
 
-func (r *reader) addFIFO(e entry) error {
+func (r *processParser) addFIFO(e entry) error {
 	all := &r.config.Process.FIFO
 	if len(*all) == 10 {
 		return errors.New("there are ten of them already, which a digit can choose from")
@@ -57,15 +76,15 @@ func (r *reader) addFIFO(e entry) error {
 	return nil
 }
 
-func (r *reader) setUser(e entry) error {
+func (r *processParser) setUser(e entry) error {
 	return r.setOwner(e.value, func(o, given *gateway.Owner) { o.UID = given.UID })
 }
 
-func (r *reader) setGroup(e entry) error {
+func (r *processParser) setGroup(e entry) error {
 	return r.setOwner(":"+e.value, func(o, given *gateway.Owner) { o.GID = given.GID })
 }
 
-func (r *reader) addGroup(e entry) error {
+func (r *processParser) addGroup(e entry) error {
 	given, err := gateway.ParseOwner(":" + e.value)
 	if err == nil {
 		r.config.Process.Groups = append(r.config.Process.Groups, given.GID)
@@ -73,7 +92,7 @@ func (r *reader) addGroup(e entry) error {
 	return err
 }
 
-func (r *reader) setOwner(text string, take func(o, given *gateway.Owner)) error {
+func (r *processParser) setOwner(text string, take func(o, given *gateway.Owner)) error {
 	given, err := gateway.ParseOwner(text)
 	if err != nil {
 		return err
@@ -86,7 +105,7 @@ func (r *reader) setOwner(text string, take func(o, given *gateway.Owner)) error
 	return nil
 }
 
-func (r *reader) setUmask(e entry) error {
+func (r *processParser) setUmask(e entry) error {
 	mode, err := strconv.ParseUint(e.value, 8, 32)
 	if err != nil || mode > 0o777 {
 		return fmt.Errorf("%q is no mode: it has three digits from 0 to 7, such as 027", e.value)
@@ -95,7 +114,7 @@ func (r *reader) setUmask(e entry) error {
 	return nil
 }
 
-func (r *reader) setDir(e entry) error {
+func (r *processParser) setDir(e entry) error {
 	info, err := os.Stat(e.value)
 	if err == nil && !info.IsDir() {
 		err = fmt.Errorf("%s is no directory", e.value)
@@ -104,7 +123,7 @@ func (r *reader) setDir(e entry) error {
 	return err
 }
 
-func (r *reader) setEnv(e entry) error {
+func (r *processParser) setEnv(e entry) error {
 	name, _, ok := strings.Cut(e.value, "=")
 	if !ok || name == "" {
 		return errors.New("it needs NAME=VALUE")
@@ -116,7 +135,7 @@ func (r *reader) setEnv(e entry) error {
 
 // setEnvDir reads the files of a directory as envdir of daemontools does: blanks at the end are not part of a value, a zero
 // byte is a new line in it, and an empty file takes the variable away.
-func (r *reader) setEnvDir(e entry) error {
+func (r *processParser) setEnvDir(e entry) error {
 	files, err := os.ReadDir(e.value)
 	if err != nil {
 		return err
@@ -143,10 +162,16 @@ func (r *reader) setEnvDir(e entry) error {
 	return nil
 }
 
-func (r *reader) setUnenv(e entry) error {
+func (r *processParser) setUnenv(e entry) error {
 	if strings.Contains(e.value, "=") {
 		return errors.New("it needs a NAME")
 	}
 	r.config.Process.Env = append(r.config.Process.Env, e.value)
+	return nil
+}
+
+func (r *processParser) setStrict(e entry) error {
+	yes := parseFlag(e.value)
+	r.strict = &yes
 	return nil
 }

@@ -2,93 +2,43 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/auth"
-	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/logger"
 	"github.com/cohortd/cohort/router"
 )
 
-// reader is one Load: the entries on their way, and what was found wrong with them.
+// reader runs one Load. It passes the input through the preprocessor, dispatches each resulting entry to the parser
+// of its option, and validates the result.
 type reader struct {
+	*preprocessor
+	parsers *parsers
 	config  *Config
-	start   time.Time // for %t and its kin
-	env     func(string) (string, bool)
 	rows    []option
-	options map[string]option // by every name
-
-	entries   []entry
-	raw       map[string]string // the first value of each name, as it is written
-	ahead     map[string]string // the same of the command line, which is read behind the file
-	macros    map[string]macro
-	expanding []string // macros that are just being expanded
-	added     int      // entries, those too that act at once
-	size      int      // bytes of them
-	full      bool     // one of the bounds is reached
-
-	first      *source            // the file that was opened first
-	sources    map[string]*source // by their names
-	rank       map[string]int     // the order in which files were opened
-	includedAt map[string]place
-	texts      map[string]string // of files, by path
-	converted  string            // path of the file whose text is an ini by now, whatever its name says
-	again      bool              // by a node that runs
-	taken      map[string]bool   // "path:section": its options count
-	files      int
-
-	guesses int // at what was meant by a name
-
-	used   map[string]bool // names that some %(name) or if-opt asks for
-	strict *bool           // nil: as the section has it
-	seen   map[string]place
-
-	legionPlaces map[string]place
-	own          map[string]bool // "option legion": a legion was given this for itself
-	stopGrace    time.Duration   // of all daemons; 0: each its own
-	cronLimit    time.Duration   // of jobs that have none of their own
-	apps         []app
-	mules        []mule
-	isolate      daemons.Isolation
-	muleTouch    []string     // touch-mules-reload
-	protocol     gateway.Wire // of socket; empty: HTTP
-	abstract     bool         // abstract-socket
-	alarmKinds   [][2]string  // alarms, and what raises them whatever alarm-on says
-	thresholds   []entry      // alarm-metric
-
-	file     place // the file of the command line, or that itself without one
-	mistakes []*Error
-	remarks  []remark
-	told     map[string]bool
+	seen    map[string]place // shared with the parsers
+	guesses int              // at what was meant by a name
 }
 
 func newReader(env func(string) (string, bool)) *reader {
+	state := &parserState{
+		diagnostics:   newDiagnostics(),
+		config:        &Config{Logs: Logs{Files: logger.Config{Lost: new(atomic.Uint64)}}},
+		optionsByName: map[string]option{},
+		seen:          map[string]place{},
+	}
 	r := &reader{
-		protocol:     gateway.WireUWSGI,
-		config:       &Config{Logs: Logs{Files: logger.Config{Lost: new(atomic.Uint64)}}},
-		env:          env,
-		start:        time.Now(),
-		options:      map[string]option{},
-		raw:          map[string]string{},
-		ahead:        map[string]string{},
-		macros:       map[string]macro{},
-		sources:      map[string]*source{},
-		rank:         map[string]int{},
-		includedAt:   map[string]place{},
-		texts:        map[string]string{},
-		taken:        map[string]bool{},
-		used:         map[string]bool{},
-		seen:         map[string]place{},
-		own:          map[string]bool{},
-		legionPlaces: map[string]place{},
-		told:         map[string]bool{},
-		file:         place{file: commandLine},
+		preprocessor: newPreprocessor(state.diagnostics, state.optionsByName, env),
+		parsers:      newParsers(state),
+		config:       state.config,
+		seen:         state.seen,
 	}
 	r.rows = table(r)
 	for i := range r.rows {
@@ -179,12 +129,6 @@ func (r *reader) apply(o option, e entry) {
 	}
 }
 
-func (r *reader) setStrict(e entry) error {
-	yes := parseFlag(e.value)
-	r.strict = &yes
-	return nil
-}
-
 // defaultData is where a node's data is when the ini does not say: where it has been, else in $COHORT_DATA if there is one.
 func (r *reader) defaultData() string {
 	dir := "." + string(filepath.Separator) + filepath.Join("cohort-data", r.config.Node)
@@ -218,13 +162,7 @@ func (r *reader) finish() {
 	if _, given := r.seen["auth-throttle"]; !given {
 		c.Throttle, _ = auth.ParseThrottle(auth.DefaultThrottle) // it is well formed
 	}
-	r.finishAlarms()
-	r.finishApps()
-	r.finishMules()
-	r.finishDaemons()
-	r.finishCrons()
-	r.finishLegions()
-	r.judgeCluster()
+	r.parsers.finish()
 	r.check()
 }
 
@@ -235,4 +173,43 @@ func hostName() string {
 		return "node"
 	}
 	return name
+}
+
+// unheard tells of an address for announcements whose place another one takes: each router of uWSGI has its own.
+func (r *reader) unheard(e, winner entry) {
+	if r.options[e.key].name == subscriptionServer && e.value != winner.value && e.fromCommandLine() == winner.fromCommandLine() {
+		r.notice(e.place, "%s = %s: nobody listens there, since %s = %s (%s) takes its place: there is one address for all, so let every application announce itself at that one",
+			e.key, e.value, winner.key, winner.value, winner.place)
+	}
+}
+
+// result puts mistakes and notices in the order in which they stand in the files, file by file as they were opened,
+// what was given on the command line last. A file that was read twice says the same twice, which is told once.
+func (r *reader) result() (*Config, error) {
+	slices.SortStableFunc(r.mistakes, func(a, b *Error) int {
+		return r.comparePlaces(place{a.File, a.Line}, place{b.File, b.Line})
+	})
+	slices.SortStableFunc(r.remarks, func(a, b remark) int { return r.comparePlaces(a.place, b.place) })
+	told := map[string]bool{}
+	for _, n := range r.remarks {
+		text := n.place.String() + ": " + n.text
+		if n.file != commandLine && told[text] {
+			continue
+		}
+		told[text] = true
+		r.config.Notices = append(r.config.Notices, text)
+	}
+	var errs []error
+	for _, e := range r.mistakes {
+		e.From = r.from(e.File)
+		if text := e.Error(); e.File == commandLine || !told[text] {
+			told[text] = true
+			errs = append(errs, e)
+		}
+	}
+	r.config.Texts = map[string][]byte{}
+	for file, text := range r.texts {
+		r.config.Texts[file] = []byte(text)
+	}
+	return r.config, errors.Join(errs...)
 }

@@ -3,14 +3,17 @@ package config
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
-	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/router"
 )
+
+// ruleParser parses the options for routing rules, response headers and request logging.
+type ruleParser struct {
+	*parserState
+}
 
 // subjects are what the regular expression of a rule can be held against, beside PATH_INFO.
 var subjects = []struct{ name, help string }{
@@ -23,8 +26,8 @@ var subjects = []struct{ name, help string }{
 	{"referer", "Referer header"},
 }
 
-// ruleTable makes the rows of the four tables of rules.
-func ruleTable(r *reader) []option {
+// options makes the rows of the four tables of rules.
+func (r *ruleParser) options() []option {
 	var rows []option
 	for _, t := range []struct{ name, when string }{
 		{"route", "after the request is read"},
@@ -47,11 +50,11 @@ func ruleTable(r *reader) []option {
 		add("-run", "ACTION:ARGS: the same always", r.always(t.name))
 		add("-label", "NAME: a place that goto:NAME goes on from", r.label(t.name))
 	}
-	return append(rows, answerTable(r)...)
+	return append(rows, r.responseOptions()...)
 }
 
-// answerTable makes the rows of what belongs to rules and is none: heads, log lines, metrics, cached answers.
-func answerTable(r *reader) []option {
+// responseOptions makes the rows of what belongs to rules and is none: heads, log lines, metrics, cached answers.
+func (r *ruleParser) responseOptions() []option {
 	c := r.config
 	return []option{
 		{name: "add-header", help: "NAME:VALUE: send this header with every answer, after all others", group: groupRules, kind: list, set: r.setAddHeader},
@@ -73,14 +76,10 @@ func answerTable(r *reader) []option {
 		{name: "error-page-500", help: "FILE: the same for failures, which have 500 and all statuses above", group: groupRules, kind: list, set: r.setErrorPage(500)},
 		{name: "metric", help: "name=NAME[,initial_value=N][,scope=cluster]: a number for metricinc: and its sisters, and ${metric[NAME]}; with scope=cluster all nodes have the same", group: groupRules, kind: list, set: r.setMetric},
 		{name: "router-list", aliases: []string{"routers-list"}, help: "log what rules can name, at the start", group: groupRules, kind: yesNo, set: yes(&c.Router.List)},
-		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: an item that is in the cache from the start, unless its key is there", group: groupCaches, kind: list, set: r.setCacheItem},
-		{name: "load-file-in-cache", help: "[CACHE ]FILE: what is in the file is an item from the start, under its path, unless that is there", group: groupCaches, kind: list, set: r.setCacheFile(false)},
-		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: the same, compressed", group: groupCaches, kind: list, set: r.setCacheFile(true)},
-		{name: "check-cache", help: "answer GET with the item whose key is the request's URI, after the rules: yes for the first cache, or the name of one", group: groupCaches, kind: yesNo, set: r.setCheckCache},
 	}
 }
 
-func (r *reader) setAddHeader(e entry) error {
+func (r *ruleParser) setAddHeader(e entry) error {
 	name, value, ok := strings.Cut(e.value, ":")
 	if !ok {
 		return errors.New("it needs NAME: VALUE")
@@ -88,7 +87,7 @@ func (r *reader) setAddHeader(e entry) error {
 	return r.addHeadOption(e, router.HeadOption{Kind: router.AddHeader, Name: name, Value: strings.TrimSpace(value)})
 }
 
-func (r *reader) headerOption(kind router.HeadKind) func(entry) error {
+func (r *ruleParser) headerOption(kind router.HeadKind) func(entry) error {
 	return func(e entry) error {
 		name, variable := cutWord(e.value)
 		return r.addHeadOption(e, router.HeadOption{Kind: kind, Name: name, Value: variable})
@@ -96,37 +95,37 @@ func (r *reader) headerOption(kind router.HeadKind) func(entry) error {
 }
 
 // addHeadOption leaves it to the router to judge names.
-func (r *reader) addHeadOption(e entry, o router.HeadOption) error {
+func (r *ruleParser) addHeadOption(e entry, o router.HeadOption) error {
 	o.Where = e.place.String()
 	r.config.Router.Head = append(r.config.Router.Head, o)
 	return nil
 }
 
-func (r *reader) setLogSlow(e entry) error {
+func (r *ruleParser) setLogSlow(e entry) error {
 	n, err := parseCount(e.value, 1, 1<<31-1)
 	r.config.Router.LogOnly.SlowerThan = time.Duration(n) * time.Millisecond
 	return err
 }
 
-func (r *reader) setLogFormat(e entry) error {
+func (r *ruleParser) setLogFormat(e entry) error {
 	r.config.Router.LogFormat, r.config.Router.LogWhere = e.value, e.place.String()
 	return nil
 }
 
-func (r *reader) setErrorPage(status int) func(entry) error {
+func (r *ruleParser) setErrorPage(status int) func(entry) error {
 	return func(e entry) error {
 		r.config.Router.Pages = append(r.config.Router.Pages, router.ErrorPage{Status: status, File: e.value, Where: e.place.String()})
 		return nil
 	}
 }
 
-func (r *reader) setThrottle(e entry) (err error) {
+func (r *ruleParser) setThrottle(e entry) (err error) {
 	r.config.Throttle, err = auth.ParseThrottle(e.value)
 	return err
 }
 
 // setMetric takes what numbers of rules need. What uWSGI has beside that collects numbers of the server.
-func (r *reader) setMetric(e entry) error {
+func (r *ruleParser) setMetric(e entry) error {
 	pairs := []pair{{"name", e.value}} // metric = NAME
 	if strings.ContainsAny(e.value, "=,") {
 		var err error
@@ -169,53 +168,7 @@ func (r *reader) setMetric(e entry) error {
 	return nil
 }
 
-// setCacheFile reads [CACHE ]FILE.
-func (r *reader) setCacheFile(zipped bool) func(entry) error {
-	return func(e entry) error {
-		preset := routercache.Preset{Key: e.value, Where: e.place.String()}
-		if cache, path := cutWord(e.value); path != "" {
-			preset.Cache, preset.Key = cache, path
-		}
-		data, err := os.ReadFile(preset.Key)
-		if err == nil && len(data) == 0 {
-			err = errors.New("the file is empty")
-		}
-		if zipped {
-			data = routercache.Compressed(data)
-		}
-		preset.Value = string(data)
-		r.config.Pages.Presets = append(r.config.Pages.Presets, preset)
-		return err
-	}
-}
-
-// setCacheItem reads [CACHE ]KEY=VALUE: as in uWSGI a blank before the = ends the name of the cache.
-func (r *reader) setCacheItem(e entry) error {
-	key, value, ok := strings.Cut(e.value, "=")
-	if !ok {
-		return errors.New("it needs [CACHE ]KEY=VALUE")
-	}
-	preset := routercache.Preset{Key: key, Value: value, Where: e.place.String()}
-	if cache, rest, named := strings.Cut(key, " "); named {
-		preset.Cache, preset.Key = cache, rest
-	}
-	r.config.Pages.Presets = append(r.config.Pages.Presets, preset)
-	return nil
-}
-
-func (r *reader) setCheckCache(e entry) error {
-	switch strings.ToLower(e.value) {
-	case "false", "off", "no", "0":
-		r.config.Pages.Check = nil
-		return nil
-	case "true", "on", "yes", "1", "":
-		e.value = ""
-	}
-	r.config.Pages.Check = &routercache.CheckOption{Cache: e.value, Where: e.place.String()}
-	return nil
-}
-
-func (r *reader) addRule(e entry, rule router.Rule) error {
+func (r *ruleParser) addRule(e entry, rule router.Rule) error {
 	rule.Action = strings.TrimLeft(rule.Action, " \t")
 	rule.Where = e.place.String()
 	r.config.Rules = append(r.config.Rules, rule)
@@ -224,7 +177,7 @@ func (r *reader) addRule(e entry, rule router.Rule) error {
 
 var errNoAction = errors.New(`there is no action: a blank stands before it, and \s is a blank inside an expression`)
 
-func (r *reader) match(table, subject string) func(entry) error {
+func (r *ruleParser) match(table, subject string) func(entry) error {
 	return func(e entry) error {
 		test, action, found := strings.Cut(e.value, " ")
 		if !found {
@@ -234,7 +187,7 @@ func (r *reader) match(table, subject string) func(entry) error {
 	}
 }
 
-func (r *reader) test(table string, kind router.Kind) func(entry) error {
+func (r *ruleParser) test(table string, kind router.Kind) func(entry) error {
 	return func(e entry) error {
 		test, action, found := strings.Cut(e.value, " ")
 		if !found {
@@ -244,7 +197,7 @@ func (r *reader) test(table string, kind router.Kind) func(entry) error {
 	}
 }
 
-func (r *reader) status(table string) func(entry) error {
+func (r *ruleParser) status(table string) func(entry) error {
 	return func(e entry) error {
 		test, action, found := strings.Cut(e.value, " ")
 		if !found {
@@ -257,13 +210,13 @@ func (r *reader) status(table string) func(entry) error {
 	}
 }
 
-func (r *reader) always(table string) func(entry) error {
+func (r *ruleParser) always(table string) func(entry) error {
 	return func(e entry) error {
 		return r.addRule(e, router.Rule{Table: table, Kind: router.Run, Action: e.value})
 	}
 }
 
-func (r *reader) label(table string) func(entry) error {
+func (r *ruleParser) label(table string) func(entry) error {
 	return func(e entry) error {
 		return r.addRule(e, router.Rule{Table: table, Kind: router.Label, Test: e.value})
 	}

@@ -67,7 +67,7 @@ func splitPath(path string) (file, section string) {
 }
 
 // include reads a file where by stands. at is the option that asks for it; the file of the command line has none.
-func (r *reader) include(by *source, at entry, name string, f syntax.Format) {
+func (r *preprocessor) include(by *source, at entry, name string, f syntax.Format) {
 	s := locate(by, at, name, f)
 	if s.path == r.converted {
 		s.format = syntax.INI
@@ -127,7 +127,7 @@ func (s *source) allowed() error {
 var errURL = errors.New("is no file: cohort reads none from elsewhere, since a start must not hang on another machine. Fetch it first")
 
 // text gives what a file holds. A file is read once.
-func (r *reader) text(s *source) (string, error) {
+func (r *preprocessor) text(s *source) (string, error) {
 	if text, found := r.texts[s.path]; found {
 		return text, nil
 	}
@@ -156,7 +156,7 @@ func readText(file string, most int64) (string, error) {
 }
 
 // opened notes where a file came in, for the places of mistakes and for the letters of the first file.
-func (r *reader) opened(s *source, at place) {
+func (r *preprocessor) opened(s *source, at place) {
 	if r.first == nil {
 		r.first, r.file = s, place{file: s.file}
 	}
@@ -170,7 +170,7 @@ func (r *reader) opened(s *source, at place) {
 }
 
 // read sends all entries of a file that count on their way.
-func (r *reader) read(s *source, text string) {
+func (r *preprocessor) read(s *source, text string) {
 	m := r.magic(s)
 	text, vanished := m.text(text)
 	for _, v := range vanished {

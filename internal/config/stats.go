@@ -12,8 +12,13 @@ import (
 	"github.com/cohortd/cohort/internal/stats"
 )
 
-// statsTable makes the rows of what a node says of itself.
-func statsTable(r *reader) []option {
+// statsParser parses the options for statistics and metrics.
+type statsParser struct {
+	*parserState
+}
+
+// options makes the rows of what a node says of itself.
+func (r *statsParser) options() []option {
 	s := &r.config.Stats
 	rows := []option{
 		{name: "stats", aliases: []string{"stats-server"}, help: "HOST:PORT|PATH|@NAME: give uWSGI's statistics here, as JSON, to uwsgitop and its like; :PORT is for this machine alone", set: r.statsAddress(&s.Addr, &s.Where)},
@@ -25,15 +30,15 @@ func statsTable(r *reader) []option {
 		{name: "http-metrics", help: "HOST:PORT|PATH: answer /metrics for Prometheus here, and /livez and /readyz; :PORT is for this machine alone", set: r.statsAddress(&s.Pages, &s.PagesWhere)},
 		{name: "enable-metrics", help: "accepted; there are always metrics", kind: yesNo, idle: true, set: ignore},
 	}
-	rows = append(rows, pushTable(r)...)
+	rows = append(rows, r.pushOptions()...)
 	for i := range rows {
 		rows[i].group = groupStats
 	}
 	return rows
 }
 
-// pushTable makes the rows of servers that get numbers.
-func pushTable(r *reader) []option {
+// pushOptions makes the rows of servers that get numbers.
+func (r *statsParser) pushOptions() []option {
 	s, c := &r.config.Stats, &r.config.Stats.Carbon
 	s.PushEvery, c.Every, c.Timeout, c.Root, c.Idle = 3*time.Second, time.Minute, 3*time.Second, "uwsgi", "last"
 	return []option{
@@ -57,7 +62,7 @@ func pushTable(r *reader) []option {
 }
 
 // setPush reads statsd:HOST:PORT[,PREFIX].
-func (r *reader) setPush(e entry) error {
+func (r *statsParser) setPush(e entry) error {
 	addr, ours := strings.CutPrefix(e.value, "statsd:")
 	if !ours {
 		return errors.New("write statsd:HOST:PORT[,PREFIX]: there is no other pusher. carbon = HOST:PORT is for Graphite, http-metrics for Prometheus")
@@ -70,7 +75,7 @@ func (r *reader) setPush(e entry) error {
 	return checkHostPort(addr, false)
 }
 
-func (r *reader) setIdle(e entry) error {
+func (r *statsParser) setIdle(e entry) error {
 	if e.value != "last" && e.value != "zero" && e.value != "none" {
 		return fmt.Errorf("%q is none of last, zero and none", e.value)
 	}
@@ -80,7 +85,7 @@ func (r *reader) setIdle(e entry) error {
 
 // statsAddress takes an address for those who watch the node. In uWSGI :PORT is open to everybody, who then reads what runs
 // on the machine, and how: here that has to be said.
-func (r *reader) statsAddress(addr, where *string) func(entry) error {
+func (r *statsParser) statsAddress(addr, where *string) func(entry) error {
 	return func(e entry) error {
 		*addr, *where = e.value, e.place.String()
 		if host, port, err := net.SplitHostPort(e.value); err == nil && host == "" {

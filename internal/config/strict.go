@@ -42,8 +42,8 @@ func (r *reader) unknown(e entry, why error) {
 		why = fmt.Errorf("there is no option %q: --help lists them all", e.key)
 	}
 	lenient := e.section != "cohort" && misspelt.near == "" && !e.fromCommandLine()
-	if r.strict != nil {
-		lenient = !*r.strict
+	if r.parsers.process.strict != nil {
+		lenient = !*r.parsers.process.strict
 	}
 	if lenient {
 		r.notice(e.place, "%v", why)

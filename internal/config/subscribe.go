@@ -13,7 +13,7 @@ import (
 
 const subscriptionServer = "http-subscription-server"
 
-func (r *reader) setSubscriptions(e entry) error {
+func (r *gatewayParser) setSubscriptions(e entry) error {
 	if err := checkHostPort(e.value, true); err != nil {
 		return err
 	}
@@ -25,21 +25,13 @@ func (r *reader) setSubscriptions(e entry) error {
 	return nil
 }
 
-// unheard tells of an address for announcements whose place another one takes: each router of uWSGI has its own.
-func (r *reader) unheard(e, winner entry) {
-	if r.options[e.key].name == subscriptionServer && e.value != winner.value && e.fromCommandLine() == winner.fromCommandLine() {
-		r.notice(e.place, "%s = %s: nobody listens there, since %s = %s (%s) takes its place: there is one address for all, so let every application announce itself at that one",
-			e.key, e.value, winner.key, winner.value, winner.place)
-	}
-}
-
-func (r *reader) setSubscriptionKeys(e entry) (err error) {
+func (r *gatewayParser) setSubscriptionKeys(e entry) (err error) {
 	r.config.Gateway.Subscriptions.Keys, err = subscription.ParseKeys(e.value)
 	return err
 }
 
 // setSubscribe reads HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]], where NAME may have a port of its own.
-func (r *reader) setSubscribe(e entry) (err error) {
+func (r *gatewayParser) setSubscribe(e entry) (err error) {
 	fields := strings.SplitN(e.value, ",", 3)
 	host, rest, _ := strings.Cut(fields[0], ":")
 	port, name, _ := strings.Cut(rest, ":")
@@ -57,7 +49,7 @@ func (r *reader) setSubscribe(e entry) (err error) {
 	return r.subscribe(e, s)
 }
 
-func (r *reader) setSubscribe2(e entry) error {
+func (r *gatewayParser) setSubscribe2(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return err
@@ -97,7 +89,7 @@ func parseByte(text string) (uint8, error) {
 	return uint8(n), nil
 }
 
-func (r *reader) subscribe(e entry, s gateway.Subscribe) error {
+func (r *gatewayParser) subscribe(e entry, s gateway.Subscribe) error {
 	if err := checkHostPort(s.Router, false); err != nil {
 		return fmt.Errorf("which router? %w", err)
 	}

@@ -9,8 +9,14 @@ import (
 	"github.com/cohortd/cohort/internal/touch"
 )
 
-// touchTable makes the rows of commands that run when a file changes.
-func touchTable(r *reader) []option {
+// touchParser parses the options for commands that run when a file changes.
+type touchParser struct {
+	*parserState
+	legions *legionParser
+}
+
+// options makes the rows of commands that run when a file changes.
+func (r *touchParser) options() []option {
 	c := &r.config.Touch
 	return []option{
 		{name: "touch-exec", aliases: []string{"exec-on-touch"}, help: "FILE COMMAND: run a command when the file is touched, made or exchanged", group: groupDaemons, kind: list, set: func(e entry) error { return r.addTouch(e, "", e.value) }},
@@ -22,22 +28,22 @@ func touchTable(r *reader) []option {
 	}
 }
 
-func (r *reader) setLegionTouch(e entry) error {
-	l, rest, err := r.legionOf(e.value)
+func (r *touchParser) setLegionTouch(e entry) error {
+	l, rest, err := r.legions.legionOf(e.value)
 	if err != nil {
 		return err
 	}
 	return r.addTouch(e, l.Name, rest)
 }
 
-func (r *reader) addTouch(e entry, legion, text string) error {
+func (r *touchParser) addTouch(e entry, legion, text string) error {
 	f, err := touchFile(e, text)
 	f.Legion = legion
 	r.config.Touch.Files = append(r.config.Touch.Files, f)
 	return err
 }
 
-func (r *reader) setClusterTouch(e entry) error {
+func (r *touchParser) setClusterTouch(e entry) error {
 	f, err := touchFile(e, e.value)
 	if err == nil && len(f.Path) > cache.MaxKeySize {
 		err = fmt.Errorf("the name of the file has more than %d bytes", cache.MaxKeySize)
@@ -55,7 +61,7 @@ func touchFile(e entry, text string) (touch.File, error) {
 	return touch.File{Path: file, Command: command, Where: e.place.String()}, nil
 }
 
-func (r *reader) setTouchOn(e entry) error {
+func (r *touchParser) setTouchOn(e entry) error {
 	on := touch.Event(0)
 	for _, name := range splitCommas(e.value) {
 		event := touch.ParseEvent(strings.TrimSpace(name))
@@ -68,7 +74,7 @@ func (r *reader) setTouchOn(e entry) error {
 	return nil
 }
 
-func (r *reader) setTouchOverlap(e entry) error {
+func (r *touchParser) setTouchOverlap(e entry) error {
 	overlap, ok := touch.ParseOverlap(e.value)
 	if !ok {
 		return fmt.Errorf("%q is none of queue, skip and parallel", e.value)

@@ -7,11 +7,16 @@ import (
 	"github.com/cohortd/cohort/internal/webdav"
 )
 
+// webdavParser parses the options for WebDAV shares.
+type webdavParser struct {
+	*parserState
+}
+
 // mostTold bounds how long one answer to a client may become.
 const mostTold = 1 << 20
 
-// webdavTable makes the rows of shares. The names are those of uWSGI's plugin, as far as it has them.
-func webdavTable(r *reader) []option {
+// options makes the rows of shares. The names are those of uWSGI's plugin, as far as it has them.
+func (r *webdavParser) options() []option {
 	w := &r.config.WebDAV
 	rows := []option{
 		{name: "webdav-mount", help: "[/PREFIX=]DIRECTORY: a share, the files of modifier1 35; without a prefix it has all paths", kind: list, set: r.setShare},
@@ -53,7 +58,7 @@ func webdavTable(r *reader) []option {
 	return rows
 }
 
-func (r *reader) setShare(e entry) error {
+func (r *webdavParser) setShare(e entry) error {
 	prefix, dir, ok := strings.Cut(e.value, "=")
 	if !ok {
 		prefix, dir = "/", e.value
@@ -84,7 +89,7 @@ func addQuota(p *[]webdav.Quota) func(entry) error {
 	}
 }
 
-func (r *reader) setConstant(scope webdav.Scope, kind string) func(entry) error {
+func (r *webdavParser) setConstant(scope webdav.Scope, kind string) func(entry) error {
 	return func(e entry) error {
 		words := strings.SplitN(e.value, " ", 3)
 		if len(words) < 2 || kind != "text" && len(words) < 3 {
@@ -97,7 +102,7 @@ func (r *reader) setConstant(scope webdav.Scope, kind string) func(entry) error 
 	}
 }
 
-func (r *reader) setType(scope webdav.Scope) func(entry) error {
+func (r *webdavParser) setType(scope webdav.Scope) func(entry) error {
 	return func(e entry) error {
 		space, name, ok := strings.Cut(e.value, " ")
 		if !ok {

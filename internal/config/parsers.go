@@ -1,0 +1,62 @@
+package config
+
+import "github.com/cohortd/cohort/internal/gateway"
+
+// parserState is the state that all option parsers share.
+type parserState struct {
+	*diagnostics
+	config        *Config           // the result under construction
+	optionsByName map[string]option // by name and by alias
+	seen          map[string]place  // where each option or slot was last set
+}
+
+// parsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
+type parsers struct {
+	process *processParser
+	cluster *clusterParser
+	caches  *cacheParser
+	legions *legionParser
+	daemons *daemonParser
+	cron    *cronParser
+	touch   *touchParser
+	hooks   *hookParser
+	logs    *logParser
+	gateway *gatewayParser
+	webdav  *webdavParser
+	rules   *ruleParser
+	stats   *statsParser
+	alarms  *alarmParser
+}
+
+func newParsers(s *parserState) *parsers {
+	alarms := &alarmParser{parserState: s, own: map[string]bool{}}
+	legions := &legionParser{parserState: s, alarms: alarms, legionPlaces: map[string]place{}, own: map[string]bool{}}
+	return &parsers{
+		process: &processParser{parserState: s},
+		cluster: &clusterParser{parserState: s},
+		caches:  &cacheParser{parserState: s},
+		legions: legions,
+		daemons: &daemonParser{parserState: s, legions: legions},
+		cron:    &cronParser{parserState: s, legions: legions},
+		touch:   &touchParser{parserState: s, legions: legions},
+		hooks:   &hookParser{parserState: s, alarms: alarms},
+		logs:    &logParser{parserState: s},
+		gateway: &gatewayParser{parserState: s, protocol: gateway.WireUWSGI},
+		webdav:  &webdavParser{parserState: s},
+		rules:   &ruleParser{parserState: s},
+		stats:   &statsParser{parserState: s},
+		alarms:  alarms,
+	}
+}
+
+// finish runs the steps that depend on more than one option, after all options are set. The order matters: apps and
+// mules add daemons, and legions are checked against the final list of daemons.
+func (p *parsers) finish() {
+	p.alarms.finishAlarms()
+	p.daemons.finishApps()
+	p.daemons.finishMules()
+	p.daemons.finishDaemons()
+	p.cron.finishCrons()
+	p.legions.finishLegions(p.daemons.stopGrace)
+	p.cluster.judgeCluster()
+}
