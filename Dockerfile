@@ -1,7 +1,7 @@
-# The binary is static; the second stage is Debian because daemons need a place to live: memcached here,
-# yours in an image of your own (FROM this one, or copy /usr/local/bin/cohort into yours).
+# The cohort binary is static. The final stage uses Debian only to provide the example daemon, memcached.
+# To run your own daemons, build FROM this image or copy /usr/local/bin/cohort into yours.
 FROM golang:1.26-bookworm AS build
-# Empty by default; set them where the network needs it: docker build --build-arg GOPROXY=... .
+# Empty by default. Set them if your network requires it: docker build --build-arg GOPROXY=... .
 ARG GOPROXY
 ARG GONOSUMDB
 ARG VERSION=container
@@ -22,10 +22,11 @@ COPY --from=build /cohort /usr/local/bin/cohort
 USER cohort
 WORKDIR /data
 VOLUME /data
-# For nodes whose ini has no data, and for commands that ask them.
+# The default data directory, used by the node and by commands that query it.
 ENV COHORT_DATA=/data
 EXPOSE 7400/tcp 7400/udp 8080
-# Whether the node answers. That it sees no lord (4) is no reason to end it: those who replace containers would end all that are left.
+# The node is healthy if it responds. Exit code 4 (no quorum or no lord) counts as healthy, because an orchestrator
+# would otherwise replace every surviving node.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=20s --retries=3 CMD cohort status; case $? in 0|4) ;; *) exit 1 ;; esac
 ENTRYPOINT ["cohort"]
 CMD ["run", "/etc/cohort/cohort.ini"]

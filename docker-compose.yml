@@ -1,15 +1,15 @@
-# Three nodes, one lord that runs memcached, one request limit over all three.
+# A three-node cluster with a shared rate limit. The lord (elected leader) runs memcached.
 #
 #   docker-compose up -d --build         (or: docker compose up -d --build)
 #   for i in $(seq 4); do for p in 8081 8082 8083; do curl -s -o /dev/null -w '%{http_code} ' localhost:$p; done; done; echo
 #   docker-compose exec n2 cohort status --data /data
-#   docker-compose kill n1               the lord; memcached moves
+#   docker-compose kill n1               kill the lord; memcached moves to another node
 #
-# HTTP_N1=9081 and the like choose other ports. Every node reads examples/compose.ini; what differs stands below. On real machines each service is one
-# machine, the addresses are theirs, and the secret file is copied to each by hand.
+# Set HTTP_N1, HTTP_N2 or HTTP_N3 to use other ports. Every node reads examples/compose.ini, and per-node settings
+# are below. In production, run each node on its own machine with its own address, and copy the secret file to each.
 
 x-node: &node
-  image: cohort # which the service "secret" builds: several that build one image at once get into each other's way
+  image: cohort # built only by the "secret" service, because concurrent builds of one image conflict
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -17,7 +17,7 @@ x-node: &node
       condition: service_completed_successfully
 
 services:
-  # Makes the cluster's secret on the first start, into a volume that only the nodes share.
+  # Generates the cluster secret on first start, in a volume that only the nodes share.
   secret:
     image: cohort
     build: .

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each node is a target: http-metrics in its ini says where (docs/stats.md).
+# Prometheus alerting rules. Scrape each node at its http-metrics address (see docs/stats.md).
 groups:
   - name: cohort
     rules:
@@ -6,51 +6,51 @@ groups:
         expr: up{job="cohort"} == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
       - alert: CohortNodeNotReady
         expr: cohort_node_ready == 0
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} takes no clients: GET /readyz there says why"
+          summary: "{{ $labels.instance }} is not ready; GET /readyz on that node returns the reason"
       - alert: CohortNoLeader
         expr: cohort_raft_has_leader == 0
         for: 30s
         annotations:
-          summary: "{{ $labels.instance }} finds no leader of the group {{ $labels.group }}: more than half of the voters must run and reach each other"
+          summary: "{{ $labels.instance }} has no leader for Raft group {{ $labels.group }}; a majority of voters must be up and connected"
       - alert: CohortNoLord
         expr: sum by (legion) (cohort_legion_is_lord) == 0
         for: 30s
         annotations:
-          summary: "nobody rules {{ $labels.legion }}: cohort legion says why"
+          summary: "legion {{ $labels.legion }} has no lord; run cohort legion for the reason"
       - alert: CohortTwoLords
-        # Nodes are not asked at one moment: a handover between two scrapes looks like this once.
+        # Nodes are scraped at different times, so a handover can briefly look like two lords.
         expr: sum by (legion) (cohort_legion_is_lord) > 1
         for: 1m
         annotations:
-          summary: "two nodes rule {{ $labels.legion }}"
+          summary: "legion {{ $labels.legion }} has more than one lord"
       - alert: CohortDaemonCrashes
         expr: increase(cohort_daemon_starts_total[10m]) > 5
         annotations:
-          summary: "{{ $labels.daemon }} on {{ $labels.instance }} is started again and again: cohort daemons shows its last words"
+          summary: "{{ $labels.daemon }} on {{ $labels.instance }} is restarting repeatedly; cohort daemons shows its last output"
       - alert: CohortDaemonDown
         expr: sum by (daemon, legion) (cohort_daemon_up) == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.daemon }} runs nowhere"
+          summary: "{{ $labels.daemon }} is not running on any node"
       - alert: CohortCacheNearlyFull
         expr: cohort_cache_items / cohort_cache_max_items > 0.9
         for: 5m
         annotations:
-          summary: "the cache {{ $labels.cache }} is nearly full, and then refuses new items: raise items= in its cache2 line"
+          summary: "cache {{ $labels.cache }} is nearly full and will reject new items; increase items= in its cache2 option"
       - alert: CohortServerFails
         expr: sum by (instance, upstream) (rate(cohort_upstream_requests_total{result="failed"}[5m])) > 0.1
         for: 5m
         annotations:
-          summary: "{{ $labels.upstream }} does not answer {{ $labels.instance }}"
+          summary: "requests from {{ $labels.instance }} to upstream {{ $labels.upstream }} are failing"
       - alert: CohortErrors
         expr: >-
           sum by (instance) (rate(cohort_http_requests_total{code=~"5.."}[5m]))
           / sum by (instance) (rate(cohort_http_requests_total[5m])) > 0.05
         for: 5m
         annotations:
-          summary: "more than 5 % of the answers of {{ $labels.instance }} are failures"
+          summary: "more than 5% of responses from {{ $labels.instance }} are 5xx errors"
