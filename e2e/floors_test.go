@@ -25,9 +25,9 @@ var floors = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that knows all parts.
-	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock"},
+	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy"},
 	// Fills in each part's Config, and asks each part whether it makes sense.
-	"internal/config":        {"internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest"},
+	"internal/config":        {"internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static"},
 	"internal/config/syntax": {},
 	// The parts.
 	"internal/alarm":   {"internal/alarm/report"},
@@ -36,7 +36,7 @@ var floors = map[string][]string{
 	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile"},
 	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // and its simulation keeps to daemons/deadline
 	"daemons":          {"daemons/deadline", "internal/clock", "internal/atomicfile"},
-	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi"},
+	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
 	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
 	"internal/stats":   {},
 	// Below the parts.
@@ -51,6 +51,14 @@ var floors = map[string][]string{
 	"internal/mule":                 {},
 	"internal/hooks":                {"daemons"},
 	"internal/touch":                {"daemons", "internal/atomicfile"},
+	"internal/gateway/static":       {"router", "internal/gateway/gatewaytest", "internal/gateway/pathutil"},
+	"internal/gateway/proxy":        {"router", "internal/gateway/fastcgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/relay", "internal/gateway/scgi", "internal/gateway/spool", "internal/gateway/uwsgi"},
+	"internal/gateway/cgi":          {"router", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/relay", "internal/gateway/spool"},
+	"internal/gateway/relay":        {"router", "internal/gateway/httpmsg", "internal/gateway/spool"},
+	"internal/gateway/spool":        {"router"},
+	"internal/gateway/httpmsg":      {},
+	"internal/gateway/pathutil":     {"router"},
+	"internal/gateway/gatewaytest":  {"router"},
 	"internal/gateway/uwsgi":        {},
 	"internal/gateway/subscription": {"internal/gateway/uwsgi"},
 	"internal/gateway/fastcgi":      {},

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -110,7 +111,7 @@ func gatewayCounters(s gateway.Stats) map[string]uint64 {
 	}
 }
 
-func backendCounters(s gateway.BackendStats) map[string]uint64 {
+func backendCounters(s proxy.RetryStats) map[string]uint64 {
 	return map[string]uint64{
 		"retried":   s.Retried,
 		"unreached": s.Unreached,

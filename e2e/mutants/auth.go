@@ -56,7 +56,7 @@ func ofTheLogins() []mutant {
 		},
 		{
 			"clients may go on with HTTP/2 to the server behind the rules",
-			one("internal/gateway/proxyhttp.go", "	if carriesRequests(q.head.Get(\"Upgrade\")) {", "	if false {"),
+			one("internal/gateway/proxy/http.go", "	if carriesRequests(q.head.Get(\"Upgrade\")) {", "	if false {"),
 			suite{pkg: "./internal/gateway", run: "TestNoUpgradeToHTTP"},
 		},
 		{

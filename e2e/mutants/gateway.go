@@ -11,7 +11,7 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"a packet may say how the body is framed",
-			one("internal/gateway/packet.go", "case header == \"Expect\", slices.Contains(hopByHop, header):", "case header == \"Expect\", slices.Contains(hopByHop[:1], header):"),
+			one("internal/gateway/packet.go", "case header == \"Expect\", slices.Contains(httpmsg.HopByHop, header):", "case header == \"Expect\", slices.Contains(httpmsg.HopByHop[:1], header):"),
 			noticed("TestPackets"),
 		},
 		{
@@ -21,7 +21,7 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"what must not be done twice is sent to another server",
-			one("internal/gateway/retry.go", "return !u.asked || l != nil && isIdempotent(r)", "return true"),
+			one("internal/gateway/proxy/retry.go", "return !u.asked || l != nil && isIdempotent(r)", "return true"),
 			noticed("TestRetry"),
 		},
 		{
@@ -41,7 +41,7 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"harakiri does not count while a client sends its body",
-			one("internal/gateway/body.go", "if !b.until.IsZero() && b.until.Before(deadline) {", "if false {"),
+			one("internal/gateway/spool/body.go", "if !b.until.IsZero() && b.until.Before(deadline) {", "if false {"),
 			noticed("TestHarakiriOfBodies"),
 		},
 		{
@@ -51,7 +51,7 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"http-to may be the node itself",
-			one("internal/gateway/peers.go", "case ours(t.addrs[0]):", "case false:"),
+			one("internal/gateway/proxy/proxy.go", "case ours(t.addrs[0]):", "case false:"),
 			noticed("TestHTTPToOneself"),
 		},
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 )
 
 // App is a program that is kept running beside the node, and gets the requests below a prefix.
@@ -86,7 +87,7 @@ func (r *daemonParser) finishApps() {
 
 func (r *daemonParser) finishApp(a app) error {
 	all := App{Name: a.name, Touch: a.touch, Sockets: map[string]string{}}
-	m := gateway.Mount{Prefix: a.prefix, Where: a.place.String(), Own: &gateway.Own{Ready: a.ready}}
+	m := gateway.Mount{Prefix: a.prefix, Where: a.place.String(), Own: &proxy.ManagedApp{Ready: a.ready}}
 	for i := range a.instances {
 		name := instance(a.name, i)
 		socket, err := r.addInstance(a, name)

@@ -10,6 +10,9 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
 // gatewayParser parses the options for listeners, proxying, static files and CGI.
@@ -291,12 +294,12 @@ func (r *gatewayParser) setHTTPVar(e entry) error {
 }
 
 func (r *gatewayParser) setHTTPTo(e entry) error {
-	r.config.Gateway.To = append(r.config.Gateway.To, gateway.To{Target: e.value, Where: e.place.String()})
+	r.config.Gateway.To = append(r.config.Gateway.To, proxy.UpstreamConfig{Target: e.value, Where: e.place.String()})
 	return nil
 }
 
 func (r *gatewayParser) setFallback(e entry) error {
-	r.config.Gateway.Fallback = append(r.config.Gateway.Fallback, gateway.To{Target: e.value, Where: e.place.String()})
+	r.config.Gateway.Fallback = append(r.config.Gateway.Fallback, proxy.UpstreamConfig{Target: e.value, Where: e.place.String()})
 	return nil
 }
 
@@ -327,7 +330,7 @@ func (r *gatewayParser) setStaticMap(whole bool) func(entry) error {
 		if !ok {
 			return errors.New("it needs /PREFIX=DIRECTORY")
 		}
-		m := gateway.StaticMap{Prefix: prefix, Dir: dir, Whole: whole, Where: e.place.String()}
+		m := static.Map{Prefix: prefix, Dir: dir, Whole: whole, Where: e.place.String()}
 		r.config.Gateway.Static.Maps = append(r.config.Gateway.Static.Maps, m)
 		return nil
 	}
@@ -360,7 +363,7 @@ func (r *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 		if err != nil {
 			return err
 		}
-		x := gateway.Expires{Of: of, Test: strings.TrimRight(e.value[:at], " \t"), Seconds: seconds, Mtime: mtime, Where: e.place.String()}
+		x := static.Expires{Of: of, Test: strings.TrimRight(e.value[:at], " \t"), Seconds: seconds, Mtime: mtime, Where: e.place.String()}
 		r.config.Gateway.Static.Expires = append(r.config.Gateway.Static.Expires, x)
 		return nil
 	}
@@ -371,7 +374,7 @@ func (r *gatewayParser) setCGI(e entry) error {
 	if !ok {
 		mount, path = "", e.value
 	}
-	r.config.Gateway.CGI.Dirs = append(r.config.Gateway.CGI.Dirs, gateway.CGIDir{Mount: mount, Path: path, Where: e.place.String()})
+	r.config.Gateway.CGI.Dirs = append(r.config.Gateway.CGI.Dirs, cgi.Dir{Mount: mount, Path: path, Where: e.place.String()})
 	return nil
 }
 
@@ -380,7 +383,7 @@ func (r *gatewayParser) setCGIHelper(e entry) error {
 	if !ok {
 		return errors.New("it needs ENDING=COMMAND")
 	}
-	r.config.Gateway.CGI.Helpers = append(r.config.Gateway.CGI.Helpers, gateway.CGIHelper{Ext: ext, Command: command})
+	r.config.Gateway.CGI.Helpers = append(r.config.Gateway.CGI.Helpers, cgi.Helper{Ext: ext, Command: command})
 	return nil
 }
 

@@ -13,15 +13,18 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 )
 
 // When the client leaves, or the script is silent for too long, the script and all that it started are killed.
 func TestCGIIsKilled(t *testing.T) {
-	dir := cgiTree(t, map[string]string{
+	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"run.sh": "#!/bin/sh\ntrap '' TERM\nsh -c 'trap \"\" TERM; echo $$ >child; while :; do sleep 1; done' &\nwhile ! test -s child; do sleep 0.01; done\nprintf 'X-A: b\\n\\nbegun\\n'\nwait\n",
 	})
 	cfg := loopback()
-	cfg.Modifier1, cfg.CGI = 9, CGI{Dirs: []CGIDir{{Path: dir}}}
+	cfg.Modifier1, cfg.CGI = 9, cgi.Config{Dirs: []cgi.Dir{{Path: dir}}}
 	for name, timeout := range map[string]time.Duration{"the client leaves": time.Hour, "silence": 100 * time.Millisecond} {
 		os.Remove(filepath.Join(dir, "child"))
 		cfg.CGI.Timeout = timeout

@@ -1,11 +1,16 @@
 package gateway
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
 // Config is what the ini says of the gateway. Times and sizes of zero mean the default.
@@ -28,13 +33,13 @@ type Config struct {
 	SocketMode  fs.FileMode // of unix sockets; 0: what the umask leaves
 	SocketOwner *Owner      // of unix sockets; nil: who runs the node
 
-	Static    Static
+	Static    static.Config
 	MimeFiles []string // of content types, in the form of /etc/mime.types
-	CGI       CGI
+	CGI       cgi.Config
 	Mounts    []Mount
 	Handlers  map[string]http.Handler // of the Go program around the gateway, by the prefix each is for
-	To        []To                    // http-to: the servers of modifier 0
-	Fallback  []To                    // http-fallback: who is asked where none of these answers
+	To        []proxy.UpstreamConfig  // http-to: the servers of modifier 0
+	Fallback  []proxy.UpstreamConfig  // http-fallback: who is asked where none of these answers
 
 	Subscriptions Subscriptions // servers of modifier 0 that come by themselves; others only where there is none for a host
 	Subscribe     []Subscribe
@@ -52,9 +57,6 @@ type Config struct {
 	Harakiri             time.Duration   // for backends to answer a request altogether; 0: any
 	Transformation       int             // most bytes of a body that a transformation holds; default 16 MiB
 }
-
-// To is one server of http-to: KIND:ADDRESS, where the kind is uwsgi when there is none.
-type To struct{ Target, Where string }
 
 // Listen is one address for clients, or for web servers in front.
 type Listen struct {
@@ -95,7 +97,7 @@ func (c Config) Check() error {
 		}
 	}
 	_, err := c.names()
-	mistakes = append(mistakes, c.checkCertificates(false), err, c.SNIDir.check(), c.Static.check(), c.CGI.check())
+	mistakes = append(mistakes, c.checkCertificates(false), err, c.SNIDir.check(), c.Static.Validate(), c.CGI.Validate())
 	return errors.Join(mistakes...)
 }
 
@@ -131,21 +133,13 @@ func (c Config) socket() string {
 }
 
 func (c Config) withDefaults() Config {
-	c.HeaderTimeout = orElse(c.HeaderTimeout, 10*time.Second)
-	c.IdleTimeout = orElse(c.IdleTimeout, 60*time.Second)
-	c.StopGrace = orElse(c.StopGrace, 10*time.Second)
-	c.MaxHeader = orElse(c.MaxHeader, 64<<10)
-	c.SocketTimeout = orElse(c.SocketTimeout, 60*time.Second)
-	c.ConnectTimeout = orElse(c.ConnectTimeout, 5*time.Second)
-	c.Timeout = orElse(c.Timeout, 60*time.Second)
-	c.CGI.Timeout = orElse(c.CGI.Timeout, 60*time.Second)
+	c.HeaderTimeout = cmp.Or(c.HeaderTimeout, 10*time.Second)
+	c.IdleTimeout = cmp.Or(c.IdleTimeout, 60*time.Second)
+	c.StopGrace = cmp.Or(c.StopGrace, 10*time.Second)
+	c.MaxHeader = cmp.Or(c.MaxHeader, 64<<10)
+	c.SocketTimeout = cmp.Or(c.SocketTimeout, 60*time.Second)
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 5*time.Second)
+	c.Timeout = cmp.Or(c.Timeout, 60*time.Second)
+	c.CGI.Timeout = cmp.Or(c.CGI.Timeout, 60*time.Second)
 	return c
-}
-
-func orElse[T comparable](value, otherwise T) T {
-	var zero T
-	if value == zero {
-		return otherwise
-	}
-	return value
 }

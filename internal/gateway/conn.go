@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -34,7 +36,7 @@ type conn struct {
 	fixed    bool                 // a handler has set it
 	phrase   string               // for the next status line; "" leaves it
 	out      writer
-	body     timedBody
+	body     spool.Body
 	last     atomic.Bool // no request can follow: a body was not read to its end
 	lined    atomic.Bool // the head that comes has a line; until then all of it is the request line
 
@@ -53,11 +55,11 @@ var heads = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); return &b 
 func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	c.phrase = ""
 	c.lined.Store(false)
-	c.body = timedBody{}
+	c.body = spool.Body{}
 	c.out = writer{ResponseWriter: w, conn: c}
 	if r.Body != nil && r.Body != http.NoBody {
 		asks := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
-		c.body = timedBody{ReadCloser: r.Body, control: http.NewResponseController(w), timeout: c.timeout, received: c.received, asks: asks}
+		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: asks}
 		r.Body = &c.body
 		c.SetReadDeadline(time.Now().Add(c.timeout)) // net/http reads what the handler leaves of it
 	}
@@ -66,8 +68,8 @@ func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter
 
 // end is told that the handler has returned.
 func (c *conn) end(r *http.Request) {
-	c.body.settle()
-	if r.Body == &c.body && c.body.unread() {
+	c.body.Finish()
+	if r.Body == &c.body && c.body.Unread() {
 		c.last.Store(true)
 	}
 }
@@ -352,8 +354,8 @@ func (w *writer) WriteHeader(status int) {
 	if status < http.StatusOK && w.conn.packet != nil {
 		return // a web server in front would take it for the answer
 	}
-	if status >= http.StatusOK && (w.conn.body.unread() || w.conn.leaving.Load()) {
-		w.Header()["Connection"] = closeLine
+	if status >= http.StatusOK && (w.conn.body.Unread() || w.conn.leaving.Load()) {
+		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {
 		w.conn.lined.Store(true) // it is ours, and not what net/http says of a long line

@@ -15,6 +15,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
 // recorder is a connection that remembers each write.
@@ -256,7 +259,7 @@ func (d direct) ReadFrom(src io.Reader) (int64, error) {
 // A client that reads slowly, and never stops, gets all of a file.
 func TestSlowReaderOfFiles(t *testing.T) {
 	const size = 1 << 20
-	dir := tree(t, map[string]string{"big": strings.Repeat("x", size)})
+	dir := gatewaytest.WriteTree(t, map[string]string{"big": strings.Repeat("x", size)})
 	synctest.Test(t, func(t *testing.T) {
 		file, err := os.Open(filepath.Join(dir, "big"))
 		must(t, err)
@@ -290,7 +293,7 @@ func deadEnd(t testing.TB) string {
 }
 
 func BenchmarkRequests(b *testing.B) {
-	dir := tree(b, map[string]string{"4k": strings.Repeat("x", 4096)})
+	dir := gatewaytest.WriteTree(b, map[string]string{"4k": strings.Repeat("x", 4096)})
 	ten := make([]string, 10)
 	for i := range ten {
 		ten[i] = fmt.Sprintf("route = ^/no%d return:403", i)
@@ -310,7 +313,7 @@ func BenchmarkRequests(b *testing.B) {
 		"ten rules + static": ten,
 	} {
 		b.Run(name, func(b *testing.B) {
-			site, _ := origins(b, Config{Static: Static{Maps: []StaticMap{{Prefix: "/s", Dir: dir}}}}, rules...)
+			site, _ := origins(b, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/s", Dir: dir}}}}, rules...)
 			benchmark(b, site)
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -49,7 +50,7 @@ func TestConnectTimeout(t *testing.T) {
 		cfg.ConnectTimeout = 100 * time.Millisecond
 		log := new(journal)
 		site, _ := logged(t, cfg, router.Config{}, log.logger(), "route-run = "+action+full)
-		if got := ask(site, "GET", "/").Code; got != 504 || !strings.Contains(log.String(), "the 100ms of http-connect-timeout are over") {
+		if got := gatewaytest.Do(site, "GET", "/").Code; got != 504 || !strings.Contains(log.String(), "the 100ms of http-connect-timeout are over") {
 			t.Errorf("%s: %d, and the log is %s; want 504 and why", action, got, log)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -378,4 +379,21 @@ func TestToHTTPS(t *testing.T) {
 			}
 		}
 	}
+}
+
+// origins makes a Router with everything of the gateway on the menu, and rules that are "OPTION = VALUE".
+func origins(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
+	t.Helper()
+	return logged(t, cfg, router.Config{}, quiet, lines...)
+}
+
+// logged is origins with more to choose.
+func logged(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
+	t.Helper()
+	o, err := NewOrigins(cfg, log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(o.Close)
+	return gatewaytest.NewRouter(t, o.Menu(), rules, log, lines...), o
 }

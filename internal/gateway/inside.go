@@ -2,15 +2,16 @@ package gateway
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
 	"net"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -47,7 +48,7 @@ func (o *Origins) inside(name string) (func(*router.Request), error) {
 		if handlerName(prefix) == handlerName(name) {
 			return func(r *router.Request) {
 				w := &insider{r: r}
-				h.ServeHTTP(w, insideRequest(r))
+				h.ServeHTTP(w, proxy.LocalRequest(r))
 				w.begin(nil)
 			}, nil
 		}
@@ -56,32 +57,6 @@ func (o *Origins) inside(name string) (func(*router.Request), error) {
 		return nil, fmt.Errorf("go:%s is a handler of a Go program that has this node inside, and this program has none: start that one", name)
 	}
 	return nil, fmt.Errorf("this program has no handler go:%s; it has those for %s", name, strings.Join(slices.Sorted(maps.Keys(o.cfg.Handlers)), ", "))
-}
-
-// insideRequest is the request as an HTTP server behind the gateway would get it: with the headers that rules have
-// changed, and who the client is.
-func insideRequest(r *router.Request) *http.Request {
-	q := newHTTPRequest(r, newHTTP, "", "")
-	delete(q.head, "Connection")
-	if q.upgrade != "" {
-		q.head["Connection"] = []string{"Upgrade"}
-	}
-	for _, field := range []string{"Remote-User", "Remote-Groups"} {
-		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.Added(variable) && !r.Added("HTTP_"+variable) {
-			delete(q.head, field) // the client says so itself
-		}
-	}
-	script, _ := r.Var("SCRIPT_NAME")
-	path, _ := r.Var("PATH_INFO")
-	query, _ := r.Var("QUERY_STRING")
-	in := new(http.Request)
-	*in = *r.HTTP
-	in.Method, in.Host, in.Header = q.method, q.host, q.head
-	in.URL = &url.URL{Path: script + path, RawQuery: query}
-	if asked := r.HTTP.URL; asked != nil && asked.Path == in.URL.Path {
-		in.URL.RawPath = asked.RawPath
-	}
-	return in
 }
 
 // insider is the answer as handlers of net/http know it: a head without a status is 200, and one without a type gets that
@@ -112,7 +87,7 @@ func (w *insider) begin(first []byte) {
 	if _, typed := head["Content-Type"]; !typed && len(first) > 0 && head.Get("Content-Encoding") == "" {
 		head.Set("Content-Type", http.DetectContentType(first))
 	}
-	w.r.WriteHeader(orElse(w.status, http.StatusOK))
+	w.r.WriteHeader(cmp.Or(w.status, http.StatusOK))
 }
 
 func (w *insider) Write(p []byte) (int, error) {

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 )
 
 // A handler of the program around finds what rules have made of a request.
@@ -43,7 +45,7 @@ func TestHandlersMountedElsewhere(t *testing.T) {
 	cfg.Mounts = []Mount{{"/store", "go:shop", "app.ini:2", nil}, {"/news", "go:/blog", "app.ini:3", nil}}
 	site, _ := origins(t, cfg)
 	for path, want := range map[string]string{"/store/x": "shop", "/news": "blog", "/shop": "home", "/blog": "home", "/": "home"} {
-		if got := ask(site, "GET", path).Body.String(); got != want {
+		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
 			t.Errorf("%s is answered %q, want %q", path, got, want)
 		}
 	}

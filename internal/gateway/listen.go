@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 )
 
 // isUnix tells paths from host:port, by uWSGI's rule: a colon makes it TCP.
@@ -22,12 +24,6 @@ func (l Listen) isUnix() bool { return !strings.Contains(l.Addr, ":") }
 
 // isPath says that the address is a file, which is not so of unix sockets that begin with @.
 func (l Listen) isPath() bool { return l.isUnix() && !strings.HasPrefix(l.Addr, "@") }
-
-// isSocketName says that an address without a colon is meant to be a file. A port or a host that lacks the other half is
-// not.
-func isSocketName(addr string) bool {
-	return strings.ContainsAny(addr, "/@") || strings.HasSuffix(addr, ".sock") || strings.HasSuffix(addr, ".socket")
-}
 
 func (l Listen) check() error {
 	if l.Addr == "" {
@@ -37,7 +33,7 @@ func (l Listen) check() error {
 		return nil
 	}
 	if l.isUnix() {
-		if !isSocketName(l.Addr) {
+		if !proxy.IsSocketPath(l.Addr) {
 			if strings.ContainsFunc(l.Addr, func(c rune) bool { return c < '0' || c > '9' }) {
 				return fmt.Errorf("%q has no port and is no path: write %s:PORT or ./%s", l.Addr, l.Addr, l.Addr)
 			}
@@ -57,7 +53,7 @@ func (l Listen) check() error {
 
 // isAt says whether who connects to addr reaches this address, as far as that can be told without asking a name server.
 func (l Listen) isAt(addr string) bool {
-	kind, address := network(addr)
+	kind, address := proxy.SplitAddr(addr)
 	if kind == "unix" || l.isUnix() {
 		return kind == "unix" && l.isUnix() && filepath.Clean(address) == filepath.Clean(l.Addr)
 	}

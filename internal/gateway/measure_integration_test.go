@@ -12,6 +12,9 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
 // Short bodies reach HTTP servers with their length, which some need, also where the client did not tell it. Nothing of
@@ -25,7 +28,7 @@ func TestLengthOfChunks(t *testing.T) {
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
 	cfg := loopback()
-	cfg.To = []To{{Target: "http:" + backend}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
 	site, o := origins(t, cfg, "route = ^/action proxy:"+backend)
 	_, addr := start(t, cfg, site)
 	a, _, secure := secured(t, cfg, site.ServeHTTP)
@@ -41,9 +44,9 @@ func TestLengthOfChunks(t *testing.T) {
 		}{
 			{0, "", true},
 			{3, "", true},
-			{inMemory, "", true},
-			{inMemory + 1, "", true},
-			{mostMeasured - 1, "", true},
+			{spool.MaxInMemory, "", true},
+			{spool.MaxInMemory + 1, "", true},
+			{spool.MaxReadAhead - 1, "", true},
 			{len(all), "", false},
 			{3, "application/grpc+proto", false},
 		} {
@@ -61,7 +64,7 @@ func TestLengthOfChunks(t *testing.T) {
 			}
 		}
 	}
-	if n := len(o.peers.measuring.room); n != 0 {
+	if _, n := o.spool.Usage(); n != 0 {
 		t.Errorf("%d places are never given back", n)
 	}
 }

@@ -29,7 +29,7 @@ func TestTalk(t *testing.T) {
 	site, o := origins(t, loopback(), "route-run = proxy:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, loopback(), site)
 	for kind, enough := range map[string]time.Duration{"application/grpc": time.Hour, "text/plain": 10 * time.Millisecond} {
-		o.peers.measuring.enough = enough
+		o.spool.ReadAheadTimeout = enough
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
 		defer c.Close()
@@ -50,7 +50,7 @@ func TestTalk(t *testing.T) {
 // Where a client pauses and no server is there the answer does not wait for the client.
 func TestPauseWithoutServer(t *testing.T) {
 	site, o := origins(t, loopback(), "route-run = proxy:127.0.0.1:1")
-	o.peers.measuring.enough = 10 * time.Millisecond
+	o.spool.ReadAheadTimeout = 10 * time.Millisecond
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {
@@ -73,7 +73,7 @@ func TestPauseBeforeServerThatCloses(t *testing.T) {
 		}
 	}()
 	site, o := origins(t, loopback(), "route-run = proxy:"+l.Addr().String())
-	o.peers.measuring.enough = 10 * time.Millisecond
+	o.spool.ReadAheadTimeout = 10 * time.Millisecond
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {

@@ -3,13 +3,17 @@ package gateway
 import (
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
 // Which mount answers: that of SCRIPT_NAME, the longest that the path is under, default-app, http-to.
 func TestWhichMount(t *testing.T) {
 	dirs := map[string]string{}
 	for _, name := range []string{"root", "blog", "shop"} {
-		dirs[name] = tree(t, map[string]string{"x": name})
+		dirs[name] = gatewaytest.WriteTree(t, map[string]string{"x": name})
 	}
 	cfg := loopback()
 	cfg.Mounts = []Mount{{"/shop", "static:" + dirs["shop"], "app.ini:2", nil}, {"/blog/", "static:" + dirs["blog"], "app.ini:3", nil}}
@@ -31,7 +35,7 @@ func TestWhichMount(t *testing.T) {
 			if !ok {
 				script, path = "", asked
 			}
-			if got := ask(site, "GET", path, "Script: "+script).Body.String(); got != want {
+			if got := gatewaytest.Do(site, "GET", path, "Script: "+script).Body.String(); got != want {
 				t.Errorf("%s: %s is answered %q, want %q", name, asked, got, want)
 			}
 		}
@@ -39,5 +43,28 @@ func TestWhichMount(t *testing.T) {
 	cfg.DefaultApp, cfg.DefaultWhere = "2", "app.ini:4"
 	if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: there is no mount 2") {
 		t.Errorf("default-app = 2: %v", err)
+	}
+}
+
+func TestMountMistakes(t *testing.T) {
+	for target, want := range map[string]string{
+		"app.py":      "runs as a daemon",
+		"http:":       "the address is missing",
+		"uwsgi:h:1,1": "MODIFIER1,MODIFIER2",
+	} {
+		_, err := NewOrigins(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, quiet)
+		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "a.ini:3: ") {
+			t.Errorf("mount = /x=%s: %v, want it to say %q", target, err, want)
+		}
+	}
+	cfg := Config{
+		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Gzip: static.Compressed{Regexes: []string{"("}}, Expires: []static.Expires{{Of: "static-expires", Test: "(", Where: "a.ini:2"}}},
+		CGI:    cgi.Config{Dirs: []cgi.Dir{{Mount: "x", Path: "/d", Where: "a.ini:4"}}},
+	}
+	err := cfg.Check()
+	for _, want := range []string{"a.ini:1: ", "fileserve-mode", "a.ini:2: ", "a.ini:4: "} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Check() = %v, want it to say %q", err, want)
+		}
 	}
 }

@@ -1,15 +1,20 @@
 package gateway
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
+	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/gateway/static"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/router"
 )
@@ -20,30 +25,28 @@ type Origins struct {
 	cfg    Config
 	log    *slog.Logger
 	types  router.Types
-	kinds  map[string][]string // Content-Type lines by their value
-	files  *files
-	memory *memory
 	mounts []mount
 
 	fallback func(*router.Request) // default-app; nil: none
 
-	cgi    *scripts
-	peers  *peers
-	to     *target // http-to; nil: nothing
-	last   *target // http-fallback; nil: nothing
+	static *static.Server
+	cgi    *cgi.Handler
+	proxy  *proxy.Proxy
+	spool  *spool.Spool // shared by cgi and proxy
+	to     *proxy.Group // http-to; nil: nothing
+	last   *proxy.Group // http-fallback; nil: nothing
 	others map[uint8]func(*router.Request)
 
 	subscribed subscription.Pool
 
 	mu       sync.Mutex
-	docroots map[string]*folder
 	warnedAt int64 // in Unix seconds
 	warnings int   // in that second
 }
 
 // NewOrigins prepares all that cfg names. It opens nothing but mime files.
 func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
-	o := &Origins{cfg: cfg.withDefaults(), log: log, types: router.Core().Types, docroots: map[string]*folder{}}
+	o := &Origins{cfg: cfg.withDefaults(), log: log, types: router.Core().Types}
 	for _, path := range cfg.MimeFiles {
 		types, err := router.ReadTypes(path)
 		if err != nil {
@@ -51,26 +54,19 @@ func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
 		}
 		o.types = router.Menu{Types: o.types}.With(router.Menu{Types: types}).Types
 	}
-	o.kinds = map[string][]string{}
-	for _, kind := range o.types {
-		o.kinds[kind] = []string{kind}
-	}
 	var err error
-	if o.files, err = cfg.Static.compile(); err != nil {
+	if o.static, err = static.New(cfg.Static, o.types, o.warn); err != nil {
 		return nil, err
 	}
-	limit := cfg.Static.Cache
-	if limit == 0 {
-		limit = defaultCache
-	}
-	o.memory = newMemory(limit)
-	room := newSpool(o.cfg.LimitPost)
-	o.peers = newPeers(o.cfg, room, o.warn)
-	o.cgi = newScripts(o.cfg, room, o.log)
-	if o.to, err = o.peers.httpTo("http-to", o.cfg.To, o.ours); err != nil {
+	o.spool = spool.New(o.cfg.LimitPost)
+	o.proxy = proxy.New(proxy.Config{
+		ConnectTimeout: o.cfg.ConnectTimeout, Timeout: o.cfg.Timeout, Harakiri: o.cfg.Harakiri, ForwardedVars: forwardedVars,
+	}, o.spool, o.warn)
+	o.cgi = cgi.New(o.cfg.CGI, o.spool, o.log)
+	if o.to, err = o.proxy.NewGroup("http-to", o.cfg.To, o.ours); err != nil {
 		return nil, err
 	}
-	if o.last, err = o.peers.httpTo("http-fallback", o.cfg.Fallback, o.ours); err != nil {
+	if o.last, err = o.proxy.NewGroup("http-fallback", o.cfg.Fallback, o.ours); err != nil {
 		return nil, err
 	}
 	o.subscribed = o.cfg.Subscriptions.pool()
@@ -89,73 +85,42 @@ func (o *Origins) ours(addr string) bool {
 	return slices.ContainsFunc(o.cfg.Listen, func(l Listen) bool { return l.isAt(addr) })
 }
 
-// defaultApp is the mount that default-app names: by its prefix, or by its number in the order of the ini, from 0.
-func (o *Origins) defaultApp() (func(*router.Request), error) {
-	name := o.cfg.DefaultApp
-	if name == "" || o.cfg.NoDefaultApp {
-		return nil, nil
-	}
-	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(o.cfg.Mounts) {
-		name = o.cfg.Mounts[n].Prefix
-	}
-	for _, m := range o.mounts {
-		if m.prefix == strings.TrimSuffix(name, "/") {
-			return m.answer, nil
-		}
-	}
-	return nil, fmt.Errorf("%s: default-app: there is no mount %s", o.cfg.DefaultWhere, name)
-}
-
 // Close gives back connections that wait for the next request. Requests that run go on.
-func (o *Origins) Close() { o.peers.close() }
+func (o *Origins) Close() { o.proxy.Close() }
 
-// BackendStats counts since the start.
-type BackendStats struct {
-	Retried uint64 // times that another server was asked, since one did not answer
+// Stats returns the retry counters of the proxy.
+func (o *Origins) Stats() proxy.RetryStats { return o.proxy.Stats() }
 
-	Unreached, Late, Broken uint64 // of these: there was no connection; no answer in time; none that made sense, or only an end
+// Upstreams returns the status of the configured upstreams, sorted by address.
+func (o *Origins) Upstreams() []proxy.UpstreamStatus { return o.proxy.Upstreams() }
+
+// ObserveLatency registers a latency callback for each configured upstream. See [proxy.Proxy.ObserveLatency].
+func (o *Origins) Timed(observer func(addr string) func(time.Duration)) {
+	o.proxy.ObserveLatency(observer)
 }
 
-// Stats are the counters now.
-func (o *Origins) Stats() BackendStats {
-	n := &o.peers.retried
-	s := BackendStats{Unreached: n.unreached.Load(), Late: n.late.Load(), Broken: n.broken.Load()}
-	s.Retried = s.Unreached + s.Late + s.Broken
-	return s
+// RunReadinessChecks probes the workers of managed applications until ctx is canceled. See
+// [proxy.Proxy.RunReadinessChecks].
+func (o *Origins) Attend(ctx context.Context, ready func()) error {
+	return o.proxy.RunReadinessChecks(ctx, ready)
+}
+
+// Ready reports whether the worker that listens at addr is receiving requests.
+func (o *Origins) Ready(addr string) bool { return o.proxy.Ready(addr) }
+
+// ReplaceWorker drains the worker at addr for at most Config.StopGrace, calls restart, and waits until the new process
+// is ready. See [proxy.Proxy.ReplaceWorker].
+func (o *Origins) Exchange(ctx context.Context, addr string, restart func()) error {
+	return o.proxy.ReplaceWorker(ctx, addr, o.cfg.StopGrace, restart)
 }
 
 // Menu is what rules can name of files, scripts and other servers.
 func (o *Origins) Menu() router.Menu {
+	actions := o.static.Actions()
+	maps.Copy(actions, o.proxy.Actions())
+	maps.Copy(actions, o.cgi.Actions())
 	return router.Menu{
-		Actions: map[string]router.Builder{
-			"static":        o.staticAction(notThere),
-			"static-next":   o.staticAction(goOn),
-			"file":          o.fileAction(false, notThere),
-			"file-next":     o.fileAction(false, goOn),
-			"sendfile":      o.fileAction(true, notThere),
-			"sendfile-next": o.fileAction(true, goOn),
-			"fastfile":      o.fileAction(true, notThere),
-			"fastfile-next": o.fileAction(true, goOn),
-			"xmldir":        o.xmlDir,
-			"expires":       o.expiresAction,
-
-			"http":             o.peers.httpAction(oldHTTP),
-			"proxyhttp":        o.peers.httpAction(oldHTTP),
-			"httpdumb":         o.peers.httpAction(dumbHTTP),
-			"proxyhttpdumb":    o.peers.httpAction(dumbHTTP),
-			"proxy":            o.peers.httpAction(newHTTP),
-			"httpconnect":      refuseConnect,
-			"proxyhttpconnect": refuseConnect,
-			"uwsgi":            o.peers.uwsgiAction,
-			"proxyuwsgi":       o.peers.uwsgiAction,
-			"fcgi":             o.peers.plainAction(protocolFCGI),
-			"proxyfcgi":        o.peers.plainAction(protocolFCGI),
-			"scgi":             o.peers.plainAction(protocolSCGI),
-			"proxyscgi":        o.peers.plainAction(protocolSCGI),
-
-			"cgi":       o.cgi.action,
-			"cgihelper": o.cgi.helperAction,
-		},
+		Actions:   actions,
 		Types:     o.types,
 		Handler:   o.handle,
 		Modifier1: o.cfg.Modifier1,
@@ -185,7 +150,7 @@ func (o *Origins) handle(r *router.Request) {
 	if r.Begun() {
 		return // a rule has begun to answer
 	}
-	if o.static(r) {
+	if o.static.TryServe(r) {
 		return
 	}
 	if m, ok := o.cfg.Remap[r.Modifier1]; ok {
@@ -199,7 +164,7 @@ func (o *Origins) handle(r *router.Request) {
 	case modifierDefault:
 		o.application(r)
 	case modifierCGI:
-		o.cgi.serve(r)
+		o.cgi.Serve(r)
 	default:
 		o.other(r)
 	}
@@ -215,7 +180,7 @@ func (o *Origins) application(r *router.Request) {
 	// As in uWSGI who has set SCRIPT_NAME, a rule or the server in front, has chosen the application.
 	for i := range o.mounts {
 		if m := &o.mounts[i]; script != "" && m.prefix == script {
-			if rest, ok := under(path, script); ok {
+			if rest, ok := pathutil.CutPrefix(path, script); ok {
 				r.AddVar("PATH_INFO", rest)
 			}
 			m.answer(r)
@@ -224,7 +189,7 @@ func (o *Origins) application(r *router.Request) {
 	}
 	for i := range o.mounts {
 		m := &o.mounts[i]
-		if rest, ok := under(path, m.prefix); ok {
+		if rest, ok := pathutil.CutPrefix(path, m.prefix); ok {
 			m.serve(r, script, rest)
 			return
 		}
@@ -235,7 +200,7 @@ func (o *Origins) application(r *router.Request) {
 	}
 	switch stops := o.stops(r); {
 	case len(stops) > 0:
-		o.peers.serve(r, stops)
+		o.proxy.Serve(r, stops)
 	case o.cfg.Subscriptions.Addr != "":
 		nobody(r)
 	default:
@@ -259,19 +224,11 @@ func (o *Origins) other(r *router.Request) {
 // Kind is the content type that belongs to a file's name; empty: unknown.
 func (o *Origins) Kind(name string) string { return o.types.Of(name) }
 
-// kindOf is the content type that belongs to a file's name, or to the name of what it is a link to.
-func (o *Origins) kindOf(file *stored) string {
-	if kind := o.types.Of(file.at.name); kind != "" {
-		return kind
-	}
-	return o.types.Of(file.real)
-}
-
 // warn logs what clients bring about, a few times a second at most.
 func (o *Origins) warn(message string, facts ...any) {
 	const mostWarnings = 10
 	o.mu.Lock()
-	now := o.memory.now().Unix()
+	now := time.Now().Unix()
 	if now != o.warnedAt {
 		o.warnedAt, o.warnings = now, 0
 	}
@@ -281,109 +238,4 @@ func (o *Origins) warn(message string, facts ...any) {
 	if told {
 		o.log.Warn(message, facts...)
 	}
-}
-
-// kindLine is a Content-Type line, made once for those that are known.
-func (o *Origins) kindLine(kind string) []string {
-	if line, ok := o.kinds[kind]; ok {
-		return line
-	}
-	return []string{kind}
-}
-
-// mostDocroots bounds how many directories are remembered that requests name.
-const mostDocroots = 256
-
-// folderOf is the folder of a DOCUMENT_ROOT.
-func (o *Origins) folderOf(dir string) *folder {
-	dir = clean(dir)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if d := o.docroots[dir]; d != nil {
-		return d
-	}
-	if len(o.docroots) >= mostDocroots {
-		clear(o.docroots)
-	}
-	d := &folder{path: dir}
-	o.docroots[dir] = d
-	return d
-}
-
-// isDirectory says so of a path that exists.
-func isDirectory(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.IsDir()
-}
-
-// Mount gives the paths under a prefix to an application: SCRIPT_NAME becomes the prefix, PATH_INFO the rest.
-type Mount struct {
-	Prefix string
-	Target string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
-	Where  string
-	Own    *Own // the server is a program that this node keeps running; nil: it is not
-}
-
-type mount struct {
-	prefix string
-	answer func(*router.Request)
-}
-
-func (m *mount) serve(r *router.Request, script, rest string) {
-	r.AddVar("SCRIPT_NAME", script+m.prefix)
-	r.AddVar("PATH_INFO", rest)
-	m.answer(r)
-}
-
-// compileMounts puts the longest prefix first: it is the one that counts.
-func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
-	var mounts []mount
-	for _, m := range all {
-		answer, err := o.mountTarget(m)
-		if err != nil {
-			return nil, fmt.Errorf("%s: mount: %w", m.Where, err)
-		}
-		at := 0
-		prefix := strings.TrimSuffix(m.Prefix, "/")
-		for at < len(mounts) && len(mounts[at].prefix) >= len(prefix) {
-			at++
-		}
-		mounts = append(mounts[:at], append([]mount{{prefix, answer}}, mounts[at:]...)...)
-	}
-	return mounts, nil
-}
-
-func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
-	if !strings.HasPrefix(m.Prefix, "/") {
-		return nil, fmt.Errorf("%q does not begin with a slash: write /PREFIX=KIND:ADDRESS", m.Prefix)
-	}
-	kind, what, _ := strings.Cut(m.Target, ":")
-	switch kind {
-	case "static":
-		dir := &folder{path: clean(what)}
-		return func(r *router.Request) {
-			rest, _ := r.Var("PATH_INFO")
-			if method := r.HTTP.Method; method != http.MethodGet && method != http.MethodHead || !o.tryFile(r, place{dir, rest}) {
-				router.NotFound(r)
-			}
-		}, nil
-	case "cgi":
-		dir := &scriptDir{path: clean(what)}
-		return func(r *router.Request) { o.cgi.inside(r, dir) }, nil
-	case kindGo:
-		return o.inside(what)
-	}
-	if _, ok := protocols[kind]; !ok {
-		return nil, fmt.Errorf("%q is none of http:, uwsgi:, fcgi:, scgi:, cgi: and static: with what follows; an application that needs an interpreter runs as a daemon", m.Target)
-	}
-	t, err := o.peers.target(m.Target)
-	if err != nil {
-		return nil, err
-	}
-	if m.Own != nil {
-		c := o.peers.newCrew(t, *m.Own)
-		o.peers.crews = append(o.peers.crews, c)
-		return c.serve, nil
-	}
-	return t.serve, nil
 }

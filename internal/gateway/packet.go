@@ -1,6 +1,8 @@
 package gateway
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -8,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 	"github.com/cohortd/cohort/router"
 )
@@ -97,7 +100,7 @@ func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 		}
 		return ""
 	}
-	head = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n", orElse(value("REQUEST_METHOD"), "GET"), oneWord(orElse(value("REQUEST_URI"), uriOf(value))))
+	head = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n", cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), uriOf(value))))
 	for _, v := range vars {
 		name, value := v[0], v[1]
 		if err := checkVar(name, value); err != nil {
@@ -105,7 +108,7 @@ func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 		}
 		switch header, kind := headerOf(name); {
 		case kind == ofRequest && (value != "" || strings.HasPrefix(name, "HTTP_")):
-			head = appendLine(head, header, value)
+			head = httpmsg.AppendHeader(head, header, value)
 		case kind == ofConnection, kind == noHeader && name != "REQUEST_METHOD" && name != "REQUEST_URI":
 			told = append(told, v)
 		}
@@ -125,11 +128,11 @@ func uriOf(value func(name string) string) string {
 // checkVar refuses what could be taken for something else further on: as the end of a line, of a path, or of a variable in
 // the environment of a script. Certificates have lines.
 func checkVar(name, value string) error {
-	isWrong := isControl
+	isWrong := httpmsg.IsControl
 	if strings.HasPrefix(name, "HTTPS_") || strings.HasPrefix(name, "SSL_") {
 		isWrong = func(c rune) bool { return c == 0 }
 	}
-	if name == "" || strings.ContainsAny(name, "=\x00") || strings.IndexFunc(name, isControl) >= 0 || strings.IndexFunc(value, isWrong) >= 0 {
+	if name == "" || strings.ContainsAny(name, "=\x00") || strings.IndexFunc(name, httpmsg.IsControl) >= 0 || strings.IndexFunc(value, isWrong) >= 0 {
 		return fmt.Errorf("the variable %.100q has control bytes in it", name)
 	}
 	return nil
@@ -147,12 +150,21 @@ func headerOf(name string) (header string, kind int) {
 	if !strings.HasPrefix(strings.ToUpper(name), "HTTP_") && name != "CONTENT_TYPE" && name != "CONTENT_LENGTH" {
 		return "", noHeader
 	}
-	header, ok := headerName(name)
+	header, ok := httpmsg.HeaderName(name)
 	switch {
 	case !ok, strings.ToUpper(name) != name, strings.Contains(name, "-"), name == "HTTP_CONTENT_TYPE", name == "HTTP_CONTENT_LENGTH":
 		return "", misspelt
-	case header == "Expect", slices.Contains(hopByHop, header):
+	case header == "Expect", slices.Contains(httpmsg.HopByHop, header):
 		return header, ofConnection
 	}
 	return header, ofRequest
+}
+
+// forwardedVars returns the variables that a reverse proxy sent with the request that has the context ctx. It returns
+// nil for a request that arrived over HTTP.
+func forwardedVars(ctx context.Context) [][2]string {
+	if c, ok := ctx.Value(connKey{}).(*conn); ok && c.packet != nil {
+		return c.packet.told.Vars
+	}
+	return nil
 }

@@ -16,6 +16,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/cgi"
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/static"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 	"github.com/cohortd/cohort/router"
 )
@@ -67,8 +70,8 @@ func telling(t *testing.T, cfg Config) http.Handler {
 
 func TestPackets(t *testing.T) {
 	cfg := packets()
-	dir := tree(t, map[string]string{"a b.txt": "a file"})
-	cfg.Static.Maps = []StaticMap{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
+	dir := gatewaytest.WriteTree(t, map[string]string{"a b.txt": "a file"})
+	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
 	_, addr := start(t, cfg, telling(t, cfg))
 	for name, tt := range map[string]struct{ sent, want string }{
 		"all of it": {
@@ -104,8 +107,8 @@ func TestPackets(t *testing.T) {
 func TestAllowedModifiers(t *testing.T) {
 	cfg := packets()
 	cfg.Allowed = []uint8{0, 7}
-	cfg.Static.Maps = []StaticMap{{Prefix: "/files", Dir: tree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
-	cfg.CGI.Dirs = []CGIDir{{Path: cgiTree(t, map[string]string{"a.sh": sayPath})}}
+	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: gatewaytest.WriteTree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
+	cfg.CGI.Dirs = []cgi.Dir{{Path: gatewaytest.WriteScripts(t, map[string]string{"a.sh": gatewaytest.PrintPathsScript})}}
 	_, addr := start(t, cfg, telling(t, cfg))
 	for sent, want := range map[string]string{
 		packed(7, 0, "", "PATH_INFO=/"): "200", packed(0, 0, "", "PATH_INFO=/"): "404", packed(9, 0, "", "PATH_INFO=/a.sh"): "501", packed(9, 0, "", "PATH_INFO=/files/f"): "200",

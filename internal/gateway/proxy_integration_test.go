@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -31,7 +33,7 @@ func TestRealUWSGI(t *testing.T) {
 		"route = ^/vars clearheaders:299 Fine\nroute = ^/vars send:${REQUEST_METHOD} ${PATH_INFO} ${QUERY_STRING} ${HTTP_X_A} ${UWSGI_APPID} ${X}\nroute = ^/vars break:\n"), 0o644)
 	run(t, socket, uwsgi, "--ini", ini)
 	cfg := loopback()
-	cfg.To = []To{{Target: socket}}
+	cfg.To = []proxy.UpstreamConfig{{Target: socket}}
 	site, _ := origins(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
 	_, addr := start(t, cfg, site)
 	for request, want := range map[string]string{
@@ -101,12 +103,12 @@ func TestRealPHP(t *testing.T) {
 	}
 	cfg := loopback()
 	cfg.Static.Check, cfg.Static.SkipExt = []string{dir}, []string{".php"}
-	cfg.To = []To{{Target: "fcgi:" + socket}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
 	site, _ = origins(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
 	for path, want := range map[string]string{
 		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
 	} {
-		if got := ask(site, "GET", path).Body.String(); got != want {
+		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
 			t.Errorf("%s is answered %q, want %q", path, got, want)
 		}
 	}

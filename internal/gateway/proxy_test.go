@@ -3,7 +3,6 @@ package gateway
 import (
 	"bufio"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -20,10 +19,12 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/scgi"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
@@ -90,7 +91,7 @@ func TestRoomForBodies(t *testing.T) {
 	var log strings.Builder
 	backend := strings.TrimPrefix(server.URL, "http://")
 	site, o := logged(t, loopback(), router.Config{}, slog.New(slog.NewTextHandler(&log, nil)), "route-run = http:"+backend)
-	o.peers.spool.most = 300 << 10
+	o.spool.Capacity = 300 << 10
 	_, addr := start(t, loopback(), site)
 	post := func(path string, size int64) int {
 		resp, err := http.Post("http://"+addr+path, "x/y", io.LimitReader(endless{}, size))
@@ -107,7 +108,7 @@ func TestRoomForBodies(t *testing.T) {
 	if got := post("/", 200<<10); got != 503 || !strings.Contains(log.String(), "bodies that are kept") {
 		t.Errorf("where others have filled the room the answer is %d, want 503; the log says %s", got, &log)
 	}
-	if got := post("/", inMemory-1); got != 200 {
+	if got := post("/", spool.MaxInMemory-1); got != 200 {
 		t.Errorf("a small body is answered %d", got)
 	}
 	leave <- true
@@ -115,35 +116,24 @@ func TestRoomForBodies(t *testing.T) {
 	if got := post("/", 200<<10); got != 200 {
 		t.Errorf("when the others are gone the answer is %d", got)
 	}
-	if n := o.peers.spool.held(); n != 0 {
+	if n, _ := o.spool.Usage(); n != 0 {
 		t.Errorf("%d bytes are never given back", n)
 	}
-}
-
-func (s *spool) held() int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.taken
 }
 
 // Who sends nearly all that there is room for, and then nothing more, keeps nobody else out.
 func TestStalledBodyMakesRoom(t *testing.T) {
 	site, o := origins(t, loopback(), "route-run = http:"+echo(t))
-	o.peers.spool.most = 300 << 10
+	o.spool.Capacity = 300 << 10
 	_, addr := start(t, loopback(), site)
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
 	fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", 290<<10, strings.Repeat("x", 290<<10))
-	for o.peers.spool.held() < 290<<10 {
+	for n := int64(0); n < 290<<10; n, _ = o.spool.Usage() {
 		time.Sleep(time.Millisecond)
 	}
-	func() { // it has been so for long
-		s := o.peers.spool
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.coming[0].grown = time.Now().Add(-time.Hour)
-	}()
+	time.Sleep(spool.SlowAfter) // it has been so for long
 	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(endless{}, 200<<10))
 	must(t, err)
 	resp.Body.Close()
@@ -153,42 +143,6 @@ func TestStalledBodyMakesRoom(t *testing.T) {
 	c.SetDeadline(time.Now().Add(time.Minute))
 	if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != 408 {
 		t.Errorf("the one that has stalled is answered %v, %v, want 408", resp, err)
-	}
-}
-
-// Who has to make room for whom.
-func TestSlowestBody(t *testing.T) {
-	for name, tt := range map[string]struct {
-		other, own int64         // bytes that are there
-		quiet      time.Duration // since the other one got some
-		want       bool          // it makes room
-	}{
-		"a larger one that is slower":       {600 << 10, 300 << 10, slower + 1, true},
-		"a smaller one that is slower":      {300 << 10, 600 << 10, slower + 1, false},
-		"a smaller one that has stalled":    {300 << 10, 600 << 10, stalled + 1, true},
-		"a larger one that is as quick":     {600 << 10, 300 << 10, slower, false},
-		"one that gets a byte now and then": {300 << 10, 600 << 10, -stalled - 1, true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			s := &spool{most: 900 << 10}
-			other := s.begin(nil, nil)
-			s.take(other, tt.other)
-			for ; tt.quiet < 0; tt.quiet += time.Second {
-				time.Sleep(time.Second)
-				s.take(other, 1)
-				s.most++
-			}
-			time.Sleep(tt.quiet)
-			own := s.begin(nil, nil)
-			s.take(own, tt.own)
-			slow, err := s.take(own, 1)
-			if (slow == other) != tt.want || errors.Is(err, errNoRoom) == tt.want {
-				t.Errorf("%s makes room: %v, %v, want %v", name, slow == other, err, tt.want)
-			}
-			if _, err := s.take(other, 0); errors.Is(err, errOutpaced) != tt.want {
-				t.Errorf("%s goes on with %v", name, err)
-			}
-		})
 	}
 }
 
@@ -281,7 +235,7 @@ func TestNamesOfClients(t *testing.T) {
 	defer server.Close()
 	for variable, want := range map[string]string{"HTTPS_DN": "[]", "HTTP_REMOTE_USER": "[admin]"} {
 		site, _ := origins(t, loopback(), "route = ^/named setuser:${"+variable+"}", "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
-		if got := ask(site, "GET", "/", "Remote-User: admin").Body.String(); got != want {
+		if got := gatewaytest.Do(site, "GET", "/", "Remote-User: admin").Body.String(); got != want {
 			t.Errorf("with setuser:${%s} a server is told %s, want %s", variable, got, want)
 		}
 	}
@@ -354,7 +308,7 @@ func TestShortBodiesComeFirst(t *testing.T) {
 		must(t, err)
 		defer l.Close()
 		cfg, lines := loopback(), []string{}
-		if cfg.To = []To{{Target: "http:" + l.Addr().String()}}; action != "" {
+		if cfg.To = []proxy.UpstreamConfig{{Target: "http:" + l.Addr().String()}}; action != "" {
 			lines = append(lines, "route-run = "+fmt.Sprintf(action, l.Addr()))
 		}
 		site, o := origins(t, cfg, lines...)
@@ -614,10 +568,10 @@ func TestNoUpgradeToHTTP(t *testing.T) {
 func TestHTTPTo(t *testing.T) {
 	one, two := echo(t), echo(t)
 	cfg := loopback()
-	cfg.To = []To{{Target: "http://" + one}, {Target: "http:" + testenv.Addr(t)}, {Target: "http:" + two}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "http://" + one}, {Target: "http:" + testenv.Addr(t)}, {Target: "http:" + two}}
 	site, _ := origins(t, cfg)
 	for i := range 12 {
-		if got := ask(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
+		if got := gatewaytest.Do(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
 			t.Errorf("request %d: %d %q", i, got.Code, got.Body)
 		}
 	}
@@ -627,7 +581,7 @@ func TestHTTPTo(t *testing.T) {
 		"uwsgi:1.1.1.1:1,x": "MODIFIER1,MODIFIER2",
 		"fcgi:1.1.1.1:1":    "same protocol",
 	} {
-		cfg.To = []To{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
+		cfg.To = []proxy.UpstreamConfig{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
 		if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
 			t.Errorf("http-to = %s: %v, want it to say %q", target, err, want)
 		}
@@ -713,7 +667,7 @@ func TestScriptOfPath(t *testing.T) {
 	site := func(rules ...string) http.Handler {
 		site, o := origins(t, loopback(), append(rules, "route-run = setmodifier1:7")...)
 		o.Handle(7, func(r *router.Request) {
-			vars := maps.Collect(fcgiVars(r))
+			vars := maps.Collect(o.proxy.FastCGIParams(r))
 			fmt.Fprintf(r, "%s %s %s", vars["SCRIPT_FILENAME"], vars["SCRIPT_NAME"], vars["PATH_INFO"])
 		})
 		return site
@@ -733,7 +687,7 @@ func TestScriptOfPath(t *testing.T) {
 		for rule := range strings.SplitSeq(tt.rules, ",") {
 			lines = append(lines, "route-run = "+rule)
 		}
-		if got := ask(site(lines...), "GET", tt.path).Body.String(); got != tt.want {
+		if got := gatewaytest.Do(site(lines...), "GET", tt.path).Body.String(); got != tt.want {
 			t.Errorf("with %s %s is %q, want %q", tt.rules, tt.path, got, tt.want)
 		}
 	}
@@ -762,7 +716,7 @@ func run(t testing.TB, socket string, name string, args ...string) {
 		<-ended
 	})
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		kind, address := network(socket)
+		kind, address := proxy.SplitAddr(socket)
 		c, err := net.Dial(kind, address)
 		if err == nil {
 			c.Close()

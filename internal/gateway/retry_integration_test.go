@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
@@ -21,17 +22,17 @@ func TestRetry(t *testing.T) {
 	long := strings.Repeat("x", 100_000)
 	for name, tt := range map[string]struct {
 		bad   string
-		why   BackendStats
+		why   proxy.RetryStats
 		again map[string]bool // by the request
 	}{
-		"dead": {testenv.Addr(t), BackendStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
+		"dead": {testenv.Addr(t), proxy.RetryStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
 		"closes": {
 			counted(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
-			BackendStats{Retried: 1, Broken: 1},
+			proxy.RetryStats{Retried: 1, Broken: 1},
 			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
 		},
-		"slow":     {deadEnd(t), BackendStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
-		"nonsense": {scripted(t, "what?\r\n\r\n"), BackendStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"slow":     {deadEnd(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"nonsense": {scripted(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
 	} {
 		for request, again := range tt.again {
 			method, body, _ := strings.Cut(request, " ")
@@ -45,7 +46,7 @@ func TestRetry(t *testing.T) {
 				if name == "slow" { // the others have what a busy machine needs
 					cfg.Timeout = 5 * time.Second
 				}
-				cfg.To = []To{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // the second has the first turn
+				cfg.To = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // the second has the first turn
 				log := new(journal)
 				site, o := logged(t, cfg, router.Config{}, log.logger())
 				_, addr := start(t, cfg, site)
@@ -57,7 +58,7 @@ func TestRetry(t *testing.T) {
 				if want := fmt.Sprintf("%s %d %.5s", method, len(body), body); again && method != "HEAD" && !strings.Contains(got, want) {
 					t.Errorf("answer %.300q, want %s", got, want)
 				}
-				if told := strings.Contains(log.String(), "another server is asked") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]BackendStats{true: tt.why}[again] {
+				if told := strings.Contains(log.String(), "another server is asked") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]proxy.RetryStats{true: tt.why}[again] {
 					t.Errorf("%+v, and the log is %s", o.Stats(), log)
 				}
 			})

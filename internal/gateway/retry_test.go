@@ -11,9 +11,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
@@ -33,37 +33,23 @@ func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *h
 	return strings.TrimPrefix(server.URL, "http://")
 }
 
-// Servers that were down once, and are not asked any more, do not keep others from being remembered.
-func TestManyWereDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPeers(Config{}, nil, nil)
-		for i := range 2000 {
-			p.failed(fmt.Sprint("10.0.0.1:", i))
-		}
-		time.Sleep(downFor + time.Second)
-		if p.failed("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
-			t.Error("a server that has just failed is not remembered")
-		}
-	})
-}
-
 // http-fallback is for what no other server answers, and speaks a protocol of its own.
 func TestFallback(t *testing.T) {
 	var asked, last atomic.Int64
 	dead, good := testenv.Addr(t), counted(t, &asked, nil)
 	for name, tt := range map[string]struct {
-		to   []To
+		to   []proxy.UpstreamConfig
 		last int64
 	}{
-		"one of two":    {[]To{{Target: "http:" + dead}, {Target: "http:" + good}}, 0},
-		"none does":     {[]To{{Target: "uwsgi:" + dead}}, 1},
+		"one of two":    {[]proxy.UpstreamConfig{{Target: "http:" + dead}, {Target: "http:" + good}}, 0},
+		"none does":     {[]proxy.UpstreamConfig{{Target: "uwsgi:" + dead}}, 1},
 		"there is none": {nil, 1},
-		"all is well":   {[]To{{Target: "http:" + good}}, 0},
+		"all is well":   {[]proxy.UpstreamConfig{{Target: "http:" + good}}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			last.Store(0)
 			cfg := loopback()
-			cfg.To, cfg.Fallback = tt.to, []To{{Target: "http:" + counted(t, &last, nil)}}
+			cfg.To, cfg.Fallback = tt.to, []proxy.UpstreamConfig{{Target: "http:" + counted(t, &last, nil)}}
 			site, _ := logged(t, cfg, router.Config{}, new(journal).logger())
 			_, addr := start(t, cfg, site)
 			got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -102,7 +88,7 @@ func TestRetryOfPackets(t *testing.T) {
 	for _, n := range []int{0, 3, 70_000} { // in memory, and in a file
 		for _, chunked := range []bool{true, false} {
 			cfg := loopback()
-			cfg.To = []To{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
+			cfg.To = []proxy.UpstreamConfig{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
 			site, _ := origins(t, cfg)
 			_, addr := start(t, cfg, site)
 			body := strings.Repeat("x", n)
@@ -132,7 +118,7 @@ func TestStuckRequestsAreAlone(t *testing.T) {
 		}
 	})
 	cfg := loopback()
-	cfg.To = []To{{Target: "http:" + backend}, {Target: "http:" + testenv.Addr(t)}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}, {Target: "http:" + testenv.Addr(t)}}
 	site, o := origins(t, cfg)
 	g, addr := start(t, cfg, site)
 	const many = 50
@@ -172,7 +158,7 @@ func TestHTTPToOneself(t *testing.T) {
 		{"/run/app.sock", "/run/other.sock", false},
 		{"/run/app.sock", "127.0.0.1:3031", false},
 	} {
-		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []To{{Target: tt.to}}}
+		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []proxy.UpstreamConfig{{Target: tt.to}}}
 		if _, o := origins(t, cfg); (o.to == nil) != tt.ours {
 			t.Errorf("on %s http-to = %s is this node: %v, want %v", tt.listen, tt.to, o.to == nil, tt.ours)
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
@@ -14,7 +15,7 @@ const mostSnapshot = 1 << 30
 // FetchCache asks a uWSGI for all items of a cache; "" is its first one. keySize is that of the cache there. It gives either
 // all items or an error.
 func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.Item, error) {
-	kind, address := network(addr)
+	kind, address := proxy.SplitAddr(addr)
 	conn, err := new(net.Dialer).DialContext(ctx, kind, address)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -66,7 +67,7 @@ func (g *Gateway) choose(own TLS) (func(*tls.ClientHelloInfo) (*tls.Config, erro
 	err = undated(err)
 	named := make([]*certificates, len(g.cfg.SNI))
 	for i, s := range g.cfg.SNI {
-		s.TLS.ClientCA = orElse(s.TLS.ClientCA, own.ClientCA)
+		s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, own.ClientCA)
 		var mistake error
 		if named[i], mistake = newCertificates(s.TLS, g.log); undated(mistake) != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, mistake))
@@ -107,7 +108,7 @@ func (g *Gateway) misdirected(r *http.Request, own *TLS) bool {
 // authorities are those by which clients of a name are judged, as TLS has them.
 func (g *Gateway) authorities(name string, own *TLS) string {
 	if i := g.names.find(name); i >= 0 {
-		return orElse(g.cfg.SNI[i].TLS.ClientCA, own.ClientCA)
+		return cmp.Or(g.cfg.SNI[i].TLS.ClientCA, own.ClientCA)
 	}
 	if t, ok := g.cfg.SNIDir.of(name, own.ClientCA); ok {
 		return t.ClientCA

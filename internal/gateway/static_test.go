@@ -1,200 +1,31 @@
 package gateway
 
 import (
-	"bufio"
 	"bytes"
 	"fmt"
 	"io"
-	"io/fs"
-	"log/slog"
-	"mime"
-	"mime/multipart"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
-	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/gateway/static"
 )
-
-// origins makes a Router with everything of the gateway on the menu, and rules that are "OPTION = VALUE".
-func origins(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
-	t.Helper()
-	return logged(t, cfg, router.Config{}, quiet, lines...)
-}
-
-// logged is origins with more to choose.
-func logged(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
-	t.Helper()
-	o, err := NewOrigins(cfg, log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(o.Close)
-	var all []router.Rule
-	for i, line := range lines {
-		option, value, _ := strings.Cut(line, " = ")
-		rule := router.Rule{Table: option, Kind: router.Match, Where: fmt.Sprintf("app.ini:%d", i+1)}
-		if table, ok := strings.CutSuffix(option, "-run"); ok {
-			rule.Table, rule.Kind, rule.Action = table, router.Run, value
-		} else {
-			rule.Test, rule.Action, _ = strings.Cut(value, " ")
-		}
-		all = append(all, rule)
-	}
-	site, err := router.New(all, rules, router.Core().With(o.Menu()), log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return site, o
-}
-
-// ask sends one request with headers "Name: value" to a handler.
-func ask(h http.Handler, method, target string, headers ...string) *httptest.ResponseRecorder {
-	req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " " + target + " HTTP/1.1\r\nHost: x\r\n" + strings.Join(append(headers, ""), "\r\n") + "\r\n")))
-	if err != nil {
-		panic(err)
-	}
-	req.RemoteAddr = "192.0.2.1:1234"
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, req)
-	return w
-}
-
-var newYear = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
-
-// tree makes files below a temporary directory; "NAME -> TARGET" is a link, and all changed on the first day of 2020.
-func tree(t testing.TB, files map[string]string) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, text := range files {
-		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		var err error
-		if target, link := strings.CutPrefix(text, "-> "); link {
-			err = os.Symlink(strings.ReplaceAll(target, "DIR", dir), path)
-		} else if err = os.WriteFile(path, []byte(text), 0o644); err == nil {
-			err = os.Chtimes(path, newYear, newYear)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
-}
-
-func TestStaticPaths(t *testing.T) {
-	dir := tree(t, map[string]string{
-		"www/a.txt": "a", "www/sub/index.html": "index", "www/sub/deep/b": "b", "www/none/x": "x", "www/c d": "blank", "www/x.php": "source",
-		"www/in": "-> a.txt", "www/abs": "-> DIR/www/a.txt", "www/out": "-> ../secret", "www/absout": "-> DIR/secret",
-		"www/pub": "-> ../pub", "www/priv": "-> ../priv", "www/loop": "-> loop", "www/outdir": "-> ..",
-		"secret": "secret", "pub/p": "public", "priv/p": "private", "whole/s/a.txt": "under s", "one.ico": "icon", "check/k": "checked",
-	})
-	if err := syscall.Mkfifo(filepath.Join(dir, "www/pipe"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	site, _ := origins(t, Config{Static: Static{
-		Check: []string{filepath.Join(dir, "check")},
-		Maps: []StaticMap{
-			{Prefix: "/s", Dir: filepath.Join(dir, "whole"), Whole: true},
-			{Prefix: "/s", Dir: filepath.Join(dir, "www")},
-			{Prefix: "/one.ico", Dir: filepath.Join(dir, "one.ico")},
-			{Prefix: "/later", Dir: filepath.Join(dir, "later")},
-			{Prefix: "/slash/", Dir: filepath.Join(dir, "www/")},
-		},
-		Index: []string{"index.htm", "index.html"}, Safe: []string{filepath.Join(dir, "pub")}, SkipExt: []string{".php"},
-	}})
-	const none = "Not Found"
-	for target, want := range map[string]string{
-		"/s/a.txt":            "a",
-		"/s//a.txt":           "Moved Permanently",
-		"/s/./a.txt":          "a",
-		"/s/sub/../a.txt":     "a",
-		"/s/sub/%2e%2e/a.txt": "a",
-		"/s/c%20d":            "blank",
-		"/s/a.txt?q=1":        "a",
-		"/s/sub":              "index",
-		"/s/sub/":             "index",
-		"/s/sub/deep/b":       "b",
-		"/s/sub/deep":         none,
-		"/s/none":             none,
-		"/s":                  none,
-		"/sa.txt":             none, // uWSGI's prefixes end anywhere
-		"/s/a.txt/":           none,
-		"/s/a.txt/x":          none,
-		"/s/x.php":            none,
-		"/s/in":               "a",
-		"/s/abs":              "a",
-		"/s/out":              none,
-		"/s/absout":           none,
-		"/s/outdir/secret":    none,
-		"/s/pub/p":            "public",
-		"/s/priv/p":           none,
-		"/s/loop":             none,
-		"/s/pipe":             none,
-		"/s/../secret":        none,
-		"/s/%2e%2e/secret":    none,
-		"/s/..%2fsecret":      none,
-		"/s/..%2f..%2f..%2f..%2f..%2f..%2fetc/passwd": none,
-		"/s/sub/..%2f..%2fsecret":                     none,
-		"/s/s/a.txt":                                  none,
-		"/one.ico":                                    "icon",
-		"/one.ico/x":                                  none,
-		"/one":                                        none,
-		"/k":                                          "checked",
-		"/later/x":                                    none,
-		"/slash/a.txt":                                "a",
-	} {
-		if got := ask(site, "GET", target); got.Body.String() != want {
-			t.Errorf("GET %s = %d %q, want %q", target, got.Code, got.Body, want)
-		}
-	}
-	if kind := ask(site, "GET", "/one.ico").Header().Get("Content-Type"); kind != "image/vnd.microsoft.icon" {
-		t.Errorf("the one file has the type %q", kind)
-	}
-	for _, method := range []string{"POST", "PUT", "DELETE", "OPTIONS"} {
-		if got := ask(site, method, "/s/a.txt"); got.Code != 404 {
-			t.Errorf("%s = %d, want the handler's 404", method, got.Code)
-		}
-	}
-	if got := ask(site, "HEAD", "/s/a.txt"); got.Code != 200 || got.Body.Len() != 0 || got.Header().Get("Content-Length") != "1" {
-		t.Errorf("HEAD = %d %v %q", got.Code, got.Header(), got.Body)
-	}
-}
-
-// Rules come first and see the request; a rewrite does not reach files.
-func TestStaticAndRules(t *testing.T) {
-	dir := tree(t, map[string]string{"a.txt": "a"})
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/s", Dir: dir}}}},
-		"route = ^/s/deny return:403", "route = ^/s addheader:X-R: 1", "route = ^/x rewrite:/s/a.txt", "response-route-run = addheader:X-Late: 1")
-	if got := ask(site, "GET", "/s/deny"); got.Code != 403 {
-		t.Errorf("deny = %d, want 403", got.Code)
-	}
-	if got := ask(site, "GET", "/s/a.txt"); got.Body.String() != "a" || got.Header().Get("X-R")+got.Header().Get("X-Late") != "11" {
-		t.Errorf("answer %q %v, want the rules' headers", got.Body, got.Header())
-	}
-	if got := ask(site, "GET", "/x"); got.Code != 404 {
-		t.Errorf("rewritten = %d, want 404", got.Code)
-	}
-}
 
 // A file that changes, comes, goes, or whose directory is exchanged, is seen after a moment.
 // A path that is written otherwise is still the path that a rule is about.
 func TestNoWayRoundARule(t *testing.T) {
 	cfg := loopback()
-	dir := tree(t, map[string]string{"private/x": "secret", "public/y": "y"})
-	cfg.Static.Maps = []StaticMap{{Prefix: "/", Dir: dir, Where: "app.ini:2"}}
+	dir := gatewaytest.WriteTree(t, map[string]string{"private/x": "secret", "public/y": "y"})
+	cfg.Static.Maps = []static.Map{{Prefix: "/", Dir: dir, Where: "app.ini:2"}}
 	site, _ := origins(t, cfg, "route = ^/private return:403")
 	for _, target := range []string{"/private/x", "/public/%2e%2e/private/x", "/public%2f..%2fprivate/x", "/public/.%2E/private/x", "/%70rivate/x", "//private/x", "/%2fprivate/x", "/.//private/x"} {
-		got := ask(site, "GET", target+"?q=1")
+		got := gatewaytest.Do(site, "GET", target+"?q=1")
 		if to := got.Header().Get("Location"); got.Code == 301 && to == "/private/x?q=1" {
-			got = ask(site, "GET", to)
+			got = gatewaytest.Do(site, "GET", to)
 		}
 		if got.Code != 403 {
 			t.Errorf("%s: %d %q, want 403", target, got.Code, got.Body)
@@ -202,14 +33,14 @@ func TestNoWayRoundARule(t *testing.T) {
 	}
 	for _, to := range []string{"http:", "uwsgi:", "fcgi:", "scgi:"} {
 		cfg := loopback()
-		cfg.To = []To{{Target: to + "/nobody/there", Where: "app.ini:2"}} // 502 of what passes the rule
+		cfg.To = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // 502 of what passes the rule
 		site, _ := origins(t, cfg, "route = ^/private return:403")
 		for _, target := range []string{"//private/x", "/%2fprivate/x", "/.//private/x", "///private//x"} {
-			if got := ask(site, "GET", target); got.Code != 403 {
+			if got := gatewaytest.Do(site, "GET", target); got.Code != 403 {
 				t.Errorf("in front of %s %s is answered %d", to, target, got.Code)
 			}
 		}
-		if got := ask(site, "GET", "/public//../private/x"); got.Code != 400 {
+		if got := gatewaytest.Do(site, "GET", "/public//../private/x"); got.Code != 400 {
 			t.Errorf("in front of %s a path with two meanings is answered %d", to, got.Code)
 		}
 	}
@@ -222,302 +53,14 @@ func TestNoWayRoundARule(t *testing.T) {
 	}
 }
 
-func TestStaticChanges(t *testing.T) {
-	dir := tree(t, map[string]string{"one/f": "1", "two/f": "2", "now": "-> one"})
-	site, o := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/s", Dir: filepath.Join(dir, "now")}}}})
-	now := time.Now()
-	o.memory.now = func() time.Time { return now }
-	want := func(what, target, want string) {
-		t.Helper()
-		now = now.Add(2 * time.Second)
-		if got := ask(site, "GET", target).Body.String(); got != want {
-			t.Errorf("%s: %q, want %q", what, got, want)
-		}
-	}
-	want("at first", "/s/f", "1")
-	os.WriteFile(filepath.Join(dir, "one/f"), []byte("changed"), 0o644)
-	want("changed", "/s/f", "changed")
-	os.WriteFile(filepath.Join(dir, "one/g"), []byte("new"), 0o644)
-	want("new", "/s/g", "new")
-	os.Remove(filepath.Join(dir, "one/g"))
-	want("gone", "/s/g", "Not Found")
-	os.Remove(filepath.Join(dir, "now"))
-	want("without its directory", "/s/f", "Not Found")
-	os.Symlink("two", filepath.Join(dir, "now"))
-	want("in another directory", "/s/f", "2")
-	large := strings.Repeat("large ", smallFile/4)
-	os.WriteFile(filepath.Join(dir, "two/f"), []byte(large), 0o644)
-	want("large", "/s/f", large)
-	os.WriteFile(filepath.Join(dir, "two/f"), []byte("small"), 0o644)
-	want("small again", "/s/f", "small")
-}
-
-func TestStaticMemoryIsBounded(t *testing.T) {
-	files := map[string]string{}
-	for i := range 50 {
-		files[fmt.Sprint(i)] = strings.Repeat("x", 1000)
-	}
-	site, o := origins(t, Config{Static: Static{Cache: 10_000, Maps: []StaticMap{{Prefix: "/", Dir: tree(t, files)}}}})
-	for i := range 50 {
-		if got := ask(site, "GET", fmt.Sprintf("/%d", i)); got.Body.Len() != 1000 {
-			t.Fatalf("GET /%d = %d bytes", i, got.Body.Len())
-		}
-		ask(site, "GET", fmt.Sprintf("/none%d", i))
-	}
-	if o.memory.bytes > 10_000 || o.memory.bytes < 5000 || len(o.memory.files) > 10 {
-		t.Errorf("%d bytes in %d entries are kept, want 10000 at most", o.memory.bytes, len(o.memory.files))
-	}
-}
-
-func TestConditions(t *testing.T) {
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/", Dir: tree(t, map[string]string{"f": "0123456789"})}}}})
-	tag := ask(site, "GET", "/f").Header().Get("Etag")
-	if len(tag) < 5 {
-		t.Fatalf("Etag %q", tag)
-	}
-	const date, before = "Wed, 01 Jan 2020 00:00:00 GMT", "Tue, 31 Dec 2019 00:00:00 GMT"
-	for name, tt := range map[string]struct {
-		headers []string
-		want    int
-	}{
-		"none":                          {nil, 200},
-		"same tag":                      {[]string{"If-None-Match: " + tag}, 304},
-		"weakly the same":               {[]string{"If-None-Match: \"x\", W/" + tag}, 304},
-		"any tag":                       {[]string{"If-None-Match: *"}, 304},
-		"another tag":                   {[]string{`If-None-Match: "x"`}, 200},
-		"the tag counts, not the date":  {[]string{`If-None-Match: "x"`, "If-Modified-Since: " + date}, 200},
-		"not modified":                  {[]string{"If-Modified-Since: " + date}, 304},
-		"modified":                      {[]string{"If-Modified-Since: " + before}, 200},
-		"no date":                       {[]string{"If-Modified-Since: yesterday"}, 200},
-		"must be this":                  {[]string{"If-Match: " + tag}, 200},
-		"must be another":               {[]string{`If-Match: "x"`}, 412},
-		"must be this, weakly":          {[]string{"If-Match: W/" + tag}, 412},
-		"must be old":                   {[]string{"If-Unmodified-Since: " + before}, 412},
-		"is old":                        {[]string{"If-Unmodified-Since: " + date}, 200},
-		"304 before 206":                {[]string{"If-None-Match: " + tag, "Range: bytes=0-1"}, 304},
-		"a part if it is still the one": {[]string{"If-Range: " + tag, "Range: bytes=0-1"}, 206},
-		"by date":                       {[]string{"If-Range: " + date, "Range: bytes=0-1"}, 206},
-		"or the whole":                  {[]string{`If-Range: "x"`, "Range: bytes=0-1"}, 200},
-	} {
-		got := ask(site, "GET", "/f", tt.headers...)
-		if got.Code != tt.want {
-			t.Errorf("%s: %d, want %d", name, got.Code, tt.want)
-		}
-		if head := got.Header(); got.Code == 304 && (got.Body.Len() > 0 || head.Get("Etag") != tag || head.Get("Last-Modified") != date || head["Content-Length"] != nil) {
-			t.Errorf("%s: head %v, body %q", name, head, got.Body)
-		}
-	}
-}
-
-func TestRanges(t *testing.T) {
-	dir := tree(t, map[string]string{"f": "0123456789abcdef", "large.txt": strings.Repeat("0123456789", smallFile/5), "empty": ""})
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/", Dir: dir}}}})
-	for header, want := range map[string]string{
-		"bytes=0-3":                   "206 0123 bytes 0-3/16",
-		"bytes=4-":                    "206 456789abcdef bytes 4-15/16",
-		"bytes=-2":                    "206 ef bytes 14-15/16",
-		"bytes=-100":                  "206 0123456789abcdef bytes 0-15/16",
-		"bytes=10-100":                "206 abcdef bytes 10-15/16",
-		"BYTES = 0-0":                 "206 0 bytes 0-0/16",
-		"bytes=16-":                   "416  bytes */16",
-		"bytes=-0":                    "416  bytes */16",
-		"bytes=99-,-0":                "416  bytes */16",
-		"bytes=99-,0-0":               "206 0 bytes 0-0/16",
-		"lines=1-2":                   "200 0123456789abcdef ",
-		"bytes=5-2":                   "200 0123456789abcdef ",
-		"bytes=x":                     "200 0123456789abcdef ",
-		"bytes=":                      "200 0123456789abcdef ",
-		"bytes=0-9,0-9":               "200 0123456789abcdef ", // more than the whole
-		"bytes=99999999999999999999-": "416  bytes */16",
-	} {
-		got := ask(site, "GET", "/f", "Range: "+header)
-		if have := fmt.Sprintf("%d %s %s", got.Code, got.Body, got.Header().Get("Content-Range")); have != want {
-			t.Errorf("Range %s = %q, want %q", header, have, want)
-		}
-	}
-	if got := ask(site, "GET", "/empty", "Range: bytes=0-"); got.Code != 416 {
-		t.Errorf("a range of nothing = %d, want 416", got.Code)
-	}
-	if got := ask(site, "HEAD", "/f", "Range: bytes=0-1"); got.Code != 200 {
-		t.Errorf("HEAD with a range = %d, want 200", got.Code)
-	}
-	for _, file := range []string{"/f", "/large.txt"} {
-		got := ask(site, "GET", file, "Range: bytes=0-1, 4-4,-2")
-		kind, params, err := mime.ParseMediaType(got.Header().Get("Content-Type"))
-		if got.Code != 206 || kind != "multipart/byteranges" || err != nil || got.Header().Get("Content-Length") != fmt.Sprint(got.Body.Len()) {
-			t.Fatalf("answer %d %v", got.Code, got.Header())
-		}
-		var all []string
-		parts := multipart.NewReader(got.Body, params["boundary"])
-		for {
-			part, err := parts.NextPart()
-			if err == io.EOF {
-				break
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			text, _ := io.ReadAll(part)
-			all = append(all, part.Header.Get("Content-Range")+"="+string(text))
-		}
-		if len(all) != 3 || !strings.HasPrefix(all[0], "bytes 0-1/") || !strings.HasSuffix(all[0], "=01") || !strings.HasSuffix(all[1], "=4") {
-			t.Errorf("parts %q", all)
-		}
-	}
-	whole, _ := origins(t, Config{Static: Static{WholeFiles: true, Maps: []StaticMap{{Prefix: "/", Dir: dir}}}})
-	if got := ask(whole, "GET", "/f", "Range: bytes=0-3"); got.Code != 200 || got.Header().Get("Accept-Ranges") != "" {
-		t.Errorf("with honour-range = no: %d %v", got.Code, got.Header())
-	}
-}
-
-func FuzzRange(f *testing.F) {
-	f.Add("bytes=0-3,-2,4-", int64(16))
-	f.Add("bytes=-9223372036854775808", int64(1))
-	f.Fuzz(func(t *testing.T, header string, size int64) {
-		if size < 0 {
-			return
-		}
-		spans, err := parseRange(header, size)
-		if err == nil && len(spans) == 0 {
-			t.Errorf("parseRange(%q, %d) is nothing and no error", header, size)
-		}
-		for _, s := range spans {
-			if s.from < 0 || s.length <= 0 || s.from+s.length > size || s.from+s.length < 0 {
-				t.Errorf("parseRange(%q, %d) has %+v", header, size, s)
-			}
-		}
-	})
-}
-
-func TestVariants(t *testing.T) {
-	dir := tree(t, map[string]string{
-		"x.css": "plain", "x.css.gz": "G", "x.css.br": "B", "x.css.zst": "Z", "y.css": "plain y", "z.txt": "plain z", "z.txt.gz": "G", "sub/w": "w", "sub/w.gz": "G",
-	})
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/", Dir: dir}}, Gzip: Compressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}}})
-	for _, tt := range []struct{ target, accept, body, coding, vary string }{
-		{"/x.css", "gzip, br", "B", "br", "Accept-Encoding"},
-		{"/x.css", "gzip, br;q=0.5", "G", "gzip", "Accept-Encoding"},
-		{"/x.css", "zstd, gzip", "Z", "zstd", "Accept-Encoding"},
-		{"/x.css", "br;q=0", "plain", "", "Accept-Encoding"},
-		{"/x.css", "", "plain", "", "Accept-Encoding"},
-		{"/y.css", "gzip", "plain y", "", "Accept-Encoding"},
-		{"/z.txt", "gzip", "plain z", "", ""},
-		{"/sub/w", "gzip", "G", "gzip", "Accept-Encoding"},
-	} {
-		got := ask(site, "GET", tt.target, "Accept-Encoding: "+tt.accept)
-		head := got.Header()
-		if got.Body.String() != tt.body || head.Get("Content-Encoding") != tt.coding || head.Get("Vary") != tt.vary || head.Get("Content-Length") != fmt.Sprint(len(tt.body)) {
-			t.Errorf("%s for %q: %q %v", tt.target, tt.accept, got.Body, head)
-		}
-		if strings.HasSuffix(tt.target, ".css") && head.Get("Content-Type") != "text/css" {
-			t.Errorf("%s has type %q", tt.target, head.Get("Content-Type"))
-		}
-	}
-	plain, packed := ask(site, "GET", "/x.css"), ask(site, "GET", "/x.css", "Accept-Encoding: br")
-	if plain.Header().Get("Etag") == packed.Header().Get("Etag") {
-		t.Error("two representations have one tag")
-	}
-}
-
-func TestExpires(t *testing.T) {
-	dir := tree(t, map[string]string{"a.txt": "a", "b.html": "b", "c.png": "c", "d.css": "d", "e": "e"})
-	now := time.Date(2024, 5, 6, 7, 8, 9, 0, time.UTC)
-	site, o := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/s", Dir: dir}}, Expires: []Expires{
-		{Of: expiresFile, Test: `\.txt$`, Seconds: 60},
-		{Of: expiresFile, Test: `\.html$`, Seconds: 60, Mtime: true},
-		{Of: expiresType, Test: "image/png", Seconds: 10},
-		{Of: expiresURI, Test: `\?x$`, Seconds: 20},
-		{Of: expiresPathInfo, Test: `^/s/d`, Seconds: 30, Mtime: true},
-	}}})
-	o.memory.now = func() time.Time { return now }
-	for target, want := range map[string]string{
-		"/s/a.txt":  "Mon, 06 May 2024 07:09:09 GMT",
-		"/s/b.html": "Wed, 01 Jan 2020 00:01:00 GMT",
-		"/s/c.png":  "Mon, 06 May 2024 07:08:19 GMT",
-		"/s/e?x":    "Mon, 06 May 2024 07:08:29 GMT",
-		"/s/d.css":  "Wed, 01 Jan 2020 00:00:30 GMT",
-		"/s/e":      "",
-	} {
-		if got := ask(site, "GET", target).Header().Get("Expires"); got != want {
-			t.Errorf("%s expires %q, want %q", target, got, want)
-		}
-	}
-}
-
-func TestFileServeMode(t *testing.T) {
-	dir := tree(t, map[string]string{"a.txt": "a"})
-	for mode, header := range map[string]string{"nginx": "X-Accel-Redirect", "x-sendfile": "X-Sendfile"} {
-		site, _ := origins(t, Config{Static: Static{Mode: mode, Maps: []StaticMap{{Prefix: "/s", Dir: dir}}}})
-		got := ask(site, "GET", "/s/a.txt")
-		if got.Code != 200 || got.Body.Len() > 0 || got.Header().Get(header) != filepath.Join(dir, "a.txt") || got.Header().Get("Content-Type") != "text/plain" {
-			t.Errorf("%s: %d %v %q", mode, got.Code, got.Header(), got.Body)
-		}
-	}
-}
-
-func TestFileActions(t *testing.T) {
-	dir := tree(t, map[string]string{"a.txt": "text", "big": strings.Repeat("0123456789", 30000), "noext": "n"})
-	site, _ := origins(t, Config{},
-		"route = ^/static/(.*) static:"+dir+"/$1",
-		"route = ^/next/(.*) static-next:"+dir+"/$1",
-		"route = ^/file/(.*) file:filename="+dir+"/$1,status=404 Gone,content_type=text/x",
-		"route = ^/mime/(.*) sendfile:mime=1,filename="+dir+"/$1",
-		"route = ^/filenext/(.*) fastfile-next:filename="+dir+"/$1",
-		"route = ^/query static:"+dir+"/${QUERY_STRING}",
-		"route = ^/nocl file:nocl=1,filename="+dir+"/a.txt",
-		"route = ^/bad file:filename="+dir+"/a.txt,status=${QUERY_STRING}",
-		"route = ^/expires expires:unix=100,value=10",
-		"route = ^/expires return:200",
-		"route = ^/dir/(.*) xmldir:"+dir+"/$1",
-		"route-run = return:418",
-	)
-	for target, want := range map[string]string{
-		"/static/a.txt":              "200 text/plain text",
-		"/static/none":               "404 text/plain Not Found",
-		"/static/..%2fa.txt":         "418 text/plain I'm a teapot",
-		"/query?a.txt":               "200 text/plain text",
-		"/query?x/../a.txt":          "404 text/plain Not Found",
-		"/next/none":                 "418 text/plain I'm a teapot",
-		"/file/a.txt":                "404 text/x text",
-		"/file/none":                 "404 text/plain Not Found",
-		"/file/..%2f..%2fetc/passwd": "418 text/plain I'm a teapot",
-		"/mime/a.txt":                "200 text/plain text",
-		"/mime/noext":                "200 text/html n",
-		"/filenext/noext":            "200 text/html n",
-		"/filenext/x":                "418 text/plain I'm a teapot",
-		"/nocl":                      "200 text/html text",
-		"/bad?nonsense":              "500 text/plain Internal Server Error",
-		"/expires":                   "200 text/plain OK",
-		"/dir/none":                  "404 text/plain Not Found",
-	} {
-		got := ask(site, "GET", target)
-		if have := fmt.Sprintf("%d %s %s", got.Code, got.Header().Get("Content-Type"), got.Body); have != want {
-			t.Errorf("%s = %q, want %q", target, have, want)
-		}
-	}
-	if got := ask(site, "GET", "/expires").Header().Get("Expires"); got != "Thu, 01 Jan 1970 00:01:50 GMT" {
-		t.Errorf("expires: gives %q", got)
-	}
-	if got := ask(site, "GET", "/nocl").Header(); got["Content-Length"] != nil {
-		t.Errorf("nocl: head %v", got)
-	}
-	if got := ask(site, "GET", "/static/big").Body.Len(); got != 300000 {
-		t.Errorf("big: %d bytes", got)
-	}
-	got := ask(site, "GET", "/dir/").Body.String()
-	if !strings.Contains(got, `<index path="/dir/">`) || !strings.Contains(got, `<file size="4" mtime="2020-01-01T00:00:00">a.txt</file>`) {
-		t.Errorf("xmldir: %s", got)
-	}
-}
-
 // Small files and those that are sent by the kernel arrive whole over a real connection, one after the other.
 func TestStaticOverTheWire(t *testing.T) {
 	files := map[string]string{}
-	sizes := []int{0, 1, 2047, 2049, 3800, 3900, 4095, 4096, 4097, 10000, 16384, 20000, smallFile, smallFile + 1, 3 << 20}
+	sizes := []int{0, 1, 2047, 2049, 3800, 3900, 4095, 4096, 4097, 10000, 16384, 20000, static.MaxCachedFileSize, static.MaxCachedFileSize + 1, 3 << 20}
 	for _, n := range sizes {
 		files[fmt.Sprint(n)] = strings.Repeat("x", n)
 	}
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/", Dir: tree(t, files)}}}}, "route = ^/4096 addheader:X-Y: z")
+	site, _ := origins(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}}}, "route = ^/4096 addheader:X-Y: z")
 	_, addr := start(t, loopback(), site)
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1}}
 	defer client.CloseIdleConnections()
@@ -538,8 +81,8 @@ func TestStaticOverTheWire(t *testing.T) {
 
 // A file that becomes shorter while it is sent ends the connection: nobody takes the part for the whole.
 func TestFileShrinks(t *testing.T) {
-	dir := tree(t, map[string]string{"f": strings.Repeat("x", 8<<20)})
-	site, _ := origins(t, Config{Static: Static{Maps: []StaticMap{{Prefix: "/", Dir: dir}}}})
+	dir := gatewaytest.WriteTree(t, map[string]string{"f": strings.Repeat("x", 8<<20)})
+	site, _ := origins(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: dir}}}})
 	_, addr := start(t, loopback(), site)
 	resp, err := http.Get("http://" + addr + "/f")
 	if err != nil {
@@ -553,48 +96,4 @@ func TestFileShrinks(t *testing.T) {
 	if err == nil {
 		t.Errorf("%d bytes and no error", n)
 	}
-}
-
-func TestFolderIsNoWayOut(t *testing.T) {
-	dir := tree(t, map[string]string{"www/a": "a", "secret": "s"})
-	d := &folder{path: filepath.Join(dir, "www")}
-	for _, name := range []string{"../secret", "/../secret", "a/../../secret", "/etc/passwd\x00", "..", "a/.."} {
-		f, err := d.openFile(name, nil, time.Now())
-		if err == nil {
-			info, _ := f.Stat()
-			f.Close()
-			if !info.IsDir() {
-				t.Errorf("openFile(%q) opens something", name)
-			}
-		}
-	}
-	if f, err := d.openFile("a", nil, time.Now()); err != nil {
-		t.Errorf("openFile(a) = %v", err)
-	} else {
-		f.Close()
-	}
-	if _, err := (&folder{path: filepath.Join(dir, "none")}).openFile("a", nil, time.Now()); !os.IsNotExist(err) && !strings.Contains(fmt.Sprint(err), fs.ErrNotExist.Error()) {
-		t.Errorf("openFile without the directory = %v", err)
-	}
-}
-
-// Whatever path a client asks for, no file outside of the directory is sent.
-func FuzzStaticPath(f *testing.F) {
-	dir := tree(f, map[string]string{"www/a": "a", "www/sub/b": "b", "www/out": "-> ../secret", "www/up": "-> ..", "secret": "SECRET", "plain/a": "a"})
-	site, _ := origins(f, Config{Static: Static{Index: []string{"a"}, Maps: []StaticMap{{Prefix: "/", Dir: filepath.Join(dir, "www")}}}},
-		"route = ^/file(/.*) file:filename="+dir+"/plain$1") // a rule follows links, as whoever wrote it can see
-	for _, seed := range []string{"/a", "/../secret", "/%2e%2e/secret", "/up/secret", "/sub/..%2f..%2fsecret", "/file/../secret", "/file/up/secret"} {
-		f.Add(seed)
-	}
-	f.Fuzz(func(t *testing.T, target string) {
-		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader("GET " + target + " HTTP/1.1\r\nHost: x\r\n\r\n")))
-		if err != nil {
-			return
-		}
-		w := httptest.NewRecorder()
-		site.ServeHTTP(w, req)
-		if strings.Contains(w.Body.String(), "SECRET") {
-			t.Errorf("GET %s gives %q", target, w.Body)
-		}
-	})
 }

@@ -5,6 +5,9 @@ import (
 	"strconv"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
 // stream is the ResponseWriter of a request of HTTP/2. It shares its connection with others, so what conn does for a
@@ -14,7 +17,7 @@ type stream struct {
 	control *http.ResponseController
 	timeout time.Duration
 	headed  bool
-	body    *timedBody // nil: the request has none
+	body    *spool.Body // nil: the request has none
 }
 
 func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, received *atomic.Uint64) *stream {
@@ -23,7 +26,7 @@ func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, re
 	}
 	s := &stream{ResponseWriter: w, control: http.NewResponseController(w), timeout: timeout}
 	if r.Body != nil && r.Body != http.NoBody {
-		s.body = &timedBody{ReadCloser: r.Body, control: s.control, timeout: timeout, received: received, stream: true}
+		s.body = &spool.Body{ReadCloser: r.Body, Control: s.control, Timeout: timeout, Received: received, HTTP2: true}
 		r.Body = s.body
 	}
 	return s
@@ -32,7 +35,7 @@ func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, re
 // end is told that the handler has returned. What is left of the answer has its time, too.
 func (s *stream) end() {
 	if s.body != nil {
-		s.body.settle()
+		s.body.Finish()
 	}
 	if !s.headed {
 		s.WriteHeader(http.StatusOK)
@@ -43,7 +46,7 @@ func (s *stream) end() {
 // WriteHeader leaves out what HTTP/1 says of connections. net/http would end the whole connection for Connection: close.
 func (s *stream) WriteHeader(status int) {
 	s.headed = s.headed || status >= http.StatusOK
-	for _, name := range hopByHop {
+	for _, name := range httpmsg.HopByHop {
 		if name != "Trailer" {
 			delete(s.Header(), name)
 		}

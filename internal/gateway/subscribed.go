@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/router"
 )
@@ -32,7 +34,7 @@ type Subscribe struct {
 }
 
 func (s Subscriptions) pool() subscription.Pool {
-	return subscription.Pool{Keys: s.Keys, Silent: orElse(s.Silent, 17*time.Second), Skew: orElse(s.Skew, 5*time.Minute)}
+	return subscription.Pool{Keys: s.Keys, Silent: cmp.Or(s.Silent, 17*time.Second), Skew: cmp.Or(s.Skew, 5*time.Minute)}
 }
 
 // Listen takes announcements in until ctx ends.
@@ -65,7 +67,7 @@ func (o *Origins) announced(packet []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := checkBackend(p.Address); err != nil {
+	if err := proxy.CheckAddr(p.Address); err != nil {
 		return err
 	}
 	if o.ours(p.Address) {
@@ -88,7 +90,7 @@ func (o *Origins) Subscribed() []subscription.Server { return o.subscribed.All(t
 func (o *Origins) Resume(servers []subscription.Server) { o.subscribed.Resume(servers, time.Now()) }
 
 // stops are the servers to ask for a request, one after the other.
-func (o *Origins) stops(r *router.Request) (all []stop) {
+func (o *Origins) stops(r *router.Request) (all []proxy.Candidate) {
 	if o.cfg.Subscriptions.Addr != "" {
 		host, _ := r.Var("HTTP_HOST")
 		servers := o.subscribed.For(host, time.Now())
@@ -96,30 +98,17 @@ func (o *Origins) stops(r *router.Request) (all []stop) {
 			servers = o.subscribed.For(o.cfg.Subscriptions.Fallback, time.Now())
 		}
 		for _, s := range servers {
-			all = append(all, stop{&target{peers: o.peers, m1: s.Modifier1, m2: s.Modifier2}, s.Address})
+			all = append(all, o.proxy.UWSGICandidate(s.Address, s.Modifier1, s.Modifier2))
 		}
-		all = o.peers.upFirst(all)
+		all = o.proxy.HealthyFirst(all)
 	}
 	if len(all) == 0 && o.to != nil {
-		all = o.to.stops()
+		all = o.to.Candidates()
 	}
 	if o.last != nil {
-		all = append(all, o.last.stops()...)
+		all = append(all, o.last.Candidates()...)
 	}
 	return all
-}
-
-// upFirst puts servers last that did not answer a moment ago.
-func (p *peers) upFirst(all []stop) []stop {
-	var up, down []stop
-	for _, s := range all {
-		if p.isDown(s.addr) {
-			down = append(down, s)
-		} else {
-			up = append(up, s)
-		}
-	}
-	return append(up, down...)
 }
 
 // Announce tells other routers that this node is there until ctx ends, and then that it is not, unless stays says so.
@@ -127,7 +116,7 @@ func (o *Origins) Announce(ctx context.Context, ready func(), stays func() bool)
 	ready()
 	var wg sync.WaitGroup
 	for _, s := range o.cfg.Subscribe {
-		s.Server.Address = orElse(s.Server.Address, o.cfg.socket())
+		s.Server.Address = cmp.Or(s.Server.Address, o.cfg.socket())
 		wg.Go(func() { o.announce(ctx, s, stays) })
 	}
 	wg.Wait()
@@ -135,7 +124,7 @@ func (o *Origins) Announce(ctx context.Context, ready func(), stays func() bool)
 }
 
 func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) {
-	tick := time.NewTicker(orElse(o.cfg.SubscribeFreq, 10*time.Second))
+	tick := time.NewTicker(cmp.Or(o.cfg.SubscribeFreq, 10*time.Second))
 	defer tick.Stop()
 	var router net.Conn // the farewell goes by the last one, and waits for no name server
 	for {

@@ -130,6 +130,9 @@ type certificates struct {
 	failure string // why the files of now are not; "": they are
 }
 
+// certRecheckInterval is the minimum time between two checks of the certificate files.
+const certRecheckInterval = time.Second
+
 // stamp is which file there was.
 type stamp struct {
 	modified int64
@@ -176,7 +179,7 @@ func (c *certificates) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	if now.Sub(c.checked) < recheck {
+	if now.Sub(c.checked) < certRecheckInterval {
 		return c.config, nil
 	}
 	c.checked = now

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/router"
 )
@@ -38,7 +40,7 @@ func TestCameIn(t *testing.T) {
 	if q := g.Queues(); len(q) != 2 || q[0].Most < 1 || q[0].Waiting != 0 || q[1] != (Queue{}) {
 		t.Errorf("queues %+v", q)
 	}
-	ask(site, "GET", "/rule")
+	gatewaytest.Do(site, "GET", "/rule")
 	if got := <-seen.done; got != "-1 rules" {
 		t.Errorf("a request that came in on no address is %q", got)
 	}
@@ -61,7 +63,7 @@ func (s *seeing) End(r *router.Request) {
 func TestReceived(t *testing.T) {
 	cfg := loopback()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
-	cfg.To = []To{{Target: "http:" + echo(t)}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + echo(t)}}
 	site, _ := origins(t, cfg)
 	g, addr := start(t, cfg, site)
 	for _, tt := range []struct{ network, addr, text string }{
@@ -82,7 +84,7 @@ func TestReceived(t *testing.T) {
 func TestUpstreams(t *testing.T) {
 	backend, dead := echo(t), testenv.Addr(t)
 	cfg := loopback()
-	cfg.To = []To{{Target: "http:" + backend}}
+	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
 	cfg.Mounts = []Mount{{Prefix: "/dead", Target: "http:" + dead}}
 	site, o := origins(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
 	timed := map[string]int{}
@@ -94,12 +96,12 @@ func TestUpstreams(t *testing.T) {
 		}
 	})
 	for path, want := range map[string]int{"/": 200, "/rule": 200, "/any/" + backend: 200, "/any/127.0.0.1:1": 502, "/dead/x": 502, "/gone": 502} {
-		if got := ask(site, "GET", path); got.Code != want {
+		if got := gatewaytest.Do(site, "GET", path); got.Code != want {
 			t.Errorf("%s: %d %s, want %d", path, got.Code, got.Body, want)
 		}
 	}
-	want := []Upstream{{backend, true, 3, 0}, {dead, false, 0, 2}}
-	slices.SortFunc(want, func(a, b Upstream) int { return strings.Compare(a.Address, b.Address) })
+	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Answered: 3}, {Address: dead, Failed: 2}}
+	slices.SortFunc(want, func(a, b proxy.UpstreamStatus) int { return strings.Compare(a.Address, b.Address) })
 	if got := o.Upstreams(); !slices.Equal(got, want) {
 		t.Errorf("upstreams %+v, want %+v", got, want)
 	}

@@ -1,0 +1,90 @@
+package gateway
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/router"
+)
+
+// Mount gives the paths under a prefix to an application: SCRIPT_NAME becomes the prefix, PATH_INFO the rest.
+type Mount struct {
+	Prefix string
+	Target string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
+	Where  string
+	Own    *proxy.ManagedApp // the server is a program that this node keeps running; nil: it is not
+}
+
+type mount struct {
+	prefix string
+	answer func(*router.Request)
+}
+
+func (m *mount) serve(r *router.Request, script, rest string) {
+	r.AddVar("SCRIPT_NAME", script+m.prefix)
+	r.AddVar("PATH_INFO", rest)
+	m.answer(r)
+}
+
+// compileMounts puts the longest prefix first: it is the one that counts.
+func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
+	var mounts []mount
+	for _, m := range all {
+		answer, err := o.mountTarget(m)
+		if err != nil {
+			return nil, fmt.Errorf("%s: mount: %w", m.Where, err)
+		}
+		at := 0
+		prefix := strings.TrimSuffix(m.Prefix, "/")
+		for at < len(mounts) && len(mounts[at].prefix) >= len(prefix) {
+			at++
+		}
+		mounts = append(mounts[:at], append([]mount{{prefix, answer}}, mounts[at:]...)...)
+	}
+	return mounts, nil
+}
+
+func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
+	if !strings.HasPrefix(m.Prefix, "/") {
+		return nil, fmt.Errorf("%q does not begin with a slash: write /PREFIX=KIND:ADDRESS", m.Prefix)
+	}
+	kind, what, _ := strings.Cut(m.Target, ":")
+	switch kind {
+	case "static":
+		return o.static.DirHandler(what), nil
+	case "cgi":
+		return o.cgi.DirHandler(what), nil
+	case kindGo:
+		return o.inside(what)
+	}
+	if !proxy.IsProtocol(kind) {
+		return nil, fmt.Errorf("%q is none of http:, uwsgi:, fcgi:, scgi:, cgi: and static: with what follows; an application that needs an interpreter runs as a daemon", m.Target)
+	}
+	t, err := o.proxy.ParseGroup(m.Target)
+	if err != nil {
+		return nil, err
+	}
+	if m.Own != nil {
+		return o.proxy.Manage(t, *m.Own), nil
+	}
+	return t.Serve, nil
+}
+
+// defaultApp is the mount that default-app names: by its prefix, or by its number in the order of the ini, from 0.
+func (o *Origins) defaultApp() (func(*router.Request), error) {
+	name := o.cfg.DefaultApp
+	if name == "" || o.cfg.NoDefaultApp {
+		return nil, nil
+	}
+	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(o.cfg.Mounts) {
+		name = o.cfg.Mounts[n].Prefix
+	}
+	for _, m := range o.mounts {
+		if m.prefix == strings.TrimSuffix(name, "/") {
+			return m.answer, nil
+		}
+	}
+	return nil, fmt.Errorf("%s: default-app: there is no mount %s", o.cfg.DefaultWhere, name)
+}

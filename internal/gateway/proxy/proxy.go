@@ -1,0 +1,250 @@
+// Package proxy forwards requests to upstreams that speak HTTP, uwsgi, FastCGI or SCGI.
+//
+// It balances requests round robin, retries on another upstream when that is safe, and tunnels protocol upgrades such as
+// WebSocket. For applications that the node supervises it also runs readiness checks and drains a worker before it is
+// replaced.
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/router"
+)
+
+// Config holds the settings of a Proxy. It has no defaults.
+type Config struct {
+	ConnectTimeout time.Duration // max time to connect to an upstream
+	Timeout        time.Duration // max time for one read from or write to an upstream
+	Harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
+
+	// ForwardedVars returns the variables that a reverse proxy sent with the request that has the given context, or nil.
+	ForwardedVars func(context.Context) [][2]string
+}
+
+// To is one server of http-to: KIND:ADDRESS, where the kind is uwsgi when there is none.
+type UpstreamConfig struct{ Target, Where string }
+
+// peers are the servers that requests are passed on to.
+type Proxy struct {
+	connectTimeout time.Duration
+	timeout        time.Duration // without a byte, either way
+	harakiri       time.Duration // for all of a request, with every server that is asked; 0: any
+	spool          *spool.Spool
+	pooled         *http.Transport
+	fresh          *http.Transport // the same with a new connection for each request
+	warn           func(message string, facts ...any)
+	forwardedVars  func(context.Context) [][2]string
+	retried        retries
+	known          map[string]*upstream // by address; it does not change once requests come
+	crews          []*crew              // neither do these
+
+	mu   sync.Mutex
+	down map[string]time.Time // addresses that could not be reached, and when
+}
+
+// New returns a Proxy that buffers request bodies in s and logs retries through warn.
+func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *Proxy {
+	p := &Proxy{
+		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri,
+		spool: s, warn: warn, known: map[string]*upstream{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
+	}
+	p.pooled = &http.Transport{
+		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
+			if real, ok := ctx.Value(addrKey{}).(string); ok {
+				addr = real
+			}
+			conn, err := p.connect(ctx, addr)
+			if err != nil {
+				return nil, err
+			}
+			conn.head.Store(-1)           // the transport has a bound of its own
+			conn.timeout += p.timeout / 4 // and is the first to give up: it would ask again where the connection fails
+			return conn, nil
+		},
+		DisableCompression:     true,
+		MaxIdleConnsPerHost:    128,
+		IdleConnTimeout:        cfg.Timeout / 2,
+		ResponseHeaderTimeout:  cfg.Timeout,
+		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
+		ExpectContinueTimeout:  time.Second,
+	}
+	p.fresh = p.pooled.Clone()
+	p.fresh.DisableKeepAlives = true
+	return p
+}
+
+// addrKey is where the address of a backend stands in the context of a dial.
+type addrKey struct{}
+
+// Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
+func (p *Proxy) Close() {
+	p.pooled.CloseIdleConnections()
+	p.fresh.CloseIdleConnections() // those that were dialed for a client who left meanwhile
+}
+
+// Actions returns the routing actions of this package by name.
+func (p *Proxy) Actions() map[string]router.Builder {
+	return map[string]router.Builder{
+		"http":             p.httpAction(oldHTTP),
+		"proxyhttp":        p.httpAction(oldHTTP),
+		"httpdumb":         p.httpAction(dumbHTTP),
+		"proxyhttpdumb":    p.httpAction(dumbHTTP),
+		"proxy":            p.httpAction(newHTTP),
+		"httpconnect":      refuseConnect,
+		"proxyhttpconnect": refuseConnect,
+		"uwsgi":            p.uwsgiAction,
+		"proxyuwsgi":       p.uwsgiAction,
+		"fcgi":             p.plainAction(protocolFCGI),
+		"proxyfcgi":        p.plainAction(protocolFCGI),
+		"scgi":             p.plainAction(protocolSCGI),
+		"proxyscgi":        p.plainAction(protocolSCGI),
+	}
+}
+
+// protocol is how a backend is spoken to.
+type protocol int
+
+const (
+	protocolUWSGI protocol = iota
+	protocolHTTP
+	protocolFCGI
+	protocolSCGI
+)
+
+var protocols = map[string]protocol{"uwsgi": protocolUWSGI, "http": protocolHTTP, "fcgi": protocolFCGI, "fastcgi": protocolFCGI, "scgi": protocolSCGI}
+
+// IsProtocol reports whether name, such as "http" or "fcgi", is a protocol that upstreams can speak.
+func IsProtocol(name string) bool {
+	_, ok := protocols[name]
+	return ok
+}
+
+// target is one application behind us, on one address or several.
+type Group struct {
+	peers    *Proxy
+	protocol protocol
+	addrs    []string
+	m1, m2   uint8
+	turn     atomic.Uint32
+}
+
+// target reads KIND:ADDRESS, or http://ADDRESS; without a kind it is uwsgi.
+func (p *Proxy) ParseGroup(text string) (*Group, error) {
+	t := &Group{peers: p}
+	kind, rest, ok := strings.Cut(text, ":")
+	if known, is := protocols[kind]; ok && is {
+		t.protocol, text = known, strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
+	}
+	addr, args, more := strings.Cut(text, ",")
+	if more {
+		var err error
+		if t.m1, t.m2, _, err = modifiers(args); err != nil {
+			return nil, err
+		}
+	}
+	if err := CheckAddr(addr); err != nil {
+		return nil, err
+	}
+	t.addrs = []string{addr}
+	p.know(addr)
+	return t, nil
+}
+
+// httpTo joins the addresses of an option that are not ours; nil without any.
+func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr string) bool) (*Group, error) {
+	var all *Group
+	for _, one := range to {
+		t, err := p.ParseGroup(one.Target)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
+		}
+		switch {
+		case ours(t.addrs[0]): // we answer at once
+			delete(p.known, t.addrs[0])
+		case all == nil:
+			all = t
+		case all.protocol != t.protocol:
+			return nil, fmt.Errorf("%s: %s: all servers must speak the same protocol", one.Where, option)
+		default:
+			all.addrs = append(all.addrs, t.addrs...)
+		}
+	}
+	return all, nil
+}
+
+const downFor = 2 * time.Second
+
+func (p *Proxy) isDown(addr string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	at, ok := p.down[addr]
+	if ok && time.Since(at) > downFor {
+		delete(p.down, addr)
+		return false
+	}
+	return ok
+}
+
+// reach dials and remembers who could not be reached.
+func (p *Proxy) reach(r *router.Request, addr string) (*dialogue, error) {
+	d, err := p.dial(r.Context(), addr)
+	if err == nil {
+		return d, nil
+	}
+	return nil, p.unanswered(r, addr, err, false)
+}
+
+func (p *Proxy) failed(addr string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	const most = 1024 // addresses may come from requests
+	if len(p.down) >= most {
+		maps.DeleteFunc(p.down, func(_ string, at time.Time) bool { return time.Since(at) > downFor })
+	}
+	if len(p.down) < most {
+		p.down[addr] = time.Now()
+	}
+}
+
+// plainAction is fcgi:ADDRESS and scgi:ADDRESS.
+func (p *Proxy) plainAction(kind protocol) router.Builder {
+	return func(args string, s *router.Scope) (router.Action, error) {
+		addr, err := p.address(args, s)
+		if err != nil {
+			return nil, err
+		}
+		return func(r *router.Request) router.Verdict {
+			ask := p.askFCGI
+			if kind == protocolSCGI {
+				ask = p.askSCGI
+			}
+			to := addr.Expand(r)
+			if err := p.tally(r, to, ask(r, to)); err != nil {
+				r.Abort(err)
+			}
+			return router.Break
+		}, nil
+	}
+}
+
+// address checks an address as far as it is known.
+func (p *Proxy) address(addr string, s *router.Scope) (router.Text, error) {
+	text := s.Text(addr)
+	if constant, ok := text.Constant(); ok {
+		if err := CheckAddr(constant); err != nil {
+			return text, err
+		}
+		p.know(constant)
+	}
+	return text, nil
+}

@@ -1,0 +1,17 @@
+package proxy
+
+import (
+	"bufio"
+
+	"github.com/cohortd/cohort/internal/gateway/scgi"
+	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/router"
+)
+
+
+// askSCGI passes a request on in SCGI.
+func (p *Proxy) askSCGI(r *router.Request, addr string) error {
+	return p.askScript(r, addr, func(d *dialogue, l *spool.Payload) (*bufio.Reader, error) {
+		return d.in, d.send(scgi.AppendRequest(nil, l.Length, r.Vars()), l, plainBody)
+	})
+}

@@ -1,0 +1,133 @@
+package proxy
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/gateway/uwsgi"
+	"github.com/cohortd/cohort/router"
+)
+
+// modifiers reads MODIFIER1,MODIFIER2[,APPID].
+func modifiers(args string) (m1, m2 uint8, app string, err error) {
+	parts := strings.SplitN(args, ",", 3)
+	if len(parts) < 2 {
+		return 0, 0, "", errors.New("it needs ADDRESS,MODIFIER1,MODIFIER2")
+	}
+	one, err1 := strconv.ParseUint(parts[0], 10, 8)
+	two, err2 := strconv.ParseUint(parts[1], 10, 8)
+	if err1 != nil || err2 != nil {
+		return 0, 0, "", fmt.Errorf("%s,%s: modifiers are numbers up to 255", parts[0], parts[1])
+	}
+	if len(parts) == 3 {
+		app = parts[2]
+	}
+	return uint8(one), uint8(two), app, nil
+}
+
+// uwsgiAction is uwsgi:ADDRESS,MODIFIER1,MODIFIER2[,APPID]; without an address it chooses the handler here.
+func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error) {
+	addr, rest, ok := strings.Cut(args, ",")
+	if !ok {
+		return nil, errors.New("it needs ADDRESS,MODIFIER1,MODIFIER2")
+	}
+	m1, m2, app, err := modifiers(rest)
+	if err != nil {
+		return nil, err
+	}
+	appText := s.Text(app)
+	if addr == "" {
+		return func(r *router.Request) router.Verdict {
+			r.Modifier1, r.Modifier2 = m1, m2
+			if app != "" {
+				r.AddVar("UWSGI_APPID", appText.Expand(r))
+			}
+			return router.Continue
+		}, nil
+	}
+	addrText, err := p.address(addr, s)
+	if err != nil {
+		return nil, err
+	}
+	return func(r *router.Request) router.Verdict {
+		to := addrText.Expand(r)
+		if err := p.tally(r, to, p.askUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
+			r.Abort(err)
+		}
+		return router.Break
+	}, nil
+}
+
+// askUWSGI passes a request on in the uwsgi protocol. The error is nil once the client has the answer, or as
+// much of it as it wanted.
+func (p *Proxy) askUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
+	r.Bound(p.harakiri, "http-harakiri")
+	l, err := p.spool.Load(r)
+	if err != nil {
+		return err
+	}
+	if app != "" {
+		r.AddVar("UWSGI_APPID", app)
+	}
+	packet, err := uwsgi.AppendPacket(nil, m1, m2, r.Vars())
+	if err != nil {
+		l.Close()
+		return &router.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
+	}
+	d, err := p.reach(r, addr)
+	if err != nil {
+		l.Close()
+		return err
+	}
+	defer d.close()
+	return p.exchange(r, d, packet, l)
+}
+
+// exchange sends a request and relays an answer in HTTP.
+func (p *Proxy) exchange(r *router.Request, d *dialogue, head []byte, l *spool.Payload) error {
+	sendErr := d.send(head, l, plainBody)
+	resp, err := readAnswer(d.in, r.HTTP.Method)
+	if err != nil {
+		if sendErr != nil {
+			err = sendErr
+		}
+		return p.unanswered(r, d.addr, d.cause(err), true)
+	}
+	d.headRead()
+	p.answers(d.addr, d.began)
+	if resp.StatusCode == http.StatusSwitchingProtocols {
+		return tunnel(r, d, resp)
+	}
+	if err := relay.Response(r, resp.StatusCode, phrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
+		return relay.UpstreamError(r.Context(), d.addr, d.cause(err))
+	}
+	return nil
+}
+
+// readAnswer reads the head of an HTTP answer, and passes over those that only say that one will come.
+func readAnswer(in *bufio.Reader, method string) (*http.Response, error) {
+	for {
+		resp, err := http.ReadResponse(in, &http.Request{Method: method})
+		if err != nil {
+			return nil, err
+		}
+		if resp.StatusCode >= 200 || resp.StatusCode == http.StatusSwitchingProtocols {
+			return resp, nil
+		}
+		if resp.StatusCode < 100 {
+			return nil, fmt.Errorf("its status is %d", resp.StatusCode)
+		}
+	}
+}
+
+// phrase is what stands behind the status.
+func phrase(resp *http.Response) string {
+	_, text, _ := strings.Cut(resp.Status, " ")
+	return text
+}

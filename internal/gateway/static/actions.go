@@ -1,0 +1,166 @@
+package static
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/router"
+)
+
+// staticAction is static:PATH and static-next:PATH, one file with all that static files have.
+func (srv *Server) staticAction(missing func(*router.Request, error) router.Verdict) router.Builder {
+	return func(args string, s *router.Scope) (router.Action, error) {
+		if args == "" {
+			return nil, errors.New("it needs the path of a file")
+		}
+		fileName := s.FileName(args)
+		return func(r *router.Request) router.Verdict {
+			name, err := fileName(r)
+			if err != nil {
+				return missing(r, err)
+			}
+			file := srv.lookUp(r, place{name: pathutil.Abs(name)})
+			if file == nil {
+				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name))
+			}
+			srv.serveFile(r, file)
+			return router.Break
+		}, nil
+	}
+}
+
+// notThere is what becomes of a request for a missing file; uWSGI closes the connection.
+func notThere(r *router.Request, err error) router.Verdict {
+	return r.Fail(&router.Error{Status: http.StatusNotFound, Err: err})
+}
+
+func goOn(*router.Request, error) router.Verdict { return router.Next }
+
+// sending is what file: and its kin know beside the file.
+type sending struct {
+	server   *Server
+	name     func(*router.Request) (string, error)
+	status   router.Text
+	kind     string
+	byName   bool // mime=1: the type that belongs to the name, if there is one
+	noLength bool
+	bare     bool // no_headers=1
+	direct   bool // sendfile: and fastfile:, past the filters
+	missing  func(*router.Request, error) router.Verdict
+}
+
+// fileAction is file:, sendfile: and fastfile:, which send a file without looking at what the client has.
+func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) router.Verdict) router.Builder {
+	return func(args string, s *router.Scope) (router.Action, error) {
+		keys, err := s.Keys(args, "filename", "status", "content_type", "mime", "nocl", "no_cl", "no_content_length", "no_headers")
+		if err != nil {
+			return nil, err
+		}
+		if keys["filename"] == "" {
+			return nil, errors.New("it needs filename=")
+		}
+		f := &sending{
+			server: srv, name: s.FileName(keys["filename"]), status: s.Text(keys["status"]), kind: "text/html",
+			byName: keys["mime"] != "", noLength: keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != "",
+			bare: keys["no_headers"] != "", direct: direct, missing: missing,
+		}
+		if keys["content_type"] != "" {
+			f.kind = keys["content_type"]
+		}
+		if constant, ok := f.status.Constant(); ok && constant != "" {
+			if _, _, err := router.ParseStatus(constant); err != nil {
+				return nil, fmt.Errorf("status=: %w", err)
+			}
+		}
+		return f.run, nil
+	}
+}
+
+func (f *sending) run(r *router.Request) router.Verdict {
+	name, err := f.name(r)
+	if err != nil {
+		return f.missing(r, err)
+	}
+	file := f.server.memory.find(place{name: pathutil.Abs(name)}, nil, false)
+	if file.err != nil {
+		return f.missing(r, file.err)
+	}
+	defer file.close()
+	if !f.bare {
+		if err := f.head(r, file); err != nil {
+			return r.Fail(err)
+		}
+	}
+	s := serving{file: file, request: r}
+	if f.direct {
+		r.Unfiltered()
+	}
+	s.copy(span{0, file.info.Size()})
+	if f.noLength {
+		r.Flush() // or the length is known after all
+	}
+	return router.Break
+}
+
+func (f *sending) head(r *router.Request, file *stored) error {
+	status, phrase := http.StatusOK, ""
+	if text := f.status.Expand(r); text != "" {
+		var err error
+		if status, phrase, err = router.ParseStatus(text); err != nil {
+			return fmt.Errorf("status=: %w", err)
+		}
+	}
+	r.Head(status, phrase)
+	kind := f.kind
+	if f.byName {
+		if t := f.server.kindOf(file); t != "" {
+			kind = t
+		}
+	}
+	head := r.Header()
+	head["Content-Type"] = f.server.kindLine(kind)
+	if !f.noLength {
+		head["Content-Length"] = file.lengthLine
+	}
+	return nil
+}
+
+// expiresAction is expires:filename=|unix=,value=, an Expires line: the file's last change or the time given,
+// and value seconds.
+func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, error) {
+	keys, err := s.Keys(args, "filename", "file", "unix", "value")
+	if err != nil {
+		return nil, err
+	}
+	text := keys["filename"]
+	if text == "" {
+		text = keys["file"]
+	}
+	name, unix, value := s.FileName(text), s.Text(keys["unix"]), s.Text(keys["value"])
+	return func(r *router.Request) router.Verdict {
+		at := time.Unix(router.Number(unix.Expand(r)), 0)
+		if text != "" {
+			path, err := name(r)
+			if err != nil {
+				return router.Next
+			}
+			file := srv.memory.find(place{name: pathutil.Abs(path)}, nil, false)
+			file.close()
+			if file.err != nil {
+				return router.Next // the answer says soon enough that there is no file
+			}
+			at = file.info.ModTime()
+		}
+		at = at.Add(time.Duration(router.Number(value.Expand(r))) * time.Second)
+		r.AddHeader("Expires", at.UTC().Format(http.TimeFormat))
+		return router.Next
+	}, nil
+}
+
+// length is a number as a line of a head.
+func length(n int) []string { return []string{strconv.Itoa(n)} }

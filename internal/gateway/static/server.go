@@ -1,0 +1,102 @@
+package static
+
+import (
+	"cmp"
+	"net/http"
+	"sync"
+
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/router"
+)
+
+// Server serves static files. It is safe for concurrent use.
+type Server struct {
+	types  router.Types
+	kinds  map[string][]string // Content-Type lines by their value
+	files  *files
+	memory *memory
+	warn   func(message string, attrs ...any)
+
+	mu       sync.Mutex
+	docroots map[string]*folder
+}
+
+// New returns a Server that looks up content types in types and logs attempts to leave a directory through warn. It
+// opens no files.
+func New(cfg Config, types router.Types, warn func(message string, attrs ...any)) (*Server, error) {
+	files, err := cfg.compile()
+	if err != nil {
+		return nil, err
+	}
+	kinds := map[string][]string{}
+	for _, kind := range types {
+		kinds[kind] = []string{kind}
+	}
+	return &Server{
+		types: types, kinds: kinds, files: files, memory: newMemory(cmp.Or(cfg.Cache, defaultCache)),
+		warn: warn, docroots: map[string]*folder{},
+	}, nil
+}
+
+// Actions returns the routing actions of this package by name.
+func (srv *Server) Actions() map[string]router.Builder {
+	return map[string]router.Builder{
+		"static":        srv.staticAction(notThere),
+		"static-next":   srv.staticAction(goOn),
+		"file":          srv.fileAction(false, notThere),
+		"file-next":     srv.fileAction(false, goOn),
+		"sendfile":      srv.fileAction(true, notThere),
+		"sendfile-next": srv.fileAction(true, goOn),
+		"fastfile":      srv.fileAction(true, notThere),
+		"fastfile-next": srv.fileAction(true, goOn),
+		"xmldir":        srv.xmlDir,
+		"expires":       srv.expiresAction,
+	}
+}
+
+// DirHandler returns a handler that serves the file that PATH_INFO names under path. It responds with 404 if there is
+// no such file, or if the method is not GET or HEAD.
+func (srv *Server) DirHandler(path string) func(*router.Request) {
+	dir := &folder{path: pathutil.Abs(path)}
+	return func(r *router.Request) {
+		rest, _ := r.Var("PATH_INFO")
+		if method := r.HTTP.Method; method != http.MethodGet && method != http.MethodHead || !srv.tryFile(r, place{dir, rest}) {
+			router.NotFound(r)
+		}
+	}
+}
+
+// kindOf is the content type that belongs to a file's name, or to the name of what it is a link to.
+func (srv *Server) kindOf(file *stored) string {
+	if kind := srv.types.Of(file.at.name); kind != "" {
+		return kind
+	}
+	return srv.types.Of(file.real)
+}
+
+// kindLine is a Content-Type line, made once for those that are known.
+func (srv *Server) kindLine(kind string) []string {
+	if line, ok := srv.kinds[kind]; ok {
+		return line
+	}
+	return []string{kind}
+}
+
+// mostDocroots bounds how many directories are remembered that requests name.
+const mostDocroots = 256
+
+// folderOf is the folder of a DOCUMENT_ROOT.
+func (srv *Server) folderOf(dir string) *folder {
+	dir = pathutil.Abs(dir)
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if d := srv.docroots[dir]; d != nil {
+		return d
+	}
+	if len(srv.docroots) >= mostDocroots {
+		clear(srv.docroots)
+	}
+	d := &folder{path: dir}
+	srv.docroots[dir] = d
+	return d
+}
