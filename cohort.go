@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/router"
 )
@@ -47,12 +48,12 @@ func New(args ...string) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	settled, err := node.Settle(context.Background(), cfg, false, slog.Default())
+	settled, err := procsetup.Apply(context.Background(), cfg, false, slog.Default())
 	if err != nil {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, ready: make(chan struct{})}
-	n.deps.Settled = settled
+	n.deps.Process = settled
 	n.deps.Around.Handlers = map[string]http.Handler{}
 	n.deps.Around.Actions = map[string]router.Builder{}
 	return n, nil

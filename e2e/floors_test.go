@@ -19,13 +19,20 @@ const module = "github.com/cohortd/cohort"
 // not know each other; node introduces them. A new folder starts here.
 var floors = map[string][]string{
 	// Top: arguments, signals, exit codes.
-	"cmd/cohort": {"node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger"},
+	"cmd/cohort": {"node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
 	// A node inside a Go program; its tests put three into one.
-	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock"},
+	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock", "internal/procsetup"},
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that knows all parts.
-	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy"},
+	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade"},
+	// Features that combine several components on behalf of node.
+	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
+	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
+	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
+	"internal/monitor":   {"daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
+	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
+	"internal/upgrade":   {"api", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 	// Fills in each part's Config, and asks each part whether it makes sense.
 	"internal/config":        {"internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static"},
 	"internal/config/syntax": {},

@@ -3,11 +3,8 @@ package node
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/cohortd/cohort/internal/alarm"
-	"github.com/cohortd/cohort/internal/alarm/report"
-	"github.com/cohortd/cohort/router"
 )
 
 // takeAlarmFiles keeps the files of alarm-fd for this node, and for the program that follows. A node that lives does not end
@@ -22,7 +19,7 @@ func (n *Node) takeAlarmFiles() error {
 }
 
 func (n *Node) takeAlarmFile(f alarm.File) error {
-	if !n.resumed.hasAlarmFile(f.FD) {
+	if !n.resumed.HasAlarmFile(f.FD) {
 		err := f.Check()
 		switch {
 		case err != nil && n.resumed == nil:
@@ -51,30 +48,4 @@ func (n *Node) heedFiles(ctx context.Context, ready func()) error {
 	wg.Wait()
 	<-ctx.Done()
 	return nil
-}
-
-// heedNumbers raises the alarms of alarm-metric. Of a number that all nodes have, one tells.
-func (n *Node) heedNumbers(now time.Time, t *alarm.Thresholds) {
-	if len(t.All) == 0 {
-		return
-	}
-	told := n.told()
-	numbers := told.Numbers()
-	for _, m := range told.Metrics {
-		if !m.Told {
-			delete(numbers, m.Name)
-		}
-	}
-	value := func(metric string) (int64, bool) {
-		v, ok := numbers[metric]
-		return v, ok
-	}
-	raise := func(name string, e report.Event) {
-		n.alarms.Raise(name, e) //nolint:errcheck // config has checked the name
-	}
-	t.Look(now, value, raise, func(metric string, to int64) {
-		if m, ok := n.router.Metrics().Metric(metric); ok {
-			m.Change(router.MetricSet, to)
-		}
-	})
 }

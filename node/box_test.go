@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -68,7 +69,7 @@ func (b *box) start() {
 }
 
 // begin starts a program, which may go on from an earlier one.
-func (b *box) begin(from *Handoff) {
+func (b *box) begin(from *upgrade.Handoff) {
 	b.w.t.Helper()
 	if b.host == nil {
 		b.host = b.w.net.Host(b.name, b.ip)
@@ -212,21 +213,21 @@ func (b *box) upgrade(gap time.Duration) {
 		b.w.t.Fatal(err)
 	}
 	n.stopped = n.deps.Clock.Now()
-	n.next.Store(&program{file: -1})
+	n.next.Store(&upgrade.Binary{})
 	n.leave()
 	<-b.done
-	var h *Handoff
+	var h *upgrade.Handoff
 	if !errors.As(b.err, &h) {
 		b.w.t.Fatalf("%s: Run = %v, want a handoff", b.name, b.err)
 	}
-	left, err := h.encode()
+	left, err := h.Encode()
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
 	b.died()
 	b.unplug()
 	time.Sleep(gap)
-	if h, err = decodeHandoff(left); err != nil {
+	if h, err = upgrade.Decode(left); err != nil {
 		b.w.t.Fatal(err)
 	}
 	b.begin(h)

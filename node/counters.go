@@ -8,6 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
@@ -129,7 +130,7 @@ func throttleCounters(s auth.ThrottleStats) map[string]uint64 {
 	}
 }
 
-func loginFailureCounters(s FailuresStats) map[string]uint64 {
+func loginFailureCounters(s cachesvc.LoginFailureStats) map[string]uint64 {
 	return map[string]uint64{
 		"told":    s.Told,
 		"dropped": s.Dropped,

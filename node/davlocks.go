@@ -4,17 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
-
-// cacheTable is the table of the cache group: caches, and the locks of shares.
-func cacheTable(items *cache.Table, locks *davlock.Table) cachefsm.Table {
-	return cachefsm.Join(items, davlock.FirstKind, locks)
-}
 
 // joinLocks has locks of shares hold on all nodes, this one's shares or not: it may lead.
 func (n *Node) joinLocks() {

@@ -16,6 +16,7 @@ import (
 
 	xwebdav "golang.org/x/net/webdav"
 
+	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
@@ -441,10 +442,10 @@ func TestLocksAreInBackups(t *testing.T) {
 		w.expect = 1
 		b := w.ready(1, withDisk)[0]
 		token := w.wantDAV(b, 201, "LOCK /f\n\n"+lockInfo)
-		backup := w.backupOf(b)
+		archive := w.backupOf(b)
 		b.stop()
 		withDisk(b)
-		if _, err := Restore(bytes.NewReader(backup), b.cfg.Data, today); err != nil {
+		if _, err := backup.Restore(bytes.NewReader(archive), b.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}
 		b.start()

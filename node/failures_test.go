@@ -2,25 +2,14 @@ package node
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"log/slog"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"strings"
-	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/memnet"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -171,7 +160,7 @@ func (b *box) countedItems() int {
 	r, _ := b.running().cache.Read(context.Background(), cache.List(), false)
 	infos, _ := cache.ParseList(r.Bytes)
 	for _, i := range infos {
-		if i.Spec.Name == failuresCache.Name {
+		if i.Spec.Name == "auth/failures" {
 			return i.Items
 		}
 	}
@@ -244,222 +233,5 @@ func TestFailedLoginsOutliveTheNode(t *testing.T) {
 				w.eventually(10*time.Second, "the node knows again", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 			})
 		})
-	}
-}
-
-// No ini can name the cache that failures are counted in.
-func TestTheCacheOfFailuresIsNobodys(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "node.ini")
-	if err := os.WriteFile(file, []byte("[cohort]\ncache2 = name="+failuresCache.Name+",items=1\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := config.Load(file, nil, os.LookupEnv); err == nil || !strings.Contains(err.Error(), "is no name") {
-		t.Errorf("a cache named %s is loaded: %v", failuresCache.Name, err)
-	}
-	if err := failuresCache.Check(); err != nil {
-		t.Error(err)
-	}
-}
-
-// slowStore is a table that takes its time, and while it is shut takes for ever.
-type slowStore struct {
-	table *cachefsm.Local
-	took  time.Duration
-
-	still bool // its time stands still
-
-	mu   sync.Mutex
-	shut chan struct{} // nil: open
-}
-
-func (s *slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
-	s.mu.Lock()
-	shut := s.shut
-	s.mu.Unlock()
-	if shut != nil {
-		select {
-		case <-shut:
-		case <-ctx.Done():
-			return op.Result{}, ctx.Err()
-		}
-	}
-	time.Sleep(s.took)
-	return s.table.Do(ctx, o)
-}
-
-func (s *slowStore) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error) {
-	if fresh {
-		return op.Result{}, errors.New("a read that asks the others")
-	}
-	return s.table.Read(ctx, o, fresh)
-}
-
-func (s *slowStore) Leader() string { return "somebody" }
-
-func (s *slowStore) Time() time.Duration {
-	if s.still {
-		return time.Hour
-	}
-	return time.Duration(time.Now().UnixNano())
-}
-
-func (s *slowStore) close() { s.mu.Lock(); s.shut = make(chan struct{}); s.mu.Unlock() }
-func (s *slowStore) open()  { s.mu.Lock(); close(s.shut); s.shut = nil; s.mu.Unlock() }
-
-// telling runs failures on a store of its own; end waits for its last words.
-func telling(t *testing.T) (f *failures, s *slowStore, end func()) {
-	still := memnet.NewClock(1, time.Hour) // the machine's own goes on in a bubble
-	still.Pause()
-	s = &slowStore{table: cachefsm.NewLocal(cache.New(), still), took: 5 * time.Millisecond}
-	f = newFailures(s, func() int { return 3 }, slog.New(slog.DiscardHandler))
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if err := f.run(ctx, func() {}); err != nil {
-			t.Errorf("run = %v", err)
-		}
-	})
-	end = func() { cancel(); wg.Wait() }
-	t.Cleanup(end)
-	return f, s, end
-}
-
-func keyNumber(i int) (k auth.Key) {
-	binary.BigEndian.PutUint64(k[16:], uint64(i))
-	return k
-}
-
-// Whatever is added at once, by many, is told once, and nobody waits for it.
-func TestNothingIsLostAndNobodyWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const callers, each, keys = 100, 300, 50
-		f, s, end := telling(t)
-		var adding sync.WaitGroup
-		for i := range callers {
-			adding.Go(func() {
-				for j := range each {
-					before := time.Now()
-					f.Add(keyNumber((i+j)%keys), time.Hour)
-					f.Sum(keyNumber(j % keys))
-					if took := time.Since(before); took > 0 {
-						t.Errorf("Add and Sum took %v", took)
-					}
-					if j%10 == 0 {
-						time.Sleep(37 * time.Millisecond)
-					}
-					if i == 0 && j == 100 {
-						s.close()
-					}
-					if i == 0 && j == 200 {
-						s.open()
-					}
-				}
-			})
-		}
-		adding.Wait()
-		end() // with what the last ones left
-		var sum int64
-		for i := range keys {
-			n, left := f.Sum(keyNumber(i))
-			if sum += n; left <= 0 || left > time.Hour+time.Second {
-				t.Errorf("it is kept for %v more", left)
-			}
-		}
-		if got := f.Stats(); sum != callers*each || got != (FailuresStats{Told: callers * each}) {
-			t.Errorf("the sums are %d, want %d; %+v", sum, callers*each, got)
-		}
-	})
-}
-
-// While nothing can be told memory is bounded, and what is left out is counted. What comes too late is left out too.
-func TestUntoldFailuresAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f, s, end := telling(t)
-		s.close()
-		f.Add(keyNumber(-1), time.Hour)
-		time.Sleep(stuckAfter + time.Second) // it is under way now
-		if got := f.Split(); got != 3 {
-			t.Errorf("Split = %d while nothing can be told, want 3", got)
-		}
-		for i := range mostUntold + 100 {
-			f.Add(keyNumber(i), time.Minute)
-		}
-		f.Add(keyNumber(0), time.Minute)
-		if len(f.untold) != mostUntold || f.Stats().Dropped != 100 {
-			t.Errorf("%d keys wait, %+v; want %d, and 100 dropped", len(f.untold), f.Stats(), mostUntold)
-		}
-		time.Sleep(2 * time.Minute)
-		s.open()
-		end()
-		if got := f.Split(); got != 1 {
-			t.Errorf("Split = %d when everything was told, want 1", got)
-		}
-		if n, _ := f.Sum(keyNumber(-1)); n != 1 || f.Stats().Told != 1 || f.Stats().Lost != mostUntold+1 {
-			t.Errorf("after the minute %d, %+v; want the long-lived one told alone", n, f.Stats())
-		}
-	})
-}
-
-// Without a quorum the table's time stands still, and what is counted ends all the same.
-func TestCountsEndThoughTimeStandsStill(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f, s, _ := telling(t)
-		s.still = true
-		f.Add(keyNumber(1), time.Minute)
-		time.Sleep(time.Second)
-		_, first := f.Sum(keyNumber(1))
-		time.Sleep(50 * time.Second)
-		if n, left := f.Sum(keyNumber(1)); n != 1 || (first-left).Round(time.Second) != 50*time.Second {
-			t.Errorf("after 50 s it is %d for %v, after none it was for %v", n, left, first)
-		}
-		time.Sleep(12 * time.Second)
-		if n, left := f.Sum(keyNumber(1)); n != 0 || left != 0 {
-			t.Errorf("after its time it is %d for %v", n, left)
-		}
-	})
-}
-
-// A node that ends without a quorum does not wait for one for long.
-func TestLastWordsAreShort(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f, s, end := telling(t)
-		s.close()
-		f.Add(keyNumber(1), time.Hour)
-		time.Sleep(time.Second)
-		f.Add(keyNumber(2), time.Hour)
-		began := time.Now()
-		if end(); time.Since(began) > lastWords {
-			t.Errorf("the end took %v, want %v at most", time.Since(began), lastWords)
-		}
-		if got := f.Stats(); got.Lost != 2 {
-			t.Errorf("%+v, want 2 lost", got)
-		}
-		s.open()
-	})
-}
-
-// BenchmarkCheck is what a login of a client that never failed asks of the table, by the default throttle.
-func BenchmarkCheck(b *testing.B) {
-	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Boot: 1, Table: cache.New()})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer g.Close()
-	f := newFailures(g, func() int { return 1 }, slog.New(slog.DiscardHandler))
-	b.ReportAllocs()
-	for b.Loop() {
-		f.Split()
-		for i := range 5 {
-			f.Sum(keyNumber(i))
-		}
-	}
-}
-
-// BenchmarkAdd is what a failed login costs the request, three times.
-func BenchmarkAdd(b *testing.B) {
-	f := newFailures(nil, nil, slog.New(slog.DiscardHandler))
-	b.ReportAllocs()
-	for i := 0; b.Loop(); i++ {
-		f.Add(keyNumber(i%1000), time.Minute)
 	}
 }

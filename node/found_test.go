@@ -82,7 +82,7 @@ func TestNothingIsFoundedBelowClusterExpect(t *testing.T) {
 		w.wantNobody(time.Minute, all...)
 		for _, b := range all {
 			n := b.running()
-			if !n.fresh() || n.control.ClusterID() != "" || n.control.Leader() != "" || n.cache.Leader() != "" {
+			if !n.bootstrap.Fresh() || n.control.ClusterID() != "" || n.control.Leader() != "" || n.cache.Leader() != "" {
 				w.t.Errorf("%s is in a cluster although one node is missing\n%s", b.name, w.state())
 			}
 			w.wantNoWrite(b)

@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // openJobs prepares everything that runs commands once.
@@ -94,11 +95,11 @@ func (n *Node) hasJobs(legion string) bool {
 }
 
 // collectJobs hands on what runs once and still does, and what is known of the files that commands wait for.
-func (n *Node) collectJobs(h *Handoff) error {
+func (n *Node) collectJobs(h *upgrade.Handoff) error {
 	var errs []error
 	for _, g := range n.jobs.Handoffs() {
-		fd, err := give(g.Control)
-		h.Jobs = append(h.Jobs, guardianHandoff{State: g.State, Control: fd, Jobs: g.Jobs})
+		fd, err := upgrade.TransferFile(g.Control)
+		h.Jobs = append(h.Jobs, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.Jobs})
 		errs = append(errs, err)
 	}
 	n.collectTouched(h)
@@ -106,9 +107,9 @@ func (n *Node) collectJobs(h *Handoff) error {
 }
 
 // adoptJobs takes over the guardians of jobs of no legion.
-func (n *Node) adoptJobs(h *Handoff) error {
+func (n *Node) adoptJobs(h *upgrade.Handoff) error {
 	for i := range h.Jobs {
-		g, err := daemons.Adopt(h.Jobs[i].take(), n.deps.Binary, n.log)
+		g, err := daemons.Adopt(h.Jobs[i].Take(), n.deps.Binary, n.log)
 		if err != nil {
 			return fmt.Errorf("adopt what runs once: %w", err)
 		}

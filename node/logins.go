@@ -13,6 +13,8 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/auth/spnego"
+	"github.com/cohortd/cohort/internal/cachesvc"
 )
 
 // authStatus is what the rules that ask who clients are have said, in the words of the API.
@@ -117,4 +119,25 @@ func requestFor(r api.AuthTest) (*http.Request, error) {
 		req.RemoteAddr = net.JoinHostPort(r.Client, "0")
 	}
 	return req, nil
+}
+
+// shareFailures has failed logins counted with the other nodes, where there are any.
+func (n *Node) shareFailures() {
+	if n.cluster == nil || !n.cfg.Throttle.Cluster {
+		return
+	}
+	nodes := func() int {
+		voters, others := n.cache.Members()
+		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.alive())) // which has at least this one
+	}
+	n.failures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("part", "failed logins"))
+	n.auth.Share(n.keys.Derive("failed logins"), n.failures)
+}
+
+// sharedReplays is nil in a cluster of one.
+func (n *Node) sharedReplays() spnego.Replays {
+	if n.cluster == nil {
+		return nil
+	}
+	return cachesvc.NewReplayCache(n.cache)
 }

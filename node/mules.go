@@ -13,6 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/mule"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -48,17 +49,17 @@ func (n *Node) newMules() error {
 func (n *Node) openMules() error {
 	h := n.resumed
 	if h == nil {
-		h = &Handoff{}
+		h = &upgrade.Handoff{}
 	}
 	for _, m := range n.cfg.Mules {
-		l, err := listenMule(m.Socket, h.takeMule(m.Name))
+		l, err := listenMule(m.Socket, h.TakeMule(m.Name))
 		if err != nil {
 			return fmt.Errorf("%s: mule: %w", m.Where, err)
 		}
 		n.mules.sockets[m.Name] = l
 	}
 	for name := range h.Mules { // not in this ini
-		h.takeMule(name).Close()
+		h.TakeMule(name).Close()
 	}
 	for name, messages := range h.Messages {
 		lost := len(messages)
@@ -123,13 +124,13 @@ func (n *Node) serveMules(ctx context.Context, ready func()) error {
 }
 
 // lendMules keeps the sockets open for the next program: who waits there does not notice.
-func (n *Node) lendMules(h *Handoff) error {
+func (n *Node) lendMules(h *upgrade.Handoff) error {
 	h.Mules = map[string]int{}
 	for name, l := range n.mules.sockets {
 		f, err := l.File()
 		if err == nil {
 			l.SetUnlinkOnClose(false)
-			h.Mules[name], err = give(f)
+			h.Mules[name], err = upgrade.TransferFile(f)
 		}
 		if err != nil {
 			return fmt.Errorf("keep the socket of mule %s: %w", name, err)
@@ -142,7 +143,7 @@ func (n *Node) lendMules(h *Handoff) error {
 const mostLeft = 64 << 20
 
 // collectMessages leaves what waits to the next program.
-func (n *Node) collectMessages(h *Handoff) {
+func (n *Node) collectMessages(h *upgrade.Handoff) {
 	h.Messages = map[string][][]byte{}
 	size := 0
 	for name, q := range n.mules.queues {
@@ -159,13 +160,6 @@ func (n *Node) collectMessages(h *Handoff) {
 			n.log.Error("messages are lost: more wait than one program can leave to the next", "mule", name, "messages", lost)
 		}
 	}
-}
-
-// takeMule takes the socket of a mule out of the handoff.
-func (h *Handoff) takeMule(name string) *os.File {
-	fd := h.Mules[name]
-	delete(h.Mules, name)
-	return take(&fd, "mule")
 }
 
 func (n *Node) closeMules() {

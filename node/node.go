@@ -22,14 +22,19 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/internal/bootstrap"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
@@ -49,8 +54,8 @@ type Deps struct {
 	ID      *cluster.Identity // nil: the one in the data directory
 	Memory  bool              // keep nothing on disk: for clusters inside a test
 	Args    []string          // the ini and what followed it: what a new program would run with
-	Handoff *Handoff          // of an earlier program of this process; see Inherit
-	Settled Settled           // of Settle, if that was called
+	Handoff *upgrade.Handoff  // of an earlier program of this process; see Inherit
+	Process procsetup.State   // of Settle, if that was called
 	Around  Around            // of the Go program that has this node inside, if there is one
 
 	Requests io.Writer    // where the lines of requests go; nil: to the log
@@ -71,32 +76,33 @@ type Node struct {
 	log   *slog.Logger
 	began clock.Reading // the boot
 
-	id      *cluster.Identity
-	keys    *cluster.Keys
-	cluster *cluster.Cluster // nil: a cluster of one
-	control *cachefsm.Group
-	cache   *cachefsm.Group
-	lords   *lord.Table
-	items   *cache.Table
-	caches  *caches
-	legions []*legion.Legion
-	tickets *legion.Tickets
-	guards  *guards
-	own     *daemons.Supervisor
-	crons   *cron.Runner
-	jobs    *daemons.Runner // commands that run once
-	hooks   *daemons.Runner // those of the legions' members
-	unclean []string        // legions whose lord hooks an earlier boot has run and Run could not undo
-	touch   *touch.Watcher  // nil: no command waits for a file
-	wishes  *touch.Watcher  // nil: the node itself waits for none
-	router  *router.Router
-	origins *gateway.Origins
-	shares  *webdav.Server // nil: there are none
-	locks   *lock.Cluster  // of shares; nil: a cluster of one
-	held    *davlock.Table
-	auth    *auth.Stack // what the rules that ask who clients are have together
-	gateway *gateway.Gateway
-	alarms  *alarm.System
+	id        *cluster.Identity
+	keys      *cluster.Keys
+	cluster   *cluster.Cluster // nil: a cluster of one
+	control   *cachefsm.Group
+	cache     *cachefsm.Group
+	bootstrap *bootstrap.Bootstrapper
+	lords     *lord.Table
+	items     *cache.Table
+	caches    *cachesvc.Service
+	legions   []*legion.Legion
+	tickets   *legion.Tickets
+	guards    *guards
+	own       *daemons.Supervisor
+	crons     *cron.Runner
+	jobs      *daemons.Runner // commands that run once
+	hooks     *daemons.Runner // those of the legions' members
+	unclean   []string        // legions whose lord hooks an earlier boot has run and Run could not undo
+	touch     *touch.Watcher  // nil: no command waits for a file
+	wishes    *touch.Watcher  // nil: the node itself waits for none
+	router    *router.Router
+	origins   *gateway.Origins
+	shares    *webdav.Server // nil: there are none
+	locks     *lock.Cluster  // of shares; nil: a cluster of one
+	held      *davlock.Table
+	auth      *auth.Stack // what the rules that ask who clients are have together
+	gateway   *gateway.Gateway
+	alarms    *alarm.System
 
 	alarmFiles []alarm.File // of alarm-fd
 	mules      mules
@@ -105,9 +111,9 @@ type Node struct {
 	agreed   stats.Waits             // changes of caches, by those who wait for them
 	behind   map[string]*stats.Waits // answers of the servers that the ini names, by address
 	routes   []string                // names under which rules have requests counted
-	numbers  *numbers                // metrics of the cluster; nil: there are none
+	numbers  *cachesvc.SharedMetrics // metrics of the cluster; nil: there are none
 
-	failures *failures // nil: this node counts failed logins alone
+	failures *cachesvc.LoginFailures // nil: this node counts failed logins alone
 
 	draining atomic.Bool
 	opened   atomic.Bool // the program around may ask
@@ -120,12 +126,12 @@ type Node struct {
 	relay     relay // nil: wards cannot go from one program to another
 	upgrading sync.Mutex
 	leave     context.CancelFunc // ends all parts; next goes on
-	next      atomic.Pointer[program]
-	stopped   clock.Reading // when leave was called
-	handoff   *Handoff      // as far as it is known before all parts have ended
+	next      atomic.Pointer[upgrade.Binary]
+	stopped   clock.Reading    // when leave was called
+	handoff   *upgrade.Handoff // as far as it is known before all parts have ended
 
-	resumed     *Handoff // of the program before this one; nil in the first of a boot
-	count       int      // programs of this boot before this one
+	resumed     *upgrade.Handoff // of the program before this one; nil in the first of a boot
+	count       int              // programs of this boot before this one
 	adopted     []adoptedWard
 	retired     []string            // legions whose adopted epochs end, since the ini has changed what they run
 	ownAdopted  []*daemons.Guardian // of no legion
@@ -146,7 +152,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n := &Node{cfg: cfg, deps: deps, log: deps.Log.With("node", cfg.Node), began: deps.Clock.Now()}
 	n.openAlarms()
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("part", "auth")})
-	n.caches = newCaches(cfg.Caches, deps.Clock, n.log)
+	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	if err := n.checkAround(); err != nil {
 		return nil, err
 	}
@@ -170,7 +176,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 		n.log.Info("notice", "text", text)
 	}
 	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("part", "gateway"))
-	n.gateway.Adopt(deps.Settled.sockets)
+	n.gateway.Adopt(deps.Process.Sockets())
 	n.watch()
 	return n, nil
 }
@@ -318,7 +324,7 @@ func (n *Node) open() (err error) {
 }
 
 func (n *Node) openIdentity() (*cluster.Identity, error) {
-	if err := whole(n.cfg.Data); err != nil {
+	if err := backup.CheckComplete(n.cfg.Data); err != nil {
 		return nil, err
 	}
 	if n.deps.ID != nil {
@@ -369,13 +375,13 @@ func (n *Node) parts() (parts []part) {
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)
-	add(true, "new clusters", n.newClusters)
+	add(true, "new clusters", n.bootstrap.Run)
 	// Behind the groups: its vote counts while hooks of an earlier boot still run. Else no guardian process was ever noted here, or
 	// all are known.
 	add(first && n.deps.Guard == nil && !n.deps.Memory, "sweep", n.sweep)
 	add(n.locks != nil, "locks", n.locks.Run)
-	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "lookout", n.lookOut)
-	add(n.cluster != nil && !n.cfg.Cluster.Client, "inis", n.compareInis)
+	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "lookout", newMonitor(n).Run)
+	add(n.cluster != nil && !n.cfg.Cluster.Client, "inis", n.bootstrap.WatchExpect)
 	add(len(n.alarmFiles) > 0, "files of alarms", n.heedFiles)
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.startAndExit)
 	for _, l := range n.legions {
@@ -391,11 +397,11 @@ func (n *Node) parts() (parts []part) {
 	add(n.touch != nil, "touch", n.touch.Run)
 	add(n.wishes != nil, "wishes", n.wishes.Run)
 	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.answerTouches)
-	add(true, "caches", n.caches.run)
-	add(n.failures != nil, "failed logins", n.failures.run)
-	add(n.numbers != nil, "metrics of the cluster", n.numbers.run)
-	add(len(n.cfg.CacheSync) > 0, "caches of others", n.syncCaches)
-	add(len(n.cfg.Pages.Presets) > 0, "cache items", n.fillCaches)
+	add(true, "caches", n.caches.Run)
+	add(n.failures != nil, "failed logins", n.failures.Run)
+	add(n.numbers != nil, "metrics of the cluster", n.numbers.Run)
+	add(len(n.cfg.CacheSync) > 0, "caches of others", n.importCaches)
+	add(len(n.cfg.Pages.Presets) > 0, "cache items", n.preloadCaches)
 	add(n.shares != nil, "webdav", n.tendShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.doing(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.serveMules)
@@ -420,7 +426,7 @@ func (n *Node) subscribe(ctx context.Context, ready func()) error {
 
 func (n *Node) serveAdmin(ctx context.Context, ready func()) (err error) {
 	if n.resumed != nil && n.resumed.Admin != 0 {
-		n.admin, err = api.Resume(n.cfg.Data, take(&n.resumed.Admin, api.SocketName))
+		n.admin, err = api.Resume(n.cfg.Data, upgrade.TakeFile(&n.resumed.Admin, api.SocketName))
 	} else {
 		n.admin, err = api.Listen(n.cfg.Data)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 )
 
 // part is one thing a node runs. run calls ready once others may use it,
@@ -120,4 +121,12 @@ func start(ctx context.Context, p part, ends chan<- end) (started, <-chan struct
 		}
 	}()
 	return s, readied
+}
+
+// pause keeps what is tried again from being tried all the time.
+func pause(ctx context.Context) {
+	select {
+	case <-time.After(50 * time.Millisecond):
+	case <-ctx.Done():
+	}
 }

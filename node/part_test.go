@@ -14,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -150,7 +151,7 @@ type noNetwork struct{ cluster.Network }
 // Between two programs of a node somebody else may take an address that is not handed on.
 func TestInsisting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for resumed, want := range map[*Handoff]int{nil: 1, {}: 3} {
+		for resumed, want := range map[*upgrade.Handoff]int{nil: 1, {}: 3} {
 			n := &Node{resumed: resumed, log: slog.New(slog.DiscardHandler)}
 			tries := 0
 			err := n.insisting(func(context.Context, func()) error {

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/bootstrap"
 )
 
 var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuiet")
@@ -19,11 +21,11 @@ func TestAnotherExpectation(t *testing.T) {
 		all := w.ready(3, withDisk)
 		all[1].cfg.Cluster.Expect = 5
 		all[1].upgrade(200 * time.Millisecond)
-		time.Sleep(allReloaded)
+		time.Sleep(bootstrap.ReloadGrace)
 		if text := log.take(); strings.Contains(text, "cluster-expect") {
 			t.Errorf("while others may still follow the nodes said\n%s", text)
 		}
-		time.Sleep(3 * allReloaded)
+		time.Sleep(3 * bootstrap.ReloadGrace)
 		text := log.take()
 		for _, want := range []string{"other=n1 there=3 here=5", "other=n3 there=3 here=5", "other=n2 there=5 here=3", "nodes=3 here=5"} {
 			if !strings.Contains(text, want) {

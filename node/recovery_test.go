@@ -12,6 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/backup"
 )
 
 // today is any day; a bubble's own clock begins before all eras.
@@ -42,11 +43,11 @@ func TestRecoveredWhileTheOldLordStillRules(t *testing.T) {
 		w.net.Isolate(all[2].name)
 		w.net.Kill(all[2].name)
 		all[1].kill()
-		before, err := Examine(all[0].cfg.Data)
+		before, err := backup.Inspect(all[0].cfg.Data)
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		now, err := Recover(all[0].cfg.Data, today)
+		now, err := backup.Recover(all[0].cfg.Data, today)
 		if err != nil || now.Cluster == before.Cluster || now.ID != all[0].id || now.Cache.Index != before.Cache.Index {
 			w.t.Fatalf("recovered %+v, %v; was %+v", now, err, before)
 		}
@@ -111,14 +112,14 @@ func TestHalfwayRecovered(t *testing.T) {
 		b := w.ready(1, withDisk)[0]
 		b.stop()
 		<-b.done
-		if _, err := halfway(b.cfg.Data, "cohort recover --yes"); err != nil {
+		if err := markInterrupted(b.cfg.Data, "cohort recover --yes"); err != nil {
 			w.t.Fatal(err)
 		}
 		n := &Node{cfg: b.cfg}
 		if _, err := n.openIdentity(); err == nil || !strings.Contains(err.Error(), "cohort recover --yes") {
 			w.t.Errorf("the node starts with %v, want that it names the command", err)
 		}
-		if _, err := Recover(b.cfg.Data, today); err != nil {
+		if _, err := backup.Recover(b.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
 		}
 		b.start()
@@ -133,8 +134,8 @@ func TestRestoredTwice(t *testing.T) {
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
-		backup, epoch := w.backupOf(all[1]), all[2].epoch()
-		if _, err := Restore(bytes.NewReader(backup), filepath.Join(w.t.TempDir(), "data"), time.Unix(0, 0)); err == nil {
+		archive, epoch := w.backupOf(all[1]), all[2].epoch()
+		if _, err := backup.Restore(bytes.NewReader(archive), filepath.Join(w.t.TempDir(), "data"), time.Unix(0, 0)); err == nil {
 			w.t.Error("restored on a machine whose clock is behind the backup")
 		}
 		clusters := map[string]bool{all[0].running().control.ClusterID(): true}
@@ -144,18 +145,18 @@ func TestRestoredTwice(t *testing.T) {
 				<-b.done
 				withDisk(b)
 			}
-			now, err := Restore(bytes.NewReader(backup), all[0].cfg.Data, at)
+			now, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at)
 			if err != nil || clusters[now.Cluster] || now.Backup.Node != "n2" {
 				w.t.Fatalf("restored %+v, %v", now, err)
 			}
 			clusters[now.Cluster] = true
-			if _, err := Restore(bytes.NewReader(backup), all[0].cfg.Data, at); err == nil {
+			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err == nil {
 				w.t.Error("restored over what is there")
 			}
-			if _, err := halfway(all[0].cfg.Data, restoring); err != nil {
+			if err := markInterrupted(all[0].cfg.Data, "cohort restore"); err != nil {
 				w.t.Fatal(err)
 			}
-			if _, err := Restore(bytes.NewReader(backup), all[0].cfg.Data, at); err != nil {
+			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err != nil {
 				w.t.Errorf("restored where it was interrupted: %v", err)
 			}
 			for _, b := range all {
@@ -199,7 +200,7 @@ func TestDamagedBackup(t *testing.T) {
 		all := w.ready(1, withDisk)
 		w.mustInc(all[0], "n")
 		good := w.backupOf(all[0])
-		about, err := ReadBackup(bytes.NewReader(good), nil)
+		about, err := backup.Read(bytes.NewReader(good), nil)
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -208,23 +209,28 @@ func TestDamagedBackup(t *testing.T) {
 		for at := control; at < control+int(about.Control.Bytes); at++ {
 			bad := bytes.Clone(good)
 			bad[at] ^= 0x20
-			if _, err := ReadBackup(bytes.NewReader(bad), nil); err == nil {
+			if _, err := backup.Read(bytes.NewReader(bad), nil); err == nil {
 				w.t.Errorf("byte %d was changed, and nobody noticed", at)
 			}
 		}
 		for at := 0; at < len(good)-4*block; at += 97 {
-			if _, err := ReadBackup(bytes.NewReader(good[:at]), nil); err == nil {
+			if _, err := backup.Read(bytes.NewReader(good[:at]), nil); err == nil {
 				w.t.Errorf("%d bytes of %d are a whole backup", at, len(good))
 			}
 		}
 		dir := w.t.TempDir()
 		bad := bytes.Clone(good)
 		bad[control]++
-		if _, err := Restore(bytes.NewReader(bad), dir, today); err == nil {
+		if _, err := backup.Restore(bytes.NewReader(bad), dir, today); err == nil {
 			w.t.Error("a damaged backup was restored")
 		}
 		if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 			w.t.Errorf("it left %v, %v", left, err)
 		}
 	})
+}
+
+// markInterrupted leaves the marker file that command leaves in a data directory when it is interrupted.
+func markInterrupted(dir, command string) error {
+	return os.WriteFile(filepath.Join(dir, "halfway"), []byte(command), 0o600)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/stats"
@@ -107,14 +108,14 @@ func (n *Node) unready() string {
 
 // timed is a store whose changes are timed.
 type timed struct {
-	store
+	cachesvc.Store
 	took *stats.Waits
 }
 
 // Do implements store.
 func (t timed) Do(ctx context.Context, o []byte) (op.Result, error) {
 	began := time.Now()
-	r, err := t.store.Do(ctx, o)
+	r, err := t.Store.Do(ctx, o)
 	if err == nil {
 		t.took.Add(time.Since(began))
 	}
@@ -261,15 +262,11 @@ func (n *Node) socketsTold() (all []stats.Socket) {
 }
 
 func (n *Node) cachesTold() (all []stats.Cache) {
-	for i, scope := range n.cacheInfos() {
+	for i, scope := range n.caches.Infos() {
 		s := i.Spec
 		told := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, Most: s.Items, Key: s.KeySize, Block: s.BlockSize}
-		if t := n.caches.asked[s.Name]; t != nil { // other nodes may have caches that this one has not
-			told.Hits, told.Misses, told.Full, told.Changes = t.hits.Load(), t.misses.Load(), t.full.Load(), t.changes.Load()
-			if changed := t.changed.Load(); changed != 0 {
-				told.Changed = time.Unix(0, changed)
-			}
-		}
+		u := n.caches.Usage(s.Name)
+		told.Hits, told.Misses, told.Full, told.Changes, told.Changed = u.Hits, u.Misses, u.Full, u.Changes, u.Changed
 		all = append(all, told)
 	}
 	slices.SortFunc(all, func(a, b stats.Cache) int { return cmp.Compare(a.Name, b.Name) })

@@ -5,16 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/legion"
 )
@@ -140,7 +140,7 @@ func (a admin) Status() api.Status {
 	n := a.n
 	s := api.Status{
 		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Boot: n.id.Counter, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.began.Boot, Upgrade: n.upgradeStatus(),
-		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), Waiting: n.waiting(), Unjoined: n.unjoined(), Address: n.addrOf(), HTTP: n.HTTP(), Draining: n.draining.Load(),
+		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), Waiting: n.bootstrap.Waiting(), Unjoined: n.unjoined(), Address: n.addrOf(), HTTP: n.HTTP(), Draining: n.draining.Load(),
 		Members: n.members(), Groups: []api.Group{n.group(n.control, "control"), n.group(n.cache, "cache")},
 		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.cronStatus(), Caches: n.cacheStatus(), Auth: n.authStatus(), Alarms: n.alarmStatus(), Counters: n.counters(),
 	}
@@ -259,7 +259,7 @@ func (n *Node) legionStatus(l *legion.Legion) api.Legion {
 // whyNobody says what stands between a legion and its lord.
 func (n *Node) whyNobody(v *legion.View) string {
 	switch {
-	case n.waiting() != "":
+	case n.bootstrap.Waiting() != "":
 		return "there is no cluster yet"
 	case n.control.Leader() == "":
 		return "the control group has no leader: more than half of the voters must run and reach each other"
@@ -288,29 +288,19 @@ func daemonStatus(all []daemons.Status) []api.Daemon {
 // cacheStatus is what cacheInfos are in the words of the API.
 func (n *Node) cacheStatus() []api.Cache {
 	out := []api.Cache{}
-	for i, scope := range n.cacheInfos() {
+	for i, scope := range n.caches.Infos() {
 		out = append(out, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, Limit: i.Spec.Items})
 	}
 	slices.SortFunc(out, func(a, b api.Cache) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
-// cacheInfos are the caches that this node's own tables hold, each with its scope: a moment behind, and never waiting for
-// anybody.
-func (n *Node) cacheInfos() map[cache.Info]string {
-	out := map[cache.Info]string{}
-	for scope, table := range map[string]store{"cluster": n.cache, "node": n.caches.local} {
-		r, err := table.Read(context.Background(), cache.List(), false)
-		infos, ok := cache.ParseList(r.Bytes)
-		if err != nil || !ok {
-			continue
-		}
-		for _, i := range infos {
-			if strings.Contains(i.Spec.Name, "/") {
-				continue // it is one of ours, which no ini can name
-			}
-			out[i] = scope
-		}
+// Backup returns the replicated state as a tar archive; see backup.Create.
+func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
+	n := a.n
+	dir := ""
+	if !n.deps.Memory {
+		dir = n.cfg.Data // it has room for as much already, and is private
 	}
-	return out
+	return backup.Create(ctx, backup.Source{Node: n.cfg.Node, Version: n.deps.Version, Control: n.control, Cache: n.cache, TempDir: dir}, stale)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/touch"
 )
 
@@ -27,7 +28,7 @@ func TestTouchOfTheCluster(t *testing.T) {
 				return daemons.Outcome{Took: time.Millisecond}
 			}
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
-			s := touch.NewShared(cfg, run, touched{b.running().cache}, "", slog.New(slog.DiscardHandler))
+			s := touch.NewShared(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
 			parts.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // nil
 		}
 		want := func(when string, want ...int) {

@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -61,27 +62,27 @@ func (a admin) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading
 	if r.Reload {
 		n.log.Info("the ini is read again")
 	} else {
-		n.log.Info("another program takes over", "version", to, "binary", next.name)
+		n.log.Info("another program takes over", "version", to, "binary", next.Name())
 	}
 	n.stopped = n.deps.Clock.Now()
 	n.next.Store(next)
 	n.leave() // upgrading stays locked: there is nothing more to begin
-	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.name}, nil
+	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
 // prepare does all that can fail, as far as that is possible.
-func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *program, version string, err error) {
+func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	if len(n.deps.Args) == 0 {
 		return nil, "", errors.New("only a node that `cohort run` runs can be upgraded")
 	}
 	if r.Reload && r.Binary != "" {
 		return nil, "", errors.New("a reload takes no other program")
 	}
-	if next, err = openProgram(r); err != nil {
+	if next, err = upgrade.OpenBinary(r); err != nil {
 		return nil, "", err
 	}
-	if version, err = next.version(ctx); err == nil {
-		err = next.check(ctx, n)
+	if version, err = next.Version(ctx); err == nil {
+		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
 	}
 	if err == nil {
 		err = n.settle(ctx)
@@ -90,7 +91,7 @@ func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *program
 		err = n.keep()
 	}
 	if err != nil {
-		next.close()
+		next.Close()
 		return nil, "", err
 	}
 	return next, version, nil
@@ -151,7 +152,7 @@ func (n *Node) stops() string {
 
 // keep makes every part leave what it has when it ends. What can fail comes first and changes nothing.
 func (n *Node) keep() error {
-	h := &Handoff{}
+	h := &upgrade.Handoff{}
 	if err := n.lendFiles(h); err != nil {
 		h.Close()
 		return err
@@ -173,16 +174,16 @@ func (n *Node) keep() error {
 }
 
 // lendFiles takes copies of what is closed when its part ends.
-func (n *Node) lendFiles(h *Handoff) (err error) {
-	if h.Lock, err = lend(n.id.Lock()); err != nil {
+func (n *Node) lendFiles(h *upgrade.Handoff) (err error) {
+	if h.Lock, err = upgrade.DupFile(n.id.Lock()); err != nil {
 		return fmt.Errorf("keep the data directory: %w", err)
 	}
 	if n.cluster != nil {
 		tcp, udp, err := n.cluster.Sockets()
 		if err == nil {
 			var errs [2]error
-			h.TCP, errs[0] = give(tcp)
-			h.UDP, errs[1] = give(udp)
+			h.TCP, errs[0] = upgrade.TransferFile(tcp)
+			h.UDP, errs[1] = upgrade.TransferFile(udp)
 			err = errors.Join(errs[:]...)
 		}
 		if err != nil {
@@ -194,7 +195,7 @@ func (n *Node) lendFiles(h *Handoff) (err error) {
 		if err != nil {
 			return err
 		}
-		if h.Admin, err = give(f); err != nil {
+		if h.Admin, err = upgrade.TransferFile(f); err != nil {
 			return fmt.Errorf("keep the admin socket: %w", err)
 		}
 	}
@@ -202,15 +203,15 @@ func (n *Node) lendFiles(h *Handoff) (err error) {
 }
 
 // collect gathers what the parts have left, once all have ended.
-func (n *Node) collect(next *program) (h *Handoff, err error) {
+func (n *Node) collect(next *upgrade.Binary) (h *upgrade.Handoff, err error) {
 	h, n.handoff = n.handoff, nil
 	defer func() {
 		if err != nil {
 			h.Close()
 		}
 	}()
-	h.Version, h.Count, h.Node, h.program = n.deps.Version, n.count+1, n.cfg.Node, next
-	h.Texts, h.texts = next.texts, n.cfg.Texts
+	h.Version, h.Count, h.Node = n.deps.Version, n.count+1, n.cfg.Node
+	h.SetNext(next, n.cfg.Texts)
 	h.ID, h.Boot, h.Began, h.Stopped = n.id.ID, n.id.Boot(), n.began, n.stopped
 	h.Keys, h.Ending = n.keys.Roots(), n.lost.Load()
 	h.Draining, h.Control, h.Cache = n.draining.Load(), n.control.Sequence(), n.cache.Sequence()
@@ -227,7 +228,7 @@ func (n *Node) collect(next *program) (h *Handoff, err error) {
 	}
 	h.HTTP = map[string]int{}
 	for addr, f := range n.gateway.Sockets() {
-		fd, err := give(f)
+		fd, err := upgrade.TransferFile(f)
 		if err != nil {
 			return h, fmt.Errorf("keep %s: %w", addr, err)
 		}
@@ -243,7 +244,7 @@ func (n *Node) collect(next *program) (h *Handoff, err error) {
 }
 
 // collectGuardians leaves no guardian behind: each is handed on, or is gone.
-func (n *Node) collectGuardians(h *Handoff) error {
+func (n *Node) collectGuardians(h *upgrade.Handoff) error {
 	var all []*daemons.Handoff
 	if n.own != nil {
 		all = append(all, n.own.Handoffs()...)
@@ -273,8 +274,8 @@ func (n *Node) collectGuardians(h *Handoff) error {
 	}
 	var errs []error
 	for _, g := range all {
-		fd, err := give(g.Control)
-		h.Guardians = append(h.Guardians, guardianHandoff{State: g.State, Control: fd, Jobs: g.Jobs})
+		fd, err := upgrade.TransferFile(g.Control)
+		h.Guardians = append(h.Guardians, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.Jobs})
 		errs = append(errs, err)
 	}
 	return errors.Join(append(errs, n.collectJobs(h))...)
@@ -282,8 +283,8 @@ func (n *Node) collectGuardians(h *Handoff) error {
 
 // resume takes over what an earlier program of this boot has left, all of it or nothing: then this is a new boot, and what
 // hangs on the files that are closed now ends by itself.
-func (n *Node) resume(h *Handoff) error {
-	err := h.broken
+func (n *Node) resume(h *upgrade.Handoff) error {
+	err := h.Err()
 	if err == nil && n.relay == nil {
 		err = errors.New("this program knows nothing of guardians")
 	}
@@ -302,12 +303,12 @@ func (n *Node) resume(h *Handoff) error {
 	n.draining.Store(h.Draining)
 	n.dismissing.Store(int32(len(n.dismissed())))
 	n.upgrade.Store(&api.Upgrade{Count: h.Count, From: h.Version})
-	n.gateway.Adopt(h.sockets())
+	n.gateway.Adopt(h.TakeSockets())
 	return nil
 }
 
-func (n *Node) resumeIdentity(h *Handoff) error {
-	lock := take(&h.Lock, "lock")
+func (n *Node) resumeIdentity(h *upgrade.Handoff) error {
+	lock := upgrade.TakeFile(&h.Lock, "lock")
 	id, err := cluster.ResumeIdentity(n.cfg.Data, lock, h.ID, h.Boot)
 	if err != nil {
 		lock.Close() //nolint:errcheck // there may be none
@@ -346,7 +347,7 @@ type adoptedWard struct {
 }
 
 // adopt makes handles of all guardians, and looks that each has its epoch and each epoch one.
-func (n *Node) adopt(h *Handoff) error {
+func (n *Node) adopt(h *upgrade.Handoff) error {
 	want := map[string]uint64{}
 	for name, l := range h.Legions {
 		if l.Epoch != 0 {
@@ -354,7 +355,7 @@ func (n *Node) adopt(h *Handoff) error {
 		}
 	}
 	for i := range h.Guardians {
-		if w, name, epoch, err := n.relay.Adopt(h.Guardians[i].take()); err != nil {
+		if w, name, epoch, err := n.relay.Adopt(h.Guardians[i].Take()); err != nil {
 			return err
 		} else if name != "" {
 			n.adopted = append(n.adopted, adoptedWard{w, name, epoch})

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // Five programs one after the other: one epoch, one life of what it runs, nobody sees another lord, no operation is
@@ -149,14 +151,14 @@ func TestReloadBehindASlowDaemon(t *testing.T) {
 
 // What does not fit is not taken over: the node is a new boot, and what the old one ran is over before anything new is.
 func TestUpgradeThatDoesNotFit(t *testing.T) {
-	for name, spoil := range map[string]func(h *Handoff){
-		"another boot":          func(h *Handoff) { h.Boot += 1 << 32 },
-		"another node":          func(h *Handoff) { h.ID = "00000000-0000-4000-8000-000000000009" },
-		"no lock":               func(h *Handoff) { take(&h.Lock, "").Close() },
-		"guardian without":      func(h *Handoff) { h.Legions["blue"].Epoch = 0 },
-		"epoch without":         func(h *Handoff) { h.Guardians = nil },
-		"guardian of another":   func(h *Handoff) { h.Legions["blue"].Epoch++ },
-		"what cannot be parsed": func(h *Handoff) { h.Guardians[0].State = []byte("nonsense") },
+	for name, spoil := range map[string]func(h *upgrade.Handoff){
+		"another boot":          func(h *upgrade.Handoff) { h.Boot += 1 << 32 },
+		"another node":          func(h *upgrade.Handoff) { h.ID = "00000000-0000-4000-8000-000000000009" },
+		"no lock":               func(h *upgrade.Handoff) { upgrade.TakeFile(&h.Lock, "").Close() },
+		"guardian without":      func(h *upgrade.Handoff) { h.Legions["blue"].Epoch = 0 },
+		"epoch without":         func(h *upgrade.Handoff) { h.Guardians = nil },
+		"guardian of another":   func(h *upgrade.Handoff) { h.Legions["blue"].Epoch++ },
+		"what cannot be parsed": func(h *upgrade.Handoff) { h.Guardians[0].State = []byte("nonsense") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
@@ -166,10 +168,10 @@ func TestUpgradeThatDoesNotFit(t *testing.T) {
 				if err := n.keep(); err != nil {
 					t.Fatal(err)
 				}
-				n.next.Store(&program{file: -1})
+				n.next.Store(&upgrade.Binary{})
 				n.leave()
 				<-lord.done
-				h := lord.err.(*Handoff)
+				h := lord.err.(*upgrade.Handoff)
 				boot := h.Boot
 				spoil(h)
 				voters := n.voterAddresses()

@@ -21,7 +21,10 @@ import (
 	"github.com/cohortd/cohort/internal/auth/ldap"
 	"github.com/cohortd/cohort/internal/auth/radius"
 	"github.com/cohortd/cohort/internal/auth/spnego"
+	"github.com/cohortd/cohort/internal/bootstrap"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
@@ -48,7 +51,7 @@ func (n *Node) openCluster() error {
 	meta := cluster.Meta{Client: n.cfg.Cluster.Client, Draining: n.draining.Load(), Expect: n.cfg.Cluster.Expect, ClusterID: n.id.ClusterID, Protocol: protocol}
 	network := n.deps.Network
 	if h := n.resumed; h != nil && h.TCP != 0 {
-		network = cluster.Inherit(take(&h.TCP, "cluster"), take(&h.UDP, "cluster"))
+		network = cluster.Inherit(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
 	}
 	cfg := n.cfg.Cluster
 	if n.resumed != nil {
@@ -74,19 +77,23 @@ func (n *Node) openGroups() (err error) {
 	if err != nil {
 		return err
 	}
-	n.cache, err = n.openGroup("cache", n.cfg.Raft.CacheTimeout, cacheTable(n.items, n.held), cacheStream, cacheFrames)
+	n.cache, err = n.openGroup("cache", n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(n.items, n.held), cacheStream, cacheFrames)
 	if err != nil {
 		return err
 	}
-	n.caches.group = timed{n.cache, &n.agreed}
+	n.caches.SetGroup(timed{n.cache, &n.agreed})
 	if n.numbers != nil {
-		n.numbers.group = n.cache
+		n.numbers.SetGroup(n.cache)
 	}
 	if n.cluster != nil {
 		n.cluster.SetStands(func() bool {
 			voters, _ := n.control.Members()
 			return len(voters) == 1 && voters[0] == n.id.ID
 		})
+	}
+	n.bootstrap = &bootstrap.Bootstrapper{
+		Config: n.cfg.Cluster, Dir: n.cfg.Data, Memory: n.deps.Memory, Identity: n.id, Cluster: n.cluster,
+		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.alive, Names: n.names,
 	}
 	n.openTickets()
 	return nil
@@ -227,37 +234,19 @@ type control struct {
 	legion string
 }
 
-// Leading says whether this node should have grants agreed: it leads, or the leader is not in the legion
-// and cannot read its announcements, and this node is the first of those who can. Two who believe so at
-// once do no harm: each command is guarded, and nobody waits less than the whole lease.
-//
-// Who hears too few for a quorum must not judge a lord that others vote for: a node that comes back from a
-// cut, or that has another secret. Who lives and announces itself no more, has another one since a reload.
+// Leading reports whether this node should propose lease commands for the legion; see legion.View.ShouldPropose.
 func (c control) Leading() bool {
 	_, leads := c.Group.Leading()
 	l := c.node.legion(c.legion)
 	if l == nil {
 		return leads
 	}
-	self, v := c.node.id.ID, l.View()
-	if leads {
-		m, known := v.Member(v.Lord)
-		return known && (m.Fresh || !m.Alive) || v.Lord == "" || v.Quorate()
+	v, leader := l.View(), legion.Peer{ID: c.Leader()}
+	if !leads {
+		m, alive := c.node.alive()[leader.ID]
+		leader.Boot, leader.Alive = m.Boot, alive
 	}
-	leader := c.Leader()
-	at, alive := c.node.alive()[leader]
-	if m, ok := v.Member(leader); !alive || ok && m.Boot == at.Boot && m.Fresh {
-		return false
-	}
-	if !v.Quorate() {
-		return v.Lord == self
-	}
-	for _, m := range v.Members { // sorted by id
-		if m.Alive && m.Fresh {
-			return m.ID == self
-		}
-	}
-	return false
+	return v.ShouldPropose(c.node.id.ID, leads, leader)
 }
 
 func (c control) Do(ctx context.Context, cmd []byte, via string) (op.Result, error) {
@@ -341,7 +330,7 @@ func (n *Node) voterAddresses() []string {
 // menu is everything a rule can name.
 func (n *Node) menu() router.Menu {
 	return router.Core().
-		With(routercache.Menu(n.caches, n.cacheSpecs())).
+		With(routercache.Menu(n.caches, n.caches.RuleSpecs())).
 		With(auth.Basic(n.auth)).
 		With(radius.Menu(n.auth)).
 		With(ldap.Menu(n.auth)).

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"path/filepath"
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // wish is what a touched file asks of the node itself, in the place of a command. env is what a command would find.
@@ -107,11 +110,41 @@ func (n *Node) wishHook(s hooks.Step) wish {
 }
 
 // collectTouched hands on what is known of the files that something waits for.
-func (n *Node) collectTouched(h *Handoff) {
+func (n *Node) collectTouched(h *upgrade.Handoff) {
 	h.Touched = map[string]touch.Stamp{}
 	for _, w := range []*touch.Watcher{n.touch, n.wishes} {
 		if w != nil {
 			maps.Copy(h.Touched, w.Known())
 		}
 	}
+}
+
+// sharedFiles are those of cluster-touch.
+func (n *Node) sharedFiles() map[string]bool {
+	all := map[string]bool{}
+	for _, f := range n.cfg.Touch.Shared {
+		all[f.Path] = true
+	}
+	return all
+}
+
+// wishTold tells all nodes that a file was touched here. If the node ends before it knows whether they heard, its next program
+// tells them again.
+func (n *Node) wishTold(path string) wish {
+	return func(ctx context.Context, _ []string) error {
+		err := cachesvc.NewTouchCounts(n.cache).Add(ctx, path)
+		if err != nil && ctx.Err() != nil {
+			return errors.Join(daemons.ErrNotBegun, err)
+		}
+		return err
+	}
+}
+
+// answerTouches runs the commands of cluster-touch.
+func (n *Node) answerTouches(ctx context.Context, ready func()) error {
+	notes := ""
+	if !n.deps.Memory {
+		notes = filepath.Join(n.cfg.Data, "touched.json")
+	}
+	return touch.NewShared(n.cfg.Touch, n.jobs.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("part", "touch")).Run(ctx, ready)
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/procsetup"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/node"
 )
 
@@ -54,7 +56,7 @@ type report struct {
 	Notices  []string `json:"notices"`  // the same form: accepted, and has no effect or is risky
 	Summary  []string `json:"summary"`  // what a node would do; empty when it would not start
 
-	node.NextPlace // an upgrade must leave the node where it is
+	upgrade.ConfigProbe // an upgrade must leave the node where it is
 }
 
 func checkCommand(c *client) *cobra.Command {
@@ -83,18 +85,18 @@ or behind the file it prints the same for programs.`,
 func examine(file string, cfg *config.Config, wrong error) (report, error) {
 	r := report{
 		Mistakes: []string{}, Notices: append([]string{}, cfg.Notices...), Summary: []string{},
-		NextPlace: node.PlaceOf(cfg),
+		ConfigProbe: upgrade.NewConfigProbe(cfg),
 	}
-	asNext := os.Getenv(node.AsNext) != ""
-	if err := node.Enter(cfg); asNext && err != nil { // else it is told already that it is not there
+	asNext := os.Getenv(upgrade.ProbeEnv) != ""
+	if err := procsetup.Chdir(cfg); asNext && err != nil { // else it is told already that it is not there
 		wrong = errors.Join(wrong, err)
 	}
 	if !asNext && wrong == nil {
-		wrong = node.CheckAsOwner(cfg)
+		wrong = procsetup.CheckAsOwner(cfg)
 	}
 	notices, err := node.Check(cfg)
 	if asNext {
-		r.Texts, err = cfg.Texts, errors.Join(err, node.CheckNext(cfg))
+		r.Texts, err = cfg.Texts, errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(r.Notices, notices...)
 	if wrong == nil && err == nil {

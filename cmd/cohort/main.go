@@ -17,6 +17,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/logger"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/node"
 )
 
@@ -142,7 +143,7 @@ func versionCommand(c *client) *cobra.Command {
 				Go       string `json:"go"`
 				Platform string `json:"platform"`
 				Handoff  int    `json:"handoff"` // what an upgrade looks at: the format that this program reads
-			}{versionText(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH, node.HandoffFormat}
+			}{versionText(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH, upgrade.Format}
 			return c.show(cmd, v, func(w io.Writer) { fmt.Fprintf(w, "cohort %s (%s, %s)\n", v.Version, v.Go, v.Platform) })
 		},
 	}

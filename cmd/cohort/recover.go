@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/internal/backup"
 )
 
 func (c *client) backupCommand() *cobra.Command {
@@ -43,7 +43,7 @@ it is what this node knows. "cohort restore" makes a new cluster out of it.`,
 }
 
 // backup writes a file that is whole and checked, or not there.
-func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about node.About, size int64, err error) {
+func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about backup.Manifest, size int64, err error) {
 	asked, err := c.dial()
 	if err != nil {
 		return about, 0, err
@@ -66,7 +66,7 @@ func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about node
 	if _, err = f.Seek(0, io.SeekStart); err != nil {
 		return about, 0, err
 	}
-	if about, err = node.ReadBackup(bufio.NewReader(f), nil); err != nil {
+	if about, err = backup.Read(bufio.NewReader(f), nil); err != nil {
 		return about, 0, err
 	}
 	if err = f.Sync(); err == nil {
@@ -109,7 +109,7 @@ until every lease of before must have run out.`,
 			if err != nil {
 				return err
 			}
-			r, err := node.Restore(bufio.NewReader(f), dir, time.Now())
+			r, err := backup.Restore(bufio.NewReader(f), dir, time.Now())
 			if err != nil {
 				return fmt.Errorf("restore %s: %w", args[0], in(c.data, dir, err))
 			}
@@ -124,7 +124,7 @@ until every lease of before must have run out.`,
 
 // recovered is what `cohort recover` found, and made of it.
 type recovered struct {
-	node.Survivor
+	backup.DataDirInfo
 	Recovered bool `json:"recovered"`
 }
 
@@ -152,9 +152,9 @@ have run out, and epochs go on above all of before.`,
 				return err
 			}
 			if yes {
-				r.Survivor, err = node.Recover(data, time.Now())
+				r.DataDirInfo, err = backup.Recover(data, time.Now())
 			} else {
-				r.Survivor, err = node.Examine(data)
+				r.DataDirInfo, err = backup.Inspect(data)
 			}
 			if err != nil {
 				return in(dir, data, err)

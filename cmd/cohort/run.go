@@ -17,6 +17,8 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/procsetup"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/node"
 )
 
@@ -56,7 +58,7 @@ What it comes to:                  cohort show-config FILE.ini`,
 
 // runNode is the whole life of a node, or of one program of it.
 func runNode(cmd *cobra.Command, args []string) error {
-	left := node.Inherit() // first of all: it may be about files that nobody else must get
+	left := upgrade.Inherit() // first of all: it may be about files that nobody else must get
 	manager, asked := findService(), cmd.Context().Value(wishesKey{}).(wishes)
 	var checked map[string][]byte      // the files of the ini, which somebody may have changed since
 	if left != nil && left.Boot != 0 { // else nothing could be read, and this is a new start
@@ -95,21 +97,21 @@ func runNode(cmd *cobra.Command, args []string) error {
 	}
 	n, err := node.New(cfg, node.Deps{
 		Log: log.Logger, Requests: log.requests, Reopen: log.reopen, Rotate: log.rotate,
-		Version: versionText(), Args: args, Handoff: left, Settled: settled,
+		Version: versionText(), Args: args, Handoff: left, Process: settled,
 	})
 	if err != nil {
 		return newMistakes(fileOf(args), err)
 	}
 	defer runtime.KeepAlive(ballast())
 	err = serve(cmd.Context(), n, manager, asked, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.HTTP()) })
-	var next *node.Handoff
+	var next *upgrade.Handoff
 	if !errors.As(err, &next) {
 		return err
 	}
 	// What asks this process to end must not be lost while it becomes another program.
 	next.Ending = cmd.Context().Value(endingsKey{}).(*endings).leave() || next.Ending
 	manager.reloading()
-	settled.Back()
+	settled.Restore()
 	manager.back()
 	log.flush()
 	next.Wishes = asked.hearNoMore()
@@ -117,11 +119,11 @@ func runNode(cmd *cobra.Command, args []string) error {
 }
 
 // settle makes this process who and where it is to be, with the files that belong to either.
-func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s node.Settled, pids pidFiles, err error) {
+func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s procsetup.State, pids pidFiles, err error) {
 	if err = pids.write(cfg.Process.PIDFile, resumed, log); err != nil {
 		return s, pids, err
 	}
-	if s, err = node.Settle(ctx, cfg, resumed, log.Logger); err != nil {
+	if s, err = procsetup.Apply(ctx, cfg, resumed, log.Logger); err != nil {
 		return s, pids, err
 	}
 	if err = log.settle(); err == nil {

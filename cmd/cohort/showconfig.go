@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 func showConfigCommand(c *client) *cobra.Command {
@@ -41,7 +41,7 @@ func (c *client) read(cmd *cobra.Command, args []string, do func(args []string, 
 	}
 	args = c.takeJSON(args)
 	var again map[string][]byte
-	if os.Getenv(node.AsNext) != "" {
+	if os.Getenv(upgrade.ProbeEnv) != "" {
 		again = map[string][]byte{}
 	}
 	cfg, err := load(cmd, args, again)

@@ -314,17 +314,17 @@ func ofTheGranter() []mutant {
 		},
 		{
 			"R28: a recovery begins no era",
-			one("node/recovery.go", "r.control.Recover(id, era(at))", "r.control.Recover(id, nil)"),
+			one("internal/backup/recovery.go", "r.control.Recover(id, era(at))", "r.control.Recover(id, nil)"),
 			nodeTest("TestRecoveredWhileTheOldLordStillRules"),
 		},
 		{
 			"R28: a restore begins no era",
-			one("node/recovery.go", "now.Cluster, era(at))", "now.Cluster, nil)"),
+			one("internal/backup/recovery.go", "now.Cluster, era(at))", "now.Cluster, nil)"),
 			nodeTest("TestRestoredTwice"),
 		},
 		{
 			"a recovered cluster is the same one",
-			one("node/recovery.go", "	id := newUUID()\n", "	id := r.id.ClusterID\n"),
+			one("internal/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
 			nodeTest("TestRecoveredWhileTheOldLordStillRules"),
 		},
 		{

@@ -308,7 +308,7 @@ func ofTheDoors() []mutant {
 	return []mutant{
 		{
 			"each node counts by itself",
-			one("node/caches.go", "			if s.Node {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
+			one("internal/cachesvc/service.go", "			if s.Node {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
 			nodeTest("TestExactlyTheLimitPassesOverThreeNodes"),
 		},
 		{

@@ -30,7 +30,7 @@ func (r *processParser) options() []option {
 	}, r.processOptions()...)
 }
 
-// Process is what a node makes of its process before anything else; see node.Settle.
+// Process is what a node makes of its process before anything else; see procsetup.Apply.
 type Process struct {
 	Dir    string         // where relative names of files begin; empty: where it was started
 	Env    []string       // NAME=VALUE; NAME alone takes it away

@@ -1,4 +1,4 @@
-package node
+package cachesvc
 
 import (
 	"context"
@@ -21,32 +21,26 @@ const (
 )
 
 // syncCaches takes over the caches of uWSGI servers that are still there. A node starts without what cannot be had.
-func (n *Node) syncCaches(ctx context.Context, ready func()) error {
-	if n.resumed != nil { // who is served already does not wait again
-		ready()
-	}
-	for _, s := range n.cfg.CacheSync {
+func (c *Service) Import(ctx context.Context, sources []config.CacheSync, node string) {
+	for _, s := range sources {
 		within, cancel := context.WithTimeout(ctx, syncPatience)
-		count, err := n.syncCache(within, s)
+		count, err := c.syncCache(within, s, node)
 		cancel()
 		switch {
 		case err != nil:
-			n.log.Error("cache not taken over; the next start tries again", "cache", s.Cache, "from", s.Addr, "err", err)
+			c.log.Error("cache not taken over; the next start tries again", "cache", s.Cache, "from", s.Addr, "err", err)
 		case count >= 0:
-			n.log.Info("cache taken over", "cache", s.Cache, "from", s.Addr, "items", count)
+			c.log.Info("cache taken over", "cache", s.Cache, "from", s.Addr, "items", count)
 		}
 	}
-	ready()
-	<-ctx.Done()
-	return nil
 }
 
 // syncCache takes a cache over once: the first node to leave a mark in it does so, whenever that is. count is -1 for all
 // others.
-func (n *Node) syncCache(ctx context.Context, s config.CacheSync) (count int, err error) {
-	store, name, _ := n.caches.find(s.Cache)
+func (c *Service) syncCache(ctx context.Context, s config.CacheSync, node string) (count int, err error) {
+	store, name, _ := c.find(s.Cache)
 	mark := "cache-sync " + s.Addr
-	r, err := store.Do(ctx, cache.Set(name, mark, []byte(n.cfg.Node), 2*syncPatience)) // it ends if this node dies over it
+	r, err := store.Do(ctx, cache.Set(name, mark, []byte(node), 2*syncPatience)) // it ends if this node dies over it
 	if r.Code == op.Exists && err == nil {
 		return -1, nil
 	}
@@ -61,7 +55,7 @@ func (n *Node) syncCache(ctx context.Context, s config.CacheSync) (count int, er
 		err = fillWith(ctx, store, name, items)
 	}
 	if err == nil {
-		r, err = store.Do(ctx, cache.Update(name, mark, []byte(n.cfg.Node), 0))
+		r, err = store.Do(ctx, cache.Update(name, mark, []byte(node), 0))
 		err = ruleError(r, err)
 	}
 	if err != nil {
@@ -87,7 +81,7 @@ func fits(items []uwsgi.Item, s cache.Spec) error {
 }
 
 // fillWith writes the items. What is there already is newer, and stays.
-func fillWith(ctx context.Context, to store, name string, items []uwsgi.Item) error {
+func fillWith(ctx context.Context, to Store, name string, items []uwsgi.Item) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var failed error
@@ -108,7 +102,7 @@ func fillWith(ctx context.Context, to store, name string, items []uwsgi.Item) er
 	return failed
 }
 
-func fillItem(ctx context.Context, to store, name string, i uwsgi.Item, now time.Time) error {
+func fillItem(ctx context.Context, to Store, name string, i uwsgi.Item, now time.Time) error {
 	var left time.Duration
 	if i.Expires > 0 {
 		if left = time.Unix(i.Expires, 0).Sub(now); left <= 0 {

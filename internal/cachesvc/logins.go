@@ -1,4 +1,4 @@
-package node
+package cachesvc
 
 import (
 	"context"
@@ -29,8 +29,8 @@ const (
 // failures is an auth.Shared. Requests leave numbers here and read this node's table, and wait for nobody; the
 // goroutine of run tells the other nodes what has gathered. Each number is agreed on once, however long that
 // takes: while it does, the next ones gather.
-type failures struct {
-	group group
+type LoginFailures struct {
+	group Group
 	nodes func() int // that are known of
 	log   *slog.Logger
 
@@ -49,8 +49,8 @@ type failures struct {
 }
 
 // group is where they are counted.
-type group interface {
-	store
+type Group interface {
+	Store
 	Leader() string      // "" when there is none
 	Time() time.Duration // of the table
 }
@@ -61,8 +61,8 @@ type number struct {
 	end time.Time
 }
 
-func newFailures(g group, nodes func() int, log *slog.Logger) *failures {
-	f := &failures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), untold: map[auth.Key]number{}}
+func NewLoginFailures(g Group, nodes func() int, log *slog.Logger) *LoginFailures {
+	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), untold: map[auth.Key]number{}}
 	f.reads.New = func() any {
 		var zeros auth.Key
 		o := cache.Get(failuresCache.Name, string(zeros[:])) // the key stands at its end
@@ -71,21 +71,8 @@ func newFailures(g group, nodes func() int, log *slog.Logger) *failures {
 	return f
 }
 
-// shareFailures has failed logins counted with the other nodes, where there are any.
-func (n *Node) shareFailures() {
-	if n.cluster == nil || !n.cfg.Throttle.Cluster {
-		return
-	}
-	nodes := func() int {
-		voters, others := n.cache.Members()
-		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.alive())) // which has at least this one
-	}
-	n.failures = newFailures(n.cache, nodes, n.log.With("part", "failed logins"))
-	n.auth.Share(n.keys.Derive("failed logins"), n.failures)
-}
-
 // Add implements auth.Shared.
-func (f *failures) Add(key auth.Key, ttl time.Duration) {
+func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
 	if !f.put(key, ttl) {
 		f.dropped.Add(1)
 		return
@@ -97,7 +84,7 @@ func (f *failures) Add(key auth.Key, ttl time.Duration) {
 }
 
 // put says whether there was room.
-func (f *failures) put(key auth.Key, ttl time.Duration) bool {
+func (f *LoginFailures) put(key auth.Key, ttl time.Duration) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	known, ok := f.untold[key]
@@ -114,7 +101,7 @@ func (f *failures) put(key auth.Key, ttl time.Duration) bool {
 }
 
 // Sum implements auth.Shared.
-func (f *failures) Sum(key auth.Key) (int64, time.Duration) {
+func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
 	o := f.reads.Get().(*[]byte)
 	defer f.reads.Put(o)
 	copy((*o)[len(*o)-len(key):], key[:])
@@ -131,7 +118,7 @@ func (f *failures) Sum(key auth.Key) (int64, time.Duration) {
 
 // behind is how long the table's time has stood still, as far as anybody has looked: without a quorum nothing in it
 // would ever end.
-func (f *failures) behind() time.Duration {
+func (f *LoginFailures) behind() time.Duration {
 	at, now := f.group.Time(), time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -142,7 +129,7 @@ func (f *failures) behind() time.Duration {
 }
 
 // Split implements auth.Shared. It comes with each login.
-func (f *failures) Split() int64 {
+func (f *LoginFailures) Split() int64 {
 	f.behind()
 	since := f.since.Load()
 	if f.group.Leader() != "" && (since == 0 || time.Since(time.Unix(0, since)) < stuckAfter) {
@@ -152,7 +139,7 @@ func (f *failures) Split() int64 {
 }
 
 // run tells the other nodes until ctx ends, and then what is left.
-func (f *failures) run(ctx context.Context, ready func()) error {
+func (f *LoginFailures) Run(ctx context.Context, ready func()) error {
 	ready()
 	longer, giveUp := outlast(ctx, lastWords)
 	defer giveUp()
@@ -186,7 +173,7 @@ func outlast(ctx context.Context, by time.Duration) (longer context.Context, can
 
 // tell has everything that has gathered agreed on. Without a quorum it waits for one: the group sends an op again
 // until it is applied, and applies it once.
-func (f *failures) tell(ctx context.Context) {
+func (f *LoginFailures) tell(ctx context.Context) {
 	f.mu.Lock()
 	numbers := f.untold
 	f.untold = map[auth.Key]number{}
@@ -206,7 +193,7 @@ func (f *failures) tell(ctx context.Context) {
 	wg.Wait()
 }
 
-func (f *failures) define(ctx context.Context) {
+func (f *LoginFailures) define(ctx context.Context) {
 	r, err := f.group.Do(ctx, cache.Define(failuresCache))
 	switch {
 	case err != nil: // then what follows is lost, too, and counted
@@ -217,7 +204,7 @@ func (f *failures) define(ctx context.Context) {
 	}
 }
 
-func (f *failures) add(ctx context.Context, key auth.Key, what number) {
+func (f *LoginFailures) add(ctx context.Context, key auth.Key, what number) {
 	ttl := time.Until(what.end)
 	if ttl <= 0 { // its time has passed while there was no quorum
 		f.lost.Add(uint64(what.n))
@@ -234,16 +221,16 @@ func (f *failures) add(ctx context.Context, key auth.Key, what number) {
 	}
 }
 
-// FailuresStats counts since the start, in failed logins and bans, each by each rule that counts it.
-type FailuresStats struct {
+// LoginFailureStats counts since the start, in failed logins and bans, each by each rule that counts it.
+type LoginFailureStats struct {
 	Told    uint64 // to all nodes
 	Dropped uint64 // since too many others waited
 	Lost    uint64 // since they could not be told in time, or the cache is full
 }
 
 // Stats are the counters now.
-func (f *failures) Stats() FailuresStats {
-	return FailuresStats{f.told.Load(), f.dropped.Load(), f.lost.Load()}
+func (f *LoginFailures) Stats() LoginFailureStats {
+	return LoginFailureStats{f.told.Load(), f.dropped.Load(), f.lost.Load()}
 }
 
-var _ auth.Shared = (*failures)(nil)
+var _ auth.Shared = (*LoginFailures)(nil)

@@ -1,4 +1,4 @@
-package node
+package backup
 
 import (
 	"errors"
@@ -13,11 +13,13 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/bootstrap"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// Survivor is what the data directory of a node holds that does not run.
-type Survivor struct {
+// DataDirInfo is what the data directory of a node holds that does not run.
+type DataDirInfo struct {
 	ID      string            `json:"id"`
 	Cluster string            `json:"cluster"` // its id
 	Control cachefsm.Standing `json:"control"`
@@ -52,7 +54,7 @@ func openRemains(data string) (*remains, error) {
 }
 
 func filesOf(data, group, id string) cachefsm.Options {
-	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(data, group), Table: cacheTable(cache.New(), davlock.New())}
+	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(data, group), Table: cachesvc.StateMachine(cache.New(), davlock.New())}
 	if group == "control" {
 		o.Table = lord.New()
 	}
@@ -69,7 +71,7 @@ func (r *remains) close() error {
 	return errors.Join(append(errs, r.id.Close())...)
 }
 
-func (r *remains) survivor() (s Survivor, err error) {
+func (r *remains) survivor() (s DataDirInfo, err error) {
 	s.ID, s.Cluster = r.id.ID, r.id.ClusterID
 	if s.Control, err = r.control.Standing(); err != nil {
 		return s, err
@@ -78,8 +80,8 @@ func (r *remains) survivor() (s Survivor, err error) {
 	return s, err
 }
 
-// Examine tells what a data directory holds. Nothing is changed.
-func Examine(data string) (s Survivor, err error) {
+// Inspect tells what a data directory holds. Nothing is changed.
+func Inspect(data string) (s DataDirInfo, err error) {
 	r, err := openRemains(data)
 	if err != nil {
 		return s, err
@@ -92,7 +94,7 @@ func Examine(data string) (s Survivor, err error) {
 // cluster than before: nodes of the old one and this one refuse each other, so none can bring old entries back.
 // Legions get no lord until every lease of before has run out. at is the wall clock's time. Interrupted, it must be done
 // again.
-func Recover(data string, at time.Time) (now Survivor, err error) {
+func Recover(data string, at time.Time) (now DataDirInfo, err error) {
 	r, err := openRemains(data)
 	if err != nil {
 		return now, err
@@ -105,7 +107,7 @@ func Recover(data string, at time.Time) (now Survivor, err error) {
 	if err != nil {
 		return now, err
 	}
-	id := newUUID()
+	id := bootstrap.NewClusterID()
 	if err := r.control.Recover(id, era(at)); err != nil {
 		return now, err
 	}
@@ -135,7 +137,7 @@ func halfway(data, command string) (done func() error, err error) {
 }
 
 // whole fails for a data directory that a command has left halfway.
-func whole(data string) error {
+func CheckComplete(data string) error {
 	command, err := os.ReadFile(filepath.Join(data, halfwayFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -148,9 +150,9 @@ func whole(data string) error {
 
 // Restored is what came of a restore.
 type Restored struct {
-	ID      string `json:"id"`      // of the new node
-	Cluster string `json:"cluster"` // id of the new cluster
-	Backup  About  `json:"backup"`
+	ID      string   `json:"id"`      // of the new node
+	Cluster string   `json:"cluster"` // id of the new cluster
+	Backup  Manifest `json:"backup"`
 }
 
 // Restore makes a data directory for a new cluster out of a backup: that of its first node. The directory must not be
@@ -172,8 +174,8 @@ func Restore(backup io.Reader, data string, at time.Time) (now Restored, err err
 	if err != nil {
 		return now, errors.Join(err, id.Close(), empty(data))
 	}
-	now.ID, now.Cluster = id.ID, newUUID()
-	now.Backup, err = ReadBackup(backup, func(group string, p Part, body io.Reader) error {
+	now.ID, now.Cluster = id.ID, bootstrap.NewClusterID()
+	now.Backup, err = Read(backup, func(group string, p Part, body io.Reader) error {
 		o := filesOf(data, group, id.ID)
 		if group == "control" {
 			return cachefsm.Restore(o, body, p.Index, now.Cluster, era(at))

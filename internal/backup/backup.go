@@ -1,4 +1,6 @@
-package node
+// Package backup implements disaster recovery: it creates and verifies backups of the replicated state, restores a backup
+// into a new data directory, and turns the data directory of a surviving node into a new single-node cluster.
+package backup
 
 import (
 	"archive/tar"
@@ -19,12 +21,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 )
 
-// BackupFormat numbers the form of backups; a program reads its own and older ones.
-const BackupFormat = 1
+// Format numbers the form of backups; a program reads its own and older ones.
+const Format = 1
 
-// About is the first file of a backup, about.json. A backup is a tar file; control and cache, the state of each group as
+// Manifest is the first file of a backup, about.json. A backup is a tar file; control and cache, the state of each group as
 // cachefsm.Backup writes it, come behind it in this order.
-type About struct {
+type Manifest struct {
 	Format  int       `json:"format"`
 	Node    string    `json:"node"`    // that was asked
 	Cluster string    `json:"cluster"` // its cluster's id
@@ -44,14 +46,18 @@ type Part struct {
 // aboutMost bounds what is read as about.json.
 const aboutMost = 64 << 10
 
+// Source is the running node that a backup is taken from.
+type Source struct {
+	Node    string // node name
+	Version string // version of the node's binary
+	Control *cachefsm.Group
+	Cache   *cachefsm.Group
+	TempDir string // directory for temporary files; empty for os.TempDir
+}
+
 // Backup gives all that the cluster has agreed on as a tar file. With stale it is what this node knows, without a quorum.
-func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
-	n := a.n
-	dir := ""
-	if !n.deps.Memory {
-		dir = n.cfg.Data // it has room for as much already, and is private
-	}
-	about := About{Format: BackupFormat, Node: n.cfg.Node, Version: n.deps.Version, At: time.Now().UTC().Truncate(time.Second)}
+func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadCloser, err error) {
+	about := Manifest{Format: Format, Node: src.Node, Version: src.Version, At: time.Now().UTC().Truncate(time.Second)}
 	var files []*os.File
 	defer func() {
 		for _, f := range files {
@@ -61,8 +67,8 @@ func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadClo
 	for _, g := range []struct {
 		group *cachefsm.Group
 		part  *Part
-	}{{n.control, &about.Control}, {n.cache, &about.Cache}} {
-		f, err := unnamed(dir)
+	}{{src.Control, &about.Control}, {src.Cache, &about.Cache}} {
+		f, err := unnamed(src.TempDir)
 		if err != nil {
 			return 0, nil, err
 		}
@@ -74,8 +80,8 @@ func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadClo
 			return 0, nil, err
 		}
 	}
-	about.Cluster = n.control.ClusterID()
-	return archive(ctx, dir, about, files[0], files[1])
+	about.Cluster = src.Control.ClusterID()
+	return archive(ctx, src.TempDir, about, files[0], files[1])
 }
 
 // heeding is a writer that fails once nobody wants what is written any more.
@@ -116,7 +122,7 @@ func backUp(ctx context.Context, g *cachefsm.Group, f *os.File, fresh bool) (p P
 }
 
 // archive makes the tar file of the two.
-func archive(ctx context.Context, dir string, about About, control, cache io.Reader) (size int64, r io.ReadCloser, err error) {
+func archive(ctx context.Context, dir string, about Manifest, control, cache io.Reader) (size int64, r io.ReadCloser, err error) {
 	out, err := unnamed(dir)
 	if err != nil {
 		return 0, nil, err
@@ -148,9 +154,9 @@ func archive(ctx context.Context, dir string, about About, control, cache io.Rea
 	return size, out, nil
 }
 
-// ReadBackup reads a whole backup, and fails if anything of it is missing or changed. use is called with each part,
+// Read reads a whole backup, and fails if anything of it is missing or changed. use is called with each part,
 // before it is known whether all of it is right; it may be nil.
-func ReadBackup(r io.Reader, use func(group string, p Part, body io.Reader) error) (about About, err error) {
+func Read(r io.Reader, use func(group string, p Part, body io.Reader) error) (about Manifest, err error) {
 	t := tar.NewReader(r)
 	h, err := t.Next()
 	if err != nil {
@@ -162,8 +168,8 @@ func ReadBackup(r io.Reader, use func(group string, p Part, body io.Reader) erro
 	if err := json.NewDecoder(t).Decode(&about); err != nil {
 		return about, fmt.Errorf("about.json of the backup: %w", err)
 	}
-	if about.Format < 1 || about.Format > BackupFormat {
-		return about, fmt.Errorf("the backup has format %d, and this program reads up to %d: use cohort %s", about.Format, BackupFormat, about.Version)
+	if about.Format < 1 || about.Format > Format {
+		return about, fmt.Errorf("the backup has format %d, and this program reads up to %d: use cohort %s", about.Format, Format, about.Version)
 	}
 	for name, p := range map[string]Part{"control": about.Control, "cache": about.Cache} {
 		if p.Bytes < 0 {

@@ -1,4 +1,4 @@
-package node
+package cachesvc
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/auth/spnego"
 )
 
 // replaysCache is where the nodes remember together which tokens of Kerberos were shown to one of them: a cache of its own in
@@ -21,21 +20,16 @@ const (
 )
 
 // replays is a spnego.Replays of the whole cluster.
-type replays struct {
-	group   store
+type ReplayCache struct {
+	group   Store
 	defined atomic.Bool // the cluster has agreed on the cache
 }
 
-// sharedReplays is nil in a cluster of one.
-func (n *Node) sharedReplays() spnego.Replays {
-	if n.cluster == nil {
-		return nil
-	}
-	return &replays{group: n.cache}
-}
+// NewReplayCache returns a ReplayCache that is stored in group.
+func NewReplayCache(group Store) *ReplayCache { return &ReplayCache{group: group} }
 
 // First implements spnego.Replays: of all nodes that ask at once one is the first.
-func (r *replays) First(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
+func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, replayWithin)
 	defer cancel()
 	if !r.defined.Load() {

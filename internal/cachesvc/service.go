@@ -1,4 +1,7 @@
-package node
+// Package cachesvc is a node's client of the cache state machine. [Service] serves the configured caches to routing rules
+// and to the admin API. The other types keep cluster-wide state in internal caches: failed logins, Kerberos replay
+// detection, shared metrics and touch counts. The names of internal caches contain a slash, which configured names cannot.
+package cachesvc
 
 import (
 	"context"
@@ -7,30 +10,32 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
 // store is one place caches live in: the cache group, or this node's own memory.
-type store interface {
+type Store interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
 	Read(ctx context.Context, op []byte, fresh bool) (op.Result, error)
 }
 
 // caches sends each operation to where its cache lives, and turns codes into the errors of those who ask.
-type caches struct {
+type Service struct {
 	specs []cache.Spec           // the first is the default
 	asked map[string]*cacheTally // by name
 	told  map[cache.Spec]bool    // of which compare has warned
 	local *cachefsm.Local
-	group store // set before anything is served
+	group Store // set before anything is served
 	log   *slog.Logger
 }
 
@@ -40,8 +45,8 @@ type cacheTally struct {
 	changed                     atomic.Int64 // Unix nanoseconds; 0: never
 }
 
-func newCaches(specs []cache.Spec, c clock.Clock, log *slog.Logger) *caches {
-	k := &caches{specs: specs, asked: map[string]*cacheTally{}, told: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
+func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
+	k := &Service{specs: specs, asked: map[string]*cacheTally{}, told: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
 	for _, s := range specs {
 		k.asked[s.Name] = new(cacheTally)
 	}
@@ -49,7 +54,7 @@ func newCaches(specs []cache.Spec, c clock.Clock, log *slog.Logger) *caches {
 }
 
 // read is a read that is counted.
-func (c *caches) read(ctx context.Context, s store, name, key string, fresh bool) (op.Result, error) {
+func (c *Service) read(ctx context.Context, s Store, name, key string, fresh bool) (op.Result, error) {
 	r, err := s.Read(ctx, cache.Get(name, key), fresh)
 	switch {
 	case err != nil:
@@ -62,7 +67,7 @@ func (c *caches) read(ctx context.Context, s store, name, key string, fresh bool
 }
 
 // change is a change that is counted.
-func (c *caches) change(ctx context.Context, s store, name string, o []byte) (op.Result, error) {
+func (c *Service) change(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
 	r, err := s.Do(ctx, o)
 	switch t := c.asked[name]; {
 	case err != nil:
@@ -77,7 +82,7 @@ func (c *caches) change(ctx context.Context, s store, name string, o []byte) (op
 
 // run defines the replicated caches, again and again until the cluster has agreed. After that it only looks: who starts last has
 // the last word, and all others should know.
-func (c *caches) run(ctx context.Context, ready func()) error {
+func (c *Service) Run(ctx context.Context, ready func()) error {
 	for _, s := range c.specs {
 		if s.Node {
 			if _, err := c.local.Do(ctx, cache.Define(s)); err != nil {
@@ -114,7 +119,7 @@ func (c *caches) run(ctx context.Context, ready func()) error {
 }
 
 // compare warns of caches that another node's ini has made anew with other sizes.
-func (c *caches) compare(ctx context.Context) {
+func (c *Service) compare(ctx context.Context) {
 	r, err := c.group.Read(ctx, cache.List(), false)
 	all, ok := cache.ParseList(r.Bytes)
 	if err != nil || !ok {
@@ -136,15 +141,7 @@ func (c *caches) compare(ctx context.Context) {
 	}
 }
 
-// pause keeps what is tried again from being tried all the time.
-func pause(ctx context.Context) {
-	select {
-	case <-time.After(50 * time.Millisecond):
-	case <-ctx.Done():
-	}
-}
-
-func (c *caches) define(ctx context.Context) {
+func (c *Service) define(ctx context.Context) {
 	for _, s := range c.specs {
 		for !s.Node && ctx.Err() == nil {
 			attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -163,7 +160,7 @@ func (c *caches) define(ctx context.Context) {
 }
 
 // find gives the store and the name of a cache; "" names the first one.
-func (c *caches) find(name string) (store, string, bool) {
+func (c *Service) find(name string) (Store, string, bool) {
 	for _, s := range c.specs {
 		if s.Name == name || name == "" {
 			if s.Node {
@@ -176,7 +173,7 @@ func (c *caches) find(name string) (store, string, bool) {
 }
 
 // Get reads an item for a rule.
-func (c *caches) Get(ctx context.Context, name, key string, fresh bool) (routercache.Item, error) {
+func (c *Service) Get(ctx context.Context, name, key string, fresh bool) (routercache.Item, error) {
 	s, name, ok := c.find(name)
 	if !ok {
 		return routercache.Item{}, nil
@@ -192,7 +189,7 @@ func (c *caches) Get(ctx context.Context, name, key string, fresh bool) (routerc
 }
 
 // Set adds an item for a rule.
-func (c *caches) Set(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
+func (c *Service) Set(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
 	s, name, ok := c.find(name)
 	if !ok {
 		return fmt.Errorf("no cache %q", name)
@@ -201,7 +198,7 @@ func (c *caches) Set(ctx context.Context, name, key string, value []byte, expire
 }
 
 // Update stores an item for a rule, whatever is there.
-func (c *caches) Update(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
+func (c *Service) Update(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
 	s, name, ok := c.find(name)
 	if !ok {
 		return fmt.Errorf("no cache %q", name)
@@ -210,7 +207,7 @@ func (c *caches) Update(ctx context.Context, name, key string, value []byte, exp
 }
 
 // Math changes a number for a rule.
-func (c *caches) Math(ctx context.Context, name, key string, kind routercache.Operation, amount int64, expires time.Duration) (int64, error) {
+func (c *Service) Math(ctx context.Context, name, key string, kind routercache.Operation, amount int64, expires time.Duration) (int64, error) {
 	s, name, ok := c.find(name)
 	if !ok {
 		return 0, fmt.Errorf("no cache %q", name)
@@ -243,7 +240,7 @@ func ruleError(r op.Result, err error) error {
 }
 
 // Do does one operation for the API.
-func (c *caches) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer, error) {
+func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer, error) {
 	s, name, ok := c.find(req.Cache)
 	if !ok {
 		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, ownCaches) { // it may have left the ini: its items stay
@@ -354,4 +351,107 @@ func apiError(err error) error {
 		return &api.Error{Kind: api.NoQuorum, Text: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
 	}
 	return err
+}
+
+// StateMachine is the table of the cache group: caches, and the locks of shares.
+func StateMachine(items *cache.Table, locks *davlock.Table) cachefsm.Table {
+	return cachefsm.Join(items, davlock.FirstKind, locks)
+}
+
+// cacheSpecs are the caches in the words of the rules.
+func (c *Service) RuleSpecs() (specs []routercache.Spec) {
+	for _, s := range c.specs {
+		specs = append(specs, routercache.Spec{Name: s.Name, Open: s.Open, Node: s.Node, Most: s.BlockSize})
+	}
+	return specs
+}
+
+// fillCaches puts into the caches what the ini wants in them from the start. Requests wait for the first try;
+// what the cluster cannot do then it is asked for again, until it can.
+func (c *Service) Preload(ctx context.Context, ready func(), load func(context.Context) error) error {
+	ready = sync.OnceFunc(ready)
+	for wait := 100 * time.Millisecond; ; wait = min(2*wait, 5*time.Second) {
+		attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
+		err := load(attempt)
+		cancel()
+		ready()
+		if err == nil || ctx.Err() != nil {
+			break
+		}
+		if errors.Is(err, routercache.ErrKey) || errors.Is(err, routercache.ErrValue) || errors.Is(err, routercache.ErrFull) {
+			c.log.Warn("items not put into their caches", "err", err)
+			break
+		}
+		c.log.Debug("items not in their caches yet", "err", err)
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+		}
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// cacheInfos are the caches that this node's own tables hold, each with its scope: a moment behind, and never waiting for
+// anybody.
+func (c *Service) Infos() map[cache.Info]string {
+	out := map[cache.Info]string{}
+	for scope, table := range map[string]Store{"cluster": c.group, "node": c.local} {
+		r, err := table.Read(context.Background(), cache.List(), false)
+		infos, ok := cache.ParseList(r.Bytes)
+		if err != nil || !ok {
+			continue
+		}
+		for _, i := range infos {
+			if strings.Contains(i.Spec.Name, "/") {
+				continue // it is one of ours, which no ini can name
+			}
+			out[i] = scope
+		}
+	}
+	return out
+}
+
+// doIn has an op applied to a cache that no ini can name, which the first one makes.
+func doIn(ctx context.Context, group Store, spec cache.Spec, o []byte) (op.Result, error) {
+	r, err := group.Do(ctx, o)
+	if err != nil || r.Code != op.NoCache { // which changes nothing
+		return r, err
+	}
+	if _, err = group.Do(ctx, cache.Define(spec)); err != nil {
+		return r, err
+	}
+	return group.Do(ctx, o)
+}
+
+// pause waits briefly between two attempts, or until ctx is done.
+func pause(ctx context.Context) {
+	select {
+	case <-time.After(50 * time.Millisecond):
+	case <-ctx.Done():
+	}
+}
+
+// SetGroup sets the store of the replicated caches. Call it before Run and before any cache operation.
+func (c *Service) SetGroup(group Store) { c.group = group }
+
+// Usage counts the operations that this node has made on one cache since it started.
+type Usage struct {
+	Hits, Misses uint64
+	Full         uint64    // writes that were refused because the cache was full
+	Changes      uint64    // successful writes
+	Changed      time.Time // time of the last successful write; zero if there was none
+}
+
+// Usage returns the counters of the named cache. They are zero for a cache that only other nodes have configured.
+func (c *Service) Usage(name string) (u Usage) {
+	t := c.asked[name]
+	if t == nil {
+		return u
+	}
+	u = Usage{Hits: t.hits.Load(), Misses: t.misses.Load(), Full: t.full.Load(), Changes: t.changes.Load()}
+	if changed := t.changed.Load(); changed != 0 {
+		u.Changed = time.Unix(0, changed)
+	}
+	return u
 }

@@ -1,8 +1,12 @@
-package node
+// Package monitor polls the state of a node and turns changes into alarm events: a lost quorum, nodes that join or leave,
+// lord changes, daemon crashes, full listen queues and failed upstreams. Because it polls, the observed components need
+// not know about alarms.
+package monitor
 
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -21,26 +25,45 @@ const (
 	foundAgain    = 10 // looks in which another program finds who was there before
 )
 
+// Source is the node that a Monitor observes.
+type Source interface {
+	// Snapshot returns the current state of the node.
+	Snapshot() Snapshot
+	// CheckThresholds compares the node's metrics with the alarm-metric thresholds and raises their alarms.
+	CheckThresholds(now time.Time, t *alarm.Thresholds)
+	// Upgrading reports whether the node is stopping for an in-place upgrade rather than for good.
+	Upgrading() bool
+}
+
+// Monitor raises alarms for changes in the state of a node. Set all fields before calling Run.
+type Monitor struct {
+	Config  alarm.Config
+	Source  Source
+	Alarms  *alarm.System
+	Resumed bool // the node has just been upgraded in place
+	Log     *slog.Logger
+}
+
 // lookOut tells alarms what has changed around this node. It looks at what the parts show of themselves, so none of them
 // has to know of alarms. It starts before the legions and ends after them: who stops a lord hears that it is one no more.
-func (n *Node) lookOut(ctx context.Context, ready func()) error {
-	l := &lookout{resumed: n.resumed != nil}
-	thresholds := &alarm.Thresholds{All: n.cfg.Alarm.Thresholds}
+func (m *Monitor) Run(ctx context.Context, ready func()) error {
+	l := &lookout{resumed: m.Resumed}
+	thresholds := &alarm.Thresholds{All: m.Config.Thresholds}
 	tick := time.NewTicker(lookoutPace)
 	defer tick.Stop()
-	if n.resumed == nil {
-		n.tell([]news{{hook: "setup"}})
+	if !m.Resumed {
+		m.tell([]news{{hook: "setup"}})
 	}
 	ready()
 	for {
 		select {
 		case now := <-tick.C:
-			n.tell(l.changes(n.sight()))
-			n.heedNumbers(now, thresholds)
+			m.tell(l.changes(m.Source.Snapshot()))
+			m.Source.CheckThresholds(now, thresholds)
 		case <-ctx.Done():
-			n.tell(l.changes(n.sight()))
-			if n.next.Load() == nil {
-				n.tell([]news{{hook: "death"}})
+			m.tell(l.changes(m.Source.Snapshot()))
+			if !m.Source.Upgrading() {
+				m.tell([]news{{hook: "death"}})
 			}
 			return nil
 		}
@@ -48,72 +71,38 @@ func (n *Node) lookOut(ctx context.Context, ready func()) error {
 }
 
 // tell raises the alarms that listen to news, and those that stand in the place of hooks of legions.
-func (n *Node) tell(all []news) {
+func (m *Monitor) tell(all []news) {
 	for _, c := range all {
 		if c.event.Kind != "" {
-			n.alarms.Publish(c.event)
+			m.Alarms.Publish(c.event)
 		}
-		for _, h := range n.cfg.Alarm.Hooks {
+		for _, h := range m.Config.Hooks {
 			switch {
 			case c.hook != h.Kind || c.legion != h.Legion && c.legion != "":
 			case h.Alarm == "":
-				n.log.Info("hook", "legion", h.Legion, "hook", h.Kind, "text", h.Text)
+				m.Log.Info("hook", "legion", h.Legion, "hook", h.Kind, "text", h.Text)
 			default:
-				n.alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) //nolint:errcheck // config has checked the name
+				m.Alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) //nolint:errcheck // config has checked the name
 			}
 		}
 	}
 }
 
-// sight is how things stand.
-type sight struct {
-	leaders map[string]bool   // by group: whether somebody leads it
-	nodes   map[string]string // others that can be reached: names by id
-	legions map[string]legionSight
-	daemons []daemons.Status
-	full    map[string]gateway.Queue // by address: where no further clients can wait
-	down    map[string]bool          // servers behind that do not answer
+// Snapshot is how things stand.
+type Snapshot struct {
+	Leaders map[string]bool   // by group: whether somebody leads it
+	Nodes   map[string]string // others that can be reached: names by id
+	Legions map[string]LegionSnapshot
+	Daemons []daemons.Status
+	Full    map[string]gateway.Queue // by address: where no further clients can wait
+	Down    map[string]bool          // servers behind that do not answer
 }
 
-type legionSight struct {
-	gained, lost uint64 // lordships of this node
-	epoch        uint64
-	quorate      bool
-	members      map[string]string // others that are there: names by id
-}
-
-func (n *Node) sight() sight {
-	s := sight{
-		leaders: map[string]bool{"control": n.control.Leader() != "", "cache": n.cache.Leader() != ""},
-		nodes:   map[string]string{}, legions: map[string]legionSight{}, full: map[string]gateway.Queue{}, down: map[string]bool{},
-	}
-	for i, q := range n.gateway.Queues() {
-		if q.Most > 0 && q.Waiting >= q.Most {
-			s.full[n.cfg.Gateway.Listen[i].Addr] = q
-		}
-	}
-	for _, u := range n.origins.Upstreams() {
-		if !u.Up {
-			s.down[u.Address] = true
-		}
-	}
-	for id, m := range n.alive() {
-		if id != n.id.ID {
-			s.nodes[id] = m.Name
-		}
-	}
-	for _, l := range n.legions {
-		stats, view := l.Stats(), l.View()
-		ls := legionSight{gained: stats.Gained, lost: stats.Lost, epoch: view.Epoch, quorate: view.Quorate(), members: map[string]string{}}
-		for _, m := range view.Members {
-			if m.ID != n.id.ID && m.Alive && m.Fresh {
-				ls.members[m.ID] = m.Name
-			}
-		}
-		s.legions[l.Name()] = ls
-	}
-	s.daemons = n.allDaemons()
-	return s
+type LegionSnapshot struct {
+	Gained, Lost uint64 // lordships of this node
+	Epoch        uint64
+	Quorate      bool
+	Members      map[string]string // others that are there: names by id
 }
 
 // news is something that has changed.
@@ -127,7 +116,7 @@ type lookout struct {
 	resumed bool // another program was there before: what daemons did then is no news
 
 	looks   int
-	last    sight
+	last    Snapshot
 	silent  map[string]int // by group: looks without a leader since there was one
 	joined  map[string]bool
 	daemons map[string]ends
@@ -140,29 +129,29 @@ type ends struct {
 	calm   int // looks since the last one
 }
 
-func (l *lookout) changes(now sight) (all []news) {
+func (l *lookout) changes(now Snapshot) (all []news) {
 	l.looks++
 	all = append(all, l.groups(now)...)
 	all = append(all, l.legions(now)...)
-	for _, id := range slices.Sorted(maps.Keys(now.nodes)) {
-		if _, was := l.last.nodes[id]; !was && !l.finding() {
-			all = append(all, news{event: of(alarm.NodeJoined, "node %s is there", now.nodes[id])})
+	for _, id := range slices.Sorted(maps.Keys(now.Nodes)) {
+		if _, was := l.last.Nodes[id]; !was && !l.finding() {
+			all = append(all, news{event: of(alarm.NodeJoined, "node %s is there", now.Nodes[id])})
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(l.last.nodes)) {
-		if _, is := now.nodes[id]; !is {
-			all = append(all, news{event: of(alarm.NodeLeft, "node %s cannot be reached any more", l.last.nodes[id])})
+	for _, id := range slices.Sorted(maps.Keys(l.last.Nodes)) {
+		if _, is := now.Nodes[id]; !is {
+			all = append(all, news{event: of(alarm.NodeLeft, "node %s cannot be reached any more", l.last.Nodes[id])})
 		}
 	}
 	all = append(all, l.ended(now)...)
-	for _, addr := range slices.Sorted(maps.Keys(now.full)) {
-		if _, was := l.last.full[addr]; !was {
-			q := now.full[addr]
+	for _, addr := range slices.Sorted(maps.Keys(now.Full)) {
+		if _, was := l.last.Full[addr]; !was {
+			q := now.Full[addr]
 			all = append(all, news{event: of(alarm.Backlog, "%d connections wait on %s, which has room for %d", q.Waiting, addr, q.Most)})
 		}
 	}
-	for _, addr := range slices.Sorted(maps.Keys(now.down)) {
-		if !l.last.down[addr] && !l.finding() {
+	for _, addr := range slices.Sorted(maps.Keys(now.Down)) {
+		if !l.last.Down[addr] && !l.finding() {
 			all = append(all, news{event: of(alarm.ServerDown, "the server %s does not answer", addr)})
 		}
 	}
@@ -177,12 +166,12 @@ func of(kind, format string, args ...any) report.Event {
 	return report.Event{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
-func (l *lookout) groups(now sight) (all []news) {
+func (l *lookout) groups(now Snapshot) (all []news) {
 	silent := map[string]int{}
-	for _, group := range slices.Sorted(maps.Keys(now.leaders)) {
+	for _, group := range slices.Sorted(maps.Keys(now.Leaders)) {
 		before, known := l.silent[group]
 		switch {
-		case now.leaders[group]:
+		case now.Leaders[group]:
 			silent[group] = 0
 		case !known: // there never was one: the cluster is still to be
 			continue
@@ -197,37 +186,37 @@ func (l *lookout) groups(now sight) (all []news) {
 	return all
 }
 
-func (l *lookout) legions(now sight) (all []news) {
+func (l *lookout) legions(now Snapshot) (all []news) {
 	if l.joined == nil {
 		l.joined = map[string]bool{}
 	}
-	for _, name := range slices.Sorted(maps.Keys(now.legions)) {
-		is, was := now.legions[name], l.last.legions[name]
-		if is.quorate && !l.joined[name] {
+	for _, name := range slices.Sorted(maps.Keys(now.Legions)) {
+		is, was := now.Legions[name], l.last.Legions[name]
+		if is.Quorate && !l.joined[name] {
 			l.joined[name] = true
 			if !l.finding() {
 				all = append(all, news{legion: name, hook: "join"})
 			}
 		}
-		for id := range is.members {
-			if _, known := was.members[id]; !known && !l.finding() {
+		for id := range is.Members {
+			if _, known := was.Members[id]; !known && !l.finding() {
 				all = append(all, news{legion: name, hook: "node-joined"})
 			}
 		}
-		for id := range was.members {
-			if _, here := is.members[id]; !here {
+		for id := range was.Members {
+			if _, here := is.Members[id]; !here {
 				all = append(all, news{legion: name, hook: "node-left"})
 			}
 		}
-		gained := news{of(alarm.Lord, "this node is lord of %s, epoch %d", name, is.epoch), name, "lord"}
+		gained := news{of(alarm.Lord, "this node is lord of %s, epoch %d", name, is.Epoch), name, "lord"}
 		lost := news{of(alarm.Unlord, "this node is lord of %s no more", name), name, "unlord"}
-		if is.lost > was.lost && is.gained > is.lost { // and lord again since
+		if is.Lost > was.Lost && is.Gained > is.Lost { // and lord again since
 			all = append(all, lost)
 		}
-		if is.gained > was.gained {
+		if is.Gained > was.Gained {
 			all = append(all, gained)
 		}
-		if is.lost > was.lost && is.gained <= is.lost {
+		if is.Lost > was.Lost && is.Gained <= is.Lost {
 			all = append(all, lost)
 		}
 	}
@@ -236,9 +225,9 @@ func (l *lookout) legions(now sight) (all []news) {
 
 // ended tells of daemons that have ended by themselves. One that does so again and again is told of once more, and then no
 // more until it has been well for a while.
-func (l *lookout) ended(now sight) (all []news) {
+func (l *lookout) ended(now Snapshot) (all []news) {
 	next := map[string]ends{}
-	for _, d := range now.daemons {
+	for _, d := range now.Daemons {
 		key := fmt.Sprint(d.Legion, "/", d.Epoch, "/", d.Name)
 		count := d.Restarts
 		if d.State == daemons.Backoff || d.State == daemons.Failed {

@@ -1,4 +1,4 @@
-package node
+package upgrade
 
 import (
 	"bytes"
@@ -29,8 +29,8 @@ func someHandoff() *Handoff {
 			"blue": {Sequence: 12, Over: 3, Epoch: 1<<40 | 5, Numbers: lord.Defaults(), Seq: 99, Since: now, Present: []string{"n2"}, Heard: []legion.Heard{{At: now, Sealed: []byte{0, 1, 255}}}},
 			"red":  {Over: 3},
 		},
-		Guardians: []guardianHandoff{{State: []byte("\x00state\xff"), Control: 11, Jobs: true}},
-		Jobs:      []guardianHandoff{{State: []byte("state"), Control: 12}},
+		Guardians: []Guardian{{State: []byte("\x00state\xff"), Control: 11, Jobs: true}},
+		Jobs:      []Guardian{{State: []byte("state"), Control: 12}},
 		Touched:   map[string]touch.Stamp{" deploy ./deploy.sh": {Inode: 1 << 63, Size: 2, Time: -3}, " gone x": {}},
 		Lock:      5, Admin: 6, TCP: 7, UDP: 8, HTTP: map[string]int{":8080": 9, "/run/x.sock": 10},
 	}
@@ -58,7 +58,7 @@ func TestHandoffComesAsItWent(t *testing.T) {
 }
 
 func TestHandoffIsRefused(t *testing.T) {
-	whole, err := someHandoff().encode()
+	whole, err := someHandoff().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestHandoffIsRefused(t *testing.T) {
 	encoded := func(change func(*Handoff)) []byte {
 		h := someHandoff()
 		change(h)
-		b, err := h.encode()
+		b, err := h.Encode()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,14 +93,14 @@ func TestHandoffIsRefused(t *testing.T) {
 		"a lease of no time":  {encoded(func(h *Handoff) { h.Legions["blue"].Numbers.Lease = 0 }), "epoch"},
 		"a legion of nothing": {encoded(func(h *Handoff) { h.Legions["blue"] = nil }), "epoch"},
 	} {
-		if h, err := decodeHandoff(tt.b); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if h, err := Decode(tt.b); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %+v, %v; want an error with %q", name, h, err, tt.want)
 		}
 	}
 }
 
 func TestHandoffMustBeSealed(t *testing.T) {
-	b, err := someHandoff().encode()
+	b, err := someHandoff().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func TestHandoffOfAnotherProcess(t *testing.T) {
 }
 
 func FuzzDecodeHandoff(f *testing.F) {
-	whole, err := someHandoff().encode()
+	whole, err := someHandoff().Encode()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -162,15 +162,15 @@ func FuzzDecodeHandoff(f *testing.F) {
 		if framed { // a digest is hard to guess
 			b = frame(b)
 		}
-		h, err := decodeHandoff(b)
+		h, err := Decode(b)
 		if err != nil {
 			return
 		}
-		again, err := h.encode()
+		again, err := h.Encode()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := decodeHandoff(again); err != nil || !reflect.DeepEqual(got.files(), h.files()) || got.Boot != h.Boot {
+		if got, err := Decode(again); err != nil || !reflect.DeepEqual(got.files(), h.files()) || got.Boot != h.Boot {
 			t.Fatalf("read again %+v, %v; want %+v", got, err, h)
 		}
 	})

@@ -1,4 +1,6 @@
-package node
+// Package procsetup applies the process-wide part of the configuration before a node starts: working directory,
+// environment, umask, start-up hooks, and the switch from root to the configured user.
+package procsetup
 
 import (
 	"context"
@@ -19,18 +21,18 @@ import (
 	"github.com/cohortd/cohort/internal/hooks"
 )
 
-// Settled is what Settle has done that New must know.
-type Settled struct {
+// State is what Apply has done that New must know.
+type State struct {
 	dir     string              // where the process was before
 	umask   int                 // of before; -1: it was not changed
 	env     map[string]*string  // variables of env and unenv, as they were before; nil: not at all
 	sockets map[string]*os.File // that were bound by another user, or by a service manager
 }
 
-// Settle makes this process what the ini wants of it: where it is, what its environment has, and who it is. The addresses
+// Apply makes this process what the ini wants of it: where it is, what its environment has, and who it is. The addresses
 // of clients are bound before it gives rights away. Nothing else may run yet. resumed says that an earlier program of this
 // process has done so: then the commands of the start have run.
-func Settle(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s Settled, err error) {
+func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s State, err error) {
 	if !resumed { // else the earlier program has taken them
 		s.sockets = gateway.Activated()
 	}
@@ -48,7 +50,7 @@ func Settle(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Log
 	if err := doer.Do(ctx, steps.Asap); err != nil {
 		return s, err
 	}
-	if err := Enter(cfg); err != nil {
+	if err := Chdir(cfg); err != nil {
 		return s, err
 	}
 	s.env = map[string]*string{}
@@ -93,8 +95,8 @@ func startDoer(cfg *config.Config, log *slog.Logger) hooks.Doer {
 	return hooks.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
 }
 
-// Enter goes to the directory of chdir, if there is one.
-func Enter(cfg *config.Config) error {
+// Chdir goes to the directory of chdir, if there is one.
+func Chdir(cfg *config.Config) error {
 	if cfg.Process.Dir == "" {
 		return nil
 	}
@@ -147,7 +149,7 @@ func CheckAsOwner(cfg *config.Config) error {
 }
 
 // become binds the sockets, and gives the rights of root away for good.
-func (s *Settled) become(cfg *config.Config, resumed bool) error {
+func (s *State) become(cfg *config.Config, resumed bool) error {
 	o, groups, err := identity(*cfg.Process.Owner)
 	switch {
 	case err != nil:
@@ -205,9 +207,9 @@ func identity(o gateway.Owner) (gateway.Owner, []int, error) {
 	return o, groups, nil
 }
 
-// Back makes the process what it was before, but for its rights, for the program that comes next: it reads the same arguments, and
+// Restore makes the process what it was before, but for its rights, for the program that comes next: it reads the same arguments, and
 // perhaps another ini.
-func (s Settled) Back() {
+func (s State) Restore() {
 	os.Chdir(s.dir) //nolint:errcheck // the next program was asked there already, see program.check
 	for name, old := range s.env {
 		if old != nil {
@@ -221,8 +223,8 @@ func (s Settled) Back() {
 	}
 }
 
-// environ is the environment that Back leaves.
-func (s Settled) environ() []string {
+// Environ is the environment that Restore leaves.
+func (s State) Environ() []string {
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		_, ours := s.env[name]
@@ -236,10 +238,37 @@ func (s Settled) environ() []string {
 	return env
 }
 
-// at is a path as it was meant where the process has started.
-func (s Settled) at(path string) string {
+// Abs is a path as it was meant where the process has started.
+func (s State) Abs(path string) string {
 	if filepath.IsAbs(path) || s.dir == "" {
 		return absolute(path)
 	}
 	return filepath.Join(s.dir, path)
 }
+
+// CheckReload says what keeps this process, which has the rights of a running node, from going on as that node with another ini.
+func CheckReload(cfg *config.Config) error {
+	var wrong []error
+	if cfg.Process.Owner != nil {
+		o, _, err := identity(*cfg.Process.Owner)
+		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
+			err = fmt.Errorf("uid, gid: the node runs as user %d of group %d, and to change that takes a restart", os.Getuid(), os.Getgid())
+		}
+		wrong = append(wrong, err)
+	}
+	return errors.Join(append(wrong, daemons.CheckIsolation(cfg.Daemons))...)
+}
+
+func absolute(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		return abs
+	}
+	return path
+}
+
+// Dir returns the working directory that the process had before Apply.
+func (s State) Dir() string { return s.dir }
+
+// Sockets returns the listening sockets, by address, that were bound before privileges were dropped or that the service
+// manager passed in.
+func (s State) Sockets() map[string]*os.File { return s.sockets }

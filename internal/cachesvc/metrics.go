@@ -1,4 +1,4 @@
-package node
+package cachesvc
 
 import (
 	"context"
@@ -19,8 +19,8 @@ const mostSteps = 1024
 
 // numbers is a router.SharedMetrics. As with failed logins requests leave their changes here and wait for nobody, and the
 // goroutine of run has them agreed on, each once and those of one metric in their order. Meanwhile the next ones gather.
-type numbers struct {
-	group store // set before anything is served
+type SharedMetrics struct {
+	group Store // set before anything is served
 	log   *slog.Logger
 	reads map[string][]byte // ops, by metric
 	wake  chan struct{}     // has room for one: something waits
@@ -36,9 +36,9 @@ type change struct {
 	n  int64
 }
 
-// newNumbers is nil where no metric is the cluster's.
-func newNumbers(specs []router.MetricSpec, log *slog.Logger) *numbers {
-	s := &numbers{log: log.With("part", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), waiting: map[string][]change{}}
+// NewSharedMetrics is nil where no metric is the cluster's.
+func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetrics {
+	s := &SharedMetrics{log: log.With("part", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), waiting: map[string][]change{}}
 	for _, spec := range specs {
 		if spec.Shared {
 			s.reads[spec.Name] = cache.Get(metricsCache.Name, spec.Name)
@@ -51,7 +51,7 @@ func newNumbers(specs []router.MetricSpec, log *slog.Logger) *numbers {
 }
 
 // Value implements router.SharedMetrics. It is what this node's table has.
-func (s *numbers) Value(name string) int64 {
+func (s *SharedMetrics) Value(name string) int64 {
 	r, err := s.group.Read(context.Background(), s.reads[name], false)
 	if err != nil || r.Code != op.OK {
 		return 0
@@ -60,7 +60,7 @@ func (s *numbers) Value(name string) int64 {
 }
 
 // Change implements router.SharedMetrics.
-func (s *numbers) Change(name string, o router.MetricOp, n int64) {
+func (s *SharedMetrics) Change(name string, o router.MetricOp, n int64) {
 	if o == router.MetricDec {
 		o, n = router.MetricInc, -n
 	}
@@ -74,7 +74,7 @@ func (s *numbers) Change(name string, o router.MetricOp, n int64) {
 }
 
 // put says whether there was room. That ends only when there is no quorum for long, and a rule multiplies or sets.
-func (s *numbers) put(name string, one change) bool {
+func (s *SharedMetrics) put(name string, one change) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	steps := s.waiting[name]
@@ -97,7 +97,7 @@ func (s *numbers) put(name string, one change) bool {
 }
 
 // run tells the cluster until ctx ends, and then what is left.
-func (s *numbers) run(ctx context.Context, ready func()) error {
+func (s *SharedMetrics) Run(ctx context.Context, ready func()) error {
 	ready()
 	longer, giveUp := outlast(ctx, lastWords)
 	defer giveUp()
@@ -116,7 +116,7 @@ func (s *numbers) run(ctx context.Context, ready func()) error {
 	}
 }
 
-func (s *numbers) tell(ctx context.Context) {
+func (s *SharedMetrics) tell(ctx context.Context) {
 	s.mu.Lock()
 	waiting := s.waiting
 	s.waiting, s.dropped = map[string][]change{}, false
@@ -133,7 +133,7 @@ func (s *numbers) tell(ctx context.Context) {
 }
 
 // agree has one change applied, once. Without a quorum it waits for one.
-func (s *numbers) agree(ctx context.Context, o []byte) {
+func (s *SharedMetrics) agree(ctx context.Context, o []byte) {
 	r, err := doIn(ctx, s.group, metricsCache, o)
 	switch {
 	case err != nil:
@@ -155,4 +155,7 @@ func (c change) encode(name string) []byte {
 	return cache.Math(metricsCache.Name, name, cache.Inc, c.n, 0)
 }
 
-var _ router.SharedMetrics = (*numbers)(nil)
+var _ router.SharedMetrics = (*SharedMetrics)(nil)
+
+// SetGroup sets the store that holds the metrics. Call it before Run and before any request is served.
+func (s *SharedMetrics) SetGroup(group Store) { s.group = group }

@@ -1,4 +1,9 @@
-package node
+// Package upgrade implements the mechanics of an in-place upgrade, in which a node replaces its own binary with execve(2)
+// and keeps its pid, sockets, leases and daemons. A configuration reload is an upgrade to the same binary.
+//
+// The running node first probes the new binary ([Binary]). It then stops its components, collects their state in a
+// [Handoff] and calls [Handoff.Exec]. The new binary reads the handoff with [Inherit]. Package node orchestrates these steps.
+package upgrade
 
 import (
 	"bytes"
@@ -23,9 +28,9 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// HandoffFormat is the format of what one program of a node leaves to the next. It also stands for what a node and its
+// Format is the format of what one program of a node leaves to the next. It also stands for what a node and its
 // running guardians say to each other: a program that reads it can talk to the guardians that come with it.
-const HandoffFormat = 1
+const Format = 1
 
 // Handoff is what one program of a node leaves to the next one of the same boot, which runs in the same process: who it
 // is, what it holds, and the files that must not be closed in between. It owns those files until they are taken.
@@ -48,10 +53,10 @@ type Handoff struct {
 	Peers     []string                   `json:"Peers"`          // where the other nodes are
 	Self      string                     `json:"Self,omitempty"` // the address by which they know this one
 	Legions   map[string]*legion.Handoff `json:"Legions"`
-	Guardians []guardianHandoff          `json:"Guardians"` // of the epochs in Legions, and of no legion
+	Guardians []Guardian                 `json:"Guardians"` // of the epochs in Legions, and of no legion
 
 	// A program that does not know these passes over them: its node ends what Jobs are, as it ends itself.
-	Jobs    []guardianHandoff      `json:"Jobs,omitempty"`    // of commands of no legion that run once
+	Jobs    []Guardian             `json:"Jobs,omitempty"`    // of commands of no legion that run once
 	Touched map[string]touch.Stamp `json:"Touched,omitempty"` // files that commands wait for, as they were at the last one
 	Alarms  []int                  `json:"Alarms,omitempty"`  // files of alarm-fd
 
@@ -71,21 +76,21 @@ type Handoff struct {
 	Failed string `json:"Failed"` // why it is the program that leaves that goes on, after all
 	Ending bool   `json:"Ending"` // the next program is to end as soon as it can: this one was told to while it left
 
-	program *program          // in the program that leaves: the next
+	program *Binary           // in the program that leaves: the next
 	texts   map[string][]byte // in the program that leaves: those of its own ini
 	broken  error             // in the next: nothing could be read
 }
 
-// guardianHandoff is one guardian. See daemons.Handoff.
-type guardianHandoff struct {
+// Guardian is one guardian. See daemons.Handoff.
+type Guardian struct {
 	State   []byte `json:"State"`
 	Control int    `json:"Control,omitempty"`
 	Jobs    bool   `json:"Jobs,omitempty"`
 }
 
 // take takes the guardian out of the handoff.
-func (g *guardianHandoff) take() daemons.Handoff {
-	return daemons.Handoff{State: g.State, Control: take(&g.Control, "control"), Jobs: g.Jobs}
+func (g *Guardian) Take() daemons.Handoff {
+	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), Jobs: g.Jobs}
 }
 
 const (
@@ -123,20 +128,20 @@ func (h *Handoff) Close() {
 	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.Alarms = 0, 0, 0, 0, nil, nil, nil, nil, nil
 }
 
-// hasAlarmFile says whether an earlier program has left a file of alarm-fd, which it had under the same number.
-func (h *Handoff) hasAlarmFile(fd int) bool { return h != nil && slices.Contains(h.Alarms, fd) }
+// HasAlarmFile says whether an earlier program has left a file of alarm-fd, which it had under the same number.
+func (h *Handoff) HasAlarmFile(fd int) bool { return h != nil && slices.Contains(h.Alarms, fd) }
 
 // give makes the handoff the owner of a file and tells its number, which is 0 for no file.
-func give(f *os.File) (int, error) {
+func TransferFile(f *os.File) (int, error) {
 	if f == nil {
 		return 0, nil
 	}
 	defer f.Close()
-	return lend(f)
+	return DupFile(f)
 }
 
 // lend gives the handoff a copy.
-func lend(f *os.File) (int, error) {
+func DupFile(f *os.File) (int, error) {
 	if f == nil {
 		return 0, nil
 	}
@@ -153,7 +158,7 @@ func lend(f *os.File) (int, error) {
 }
 
 // take takes a file out of the handoff; nil if there is none.
-func take(fd *int, name string) *os.File {
+func TakeFile(fd *int, name string) *os.File {
 	if *fd == 0 {
 		return nil
 	}
@@ -163,7 +168,7 @@ func take(fd *int, name string) *os.File {
 }
 
 // sockets takes the gateway's.
-func (h *Handoff) sockets() map[string]*os.File {
+func (h *Handoff) TakeSockets() map[string]*os.File {
 	out := map[string]*os.File{}
 	for addr, fd := range h.HTTP {
 		out[addr] = os.NewFile(uintptr(fd), addr)
@@ -172,8 +177,8 @@ func (h *Handoff) sockets() map[string]*os.File {
 	return out
 }
 
-// encode makes the bytes that decodeHandoff reads.
-func (h *Handoff) encode() ([]byte, error) {
+// encode makes the bytes that Decode reads.
+func (h *Handoff) Encode() ([]byte, error) {
 	b, err := json.Marshal(h)
 	if err != nil {
 		return nil, err
@@ -184,17 +189,17 @@ func (h *Handoff) encode() ([]byte, error) {
 // frame puts the format and the digest before the text.
 func frame(text []byte) []byte {
 	sum := sha256.Sum256(text)
-	return append(append(fmt.Appendf(nil, "%s %d\n", handoffMagic, HandoffFormat), sum[:]...), text...)
+	return append(append(fmt.Appendf(nil, "%s %d\n", handoffMagic, Format), sum[:]...), text...)
 }
 
-func decodeHandoff(b []byte) (*Handoff, error) {
+func Decode(b []byte) (*Handoff, error) {
 	head, rest, _ := bytes.Cut(b, []byte("\n"))
 	format, ok := strings.CutPrefix(string(head), handoffMagic+" ")
 	if !ok {
 		return nil, errors.New("it is no handoff")
 	}
-	if format != strconv.Itoa(HandoffFormat) {
-		return nil, fmt.Errorf("it has format %.20q, and this program reads %d", format, HandoffFormat)
+	if format != strconv.Itoa(Format) {
+		return nil, fmt.Errorf("it has format %.20q, and this program reads %d", format, Format)
 	}
 	if len(rest) < sha256.Size {
 		return nil, errors.New("it is cut off")
@@ -229,7 +234,7 @@ func (h *Handoff) check() error {
 
 // put writes the handoff into a sealed memfd.
 func (h *Handoff) put() (fd int, err error) {
-	b, err := h.encode()
+	b, err := h.Encode()
 	if err != nil {
 		return 0, err
 	}
@@ -273,7 +278,7 @@ func get(fd int) (*Handoff, error) {
 	if _, err := f.ReadAt(b, 0); err != nil {
 		return nil, err
 	}
-	return decodeHandoff(b)
+	return Decode(b)
 }
 
 // Inherit takes what an earlier program of this process has left; nil if there was none. Call it before anything is opened
@@ -339,7 +344,7 @@ func closeInherited() {
 // guardians take the node for dead, as it is.
 func (h *Handoff) Exec() error {
 	defer h.Close()
-	defer h.program.close()
+	defer h.program.Close()
 	err := h.exec(h.program.path())
 	// It was looked at before all was stopped, so this is all but impossible. What we are ourselves can run.
 	h.Failed, h.Texts = err.Error(), h.texts
@@ -361,3 +366,19 @@ func (h *Handoff) exec(path string) error {
 	}
 	return errors.Join(fmt.Errorf("%s: %w", path, err), setCloseOnExec(fds, true))
 }
+
+// TakeMule takes the socket of a mule out of the handoff.
+func (h *Handoff) TakeMule(name string) *os.File {
+	fd := h.Mules[name]
+	delete(h.Mules, name)
+	return TakeFile(&fd, "mule")
+}
+
+// SetNext records the binary that Exec runs. current holds the configuration files of the running binary, by path; they
+// are passed on instead of the new ones if Exec has to fall back to the running binary.
+func (h *Handoff) SetNext(next *Binary, current map[string][]byte) {
+	h.program, h.Texts, h.texts = next, next.texts, current
+}
+
+// Err returns the reason why Inherit could not read the handoff, or nil. If it is not nil, all other fields are zero.
+func (h *Handoff) Err() error { return h.broken }

@@ -1,4 +1,4 @@
-package node
+package upgrade
 
 import (
 	"bytes"
@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -18,26 +17,26 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/procsetup"
 )
 
 // programPatience is for each question to a new binary.
 const programPatience = 20 * time.Second
 
-// AsNext is set where a node has a program check the ini that it would go on with: what this process could not do, with the rights
+// ProbeEnv is set where a node has a program check the ini that it would go on with: what this process could not do, with the rights
 // that it has now, is a mistake then.
-const AsNext = "COHORT_AS_NEXT"
+const ProbeEnv = "COHORT_AS_NEXT"
 
 // program is a program file that is held open: what was asked is what is run, whatever becomes of its name.
-type program struct {
+type Binary struct {
 	name  string // as it was given
 	file  int
 	texts map[string][]byte // of the files of its ini, as they were checked
 }
 
-func openProgram(r api.UpgradeRequest) (*program, error) {
+func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 	name := r.Binary
 	if name == "" {
 		own, err := os.Executable()
@@ -54,16 +53,19 @@ func openProgram(r api.UpgradeRequest) (*program, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", name, err)
 	}
-	return &program{name: name, file: fd}, nil
+	return &Binary{name: name, file: fd}, nil
 }
 
-// path runs the open file.
-func (b *program) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.file) }
+// Name returns the path by which the binary was requested.
+func (b *Binary) Name() string { return b.name }
 
-func (b *program) close() { unix.Close(b.file) }
+// path runs the open file.
+func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.file) }
+
+func (b *Binary) Close() { unix.Close(b.file) }
 
 // run asks it something, in a directory and with an environment; nil: ours. What it prints is the error, if it fails.
-func (b *program) run(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
+func (b *Binary) run(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, programPatience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, b.path(), args...)
@@ -88,7 +90,7 @@ type versionProbe struct {
 }
 
 // version asks it for its version, and whether it reads what this program would leave to it.
-func (b *program) version(ctx context.Context) (string, error) {
+func (b *Binary) Version(ctx context.Context) (string, error) {
 	out, err := b.run(ctx, "", nil, "version", "--json")
 	if err != nil {
 		return "", err
@@ -97,28 +99,27 @@ func (b *program) version(ctx context.Context) (string, error) {
 	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
 		return "", fmt.Errorf("%s is no cohort: `version --json` printed %.200q", b.name, out)
 	}
-	if v.Handoff != HandoffFormat {
-		return "", fmt.Errorf("cohort %s cannot go on from here: it reads handoff format %d, and this program writes %d; restart the node instead", v.Version, v.Handoff, HandoffFormat)
+	if v.Handoff != Format {
+		return "", fmt.Errorf("cohort %s cannot go on from here: it reads handoff format %d, and this program writes %d; restart the node instead", v.Version, v.Handoff, Format)
 	}
 	return v.Version, nil
 }
 
 // check has it look at the ini that it would run with, which must leave the node where it is.
-func (b *program) check(ctx context.Context, n *Node) error {
-	was := n.deps.Settled // as Back will make it again
-	out, err := b.run(ctx, was.dir, append(was.environ(), AsNext+"=1"), append([]string{"check", "--json"}, n.deps.Args...)...)
+func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetup.State, args []string) error {
+	out, err := b.run(ctx, process.Dir(), append(process.Environ(), ProbeEnv+"=1"), append([]string{"check", "--json"}, args...)...)
 	if err != nil {
 		return err
 	}
-	var r NextPlace
+	var r ConfigProbe
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is no cohort: `check --json` printed %.200q", b.name, out)
 	}
 	b.texts = r.Texts
-	here := PlaceOf(n.cfg)
+	here := NewConfigProbe(cfg)
 	var moved []error
 	for _, m := range []struct{ what, is, was string }{
-		{"data", n.deps.Settled.at(r.Data), absolute(here.Data)},
+		{"data", process.Abs(r.Data), procsetup.State{}.Abs(here.Data)},
 		{"cluster", r.Cluster, here.Cluster},
 		{"cluster-advertise", r.Advertise, here.Advertise},
 		{"raft-log", cmp.Or(r.RaftLog, here.RaftLog), here.RaftLog}, // earlier versions do not tell
@@ -130,11 +131,11 @@ func (b *program) check(ctx context.Context, n *Node) error {
 	if len(moved) > 0 {
 		return errors.Join(moved...)
 	}
-	return n.tryAddresses(ctx, r)
+	return tryAddresses(ctx, cfg, r)
 }
 
-// NextPlace is where a node is by its ini, for the node whose next program reads it.
-type NextPlace struct {
+// ConfigProbe is where a node is by its ini, for the node whose next program reads it.
+type ConfigProbe struct {
 	Data      string `json:"data"`
 	Cluster   string `json:"cluster"`
 	Advertise string `json:"advertise"`
@@ -145,27 +146,27 @@ type NextPlace struct {
 	SocketMode    os.FileMode      `json:"socket_mode"`
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
-	Texts map[string][]byte `json:"texts,omitempty"` // of the files that were read, by path; only for AsNext
+	Texts map[string][]byte `json:"texts,omitempty"` // of the files that were read, by path; only for ProbeEnv
 }
 
-// PlaceOf is the place that an ini gives to a node.
-func PlaceOf(cfg *config.Config) NextPlace {
+// NewConfigProbe is the place that an ini gives to a node.
+func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	log := "bolt"
 	if cfg.Raft.WAL {
 		log = "wal"
 	}
-	return NextPlace{
+	return ConfigProbe{
 		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, RaftLog: log, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
 	}
 }
 
 // tryAddresses binds those that are new, for a moment: a program that could not would end the node.
-func (n *Node) tryAddresses(ctx context.Context, r NextPlace) error {
+func tryAddresses(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
 	var added, kept []gateway.Listen
 	for _, a := range r.Addresses {
 		l := gateway.Listen{Addr: a.Addr, Where: a.Where}
-		has := slices.ContainsFunc(n.cfg.Addresses(), func(b config.Address) bool { return a.Addr == b.Addr && a.HTTP == b.HTTP })
+		has := slices.ContainsFunc(cfg.Addresses(), func(b config.Address) bool { return a.Addr == b.Addr && a.HTTP == b.HTTP })
 		if has && !l.IsGone() {
 			kept = append(kept, l)
 		} else {
@@ -173,7 +174,7 @@ func (n *Node) tryAddresses(ctx context.Context, r NextPlace) error {
 		}
 	}
 	err := gateway.Try(ctx, gateway.Config{Listen: added, SocketMode: r.SocketMode, SocketOwner: r.SocketOwner}, kept)
-	ours := n.cfg.Gateway.Subscriptions.Addr
+	ours := cfg.Gateway.Subscriptions.Addr
 	if r.Subscriptions == "" || r.Subscriptions == ours {
 		return err
 	}
@@ -190,24 +191,4 @@ func (n *Node) tryAddresses(ctx context.Context, r NextPlace) error {
 func portOf(addr string) string {
 	_, port, _ := net.SplitHostPort(addr)
 	return port
-}
-
-// CheckNext says what keeps this process, which has the rights of a running node, from going on as that node with another ini.
-func CheckNext(cfg *config.Config) error {
-	var wrong []error
-	if cfg.Process.Owner != nil {
-		o, _, err := identity(*cfg.Process.Owner)
-		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
-			err = fmt.Errorf("uid, gid: the node runs as user %d of group %d, and to change that takes a restart", os.Getuid(), os.Getgid())
-		}
-		wrong = append(wrong, err)
-	}
-	return errors.Join(append(wrong, daemons.CheckIsolation(cfg.Daemons))...)
-}
-
-func absolute(path string) string {
-	if abs, err := filepath.Abs(path); err == nil {
-		return abs
-	}
-	return path
 }

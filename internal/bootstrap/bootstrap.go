@@ -1,4 +1,6 @@
-package node
+// Package bootstrap forms a new cluster once cluster-expect nodes see each other, and records the cluster ID in the data
+// directory of every node that joins. It also explains to the operator why a node is still waiting for a cluster.
+package bootstrap
 
 import (
 	"context"
@@ -6,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -23,24 +26,41 @@ import (
 // only until both groups exist: founding twice with the same voters is founding once.
 const foundingFile = "founding.json"
 
+// Bootstrapper brings one node into a cluster. Set all fields before calling a method, and do not change them afterwards.
+type Bootstrapper struct {
+	Config   cluster.Config
+	Dir      string // data directory
+	Memory   bool   // write no files; for tests
+	Identity *cluster.Identity
+	Cluster  *cluster.Cluster // nil for a standalone node
+	Control  *cachefsm.Group
+	Cache    *cachefsm.Group
+	Log      *slog.Logger
+
+	// Alive returns the reachable members, including this node, by ID.
+	Alive func() map[string]cluster.Member
+	// Names returns the sorted names of the nodes with the given IDs.
+	Names func(ids []string) []string
+}
+
 // newClusters makes a new cluster out of nodes that have none, once enough of them see each other, and
 // tells the others how far this node is with it, until it is in one. A cluster that exists is never begun
 // again: the data directory decides.
-func (n *Node) newClusters(ctx context.Context, ready func()) error {
+func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	ready()
-	if err := n.finishFounding(); err != nil {
+	if err := b.finishFounding(); err != nil {
 		return err
 	}
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	var wait longWait
 	for {
-		wait.tell(n)
+		wait.tell(b)
 		var changed <-chan struct{}
-		if n.cluster != nil {
-			changed = n.cluster.Changed()
+		if b.Cluster != nil {
+			changed = b.Cluster.Changed()
 		}
-		settled, err := n.foundOrJoin(ctx)
+		settled, err := b.foundOrJoin(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -67,71 +87,71 @@ type longWait struct {
 // waitsLong is how long: nodes that start together find each other sooner.
 const waitsLong = 5 * time.Second
 
-func (w *longWait) tell(n *Node) {
-	if why := n.waiting(); why != w.why {
+func (w *longWait) tell(b *Bootstrapper) {
+	if why := b.Waiting(); why != w.why {
 		*w = longWait{why: why, since: time.Now()}
 	}
 	if w.why != "" && !w.told && time.Since(w.since) >= waitsLong {
-		n.log.Warn("no cluster yet", "why", w.why)
+		b.Log.Warn("no cluster yet", "why", w.why)
 		w.told = true
 	}
 }
 
 // foundOrJoin takes one step. It says true once this node is in a cluster and the others know.
-func (n *Node) foundOrJoin(ctx context.Context) (settled bool, err error) {
-	if err := n.identify(ctx); err != nil {
+func (b *Bootstrapper) foundOrJoin(ctx context.Context) (settled bool, err error) {
+	if err := b.identify(ctx); err != nil {
 		return false, err
 	}
-	fresh := n.fresh()
-	settled = !fresh && n.id.ClusterID != ""
-	if n.cluster == nil {
+	fresh := b.Fresh()
+	settled = !fresh && b.Identity.ClusterID != ""
+	if b.Cluster == nil {
 		if fresh {
-			return false, n.found([]string{n.id.ID})
+			return false, b.found([]string{b.Identity.ID})
 		}
 		return settled, nil
 	}
-	self, all := n.candidates(fresh)
-	if m := n.cluster.Self().Meta; m.Fresh != fresh || m.ClusterID != n.id.ClusterID || m.Sees != self.Sees {
-		n.cluster.SetMeta(func(m *cluster.Meta) { m.Fresh, m.ClusterID, m.Sees = fresh, n.id.ClusterID, self.Sees })
+	self, all := b.candidates(fresh)
+	if m := b.Cluster.Self().Meta; m.Fresh != fresh || m.ClusterID != b.Identity.ClusterID || m.Sees != self.Sees {
+		b.Cluster.SetMeta(func(m *cluster.Meta) { m.Fresh, m.ClusterID, m.Sees = fresh, b.Identity.ClusterID, self.Sees })
 	}
-	if voters, ok := cachefsm.ShouldBootstrap(self, all, n.cfg.Cluster.Expect); ok && !n.cfg.Cluster.MaySplit() {
-		n.log.Info("founding the cluster", "voters", n.names(voters))
-		return false, n.found(voters)
+	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
+		b.Log.Info("founding the cluster", "voters", b.Names(voters))
+		return false, b.found(voters)
 	}
 	return settled, nil
 }
 
 // fresh says that this node is in no cluster: it has no log and nobody has counted it in.
-func (n *Node) fresh() bool {
-	voters, others := n.control.Members()
-	return n.id.ClusterID == "" && !n.control.HasState() && len(voters)+len(others) == 0
+func (b *Bootstrapper) Fresh() bool {
+	voters, others := b.Control.Members()
+	return b.Identity.ClusterID == "" && !b.Control.HasState() && len(voters)+len(others) == 0
 }
 
 // identify keeps the id of the cluster: the leader has one agreed, and whoever applies it notes it for good.
-func (n *Node) identify(ctx context.Context) error {
-	agreed := n.control.ClusterID()
-	if _, leads := n.control.Leading(); agreed == "" && leads {
+func (b *Bootstrapper) identify(ctx context.Context) error {
+	agreed := b.Control.ClusterID()
+	if _, leads := b.Control.Leading(); agreed == "" && leads {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		var err error
-		if agreed, err = n.control.Identify(ctx, newUUID()); err != nil {
+		if agreed, err = b.Control.Identify(ctx, NewClusterID()); err != nil {
 			return nil //nolint:nilerr // the next leader asks again
 		}
 	}
-	if agreed == "" || agreed == n.id.ClusterID {
+	if agreed == "" || agreed == b.Identity.ClusterID {
 		return nil
 	}
-	n.log.Info("in the cluster", "cluster", agreed)
-	return n.id.SetClusterID(agreed)
+	b.Log.Info("in the cluster", "cluster", agreed)
+	return b.Identity.SetClusterID(agreed)
 }
 
 // waiting says why this node is in no cluster yet; empty if it is in one, or will be in a moment.
-func (n *Node) waiting() string {
-	voters, others := n.control.Members()
-	if n.cluster == nil || n.control.ClusterID() != "" || n.control.HasState() || len(voters)+len(others) > 0 {
+func (b *Bootstrapper) Waiting() string {
+	voters, others := b.Control.Members()
+	if b.Cluster == nil || b.Control.ClusterID() != "" || b.Control.HasState() || len(voters)+len(others) > 0 {
 		return ""
 	}
-	return awaits(n.cfg.Cluster, slices.Collect(maps.Values(n.alive())))
+	return awaits(b.Config, slices.Collect(maps.Values(b.Alive())))
 }
 
 // awaits is the decision of cachefsm.ShouldBootstrap in words, for nodes that are in no cluster. alive holds this one, too.
@@ -160,22 +180,22 @@ func awaits(cfg cluster.Config, alive []cluster.Member) string {
 	return "the nodes are agreeing on who begins it"
 }
 
-// allReloaded is how long it may take until all nodes have read an ini that was changed.
-const allReloaded = time.Minute
+// ReloadGrace is how long it may take until all nodes have read an ini that was changed.
+const ReloadGrace = time.Minute
 
 // compareInis warns when cluster-expect is not the same everywhere, or more than there are nodes, for long. A legion wants the votes
 // of most of them: it would depend on who leads the control group whether there is a lord, or on every single node.
-func (n *Node) compareInis(ctx context.Context, ready func()) error {
+func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	ready()
-	here := n.cfg.Cluster.Expect
+	here := b.Config.Expect
 	wrong := map[string]int{} // rounds in which it was
-	tick := time.NewTicker(allReloaded / 2)
+	tick := time.NewTicker(ReloadGrace / 2)
 	defer tick.Stop()
 	look := func(what string, is bool, text string, with ...any) {
 		if !is {
 			delete(wrong, what)
 		} else if wrong[what]++; wrong[what] == 3 {
-			n.log.Warn(text, append(with, "here", here)...)
+			b.Log.Warn(text, append(with, "here", here)...)
 		}
 	}
 	for {
@@ -184,25 +204,25 @@ func (n *Node) compareInis(ctx context.Context, ready func()) error {
 		case <-ctx.Done():
 			return nil
 		}
-		for id, m := range n.alive() {
+		for id, m := range b.Alive() {
 			look(id, !m.Meta.Client && m.Meta.Expect != here && m.Meta.Expect*here != 0, "cluster-expect differs from another node's: make them the same", "other", m.Name, "there", m.Meta.Expect)
 		}
-		voters, others := n.control.Members()
+		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
 		look("", nodes > 0 && here > nodes, "cluster-expect is more than there are nodes: start the others, or lower it on all, for else one lost node may cost the lord", "nodes", nodes)
 	}
 }
 
 // candidates are the live nodes in the words of the decision who begins a cluster.
-func (n *Node) candidates(fresh bool) (self cachefsm.Candidate, all []cachefsm.Candidate) {
-	alive := n.alive()
+func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.Candidate, all []cachefsm.Candidate) {
+	alive := b.Alive()
 	sees := cachefsm.MemberSet(slices.Collect(maps.Keys(alive)))
 	for _, m := range alive {
 		c := cachefsm.Candidate{
 			ID: m.ID, Expect: m.Meta.Expect, Fresh: m.Meta.Fresh, ClusterID: m.Meta.ClusterID, Client: m.Meta.Client, Sees: m.Meta.Sees,
 		}
-		if m.ID == n.id.ID {
-			c.Fresh, c.ClusterID, c.Sees = fresh, n.id.ClusterID, sees
+		if m.ID == b.Identity.ID {
+			c.Fresh, c.ClusterID, c.Sees = fresh, b.Identity.ClusterID, sees
 			self = c
 		}
 		all = append(all, c)
@@ -211,42 +231,42 @@ func (n *Node) candidates(fresh bool) (self cachefsm.Candidate, all []cachefsm.C
 }
 
 // found begins both groups with the given voters.
-func (n *Node) found(voters []string) error {
+func (b *Bootstrapper) found(voters []string) error {
 	slices.Sort(voters)
-	if !n.deps.Memory {
-		b, err := json.Marshal(voters)
+	if !b.Memory {
+		data, err := json.Marshal(voters)
 		if err != nil {
 			return err
 		}
-		if err := atomicfile.Write(filepath.Join(n.cfg.Data, foundingFile), b); err != nil {
+		if err := atomicfile.Write(filepath.Join(b.Dir, foundingFile), data); err != nil {
 			return fmt.Errorf("note the founding of the cluster: %w", err)
 		}
 	}
-	return n.bootstrapGroups(voters)
+	return b.bootstrapGroups(voters)
 }
 
 // finishFounding does what a founder that was interrupted had left to do, unless the others have begun
 // without it: then it joins them like anybody else.
-func (n *Node) finishFounding() error {
-	if n.deps.Memory {
+func (b *Bootstrapper) finishFounding() error {
+	if b.Memory {
 		return nil
 	}
-	path := filepath.Join(n.cfg.Data, foundingFile)
-	b, err := os.ReadFile(path)
+	path := filepath.Join(b.Dir, foundingFile)
+	data, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if n.id.ClusterID == "" && !n.control.HasState() && n.othersHaveCluster() {
+	if b.Identity.ClusterID == "" && !b.Control.HasState() && b.othersHaveCluster() {
 		return os.Remove(path)
 	}
-	voters, err := parseFounding(b)
+	voters, err := parseFounding(data)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
-	return n.bootstrapGroups(voters)
+	return b.bootstrapGroups(voters)
 }
 
 // parseFounding reads the note of a founding. Half a list would found another cluster than the one that was meant.
@@ -265,32 +285,32 @@ func parseFounding(b []byte) (voters []string, err error) {
 	return voters, nil
 }
 
-func (n *Node) othersHaveCluster() bool {
-	for id, m := range n.alive() {
-		if id != n.id.ID && m.Meta.ClusterID != "" {
+func (b *Bootstrapper) othersHaveCluster() bool {
+	for id, m := range b.Alive() {
+		if id != b.Identity.ID && m.Meta.ClusterID != "" {
 			return true
 		}
 	}
 	return false
 }
 
-func (n *Node) bootstrapGroups(voters []string) error {
-	for _, g := range []*cachefsm.Group{n.control, n.cache} {
+func (b *Bootstrapper) bootstrapGroups(voters []string) error {
+	for _, g := range []*cachefsm.Group{b.Control, b.Cache} {
 		if err := g.Bootstrap(voters); err != nil {
 			return fmt.Errorf("found the cluster: %w", err)
 		}
 	}
-	if n.deps.Memory {
+	if b.Memory {
 		return nil
 	}
-	if err := os.Remove(filepath.Join(n.cfg.Data, foundingFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(filepath.Join(b.Dir, foundingFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// newUUID is a random id in the form of RFC 9562, version 4.
-func newUUID() string {
+// NewClusterID is a random id in the form of RFC 9562, version 4.
+func NewClusterID() string {
 	var b [16]byte
 	rand.Read(b[:]) //nolint:errcheck // never fails
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80

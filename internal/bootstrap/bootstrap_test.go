@@ -1,6 +1,8 @@
-package node
+package bootstrap
 
 import (
+	"encoding/json"
+	"slices"
 	"testing"
 
 	"github.com/cohortd/cohort/internal/cluster"
@@ -36,4 +38,28 @@ func TestAwaits(t *testing.T) {
 			t.Errorf("%s: awaits = %q, want %q", name, got, tt.want)
 		}
 	}
+}
+
+// What is read as the note of a founding names at least one node, nobody twice, and is written as it was.
+func FuzzFounding(f *testing.F) {
+	f.Add([]byte(`["00000000-0000-4000-8000-000000000001","00000000-0000-4000-8000-000000000002"]`))
+	for _, damaged := range []string{"", "null", "[]", `["a","a"]`, `["a`, `[""]`, `["a b"]`, `{"a":1}`} {
+		f.Add([]byte(damaged))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		voters, err := parseFounding(b)
+		if err != nil {
+			return
+		}
+		if len(voters) == 0 || slices.Contains(voters, "") || len(slices.Compact(slices.Sorted(slices.Values(voters)))) != len(voters) {
+			t.Fatalf("%q names %q", b, voters)
+		}
+		written, err := json.Marshal(voters)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if again, err := parseFounding(written); err != nil || !slices.Equal(again, voters) {
+			t.Errorf("%q is written as %q, and that names %q, %v", b, written, again, err)
+		}
+	})
 }

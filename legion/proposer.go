@@ -1,0 +1,31 @@
+package legion
+
+// ShouldPropose reports whether the node with the ID self should propose lease commands, such as grants, for this legion.
+// isLeader is true if that node leads the control group. Otherwise leader describes the current raft leader; its Alive
+// field is false if the leader is unknown or unreachable.
+//
+// The proposer is normally the raft leader. If the leader is not a member of the legion, it cannot decrypt the legion's
+// announcements, and the live member with the lowest ID proposes instead. Two simultaneous proposers are safe: the state
+// machine checks the precondition of every command, and every proposer waits for the full lease.
+//
+// A node that receives announcements from less than a quorum (after a partition, or because its legion secret differs)
+// must not replace a lord that other members still vote for. A node that is alive but no longer announces itself has
+// been reloaded with a different secret.
+func (v *View) ShouldPropose(self string, isLeader bool, leader Peer) bool {
+	if isLeader {
+		m, known := v.Member(v.Lord)
+		return known && (m.Fresh || !m.Alive) || v.Lord == "" || v.Quorate()
+	}
+	if m, ok := v.Member(leader.ID); !leader.Alive || ok && m.Boot == leader.Boot && m.Fresh {
+		return false
+	}
+	if !v.Quorate() {
+		return v.Lord == self
+	}
+	for _, m := range v.Members { // sorted by ID
+		if m.Alive && m.Fresh {
+			return m.ID == self
+		}
+	}
+	return false
+}

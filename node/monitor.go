@@ -1,0 +1,85 @@
+package node
+
+import (
+	"time"
+
+	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/monitor"
+	"github.com/cohortd/cohort/router"
+)
+
+// monitorSource adapts a Node to monitor.Source.
+type monitorSource struct{ n *Node }
+
+// newMonitor returns the component that raises alarms for changes of the node's state.
+func newMonitor(n *Node) *monitor.Monitor {
+	return &monitor.Monitor{Config: n.cfg.Alarm, Source: monitorSource{n}, Alarms: n.alarms, Resumed: n.resumed != nil, Log: n.log}
+}
+
+// Upgrading implements monitor.Source.
+func (src monitorSource) Upgrading() bool { return src.n.next.Load() != nil }
+
+// Snapshot implements monitor.Source.
+func (src monitorSource) Snapshot() monitor.Snapshot {
+	n := src.n
+	s := monitor.Snapshot{
+		Leaders: map[string]bool{"control": n.control.Leader() != "", "cache": n.cache.Leader() != ""},
+		Nodes:   map[string]string{}, Legions: map[string]monitor.LegionSnapshot{}, Full: map[string]gateway.Queue{}, Down: map[string]bool{},
+	}
+	for i, q := range n.gateway.Queues() {
+		if q.Most > 0 && q.Waiting >= q.Most {
+			s.Full[n.cfg.Gateway.Listen[i].Addr] = q
+		}
+	}
+	for _, u := range n.origins.Upstreams() {
+		if !u.Up {
+			s.Down[u.Address] = true
+		}
+	}
+	for id, m := range n.alive() {
+		if id != n.id.ID {
+			s.Nodes[id] = m.Name
+		}
+	}
+	for _, l := range n.legions {
+		stats, view := l.Stats(), l.View()
+		ls := monitor.LegionSnapshot{Gained: stats.Gained, Lost: stats.Lost, Epoch: view.Epoch, Quorate: view.Quorate(), Members: map[string]string{}}
+		for _, m := range view.Members {
+			if m.ID != n.id.ID && m.Alive && m.Fresh {
+				ls.Members[m.ID] = m.Name
+			}
+		}
+		s.Legions[l.Name()] = ls
+	}
+	s.Daemons = n.allDaemons()
+	return s
+}
+
+// heedNumbers raises the alarms of alarm-metric. Of a number that all nodes have, one tells.
+func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
+	n := src.n
+	if len(t.All) == 0 {
+		return
+	}
+	told := n.told()
+	numbers := told.Numbers()
+	for _, m := range told.Metrics {
+		if !m.Told {
+			delete(numbers, m.Name)
+		}
+	}
+	value := func(metric string) (int64, bool) {
+		v, ok := numbers[metric]
+		return v, ok
+	}
+	raise := func(name string, e report.Event) {
+		n.alarms.Raise(name, e) //nolint:errcheck // config has checked the name
+	}
+	t.Look(now, value, raise, func(metric string, to int64) {
+		if m, ok := n.router.Metrics().Metric(metric); ok {
+			m.Change(router.MetricSet, to)
+		}
+	})
+}
