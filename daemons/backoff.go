@@ -3,16 +3,16 @@ package daemons
 import "time"
 
 const (
-	backoffFirst = 200 * time.Millisecond
-	backoffMost  = 30 * time.Second
-	stableAfter  = 10 * time.Second // a program that ran this long starts afresh
+	minRestartDelay = 200 * time.Millisecond
+	maxRestartDelay = 30 * time.Second
+	StableUptime    = 10 * time.Second // a program that ran this long starts afresh
 )
 
-// backoff is the pause before the next start after so many failures in a row, 20 % up or down; chance is in [0,1).
-func backoff(failures int, chance float64) time.Duration {
-	pause := backoffMost
+// RestartDelay is the pause before the next start after so many failures in a row, 20 % up or down; chance is in [0,1).
+func RestartDelay(failures int, jitter float64) time.Duration {
+	delay := maxRestartDelay
 	if failures < 8 {
-		pause = min(backoffFirst<<max(failures, 0), backoffMost)
+		delay = min(minRestartDelay<<max(failures, 0), maxRestartDelay)
 	}
-	return time.Duration(float64(pause) * (0.8 + 0.4*chance))
+	return time.Duration(float64(delay) * (0.8 + 0.4*jitter))
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 )
 
-// drain takes in all that the node has sent.
-func (g *guard) drain() {
+// readControl takes in all that the node has sent.
+func (g *guardianProcess) readControl() {
 	for !g.eof {
 		n, err := unix.Read(g.control, g.buf[:])
 		switch {
@@ -23,45 +23,45 @@ func (g *guard) drain() {
 			return
 		case err != nil || n == 0:
 			g.eof = true
-			g.out = outbox{} // nobody will read it
+			g.out = sendQueue{} // nobody will read it
 			return
 		}
-		g.in.buf = append(g.in.buf, g.buf[:n]...)
+		g.in.Buf = append(g.in.Buf, g.buf[:n]...)
 		for {
-			m, ok, err := g.in.next()
+			m, ok, err := g.in.Next()
 			if err != nil {
-				g.end(deadline.Broken, 0)
-				g.in.buf = nil
+				g.beginShutdown(deadline.Broken, 0)
+				g.in.Buf = nil
 				break
 			}
 			if !ok {
 				break
 			}
-			g.told(&m)
+			g.handleMessage(&m)
 		}
 	}
 }
 
-// told does what the node says.
-func (g *guard) told(m *message) {
-	switch m.kind {
-	case kindCharge:
+// handleMessage does what the node says.
+func (g *guardianProcess) handleMessage(m *Message) {
+	switch m.Kind {
+	case KindAssign:
 		if g.phase == phaseNew {
-			g.take(m.order)
+			g.acceptAssignment(m.Assignment)
 		}
-	case kindExtend:
+	case KindExtend:
 		g.extend(m)
-	case kindStop:
-		g.end(deadline.Stop, m.grace)
-	case kindAbort:
-		g.end(deadline.Abort, 0)
-	case kindVoters:
-		g.order.charge.Voters = m.voters
-	case kindJob:
-		g.errands = append(g.errands, &errand{id: m.id, job: m.job})
-	case kindJobStop:
-		for _, e := range g.errands {
-			if e.id == m.id {
+	case KindStop:
+		g.beginShutdown(deadline.Stop, m.Grace)
+	case KindAbort:
+		g.beginShutdown(deadline.Abort, 0)
+	case KindVoters:
+		g.assignment.Spec.Voters = m.Voters
+	case KindJob:
+		g.jobs = append(g.jobs, &runningJob{id: m.JobID, job: m.Job})
+	case KindJobStop:
+		for _, e := range g.jobs {
+			if e.id == m.JobID {
 				e.stop(g, g.clock.Now())
 			}
 		}
@@ -71,73 +71,73 @@ func (g *guard) told(m *message) {
 // extend moves the deadline. The end of an epoch is final: once the soft deadline was seen to pass, or anything but a
 // planned stop is under way, later renewals change nothing. A renewal that waited in the channel while this process did not
 // get to run does count.
-func (g *guard) extend(m *message) {
+func (g *guardianProcess) extend(m *Message) {
 	now := g.clock.Now()
-	ended := g.phase >= phaseEnding && g.reason != deadline.Stop
-	if m.epoch != g.order.charge.Epoch || ended || g.deadline.Forever {
+	ended := g.phase >= phaseStopping && g.reason != deadline.Stop
+	if m.Epoch != g.assignment.Spec.Epoch || ended || g.deadline.Forever {
 		return
 	}
-	if g.deadline.Extend(m.since, now) {
-		g.windFuse()
+	if g.deadline.Extend(m.Since, now) {
+		g.armKillTimer()
 	}
 }
 
-// windFuse lets the kernel kill this guardian half a kill time after it should have killed everything itself.
-func (g *guard) windFuse() {
+// armKillTimer lets the kernel kill this guardian half a kill time after it should have killed everything itself.
+func (g *guardianProcess) armKillTimer() {
 	if g.deadline.Forever {
 		return
 	}
 	left := g.deadline.ToKill(g.clock.Now()) + g.deadline.Timing.Kill/2
-	if err := g.fuse.wind(left); err != nil {
-		g.note("", "no kernel timer: "+err.Error(), true)
+	if err := g.killTimer.arm(left); err != nil {
+		g.sendLog("", "no kernel timer: "+err.Error(), true)
 	}
 }
 
-// take accepts the charge.
-func (g *guard) take(o order) {
-	g.order, g.leaf = o, leaf(o.leaf)
-	c := &g.order.charge
-	c.Timing.Grace = cmp.Or(c.Timing.Grace, defaultGrace)
-	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, defaultStopGrace)
-	c.HookTimeout = cmp.Or(c.HookTimeout, defaultHookTimeout)
+// acceptAssignment accepts the charge.
+func (g *guardianProcess) acceptAssignment(a Assignment) {
+	g.assignment, g.cgroup = a, Cgroup(a.Cgroup)
+	c := &g.assignment.Spec
+	c.Timing.Grace = cmp.Or(c.Timing.Grace, DefaultGrace)
+	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, DefaultStopGrace)
+	c.HookTimeout = cmp.Or(c.HookTimeout, DefaultHookTimeout)
 	g.deadline = deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever}
-	g.env = append(c.Env, envNode+"="+c.Node)
+	g.env = append(c.Env, EnvNode+"="+c.Node)
 	if c.Legion != "" {
-		g.env = append(g.env, envLegion+"="+c.Legion, fmt.Sprintf("%s=%d", envEpoch, c.Epoch))
+		g.env = append(g.env, EnvLegion+"="+c.Legion, fmt.Sprintf("%s=%d", EnvEpoch, c.Epoch))
 	}
-	g.space.mode, _ = c.isolation() // Start has refused what does not fit
+	g.namespace.mode, _ = c.Isolation() // Start has refused what does not fit
 	for i, d := range c.Daemons {
-		g.keepers = append(g.keepers, newKeeper(i, d))
+		g.daemons = append(g.daemons, newDaemonRunner(i, d))
 	}
-	g.hooks = hookRun{commands: c.LordHooks, tag: "lord hook", timeout: c.HookTimeout}
-	g.phase = phaseHooks
-	g.windFuse()
-	if o.undo {
-		g.begun = true
-		g.end(deadline.Stop, 0)
+	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
+	g.phase = phaseLordHooks
+	g.armKillTimer()
+	if a.UnlordOnly {
+		g.started = true
+		g.beginShutdown(deadline.Stop, 0)
 	}
 }
 
-// farewell is the last thing: nothing of the epoch lives any more.
+// finishShutdown is the last thing: nothing of the epoch lives any more.
 //
 // The ticket says that the node is dead and this epoch is over. It goes out only when the node is dead, all is reaped and
 // all is undone; never when the deadline ended the epoch, since then the node may be alive with a newer one.
-func (g *guard) farewell() {
-	g.fuse.stop()
-	g.leaf.remove() //nolint:errcheck // Sweep tries again
-	if g.outcome.Undone && g.order.stateFile != "" {
-		os.Remove(g.order.stateFile) //nolint:errcheck // a Sweep that finds it finds nothing alive
+func (g *guardianProcess) finishShutdown() {
+	g.killTimer.stop()
+	g.cgroup.Remove() //nolint:errcheck // Sweep tries again
+	if g.result.Undone && g.assignment.StateFile != "" {
+		os.Remove(g.assignment.StateFile) //nolint:errcheck // a Sweep that finds it finds nothing alive
 	}
 	if !g.eof {
-		g.report()
-		g.out.must(&message{kind: kindDown, outcome: g.outcome})
+		g.reportChanges()
+		g.out.push(&Message{Kind: KindDown, Result: g.result})
 		return
 	}
-	g.phase = phaseGone
-	c := &g.order.charge
-	if g.outcome.Undone && len(c.Ticket) > 0 && !g.noTicket {
+	g.phase = phaseExit
+	c := &g.assignment.Spec
+	if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {
 		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(c.Timing.Wait, c.Timing.Lease+c.Timing.Lease/20, time.Second))
 		defer cancel()
-		spreadTicket(ctx, c.Voters, c.Ticket)
+		broadcastTicket(ctx, c.Voters, c.Ticket)
 	}
 }

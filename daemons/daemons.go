@@ -61,10 +61,10 @@ type End struct {
 
 // Defaults of a Charge and of a Daemon.
 const (
-	defaultGrace       = 500 * time.Millisecond
-	defaultStopGrace   = 10 * time.Second
-	defaultHookTimeout = 30 * time.Second
-	defaultFreq        = 10
+	DefaultGrace       = 500 * time.Millisecond
+	DefaultStopGrace   = 10 * time.Second
+	DefaultHookTimeout = 30 * time.Second
+	DefaultFreq        = 10
 )
 
 // State is where a daemon stands.
@@ -97,19 +97,19 @@ func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 // Exits are how often a daemon has ended, by how, as long as this program of the node has looked.
 type Exits struct{ Good, Failed, Killed uint64 }
 
-// saw counts what has ended between two reports: whoever was started again had ended, and whoever rests has too.
-func (e *Exits) saw(before, now Status) {
-	ended := func(s Status) int {
+// record counts what has ended between two reports: whoever was started again had ended, and whoever rests has too.
+func (e *Exits) record(before, after Status) {
+	exitCount := func(s Status) int {
 		if s.LastExit != "" && (s.State == Backoff || s.State == Stopped || s.State == Failed) {
 			return s.Restarts + 1
 		}
 		return s.Restarts
 	}
-	n := uint64(max(ended(now)-ended(before), 0))
+	n := uint64(max(exitCount(after)-exitCount(before), 0))
 	switch {
-	case now.LastExit == exitGood:
+	case after.LastExit == ExitSuccess:
 		e.Good += n
-	case strings.HasPrefix(now.LastExit, exitSignal):
+	case strings.HasPrefix(after.LastExit, ExitSignalPrefix):
 		e.Killed += n
 	default:
 		e.Failed += n

@@ -8,8 +8,8 @@ import (
 )
 
 func TestStateFileFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "statefile", note{
-		Token: "0123456789abcdef", PID: 1, Start: 2, Kernel: "boot-id", Legion: "web", Epoch: 3, Node: "node-a", Boot: 4,
-		Leaf: "/sys/fs/cgroup/cohort-1", UnlordHooks: []string{"true"}, HookTimeout: time.Second, EndsIn: time.Minute,
+	testenv.GoldenJSON(t, "statefile", stateFile{
+		Token: "0123456789abcdef", PID: 1, StartTime: 2, KernelBootID: "boot-id", Legion: "web", Epoch: 3, Node: "node-a", Incarnation: 4,
+		Cgroup: "/sys/fs/cgroup/cohort-1", UnlordHooks: []string{"true"}, HookTimeout: time.Second, ShutdownTimeout: time.Minute,
 	})
 }

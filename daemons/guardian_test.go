@@ -25,24 +25,24 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-func TestStopToPlan(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.charge("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done",
+func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.spec("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done",
 			"trap 'echo $COHORT_LEGION:$COHORT_EPOCH:$COHORT_NODE:$COHORT_TOKEN >> "+f.path("stopped")+"; exit' INT; echo up >> "+f.path("up")+"; while :; do sleep 0.05; done")
-		c.Timing.Grace = long
+		c.Timing.Grace = longTimeout
 		c.Daemons[1].StopGrace = 100 * time.Millisecond
 		c.Daemons[2].StopSignal = unix.SIGINT
 		c.Legion, c.Epoch = "blue", 7
 		c.Env = append(c.Env, "COHORT_TOKEN=secret")
 		c.LordHooks = []string{"echo one >> " + f.path("hooks"), "sleep 0.1; echo two >> " + f.path("hooks")}
 		c.UnlordHooks = []string{"echo three >> " + f.path("hooks"), "echo four >> " + f.path("hooks")}
-		g := f.begin(c, opt, testLog(t))
-		await(t, "the last daemon up", long, func() bool { return len(f.lines("up")) == 1 })
+		g := f.startGuardian(c, opt, testLog(t))
+		await(t, "the last daemon up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
 		if got := strings.Join(f.lines("hooks"), " "); got != "one two" {
 			t.Errorf("before the daemons ran the hooks %q, want one two", got)
 		}
-		await(t, "all running", long, func() bool {
+		await(t, "all running", longTimeout, func() bool {
 			for _, s := range g.Status() {
 				if s.State != Running || s.PID == 0 {
 					return false
@@ -53,9 +53,9 @@ func TestStopToPlan(t *testing.T) {
 		g.Stop(5 * time.Second)
 		g.Abort() // hurries; nothing runs twice
 		g.Stop(0)
-		awaitClosed(t, "ended", g.Ended(), long)
-		awaitClosed(t, "down", g.Down(), long)
-		if left := f.living(); len(left) != 0 {
+		awaitClosed(t, "ended", g.Ended(), longTimeout)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live", len(left))
 		}
 		if got := strings.Join(f.lines("hooks"), " "); got != "one two three four" {
@@ -76,12 +76,12 @@ func TestStopToPlan(t *testing.T) {
 }
 
 // A planned stop may take longer than a lease, as long as the node goes on renewing.
-func TestSlowStopKeepsTheLease(t *testing.T) {
+func TestSlowStopCompletesWhileLeaseIsRenewed(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	n := f.node(f.slow(), false, 50*time.Millisecond)
-	await(t, "up", long, func() bool { return len(f.lines("up")) == 1 })
-	n.tell("stop")
+	f := newFixture(t)
+	n := f.startNode(f.slowStopSpec(), false, 50*time.Millisecond)
+	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
+	n.send("stop")
 	n.await("ended stop")
 	n.await("down {HookFailed:false Undone:true}")
 	if got := f.lines("clean"); len(got) != 1 {
@@ -89,48 +89,48 @@ func TestSlowStopKeepsTheLease(t *testing.T) {
 	}
 }
 
-// slow is a daemon that needs more than a lease to stop.
-func (f *field) slow() Charge {
-	c := f.lease(fmt.Sprintf("trap 'sleep 8.5; echo clean >> %s; exit' TERM; echo up >> %s; while :; do sleep 0.05; done", f.path("clean"), f.path("up")))
-	c.Timing.StopGrace = long
-	c.Daemons[0].StopGrace = long
+// slowStopSpec is a daemon that needs more than a lease to stop.
+func (f *fixture) slowStopSpec() Charge {
+	c := f.leasedSpec(fmt.Sprintf("trap 'sleep 8.5; echo clean >> %s; exit' TERM; echo up >> %s; while :; do sleep 0.05; done", f.path("clean"), f.path("up")))
+	c.Timing.StopGrace = longTimeout
+	c.Daemons[0].StopGrace = longTimeout
 	return c
 }
 
 // The same without renewals is killed before the lease ends.
-func TestSlowStopWithoutRenewals(t *testing.T) {
+func TestSlowStopIsKilledWithoutRenewals(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.slow()
-	g := f.begin(c, options{}, testLog(t))
+	f := newFixture(t)
+	c := f.slowStopSpec()
+	g := f.startGuardian(c, startOptions{}, testLog(t))
 	since := awaitRenewed(t, g, "up", func() bool { return len(f.lines("up")) == 1 })
 	g.Stop(0)
-	awaitClosed(t, "down", g.Down(), long)
-	if now := (clock.System{}).Now(); now.Longest(since) >= quick.Lease || len(f.lines("clean")) > 0 || len(f.living()) > 0 {
-		t.Errorf("down %v after the renewal, %d live", now.Longest(since), len(f.living()))
+	awaitClosed(t, "down", g.Down(), longTimeout)
+	if now := (clock.System{}).Now(); now.Longest(since) >= testTiming.Lease || len(f.lines("clean")) > 0 || len(f.liveProcesses()) > 0 {
+		t.Errorf("down %v after the renewal, %d live", now.Longest(since), len(f.liveProcesses()))
 	}
 }
 
 // Who stops the guardian by hand, or systemd with KillMode=control-group, gets an orderly end.
-func TestGuardianTerminated(t *testing.T) {
+func TestGuardianStopsGracefullyOnSIGTERM(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge("sleep 1000")
+	f := newFixture(t)
+	c := f.spec("sleep 1000")
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-	g := f.begin(c, options{}, testLog(t))
+	g := f.startGuardian(c, startOptions{}, testLog(t))
 	f.awaitRunning("sleep 1000", 1)
 	g.process.Signal(unix.SIGHUP) // means nothing
 	g.process.Signal(unix.SIGTERM)
-	awaitClosed(t, "down", g.Down(), long)
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	if got := g.Outcome(); got != (End{Undone: true}) || g.Reason() != "stop" || len(f.lines("undone")) != 1 {
 		t.Errorf("Outcome = %+v, reason %q, undone %d times", got, g.Reason(), len(f.lines("undone")))
 	}
 }
 
 // What the guardian does to itself must not reach its programs.
-func TestProgramsAreAsTheNodeWouldStartThem(t *testing.T) {
+func TestDaemonsDoNotInheritGuardianHardening(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	const show = "cat /proc/self/oom_score_adj; nice; ulimit -n; ulimit -c; ulimit -l; grep -E '^(SigIgn|SigBlk|THP_enabled)' /proc/self/status; pwd"
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // as the node does, also where the tests run under nohup
@@ -139,45 +139,45 @@ func TestProgramsAreAsTheNodeWouldStartThem(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := f.begin(f.charge(show+"; sleep 1000", "echo $(ls /proc/self/fd); readlink /proc/self/fd/0; sleep 1000"), options{}, testLog(t))
-	await(t, "its descriptors", long, func() bool { return len(g.Lines("d1", 10)) == 2 })
+	g := f.startGuardian(f.spec(show+"; sleep 1000", "echo $(ls /proc/self/fd); readlink /proc/self/fd/0; sleep 1000"), startOptions{}, testLog(t))
+	await(t, "its descriptors", longTimeout, func() bool { return len(g.Lines("d1", 10)) == 2 })
 	if got := strings.Join(g.Lines("d1", 10), ", "); got != "0 1 2 3, /dev/null" { // 3 is of ls
 		t.Errorf("a daemon has the descriptors %s", got)
 	}
 	n := strings.Count(string(want), "\n")
-	await(t, "all lines", long, func() bool { return len(g.Lines("d0", 100)) == n })
+	await(t, "all lines", longTimeout, func() bool { return len(g.Lines("d0", 100)) == n })
 	if got := strings.Join(g.Lines("d0", 100), "\n") + "\n"; got != string(want) {
 		t.Errorf("a daemon sees\n%swant\n%s", got, want)
 	}
 }
 
-func TestGuardianKilled(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.charge("(setsid sleep 1000 &); exec sleep 999", "trap '' TERM; while :; do sleep 0.05; done", "sleep 998; true")
+func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.spec("(setsid sleep 1000 &); exec sleep 999", "trap '' TERM; while :; do sleep 0.05; done", "sleep 998; true")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		g := f.begin(c, opt, testLog(t))
+		g := f.startGuardian(c, opt, testLog(t))
 		f.awaitRunning("sleep 1000", 1)
 		f.awaitRunning("sleep 998", 2) // the shell and its child
 		before := map[int]bool{}
-		for _, p := range f.living() {
-			before[p.pid] = true
+		for _, p := range f.liveProcesses() {
+			before[p.PID] = true
 		}
 		g.process.Signal(unix.SIGKILL)
-		awaitClosed(t, "ended", g.Ended(), long)
-		awaitClosed(t, "down", g.Down(), long)
-		if left := f.living(); len(left) != 0 {
+		awaitClosed(t, "ended", g.Ended(), longTimeout)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live although the guardian is down", len(left))
 		}
-		if got, undone := g.Outcome(), f.lines("undone"); !got.Undone || len(undone) != 1 {
-			t.Errorf("Outcome = %+v, undone %d times; want undone once", got, len(undone))
+		if got, cleanedUp := g.Outcome(), f.lines("undone"); !got.Undone || len(cleanedUp) != 1 {
+			t.Errorf("Outcome = %+v, undone %d times; want undone once", got, len(cleanedUp))
 		}
 		if g.Reason() != "guardian lost" || g.Status()[0].State != Failed {
 			t.Errorf("reason %q, state %v", g.Reason(), g.Status()[0].State)
 		}
-		for _, p := range descendants(os.Getpid()) {
-			if before[p.pid] {
-				t.Errorf("process %d of it is still to be reaped", p.pid)
+		for _, p := range Descendants(os.Getpid()) {
+			if before[p.PID] {
+				t.Errorf("process %d of it is still to be reaped", p.PID)
 			}
 		}
 	})
@@ -185,27 +185,27 @@ func TestGuardianKilled(t *testing.T) {
 
 // Clients have taken all descriptors of the node when its guardian is killed: what that one ran in the background is found and
 // killed all the same.
-func TestGuardianKilledWithoutDescriptors(t *testing.T) {
-	f := newField(t)
-	c := f.charge("sleep 3000 & exec sleep 1000")
+func TestNodeCleansUpWhenOutOfFileDescriptors(t *testing.T) {
+	f := newFixture(t)
+	c := f.spec("sleep 3000 & exec sleep 1000")
 	c.Daemons[0].Isolate = IsolateOff // a pid namespace would end it
-	starve := takeDescriptors(t)
-	g := f.begin(c, options{noLeaf: true}, testLog(t))
-	await(t, "the one in the background", long, func() bool { return f.copies("sleep 3000") == 1 }) // and not the shell that is to start it
+	starve := occupyLowFDs(t)
+	g := f.startGuardian(c, startOptions{noCgroup: true}, testLog(t))
+	await(t, "the one in the background", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // and not the shell that is to start it
 	release := starve()
 	g.process.Signal(unix.SIGKILL)
-	awaitClosed(t, "down", g.Down(), long)
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	release()
-	if left := f.living(); len(left) != 0 {
+	if left := f.liveProcesses(); len(left) != 0 {
 		t.Errorf("%d programs live although the guardian is down", len(left))
 	}
 }
 
 // The same where unshare is forbidden, as in Docker. The test has a process of its own, which is never allowed it again.
-func TestGuardianKilledWithoutUnshare(t *testing.T) {
+func TestNodeCleansUpWhenUnshareIsForbidden(t *testing.T) {
 	const inside = "COHORT_TEST_NO_UNSHARE"
 	if os.Getenv(inside) == "" {
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGuardianKilledWithoutUnshare$", "-test.timeout=2m")
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestNodeCleansUpWhenUnshareIsForbidden$", "-test.timeout=2m")
 		cmd.Env = append(os.Environ(), inside+"=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
@@ -213,7 +213,7 @@ func TestGuardianKilledWithoutUnshare(t *testing.T) {
 		return
 	}
 	forbidUnshare(t)
-	TestGuardianKilledWithoutDescriptors(t)
+	TestNodeCleansUpWhenOutOfFileDescriptors(t)
 }
 
 // forbidUnshare has the kernel answer EPERM to it on all threads, and in all children.
@@ -239,8 +239,8 @@ func forbidUnshare(t *testing.T) {
 	}
 }
 
-// takeDescriptors has clients take the lowest ones. With starve no other is free, whatever this process closes.
-func takeDescriptors(t *testing.T) (starve func() (release func())) {
+// occupyLowFDs has clients take the lowest ones. With starve no other is free, whatever this process closes.
+func occupyLowFDs(t *testing.T) (starve func() (release func())) {
 	last := 0
 	for range 20 {
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -272,58 +272,58 @@ func takeDescriptors(t *testing.T) (starve func() (release func())) {
 }
 
 // A guardian that is stopped alone is harmless: the handle kills by itself at the kill time.
-func TestGuardianStopped(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		p := newPulse(t)
-		c := f.lease(p.command(), "(setsid sleep 1000 &); exec sleep 999")
+func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		p := newHeartbeatFile(t)
+		c := f.leasedSpec(p.command(), "(setsid sleep 1000 &); exec sleep 999")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		g := f.begin(c, opt, testLog(t))
-		awaitRenewed(t, g, "beats", func() bool { return f.count("sleep 1000") == 1 && p.last(t) > 0 })
+		g := f.startGuardian(c, opt, testLog(t))
+		awaitRenewed(t, g, "beats", func() bool { return f.countContaining("sleep 1000") == 1 && p.last(t) > 0 })
 		g.Extend(clock.System{}.Now())
 		g.process.Signal(unix.SIGSTOP)
 		last := clock.System{}.Now()
-		awaitClosed(t, "down", g.Down(), long)
-		if now := (clock.System{}).Now(); now.Boot-last.Boot >= quick.Lease {
-			t.Errorf("down %v after the last renewal, lease is %v", now.Boot-last.Boot, quick.Lease)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if now := (clock.System{}).Now(); now.Boot-last.Boot >= testTiming.Lease {
+			t.Errorf("down %v after the last renewal, lease is %v", now.Boot-last.Boot, testTiming.Lease)
 		}
-		if left := f.living(); len(left) != 0 || p.last(t) >= last.Boot+quick.Lease {
-			t.Errorf("%d programs live, last beat %v before the end of the lease", len(left), last.Boot+quick.Lease-p.last(t))
+		if left := f.liveProcesses(); len(left) != 0 || p.last(t) >= last.Boot+testTiming.Lease {
+			t.Errorf("%d programs live, last beat %v before the end of the lease", len(left), last.Boot+testTiming.Lease-p.last(t))
 		}
 		// When the kernel's timer was first there is time left for the undo.
-		if undone := len(f.lines("undone")); undone > 1 || g.Outcome().Undone != (undone == 1) {
-			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), undone)
+		if cleanedUp := len(f.lines("undone")); cleanedUp > 1 || g.Outcome().Undone != (cleanedUp == 1) {
+			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), cleanedUp)
 		}
 	})
 }
 
-func TestKillNow(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		g := f.begin(f.charge("i=0; while [ $i -lt 200 ]; do sleep 1000 & i=$((i+1)); done; (setsid sleep 999 &); wait"), opt, testLog(t))
-		await(t, "200 children", long, func() bool { return f.count("sleep 1000") >= 200 && f.count("sleep 999") >= 1 })
+func TestKillTerminatesAllDescendants(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		g := f.startGuardian(f.spec("i=0; while [ $i -lt 200 ]; do sleep 1000 & i=$((i+1)); done; (setsid sleep 999 &); wait"), opt, testLog(t))
+		await(t, "200 children", longTimeout, func() bool { return f.countContaining("sleep 1000") >= 200 && f.countContaining("sleep 999") >= 1 })
 		g.Kill()
-		awaitClosed(t, "down", g.Down(), long)
-		if left := f.living(); len(left) != 0 {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live", len(left))
 		}
 	})
 }
 
-func TestForkBomb(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		g := f.begin(f.charge("trap '' TERM; i=0; while [ $i -lt 200 ]; do (trap '' TERM; setsid sleep 1000) & i=$((i+1)); done; wait"), opt, testLog(t))
-		await(t, "some children", long, func() bool { return f.count("sleep 1000") >= 20 })
+func TestStopKillsDaemonThatKeepsForking(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		g := f.startGuardian(f.spec("trap '' TERM; i=0; while [ $i -lt 200 ]; do (trap '' TERM; setsid sleep 1000) & i=$((i+1)); done; wait"), opt, testLog(t))
+		await(t, "some children", longTimeout, func() bool { return f.countContaining("sleep 1000") >= 20 })
 		g.Stop(10 * time.Millisecond) // while it forks
-		awaitClosed(t, "down", g.Down(), long)
-		if left := f.living(); len(left) != 0 {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live", len(left))
 		}
 	})
 }
 
-func TestLordHookFails(t *testing.T) {
+func TestFailedLordHookRunsUnlordHooksAndNoDaemon(t *testing.T) {
 	for name, hook := range map[string]string{
 		"exit code": "exit 3",
 		"no such":   "/no/such/hook",
@@ -331,14 +331,14 @@ func TestLordHookFails(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newField(t)
-			c := f.charge("sleep 1000")
+			f := newFixture(t)
+			c := f.spec("sleep 1000")
 			c.LordHooks = []string{"true", hook, "echo third >> " + f.path("hooks")}
 			c.UnlordHooks = []string{"echo undone >> " + f.path("hooks")}
 			c.HookTimeout = 10 * time.Second
-			g := f.begin(c, options{}, testLog(t))
-			awaitClosed(t, "ended", g.Ended(), long)
-			awaitClosed(t, "down", g.Down(), long)
+			g := f.startGuardian(c, startOptions{}, testLog(t))
+			awaitClosed(t, "ended", g.Ended(), longTimeout)
+			awaitClosed(t, "down", g.Down(), longTimeout)
 			if got := g.Outcome(); got != (End{HookFailed: true, Undone: true}) {
 				t.Errorf("Outcome = %+v, want a failed hook, undone", got)
 			}
@@ -352,54 +352,54 @@ func TestLordHookFails(t *testing.T) {
 	}
 }
 
-func TestUnlordHookFails(t *testing.T) {
+func TestFailedUnlordHookDoesNotSkipLaterHooks(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("sleep 1000")
+	f := newFixture(t)
+	c := f.leasedSpec("sleep 1000")
 	c.Timing.Lease = 10 * time.Second // for the hooks
 	c.UnlordHooks = []string{"exit 1", "(setsid sleep 1000 &); echo second >> " + f.path("hooks")}
-	g := f.begin(c, options{}, testLog(t))
-	awaitRenewed(t, g, "running", func() bool { return f.count("sleep 1000") == 1 })
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
 	g.Abort()
-	awaitClosed(t, "down", g.Down(), long)
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	if g.Outcome().Undone || len(f.lines("hooks")) != 1 {
 		t.Errorf("Outcome = %+v, second hook ran %d times; want not undone, once", g.Outcome(), len(f.lines("hooks")))
 	}
-	if left := f.living(); len(left) != 0 {
+	if left := f.liveProcesses(); len(left) != 0 {
 		t.Errorf("%d programs of a hook live", len(left))
 	}
 }
 
 // A lease may leave less time than an unlord hook needs, or none: what the lord hook has done must not stay for that.
-func TestUnlordHookAfterTheLease(t *testing.T) {
+func TestUnlordHookRunsAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("sleep 1000")
+	f := newFixture(t)
+	c := f.leasedSpec("sleep 1000")
 	c.UnlordHooks = []string{"sleep 2; echo undone >> " + f.path("hooks")}
 	c.HookTimeout = 20 * time.Second
-	g := f.begin(c, options{}, testLog(t))
-	awaitRenewed(t, g, "running", func() bool { return f.count("sleep 1000") == 1 })
-	awaitClosed(t, "down", g.Down(), long)
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	if got, ran := g.Outcome(), len(f.lines("hooks")); !got.Undone || ran != 1 {
 		t.Errorf("Outcome = %+v, the hook came to its end %d times; want undone, once", got, ran)
 	}
-	if notes, err := notes(c.StateDir); err != nil || len(notes) != 0 {
+	if notes, err := listStateFiles(c.StateDir); err != nil || len(notes) != 0 {
 		t.Errorf("state files %v, %v; want none", notes, err)
 	}
 }
 
 // The soft deadline is final: renewals that come back later do not keep a daemon alive that ignores TERM.
 func TestSoftDeadlineIsFinal(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		p := newPulse(t)
-		c := f.lease("trap '' TERM; while :; do "+p.command()+"; done", "sleep 1000")
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		p := newHeartbeatFile(t)
+		c := f.leasedSpec("trap '' TERM; while :; do "+p.command()+"; done", "sleep 1000")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		g := f.begin(c, opt, testLog(t))
+		g := f.startGuardian(c, opt, testLog(t))
 		since := awaitRenewed(t, g, "beats", func() bool { return p.last(t) > 0 })
-		awaitClosed(t, "ended", g.Ended(), long)
-		end := since.Boot + quick.Lease
-		if now := (clock.System{}).Now(); now.Longest(since) < quick.Lease-quick.Soft {
+		awaitClosed(t, "ended", g.Ended(), longTimeout)
+		end := since.Boot + testTiming.Lease
+		if now := (clock.System{}).Now(); now.Longest(since) < testTiming.Lease-testTiming.Soft {
 			t.Errorf("ended %v after the renewal, before the soft deadline", now.Longest(since))
 		}
 		stop := make(chan struct{})
@@ -415,11 +415,11 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 				}
 			}
 		}()
-		awaitClosed(t, "down", g.Down(), long)
+		awaitClosed(t, "down", g.Down(), longTimeout)
 		close(stop)
 		<-renewed
-		if p.last(t) >= end || len(f.living()) > 0 {
-			t.Errorf("last beat %v before the end of the lease, %d live", end-p.last(t), len(f.living()))
+		if p.last(t) >= end || len(f.liveProcesses()) > 0 {
+			t.Errorf("last beat %v before the end of the lease, %d live", end-p.last(t), len(f.liveProcesses()))
 		}
 		if g.Reason() != "deadline" {
 			t.Errorf("reason %q", g.Reason())
@@ -432,79 +432,79 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 }
 
 // A guardian that did not get to run past its soft deadline reads the renewals that came meanwhile, and goes on.
-func TestChannelBeforeClock(t *testing.T) {
+func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	p := newPulse(t)
-	c := f.lease(p.command())
+	f := newFixture(t)
+	p := newHeartbeatFile(t)
+	c := f.leasedSpec(p.command())
 	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 10*time.Second, 6*time.Second, time.Second // time to wake it before it is killed
-	n := f.node(c, false, 20*time.Millisecond)
-	await(t, "beats", long, func() bool { return p.last(t) > 0 })
-	n.guardian.signal(unix.SIGSTOP)
+	n := f.startNode(c, false, 20*time.Millisecond)
+	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	n.guardian.Signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	past := stopped + c.Timing.Lease - c.Timing.Soft + 200*time.Millisecond
-	await(t, "soft deadline past", long, func() bool { return clock.System{}.Now().Boot > past })
-	n.guardian.signal(unix.SIGCONT)
-	await(t, "beats after the old lease", long, func() bool { return p.last(t) > stopped+c.Timing.Lease })
+	await(t, "soft deadline past", longTimeout, func() bool { return clock.System{}.Now().Boot > past })
+	n.guardian.Signal(unix.SIGCONT)
+	await(t, "beats after the old lease", longTimeout, func() bool { return p.last(t) > stopped+c.Timing.Lease })
 	select {
-	case s := <-n.words:
+	case s := <-n.events:
 		t.Errorf("node told %q, want the epoch to go on", s)
 	default:
 	}
 }
 
 // A lease that is too short at the start starts nothing, and there is nothing to undo.
-func TestTooLateToStart(t *testing.T) {
+func TestNothingStartsWhenLeaseIsTooShort(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("echo ran >> " + f.path("ran"))
+	f := newFixture(t)
+	c := f.leasedSpec("echo ran >> " + f.path("ran"))
 	c.LordHooks = []string{"echo hook >> " + f.path("ran")}
 	c.UnlordHooks = c.LordHooks
-	back := quick.Lease - quick.Soft - deadline.StartMargin/2
-	c.Timing.Lease, c.Timing.Soft = quick.Lease+long, quick.Soft+long // there is time for the guardian to say so
+	back := testTiming.Lease - testTiming.Soft - deadline.StartMargin/2
+	c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout // there is time for the guardian to say so
 	c.Since = clock.Reading{Boot: c.Since.Boot - back, Mono: c.Since.Mono - back, Raw: c.Since.Raw - back}
-	g := f.begin(c, options{}, testLog(t))
-	awaitClosed(t, "down", g.Down(), long)
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	if got := f.lines("ran"); len(got) != 0 || !g.Outcome().Undone || g.Outcome().HookFailed {
 		t.Errorf("ran %q, Outcome %+v; want nothing, and nothing to undo", got, g.Outcome())
 	}
 }
 
-func TestRestarts(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
+func TestRestartKillsLeftoverProcesses(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
 		// Leaves a process behind each time: there must never be two.
-		g := f.begin(f.charge("(setsid sleep 1000 &); sleep 0.05; echo run >> "+f.path("runs")+"; exit 5"), opt, testLog(t))
-		await(t, "third start", long, func() bool {
-			if n := f.copies("sleep 1000"); n > 1 {
+		g := f.startGuardian(f.spec("(setsid sleep 1000 &); sleep 0.05; echo run >> "+f.path("runs")+"; exit 5"), opt, testLog(t))
+		await(t, "third start", longTimeout, func() bool {
+			if n := f.countExact("sleep 1000"); n > 1 {
 				t.Fatalf("%d copies of what is left behind", n)
 			}
 			return len(f.lines("runs")) >= 3
 		})
-		await(t, "backoff", long, func() bool {
+		await(t, "backoff", longTimeout, func() bool {
 			s := g.Status()[0]
 			return s.State == Backoff && s.Restarts >= 2 && s.LastExit == "exit status 5"
 		})
 	})
 }
 
-func TestNoSuchProgram(t *testing.T) {
+func TestMissingExecutableIsReportedAsLastExit(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	script := f.path("script")
 	os.WriteFile(script, []byte("#!/no/such/interpreter\n"), 0o755)
-	g := f.begin(f.charge("/no/such/program", script), options{}, testLog(t))
-	await(t, "both in backoff", long, func() bool {
+	g := f.startGuardian(f.spec("/no/such/program", script), startOptions{}, testLog(t))
+	await(t, "both in backoff", longTimeout, func() bool {
 		s := g.Status()
 		return s[0].LastExit == "exit status 127" && strings.Contains(s[1].LastExit, "no such file")
 	})
 }
 
-func TestOutput(t *testing.T) {
+func TestDaemonOutputIsCaptured(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	g := f.begin(f.charge("echo one; echo two >&2; sleep 1000"), options{}, testLog(t))
-	await(t, "both lines", long, func() bool { return len(g.Lines("d0", 10)) == 2 })
+	f := newFixture(t)
+	g := f.startGuardian(f.spec("echo one; echo two >&2; sleep 1000"), startOptions{}, testLog(t))
+	await(t, "both lines", longTimeout, func() bool { return len(g.Lines("d0", 10)) == 2 })
 	if got := g.Status()[0]; len(got.LastLines) != 2 || got.Name != "d0" {
 		t.Errorf("Status = %+v", got)
 	}
@@ -525,21 +525,21 @@ func (h blockedHandler) Handle(_ context.Context, r slog.Record) error {
 
 func (h blockedHandler) Enabled(context.Context, slog.Level) bool { return true }
 
-func TestFloodWithBlockedLog(t *testing.T) {
+func TestOutputIsDroppedWhenLogBlocks(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	h := blockedHandler{until: make(chan struct{})}
-	g := f.begin(f.charge("yes | head -c 1000000; echo done > "+f.path("done")+"; sleep 1000"), options{}, slog.New(h))
-	await(t, "1 MB of output", long, func() bool { return len(f.lines("done")) == 1 })
-	await(t, "lines dropped, for nothing can be logged", long, func() bool { return g.Dropped() > 0 })
+	g := f.startGuardian(f.spec("yes | head -c 1000000; echo done > "+f.path("done")+"; sleep 1000"), startOptions{}, slog.New(h))
+	await(t, "1 MB of output", longTimeout, func() bool { return len(f.lines("done")) == 1 })
+	await(t, "lines dropped, for nothing can be logged", longTimeout, func() bool { return g.Dropped() > 0 })
 	g.Stop(0)
-	awaitClosed(t, "ended", g.Ended(), long) // the news is not behind the lines
+	awaitClosed(t, "ended", g.Ended(), longTimeout) // the news is not behind the lines
 	close(h.until)
-	awaitClosed(t, "down", g.Down(), long)
+	awaitClosed(t, "down", g.Down(), longTimeout)
 }
 
-// stageProcess is a program at the barrier.
-func stageProcess(t *testing.T, command string) (pid int, barrier int) {
+// startExecHelper is a program at the barrier.
+func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -549,7 +549,7 @@ func stageProcess(t *testing.T, command string) (pid int, barrier int) {
 		t.Fatal(err)
 	}
 	defer null.Close()
-	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{stageName, command}, new(Manner).words()...), &syscall.ProcAttr{
+	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(Manner).Args()...), &syscall.ProcAttr{
 		Env:   os.Environ(),
 		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
@@ -564,37 +564,37 @@ func stageProcess(t *testing.T, command string) (pid int, barrier int) {
 
 // A guardian that is stopped between its check and the start must start nothing after the deadline: the program itself,
 // before it is one, looks at the clock.
-func TestStageLooksAtTheClock(t *testing.T) {
+func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 	since := clock.System{}.Now()
 	for name, tt := range map[string]struct {
-		pass *pass
-		stop time.Duration // stopped that long before it may look
-		gone bool          // the guardian died meanwhile
-		want int
+		permit *execPermit
+		stop   time.Duration // stopped that long before it may look
+		gone   bool          // the guardian died meanwhile
+		want   int
 	}{
-		"in time":       {&pass{since: since, limit: time.Hour, keepOOM: true}, 0, false, 42},
-		"no limit":      {&pass{since: since, limit: -1, keepOOM: true}, 0, false, 42},
-		"too late":      {&pass{since: since, limit: 0, keepOOM: true}, 0, false, exitLate},
-		"guardian died": {nil, 0, true, exitLate},
-		"stopped past":  {&pass{since: since, limit: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitLate},
-		"died after go": {&pass{since: since, limit: -1, keepOOM: true}, time.Millisecond, true, exitLate},
+		"in time":       {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
+		"no limit":      {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
+		"too late":      {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
+		"guardian died": {nil, 0, true, exitTooLate},
+		"stopped past":  {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
+		"died after go": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			pid, barrier := stageProcess(t, "exit 42")
+			pid, barrier := startExecHelper(t, "exit 42")
 			if tt.stop > 0 {
 				unix.Kill(pid, unix.SIGSTOP)
-				await(t, "stopped", long, func() bool { p, err := look(pid); return err == nil && p.state == 'T' })
-				tt.pass.since = clock.System{}.Now()
+				await(t, "stopped", longTimeout, func() bool { p, err := Stat(pid); return err == nil && p.State == 'T' })
+				tt.permit.since = clock.System{}.Now()
 			}
-			if tt.pass != nil {
-				unix.Write(barrier, tt.pass.encode())
+			if tt.permit != nil {
+				unix.Write(barrier, tt.permit.encode())
 			}
 			if tt.gone {
 				unix.Shutdown(barrier, unix.SHUT_RDWR)
 			}
 			if tt.stop > 0 {
-				await(t, "time past", long, func() bool { return clock.System{}.Now().Longest(tt.pass.since) > tt.stop })
+				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().Longest(tt.permit.since) > tt.stop })
 				unix.Kill(pid, unix.SIGCONT)
 			}
 			var ws unix.WaitStatus
@@ -607,48 +607,48 @@ func TestStageLooksAtTheClock(t *testing.T) {
 
 // Daemons that end at once are started all the time, so a stop of the guardian hits the middle of a start. Whatever
 // happens, nothing beats after the lease.
-func TestStartRacesWithDeadline(t *testing.T) {
+func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	p := newPulse(t)
+	f := newFixture(t)
+	p := newHeartbeatFile(t)
 	var commands []string
 	for range 8 {
-		commands = append(commands, p.brief())
+		commands = append(commands, p.shortLivedCommand())
 	}
-	n := f.node(f.lease(commands...), true, 50*time.Millisecond)
-	await(t, "beats", long, func() bool { return p.last(t) > 0 })
+	n := f.startNode(f.leasedSpec(commands...), true, 50*time.Millisecond)
+	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	for alive := true; alive; {
-		n.guardian.signal(unix.SIGSTOP)
-		n.guardian.signal(unix.SIGCONT)
-		alive = isAlive(n.guardian.pid, n.guardian.start)
-		if now := (clock.System{}).Now(); now.Boot-stopped > quick.Lease {
+		n.guardian.Signal(unix.SIGSTOP)
+		n.guardian.Signal(unix.SIGCONT)
+		alive = IsAlive(n.guardian.PID, n.guardian.StartTime)
+		if now := (clock.System{}).Now(); now.Boot-stopped > testTiming.Lease {
 			break
 		}
 		time.Sleep(100 * time.Microsecond)
 	}
-	n.guardian.signal(unix.SIGCONT)
-	f.awaitNone(long)
-	if end := stopped + quick.Lease; p.last(t) >= end {
+	n.guardian.Signal(unix.SIGCONT)
+	f.awaitNone(longTimeout)
+	if end := stopped + testTiming.Lease; p.last(t) >= end {
 		t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
 	}
 }
 
-func TestStartRefuses(t *testing.T) {
+func TestStartRejectsInvalidSpec(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(c *Charge){
 		"empty command":    func(c *Charge) { c.Daemons[0].Command = " " },
 		"NUL in a hook":    func(c *Charge) { c.LordHooks = []string{"a\x00b"} },
 		"numbers":          func(c *Charge) { c.Timing.Soft = c.Timing.Lease },
 		"long ticket":      func(c *Charge) { c.Ticket = make([]byte, 1<<16) },
-		"too many daemons": func(c *Charge) { c.Daemons = make([]Daemon, maxDaemons+1) },
+		"too many daemons": func(c *Charge) { c.Daemons = make([]Daemon, MaxDaemons+1) },
 		"state directory":  func(c *Charge) { c.StateDir = "/dev/null/x" },
-		"environment":      func(c *Charge) { c.Env = []string{strings.Repeat("x", maxFrame)} },
+		"environment":      func(c *Charge) { c.Env = []string{strings.Repeat("x", MaxFrameSize)} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newField(t)
-			c := f.lease("sleep 1000")
+			f := newFixture(t)
+			c := f.leasedSpec("sleep 1000")
 			change(&c)
 			if g, err := Start(c, "", testLog(t)); err == nil {
 				g.Kill()
@@ -656,22 +656,22 @@ func TestStartRefuses(t *testing.T) {
 			}
 		})
 	}
-	f := newField(t)
-	if _, err := Start(f.charge("true"), "/no/such/binary", testLog(t)); err == nil {
+	f := newFixture(t)
+	if _, err := Start(f.spec("true"), "/no/such/binary", testLog(t)); err == nil {
 		t.Error("Start with a binary that is not there")
 	}
 }
 
-func TestGuardianByHand(t *testing.T) {
+func TestGuardianRefusesManualStart(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Args = []string{guardianName}
+	cmd.Args = []string{ProcessName}
 	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "started by a node") {
 		t.Errorf("a guardian started by hand: %v, %q", err, out)
 	}
 }
 
-func TestMemory(t *testing.T) {
+func TestGuardianMemoryStaysSmall(t *testing.T) {
 	testenv.Program(t, "go")
 	bin := t.TempDir() + "/tiny"
 	if out, err := exec.Command("go", "build", "-o", bin, "./testdata/tiny").CombinedOutput(); err != nil {
@@ -704,9 +704,9 @@ func TestMemory(t *testing.T) {
 		user, _ := strconv.Atoi(words[13])
 		return user
 	}
-	await(t, "a good deal of output", long, func() bool { return len(childrenOf(pid)) >= 3 && cpu() > 20 })
-	if p, found := initOf(t, pid); found {
-		kb := rssAnon(t, p.pid)
+	await(t, "a good deal of output", longTimeout, func() bool { return len(Children(pid)) >= 3 && cpu() > 20 })
+	if p, found := findInit(t, pid); found {
+		kb := rssAnon(t, p.PID)
 		t.Logf("RssAnon of the init: %d kB", kb)
 		if kb == 0 || kb > 4096 {
 			t.Errorf("RssAnon of the init %d kB, want at most 4096", kb)

@@ -12,42 +12,42 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// statusLines is how many lines of output a Status shows.
-const statusLines = 20
+// TailLines is how many lines of output a Status shows.
+const TailLines = 20
 
 // Guardian is the node's handle on a guardian. None of its methods waits for the guardian.
 type Guardian struct {
-	charge    Charge
-	opt       options
-	log       *slog.Logger
-	clock     clock.Clock
-	process   *os.Process
-	token     string
-	leaf      leaf
-	stateFile string
-	lines     chan message // output on its way to the log
-	more      chan struct{}
-	rearm     chan struct{}
-	ended     chan struct{}
-	down      chan struct{}
-	dropped   atomic.Uint64 // lines, here or in the guardian
-	takesJobs bool          // it was started by a program that knows jobs
-	restarted int           // how often its daemon had been when an earlier program handed it on
-	remains   remains       // for run alone
-	passing   passing
+	spec               Charge
+	opt                startOptions
+	log                *slog.Logger
+	clock              clock.Clock
+	process            *os.Process
+	token              string
+	cgroup             Cgroup
+	stateFile          string
+	lines              chan Message // output on its way to the log
+	sendReady          chan struct{}
+	rearm              chan struct{}
+	ended              chan struct{}
+	down               chan struct{}
+	dropped            atomic.Uint64 // lines, here or in the guardian
+	supportsJobs       bool          // it was started by a program that knows jobs
+	restartsAtAdoption int           // how often its daemon had been when an earlier program handed it on
+	tree               Tree          // for run alone
+	handoff            handoffIO
 
-	mu        sync.Mutex
-	deadline  deadline.Deadline
-	unsent    []message
-	status    []Status
-	rings     map[string]*ring
-	jobs      map[uint64]chan Outcome // who waits for them; nil: nothing more will be heard
-	changed   chan struct{}
-	reason    deadline.Reason
-	outcome   End
-	toldDown  bool
-	killNow   bool
-	stopUntil time.Time // a planned stop that takes longer is cut short
+	mu           sync.Mutex
+	deadline     deadline.Deadline
+	unsent       []Message
+	status       []Status
+	output       map[string]*lineRing
+	jobs         map[uint64]chan Outcome // who waits for them; nil: nothing more will be heard
+	changed      chan struct{}
+	reason       deadline.Reason
+	result       End
+	reportedDown bool
+	killNow      bool
+	stopDeadline time.Time // a planned stop that takes longer is cut short
 }
 
 // Extend tells of a newer renewal, which was sent at since.
@@ -56,7 +56,7 @@ func (g *Guardian) Extend(since clock.Reading) {
 	newer := g.deadline.Extend(since, g.clock.Now())
 	g.mu.Unlock()
 	if newer {
-		g.send(message{kind: kindExtend, epoch: g.charge.Epoch, since: since})
+		g.send(Message{Kind: KindExtend, Epoch: g.spec.Epoch, Since: since})
 	}
 }
 
@@ -64,19 +64,19 @@ func (g *Guardian) Extend(since clock.Reading) {
 // The lease must go on being renewed meanwhile. grace 0 is the charge's stop grace.
 func (g *Guardian) Stop(grace time.Duration) {
 	if grace <= 0 {
-		grace = g.charge.Timing.StopGrace
+		grace = g.spec.Timing.StopGrace
 	}
 	g.mu.Lock()
-	if g.stopUntil.IsZero() {
-		hooks := time.Duration(len(g.charge.UnlordHooks)) * g.charge.HookTimeout
-		g.stopUntil = time.Now().Add(grace + hooks + 2*time.Second)
+	if g.stopDeadline.IsZero() {
+		hooks := time.Duration(len(g.spec.UnlordHooks)) * g.spec.HookTimeout
+		g.stopDeadline = time.Now().Add(grace + hooks + 2*time.Second)
 	}
 	g.mu.Unlock()
-	g.send(message{kind: kindStop, grace: grace})
+	g.send(Message{Kind: KindStop, Grace: grace})
 }
 
 // Abort ends everything now: TERM, KILL after the crash grace and never later than the kill time, unlord hooks.
-func (g *Guardian) Abort() { g.send(message{kind: kindAbort}) }
+func (g *Guardian) Abort() { g.send(Message{Kind: KindAbort}) }
 
 // Kill kills everything, the guardian included, whether or not that one is able to do anything. It happens by itself at
 // the kill time.
@@ -84,12 +84,12 @@ func (g *Guardian) Kill() {
 	g.mu.Lock()
 	g.killNow = true
 	g.mu.Unlock()
-	poke(g.rearm)
+	notify(g.rearm)
 }
 
 // SetVoters says where the ticket goes when this process is dead.
 func (g *Guardian) SetVoters(addrs []string) {
-	g.send(message{kind: kindVoters, voters: slices.Clone(addrs)})
+	g.send(Message{Kind: KindVoters, Voters: slices.Clone(addrs)})
 }
 
 // Ended closes when the guardian has begun to end for good, whoever began it. The epoch is over then: it will not take
@@ -103,7 +103,7 @@ func (g *Guardian) Down() <-chan struct{} { return g.down }
 func (g *Guardian) Outcome() End {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.outcome
+	return g.result
 }
 
 // Reason is why it ended, in words; empty while it has not.
@@ -132,7 +132,7 @@ func (g *Guardian) Status() []Status {
 	defer g.mu.Unlock()
 	out := slices.Clone(g.status)
 	for i := range out {
-		out[i].LastLines = g.last(out[i].Name, statusLines)
+		out[i].LastLines = g.lastLines(out[i].Name, TailLines)
 	}
 	return out
 }
@@ -141,11 +141,11 @@ func (g *Guardian) Status() []Status {
 func (g *Guardian) Lines(name string, n int) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.last(name, n)
+	return g.lastLines(name, n)
 }
 
-func (g *Guardian) last(name string, n int) []string {
-	if r := g.rings[name]; r != nil {
+func (g *Guardian) lastLines(name string, n int) []string {
+	if r := g.output[name]; r != nil {
 		return r.last(n)
 	}
 	return nil
@@ -153,16 +153,16 @@ func (g *Guardian) last(name string, n int) []string {
 
 // send queues m. Of what only the newest counts, only the newest is kept, so a guardian that does not read costs nothing.
 // Jobs all count, by their ids.
-func (g *Guardian) send(m message) {
+func (g *Guardian) send(m Message) {
 	g.mu.Lock()
-	g.unsent = slices.DeleteFunc(g.unsent, func(old message) bool { return old.kind == m.kind && old.id == m.id })
+	g.unsent = slices.DeleteFunc(g.unsent, func(old Message) bool { return old.Kind == m.Kind && old.JobID == m.JobID })
 	g.unsent = append(g.unsent, m)
 	g.mu.Unlock()
-	poke(g.more)
-	poke(g.rearm)
+	notify(g.sendReady)
+	notify(g.rearm)
 }
 
-func poke(c chan struct{}) {
+func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

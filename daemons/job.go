@@ -57,22 +57,22 @@ var (
 	// ErrGoesOn says that a job still runs while another program takes over, which logs how it ends.
 	ErrGoesOn = errors.New("daemons: goes on, and another program of this node takes over")
 
-	errCut     = errors.New("daemons: the job was ended before its end")
-	errGone    = errors.New("daemons: the guardian of the job is gone")
-	errNoJobs  = errors.New("daemons: the guardian of this lordship was started by an older cohort, which knows no such commands; `cohort step-down` begins another")
-	errCommand = errors.New("daemons: the command is empty, has a zero byte or is too long")
+	errJobInterrupted  = errors.New("daemons: the job was ended before its end")
+	errGuardianGone    = errors.New("daemons: the guardian of the job is gone")
+	errJobsUnsupported = errors.New("daemons: the guardian of this lordship was started by an older cohort, which knows no such commands; `cohort step-down` begins another")
+	errInvalidCommand  = errors.New("daemons: the command is empty, has a zero byte or is too long")
 )
 
 // Runner runs jobs: those of a legion under the guardian of its epoch, so that they end with the lease and before the
 // next lord begins, and each other one under a guardian of its own.
 type Runner struct {
-	charge Charge
-	self   string
-	lord   func(legion string) *Guardian
-	log    *slog.Logger
+	spec         Charge
+	binary       string
+	lordGuardian func(legion string) *Guardian
+	log          *slog.Logger
 
-	adopted []*Guardian // of an earlier program; Serve takes them
-	kept    atomic.Bool
+	adopted      []*Guardian // of an earlier program; Serve takes them
+	detachOnExit atomic.Bool
 
 	mu       sync.Mutex
 	handoffs []*Handoff
@@ -80,85 +80,85 @@ type Runner struct {
 
 // NewRunner prepares to run jobs. Of c it takes what all guardians of jobs have in common: node, boot, state directory,
 // environment and stop grace. lord is the guardian of the epoch in which this node is a legion's lord now, nil if it is not.
-func NewRunner(c Charge, self string, lord func(legion string) *Guardian, log *slog.Logger) *Runner {
+func NewRunner(c Charge, binary string, lordGuardian func(legion string) *Guardian, log *slog.Logger) *Runner {
 	own := Charge{
 		Node: c.Node, Boot: c.Boot, StateDir: c.StateDir, Env: c.Env, Forever: true,
-		Timing: Timing{Grace: nodeGrace, StopGrace: c.Timing.StopGrace},
+		Timing: Timing{Grace: nodeDeathGrace, StopGrace: c.Timing.StopGrace},
 	}
-	return &Runner{charge: own, self: self, lord: lord, log: log}
+	return &Runner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
 }
 
 // Run runs a job and returns when it has ended and nothing of it is left. At the end of ctx it is stopped as a daemon is.
 func (r *Runner) Run(ctx context.Context, j Job) Outcome {
-	if r.kept.Load() {
-		return notRun(ErrNotBegun)
+	if r.detachOnExit.Load() {
+		return notStarted(ErrNotBegun)
 	}
 	if j.Legion != "" && ctx.Err() != nil {
-		return notRun(ErrNextLord)
+		return notStarted(ErrNextLord)
 	}
-	if err := errors.Join(ctx.Err(), j.check()); err != nil {
-		return notRun(err)
+	if err := errors.Join(ctx.Err(), j.validate()); err != nil {
+		return notStarted(err)
 	}
 	if j.Legion != "" {
-		return r.asLord(ctx, j)
+		return r.runAsLord(ctx, j)
 	}
-	g, err := Start(r.charge, r.self, r.log)
+	g, err := Start(r.spec, r.binary, r.log)
 	if err != nil {
-		return notRun(err)
+		return notStarted(err)
 	}
-	o := r.under(ctx, g, j)
+	o := r.runUnder(ctx, g, j)
 	if !errors.Is(o.Err, ErrGoesOn) {
 		<-g.Down()
 	}
 	return o
 }
 
-func (r *Runner) asLord(ctx context.Context, j Job) Outcome {
-	g := r.lord(j.Legion)
+func (r *Runner) runAsLord(ctx context.Context, j Job) Outcome {
+	g := r.lordGuardian(j.Legion)
 	switch {
 	case g == nil:
-		return notRun(ErrNextLord)
-	case !g.takesJobs:
-		return notRun(errNoJobs)
+		return notStarted(ErrNextLord)
+	case !g.supportsJobs:
+		return notStarted(errJobsUnsupported)
 	}
-	o := r.under(ctx, g, j)
-	if o.Err != nil && ctx.Err() == nil && (errors.Is(o.Err, errCut) || errors.Is(o.Err, errGone)) {
+	o := r.runUnder(ctx, g, j)
+	if o.Err != nil && ctx.Err() == nil && (errors.Is(o.Err, errJobInterrupted) || errors.Is(o.Err, errGuardianGone)) {
 		o.Err = ErrNotLord
 	}
 	return o
 }
 
-// under has a guardian run the job.
-func (r *Runner) under(ctx context.Context, g *Guardian, j Job) Outcome {
+// runUnder has a guardian run the job.
+func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 	id := rand.Uint64() // not a number that an earlier program has given to another job
-	ended := g.hand(id, j)
+	result := g.submitJob(id, j)
 	select {
-	case o := <-ended:
+	case o := <-result:
 		return o
 	case <-ctx.Done():
 	}
-	if r.kept.Load() && (j.Legion != "" || r.leave(g)) {
+	if r.detachOnExit.Load() && (j.Legion != "" || r.detach(g)) {
 		return Outcome{Code: -1, Err: ErrGoesOn}
 	}
 	if j.Legion == "" {
 		g.Stop(0) // which also ends it should the guardian stand still; that of a legion has a lease
 	} else {
-		g.send(message{kind: kindJobStop, id: id})
+		g.send(Message{Kind: KindJobStop, JobID: id})
 	}
-	o := <-ended
-	if errors.Is(o.Err, errCut) || j.Legion == "" && errors.Is(o.Err, errGone) {
+	o := <-result
+	if errors.Is(o.Err, errJobInterrupted) || j.Legion == "" && errors.Is(o.Err, errGuardianGone) {
 		o.Err = context.Cause(ctx)
 	}
 	return o
 }
 
-func notRun(err error) Outcome { return Outcome{Code: -1, Err: err} }
+func notStarted(err error) Outcome { return Outcome{Code: -1, Err: err} }
 
-// check refuses what a guardian could not be told.
-func (j *Job) check() error {
+// validate refuses what a guardian could not be told.
+func (j *Job) validate() error {
 	text := j.Name + j.Command + strings.Join(j.Env, "")
-	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > maxFrame/2 {
-		return errCommand
+	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > MaxFrameSize/2 {
+		return errInvalidCommand
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (r *Runner) Adopt(g *Guardian) { r.adopted = append(r.adopted, g) }
 
 // Keep makes all jobs go on when their contexts end, for another program to adopt, and begins no more. Handoffs are what
 // it needs; jobs of a legion are handed on with its guardian.
-func (r *Runner) Keep() { r.kept.Store(true) }
+func (r *Runner) Keep() { r.detachOnExit.Store(true) }
 
 // Handoffs are there once all calls of Run, and Serve, have returned after Keep.
 func (r *Runner) Handoffs() []*Handoff {
@@ -183,7 +183,7 @@ func (r *Runner) Serve(ctx context.Context, ready func()) error {
 	<-ctx.Done()
 	var stopped []*Guardian
 	for _, g := range r.adopted {
-		if !r.kept.Load() || !r.leave(g) {
+		if !r.detachOnExit.Load() || !r.detach(g) {
 			g.Stop(0)
 			stopped = append(stopped, g)
 		}
@@ -194,8 +194,8 @@ func (r *Runner) Serve(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// leave hands a guardian on; false when it ends already.
-func (r *Runner) leave(g *Guardian) bool {
+// detach hands a guardian on; false when it ends already.
+func (r *Runner) detach(g *Guardian) bool {
 	h, err := g.Leave()
 	if err != nil {
 		return false
@@ -207,59 +207,59 @@ func (r *Runner) leave(g *Guardian) bool {
 }
 
 // TakesJobs says whether jobs can run under it.
-func (g *Guardian) TakesJobs() bool { return g.takesJobs }
+func (g *Guardian) TakesJobs() bool { return g.supportsJobs }
 
-// hand gives the guardian a job. What comes, once, is how that ended.
-func (g *Guardian) hand(id uint64, j Job) <-chan Outcome {
-	ended := make(chan Outcome, 1)
+// submitJob gives the guardian a job. What comes, once, is how that ended.
+func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
+	result := make(chan Outcome, 1)
 	g.mu.Lock()
-	there := g.jobs != nil
-	if there {
-		g.jobs[id] = ended
+	accepting := g.jobs != nil
+	if accepting {
+		g.jobs[id] = result
 	}
 	g.mu.Unlock()
-	if !there && j.Legion != "" {
-		ended <- notRun(ErrNextLord)
-		return ended
+	if !accepting && j.Legion != "" {
+		result <- notStarted(ErrNextLord)
+		return result
 	}
-	if !there {
-		ended <- notRun(errGone)
-		return ended
+	if !accepting {
+		result <- notStarted(errGuardianGone)
+		return result
 	}
-	g.send(message{kind: kindJob, id: id, job: j})
-	return ended
+	g.send(Message{Kind: KindJob, JobID: id, Job: j})
+	return result
 }
 
-// jobEnded passes on how a job ended, or logs it when an earlier program began it.
-func (g *Guardian) jobEnded(m message) {
+// deliverJobResult passes on how a job ended, or logs it when an earlier program began it.
+func (g *Guardian) deliverJobResult(m Message) {
 	g.mu.Lock()
-	ended := g.jobs[m.id]
-	delete(g.jobs, m.id)
+	result := g.jobs[m.JobID]
+	delete(g.jobs, m.JobID)
 	g.mu.Unlock()
-	o := m.result
-	switch m.text {
+	o := m.JobResult
+	switch m.Text {
 	case "":
-	case cut:
-		o.Err = errCut
-	case unbegun:
+	case JobInterrupted:
+		o.Err = errJobInterrupted
+	case JobNotStarted:
 		o.Err = ErrNextLord
 	default:
-		o.Err = errors.New("daemons: " + m.text)
+		o.Err = errors.New("daemons: " + m.Text)
 	}
-	if ended == nil {
-		g.log.Info("command ended that an earlier program of this node began", "command", m.tag, "how", o.String(), "took", o.Took)
+	if result == nil {
+		g.log.Info("command ended that an earlier program of this node began", "command", m.Source, "how", o.String(), "took", o.Took)
 		return
 	}
-	ended <- o
+	result <- o
 }
 
-// forsake tells all who wait for a job that this handle will not hear of it.
-func (g *Guardian) forsake(why error) {
+// failPendingJobs tells all who wait for a job that this handle will not hear of it.
+func (g *Guardian) failPendingJobs(err error) {
 	g.mu.Lock()
 	jobs := g.jobs
 	g.jobs = nil
 	g.mu.Unlock()
-	for _, ended := range jobs {
-		ended <- Outcome{Code: -1, Err: why}
+	for _, result := range jobs {
+		result <- Outcome{Code: -1, Err: err}
 	}
 }

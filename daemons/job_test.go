@@ -19,15 +19,15 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// deaf ignores SIGTERM.
-const deaf = "trap '' TERM; while :; do sleep 0.05; done"
+// ignoreSIGTERM ignores SIGTERM.
+const ignoreSIGTERM = "trap '' TERM; while :; do sleep 0.05; done"
 
 // runner runs jobs, those of a legion under lord.
-func (f *field) runner(lord *Guardian) *Runner {
-	return NewRunner(f.charge(), "", func(string) *Guardian { return lord }, testLog(f.t))
+func (f *fixture) runner(lord *Guardian) *Runner {
+	return NewRunner(f.spec(), "", func(string) *Guardian { return lord }, testLog(f.t))
 }
 
-func TestJobs(t *testing.T) {
+func TestJobResults(t *testing.T) {
 	for name, tt := range map[string]struct {
 		job  Job
 		want Outcome
@@ -44,15 +44,15 @@ func TestJobs(t *testing.T) {
 		"a signal":          {Job{Command: "kill -USR1 $$"}, Outcome{Code: -1, Signal: unix.SIGUSR1}},
 		"no such program":   {Job{Command: "/nowhere/at/all 2>/dev/null"}, Outcome{Code: 127}},
 		"its time is up":    {Job{Command: "exec sleep 1000", Limit: 50 * time.Millisecond}, Outcome{Code: -1, Signal: unix.SIGTERM, Limited: true}},
-		"deaf to SIGTERM":   {Job{Command: deaf, Limit: 2 * time.Second}, Outcome{Code: -1, Signal: unix.SIGKILL, Limited: true}},
-		"no command at all": {Job{Command: " "}, Outcome{Code: -1, Err: errCommand}},
+		"deaf to SIGTERM":   {Job{Command: ignoreSIGTERM, Limit: 2 * time.Second}, Outcome{Code: -1, Signal: unix.SIGKILL, Limited: true}},
+		"no command at all": {Job{Command: " "}, Outcome{Code: -1, Err: errInvalidCommand}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newField(t)
+			f := newFixture(t)
 			tt.job.Name = "once"
 			got := f.runner(nil).Run(t.Context(), tt.job)
-			if left := f.living(); len(left) > 0 {
+			if left := f.liveProcesses(); len(left) > 0 {
 				t.Errorf("%d programs live", len(left))
 			}
 			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.Limited != tt.want.Limited {
@@ -63,7 +63,7 @@ func TestJobs(t *testing.T) {
 			if !slices.Equal(got.Tail, tt.want.Tail) {
 				t.Errorf("its last lines are %q, want %q", got.Tail, tt.want.Tail)
 			}
-			if left, _ := notes(f.charge().StateDir); len(left) != 0 {
+			if left, _ := listStateFiles(f.spec().StateDir); len(left) != 0 {
 				t.Errorf("state files %q stay", left)
 			}
 		})
@@ -72,25 +72,25 @@ func TestJobs(t *testing.T) {
 
 // What a job has put into the background ends with it.
 func TestJobLeavesNothingBehind(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.charge("sleep 2000")
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.spec("sleep 2000")
 		c.Legion = "blue" // for ever: no lease is looked at
-		g := f.begin(c, opt, testLog(t))
+		g := f.startGuardian(c, opt, testLog(t))
 		o := f.runner(g).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "(setsid sleep 1000 &); sleep 999 & echo done"})
 		if o.Code != 0 || o.Err != nil || !slices.Equal(o.Tail, []string{"done"}) {
 			t.Errorf("Run = %+v", o)
 		}
-		if n := f.count("sleep 1000") + f.count("sleep 999"); n > 0 {
+		if n := f.countContaining("sleep 1000") + f.countContaining("sleep 999"); n > 0 {
 			t.Errorf("%d programs of the job live", n)
 		}
 		f.awaitRunning("sleep 2000", 1) // the daemon beside it is not touched
 	})
 }
 
-func TestJobEndsWithItsContext(t *testing.T) {
+func TestJobStopsWhenContextIsCanceled(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var o Outcome
@@ -101,48 +101,48 @@ func TestJobEndsWithItsContext(t *testing.T) {
 	f.awaitRunning("trap", 1)
 	cancel()
 	wg.Wait()
-	if len(f.living()) > 0 || !errors.Is(o.Err, context.Canceled) {
-		t.Errorf("Run = %+v with %d programs left, want the context's error and none", o, len(f.living()))
+	if len(f.liveProcesses()) > 0 || !errors.Is(o.Err, context.Canceled) {
+		t.Errorf("Run = %+v with %d programs left, want the context's error and none", o, len(f.liveProcesses()))
 	}
 }
 
 // The guardian of a job stands still when the node is to end: neither the job nor the node goes on for ever.
-func TestJobWhoseGuardianStandsStill(t *testing.T) {
-	f := newField(t)
+func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
+	f := newFixture(t)
 	r := f.runner(nil)
-	r.charge.Timing.StopGrace = 100 * time.Millisecond
+	r.spec.Timing.StopGrace = 100 * time.Millisecond
 	ctx, cancel := context.WithCancel(t.Context())
 	var o Outcome
 	var wg sync.WaitGroup
 	wg.Go(func() { o = r.Run(ctx, Job{Name: "once", Command: "exec sleep 1000"}) })
 	f.awaitRunning("sleep 1000", 1)
-	unix.Kill(f.living()[0].ppid, unix.SIGSTOP) // its guardian
+	unix.Kill(f.liveProcesses()[0].PPID, unix.SIGSTOP) // its guardian
 	cancel()
 	wg.Wait()
-	if len(f.living()) > 0 || !errors.Is(o.Err, context.Canceled) {
-		t.Errorf("Run = %+v with %d programs left, want the context's error and none", o, len(f.living()))
+	if len(f.liveProcesses()) > 0 || !errors.Is(o.Err, context.Canceled) {
+		t.Errorf("Run = %+v with %d programs left, want the context's error and none", o, len(f.liveProcesses()))
 	}
 }
 
 // A job that waits for a lord hook which then fails did not begin, and is the next lord's.
-func TestJobBehindAFailingHook(t *testing.T) {
+func TestJobIsDeferredWhenLordHookFails(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge("sleep 1000")
+	f := newFixture(t)
+	c := f.spec("sleep 1000")
 	c.Legion, c.LordHooks = "blue", []string{"sleep 3; false"}
-	o := f.runner(f.begin(c, options{}, testLog(t))).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo >> " + f.path("ran")})
+	o := f.runner(f.startGuardian(c, startOptions{}, testLog(t))).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo >> " + f.path("ran")})
 	if !errors.Is(o.Err, ErrNextLord) || len(f.lines("ran")) > 0 {
 		t.Errorf("Run = %+v, want ErrNextLord; it ran %d times", o, len(f.lines("ran")))
 	}
 }
 
 // Several at once, each with its own end.
-func TestJobsSideBySide(t *testing.T) {
+func TestConcurrentJobsGetTheirOwnResults(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge()
+	f := newFixture(t)
+	c := f.spec()
 	c.Legion = "blue"
-	r := f.runner(f.begin(c, options{}, testLog(t)))
+	r := f.runner(f.startGuardian(c, startOptions{}, testLog(t)))
 	var wg sync.WaitGroup
 	for i := range 20 {
 		wg.Go(func() {
@@ -156,13 +156,13 @@ func TestJobsSideBySide(t *testing.T) {
 }
 
 // A lord's job begins when the lord hooks are done, and does not outlive the lease.
-func TestJobOfALord(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		p := newPulse(t)
-		c := f.lease()
+func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		p := newHeartbeatFile(t)
+		c := f.leasedSpec()
 		c.LordHooks = []string{"sleep 0.3; echo hook >> " + f.path("order")}
-		g := f.begin(c, opt, testLog(t))
+		g := f.startGuardian(c, opt, testLog(t))
 		r := f.runner(g)
 		var o Outcome
 		var wg sync.WaitGroup
@@ -171,8 +171,8 @@ func TestJobOfALord(t *testing.T) {
 		})
 		last := awaitRenewed(t, g, "beats", func() bool { return p.last(t) > 0 })
 		wg.Wait()
-		if now := (clock.System{}).Now(); now.Longest(last) >= quick.Lease || p.last(t) >= last.Boot+quick.Lease {
-			t.Errorf("it lived %v after the last renewal, the lease is %v", now.Longest(last), quick.Lease)
+		if now := (clock.System{}).Now(); now.Longest(last) >= testTiming.Lease || p.last(t) >= last.Boot+testTiming.Lease {
+			t.Errorf("it lived %v after the last renewal, the lease is %v", now.Longest(last), testTiming.Lease)
 		}
 		if !errors.Is(o.Err, ErrNotLord) {
 			t.Errorf("Run = %+v, want ErrNotLord", o)
@@ -180,7 +180,7 @@ func TestJobOfALord(t *testing.T) {
 		if got := strings.Join(f.lines("order"), " "); got != "hook blue:7" {
 			t.Errorf("ran %q, want the hook first", got)
 		}
-		awaitClosed(t, "down", g.Down(), long)
+		awaitClosed(t, "down", g.Down(), longTimeout)
 		if o := r.Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, ErrNotLord) {
 			t.Errorf("after the end Run = %+v, want ErrNotLord", o)
 		}
@@ -191,35 +191,35 @@ func TestJobOfALord(t *testing.T) {
 }
 
 // kill -9 of the node ends its jobs.
-func TestNodeKilledWithJob(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		n := f.nodeOf(nodeOrder{Charge: f.charge(), NoLeaf: opt.noLeaf, Job: &Job{Name: "once", Command: "(setsid sleep 1000 &); " + deaf}})
-		await(t, "the job runs", long, func() bool { return f.count("trap") == 1 && f.copies("sleep 1000") == 1 })
+func TestJobExitsWhenNodeIsKilled(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		n := f.startNodeWith(nodeConfig{Spec: f.spec(), NoCgroup: opt.noCgroup, Job: &Job{Name: "once", Command: "(setsid sleep 1000 &); " + ignoreSIGTERM}})
+		await(t, "the job runs", longTimeout, func() bool { return f.countContaining("trap") == 1 && f.countExact("sleep 1000") == 1 })
 		n.signal(unix.SIGKILL)
-		f.awaitNone(long)
+		f.awaitNone(longTimeout)
 	})
 }
 
 // The next lord is not told to begin before the last one's jobs are gone.
-func TestTicketAfterTheLastJob(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
+func TestTicketIsSentAfterLastJobExits(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
 		var early atomic.Bool
-		v := newVoter(t, func(int64) string {
-			early.Store(early.Load() || len(f.living()) > 0)
+		v := NewVoter(t, func(int64) string {
+			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})
-		c := f.lease("sleep 1000")
+		c := f.leasedSpec("sleep 1000")
 		c.Timing.Lease = 10 * time.Second
-		c.Ticket, c.Voters = []byte("sealed"), []string{v.addr}
-		n := f.nodeOf(nodeOrder{Charge: c, NoLeaf: opt.noLeaf, Renew: 50 * time.Millisecond, Job: &Job{Name: "once", Legion: "blue", Command: deaf}})
+		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
+		n := f.startNodeWith(nodeConfig{Spec: c, NoCgroup: opt.noCgroup, Renew: 50 * time.Millisecond, Job: &Job{Name: "once", Legion: "blue", Command: ignoreSIGTERM}})
 		f.awaitRunning("trap", 1)
 		f.awaitRunning("sleep 1000", 1)
 		n.signal(unix.SIGKILL)
 		select {
-		case <-v.came:
-		case <-time.After(long):
+		case <-v.Tickets:
+		case <-time.After(longTimeout):
 			t.Fatal("no ticket")
 		}
 		if early.Load() {
@@ -229,9 +229,9 @@ func TestTicketAfterTheLastJob(t *testing.T) {
 }
 
 // A job goes on while one program of the node makes way for another, which hears how it ends.
-func TestJobGoesFromProgramToProgram(t *testing.T) {
+func TestJobSurvivesUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	r := f.runner(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -240,7 +240,7 @@ func TestJobGoesFromProgramToProgram(t *testing.T) {
 	wg.Go(func() {
 		o = r.Run(ctx, Job{Name: "once", Command: "echo up >> " + f.path("up") + "; until test -e " + f.path("go") + "; do sleep 0.01; done; exit 4"})
 	})
-	await(t, "up", long, func() bool { return len(f.lines("up")) == 1 })
+	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
 	r.Keep()
 	cancel()
 	wg.Wait()
@@ -250,8 +250,8 @@ func TestJobGoesFromProgramToProgram(t *testing.T) {
 	if o := r.Run(t.Context(), Job{Name: "once", Command: "true"}); !errors.Is(o.Err, ErrNotBegun) {
 		t.Errorf("a later Run = %+v, want ErrNotBegun", o)
 	}
-	var said strings.Builder
-	g, err := Adopt(*r.Handoffs()[0], "", lockedLog(&said))
+	var logged strings.Builder
+	g, err := Adopt(*r.Handoffs()[0], "", bufferLog(&logged))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -261,9 +261,9 @@ func TestJobGoesFromProgramToProgram(t *testing.T) {
 	if err := os.WriteFile(f.path("go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	awaitClosed(t, "down by itself", g.Down(), long)
-	if !strings.Contains(said.String(), `how="exit status 4"`) {
-		t.Errorf("the next program logs %s, want exit status 4", said.String())
+	awaitClosed(t, "down by itself", g.Down(), longTimeout)
+	if !strings.Contains(logged.String(), `how="exit status 4"`) {
+		t.Errorf("the next program logs %s, want exit status 4", logged.String())
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	cancel()
@@ -273,14 +273,14 @@ func TestJobGoesFromProgramToProgram(t *testing.T) {
 }
 
 // The end of the next program ends what it has adopted.
-func TestAdoptedJobEndsWithTheNode(t *testing.T) {
+func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	r := f.runner(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var wg sync.WaitGroup
-	wg.Go(func() { r.Run(ctx, Job{Name: "once", Command: deaf}) })
+	wg.Go(func() { r.Run(ctx, Job{Name: "once", Command: ignoreSIGTERM}) })
 	f.awaitRunning("trap", 1)
 	r.Keep()
 	cancel()
@@ -294,23 +294,23 @@ func TestAdoptedJobEndsWithTheNode(t *testing.T) {
 	if err := next.Serve(ctx, func() {}); err != nil {
 		t.Error(err)
 	}
-	if n := len(f.living()); n > 0 {
+	if n := len(f.liveProcesses()); n > 0 {
 		t.Errorf("%d programs live", n)
 	}
 }
 
 // A guardian of an older version takes jobs for nonsense and would end the epoch: it is not told of any.
-func TestJobUnderAnOldGuardian(t *testing.T) {
+func TestJobIsRejectedByGuardianWithoutJobSupport(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge("sleep 1000")
+	f := newFixture(t)
+	c := f.spec("sleep 1000")
 	c.Legion = "blue"
-	relay := f.relay(c, options{})
+	relay := f.startHandoffChain(c, startOptions{})
 	relay.awaitRunning()
-	h := relay.leave()
+	h := relay.detach()
 	h.Jobs = false
 	relay.adopt(h)
-	if o := f.runner(relay.Guardian).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, errNoJobs) {
+	if o := f.runner(relay.Guardian).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, errJobsUnsupported) {
 		t.Errorf("Run = %+v, want errNoJobs", o)
 	}
 	relay.awaitRunning()

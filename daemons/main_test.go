@@ -31,14 +31,14 @@ import (
 func TestMain(m *testing.M) {
 	switch {
 	case len(os.Args) == 3 && os.Args[1] == "beat":
-		beat(os.Args[2], -1)
+		writeHeartbeats(os.Args[2], -1)
 	case len(os.Args) == 3 && os.Args[1] == "flutter":
-		beat(os.Args[2], 20)
+		writeHeartbeats(os.Args[2], 20)
 		os.Exit(0)
 	case len(os.Args) == 3 && os.Args[1] == "headless":
-		headless(os.Args[2])
+		beatWithoutMainThread(os.Args[2])
 	case len(os.Args) > 2 && os.Args[1] == "bare":
-		bare(os.Args[2:])
+		execUntagged(os.Args[2:])
 	case len(os.Args) == 2 && os.Args[1] == "node":
 		nodeMain()
 		os.Exit(0)
@@ -46,8 +46,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// bare becomes a program that nothing marks any more.
-func bare(words []string) {
+// execUntagged becomes a program that nothing marks any more.
+func execUntagged(words []string) {
 	var l unix.Rlimit
 	err := unix.Getrlimit(unix.RLIMIT_RTTIME, &l)
 	if err == nil {
@@ -64,15 +64,15 @@ func init() {
 	}
 }
 
-// headless beats on another thread than the first, which ends.
-func headless(path string) {
-	go beat(path, -1)
+// beatWithoutMainThread beats on another thread than the first, which ends.
+func beatWithoutMainThread(path string) {
+	go writeHeartbeats(path, -1)
 	unix.Syscall(unix.SYS_EXIT, 0, 0, 0) //nolint:errcheck // of the thread, not of the process
 }
 
-// beat writes CLOCK_BOOTTIME into a shared mapping every millisecond: the mapping tells when it last lived, whoever
+// writeHeartbeats writes CLOCK_BOOTTIME into a shared mapping every millisecond: the mapping tells when it last lived, whoever
 // killed it and however. It ends after so many beats; a negative number is for ever.
-func beat(path string, beats int) {
+func writeHeartbeats(path string, beats int) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		panic(err)
@@ -87,23 +87,23 @@ func beat(path string, beats int) {
 	}
 }
 
-// pulse is a file for beats and the command that writes them.
-type pulse struct{ path string }
+// heartbeatFile is a file for beats and the command that writes them.
+type heartbeatFile struct{ path string }
 
-func newPulse(t *testing.T) pulse {
-	p := pulse{filepath.Join(t.TempDir(), "beat")}
+func newHeartbeatFile(t *testing.T) heartbeatFile {
+	p := heartbeatFile{filepath.Join(t.TempDir(), "beat")}
 	if err := os.WriteFile(p.path, make([]byte, 8), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-func (p pulse) command() string { return os.Args[0] + " beat " + p.path }
+func (p heartbeatFile) command() string { return os.Args[0] + " beat " + p.path }
 
-// brief is command for a program that ends by itself soon after it has begun, however slowly it begins.
-func (p pulse) brief() string { return os.Args[0] + " flutter " + p.path }
+// shortLivedCommand is command for a program that ends by itself soon after it has begun, however slowly it begins.
+func (p heartbeatFile) shortLivedCommand() string { return os.Args[0] + " flutter " + p.path }
 
-func (p pulse) last(t *testing.T) time.Duration {
+func (p heartbeatFile) last(t *testing.T) time.Duration {
 	b, err := os.ReadFile(p.path)
 	if err != nil || len(b) < 8 {
 		t.Fatalf("beats: %v, %d bytes", err, len(b))
@@ -111,69 +111,69 @@ func (p pulse) last(t *testing.T) time.Duration {
 	return time.Duration(binary.NativeEndian.Uint64(b))
 }
 
-// field is one test's programs: they carry a variable by which they are found, wherever they have got to.
-type field struct {
-	t    *testing.T
-	mark string
-	dir  string
+// fixture is one test's programs: they carry a variable by which they are found, wherever they have got to.
+type fixture struct {
+	t         *testing.T
+	envMarker string
+	dir       string
 }
 
-func newField(t *testing.T) *field {
-	f := &field{t: t, mark: "COHORT_FIELD=" + newToken(), dir: t.TempDir()}
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{t: t, envMarker: "COHORT_FIELD=" + newToken(), dir: t.TempDir()}
 	t.Cleanup(func() {
-		for _, p := range f.living() {
-			p.signal(unix.SIGKILL)
+		for _, p := range f.liveProcesses() {
+			p.Signal(unix.SIGKILL)
 		}
 	})
 	return f
 }
 
-// charge is for ever; lease makes it end.
-func (f *field) charge(commands ...string) Charge {
-	c := Charge{Node: "n1", Forever: true, StateDir: filepath.Join(f.dir, "state"), Env: append(os.Environ(), f.mark), Timing: quick}
+// spec is for ever; lease makes it end.
+func (f *fixture) spec(commands ...string) Charge {
+	c := Charge{Node: "n1", Forever: true, StateDir: filepath.Join(f.dir, "state"), Env: append(os.Environ(), f.envMarker), Timing: testTiming}
 	for i, command := range commands {
 		c.Daemons = append(c.Daemons, Daemon{Name: fmt.Sprintf("d%d", i), Command: command})
 	}
 	return c
 }
 
-func (f *field) lease(commands ...string) Charge {
-	c := f.charge(commands...)
+func (f *fixture) leasedSpec(commands ...string) Charge {
+	c := f.spec(commands...)
 	c.Legion, c.Epoch, c.Boot, c.Forever, c.Since = "blue", 7, 42, false, clock.System{}.Now()
 	return c
 }
 
-func (f *field) path(name string) string { return filepath.Join(f.dir, name) }
+func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 
-// living is the programs that still run.
-func (f *field) living() []process {
-	all, err := everyone()
+// liveProcesses is the programs that still run.
+func (f *fixture) liveProcesses() []Process {
+	all, err := List()
 	if err != nil {
 		f.t.Error(err)
 	}
-	var out []process
+	var out []Process
 	for _, p := range all {
-		if p.dead() {
+		if p.IsZombie() {
 			continue
 		}
-		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
-		if err == nil && strings.Contains(string(b), f.mark) && !isStage(p.pid) {
+		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID))
+		if err == nil && strings.Contains(string(b), f.envMarker) && !isExecHelper(p.PID) {
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-func isStage(pid int) bool {
+func isExecHelper(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return err == nil && strings.HasPrefix(string(b), stageName)
+	return err == nil && strings.HasPrefix(string(b), ExecHelperName)
 }
 
-// count is how many programs run with this in their command line.
-func (f *field) count(text string) int {
+// countContaining is how many programs run with this in their command line.
+func (f *fixture) countContaining(text string) int {
 	n := 0
-	for _, p := range f.living() {
-		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.pid))
+	for _, p := range f.liveProcesses() {
+		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.PID))
 		if strings.Contains(strings.ReplaceAll(string(b), "\x00", " "), text) {
 			n++
 		}
@@ -181,11 +181,11 @@ func (f *field) count(text string) int {
 	return n
 }
 
-// copies is how many programs run as exactly this.
-func (f *field) copies(command string) int {
+// countExact is how many programs run as exactly this.
+func (f *fixture) countExact(command string) int {
 	n := 0
-	for _, p := range f.living() {
-		if commandOf(p.pid) == command {
+	for _, p := range f.liveProcesses() {
+		if commandOf(p.PID) == command {
 			n++
 		}
 	}
@@ -198,7 +198,7 @@ func commandOf(pid int) string {
 }
 
 // lines is the content of a file that programs append to.
-func (f *field) lines(name string) []string {
+func (f *fixture) lines(name string) []string {
 	b, err := os.ReadFile(f.path(name))
 	if err != nil {
 		return nil
@@ -209,20 +209,20 @@ func (f *field) lines(name string) []string {
 // await polls for something that real processes must bring about.
 func await(t *testing.T, what string, limit time.Duration, cond func() bool) time.Duration {
 	t.Helper()
-	began := time.Now()
+	startedAt := time.Now()
 	for !cond() {
-		if time.Since(began) > limit {
+		if time.Since(startedAt) > limit {
 			t.Fatalf("after %v still not: %s", limit, what)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
-	return time.Since(began)
+	return time.Since(startedAt)
 }
 
 // awaitRenewed is await while the lease is renewed, so that a slow machine starts too. It returns the last renewal.
 func awaitRenewed(t *testing.T, g *Guardian, what string, cond func() bool) (last clock.Reading) {
 	t.Helper()
-	await(t, what, long, func() bool {
+	await(t, what, longTimeout, func() bool {
 		last = clock.System{}.Now()
 		g.Extend(last)
 		return cond()
@@ -230,17 +230,17 @@ func awaitRenewed(t *testing.T, g *Guardian, what string, cond func() bool) (las
 	return last
 }
 
-// long is for what comes at once on an idle machine.
-const long = 20 * time.Second
+// longTimeout is for what comes at once on an idle machine.
+const longTimeout = 20 * time.Second
 
-func (f *field) awaitRunning(what string, n int) {
+func (f *fixture) awaitRunning(what string, n int) {
 	f.t.Helper()
-	await(f.t, fmt.Sprintf("%d processes with %q", n, what), long, func() bool { return f.count(what) == n })
+	await(f.t, fmt.Sprintf("%d processes with %q", n, what), longTimeout, func() bool { return f.countContaining(what) == n })
 }
 
-func (f *field) awaitNone(limit time.Duration) time.Duration {
+func (f *fixture) awaitNone(limit time.Duration) time.Duration {
 	f.t.Helper()
-	return await(f.t, "all programs gone", limit, func() bool { return len(f.living()) == 0 })
+	return await(f.t, "all programs gone", limit, func() bool { return len(f.liveProcesses()) == 0 })
 }
 
 func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Duration) {
@@ -252,8 +252,8 @@ func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Durati
 	}
 }
 
-// begin starts a guardian in this process.
-func (f *field) begin(c Charge, opt options, log *slog.Logger) *Guardian {
+// startGuardian starts a guardian in this process.
+func (f *fixture) startGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	f.t.Helper()
 	g, err := start(c, opt, log)
 	if err != nil {
@@ -261,7 +261,7 @@ func (f *field) begin(c Charge, opt options, log *slog.Logger) *Guardian {
 	}
 	f.t.Cleanup(func() {
 		g.Kill()
-		awaitClosed(f.t, "down at the end of the test", g.Down(), long)
+		awaitClosed(f.t, "down at the end of the test", g.Down(), longTimeout)
 	})
 	return g
 }
@@ -279,8 +279,8 @@ func testLog(t *testing.T) *slog.Logger {
 	return slog.New(slog.NewTextHandler(testWriter{t}, nil))
 }
 
-// lockedLog writes into b, which may be read when the guardian is down.
-func lockedLog(b *strings.Builder) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
+// bufferLog writes into b, which may be read when the guardian is down.
+func bufferLog(b *strings.Builder) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
 
 type testWriter struct{ t *testing.T }
 
@@ -289,44 +289,44 @@ func (w testWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// withAndWithoutLeaf runs a test as on machines with and without a cgroup that can be written.
-func withAndWithoutLeaf(t *testing.T, test func(t *testing.T, opt options)) {
+// withAndWithoutCgroup runs a test as on machines with and without a cgroup that can be written.
+func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions)) {
 	t.Run("leaf", func(t *testing.T) {
-		l, err := newLeaf("try-" + newToken()[:8])
+		l, err := NewCgroup("try-" + newToken()[:8])
 		if err != nil {
 			t.Skipf("no writable cgroup v2, which is up to the machine: %v", err)
 		}
-		l.remove()
+		l.Remove()
 		t.Parallel()
-		test(t, options{})
+		test(t, startOptions{})
 	})
 	t.Run("tree", func(t *testing.T) {
 		t.Parallel()
-		test(t, options{noLeaf: true})
+		test(t, startOptions{noCgroup: true})
 	})
 }
 
-// nodeOrder is what a test tells its node.
-type nodeOrder struct {
-	Charge Charge
-	NoLeaf bool
-	Renew  time.Duration // extends the lease that often; 0: never
-	Job    *Job          // run once the guardian is there
+// nodeConfig is what a test tells its node.
+type nodeConfig struct {
+	Spec     Charge
+	NoCgroup bool
+	Renew    time.Duration // extends the lease that often; 0: never
+	Job      *Job          // run once the guardian is there
 }
 
 // nodeMain is a node that only has one guardian. It obeys words on stdin and tells what happens on stdout.
 func nodeMain() {
 	in := bufio.NewReader(os.Stdin)
 	first, err := in.ReadBytes('\n')
-	var o nodeOrder
+	var o nodeConfig
 	if err == nil {
 		err = json.Unmarshal(first, &o)
 	}
 	if err != nil {
 		panic(err)
 	}
-	o.Charge.Since = clock.System{}.Now()
-	g, err := start(o.Charge, options{noLeaf: o.NoLeaf}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	o.Spec.Since = clock.System{}.Now()
+	g, err := start(o.Spec, startOptions{noCgroup: o.NoCgroup}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	if err != nil {
 		panic(err)
 	}
@@ -347,7 +347,7 @@ func nodeMain() {
 		fmt.Println("ended", g.Reason())
 	})
 	if o.Job != nil {
-		r := NewRunner(o.Charge, "", func(string) *Guardian { return g }, slog.New(slog.DiscardHandler))
+		r := NewRunner(o.Spec, "", func(string) *Guardian { return g }, slog.New(slog.DiscardHandler))
 		wg.Go(func() { fmt.Println("job", r.Run(context.Background(), *o.Job)) })
 	}
 	go func() {
@@ -369,21 +369,21 @@ func nodeMain() {
 	fmt.Printf("down %+v\n", g.Outcome())
 }
 
-// node is a test's handle on nodeMain.
-type node struct {
+// nodeProcess is a test's handle on nodeMain.
+type nodeProcess struct {
 	t        *testing.T
 	cmd      *exec.Cmd
 	in       io.WriteCloser
-	guardian process
-	words    chan string
+	guardian Process
+	events   chan string
 }
 
-func (f *field) node(c Charge, noLeaf bool, renew time.Duration) *node {
+func (f *fixture) startNode(c Charge, noCgroup bool, renew time.Duration) *nodeProcess {
 	f.t.Helper()
-	return f.nodeOf(nodeOrder{Charge: c, NoLeaf: noLeaf, Renew: renew})
+	return f.startNodeWith(nodeConfig{Spec: c, NoCgroup: noCgroup, Renew: renew})
 }
 
-func (f *field) nodeOf(o nodeOrder) *node {
+func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	f.t.Helper()
 	cmd := exec.Command(os.Args[0], "node")
 	cmd.Stderr = os.Stderr
@@ -402,20 +402,20 @@ func (f *field) nodeOf(o nodeOrder) *node {
 	if err := cmd.Start(); err != nil {
 		f.t.Fatal(err)
 	}
-	n := &node{t: f.t, cmd: cmd, in: in, words: make(chan string, 100)}
+	n := &nodeProcess{t: f.t, cmd: cmd, in: in, events: make(chan string, 100)}
 	go func() {
-		defer close(n.words)
+		defer close(n.events)
 		for s := bufio.NewScanner(out); s.Scan(); {
-			n.words <- s.Text()
+			n.events <- s.Text()
 		}
 	}()
 	f.t.Cleanup(func() {
 		n.signal(unix.SIGKILL)
-		n.guardian.signal(unix.SIGCONT)
-		for range n.words { //nolint:revive // until it is gone
+		n.guardian.Signal(unix.SIGCONT)
+		for range n.events { //nolint:revive // until it is gone
 		}
 		cmd.Wait()
-		await(f.t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
+		await(f.t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
 	})
 	b, err := json.Marshal(o)
 	if err != nil {
@@ -424,30 +424,30 @@ func (f *field) nodeOf(o nodeOrder) *node {
 	fmt.Fprintf(in, "%s\n", b)
 	var pid int
 	fmt.Sscanf(n.await("guardian"), "guardian %d", &pid)
-	if n.guardian, err = look(pid); err != nil {
+	if n.guardian, err = Stat(pid); err != nil {
 		f.t.Fatal(err)
 	}
 	return n
 }
 
 // await is the next thing the node tells, which must begin with word.
-func (n *node) await(word string) string {
+func (n *nodeProcess) await(word string) string {
 	n.t.Helper()
 	select {
-	case s, ok := <-n.words:
+	case s, ok := <-n.events:
 		if !ok || !strings.HasPrefix(s, word) {
 			n.t.Fatalf("node told %q, want %s", s, word)
 		}
 		return s
-	case <-time.After(long):
+	case <-time.After(longTimeout):
 		n.t.Fatalf("node did not tell %s", word)
 	}
 	return ""
 }
 
-func (n *node) signal(sig syscall.Signal) { n.cmd.Process.Signal(sig) }
+func (n *nodeProcess) signal(sig syscall.Signal) { n.cmd.Process.Signal(sig) }
 
-func (n *node) tell(word string) { fmt.Fprintln(n.in, word) }
+func (n *nodeProcess) send(word string) { fmt.Fprintln(n.in, word) }
 
 // stateOf is one daemon's state, with the pid.
 func stateOf(g *Guardian, name string) (State, int) {

@@ -19,7 +19,7 @@ import (
 
 // The four forms of a command of which uWSGI leaves three behind when its master is killed: core/daemons.c sets
 // PDEATHSIG on the shell only, and changed credentials clear it.
-func TestNodeKilled(t *testing.T) {
+func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 	for name, command := range map[string]func(t *testing.T) (command, shows string){
 		"exec in a shell": func(*testing.T) (string, string) { return "exec sleep 1000", "sleep 1000" },
 		"one program":     func(*testing.T) (string, string) { return "sleep 1000", "sleep 1000" },
@@ -39,16 +39,16 @@ func TestNodeKilled(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-				f := newField(t)
+			withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+				f := newFixture(t)
 				line, shows := command(t)
-				n := f.node(f.charge(line), opt.noLeaf, 0)
-				await(t, "program runs", long, func() bool { return f.count(shows) >= 1 })
+				n := f.startNode(f.spec(line), opt.noCgroup, 0)
+				await(t, "program runs", longTimeout, func() bool { return f.countContaining(shows) >= 1 })
 				n.signal(unix.SIGKILL)
-				took := f.awaitNone(long)
-				await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
+				took := f.awaitNone(longTimeout)
+				await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
 				t.Logf("all gone %v after SIGKILL of the node", took.Round(time.Millisecond))
-				if left, _ := notes(f.charge().StateDir); len(left) != 0 {
+				if left, _ := listStateFiles(f.spec().StateDir); len(left) != 0 {
 					t.Errorf("state files %q stay although nothing is left", left)
 				}
 			})
@@ -58,24 +58,24 @@ func TestNodeKilled(t *testing.T) {
 
 // A frozen node renews no more. The guardian ends everything before the lease does, and the node hears of it when it
 // thaws; lease, not node, decides.
-func TestNodeStopped(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		p := newPulse(t)
-		n := f.node(f.lease(p.command(), "trap '' TERM; while :; do sleep 0.05; done"), opt.noLeaf, 50*time.Millisecond)
+func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		p := newHeartbeatFile(t)
+		n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; while :; do sleep 0.05; done"), opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
-		await(t, "beats", long, func() bool { return p.last(t) > 0 })
+		await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
 		// Longer than a lease: it is renewed.
-		renewed := p.last(t) + quick.Lease
-		await(t, "beats after a lease's time", long, func() bool { return p.last(t) > renewed })
+		renewed := p.last(t) + testTiming.Lease
+		await(t, "beats after a lease's time", longTimeout, func() bool { return p.last(t) > renewed })
 		n.signal(unix.SIGSTOP)
 		stopped := clock.System{}.Now().Boot
-		f.awaitNone(long)
-		if end := stopped + quick.Lease; p.last(t) >= end {
+		f.awaitNone(longTimeout)
+		if end := stopped + testTiming.Lease; p.last(t) >= end {
 			t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
 		}
-		if gone := (clock.System{}).Now().Boot - stopped; gone >= quick.Lease {
-			t.Errorf("all gone only %v after the last renewal, lease is %v", gone, quick.Lease)
+		if gone := (clock.System{}).Now().Boot - stopped; gone >= testTiming.Lease {
+			t.Errorf("all gone only %v after the last renewal, lease is %v", gone, testTiming.Lease)
 		}
 		n.signal(unix.SIGCONT)
 		n.await("ended deadline")
@@ -84,18 +84,18 @@ func TestNodeStopped(t *testing.T) {
 }
 
 // Node and guardian both stopped: the kernel's timer kills the guardian, and with it the programs that it forked.
-func TestBothStopped(t *testing.T) {
+func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	p := newPulse(t)
-	n := f.node(f.lease(p.command(), "trap '' TERM; exec sleep 1000"), false, 50*time.Millisecond)
+	f := newFixture(t)
+	p := newHeartbeatFile(t)
+	n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; exec sleep 1000"), false, 50*time.Millisecond)
 	f.awaitRunning("sleep 1000", 1)
-	await(t, "beats", long, func() bool { return p.last(t) > 0 })
-	n.guardian.signal(unix.SIGSTOP)
+	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
-	f.awaitNone(long)
-	if end := stopped + quick.Lease; p.last(t) >= end {
+	f.awaitNone(longTimeout)
+	if end := stopped + testTiming.Lease; p.last(t) >= end {
 		t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
 	}
 	n.signal(unix.SIGCONT)
@@ -104,114 +104,114 @@ func TestBothStopped(t *testing.T) {
 }
 
 // kill -9 of the node while a lord hook runs: the hook ends, what it did is undone once, and only then the ticket goes out.
-func TestNodeKilledInHook(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
+func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
 		var early atomic.Value
-		v := newVoter(t, func(n int64) string {
-			if left := f.living(); len(left) > 0 {
+		v := NewVoter(t, func(n int64) string {
+			if left := f.liveProcesses(); len(left) > 0 {
 				early.Store(fmt.Sprintf("%d programs live", len(left)))
 			}
-			if undone := f.lines("undone"); len(undone) != 1 {
-				early.Store(fmt.Sprintf("undone %d times", len(undone)))
+			if cleanedUp := f.lines("undone"); len(cleanedUp) != 1 {
+				early.Store(fmt.Sprintf("undone %d times", len(cleanedUp)))
 			}
 			return []string{"", "later", "applied"}[min(n, 3)-1]
 		})
-		c := f.lease("sleep 1000")
+		c := f.leasedSpec("sleep 1000")
 		c.Timing.Lease, c.Timing.Wait = 10*time.Second, 10*time.Second
 		c.LordHooks = []string{"trap '' TERM; echo begun >> " + f.path("begun") + "; (setsid sleep 998 &); while :; do sleep 0.05; done"}
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		c.Ticket, c.Voters = []byte("sealed"), []string{v.addr, "127.0.0.1:1"}
-		n := f.node(c, opt.noLeaf, 50*time.Millisecond)
-		await(t, "hook runs", long, func() bool { return len(f.lines("begun")) == 1 && f.count("sleep 998") >= 2 })
+		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr, "127.0.0.1:1"}
+		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
+		await(t, "hook runs", longTimeout, func() bool { return len(f.lines("begun")) == 1 && f.countContaining("sleep 998") >= 2 })
 		n.signal(unix.SIGKILL)
 		for range 3 {
 			select {
-			case got := <-v.came:
+			case got := <-v.Tickets:
 				if string(got) != "sealed" {
 					t.Errorf("ticket %q, want the one that was handed over", got)
 				}
-			case <-time.After(long):
+			case <-time.After(longTimeout):
 				t.Fatal("no ticket")
 			}
 		}
-		await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
+		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if what := early.Load(); what != nil {
 			t.Errorf("a ticket came when %v", what)
 		}
-		if n := v.asked.Load(); n != 3 {
+		if n := v.Requests.Load(); n != 3 {
 			t.Errorf("%d tickets, want none after the one that was applied", n)
 		}
-		if f.count("sleep 1000") > 0 || len(f.lines("undone")) != 1 {
+		if f.countContaining("sleep 1000") > 0 || len(f.lines("undone")) != 1 {
 			t.Errorf("daemon started, or undone %d times", len(f.lines("undone")))
 		}
 	})
 }
 
 // Two daemons, one of which ignores SIGTERM: one ticket, after the death of the second.
-func TestTicketAfterTheLastDaemon(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
+func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
 		var early atomic.Bool
-		v := newVoter(t, func(int64) string {
-			early.Store(early.Load() || len(f.living()) > 0)
+		v := NewVoter(t, func(int64) string {
+			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})
-		c := f.lease("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
+		c := f.leasedSpec("sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
 		c.Timing.Lease = 10 * time.Second
-		c.Ticket, c.Voters = []byte("sealed"), []string{v.addr}
-		n := f.node(c, opt.noLeaf, 50*time.Millisecond)
+		c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
+		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
 		f.awaitRunning("sleep 1000", 1)
 		n.signal(unix.SIGKILL)
 		select {
-		case <-v.came:
-		case <-time.After(long):
+		case <-v.Tickets:
+		case <-time.After(longTimeout):
 			t.Fatal("no ticket")
 		}
-		await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
-		if early.Load() || v.asked.Load() != 1 {
-			t.Errorf("%d tickets, while a daemon lived: %v; want 1 and none", v.asked.Load(), early.Load())
+		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+		if early.Load() || v.Requests.Load() != 1 {
+			t.Errorf("%d tickets, while a daemon lived: %v; want 1 and none", v.Requests.Load(), early.Load())
 		}
 	})
 }
 
 // No ticket may go out while the node may be alive with a newer renewal, and none when the undo failed.
-func TestNoTicket(t *testing.T) {
+func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 	for name, tt := range map[string]struct {
 		unlord string
-		end    func(f *field, n *node)
+		end    func(f *fixture, n *nodeProcess)
 	}{
 		// The node stands still past the deadline, and dies while the guardian undoes the hooks.
-		"deadline": {"cd $DIR; echo 1 >> undoing; until test -e dead; do sleep 0.01; done", func(f *field, n *node) {
+		"deadline": {"cd $DIR; echo 1 >> undoing; until test -e dead; do sleep 0.01; done", func(f *fixture, n *nodeProcess) {
 			n.signal(unix.SIGSTOP)
-			await(n.t, "hooks are undone", long, func() bool { return len(f.lines("undoing")) == 1 })
+			await(n.t, "hooks are undone", longTimeout, func() bool { return len(f.lines("undoing")) == 1 })
 			n.signal(unix.SIGKILL)
 			n.cmd.Process.Wait()
 			os.WriteFile(f.path("dead"), nil, 0o600)
 		}},
-		"undo failed":  {"exit 1", func(_ *field, n *node) { n.signal(unix.SIGKILL) }},
-		"stop to plan": {"true", func(_ *field, n *node) { n.tell("stop"); n.await("ended stop"); n.await("down") }},
-		"abort":        {"true", func(_ *field, n *node) { n.tell("abort"); n.await("ended abort"); n.await("down") }},
+		"undo failed":  {"exit 1", func(_ *fixture, n *nodeProcess) { n.signal(unix.SIGKILL) }},
+		"stop to plan": {"true", func(_ *fixture, n *nodeProcess) { n.send("stop"); n.await("ended stop"); n.await("down") }},
+		"abort":        {"true", func(_ *fixture, n *nodeProcess) { n.send("abort"); n.await("ended abort"); n.await("down") }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newField(t)
-			v := newVoter(t, func(int64) string { return "applied" })
-			c := f.lease("sleep 1000")
+			f := newFixture(t)
+			v := NewVoter(t, func(int64) string { return "applied" })
+			c := f.leasedSpec("sleep 1000")
 			// Between the two deadlines is time for the hooks however busy the machine is: past the second one nobody would be
 			// left to undo anything.
-			c.Timing.Lease, c.Timing.Soft = quick.Lease+long, quick.Soft+long
+			c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout
 			c.UnlordHooks = []string{strings.ReplaceAll(tt.unlord, "$DIR", f.dir)}
-			c.Ticket, c.Voters = []byte("sealed"), []string{v.addr}
-			n := f.node(c, false, 50*time.Millisecond)
+			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
+			n := f.startNode(c, false, 50*time.Millisecond)
 			f.awaitRunning("sleep 1000", 1)
 			tt.end(f, n)
-			await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
-			if v.asked.Load() > 0 {
+			await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+			if v.Requests.Load() > 0 {
 				t.Error("a ticket was sent")
 			}
-			left, err := notes(c.StateDir)
+			left, err := listStateFiles(c.StateDir)
 			if want := name == "undo failed"; err != nil || (len(left) > 0) != want {
 				t.Errorf("state files %q, %v; one stays exactly when there is something left to undo", left, err)
 			}
@@ -220,41 +220,41 @@ func TestNoTicket(t *testing.T) {
 }
 
 // Output must never make a program wait, whoever does not read it.
-func TestFloodWithStoppedNode(t *testing.T) {
+func TestOutputDoesNotBlockWhenNodeIsPaused(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	n := f.node(f.charge("echo begun > "+f.path("begun")+"; sleep 0.2; head -c 1000000 /dev/zero | tr '\\0' '\\n'; echo done > "+f.path("done")+"; sleep 1000"), false, 0)
-	await(t, "begun", long, func() bool { return len(f.lines("begun")) == 1 })
+	f := newFixture(t)
+	n := f.startNode(f.spec("echo begun > "+f.path("begun")+"; sleep 0.2; head -c 1000000 /dev/zero | tr '\\0' '\\n'; echo done > "+f.path("done")+"; sleep 1000"), false, 0)
+	await(t, "begun", longTimeout, func() bool { return len(f.lines("begun")) == 1 })
 	n.signal(unix.SIGSTOP)
-	await(t, "1 MB of output", long, func() bool { return len(f.lines("done")) == 1 })
+	await(t, "1 MB of output", longTimeout, func() bool { return len(f.lines("done")) == 1 })
 	n.signal(unix.SIGCONT)
-	n.tell("stop")
+	n.send("stop")
 	n.await("ended stop")
 	n.await("down")
 }
 
 // Guardian stopped, node killed, guardian killed: only the next start of the node can end what is left.
-func TestSweepAfterBothKilled(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.lease("(setsid sleep 1000 &); exec sleep 999", "trap '' TERM; while :; do sleep 0.05; done")
+func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.leasedSpec("(setsid sleep 1000 &); exec sleep 999", "trap '' TERM; while :; do sleep 0.05; done")
 		c.UnlordHooks = []string{"echo undone:$COHORT_LEGION:$COHORT_EPOCH >> " + f.path("undone")}
-		n := f.node(c, opt.noLeaf, 50*time.Millisecond)
+		n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("sleep 1000", 1)
-		n.guardian.signal(unix.SIGSTOP)
+		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
-		n.guardian.signal(unix.SIGKILL)
-		await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
+		n.guardian.Signal(unix.SIGKILL)
+		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
-		if left := f.living(); len(left) != 0 {
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live after the sweep", len(left))
 		}
 		want := Swept{Legion: "blue", Epoch: 7, Boot: 42, Undone: true}
 		if err != nil || len(got) != 1 || got[0] != want {
 			t.Errorf("Sweep = %+v, %v; want %+v", got, err, want)
 		}
-		if undone := f.lines("undone"); len(undone) != 1 || !strings.Contains(undone[0], "blue:7") {
-			t.Errorf("undone %q, want it once, with legion and epoch", undone)
+		if cleanedUp := f.lines("undone"); len(cleanedUp) != 1 || !strings.Contains(cleanedUp[0], "blue:7") {
+			t.Errorf("undone %q, want it once, with legion and epoch", cleanedUp)
 		}
 		if got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t)); err != nil || len(got) != 0 {
 			t.Errorf("second Sweep = %+v, %v; want nothing", got, err)
@@ -263,96 +263,96 @@ func TestSweepAfterBothKilled(t *testing.T) {
 }
 
 // The same for a program that has written over its environment, where nothing but its second mark tells whose it is.
-func TestSweepFindsWhatHidesItsMark(t *testing.T) {
+func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := isolated(f.lease("(setsid env -i sh -c 'while :; do sleep 0.05; done' "+f.mark+" &); exec sleep 999"), IsolateOff)
-	n := f.node(c, true, 50*time.Millisecond)
-	hidden := func() []process {
-		all, err := everyone()
+	f := newFixture(t)
+	c := withIsolation(f.leasedSpec("(setsid env -i sh -c 'while :; do sleep 0.05; done' "+f.envMarker+" &); exec sleep 999"), IsolateOff)
+	n := f.startNode(c, true, 50*time.Millisecond)
+	hidden := func() []Process {
+		all, err := List()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return slices.DeleteFunc(all, func(p process) bool {
-			return p.dead() || !strings.HasPrefix(commandOf(p.pid), "sh -c while") || !strings.HasSuffix(commandOf(p.pid), f.mark)
+		return slices.DeleteFunc(all, func(p Process) bool {
+			return p.IsZombie() || !strings.HasPrefix(commandOf(p.PID), "sh -c while") || !strings.HasSuffix(commandOf(p.PID), f.envMarker)
 		})
 	}
-	await(t, "the one without an environment", long, func() bool { return len(hidden()) == 1 })
-	n.guardian.signal(unix.SIGSTOP)
+	await(t, "the one without an environment", longTimeout, func() bool { return len(hidden()) == 1 })
+	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGKILL)
-	n.guardian.signal(unix.SIGKILL)
-	await(t, "guardian gone", long, func() bool { return !isAlive(n.guardian.pid, n.guardian.start) })
-	if got, err := sweep(t.Context(), c.StateDir, 1, options{noLeaf: true}, testLog(t)); err != nil || len(got) != 1 {
+	n.guardian.Signal(unix.SIGKILL)
+	await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+	if got, err := sweep(t.Context(), c.StateDir, 1, startOptions{noCgroup: true}, testLog(t)); err != nil || len(got) != 1 {
 		t.Errorf("Sweep = %+v, %v; want one", got, err)
 	}
 	for _, p := range hidden() {
 		t.Error("it lives after the sweep")
-		p.signal(unix.SIGKILL)
+		p.Signal(unix.SIGKILL)
 	}
 }
 
 // A restart right after kill -9: the guardian is still at it, and is left to finish.
 func TestSweepLetsGuardianFinish(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("trap '' TERM; while :; do sleep 0.05; done")
+	f := newFixture(t)
+	c := f.leasedSpec("trap '' TERM; while :; do sleep 0.05; done")
 	c.Timing.Lease = 10 * time.Second // for the hook
 	c.UnlordHooks = []string{"sleep 2; echo undone >> " + f.path("undone")}
-	n := f.node(c, false, 50*time.Millisecond)
+	n := f.startNode(c, false, 50*time.Millisecond)
 	f.awaitRunning("trap", 1)
 	n.signal(unix.SIGKILL)
 	got, err := Sweep(t.Context(), c.StateDir, 1, "", testLog(t))
 	if err != nil || len(got) != 1 || !got[0].Undone {
 		t.Errorf("Sweep = %+v, %v", got, err)
 	}
-	if left, undone := f.living(), f.lines("undone"); len(left) != 0 || len(undone) != 1 {
-		t.Errorf("%d programs live, undone %d times; want none, once", len(left), len(undone))
+	if left, cleanedUp := f.liveProcesses(), f.lines("undone"); len(left) != 0 || len(cleanedUp) != 1 {
+		t.Errorf("%d programs live, undone %d times; want none, once", len(left), len(cleanedUp))
 	}
 }
 
 // A stopped guardian of a dead node is killed with all it runs.
-func TestSweepKillsStoppedGuardian(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.charge("(setsid sleep 1000 &); exec sleep 999")
+func TestSweepKillsPausedGuardian(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.spec("(setsid sleep 1000 &); exec sleep 999")
 		c.UnlordHooks = []string{"exit 1"}
-		n := f.node(c, opt.noLeaf, 0)
+		n := f.startNode(c, opt.noCgroup, 0)
 		f.awaitRunning("sleep 1000", 1)
-		n.guardian.signal(unix.SIGSTOP)
+		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
-		await(t, "node gone", long, func() bool { return !alivePid(n.cmd.Process.Pid) })
+		await(t, "node gone", longTimeout, func() bool { return !alivePid(n.cmd.Process.Pid) })
 		for range 2 { // what cannot be undone is tried again each time
 			got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
 			if err != nil || len(got) != 1 || got[0].Undone {
 				t.Errorf("Sweep = %+v, %v; want one that is not undone", got, err)
 			}
 		}
-		if left := f.living(); len(left) != 0 {
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live after the sweep", len(left))
 		}
 	})
 }
 
-func TestSweepOfNothing(t *testing.T) {
+func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if got, err := Sweep(t.Context(), dir+"/none", 1, "", testLog(t)); err != nil || len(got) != 0 {
 		t.Errorf("Sweep of no directory = %+v, %v", got, err)
 	}
-	os.WriteFile(dir+"/x"+noteSuffix, []byte("{"), 0o600)
+	os.WriteFile(dir+"/x"+stateFileSuffix, []byte("{"), 0o600)
 	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 0 {
 		t.Errorf("Sweep of a broken file = %+v, %v; want it put aside", got, err)
 	}
-	if _, err := os.Stat(dir + "/x" + noteSuffix + ".broken"); err != nil {
+	if _, err := os.Stat(dir + "/x" + stateFileSuffix + ".broken"); err != nil {
 		t.Error(err)
 	}
 	// After a reboot the pid is somebody else's: here, ours.
-	self, err := look(os.Getpid())
+	self, err := Stat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := note{Token: newToken(), PID: self.pid, Start: self.start, Kernel: "another", Legion: "blue", Epoch: 3}
-	if err := n.write(dir + "/x" + noteSuffix); err != nil {
+	n := stateFile{Token: newToken(), PID: self.PID, StartTime: self.StartTime, KernelBootID: "another", Legion: "blue", Epoch: 3}
+	if err := n.write(dir + "/x" + stateFileSuffix); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 1 || !got[0].Undone {

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// orphansEvery is how long a dead process that nobody waits for may count against the limit of processes.
-const orphansEvery = 10 * time.Second
+// orphanReapInterval is how long a dead process that nobody waits for may count against the limit of processes.
+const orphanReapInterval = 10 * time.Second
 
 // BuryOrphans reaps what has come down to this process and ended, until ctx ends or end is called: what scripts and the commands
 // of alarms leave in the background. It comes here because a process with guardians is a subreaper, or is the first of its
@@ -22,9 +22,9 @@ const orphansEvery = 10 * time.Second
 //
 // It leaves alone what package os has started and nobody has waited for yet, and all in this process's own group, which a C
 // library may have started. It must not run while guardians are between two programs: then nobody has a handle on them.
-func BuryOrphans(ctx context.Context) (end func()) { return buryOrphans(ctx, orphansEvery) }
+func BuryOrphans(ctx context.Context) (stop func()) { return reapOrphansEvery(ctx, orphanReapInterval) }
 
-func buryOrphans(ctx context.Context, every time.Duration) (end func()) {
+func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -33,7 +33,7 @@ func buryOrphans(ctx context.Context, every time.Duration) (end func()) {
 		for {
 			select {
 			case <-tick.C:
-				Bury(ctx, orphans())
+				Bury(ctx, zombieOrphans())
 			case <-ctx.Done():
 				return
 			}
@@ -45,38 +45,38 @@ func buryOrphans(ctx context.Context, every time.Duration) (end func()) {
 	}
 }
 
-// orphans are the dead children that nobody in this process can wait for.
-func orphans() (pids []int) {
+// zombieOrphans are the dead children that nobody in this process can wait for.
+func zombieOrphans() (pids []int) {
 	self := os.Getpid()
-	var dead []process
-	for _, pid := range childrenOf(self) {
-		if p, err := look(pid); err == nil && p.dead() && p.ppid == self {
+	var dead []Process
+	for _, pid := range Children(self) {
+		if p, err := Stat(pid); err == nil && p.IsZombie() && p.PPID == self {
 			dead = append(dead, p)
 		}
 	}
 	if len(dead) == 0 {
 		return nil
 	}
-	held, err := handles() // after the look: a child has had its handle since before it ran
+	held, err := pidsWithPidfd() // after the look: a child has had its handle since before it ran
 	if err != nil {
 		return nil // then it is for the next time
 	}
 	for _, p := range dead {
-		group, err := unix.Getpgid(p.pid)
-		now, gone := look(p.pid)
+		group, err := unix.Getpgid(p.PID)
+		now, statErr := Stat(p.PID)
 		// If somebody has waited for it meanwhile, the pid may be another's.
-		if err == nil && gone == nil && now == p && !held[p.pid] && group != unix.Getpgrp() {
-			pids = append(pids, p.pid)
+		if err == nil && statErr == nil && now == p && !held[p.PID] && group != unix.Getpgrp() {
+			pids = append(pids, p.PID)
 		}
 	}
 	return pids
 }
 
-var errNoHandles = errors.New("daemons: the handles on processes cannot be seen")
+var errPidfdsNotVisible = errors.New("daemons: the handles on processes cannot be seen")
 
-// handles is every process that something in this one has a pidfd of. Package os opens one with each child that it starts, in
+// pidsWithPidfd is every process that something in this one has a pidfd of. Package os opens one with each child that it starts, in
 // the same system call, and closes it when the child was waited for or nobody can do that any more.
-func handles() (map[int]bool, error) {
+func pidsWithPidfd() (map[int]bool, error) {
 	self, err := os.FindProcess(os.Getpid()) // has a handle, too: if that is not found, others are not either
 	if err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func handles() (map[int]bool, error) {
 		}
 	}
 	if !held[self.Pid] {
-		return nil, errNoHandles
+		return nil, errPidfdsNotVisible
 	}
 	return held, nil
 }

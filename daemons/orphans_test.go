@@ -17,10 +17,10 @@ import (
 // What a command leaves in the background is reaped when it has ended, also in a session of its own. What this process has
 // started itself keeps its exit code for whoever waits for it, however late. The test has a process of its own: others in this
 // one leave guardians without a handle.
-func TestBuryOrphans(t *testing.T) {
+func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 	const inside = "COHORT_TEST_ORPHANS"
 	if os.Getenv(inside) == "" {
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestBuryOrphans$", "-test.timeout=1m")
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestReapOrphansSkipsChildrenStartedByOS$", "-test.timeout=1m")
 		cmd.Env = append(os.Environ(), inside+"=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
@@ -45,13 +45,13 @@ func TestBuryOrphans(t *testing.T) {
 	if err := script.Run(); err != nil {
 		t.Fatal(err)
 	}
-	if n := len(childrenOf(os.Getpid())); n != len(own)+2 {
+	if n := len(Children(os.Getpid())); n != len(own)+2 {
 		t.Errorf("%d children, want %d and two orphans", n, len(own))
 	}
 	const every = 20 * time.Millisecond
-	defer buryOrphans(t.Context(), every)()
-	await(t, "orphans reaped", long, func() bool {
-		return !slices.ContainsFunc(childrenOf(os.Getpid()), func(pid int) bool { return !slices.Contains(pids, pid) })
+	defer reapOrphansEvery(t.Context(), every)()
+	await(t, "orphans reaped", longTimeout, func() bool {
+		return !slices.ContainsFunc(Children(os.Getpid()), func(pid int) bool { return !slices.Contains(pids, pid) })
 	})
 	time.Sleep(10 * every)
 	for _, cmd := range own {

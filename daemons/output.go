@@ -8,36 +8,36 @@ import (
 )
 
 const (
-	maxLine   = 4096      // longer lines are cut
-	tapTurn   = 32 << 10  // read from one program before the others and the deadline have their turn
-	maxQueued = 128 << 10 // for the node; above it, lines are counted and not kept
+	maxLineBytes   = 4096      // longer lines are cut
+	maxReadPerPipe = 32 << 10  // read from one program before the others and the deadline have their turn
+	maxQueuedBytes = 128 << 10 // for the node; above it, lines are counted and not kept
 )
 
-// tap is one output stream of a program.
-type tap struct {
-	fd          int
-	tag, stream string
-	rest        []byte    // of a line that has not ended
-	tail        *[]string // of a job: the last lines of both its streams
+// outputPipe is one output stream of a program.
+type outputPipe struct {
+	fd             int
+	source, stream string
+	partial        []byte    // of a line that has not ended
+	tail           *[]string // of a job: the last lines of both its streams
 }
 
-// tap makes a pipe for a program and returns the program's end.
-func (g *guard) tap(tag, stream string) (int, error) {
+// newOutputPipe makes a pipe for a program and returns the program's end.
+func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 	var p [2]int
 	if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
 		return -1, os.NewSyscallError("pipe", err)
 	}
 	unix.SetNonblock(p[0], true) //nolint:errcheck // cannot fail on a pipe
-	g.taps = append(g.taps, &tap{fd: p[0], tag: tag, stream: stream})
+	g.pipes = append(g.pipes, &outputPipe{fd: p[0], source: source, stream: stream})
 	return p[1], nil
 }
 
-// readTaps moves output on. It reads whether or not anybody listens, so no program ever waits for the node.
-func (g *guard) readTaps() {
-	kept := g.taps[:0]
-	for _, t := range g.taps {
+// readOutput moves output on. It reads whether or not anybody listens, so no program ever waits for the node.
+func (g *guardianProcess) readOutput() {
+	kept := g.pipes[:0]
+	for _, t := range g.pipes {
 		open := true
-		for read := 0; open && read < tapTurn; {
+		for read := 0; open && read < maxReadPerPipe; {
 			n, err := unix.Read(t.fd, g.buf[:])
 			if err == unix.EAGAIN || err == unix.EINTR {
 				break
@@ -47,118 +47,118 @@ func (g *guard) readTaps() {
 				break
 			}
 			read += n
-			t.cut(g.buf[:n], t.note(g.line))
+			t.splitLines(g.buf[:n], t.withTail(g.sendLine))
 		}
 		if open {
 			kept = append(kept, t)
 			continue
 		}
-		t.finish(t.note(g.line))
+		t.flushPartial(t.withTail(g.sendLine))
 		unix.Close(t.fd)
 		t.fd = -1
 	}
-	clear(g.taps[len(kept):])
-	g.taps = kept
+	clear(g.pipes[len(kept):])
+	g.pipes = kept
 }
 
-// note has the lines of a job kept on their way.
-func (t *tap) note(line func(tag, stream string, text []byte)) func(tag, stream string, text []byte) {
+// withTail has the lines of a job kept on their way.
+func (t *outputPipe) withTail(emit func(source, stream string, text []byte)) func(source, stream string, text []byte) {
 	if t.tail == nil {
-		return line
+		return emit
 	}
-	return func(tag, stream string, text []byte) {
+	return func(source, stream string, text []byte) {
 		*t.tail = append(*t.tail, string(text))
-		*t.tail = (*t.tail)[max(0, len(*t.tail)-statusLines):]
-		line(tag, stream, text)
+		*t.tail = (*t.tail)[max(0, len(*t.tail)-TailLines):]
+		emit(source, stream, text)
 	}
 }
 
-// cut takes lines out of what was read.
-func (t *tap) cut(b []byte, line func(tag, stream string, text []byte)) {
+// splitLines takes lines out of what was read.
+func (t *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []byte)) {
 	for len(b) > 0 {
 		i := bytes.IndexByte(b, '\n')
 		part := b
 		if i >= 0 {
 			part = b[:i]
 		}
-		part = part[:min(len(part), maxLine-len(t.rest))]
-		whole := len(t.rest)+len(part) == maxLine
+		part = part[:min(len(part), maxLineBytes-len(t.partial))]
+		whole := len(t.partial)+len(part) == maxLineBytes
 		b = b[len(part):]
 		if !whole && i < 0 {
-			t.rest = append(t.rest, part...)
+			t.partial = append(t.partial, part...)
 			return
 		}
 		if i >= 0 && len(part) == i {
 			b = b[1:]
 		}
-		if len(t.rest) > 0 {
-			part = append(t.rest, part...)
-			t.rest = t.rest[:0]
+		if len(t.partial) > 0 {
+			part = append(t.partial, part...)
+			t.partial = t.partial[:0]
 		}
-		line(t.tag, t.stream, bytes.TrimSuffix(part, []byte("\r")))
+		emit(t.source, t.stream, bytes.TrimSuffix(part, []byte("\r")))
 	}
 }
 
-// finish tells the last line, which had no end.
-func (t *tap) finish(line func(tag, stream string, text []byte)) {
-	if len(t.rest) > 0 {
-		line(t.tag, t.stream, t.rest)
-		t.rest = nil
+// flushPartial tells the last line, which had no end.
+func (t *outputPipe) flushPartial(emit func(tag, stream string, text []byte)) {
+	if len(t.partial) > 0 {
+		emit(t.source, t.stream, t.partial)
+		t.partial = nil
 	}
 }
 
-// outbox is what the node has not taken yet.
-type outbox struct {
+// sendQueue is what the node has not taken yet.
+type sendQueue struct {
 	buf     []byte
 	dropped uint64
 }
 
-func (o *outbox) pending() bool { return len(o.buf) > 0 }
+func (o *sendQueue) pending() bool { return len(o.buf) > 0 }
 
-// must queues what has to arrive: there is little of it.
-func (o *outbox) must(m *message) {
-	b, err := appendFrame(o.buf, m)
+// push queues what has to arrive: there is little of it.
+func (o *sendQueue) push(m *Message) {
+	b, err := AppendFrame(o.buf, m)
 	if err == nil {
 		o.buf = b
 	}
 }
 
-// full says that the node does not keep up; what may be lost is only counted then.
-func (o *outbox) full() bool {
-	if len(o.buf) <= maxQueued {
+// dropIfFull says that the node does not keep up; what may be lost is only counted then.
+func (o *sendQueue) dropIfFull() bool {
+	if len(o.buf) <= maxQueuedBytes {
 		return false
 	}
 	o.dropped++
 	return true
 }
 
-// may queues what is lost when the node does not read.
-func (o *outbox) may(m *message) {
-	if o.full() {
+// pushOrDrop queues what is lost when the node does not read.
+func (o *sendQueue) pushOrDrop(m *Message) {
+	if o.dropIfFull() {
 		return
 	}
 	if o.dropped > 0 {
-		o.must(&message{kind: kindDropped, count: o.dropped})
+		o.push(&Message{Kind: KindDropped, Count: o.dropped})
 		o.dropped = 0
 	}
-	o.must(m)
+	o.push(m)
 }
 
-func (g *guard) line(tag, stream string, text []byte) {
-	if !g.eof && !g.out.full() {
-		g.out.may(&message{kind: kindLine, tag: tag, stream: stream, text: string(text)})
+func (g *guardianProcess) sendLine(source, stream string, text []byte) {
+	if !g.eof && !g.out.dropIfFull() {
+		g.out.pushOrDrop(&Message{Kind: KindLine, Source: source, Stream: stream, Text: string(text)})
 	}
 }
 
-// note writes to the node's log.
-func (g *guard) note(tag, text string, warn bool) {
+// sendLog writes to the node's log.
+func (g *guardianProcess) sendLog(source, text string, warn bool) {
 	if !g.eof {
-		g.out.may(&message{kind: kindNote, tag: tag, text: text, warn: warn})
+		g.out.pushOrDrop(&Message{Kind: KindLog, Source: source, Text: text, Warn: warn})
 	}
 }
 
 // flush gives the node what it takes without waiting.
-func (g *guard) flush() {
+func (g *guardianProcess) flush() {
 	for !g.eof && len(g.out.buf) > 0 {
 		n, err := unix.Write(g.control, g.out.buf)
 		switch {

@@ -10,91 +10,91 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// killRound is the pause between two looks for what still has to be killed.
-const killRound = 10 * time.Millisecond
+// killRetryInterval is the pause between two looks for what still has to be killed.
+const killRetryInterval = 10 * time.Millisecond
 
 // step does what is due.
-func (g *guard) step(now clock.Reading) {
+func (g *guardianProcess) step(now clock.Reading) {
 	if g.phase == phaseNew {
-		if g.eof || g.ending.Load() {
-			g.end(deadline.Stop, 0)
+		if g.eof || g.gotSIGTERM.Load() {
+			g.beginShutdown(deadline.Stop, 0)
 		}
 		return
 	}
 	if g.phase < phaseDown {
-		g.checkEnd(now)
+		g.checkShutdown(now)
 	}
-	g.stepErrands(now)
+	g.stepJobs(now)
 	switch g.phase {
-	case phaseHooks:
-		g.stepHooks(now)
-	case phaseServe:
-		for _, k := range g.keepers {
+	case phaseLordHooks:
+		g.stepLordHooks(now)
+	case phaseRunning:
+		for _, k := range g.daemons {
 			k.step(g, now)
 		}
-	case phaseEnding:
-		g.stepEnding(now)
-	case phaseUndo:
-		g.stepUndo(now)
-	case phaseClear:
-		g.stepClear(now)
+	case phaseStopping:
+		g.stepStopping(now)
+	case phaseUnlordHooks:
+		g.stepUnlordHooks(now)
+	case phaseFinalKill:
+		g.stepFinalKill(now)
 	case phaseDown:
 		switch {
 		case g.eof:
-			g.farewell() // the node died before it could take the news
+			g.finishShutdown() // the node died before it could take the news
 		case !g.out.pending():
-			g.phase = phaseGone
+			g.phase = phaseExit
 		}
 	}
-	g.report()
+	g.reportChanges()
 }
 
-// checkEnd looks for reasons to end.
-func (g *guard) checkEnd(now clock.Reading) {
+// checkShutdown looks for reasons to end.
+func (g *guardianProcess) checkShutdown(now clock.Reading) {
 	if g.deadline.Over(now) {
 		g.noTicket = g.noTicket || !g.eof
 		if g.reason != deadline.Passed {
-			g.end(deadline.Passed, 0)
+			g.beginShutdown(deadline.Passed, 0)
 		}
 	}
 	if g.eof && g.reason != deadline.Orphan && g.reason != deadline.Passed {
-		g.end(deadline.Orphan, 0)
+		g.beginShutdown(deadline.Orphan, 0)
 	}
-	if g.ending.Load() && g.phase < phaseEnding {
-		g.end(deadline.Stop, 0)
+	if g.gotSIGTERM.Load() && g.phase < phaseStopping {
+		g.beginShutdown(deadline.Stop, 0)
 	}
 }
 
-// end begins the end, or hurries one that has begun. It never makes an end slower.
-func (g *guard) end(why deadline.Reason, asked time.Duration) {
+// beginShutdown begins the end, or hurries one that has begun. It never makes an end slower.
+func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace time.Duration) {
 	if g.phase == phaseNew {
-		g.phase = phaseGone // never told to run anything
+		g.phase = phaseExit // never told to run anything
 	}
 	if g.phase >= phaseDown {
 		return
 	}
 	now := g.clock.Now()
-	if asked <= 0 {
-		asked = g.order.charge.Timing.StopGrace
+	if requestedGrace <= 0 {
+		requestedGrace = g.assignment.Spec.Timing.StopGrace
 	}
-	grace := deadline.Grace(why, g.deadline, now, asked, len(g.order.charge.UnlordHooks) > 0)
+	grace := deadline.Grace(reason, g.deadline, now, requestedGrace, len(g.assignment.Spec.UnlordHooks) > 0)
 	killAt := now.Boot + grace
-	first := g.phase < phaseEnding
+	first := g.phase < phaseStopping
 	if first {
-		g.phase = max(g.phase, phaseEnding)
+		g.phase = max(g.phase, phaseStopping)
 		g.killAt = killAt
-		g.out.must(&message{kind: kindEnded, reason: why})
+		g.out.push(&Message{Kind: KindShuttingDown, Reason: reason})
 		g.hooks.stop(g)
-		for _, e := range g.errands {
+		for _, e := range g.jobs {
 			e.stop(g, now)
 		}
 	}
-	if first || why != deadline.Stop {
-		g.reason = why // a stop to plan that comes later does not make it one: renewals would count again
+	if first || reason != deadline.Stop {
+		g.reason = reason // a stop to plan that comes later does not make it one: renewals would count again
 	}
-	g.noTicket = g.noTicket || why == deadline.Broken
+	g.noTicket = g.noTicket || reason == deadline.Broken
 	g.killAt = min(g.killAt, killAt)
-	for _, k := range g.keepers {
+	for _, k := range g.daemons {
 		if first {
 			k.stop(g, now)
 		}
@@ -102,155 +102,155 @@ func (g *guard) end(why deadline.Reason, asked time.Duration) {
 	}
 }
 
-func (g *guard) stepHooks(now clock.Reading) {
-	if !g.begun && !g.deadline.MayStart(now) {
+func (g *guardianProcess) stepLordHooks(now clock.Reading) {
+	if !g.started && !g.deadline.MayStart(now) {
 		return // nothing was started, and perhaps nothing ever will be
 	}
-	g.begun = true
+	g.started = true
 	switch done, ok := g.hooks.step(g, now, false); {
 	case !ok:
-		g.outcome.HookFailed = true
-		g.end(deadline.Hook, 0)
-	case done && g.phase == phaseHooks:
-		g.phase = phaseServe
-		for _, k := range g.keepers {
+		g.result.HookFailed = true
+		g.beginShutdown(deadline.Hook, 0)
+	case done && g.phase == phaseLordHooks:
+		g.phase = phaseRunning
+		for _, k := range g.daemons {
 			k.step(g, now)
 		}
 	}
 }
 
-// stepEnding waits until the last child is reaped, and helps.
-func (g *guard) stepEnding(now clock.Reading) {
-	alive := slices.ContainsFunc(g.errands, (*errand).runs)
-	for _, k := range g.keepers {
+// stepStopping waits until the last child is reaped, and helps.
+func (g *guardianProcess) stepStopping(now clock.Reading) {
+	alive := slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
+	for _, k := range g.daemons {
 		k.stepStopping(g, now)
 		alive = alive || k.pid != 0
 	}
 	switch {
 	case g.childless:
-		g.afterLast(now)
+		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
 		g.killAll()
 	case alive:
-	case g.space.isLast(g.self):
-		g.space.kill()
-	case !g.strays:
+	case g.namespace.onlyInitLeft(g.self):
+		g.namespace.kill()
+	case !g.orphansSignaled:
 		// What daemons and hooks have left behind: asked once, then killed with the rest.
-		g.strays = true
-		for _, p := range descendants(g.self) {
-			if p.pid == g.space.init {
+		g.orphansSignaled = true
+		for _, p := range Descendants(g.self) {
+			if p.PID == g.namespace.initPID {
 				continue
 			}
-			p.signal(unix.SIGTERM) //nolint:errcheck // gone already
-			p.signal(unix.SIGCONT) //nolint:errcheck // gone already
+			p.Signal(unix.SIGTERM) //nolint:errcheck // gone already
+			p.Signal(unix.SIGCONT) //nolint:errcheck // gone already
 		}
 	}
 }
 
-// afterLast goes on when everything that ran is reaped.
-func (g *guard) afterLast(now clock.Reading) {
-	g.windFuse() // as far as the lease allows again: the killing had shortened it
-	hooks := g.order.charge.UnlordHooks
+// onAllReaped goes on when everything that ran is reaped.
+func (g *guardianProcess) onAllReaped(now clock.Reading) {
+	g.armKillTimer() // as far as the lease allows again: the killing had shortened it
+	hooks := g.assignment.Spec.UnlordHooks
 	switch {
-	case !g.begun || len(hooks) == 0:
-		g.outcome.Undone = true
-		g.down()
+	case !g.started || len(hooks) == 0:
+		g.result.Undone = true
+		g.enterDown()
 	case g.deadline.MustKill(now):
-		g.note("", "no time left for the unlord hooks", true)
-		g.down()
+		g.sendLog("", "no time left for the unlord hooks", true)
+		g.enterDown()
 	default:
-		g.phase = phaseUndo
-		g.outcome.Undone = true
-		g.hooks = hookRun{commands: hooks, tag: "unlord hook", timeout: g.order.charge.HookTimeout, all: true}
-		g.stepUndo(now)
+		g.phase = phaseUnlordHooks
+		g.result.Undone = true
+		g.hooks = hookSequence{commands: hooks, label: "unlord hook", timeout: g.assignment.Spec.HookTimeout, continueOnError: true}
+		g.stepUnlordHooks(now)
 	}
 }
 
-// stepUndo runs the unlord hooks, all of them, until the kill time at the latest.
-func (g *guard) stepUndo(now clock.Reading) {
+// stepUnlordHooks runs the unlord hooks, all of them, until the kill time at the latest.
+func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
 	done, ok := g.hooks.step(g, now, true)
 	if !ok {
-		g.outcome.Undone = false
+		g.result.Undone = false
 	}
 	if g.deadline.MustKill(now) && !done {
-		g.outcome.Undone = false
+		g.result.Undone = false
 		done = true
 	}
 	if done {
 		g.hooks.stop(g)
-		g.phase = phaseClear
-		g.stepClear(now)
+		g.phase = phaseFinalKill
+		g.stepFinalKill(now)
 	}
 }
 
-func (g *guard) stepClear(clock.Reading) {
+func (g *guardianProcess) stepFinalKill(clock.Reading) {
 	if g.childless {
-		g.down()
+		g.enterDown()
 		return
 	}
 	g.killAll()
 }
 
-func (g *guard) down() {
+func (g *guardianProcess) enterDown() {
 	g.phase = phaseDown
-	g.farewell()
+	g.finishShutdown()
 }
 
 // killAll kills everything that this guardian has ever started and that still lives. It is called again until wait says
 // that there is no child left: as a subreaper the guardian inherits every orphan below it, and the init of a namespace
 // ends after all that is inside, so then there is none at all.
-func (g *guard) killAll() {
+func (g *guardianProcess) killAll() {
 	if !g.deadline.Forever {
 		// A guardian that kills is not stopped; while it waits for a program in an uninterruptible sleep the fuse must not
 		// take it away. Should it be stopped now, the fuse still burns.
-		g.fuse.wind(g.deadline.Timing.Kill / 2) //nolint:errcheck // noted when it was first wound
+		g.killTimer.arm(g.deadline.Timing.Kill / 2) //nolint:errcheck // noted when it was first wound
 	}
-	g.leaf.kill() //nolint:errcheck // then by tree
-	for _, p := range descendants(g.self) {
-		if !p.dead() {
-			p.signal(unix.SIGKILL) //nolint:errcheck // gone already
+	g.cgroup.Kill() //nolint:errcheck // then by tree
+	for _, p := range Descendants(g.self) {
+		if !p.IsZombie() {
+			p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
 		}
 	}
 }
 
-// due is the time until something of ours other than the lease is due.
-func (g *guard) due(now clock.Reading) time.Duration {
+// nextWakeup is the time until something of ours other than the lease is due.
+func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	next := time.Hour
 	switch g.phase {
-	case phaseHooks, phaseUndo:
-		next = g.hooks.due(now)
-	case phaseServe:
-		for _, k := range g.keepers {
-			next = min(next, k.due(g, now))
+	case phaseLordHooks, phaseUnlordHooks:
+		next = g.hooks.nextWakeup(now)
+	case phaseRunning:
+		for _, k := range g.daemons {
+			next = min(next, k.nextWakeup(g, now))
 		}
-	case phaseEnding:
+	case phaseStopping:
 		next = g.killAt - now.Boot
 		alive := false
-		for _, k := range g.keepers {
+		for _, k := range g.daemons {
 			if k.pid != 0 {
 				alive = true
 				next = min(next, k.killAt-now.Boot)
 			}
 		}
-		if g.space.init != 0 && !alive {
+		if g.namespace.initPID != 0 && !alive {
 			next = 0 // nobody tells us of the ends of what the init has inherited
 		}
-		next = max(next, killRound)
-	case phaseClear, phaseDown:
-		next = killRound
+		next = max(next, killRetryInterval)
+	case phaseFinalKill, phaseDown:
+		next = killRetryInterval
 	}
-	for _, e := range g.errands {
-		next = min(next, e.due(g, now))
+	for _, e := range g.jobs {
+		next = min(next, e.nextWakeup(g, now))
 	}
 	return next
 }
 
-// report tells the node which daemons have changed.
-func (g *guard) report() {
-	for _, k := range g.keepers {
-		if k.changed && !g.eof && len(g.out.buf) < 2*maxQueued {
+// reportChanges tells the node which daemons have changed.
+func (g *guardianProcess) reportChanges() {
+	for _, k := range g.daemons {
+		if k.changed && !g.eof && len(g.out.buf) < 2*maxQueuedBytes {
 			k.changed = false
-			g.out.must(&message{kind: kindState, daemon: k.index, report: k.report()})
+			g.out.push(&Message{Kind: KindState, DaemonIndex: k.index, Report: k.report()})
 		}
 	}
 }

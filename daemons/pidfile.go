@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// errNotPidfile says that what stands there is no file with a pid in it.
-var errNotPidfile = errors.New("daemons: not a pidfile")
+// ErrNotPidfile says that what stands there is no file with a pid in it.
+var ErrNotPidfile = errors.New("daemons: not a pidfile")
 
-// readPidfile reads a pid. The file is a stranger's as long as nothing proves otherwise: no link is followed, nothing but
+// ReadPidfile reads a pid. The file is a stranger's as long as nothing proves otherwise: no link is followed, nothing but
 // a regular file is read (opening a fifo would block), and not more than a pid needs.
-func readPidfile(path string) (pid int, err error) {
+func ReadPidfile(path string) (pid int, err error) {
 	f, err := openPidfile(path)
 	if err != nil {
 		return 0, err
@@ -28,11 +28,11 @@ func readPidfile(path string) (pid int, err error) {
 	}
 	words := strings.Fields(string(b))
 	if len(words) == 0 {
-		return 0, errNotPidfile
+		return 0, ErrNotPidfile
 	}
 	pid, err = strconv.Atoi(words[0])
 	if err != nil || pid <= 1 {
-		return 0, errNotPidfile
+		return 0, ErrNotPidfile
 	}
 	return pid, nil
 }
@@ -44,14 +44,14 @@ func openPidfile(path string) (*os.File, error) {
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		f.Close()
-		return nil, errNotPidfile
+		return nil, ErrNotPidfile
 	}
 	return f, nil
 }
 
-// removePidfile takes a stale pidfile away so that the program does not take it for a running copy of itself. The file
+// RemovePidfile takes a stale pidfile away so that the program does not take it for a running copy of itself. The file
 // goes only if it still is what was read; anything but a regular file stays.
-func removePidfile(path string, pid int) error {
+func RemovePidfile(path string, pid int) error {
 	f, err := openPidfile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -60,16 +60,16 @@ func removePidfile(path string, pid int) error {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
 	defer f.Close()
-	held, err := f.Stat()
+	opened, err := f.Stat()
 	if err != nil {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
-	there, err := os.Lstat(path)
+	current, err := os.Lstat(path)
 	if err != nil {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
-	if now, err := readPidfile(path); !os.SameFile(held, there) || err == nil && now != pid {
-		return fmt.Errorf("remove pidfile: %w", errNotPidfile)
+	if now, err := ReadPidfile(path); !os.SameFile(opened, current) || err == nil && now != pid {
+		return fmt.Errorf("remove pidfile: %w", ErrNotPidfile)
 	}
 	return os.Remove(path)
 }

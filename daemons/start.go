@@ -21,73 +21,73 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// options are for tests and for Sweep.
-type options struct {
-	self      string // the binary
-	noLeaf    bool   // as on a machine without a writable cgroup v2
-	undo      bool   // the unlord hooks only
-	stateFile string // instead of one named after the token
+// startOptions are for tests and for Sweep.
+type startOptions struct {
+	binary     string // the binary
+	noCgroup   bool   // as on a machine without a writable cgroup v2
+	unlordOnly bool   // the unlord hooks only
+	stateFile  string // instead of one named after the token
 }
 
 // Start starts a guardian with its charge. self is the binary to start, empty for this one. Output of the programs goes to
 // log, a record a line: message "daemon output" with daemon, stream and line.
-func Start(c Charge, self string, log *slog.Logger) (*Guardian, error) {
-	return start(c, options{self: self}, log)
+func Start(c Charge, binary string, log *slog.Logger) (*Guardian, error) {
+	return start(c, startOptions{binary: binary}, log)
 }
 
-func start(c Charge, opt options, log *slog.Logger) (*Guardian, error) {
-	self := cmp.Or(opt.self, "/proc/self/exe")
-	if err := errors.Join(c.prepare(), c.mayIsolate(self)); err != nil {
+func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
+	binary := cmp.Or(opt.binary, "/proc/self/exe")
+	if err := errors.Join(c.normalize(), c.checkIsolation(binary)); err != nil {
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
 	g := newGuardian(c, opt, log)
-	g.takesJobs = true
-	conn, err := g.fork(self)
+	g.supportsJobs = true
+	conn, err := g.fork(binary)
 	if err == nil {
-		err = g.mayKill()
+		err = g.checkCanKill()
 	}
 	if err == nil {
-		err = g.noteDown()
+		err = g.writeStateFile()
 	}
 	var first []byte
 	if err == nil {
-		first, err = appendFrame(nil, &message{kind: kindCharge, order: order{
-			charge: c, token: g.token, leaf: string(g.leaf), stateFile: g.stateFile, undo: opt.undo,
+		first, err = AppendFrame(nil, &Message{Kind: KindAssign, Assignment: Assignment{
+			Spec: c, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile, UnlordOnly: opt.unlordOnly,
 		}})
 	}
 	if err != nil {
 		if conn != nil {
 			conn.Close() // it was not told anything yet and just goes
 			g.process.Wait()
-			g.passing.exit.Close()
+			g.handoff.pidfd.Close()
 		}
-		err = errors.Join(err, g.forget())
+		err = errors.Join(err, g.removeCgroupAndStateFile())
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
-	g.passing.conn = conn
+	g.handoff.conn = conn
 	go g.run(conn, first) // closes down when all that it started has ended
 	return g, nil
 }
 
-// prepare fills in what was left out and checks what the guardian relies on.
-func (c *Charge) prepare() error {
-	c.Timing.Grace = cmp.Or(c.Timing.Grace, defaultGrace)
-	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, defaultStopGrace)
-	c.HookTimeout = cmp.Or(c.HookTimeout, defaultHookTimeout)
+// normalize fills in what was left out and checks what the guardian relies on.
+func (c *Charge) normalize() error {
+	c.Timing.Grace = cmp.Or(c.Timing.Grace, DefaultGrace)
+	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, DefaultStopGrace)
+	c.HookTimeout = cmp.Or(c.HookTimeout, DefaultHookTimeout)
 	if c.Env == nil {
 		c.Env = os.Environ()
 	}
-	c.Env = inherit(c.Env)
+	c.Env = inheritableEnv(c.Env)
 	c.Daemons = slices.Clone(c.Daemons)
 	for i := range c.Daemons {
 		d := &c.Daemons[i]
-		d.StopGrace = cmp.Or(d.StopGrace, defaultStopGrace)
+		d.StopGrace = cmp.Or(d.StopGrace, DefaultStopGrace)
 		d.StopSignal = cmp.Or(d.StopSignal, syscall.SIGTERM)
 		d.Name = cmp.Or(d.Name, d.Command)
 	}
 	t := c.Timing
 	switch {
-	case len(c.Daemons) > maxDaemons:
+	case len(c.Daemons) > MaxDaemons:
 		return fmt.Errorf("%d daemons are more than one guardian takes", len(c.Daemons))
 	case len(c.Ticket) > 1<<16-1:
 		return errors.New("ticket is too long")
@@ -110,36 +110,36 @@ func (c *Charge) commands() []string {
 	return out
 }
 
-func newGuardian(c Charge, opt options, log *slog.Logger) *Guardian {
+func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	g := newHandle(c, opt, log)
 	g.token = newToken()
-	if !opt.noLeaf {
+	if !opt.noCgroup {
 		var err error
-		if g.leaf, err = newLeaf(g.token[:16]); err != nil {
+		if g.cgroup, err = NewCgroup(g.token[:16]); err != nil {
 			log.Debug("no cgroup for daemons, they are found by tree", "err", err)
 		}
 	}
 	g.stateFile = opt.stateFile
 	if c.StateDir != "" && g.stateFile == "" {
-		g.stateFile = filepath.Join(c.StateDir, g.token[:16]+noteSuffix)
+		g.stateFile = filepath.Join(c.StateDir, g.token[:16]+stateFileSuffix)
 	}
 	return g
 }
 
 // newHandle is a handle on nothing yet.
-func newHandle(c Charge, opt options, log *slog.Logger) *Guardian {
+func newHandle(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	g := &Guardian{
-		charge: c, opt: opt, log: log, clock: clock.System{},
-		deadline: deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever},
-		rings:    map[string]*ring{},
-		jobs:     map[uint64]chan Outcome{},
-		changed:  make(chan struct{}),
-		more:     make(chan struct{}, 1),
-		rearm:    make(chan struct{}, 1),
-		ended:    make(chan struct{}),
-		down:     make(chan struct{}),
-		lines:    make(chan message, 1024),
-		passing:  passing{leaving: make(chan struct{}), left: make(chan struct{})},
+		spec: c, opt: opt, log: log, clock: clock.System{},
+		deadline:  deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever},
+		output:    map[string]*lineRing{},
+		jobs:      map[uint64]chan Outcome{},
+		changed:   make(chan struct{}),
+		sendReady: make(chan struct{}, 1),
+		rearm:     make(chan struct{}, 1),
+		ended:     make(chan struct{}),
+		down:      make(chan struct{}),
+		lines:     make(chan Message, 1024),
+		handoff:   handoffIO{detaching: make(chan struct{}), detached: make(chan struct{})},
 	}
 	for _, d := range c.Daemons {
 		g.status = append(g.status, Status{Name: d.Name, Command: d.Command, Legion: c.Legion, Epoch: c.Epoch, Since: time.Now()})
@@ -154,7 +154,7 @@ func newToken() string {
 }
 
 // fork starts the process. It is told nothing yet, so it runs nothing.
-func (g *Guardian) fork(self string) (*net.UnixConn, error) {
+func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	// Orphans of a guardian that is killed come to us.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, os.NewSyscallError("become subreaper", err)
@@ -175,7 +175,7 @@ func (g *Guardian) fork(self string) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	g.process, err = os.StartProcess(self, []string{guardianName, g.charge.Legion, fmt.Sprint(g.charge.Epoch)}, &os.ProcAttr{
+	g.process, err = os.StartProcess(binary, []string{ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, &os.ProcAttr{
 		Env:   guardianEnv(os.Environ()),
 		Files: []*os.File{null, null, os.Stderr, theirs},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
@@ -184,27 +184,27 @@ func (g *Guardian) fork(self string) (*net.UnixConn, error) {
 		conn.Close()
 		return nil, err
 	}
-	p, err := look(g.process.Pid) // not waited for yet, so the pid is its own
-	g.remains = remains{pid: g.process.Pid, start: p.start, leaf: g.leaf, token: g.token}
-	return conn.(*net.UnixConn), errors.Join(err, g.openExit())
+	p, err := Stat(g.process.Pid) // not waited for yet, so the pid is its own
+	g.tree = Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
+	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
 }
 
-// mayKill says whether the guardian can end what is to run as another user. Its process is asked, for capabilities may change
+// checkCanKill says whether the guardian can end what is to run as another user. Its process is asked, for capabilities may change
 // with exec. Who cannot become another user starts nothing that would have to be ended.
-func (g *Guardian) mayKill() error {
-	if g.leaf.kills() || !mayDo(g.process.Pid, unix.CAP_SETUID) || mayDo(g.process.Pid, unix.CAP_KILL) {
+func (g *Guardian) checkCanKill() error {
+	if g.cgroup.CanKill() || !HasCapability(g.process.Pid, unix.CAP_SETUID) || HasCapability(g.process.Pid, unix.CAP_KILL) {
 		return nil
 	}
-	if how, _ := g.charge.isolation(); how != IsolateOff && mayDo(g.process.Pid, unix.CAP_SYS_ADMIN) {
+	if mode, _ := g.spec.Isolation(); mode != IsolateOff && HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
 		return nil // it ends with its pid namespace
 	}
-	for _, d := range g.charge.Daemons {
-		as := d.Manner.As
-		if as == nil || int(as.Uid) == os.Geteuid() {
+	for _, d := range g.spec.Daemons {
+		credential := d.Manner.As
+		if credential == nil || int(credential.Uid) == os.Geteuid() {
 			continue
 		}
-		err := fmt.Errorf("daemon %s is to run as user %d, and nobody here could end it: add CAP_KILL, or a cgroup v2 that can be written", d.Name, as.Uid)
-		if g.charge.Legion != "" { // it would live beside the next lord's
+		err := fmt.Errorf("daemon %s is to run as user %d, and nobody here could end it: add CAP_KILL, or a cgroup v2 that can be written", d.Name, credential.Uid)
+		if g.spec.Legion != "" { // it would live beside the next lord's
 			return err
 		}
 		g.log.Warn("a daemon may outlive the node", "err", err)
@@ -216,15 +216,15 @@ func (g *Guardian) mayKill() error {
 func guardianEnv(env []string) []string {
 	out := []string{"GOMAXPROCS=2", "GOGC=20"}
 	for _, name := range []string{"GOCOVERDIR", "GORACE"} { // for tests
-		if value := lookup(env, name); value != "" {
+		if value := LookupEnv(env, name); value != "" {
 			out = append(out, name+"="+value)
 		}
 	}
 	return out
 }
 
-// noteDown writes the state file.
-func (g *Guardian) noteDown() error {
+// writeStateFile writes the state file.
+func (g *Guardian) writeStateFile() error {
 	if g.stateFile == "" {
 		return nil
 	}
@@ -236,23 +236,23 @@ func (g *Guardian) noteDown() error {
 		return err
 	}
 	g.stateFile = path
-	c := &g.charge
-	n := note{
-		Token: g.token, PID: g.remains.pid, Start: g.remains.start, Kernel: kernelBoot(),
-		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Boot: c.Boot, Leaf: g.leaf,
+	c := &g.spec
+	n := stateFile{
+		Token: g.token, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
+		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Boot, Cgroup: g.cgroup,
 		UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
-		EndsIn: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
+		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
 	if !c.Forever {
-		n.EndsIn = min(n.EndsIn, c.Timing.Lease)
+		n.ShutdownTimeout = min(n.ShutdownTimeout, c.Timing.Lease)
 	}
 	return n.write(g.stateFile)
 }
 
-// forget removes the leaf and the state file. One that was there before says what is still to be undone, and stays.
-func (g *Guardian) forget() error {
-	err := g.leaf.remove()
-	if g.stateFile != "" && !g.opt.undo {
+// removeCgroupAndStateFile removes the leaf and the state file. One that was there before says what is still to be undone, and stays.
+func (g *Guardian) removeCgroupAndStateFile() error {
+	err := g.cgroup.Remove()
+	if g.stateFile != "" && !g.opt.unlordOnly {
 		if e := os.Remove(g.stateFile); !errors.Is(e, os.ErrNotExist) {
 			err = errors.Join(err, e)
 		}

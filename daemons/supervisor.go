@@ -11,28 +11,28 @@ import (
 	"time"
 )
 
-// nodeGrace is what daemons of no legion get when the node dies: nobody waits for their lease.
-const nodeGrace = 2 * time.Second
+// nodeDeathGrace is what daemons of no legion get when the node dies: nobody waits for their lease.
+const nodeDeathGrace = 2 * time.Second
 
 // Supervisor runs the daemons that belong to no legion, each under a guardian of its own.
 type Supervisor struct {
-	daemons  []Daemon
-	node     string
-	boot     uint64
-	stateDir string
-	self     string
-	log      *slog.Logger
+	daemons     []Daemon
+	node        string
+	incarnation uint64
+	stateDir    string
+	binary      string
+	log         *slog.Logger
 
-	turn func(ctx context.Context, d Daemon, stop func()) error // see Turns
-	lost func(Status)                                           // see Lost
+	restartWrapper func(ctx context.Context, d Daemon, stop func()) error // see Turns
+	onRequiredExit func(Status)                                           // see Lost
 
-	living  bool        // an earlier program of this node has run
-	adopted []*Guardian // by it; Run takes them
-	kept    atomic.Bool // the end of Run leaves all as it is
+	upgraded     bool        // an earlier program of this node has run
+	adopted      []*Guardian // by it; Run takes them
+	detachOnExit atomic.Bool // the end of Run leaves all as it is
 
 	stopping atomic.Bool // see Stopping
 
-	turns sync.Mutex // held while daemons are exchanged
+	restartMu sync.Mutex // held while daemons are exchanged
 
 	mu        sync.Mutex
 	guardians []*Guardian // by daemon; nil before its first start
@@ -42,9 +42,9 @@ type Supervisor struct {
 
 // NewSupervisor prepares to run those of the daemons that have no legion. stateDir is where Sweep will look; self is the
 // binary, empty for this one.
-func NewSupervisor(daemons []Daemon, node string, boot uint64, stateDir, self string, log *slog.Logger) *Supervisor {
-	s := &Supervisor{node: node, boot: boot, stateDir: stateDir, self: self, log: log}
-	s.turn = func(_ context.Context, _ Daemon, stop func()) error { stop(); return nil }
+func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, binary string, log *slog.Logger) *Supervisor {
+	s := &Supervisor{node: node, incarnation: incarnation, stateDir: stateDir, binary: binary, log: log}
+	s.restartWrapper = func(_ context.Context, _ Daemon, stop func()) error { stop(); return nil }
 	for _, d := range daemons {
 		if d.Legion == "" {
 			s.daemons = append(s.daemons, d)
@@ -57,10 +57,10 @@ func NewSupervisor(daemons []Daemon, node string, boot uint64, stateDir, self st
 // Adopt gives Run guardians that an earlier program of this process has left. Daemons that still are as the guardian
 // runs them go on; those of a group that are in the ini, but not as they run, are exchanged one after the other. Other
 // guardians are stopped, before anything else is started. What cannot be started then is tried again, and does not end Run.
-func (s *Supervisor) Adopt(guardians []*Guardian) { s.living, s.adopted = true, guardians }
+func (s *Supervisor) Adopt(guardians []*Guardian) { s.upgraded, s.adopted = true, guardians }
 
 // Keep makes the end of Run leave all daemons running, for another program to adopt: Handoffs are what it needs.
-func (s *Supervisor) Keep() { s.kept.Store(true) }
+func (s *Supervisor) Keep() { s.detachOnExit.Store(true) }
 
 // Handoffs are there once Run has ended after Keep.
 func (s *Supervisor) Handoffs() []*Handoff {
@@ -75,34 +75,34 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wg sync.WaitGroup
-	if s.takeOver() {
+	if s.assignAdopted() {
 		ready() // the gateway need not wait for what is being stopped
 	}
-	s.stopOutdated()
+	s.stopUnassigned()
 	for i := range s.daemons {
-		g, err := s.guardian(i)
-		if err != nil && s.living {
+		g, err := s.ensureGuardian(i)
+		if err != nil && s.upgraded {
 			s.log.Error("guardian cannot be started", "daemon", s.daemons[i].Name, "err", err)
 		} else if err != nil {
 			cancel()
 			wg.Wait()
 			return fmt.Errorf("daemon %s: %w", s.daemons[i].Name, err)
 		}
-		wg.Go(func() { s.keep(ctx, i, g) })
+		wg.Go(func() { s.supervise(ctx, i, g) })
 	}
 	ready()
-	wg.Go(func() { s.renew(ctx) })
+	wg.Go(func() { s.restartOutdated(ctx) })
 	<-ctx.Done() // also where a new ini has no daemons left
 	wg.Wait()
 	return nil
 }
 
-// takeOver sorts what was adopted. It says whether some of that has to be stopped first.
-func (s *Supervisor) takeOver() bool {
+// assignAdopted sorts what was adopted. It says whether some of that has to be stopped first.
+func (s *Supervisor) assignAdopted() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.adopted = slices.DeleteFunc(s.adopted, func(g *Guardian) bool {
-		i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return g.Runs(s.charge(d)) })
+		i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return g.Runs(s.specFor(d)) })
 		if i < 0 || s.guardians[i] != nil {
 			return false
 		}
@@ -125,8 +125,8 @@ func (s *Supervisor) takeOver() bool {
 // Stopping says whether daemons of an earlier ini are still being stopped, which the end of Run waits for.
 func (s *Supervisor) Stopping() bool { return s.stopping.Load() }
 
-// stopOutdated ends what is not in the ini any more, or not as it was.
-func (s *Supervisor) stopOutdated() {
+// stopUnassigned ends what is not in the ini any more, or not as it was.
+func (s *Supervisor) stopUnassigned() {
 	s.stopping.Store(true)
 	defer s.stopping.Store(false)
 	for _, g := range s.adopted {
@@ -139,8 +139,8 @@ func (s *Supervisor) stopOutdated() {
 	s.adopted = nil
 }
 
-// guardian is the one that was adopted for a daemon, or a new one.
-func (s *Supervisor) guardian(i int) (*Guardian, error) {
+// ensureGuardian is the one that was adopted for a daemon, or a new one.
+func (s *Supervisor) ensureGuardian(i int) (*Guardian, error) {
 	s.mu.Lock()
 	g := s.guardians[i]
 	s.mu.Unlock()
@@ -150,8 +150,8 @@ func (s *Supervisor) guardian(i int) (*Guardian, error) {
 	return s.start(i)
 }
 
-// leave hands a guardian on; false when it ends already.
-func (s *Supervisor) leave(g *Guardian) bool {
+// detach hands a guardian on; false when it ends already.
+func (s *Supervisor) detach(g *Guardian) bool {
 	h, err := g.Leave()
 	if err != nil {
 		s.log.Warn("daemon not kept", "err", err)
@@ -163,23 +163,23 @@ func (s *Supervisor) leave(g *Guardian) bool {
 	return true
 }
 
-// keep starts the guardian again when it was lost, or could not be started: then it is nil.
-func (s *Supervisor) keep(ctx context.Context, i int, g *Guardian) {
+// supervise starts the guardian again when it was lost, or could not be started: then it is nil.
+func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 	for failures := 0; ; failures++ {
 		if g != nil {
-			began := time.Now()
-			if s.stay(ctx, i, g); ctx.Err() != nil {
+			startedAt := time.Now()
+			if s.awaitGuardian(ctx, i, g); ctx.Err() != nil {
 				return
 			}
-			s.heed(i, g)
-			if time.Since(began) >= stableAfter {
+			s.checkRequired(i, g)
+			if time.Since(startedAt) >= StableUptime {
 				failures = 0
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(backoff(failures, rand.Float64())):
+		case <-time.After(RestartDelay(failures, rand.Float64())):
 		}
 		var err error
 		if g, err = s.start(i); err != nil {
@@ -188,11 +188,11 @@ func (s *Supervisor) keep(ctx context.Context, i int, g *Guardian) {
 	}
 }
 
-// stay returns when a guardian is gone, or handed on. At the end of ctx it is either.
-func (s *Supervisor) stay(ctx context.Context, i int, g *Guardian) {
-	s.attend(ctx, i, g)
+// awaitGuardian returns when a guardian is gone, or handed on. At the end of ctx it is either.
+func (s *Supervisor) awaitGuardian(ctx context.Context, i int, g *Guardian) {
+	s.watchStatus(ctx, i, g)
 	if ctx.Err() != nil {
-		if s.kept.Load() && s.leave(g) {
+		if s.detachOnExit.Load() && s.detach(g) {
 			return
 		}
 		s.stop(i)
@@ -200,11 +200,11 @@ func (s *Supervisor) stay(ctx context.Context, i int, g *Guardian) {
 	<-g.Down()
 }
 
-// attend returns when the guardian ends, or ctx.
-func (s *Supervisor) attend(ctx context.Context, i int, g *Guardian) {
+// watchStatus returns when the guardian ends, or ctx.
+func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 	for {
 		changed := g.Changed()
-		s.heed(i, g)
+		s.checkRequired(i, g)
 		select {
 		case <-ctx.Done():
 			return
@@ -216,26 +216,26 @@ func (s *Supervisor) attend(ctx context.Context, i int, g *Guardian) {
 }
 
 // Lost has lost called when a vital daemon has ended by itself. Call it before Run.
-func (s *Supervisor) Lost(lost func(Status)) { s.lost = lost }
+func (s *Supervisor) Lost(callback func(Status)) { s.onRequiredExit = callback }
 
-func (s *Supervisor) heed(i int, g *Guardian) {
-	if !s.daemons[i].Vital || s.lost == nil {
+func (s *Supervisor) checkRequired(i int, g *Guardian) {
+	if !s.daemons[i].Vital || s.onRequiredExit == nil {
 		return
 	}
-	if now := g.Status()[0]; now.State == Backoff || now.State == Failed || now.Restarts > g.restarted {
-		s.lost(now)
+	if status := g.Status()[0]; status.State == Backoff || status.State == Failed || status.Restarts > g.restartsAtAdoption {
+		s.onRequiredExit(status)
 	}
 }
 
-func (s *Supervisor) charge(d Daemon) Charge {
+func (s *Supervisor) specFor(d Daemon) Charge {
 	return Charge{
-		Node: s.node, Boot: s.boot, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
-		Timing: Timing{Grace: nodeGrace, StopGrace: d.StopGrace},
+		Node: s.node, Boot: s.incarnation, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
+		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.StopGrace},
 	}
 }
 
 func (s *Supervisor) start(i int) (*Guardian, error) {
-	g, err := Start(s.charge(s.daemons[i]), s.self, s.log)
+	g, err := Start(s.specFor(s.daemons[i]), s.binary, s.log)
 	if err != nil {
 		return nil, err
 	}

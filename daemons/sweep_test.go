@@ -10,24 +10,24 @@ import (
 	"testing"
 )
 
-// leave writes the state files of lordships that a machine had before it was lost, with what is to undo them.
-func leave(t *testing.T, dir, legion string, epochs int, hook string) {
+// writeStaleStateFiles writes the state files of lordships that a machine had before it was lost, with what is to undo them.
+func writeStaleStateFiles(t *testing.T, dir, legion string, epochs int, hook string) {
 	t.Helper()
 	for i := range epochs {
-		n := note{Token: newToken(), Kernel: "another", Legion: legion, Epoch: uint64(i + 1), Boot: 42, UnlordHooks: []string{hook}}
-		if err := n.write(filepath.Join(dir, fmt.Sprintf("%s%d%s", legion, i, noteSuffix))); err != nil {
+		n := stateFile{Token: newToken(), KernelBootID: "another", Legion: legion, Epoch: uint64(i + 1), Incarnation: 42, UnlordHooks: []string{hook}}
+		if err := n.write(filepath.Join(dir, fmt.Sprintf("%s%d%s", legion, i, stateFileSuffix))); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 // A hook that takes an address away works once, for whichever lordship it runs.
-func TestSweepUndoesOnce(t *testing.T) {
+func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	dir := t.TempDir()
-	leave(t, dir, "blue", 50, "echo $COHORT_EPOCH >> "+f.path("undone")+"; mkdir "+f.path("works-once"))
-	leave(t, dir, "red", 3, "echo $COHORT_EPOCH >> "+f.path("failed")+"; exit 1")
+	writeStaleStateFiles(t, dir, "blue", 50, "echo $COHORT_EPOCH >> "+f.path("undone")+"; mkdir "+f.path("works-once"))
+	writeStaleStateFiles(t, dir, "red", 3, "echo $COHORT_EPOCH >> "+f.path("failed")+"; exit 1")
 	got, err := Sweep(t.Context(), dir, 1, "", testLog(t))
 	if err != nil || len(got) != 53 {
 		t.Errorf("Sweep = %d epochs, %v; want 53", len(got), err)
@@ -37,43 +37,43 @@ func TestSweepUndoesOnce(t *testing.T) {
 			t.Errorf("Sweep tells %+v; what blue left is undone, what red left is not", s)
 		}
 	}
-	if undone, failed := f.lines("undone"), f.lines("failed"); len(undone) != 1 || undone[0] != "50" || len(failed) != 1 || failed[0] != "3" {
-		t.Errorf("hooks ran for the epochs %q of blue and %q of red, want the newest of each", undone, failed)
+	if cleanedUp, failed := f.lines("undone"), f.lines("failed"); len(cleanedUp) != 1 || cleanedUp[0] != "50" || len(failed) != 1 || failed[0] != "3" {
+		t.Errorf("hooks ran for the epochs %q of blue and %q of red, want the newest of each", cleanedUp, failed)
 	}
-	if left, err := notes(dir); err != nil || len(left) != 3 {
+	if left, err := listStateFiles(dir); err != nil || len(left) != 3 {
 		t.Errorf("state files %q, %v; want those of red", left, err)
 	}
 }
 
-func TestSweepRunsFewHooksAtATime(t *testing.T) {
+func TestSweepLimitsConcurrentUnlordHooks(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	dir := t.TempDir()
 	if err := os.Mkdir(f.path("now"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for i := range 3 * undoAtOnce {
-		leave(t, dir, fmt.Sprint("legion", i), 1, fmt.Sprintf("cd %s; mkdir now/%d; ls now | wc -l >> most; sleep 0.3; rmdir now/%[2]d", f.dir, i))
+	for i := range 3 * maxConcurrentUnlordHooks {
+		writeStaleStateFiles(t, dir, fmt.Sprint("legion", i), 1, fmt.Sprintf("cd %s; mkdir now/%d; ls now | wc -l >> most; sleep 0.3; rmdir now/%[2]d", f.dir, i))
 	}
-	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 3*undoAtOnce {
+	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 3*maxConcurrentUnlordHooks {
 		t.Errorf("Sweep = %+v, %v", got, err)
 	}
 	for _, line := range f.lines("most") {
-		if n, err := strconv.Atoi(line); err != nil || n > undoAtOnce {
-			t.Errorf("%s hooks ran at a time, want at most %d", line, undoAtOnce)
+		if n, err := strconv.Atoi(line); err != nil || n > maxConcurrentUnlordHooks {
+			t.Errorf("%s hooks ran at a time, want at most %d", line, maxConcurrentUnlordHooks)
 		}
 	}
 }
 
 // Where no guardian can be started what is to be undone is not forgotten.
-func TestSweepThatCannotUndo(t *testing.T) {
+func TestSweepKeepsStateFilesWhenHooksCannotRun(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	leave(t, dir, "blue", 2, "true")
+	writeStaleStateFiles(t, dir, "blue", 2, "true")
 	if got, err := Sweep(t.Context(), dir, 1, "/none", testLog(t)); err != nil || len(got) != 2 || got[0].Undone || got[1].Undone {
 		t.Errorf("Sweep without a program = %+v, %v; want two that are not undone", got, err)
 	}
-	if left, err := notes(dir); err != nil || len(left) != 2 {
+	if left, err := listStateFiles(dir); err != nil || len(left) != 2 {
 		t.Errorf("state files %q, %v; want both", left, err)
 	}
 }

@@ -1,202 +1,193 @@
 package daemons
 
 import (
-	"bytes"
-	"errors"
-	"fmt"
+	"context"
+	"log/slog"
+	"math"
 	"os"
-	"strconv"
-	"strings"
+	"runtime"
+	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// process is one line of /proc: enough to tell it from a later process with the same pid.
-type process struct {
-	pid, ppid, session int
-	state              byte // R S D T Z ..., see proc(5)
-	threads            int
-	start              uint64 // clock ticks since the machine started
+// Tree is what one guardian has started, seen from outside of it.
+type Tree struct {
+	PID       int // the guardian
+	StartTime uint64
+	Cgroup    Cgroup
+	Token     string
+	Sessions  []int          // of its programs, as it last told, and of itself when it is gone
+	killed    map[int]uint64 // processes that were found to be its, by start time
 }
 
-// dead says that nothing of it runs any more; it waits to be reaped. The first thread may be dead before the others.
-func (p process) dead() bool { return (p.state == 'Z' || p.state == 'X') && p.threads <= 1 }
+// withSpareFDs runs f on a thread with descriptors of its own, of which it gives back some. Clients may have taken all that this process
+// can have, and whoever cannot look at processes must not find that there are none. f uses nothing that is open, and logs nothing.
+func withSpareFDs(f func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread()
+		if unix.Gettid() == unix.Getpid() { // of this one /proc shows the descriptors as the whole process's
+			defer runtime.UnlockOSThread()
+			withSpareFDs(f)
+			return
+		}
+		if unshareFDTable() == nil { // the thread ends with this function: it is never unlocked
+			freeFDs(10)
+		}
+		f()
+	}()
+	<-done
+}
 
-// look reads /proc/PID/stat.
-func look(pid int) (process, error) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+// unshareFDTable gives this thread a copy of the process's descriptors. Containers without CAP_SYS_ADMIN may not call unshare,
+// but they may close a range of descriptors, here an empty one, in a copy.
+func unshareFDTable() error {
+	err := unix.Unshare(unix.CLONE_FILES)
 	if err != nil {
-		return process{}, err
+		err = unix.CloseRange(math.MaxUint32, math.MaxUint32, unix.CLOSE_RANGE_UNSHARE)
 	}
-	return parseStat(pid, b)
+	return err
 }
 
-// parseStat starts after the last parenthesis: a program may be called "a) Z 1 (b".
-func parseStat(pid int, b []byte) (process, error) {
-	rest := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	if len(rest) < 20 {
-		return process{}, fmt.Errorf("daemons: /proc/%d/stat has %d fields", pid, len(rest))
+// freeFDs sees to n free descriptors on this thread. It closes sockets and nothing else: the runtime has descriptors that any
+// of its threads may use.
+func freeFDs(n int) {
+	var s unix.Stat_t
+	for fd := 3; n > 0; fd++ {
+		err := unix.Fstat(fd, &s)
+		if err == unix.EBADF || err == nil && s.Mode&unix.S_IFMT == unix.S_IFSOCK && unix.Close(fd) == nil {
+			n--
+		}
 	}
-	p := process{pid: pid, state: rest[0][0]}
-	var errs [4]error
-	p.ppid, errs[0] = strconv.Atoi(string(rest[1]))
-	p.session, errs[1] = strconv.Atoi(string(rest[3]))
-	p.threads, errs[2] = strconv.Atoi(string(rest[17]))
-	p.start, errs[3] = strconv.ParseUint(string(rest[19]), 10, 64)
-	return p, errors.Join(errs[:]...)
 }
 
-// everyone is all processes that can be seen.
-func everyone() ([]process, error) {
-	dir, err := os.Open("/proc")
+// KillAll kills all that the guardian has started, then the guardian. It is stopped first: then it starts nothing more, and
+// as the subreaper of what we kill it keeps orphans from getting away.
+func (t *Tree) KillAll() { withSpareFDs(t.killAllOnThisThread) }
+
+func (t *Tree) killAllOnThisThread() {
+	guardian := Process{PID: t.PID, StartTime: t.StartTime}
+	fd, err := guardian.OpenPidfd()
 	if err != nil {
-		return nil, err
-	}
-	defer dir.Close()
-	names, err := dir.Readdirnames(-1)
-	if err != nil {
-		return nil, err
-	}
-	var all []process
-	for _, name := range names {
-		pid, err := strconv.Atoi(name)
-		if err != nil {
-			continue // not a process
-		}
-		p, err := look(pid)
-		switch {
-		case err == nil:
-			all = append(all, p)
-		case errors.Is(err, unix.EMFILE), errors.Is(err, unix.ENFILE), errors.Is(err, unix.ENOMEM): // else it is gone, or hidden
-			return nil, err
-		}
-	}
-	return all, nil
-}
-
-// childrenOf lists pid's children from the children file of each of its threads. A kernel without those files makes it
-// look at every process.
-func childrenOf(pid int) []int {
-	tasks, err := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task")
-	if err != nil {
-		return nil
-	}
-	var out []int
-	for _, task := range tasks {
-		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/task/" + task.Name() + "/children")
-		if err != nil && !childFiles() {
-			return childrenByParent(pid)
-		}
-		for _, word := range strings.Fields(string(b)) {
-			if child, err := strconv.Atoi(word); err == nil {
-				out = append(out, child)
-			}
-		}
-	}
-	return out
-}
-
-func childFiles() bool {
-	self := strconv.Itoa(os.Getpid())
-	_, err := os.Stat("/proc/" + self + "/task/" + self + "/children")
-	return err == nil
-}
-
-func childrenByParent(pid int) []int {
-	var out []int
-	all, _ := everyone() // whoever must find all looks again
-	for _, p := range all {
-		if p.ppid == pid {
-			out = append(out, p.pid)
-		}
-	}
-	return out
-}
-
-// descendants is everything below root, parents first, the dead included. A process that is reparented while we look may
-// be missed; whoever must find all looks again until there is none.
-func descendants(root int) []process {
-	var out []process
-	seen := map[int]bool{root: true}
-	for queue := []int{root}; len(queue) > 0; queue = queue[1:] {
-		for _, pid := range childrenOf(queue[0]) {
-			p, err := look(pid)
-			// The pid may be another process's by now: then its parent is none of ours.
-			if err != nil || seen[pid] || !seen[p.ppid] {
-				continue
-			}
-			seen[pid] = true
-			out = append(out, p)
-			queue = append(queue, pid)
-		}
-	}
-	return out
-}
-
-// isDescendant says whether p is below root.
-func isDescendant(p process, root int) bool {
-	for range 1000 { // no tree is that deep; a loop made of reused pids would be endless
-		if p.ppid == root {
-			return true
-		}
-		parent, err := look(p.ppid)
-		if err != nil || p.ppid <= 1 {
-			return false
-		}
-		p = parent
-	}
-	return false
-}
-
-// signal sends sig to p and never to a later process with its pid: it holds the process first, then looks whether it is
-// the one that was meant.
-func (p process) signal(sig unix.Signal) error {
-	fd, err := p.hold()
-	if err != nil {
-		return err
+		return // gone; clear finds the rest
 	}
 	defer unix.Close(fd)
-	return unix.PidfdSendSignal(fd, sig, nil, 0)
+	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) //nolint:errcheck // gone already
+	t.Cgroup.Kill()                                //nolint:errcheck // then by tree
+	for range 50 {
+		alive := slices.DeleteFunc(Descendants(t.PID), Process.IsZombie)
+		t.kill(alive)
+		// The init of its daemons, alone in its session, stays until they are reaped, and a stopped guardian does not do that.
+		if !slices.ContainsFunc(alive, func(p Process) bool { return p.Session != t.PID }) {
+			break
+		}
+		time.Sleep(2 * time.Millisecond)
+	}
+	unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) //nolint:errcheck // gone already
 }
 
-// hold opens a pidfd for p.
-func (p process) hold() (fd int, err error) {
-	fd, err = unix.PidfdOpen(p.pid, 0)
+func (t *Tree) kill(ps []Process) {
+	if t.killed == nil {
+		t.killed = map[int]uint64{}
+	}
+	for _, p := range ps {
+		t.killed[p.PID] = p.StartTime
+		p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
+	}
+}
+
+// find is what of it still runs: in its leaf, with its mark, in a session of its programs when it has come down to us, and
+// whatever is below any of these.
+func (t *Tree) find() ([]Process, error) {
+	self := os.Getpid()
+	inTree := map[int]bool{}
+	for _, p := range t.Cgroup.processes() {
+		inTree[p.PID] = true
+	}
+	for _, p := range Descendants(self) {
+		if slices.Contains(t.Sessions, p.Session) {
+			inTree[p.PID] = true
+		}
+	}
+	all, err := List()
 	if err != nil {
-		return -1, err
+		return nil, err
 	}
-	now, err := look(p.pid)
-	if err == nil && now.start != p.start {
-		err = unix.ESRCH
+	for _, p := range all {
+		if p.HasTag(t.Token, "") {
+			inTree[p.PID] = true
+		}
 	}
-	if err != nil {
-		unix.Close(fd)
-		return -1, err
+	for grown := true; grown; {
+		grown = false
+		for _, p := range all {
+			if inTree[p.PPID] && !inTree[p.PID] {
+				inTree[p.PID], grown = true, true
+			}
+		}
 	}
-	return fd, nil
+	delete(inTree, self)
+	return slices.DeleteFunc(all, func(p Process) bool { return !inTree[p.PID] || p.IsZombie() }), nil
 }
 
-// namespaces is how many pid namespaces a process is in, that of /proc included.
-func namespaces(pid int) int {
-	return len(strings.Fields(statusOf(pid, "NSpid")))
+// killOnce looks once, and kills what it finds.
+func (t *Tree) killOnce() (found []Process, err error) {
+	withSpareFDs(func() {
+		t.reapOrphans() // an init ends when all that was inside is reaped
+		if found, err = t.find(); len(found) > 0 {
+			t.Cgroup.Kill() //nolint:errcheck // then one by one
+			t.kill(found)
+		}
+	})
+	return found, err
 }
 
-// mayDo says whether a process has a capability.
-func mayDo(pid, capability int) bool {
-	set, _ := strconv.ParseUint(statusOf(pid, "CapEff"), 16, 64) // gone: none
-	return set>>capability&1 == 1
+// KillUntilEmpty kills until nothing is left, however long that takes: a process in an uninterruptible sleep still is a second copy.
+// Two looks must find nothing, since a process can be born behind the back of one.
+func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
+	pause := 2 * time.Millisecond
+	nextLog := time.Now().Add(5 * time.Second)
+	for empty := 0; empty < 2; {
+		found, err := t.killOnce()
+		if err == nil && len(found) == 0 {
+			empty++
+			continue
+		}
+		empty = 0
+		if time.Now().After(nextLog) {
+			nextLog = time.Now().Add(5 * time.Second)
+			if err != nil {
+				log.Error("cannot look for what is left", "err", err)
+			} else {
+				log.Error("a process does not die", "pid", found[0].PID, "state", string(rune(found[0].State)))
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pause):
+		}
+		pause = min(2*pause, 50*time.Millisecond)
+	}
+	t.reapOrphans()
+	return nil
 }
 
-// statusOf is a line of /proc/PID/status, empty for a process that is gone.
-func statusOf(pid int, name string) string {
-	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	_, rest, _ := strings.Cut(string(b), "\n"+name+":")
-	line, _, _ := strings.Cut(rest, "\n")
-	return strings.TrimSpace(line)
-}
-
-// isAlive says whether pid is still the process that started then.
-func isAlive(pid int, start uint64) bool {
-	p, err := look(pid)
-	return err == nil && p.start == start && !p.dead()
+// reapOrphans reaps what has come down to this process. It waits for known orphans and what is in another pid namespace, for
+// nothing of our own is: other children have their own waiters.
+func (t *Tree) reapOrphans() {
+	self := os.Getpid()
+	depth := PIDNamespaceDepth(self)
+	for _, pid := range Children(self) {
+		p, err := Stat(pid)
+		if err != nil || !p.IsZombie() || p.PPID != self {
+			continue
+		}
+		if start, ok := t.killed[pid]; ok && start == p.StartTime || slices.Contains(t.Sessions, p.Session) || PIDNamespaceDepth(pid) > depth {
+			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // reaped already
+		}
+	}
 }

@@ -66,12 +66,12 @@ func (d *Deadline) Extend(since, now clock.Reading) bool {
 
 // Nap is how far ahead a timer may be armed. Timers know no raw clock, so a timer that must keep to the faster of two
 // clocks is armed in steps: three quarters of the way while there is time, and 100 ms at most in the last part.
-func Nap(left time.Duration, close bool) time.Duration {
+func Nap(left time.Duration, nearEnd bool) time.Duration {
 	const step = 100 * time.Millisecond
 	switch {
 	case left <= 0:
 		return time.Millisecond
-	case close || left <= step:
+	case nearEnd || left <= step:
 		return min(left, step)
 	}
 	return max(step, left*3/4)
@@ -101,12 +101,12 @@ func (r Reason) String() string {
 
 // Grace is how long programs have from their stop signal to SIGKILL. Ends that were not planned stay clear of the kill
 // time; when unlord hooks are to follow, these get a part of what little time there is.
-func Grace(why Reason, d Deadline, now clock.Reading, asked time.Duration, hooks bool) time.Duration {
+func Grace(reason Reason, d Deadline, now clock.Reading, requested time.Duration, hasUnlordHooks bool) time.Duration {
 	t := d.Timing
 	grace := t.Grace
-	switch why {
+	switch reason {
 	case Stop:
-		return asked // the node goes on renewing; the kill time bounds it all the same
+		return requested // the node goes on renewing; the kill time bounds it all the same
 	case Passed:
 		grace = t.Soft - t.Kill
 	}
@@ -114,7 +114,7 @@ func Grace(why Reason, d Deadline, now clock.Reading, asked time.Duration, hooks
 		return t.Grace
 	}
 	grace = min(grace, d.ToKill(now))
-	if hooks {
+	if hasUnlordHooks {
 		reserve := min(t.Soft/4, (t.Soft-t.Kill)/2)
 		grace = min(grace, d.ToKill(now)-reserve)
 	}

@@ -10,7 +10,7 @@ import (
 // at is a moment on clocks that all agree.
 func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, Raw: d} }
 
-func TestDeadline(t *testing.T) {
+func TestDeadlineThresholds(t *testing.T) {
 	timing := Timing{Lease: 5 * time.Second, Soft: 1500 * time.Millisecond, Kill: time.Second}
 	d := Deadline{Timing: timing, Since: at(100 * time.Second)}
 	for name, tt := range map[string]struct {
@@ -44,7 +44,7 @@ func TestDeadline(t *testing.T) {
 	}
 }
 
-func TestExtend(t *testing.T) {
+func TestExtendAcceptsOnlyNewerRenewals(t *testing.T) {
 	now := at(20 * time.Second)
 	for name, tt := range map[string]struct {
 		since clock.Reading
@@ -67,12 +67,12 @@ func TestExtend(t *testing.T) {
 	}
 }
 
-func TestNap(t *testing.T) {
+func TestTimerIntervalShortensNearDeadline(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
-		left  time.Duration
-		close bool
-		want  time.Duration
+		left    time.Duration
+		nearEnd bool
+		want    time.Duration
 	}{
 		{-ms, false, ms},
 		{0, true, ms},
@@ -82,38 +82,38 @@ func TestNap(t *testing.T) {
 		{4000 * ms, false, 3000 * ms},
 		{4000 * ms, true, 100 * ms},
 	} {
-		if got := Nap(tt.left, tt.close); got != tt.want {
-			t.Errorf("Nap(%v, %v) = %v, want %v", tt.left, tt.close, got, tt.want)
+		if got := Nap(tt.left, tt.nearEnd); got != tt.want {
+			t.Errorf("Nap(%v, %v) = %v, want %v", tt.left, tt.nearEnd, got, tt.want)
 		}
 	}
 }
 
-func TestGrace(t *testing.T) {
+func TestGraceDependsOnReasonAndTimeLeft(t *testing.T) {
 	const ms = time.Millisecond
 	timing := Timing{Lease: 5000 * ms, Soft: 1500 * ms, Kill: 1000 * ms, Grace: 500 * ms}
 	for name, tt := range map[string]struct {
-		why     Reason
+		reason  Reason
 		age     time.Duration // of the renewal
 		hooks   bool
 		forever bool
 		want    time.Duration
 	}{
-		"planned: as asked":               {why: Stop, age: 3000 * ms, want: 10000 * ms},
-		"deadline: until the kill time":   {why: Passed, age: 3500 * ms, want: 500 * ms},
-		"deadline: the hooks get half":    {why: Passed, age: 3500 * ms, hooks: true, want: 250 * ms},
-		"deadline, seen late":             {why: Passed, age: 3900 * ms, want: 100 * ms},
-		"deadline, seen late, with hooks": {why: Passed, age: 3900 * ms, hooks: true, want: 0},
-		"deadline, seen after all":        {why: Passed, age: 9000 * ms, want: 0},
-		"node died":                       {why: Orphan, age: 500 * ms, hooks: true, want: 500 * ms},
-		"node died near the end":          {why: Orphan, age: 3700 * ms, want: 300 * ms},
-		"aborted":                         {why: Abort, age: 500 * ms, want: 500 * ms},
-		"no lease: node died":             {why: Orphan, forever: true, hooks: true, want: 500 * ms},
-		"no lease: planned":               {why: Stop, forever: true, want: 10000 * ms},
+		"planned: as asked":               {reason: Stop, age: 3000 * ms, want: 10000 * ms},
+		"deadline: until the kill time":   {reason: Passed, age: 3500 * ms, want: 500 * ms},
+		"deadline: the hooks get half":    {reason: Passed, age: 3500 * ms, hooks: true, want: 250 * ms},
+		"deadline, seen late":             {reason: Passed, age: 3900 * ms, want: 100 * ms},
+		"deadline, seen late, with hooks": {reason: Passed, age: 3900 * ms, hooks: true, want: 0},
+		"deadline, seen after all":        {reason: Passed, age: 9000 * ms, want: 0},
+		"node died":                       {reason: Orphan, age: 500 * ms, hooks: true, want: 500 * ms},
+		"node died near the end":          {reason: Orphan, age: 3700 * ms, want: 300 * ms},
+		"aborted":                         {reason: Abort, age: 500 * ms, want: 500 * ms},
+		"no lease: node died":             {reason: Orphan, forever: true, hooks: true, want: 500 * ms},
+		"no lease: planned":               {reason: Stop, forever: true, want: 10000 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := Deadline{Timing: timing, Since: at(0), Forever: tt.forever}
-			if got := Grace(tt.why, d, at(tt.age), 10000*ms, tt.hooks); got != tt.want {
-				t.Errorf("Grace(%v) = %v, want %v", tt.why, got, tt.want)
+			if got := Grace(tt.reason, d, at(tt.age), 10000*ms, tt.hooks); got != tt.want {
+				t.Errorf("Grace(%v) = %v, want %v", tt.reason, got, tt.want)
 			}
 		})
 	}

@@ -26,10 +26,10 @@ var ErrFull = errors.New("the queue is full")
 // Queue is the messages that wait.
 type Queue struct {
 	messages chan []byte
-	open     atomic.Int64 // sent, and not done with
+	pending  atomic.Int64 // sent, and not done with
 
-	mu   sync.Mutex
-	back [][]byte // taken, and given to nobody
+	mu          sync.Mutex
+	undelivered [][]byte // taken, and given to nobody
 }
 
 // New makes a queue for so many messages.
@@ -40,12 +40,12 @@ func (q *Queue) Send(message []byte) error {
 	if len(message) == 0 || len(message) > Longest {
 		return fmt.Errorf("a message has 1 to %d bytes, and this one %d", Longest, len(message))
 	}
-	q.open.Add(1)
+	q.pending.Add(1)
 	select {
 	case q.messages <- bytes.Clone(message):
 		return nil
 	default:
-		q.open.Add(-1)
+		q.pending.Add(-1)
 		return ErrFull
 	}
 }
@@ -54,24 +54,24 @@ func (q *Queue) Send(message []byte) error {
 func (q *Queue) Settle(ctx context.Context) int {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for q.open.Load() > 0 && ctx.Err() == nil {
+	for q.pending.Load() > 0 && ctx.Err() == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 		}
 	}
-	return int(q.open.Load())
+	return int(q.pending.Load())
 }
 
 // Rest takes out what waits. Nobody may send or fetch any more.
 func (q *Queue) Rest() [][]byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	rest := q.back
+	rest := q.undelivered
 	for len(q.messages) > 0 {
 		rest = append(rest, <-q.messages)
 	}
-	q.back = nil
+	q.undelivered = nil
 	return rest
 }
 
@@ -95,17 +95,17 @@ func (q *Queue) Work(ctx context.Context, workers int, f func(context.Context, [
 }
 
 func (q *Queue) handle(ctx context.Context, m []byte, f func(context.Context, []byte), log *slog.Logger) {
-	defer q.open.Add(-1)
+	defer q.pending.Add(-1)
 	defer func() {
-		if why := recover(); why != nil {
-			log.Error("a function failed, and its message is lost", "panic", why, "stack", string(debug.Stack()))
+		if panicValue := recover(); panicValue != nil {
+			log.Error("a function failed, and its message is lost", "panic", panicValue, "stack", string(debug.Stack()))
 		}
 	}()
 	f(ctx, m)
 }
 
-// giveWithin is how long a program may take to read a message. The kernel takes all of it, as a rule.
-const giveWithin = 5 * time.Second
+// writeTimeout is how long a program may take to read a message. The kernel takes all of it, as a rule.
+const writeTimeout = 5 * time.Second
 
 // Deliver gives each message to the next program that connects to l, until ctx ends: the program reads until the end of the
 // connection. One that has died while it waited gets nothing.
@@ -114,20 +114,20 @@ func (q *Queue) Deliver(ctx context.Context, l *net.UnixListener) {
 	for {
 		select {
 		case m := <-q.messages:
-			if !give(ctx, l, m) {
+			if !deliverOne(ctx, l, m) {
 				q.mu.Lock()
-				q.back = append(q.back, m)
+				q.undelivered = append(q.undelivered, m)
 				q.mu.Unlock()
 				return
 			}
-			q.open.Add(-1)
+			q.pending.Add(-1)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func give(ctx context.Context, l *net.UnixListener, m []byte) bool {
+func deliverOne(ctx context.Context, l *net.UnixListener, m []byte) bool {
 	for ctx.Err() == nil {
 		conn, err := l.Accept()
 		if err != nil {
@@ -137,7 +137,7 @@ func give(ctx context.Context, l *net.UnixListener, m []byte) bool {
 			}
 			continue
 		}
-		conn.SetDeadline(time.Now().Add(giveWithin)) //nolint:errcheck // as before
+		conn.SetDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // as before
 		_, err = conn.Write(m)
 		conn.Close()
 		if err == nil {

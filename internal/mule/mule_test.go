@@ -15,10 +15,10 @@ import (
 	"time"
 )
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLog = slog.New(slog.DiscardHandler)
 
 // A farm of functions: each message goes to one of them, a full queue refuses, and a panic costs its own message only.
-func TestWork(t *testing.T) {
+func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(3)
 		var mu sync.Mutex
@@ -35,7 +35,7 @@ func TestWork(t *testing.T) {
 				mu.Lock()
 				got = append(got, string(m))
 				mu.Unlock()
-			}, quiet)
+			}, discardLog)
 		}()
 		for _, m := range []string{"bad", "1", "2", "3", "4"} {
 			if err := q.Send([]byte(m)); err != nil {
@@ -46,9 +46,9 @@ func TestWork(t *testing.T) {
 		if err := q.Send([]byte("5")); !errors.Is(err, ErrFull) {
 			t.Errorf("Send to a full queue = %v, want ErrFull", err)
 		}
-		began := time.Now()
-		if left := q.Settle(t.Context()); left != 0 || time.Since(began) > 3100*time.Millisecond {
-			t.Errorf("%d messages are left after %v; two workers need 3 s for five", left, time.Since(began))
+		start := time.Now()
+		if left := q.Settle(t.Context()); left != 0 || time.Since(start) > 3100*time.Millisecond {
+			t.Errorf("%d messages are left after %v; two workers need 3 s for five", left, time.Since(start))
 		}
 		stop()
 		<-done
@@ -59,7 +59,7 @@ func TestWork(t *testing.T) {
 	})
 }
 
-func TestMessagesHaveBounds(t *testing.T) {
+func TestSendRejectsEmptyAndOversizedMessages(t *testing.T) {
 	q := New(1)
 	for _, n := range []int{0, Longest + 1} {
 		if err := q.Send(make([]byte, n)); err == nil || errors.Is(err, ErrFull) {
@@ -73,7 +73,7 @@ func TestMessagesHaveBounds(t *testing.T) {
 
 // Programs fetch: each message goes to one, one that left while it waited gets none, and what nobody fetched is there in the
 // end.
-func TestDeliver(t *testing.T) {
+func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 	path := t.TempDir() + "/m"
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
@@ -128,9 +128,9 @@ func TestDeliver(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	over, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	expiring, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if n := q.Settle(over); n != 2 {
+	if n := q.Settle(expiring); n != 2 {
 		t.Errorf("%d messages are open, want 2", n)
 	}
 	stop()

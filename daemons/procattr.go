@@ -16,20 +16,20 @@ type Manner struct {
 	As  *syscall.Credential // who it is; nil: who the node is. The node has to be root for it
 }
 
-func (m *Manner) plain() bool { return m.Dir == "" && len(m.Env) == 0 && m.As == nil }
+func (m *Manner) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.As == nil }
 
-func (m *Manner) fields(c *codec) {
-	c.text(&m.Dir)
-	c.texts(&m.Env)
-	who := m.who()
-	c.text(&who)
-	if c.decode && c.err == nil && m.setWho(who) != nil {
+func (m *Manner) transcode(c *Codec) {
+	c.Text(&m.Dir)
+	c.Texts(&m.Env)
+	credential := m.formatCredential()
+	c.Text(&credential)
+	if c.Decoding && c.Err == nil && m.parseCredential(credential) != nil {
 		c.fail()
 	}
 }
 
-// who is the credential as text: UID:GID:GROUP:GROUP.
-func (m *Manner) who() string {
+// formatCredential is the credential as text: UID:GID:GROUP:GROUP.
+func (m *Manner) formatCredential() string {
 	if m.As == nil {
 		return ""
 	}
@@ -41,9 +41,9 @@ func (m *Manner) who() string {
 	return strings.Join(text, ":")
 }
 
-var errWho = errors.New("daemons: not the numbers of a user and its groups")
+var errBadCredential = errors.New("daemons: not the numbers of a user and its groups")
 
-func (m *Manner) setWho(text string) error {
+func (m *Manner) parseCredential(text string) error {
 	m.As = nil
 	if text == "" {
 		return nil
@@ -52,27 +52,27 @@ func (m *Manner) setWho(text string) error {
 	for id := range strings.SplitSeq(text, ":") {
 		n, err := strconv.ParseUint(id, 10, 32)
 		if err != nil {
-			return errWho
+			return errBadCredential
 		}
 		ids = append(ids, uint32(n))
 	}
 	if len(ids) < 2 {
-		return errWho
+		return errBadCredential
 	}
 	m.As = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
 	return nil
 }
 
-// words tell a stage of it; see assume.
-func (m *Manner) words() []string { return []string{m.Dir, m.who()} }
+// Args tell a stage of it; see assume.
+func (m *Manner) Args() []string { return []string{m.Dir, m.formatCredential()} }
 
-// assume makes this process begin as the words say. As in uWSGI the directory need not be open to the new user.
-func assume(words []string) error {
+// ApplyProcAttr makes this process begin as the words say. As in uWSGI the directory need not be open to the new user.
+func ApplyProcAttr(args []string) error {
 	var m Manner
-	if len(words) != 2 || m.setWho(words[1]) != nil {
-		return errWho
+	if len(args) != 2 || m.parseCredential(args[1]) != nil {
+		return errBadCredential
 	}
-	if m.Dir = words[0]; m.Dir != "" {
+	if m.Dir = args[0]; m.Dir != "" {
 		if err := os.Chdir(m.Dir); err != nil {
 			return err
 		}

@@ -20,75 +20,75 @@ import (
 
 // A program gets a user, its groups, a directory and variables of its own; and dies with its guardian all the same, which the
 // kernel forgets when credentials change.
-func TestManner(t *testing.T) {
+func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Missing(t, "only root may make a program another user's")
 	}
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		nobody, err := user.Lookup("nobody")
 		if err != nil {
 			t.Fatal(err)
 		}
 		uid, _ := strconv.ParseUint(nobody.Uid, 10, 32)
-		f := newField(t)
-		c := f.charge("id -u; id -G; pwd; echo $COLOUR; exec sleep 1000", "sleep 1000")
+		f := newFixture(t)
+		c := f.spec("id -u; id -G; pwd; echo $COLOUR; exec sleep 1000", "sleep 1000")
 		c.Daemons[0].Manner = Manner{Dir: "/usr", Env: []string{"COLOUR=blue", "X="}, As: &syscall.Credential{Uid: uint32(uid), Gid: 12, Groups: []uint32{34, 56}}}
 		c.Daemons[1].Manner = Manner{Dir: "/does/not/exist"}
-		g := f.begin(c, opt, testLog(t))
-		await(t, "what it is", long, func() bool { return len(g.Lines("d0", 10)) == 4 })
+		g := f.startGuardian(c, opt, testLog(t))
+		await(t, "what it is", longTimeout, func() bool { return len(g.Lines("d0", 10)) == 4 })
 		if got := strings.Join(g.Lines("d0", 10), ", "); got != nobody.Uid+", 12 34 56, /usr, blue" {
 			t.Errorf("it is %s", got)
 		}
-		await(t, "the reason why the other one does not run", long, func() bool {
+		await(t, "the reason why the other one does not run", longTimeout, func() bool {
 			s := g.Status()[1]
 			return s.State == Backoff && strings.Contains(s.LastExit, "/does/not/exist")
 		})
 		f.awaitRunning("sleep 1000", 1)
 		g.Kill()
-		awaitClosed(t, "down", g.Down(), long)
-		if left := f.living(); len(left) != 0 {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live", len(left))
 		}
 	})
 }
 
 // States without a Manner are as earlier programs write and read them; those with one say so.
-func TestStateOfMannerIsItsOwn(t *testing.T) {
+func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 	for _, m := range []Manner{{}, {Dir: "/x"}, {Env: []string{"A=b"}}, {As: &syscall.Credential{Uid: 1, Gid: 2, Groups: []uint32{3}}}} {
-		g := newHandle(Charge{Daemons: []Daemon{{Name: "a", Command: "b", Manner: m}}}, options{}, testLog(t))
-		b, err := g.state()
+		g := newHandle(Charge{Daemons: []Daemon{{Name: "a", Command: "b", Manner: m}}}, startOptions{}, testLog(t))
+		b, err := g.encodeHandoffState()
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := byte(wireVersion)
-		if !m.plain() {
-			want = mannerVersion
+		want := byte(Version)
+		if !m.IsZero() {
+			want = procAttrStateVersion
 		}
-		e, err := parseState(b)
+		e, err := parseHandoffState(b)
 		if err != nil || b[0] != want {
 			t.Errorf("a state with %+v begins with %d, want %d (%v)", m, b[0], want, err)
 			continue
 		}
-		if diff := cmp.Diff(m, e.order.charge.Daemons[0].Manner); diff != "" {
+		if diff := cmp.Diff(m, e.assignment.Spec.Daemons[0].Manner); diff != "" {
 			t.Errorf("-want +got\n%s", diff)
 		}
 	}
 }
 
 // A daemon of another user could not be signalled without CAP_KILL: it is not started, or ended with its cgroup.
-func TestAnotherUserWithoutCapKill(t *testing.T) {
+func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "only root can become somebody else")
 	}
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := isolated(f.charge("exec sleep 1000"), IsolateOff) // a pid namespace would end it
-		c.Legion, c.Epoch = "web", 1                           // beside the next lord's it would be one too many
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a pid namespace would end it
+		c.Legion, c.Epoch = "web", 1                              // beside the next lord's it would be one too many
 		c.Daemons[0].Manner.As = &syscall.Credential{Uid: 65534, Gid: 65534}
 		var g *Guardian
 		var err error
-		without(t, unix.CAP_KILL, func() { g, err = start(c, opt, testLog(t)) })
-		if opt.noLeaf {
+		withoutCapability(t, unix.CAP_KILL, func() { g, err = start(c, opt, testLog(t)) })
+		if opt.noCgroup {
 			if err == nil {
 				g.Kill()
 				<-g.Down()
@@ -103,16 +103,16 @@ func TestAnotherUserWithoutCapKill(t *testing.T) {
 		}
 		f.awaitRunning("sleep 1000", 1)
 		g.Stop(0)
-		awaitClosed(t, "down", g.Down(), long)
-		if n := len(f.living()); n != 0 {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if n := len(f.liveProcesses()); n != 0 {
 			t.Errorf("%d live", n)
 		}
 	})
 }
 
-func TestVital(t *testing.T) {
+func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	all := []Daemon{{Name: "good", Command: "sleep 1000"}, {Name: "bad", Command: "exit 3"}, {Name: "vital", Command: "sleep 1000", Vital: true, Group: "vital"}}
 	s := NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 	lost := make(chan Status, 9)
@@ -129,13 +129,13 @@ func TestVital(t *testing.T) {
 		stop()
 		<-ended
 	}()
-	await(t, "all up", long, func() bool {
+	await(t, "all up", longTimeout, func() bool {
 		return len(s.Status()) == 3 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.Name != "bad" && d.State != Running })
 	})
 	if err := s.Exchange(t.Context(), "vital"); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a new process", long, func() bool { return s.Status()[2].State == Running })
+	await(t, "a new process", longTimeout, func() bool { return s.Status()[2].State == Running })
 	select {
 	case d := <-lost:
 		t.Fatalf("%s is said to have ended by itself", d.Name)

@@ -25,91 +25,91 @@ import (
 // the stage between its last look at the clock and execve: then the program begins late but inside the guardian's tree,
 // which both killers end at the kill time, before anybody else may be lord.
 const (
-	guardianName = "cohort-guardian"
-	stageName    = "cohort-stage"
-	controlFD    = 3 // of both: the control channel, or the barrier
-	exitLate     = 75
-	exitNoExec   = 127
-	late         = "late" // what the stage tells when its time for a start is over
+	ProcessName    = "cohort-guardian"
+	ExecHelperName = "cohort-stage"
+	controlFD      = 3 // of both: the control channel, or the barrier
+	exitTooLate    = 75
+	exitExecFailed = 127
+	execTooLate    = "late" // what the stage tells when its time for a start is over
 )
 
-// pass is what the stage needs to know.
-type pass struct {
-	since   clock.Reading
-	limit   time.Duration // no start when more than this has passed since then; negative: no limit
-	oom     int64         // oom_score_adj and niceness of programs: the guardian changed its own
-	nice    int64
-	keepOOM bool
+// execPermit is what the stage needs to know.
+type execPermit struct {
+	since       clock.Reading
+	maxAge      time.Duration // no start when more than this has passed since then; negative: no limit
+	oomScoreAdj int64         // oom_score_adj and niceness of programs: the guardian changed its own
+	nice        int64
+	keepOOM     bool
 }
 
-const passSize = 7 * 8
+const execPermitSize = 7 * 8
 
-func (p pass) encode() []byte {
-	b := make([]byte, 0, passSize)
+func (p execPermit) encode() []byte {
+	b := make([]byte, 0, execPermitSize)
 	keep := int64(0)
 	if p.keepOOM {
 		keep = 1
 	}
-	for _, v := range []int64{int64(p.since.Boot), int64(p.since.Mono), int64(p.since.Raw), int64(p.limit), p.oom, p.nice, keep} {
+	for _, v := range []int64{int64(p.since.Boot), int64(p.since.Mono), int64(p.since.Raw), int64(p.maxAge), p.oomScoreAdj, p.nice, keep} {
 		b = binary.BigEndian.AppendUint64(b, uint64(v))
 	}
 	return b
 }
 
-func decodePass(b []byte) pass {
+func decodeExecPermit(b []byte) execPermit {
 	at := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[8*i:])) }
-	return pass{
-		since: clock.Reading{Boot: time.Duration(at(0)), Mono: time.Duration(at(1)), Raw: time.Duration(at(2))},
-		limit: time.Duration(at(3)), oom: at(4), nice: at(5), keepOOM: at(6) == 1,
+	return execPermit{
+		since:  clock.Reading{Boot: time.Duration(at(0)), Mono: time.Duration(at(1)), Raw: time.Duration(at(2))},
+		maxAge: time.Duration(at(3)), oomScoreAdj: at(4), nice: at(5), keepOOM: at(6) == 1,
 	}
 }
 
 // late says that the time for a start is over.
-func (p pass) over(now clock.Reading) bool {
-	return p.limit >= 0 && now.Longest(p.since) > p.limit
+func (p execPermit) expired(now clock.Reading) bool {
+	return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge
 }
 
-// stage waits for the guardian's go and becomes the program. It returns only if it did not.
-func stage(args []string) int {
+// execHelperMain waits for the guardian's go and becomes the program. It returns only if it did not.
+func execHelperMain(args []string) int {
 	runtime.LockOSThread() // niceness belongs to a thread
 	syscall.CloseOnExec(controlFD)
 	// The kernel takes direct children along with a guardian that is killed. This belongs to the guardian's thread that
 	// forks, which ends with the process only. Programs that fork or change credentials lose it.
 	dieWithParent()
-	b := make([]byte, passSize)
+	b := make([]byte, execPermitSize)
 	n, err := readFull(controlFD, b)
-	if err != nil || n < passSize || len(args) < 2 {
-		return exitLate
+	if err != nil || n < execPermitSize || len(args) < 2 {
+		return exitTooLate
 	}
-	p := decodePass(b)
+	p := decodeExecPermit(b)
 	if !p.keepOOM {
-		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oom, 10)), 0) //nolint:errcheck // best effort
+		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) //nolint:errcheck // best effort
 	}
 	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) //nolint:errcheck // best effort
-	if err := assume(args[2:]); err != nil {
-		tell(err.Error())
-		return exitNoExec
+	if err := ApplyProcAttr(args[2:]); err != nil {
+		reportExecError(err.Error())
+		return exitExecFailed
 	}
 	dieWithParent() // who changes credentials loses it
 	env := os.Environ()
-	wearBrand(env)
-	path, words := argv(args[1], func(name string) string { return findProgram(name, lookup(env, "PATH")) })
-	if ready(controlFD) {
-		return exitLate // the guardian died, perhaps before the kernel was asked to take us along
+	SetRlimitTag(env)
+	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, LookupEnv(env, "PATH")) })
+	if IsReadable(controlFD) {
+		return exitTooLate // the guardian died, perhaps before the kernel was asked to take us along
 	}
-	if p.over(clock.System{}.Now()) {
-		tell(late)
-		return exitLate
+	if p.expired(clock.System{}.Now()) {
+		reportExecError(execTooLate)
+		return exitTooLate
 	}
-	tell(syscall.Exec(path, words, env).Error())
-	return exitNoExec
+	reportExecError(syscall.Exec(path, words, env).Error())
+	return exitExecFailed
 }
 
 func dieWithParent() {
 	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // cannot fail with these values
 }
 
-func tell(text string) {
+func reportExecError(text string) {
 	unix.Write(controlFD, []byte(text)) //nolint:errcheck // nobody may be there any more
 }
 

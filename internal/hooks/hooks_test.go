@@ -14,7 +14,7 @@ import (
 )
 
 // What each handler makes of a file that holds "old", and of one that is not there.
-func TestFiles(t *testing.T) {
+func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 	for _, tt := range []struct{ do, args, old, none string }{
 		{"write", "F new text", "new text", "new text"},
 		{"writen", "F new", "new\n", "new\n"},
@@ -27,23 +27,23 @@ func TestFiles(t *testing.T) {
 		{"chmod", "F 200", "old -w-------", "fails"},
 		{"writefifo", "F new", "new", "fails"}, // a file here, so it is written over
 	} {
-		for there, want := range map[bool]string{true: tt.old, false: tt.none} {
+		for fileExists, want := range map[bool]string{true: tt.old, false: tt.none} {
 			path := filepath.Join(t.TempDir(), "f")
-			if there {
+			if fileExists {
 				if err := os.WriteFile(path, []byte("old"), 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
 			s := Step{Do: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
 			err := errors.Join(s.Check(), Doer{}.Do(t.Context(), []Step{s}))
-			if got := look(path, err); got != want {
-				t.Errorf("%s:%s with the file there: %v, gives %q (%v), want %q", tt.do, tt.args, there, got, err, want)
+			if got := describeFile(path, err); got != want {
+				t.Errorf("%s:%s with the file there: %v, gives %q (%v), want %q", tt.do, tt.args, fileExists, got, err, want)
 			}
 		}
 	}
 }
 
-func look(path string, err error) string {
+func describeFile(path string, err error) string {
 	if err != nil {
 		return "fails"
 	}
@@ -61,7 +61,7 @@ func look(path string, err error) string {
 	return string(text)
 }
 
-func TestVariable(t *testing.T) {
+func TestPutenvSetsVariable(t *testing.T) {
 	t.Setenv("COLOUR", "red")
 	if err := (Doer{}).Do(t.Context(), []Step{{Do: "putenv", Args: "COLOUR=a=b"}}); err != nil || os.Getenv("COLOUR") != "a=b" {
 		t.Errorf("COLOUR = %q, %v", os.Getenv("COLOUR"), err)
@@ -69,7 +69,7 @@ func TestVariable(t *testing.T) {
 }
 
 // The first step that fails ends them and is named, with what it said last; safeexec may fail.
-func TestOrder(t *testing.T) {
+func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	var ran []string
 	d := Doer{Log: slog.New(slog.DiscardHandler), Limit: 5, Run: func(_ context.Context, j daemons.Job) daemons.Outcome {
 		ran = append(ran, j.Command)
@@ -92,7 +92,7 @@ func TestOrder(t *testing.T) {
 }
 
 // What the next program is to do has neither been done nor failed, and whoever asked for it has to know.
-func TestNotBegun(t *testing.T) {
+func TestRunnerReturnsErrUpgradingFromCommands(t *testing.T) {
 	d := Doer{Log: slog.New(slog.DiscardHandler), Run: func(context.Context, daemons.Job) daemons.Outcome {
 		return daemons.Outcome{Code: -1, Err: daemons.ErrNotBegun}
 	}}
@@ -104,11 +104,11 @@ func TestNotBegun(t *testing.T) {
 }
 
 // Neither the start nor the end of a node waits for a file system that is gone.
-func TestFileThatHangs(t *testing.T) {
+func TestFileActionTimesOutOnHungFileSystem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gone := make(chan error)
 		defer close(gone)
-		if err := unlessItHangs(func() error { return <-gone }); err == nil {
+		if err := withFileTimeout(func() error { return <-gone }); err == nil {
 			t.Error("what hangs was done")
 		}
 	})

@@ -16,20 +16,20 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-func TestSmartMemcached(t *testing.T) {
+func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 	testenv.Program(t, "memcached")
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
 		port := testenv.Port(t)
 		command := fmt.Sprintf("memcached -d -l 127.0.0.1 -p %d -P %s", port, f.path("pid"))
 		if os.Getuid() == 0 {
 			command += " -u root"
 		}
-		c := f.charge()
+		c := f.spec()
 		c.Daemons = []Daemon{{Name: "memcached", Command: command, Pidfile: f.path("pid")}}
-		g := f.begin(c, opt, testLog(t))
+		g := f.startGuardian(c, opt, testLog(t))
 		running := func() (pid int) {
-			await(t, "running", long, func() bool {
+			await(t, "running", longTimeout, func() bool {
 				var s State
 				s, pid = stateOf(g, "memcached")
 				return s == Running
@@ -37,11 +37,11 @@ func TestSmartMemcached(t *testing.T) {
 			return pid
 		}
 		first := running()
-		if b, _ := readPidfile(f.path("pid")); b != first {
+		if b, _ := ReadPidfile(f.path("pid")); b != first {
 			t.Errorf("running as %d, pidfile says %d", first, b)
 		}
 		unix.Kill(first, unix.SIGKILL)
-		took := await(t, "death noticed", long, func() bool {
+		took := await(t, "death noticed", longTimeout, func() bool {
 			s, pid := stateOf(g, "memcached")
 			return s != Running || pid != first
 		})
@@ -50,75 +50,75 @@ func TestSmartMemcached(t *testing.T) {
 		if second == first {
 			t.Errorf("pid %d again, want another", second)
 		}
-		await(t, "alone", long, func() bool { return len(f.living()) == 1 }) // the process that put it into the background ends last
+		await(t, "alone", longTimeout, func() bool { return len(f.liveProcesses()) == 1 }) // the process that put it into the background ends last
 		if s := g.Status()[0]; s.Restarts != 1 {
 			t.Errorf("Status = %+v, want one restart", s)
 		}
 		g.Stop(0)
-		awaitClosed(t, "down", g.Down(), long)
-		if n := len(f.living()); n != 0 {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if n := len(f.liveProcesses()); n != 0 {
 			t.Errorf("%d live", n)
 		}
 	})
 }
 
-// background is a command that puts a program into the background and writes a pidfile.
-func (f *field) background(program string) string {
+// daemonizeCommand is a command that puts a program into the background and writes a pidfile.
+func (f *fixture) daemonizeCommand(program string) string {
 	return fmt.Sprintf("setsid sh -c 'echo $$ > %s; %s' >/dev/null 2>&1 &", f.path("pid"), program)
 }
 
-func TestStalePidfile(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		stranger := exec.Command("sleep", "1000")
-		if err := stranger.Start(); err != nil {
+func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		unrelated := exec.Command("sleep", "1000")
+		if err := unrelated.Start(); err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { stranger.Process.Kill(); stranger.Wait() })
-		who, err := look(stranger.Process.Pid)
+		t.Cleanup(func() { unrelated.Process.Kill(); unrelated.Wait() })
+		other, err := Stat(unrelated.Process.Pid)
 		if err != nil {
 			t.Fatal(err)
 		}
-		os.WriteFile(f.path("pid"), fmt.Append(nil, who.pid, "\n"), 0o600)
-		c := f.charge()
+		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
+		c := f.spec()
 		// Like many programs, it does not start when its pidfile names a living process.
-		c.Daemons = []Daemon{{Name: "smart", Command: "test ! -e " + f.path("pid") + " || exit 1; " + f.background("exec sleep 999"), Pidfile: f.path("pid")}}
-		g := f.begin(c, opt, testLog(t))
-		await(t, "running", long, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != who.pid })
-		os.WriteFile(f.path("pid"), fmt.Append(nil, who.pid, "\n"), 0o600) // again, while it runs
+		c.Daemons = []Daemon{{Name: "smart", Command: "test ! -e " + f.path("pid") + " || exit 1; " + f.daemonizeCommand("exec sleep 999"), Pidfile: f.path("pid")}}
+		g := f.startGuardian(c, opt, testLog(t))
+		await(t, "running", longTimeout, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != other.PID })
+		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600) // again, while it runs
 		_, pid := stateOf(g, "smart")
 		unix.Kill(pid, unix.SIGKILL)
-		await(t, "running again", long, func() bool {
+		await(t, "running again", longTimeout, func() bool {
 			s, now := stateOf(g, "smart")
 			return s == Running && now != pid
 		})
-		if _, now := stateOf(g, "smart"); now == who.pid {
+		if _, now := stateOf(g, "smart"); now == other.PID {
 			t.Error("the stranger was adopted")
 		}
-		os.WriteFile(f.path("pid"), fmt.Append(nil, who.pid, "\n"), 0o600)
+		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		g.Stop(0)
-		awaitClosed(t, "down", g.Down(), long)
-		if !isAlive(who.pid, who.start) {
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if !IsAlive(other.PID, other.StartTime) {
 			t.Error("the stranger was killed")
 		}
-		if n := len(f.living()); n != 0 {
+		if n := len(f.liveProcesses()); n != 0 {
 			t.Errorf("%d live", n)
 		}
 	})
 }
 
 // The master is killed and its worker, which carries no mark, lives on: it is ended before the program is started again.
-func TestSmartMasterKilled(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.charge()
-		c.Daemons = []Daemon{{Name: "smart", Command: f.background(os.Args[0] + " bare sleep 1000 & wait"), Pidfile: f.path("pid")}}
-		g := f.begin(c, opt, testLog(t))
+func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.spec()
+		c.Daemons = []Daemon{{Name: "smart", Command: f.daemonizeCommand(os.Args[0] + " bare sleep 1000 & wait"), Pidfile: f.path("pid")}}
+		g := f.startGuardian(c, opt, testLog(t))
 		up := func(before int) (master int) {
-			await(t, "a master and its worker", long, func() bool {
+			await(t, "a master and its worker", longTimeout, func() bool {
 				var s State
 				s, master = stateOf(g, "smart")
-				return s == Running && master != before && slices.ContainsFunc(workers(g), func(p process) bool { return p.ppid == master })
+				return s == Running && master != before && slices.ContainsFunc(workers(g), func(p Process) bool { return p.PPID == master })
 			})
 			return master
 		}
@@ -134,77 +134,77 @@ func TestSmartMasterKilled(t *testing.T) {
 }
 
 // workers are found by their command line: nothing else tells whose they are.
-func workers(g *Guardian) []process {
-	return slices.DeleteFunc(descendants(g.PID()), func(p process) bool { return p.dead() || commandOf(p.pid) != "sleep 1000" })
+func workers(g *Guardian) []Process {
+	return slices.DeleteFunc(Descendants(g.PID()), func(p Process) bool { return p.IsZombie() || commandOf(p.PID) != "sleep 1000" })
 }
 
-func TestSmartHandsOver(t *testing.T) {
+func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge()
+	f := newFixture(t)
+	c := f.spec()
 	// On USR2 it starts a successor, which writes the pidfile, and ends.
 	program := f.path("program")
 	os.WriteFile(program, []byte("#!/bin/sh\ntrap 'setsid "+program+" & sleep 3; exit 0' USR2\necho $$ > "+f.path("pid")+"\nwhile :; do sleep 0.02; done\n"), 0o755)
 	c.Daemons = []Daemon{{Name: "smart", Command: "setsid " + program + " >/dev/null 2>&1 &", Pidfile: f.path("pid")}}
-	g := f.begin(c, options{}, testLog(t))
+	g := f.startGuardian(c, startOptions{}, testLog(t))
 	var first int
-	await(t, "running", long, func() bool {
+	await(t, "running", longTimeout, func() bool {
 		var s State
 		s, first = stateOf(g, "smart")
 		return s == Running
 	})
 	unix.Kill(first, unix.SIGUSR2)
-	await(t, "the successor adopted", long, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != first })
+	await(t, "the successor adopted", longTimeout, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != first })
 	if s := g.Status()[0]; s.Restarts != 0 || !alivePid(s.PID) {
 		t.Errorf("Status = %+v, want the successor alive and no restart", s)
 	}
 }
 
 func alivePid(pid int) bool {
-	p, err := look(pid)
-	return err == nil && !p.dead()
+	p, err := Stat(pid)
+	return err == nil && !p.IsZombie()
 }
 
-func TestSmartWithoutPidfile(t *testing.T) {
+func TestPidfileDaemonFailsWithoutPidfile(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge()
+	f := newFixture(t)
+	c := f.spec()
 	c.Daemons = []Daemon{
 		{Name: "silent", Command: "(setsid sleep 1000 &)", Pidfile: f.path("none"), Freq: 1},
 		{Name: "failing", Command: "exit 4", Pidfile: f.path("none2"), Freq: 1},
 	}
-	g := f.begin(c, options{}, testLog(t))
-	await(t, "both failed", long, func() bool {
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	await(t, "both failed", longTimeout, func() bool {
 		s := g.Status()
 		return s[0].LastExit == "no pidfile" && s[1].LastExit == "exit status 4"
 	})
-	await(t, "started again", long, func() bool {
-		if n := f.copies("sleep 1000"); n > 1 {
+	await(t, "started again", longTimeout, func() bool {
+		if n := f.countExact("sleep 1000"); n > 1 {
 			t.Fatalf("%d copies", n)
 		}
-		return g.Status()[0].Restarts >= 1 && f.copies("sleep 1000") == 1
+		return g.Status()[0].Restarts >= 1 && f.countExact("sleep 1000") == 1
 	})
 }
 
 // A smart program on its way into the background is stopped all the same.
-func TestSmartStoppedWhileStarting(t *testing.T) {
+func TestPidfileDaemonIsStoppedWhileStarting(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.charge()
+	f := newFixture(t)
+	c := f.spec()
 	c.Daemons = []Daemon{{Name: "slow", Command: "(setsid sh -c 'sleep 1000; true' &)", Pidfile: f.path("pid"), Freq: 100}}
-	g := f.begin(c, options{}, testLog(t))
-	await(t, "in the background", long, func() bool { return f.copies("sleep 1000") == 1 })
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	await(t, "in the background", longTimeout, func() bool { return f.countExact("sleep 1000") == 1 })
 	g.Stop(time.Minute)
-	awaitClosed(t, "down", g.Down(), long) // by TERM, before the grace is over
-	if n := len(f.living()); n != 0 {
+	awaitClosed(t, "down", g.Down(), longTimeout) // by TERM, before the grace is over
+	if n := len(f.liveProcesses()); n != 0 {
 		t.Errorf("%d live", n)
 	}
 }
 
-func TestSupervisor(t *testing.T) {
+func TestSupervisorReplacesLostGuardian(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	program := func(n int) string { return fmt.Sprintf("%s exec sleep %d", "true "+f.mark+";", n) }
+	f := newFixture(t)
+	program := func(n int) string { return fmt.Sprintf("%s exec sleep %d", "true "+f.envMarker+";", n) }
 	s := NewSupervisor([]Daemon{
 		{Name: "a", Command: program(1000)},
 		{Name: "legion's", Legion: "blue", Command: program(1001)},
@@ -214,16 +214,16 @@ func TestSupervisor(t *testing.T) {
 	ready := make(chan struct{})
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx, func() { close(ready) }) }()
-	awaitClosed(t, "ready", ready, long)
+	awaitClosed(t, "ready", ready, longTimeout)
 	running := func() bool {
 		all := s.Status()
 		return len(all) == 2 && all[0].State == Running && all[1].State == Running
 	}
-	await(t, "both running", long, running)
+	await(t, "both running", longTimeout, running)
 	lost := s.Guardians()[0]
 	lost.process.Signal(unix.SIGKILL)
-	awaitClosed(t, "down", lost.Down(), long)
-	await(t, "both running under another guardian", long, func() bool { return s.Guardians()[0] != lost && running() })
+	awaitClosed(t, "down", lost.Down(), longTimeout)
+	await(t, "both running under another guardian", longTimeout, func() bool { return s.Guardians()[0] != lost && running() })
 	var pids []int
 	for _, st := range s.Status() {
 		pids = append(pids, st.PID)
@@ -234,7 +234,7 @@ func TestSupervisor(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(long):
+	case <-time.After(longTimeout):
 		t.Fatal("Run does not return")
 	}
 	for _, pid := range pids {
@@ -242,14 +242,14 @@ func TestSupervisor(t *testing.T) {
 			t.Errorf("daemon %d lives", pid)
 		}
 	}
-	if left, err := notes(f.path("state")); err != nil || len(left) != 0 {
+	if left, err := listStateFiles(f.path("state")); err != nil || len(left) != 0 {
 		t.Errorf("state files %q, %v", left, err)
 	}
 }
 
-func TestSupervisorCannotStart(t *testing.T) {
+func TestSupervisorFailsWhenDaemonCannotStart(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	s := NewSupervisor([]Daemon{{Name: "a", Command: "sleep 1000"}, {Name: "b", Command: " "}}, "n1", 1, f.path("state"), "", testLog(t))
 	if err := s.Run(t.Context(), func() { t.Error("ready") }); err == nil {
 		t.Error("Run of a daemon that cannot be started: no error")

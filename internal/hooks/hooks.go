@@ -67,109 +67,111 @@ type Doer struct {
 	Alarm    func(name, text string) error // raises one; nil before there is a node
 }
 
-// handler does one kind of step. check refuses what it could not do.
-type handler struct {
-	check func(args string) error
-	do    func(ctx context.Context, d Doer, s Step) error
-	only  func(point string) error // refuses points of a node's life; nil: none
+// actionHandler does one kind of step. check refuses what it could not do.
+type actionHandler struct {
+	checkArgs  func(args string) error
+	run        func(ctx context.Context, d Doer, s Step) error
+	checkPhase func(phase string) error // refuses points of a node's life; nil: none
 }
 
-// menu is every handler a hook can name.
-var menu = map[string]handler{
-	"exec":         {some, command, nil},
-	"safeexec":     {some, safeCommand, nil},
-	"print":        {anything, toLog, nil},
-	"log":          {anything, toLog, nil},
-	"write":        {two, toFile(os.O_TRUNC, ""), nil},
-	"writen":       {two, toFile(os.O_TRUNC, "\n"), nil},
-	"append":       {two, toFile(os.O_APPEND, ""), nil},
-	"appendn":      {some, toFile(os.O_APPEND, "\n"), nil},
-	"create":       {some, onFile(create), nil},
-	"creat":        {some, onFile(create), nil},
-	"writefifo":    {two, toFifo, nil},
-	"spinningfifo": {two, toReader, nil},
-	"unlink":       {some, onFile(os.Remove), nil},
-	"mkdir":        {some, onFile(func(name string) error { return os.Mkdir(name, 0o777) }), nil},
-	"chmod":        {mode, changeMode, nil},
-	"putenv":       {variable, setVariable, nil},
-	"cd":           {some, onFile(os.Chdir), beforeNode},
-	"chdir":        {some, onFile(os.Chdir), beforeNode},
-	"exit":         {code, exit, beforeExit},
-	"alarm":        {two, raise, withNode},
-	"http":         {address, ask, nil},
-	"https":        {address, ask, nil},
+// handlers is every handler a hook can name.
+var handlers = map[string]actionHandler{
+	"exec":         {requireArgs, runCommand, nil},
+	"safeexec":     {requireArgs, runCommandIgnoringFailure, nil},
+	"print":        {acceptAnyArgs, logText, nil},
+	"log":          {acceptAnyArgs, logText, nil},
+	"write":        {requireTwoArgs, writeFileAction(os.O_TRUNC, ""), nil},
+	"writen":       {requireTwoArgs, writeFileAction(os.O_TRUNC, "\n"), nil},
+	"append":       {requireTwoArgs, writeFileAction(os.O_APPEND, ""), nil},
+	"appendn":      {requireArgs, writeFileAction(os.O_APPEND, "\n"), nil},
+	"create":       {requireArgs, fileAction(createFile), nil},
+	"creat":        {requireArgs, fileAction(createFile), nil},
+	"writefifo":    {requireTwoArgs, writeFIFO, nil},
+	"spinningfifo": {requireTwoArgs, writeFIFOWhenOpen, nil},
+	"unlink":       {requireArgs, fileAction(os.Remove), nil},
+	"mkdir":        {requireArgs, fileAction(func(name string) error { return os.Mkdir(name, 0o777) }), nil},
+	"chmod":        {checkChmodArgs, changeMode, nil},
+	"putenv":       {checkPutenvArgs, setVariable, nil},
+	"cd":           {requireArgs, fileAction(os.Chdir), requireEarlyPhase},
+	"chdir":        {requireArgs, fileAction(os.Chdir), requireEarlyPhase},
+	"exit":         {checkExitCode, exitNode, rejectExitPhase},
+	"alarm":        {requireTwoArgs, raiseAlarm, requireRunningNode},
+	"http":         {checkURL, httpGet, nil},
+	"https":        {checkURL, httpGet, nil},
 
-	"wait_for_fs":         {some, await(isThere), nil},
-	"wait_for_file":       {some, await(isFile), nil},
-	"wait_for_dir":        {some, await(isDir), nil},
-	"wait_for_mountpoint": {some, await(isMounted), nil},
-	"wait_for_socket":     {some, await(isServed), nil},
-	"wait_for_interface":  {some, await(isUp), nil},
+	"wait_for_fs":         {requireArgs, waitAction(exists), nil},
+	"wait_for_file":       {requireArgs, waitAction(isFile), nil},
+	"wait_for_dir":        {requireArgs, waitAction(isDir), nil},
+	"wait_for_mountpoint": {requireArgs, waitAction(isMountPoint), nil},
+	"wait_for_socket":     {requireArgs, waitAction(acceptsConnections), nil},
+	"wait_for_interface":  {requireArgs, waitAction(isInterfaceUp), nil},
 }
 
 // Check says what is wrong with a step.
 func (s Step) Check() error {
-	h, ok := menu[s.Do]
+	h, ok := handlers[s.Do]
 	if !ok {
 		return errors.New("no hook can do that: there are " + strings.Join(Handlers(), ", "))
 	}
-	if h.only != nil {
-		if err := h.only(strings.TrimPrefix(s.Option, "hook-")); err != nil {
+	if h.checkPhase != nil {
+		if err := h.checkPhase(strings.TrimPrefix(s.Option, "hook-")); err != nil {
 			return err
 		}
 	}
-	return h.check(s.Args)
+	return h.checkArgs(s.Args)
 }
 
 // Handlers are the names of the menu.
-func Handlers() []string { return slices.Sorted(maps.Keys(menu)) }
+func Handlers() []string { return slices.Sorted(maps.Keys(handlers)) }
 
-// beforeNode is for what changes the process under everybody.
-func beforeNode(point string) error {
-	if !early(point) {
+// requireEarlyPhase is for what changes the process under everybody.
+func requireEarlyPhase(phase string) error {
+	if !isEarlyPhase(phase) {
 		return errors.New("the node runs by then: only hook-asap, hook-as-root and hook-as-user can do that")
 	}
 	return nil
 }
 
-func withNode(point string) error {
-	if early(point) {
+func requireRunningNode(phase string) error {
+	if isEarlyPhase(phase) {
 		return errors.New("there are no alarms yet: hook-pre-app is the first that can do that")
 	}
 	return nil
 }
 
-func beforeExit(point string) error {
-	if point == "as-user-atexit" {
+func rejectExitPhase(phase string) error {
+	if phase == "as-user-atexit" {
 		return errors.New("the node ends already")
 	}
 	return nil
 }
 
-func early(point string) bool { return point == "asap" || point == "as-root" || point == "as-user" }
+func isEarlyPhase(phase string) bool {
+	return phase == "asap" || phase == "as-root" || phase == "as-user"
+}
 
-func anything(string) error { return nil }
+func acceptAnyArgs(string) error { return nil }
 
-func some(args string) error {
+func requireArgs(args string) error {
 	if strings.TrimSpace(args) == "" {
 		return errors.New("nothing stands behind the colon")
 	}
 	return nil
 }
 
-func two(args string) error {
+func requireTwoArgs(args string) error {
 	if _, _, found := strings.Cut(args, " "); !found {
 		return errors.New("it wants FILE TEXT")
 	}
 	return nil
 }
 
-func mode(args string) error {
-	_, _, err := fileMode(args)
+func checkChmodArgs(args string) error {
+	_, _, err := parseChmodArgs(args)
 	return err
 }
 
-func variable(args string) error {
+func checkPutenvArgs(args string) error {
 	if name, _, found := strings.Cut(args, "="); !found || name == "" {
 		return errors.New("it wants NAME=VALUE")
 	}
@@ -179,22 +181,22 @@ func variable(args string) error {
 // Do does the steps in their order. The error names the one that failed, and those behind it are not done.
 func (d Doer) Do(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
-		if err := menu[s.Do].do(ctx, d, s); err != nil {
-			return fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.text(), err)
+		if err := handlers[s.Do].run(ctx, d, s); err != nil {
+			return fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err)
 		}
 	}
 	return nil
 }
 
-// text is what the ini says.
-func (s Step) text() string {
+// configText is what the ini says.
+func (s Step) configText() string {
 	if strings.HasPrefix(s.Option, "hook-") {
 		return s.Do + ":" + s.Args
 	}
 	return s.Args
 }
 
-func command(ctx context.Context, d Doer, s Step) error {
+func runCommand(ctx context.Context, d Doer, s Step) error {
 	o := d.Run(ctx, daemons.Job{Name: s.Option, Command: s.Args, Limit: d.Limit, Env: d.Env})
 	if o.Code == 0 && o.Err == nil && !o.Limited {
 		return nil
@@ -208,8 +210,8 @@ func command(ctx context.Context, d Doer, s Step) error {
 	return errors.New(o.String())
 }
 
-func safeCommand(ctx context.Context, d Doer, s Step) error {
-	err := command(ctx, d, s)
+func runCommandIgnoringFailure(ctx context.Context, d Doer, s Step) error {
+	err := runCommand(ctx, d, s)
 	if errors.Is(err, daemons.ErrNotBegun) {
 		return err
 	}
@@ -219,69 +221,69 @@ func safeCommand(ctx context.Context, d Doer, s Step) error {
 	return ctx.Err()
 }
 
-func toLog(_ context.Context, d Doer, s Step) error {
+func logText(_ context.Context, d Doer, s Step) error {
 	d.Log.Info("hook", "option", s.Option, "text", s.Args)
 	return nil
 }
 
-// toFile writes the text behind the first space, and an end, to a file that it makes if there is none.
-func toFile(flag int, end string) func(context.Context, Doer, Step) error {
+// writeFileAction writes the text behind the first space, and an end, to a file that it makes if there is none.
+func writeFileAction(flag int, suffix string) func(context.Context, Doer, Step) error {
 	return func(_ context.Context, _ Doer, s Step) error {
 		name, text, _ := strings.Cut(s.Args, " ")
-		return unlessItHangs(func() error { return put(name, text+end, os.O_WRONLY|os.O_CREATE|flag) })
+		return withFileTimeout(func() error { return writeText(name, text+suffix, os.O_WRONLY|os.O_CREATE|flag) })
 	}
 }
 
-// unlessItHangs does something with a file. One on a server that is gone, or a pipe that nobody reads, keeps neither the node nor
+// withFileTimeout does something with a file. One on a server that is gone, or a pipe that nobody reads, keeps neither the node nor
 // its end: what is done then is left behind.
-func unlessItHangs(do func() error) error {
+func withFileTimeout(do func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- do() }()
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(fileFor):
-		return fmt.Errorf("it has taken %v: does its file system answer, and who reads it if it is a pipe?", fileFor)
+	case <-time.After(fileTimeout):
+		return fmt.Errorf("it has taken %v: does its file system answer, and who reads it if it is a pipe?", fileTimeout)
 	}
 }
 
-// toFifo does not wait for a reader: without one it does nothing.
-func toFifo(_ context.Context, _ Doer, s Step) error {
+// writeFIFO does not wait for a reader: without one it does nothing.
+func writeFIFO(_ context.Context, _ Doer, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
-	err := put(name, text, os.O_WRONLY|syscall.O_NONBLOCK)
+	err := writeText(name, text, os.O_WRONLY|syscall.O_NONBLOCK)
 	if errors.Is(err, syscall.ENXIO) {
 		return nil
 	}
 	return err
 }
 
-func put(name, text string, flag int) error {
+func writeText(name, text string, flag int) error {
 	f, err := os.OpenFile(name, flag, 0o666)
 	if err != nil {
 		return err
 	}
-	f.SetWriteDeadline(time.Now().Add(fullFor)) //nolint:errcheck // only pipes have one, whose readers may not read
+	f.SetWriteDeadline(time.Now().Add(pipeWriteTimeout)) //nolint:errcheck // only pipes have one, whose readers may not read
 	_, err = f.WriteString(text)
 	return errors.Join(err, f.Close())
 }
 
-func create(name string) error { return put(name, "", os.O_WRONLY|os.O_CREATE|os.O_TRUNC) }
+func createFile(name string) error { return writeText(name, "", os.O_WRONLY|os.O_CREATE|os.O_TRUNC) }
 
-func onFile(do func(name string) error) func(context.Context, Doer, Step) error {
+func fileAction(do func(name string) error) func(context.Context, Doer, Step) error {
 	return func(_ context.Context, _ Doer, s Step) error {
-		return unlessItHangs(func() error { return do(s.Args) })
+		return withFileTimeout(func() error { return do(s.Args) })
 	}
 }
 
 func changeMode(_ context.Context, _ Doer, s Step) error {
-	name, mode, err := fileMode(s.Args)
+	name, mode, err := parseChmodArgs(s.Args)
 	if err != nil {
 		return err
 	}
-	return unlessItHangs(func() error { return os.Chmod(name, mode) })
+	return withFileTimeout(func() error { return os.Chmod(name, mode) })
 }
 
-func fileMode(args string) (name string, mode os.FileMode, err error) {
+func parseChmodArgs(args string) (name string, mode os.FileMode, err error) {
 	name, digits, _ := strings.Cut(args, " ")
 	n, err := strconv.ParseUint(strings.TrimSpace(digits), 8, 32)
 	if err != nil || n > 0o777 {

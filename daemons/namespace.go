@@ -36,13 +36,13 @@ func (i Isolation) String() string {
 }
 
 const (
-	initName = "cohort-init"
-	initMark = "/init"
+	initProcessName = "cohort-init"
+	initTag         = "/init"
 )
 
-// isolation is what the daemons of a charge ask for together: they share one namespace. A pid that is written inside
+// Isolation is what the daemons of a charge ask for together: they share one namespace. A pid that is written inside
 // means another process outside, so whoever uses pidfiles stays out.
-func (c *Charge) isolation() (Isolation, error) {
+func (c *Charge) Isolation() (Isolation, error) {
 	on, off := false, false
 	for _, d := range c.Daemons {
 		on = on || d.Isolate == IsolateOn
@@ -63,17 +63,17 @@ func (c *Charge) isolation() (Isolation, error) {
 func CheckIsolation(all []Daemon) error {
 	for _, d := range all {
 		if d.Legion == "" && d.Isolate == IsolateOn {
-			return (&Charge{Daemons: []Daemon{d}}).mayIsolate("/proc/self/exe")
+			return (&Charge{Daemons: []Daemon{d}}).checkIsolation("/proc/self/exe")
 		}
 	}
 	return nil
 }
 
-// mayIsolate says whether the daemons can be isolated, if they must be.
-func (c *Charge) mayIsolate(self string) error {
-	mode, err := c.isolation()
+// checkIsolation says whether the daemons can be isolated, if they must be.
+func (c *Charge) checkIsolation(binary string) error {
+	mode, err := c.Isolation()
 	if err == nil && mode == IsolateOn {
-		err = tryNamespace(self)
+		err = ProbePIDNamespace(binary)
 	}
 	if err != nil {
 		return fmt.Errorf("daemon-pid-namespace = on: %w (it takes CAP_SYS_ADMIN and no pidfile; auto goes on without)", err)
@@ -81,58 +81,58 @@ func (c *Charge) mayIsolate(self string) error {
 	return nil
 }
 
-// space is the pid namespace of a guardian's daemons. Its first process, the init, only waits. When the init dies the
+// pidNamespace is the pid namespace of a guardian's daemons. Its first process, the init, only waits. When the init dies the
 // kernel kills all that is inside, wherever it has got to, and reports the init's death when all of it is gone; and the
 // init dies with the guardian. The guardian itself stays outside: there its pid is the one that the node and Sweep know.
-type space struct {
-	mode   Isolation
-	init   int  // pid of the init; 0: there is none
-	ready  bool // the kernel will kill it with us
-	killed bool // by us
-	failed error
-	life   int // the channel on which it tells that it is ready, and sees the end if we die before that
-	outer  int // descriptors of the two namespaces
-	inner  int
-	inside bool // this thread's children are born inside
+type pidNamespace struct {
+	mode       Isolation
+	initPID    int  // pid of the init; 0: there is none
+	ready      bool // the kernel will kill it with us
+	killed     bool // by us
+	initErr    error
+	initSocket int // the channel on which it tells that it is ready, and sees the end if we die before that
+	outerFD    int // descriptors of the two namespaces
+	innerFD    int
+	inside     bool // this thread's children are born inside
 }
 
-// errNoInit says that a namespace was made in vain.
-var errNoInit = errors.New("its init cannot run")
+// errInitFailed says that a namespace was made in vain.
+var errInitFailed = errors.New("its init cannot run")
 
-// settle says whether daemons may be started: their namespace has an init that will end with this guardian, or there is to
+// ensureNamespace says whether daemons may be started: their namespace has an init that will end with this guardian, or there is to
 // be no namespace. It makes one for the first daemon.
-func (g *guard) settle() (ready bool, err error) {
-	s := &g.space
+func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
+	s := &g.namespace
 	if s.mode == IsolateOff {
 		return true, nil
 	}
-	if s.init != 0 {
+	if s.initPID != 0 {
 		var b [1]byte
-		if n, _, err := unix.Recvfrom(s.life, b[:], unix.MSG_DONTWAIT); err == nil && n == 1 {
+		if n, _, err := unix.Recvfrom(s.initSocket, b[:], unix.MSG_DONTWAIT); err == nil && n == 1 {
 			s.ready = true
 		}
 		return s.ready, nil
 	}
-	err, s.failed = s.failed, nil
+	err, s.initErr = s.initErr, nil
 	if err == nil {
-		err = g.openSpace()
+		err = g.createNamespace()
 	}
 	if err == nil || s.mode == IsolateOn {
 		return false, err
 	}
 	s.mode = IsolateOff
-	g.note("", "no pid namespace for the daemons, they are found by tree: "+err.Error(), false)
+	g.sendLog("", "no pid namespace for the daemons, they are found by tree: "+err.Error(), false)
 	return true, nil
 }
 
-// enter has this thread, and no other one forks, fork inside or outside from now on.
-func (s *space) enter(inside bool) error {
+// setForChildren has this thread, and no other one forks, fork inside or outside from now on.
+func (s *pidNamespace) setForChildren(inside bool) error {
 	if s.inside == inside {
 		return nil
 	}
-	fd := s.outer
+	fd := s.outerFD
 	if inside {
-		fd = s.inner
+		fd = s.innerFD
 	}
 	if err := unix.Setns(fd, unix.CLONE_NEWPID); err != nil {
 		return os.NewSyscallError("setns", err)
@@ -141,20 +141,20 @@ func (s *space) enter(inside bool) error {
 	return nil
 }
 
-// openSpace makes the namespace and its init.
-func (g *guard) openSpace() error {
-	s := &g.space
-	if err := s.enter(false); err != nil { // a namespace can only be made from our own
+// createNamespace makes the namespace and its init.
+func (g *guardianProcess) createNamespace() error {
+	s := &g.namespace
+	if err := s.setForChildren(false); err != nil { // a namespace can only be made from our own
 		return err
 	}
-	if s.outer == 0 {
+	if s.outerFD == 0 {
 		fd, err := unix.Open("/proc/thread-self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return os.NewSyscallError("open namespace", err)
 		}
-		s.outer = fd
+		s.outerFD = fd
 	}
-	if err := unix.Setns(s.outer, unix.CLONE_NEWPID); err != nil { // changes nothing; before there is no way back
+	if err := unix.Setns(s.outerFD, unix.CLONE_NEWPID); err != nil { // changes nothing; before there is no way back
 		return os.NewSyscallError("setns", err)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
@@ -170,73 +170,73 @@ func (g *guard) openSpace() error {
 		s.close()
 		return os.NewSyscallError("open namespace", err)
 	}
-	s.inner = fd
-	g.leaf.add(s.init) //nolint:errcheck // the daemons' own add tells
+	s.innerFD = fd
+	g.cgroup.Add(s.initPID) //nolint:errcheck // the daemons' own add tells
 	return nil
 }
 
 // forkInit starts the init: the first child in a new namespace. It has no session of its own: the guardian's tells whose it
 // is, to a node that has lost the guardian.
-func (g *guard) forkInit() error {
+func (g *guardianProcess) forkInit() error {
 	life, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return os.NewSyscallError("socketpair", err)
 	}
 	defer unix.Close(life[1])
-	null := uintptr(g.null)
-	pid, err := syscall.ForkExec("/proc/self/exe", []string{initName}, &syscall.ProcAttr{
-		Env:   []string{"GOGC=off", "GOMAXPROCS=1", envMark + "=" + g.order.token + initMark},
+	null := uintptr(g.devNull)
+	pid, err := syscall.ForkExec("/proc/self/exe", []string{initProcessName}, &syscall.ProcAttr{
+		Env:   []string{"GOGC=off", "GOMAXPROCS=1", EnvTag + "=" + g.assignment.Token + initTag},
 		Files: []uintptr{null, null, null, uintptr(life[1])},
 	})
 	if err != nil {
 		unix.Close(life[0])
 		return os.NewSyscallError("fork", err)
 	}
-	g.space.init, g.space.life, g.space.ready, g.space.killed = pid, life[0], false, false
+	g.namespace.initPID, g.namespace.initSocket, g.namespace.ready, g.namespace.killed = pid, life[0], false, false
 	g.childless = false
 	return nil
 }
 
 // kill kills the init, and so all that is inside.
-func (s *space) kill() {
-	if s.init != 0 {
+func (s *pidNamespace) kill() {
+	if s.initPID != 0 {
 		s.killed = true
-		unix.Kill(s.init, unix.SIGKILL) //nolint:errcheck // ours and not reaped, so it is there
+		unix.Kill(s.initPID, unix.SIGKILL) //nolint:errcheck // ours and not reaped, so it is there
 	}
 }
 
-// exited takes note of a child's end. With the init's everything inside is gone and reaped; the next daemon that starts
+// onChildExit takes note of a child's end. With the init's everything inside is gone and reaped; the next daemon that starts
 // gets a new namespace.
-func (s *space) exited(g *guard, pid int) {
-	if s.init == 0 || s.init != pid {
+func (s *pidNamespace) onChildExit(g *guardianProcess, pid int) {
+	if s.initPID == 0 || s.initPID != pid {
 		return
 	}
 	switch {
-	case s.killed, g.phase >= phaseEnding:
+	case s.killed, g.phase >= phaseStopping:
 	case !s.ready:
-		s.failed = errNoInit
+		s.initErr = errInitFailed
 	default:
-		g.note("", "the init of the daemons' pid namespace was killed, and so were they", true)
+		g.sendLog("", "the init of the daemons' pid namespace was killed, and so were they", true)
 	}
 	s.close()
-	s.enter(false) //nolint:errcheck // the next fork tries again
+	s.setForChildren(false) //nolint:errcheck // the next fork tries again
 }
 
-func (s *space) close() {
-	unix.Close(s.life)
-	if s.inner > 0 {
-		unix.Close(s.inner)
+func (s *pidNamespace) close() {
+	unix.Close(s.initSocket)
+	if s.innerFD > 0 {
+		unix.Close(s.innerFD)
 	}
-	s.init, s.life, s.inner = 0, 0, 0
+	s.initPID, s.initSocket, s.innerFD = 0, 0, 0
 }
 
-// isLast says that of all that this guardian has started only the init is left.
-func (s *space) isLast(self int) bool {
-	if s.init == 0 {
+// onlyInitLeft says that of all that this guardian has started only the init is left.
+func (s *pidNamespace) onlyInitLeft(self int) bool {
+	if s.initPID == 0 {
 		return false
 	}
-	left := descendants(self)
-	return len(left) == 1 && left[0].pid == s.init
+	left := Descendants(self)
+	return len(left) == 1 && left[0].PID == s.initPID
 }
 
 // initMain is the first process of a pid namespace. It returns when the guardian died before the kernel could be asked
@@ -248,30 +248,30 @@ func initMain(args []string) int {
 		errors.As(unix.Unshare(unix.CLONE_NEWPID), &errno)
 		return int(errno)
 	}
-	nameProcess(initName)
+	setProcessName(initProcessName)
 	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // cannot fail with these values
 	// Nobody inside can kill an init, but the handlers that Go has installed would end it. With SIGCHLD ignored the kernel
 	// reaps the orphans that come to it.
 	signal.Ignore()
-	raisePIDs()
+	offsetPIDs()
 	unix.Write(controlFD, []byte{0})     //nolint:errcheck // ready
 	readFull(controlFD, make([]byte, 1)) //nolint:errcheck // nobody ever writes: this is the end
 	return 0
 }
 
-// raisePIDs has the kernel count from the middle on. A pidfile that a daemon writes by itself names a process by its number
+// offsetPIDs has the kernel count from the middle on. A pidfile that a daemon writes by itself names a process by its number
 // in here. Outside, low numbers are those of the machine's own processes, and the guardian's and the node's in a container:
 // a script that signals what such a file names should rather find nobody.
-func raisePIDs() {
+func offsetPIDs() {
 	b, _ := os.ReadFile("/proc/sys/kernel/pid_max") // with an error it stays as it is
-	if most, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(most/2)), 0) //nolint:errcheck // only when allowed
+	if pidMax, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
+		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(pidMax/2)), 0) //nolint:errcheck // only when allowed
 	}
 }
 
-// tryNamespace says whether a guardian may make pid namespaces. Another process tries: capabilities may change with exec.
-func tryNamespace(self string) error {
-	p, err := os.StartProcess(self, []string{initName, "try"}, &os.ProcAttr{Env: []string{"GOMAXPROCS=1"}})
+// ProbePIDNamespace says whether a guardian may make pid namespaces. Another process tries: capabilities may change with exec.
+func ProbePIDNamespace(binary string) error {
+	p, err := os.StartProcess(binary, []string{initProcessName, "try"}, &os.ProcAttr{Env: []string{"GOMAXPROCS=1"}})
 	if err != nil {
 		return err
 	}
@@ -282,7 +282,7 @@ func tryNamespace(self string) error {
 	return err
 }
 
-func nameProcess(text string) {
+func setProcessName(text string) {
 	name := [16]byte{}
 	copy(name[:15], text)
 	unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0, 0, 0) //nolint:errcheck // cosmetic

@@ -20,29 +20,29 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// relay is a guardian that goes from one program to the next; what is over at the end of the test is the last handle.
-type relay struct {
+// handoffChain is a guardian that goes from one program to the next; what is over at the end of the test is the last handle.
+type handoffChain struct {
 	*Guardian
-	f   *field
+	f   *fixture
 	log *slog.Logger
 }
 
-func (f *field) relay(c Charge, opt options) *relay {
+func (f *fixture) startHandoffChain(c Charge, opt startOptions) *handoffChain {
 	f.t.Helper()
-	r := &relay{f: f, log: testLog(f.t)}
+	r := &handoffChain{f: f, log: testLog(f.t)}
 	var err error
 	if r.Guardian, err = start(c, opt, r.log); err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() {
 		r.Kill()
-		awaitClosed(f.t, "down at the end of the test", r.Down(), long)
+		awaitClosed(f.t, "down at the end of the test", r.Down(), longTimeout)
 	})
 	return r
 }
 
-// leave is the end of one program.
-func (r *relay) leave() *Handoff {
+// detach is the end of one program.
+func (r *handoffChain) detach() *Handoff {
 	r.f.t.Helper()
 	h, err := r.Leave()
 	if err != nil {
@@ -52,7 +52,7 @@ func (r *relay) leave() *Handoff {
 }
 
 // adopt is the beginning of the next.
-func (r *relay) adopt(h *Handoff) {
+func (r *handoffChain) adopt(h *Handoff) {
 	r.f.t.Helper()
 	g, err := Adopt(*h, "", r.log)
 	if err != nil {
@@ -61,7 +61,7 @@ func (r *relay) adopt(h *Handoff) {
 	r.Guardian = g
 }
 
-func (r *relay) pids() []int {
+func (r *handoffChain) pids() []int {
 	var out []int
 	for _, s := range r.Status() {
 		out = append(out, s.PID)
@@ -69,7 +69,7 @@ func (r *relay) pids() []int {
 	return out
 }
 
-func (r *relay) awaitRunning() {
+func (r *handoffChain) awaitRunning() {
 	r.f.t.Helper()
 	awaitRenewed(r.f.t, r.Guardian, "all run", func() bool {
 		return !slices.ContainsFunc(r.Status(), func(s Status) bool { return s.State != Running })
@@ -78,24 +78,24 @@ func (r *relay) awaitRunning() {
 
 // Ten programs one after the other, and the daemons do not notice: no end of the channel, renewals go on, and what the
 // last program is told is what its own guardian would have told.
-func TestGuardianGoesFromProgramToProgram(t *testing.T) {
-	withAndWithoutLeaf(t, func(t *testing.T, opt options) {
-		f := newField(t)
-		c := f.lease("sleep 1000", "echo first; exec tail -f "+f.path("said"))
+func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		c := f.leasedSpec("sleep 1000", "echo first; exec tail -f "+f.path("said"))
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		said, err := os.Create(f.path("said"))
+		input, err := os.Create(f.path("said"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer said.Close()
-		r := f.relay(c, opt)
+		defer input.Close()
+		r := f.startHandoffChain(c, opt)
 		r.awaitRunning()
 		awaitRenewed(t, r.Guardian, "the first line", func() bool { return len(r.Lines("d1", 9)) == 1 })
 		before, guardian := r.pids(), r.PID()
 		for i := range 10 {
-			h := r.leave()
+			h := r.detach()
 			// What comes in between waits in the channel.
-			fmt.Fprintf(said, "line%d\n", i)
+			fmt.Fprintf(input, "line%d\n", i)
 			r.adopt(h)
 			r.Extend(clock.System{}.Now())
 		}
@@ -106,7 +106,7 @@ func TestGuardianGoesFromProgramToProgram(t *testing.T) {
 		if got := r.pids(); !slices.Equal(got, before) || r.PID() != guardian {
 			t.Errorf("daemons %v under %d, want %v under %d", got, r.PID(), before, guardian)
 		}
-		for began := time.Now(); time.Since(began) < quick.Lease+time.Second; time.Sleep(50 * time.Millisecond) {
+		for startedAt := time.Now(); time.Since(startedAt) < testTiming.Lease+time.Second; time.Sleep(50 * time.Millisecond) {
 			r.Extend(clock.System{}.Now())
 		}
 		if s := r.Status()[0]; s.State != Running || s.Legion != "blue" || s.Epoch != 7 || s.Command != "sleep 1000" {
@@ -124,15 +124,15 @@ func TestGuardianGoesFromProgramToProgram(t *testing.T) {
 }
 
 // Nobody adopts it: the last copy of the channel is closed, and that is the end of the node.
-func TestGuardianThatNobodyAdopts(t *testing.T) {
+func TestUnadoptedGuardianShutsDown(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("sleep 1000")
+	f := newFixture(t)
+	c := f.leasedSpec("sleep 1000")
 	c.Timing.Lease = 10 * time.Second // for the hook
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-	r := f.relay(c, options{})
+	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
-	h := r.leave()
+	h := r.detach()
 	children := []int{r.PID()}
 	h.Control.Close()
 	Bury(t.Context(), children) // nobody else reaps it
@@ -144,21 +144,21 @@ func TestGuardianThatNobodyAdopts(t *testing.T) {
 }
 
 // It dies while one program is gone and the next has not begun: the next ends what it has left.
-func TestGuardianDiesBetweenPrograms(t *testing.T) {
+func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	c := f.lease("setsid -w sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
+	f := newFixture(t)
+	c := f.leasedSpec("setsid -w sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
 	c.Timing.Lease = 10 * time.Second // for the hook
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-	r := f.relay(c, options{})
+	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
-	h := r.leave()
+	h := r.detach()
 	unix.Kill(r.PID(), unix.SIGKILL)
-	await(t, "the guardian dead", long, func() bool { p, err := look(r.PID()); return err == nil && p.dead() })
+	await(t, "the guardian dead", longTimeout, func() bool { p, err := Stat(r.PID()); return err == nil && p.IsZombie() })
 	r.adopt(h)
-	awaitClosed(t, "ended", r.Ended(), long)
-	awaitClosed(t, "down", r.Down(), long)
-	if n := len(f.living()); n != 0 || r.Reason() != "guardian lost" || r.Outcome() != (End{Undone: true}) || len(f.lines("undone")) != 1 {
+	awaitClosed(t, "ended", r.Ended(), longTimeout)
+	awaitClosed(t, "down", r.Down(), longTimeout)
+	if n := len(f.liveProcesses()); n != 0 || r.Reason() != "guardian lost" || r.Outcome() != (End{Undone: true}) || len(f.lines("undone")) != 1 {
 		t.Errorf("%d live, reason %q, outcome %+v, undone %v; want all ended and undone", n, r.Reason(), r.Outcome(), f.lines("undone"))
 	}
 }
@@ -166,102 +166,102 @@ func TestGuardianDiesBetweenPrograms(t *testing.T) {
 // A guardian that is stopped when it is adopted still is killed in time: the second killer has moved along.
 func TestAdoptedGuardianIsKilledInTime(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	r := f.relay(f.lease("sleep 1000"), options{})
+	f := newFixture(t)
+	r := f.startHandoffChain(f.leasedSpec("sleep 1000"), startOptions{})
 	r.awaitRunning()
 	r.Extend(clock.System{}.Now())
-	h := r.leave()
+	h := r.detach()
 	unix.Kill(r.PID(), unix.SIGSTOP)
 	r.adopt(h)
-	awaitClosed(t, "down", r.Down(), long)
-	if n := len(f.living()); n != 0 {
+	awaitClosed(t, "down", r.Down(), longTimeout)
+	if n := len(f.liveProcesses()); n != 0 {
 		t.Errorf("%d live, want none", n)
 	}
 }
 
 // The deadline comes while nobody is there: the guardian keeps it by itself, and says so to whoever comes.
-func TestDeadlineBetweenPrograms(t *testing.T) {
+func TestGuardianEnforcesDeadlineDuringUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	r := f.relay(f.lease("sleep 1000"), options{})
+	f := newFixture(t)
+	r := f.startHandoffChain(f.leasedSpec("sleep 1000"), startOptions{})
 	r.awaitRunning()
-	h := r.leave()
-	f.awaitNone(long)
+	h := r.detach()
+	f.awaitNone(longTimeout)
 	r.adopt(h)
-	awaitClosed(t, "ended", r.Ended(), long)
-	awaitClosed(t, "down", r.Down(), long)
+	awaitClosed(t, "ended", r.Ended(), longTimeout)
+	awaitClosed(t, "down", r.Down(), longTimeout)
 	if r.Reason() != "deadline" || !r.Outcome().Undone {
 		t.Errorf("reason %q, outcome %+v; want the deadline", r.Reason(), r.Outcome())
 	}
 }
 
-func TestEndingGuardianIsNotHandedOn(t *testing.T) {
+func TestStoppingGuardianCannotBeDetached(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	g := f.begin(f.charge("trap 'sleep 0.5; exit' TERM; while :; do sleep 0.05; done"), options{}, testLog(t))
+	f := newFixture(t)
+	g := f.startGuardian(f.spec("trap 'sleep 0.5; exit' TERM; while :; do sleep 0.05; done"), startOptions{}, testLog(t))
 	f.awaitRunning("while", 1)
 	g.Stop(0)
 	if h, err := g.Leave(); err == nil {
 		t.Errorf("Leave = %v, want an error: it is stopping", h)
 	}
-	awaitClosed(t, "down", g.Down(), long)
+	awaitClosed(t, "down", g.Down(), longTimeout)
 	if _, err := g.Leave(); err == nil {
 		t.Error("Leave succeeded after the end")
 	}
 }
 
 // A guardian that reads nothing has part of a message; the next program writes the rest of it.
-func TestHalfAMessage(t *testing.T) {
+func TestPartialWriteIsCompletedAfterUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	r := f.relay(f.charge("sleep 1000"), options{})
+	f := newFixture(t)
+	r := f.startHandoffChain(f.spec("sleep 1000"), startOptions{})
 	r.awaitRunning()
 	unix.Kill(r.PID(), unix.SIGSTOP)
 	voters := slices.Repeat([]string{strings.Repeat("x", 1000)}, 900) // more than fits into the channel
 	r.SetVoters(voters)
-	await(t, "the message is being written", long, func() bool {
+	await(t, "the message is being written", longTimeout, func() bool {
 		r.Guardian.mu.Lock()
 		defer r.Guardian.mu.Unlock()
 		return len(r.unsent) == 0
 	})
-	h := r.leave()
-	e, err := parseState(h.State)
+	h := r.detach()
+	e, err := parseHandoffState(h.State)
 	if err != nil || len(e.unsent) == 0 {
 		t.Fatalf("unsent %d bytes, %v; want the rest of a message", len(e.unsent), err)
 	}
 	r.adopt(h)
 	unix.Kill(r.PID(), unix.SIGCONT)
 	r.Stop(0)
-	awaitClosed(t, "down", r.Down(), long)
+	awaitClosed(t, "down", r.Down(), longTimeout)
 	if r.Reason() != "stop" {
 		t.Errorf("reason %q, want a stop that came behind the whole message", r.Reason())
 	}
 }
 
-func TestAdoptRefuses(t *testing.T) {
+func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
-	r := f.relay(f.charge("sleep 1000"), options{})
-	h := r.leave()
-	e, err := parseState(h.State)
+	f := newFixture(t)
+	r := f.startHandoffChain(f.spec("sleep 1000"), startOptions{})
+	h := r.detach()
+	e, err := parseHandoffState(h.State)
 	if err != nil {
 		t.Fatal(err)
 	}
-	remake := func(change func(*estate)) []byte {
+	remake := func(change func(*handoffState)) []byte {
 		o := *e
 		change(&o)
-		c := codec{b: []byte{wireVersion}}
-		o.fields(&c)
-		return c.b
+		c := Codec{Buf: []byte{Version}}
+		o.transcode(&c)
+		return c.Buf
 	}
 	for name, state := range map[string][]byte{
 		"nothing":         nil,
-		"another version": append([]byte{wireVersion + 1}, h.State[1:]...),
+		"another version": append([]byte{Version + 1}, h.State[1:]...),
 		"half of it":      h.State[:len(h.State)/2],
 		"more than that":  append(bytes.Clone(h.State), 0),
-		"another start":   remake(func(o *estate) { o.start++ }),
-		"another process": remake(func(o *estate) { o.pid = os.Getpid() }),
-		"nobody":          remake(func(o *estate) { o.pid = 1 << 30 }),
+		"another start":   remake(func(o *handoffState) { o.startTime++ }),
+		"another process": remake(func(o *handoffState) { o.pid = os.Getpid() }),
+		"nobody":          remake(func(o *handoffState) { o.pid = 1 << 30 }),
 	} {
 		control, err := os.Open(os.DevNull)
 		if err != nil {
@@ -285,16 +285,16 @@ func TestAdoptRefuses(t *testing.T) {
 }
 
 // Daemons that are as they were go on; what changed or is gone is stopped before anything new begins.
-func TestSupervisorGoesFromProgramToProgram(t *testing.T) {
+func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	run := func(guardians []*Guardian, all ...Daemon) (s *Supervisor, stop func()) {
 		s = NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 		s.Adopt(guardians)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- s.Run(ctx, func() {}) }()
-		await(t, "all run", long, func() bool {
+		await(t, "all run", longTimeout, func() bool {
 			st := s.Status()
 			return len(st) == len(all) && !slices.ContainsFunc(st, func(d Status) bool { return d.State != Running })
 		})
@@ -349,9 +349,9 @@ func TestSupervisorGoesFromProgramToProgram(t *testing.T) {
 }
 
 // The next program gets all that runs, also while one after the other is exchanged.
-func TestHandsOnWhatIsExchanged(t *testing.T) {
+func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	t.Parallel()
-	f := newField(t)
+	f := newFixture(t)
 	all := []Daemon{{Name: "a1", Group: "a", Command: "sleep 1000"}, {Name: "a2", Group: "a", Command: "sleep 1000"}}
 	s := NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -359,13 +359,13 @@ func TestHandsOnWhatIsExchanged(t *testing.T) {
 	s.Turns(func(_ context.Context, d Daemon, stop func()) error {
 		s.Keep()
 		cancel()
-		await(t, "both are handed on", long, func() bool { return len(s.Handoffs()) == 2 })
+		await(t, "both are handed on", longTimeout, func() bool { return len(s.Handoffs()) == 2 })
 		stop()
 		return nil
 	})
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx, func() {}) }()
-	await(t, "both run", long, func() bool {
+	await(t, "both run", longTimeout, func() bool {
 		return len(s.Status()) == 2 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.State != Running })
 	})
 	if err := s.Exchange(ctx, "a"); !errors.Is(err, context.Canceled) {
@@ -388,7 +388,7 @@ func TestHandsOnWhatIsExchanged(t *testing.T) {
 }
 
 // A node that lives already does not end because a process cannot be started now.
-func TestSupervisorOfALivingNode(t *testing.T) {
+func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
 	for living, want := range map[bool]error{true: context.Canceled, false: os.ErrNotExist} {
 		s := NewSupervisor([]Daemon{{Name: "a", Command: "sleep 1000"}}, "n1", 1, t.TempDir(), filepath.Join(t.TempDir(), "gone"), testLog(t))
 		if living {
@@ -407,7 +407,7 @@ func TestSupervisorOfALivingNode(t *testing.T) {
 }
 
 // A new ini may have no daemon left: that is no end of the node.
-func TestSupervisorOfNothing(t *testing.T) {
+func TestSupervisorWithoutDaemonsRunsUntilCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	done := make(chan error, 1)

@@ -15,7 +15,7 @@ import (
 )
 
 // What each of the handlers that wait takes for there, and what not.
-func TestAwait(t *testing.T) {
+func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -31,7 +31,7 @@ func TestAwait(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close()
-	for _, tt := range []struct{ do, there, not string }{
+	for _, tt := range []struct{ do, present, absent string }{
 		{"wait_for_fs", dir, dir + "/none"},
 		{"wait_for_file", file, dir},
 		{"wait_for_dir", dir, file},
@@ -41,25 +41,25 @@ func TestAwait(t *testing.T) {
 		{"wait_for_interface", "lo", "none"},
 	} {
 		d := Doer{Patience: time.Nanosecond}
-		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.there}}); err != nil {
-			t.Errorf("%s:%s: %v", tt.do, tt.there, err)
+		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.present}}); err != nil {
+			t.Errorf("%s:%s: %v", tt.do, tt.present, err)
 		}
-		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.not}}); err == nil || !strings.Contains(err.Error(), "waited 1ns in vain") {
-			t.Errorf("%s:%s: %v, want that it waits in vain", tt.do, tt.not, err)
+		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.absent}}); err == nil || !strings.Contains(err.Error(), "waited 1ns in vain") {
+			t.Errorf("%s:%s: %v, want that it waits in vain", tt.do, tt.absent, err)
 		}
 	}
 }
 
 // A pipe gets its text when its reader comes, and nobody is waited for longer than a minute.
-func TestSpinningFIFO(t *testing.T) {
+func TestSpinningFIFOWaitsForReader(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		began, steps := time.Now(), []Step{{Do: "spinningfifo", Args: path + " hello you"}}
-		if err := (Doer{}).Do(t.Context(), steps); err == nil || time.Since(began) != time.Minute {
-			t.Errorf("without a reader: %v after %v", err, time.Since(began))
+		start, steps := time.Now(), []Step{{Do: "spinningfifo", Args: path + " hello you"}}
+		if err := (Doer{}).Do(t.Context(), steps); err == nil || time.Since(start) != time.Minute {
+			t.Errorf("without a reader: %v after %v", err, time.Since(start))
 		}
 		done := make(chan error)
 		go func() { done <- Doer{}.Do(t.Context(), steps) }()
@@ -80,7 +80,7 @@ func TestSpinningFIFO(t *testing.T) {
 }
 
 // A reader that does not read keeps no hook waiting: that of the end would keep the node.
-func TestFullFIFO(t *testing.T) {
+func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
@@ -105,10 +105,10 @@ func TestFullFIFO(t *testing.T) {
 }
 
 // A URL whose server refuses, or never answers, is a failure.
-func TestAsk(t *testing.T) {
-	asked := make(chan string, 3)
+func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
+	requests := make(chan string, 3)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked <- r.Method + " " + r.URL.String()
+		requests <- r.Method + " " + r.URL.String()
 		switch r.URL.Path {
 		case "/no":
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -136,7 +136,7 @@ func TestAsk(t *testing.T) {
 	if err := do(Doer{Limit: 50 * time.Millisecond}, "/never"); !strings.Contains(err, context.DeadlineExceeded.Error()) {
 		t.Errorf("/never: %q", err)
 	}
-	if first, second := <-asked, <-asked; first != "GET /yes?a=b" || second != "GET /no" {
+	if first, second := <-requests, <-requests; first != "GET /yes?a=b" || second != "GET /no" {
 		t.Errorf("the server was asked for %q and %q", first, second)
 	}
 }

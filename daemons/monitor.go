@@ -1,0 +1,350 @@
+package daemons
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+// run owns everything about one guardian until nothing of it is left, or it is handed on.
+func (g *Guardian) run(conn *net.UnixConn, first []byte) {
+	var wg sync.WaitGroup
+	exited := make(chan struct{})
+	wg.Go(func() {
+		if g.awaitExit() {
+			close(exited)
+		}
+	})
+	wg.Go(g.logLines)
+	wg.Go(func() {
+		defer close(g.lines)
+		g.readLoop(conn)
+	})
+	wg.Go(func() { g.writeLoop(conn, first, exited) })
+	g.enforceDeadline(exited)
+	wg.Wait()
+	conn.Close()
+	g.handoff.pidfd.Close()
+	select {
+	case <-exited:
+		g.cleanUp()
+		g.failPendingJobs(errGuardianGone)
+		close(g.down)
+	default:
+		g.failPendingJobs(ErrGoesOn)
+		close(g.handoff.detached)
+	}
+}
+
+// writeLoop sends what is queued. It waits for a guardian that does not read, and ends with it.
+func (g *Guardian) writeLoop(conn *net.UnixConn, first []byte, exited <-chan struct{}) {
+	g.writeFrame(conn, first)
+	for {
+		select {
+		case <-exited:
+			return
+		case <-g.handoff.detaching:
+			g.writeQueued(conn) // nobody says again what a job is
+			return
+		case <-g.sendReady:
+			g.writeQueued(conn)
+		}
+	}
+}
+
+func (g *Guardian) writeQueued(conn *net.UnixConn) {
+	g.mu.Lock()
+	queue := g.unsent
+	g.unsent = nil
+	g.mu.Unlock()
+	for _, m := range queue {
+		b, err := AppendFrame(nil, &m)
+		if err != nil {
+			g.log.Error("guardian cannot be told", "err", err)
+			continue
+		}
+		g.writeFrame(conn, b)
+	}
+}
+
+// writeFrame writes one frame. When the guardian is handed on meanwhile, the next program writes the rest and what was to follow.
+func (g *Guardian) writeFrame(conn *net.UnixConn, b []byte) {
+	if len(g.handoff.unsent) > 0 {
+		if g.isDetaching() {
+			g.handoff.unsent = append(g.handoff.unsent, b...)
+		}
+		return
+	}
+	if n, err := conn.Write(b); err != nil { // the end of the channel is seen elsewhere
+		g.handoff.unsent = b[n:]
+	}
+}
+
+// readLoop takes what the guardian tells, until its end is closed.
+func (g *Guardian) readLoop(conn *net.UnixConn) {
+	in := FrameParser{Buf: g.handoff.unparsed}
+	defer func() { g.handoff.unparsed = in.Buf }()
+	buf := make([]byte, 16<<10)
+	for {
+		n, err := conn.Read(buf)
+		in.Buf = append(in.Buf, buf[:n]...)
+		for {
+			m, ok, parseErr := in.Next()
+			if parseErr != nil {
+				g.log.Error("guardian told nonsense, killing it", "err", parseErr)
+				g.Kill()
+				return
+			}
+			if !ok {
+				break
+			}
+			g.handleMessage(m)
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+// handleMessage takes in one message. It does not wait: a slow log must not keep the news of an end away.
+func (g *Guardian) handleMessage(m Message) {
+	switch m.Kind {
+	case KindLine, KindLog:
+		if m.Kind == KindLine {
+			g.bufferLine(m)
+		}
+		select {
+		case g.lines <- m:
+		default:
+			g.dropped.Add(1)
+		}
+	case KindDropped:
+		g.dropped.Add(m.Count)
+	case KindState:
+		g.setStatus(m)
+	case KindJobExited:
+		g.deliverJobResult(m)
+	case KindShuttingDown:
+		g.markShuttingDown(m.Reason)
+	case KindDown:
+		g.mu.Lock()
+		g.reportedDown, g.result = true, m.Result
+		g.mu.Unlock()
+	}
+}
+
+func (g *Guardian) bufferLine(m Message) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	r := g.output[m.Source]
+	if r == nil {
+		r = new(lineRing)
+		g.output[m.Source] = r
+	}
+	r.add(m.Text)
+}
+
+// logLines writes output and notes to the log, as fast as that takes them.
+func (g *Guardian) logLines() {
+	var reported uint64
+	var reportedAt time.Time
+	for m := range g.lines {
+		if n := g.dropped.Load(); n > reported && time.Since(reportedAt) > time.Second {
+			g.log.Warn("daemon output dropped", "lines", n-reported)
+			reported, reportedAt = n, time.Now()
+		}
+		switch {
+		case m.Kind == KindLine:
+			g.log.Info("daemon output", "daemon", m.Source, "stream", m.Stream, "line", m.Text)
+		case m.Warn:
+			g.log.Warn("guardian", "of", m.Source, "note", m.Text)
+		default:
+			g.log.Info("guardian", "of", m.Source, "note", m.Text)
+		}
+	}
+}
+
+func (g *Guardian) setStatus(m Message) {
+	if m.DaemonIndex < 0 || m.DaemonIndex >= len(g.status) {
+		return
+	}
+	r := m.Report
+	g.mu.Lock()
+	s := &g.status[m.DaemonIndex]
+	before := *s
+	if s.State != r.State {
+		s.Since = time.Now()
+	}
+	s.State, s.PID, s.Isolated, s.Restarts, s.LastExit = r.State, r.PID, r.Isolated, r.Restarts, r.LastExit
+	s.Exits.record(before, *s)
+	name := s.Name
+	g.notifyChanged()
+	g.mu.Unlock()
+	attrs := []any{"daemon", name, "state", r.State.String()}
+	if r.PID != 0 {
+		attrs = append(attrs, "pid", r.PID)
+	}
+	if r.Restarts != 0 {
+		attrs = append(attrs, "restarts", r.Restarts)
+	}
+	if r.LastExit != "" {
+		attrs = append(attrs, "exit", r.LastExit)
+	}
+	level := slog.LevelInfo
+	if r.State == Backoff || r.State == Failed {
+		level = slog.LevelWarn // it ended by itself
+	}
+	g.log.Log(context.Background(), level, "daemon changed", attrs...)
+}
+
+// notifyChanged is called with the lock held.
+func (g *Guardian) notifyChanged() {
+	close(g.changed)
+	g.changed = make(chan struct{})
+}
+
+func (g *Guardian) markShuttingDown(reason deadline.Reason) {
+	g.mu.Lock()
+	first := g.reason == 0
+	if first {
+		g.reason = reason
+	}
+	g.mu.Unlock()
+	if first {
+		g.log.Debug("guardian ends", "reason", reason.String())
+		close(g.ended)
+	}
+}
+
+// enforceDeadline is the second killer. It returns when the guardian is gone.
+func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	killed := false
+	for {
+		next, kill := g.nextKillCheck()
+		if kill && !killed {
+			killed = true
+			g.log.Warn("killing a guardian and all it runs", "pid", g.process.Pid)
+			g.tree.KillAll()
+			continue
+		}
+		if killed {
+			next = time.Hour
+		}
+		timer.Reset(next)
+		select {
+		case <-exited:
+			return
+		case <-g.handoff.detaching:
+			return
+		case <-timer.C:
+		case <-g.rearm:
+		}
+	}
+}
+
+// nextKillCheck is how long to wait before asking again whether to kill.
+func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	next = time.Hour
+	if g.killNow {
+		return next, true
+	}
+	if !g.stopDeadline.IsZero() {
+		next = time.Until(g.stopDeadline)
+	}
+	if now := g.clock.Now(); !g.spec.Forever {
+		left := g.deadline.ToKill(now)
+		kill = left <= 0
+		next = min(next, deadline.Nap(left, g.deadline.Over(now)))
+	}
+	return next, kill || !g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0
+}
+
+// cleanUp ends what a lost guardian has left behind, and undoes what it could not.
+func (g *Guardian) cleanUp() {
+	g.mu.Lock()
+	reportedDown := g.reportedDown
+	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
+	for _, s := range g.status {
+		if s.PID != 0 {
+			g.tree.Sessions = append(g.tree.Sessions, s.PID)
+		}
+	}
+	g.mu.Unlock()
+	if !reportedDown {
+		g.markShuttingDown(deadline.Lost)
+		g.log.Error("guardian lost, ending what it ran", "pid", g.process.Pid)
+		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // ends only when all is gone
+		g.recoverLost()
+	}
+	if err := g.cgroup.Remove(); err != nil {
+		g.log.Warn("cgroup stays", "err", err)
+	}
+	g.runLateUnlordHooks()
+	if g.stateFile != "" && g.Outcome().Undone {
+		if err := os.Remove(g.stateFile); err != nil && !errors.Is(err, os.ErrNotExist) {
+			g.log.Warn("state file stays", "err", err)
+		}
+	}
+}
+
+// recoverLost finds out what a lost guardian has left undone, and has another one do it as long as the lease allows.
+func (g *Guardian) recoverLost() {
+	cleanedUp := len(g.spec.UnlordHooks) == 0
+	g.mu.Lock()
+	for i := range g.status {
+		g.status[i].State, g.status[i].PID, g.status[i].Since = Failed, 0, time.Now()
+	}
+	d := g.deadline
+	g.notifyChanged()
+	g.mu.Unlock()
+	g.opt.stateFile = g.stateFile
+	if !cleanedUp && !g.opt.unlordOnly && (d.Forever || d.ToKill(g.clock.Now()) > deadline.StartMargin) {
+		cleanedUp = runUnlordHooks(g.spec, d.Since, g.opt, g.log)
+	}
+	g.mu.Lock()
+	g.result = End{Undone: cleanedUp}
+	g.mu.Unlock()
+}
+
+// runLateUnlordHooks runs unlord hooks for which the lease had no time left: the machine stood still, or they take longer. Another node may
+// rule by now, and an address that both have harms more than a hook beside its daemons. It is the same after a crash, see Sweep.
+func (g *Guardian) runLateUnlordHooks() {
+	g.mu.Lock()
+	c, d, cleanedUp := g.spec, g.deadline, g.result.Undone
+	g.mu.Unlock()
+	if cleanedUp || g.opt.unlordOnly || c.Forever || d.ToKill(g.clock.Now()) > deadline.StartMargin {
+		return
+	}
+	g.log.Warn("unlord hooks run after the end of the lease")
+	g.opt.stateFile = g.stateFile
+	c.Forever, c.Timing = true, Timing{}
+	cleanedUp = runUnlordHooks(c, clock.Reading{}, g.opt, g.log)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.result.Undone = cleanedUp
+}
+
+// runUnlordHooks runs the unlord hooks of a charge under a guardian of their own. Its state file takes the place of the old one, so
+// a death in the middle of it leaves one note and not two.
+func runUnlordHooks(c Charge, since clock.Reading, opt startOptions, log *slog.Logger) bool {
+	c.Daemons, c.LordHooks, c.Ticket, c.Since = nil, nil, nil, since
+	opt.unlordOnly = true
+	g, err := start(c, opt, log)
+	if err != nil {
+		log.Error("unlord hooks cannot be run", "err", err)
+		return false
+	}
+	<-g.Down()
+	return g.Outcome().Undone
+}

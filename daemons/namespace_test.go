@@ -1,0 +1,463 @@
+//go:build integration
+
+package daemons
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// requirePIDNamespaces is for tests where a user like this one gets a pid namespace. What holds there has a test of its own.
+func requirePIDNamespaces(t *testing.T) {
+	t.Helper()
+	if err := ProbePIDNamespace("/proc/self/exe"); err != nil {
+		testenv.Missing(t, fmt.Sprintf("no pid namespaces here: %v", err))
+	}
+}
+
+// withoutSysAdmin runs start on a thread whose children lack the capability for namespaces.
+func withoutSysAdmin(t *testing.T, start func()) {
+	t.Helper()
+	withoutCapability(t, unix.CAP_SYS_ADMIN, start)
+}
+
+// withoutCapability runs start on a thread whose children lack a capability.
+func withoutCapability(t *testing.T, capability uintptr, start func()) {
+	t.Helper()
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // for good: the thread ends with this goroutine
+		err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0)
+		if err == nil || os.Getuid() != 0 { // others have nothing to give up
+			err = nil
+			start()
+		}
+		done <- err
+	}()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+}
+
+// findInit is the init of a guardian's namespace.
+func findInit(t *testing.T, guardian int) (p Process, found bool) {
+	t.Helper()
+	for _, pid := range Children(guardian) {
+		if p, err := Stat(pid); err == nil && p.Session == guardian {
+			return p, true
+		}
+	}
+	return Process{}, false
+}
+
+// withIsolation sets how the daemons of a charge are isolated.
+func withIsolation(c Charge, how Isolation) Charge {
+	for i := range c.Daemons {
+		c.Daemons[i].Isolate = how
+	}
+	return c
+}
+
+func TestSpecIsolationCombinesDaemonSettings(t *testing.T) {
+	plain, off, on, smart := Daemon{}, Daemon{Isolate: IsolateOff}, Daemon{Isolate: IsolateOn}, Daemon{Pidfile: "/run/x"}
+	for name, tt := range map[string]struct {
+		daemons []Daemon
+		want    Isolation
+		bad     bool
+	}{
+		"nothing said":              {daemons: []Daemon{plain, plain}, want: IsolateAuto},
+		"no daemons":                {want: IsolateAuto},
+		"off":                       {daemons: []Daemon{off}, want: IsolateOff},
+		"on":                        {daemons: []Daemon{on}, want: IsolateOn},
+		"one of many has a pidfile": {daemons: []Daemon{plain, smart}, want: IsolateOff},
+		"on, and one has a pidfile": {daemons: []Daemon{on, smart}, bad: true},
+		"both":                      {daemons: []Daemon{on, off}, bad: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := Charge{Daemons: tt.daemons}
+			if got, err := c.Isolation(); (err != nil) != tt.bad || !tt.bad && got != tt.want {
+				t.Errorf("isolation = %v, %v; want %v, a mistake: %v", got, err, tt.want, tt.bad)
+			}
+		})
+	}
+}
+
+// Node and guardian killed at once: nobody of ours is left to do anything. In a namespace the kernel takes along even
+// what put itself into the background; without one that lives until the node sweeps.
+func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
+	for name, how := range map[string]Isolation{"isolated": IsolateAuto, "not isolated": IsolateOff} {
+		t.Run(name, func(t *testing.T) {
+			if how != IsolateOff {
+				requirePIDNamespaces(t)
+			}
+			withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+				f := newFixture(t)
+				p := newHeartbeatFile(t)
+				c := withIsolation(f.leasedSpec("(setsid sh -c '"+p.command()+"; true' &); exec sleep 1000"), how)
+				c.Timing.Lease = longTimeout // nothing ends by itself
+				n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
+				f.awaitRunning("sleep 1000", 1)
+				await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+				n.signal(unix.SIGSTOP) // or it would end what the guardian left
+				n.guardian.Signal(unix.SIGKILL)
+				killed := clock.System{}.Now().Boot
+				n.signal(unix.SIGKILL)
+				if how != IsolateOff {
+					took := f.awaitNone(longTimeout)
+					t.Logf("last beat %v after SIGKILL, all gone %v after", p.last(t)-killed, took)
+					if p.last(t) > killed+testTiming.Kill/2 { // what is left of a lease when the fuse is through
+						t.Errorf("last beat %v after node and guardian were killed", p.last(t)-killed)
+					}
+				} else {
+					await(t, "beats go on", longTimeout, func() bool { return p.last(t) > killed+300*time.Millisecond })
+					await(t, "the direct child ends", longTimeout, func() bool { return f.countContaining("sleep 1000") == 0 })
+				}
+				if got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t)); err != nil || len(got) != 1 || len(f.liveProcesses()) != 0 {
+					t.Errorf("Sweep = %+v, %v; %d programs live", got, err, len(f.liveProcesses()))
+				}
+			})
+		})
+	}
+}
+
+// Node and guardian both stopped: the kernel's timer kills the guardian, and with it what is in the background.
+func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
+	requirePIDNamespaces(t)
+	t.Parallel()
+	f := newFixture(t)
+	p := newHeartbeatFile(t)
+	n := f.startNode(f.leasedSpec("(setsid sh -c '"+p.command()+"; true' &); exec sleep 1000"), false, 50*time.Millisecond)
+	f.awaitRunning("sleep 1000", 1)
+	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	n.guardian.Signal(unix.SIGSTOP)
+	n.signal(unix.SIGSTOP)
+	stopped := clock.System{}.Now().Boot
+	f.awaitNone(longTimeout)
+	t.Logf("last beat %v after the stop, of a lease of %v with %v kill time", p.last(t)-stopped, testTiming.Lease, testTiming.Kill)
+	if end := stopped + testTiming.Lease; p.last(t) >= end {
+		t.Errorf("last beat %v after the end of the lease", p.last(t)-end)
+	}
+	n.signal(unix.SIGCONT)
+	n.await("ended guardian lost")
+	n.await("down")
+	if left := Children(n.cmd.Process.Pid); len(left) != 0 {
+		t.Errorf("%d processes are still to be reaped by the node", len(left))
+	}
+}
+
+// Hooks run on the machine, daemons inside; a daemon is told of by the pid that the machine knows.
+func TestHooksRunOutsidePIDNamespace(t *testing.T) {
+	requirePIDNamespaces(t)
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		where := func(name string) string {
+			return "echo $$ $(readlink /proc/$$/ns/pid) $(readlink /proc/self/ns/pid) >> " + f.path(name)
+		}
+		unrelated := exec.Command("sleep", "1000")
+		if err := unrelated.Start(); err != nil {
+			t.Fatal(err)
+		}
+		c := f.spec("echo $$ $(readlink /proc/self/ns/pid) >> " + f.path("daemon") + "; exec sleep 1000")
+		c.LordHooks = []string{where("lord")}
+		c.UnlordHooks = []string{where("unlord"), fmt.Sprintf("kill %d", unrelated.Process.Pid)}
+		g := f.startGuardian(c, opt, testLog(t))
+		await(t, "running", longTimeout, func() bool {
+			s, _ := stateOf(g, "d0")
+			return s == Running && len(f.lines("daemon")) == 2 && f.countContaining("sleep 1000") == 1
+		})
+		host, err := os.Readlink("/proc/self/ns/pid")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := g.Status()[0]
+		if d := f.lines("daemon"); d[1] == host || d[0] == fmt.Sprint(s.PID) || !s.Isolated {
+			t.Errorf("the daemon says pid and namespace %q, the machine %d and %s, isolated: %v", d, s.PID, host, s.Isolated)
+		}
+		if f.liveProcesses()[0].PID != s.PID {
+			t.Errorf("Status has pid %d, the machine %d", s.PID, f.liveProcesses()[0].PID)
+		}
+		text, err := os.ReadFile("/proc/sys/kernel/pid_max")
+		if err != nil {
+			t.Fatal(err)
+		}
+		pidMax, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+		if inner, _ := strconv.Atoi(f.lines("daemon")[0]); unix.Access("/proc/sys/kernel/ns_last_pid", unix.W_OK) == nil && inner < pidMax/2 {
+			t.Errorf("the daemon's pid %d inside may well be another process's outside, where there are up to %d", inner, pidMax)
+		}
+		g.Stop(0)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		for _, hook := range []string{"lord", "unlord"} {
+			if h := f.lines(hook); len(h) != 3 || h[1] != host || h[2] != host {
+				t.Errorf("the %s hook says pid and namespaces %q, want %s", hook, h, host)
+			}
+		}
+		if unrelated.Wait() == nil || !g.Outcome().Undone {
+			t.Errorf("the unlord hook could not signal a process of the machine: %+v", g.Outcome())
+		}
+	})
+}
+
+// What daemons have left behind gets its TERM and its time as without a namespace, and Down waits for all of it.
+func TestStopWaitsForBackgroundProcesses(t *testing.T) {
+	for name, how := range map[string]Isolation{"isolated": IsolateAuto, "not isolated": IsolateOff} {
+		t.Run(name, func(t *testing.T) {
+			if how != IsolateOff {
+				requirePIDNamespaces(t)
+			}
+			withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+				f := newFixture(t)
+				polite := "trap 'sleep 0.3; echo clean >> " + f.path("clean") + "; exit' TERM; echo up >> " + f.path("up") + "; while :; do sleep 0.02; done"
+				os.WriteFile(f.path("polite"), []byte("#!/bin/sh\n"+polite+"\n"), 0o755)
+				c := withIsolation(f.spec("(setsid "+f.path("polite")+" &); (setsid sh -c 'setsid sleep 998 & sleep 999; true' &); exec sleep 1000", "sleep 1001"), how)
+				c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
+				g := f.startGuardian(c, opt, testLog(t))
+				await(t, "all in the background", longTimeout, func() bool {
+					return len(f.lines("up")) == 1 && f.countExact("sleep 998") == 1 && f.countExact("sleep 999") == 1 && f.countExact("sleep 1001") == 1
+				})
+				g.Stop(longTimeout)
+				took := time.Now()
+				awaitClosed(t, "down", g.Down(), longTimeout)
+				t.Logf("down after %v", time.Since(took))
+				if n := len(f.liveProcesses()); n != 0 || len(f.lines("clean")) != 1 || len(f.lines("undone")) != 1 {
+					t.Errorf("%d live, %d came to their own end, undone %d times; want 0, 1, 1", n, len(f.lines("clean")), len(f.lines("undone")))
+				}
+				if !isGone(g.PID()) {
+					t.Error("the guardian is still there")
+				}
+			})
+		})
+	}
+}
+
+func isGone(pid int) bool {
+	_, err := Stat(pid)
+	return err != nil
+}
+
+// An init that somebody kills takes all daemons along; they are started again in a new namespace.
+func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
+	requirePIDNamespaces(t)
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		g := f.startGuardian(f.spec("(setsid sleep 1000 &); exec sleep 999", "exec sleep 998"), opt, testLog(t))
+		up := func() bool {
+			for _, s := range g.Status() {
+				if s.State != Running || !s.Isolated {
+					return false
+				}
+			}
+			return f.countExact("sleep 1000") == 1 && f.countExact("sleep 999") == 1 && f.countExact("sleep 998") == 1
+		}
+		await(t, "all running", longTimeout, up)
+		first, found := findInit(t, g.PID())
+		if !found {
+			t.Fatal("no init")
+		}
+		for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1} {
+			first.Signal(sig) // mean nothing
+		}
+		before := f.liveProcesses()
+		unix.Kill(before[0].PID, unix.SIGSTOP) // nor does it help to be stopped
+		first.Signal(unix.SIGKILL)
+		await(t, "all gone", longTimeout, func() bool {
+			for _, p := range before {
+				if IsAlive(p.PID, p.StartTime) {
+					return false
+				}
+			}
+			return true
+		})
+		await(t, "all running again", longTimeout, up)
+		second, found := findInit(t, g.PID())
+		if !found || second.PID == first.PID || second.StartTime < first.StartTime {
+			t.Errorf("the second init is %+v, after %+v", second, first)
+		}
+		for _, s := range g.Status() {
+			if s.Restarts < 1 || s.Restarts > 3 {
+				t.Errorf("%s was restarted %d times", s.Name, s.Restarts)
+			}
+		}
+		g.Stop(0)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if n := len(f.liveProcesses()); n != 0 {
+			t.Errorf("%d live", n)
+		}
+	})
+}
+
+// An init that is killed while all ends hurries the end and nothing else.
+func TestShutdownCompletesWhenInitIsKilled(t *testing.T) {
+	requirePIDNamespaces(t)
+	t.Parallel()
+	f := newFixture(t)
+	g := f.startGuardian(f.spec("trap 'echo term >> "+f.path("term")+"' TERM; echo up >> "+f.path("up")+"; while :; do sleep 0.02; done"), startOptions{}, testLog(t))
+	await(t, "running, and its trap set", longTimeout, func() bool { s, _ := stateOf(g, "d0"); return s == Running && len(f.lines("up")) == 1 })
+	g.Stop(longTimeout)
+	await(t, "TERM", longTimeout, func() bool { return len(f.lines("term")) > 0 })
+	p, _ := findInit(t, g.PID())
+	p.Signal(unix.SIGKILL)
+	awaitClosed(t, "down", g.Down(), 5*time.Second)
+	if len(f.liveProcesses()) != 0 || !g.Outcome().Undone {
+		t.Errorf("%d live, Outcome = %+v", len(f.liveProcesses()), g.Outcome())
+	}
+}
+
+// What daemons leave behind and ends by itself does not stay as a zombie.
+func TestInitReapsOrphans(t *testing.T) {
+	requirePIDNamespaces(t)
+	t.Parallel()
+	f := newFixture(t)
+	g := f.startGuardian(f.spec("i=0; while [ $i -lt 50 ]; do (sleep 0 &); i=$((i+1)); done; echo up >> "+f.path("up")+"; exec sleep 1000"), startOptions{}, testLog(t))
+	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
+	p, found := findInit(t, g.PID())
+	if !found {
+		t.Fatal("no init")
+	}
+	await(t, "nothing below the init", longTimeout, func() bool { return len(Children(p.PID)) == 0 })
+	if !IsAlive(p.PID, p.StartTime) {
+		t.Error("the init is gone")
+	}
+}
+
+// An init that does not come up is not tried again and again.
+func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
+	for _, mode := range []Isolation{IsolateAuto, IsolateOn} {
+		t.Run(mode.String(), func(t *testing.T) {
+			var p [2]int
+			if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
+				t.Fatal(err)
+			}
+			defer unix.Close(p[1])
+			g := &guardianProcess{namespace: pidNamespace{mode: mode, initPID: 42, initSocket: p[0]}}
+			g.namespace.onChildExit(g, 42)
+			ready, err := g.ensureNamespace()
+			if want := mode == IsolateAuto; ready != want || (err == nil) != want {
+				t.Errorf("settle = %v, %v; want to go on without: %v", ready, err, want)
+			}
+			if mode == IsolateAuto && (g.namespace.mode != IsolateOff || !g.out.pending()) {
+				t.Errorf("the mode is %v, and somebody was told: %v", g.namespace.mode, g.out.pending())
+			}
+		})
+	}
+}
+
+// Whoever uses a pidfile means the machine's pids.
+func TestPidfileDaemonDisablesIsolation(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	c := f.spec("exec sleep 1000", f.daemonizeCommand("exec sleep 999"))
+	c.Daemons[1].Pidfile = f.path("pid")
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	await(t, "both running", longTimeout, func() bool {
+		s := g.Status()
+		return s[0].State == Running && s[1].State == Running
+	})
+	for _, s := range g.Status() {
+		if s.Isolated || PIDNamespaceDepth(s.PID) != PIDNamespaceDepth(os.Getpid()) {
+			t.Errorf("%s is isolated", s.Name)
+		}
+	}
+	if pid, err := ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
+		t.Errorf("the pidfile says %d, %v; Status %d", pid, err, g.Status()[1].PID)
+	}
+	if _, found := findInit(t, g.PID()); found {
+		t.Error("there is an init")
+	}
+}
+
+// Where no namespace may be made all goes on as without, and the log says so once.
+func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
+	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
+		f := newFixture(t)
+		var log strings.Builder
+		c := f.spec("(setsid sleep 1000 &); exec sleep 999", "exec sleep 998")
+		var g *Guardian
+		withoutSysAdmin(t, func() { g = f.startGuardian(c, opt, bufferLog(&log)) })
+		await(t, "all running", longTimeout, func() bool {
+			s := g.Status()
+			return s[0].State == Running && s[1].State == Running && f.countExact("sleep 1000") == 1
+		})
+		if s := g.Status()[0]; s.Isolated || PIDNamespaceDepth(s.PID) != PIDNamespaceDepth(os.Getpid()) {
+			t.Errorf("Status = %+v", s)
+		}
+		g.Stop(0)
+		awaitClosed(t, "down", g.Down(), longTimeout)
+		if n := len(f.liveProcesses()); n != 0 {
+			t.Errorf("%d live", n)
+		}
+		if n := strings.Count(log.String(), "no pid namespace for the daemons"); n != 1 {
+			t.Errorf("the log says so %d times, want once:\n%s", n, log.String())
+		}
+		withoutSysAdmin(t, func() {
+			if g, err := start(withIsolation(c, IsolateOn), opt, testLog(t)); err == nil || !strings.Contains(err.Error(), "daemon-pid-namespace") {
+				t.Errorf("a guardian that must have a namespace: %v", err)
+				if err == nil {
+					g.Kill()
+				}
+			}
+		})
+	})
+}
+
+func TestRequiredIsolationRejectsPidfileDaemon(t *testing.T) {
+	requirePIDNamespaces(t)
+	t.Parallel()
+	f := newFixture(t)
+	g := f.startGuardian(withIsolation(f.spec("exec sleep 1000"), IsolateOn), startOptions{}, testLog(t))
+	await(t, "running", longTimeout, func() bool { s := g.Status()[0]; return s.State == Running && s.Isolated })
+	c := withIsolation(f.spec("true"), IsolateOn)
+	c.Daemons[0].Pidfile = f.path("pid")
+	if g, err := start(c, startOptions{}, testLog(t)); err == nil {
+		g.Kill()
+		t.Error("a daemon with a pidfile was isolated")
+	}
+}
+
+// Who begins an epoch with hooks only, or ends it before any daemon, needs no namespace.
+func TestNoInitWithoutDaemons(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	c := f.spec()
+	c.LordHooks = []string{"echo up >> " + f.path("up")}
+	g := f.startGuardian(c, startOptions{}, testLog(t))
+	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
+	if _, found := findInit(t, g.PID()); found {
+		t.Error("there is an init")
+	}
+	g.Stop(0)
+	awaitClosed(t, "down", g.Down(), longTimeout)
+}
+
+// A program whose first thread has ended looks like a dead one, and is not.
+func TestKillTerminatesProcessWhoseMainThreadExited(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	p := newHeartbeatFile(t)
+	g := f.startGuardian(withIsolation(f.spec("(setsid "+os.Args[0]+" headless "+p.path+" &); exec sleep 1000"), IsolateOff), startOptions{noCgroup: true}, testLog(t))
+	await(t, "beats without a first thread", longTimeout, func() bool {
+		for _, q := range Descendants(g.PID()) {
+			if q.State == 'Z' && q.Threads > 1 {
+				return p.last(t) > 0
+			}
+		}
+		return false
+	})
+	g.Kill()
+	awaitClosed(t, "down", g.Down(), longTimeout)
+	down := clock.System{}.Now().Boot
+	await(t, "time for another beat", longTimeout, func() bool { return clock.System{}.Now().Boot > down+50*time.Millisecond })
+	if last := p.last(t); last > down {
+		t.Errorf("a beat %v after Down", last-down)
+	}
+}
