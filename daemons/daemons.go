@@ -27,72 +27,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/daemons/deadline"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
-
-// Timing is the times of one grant. A guardian never uses the numbers of an ini.
-type Timing = deadline.Timing
-
-// Charge is what one guardian is to run.
-type Charge struct {
-	Legion      string // empty: of no legion
-	Epoch       uint64 // the fencing token
-	Node        string
-	Boot        uint64 // of the node's process, kept for Sweep
-	Daemons     []Daemon
-	LordHooks   []string // run before the daemons, in order; a failing one ends the epoch
-	UnlordHooks []string // run once when the daemons are gone
-	HookTimeout time.Duration
-	Timing      Timing
-	Since       clock.Reading // when the renewal was sent that the lease counts from
-	Forever     bool          // no deadline
-	Ticket      []byte        // sent to the voters when the node is dead and everything is down
-	Voters      []string      // their addresses
-	StateDir    string        // where Sweep will look; empty: nothing is noted
-	Env         []string      // of the programs; nil: this process's
-}
-
-// End is how a guardian ended.
-type End struct {
-	HookFailed bool // a lord hook failed or took too long
-	Undone     bool // no lord hook's work is left: the unlord hooks ran well, or there was nothing to undo
-}
-
-// Defaults of a Charge and of a Daemon.
-const (
-	DefaultGrace       = 500 * time.Millisecond
-	DefaultStopGrace   = 10 * time.Second
-	DefaultHookTimeout = 30 * time.Second
-	DefaultFreq        = 10
-)
-
-// State is where a daemon stands.
-type State uint8
-
-// The states of a daemon.
-const (
-	Waiting  State = iota // for the lord hooks before it, or for a lease that is long enough
-	Backoff               // it ended, and is not to be started again yet
-	Starting              // not yet in its program, or not yet in the background
-	Running
-	Stopping
-	Stopped
-	Failed // its guardian was lost
-)
-
-var stateNames = [...]string{"waiting", "backoff", "starting", "running", "stopping", "stopped", "failed"}
-
-// String is the state's name.
-func (s State) String() string {
-	if int(s) < len(stateNames) {
-		return stateNames[s]
-	}
-	return "unknown"
-}
-
-// MarshalText is the state's name, for JSON.
-func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // Exits are how often a daemon has ended, by how, as long as this program of the node has looked.
 type Exits struct{ Good, Failed, Killed uint64 }
@@ -107,9 +43,9 @@ func (e *Exits) record(before, after Status) {
 	}
 	n := uint64(max(exitCount(after)-exitCount(before), 0))
 	switch {
-	case after.LastExit == ExitSuccess:
+	case after.LastExit == protocol.ExitSuccess:
 		e.Good += n
-	case strings.HasPrefix(after.LastExit, ExitSignalPrefix):
+	case strings.HasPrefix(after.LastExit, protocol.ExitSignalPrefix):
 		e.Killed += n
 	default:
 		e.Failed += n

@@ -13,7 +13,6 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 	"unsafe"
@@ -21,6 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -175,7 +176,7 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 		if g.Reason() != "guardian lost" || g.Status()[0].State != Failed {
 			t.Errorf("reason %q, state %v", g.Reason(), g.Status()[0].State)
 		}
-		for _, p := range Descendants(os.Getpid()) {
+		for _, p := range proc.Descendants(os.Getpid()) {
 			if before[p.PID] {
 				t.Errorf("process %d of it is still to be reaped", p.PID)
 			}
@@ -538,73 +539,6 @@ func TestOutputIsDroppedWhenLogBlocks(t *testing.T) {
 	awaitClosed(t, "down", g.Down(), longTimeout)
 }
 
-// startExecHelper is a program at the barrier.
-func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer null.Close()
-	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(Manner).Args()...), &syscall.ProcAttr{
-		Env:   os.Environ(),
-		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
-		Sys:   &syscall.SysProcAttr{Setsid: true},
-	})
-	unix.Close(pair[1])
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { unix.Close(pair[0]) })
-	return pid, pair[0]
-}
-
-// A guardian that is stopped between its check and the start must start nothing after the deadline: the program itself,
-// before it is one, looks at the clock.
-func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
-	since := clock.System{}.Now()
-	for name, tt := range map[string]struct {
-		permit *execPermit
-		stop   time.Duration // stopped that long before it may look
-		gone   bool          // the guardian died meanwhile
-		want   int
-	}{
-		"in time":       {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
-		"no limit":      {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
-		"too late":      {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
-		"guardian died": {nil, 0, true, exitTooLate},
-		"stopped past":  {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
-		"died after go": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			pid, barrier := startExecHelper(t, "exit 42")
-			if tt.stop > 0 {
-				unix.Kill(pid, unix.SIGSTOP)
-				await(t, "stopped", longTimeout, func() bool { p, err := Stat(pid); return err == nil && p.State == 'T' })
-				tt.permit.since = clock.System{}.Now()
-			}
-			if tt.permit != nil {
-				unix.Write(barrier, tt.permit.encode())
-			}
-			if tt.gone {
-				unix.Shutdown(barrier, unix.SHUT_RDWR)
-			}
-			if tt.stop > 0 {
-				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().Longest(tt.permit.since) > tt.stop })
-				unix.Kill(pid, unix.SIGCONT)
-			}
-			var ws unix.WaitStatus
-			if _, err := unix.Wait4(pid, &ws, 0, nil); err != nil || ws.ExitStatus() != tt.want {
-				t.Errorf("ended with %d, %v; want %d", ws.ExitStatus(), err, tt.want)
-			}
-		})
-	}
-}
-
 // Daemons that end at once are started all the time, so a stop of the guardian hits the middle of a start. Whatever
 // happens, nothing beats after the lease.
 func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
@@ -622,7 +556,7 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 	for alive := true; alive; {
 		n.guardian.Signal(unix.SIGSTOP)
 		n.guardian.Signal(unix.SIGCONT)
-		alive = IsAlive(n.guardian.PID, n.guardian.StartTime)
+		alive = proc.IsAlive(n.guardian.PID, n.guardian.StartTime)
 		if now := (clock.System{}).Now(); now.Boot-stopped > testTiming.Lease {
 			break
 		}
@@ -642,9 +576,9 @@ func TestStartRejectsInvalidSpec(t *testing.T) {
 		"NUL in a hook":    func(c *Charge) { c.LordHooks = []string{"a\x00b"} },
 		"numbers":          func(c *Charge) { c.Timing.Soft = c.Timing.Lease },
 		"long ticket":      func(c *Charge) { c.Ticket = make([]byte, 1<<16) },
-		"too many daemons": func(c *Charge) { c.Daemons = make([]Daemon, MaxDaemons+1) },
+		"too many daemons": func(c *Charge) { c.Daemons = make([]Daemon, protocol.MaxDaemons+1) },
 		"state directory":  func(c *Charge) { c.StateDir = "/dev/null/x" },
-		"environment":      func(c *Charge) { c.Env = []string{strings.Repeat("x", MaxFrameSize)} },
+		"environment":      func(c *Charge) { c.Env = []string{strings.Repeat("x", protocol.MaxFrameSize)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -659,15 +593,6 @@ func TestStartRejectsInvalidSpec(t *testing.T) {
 	f := newFixture(t)
 	if _, err := Start(f.spec("true"), "/no/such/binary", testLog(t)); err == nil {
 		t.Error("Start with a binary that is not there")
-	}
-}
-
-func TestGuardianRefusesManualStart(t *testing.T) {
-	t.Parallel()
-	cmd := exec.Command("/proc/self/exe")
-	cmd.Args = []string{ProcessName}
-	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "started by a node") {
-		t.Errorf("a guardian started by hand: %v, %q", err, out)
 	}
 }
 
@@ -704,7 +629,7 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 		user, _ := strconv.Atoi(words[13])
 		return user
 	}
-	await(t, "a good deal of output", longTimeout, func() bool { return len(Children(pid)) >= 3 && cpu() > 20 })
+	await(t, "a good deal of output", longTimeout, func() bool { return len(proc.Children(pid)) >= 3 && cpu() > 20 })
 	if p, found := findInit(t, pid); found {
 		kb := rssAnon(t, p.PID)
 		t.Logf("RssAnon of the init: %d kB", kb)
@@ -728,4 +653,24 @@ func rssAnon(t *testing.T, pid int) (kb int) {
 		fmt.Sscanf(line, "RssAnon: %d kB", &kb)
 	}
 	return kb
+}
+
+// There are two killers (R13, R35): the node at the kill time, the kernel's timer half a kill time later. With so long
+// a kill time the node is first, however busy the machine is.
+func TestNodeKillsPausedGuardian(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	c := f.leasedSpec("sleep 1000")
+	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 17*time.Second, 13*time.Second, 12*time.Second
+	var log strings.Builder
+	g := f.startGuardian(c, startOptions{}, bufferLog(&log))
+	last := awaitRenewed(t, g, "up", func() bool { return f.countContaining("sleep 1000") == 1 })
+	g.process.Signal(unix.SIGSTOP)
+	awaitClosed(t, "down", g.Down(), longTimeout)
+	if !strings.Contains(log.String(), "killing a guardian and all it runs") {
+		t.Errorf("the guardian died %v after the last renewal, and the node had not killed it:\n%s", clock.System{}.Now().Longest(last), log.String())
+	}
+	if left := f.liveProcesses(); len(left) != 0 {
+		t.Errorf("%d programs live", len(left))
+	}
 }

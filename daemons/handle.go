@@ -9,11 +9,10 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 )
-
-// TailLines is how many lines of output a Status shows.
-const TailLines = 20
 
 // Guardian is the node's handle on a guardian. None of its methods waits for the guardian.
 type Guardian struct {
@@ -23,9 +22,9 @@ type Guardian struct {
 	clock              clock.Clock
 	process            *os.Process
 	token              string
-	cgroup             Cgroup
+	cgroup             proc.Cgroup
 	stateFile          string
-	lines              chan Message // output on its way to the log
+	lines              chan protocol.Message // output on its way to the log
 	sendReady          chan struct{}
 	rearm              chan struct{}
 	ended              chan struct{}
@@ -33,12 +32,12 @@ type Guardian struct {
 	dropped            atomic.Uint64 // lines, here or in the guardian
 	supportsJobs       bool          // it was started by a program that knows jobs
 	restartsAtAdoption int           // how often its daemon had been when an earlier program handed it on
-	tree               Tree          // for run alone
+	tree               proc.Tree     // for run alone
 	handoff            handoffIO
 
 	mu           sync.Mutex
 	deadline     deadline.Deadline
-	unsent       []Message
+	unsent       []protocol.Message
 	status       []Status
 	output       map[string]*lineRing
 	jobs         map[uint64]chan Outcome // who waits for them; nil: nothing more will be heard
@@ -56,7 +55,7 @@ func (g *Guardian) Extend(since clock.Reading) {
 	newer := g.deadline.Extend(since, g.clock.Now())
 	g.mu.Unlock()
 	if newer {
-		g.send(Message{Kind: KindExtend, Epoch: g.spec.Epoch, Since: since})
+		g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: since})
 	}
 }
 
@@ -72,11 +71,11 @@ func (g *Guardian) Stop(grace time.Duration) {
 		g.stopDeadline = time.Now().Add(grace + hooks + 2*time.Second)
 	}
 	g.mu.Unlock()
-	g.send(Message{Kind: KindStop, Grace: grace})
+	g.send(protocol.Message{Kind: protocol.KindStop, Grace: grace})
 }
 
 // Abort ends everything now: TERM, KILL after the crash grace and never later than the kill time, unlord hooks.
-func (g *Guardian) Abort() { g.send(Message{Kind: KindAbort}) }
+func (g *Guardian) Abort() { g.send(protocol.Message{Kind: protocol.KindAbort}) }
 
 // Kill kills everything, the guardian included, whether or not that one is able to do anything. It happens by itself at
 // the kill time.
@@ -89,7 +88,7 @@ func (g *Guardian) Kill() {
 
 // SetVoters says where the ticket goes when this process is dead.
 func (g *Guardian) SetVoters(addrs []string) {
-	g.send(Message{Kind: KindVoters, Voters: slices.Clone(addrs)})
+	g.send(protocol.Message{Kind: protocol.KindVoters, Voters: slices.Clone(addrs)})
 }
 
 // Ended closes when the guardian has begun to end for good, whoever began it. The epoch is over then: it will not take
@@ -132,7 +131,7 @@ func (g *Guardian) Status() []Status {
 	defer g.mu.Unlock()
 	out := slices.Clone(g.status)
 	for i := range out {
-		out[i].LastLines = g.lastLines(out[i].Name, TailLines)
+		out[i].LastLines = g.lastLines(out[i].Name, protocol.TailLines)
 	}
 	return out
 }
@@ -153,9 +152,9 @@ func (g *Guardian) lastLines(name string, n int) []string {
 
 // send queues m. Of what only the newest counts, only the newest is kept, so a guardian that does not read costs nothing.
 // Jobs all count, by their ids.
-func (g *Guardian) send(m Message) {
+func (g *Guardian) send(m protocol.Message) {
 	g.mu.Lock()
-	g.unsent = slices.DeleteFunc(g.unsent, func(old Message) bool { return old.Kind == m.Kind && old.JobID == m.JobID })
+	g.unsent = slices.DeleteFunc(g.unsent, func(old protocol.Message) bool { return old.Kind == m.Kind && old.JobID == m.JobID })
 	g.unsent = append(g.unsent, m)
 	g.mu.Unlock()
 	notify(g.sendReady)

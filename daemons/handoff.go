@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -84,7 +86,7 @@ func (g *Guardian) Leave() (*Handoff, error) {
 func (g *Guardian) awaitExit() bool {
 	raw, err := g.handoff.pidfd.SyscallConn()
 	if err == nil {
-		err = raw.Read(func(fd uintptr) bool { return IsReadable(int(fd)) })
+		err = raw.Read(func(fd uintptr) bool { return proc.IsReadable(int(fd)) })
 	}
 	if err != nil && g.isDetaching() {
 		return false
@@ -115,11 +117,11 @@ func (g *Guardian) openPidfd() error {
 
 // procAttrStateVersion is what a state begins with in which daemons have a Manner. Others are written so that earlier programs can
 // read them, too.
-const procAttrStateVersion = Version + 1
+const procAttrStateVersion = protocol.Version + 1
 
 // handoffState is a handle as it travels.
 type handoffState struct {
-	assignment Assignment
+	assignment protocol.Assignment
 	pid        int
 	startTime  uint64
 	since      clock.Reading
@@ -130,7 +132,7 @@ type handoffState struct {
 	unsent     []byte
 }
 
-func (e *handoffState) transcode(c *Codec) {
+func (e *handoffState) transcode(c *protocol.Codec) {
 	e.assignment.Transcode(c)
 	c.Int(&e.pid)
 	c.Uint64(&e.startTime)
@@ -141,8 +143,8 @@ func (e *handoffState) transcode(c *Codec) {
 	}
 	for i := range e.status {
 		s := &e.status[i]
-		r := DaemonReport{s.State, s.PID, s.Restarts, s.LastExit, s.Isolated}
-		m := Message{Kind: KindState, DaemonIndex: i, Report: r}
+		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated}
+		m := protocol.Message{Kind: protocol.KindState, DaemonIndex: i, Report: r}
 		m.Transcode(c)
 		s.State, s.PID, s.Restarts, s.LastExit, s.Isolated = m.Report.State, m.Report.PID, m.Report.Restarts, m.Report.LastExit, m.Report.Isolated
 		at := s.Since.UnixNano()
@@ -163,14 +165,14 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	e := handoffState{
-		assignment: Assignment{Spec: g.spec, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile},
+		assignment: protocol.Assignment{Spec: g.spec, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile},
 		pid:        g.tree.PID, startTime: g.tree.StartTime, since: g.deadline.Since,
 		status: g.status, dropped: g.dropped.Load(), unparsed: g.handoff.unparsed, unsent: g.handoff.unsent,
 	}
 	for _, s := range g.status {
-		e.lines = append(e.lines, g.lastLines(s.Name, TailLines))
+		e.lines = append(e.lines, g.lastLines(s.Name, protocol.TailLines))
 	}
-	c := Codec{Buf: []byte{Version}, OmitProcAttr: !slices.ContainsFunc(g.spec.Daemons, func(d Daemon) bool { return !d.Manner.IsZero() })}
+	c := protocol.Codec{Buf: []byte{protocol.Version}, OmitProcAttr: !slices.ContainsFunc(g.spec.Daemons, func(d Daemon) bool { return !d.Manner.IsZero() })}
 	if !c.OmitProcAttr {
 		c.Buf[0] = procAttrStateVersion
 	}
@@ -179,11 +181,11 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 }
 
 func parseHandoffState(b []byte) (*handoffState, error) {
-	if len(b) == 0 || b[0] != Version && b[0] != procAttrStateVersion {
+	if len(b) == 0 || b[0] != protocol.Version && b[0] != procAttrStateVersion {
 		return nil, errInvalidHandoffState
 	}
 	e := &handoffState{}
-	c := Codec{Buf: b[1:], Decoding: true, OmitProcAttr: b[0] == Version}
+	c := protocol.Codec{Buf: b[1:], Decoding: true, OmitProcAttr: b[0] == protocol.Version}
 	e.transcode(&c)
 	if c.Err != nil || len(c.Buf) > 0 {
 		return nil, errInvalidHandoffState
@@ -212,13 +214,13 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
 	g.handoff.conn, g.supportsJobs = conn, h.Jobs
-	g.send(Message{Kind: KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // the earlier program may not have come to it
-	go g.run(conn, e.unsent)                                               // closes down when all that it started has ended
+	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // the earlier program may not have come to it
+	go g.run(conn, e.unsent)                                                                 // closes down when all that it started has ended
 	return g, nil
 }
 
 func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logger) (*Guardian, *net.UnixConn, error) {
-	p, err := Stat(e.pid)
+	p, err := proc.Stat(e.pid)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -229,9 +231,9 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 		return nil, nil, os.NewSyscallError("become subreaper", err)
 	}
 	g := newHandle(e.assignment.Spec, opt, log)
-	g.token, g.cgroup, g.stateFile = e.assignment.Token, Cgroup(e.assignment.Cgroup), e.assignment.StateFile
+	g.token, g.cgroup, g.stateFile = e.assignment.Token, proc.Cgroup(e.assignment.Cgroup), e.assignment.StateFile
 	g.deadline.Since = e.since
-	g.tree = Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token}
+	g.tree = proc.Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token}
 	g.status, g.handoff.unparsed = e.status, e.unparsed
 	if len(e.status) > 0 {
 		g.restartsAtAdoption = e.status[0].Restarts
@@ -239,7 +241,7 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	g.dropped.Store(e.dropped)
 	for i, lines := range e.lines {
 		for _, line := range lines {
-			g.bufferLine(Message{Kind: KindLine, Source: e.status[i].Name, Text: line})
+			g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: e.status[i].Name, Text: line})
 		}
 	}
 	if g.process, err = os.FindProcess(e.pid); err != nil {
@@ -270,22 +272,22 @@ func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
 // Runs says whether the guardian runs what c asks for: the same daemons and hooks.
 func (g *Guardian) Runs(c Charge) bool {
-	if c.normalize() != nil {
+	if normalizeSpec(&c) != nil {
 		return false
 	}
-	return bytes.Equal(g.spec.configFingerprint(), c.configFingerprint())
+	return bytes.Equal(configFingerprint(&g.spec), configFingerprint(&c))
 }
 
 // configFingerprint is the part of a charge that an ini decides.
-func (c *Charge) configFingerprint() []byte {
-	o := Assignment{Spec: Charge{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
-	w := Codec{}
+func configFingerprint(c *Charge) []byte {
+	o := protocol.Assignment{Spec: Charge{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
+	w := protocol.Codec{}
 	o.Transcode(&w)
 	return w.Buf
 }
 
 // Inherited are the children that this process has had before it started any: those of an earlier program of its own.
-func Inherited() []int { return Children(os.Getpid()) }
+func Inherited() []int { return proc.Children(os.Getpid()) }
 
 // Bury reaps children that nobody has a handle on, when they end. It returns when all have, or ctx ends.
 func Bury(ctx context.Context, children []int) {

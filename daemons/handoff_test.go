@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -154,7 +156,7 @@ func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	r.awaitRunning()
 	h := r.detach()
 	unix.Kill(r.PID(), unix.SIGKILL)
-	await(t, "the guardian dead", longTimeout, func() bool { p, err := Stat(r.PID()); return err == nil && p.IsZombie() })
+	await(t, "the guardian dead", longTimeout, func() bool { p, err := proc.Stat(r.PID()); return err == nil && p.IsZombie() })
 	r.adopt(h)
 	awaitClosed(t, "ended", r.Ended(), longTimeout)
 	awaitClosed(t, "down", r.Down(), longTimeout)
@@ -250,13 +252,13 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 	remake := func(change func(*handoffState)) []byte {
 		o := *e
 		change(&o)
-		c := Codec{Buf: []byte{Version}}
+		c := protocol.Codec{Buf: []byte{protocol.Version}}
 		o.transcode(&c)
 		return c.Buf
 	}
 	for name, state := range map[string][]byte{
 		"nothing":         nil,
-		"another version": append([]byte{Version + 1}, h.State[1:]...),
+		"another version": append([]byte{protocol.Version + 1}, h.State[1:]...),
 		"half of it":      h.State[:len(h.State)/2],
 		"more than that":  append(bytes.Clone(h.State), 0),
 		"another start":   remake(func(o *handoffState) { o.startTime++ }),

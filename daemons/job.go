@@ -9,43 +9,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
-	"time"
+
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
-
-// Job is a command that runs once. Nothing that it has started outlives it, the node, or for one of a legion the lordship.
-type Job struct {
-	Name    string        // tag of its log lines
-	Command string        // as Daemon.Command
-	Legion  string        // empty: on this node; else it may run only while this node is the legion's lord, and is ended with its lease
-	Env     []string      // NAME=value, added
-	Limit   time.Duration // after it the command is stopped as a daemon is; 0: none
-}
-
-// Outcome is how a job ended.
-type Outcome struct {
-	Code    int            // exit code; -1 when a signal ended it or it did not run
-	Signal  syscall.Signal // that ended it
-	Limited bool           // it ran into its Limit
-	Took    time.Duration
-	Tail    []string // its last lines
-	Err     error    // why it did not run, or was not left to end
-}
-
-// String says how it ended, in words.
-func (o Outcome) String() string {
-	how := fmt.Sprintf("exit status %d", o.Code)
-	switch {
-	case o.Err != nil:
-		return o.Err.Error()
-	case o.Signal != 0:
-		how = "signal: " + o.Signal.String()
-	}
-	if o.Limited {
-		how += ", after its time was up"
-	}
-	return how
-}
 
 var (
 	// ErrNotLord says that a job of a legion did not run, or was ended, because this node is not lord.
@@ -96,7 +62,7 @@ func (r *Runner) Run(ctx context.Context, j Job) Outcome {
 	if j.Legion != "" && ctx.Err() != nil {
 		return notStarted(ErrNextLord)
 	}
-	if err := errors.Join(ctx.Err(), j.validate()); err != nil {
+	if err := errors.Join(ctx.Err(), validateJob(&j)); err != nil {
 		return notStarted(err)
 	}
 	if j.Legion != "" {
@@ -143,7 +109,7 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 	if j.Legion == "" {
 		g.Stop(0) // which also ends it should the guardian stand still; that of a legion has a lease
 	} else {
-		g.send(Message{Kind: KindJobStop, JobID: id})
+		g.send(protocol.Message{Kind: protocol.KindJobStop, JobID: id})
 	}
 	o := <-result
 	if errors.Is(o.Err, errJobInterrupted) || j.Legion == "" && errors.Is(o.Err, errGuardianGone) {
@@ -155,9 +121,9 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 func notStarted(err error) Outcome { return Outcome{Code: -1, Err: err} }
 
 // validate refuses what a guardian could not be told.
-func (j *Job) validate() error {
+func validateJob(j *Job) error {
 	text := j.Name + j.Command + strings.Join(j.Env, "")
-	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > MaxFrameSize/2 {
+	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > protocol.MaxFrameSize/2 {
 		return errInvalidCommand
 	}
 	return nil
@@ -226,12 +192,12 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
 		result <- notStarted(errGuardianGone)
 		return result
 	}
-	g.send(Message{Kind: KindJob, JobID: id, Job: j})
+	g.send(protocol.Message{Kind: protocol.KindJob, JobID: id, Job: j})
 	return result
 }
 
 // deliverJobResult passes on how a job ended, or logs it when an earlier program began it.
-func (g *Guardian) deliverJobResult(m Message) {
+func (g *Guardian) deliverJobResult(m protocol.Message) {
 	g.mu.Lock()
 	result := g.jobs[m.JobID]
 	delete(g.jobs, m.JobID)
@@ -239,9 +205,9 @@ func (g *Guardian) deliverJobResult(m Message) {
 	o := m.JobResult
 	switch m.Text {
 	case "":
-	case JobInterrupted:
+	case protocol.JobInterrupted:
 		o.Err = errJobInterrupted
-	case JobNotStarted:
+	case protocol.JobNotStarted:
 		o.Err = ErrNextLord
 	default:
 		o.Err = errors.New("daemons: " + m.Text)

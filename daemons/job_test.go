@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/fakevoter"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -206,7 +207,7 @@ func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		var early atomic.Bool
-		v := NewVoter(t, func(int64) string {
+		v := fakevoter.NewVoter(t, func(int64) string {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})

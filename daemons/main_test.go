@@ -24,6 +24,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/guardian"
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -146,12 +148,12 @@ func (f *fixture) leasedSpec(commands ...string) Charge {
 func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 
 // liveProcesses is the programs that still run.
-func (f *fixture) liveProcesses() []Process {
-	all, err := List()
+func (f *fixture) liveProcesses() []proc.Process {
+	all, err := proc.List()
 	if err != nil {
 		f.t.Error(err)
 	}
-	var out []Process
+	var out []proc.Process
 	for _, p := range all {
 		if p.IsZombie() {
 			continue
@@ -166,7 +168,7 @@ func (f *fixture) liveProcesses() []Process {
 
 func isExecHelper(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return err == nil && strings.HasPrefix(string(b), ExecHelperName)
+	return err == nil && strings.HasPrefix(string(b), guardian.ExecHelperName)
 }
 
 // countContaining is how many programs run with this in their command line.
@@ -292,7 +294,7 @@ func (w testWriter) Write(b []byte) (int, error) {
 // withAndWithoutCgroup runs a test as on machines with and without a cgroup that can be written.
 func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions)) {
 	t.Run("leaf", func(t *testing.T) {
-		l, err := NewCgroup("try-" + newToken()[:8])
+		l, err := proc.NewCgroup("try-" + newToken()[:8])
 		if err != nil {
 			t.Skipf("no writable cgroup v2, which is up to the machine: %v", err)
 		}
@@ -374,7 +376,7 @@ type nodeProcess struct {
 	t        *testing.T
 	cmd      *exec.Cmd
 	in       io.WriteCloser
-	guardian Process
+	guardian proc.Process
 	events   chan string
 }
 
@@ -415,7 +417,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 		for range n.events { //nolint:revive // until it is gone
 		}
 		cmd.Wait()
-		await(f.t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+		await(f.t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 	})
 	b, err := json.Marshal(o)
 	if err != nil {
@@ -424,7 +426,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	fmt.Fprintf(in, "%s\n", b)
 	var pid int
 	fmt.Sscanf(n.await("guardian"), "guardian %d", &pid)
-	if n.guardian, err = Stat(pid); err != nil {
+	if n.guardian, err = proc.Stat(pid); err != nil {
 		f.t.Fatal(err)
 	}
 	return n
@@ -454,4 +456,11 @@ func stateOf(g *Guardian, name string) (State, int) {
 	all := g.Status()
 	i := slices.IndexFunc(all, func(s Status) bool { return s.Name == name })
 	return all[i].State, all[i].PID
+}
+
+// testTiming is a lease that tests can wait for: after 3.5 s without a renewal daemons are asked to end, after 4 s they are killed,
+// and after 6 s the kernel kills the guardian. What is left is for a machine that stands still.
+var testTiming = Timing{
+	Lease: 8 * time.Second, Soft: 4500 * time.Millisecond, Kill: 4 * time.Second,
+	Grace: 300 * time.Millisecond, StopGrace: 2 * time.Second, Wait: 8200 * time.Millisecond,
 }

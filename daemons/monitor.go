@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -65,7 +66,7 @@ func (g *Guardian) writeQueued(conn *net.UnixConn) {
 	g.unsent = nil
 	g.mu.Unlock()
 	for _, m := range queue {
-		b, err := AppendFrame(nil, &m)
+		b, err := protocol.AppendFrame(nil, &m)
 		if err != nil {
 			g.log.Error("guardian cannot be told", "err", err)
 			continue
@@ -89,7 +90,7 @@ func (g *Guardian) writeFrame(conn *net.UnixConn, b []byte) {
 
 // readLoop takes what the guardian tells, until its end is closed.
 func (g *Guardian) readLoop(conn *net.UnixConn) {
-	in := FrameParser{Buf: g.handoff.unparsed}
+	in := protocol.FrameParser{Buf: g.handoff.unparsed}
 	defer func() { g.handoff.unparsed = in.Buf }()
 	buf := make([]byte, 16<<10)
 	for {
@@ -114,10 +115,10 @@ func (g *Guardian) readLoop(conn *net.UnixConn) {
 }
 
 // handleMessage takes in one message. It does not wait: a slow log must not keep the news of an end away.
-func (g *Guardian) handleMessage(m Message) {
+func (g *Guardian) handleMessage(m protocol.Message) {
 	switch m.Kind {
-	case KindLine, KindLog:
-		if m.Kind == KindLine {
+	case protocol.KindLine, protocol.KindLog:
+		if m.Kind == protocol.KindLine {
 			g.bufferLine(m)
 		}
 		select {
@@ -125,22 +126,22 @@ func (g *Guardian) handleMessage(m Message) {
 		default:
 			g.dropped.Add(1)
 		}
-	case KindDropped:
+	case protocol.KindDropped:
 		g.dropped.Add(m.Count)
-	case KindState:
+	case protocol.KindState:
 		g.setStatus(m)
-	case KindJobExited:
+	case protocol.KindJobExited:
 		g.deliverJobResult(m)
-	case KindShuttingDown:
+	case protocol.KindShuttingDown:
 		g.markShuttingDown(m.Reason)
-	case KindDown:
+	case protocol.KindDown:
 		g.mu.Lock()
 		g.reportedDown, g.result = true, m.Result
 		g.mu.Unlock()
 	}
 }
 
-func (g *Guardian) bufferLine(m Message) {
+func (g *Guardian) bufferLine(m protocol.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := g.output[m.Source]
@@ -161,7 +162,7 @@ func (g *Guardian) logLines() {
 			reported, reportedAt = n, time.Now()
 		}
 		switch {
-		case m.Kind == KindLine:
+		case m.Kind == protocol.KindLine:
 			g.log.Info("daemon output", "daemon", m.Source, "stream", m.Stream, "line", m.Text)
 		case m.Warn:
 			g.log.Warn("guardian", "of", m.Source, "note", m.Text)
@@ -171,7 +172,7 @@ func (g *Guardian) logLines() {
 	}
 }
 
-func (g *Guardian) setStatus(m Message) {
+func (g *Guardian) setStatus(m protocol.Message) {
 	if m.DaemonIndex < 0 || m.DaemonIndex >= len(g.status) {
 		return
 	}

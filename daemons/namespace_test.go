@@ -14,6 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/guardian"
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -21,7 +23,7 @@ import (
 // requirePIDNamespaces is for tests where a user like this one gets a pid namespace. What holds there has a test of its own.
 func requirePIDNamespaces(t *testing.T) {
 	t.Helper()
-	if err := ProbePIDNamespace("/proc/self/exe"); err != nil {
+	if err := guardian.ProbePIDNamespace("/proc/self/exe"); err != nil {
 		testenv.Missing(t, fmt.Sprintf("no pid namespaces here: %v", err))
 	}
 }
@@ -51,14 +53,14 @@ func withoutCapability(t *testing.T, capability uintptr, start func()) {
 }
 
 // findInit is the init of a guardian's namespace.
-func findInit(t *testing.T, guardian int) (p Process, found bool) {
+func findInit(t *testing.T, guardian int) (p proc.Process, found bool) {
 	t.Helper()
-	for _, pid := range Children(guardian) {
-		if p, err := Stat(pid); err == nil && p.Session == guardian {
+	for _, pid := range proc.Children(guardian) {
+		if p, err := proc.Stat(pid); err == nil && p.Session == guardian {
 			return p, true
 		}
 	}
-	return Process{}, false
+	return proc.Process{}, false
 }
 
 // withIsolation sets how the daemons of a charge are isolated.
@@ -67,30 +69,6 @@ func withIsolation(c Charge, how Isolation) Charge {
 		c.Daemons[i].Isolate = how
 	}
 	return c
-}
-
-func TestSpecIsolationCombinesDaemonSettings(t *testing.T) {
-	plain, off, on, smart := Daemon{}, Daemon{Isolate: IsolateOff}, Daemon{Isolate: IsolateOn}, Daemon{Pidfile: "/run/x"}
-	for name, tt := range map[string]struct {
-		daemons []Daemon
-		want    Isolation
-		bad     bool
-	}{
-		"nothing said":              {daemons: []Daemon{plain, plain}, want: IsolateAuto},
-		"no daemons":                {want: IsolateAuto},
-		"off":                       {daemons: []Daemon{off}, want: IsolateOff},
-		"on":                        {daemons: []Daemon{on}, want: IsolateOn},
-		"one of many has a pidfile": {daemons: []Daemon{plain, smart}, want: IsolateOff},
-		"on, and one has a pidfile": {daemons: []Daemon{on, smart}, bad: true},
-		"both":                      {daemons: []Daemon{on, off}, bad: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			c := Charge{Daemons: tt.daemons}
-			if got, err := c.Isolation(); (err != nil) != tt.bad || !tt.bad && got != tt.want {
-				t.Errorf("isolation = %v, %v; want %v, a mistake: %v", got, err, tt.want, tt.bad)
-			}
-		})
-	}
 }
 
 // Node and guardian killed at once: nobody of ours is left to do anything. In a namespace the kernel takes along even
@@ -151,7 +129,7 @@ func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
 	n.signal(unix.SIGCONT)
 	n.await("ended guardian lost")
 	n.await("down")
-	if left := Children(n.cmd.Process.Pid); len(left) != 0 {
+	if left := proc.Children(n.cmd.Process.Pid); len(left) != 0 {
 		t.Errorf("%d processes are still to be reaped by the node", len(left))
 	}
 }
@@ -241,7 +219,7 @@ func TestStopWaitsForBackgroundProcesses(t *testing.T) {
 }
 
 func isGone(pid int) bool {
-	_, err := Stat(pid)
+	_, err := proc.Stat(pid)
 	return err != nil
 }
 
@@ -272,7 +250,7 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 		first.Signal(unix.SIGKILL)
 		await(t, "all gone", longTimeout, func() bool {
 			for _, p := range before {
-				if IsAlive(p.PID, p.StartTime) {
+				if proc.IsAlive(p.PID, p.StartTime) {
 					return false
 				}
 			}
@@ -324,31 +302,9 @@ func TestInitReapsOrphans(t *testing.T) {
 	if !found {
 		t.Fatal("no init")
 	}
-	await(t, "nothing below the init", longTimeout, func() bool { return len(Children(p.PID)) == 0 })
-	if !IsAlive(p.PID, p.StartTime) {
+	await(t, "nothing below the init", longTimeout, func() bool { return len(proc.Children(p.PID)) == 0 })
+	if !proc.IsAlive(p.PID, p.StartTime) {
 		t.Error("the init is gone")
-	}
-}
-
-// An init that does not come up is not tried again and again.
-func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
-	for _, mode := range []Isolation{IsolateAuto, IsolateOn} {
-		t.Run(mode.String(), func(t *testing.T) {
-			var p [2]int
-			if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
-				t.Fatal(err)
-			}
-			defer unix.Close(p[1])
-			g := &guardianProcess{namespace: pidNamespace{mode: mode, initPID: 42, initSocket: p[0]}}
-			g.namespace.onChildExit(g, 42)
-			ready, err := g.ensureNamespace()
-			if want := mode == IsolateAuto; ready != want || (err == nil) != want {
-				t.Errorf("settle = %v, %v; want to go on without: %v", ready, err, want)
-			}
-			if mode == IsolateAuto && (g.namespace.mode != IsolateOff || !g.out.pending()) {
-				t.Errorf("the mode is %v, and somebody was told: %v", g.namespace.mode, g.out.pending())
-			}
-		})
 	}
 }
 
@@ -364,11 +320,11 @@ func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 		return s[0].State == Running && s[1].State == Running
 	})
 	for _, s := range g.Status() {
-		if s.Isolated || PIDNamespaceDepth(s.PID) != PIDNamespaceDepth(os.Getpid()) {
+		if s.Isolated || proc.PIDNamespaceDepth(s.PID) != proc.PIDNamespaceDepth(os.Getpid()) {
 			t.Errorf("%s is isolated", s.Name)
 		}
 	}
-	if pid, err := ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
+	if pid, err := proc.ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
 		t.Errorf("the pidfile says %d, %v; Status %d", pid, err, g.Status()[1].PID)
 	}
 	if _, found := findInit(t, g.PID()); found {
@@ -388,7 +344,7 @@ func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 			s := g.Status()
 			return s[0].State == Running && s[1].State == Running && f.countExact("sleep 1000") == 1
 		})
-		if s := g.Status()[0]; s.Isolated || PIDNamespaceDepth(s.PID) != PIDNamespaceDepth(os.Getpid()) {
+		if s := g.Status()[0]; s.Isolated || proc.PIDNamespaceDepth(s.PID) != proc.PIDNamespaceDepth(os.Getpid()) {
 			t.Errorf("Status = %+v", s)
 		}
 		g.Stop(0)
@@ -446,7 +402,7 @@ func TestKillTerminatesProcessWhoseMainThreadExited(t *testing.T) {
 	p := newHeartbeatFile(t)
 	g := f.startGuardian(withIsolation(f.spec("(setsid "+os.Args[0]+" headless "+p.path+" &); exec sleep 1000"), IsolateOff), startOptions{noCgroup: true}, testLog(t))
 	await(t, "beats without a first thread", longTimeout, func() bool {
-		for _, q := range Descendants(g.PID()) {
+		for _, q := range proc.Descendants(g.PID()) {
 			if q.State == 'Z' && q.Threads > 1 {
 				return p.last(t) > 0
 			}

@@ -13,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/fakevoter"
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -46,7 +48,7 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 				await(t, "program runs", longTimeout, func() bool { return f.countContaining(shows) >= 1 })
 				n.signal(unix.SIGKILL)
 				took := f.awaitNone(longTimeout)
-				await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+				await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 				t.Logf("all gone %v after SIGKILL of the node", took.Round(time.Millisecond))
 				if left, _ := listStateFiles(f.spec().StateDir); len(left) != 0 {
 					t.Errorf("state files %q stay although nothing is left", left)
@@ -108,7 +110,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		var early atomic.Value
-		v := NewVoter(t, func(n int64) string {
+		v := fakevoter.NewVoter(t, func(n int64) string {
 			if left := f.liveProcesses(); len(left) > 0 {
 				early.Store(fmt.Sprintf("%d programs live", len(left)))
 			}
@@ -135,7 +137,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 				t.Fatal("no ticket")
 			}
 		}
-		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if what := early.Load(); what != nil {
 			t.Errorf("a ticket came when %v", what)
 		}
@@ -153,7 +155,7 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		var early atomic.Bool
-		v := NewVoter(t, func(int64) string {
+		v := fakevoter.NewVoter(t, func(int64) string {
 			early.Store(early.Load() || len(f.liveProcesses()) > 0)
 			return "applied"
 		})
@@ -169,7 +171,7 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 		case <-time.After(longTimeout):
 			t.Fatal("no ticket")
 		}
-		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if early.Load() || v.Requests.Load() != 1 {
 			t.Errorf("%d tickets, while a daemon lived: %v; want 1 and none", v.Requests.Load(), early.Load())
 		}
@@ -197,7 +199,7 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t)
-			v := NewVoter(t, func(int64) string { return "applied" })
+			v := fakevoter.NewVoter(t, func(int64) string { return "applied" })
 			c := f.leasedSpec("sleep 1000")
 			// Between the two deadlines is time for the hooks however busy the machine is: past the second one nobody would be
 			// left to undo anything.
@@ -207,7 +209,7 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 			n := f.startNode(c, false, 50*time.Millisecond)
 			f.awaitRunning("sleep 1000", 1)
 			tt.end(f, n)
-			await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+			await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 			if v.Requests.Load() > 0 {
 				t.Error("a ticket was sent")
 			}
@@ -244,7 +246,7 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
 		n.guardian.Signal(unix.SIGKILL)
-		await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
 		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live after the sweep", len(left))
@@ -268,12 +270,12 @@ func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	f := newFixture(t)
 	c := withIsolation(f.leasedSpec("(setsid env -i sh -c 'while :; do sleep 0.05; done' "+f.envMarker+" &); exec sleep 999"), IsolateOff)
 	n := f.startNode(c, true, 50*time.Millisecond)
-	hidden := func() []Process {
-		all, err := List()
+	hidden := func() []proc.Process {
+		all, err := proc.List()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return slices.DeleteFunc(all, func(p Process) bool {
+		return slices.DeleteFunc(all, func(p proc.Process) bool {
 			return p.IsZombie() || !strings.HasPrefix(commandOf(p.PID), "sh -c while") || !strings.HasSuffix(commandOf(p.PID), f.envMarker)
 		})
 	}
@@ -281,7 +283,7 @@ func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGKILL)
 	n.guardian.Signal(unix.SIGKILL)
-	await(t, "guardian gone", longTimeout, func() bool { return !IsAlive(n.guardian.PID, n.guardian.StartTime) })
+	await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 	if got, err := sweep(t.Context(), c.StateDir, 1, startOptions{noCgroup: true}, testLog(t)); err != nil || len(got) != 1 {
 		t.Errorf("Sweep = %+v, %v; want one", got, err)
 	}
@@ -347,7 +349,7 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 		t.Error(err)
 	}
 	// After a reboot the pid is somebody else's: here, ours.
-	self, err := Stat(os.Getpid())
+	self, err := proc.Stat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}

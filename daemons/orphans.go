@@ -5,12 +5,15 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
 // orphanReapInterval is how long a dead process that nobody waits for may count against the limit of processes.
@@ -48,9 +51,9 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 // zombieOrphans are the dead children that nobody in this process can wait for.
 func zombieOrphans() (pids []int) {
 	self := os.Getpid()
-	var dead []Process
-	for _, pid := range Children(self) {
-		if p, err := Stat(pid); err == nil && p.IsZombie() && p.PPID == self {
+	var dead []proc.Process
+	for _, pid := range proc.Children(self) {
+		if p, err := proc.Stat(pid); err == nil && p.IsZombie() && p.PPID == self {
 			dead = append(dead, p)
 		}
 	}
@@ -63,7 +66,7 @@ func zombieOrphans() (pids []int) {
 	}
 	for _, p := range dead {
 		group, err := unix.Getpgid(p.PID)
-		now, statErr := Stat(p.PID)
+		now, statErr := proc.Stat(p.PID)
 		// If somebody has waited for it meanwhile, the pid may be another's.
 		if err == nil && statErr == nil && now == p && !held[p.PID] && group != unix.Getpgrp() {
 			pids = append(pids, p.PID)
@@ -106,4 +109,25 @@ func pidsWithPidfd() (map[int]bool, error) {
 		return nil, errPidfdsNotVisible
 	}
 	return held, nil
+}
+
+func init() { primePidfdCheck() }
+
+// primePidfdCheck has package os find out what it wants to know before it starts its first process. It does that with a child that
+// shares our memory and, unlike others, our handlers of signals: one for all of the terminal, as Ctrl-C is, or for all of a service
+// crashes both (syscall.doCheckClonePidfd in Go 1.26). Here it gets none.
+func primePidfdCheck() {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var all, before unix.Sigset_t
+	for i := range all.Val {
+		all.Val[i] = ^all.Val[i]
+	}
+	if unix.PthreadSigmask(unix.SIG_SETMASK, &all, &before) != nil {
+		return
+	}
+	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) //nolint:errcheck // it has just worked
+	if p, err := os.FindProcess(os.Getpid()); err == nil {
+		p.Release() //nolint:errcheck // nothing was asked of it
+	}
 }

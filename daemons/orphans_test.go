@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
 // What a command leaves in the background is reaped when it has ended, also in a session of its own. What this process has
@@ -45,13 +47,13 @@ func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 	if err := script.Run(); err != nil {
 		t.Fatal(err)
 	}
-	if n := len(Children(os.Getpid())); n != len(own)+2 {
+	if n := len(proc.Children(os.Getpid())); n != len(own)+2 {
 		t.Errorf("%d children, want %d and two orphans", n, len(own))
 	}
 	const every = 20 * time.Millisecond
 	defer reapOrphansEvery(t.Context(), every)()
 	await(t, "orphans reaped", longTimeout, func() bool {
-		return !slices.ContainsFunc(Children(os.Getpid()), func(pid int) bool { return !slices.Contains(pids, pid) })
+		return !slices.ContainsFunc(proc.Children(os.Getpid()), func(pid int) bool { return !slices.Contains(pids, pid) })
 	})
 	time.Sleep(10 * every)
 	for _, cmd := range own {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -37,7 +38,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 			return pid
 		}
 		first := running()
-		if b, _ := ReadPidfile(f.path("pid")); b != first {
+		if b, _ := proc.ReadPidfile(f.path("pid")); b != first {
 			t.Errorf("running as %d, pidfile says %d", first, b)
 		}
 		unix.Kill(first, unix.SIGKILL)
@@ -75,7 +76,7 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { unrelated.Process.Kill(); unrelated.Wait() })
-		other, err := Stat(unrelated.Process.Pid)
+		other, err := proc.Stat(unrelated.Process.Pid)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +99,7 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
-		if !IsAlive(other.PID, other.StartTime) {
+		if !proc.IsAlive(other.PID, other.StartTime) {
 			t.Error("the stranger was killed")
 		}
 		if n := len(f.liveProcesses()); n != 0 {
@@ -118,7 +119,7 @@ func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 			await(t, "a master and its worker", longTimeout, func() bool {
 				var s State
 				s, master = stateOf(g, "smart")
-				return s == Running && master != before && slices.ContainsFunc(workers(g), func(p Process) bool { return p.PPID == master })
+				return s == Running && master != before && slices.ContainsFunc(workers(g), func(p proc.Process) bool { return p.PPID == master })
 			})
 			return master
 		}
@@ -134,8 +135,8 @@ func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 }
 
 // workers are found by their command line: nothing else tells whose they are.
-func workers(g *Guardian) []Process {
-	return slices.DeleteFunc(Descendants(g.PID()), func(p Process) bool { return p.IsZombie() || commandOf(p.PID) != "sleep 1000" })
+func workers(g *Guardian) []proc.Process {
+	return slices.DeleteFunc(proc.Descendants(g.PID()), func(p proc.Process) bool { return p.IsZombie() || commandOf(p.PID) != "sleep 1000" })
 }
 
 func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
@@ -161,7 +162,7 @@ func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
 }
 
 func alivePid(pid int) bool {
-	p, err := Stat(pid)
+	p, err := proc.Stat(pid)
 	return err == nil && !p.IsZombie()
 }
 

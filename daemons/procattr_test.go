@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -60,7 +61,7 @@ func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := byte(Version)
+		want := byte(protocol.Version)
 		if !m.IsZero() {
 			want = procAttrStateVersion
 		}

@@ -18,6 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/guardian"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -37,7 +40,7 @@ func Start(c Charge, binary string, log *slog.Logger) (*Guardian, error) {
 
 func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	binary := cmp.Or(opt.binary, "/proc/self/exe")
-	if err := errors.Join(c.normalize(), c.checkIsolation(binary)); err != nil {
+	if err := errors.Join(normalizeSpec(&c), checkIsolation(&c, binary)); err != nil {
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
 	g := newGuardian(c, opt, log)
@@ -51,7 +54,7 @@ func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	}
 	var first []byte
 	if err == nil {
-		first, err = AppendFrame(nil, &Message{Kind: KindAssign, Assignment: Assignment{
+		first, err = protocol.AppendFrame(nil, &protocol.Message{Kind: protocol.KindAssign, Assignment: protocol.Assignment{
 			Spec: c, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile, UnlordOnly: opt.unlordOnly,
 		}})
 	}
@@ -70,10 +73,10 @@ func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 }
 
 // normalize fills in what was left out and checks what the guardian relies on.
-func (c *Charge) normalize() error {
-	c.Timing.Grace = cmp.Or(c.Timing.Grace, DefaultGrace)
-	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, DefaultStopGrace)
-	c.HookTimeout = cmp.Or(c.HookTimeout, DefaultHookTimeout)
+func normalizeSpec(c *Charge) error {
+	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
+	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
+	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
 	if c.Env == nil {
 		c.Env = os.Environ()
 	}
@@ -81,20 +84,20 @@ func (c *Charge) normalize() error {
 	c.Daemons = slices.Clone(c.Daemons)
 	for i := range c.Daemons {
 		d := &c.Daemons[i]
-		d.StopGrace = cmp.Or(d.StopGrace, DefaultStopGrace)
+		d.StopGrace = cmp.Or(d.StopGrace, protocol.DefaultStopGrace)
 		d.StopSignal = cmp.Or(d.StopSignal, syscall.SIGTERM)
 		d.Name = cmp.Or(d.Name, d.Command)
 	}
 	t := c.Timing
 	switch {
-	case len(c.Daemons) > MaxDaemons:
+	case len(c.Daemons) > protocol.MaxDaemons:
 		return fmt.Errorf("%d daemons are more than one guardian takes", len(c.Daemons))
 	case len(c.Ticket) > 1<<16-1:
 		return errors.New("ticket is too long")
 	case !c.Forever && (t.Kill <= 0 || t.Soft <= t.Kill || t.Lease <= t.Soft+deadline.StartMargin):
 		return fmt.Errorf("lease %v, soft deadline %v and kill time %v before its end do not fit", t.Lease, t.Soft, t.Kill)
 	}
-	for _, text := range append(append(slices.Clone(c.LordHooks), c.UnlordHooks...), c.commands()...) {
+	for _, text := range append(append(slices.Clone(c.LordHooks), c.UnlordHooks...), daemonCommands(c)...) {
 		if strings.TrimSpace(text) == "" || strings.Contains(text, "\x00") {
 			return fmt.Errorf("cannot run the command %q", text)
 		}
@@ -102,7 +105,7 @@ func (c *Charge) normalize() error {
 	return nil
 }
 
-func (c *Charge) commands() []string {
+func daemonCommands(c *Charge) []string {
 	var out []string
 	for _, d := range c.Daemons {
 		out = append(out, d.Command)
@@ -115,7 +118,7 @@ func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	g.token = newToken()
 	if !opt.noCgroup {
 		var err error
-		if g.cgroup, err = NewCgroup(g.token[:16]); err != nil {
+		if g.cgroup, err = proc.NewCgroup(g.token[:16]); err != nil {
 			log.Debug("no cgroup for daemons, they are found by tree", "err", err)
 		}
 	}
@@ -138,7 +141,7 @@ func newHandle(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 		rearm:     make(chan struct{}, 1),
 		ended:     make(chan struct{}),
 		down:      make(chan struct{}),
-		lines:     make(chan Message, 1024),
+		lines:     make(chan protocol.Message, 1024),
 		handoff:   handoffIO{detaching: make(chan struct{}), detached: make(chan struct{})},
 	}
 	for _, d := range c.Daemons {
@@ -175,7 +178,7 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	g.process, err = os.StartProcess(binary, []string{ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, &os.ProcAttr{
+	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, &os.ProcAttr{
 		Env:   guardianEnv(os.Environ()),
 		Files: []*os.File{null, null, os.Stderr, theirs},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
@@ -184,18 +187,18 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 		conn.Close()
 		return nil, err
 	}
-	p, err := Stat(g.process.Pid) // not waited for yet, so the pid is its own
-	g.tree = Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
+	p, err := proc.Stat(g.process.Pid) // not waited for yet, so the pid is its own
+	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
 	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
 }
 
 // checkCanKill says whether the guardian can end what is to run as another user. Its process is asked, for capabilities may change
 // with exec. Who cannot become another user starts nothing that would have to be ended.
 func (g *Guardian) checkCanKill() error {
-	if g.cgroup.CanKill() || !HasCapability(g.process.Pid, unix.CAP_SETUID) || HasCapability(g.process.Pid, unix.CAP_KILL) {
+	if g.cgroup.CanKill() || !proc.HasCapability(g.process.Pid, unix.CAP_SETUID) || proc.HasCapability(g.process.Pid, unix.CAP_KILL) {
 		return nil
 	}
-	if mode, _ := g.spec.Isolation(); mode != IsolateOff && HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
+	if mode, _ := g.spec.Isolation(); mode != IsolateOff && proc.HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
 		return nil // it ends with its pid namespace
 	}
 	for _, d := range g.spec.Daemons {
@@ -216,7 +219,7 @@ func (g *Guardian) checkCanKill() error {
 func guardianEnv(env []string) []string {
 	out := []string{"GOMAXPROCS=2", "GOGC=20"}
 	for _, name := range []string{"GOCOVERDIR", "GORACE"} { // for tests
-		if value := LookupEnv(env, name); value != "" {
+		if value := proc.LookupEnv(env, name); value != "" {
 			out = append(out, name+"="+value)
 		}
 	}
@@ -258,4 +261,26 @@ func (g *Guardian) removeCgroupAndStateFile() error {
 		}
 	}
 	return err
+}
+
+// CheckIsolation says why daemons of no legion could not be started in a pid namespace, if one of them must be.
+func CheckIsolation(all []Daemon) error {
+	for _, d := range all {
+		if d.Legion == "" && d.Isolate == IsolateOn {
+			return checkIsolation(&Charge{Daemons: []Daemon{d}}, "/proc/self/exe")
+		}
+	}
+	return nil
+}
+
+// checkIsolation says whether the daemons can be isolated, if they must be.
+func checkIsolation(c *Charge, binary string) error {
+	mode, err := c.Isolation()
+	if err == nil && mode == IsolateOn {
+		err = guardian.ProbePIDNamespace(binary)
+	}
+	if err != nil {
+		return fmt.Errorf("daemon-pid-namespace = on: %w (it takes CAP_SYS_ADMIN and no pidfile; auto goes on without)", err)
+	}
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
@@ -23,7 +24,7 @@ type stateFile struct {
 	Epoch           uint64        `json:"Epoch"`
 	Node            string        `json:"Node"`
 	Incarnation     uint64        `json:"Boot"`
-	Cgroup          Cgroup        `json:"Leaf"`
+	Cgroup          proc.Cgroup   `json:"Leaf"`
 	UnlordHooks     []string      `json:"UnlordHooks,omitempty"`
 	HookTimeout     time.Duration `json:"HookTimeout,omitempty"`
 	ShutdownTimeout time.Duration `json:"EndsIn"` // how long the guardian takes at most once its node is dead
@@ -60,7 +61,7 @@ func readStateFile(path string) (*stateFile, error) {
 	if err := json.Unmarshal(b, n); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", path, errInvalidStateFile, err)
 	}
-	if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") || n.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(n.Cgroup)), CgroupPrefix) {
+	if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") || n.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(n.Cgroup)), proc.CgroupPrefix) {
 		return nil, fmt.Errorf("%s: %w", path, errInvalidStateFile)
 	}
 	return n, nil

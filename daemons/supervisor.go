@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
 // nodeDeathGrace is what daemons of no legion get when the node dies: nobody waits for their lease.
@@ -172,14 +174,14 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 				return
 			}
 			s.checkRequired(i, g)
-			if time.Since(startedAt) >= StableUptime {
+			if time.Since(startedAt) >= protocol.StableUptime {
 				failures = 0
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(RestartDelay(failures, rand.Float64())):
+		case <-time.After(protocol.RestartDelay(failures, rand.Float64())):
 		}
 		var err error
 		if g, err = s.start(i); err != nil {

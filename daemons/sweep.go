@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
 // sweepMargin is what a guardian gets beyond the time that it may take.
@@ -111,7 +111,7 @@ func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sw
 func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
 	n := l.state
 	if n.KernelBootID == kernelBootID() {
-		r := Tree{PID: n.PID, StartTime: n.StartTime, Cgroup: n.Cgroup, Token: n.Token}
+		r := proc.Tree{PID: n.PID, StartTime: n.StartTime, Cgroup: n.Cgroup, Token: n.Token}
 		if err := r.AwaitGuardian(ctx, l.path, n.ShutdownTimeout+sweepMargin, log); err != nil {
 			return err
 		}
@@ -171,31 +171,4 @@ func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) bool {
 		return runUnlordHooks(c, c.Since, opt, log.With("legion", n.Legion, "epoch", n.Epoch))
 	}
 	return true
-}
-
-// AwaitGuardian waits for a guardian whose node is dead. One that is stopped or takes too long is killed with all it runs; one
-// that has removed its state file is done, and may go on sending its ticket.
-func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout time.Duration, log *slog.Logger) error {
-	guardian := Process{PID: t.PID, StartTime: t.StartTime}
-	fd, err := guardian.OpenPidfd()
-	if err != nil {
-		return nil //nolint:nilerr // gone
-	}
-	defer unix.Close(fd)
-	for end := time.Now().Add(timeout); ; {
-		_, statErr := os.Stat(stateFilePath)
-		if !IsAlive(t.PID, t.StartTime) || errors.Is(statErr, os.ErrNotExist) {
-			return nil
-		}
-		p, err := Stat(t.PID)
-		if err == nil && (p.State == 'T' || p.State == 't') || time.Now().After(end) {
-			log.Warn("killing a guardian of an earlier life", "pid", t.PID)
-			t.KillAll()
-		}
-		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		unix.Poll(fds, 20) //nolint:errcheck // looks again
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-	}
 }

@@ -1,13 +1,17 @@
 package main
 
 const (
-	controlFile  = "daemons/control.go"
-	phasesFile   = "daemons/phases.go"
+	controlFile  = "daemons/internal/guardian/control.go"
+	phasesFile   = "daemons/internal/guardian/phases.go"
 	deadlineFile = "daemons/deadline/deadline.go"
 )
 
 func daemonsTest(run string) suite {
 	return suite{pkg: "./daemons", run: run, flags: "-tags=integration"}
+}
+
+func guardianTest(run string) suite {
+	return suite{pkg: "./daemons/internal/guardian", run: run, flags: "-tags=integration"}
 }
 
 // ofTheGuardian are rules of the process that ends what a lord ran.
@@ -25,13 +29,13 @@ func ofTheGuardian() []mutant {
 		},
 		{
 			"R17: the first daemon's end sends the ticket",
-			one(phasesFile, "	case g.childless:\n		g.onAllReaped(now)\n", "	case g.childless || g.eof && len(g.daemons) > 1 && g.daemons[0].PID == 0:\n		g.onAllReaped(now)\n"),
+			one(phasesFile, "	case g.childless:\n		g.onAllReaped(now)\n", "	case g.childless || g.eof && len(g.daemons) > 1 && g.daemons[0].pid == 0:\n		g.onAllReaped(now)\n"),
 			daemonsTest("TestTicketIsSentAfterLastDaemonExits"),
 		},
 		{
 			"R18: a deadline of another epoch counts",
 			one(controlFile, "if m.Epoch != g.assignment.Spec.Epoch || ended", "if ended"),
-			daemonsTest("TestExtendIgnoresRenewalOfOtherEpoch"),
+			guardianTest("TestExtendIgnoresRenewalOfOtherEpoch"),
 		},
 		{
 			"R18: an older deadline counts",
@@ -45,8 +49,8 @@ func ofTheGuardian() []mutant {
 		},
 		{
 			"R18: the child does not look at the clock before it becomes the program",
-			one("daemons/exechelper.go", "return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge", "return false"),
-			daemonsTest("TestExecHelperChecksDeadlineBeforeExec"),
+			one("daemons/internal/guardian/exechelper.go", "return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge", "return false"),
+			guardianTest("TestExecHelperChecksDeadlineBeforeExec"),
 		},
 		{
 			"R19: renewals after the soft deadline postpone the kill",
@@ -79,8 +83,8 @@ func ofTheGuardian() []mutant {
 		},
 		{
 			"R25: a ticket is sent once",
-			one("daemons/ticket.go", "				case <-time.After(ticketRetryInterval):\n", "				case <-time.After(ticketRetryInterval):\n					return\n"),
-			daemonsTest("TestBroadcastTicket"),
+			one("daemons/internal/guardian/ticket.go", "				case <-time.After(ticketRetryInterval):\n", "				case <-time.After(ticketRetryInterval):\n					return\n"),
+			guardianTest("TestBroadcastTicket"),
 		},
 		{
 			"R30: a starting node does not sweep what lives",
@@ -94,7 +98,7 @@ func ofTheGuardian() []mutant {
 		},
 		{
 			"R35: no kernel timer kills a stopped guardian",
-			one("daemons/killtimer.go", "return t.set(max(d, time.Millisecond))", "return t.set(0)"),
+			one("daemons/internal/guardian/killtimer.go", "return t.set(max(d, time.Millisecond))", "return t.set(0)"),
 			daemonsTest("TestKillTimerFiresWhenNodeAndGuardianArePaused"),
 		},
 	}

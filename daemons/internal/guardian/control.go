@@ -1,0 +1,145 @@
+package guardian
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+)
+
+// readControl takes in all that the node has sent.
+func (g *guardianProcess) readControl() {
+	for !g.eof {
+		n, err := unix.Read(g.control, g.buf[:])
+		switch {
+		case err == unix.EINTR:
+			continue
+		case err == unix.EAGAIN:
+			return
+		case err != nil || n == 0:
+			g.eof = true
+			g.out = sendQueue{} // nobody will read it
+			return
+		}
+		g.in.Buf = append(g.in.Buf, g.buf[:n]...)
+		for {
+			m, ok, err := g.in.Next()
+			if err != nil {
+				g.beginShutdown(deadline.Broken, 0)
+				g.in.Buf = nil
+				break
+			}
+			if !ok {
+				break
+			}
+			g.handleMessage(&m)
+		}
+	}
+}
+
+// handleMessage does what the node says.
+func (g *guardianProcess) handleMessage(m *protocol.Message) {
+	switch m.Kind {
+	case protocol.KindAssign:
+		if g.phase == phaseNew {
+			g.acceptAssignment(m.Assignment)
+		}
+	case protocol.KindExtend:
+		g.extend(m)
+	case protocol.KindStop:
+		g.beginShutdown(deadline.Stop, m.Grace)
+	case protocol.KindAbort:
+		g.beginShutdown(deadline.Abort, 0)
+	case protocol.KindVoters:
+		g.assignment.Spec.Voters = m.Voters
+	case protocol.KindJob:
+		g.jobs = append(g.jobs, &runningJob{id: m.JobID, job: m.Job})
+	case protocol.KindJobStop:
+		for _, e := range g.jobs {
+			if e.id == m.JobID {
+				e.stop(g, g.clock.Now())
+			}
+		}
+	}
+}
+
+// extend moves the deadline. The end of an epoch is final: once the soft deadline was seen to pass, or anything but a
+// planned stop is under way, later renewals change nothing. A renewal that waited in the channel while this process did not
+// get to run does count.
+func (g *guardianProcess) extend(m *protocol.Message) {
+	now := g.clock.Now()
+	ended := g.phase >= phaseStopping && g.reason != deadline.Stop
+	if m.Epoch != g.assignment.Spec.Epoch || ended || g.deadline.Forever {
+		return
+	}
+	if g.deadline.Extend(m.Since, now) {
+		g.armKillTimer()
+	}
+}
+
+// armKillTimer lets the kernel kill this guardian half a kill time after it should have killed everything itself.
+func (g *guardianProcess) armKillTimer() {
+	if g.deadline.Forever {
+		return
+	}
+	left := g.deadline.ToKill(g.clock.Now()) + g.deadline.Timing.Kill/2
+	if err := g.killTimer.arm(left); err != nil {
+		g.sendLog("", "no kernel timer: "+err.Error(), true)
+	}
+}
+
+// acceptAssignment accepts the charge.
+func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
+	g.assignment, g.cgroup = a, proc.Cgroup(a.Cgroup)
+	c := &g.assignment.Spec
+	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
+	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
+	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
+	g.deadline = deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever}
+	g.env = append(c.Env, protocol.EnvNode+"="+c.Node)
+	if c.Legion != "" {
+		g.env = append(g.env, protocol.EnvLegion+"="+c.Legion, fmt.Sprintf("%s=%d", protocol.EnvEpoch, c.Epoch))
+	}
+	g.namespace.mode, _ = c.Isolation() // Start has refused what does not fit
+	for i, d := range c.Daemons {
+		g.daemons = append(g.daemons, newDaemonRunner(i, d))
+	}
+	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
+	g.phase = phaseLordHooks
+	g.armKillTimer()
+	if a.UnlordOnly {
+		g.started = true
+		g.beginShutdown(deadline.Stop, 0)
+	}
+}
+
+// finishShutdown is the last thing: nothing of the epoch lives any more.
+//
+// The ticket says that the node is dead and this epoch is over. It goes out only when the node is dead, all is reaped and
+// all is undone; never when the deadline ended the epoch, since then the node may be alive with a newer one.
+func (g *guardianProcess) finishShutdown() {
+	g.killTimer.stop()
+	g.cgroup.Remove() //nolint:errcheck // Sweep tries again
+	if g.result.Undone && g.assignment.StateFile != "" {
+		os.Remove(g.assignment.StateFile) //nolint:errcheck // a Sweep that finds it finds nothing alive
+	}
+	if !g.eof {
+		g.reportChanges()
+		g.out.push(&protocol.Message{Kind: protocol.KindDown, Result: g.result})
+		return
+	}
+	g.phase = phaseExit
+	c := &g.assignment.Spec
+	if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {
+		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(c.Timing.Wait, c.Timing.Lease+c.Timing.Lease/20, time.Second))
+		defer cancel()
+		broadcastTicket(ctx, c.Voters, c.Ticket)
+	}
+}

@@ -1,0 +1,43 @@
+package guardian
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+// at is a moment on clocks that all agree.
+func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, Raw: d} }
+
+func TestExecPermitRoundTripAndExpiry(t *testing.T) {
+	p := execPermit{since: clock.Reading{Boot: 1, Mono: 2, Raw: 3}, maxAge: -1, oomScoreAdj: -900, nice: -10, keepOOM: true}
+	if got := decodeExecPermit(p.encode()); got != p {
+		t.Errorf("decodePass(encode(%+v)) = %+v", p, got)
+	}
+	if p.expired(at(time.Hour)) {
+		t.Error("without a limit it is never too late")
+	}
+	p = execPermit{since: at(time.Second), maxAge: time.Second}
+	if p.expired(at(2*time.Second)) || !p.expired(at(2*time.Second+1)) {
+		t.Error("the limit is not where it should be")
+	}
+}
+
+// Of two programs with one brand both would be ended with the one.
+func TestRlimitTagsAreDistinct(t *testing.T) {
+	marks := []string{hookTag, initTag}
+	for i := range protocol.MaxDaemons {
+		marks = append(marks, newDaemonRunner(i, protocol.Daemon{}).tag())
+	}
+	seen := map[uint64]string{}
+	for _, tag := range marks {
+		b := proc.RlimitTag("0123456789abcdef", tag)
+		if other, taken := seen[b]; taken || b>>62 != 1 {
+			t.Errorf("%s has the brand %x, as %q has", tag, b, other)
+		}
+		seen[b] = tag
+	}
+}

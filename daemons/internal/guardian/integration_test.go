@@ -1,0 +1,151 @@
+//go:build integration
+
+package guardian
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+// A guardian takes deadlines of its own epoch only: a newer one of another says nothing about its lease.
+func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
+	now := clock.System{}.Now()
+	before := now
+	before.Boot, before.Mono, before.Raw = before.Boot-time.Minute, before.Mono-time.Minute, before.Raw-time.Minute
+	g := &guardianProcess{clock: clock.System{}, phase: phaseRunning, deadline: deadline.Deadline{Timing: protocol.Timing{Lease: time.Hour, Kill: time.Second}, Since: before}}
+	defer g.killTimer.stop()
+	g.assignment.Spec.Epoch = 7
+	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 8, Since: now})
+	if g.deadline.Since != before {
+		t.Error("a deadline of epoch 8 counts for epoch 7")
+	}
+	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 7, Since: now})
+	if g.deadline.Since != now {
+		t.Error("a deadline of its own epoch does not count")
+	}
+}
+
+// An init that does not come up is not tried again and again.
+func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
+	for _, mode := range []protocol.Isolation{protocol.IsolateAuto, protocol.IsolateOn} {
+		t.Run(mode.String(), func(t *testing.T) {
+			var p [2]int
+			if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
+				t.Fatal(err)
+			}
+			defer unix.Close(p[1])
+			g := &guardianProcess{namespace: pidNamespace{mode: mode, initPID: 42, initSocket: p[0]}}
+			g.namespace.onChildExit(g, 42)
+			ready, err := g.ensureNamespace()
+			if want := mode == protocol.IsolateAuto; ready != want || (err == nil) != want {
+				t.Errorf("settle = %v, %v; want to go on without: %v", ready, err, want)
+			}
+			if mode == protocol.IsolateAuto && (g.namespace.mode != protocol.IsolateOff || !g.out.pending()) {
+				t.Errorf("the mode is %v, and somebody was told: %v", g.namespace.mode, g.out.pending())
+			}
+		})
+	}
+}
+
+// startExecHelper is a program at the barrier.
+func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer null.Close()
+	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.Manner).Args()...), &syscall.ProcAttr{
+		Env:   os.Environ(),
+		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
+		Sys:   &syscall.SysProcAttr{Setsid: true},
+	})
+	unix.Close(pair[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { unix.Close(pair[0]) })
+	return pid, pair[0]
+}
+
+// A guardian that is stopped between its check and the start must start nothing after the deadline: the program itself,
+// before it is one, looks at the clock.
+func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
+	since := clock.System{}.Now()
+	for name, tt := range map[string]struct {
+		permit *execPermit
+		stop   time.Duration // stopped that long before it may look
+		gone   bool          // the guardian died meanwhile
+		want   int
+	}{
+		"in time":       {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
+		"no limit":      {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
+		"too late":      {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
+		"guardian died": {nil, 0, true, exitTooLate},
+		"stopped past":  {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
+		"died after go": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pid, barrier := startExecHelper(t, "exit 42")
+			if tt.stop > 0 {
+				unix.Kill(pid, unix.SIGSTOP)
+				await(t, "stopped", longTimeout, func() bool { p, err := proc.Stat(pid); return err == nil && p.State == 'T' })
+				tt.permit.since = clock.System{}.Now()
+			}
+			if tt.permit != nil {
+				unix.Write(barrier, tt.permit.encode())
+			}
+			if tt.gone {
+				unix.Shutdown(barrier, unix.SHUT_RDWR)
+			}
+			if tt.stop > 0 {
+				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().Longest(tt.permit.since) > tt.stop })
+				unix.Kill(pid, unix.SIGCONT)
+			}
+			var ws unix.WaitStatus
+			if _, err := unix.Wait4(pid, &ws, 0, nil); err != nil || ws.ExitStatus() != tt.want {
+				t.Errorf("ended with %d, %v; want %d", ws.ExitStatus(), err, tt.want)
+			}
+		})
+	}
+}
+
+func TestGuardianRefusesManualStart(t *testing.T) {
+	t.Parallel()
+	cmd := exec.Command("/proc/self/exe")
+	cmd.Args = []string{ProcessName}
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "started by a node") {
+		t.Errorf("a guardian started by hand: %v, %q", err, out)
+	}
+}
+
+// longTimeout is for what comes at once on an idle machine.
+const longTimeout = 20 * time.Second
+
+// await polls for something that real processes must bring about.
+func await(t *testing.T, what string, limit time.Duration, cond func() bool) time.Duration {
+	t.Helper()
+	startedAt := time.Now()
+	for !cond() {
+		if time.Since(startedAt) > limit {
+			t.Fatalf("after %v still not: %s", limit, what)
+		}
+		time.Sleep(2 * time.Millisecond)
+	}
+	return time.Since(startedAt)
+}

@@ -1,0 +1,79 @@
+package guardian
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"time"
+)
+
+// ticketFrameType is the first byte of the one request that the cluster port takes outside TLS: a guardian has no identity.
+//
+//	'T' | length 2, big endian | ticket          answer: length 2 | text
+const (
+	ticketFrameType     = 'T'
+	ticketRetryInterval = 100 * time.Millisecond
+	ticketReplyTimeout  = 3 * time.Second // for one answer; a voter may wait for its log that long
+)
+
+// broadcastTicket gives the ticket to all voters, again and again until one of them says that it is applied or ctx ends.
+// Given once only, it would be lost in an election.
+func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (applied bool) {
+	ctx, done := context.WithCancel(ctx)
+	defer done()
+	acks := make(chan struct{}, len(voters))
+	var wg sync.WaitGroup
+	for _, addr := range voters {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				if reply, err := sendTicket(ctx, addr, ticket); err == nil && isApplied(reply) {
+					acks <- struct{}{}
+					done()
+					return
+				}
+				select {
+				case <-ctx.Done():
+				case <-time.After(ticketRetryInterval):
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return len(acks) > 0
+}
+
+// isApplied says whether an answer ends the matter: "applied", or its first letter.
+func isApplied(reply string) bool {
+	return reply == "A" || strings.EqualFold(reply, "applied")
+}
+
+// sendTicket gives the ticket to one voter.
+func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, ticketReplyTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
+	frame := append([]byte{ticketFrameType}, binary.BigEndian.AppendUint16(nil, uint16(len(ticket)))...)
+	if _, err := conn.Write(append(frame, ticket...)); err != nil {
+		return "", fmt.Errorf("send ticket: %w", errors.Join(err, ctx.Err()))
+	}
+	var header [2]byte
+	if _, err := io.ReadFull(conn, header[:]); err != nil {
+		return "", fmt.Errorf("answer to ticket: %w", errors.Join(err, ctx.Err()))
+	}
+	text := make([]byte, binary.BigEndian.Uint16(header[:]))
+	if _, err := io.ReadFull(conn, text); err != nil {
+		return "", fmt.Errorf("answer to ticket: %w", errors.Join(err, ctx.Err()))
+	}
+	return string(text), nil
+}

@@ -1,0 +1,59 @@
+package guardian
+
+import (
+	"context"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/daemons/internal/fakevoter"
+)
+
+func TestBroadcastTicket(t *testing.T) {
+	t.Run("repeated until applied", func(t *testing.T) {
+		t.Parallel()
+		later := fakevoter.NewVoter(t, func(n int64) string { return []string{"", "later", "L", "applied"}[min(n, 4)-1] })
+		if !broadcastTicket(t.Context(), []string{"127.0.0.1:1", later.Addr}, []byte("ticket")) {
+			t.Error("the ticket was not applied")
+		}
+		if n := later.Requests.Load(); n != 4 {
+			t.Errorf("the voter was asked %d times, want 4", n)
+		}
+		if got := <-later.Tickets; string(got) != "ticket" {
+			t.Errorf("the voter got %q", got)
+		}
+	})
+	t.Run("a silent voter holds up nobody", func(t *testing.T) {
+		t.Parallel()
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		good := fakevoter.NewVoter(t, func(int64) string { return "A" })
+		startedAt := time.Now()
+		if !broadcastTicket(t.Context(), []string{l.Addr().String(), good.Addr}, []byte("ticket")) || time.Since(startedAt) > ticketReplyTimeout {
+			t.Errorf("applied only after %v", time.Since(startedAt))
+		}
+	})
+	t.Run("ends with its time", func(t *testing.T) {
+		t.Parallel()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		refuses := fakevoter.NewVoter(t, func(n int64) string {
+			if n >= 2 {
+				cancel()
+			}
+			return "R"
+		})
+		if broadcastTicket(ctx, []string{refuses.Addr}, []byte("ticket")) {
+			t.Error("a refused ticket counts as applied")
+		}
+		if n := refuses.Requests.Load(); n < 2 {
+			t.Errorf("asked %d times, want it repeated", n)
+		}
+	})
+	if broadcastTicket(t.Context(), nil, []byte("ticket")) {
+		t.Error("applied by nobody")
+	}
+}

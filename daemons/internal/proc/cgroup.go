@@ -1,0 +1,143 @@
+package proc
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Cgroup is a cgroup v2 directory that holds what one guardian has started, and not the guardian; empty: there is none.
+type Cgroup string
+
+const CgroupPrefix = "cohort-"
+
+// NewCgroup makes a leaf below this process's own cgroup, as far as that is allowed.
+func NewCgroup(name string) (Cgroup, error) {
+	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	if err != nil {
+		return "", err
+	}
+	own, err := os.ReadFile("/proc/self/cgroup")
+	if err != nil {
+		return "", err
+	}
+	parent := findOwnCgroup(string(mounts), string(own))
+	if parent == "" {
+		return "", errors.New("daemons: no cgroup v2 here")
+	}
+	dir := filepath.Join(parent, CgroupPrefix+name)
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return "", err
+	}
+	return Cgroup(dir), nil
+}
+
+// findOwnCgroup is the directory of this process's cgroup, from the texts of mountinfo and cgroup; see proc(5) and cgroups(7).
+// The v2 hierarchy may be mounted anywhere, for example at /sys/fs/cgroup/unified, and only in part.
+func findOwnCgroup(mountinfo, cgroup string) string {
+	path, found := "", false
+	for line := range strings.Lines(cgroup) {
+		if rest, ok := strings.CutPrefix(strings.TrimSuffix(line, "\n"), "0::"); ok {
+			path, found = rest, true
+		}
+	}
+	if !found {
+		return ""
+	}
+	for line := range strings.Lines(mountinfo) {
+		front, back, ok := strings.Cut(line, " - ")
+		fields := strings.Fields(front)
+		if !ok || len(fields) < 5 || !strings.HasPrefix(back, "cgroup2 ") {
+			continue
+		}
+		root, point := unescapeMountinfo(fields[3]), unescapeMountinfo(fields[4])
+		below, ok := strings.CutPrefix(path, strings.TrimSuffix(root, "/"))
+		if ok && (below == "" || below[0] == '/') {
+			return filepath.Join(point, below)
+		}
+	}
+	return ""
+}
+
+// unescapeMountinfo turns mountinfo's octal escapes back: \040 is a space.
+func unescapeMountinfo(s string) string {
+	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
+}
+
+// Add moves a process into the leaf.
+func (c Cgroup) Add(pid int) error {
+	if c == "" {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(string(c), "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
+}
+
+// Kill ends everything in the leaf at once. Kernels before 5.14 cannot; there the tree is walked.
+func (c Cgroup) Kill() error {
+	if c == "" {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0)
+}
+
+// CanKill says whether kill works, for whoever was added: that takes leave to move processes out of the group above.
+func (c Cgroup) CanKill() bool {
+	return c != "" && unix.Access(filepath.Join(string(c), "cgroup.kill"), unix.W_OK) == nil &&
+		unix.Access(filepath.Join(filepath.Dir(string(c)), "cgroup.procs"), unix.W_OK) == nil
+}
+
+// processes is who is in the leaf, those below it included.
+func (c Cgroup) processes() []Process {
+	if c == "" {
+		return nil
+	}
+	var out []Process
+	filepath.WalkDir(string(c), func(path string, _ os.DirEntry, err error) error { //nolint:errcheck // errors are skipped below
+		if err != nil || filepath.Base(path) != "cgroup.procs" {
+			return nil
+		}
+		b, _ := os.ReadFile(path)
+		for word := range bytes.FieldsSeq(b) {
+			if pid, err := strconv.Atoi(string(word)); err == nil && pid > 0 {
+				if p, err := Stat(pid); err == nil {
+					out = append(out, p)
+				}
+			}
+		}
+		return nil
+	})
+	return out
+}
+
+// Remove takes the empty leaf away, and groups that a program has made in it.
+func (c Cgroup) Remove() error {
+	if c == "" {
+		return nil
+	}
+	entries, err := os.ReadDir(string(c))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	for _, e := range entries {
+		if e.IsDir() {
+			err = errors.Join(err, Cgroup(filepath.Join(string(c), e.Name())).Remove())
+		}
+	}
+	// Newer kernels take a dead process out of its cgroup a moment after they report its death.
+	removed := os.Remove(string(c))
+	for tries := 0; errors.Is(removed, unix.EBUSY) && tries < 50; tries++ {
+		time.Sleep(2 * time.Millisecond)
+		removed = os.Remove(string(c))
+	}
+	if err := errors.Join(err, removed); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("remove cgroup: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,93 @@
+package protocol
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// Manner is how a program is started, beside its command. The zero value is as the node itself runs.
+type Manner struct {
+	Dir string              // where it begins
+	Env []string            // NAME=value, added
+	As  *syscall.Credential // who it is; nil: who the node is. The node has to be root for it
+}
+
+func (m *Manner) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.As == nil }
+
+func (m *Manner) transcode(c *Codec) {
+	c.Text(&m.Dir)
+	c.Texts(&m.Env)
+	credential := m.formatCredential()
+	c.Text(&credential)
+	if c.Decoding && c.Err == nil && m.parseCredential(credential) != nil {
+		c.fail()
+	}
+}
+
+// formatCredential is the credential as text: UID:GID:GROUP:GROUP.
+func (m *Manner) formatCredential() string {
+	if m.As == nil {
+		return ""
+	}
+	ids := append([]uint32{m.As.Uid, m.As.Gid}, m.As.Groups...)
+	text := make([]string, len(ids))
+	for i, id := range ids {
+		text[i] = strconv.FormatUint(uint64(id), 10)
+	}
+	return strings.Join(text, ":")
+}
+
+var errBadCredential = errors.New("daemons: not the numbers of a user and its groups")
+
+func (m *Manner) parseCredential(text string) error {
+	m.As = nil
+	if text == "" {
+		return nil
+	}
+	var ids []uint32
+	for id := range strings.SplitSeq(text, ":") {
+		n, err := strconv.ParseUint(id, 10, 32)
+		if err != nil {
+			return errBadCredential
+		}
+		ids = append(ids, uint32(n))
+	}
+	if len(ids) < 2 {
+		return errBadCredential
+	}
+	m.As = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
+	return nil
+}
+
+// Args tell a stage of it; see assume.
+func (m *Manner) Args() []string { return []string{m.Dir, m.formatCredential()} }
+
+// ApplyProcAttr makes this process begin as the words say. As in uWSGI the directory need not be open to the new user.
+func ApplyProcAttr(args []string) error {
+	var m Manner
+	if len(args) != 2 || m.parseCredential(args[1]) != nil {
+		return errBadCredential
+	}
+	if m.Dir = args[0]; m.Dir != "" {
+		if err := os.Chdir(m.Dir); err != nil {
+			return err
+		}
+	}
+	if m.As == nil {
+		return nil
+	}
+	groups := make([]int, len(m.As.Groups))
+	for i, id := range m.As.Groups {
+		groups[i] = int(id)
+	}
+	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(m.As.Gid)), syscall.Setuid(int(m.As.Uid))} {
+		if err != nil {
+			return fmt.Errorf("become user %d: %w", m.As.Uid, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,52 @@
+package daemons
+
+import (
+	"time"
+
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+)
+
+// Types that the node and the guardian process share. Package protocol documents their fields.
+type (
+	// Charge describes what one guardian runs: the daemons, hooks and lease of one epoch.
+	Charge = protocol.Charge
+	// Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.
+	Timing = protocol.Timing
+	// Daemon describes an external program that a guardian keeps running.
+	Daemon = protocol.Daemon
+	// Manner holds the working directory, extra environment and credentials of a daemon.
+	Manner = protocol.Manner
+	// Isolation selects whether daemons run in their own PID namespace.
+	Isolation = protocol.Isolation
+	// State is the lifecycle state of a daemon.
+	State = protocol.State
+	// End reports how the hooks fared after a guardian has shut down.
+	End = protocol.End
+	// Job describes a command that runs once.
+	Job = protocol.Job
+	// Outcome reports how a Job exited.
+	Outcome = protocol.Outcome
+)
+
+// Values of Isolation.
+const (
+	IsolateAuto = protocol.IsolateAuto
+	IsolateOff  = protocol.IsolateOff
+	IsolateOn   = protocol.IsolateOn
+)
+
+// Values of State.
+const (
+	Waiting  = protocol.Waiting
+	Backoff  = protocol.Backoff
+	Starting = protocol.Starting
+	Running  = protocol.Running
+	Stopping = protocol.Stopping
+	Stopped  = protocol.Stopped
+	Failed   = protocol.Failed
+)
+
+// Usage returns the resident memory in bytes and the CPU time of a process and its descendants, or zeros if the process
+// does not exist.
+func Usage(pid int) (resident int64, cpu time.Duration) { return proc.Usage(pid) }
