@@ -10,24 +10,24 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-func TestArbiterVotesAndNeverRules(t *testing.T) {
+func TestArbiterVotesButIsNeverLord(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		two := func(c *Config) { c.Quorum = 2 }
 		a, b := w.add(nodeA, 0, two), w.add(nodeB, 10, two)
 		w.wantLord(b, 5*time.Second)
 		b.crash()
-		w.wantNobody(30*time.Second, a)
+		w.wantNoLord(30*time.Second, a)
 	})
 }
 
-func TestBelowQuorumNobodyRules(t *testing.T) {
+func TestNoLordBelowQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t, func(c *Config) { c.Quorum = 3 })
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.Quorum = 3 })
 		w.wantLord(c, 5*time.Second)
 		a.stop() // its vote is gone, the group still agrees
 		time.Sleep(c.cfg.Numbers.Lease + 3*time.Second)
-		w.wantNobody(20*time.Second, b, c)
+		w.wantNoLord(20*time.Second, b, c)
 		a.start()
 		w.wantLord(c, 5*time.Second)
 	})
@@ -35,15 +35,15 @@ func TestBelowQuorumNobodyRules(t *testing.T) {
 
 func TestQuorumOfTwoFailsOverFast(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t, func(c *Config) { c.Quorum = 2 })
+		w, _, b, c := newThreeNodes(t, func(c *Config) { c.Quorum = 2 })
 		w.wantLord(c, 5*time.Second)
-		w.set(func() { c.unheard = true })
+		w.set(func() { c.deathUndetected = true })
 		c.kill()
 		w.wantLord(b, time.Second)
 	})
 }
 
-func TestGreaterValorTakesOverAfterTheDelay(t *testing.T) {
+func TestHigherValorPreemptsAfterDelay(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change   func(*Config)
 		from, to time.Duration // of the takeover; zero: never
@@ -54,18 +54,18 @@ func TestGreaterValorTakesOverAfterTheDelay(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				w := newWorld(t)
+				w := newTestCluster(t)
 				w.add(nodeA, 10, tt.change)
 				b := w.add(nodeB, 20, tt.change)
 				w.wantLord(b, 3*time.Second)
-				began := time.Now()
+				start := time.Now()
 				c := w.add(nodeC, 30, tt.change)
 				if tt.to == 0 {
-					w.wantSteady(b, time.Minute)
+					w.wantStableLord(b, time.Minute)
 					return
 				}
 				w.wantLord(c, tt.to)
-				if d := time.Since(began); d < tt.from {
+				if d := time.Since(start); d < tt.from {
 					t.Errorf("took over after %v, want %v", d, tt.from)
 				}
 			})
@@ -73,20 +73,20 @@ func TestGreaterValorTakesOverAfterTheDelay(t *testing.T) {
 	}
 }
 
-func TestEqualValorNeverTakesOver(t *testing.T) {
+func TestEqualValorNeverPreempts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		w.add(nodeA, 10)
 		b := w.add(nodeB, 20)
 		w.wantLord(b, 3*time.Second)
 		w.add(nodeC, 20) // greater uuid
-		w.wantSteady(b, time.Minute)
+		w.wantStableLord(b, time.Minute)
 	})
 }
 
-func TestChangedValorMovesTheLord(t *testing.T) {
+func TestSetValorChangesLord(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
 		a.legion.SetValor(99)
 		w.wantLord(a, 500*time.Millisecond)
@@ -99,30 +99,30 @@ func TestChangedValorMovesTheLord(t *testing.T) {
 
 func TestDrainHandsOver(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		c.legion.Drain(true)
 		w.wantLord(b, 500*time.Millisecond)
-		w.wantSteady(b, 30*time.Second)
+		w.wantStableLord(b, 30*time.Second)
 		c.legion.Drain(false)
 		w.wantLord(c, 12*time.Second)
 	})
 }
 
-func TestDrainAloneStops(t *testing.T) {
+func TestDrainOfOnlyMemberStopsLord(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 10)
 		w.wantLord(a, 3*time.Second)
 		a.legion.Drain(true)
 		time.Sleep(time.Second)
-		w.wantNobody(20*time.Second, a)
+		w.wantNoLord(20*time.Second, a)
 	})
 }
 
-func TestStepDown(t *testing.T) {
+func TestStepDownHandsOverUntilCooldownEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
+		w, _, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
 		if err := b.legion.StepDown(t.Context()); !errors.Is(err, ErrNotLord) {
 			t.Errorf("StepDown of another: %v, want %v", err, ErrNotLord)
@@ -131,7 +131,7 @@ func TestStepDown(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.wantLord(b, 500*time.Millisecond)
-		w.wantSteady(b, 28*time.Second)
+		w.wantStableLord(b, 28*time.Second)
 		w.wantLord(c, 4*time.Second) // the hold is over
 		if err := c.legion.StepDown(t.Context()); err != nil {
 			t.Fatal(err)
@@ -142,34 +142,34 @@ func TestStepDown(t *testing.T) {
 	})
 }
 
-func TestStepDownWithoutAnHeir(t *testing.T) {
+func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 10)
 		w.add(nodeB, 0)
 		w.wantLord(a, 3*time.Second)
 		if err := a.legion.StepDown(t.Context()); !errors.Is(err, ErrNoHeir) {
 			t.Errorf("StepDown = %v, want %v", err, ErrNoHeir)
 		}
-		w.wantSteady(a, 5*time.Second)
+		w.wantStableLord(a, 5*time.Second)
 	})
 }
 
-func TestFailedLordHookSuspends(t *testing.T) {
+func TestFailedLordHookSuspendsNodeWithBackoff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
-		c.guard.set(func() { c.guard.lordHook = true })
+		w, _, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
+		c.starter.set(func() { c.starter.lordHookFails = true })
 		w.wantLord(b, 5*time.Second)
-		began := time.Now()
+		start := time.Now()
 		var gaps []time.Duration
 		for len(gaps) < 3 {
-			have := len(c.guard.started())
-			for len(c.guard.started()) == have {
+			have := len(c.starter.started())
+			for len(c.starter.started()) == have {
 				time.Sleep(10 * time.Millisecond)
 			}
-			gaps = append(gaps, time.Since(began))
+			gaps = append(gaps, time.Since(start))
 			w.wantLord(b, 2*time.Second)
-			began = time.Now()
+			start = time.Now()
 		}
 		for i, want := range []time.Duration{3 * time.Second, 6 * time.Second, 12 * time.Second} {
 			if gaps[i] < want-500*time.Millisecond || gaps[i] > want+time.Second {
@@ -177,22 +177,22 @@ func TestFailedLordHookSuspends(t *testing.T) {
 				break
 			}
 		}
-		c.guard.set(func() { c.guard.lordHook = false })
+		c.starter.set(func() { c.starter.lordHookFails = false })
 		w.wantLord(c, 30*time.Second)
-		w.wantSteady(c, time.Minute)
+		w.wantStableLord(c, time.Minute)
 	})
 }
 
-func TestFailedUnlordHookWaitsForTheLease(t *testing.T) {
+func TestFailedUnlordHookDelaysFailoverUntilExpiry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.unlord = true })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.unlordHookFails = true })
 		w.wantLord(c, 3*time.Second)
-		began := time.Now()
+		start := time.Now()
 		c.legion.Drain(true)
 		w.wantLord(b, 8*time.Second)
 		n := c.cfg.Numbers
-		if d := time.Since(began); d < n.Lease-n.Renew {
+		if d := time.Since(start); d < n.Lease-n.Renew {
 			t.Errorf("next lord after %v, before the lease could run out", d)
 		}
 		if c.legion.Stats().Alarms != 1 {
@@ -202,43 +202,43 @@ func TestFailedUnlordHookWaitsForTheLease(t *testing.T) {
 }
 
 // The strongest node can neither put up an address nor take it down, for instance: another has to rule.
-func TestNodeWhoseHooksAllFail(t *testing.T) {
+func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.lordHook, c.guard.unlord = true, true })
-		for len(c.guard.started()) == 0 {
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.lordHookFails, c.starter.unlordHookFails = true, true })
+		for len(c.starter.started()) == 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
-		began := time.Now()
+		start := time.Now()
 		w.wantLord(b, 8*time.Second)
-		if d := time.Since(began); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
+		if d := time.Since(start); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
 			t.Errorf("next lord after %v, before the lease could run out", d)
 		}
-		if n := b.table.State("blue").Suspended[c.id]; n != 1 {
+		if n := b.fsm.State("blue").Suspended[c.id]; n != 1 {
 			t.Errorf("suspended %d times, want 1", n)
 		}
 	})
 }
 
-func TestGuardianThatDoesNotStart(t *testing.T) {
+func TestNodeIsSuspendedWhenGuardianFailsToStart(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.broken = errBroken })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.startErr = errStartFailed })
 		w.wantLord(b, 4*time.Second)
-		if n := b.table.State("blue").Suspended[c.id]; n != 1 {
+		if n := b.fsm.State("blue").Suspended[c.id]; n != 1 {
 			t.Errorf("suspended %d times, want 1", n)
 		}
 	})
 }
 
 // A node with the cluster's secret and another legion secret is no member, and its vote does not count.
-func TestWrongLegionSecretIsNoMember(t *testing.T) {
+func TestNodeWithWrongSecretIsNotMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		two := func(c *Config) { c.Quorum = 2 }
 		a := w.add(nodeA, 10, two)
 		c := w.add(nodeC, 30, two, func(c *Config) { c.Secret = "a guess" })
-		w.wantNobody(20*time.Second, a, c)
+		w.wantNoLord(20*time.Second, a, c)
 		if n := len(a.legion.View().Members); n != 1 {
 			t.Errorf("%d members, want 1", n)
 		}
@@ -247,28 +247,28 @@ func TestWrongLegionSecretIsNoMember(t *testing.T) {
 		}
 		b := w.add(nodeB, 5, two)
 		w.wantLord(a, 5*time.Second)
-		w.wantNobody(5*time.Second, b, c)
+		w.wantNoLord(5*time.Second, b, c)
 	})
 }
 
-func TestDroppedAnnouncementsGrantNobody(t *testing.T) {
+func TestNoGrantWithoutAnnouncements(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 0) // leads, and may not rule
 		w.mute = true
 		b, c := w.add(nodeB, 20), w.add(nodeC, 30)
-		w.wantNobody(20*time.Second, a, b, c)
+		w.wantNoLord(20*time.Second, a, b, c)
 		b.mute(false)
 		w.wantLord(b, 4*time.Second)
 	})
 }
 
-func TestSecretIsRotatedWithoutALordChange(t *testing.T) {
+func TestSecretRotationKeepsMembership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t, func(c *Config) { c.Quorum = 2 })
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.Quorum = 2 })
 		w.wantLord(c, 5*time.Second)
 		for _, secrets := range [][2]string{{"a secret of the legion", "the next"}, {"the next", "a secret of the legion"}, {"the next", ""}} {
-			for _, n := range []*node{a, b} {
+			for _, n := range []*testNode{a, b} {
 				n.stop()
 				n.cfg.Secret, n.cfg.OldSecret = secrets[0], secrets[1]
 				n.start()
@@ -282,31 +282,31 @@ func TestSecretIsRotatedWithoutALordChange(t *testing.T) {
 	})
 }
 
-func TestRecoveredLogGrantsAfterTheWait(t *testing.T) {
+func TestNewEraDelaysGrantByExpiryWait(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
+		w, _, _, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		before := c.table.State("blue")
-		began := time.Now()
+		before := c.fsm.State("blue")
+		start := time.Now()
 		w.inject(lord.Era(1234))
 		time.Sleep(100 * time.Millisecond)
 		if c.legion.IsLord() {
 			t.Error("still lord in a new era")
 		}
 		w.wantLord(c, 10*time.Second)
-		if d := time.Since(began); d < before.Numbers.Wait() {
+		if d := time.Since(start); d < before.Numbers.Wait() {
 			t.Errorf("granted %v after the new era began, want W = %v at least", d, before.Numbers.Wait())
 		}
-		if s := c.table.State("blue"); s.Epoch <= before.Epoch || lord.EraOf(s.Epoch) != 1234 {
+		if s := c.fsm.State("blue"); s.Epoch <= before.Epoch || lord.EraOf(s.Epoch) != 1234 {
 			t.Errorf("epoch %x after %x, want one of era 1234", s.Epoch, before.Epoch)
 		}
-		w.wantSteady(c, 10*time.Second)
+		w.wantStableLord(c, 10*time.Second)
 	})
 }
 
-func TestLordshipContext(t *testing.T) {
+func TestLordshipContextIsCanceledAtSoftDeadline(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		ctx, epoch, ok := c.legion.Lordship()
 		if !ok || c.legion.AssertLord(epoch) != nil || c.legion.AssertLord(epoch+1) == nil {
@@ -316,10 +316,10 @@ func TestLordshipContext(t *testing.T) {
 			t.Error("b has a lordship")
 		}
 		w.isolate(c)
-		began := time.Now()
+		start := time.Now()
 		<-ctx.Done()
 		n := c.cfg.Numbers
-		if d := time.Since(began); d > n.Lease-n.Soft+10*time.Millisecond {
+		if d := time.Since(start); d > n.Lease-n.Soft+10*time.Millisecond {
 			t.Errorf("the context ended after %v, want %v at most", d, n.Lease-n.Soft)
 		}
 		if v := c.legion.View(); v.ValidFor(c.clock.Now()) != 0 {
@@ -328,7 +328,7 @@ func TestLordshipContext(t *testing.T) {
 	})
 }
 
-func TestNodeHooks(t *testing.T) {
+func TestNodeHooksRunInOrder(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var got []string
 		hook := func(_ context.Context, command string, env []string) error {
@@ -344,7 +344,7 @@ func TestNodeHooks(t *testing.T) {
 			}
 			return nil
 		}
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 10, func(c *Config) {
 			c.Setup, c.Join, c.Death = []string{"slow", "setup"}, []string{"join"}, []string{"death"}
 			c.NodeJoined, c.NodeLeft = []string{"joined"}, []string{"left"}
@@ -356,7 +356,7 @@ func TestNodeHooks(t *testing.T) {
 		w.wantLord(a, 3*time.Second)
 		b := w.add(nodeB, 5)
 		time.Sleep(12 * time.Second)
-		w.set(func() { b.unheard = true }) // its farewell comes first
+		w.set(func() { b.deathUndetected = true }) // its farewell comes first
 		b.stop()
 		time.Sleep(time.Second)
 		a.stop()
@@ -366,24 +366,24 @@ func TestNodeHooks(t *testing.T) {
 	})
 }
 
-func TestStopAloneAndWithoutAnybodyToAgree(t *testing.T) {
+func TestShutdownIsPromptWhenAloneOrPartitioned(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 10)
 		w.wantLord(a, 3*time.Second)
-		began := time.Now()
+		start := time.Now()
 		a.stop()
-		if d := time.Since(began); d > time.Second {
+		if d := time.Since(start); d > time.Second {
 			t.Errorf("stopped after %v", d)
 		}
 	})
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
+		w, _, _, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		w.isolate(c)
-		began := time.Now()
+		start := time.Now()
 		c.stop()
-		if d := time.Since(began); d > 4*time.Second {
+		if d := time.Since(start); d > 4*time.Second {
 			t.Errorf("stopped after %v", d)
 		}
 	})

@@ -46,15 +46,15 @@ func (c Config) WithDefaults() Config {
 }
 
 const (
-	stopMargin = 300 * time.Millisecond // between the soft deadline's TERM and the KILL
-	slack      = 500 * time.Millisecond
+	stopMargin  = 300 * time.Millisecond // between the soft deadline's TERM and the KILL
+	timingSlack = 500 * time.Millisecond
 )
 
 // Check finds times that could not keep the promise or would lose the lord without need, and everything else that the
 // ini may get wrong. It says all at once.
 func (c Config) Check(raft Raft) error {
 	c = c.WithDefaults()
-	return errors.Join(c.checkFields(), checkNumbers(c.Numbers, raft))
+	return errors.Join(c.checkFields(), checkTiming(c.Numbers, raft))
 }
 
 func (c Config) checkFields() error {
@@ -76,26 +76,26 @@ func (c Config) checkFields() error {
 	return errors.Join(errs...)
 }
 
-func checkNumbers(n lord.Numbers, raft Raft) error {
+func checkTiming(n lord.Numbers, raft Raft) error {
 	var errs []error
 	must := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf("lease: "+format, args...))
 		}
 	}
-	again := raft.Reelection()
+	reelection := raft.Reelection()
 	must(n.Rho > 0 && n.Rho <= 0.1, "clock rate error %g is not between 0 and 0.1", n.Rho)
 	must(n.Stall+n.Reap <= n.Kill,
 		"stall %v + reap %v must be at most kill %v: the last killer would come too late", n.Stall, n.Reap, n.Kill)
 	must(n.Kill+stopMargin <= n.Soft,
 		"kill %v + %v must be at most soft %v: no time to stop before the kill", n.Kill, stopMargin, n.Soft)
-	must(n.Lease-n.Soft >= n.Renew+n.Retry+again+slack,
+	must(n.Lease-n.Soft >= n.Renew+n.Retry+reelection+timingSlack,
 		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: each election would cost the lord",
-		n.Lease, n.Soft, n.Renew, n.Retry, again, slack)
+		n.Lease, n.Soft, n.Renew, n.Retry, reelection, timingSlack)
 	must(n.Renew <= (n.Lease-n.Soft)/4,
 		"renew %v must be at most a quarter of lease %v - soft %v", n.Renew, n.Lease, n.Soft)
-	must(n.Lease-n.Renew >= n.Soft+slack,
-		"lease %v - renew %v must be at least soft %v + %v", n.Lease, n.Renew, n.Soft, slack)
+	must(n.Lease-n.Renew >= n.Soft+timingSlack,
+		"lease %v - renew %v must be at least soft %v + %v", n.Lease, n.Renew, n.Soft, timingSlack)
 	must(n.Retry > 0 && n.Retry <= n.Renew, "retry %v must be above zero and at most renew %v", n.Retry, n.Renew)
 	must(n.Grace >= 0 && n.StopGrace >= 0, "crash-grace %v and stop-grace %v must not be negative", n.Grace, n.StopGrace)
 	must(n.Offer >= 50*time.Millisecond && n.Offer <= n.Lease, "offer-timeout %v is not between 50ms and lease %v", n.Offer, n.Lease)

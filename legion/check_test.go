@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-func TestCheck(t *testing.T) {
+func TestCheckReportsInvalidConfig(t *testing.T) {
 	half := Raft{500 * time.Millisecond, 500 * time.Millisecond, 500 * time.Millisecond}
 	second := Raft{time.Second, time.Second, time.Second}
 	fast := Raft{250 * time.Millisecond, 250 * time.Millisecond, 250 * time.Millisecond}

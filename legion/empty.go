@@ -7,20 +7,20 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// emptyWard is the ward of a legion that runs nothing: it is down as soon as it is told to end.
-type emptyWard struct {
+// noopWorkload is the ward of a legion that runs nothing: it is down as soon as it is told to end.
+type noopWorkload struct {
 	once sync.Once
-	gone chan struct{}
+	done chan struct{}
 }
 
-func newEmptyWard() *emptyWard { return &emptyWard{gone: make(chan struct{})} }
+func newNoopWorkload() *noopWorkload { return &noopWorkload{done: make(chan struct{})} }
 
-func (w *emptyWard) end() { w.once.Do(func() { close(w.gone) }) }
+func (w *noopWorkload) finish() { w.once.Do(func() { close(w.done) }) }
 
-func (w *emptyWard) Extend(clock.Reading)   {}
-func (w *emptyWard) Stop(time.Duration)     { w.end() }
-func (w *emptyWard) Abort()                 { w.end() }
-func (w *emptyWard) Kill()                  { w.end() }
-func (w *emptyWard) Ended() <-chan struct{} { return w.gone }
-func (w *emptyWard) Down() <-chan struct{}  { return w.gone }
-func (w *emptyWard) Outcome() Outcome       { return Outcome{Undone: true} }
+func (w *noopWorkload) Extend(clock.Reading)   {}
+func (w *noopWorkload) Stop(time.Duration)     { w.finish() }
+func (w *noopWorkload) Abort()                 { w.finish() }
+func (w *noopWorkload) Kill()                  { w.finish() }
+func (w *noopWorkload) Ended() <-chan struct{} { return w.done }
+func (w *noopWorkload) Down() <-chan struct{}  { return w.done }
+func (w *noopWorkload) Outcome() Outcome       { return Outcome{Undone: true} }

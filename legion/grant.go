@@ -7,82 +7,82 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// rules is what whoever grants takes from its ini.
-type rules struct {
-	quorum    int
-	preempt   time.Duration // a stronger member must be eligible this long before it takes over
-	noPreempt bool
-	announce  time.Duration
-	lordError time.Duration // first suspension after a failed lord hook
-	numbers   lord.Numbers  // of the next grant
+// grantPolicy is what whoever grants takes from its ini.
+type grantPolicy struct {
+	quorum           int
+	preemptDelay     time.Duration // a stronger member must be eligible this long before it takes over
+	noPreempt        bool
+	announceInterval time.Duration
+	baseSuspension   time.Duration // first suspension after a failed lord hook
+	timing           lord.Numbers  // of the next grant
 }
 
 const (
-	missedBar    = 3 * time.Second // not offered again for this long after an offer that came to nothing (R26)
-	revokeMargin = 2 * time.Second // past stop-grace, until a holder that was asked to stop is made to (R3b)
-	maxDoublings = 6               // of a suspension
+	missedOfferBackoff     = 3 * time.Second // not offered again for this long after an offer that came to nothing (R26)
+	revokeMargin           = 2 * time.Second // past stop-grace, until a holder that was asked to stop is made to (R3b)
+	maxSuspensionDoublings = 6               // of a suspension
 )
 
 // granter decides what to propose for one legion. It proposes on the control leader only, but it watches on every node:
 // a new leader has counted already and needs no extra wait. It asks no clock; each call brings the moment.
 type granter struct {
-	rules
-	started, knows  bool
-	begun           clock.Reading // first look
-	renewal         renewalKey
-	renewed         clock.Reading // t_a: when this node saw that renewal applied (R6)
-	handed          uint64        // epoch that is releasing
-	handedAt        clock.Reading
-	vacancy         uint64
-	era             uint64
-	eraAt           clock.Reading
-	missed          map[string]clock.Reading
-	failures        map[string]failure
-	eligibleSince   map[string]clock.Reading
-	watched         clock.Reading // the last look
-	choice          string        // best member with enough votes
-	choiceSince     clock.Reading
-	outvoted        bool // votes are below the quorum
-	outvotedSince   clock.Reading
-	best            string
-	votes           int
-	members         []Member
-	barredThisRound bars
+	grantPolicy
+	started, stateSeen bool
+	startedAt          clock.Reading // first look
+	renewal            renewalKey
+	renewedAt          clock.Reading // t_a: when this node saw that renewal applied (R6)
+	handoverEpoch      uint64        // epoch that is releasing
+	handoverAt         clock.Reading
+	vacancy            uint64
+	era                uint64
+	eraAt              clock.Reading
+	missed             map[string]clock.Reading
+	failures           map[string]hookFailure
+	eligibleSince      map[string]clock.Reading
+	observedAt         clock.Reading // the last look
+	candidate          string        // best member with enough votes
+	candidateSince     clock.Reading
+	belowQuorum        bool // votes are below the quorum
+	belowQuorumSince   clock.Reading
+	best               string
+	votes              int
+	members            []Member
+	excluded           exclusions
 }
 
 // renewalKey tells one renewal from all others; indexes alone may repeat after a restore.
 type renewalKey struct{ era, epoch, index uint64 }
 
-type failure struct {
+type hookFailure struct {
 	count uint64
 	at    clock.Reading
 }
 
-func newGranter(r rules) *granter {
+func newGranter(r grantPolicy) *granter {
 	return &granter{
-		rules: r, missed: map[string]clock.Reading{}, failures: map[string]failure{},
+		grantPolicy: r, missed: map[string]clock.Reading{}, failures: map[string]hookFailure{},
 		eligibleSince: map[string]clock.Reading{},
 	}
 }
 
-// blind is how long a granter may have looked away and still know who was eligible all the time: a node that
+// maxObservationGap is how long a granter may have looked away and still know who was eligible all the time: a node that
 // stood still must not count that as its own or others' time of good conduct.
-const blind = time.Second
+const maxObservationGap = time.Second
 
-// watch takes in what is agreed and who is here. self's own vote in members is not looked at.
-func (g *granter) watch(now clock.Reading, s lord.State, members []Member, self string) {
+// observe takes in what is agreed and who is here. self's own vote in members is not looked at.
+func (g *granter) observe(now clock.Reading, s lord.State, members []Member, self string) {
 	switch {
 	case !g.started:
-		g.started, g.begun = true, now
-	case now.Longest(g.watched) > blind:
+		g.started, g.startedAt = true, now
+	case now.Longest(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
 	}
-	g.watched = now
-	g.follow(now, s)
-	b := g.bars(now, s)
-	g.barredThisRound, g.members = b, members
+	g.observedAt = now
+	g.trackState(now, s)
+	b := g.computeExclusions(now, s)
+	g.excluded, g.members = b, members
 	g.best, g.votes = elect(members, self, b)
-	g.count(now)
+	g.trackQuorum(now)
 	for _, m := range members {
 		if !b.eligible(m) {
 			delete(g.eligibleSince, m.ID)
@@ -91,36 +91,36 @@ func (g *granter) watch(now clock.Reading, s lord.State, members []Member, self 
 		}
 	}
 	for id := range g.eligibleSince {
-		if _, ok := find(members, id); !ok {
+		if _, ok := findMember(members, id); !ok {
 			delete(g.eligibleSince, id)
 		}
 	}
 }
 
-// follow notes when things in the table were seen to change. What was there at the first look counts from then: after
+// trackState notes when things in the table were seen to change. What was there at the first look counts from then: after
 // a restart or an installed snapshot this only lengthens the wait (R6).
-func (g *granter) follow(now clock.Reading, s lord.State) {
-	if key := (renewalKey{s.Era, s.Epoch, s.RenewIndex}); !g.knows || key != g.renewal {
-		g.renewal, g.renewed = key, now
+func (g *granter) trackState(now clock.Reading, s lord.State) {
+	if key := (renewalKey{s.Era, s.Epoch, s.RenewIndex}); !g.stateSeen || key != g.renewal {
+		g.renewal, g.renewedAt = key, now
 	}
-	if s.Phase == lord.Releasing && g.handed != s.Epoch {
-		g.handed, g.handedAt = s.Epoch, now
+	if s.Phase == lord.Releasing && g.handoverEpoch != s.Epoch {
+		g.handoverEpoch, g.handoverAt = s.Epoch, now
 	}
-	if s.EraIndex != g.era || !g.knows {
+	if s.EraIndex != g.era || !g.stateSeen {
 		g.era, g.eraAt = s.EraIndex, now
 	}
-	if g.knows && s.VacIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
+	if g.stateSeen && s.VacIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
 		g.missed[s.Holder] = now
 	}
 	g.vacancy = s.VacIndex
 	for id, at := range g.missed {
-		if now.Shortest(at) >= missedBar {
+		if now.Shortest(at) >= missedOfferBackoff {
 			delete(g.missed, id)
 		}
 	}
 	for id, count := range s.Suspended {
 		if f, ok := g.failures[id]; !ok || f.count != count {
-			g.failures[id] = failure{count, now}
+			g.failures[id] = hookFailure{count, now}
 		}
 	}
 	for id := range g.failures {
@@ -128,11 +128,11 @@ func (g *granter) follow(now clock.Reading, s lord.State) {
 			delete(g.failures, id)
 		}
 	}
-	g.knows = true
+	g.stateSeen = true
 }
 
-func (g *granter) bars(now clock.Reading, s lord.State) bars {
-	b := bars{dead: s.Dead, suspended: map[string]bool{}, missed: map[string]bool{}}
+func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions {
+	b := exclusions{dead: s.Dead, suspended: map[string]bool{}, missed: map[string]bool{}}
 	for id, f := range g.failures {
 		// The holder was granted after its last suspension, so that one is over, whenever this node came.
 		if s.Phase != lord.Vacant && s.Holder == id {
@@ -150,36 +150,36 @@ func (g *granter) bars(now clock.Reading, s lord.State) bars {
 
 // suspension doubles with each failed lord hook in a row.
 func (g *granter) suspension(count uint64) time.Duration {
-	return g.lordError << min(max(count, 1)-1, maxDoublings)
+	return g.baseSuspension << min(max(count, 1)-1, maxSuspensionDoublings)
 }
 
-func (g *granter) count(now clock.Reading) {
+func (g *granter) trackQuorum(now clock.Reading) {
 	enough := g.best != "" && g.votes >= g.quorum
 	switch {
 	case !enough:
-		g.choice = ""
-	case g.choice != g.best:
-		g.choice, g.choiceSince = g.best, now
+		g.candidate = ""
+	case g.candidate != g.best:
+		g.candidate, g.candidateSince = g.best, now
 	}
 	switch {
 	case enough:
-		g.outvoted = false
-	case !g.outvoted:
-		g.outvoted, g.outvotedSince = true, now
+		g.belowQuorum = false
+	case !g.belowQuorum:
+		g.belowQuorum, g.belowQuorumSince = true, now
 	}
 }
 
 // proposal is a command and why it is proposed, for the log.
 type proposal struct {
-	cmd  []byte
-	what string // grant, expire, handover, revoke
-	node string
-	why  string
+	cmd    []byte
+	kind   string // grant, expire, handover, revoke
+	node   string
+	reason string
 }
 
 // decide says what to propose now, if this node leads.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
-	waited := now.Shortest(g.renewed)
+	waited := now.Shortest(g.renewedAt)
 	expired := s.Holder != lord.External && waited > s.Numbers.Wait()
 	switch s.Phase {
 	case lord.Vacant:
@@ -193,12 +193,12 @@ func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 		if expired {
 			return g.expire(s, "lease ran out"), true
 		}
-		return g.move(now, s)
+		return g.decideHandover(now, s)
 	case lord.Releasing:
 		if expired {
 			return g.expire(s, "lease ran out"), true
 		}
-		if now.Shortest(g.handedAt) > s.Numbers.StopGrace+revokeMargin {
+		if now.Shortest(g.handoverAt) > s.Numbers.StopGrace+revokeMargin {
 			return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, "did not stop in time"}, true
 		}
 	case lord.Revoked:
@@ -209,75 +209,75 @@ func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 	return proposal{}, false
 }
 
-func (g *granter) expire(s lord.State, why string) proposal {
-	return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, why}
+func (g *granter) expire(s lord.State, reason string) proposal {
+	return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}
 }
 
 func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
-	if g.choice == "" || !g.settled(now, s) || g.afterEra(now, s) {
+	if g.candidate == "" || !g.candidateStable(now, s) || g.inEraWait(now, s) {
 		return proposal{}, false
 	}
-	m, _ := find(g.members, g.choice)
-	return proposal{lord.Grant(s.Legion, m.ID, m.Boot, s.VacIndex, g.numbers), "grant", m.ID, "best"}, true
+	m, _ := findMember(g.members, g.candidate)
+	return proposal{lord.Grant(s.Legion, m.ID, m.Boot, s.VacIndex, g.timing), "grant", m.ID, "best"}, true
 }
 
-// settled says whether the choice is more than a passing view: the same for one announce round. When the last epoch was
+// candidateStable says whether the choice is more than a passing view: the same for one announce round. When the last epoch was
 // ended by its holder or its guardian, waiting would only add to the failover; but never before this node has listened
 // for a round.
-func (g *granter) settled(now clock.Reading, s lord.State) bool {
+func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 	switch s.Reason {
 	case lord.NoReason, lord.Expired:
-		return now.Shortest(g.choiceSince) >= g.announce
+		return now.Shortest(g.candidateSince) >= g.announceInterval
 	default:
-		return now.Shortest(g.begun) >= g.announce
+		return now.Shortest(g.startedAt) >= g.announceInterval
 	}
 }
 
-// afterEra says whether a lord of the entries that were lost may still rule (R28). A grant of this era proves that the
+// inEraWait says whether a lord of the entries that were lost may still rule (R28). A grant of this era proves that the
 // wait is over.
-func (g *granter) afterEra(now clock.Reading, s lord.State) bool {
+func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
 	if s.EraIndex == 0 || (s.Epoch != 0 && s.VacIndex > s.EraIndex && lord.EraOf(s.Epoch) == s.Era) {
 		return false
 	}
-	wait := g.numbers.Wait()
+	wait := g.timing.Wait()
 	if s.Epoch != 0 {
 		wait = max(wait, s.Numbers.Wait())
 	}
 	return now.Shortest(g.eraAt) <= wait
 }
 
-// move says whether the holder is asked to make place, and for whom.
-func (g *granter) move(now clock.Reading, s lord.State) (proposal, bool) {
-	handover := func(to, why string) (proposal, bool) {
+// decideHandover says whether the holder is asked to make place, and for whom.
+func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, bool) {
+	handover := func(to, reason string) (proposal, bool) {
 		if to == s.Holder {
 			to = ""
 		}
-		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, why}, true
+		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, reason}, true
 	}
-	holder, ok := find(g.members, s.Holder)
+	holder, ok := findMember(g.members, s.Holder)
 	if !ok || holder.Boot != s.Boot {
 		return proposal{}, false // silent, but it renews: only its lease tells
 	}
 	switch {
-	case g.outvoted && now.Shortest(g.outvotedSince) > s.Numbers.Lease:
+	case g.belowQuorum && now.Shortest(g.belowQuorumSince) > s.Numbers.Lease:
 		return handover("", "votes below quorum")
 	case holder.Draining:
-		return handover(g.choice, "draining")
+		return handover(g.candidate, "draining")
 	case holder.Valor <= 0:
-		return handover(g.choice, "became an arbiter")
-	case g.choice == "" || g.choice == s.Holder:
+		return handover(g.candidate, "became an arbiter")
+	case g.candidate == "" || g.candidate == s.Holder:
 		return proposal{}, false
 	case holder.Stepped:
-		return handover(g.choice, "stepped down")
+		return handover(g.candidate, "stepped down")
 	case g.noPreempt:
 		return proposal{}, false
 	}
-	best, _ := find(g.members, g.choice)
-	since, ok := g.eligibleSince[g.choice]
+	best, _ := findMember(g.members, g.candidate)
+	since, ok := g.eligibleSince[g.candidate]
 	// Who has just started may not have read the log yet. It would take no offer, and all would have stopped for nothing.
 	follows := best.Epoch >= s.Epoch
-	if best.Valor > holder.Valor && follows && ok && now.Shortest(since) >= g.preempt {
-		return handover(g.choice, "greater valor")
+	if best.Valor > holder.Valor && follows && ok && now.Shortest(since) >= g.preemptDelay {
+		return handover(g.candidate, "greater valor")
 	}
 	return proposal{}, false
 }

@@ -10,17 +10,17 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// at is a moment on clocks that all agree.
-func at(d time.Duration) clock.Reading {
+// readingAt is a moment on clocks that all agree.
+func readingAt(d time.Duration) clock.Reading {
 	d += time.Hour
 	return clock.Reading{Boot: d, Mono: d, Raw: d}
 }
 
-func testRules() rules {
-	return rules{quorum: 1, preempt: 10 * time.Second, announce: time.Second, lordError: 3 * time.Second, numbers: lord.Defaults()}
+func testPolicy() grantPolicy {
+	return grantPolicy{quorum: 1, preemptDelay: 10 * time.Second, announceInterval: time.Second, baseSuspension: 3 * time.Second, timing: lord.Defaults()}
 }
 
-func plain(id string, valor int64) Member {
+func liveMember(id string, valor int64) Member {
 	return Member{ID: id, Boot: 1 << 32, Valor: valor, Vote: "c", Epoch: 7, Alive: true, Fresh: true}
 }
 
@@ -31,8 +31,8 @@ func heldBy(id string, phase lord.Phase) lord.State {
 }
 
 // Each row looks at one state at second 0 and again at the given moment.
-func TestDecide(t *testing.T) {
-	three := []Member{plain("a", 10), plain("b", 20), plain("c", 30)}
+func TestGranterDecisions(t *testing.T) {
+	three := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
 	with := func(change func(*Member)) []Member {
 		out := []Member{three[0], three[1], three[2]}
 		change(&out[2])
@@ -49,14 +49,14 @@ func TestDecide(t *testing.T) {
 	for name, tt := range map[string]struct {
 		s       lord.State
 		members []Member
-		rules   func(*rules)
+		rules   func(*grantPolicy)
 		wait    time.Duration
 		want    []byte // nil: nothing
 	}{
 		"first grant after one announce round": {vacant, three, nil, time.Second, lord.Grant("blue", "c", 1<<32, 3, n)},
 		"not before":                           {vacant, three, nil, 900 * time.Millisecond, nil},
-		"nobody is eligible":                   {vacant, []Member{plain("a", 0)}, nil, time.Minute, nil},
-		"below quorum":                         {vacant, three, func(r *rules) { r.quorum = 4 }, time.Minute, nil},
+		"nobody is eligible":                   {vacant, []Member{liveMember("a", 0)}, nil, time.Minute, nil},
+		"below quorum":                         {vacant, three, func(r *grantPolicy) { r.quorum = 4 }, time.Minute, nil},
 		"after a ticket at once":               {after(lord.Dead), three, nil, time.Second, lord.Grant("blue", "c", 1<<32, 12, n)},
 		"R26 not to a boot that is dead": {
 			func() lord.State {
@@ -96,7 +96,7 @@ func TestDecide(t *testing.T) {
 		"held: W has passed":        {heldBy("c", lord.Held), three, nil, w + 1, lord.Expire("blue", 7, 9)},
 		"R4 W of the grant, not of the ini": {
 			heldBy("c", lord.Held), three,
-			func(r *rules) { r.numbers.Lease = time.Second }, w, nil,
+			func(r *grantPolicy) { r.timing.Lease = time.Second }, w, nil,
 		},
 		"releasing: time to stop":      {heldBy("c", lord.Releasing), three, nil, w, nil},
 		"releasing: W has passed":      {heldBy("c", lord.Releasing), three, nil, w + 1, lord.Expire("blue", 7, 9)},
@@ -105,28 +105,28 @@ func TestDecide(t *testing.T) {
 		"R33 external does not expire": {heldBy(lord.External, lord.Held), three, nil, time.Hour, nil},
 		"greater valor after the delay": {
 			heldBy("b", lord.Held), three,
-			func(r *rules) { r.preempt = 2 * time.Second }, 2 * time.Second, lord.Handover("blue", 7, "c"),
+			func(r *grantPolicy) { r.preemptDelay = 2 * time.Second }, 2 * time.Second, lord.Handover("blue", 7, "c"),
 		},
 		"greater valor before the delay": {
 			heldBy("b", lord.Held), three,
-			func(r *rules) { r.preempt = 2 * time.Second }, 1900 * time.Millisecond, nil,
+			func(r *grantPolicy) { r.preemptDelay = 2 * time.Second }, 1900 * time.Millisecond, nil,
 		},
 		"greater valor that has not read the log": {
 			heldBy("b", lord.Held), with(func(m *Member) { m.Epoch = 6 }),
-			func(r *rules) { r.preempt = 0 }, 4 * time.Second, nil,
+			func(r *grantPolicy) { r.preemptDelay = 0 }, 4 * time.Second, nil,
 		},
 		"greater valor without preempt": {
 			heldBy("b", lord.Held), three,
-			func(r *rules) { r.preempt, r.noPreempt = 0, true }, 4 * time.Second, nil,
+			func(r *grantPolicy) { r.preemptDelay, r.noPreempt = 0, true }, 4 * time.Second, nil,
 		},
 		"equal valor": {
 			heldBy("b", lord.Held),
-			[]Member{plain("b", 30), plain("c", 30)},
-			func(r *rules) { r.preempt = 0 }, 4 * time.Second, nil,
+			[]Member{liveMember("b", 30), liveMember("c", 30)},
+			func(r *grantPolicy) { r.preemptDelay = 0 }, 4 * time.Second, nil,
 		},
 		"draining, without preempt": {
 			heldBy("c", lord.Held), with(func(m *Member) { m.Draining = true; m.Vote = "b" }),
-			func(r *rules) { r.noPreempt = true }, 0, lord.Handover("blue", 7, "b"),
+			func(r *grantPolicy) { r.noPreempt = true }, 0, lord.Handover("blue", 7, "b"),
 		},
 		"stepped down": {heldBy("c", lord.Held), with(func(m *Member) { m.Stepped = true }), nil, 0, lord.Handover("blue", 7, "b")},
 		"stepped down alone": {
@@ -140,11 +140,11 @@ func TestDecide(t *testing.T) {
 		},
 		"votes below quorum for a lease": {
 			heldBy("c", lord.Held), three,
-			func(r *rules) { r.quorum = 4 }, n.Lease + 1, lord.Handover("blue", 7, ""),
+			func(r *grantPolicy) { r.quorum = 4 }, n.Lease + 1, lord.Handover("blue", 7, ""),
 		},
 		"votes below quorum for less": {
 			heldBy("c", lord.Held), three,
-			func(r *rules) { r.quorum = 4 }, n.Lease, nil,
+			func(r *grantPolicy) { r.quorum = 4 }, n.Lease, nil,
 		},
 		"R28 a new era grants nothing for W": {
 			lord.State{Legion: "blue", VacIndex: 2, Era: 5, EraIndex: 2}, three, nil, w, nil,
@@ -154,18 +154,18 @@ func TestDecide(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := testRules()
+			r := testPolicy()
 			if tt.rules != nil {
 				tt.rules(&r)
 			}
 			g := newGranter(r)
 			for step := time.Duration(0); step < tt.wait; step += 100 * time.Millisecond {
-				g.watch(at(step), tt.s, tt.members, "a")
+				g.observe(readingAt(step), tt.s, tt.members, "a")
 			}
-			g.watch(at(tt.wait), tt.s, tt.members, "a")
-			p, _ := g.decide(at(tt.wait), tt.s)
+			g.observe(readingAt(tt.wait), tt.s, tt.members, "a")
+			p, _ := g.decide(readingAt(tt.wait), tt.s)
 			if !cmp.Equal(p.cmd, tt.want) {
-				t.Errorf("decide = %x (%s %s, %s), want %x", p.cmd, p.what, p.node, p.why, tt.want)
+				t.Errorf("decide = %x (%s %s, %s), want %x", p.cmd, p.kind, p.node, p.reason, tt.want)
 			}
 		})
 	}
@@ -173,40 +173,40 @@ func TestDecide(t *testing.T) {
 
 // A node that stood still and then decides on lordship must not count the time it did not see: the stronger
 // one, which may be itself, has the whole delay before it again.
-func TestPreemptDelayAfterAPause(t *testing.T) {
-	r := testRules()
-	r.preempt = 2 * time.Second
+func TestPreemptDelayRestartsAfterPause(t *testing.T) {
+	r := testPolicy()
+	r.preemptDelay = 2 * time.Second
 	g, s := newGranter(r), heldBy("b", lord.Held)
-	three := []Member{plain("a", 10), plain("b", 20), plain("c", 30)}
-	look := func(when time.Duration) bool {
+	three := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
+	poll := func(when time.Duration) bool {
 		s.RenewIndex++ // the holder renews all the time
-		g.watch(at(when), s, three, "a")
-		_, ok := g.decide(at(when), s)
+		g.observe(readingAt(when), s, three, "a")
+		_, ok := g.decide(readingAt(when), s)
 		return ok
 	}
-	look(0)
+	poll(0)
 	const thaw = time.Minute
-	for step := thaw; step < thaw+r.preempt; step += 100 * time.Millisecond {
-		if look(step) {
-			t.Fatalf("took lordship away %s after a pause, want the delay of %s first", step-thaw, r.preempt)
+	for step := thaw; step < thaw+r.preemptDelay; step += 100 * time.Millisecond {
+		if poll(step) {
+			t.Fatalf("took lordship away %s after a pause, want the delay of %s first", step-thaw, r.preemptDelay)
 		}
 	}
-	if !look(thaw + r.preempt) {
-		t.Errorf("nothing happened %s after the pause", r.preempt)
+	if !poll(thaw + r.preemptDelay) {
+		t.Errorf("nothing happened %s after the pause", r.preemptDelay)
 	}
 }
 
 func TestRevokeAfterStopGrace(t *testing.T) {
-	g := newGranter(testRules())
+	g := newGranter(testPolicy())
 	s := heldBy("c", lord.Releasing)
 	limit := s.Numbers.StopGrace + revokeMargin
 	var when time.Duration
 	for step := time.Duration(0); when == 0 && step < time.Minute; step += 100 * time.Millisecond {
 		s.RenewIndex++ // the holder goes on renewing while it stops
-		g.watch(at(step), s, nil, "a")
-		if p, ok := g.decide(at(step), s); ok {
+		g.observe(readingAt(step), s, nil, "a")
+		if p, ok := g.decide(readingAt(step), s); ok {
 			if !cmp.Equal(p.cmd, lord.Revoke("blue", 7)) {
-				t.Fatalf("decide = %s: %s", p.what, p.why)
+				t.Fatalf("decide = %s: %s", p.kind, p.reason)
 			}
 			when = step
 		}
@@ -217,54 +217,54 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 }
 
 // R6: what a node counts from is when it saw the renewal applied; what it finds after a restart counts from then.
-func TestCountingStartsAtSight(t *testing.T) {
+func TestGranterCountsFromObservedRenewal(t *testing.T) {
 	s := heldBy("c", lord.Held)
 	w := s.Numbers.Wait()
-	old, young := newGranter(testRules()), newGranter(testRules())
-	old.watch(at(0), s, nil, "a")
-	young.watch(at(3*time.Second), s, nil, "b")
+	old, young := newGranter(testPolicy()), newGranter(testPolicy())
+	old.observe(readingAt(0), s, nil, "a")
+	young.observe(readingAt(3*time.Second), s, nil, "b")
 	for _, tt := range []struct {
 		g    *granter
 		now  time.Duration
 		want bool
 	}{{old, w, false}, {old, w + 1, true}, {young, w + 1, false}, {young, w + 3*time.Second, false}, {young, w + 3*time.Second + 1, true}} {
-		tt.g.watch(at(tt.now), s, nil, "a")
-		if p, _ := tt.g.decide(at(tt.now), s); (p.what == "expire") != tt.want {
-			t.Errorf("at %v: %q, want an expire: %v", tt.now, p.what, tt.want)
+		tt.g.observe(readingAt(tt.now), s, nil, "a")
+		if p, _ := tt.g.decide(readingAt(tt.now), s); (p.kind == "expire") != tt.want {
+			t.Errorf("at %v: %q, want an expire: %v", tt.now, p.kind, tt.want)
 		}
 	}
 	// The same index in another era is another renewal.
 	s.Era++
-	old.watch(at(2*w), s, nil, "a")
-	if p, _ := old.decide(at(2*w), s); p.what == "expire" {
+	old.observe(readingAt(2*w), s, nil, "a")
+	if p, _ := old.decide(readingAt(2*w), s); p.kind == "expire" {
 		t.Error("expired by what was counted in another era")
 	}
 }
 
 // R5: the granter counts on the slower of its clocks.
-func TestGranterCountsSlow(t *testing.T) {
+func TestGranterUsesSlowerClock(t *testing.T) {
 	s := heldBy("c", lord.Held)
-	g := newGranter(testRules())
-	g.watch(clock.Reading{}, s, nil, "a")
+	g := newGranter(testPolicy())
+	g.observe(clock.Reading{}, s, nil, "a")
 	now := clock.Reading{Boot: time.Hour, Mono: 6 * time.Second, Raw: 5 * time.Second}
-	g.watch(now, s, nil, "a")
-	if p, _ := g.decide(now, s); p.what == "expire" {
+	g.observe(now, s, nil, "a")
+	if p, _ := g.decide(now, s); p.kind == "expire" {
 		t.Error("expired by the faster clock")
 	}
 }
 
-func TestMissedOfferBarsForAWhile(t *testing.T) {
-	g := newGranter(testRules())
-	members := []Member{plain("b", 20), plain("c", 30)}
-	g.watch(at(0), heldBy("c", lord.Offered), members, "b")
+func TestMissedOfferExcludesNodeTemporarily(t *testing.T) {
+	g := newGranter(testPolicy())
+	members := []Member{liveMember("b", 20), liveMember("c", 30)}
+	g.observe(readingAt(0), heldBy("c", lord.Offered), members, "b")
 	s := heldBy("c", lord.Vacant)
 	s.VacIndex, s.Reason = 12, lord.Missed
 	for _, tt := range []struct {
 		now  time.Duration
 		want string
 	}{{1100 * time.Millisecond, "b"}, {4 * time.Second, "b"}, {4200 * time.Millisecond, "c"}} {
-		g.watch(at(tt.now), s, members, "b")
-		if p, ok := g.decide(at(tt.now), s); !ok || p.node != tt.want {
+		g.observe(readingAt(tt.now), s, members, "b")
+		if p, ok := g.decide(readingAt(tt.now), s); !ok || p.node != tt.want {
 			t.Errorf("at %v: grant to %q, want %q", tt.now, p.node, tt.want)
 		}
 	}

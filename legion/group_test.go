@@ -10,34 +10,34 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var errCut = errors.New("nobody answers")
+var errUnreachable = errors.New("nobody answers")
 
-func (n *node) control() *control { return &control{n: n, boot: n.counter} }
+func (n *testNode) control() *fakeControl { return &fakeControl{n: n, incarnation: n.counter} }
 
-// control is one boot's door to the group and to gossip: what a dead main says goes nowhere.
-type control struct {
-	n    *node
-	boot uint64
+// fakeControl is one boot's door to the group and to gossip: what a dead main says goes nowhere.
+type fakeControl struct {
+	n           *testNode
+	incarnation uint64
 }
 
-func (c *control) gone() bool {
+func (c *fakeControl) gone() bool {
 	c.n.w.mu.Lock()
 	defer c.n.w.mu.Unlock()
-	return c.n.dead || c.n.counter != c.boot
+	return c.n.dead || c.n.counter != c.incarnation
 }
 
-func (c *control) Leading() bool { return !c.gone() && c.n.w.group.leads(c.n.id) }
+func (c *fakeControl) Leading() bool { return !c.gone() && c.n.w.group.leads(c.n.id) }
 
-func (c *control) Applied() <-chan struct{} {
+func (c *fakeControl) Applied() <-chan struct{} {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
-	return c.n.news
+	return c.n.appliedCh
 }
 
-func (c *control) Do(ctx context.Context, cmd []byte, via string) (op.Result, error) {
+func (c *fakeControl) Do(ctx context.Context, cmd []byte, via string) (op.Result, error) {
 	n := c.n
 	n.w.mu.Lock()
-	filter, answers := n.filter, n.answers
+	filter, replies := n.filter, n.replyDelay
 	n.w.mu.Unlock()
 	if filter != nil && !filter(cmd) {
 		<-ctx.Done()
@@ -45,13 +45,13 @@ func (c *control) Do(ctx context.Context, cmd []byte, via string) (op.Result, er
 	}
 	for {
 		if c.gone() {
-			return op.Result{}, errCut
+			return op.Result{}, errUnreachable
 		}
 		r, ok := n.w.group.propose(n.id, via, cmd)
 		if ok {
 			wait := 2 * time.Millisecond
-			if answers != nil {
-				if d := answers(cmd, r); d >= 0 {
+			if replies != nil {
+				if d := replies(cmd, r); d >= 0 {
 					wait = d
 				} else {
 					wait = time.Hour
@@ -65,7 +65,7 @@ func (c *control) Do(ctx context.Context, cmd []byte, via string) (op.Result, er
 			}
 		}
 		if via != "" {
-			return op.Result{}, errCut
+			return op.Result{}, errUnreachable
 		}
 		select {
 		case <-ctx.Done():
@@ -75,7 +75,7 @@ func (c *control) Do(ctx context.Context, cmd []byte, via string) (op.Result, er
 	}
 }
 
-func (c *control) Spread(_ string, msg []byte) {
+func (c *fakeControl) Spread(_ string, msg []byte) {
 	n := c.n
 	if c.gone() {
 		return
@@ -86,7 +86,7 @@ func (c *control) Spread(_ string, msg []byte) {
 		return
 	}
 	for _, o := range n.w.nodes {
-		if o == n || o.dead || n.w.cuts[[2]string{n.id, o.id}] {
+		if o == n || o.dead || n.w.partitions[[2]string{n.id, o.id}] {
 			continue
 		}
 		to := o.legion
@@ -94,46 +94,46 @@ func (c *control) Spread(_ string, msg []byte) {
 	}
 }
 
-// group is the model of the control group: one list of entries, a leader, replicas that apply late.
-type group struct {
-	w       *world
-	mu      sync.Mutex
-	entries [][]byte
-	leader  string
-	known   string        // the last one
-	elect   time.Duration // how long an election takes; 1 s if zero
-	term    int
+// fakeGroup is the model of the control group: one list of entries, a leader, replicas that apply late.
+type fakeGroup struct {
+	w            *testCluster
+	mu           sync.Mutex
+	entries      [][]byte
+	leader       string
+	lastLeader   string        // the last one
+	electionTime time.Duration // how long an election takes; 1 s if zero
+	term         int
 }
 
-func (g *group) leaderNow() string {
+func (g *fakeGroup) leaderNow() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.leader
 }
 
 // leaderKnown is what a follower takes for the leader: for a while after its death still the old one.
-func (g *group) leaderKnown() string {
+func (g *fakeGroup) leaderKnown() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.known
+	return g.lastLeader
 }
 
-func (g *group) leads(id string) bool { return g.leaderNow() == id }
+func (g *fakeGroup) leads(id string) bool { return g.leaderNow() == id }
 
 // propose has an entry agreed, if the way is open and the leader has a majority.
-func (g *group) propose(from, via string, cmd []byte) (op.Result, bool) {
+func (g *fakeGroup) propose(from, via string, cmd []byte) (op.Result, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	leader := g.leader
-	way := []string{from, leader}
+	route := []string{from, leader}
 	if via != "" {
-		way = []string{from, via, leader}
+		route = []string{from, via, leader}
 	}
 	if leader == "" {
 		return op.Result{}, false
 	}
-	for i := range len(way) - 1 {
-		if way[i] != way[i+1] && (!g.w.open(way[i], way[i+1]) || !g.w.open(way[i+1], way[i])) {
+	for i := range len(route) - 1 {
+		if route[i] != route[i+1] && (!g.w.reachable(route[i], route[i+1]) || !g.w.reachable(route[i+1], route[i])) {
 			return op.Result{}, false
 		}
 	}
@@ -143,7 +143,7 @@ func (g *group) propose(from, via string, cmd []byte) (op.Result, bool) {
 			continue
 		}
 		voters++
-		if !n.isDead() && (n.id == leader || g.w.open(leader, n.id) && g.w.open(n.id, leader)) {
+		if !n.isDead() && (n.id == leader || g.w.reachable(leader, n.id) && g.w.reachable(n.id, leader)) {
 			reached++
 		}
 	}
@@ -162,20 +162,20 @@ func (g *group) propose(from, via string, cmd []byte) (op.Result, bool) {
 	return r, true
 }
 
-func (n *node) isDead() bool {
+func (n *testNode) isDead() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	return n.dead
 }
 
-// late makes entries arrive here this much later.
-func (n *node) late(d time.Duration) {
+// setApplyDelay makes entries arrive here this much later.
+func (n *testNode) setApplyDelay(d time.Duration) {
 	n.mu.Lock()
 	n.delay = d
 	n.mu.Unlock()
 }
 
-func (n *node) applyLater(g *group) {
+func (n *testNode) applyLater(g *fakeGroup) {
 	n.mu.Lock()
 	d := n.delay
 	n.mu.Unlock()
@@ -184,7 +184,7 @@ func (n *node) applyLater(g *group) {
 		defer g.mu.Unlock()
 		// An entry that is due may not overtake: with a delay, only what is old enough is applied.
 		leader := g.leader
-		if n.isDead() || leader != "" && leader != n.id && !g.w.open(leader, n.id) {
+		if n.isDead() || leader != "" && leader != n.id && !g.w.reachable(leader, n.id) {
 			return
 		}
 		n.catchUp(g.entries)
@@ -192,7 +192,7 @@ func (n *node) applyLater(g *group) {
 }
 
 // catchUp applies what is missing and answers the result of the last.
-func (n *node) catchUp(entries [][]byte) (r op.Result) {
+func (n *testNode) catchUp(entries [][]byte) (r op.Result) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.applied >= len(entries) {
@@ -200,36 +200,36 @@ func (n *node) catchUp(entries [][]byte) (r op.Result) {
 	}
 	for n.applied < len(entries) {
 		n.applied++
-		r = n.table.Apply(uint64(n.applied), 0, entries[n.applied-1])
+		r = n.fsm.Apply(uint64(n.applied), 0, entries[n.applied-1])
 	}
-	close(n.news)
-	n.news = make(chan struct{})
+	close(n.appliedCh)
+	n.appliedCh = make(chan struct{})
 	return r
 }
 
-// lost starts an election if the leader is gone.
-func (g *group) lost(id string) {
+// nodeLost starts an election if the leader is gone.
+func (g *fakeGroup) nodeLost(id string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.leader != id {
 		return
 	}
-	g.vote(id)
+	g.startElection(id)
 }
 
-// wanted starts an election if nobody leads.
-func (g *group) wanted() {
+// ensureLeader starts an election if nobody leads.
+func (g *fakeGroup) ensureLeader() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.leader == "" {
-		g.vote("")
+		g.startElection("")
 	}
 }
 
-func (g *group) vote(not string) {
+func (g *fakeGroup) startElection(not string) {
 	g.leader = ""
 	g.term++
-	term, wait := g.term, g.elect
+	term, wait := g.term, g.electionTime
 	if wait == 0 {
 		wait = time.Second
 	}
@@ -241,17 +241,17 @@ func (g *group) vote(not string) {
 		}
 		for _, n := range g.w.list() {
 			if !n.isDead() && !n.client && n.id != not {
-				g.take(n)
+				g.setLeader(n)
 				return
 			}
 		}
 	})
 }
 
-// take makes n the leader; it has every entry.
-func (g *group) take(n *node) {
+// setLeader makes n the leader; it has every entry.
+func (g *fakeGroup) setLeader(n *testNode) {
 	g.term++
-	g.leader, g.known = n.id, n.id
+	g.leader, g.lastLeader = n.id, n.id
 	n.catchUp(g.entries)
 	for _, o := range g.w.list() {
 		if !o.isDead() {
@@ -260,34 +260,34 @@ func (g *group) take(n *node) {
 	}
 }
 
-func (g *group) campaign(id string) error {
+func (g *fakeGroup) campaign(id string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	n := g.w.nodes[id]
 	if n.isDead() {
-		return errCut
+		return errUnreachable
 	}
-	g.take(n)
+	g.setLeader(n)
 	return nil
 }
 
 // log is everything agreed so far.
-func (g *group) log() [][]byte {
+func (g *fakeGroup) log() [][]byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Clone(g.entries)
 }
 
-// slow makes elections take this long.
-func (g *group) slow(d time.Duration) {
+// setElectionTime makes elections take this long.
+func (g *fakeGroup) setElectionTime(d time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.elect = d
+	g.electionTime = d
 }
 
 // transfer moves leadership to another node.
-func (g *group) transfer(n *node) {
+func (g *fakeGroup) transfer(n *testNode) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.take(n)
+	g.setLeader(n)
 }

@@ -9,24 +9,24 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// guard is a model of guardians: each runs some daemons that take their time to obey TERM.
-type guard struct {
-	node *node
+// fakeStarter is a model of guardians: each runs some daemons that take their time to obey TERM.
+type fakeStarter struct {
+	node *testNode
 
-	mu       sync.Mutex
-	wards    []*ward
-	dead     bool            // main is dead
-	obey     []time.Duration // what each daemon needs to obey TERM; nil: one daemon, 20 ms
-	deaf     bool            // the guardian is stopped: it neither hears of deadlines nor holds to them
-	missing  bool            // later deadlines never reach the guardian
-	broken   error           // Start fails
-	lordHook bool            // the lord hook fails
-	unlord   bool            // the unlord hook fails
+	mu              sync.Mutex
+	workloads       []*fakeWorkload
+	dead            bool            // main is dead
+	exitDelays      []time.Duration // what each daemon needs to obey TERM; nil: one daemon, 20 ms
+	paused          bool            // the guardian is stopped: it neither hears of deadlines nor holds to them
+	dropExtensions  bool            // later deadlines never reach the guardian
+	startErr        error           // Start fails
+	lordHookFails   bool            // the lord hook fails
+	unlordHookFails bool            // the unlord hook fails
 }
 
-type ward struct {
-	g *guard
-	c Charge
+type fakeWorkload struct {
+	starter *fakeStarter
+	spec    Charge
 
 	mu      sync.Mutex
 	since   clock.Reading
@@ -38,81 +38,81 @@ type ward struct {
 	outcome Outcome
 	tickets int
 
-	poke           chan struct{}
-	ended, down    chan struct{}
-	finish, mainer sync.Once
-	allGone        chan struct{}
+	poke                chan struct{}
+	ended, down         chan struct{}
+	endedOnce, downOnce sync.Once
+	allGone             chan struct{}
 }
 
-var errBroken = errors.New("no more processes")
+var errStartFailed = errors.New("no more processes")
 
-func (g *guard) Start(c Charge) (Ward, error) {
+func (g *fakeStarter) Start(c Charge) (Ward, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.dead {
-		return nil, errBroken // a dead main starts nothing
+		return nil, errStartFailed // a dead main starts nothing
 	}
-	if g.broken != nil {
-		return nil, g.broken
+	if g.startErr != nil {
+		return nil, g.startErr
 	}
-	obey := g.obey
-	if obey == nil {
-		obey = []time.Duration{20 * time.Millisecond}
+	exitDelays := g.exitDelays
+	if exitDelays == nil {
+		exitDelays = []time.Duration{20 * time.Millisecond}
 	}
-	w := &ward{
-		g: g, c: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
+	w := &fakeWorkload{
+		starter: g, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
 		allGone: make(chan struct{}), outcome: Outcome{Undone: true},
 	}
-	g.wards = append(g.wards, w)
-	w.spawn(obey)
+	g.workloads = append(g.workloads, w)
+	w.spawn(exitDelays)
 	g.node.w.runs.Go(w.guardian)
-	if g.lordHook {
+	if g.lordHookFails {
 		w.outcome.HookFailed = true
-		w.begin()
+		w.beginStop()
 	}
 	return w, nil
 }
 
 // left is counted on the guardian's own clock, which is its machine's.
-func (w *ward) left() time.Duration {
-	return w.c.Numbers.Lease - w.g.node.clock.Now().Longest(w.since)
+func (w *fakeWorkload) left() time.Duration {
+	return w.spec.Numbers.Lease - w.starter.node.clock.Now().Longest(w.since)
 }
 
-func (w *ward) spawn(obey []time.Duration) {
-	world := w.g.node.w
+func (w *fakeWorkload) spawn(exitDelays []time.Duration) {
+	world := w.starter.node.w
 	world.mu.Lock()
 	for epoch, n := range world.alive {
-		if n > 0 && epoch != w.c.Epoch {
-			world.t.Errorf("at %v: ward of epoch %d starts while one of %d lives", time.Since(world.began), w.c.Epoch, epoch)
+		if n > 0 && epoch != w.spec.Epoch {
+			world.t.Errorf("at %v: ward of epoch %d starts while one of %d lives", time.Since(world.start), w.spec.Epoch, epoch)
 		}
 	}
-	world.alive[w.c.Epoch] += len(obey)
+	world.alive[w.spec.Epoch] += len(exitDelays)
 	world.mu.Unlock()
-	w.running = len(obey)
-	for _, d := range obey {
+	w.running = len(exitDelays)
+	for _, d := range exitDelays {
 		world.runs.Go(func() { w.daemon(d) })
 	}
 }
 
 // daemon lives until it obeyed TERM or is killed.
-func (w *ward) daemon(obeys time.Duration) {
-	var asked time.Time
+func (w *fakeWorkload) daemon(exitDelay time.Duration) {
+	var termAt time.Time
 	for {
 		w.mu.Lock()
 		term, killed := w.term, w.killed
 		w.mu.Unlock()
-		if term && asked.IsZero() {
-			asked = time.Now()
+		if term && termAt.IsZero() {
+			termAt = time.Now()
 		}
-		if killed || !asked.IsZero() && time.Since(asked) >= obeys {
+		if killed || !termAt.IsZero() && time.Since(termAt) >= exitDelay {
 			break
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 	time.Sleep(2 * time.Millisecond) // to be reaped
-	world := w.g.node.w
+	world := w.starter.node.w
 	world.mu.Lock()
-	world.alive[w.c.Epoch]--
+	world.alive[w.spec.Epoch]--
 	world.mu.Unlock()
 	w.mu.Lock()
 	w.running--
@@ -124,7 +124,7 @@ func (w *ward) daemon(obeys time.Duration) {
 }
 
 // guardian holds the deadlines, unless it is stopped.
-func (w *ward) guardian() {
+func (w *fakeWorkload) guardian() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -140,23 +140,23 @@ func (w *ward) guardian() {
 		w.mu.Lock()
 		left := w.left()
 		w.mu.Unlock()
-		if left <= w.c.Numbers.Kill {
+		if left <= w.spec.Numbers.Kill {
 			w.kill()
 		}
-		if left <= w.c.Numbers.Soft {
-			w.begin()
+		if left <= w.spec.Numbers.Soft {
+			w.beginStop()
 		}
 	}
 }
 
-func (w *ward) stopped() bool {
-	w.g.mu.Lock()
-	defer w.g.mu.Unlock()
-	return w.g.deaf
+func (w *fakeWorkload) stopped() bool {
+	w.starter.mu.Lock()
+	defer w.starter.mu.Unlock()
+	return w.starter.paused
 }
 
-// begin ends the ward for good: TERM, later KILL (R19).
-func (w *ward) begin() {
+// beginStop ends the ward for good: TERM, later KILL (R19).
+func (w *fakeWorkload) beginStop() {
 	w.mu.Lock()
 	first := !w.final
 	w.final, w.term = true, true
@@ -164,29 +164,29 @@ func (w *ward) begin() {
 	if !first {
 		return
 	}
-	w.finish.Do(func() { close(w.ended) })
-	w.g.node.w.runs.Go(func() {
+	w.endedOnce.Do(func() { close(w.ended) })
+	w.starter.node.w.runs.Go(func() {
 		select {
-		case <-time.After(w.c.Numbers.Soft - w.c.Numbers.Kill):
+		case <-time.After(w.spec.Numbers.Soft - w.spec.Numbers.Kill):
 			w.kill()
 		case <-w.allGone:
 		}
 	})
 }
 
-func (w *ward) kill() {
+func (w *fakeWorkload) kill() {
 	w.mu.Lock()
 	w.killed = true
 	w.mu.Unlock()
 }
 
-func (w *ward) finished() {
+func (w *fakeWorkload) finished() {
 	for w.stopped() { // a stopped guardian reaps nothing
 		time.Sleep(10 * time.Millisecond)
 	}
-	w.g.mu.Lock()
-	failed := w.g.unlord
-	w.g.mu.Unlock()
+	w.starter.mu.Lock()
+	failed := w.starter.unlordHookFails
+	w.starter.mu.Unlock()
 	w.mu.Lock()
 	w.outcome.Undone = w.outcome.Undone && !failed
 	ticket := w.orphan && w.outcome.Undone
@@ -194,50 +194,50 @@ func (w *ward) finished() {
 	if ticket {
 		w.sendTicket()
 	}
-	w.finish.Do(func() { close(w.ended) })
-	w.mainer.Do(func() { close(w.down) })
+	w.endedOnce.Do(func() { close(w.ended) })
+	w.downOnce.Do(func() { close(w.down) })
 }
 
 // sendTicket goes to all voters until one says that it is applied (R25).
-func (w *ward) sendTicket() {
+func (w *fakeWorkload) sendTicket() {
 	w.mu.Lock()
 	w.tickets++
 	w.mu.Unlock()
-	world := w.g.node.w
-	end := time.Now().Add(w.c.Numbers.Wait())
+	world := w.starter.node.w
+	end := time.Now().Add(w.spec.Numbers.Wait())
 	for time.Now().Before(end) {
-		answers := make(chan byte, 8)
-		asked := 0
+		replies := make(chan byte, 8)
+		sent := 0
 		for _, n := range world.list() {
-			if n.isDead() || n.client || !world.open(w.g.node.id, n.id) {
+			if n.isDead() || n.client || !world.reachable(w.starter.node.id, n.id) {
 				continue
 			}
-			asked++
-			world.runs.Go(func() { answers <- n.tickets.Handle(w.c.Ticket)[0] })
+			sent++
+			world.runs.Go(func() { replies <- n.tickets.Handle(w.spec.Ticket)[0] })
 		}
-		for range asked {
-			if <-answers == TicketApplied {
-				asked = -1
+		for range sent {
+			if <-replies == TicketApplied {
+				sent = -1
 			}
 		}
-		if asked < 0 {
+		if sent < 0 {
 			return
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// heard says whether main can still reach the guardian.
-func (w *ward) heard() bool {
+// connected says whether main can still reach the guardian.
+func (w *fakeWorkload) connected() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return !w.orphan
 }
 
-func (w *ward) Extend(since clock.Reading) {
-	w.g.mu.Lock()
-	missing := w.g.missing || w.g.deaf
-	w.g.mu.Unlock()
+func (w *fakeWorkload) Extend(since clock.Reading) {
+	w.starter.mu.Lock()
+	missing := w.starter.dropExtensions || w.starter.paused
+	w.starter.mu.Unlock()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.orphan && !missing && !w.final {
@@ -245,14 +245,14 @@ func (w *ward) Extend(since clock.Reading) {
 	}
 }
 
-func (w *ward) Stop(grace time.Duration) {
-	if !w.heard() || w.stopped() {
+func (w *fakeWorkload) Stop(grace time.Duration) {
+	if !w.connected() || w.stopped() {
 		return
 	}
 	w.mu.Lock()
 	w.term = true
 	w.mu.Unlock()
-	w.g.node.w.runs.Go(func() {
+	w.starter.node.w.runs.Go(func() {
 		select {
 		case <-time.After(grace):
 			w.kill()
@@ -261,19 +261,19 @@ func (w *ward) Stop(grace time.Duration) {
 	})
 }
 
-func (w *ward) Abort() {
-	if w.heard() && !w.stopped() {
+func (w *fakeWorkload) Abort() {
+	if w.connected() && !w.stopped() {
 		w.abort()
 	}
 }
 
-func (w *ward) abort() {
+func (w *fakeWorkload) abort() {
 	w.mu.Lock()
 	w.term, w.final = true, true
 	w.mu.Unlock()
-	w.g.node.w.runs.Go(func() {
+	w.starter.node.w.runs.Go(func() {
 		select {
-		case <-time.After(w.c.Numbers.Grace):
+		case <-time.After(w.spec.Numbers.Grace):
 			w.kill()
 		case <-w.allGone:
 		}
@@ -281,57 +281,57 @@ func (w *ward) abort() {
 }
 
 // Kill works by pids: it needs no guardian.
-func (w *ward) Kill() {
-	if w.heard() {
+func (w *fakeWorkload) Kill() {
+	if w.connected() {
 		w.kill()
 	}
 }
 
-func (w *ward) Ended() <-chan struct{} { return w.ended }
-func (w *ward) Down() <-chan struct{}  { return w.down }
-func (w *ward) Outcome() Outcome {
+func (w *fakeWorkload) Ended() <-chan struct{} { return w.ended }
+func (w *fakeWorkload) Down() <-chan struct{}  { return w.down }
+func (w *fakeWorkload) Outcome() Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.outcome
 }
 
 // orphan is the end of the main process: each guardian stops all, then sends its ticket.
-func (g *guard) orphan() {
+func (g *fakeStarter) orphan() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.dead = true
-	for _, w := range g.wards {
+	for _, w := range g.workloads {
 
 		w.mu.Lock()
 		w.orphan = true
 		w.mu.Unlock()
 		// What main waits for is over for it; Run must not hang in the test.
-		w.finish.Do(func() { close(w.ended) })
-		w.mainer.Do(func() { close(w.down) })
+		w.endedOnce.Do(func() { close(w.ended) })
+		w.downOnce.Do(func() { close(w.down) })
 		w.abort()
 	}
 }
 
-// vanish is the end of the machine.
-func (g *guard) vanish() {
+// crash is the end of the machine.
+func (g *fakeStarter) crash() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.dead = true
-	for _, w := range g.wards {
+	for _, w := range g.workloads {
 
 		w.mu.Lock()
 		w.orphan, w.killed = true, true
 		w.outcome.Undone = false // no ticket: it is gone too
 		w.mu.Unlock()
-		w.finish.Do(func() { close(w.ended) })
-		w.mainer.Do(func() { close(w.down) })
+		w.endedOnce.Do(func() { close(w.ended) })
+		w.downOnce.Do(func() { close(w.down) })
 	}
 }
 
-func (g *guard) ticketsSent() (n int) {
+func (g *fakeStarter) ticketsSent() (n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, w := range g.wards {
+	for _, w := range g.workloads {
 
 		w.mu.Lock()
 		n += w.tickets
@@ -341,28 +341,28 @@ func (g *guard) ticketsSent() (n int) {
 }
 
 // sweep kills what is left and waits until it is gone, as a starting node does.
-func (g *guard) sweep() {
+func (g *fakeStarter) sweep() {
 	g.mu.Lock()
-	wards := g.wards
+	workloads := g.workloads
 	g.mu.Unlock()
-	for _, w := range wards {
+	for _, w := range workloads {
 		w.kill()
 		<-w.allGone
 	}
 }
 
-// hear wakes a stopped guardian, or stops it.
-func (g *guard) hear(on bool) { g.set(func() { g.deaf = !on }) }
+// setRunning wakes a stopped guardian, or stops it.
+func (g *fakeStarter) setRunning(on bool) { g.set(func() { g.paused = !on }) }
 
-func (g *guard) set(change func()) {
+func (g *fakeStarter) set(change func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change()
 }
 
 // started are the wards so far.
-func (g *guard) started() []*ward {
+func (g *fakeStarter) started() []*fakeWorkload {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.Clone(g.wards)
+	return slices.Clone(g.workloads)
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// keepPatience is how long Run goes on after its end was asked for, when things are to be kept and something is
+// handoffTimeout is how long Run goes on after its end was asked for, when things are to be kept and something is
 // under way that only this program can finish. Renewals go on meanwhile.
-const keepPatience = 2 * time.Second
+const handoffTimeout = 2 * time.Second
 
 // Handoff is what a legion leaves to the program that goes on as the same boot (R29).
 type Handoff struct {
@@ -36,18 +36,18 @@ type Heard struct {
 // Keep makes the end of Run leave all as it is for another program: it releases nothing and says no farewell, and
 // Handoff tells what that program has to know. What is under way is finished first; if that takes more than two
 // seconds, Run ends as ever.
-func (l *Legion) Keep() { l.kept.Store(true) }
+func (l *Legion) Keep() { l.handoffRequested.Store(true) }
 
 // Handoff is there once Run has ended after Keep. It has no epoch where that was not to be kept.
 func (l *Legion) Handoff() *Handoff { return l.handoff.Load() }
 
 // Busy says what is under way that only this program can finish; empty if nothing is.
-func (v *View) Busy() string { return v.busy }
+func (v *View) Busy() string { return v.handoffBlocker }
 
-// busy is the same for this node now.
-func (l *Legion) busy(now clock.Reading) string {
-	if why := l.run.holder.unsettled(now); why != "" {
-		return why
+// handoffBlocker is the same for this node now.
+func (l *Legion) handoffBlocker(now clock.Reading) string {
+	if reason := l.run.holder.handoffBlocker(now); reason != "" {
+		return reason
 	}
 	if l.hooks.busy() {
 		return "a hook is running"
@@ -55,29 +55,29 @@ func (l *Legion) busy(now clock.Reading) string {
 	return ""
 }
 
-// leave makes the Handoff.
-func (l *Legion) leave() {
+// saveHandoff makes the Handoff.
+func (l *Legion) saveHandoff() {
 	r, out := &l.run, l.run.holder.handoff()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out.Sequence, out.Stepped, out.SteppedAt, out.Joined = l.sealer.seq, l.stepped, l.steppedAt, r.joined
+	out.Sequence, out.Stepped, out.SteppedAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
 	slices.Sort(out.Present)
-	for _, n := range l.roll.news {
-		out.Heard = append(out.Heard, Heard{n.heard, n.sealed})
+	for _, n := range l.memberSet.latest {
+		out.Heard = append(out.Heard, Heard{n.receivedAt, n.sealed})
 	}
 	slices.SortFunc(out.Heard, func(a, b Heard) int { return slices.Compare(a.Sealed, b.Sealed) })
 	l.handoff.Store(out)
 }
 
-// learn takes in what an earlier program knew of the others, before Run.
-func (l *Legion) learn(from *Handoff) {
+// restoreMembers takes in what an earlier program knew of the others, before Run.
+func (l *Legion) restoreMembers(from *Handoff) {
 	l.sealer.seq = from.Sequence
-	l.stepped, l.steppedAt = from.Stepped, from.SteppedAt
+	l.steppedDown, l.steppedDownAt = from.Stepped, from.SteppedAt
 	for _, h := range from.Heard {
-		l.roll.merge(h.Sealed, h.At) // what cannot be opened any more comes from nobody who counts
+		l.memberSet.merge(h.Sealed, h.At) // what cannot be opened any more comes from nobody who counts
 	}
 }
 
@@ -89,56 +89,56 @@ func (l *Legion) resume(from *Handoff) {
 		r.present[id] = "" // the next turn knows the name
 	}
 	now := l.deps.Clock.Now()
-	todo := r.holder.resume(now, from)
+	actions := r.holder.resume(now, from)
 	if from.Epoch != 0 {
-		if r.ward = l.deps.Ward; r.ward == nil {
-			r.ward = newEmptyWard()
+		if r.workload = l.deps.Ward; r.workload == nil {
+			r.workload = newNoopWorkload()
 		}
-		ward := r.ward
-		r.wg.Go(func() { l.attend(from.Epoch, ward) })
-		l.rule(from.Epoch)
-		l.log.Info("lordship goes on", "epoch", from.Epoch, "valid_for", max(r.holder.lease().valid(now), 0))
+		workload := r.workload
+		r.wg.Go(func() { l.watchWorkload(from.Epoch, workload) })
+		l.startLordContext(from.Epoch)
+		l.log.Info("lordship goes on", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
 	}
-	if from.Epoch != 0 && l.deps.Retire && r.holder.phase == ruling {
-		todo = r.holder.plan(lord.Planned, "what it runs has changed", todo)
+	if from.Epoch != 0 && l.deps.Retire && r.holder.phase == phaseLord {
+		actions = r.holder.stopGracefully(lord.Planned, "what it runs has changed", actions)
 	}
-	l.hold(todo)
-	if r.holder.phase == ruling {
-		r.gapFrom = &from.Since
+	l.executeActions(actions)
+	if r.holder.phase == phaseLord {
+		r.renewalGapStart = &from.Since
 	}
 }
 
 // handoff is what the next program has to know of the epochs. One that is not settled ends with this program.
 func (h *holder) handoff() *Handoff {
-	if h.phase == ruling && h.ward == wardUp {
-		return &Handoff{Over: h.over, Epoch: h.epoch, Numbers: h.numbers, Seq: h.seq, Since: h.since}
+	if h.phase == phaseLord && h.workload == workloadUp {
+		return &Handoff{Over: h.endedEpoch, Epoch: h.epoch, Numbers: h.timing, Seq: h.seq, Since: h.leaseStart}
 	}
-	return &Handoff{Over: max(h.over, h.epoch)}
+	return &Handoff{Over: max(h.endedEpoch, h.epoch)}
 }
 
 // resume goes on with the epoch in which this boot ruled in its earlier program: the lease counts from the
 // renewal that was confirmed last, and the next one is due at once.
-func (h *holder) resume(now clock.Reading, from *Handoff) []action {
-	h.over = from.Over
+func (h *holder) resume(now clock.Reading, from *Handoff) []holderAction {
+	h.endedEpoch = from.Over
 	if from.Epoch == 0 {
 		return nil
 	}
-	h.phase, h.epoch, h.numbers, h.ward = ruling, from.Epoch, from.Numbers, wardUp
+	h.phase, h.epoch, h.timing, h.workload = phaseLord, from.Epoch, from.Numbers, workloadUp
 	// Answers to what the earlier program sent come to nobody, so all of it counts as answered.
-	h.renewing, h.seq, h.confirmed, h.since = true, from.Seq, from.Seq, from.Since
-	return h.deadlines(now, []action{{do: doExtend, epoch: h.epoch, since: h.since}})
+	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.Seq, from.Seq, from.Since
+	return h.checkDeadlines(now, []holderAction{{kind: doExtend, epoch: h.epoch, leaseStart: h.leaseStart}})
 }
 
-// unsettled says what only this program can finish; empty if another could go on from here.
-func (h *holder) unsettled(now clock.Reading) string {
+// handoffBlocker says what only this program can finish; empty if another could go on from here.
+func (h *holder) handoffBlocker(now clock.Reading) string {
 	switch {
 	case !h.busy():
 		return ""
-	case h.phase == stopping:
+	case h.phase == phaseStopping:
 		return "lordship is being given up"
-	case h.phase != ruling || h.ward != wardUp:
+	case h.phase != phaseLord || h.workload != workloadUp:
 		return "lordship is just beginning"
-	case h.left(now) < h.numbers.Lease-2*h.numbers.Renew:
+	case h.leaseLeft(now) < h.timing.Lease-2*h.timing.Renew:
 		return "the lease is not being renewed as it should"
 	}
 	return ""

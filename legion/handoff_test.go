@@ -12,19 +12,19 @@ import (
 )
 
 // upgrade has another program go on as the same boot, after a while without one.
-func (n *node) upgrade(gap time.Duration, change ...func(*Deps)) {
+func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 	n.w.t.Helper()
 	n.legion.Keep()
-	n.end()
+	n.cancel()
 	<-n.done
 	from := n.legion.Handoff()
 	n.w.set(func() { n.dead = true })
-	n.w.group.lost(n.id)
+	n.w.group.nodeLost(n.id)
 	time.Sleep(gap)
-	n.begin(func(d *Deps) {
+	n.startBinary(func(d *Deps) {
 		d.Resume = from
 		if from.Epoch != 0 {
-			all := n.guard.started()
+			all := n.starter.started()
 			d.Ward = all[len(all)-1]
 		}
 		for _, f := range change {
@@ -33,11 +33,11 @@ func (n *node) upgrade(gap time.Duration, change ...func(*Deps)) {
 	})
 }
 
-// wantKept says that an epoch goes on everywhere, and runs what it ran.
-func (w *world) wantKept(n *node, epoch uint64, wards int) {
+// wantEpochKept says that an epoch goes on everywhere, and runs what it ran.
+func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
 	w.t.Helper()
-	if got := n.table.State("blue").Epoch; got != epoch || !n.legion.IsLord() || len(n.guard.started()) != wards {
-		w.t.Errorf("epoch %d, lord %t, %d wards; want epoch %d, lord and %d wards", got, n.legion.IsLord(), len(n.guard.started()), epoch, wards)
+	if got := n.fsm.State("blue").Epoch; got != epoch || !n.legion.IsLord() || len(n.starter.started()) != workloads {
+		w.t.Errorf("epoch %d, lord %t, %d wards; want epoch %d, lord and %d wards", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
 	}
 	for _, o := range w.list() {
 		v := o.legion.View()
@@ -55,25 +55,25 @@ func (w *world) wantKept(n *node, epoch uint64, wards int) {
 
 // Ten programs one after the other, one epoch, one ward; and the others take the lord's word all the time.
 func TestUpgradeKeepsLordship(t *testing.T) { // R29
-	for name, leads := range map[string]func(lord, other *node) *node{
-		"leader elsewhere": func(_, other *node) *node { return other },
-		"lord leads":       func(lord, _ *node) *node { return lord },
+	for name, leads := range map[string]func(lord, other *testNode) *testNode{
+		"leader elsewhere": func(_, other *testNode) *testNode { return other },
+		"lord leads":       func(lord, _ *testNode) *testNode { return lord },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				w, _, b, c := three(t)
+				w, _, b, c := newThreeNodes(t)
 				w.wantLord(c, 3*time.Second)
 				time.Sleep(3 * time.Second)
-				epoch := c.table.State("blue").Epoch
+				epoch := c.fsm.State("blue").Epoch
 				changes := b.legion.Stats().LordChanges
 				for i := range 10 {
 					w.group.transfer(leads(c, b))
 					c.upgrade(time.Duration(i) * 300 * time.Millisecond) // up to 2.7 s, of at least 3 s that are left
 					time.Sleep(time.Duration(2-i%2) * time.Second)
-					w.wantKept(c, epoch, 1)
+					w.wantEpochKept(c, epoch, 1)
 				}
-				w.wantSteady(c, time.Minute)
-				w.wantKept(c, epoch, 1)
+				w.wantStableLord(c, time.Minute)
+				w.wantEpochKept(c, epoch, 1)
 				if got := b.legion.Stats(); got.LordChanges != changes || got.Refused.OldBoot > 0 || got.Refused.BadSeal > 0 {
 					t.Errorf("another node saw %d lord changes and refused %+v, want none", got.LordChanges-changes, got.Refused)
 				}
@@ -85,14 +85,14 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 }
 
 // The gap is too long: the guardian ends what ran at its deadline, another rules after the wait, and the node comes back.
-func TestUpgradeThatTakesTooLong(t *testing.T) { // R10, R20
+func TestSlowUpgradeLosesLordship(t *testing.T) { // R10, R20
 	for _, gap := range []time.Duration{3600 * time.Millisecond, 4500 * time.Millisecond, 20 * time.Second} {
 		bubble(t, func(t *testing.T) {
-			w, _, b, c := three(t, func(c *Config) { c.NoPreempt = true })
+			w, _, b, c := newThreeNodes(t, func(c *Config) { c.NoPreempt = true })
 			w.wantLord(c, 20*time.Second)
 			c.upgrade(gap)
 			w.wantLord(b, 7*time.Second)
-			w.wantSteady(b, 30*time.Second)
+			w.wantStableLord(b, 30*time.Second)
 			b.stop()
 			w.wantLord(c, 2*time.Second)
 		})
@@ -100,15 +100,15 @@ func TestUpgradeThatTakesTooLong(t *testing.T) { // R10, R20
 }
 
 // What ends while it is to be kept ends as ever, and the next program does not take the epoch up again.
-func TestUpgradeWhileLordshipEnds(t *testing.T) {
+func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{6 * time.Second} })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{6 * time.Second} })
 		w.wantLord(c, 3*time.Second)
 		c.legion.Drain(true)
 		time.Sleep(time.Second)
-		if why := c.legion.View().Busy(); why != "lordship is being given up" {
-			t.Errorf("Busy = %q while it is given up", why)
+		if reason := c.legion.View().Busy(); reason != "lordship is being given up" {
+			t.Errorf("Busy = %q while it is given up", reason)
 		}
 		c.upgrade(100*time.Millisecond, func(d *Deps) {
 			if d.Resume.Epoch != 0 || d.Resume.Over == 0 {
@@ -121,30 +121,30 @@ func TestUpgradeWhileLordshipEnds(t *testing.T) {
 }
 
 // The program ends right after the grant: it waits until everything is up, and then hands that on.
-func TestUpgradeWhileLordshipBegins(t *testing.T) {
+func TestUpgradeWaitsForStartingWorkload(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
+		w, _, _, c := newThreeNodes(t)
 		for !c.legion.IsLord() {
 			time.Sleep(time.Millisecond)
 		}
-		epoch := c.table.State("blue").Epoch
+		epoch := c.fsm.State("blue").Epoch
 		c.upgrade(100 * time.Millisecond)
 		time.Sleep(time.Second)
-		w.wantKept(c, epoch, 1)
+		w.wantEpochKept(c, epoch, 1)
 	})
 }
 
 // The ini has other daemons than the guardian runs: the epoch ends to plan, and the next one runs the new.
-func TestUpgradeToOtherDaemons(t *testing.T) {
+func TestUpgradeWithChangedWorkloadStartsNewEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
+		w, _, _, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		epoch := c.table.State("blue").Epoch
+		epoch := c.fsm.State("blue").Epoch
 		c.upgrade(100*time.Millisecond, func(d *Deps) { d.Retire = true })
 		time.Sleep(time.Second)
 		w.wantLord(c, 2*time.Second)
-		if got := c.table.State("blue").Epoch; got <= epoch || len(c.guard.started()) != 2 {
-			t.Errorf("epoch %d after %d, %d wards; want a new epoch", got, epoch, len(c.guard.started()))
+		if got := c.fsm.State("blue").Epoch; got <= epoch || len(c.starter.started()) != 2 {
+			t.Errorf("epoch %d after %d, %d wards; want a new epoch", got, epoch, len(c.starter.started()))
 		}
 	})
 }
@@ -154,7 +154,7 @@ func TestUpgradeRunsNoHooks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var ran []string
-		w, a, _, c := three(t, func(c *Config) {
+		w, a, _, c := newThreeNodes(t, func(c *Config) {
 			c.Setup, c.Join, c.NodeJoined, c.NodeLeft, c.Death = []string{"setup"}, []string{"join"}, []string{"joined"}, []string{"left"}, []string{"death"}
 		})
 		c.stop()
@@ -187,9 +187,9 @@ func TestUpgradeRunsNoHooks(t *testing.T) {
 }
 
 // A hook that runs is waited for: it belongs to the program that began it.
-func TestUpgradeWaitsForAHook(t *testing.T) {
+func TestRunningHookBlocksHandoff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a := w.add(nodeA, 10, func(c *Config) { c.Setup = []string{"slow"} })
 		a.stop()
 		a.hook = func(context.Context, string, []string) error {
@@ -198,87 +198,87 @@ func TestUpgradeWaitsForAHook(t *testing.T) {
 		}
 		a.start()
 		w.wantLord(a, 4*time.Second)
-		if why := a.legion.View().Busy(); why != "a hook is running" {
-			t.Errorf("Busy = %q, want a hook", why)
+		if reason := a.legion.View().Busy(); reason != "a hook is running" {
+			t.Errorf("Busy = %q, want a hook", reason)
 		}
 		time.Sleep(5 * time.Second)
-		if why := a.legion.View().Busy(); why != "" {
-			t.Errorf("Busy = %q after the hook", why)
+		if reason := a.legion.View().Busy(); reason != "" {
+			t.Errorf("Busy = %q after the hook", reason)
 		}
 	})
 }
 
-// resumed is a holder that goes on where p's stood.
-func (p *script) resumed(d time.Duration) (*script, []action) {
-	next := &script{t: p.t, h: newHolder("blue", "c", boot, true), s: p.s}
-	return next, next.did(next.h.resume(at(d), p.h.handoff()))
+// afterUpgrade is a holder that goes on where p's stood.
+func (p *holderScript) afterUpgrade(d time.Duration) (*holderScript, []holderAction) {
+	next := &holderScript{t: p.t, h: newHolder("blue", "c", testIncarnation, true), s: p.s}
+	return next, next.record(next.h.resume(readingAt(d), p.h.handoff()))
 }
 
-func TestResume(t *testing.T) { // R10, R29
-	p := newScript(t)
-	p.rule()
+func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.step(500 * time.Millisecond) // seq 2, which nobody answers any more
-	next, out := p.resumed(900 * time.Millisecond)
+	next, out := p.afterUpgrade(900 * time.Millisecond)
 	p.want(out, doExtend)
-	if next.h.left(at(0)) != lord.Defaults().Lease || next.h.lease().valid(at(0)) != 3500*time.Millisecond {
-		t.Errorf("the lease counts from %v, want 0", next.h.since.Boot-time.Hour)
+	if next.h.leaseLeft(readingAt(0)) != lord.Defaults().Lease || next.h.lease().validFor(readingAt(0)) != 3500*time.Millisecond {
+		t.Errorf("the lease counts from %v, want 0", next.h.leaseStart.Boot-time.Hour)
 	}
 	out = next.step(900 * time.Millisecond)
 	p.want(out, doRenew)
-	if len(out) != 1 || out[0].seq != 3 || out[0].try != 0 {
+	if len(out) != 1 || out[0].seq != 3 || out[0].attempt != 0 {
 		t.Errorf("%+v, want one renewal with a number that was never used", out)
 	}
-	p.want(next.answer(910*time.Millisecond, 2, op.OK)) // the earlier program's: it says nothing to this one
-	if next.h.since != at(0) {
+	p.want(next.reply(910*time.Millisecond, 2, op.OK)) // the earlier program's: it says nothing to this one
+	if next.h.leaseStart != readingAt(0) {
 		t.Error("an answer to the earlier program counted")
 	}
-	p.want(next.answer(920*time.Millisecond, 3, op.OK), doExtend)
-	if next.h.since != at(900*time.Millisecond) {
-		t.Errorf("since %v after the answer", next.h.since.Boot-time.Hour)
+	p.want(next.reply(920*time.Millisecond, 3, op.OK), doExtend)
+	if next.h.leaseStart != readingAt(900*time.Millisecond) {
+		t.Errorf("since %v after the answer", next.h.leaseStart.Boot-time.Hour)
 	}
 }
 
-func TestResumeTooLate(t *testing.T) { // R10, R11, R13
-	p := newScript(t)
-	p.rule()
-	next, out := p.resumed(3500 * time.Millisecond)
-	p.want(out, doLose, doAbort)
-	if has(next.step(3600*time.Millisecond), doRenew) || next.h.lease() != nil {
+func TestHolderAbortsWhenResumedPastDeadline(t *testing.T) { // R10, R11, R13
+	p := newHolderScript(t)
+	p.becomeLord()
+	next, out := p.afterUpgrade(3500 * time.Millisecond)
+	p.want(out, doLoseLordship, doAbort)
+	if hasAction(next.step(3600*time.Millisecond), doRenew) || next.h.lease() != nil {
 		t.Error("lord, or renewing, after the soft deadline")
 	}
-	_, out = p.resumed(4 * time.Second)
-	p.want(out, doLose, doAbort, doKill)
+	_, out = p.afterUpgrade(4 * time.Second)
+	p.want(out, doLoseLordship, doAbort, doKill)
 }
 
-func TestResumeOfNothing(t *testing.T) {
-	p := newScript(t)
-	p.rule()
-	p.did(p.h.step(at(300*time.Millisecond), p.s, wish{quit: true}))
-	if why := p.h.unsettled(at(300 * time.Millisecond)); why == "" {
+func TestHolderDoesNotResumeStoppingEpoch(t *testing.T) {
+	p := newHolderScript(t)
+	p.becomeLord()
+	p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{quit: true}))
+	if reason := p.h.handoffBlocker(readingAt(300 * time.Millisecond)); reason == "" {
 		t.Error("settled while it stops")
 	}
-	next, out := p.resumed(400 * time.Millisecond) // the program did not wait: then this epoch has ended with it
+	next, out := p.afterUpgrade(400 * time.Millisecond) // the program did not wait: then this epoch has ended with it
 	p.want(out)
 	p.want(next.step(500 * time.Millisecond)) // though the table still shows it as ours
 	next.s.Epoch, next.s.Phase = 9, lord.Offered
 	p.want(next.step(600*time.Millisecond), doRenew)
 }
 
-func TestUnsettled(t *testing.T) {
-	p := newScript(t)
+func TestHolderBlocksHandoffDuringTransitions(t *testing.T) {
+	p := newHolderScript(t)
 	check := func(d time.Duration, want bool) {
 		t.Helper()
-		if why := p.h.unsettled(at(d)); (why == "") != want {
-			t.Errorf("at %v unsettled = %q, want settled %t", d, why, want)
+		if reason := p.h.handoffBlocker(readingAt(d)); (reason == "") != want {
+			t.Errorf("at %v unsettled = %q, want settled %t", d, reason, want)
 		}
 	}
 	check(0, true)
 	p.step(0)
 	check(0, false) // offered
-	p.answer(time.Millisecond, 1, op.OK)
+	p.reply(time.Millisecond, 1, op.OK)
 	check(time.Millisecond, false) // its guardian is starting
 	p.s.Phase = lord.Held
-	p.did(p.h.started(at(2*time.Millisecond), 7, true))
+	p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
 	check(2*time.Millisecond, true)
 	check(1100*time.Millisecond, false) // renewals are late
 }

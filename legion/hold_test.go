@@ -9,57 +9,59 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-const boot = 5<<32 | 1
+const testIncarnation = 5<<32 | 1
 
-// script drives one holder and remembers what it wanted.
-type script struct {
+// holderScript drives one holder and remembers what it wanted.
+type holderScript struct {
 	t   *testing.T
 	h   *holder
 	s   lord.State
-	all []action
+	all []holderAction
 }
 
-func newScript(t *testing.T) *script {
-	return &script{t: t, h: newHolder("blue", "c", boot, true), s: lord.State{
-		Legion: "blue", Phase: lord.Offered, Epoch: 7, Holder: "c", Boot: boot, Numbers: lord.Defaults(), RenewIndex: 7,
+func newHolderScript(t *testing.T) *holderScript {
+	return &holderScript{t: t, h: newHolder("blue", "c", testIncarnation, true), s: lord.State{
+		Legion: "blue", Phase: lord.Offered, Epoch: 7, Holder: "c", Boot: testIncarnation, Numbers: lord.Defaults(), RenewIndex: 7,
 	}}
 }
 
-func (p *script) did(out []action) []action {
+func (p *holderScript) record(out []holderAction) []holderAction {
 	p.all = append(p.all, out...)
 	return out
 }
 
-func (p *script) step(d time.Duration) []action { return p.did(p.h.step(at(d), p.s, wish{})) }
-
-func (p *script) answer(d time.Duration, seq uint64, code op.Code) []action {
-	return p.did(p.h.answer(at(d), 7, seq, code))
+func (p *holderScript) step(d time.Duration) []holderAction {
+	return p.record(p.h.step(readingAt(d), p.s, nodeIntent{}))
 }
 
-// rule brings the holder into office at second 0, with everything started.
-func (p *script) rule() {
+func (p *holderScript) reply(d time.Duration, seq uint64, code op.Code) []holderAction {
+	return p.record(p.h.onRenewalReply(readingAt(d), 7, seq, code))
+}
+
+// becomeLord brings the holder into office at second 0, with everything started.
+func (p *holderScript) becomeLord() {
 	p.step(0)
-	p.answer(time.Millisecond, 1, op.OK)
+	p.reply(time.Millisecond, 1, op.OK)
 	p.s.Phase, p.s.RenewSeq = lord.Held, 1
-	p.did(p.h.started(at(2*time.Millisecond), 7, true))
-	if p.h.phase != ruling || p.h.ward != wardUp {
-		p.t.Fatalf("phase %d, ward %d after the first answer", p.h.phase, p.h.ward)
+	p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
+	if p.h.phase != phaseLord || p.h.workload != workloadUp {
+		p.t.Fatalf("phase %d, ward %d after the first answer", p.h.phase, p.h.workload)
 	}
 }
 
-func has(list []action, do doing) bool {
+func hasAction(list []holderAction, do actionKind) bool {
 	for _, a := range list {
-		if a.do == do {
+		if a.kind == do {
 			return true
 		}
 	}
 	return false
 }
 
-func (p *script) want(list []action, does ...doing) {
+func (p *holderScript) want(list []holderAction, does ...actionKind) {
 	p.t.Helper()
 	for _, do := range does {
-		if !has(list, do) {
+		if !hasAction(list, do) {
 			p.t.Errorf("%+v, want it to contain %d", list, do)
 		}
 	}
@@ -68,32 +70,32 @@ func (p *script) want(list []action, does ...doing) {
 	}
 }
 
-func TestGrantIsNotLordship(t *testing.T) { // R7
-	p := newScript(t)
+func TestHolderIsNotLordBeforeFirstRenewal(t *testing.T) { // R7
+	p := newHolderScript(t)
 	p.want(p.step(0), doRenew)
 	if p.h.lease() != nil {
 		t.Error("lord on sight of the grant")
 	}
-	p.want(p.answer(time.Millisecond, 1, op.OK), doGain, doStart)
-	if l := p.h.lease(); l.valid(at(0)) != 3500*time.Millisecond || l.valid(at(3500*time.Millisecond)) > 0 {
-		t.Errorf("valid for %v at 0", l.valid(at(0)))
+	p.want(p.reply(time.Millisecond, 1, op.OK), doBecomeLord, doStart)
+	if l := p.h.lease(); l.validFor(readingAt(0)) != 3500*time.Millisecond || l.validFor(readingAt(3500*time.Millisecond)) > 0 {
+		t.Errorf("valid for %v at 0", l.validFor(readingAt(0)))
 	}
 }
 
-func TestLateFirstAnswerIsNotLordship(t *testing.T) { // R7
-	p := newScript(t)
+func TestHolderIsNotLordAfterLateFirstReply(t *testing.T) { // R7
+	p := newHolderScript(t)
 	p.step(0)
 	p.step(100 * time.Millisecond)
-	p.want(p.answer(3100*time.Millisecond, 1, op.OK)) // 3.5 - 3.1 is less than half a second
+	p.want(p.reply(3100*time.Millisecond, 1, op.OK)) // 3.5 - 3.1 is less than half a second
 	if p.h.lease() != nil {
 		t.Error("lord with almost nothing left")
 	}
-	p.want(p.answer(3050*time.Millisecond, 2, op.OK), doGain) // of 0.1 s: more than half a second left
+	p.want(p.reply(3050*time.Millisecond, 2, op.OK), doBecomeLord) // of 0.1 s: more than half a second left
 }
 
-func TestAnswerCountsForItsOwnRequest(t *testing.T) { // R8
-	p := newScript(t)
-	p.rule()
+func TestReplyConfirmsOnlyItsOwnRenewal(t *testing.T) { // R8
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.step(500 * time.Millisecond)  // seq 2
 	p.step(600 * time.Millisecond)  // 3
 	p.step(1000 * time.Millisecond) // 4
@@ -101,26 +103,26 @@ func TestAnswerCountsForItsOwnRequest(t *testing.T) { // R8
 		seq   uint64
 		since time.Duration
 	}{{3, 600 * time.Millisecond}, {2, 600 * time.Millisecond}, {3, 600 * time.Millisecond}, {99, 600 * time.Millisecond}, {4, 1000 * time.Millisecond}} {
-		p.answer(1100*time.Millisecond, tt.seq, op.OK)
-		if p.h.since != at(tt.since) {
-			t.Errorf("after the answer to %d the lease counts from %v, want %v", tt.seq, p.h.since.Boot-time.Hour, tt.since)
+		p.reply(1100*time.Millisecond, tt.seq, op.OK)
+		if p.h.leaseStart != readingAt(tt.since) {
+			t.Errorf("after the answer to %d the lease counts from %v, want %v", tt.seq, p.h.leaseStart.Boot-time.Hour, tt.since)
 		}
 	}
 }
 
-func TestRenewals(t *testing.T) { // R9
-	p := newScript(t)
-	p.rule()
-	var sent []action
+func TestHolderRetriesUnconfirmedRenewals(t *testing.T) { // R9
+	p := newHolderScript(t)
+	p.becomeLord()
+	var sent []holderAction
 	var when []time.Duration
 	for d := 10 * time.Millisecond; d < time.Second; d += 10 * time.Millisecond {
 		for _, a := range p.step(d) {
-			if a.do == doRenew {
+			if a.kind == doRenew {
 				sent, when = append(sent, a), append(when, d)
 			}
 		}
 		if d == 750*time.Millisecond {
-			p.answer(d, sent[1].seq, op.OK) // the second of the round
+			p.reply(d, sent[1].seq, op.OK) // the second of the round
 		}
 	}
 	wantWhen := []time.Duration{500, 600, 700}
@@ -128,90 +130,90 @@ func TestRenewals(t *testing.T) { // R9
 		t.Fatalf("renewals at %v, want at %v ms", when, wantWhen)
 	}
 	for i, a := range sent {
-		if when[i] != wantWhen[i]*time.Millisecond || a.try != i || a.seq != uint64(i+2) {
+		if when[i] != wantWhen[i]*time.Millisecond || a.attempt != i || a.seq != uint64(i+2) {
 			t.Errorf("renewal %d at %v: %+v", i, when[i], a)
 		}
 	}
 }
 
-func TestSoftDeadline(t *testing.T) { // R11, R13
-	p := newScript(t)
-	p.rule()
+func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.step(500 * time.Millisecond)
-	if p.step(3499 * time.Millisecond); has(p.all, doLose) {
+	if p.step(3499 * time.Millisecond); hasAction(p.all, doLoseLordship) {
 		t.Fatal("lost before the soft deadline")
 	}
 	// The answer that would have saved it comes one moment too late.
-	p.want(p.answer(3500*time.Millisecond, 2, op.OK), doLose, doAbort)
-	if has(p.all, doExtend) && p.h.since != at(0) {
+	p.want(p.reply(3500*time.Millisecond, 2, op.OK), doLoseLordship, doAbort)
+	if hasAction(p.all, doExtend) && p.h.leaseStart != readingAt(0) {
 		t.Error("a late answer moved the deadline")
 	}
 	p.want(p.step(3999 * time.Millisecond))
 	p.want(p.step(4*time.Second), doKill) // D - K, the second killer
 	p.want(p.step(4100 * time.Millisecond))
-	p.want(p.did(p.h.down(at(4150*time.Millisecond), 7, Outcome{Undone: true})))
+	p.want(p.record(p.h.onWorkloadDown(readingAt(4150*time.Millisecond), 7, Outcome{Undone: true})))
 	out := p.step(4151 * time.Millisecond)
 	p.want(out, doRelease)
-	if out[0].reason != lord.Lost || out[0].epoch != 7 || out[0].boot != boot {
+	if out[0].reason != lord.Lost || out[0].epoch != 7 || out[0].incarnation != testIncarnation {
 		t.Errorf("release %+v", out[0])
 	}
-	p.h.releasedNow(7)
+	p.h.onReleased(7)
 	p.want(p.step(4200 * time.Millisecond)) // the table still shows it: not taken up again
 	p.s.Epoch, p.s.Phase = 9, lord.Offered
 	p.want(p.step(5*time.Second), doRenew)
 }
 
-func TestSecondKillerIsArmedForEachDeadline(t *testing.T) { // R13
-	p := newScript(t)
-	p.rule()
+func TestKillDeadlineFollowsEachRenewal(t *testing.T) { // R13
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.s.Phase = lord.Releasing
-	p.want(p.step(500*time.Millisecond), doLose, doStop, doRenew)
-	p.want(p.answer(510*time.Millisecond, 2, op.OK), doExtend) // renewals go on while it stops
-	p.want(p.step(4*time.Second), doAbort)                     // its new soft deadline
+	p.want(p.step(500*time.Millisecond), doLoseLordship, doStop, doRenew)
+	p.want(p.reply(510*time.Millisecond, 2, op.OK), doExtend) // renewals go on while it stops
+	p.want(p.step(4*time.Second), doAbort)                    // its new soft deadline
 	p.want(p.step(4500*time.Millisecond), doKill)
 }
 
-func TestRefusedEndsAtOnce(t *testing.T) { // R14
-	p := newScript(t)
-	p.rule()
+func TestHolderAbortsWhenRenewalIsRefused(t *testing.T) { // R14
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.step(500 * time.Millisecond)
-	p.want(p.answer(510*time.Millisecond, 2, op.Refused), doLose, doAbort)
+	p.want(p.reply(510*time.Millisecond, 2, op.Refused), doLoseLordship, doAbort)
 }
 
-func TestAppliedEntryEndsAtOnce(t *testing.T) { // R14
+func TestHolderAbortsWhenStateEndsEpoch(t *testing.T) { // R14
 	for name, change := range map[string]func(*lord.State){
 		"vacant":      func(s *lord.State) { s.Phase = lord.Vacant },
 		"revoked":     func(s *lord.State) { s.Phase = lord.Revoked },
 		"later epoch": func(s *lord.State) { s.Epoch, s.Holder, s.Phase = 9, "b", lord.Held },
 	} {
-		p := newScript(t)
-		p.rule()
+		p := newHolderScript(t)
+		p.becomeLord()
 		change(&p.s)
-		if out := p.step(300 * time.Millisecond); !has(out, doLose) || !has(out, doAbort) {
+		if out := p.step(300 * time.Millisecond); !hasAction(out, doLoseLordship) || !hasAction(out, doAbort) {
 			t.Errorf("%s: %+v, want it to stop", name, out)
 		}
 	}
-	p := newScript(t)
-	p.rule()
+	p := newHolderScript(t)
+	p.becomeLord()
 	p.s.Epoch, p.s.Phase = 3, lord.Vacant // a replica that is behind
-	if out := p.step(300 * time.Millisecond); has(out, doLose) {
+	if out := p.step(300 * time.Millisecond); hasAction(out, doLoseLordship) {
 		t.Error("stopped for an older epoch")
 	}
 }
 
-func TestPlannedStop(t *testing.T) { // R15
-	p := newScript(t)
-	p.rule()
-	out := p.did(p.h.step(at(300*time.Millisecond), p.s, wish{decline: true, quit: true}))
-	p.want(out, doLose, doStop)
+func TestGracefulStopRenewsUntilWorkloadIsDown(t *testing.T) { // R15
+	p := newHolderScript(t)
+	p.becomeLord()
+	out := p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{decline: true, quit: true}))
+	p.want(out, doLoseLordship, doStop)
 	if p.h.lease() != nil {
 		t.Error("lord while stopping")
 	}
 	p.want(p.step(500*time.Millisecond), doRenew)
-	p.did(p.h.down(at(600*time.Millisecond), 7, Outcome{Undone: true}))
+	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{Undone: true}))
 	out = p.step(601 * time.Millisecond)
 	p.want(out, doRelease)
-	if has(out, doRenew) || out[0].reason != lord.Planned {
+	if hasAction(out, doRenew) || out[0].reason != lord.Planned {
 		t.Errorf("%+v, want one planned release", out)
 	}
 	p.want(p.step(700 * time.Millisecond)) // asked already
@@ -223,25 +225,25 @@ func TestPlannedStop(t *testing.T) { // R15
 	}
 }
 
-func TestFailedUndoIsNoRelease(t *testing.T) { // R16
-	p := newScript(t)
-	p.rule()
-	p.did(p.h.step(at(300*time.Millisecond), p.s, wish{decline: true, quit: true}))
-	p.want(p.did(p.h.down(at(600*time.Millisecond), 7, Outcome{})), doAlarm)
+func TestFailedUnlordHookPreventsRelease(t *testing.T) { // R16
+	p := newHolderScript(t)
+	p.becomeLord()
+	p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{decline: true, quit: true}))
+	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{})), doAlarm)
 	for d := 700 * time.Millisecond; d < 10*time.Second; d += 100 * time.Millisecond {
 		p.want(p.step(d))
 	}
 }
 
-func TestFailedHookIsToldWhenTheLeaseHasRunOut(t *testing.T) {
-	p := newScript(t)
-	p.rule()
-	p.did(p.h.ended(at(300*time.Millisecond), 7))
-	p.want(p.did(p.h.down(at(600*time.Millisecond), 7, Outcome{HookFailed: true})), doAlarm)
-	if p.h.busy() || p.h.unsettled(at(601*time.Millisecond)) != "" {
+func TestHookFailureIsReportedAfterLeaseExpiry(t *testing.T) {
+	p := newHolderScript(t)
+	p.becomeLord()
+	p.record(p.h.onWorkloadStopping(readingAt(300*time.Millisecond), 7))
+	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{HookFailed: true})), doAlarm)
+	if p.h.busy() || p.h.handoffBlocker(readingAt(601*time.Millisecond)) != "" {
 		t.Error("the node may not end, though there is nothing left to do")
 	}
-	lease := p.h.numbers.Lease // renewed last at second 0
+	lease := p.h.timing.Lease // renewed last at second 0
 	for d := 700 * time.Millisecond; d < lease; d += 100 * time.Millisecond {
 		p.want(p.step(d))
 	}
@@ -252,12 +254,12 @@ func TestFailedHookIsToldWhenTheLeaseHasRunOut(t *testing.T) {
 	}
 }
 
-func TestGuardianEnds(t *testing.T) { // R20
-	p := newScript(t)
-	p.rule()
-	p.want(p.did(p.h.ended(at(300*time.Millisecond), 7)), doLose, doAbort)
+func TestHolderReleasesAfterGuardianExits(t *testing.T) { // R20
+	p := newHolderScript(t)
+	p.becomeLord()
+	p.want(p.record(p.h.onWorkloadStopping(readingAt(300*time.Millisecond), 7)), doLoseLordship, doAbort)
 	p.want(p.step(500 * time.Millisecond)) // no renewals
-	p.did(p.h.down(at(600*time.Millisecond), 7, Outcome{HookFailed: true, Undone: true}))
+	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{HookFailed: true, Undone: true}))
 	out := p.step(601 * time.Millisecond)
 	p.want(out, doRelease)
 	if out[0].reason != lord.Failed {
@@ -265,11 +267,11 @@ func TestGuardianEnds(t *testing.T) { // R20
 	}
 }
 
-func TestGuardianDoesNotStart(t *testing.T) {
-	p := newScript(t)
+func TestHolderReleasesWhenGuardianFailsToStart(t *testing.T) {
+	p := newHolderScript(t)
 	p.step(0)
-	p.answer(time.Millisecond, 1, op.OK)
-	p.want(p.did(p.h.started(at(2*time.Millisecond), 7, false)), doLose)
+	p.reply(time.Millisecond, 1, op.OK)
+	p.want(p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, false)), doLoseLordship)
 	out := p.step(3 * time.Millisecond)
 	p.want(out, doRelease)
 	if out[0].reason != lord.Failed {
@@ -277,23 +279,23 @@ func TestGuardianDoesNotStart(t *testing.T) {
 	}
 }
 
-func TestStopWhileTheGuardianStarts(t *testing.T) {
-	p := newScript(t)
+func TestHolderDoesNotReleaseWhileGuardianStarts(t *testing.T) {
+	p := newHolderScript(t)
 	p.step(0)
-	p.answer(time.Millisecond, 1, op.OK)
-	p.want(p.step(10*time.Second), doLose, doKill) // main was stopped for long
-	if has(p.step(10100*time.Millisecond), doRelease) {
+	p.reply(time.Millisecond, 1, op.OK)
+	p.want(p.step(10*time.Second), doLoseLordship, doKill) // main was stopped for long
+	if hasAction(p.step(10100*time.Millisecond), doRelease) {
 		t.Error("released while something may be starting")
 	}
-	p.want(p.did(p.h.started(at(10200*time.Millisecond), 7, true)), doAbort, doKill)
+	p.want(p.record(p.h.onWorkloadStarted(readingAt(10200*time.Millisecond), 7, true)), doAbort, doKill)
 }
 
-func TestOlderBootIsReleasedAndNeverRenewed(t *testing.T) { // R30, R31
-	p := newScript(t)
+func TestOldIncarnationEpochIsReleasedNotRenewed(t *testing.T) { // R30, R31
+	p := newHolderScript(t)
 	p.s.Phase, p.s.Boot = lord.Held, 4<<32|9
 	out := p.step(0)
 	p.want(out, doRelease)
-	if len(out) != 1 || out[0].boot != p.s.Boot || out[0].reason != lord.Dead {
+	if len(out) != 1 || out[0].incarnation != p.s.Boot || out[0].reason != lord.Dead {
 		t.Errorf("%+v, want one release of the old boot", out)
 	}
 	p.want(p.step(100 * time.Millisecond))
@@ -301,48 +303,48 @@ func TestOlderBootIsReleasedAndNeverRenewed(t *testing.T) { // R30, R31
 
 	p.h.swept = false
 	p.want(p.step(time.Second))
-	p.h.swept, p.h.firstHere = true, 5 // of a copied node the boot may run on
+	p.h.swept, p.h.firstLocalIncarnation = true, 5 // of a copied node the boot may run on
 	p.want(p.step(1500 * time.Millisecond))
-	p.h.firstHere = 4
+	p.h.firstLocalIncarnation = 4
 	p.s.Boot = 6<<32 | 9 // a later boot: not for this one to say
 	p.want(p.step(2 * time.Second))
 }
 
-func TestDeclinedOffer(t *testing.T) {
-	p := newScript(t)
-	out := p.did(p.h.step(at(0), p.s, wish{decline: true}))
+func TestHolderDeclinesOfferWithoutRenewing(t *testing.T) {
+	p := newHolderScript(t)
+	out := p.record(p.h.step(readingAt(0), p.s, nodeIntent{decline: true}))
 	p.want(out, doRelease)
-	if has(out, doRenew) || out[0].reason != lord.Declined {
+	if hasAction(out, doRenew) || out[0].reason != lord.Declined {
 		t.Errorf("%+v, want only a declining release", out)
 	}
 }
 
-func TestHolderCountsFast(t *testing.T) { // R5
-	p := newScript(t)
-	p.rule()
-	now := at(0)
+func TestLeaseValidityUsesFasterClock(t *testing.T) { // R5
+	p := newHolderScript(t)
+	p.becomeLord()
+	now := readingAt(0)
 	now.Raw += 3600 * time.Millisecond
-	if p.h.lease().valid(now) > 0 {
+	if p.h.lease().validFor(now) > 0 {
 		t.Error("valid by the slower clock")
 	}
-	now = at(0)
+	now = readingAt(0)
 	now.Boot += time.Hour // suspended meanwhile
-	if p.h.lease().valid(now) > 0 {
+	if p.h.lease().validFor(now) > 0 {
 		t.Error("valid after a suspend")
 	}
-	now = at(0)
+	now = readingAt(0)
 	now.Mono += time.Hour // not a clock that the holder looks at
-	if p.h.lease().valid(now) <= 0 {
+	if p.h.lease().validFor(now) <= 0 {
 		t.Error("not valid by a clock that does not count")
 	}
 }
 
-func TestNextIsNeverLate(t *testing.T) {
-	p := newScript(t)
-	p.rule()
+func TestNextWakeupMeetsKillDeadline(t *testing.T) {
+	p := newHolderScript(t)
+	p.becomeLord()
 	moment := 2 * time.Millisecond
-	for !has(p.all, doKill) {
-		wait := p.h.next(at(moment), 100*time.Millisecond)
+	for !hasAction(p.all, doKill) {
+		wait := p.h.nextWakeup(readingAt(moment), 100*time.Millisecond)
 		moment += max(wait, time.Microsecond)
 		p.step(moment)
 		if moment > 10*time.Second {

@@ -15,71 +15,71 @@ type hookJob struct {
 	env      []string
 }
 
-// endPatience is how long a hook may take to end when its time is up.
-const endPatience = 5 * time.Second
+// hookKillTimeout is how long a hook may take to end when its time is up.
+const hookKillTimeout = 5 * time.Second
 
-// hooks runs the node's own hook commands one after the other, away from the protocol. Hooks of a lord are not run here:
+// hookQueue runs the node's own hook commands one after the other, away from the protocol. Hooks of a lord are not run here:
 // they could outlive this process.
-type hooks struct {
-	limit time.Duration // for each command
-	run   func(ctx context.Context, command string, env []string) error
-	fail  func(kind string, err error)
+type hookQueue struct {
+	timeout   time.Duration // for each command
+	run       func(ctx context.Context, command string, env []string) error
+	onFailure func(kind string, err error)
 
-	mu    sync.Mutex
-	queue []hookJob
-	more  chan struct{}
-	under bool // a job is under way
-	ended bool
+	mu      sync.Mutex
+	queue   []hookJob
+	wakeCh  chan struct{}
+	running bool // a job is under way
+	closed  bool
 }
 
-func newHooks(limit time.Duration, run func(context.Context, string, []string) error, fail func(kind string, err error)) *hooks {
-	return &hooks{limit: limit, run: run, fail: fail, more: make(chan struct{}, 1)}
+func newHookQueue(limit time.Duration, run func(context.Context, string, []string) error, fail func(kind string, err error)) *hookQueue {
+	return &hookQueue{timeout: limit, run: run, onFailure: fail, wakeCh: make(chan struct{}, 1)}
 }
 
-func (h *hooks) add(job hookJob) {
+func (h *hookQueue) add(job hookJob) {
 	if len(job.commands) == 0 {
 		return
 	}
 	h.mu.Lock()
-	if !h.ended {
+	if !h.closed {
 		h.queue = append(h.queue, job)
 	}
 	h.mu.Unlock()
-	h.poke()
+	h.wake()
 }
 
-func (h *hooks) poke() {
+func (h *hookQueue) wake() {
 	select {
-	case h.more <- struct{}{}:
+	case h.wakeCh <- struct{}{}:
 	default:
 	}
 }
 
-// finish lets serve return once all that was added has run.
-func (h *hooks) finish() {
+// close lets serve return once all that was added has run.
+func (h *hookQueue) close() {
 	h.mu.Lock()
-	h.ended = true
+	h.closed = true
 	h.mu.Unlock()
-	h.poke()
+	h.wake()
 }
 
 // busy says whether something is to be run, or runs.
-func (h *hooks) busy() bool {
+func (h *hookQueue) busy() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.under || len(h.queue) > 0
+	return h.running || len(h.queue) > 0
 }
 
 // serve runs the jobs in order until finish.
-func (h *hooks) serve(ctx context.Context) {
+func (h *hookQueue) serve(ctx context.Context) {
 	for {
 		h.mu.Lock()
-		jobs, ended := h.queue, h.ended
-		h.queue, h.under = nil, len(h.queue) > 0
+		jobs, ended := h.queue, h.closed
+		h.queue, h.running = nil, len(h.queue) > 0
 		h.mu.Unlock()
 		for _, job := range jobs {
 			for _, command := range job.commands {
-				h.one(ctx, job, command)
+				h.runCommand(ctx, job, command)
 			}
 		}
 		if len(jobs) > 0 {
@@ -88,12 +88,12 @@ func (h *hooks) serve(ctx context.Context) {
 		if ended {
 			return
 		}
-		<-h.more
+		<-h.wakeCh
 	}
 }
 
-func (h *hooks) one(ctx context.Context, job hookJob, command string) {
-	ctx, cancel := context.WithTimeout(ctx, h.limit)
+func (h *hookQueue) runCommand(ctx context.Context, job hookJob, command string) {
+	ctx, cancel := context.WithTimeout(ctx, h.timeout)
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() { ended <- h.run(ctx, command, job.env) }()
@@ -101,12 +101,12 @@ func (h *hooks) one(ctx context.Context, job hookJob, command string) {
 	select {
 	case err = <-ended:
 		if ctx.Err() != nil {
-			err = fmt.Errorf("it took longer than %v, and was ended", h.limit)
+			err = fmt.Errorf("it took longer than %v, and was ended", h.timeout)
 		}
-	case <-time.After(h.limit + endPatience): // it waits for a disk or a server that is gone: neither others nor the node wait with it
+	case <-time.After(h.timeout + hookKillTimeout): // it waits for a disk or a server that is gone: neither others nor the node wait with it
 		err = errors.New("it does not end, though it was killed")
 	}
 	if err != nil {
-		h.fail(job.kind, err)
+		h.onFailure(job.kind, err)
 	}
 }

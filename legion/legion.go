@@ -115,63 +115,63 @@ type Deps struct {
 
 // Legion is one legion on this node. New makes one.
 type Legion struct {
-	cfg     Config
-	deps    Deps
-	id      rawID
-	log     *slog.Logger
-	hooks   *hooks
-	scrolls [8]byte // the legion id that our scroll requests carry
+	cfg      Config
+	deps     Deps
+	id       nodeUUID
+	log      *slog.Logger
+	hooks    *hookQueue
+	legionID [8]byte // the legion id that our scroll requests carry
 
-	mu        sync.Mutex // guards what follows
-	roll      *roll
-	sealer    *sealer
-	own       []byte // our newest announcement, sealed
-	valor     int64
-	draining  bool
-	drained   clock.Reading // since when
-	stepped   bool
-	steppedAt clock.Reading
-	events    []event
-	changed   chan struct{}
+	mu              sync.Mutex // guards what follows
+	memberSet       *memberSet
+	sealer          *announcementSealer
+	ownAnnouncement []byte // our newest announcement, sealed
+	valor           int64
+	draining        bool
+	drainingSince   clock.Reading // since when
+	steppedDown     bool
+	steppedDownAt   clock.Reading
+	events          []loopEvent
+	changed         chan struct{}
 
-	poke    chan struct{}
-	held    atomic.Pointer[lease]
-	view    atomic.Pointer[View]
-	reign   atomic.Pointer[reign]
-	kept    atomic.Bool // the end of Run leaves all as it is
-	handoff atomic.Pointer[Handoff]
-	stats   counters
+	wakeCh           chan struct{}
+	lease            atomic.Pointer[lease]
+	view             atomic.Pointer[View]
+	lordCtx          atomic.Pointer[lordContext]
+	handoffRequested atomic.Bool // the end of Run leaves all as it is
+	handoff          atomic.Pointer[Handoff]
+	stats            counters
 
-	run running // touched by Run's goroutine only
+	run loopState // touched by Run's goroutine only
 }
 
-// running is what Run's goroutine owns.
-type running struct {
-	work      context.Context // ends when everything has ended
-	wg        sync.WaitGroup
-	holder    *holder
-	granter   *granter
-	ward      Ward
-	quitting  bool
-	leaving   bool           // as quitting, but all is to be kept
-	gapFrom   *clock.Reading // the last renewal of the earlier program, until one of this is confirmed
-	said      announcement
-	saidAt    clock.Reading
-	spoke     bool
-	proposing bool
-	failed    bool // the last proposal came to nothing, at failedAt
-	failedAt  clock.Reading
-	joined    bool              // the join hooks were run
-	present   map[string]string // live members at the last turn, but for this node, with their names
-	fetching  bool
-	fetchedAt clock.Reading
-	ended     bool // quitting, and nothing is held any more since endedAt
-	endedAt   clock.Reading
-	abandoned chan struct{} // closed when Run stops to wait for wards
+// loopState is what Run's goroutine owns.
+type loopState struct {
+	workCtx          context.Context // ends when everything has ended
+	wg               sync.WaitGroup
+	holder           *holder
+	granter          *granter
+	workload         Ward
+	shuttingDown     bool
+	handingOff       bool           // as quitting, but all is to be kept
+	renewalGapStart  *clock.Reading // the last renewal of the earlier program, until one of this is confirmed
+	lastAnnouncement announcement
+	announcedAt      clock.Reading
+	announced        bool
+	proposing        bool
+	proposalFailed   bool // the last proposal came to nothing, at proposalFailedAt
+	proposalFailedAt clock.Reading
+	joined           bool              // the join hooks were run
+	present          map[string]string // live members at the last turn, but for this node, with their names
+	fetching         bool
+	fetchedAt        clock.Reading
+	released         bool // quitting, and nothing is held any more since releasedAt
+	releasedAt       clock.Reading
+	abandoned        chan struct{} // closed when Run stops to wait for wards
 }
 
-// reign is a context that lasts as long as one lordship.
-type reign struct {
+// lordContext is a context that lasts as long as one lordship.
+type lordContext struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	epoch  uint64
@@ -184,7 +184,7 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 	if err := cfg.checkFields(); err != nil {
 		return nil, err
 	}
-	id, err := parseID(deps.ID)
+	id, err := parseUUID(deps.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -193,13 +193,13 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 		keys = append(keys, newLegionKeys(cfg.OldSecret, cfg.Name))
 	}
 	l := &Legion{
-		cfg: cfg, deps: deps, id: id, log: deps.Log.With("legion", cfg.Name), scrolls: keys[0].id,
-		roll: newRoll(id, keys...), sealer: newSealer(keys[0], id, deps.Boot),
-		valor: cfg.Valor, changed: make(chan struct{}), poke: make(chan struct{}, 1),
+		cfg: cfg, deps: deps, id: id, log: deps.Log.With("legion", cfg.Name), legionID: keys[0].id,
+		memberSet: newMemberSet(id, keys...), sealer: newSealer(keys[0], id, deps.Boot),
+		valor: cfg.Valor, changed: make(chan struct{}), wakeCh: make(chan struct{}, 1),
 	}
-	l.hooks = newHooks(cfg.HookTimeout, deps.Hook, l.hookFailed)
+	l.hooks = newHookQueue(cfg.HookTimeout, deps.Hook, l.hookFailed)
 	if deps.Resume != nil {
-		l.learn(deps.Resume)
+		l.restoreMembers(deps.Resume)
 	}
 	l.view.Store(&View{Legion: cfg.Name, Self: deps.ID, Quorum: cfg.Quorum})
 	return l, nil
@@ -210,42 +210,44 @@ func (l *Legion) Name() string { return l.cfg.Name }
 
 // Merge takes an announcement from anywhere. The key is empty if it is not one of this legion's that could be opened;
 // news says that it should be handed on.
-func (l *Legion) Merge(msg []byte) (key string, news bool) {
+func (l *Legion) Merge(msg []byte) (key string, isNew bool) {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
-	who, news := l.roll.merge(msg, now)
+	sender, isNew := l.memberSet.merge(msg, now)
 	l.mu.Unlock()
-	if who == (rawID{}) {
+	if sender == (nodeUUID{}) {
 		return "", false
 	}
-	if news {
-		l.stats.heard.Add(1)
+	if isNew {
+		l.stats.received.Add(1)
 		l.wake()
 	}
-	return l.key(who), news
+	return l.gossipKey(sender), isNew
 }
 
-func (l *Legion) key(who rawID) string { return "legion/" + l.cfg.Name + "/" + who.String() }
+func (l *Legion) gossipKey(sender nodeUUID) string {
+	return "legion/" + l.cfg.Name + "/" + sender.String()
+}
 
 // State is the newest announcement of every node, this one included, for push/pull.
 func (l *Legion) State() [][]byte {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := l.roll.state(now, l.cfg.Announce)
-	if l.own != nil {
-		out = append(out, l.own)
+	out := l.memberSet.freshAnnouncements(now, l.cfg.Announce)
+	if l.ownAnnouncement != nil {
+		out = append(out, l.ownAnnouncement)
 	}
 	return out
 }
 
 // IsLord says whether this node is lord at this very moment. It is computed from the clock at each call (R10).
-func (l *Legion) IsLord() bool { return l.held.Load().valid(l.deps.Clock.Now()) > 0 }
+func (l *Legion) IsLord() bool { return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }
 
 // Lordship is a context that ends with this node's lordship, and its epoch; ok is false when it is not lord. What acts as
 // lord in this process takes the context (R12).
 func (l *Legion) Lordship() (ctx context.Context, epoch uint64, ok bool) {
-	r := l.reign.Load()
+	r := l.lordCtx.Load()
 	if r == nil || !l.IsLord() || r.ctx.Err() != nil {
 		return nil, 0, false
 	}
@@ -257,13 +259,13 @@ func (l *Legion) Since() time.Time {
 	if _, _, ok := l.Lordship(); !ok {
 		return time.Time{}
 	}
-	return l.reign.Load().since
+	return l.lordCtx.Load().since
 }
 
 // AssertLord is nil if this node is lord of this very epoch now.
 func (l *Legion) AssertLord(epoch uint64) error {
-	h := l.held.Load()
-	if h.valid(l.deps.Clock.Now()) <= 0 || h.epoch != epoch {
+	h := l.lease.Load()
+	if h.validFor(l.deps.Clock.Now()) <= 0 || h.epoch != epoch {
 		return fmt.Errorf("legion %s, epoch %d: %w", l.cfg.Name, epoch, ErrNotLord)
 	}
 	return nil
@@ -281,7 +283,7 @@ func (l *Legion) Drain(on bool) {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
 	if on && !l.draining {
-		l.drained = now
+		l.drainingSince = now
 	}
 	l.draining = on
 	l.mu.Unlock()
@@ -292,27 +294,27 @@ func (l *Legion) Drain(on bool) {
 func (l *Legion) SetValor(valor int64) {
 	l.mu.Lock()
 	l.valor = min(max(valor, 0), maxValor)
-	l.stepped = false
+	l.steppedDown = false
 	l.mu.Unlock()
 	l.wake()
 }
 
-// stepHold is how long a node that stepped down does not come back, unless its valor is set or nobody else can rule.
-const stepHold = 30 * time.Second
+// stepDownCooldown is how long a node that stepped down does not come back, unless its valor is set or nobody else can rule.
+const stepDownCooldown = 30 * time.Second
 
-// StepDown hands lordship over to the next best and waits until this node has stopped. For stepHold this node then rules
+// StepDown hands lordship over to the next best and waits until this node has stopped. For stepDownCooldown this node then rules
 // only if nobody else can.
 func (l *Legion) StepDown(ctx context.Context) error {
 	v := l.View()
 	if !l.IsLord() {
 		return ErrNotLord
 	}
-	if v.heir == "" {
+	if v.successor == "" {
 		return ErrNoHeir
 	}
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
-	l.stepped, l.steppedAt = true, now
+	l.steppedDown, l.steppedDownAt = true, now
 	l.mu.Unlock()
 	l.wake()
 	for {
@@ -340,15 +342,15 @@ func (l *Legion) Changed() <-chan struct{} {
 
 func (l *Legion) wake() {
 	select {
-	case l.poke <- struct{}{}:
+	case l.wakeCh <- struct{}{}:
 	default:
 	}
 }
 
-// event is something that happened elsewhere, told to Run's goroutine.
-type event func(now clock.Reading)
+// loopEvent is something that happened elsewhere, told to Run's goroutine.
+type loopEvent func(now clock.Reading)
 
-func (l *Legion) post(e event) {
+func (l *Legion) post(e loopEvent) {
 	l.mu.Lock()
 	l.events = append(l.events, e)
 	l.mu.Unlock()

@@ -32,24 +32,24 @@ func (m Member) Arbiter() bool { return m.Valor == 0 }
 // live says whether the member's word counts now.
 func (m Member) live() bool { return m.Alive && m.Fresh }
 
-// staleAfter is how many announce intervals a member may be silent.
-const staleAfter = 3
+// staleAfterIntervals is how many announce intervals a member may be silent.
+const staleAfterIntervals = 3
 
-// newest is the last announcement of a node, sealed as it came.
-type newest struct {
+// latestAnnouncement is the last announcement of a node, sealed as it came.
+type latestAnnouncement struct {
 	announcement
-	boot, seq uint64
-	heard     clock.Reading
-	sealed    []byte
+	incarnation, seq uint64
+	receivedAt       clock.Reading
+	sealed           []byte
 }
 
-// roll keeps the newest announcement of each node.
-type roll struct {
-	opener  *opener
-	self    rawID
-	news    map[rawID]*newest
-	scrolls map[[16]byte]string // long ones that were fetched
-	refused Refused
+// memberSet keeps the newest announcement of each node.
+type memberSet struct {
+	opener   *announcementOpener
+	self     nodeUUID
+	latest   map[nodeUUID]*latestAnnouncement
+	scrolls  map[[16]byte]string // long ones that were fetched
+	rejected Refused
 }
 
 // Refused counts announcements that were not taken, by the reason.
@@ -61,45 +61,45 @@ type Refused struct {
 	OldNews   uint64 // seen before; each one comes several times, so this grows in good health
 }
 
-func newRoll(self rawID, secrets ...legionKeys) *roll {
-	return &roll{opener: newOpener(secrets...), self: self, news: map[rawID]*newest{}, scrolls: map[[16]byte]string{}}
+func newMemberSet(self nodeUUID, secrets ...legionKeys) *memberSet {
+	return &memberSet{opener: newOpener(secrets...), self: self, latest: map[nodeUUID]*latestAnnouncement{}, scrolls: map[[16]byte]string{}}
 }
 
 // merge takes one message; news says whether it told something new.
-func (r *roll) merge(msg []byte, now clock.Reading) (who rawID, news bool) {
-	if len(msg) >= headerSize && rawID(msg[9:25]) == r.self {
+func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew bool) {
+	if len(msg) >= headerSize && nodeUUID(msg[9:25]) == r.self {
 		return r.self, false // our own, come back
 	}
-	o, why := r.opener.open(msg)
-	switch why {
-	case foreign:
-		r.refused.Foreign++
-	case malformed:
-		r.refused.Malformed++
-	case badSeal:
-		r.refused.BadSeal++
-	case oldBoot:
-		r.refused.OldBoot++
-	case oldNews:
-		r.refused.OldNews++
+	o, status := r.opener.open(msg)
+	switch status {
+	case openForeign:
+		r.rejected.Foreign++
+	case openMalformed:
+		r.rejected.Malformed++
+	case openBadMAC:
+		r.rejected.BadSeal++
+	case openOldIncarnation:
+		r.rejected.OldBoot++
+	case openDuplicate:
+		r.rejected.OldNews++
 	}
-	if why != taken {
+	if status != openOK {
 		return o.node, false
 	}
-	a, ok := decodeAnnouncement(o.clear)
+	a, ok := decodeAnnouncement(o.plaintext)
 	if !ok {
-		r.refused.Malformed++
+		r.rejected.Malformed++
 		return o.node, false
 	}
-	r.news[o.node] = &newest{announcement: a, boot: o.boot, seq: o.seq, heard: now, sealed: append([]byte(nil), msg...)}
+	r.latest[o.node] = &latestAnnouncement{announcement: a, incarnation: o.incarnation, seq: o.seq, receivedAt: now, sealed: append([]byte(nil), msg...)}
 	return o.node, true
 }
 
-// state is the newest message of each node that is not stale: an old one, handed on, would look new elsewhere.
-func (r *roll) state(now clock.Reading, interval time.Duration) [][]byte {
+// freshAnnouncements is the newest message of each node that is not stale: an old one, handed on, would look new elsewhere.
+func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration) [][]byte {
 	var out [][]byte
-	for _, n := range r.news {
-		if now.Longest(n.heard) <= staleAfter*interval {
+	for _, n := range r.latest {
+		if now.Longest(n.receivedAt) <= staleAfterIntervals*interval {
 			out = append(out, n.sealed)
 		}
 	}
@@ -107,22 +107,22 @@ func (r *roll) state(now clock.Reading, interval time.Duration) [][]byte {
 }
 
 // members are all nodes that announced themselves and that the cluster knows, sorted by id, without this node.
-func (r *roll) members(now clock.Reading, interval time.Duration, peers []Peer) []Member {
+func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []Peer) []Member {
 	var out []Member
 	for _, p := range peers {
-		id, err := parseID(p.ID)
+		id, err := parseUUID(p.ID)
 		if err != nil || id == r.self {
 			continue
 		}
-		n := r.news[id]
+		n := r.latest[id]
 		if n == nil || n.flags&flagLeaving != 0 {
 			continue
 		}
-		m := n.member(p)
-		m.Fresh = p.Boot == n.boot && now.Longest(n.heard) <= staleAfter*interval
-		m.Heard = n.heard
-		if n.scrollLen > inlineScroll {
-			m.Scroll = r.scrolls[n.digest]
+		m := n.peerMember(p)
+		m.Fresh = p.Boot == n.incarnation && now.Longest(n.receivedAt) <= staleAfterIntervals*interval
+		m.Heard = n.receivedAt
+		if n.scrollLen > maxInlineScroll {
+			m.Scroll = r.scrolls[n.scrollDigest]
 		}
 		out = append(out, m)
 	}
@@ -130,18 +130,18 @@ func (r *roll) members(now clock.Reading, interval time.Duration, peers []Peer) 
 	return out
 }
 
-func (n *newest) member(p Peer) Member {
-	m := n.announcement.member(p.ID, n.boot)
+func (n *latestAnnouncement) peerMember(p Peer) Member {
+	m := n.announcement.toMember(p.ID, n.incarnation)
 	m.Name, m.Alive = p.Name, p.Alive
 	return m
 }
 
-func (a announcement) member(id string, boot uint64) Member {
+func (a announcement) toMember(id string, incarnation uint64) Member {
 	return Member{
-		ID: id, Boot: boot, Valor: int64(a.valor),
+		ID: id, Boot: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
-		Stepped: a.flags&flagStepped != 0, Lord: a.flags&flagLord != 0,
-		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.view), Scroll: string(a.scroll),
+		Stepped: a.flags&flagSteppedDown != 0, Lord: a.flags&flagLord != 0,
+		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }
 
@@ -157,16 +157,16 @@ func sortMembers(list []Member) {
 }
 
 // missingScrolls are long scrolls that fresh members have and this node does not.
-func (r *roll) missingScrolls(now clock.Reading, interval time.Duration) map[[16]byte]string {
+func (r *memberSet) missingScrolls(now clock.Reading, interval time.Duration) map[[16]byte]string {
 	out := map[[16]byte]string{}
 	used := map[[16]byte]bool{}
-	for id, n := range r.news {
-		if n.scrollLen <= inlineScroll {
+	for id, n := range r.latest {
+		if n.scrollLen <= maxInlineScroll {
 			continue
 		}
-		used[n.digest] = true
-		if _, ok := r.scrolls[n.digest]; !ok && now.Longest(n.heard) <= staleAfter*interval {
-			out[n.digest] = id.String()
+		used[n.scrollDigest] = true
+		if _, ok := r.scrolls[n.scrollDigest]; !ok && now.Longest(n.receivedAt) <= staleAfterIntervals*interval {
+			out[n.scrollDigest] = id.String()
 		}
 	}
 	for d := range r.scrolls {

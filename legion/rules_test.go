@@ -10,26 +10,26 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// handClock is moved by hand.
-type handClock struct{ now clock.Reading }
+// manualClock is moved by hand.
+type manualClock struct{ now clock.Reading }
 
-func (c *handClock) Now() clock.Reading { return c.now }
+func (c *manualClock) Now() clock.Reading { return c.now }
 
-func (c *handClock) add(d time.Duration) {
+func (c *manualClock) add(d time.Duration) {
 	c.now.Boot, c.now.Mono, c.now.Raw = c.now.Boot+d, c.now.Mono+d, c.now.Raw+d
 }
 
-type silence struct{}
+type noGossip struct{}
 
-func (silence) Spread(string, []byte) {}
+func (noGossip) Spread(string, []byte) {}
 
-// still is a legion whose Run is not under way: nothing happens in it but what is asked.
-func still(t *testing.T, c clock.Clock, state func(string) lord.State) *Legion {
+// newIdleLegion is a legion whose Run is not under way: nothing happens in it but what is asked.
+func newIdleLegion(t *testing.T, c clock.Clock, state func(string) lord.State) *Legion {
 	t.Helper()
 	cfg := Default()
 	cfg.Name, cfg.Secret, cfg.Valor = "blue", "a secret of the legion", 10
 	l, err := New(cfg, Deps{
-		ID: nodeA, Name: "a", Boot: boot, Clock: c, Control: &noControl{}, State: state, Gossip: silence{}, Peers: noPeers{},
+		ID: nodeA, Name: "a", Boot: testIncarnation, Clock: c, Control: &refusingControl{}, State: state, Gossip: noGossip{}, Peers: noPeers{},
 		Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -40,13 +40,13 @@ func still(t *testing.T, c clock.Clock, state func(string) lord.State) *Legion {
 
 // Nobody has to run for a lordship to end: it is computed from the clock at each question (R10).
 func TestLordshipIsComputedFromTheClock(t *testing.T) {
-	c := &handClock{}
-	l := still(t, c, nil)
+	c := &manualClock{}
+	l := newIdleLegion(t, c, nil)
 	n := lord.Defaults()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	l.held.Store(&lease{epoch: 7, since: c.now, numbers: n})
-	l.reign.Store(&reign{ctx: ctx, cancel: cancel, epoch: 7})
+	l.lease.Store(&lease{epoch: 7, start: c.now, timing: n})
+	l.lordCtx.Store(&lordContext{ctx: ctx, cancel: cancel, epoch: 7})
 	is := func() bool {
 		_, _, ok := l.Lordship()
 		asserted := l.AssertLord(7) == nil
@@ -67,59 +67,59 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 }
 
 // Whatever ends at a deadline ends by the faster clock (R5).
-func TestHoldersDeadlinesCountFast(t *testing.T) {
+func TestHolderDeadlinesUseFasterClock(t *testing.T) {
 	for name, run := range map[string]func(*clock.Reading, time.Duration){
 		"a suspended machine": func(r *clock.Reading, d time.Duration) { r.Boot += d },
 		"a slewed clock":      func(r *clock.Reading, d time.Duration) { r.Raw += d },
 	} {
-		p := newScript(t)
-		p.rule()
-		now := at(time.Second)
+		p := newHolderScript(t)
+		p.becomeLord()
+		now := readingAt(time.Second)
 		run(&now, 2500*time.Millisecond) // L - G
-		if p.did(p.h.step(now, p.s, wish{})); !has(p.all, doLose) {
+		if p.record(p.h.step(now, p.s, nodeIntent{})); !hasAction(p.all, doLoseLordship) {
 			t.Errorf("%s: lord past the soft deadline", name)
 		}
-		now = at(time.Second)
+		now = readingAt(time.Second)
 		run(&now, 3*time.Second) // L - K
-		if p.did(p.h.step(now, p.s, wish{})); !has(p.all, doKill) {
+		if p.record(p.h.step(now, p.s, nodeIntent{})); !hasAction(p.all, doKill) {
 			t.Errorf("%s: nothing is killed at the kill time", name)
 		}
 	}
 }
 
 // Whoever grants may be stopped between any two lines: what it sees in the table counts from after it has looked (R6).
-func TestTheClockIsReadAfterTheTable(t *testing.T) {
-	c := &handClock{}
+func TestReconcileReadsClockAfterState(t *testing.T) {
+	c := &manualClock{}
 	seen := time.Duration(0)
-	l := still(t, c, func(string) lord.State {
+	l := newIdleLegion(t, c, func(string) lord.State {
 		c.add(20 * time.Second) // stopped, just after it has looked
 		seen = c.now.Mono
-		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Boot: boot, Numbers: lord.Defaults(), RenewIndex: 9}
+		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Boot: testIncarnation, Numbers: lord.Defaults(), RenewIndex: 9}
 	})
-	l.run.holder, l.run.granter = newHolder("blue", nodeA, boot, true), newGranter(rules{quorum: 1, announce: time.Second, numbers: lord.Defaults()})
-	l.turn()
-	if got := l.run.granter.renewed.Mono; got < seen {
+	l.run.holder, l.run.granter = newHolder("blue", nodeA, testIncarnation, true), newGranter(grantPolicy{quorum: 1, announceInterval: time.Second, timing: lord.Defaults()})
+	l.reconcile()
+	if got := l.run.granter.renewedAt.Mono; got < seen {
 		t.Errorf("the lease is counted from %v before it was seen", seen-got)
 	}
 }
 
 // Members that may not rule may not rule either when nobody else can.
-func TestNobodyElectsWhoMayNotRule(t *testing.T) {
+func TestElectNeverPicksIneligibleMember(t *testing.T) {
 	member := Member{ID: nodeA, Boot: 9, Valor: 10, Alive: true, Fresh: true}
-	if best, _ := elect([]Member{member}, "", bars{}); best != nodeA {
+	if best, _ := elect([]Member{member}, "", exclusions{}); best != nodeA {
 		t.Fatalf("elect = %q, want %q", best, nodeA)
 	}
-	for name, change := range map[string]func(*Member, *bars){
-		"an arbiter":             func(m *Member, _ *bars) { m.Valor = 0 },
-		"a draining one":         func(m *Member, _ *bars) { m.Draining = true },
-		"a silent one":           func(m *Member, _ *bars) { m.Fresh = false },
-		"a dead one":             func(m *Member, _ *bars) { m.Alive = false },
-		"one that says it fails": func(m *Member, _ *bars) { m.Suspended = true },
-		"one that fails":         func(_ *Member, b *bars) { b.suspended = map[string]bool{nodeA: true} },
-		"one that missed offers": func(_ *Member, b *bars) { b.missed = map[string]bool{nodeA: true} },
-		"a dead boot":            func(_ *Member, b *bars) { b.dead = map[string]uint64{nodeA: 9} },
+	for name, change := range map[string]func(*Member, *exclusions){
+		"an arbiter":             func(m *Member, _ *exclusions) { m.Valor = 0 },
+		"a draining one":         func(m *Member, _ *exclusions) { m.Draining = true },
+		"a silent one":           func(m *Member, _ *exclusions) { m.Fresh = false },
+		"a dead one":             func(m *Member, _ *exclusions) { m.Alive = false },
+		"one that says it fails": func(m *Member, _ *exclusions) { m.Suspended = true },
+		"one that fails":         func(_ *Member, b *exclusions) { b.suspended = map[string]bool{nodeA: true} },
+		"one that missed offers": func(_ *Member, b *exclusions) { b.missed = map[string]bool{nodeA: true} },
+		"a dead boot":            func(_ *Member, b *exclusions) { b.dead = map[string]uint64{nodeA: 9} },
 	} {
-		m, b := member, bars{}
+		m, b := member, exclusions{}
 		change(&m, &b)
 		if best, votes := elect([]Member{m}, nodeB, b); best != "" || votes != 0 {
 			t.Errorf("%s: elect = %q with %d votes, want nobody", name, best, votes)

@@ -24,38 +24,38 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 func isRenew(cmd []byte) bool { return cmd[1] == kindRenew }
 
 // 1: two daemons, one of which ignores TERM, and kill -9 of main.
-func TestOneTicketAfterTheLastDaemon(t *testing.T) {
+func TestTicketIsSentOnceAfterLastDaemonExits(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{20 * time.Millisecond, time.Hour} })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{20 * time.Millisecond, time.Hour} })
 		w.wantLord(c, 3*time.Second)
-		began := time.Now()
+		start := time.Now()
 		c.kill()
 		w.wantLord(b, 900*time.Millisecond)
-		if d := time.Since(began); d < c.cfg.Numbers.Grace {
+		if d := time.Since(start); d < c.cfg.Numbers.Grace {
 			t.Errorf("next lord after %v, before the second daemon was killed", d)
 		}
 		time.Sleep(3 * time.Second)
-		if n := c.guard.ticketsSent(); n != 1 {
+		if n := c.starter.ticketsSent(); n != 1 {
 			t.Errorf("%d tickets, want 1", n)
 		}
 	})
 }
 
 // 2: kill -9 of main and a restart while the old guardian is still stopping things.
-func TestRestartDoesNotTakeTheOldEpochUp(t *testing.T) {
+func TestRestartDoesNotRenewOldEpoch(t *testing.T) {
 	for _, pause := range []time.Duration{50 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond} {
 		bubble(t, func(t *testing.T) {
-			w, _, _, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
-			c.guard.set(func() { c.guard.obey = []time.Duration{20 * time.Millisecond, time.Hour} })
+			w, _, _, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
+			c.starter.set(func() { c.starter.exitDelays = []time.Duration{20 * time.Millisecond, time.Hour} })
 			w.wantLord(c, 3*time.Second)
-			old, epoch := c.guard, c.table.State("blue").Epoch
+			old, epoch := c.starter, c.fsm.State("blue").Epoch
 			mark := len(w.group.log())
 			c.kill()
 			time.Sleep(pause)
 			c.start()
 			time.Sleep(time.Minute)
-			renewal := lord.Renew(c.id, c.boot, lord.Renewal{Legion: "blue", Epoch: epoch, Seq: 1})
+			renewal := lord.Renew(c.id, c.incarnation, lord.Renewal{Legion: "blue", Epoch: epoch, Seq: 1})
 			for _, e := range w.group.log()[mark:] {
 				if isRenew(e) && bytes.Equal(e[:len(renewal)-1], renewal[:len(renewal)-1]) {
 					t.Fatalf("the new boot renewed the old boot's epoch %d", epoch)
@@ -70,12 +70,12 @@ func TestRestartDoesNotTakeTheOldEpochUp(t *testing.T) {
 }
 
 // 3: tickets that come late, twice, or are not what they say.
-func TestTicketsThatMustNotCount(t *testing.T) {
+func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
-		late := c.guard.started()[0].c.Ticket
-		epoch := c.guard.started()[0].c.Epoch
+		late := c.starter.started()[0].spec.Ticket
+		epoch := c.starter.started()[0].spec.Epoch
 		c.kill()
 		w.wantLord(b, time.Second)
 		time.Sleep(40 * time.Second)
@@ -84,31 +84,31 @@ func TestTicketsThatMustNotCount(t *testing.T) {
 				t.Errorf("late ticket: %c, want %c: its epoch is over", got, TicketApplied)
 			}
 		}
-		w.wantSteady(b, 5*time.Second)
+		w.wantStableLord(b, 5*time.Second)
 		c.start() // and a grant to the node that the ticket names
 		w.wantLord(c, 5*time.Second)
 		a.tickets.Handle(late)
-		w.wantSteady(c, 5*time.Second)
+		w.wantStableLord(c, 5*time.Second)
 
-		now := c.table.State("blue")
+		now := c.fsm.State("blue")
 		for name, forged := range map[string]Ticket{
-			"boot of before":  NewTicket("blue", c.id, c.boot-1<<32, now.Epoch),
-			"epoch of before": NewTicket("blue", c.id, c.boot, epoch),
-			"epoch to come":   NewTicket("blue", c.id, c.boot, now.Epoch+5),
-			"other node":      NewTicket("blue", b.id, b.boot, now.Epoch),
-			"other legion":    NewTicket("red", c.id, c.boot, now.Epoch),
+			"boot of before":  NewTicket("blue", c.id, c.incarnation-1<<32, now.Epoch),
+			"epoch of before": NewTicket("blue", c.id, c.incarnation, epoch),
+			"epoch to come":   NewTicket("blue", c.id, c.incarnation, now.Epoch+5),
+			"other node":      NewTicket("blue", b.id, b.incarnation, now.Epoch),
+			"other legion":    NewTicket("red", c.id, c.incarnation, now.Epoch),
 		} {
 			sealed, err := forged.Seal(ticketKey)
 			if err != nil {
 				t.Fatal(err)
 			}
 			a.tickets.Handle(sealed)
-			if s := a.table.State("blue"); s.Epoch != now.Epoch || s.Phase != lord.Held {
+			if s := a.fsm.State("blue"); s.Epoch != now.Epoch || s.Phase != lord.Held {
 				t.Fatalf("ticket with %s changed the state to %+v", name, s)
 			}
 		}
-		right := NewTicket("blue", c.id, c.boot, now.Epoch)
-		a.tickets.Linked = func(node string, boot uint64) bool { return node == c.id && boot == c.boot }
+		right := NewTicket("blue", c.id, c.incarnation, now.Epoch)
+		a.tickets.Linked = func(node string, incarnation uint64) bool { return node == c.id && incarnation == c.incarnation }
 		stolen, _ := right.Seal(ticketKey)
 		if got := a.tickets.Handle(stolen)[0]; got != TicketLater {
 			t.Errorf("ticket of a boot that is there: %c, want %c", got, TicketLater)
@@ -117,33 +117,33 @@ func TestTicketsThatMustNotCount(t *testing.T) {
 		if got := a.tickets.Handle(sealed)[0]; got != TicketRefused {
 			t.Errorf("ticket with a foreign seal: %c, want %c", got, TicketRefused)
 		}
-		w.wantSteady(c, 10*time.Second)
+		w.wantStableLord(c, 10*time.Second)
 	})
 }
 
 // 4: the chosen node applies its grant six seconds late.
-func TestGrantAppliedLate(t *testing.T) {
+func TestGrantAppliedLateGoesToNextCandidate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		a, b := w.add(nodeA, 10), w.add(nodeB, 20)
 		c := w.add(nodeC, 30)
-		c.late(6 * time.Second)
+		c.setApplyDelay(6 * time.Second)
 		w.wantLord(b, 5*time.Second)
-		w.wantNobody(time.Second, a, c)
-		c.late(0)
+		w.wantNoLord(time.Second, a, c)
+		c.setApplyDelay(0)
 		time.Sleep(time.Minute)
 		w.wantLord(c, time.Second)
 	})
 }
 
 // 5: answers to renewals come late and out of order; each counts for its own moment only.
-func TestAnswersOutOfOrder(t *testing.T) {
+func TestLateRepliesDoNotExtendLease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
+		w, _, _, c := newThreeNodes(t)
 		var mu sync.Mutex
 		r := rand.New(rand.NewPCG(5, 5))
 		w.set(func() {
-			c.answers = func(cmd []byte, _ op.Result) time.Duration {
+			c.replyDelay = func(cmd []byte, _ op.Result) time.Duration {
 				mu.Lock()
 				defer mu.Unlock()
 				if isRenew(cmd) && r.IntN(3) == 0 {
@@ -153,10 +153,10 @@ func TestAnswersOutOfOrder(t *testing.T) {
 			}
 		})
 		w.wantLord(c, 3*time.Second)
-		w.wantSteady(c, 30*time.Second)
+		w.wantStableLord(c, 30*time.Second)
 		// From now on every answer is late by more than a lease can bear.
 		w.set(func() {
-			c.answers = func(cmd []byte, _ op.Result) time.Duration {
+			c.replyDelay = func(cmd []byte, _ op.Result) time.Duration {
 				if isRenew(cmd) {
 					return 4 * time.Second
 				}
@@ -171,18 +171,18 @@ func TestAnswersOutOfOrder(t *testing.T) {
 }
 
 // 6: entries of a leader that is none any more, committed late.
-func TestLateEntriesOfALostLeader(t *testing.T) {
+func TestStaleCommandsOfDeposedLeaderAreRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		seen := c.table.State("blue")
+		seen := c.fsm.State("blue")
 		time.Sleep(2 * time.Second)
 		if r := w.inject(lord.Expire("blue", seen.Epoch, seen.RenewIndex)); r.Code != op.Refused {
 			t.Errorf("Expire of an older renewal: %+v, want refused", r)
 		}
 		for name, cmd := range map[string][]byte{
-			"grant of the first vacancy": lord.Grant("blue", b.id, b.boot, 0, b.cfg.Numbers),
-			"grant of a later vacancy":   lord.Grant("blue", b.id, b.boot, seen.RenewIndex, b.cfg.Numbers),
+			"grant of the first vacancy": lord.Grant("blue", b.id, b.incarnation, 0, b.cfg.Numbers),
+			"grant of a later vacancy":   lord.Grant("blue", b.id, b.incarnation, seen.RenewIndex, b.cfg.Numbers),
 			"handover of another epoch":  lord.Handover("blue", seen.Epoch+1, b.id),
 			"revoke without handover":    lord.Revoke("blue", seen.Epoch),
 		} {
@@ -190,74 +190,74 @@ func TestLateEntriesOfALostLeader(t *testing.T) {
 				t.Errorf("%s: %+v, want refused", name, r)
 			}
 		}
-		w.wantSteady(c, 10*time.Second)
+		w.wantStableLord(c, 10*time.Second)
 	})
 }
 
 // 7: every voter has other times in its ini.
-func TestNumbersComeFromTheGrant(t *testing.T) {
+func TestLeaseTimingComesFromGrant(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		long := func(c *Config) {
 			c.Numbers.Lease, c.Numbers.Soft, c.Numbers.Rho, c.PreemptDelay = 12*time.Second, 3*time.Second, 0.05, time.Second
 		}
 		slow := func(c *Config) { c.Numbers.Renew, c.PreemptDelay = 800*time.Millisecond, time.Second }
 		a, b, c := w.add(nodeA, 10, long), w.add(nodeB, 20), w.add(nodeC, 30, slow)
 		w.wantLord(c, 3*time.Second)
-		if got := c.guard.started()[0].c.Numbers; got != a.cfg.Numbers {
+		if got := c.starter.started()[0].spec.Numbers; got != a.cfg.Numbers {
 			t.Errorf("the ward was started with %+v, want the granter's %+v", got, a.cfg.Numbers)
 		}
 		w.group.transfer(b) // its own lease is 5 s, the grant's 12
-		began := time.Now()
+		start := time.Now()
 		w.isolate(c)
 		w.group.transfer(b)
 		w.wantLord(b, 15*time.Second)
-		if d := time.Since(began); d < 11*time.Second {
+		if d := time.Since(start); d < 11*time.Second {
 			t.Errorf("next lord after %v: the grant's lease is 12 s", d)
 		}
 	})
 }
 
 // 8: the guardian is stopped for 20 s, main alive, and the lease is lost.
-func TestStoppedGuardianHasASecondKiller(t *testing.T) {
+func TestMainKillsWorkloadWhenGuardianIsPaused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{time.Hour} })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 		w.wantLord(c, 3*time.Second)
-		c.guard.hear(false)
+		c.starter.setRunning(false)
 		w.isolate(c)
 		w.wantLord(b, 7*time.Second)
 		time.Sleep(15 * time.Second)
-		c.guard.hear(true)
+		c.starter.setRunning(true)
 		w.heal()
 		w.wantLord(c, 20*time.Second)
 	})
 }
 
 // 12: the guardian misses the deadlines and ends, while main goes on renewing.
-func TestGuardiansEndIsFinal(t *testing.T) {
+func TestGuardianExitEndsEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
-		c.guard.set(func() { c.guard.missing = true })
+		w, _, _, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.dropExtensions = true })
 		w.wantLord(c, 3*time.Second)
-		epoch := c.table.State("blue").Epoch
+		epoch := c.fsm.State("blue").Epoch
 		time.Sleep(4 * time.Second) // L - G = 3.5 s
-		if s := c.table.State("blue"); s.Epoch == epoch && s.Phase != lord.Vacant {
+		if s := c.fsm.State("blue"); s.Epoch == epoch && s.Phase != lord.Vacant {
 			t.Fatalf("epoch %d goes on without anything that it runs: %+v", epoch, s)
 		}
-		c.guard.set(func() { c.guard.missing = false })
+		c.starter.set(func() { c.starter.dropExtensions = false })
 		time.Sleep(5 * time.Second)
-		w.wantSteady(c, 10*time.Second)
+		w.wantStableLord(c, 10*time.Second)
 	})
 }
 
 // 13: a daemon that ignores TERM at the soft deadline, while renewals come back.
 func TestSoftDeadlineIsFinal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, _, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{time.Hour} })
+		w, _, _, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 		w.wantLord(c, 3*time.Second)
-		epoch := c.table.State("blue").Epoch
+		epoch := c.fsm.State("blue").Epoch
 		var silent atomic.Bool
 		silent.Store(true)
 		w.set(func() { c.filter = func(cmd []byte) bool { return !isRenew(cmd) || !silent.Load() } })
@@ -266,7 +266,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		}
 		lost := time.Now()
 		silent.Store(false)
-		for w.lives(epoch) {
+		for w.epochAlive(epoch) {
 			time.Sleep(5 * time.Millisecond)
 		}
 		n := c.cfg.Numbers
@@ -274,91 +274,91 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 			t.Errorf("killed %v after the soft deadline, want %v", d, n.Soft-n.Kill)
 		}
 		time.Sleep(2 * time.Second)
-		if s := c.table.State("blue"); s.Epoch == epoch {
+		if s := c.fsm.State("blue"); s.Epoch == epoch {
 			t.Errorf("epoch %d is still there: %+v", epoch, s)
 		}
 	})
 }
 
-func (w *world) lives(epoch uint64) bool {
+func (w *testCluster) epochAlive(epoch uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.alive[epoch] > 0
 }
 
 // 14: handover with a daemon that needs 8 s, and one that does not stop.
-func TestHandoverWaitsForTheDaemon(t *testing.T) {
+func TestHandoverWaitsForDaemonExit(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{8 * time.Second} })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{8 * time.Second} })
 		w.wantLord(c, 3*time.Second)
-		began := time.Now()
+		start := time.Now()
 		c.legion.Drain(true)
 		w.wantLord(b, 9*time.Second)
-		if d := time.Since(began); d < 8*time.Second {
+		if d := time.Since(start); d < 8*time.Second {
 			t.Errorf("next lord after %v, the daemon needs 8 s", d)
 		}
 	})
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
-		c.guard.set(func() { c.guard.obey = []time.Duration{time.Hour} })
+		w, _, b, c := newThreeNodes(t)
+		c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 		w.wantLord(c, 3*time.Second)
-		c.guard.hear(false) // it never hears of the stop
-		epoch := c.table.State("blue").Epoch
-		began := time.Now()
+		c.starter.setRunning(false) // it never hears of the stop
+		epoch := c.fsm.State("blue").Epoch
+		start := time.Now()
 		c.legion.Drain(true)
-		for w.lives(epoch) {
+		for w.epochAlive(epoch) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		n := c.cfg.Numbers
-		if d := time.Since(began); d < n.StopGrace || d > n.StopGrace+revokeMargin+n.Lease {
+		if d := time.Since(start); d < n.StopGrace || d > n.StopGrace+revokeMargin+n.Lease {
 			t.Errorf("killed after %v, want it revoked at %v and killed within a lease", d, n.StopGrace+revokeMargin)
 		}
-		c.guard.hear(true)
+		c.starter.setRunning(true)
 		w.wantLord(b, 6*time.Second)
 	})
 }
 
 // 15: the lord leads the group; its death is an election too. The ticket tells a voter to take over at once.
-func TestTicketWhenTheLordLeads(t *testing.T) {
+func TestTicketTriggersElectionWhenLordWasLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		w.group.transfer(c)
-		w.group.slow(4 * time.Second) // the hint must be faster
+		w.group.setElectionTime(4 * time.Second) // the hint must be faster
 		time.Sleep(time.Second)
 		c.kill()
 		w.wantLord(b, time.Second)
 	})
 	bubble(t, func(t *testing.T) { // an election is under way already
-		w, a, b, c := three(t)
+		w, a, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		w.group.slow(1500 * time.Millisecond)
+		w.group.setElectionTime(1500 * time.Millisecond)
 		w.group.transfer(a)
-		w.group.lost(a.id)
+		w.group.nodeLost(a.id)
 		c.kill()
 		w.wantLord(b, 2*time.Second)
 	})
 }
 
 // 16: the dead lord is still alive in gossip, with the greatest valor.
-func TestDeadBootIsNotGranted(t *testing.T) {
+func TestDeadIncarnationIsNotGranted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t)
+		w, a, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		w.set(func() { c.unheard = true })
+		w.set(func() { c.deathUndetected = true })
 		c.kill()
 		w.wantLord(b, 300*time.Millisecond)
-		if s := a.table.State("blue"); s.Dead[c.id] != c.boot {
-			t.Errorf("dead = %v, want boot %d of c", s.Dead, c.boot)
+		if s := a.fsm.State("blue"); s.Dead[c.id] != c.incarnation {
+			t.Errorf("dead = %v, want boot %d of c", s.Dead, c.incarnation)
 		}
 	})
 }
 
 // 17: the offer goes to a node that does not take it.
-func TestOfferNotTaken(t *testing.T) {
+func TestUnacceptedOfferGoesToNextCandidate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		w.add(nodeA, 10)
 		b := w.add(nodeB, 20)
 		c := w.add(nodeC, 30)
@@ -369,29 +369,29 @@ func TestOfferNotTaken(t *testing.T) {
 }
 
 // 18: leadership moves all the time, also to a node that has just installed a snapshot.
-func TestLeadershipMoves(t *testing.T) {
+func TestLeaderChangesKeepEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t)
+		w, a, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
-		epoch := c.table.State("blue").Epoch
+		epoch := c.fsm.State("blue").Epoch
 		for i := range 60 {
-			w.group.transfer([]*node{a, b, c}[i%3])
+			w.group.transfer([]*testNode{a, b, c}[i%3])
 			if i%7 == 0 {
-				reinstall(t, []*node{a, b}[i%2])
+				reinstallSnapshot(t, []*testNode{a, b}[i%2])
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
-		if got := c.table.State("blue").Epoch; got != epoch || !c.legion.IsLord() {
+		if got := c.fsm.State("blue").Epoch; got != epoch || !c.legion.IsLord() {
 			t.Fatalf("epoch %d became %d by leader changes alone", epoch, got)
 		}
 		// A new leader that starts to count after an installed snapshot waits longer, never shorter.
 		w.isolate(c)
-		began := time.Now()
+		start := time.Now()
 		time.Sleep(3 * time.Second)
-		reinstall(t, b)
+		reinstallSnapshot(t, b)
 		w.group.transfer(b)
 		w.wantLord(b, 9*time.Second)
-		if d := time.Since(began); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
+		if d := time.Since(start); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
 			t.Errorf("next lord after %v", d)
 		}
 	})
@@ -399,9 +399,9 @@ func TestLeadershipMoves(t *testing.T) {
 
 // The same with lordship on the move: every handover, release and grant meets a change of leaders, and some of these have
 // just installed a snapshot.
-func TestLordshipMovesWhileLeadershipDoes(t *testing.T) {
+func TestHandoverSucceedsDuringLeaderChanges(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, a, b, c := three(t, func(c *Config) { c.PreemptDelay = 0 })
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
 		ended := make(chan struct{})
 		w.runs.Go(func() {
@@ -412,14 +412,14 @@ func TestLordshipMovesWhileLeadershipDoes(t *testing.T) {
 					return
 				case <-time.After(time.Duration(1+r.IntN(60)) * time.Millisecond):
 				}
-				n := []*node{a, b, c}[r.IntN(3)]
+				n := []*testNode{a, b, c}[r.IntN(3)]
 				if i%5 == 0 {
-					reinstall(t, n)
+					reinstallSnapshot(t, n)
 				}
 				w.group.transfer(n)
 			}
 		})
-		began := len(w.group.log())
+		start := len(w.group.log())
 		for range 15 {
 			c.legion.Drain(true)
 			w.wantLord(b, 2*time.Second)
@@ -428,7 +428,7 @@ func TestLordshipMovesWhileLeadershipDoes(t *testing.T) {
 		}
 		close(ended)
 		kinds := map[byte]int{}
-		for _, e := range w.group.log()[began:] {
+		for _, e := range w.group.log()[start:] {
 			kinds[e[1]]++
 		}
 		if kinds[kindGrant] < 30 || kinds[kindRelease] < 30 || kinds[kindHandover] < 30 {
@@ -437,14 +437,14 @@ func TestLordshipMovesWhileLeadershipDoes(t *testing.T) {
 	})
 }
 
-func reinstall(t *testing.T, n *node) {
+func reinstallSnapshot(t *testing.T, n *testNode) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var b bytes.Buffer
-	if err := n.table.Snapshot()(&b); err != nil {
+	if err := n.fsm.Snapshot()(&b); err != nil {
 		t.Fatal(err)
 	}
-	adopt, err := n.table.Restore(&b)
+	adopt, err := n.fsm.Restore(&b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -454,16 +454,16 @@ func reinstall(t *testing.T, n *node) {
 // 19: the lord's machine reboots: the new boot releases what the old one held.
 func TestRebootReleasesTheOldEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		c.crash()
 		time.Sleep(500 * time.Millisecond)
-		began := time.Now()
+		start := time.Now()
 		c.start()
 		for !b.legion.IsLord() && !c.legion.IsLord() {
 			time.Sleep(5 * time.Millisecond)
 		}
-		if d := time.Since(began); d > 1500*time.Millisecond {
+		if d := time.Since(start); d > 1500*time.Millisecond {
 			t.Errorf("next lord %v after the reboot", d)
 		}
 		time.Sleep(20 * time.Second)
@@ -472,16 +472,16 @@ func TestRebootReleasesTheOldEpoch(t *testing.T) {
 }
 
 // 20: copies of a dead boot's renewals keep coming.
-func TestLateRenewalsDoNotLengthenTheWait(t *testing.T) {
+func TestDuplicateRenewalsDoNotDelayExpiry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w, _, b, c := three(t)
+		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		time.Sleep(2 * time.Second)
-		s := c.table.State("blue")
+		s := c.fsm.State("blue")
 		c.crash()
 		for range 55 {
 			for seq := range s.RenewSeq {
-				w.inject(lord.Renew(c.id, c.boot, lord.Renewal{Legion: "blue", Epoch: s.Epoch, Seq: seq + 1}))
+				w.inject(lord.Renew(c.id, c.incarnation, lord.Renewal{Legion: "blue", Epoch: s.Epoch, Seq: seq + 1}))
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
@@ -490,7 +490,7 @@ func TestLateRenewalsDoNotLengthenTheWait(t *testing.T) {
 }
 
 // 23: clock rates at their extremes, and one clock slewed by 8 %.
-func TestClocksAtTheirWorst(t *testing.T) {
+func TestLeaseIsSafeUnderWorstCaseClockDrift(t *testing.T) {
 	for name, rates := range map[string][2][3]float64{ // boot, mono, raw of the holder, then of the others
 		"slow holder, fast granter": {{0.99, 0.99, 0.99}, {1.01, 1.01, 1.01}},
 		"fast holder, slow granter": {{1.01, 1.01, 1.01}, {0.99, 0.99, 0.99}},
@@ -500,13 +500,13 @@ func TestClocksAtTheirWorst(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				w, a, b, c := three(t)
-				for n, r := range map[*node][3]float64{c: rates[0], a: rates[1], b: rates[1]} {
+				w, a, b, c := newThreeNodes(t)
+				for n, r := range map[*testNode][3]float64{c: rates[0], a: rates[1], b: rates[1]} {
 					n.clock.mu.Lock()
 					n.clock.boot, n.clock.mono, n.clock.raw = r[0], r[1], r[2]
 					n.clock.mu.Unlock()
 				}
-				c.guard.set(func() { c.guard.obey = []time.Duration{time.Hour} })
+				c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 				w.wantLord(c, 3*time.Second)
 				for range 3 {
 					w.isolate(c)
@@ -520,21 +520,21 @@ func TestClocksAtTheirWorst(t *testing.T) {
 }
 
 // 27: only the way between holder and leader is cut, in one direction.
-func TestCutToTheLeaderAlone(t *testing.T) {
-	for name, cut := range map[string]func(w *world, a, c *node){
-		"holder to leader": func(w *world, a, c *node) { w.cut(c, a) },
-		"leader to holder": func(w *world, a, c *node) { w.cut(a, c) },
-		"both":             func(w *world, a, c *node) { w.cut(a, c); w.cut(c, a) },
+func TestLordSurvivesPartitionFromLeaderOnly(t *testing.T) {
+	for name, cut := range map[string]func(w *testCluster, a, c *testNode){
+		"holder to leader": func(w *testCluster, a, c *testNode) { w.partition(c, a) },
+		"leader to holder": func(w *testCluster, a, c *testNode) { w.partition(a, c) },
+		"both":             func(w *testCluster, a, c *testNode) { w.partition(a, c); w.partition(c, a) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				w, a, _, c := three(t)
+				w, a, _, c := newThreeNodes(t)
 				w.wantLord(c, 3*time.Second)
 				cut(w, a, c)
-				epoch := c.table.State("blue").Epoch
+				epoch := c.fsm.State("blue").Epoch
 				for range 300 {
 					time.Sleep(100 * time.Millisecond)
-					if !c.legion.IsLord() || c.legion.held.Load().epoch != epoch {
+					if !c.legion.IsLord() || c.legion.lease.Load().epoch != epoch {
 						t.Fatal("lordship lost")
 					}
 				}

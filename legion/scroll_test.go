@@ -10,7 +10,7 @@ import (
 
 func TestLongScrollsAreFetched(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestCluster(t)
 		long := strings.Repeat("scroll ", 1000)
 		a := w.add(nodeA, 10)
 		b := w.add(nodeB, 20, func(c *Config) { c.Scroll = "short" })
@@ -24,14 +24,14 @@ func TestLongScrollsAreFetched(t *testing.T) {
 		if v.Scroll != long {
 			t.Errorf("the lord's scroll has %d bytes, want %d", len(v.Scroll), len(long))
 		}
-		if _, ok := c.legion.HandleScroll(make([]byte, scrollRequest)); ok {
+		if _, ok := c.legion.HandleScroll(make([]byte, scrollRequestSize)); ok {
 			t.Error("a scroll without its digest was given away")
 		}
 	})
 }
 
 // fetch asks the node for its scroll, as the frames between nodes do.
-func (n *node) fetch(_ context.Context, id string, request []byte) ([]byte, error) {
+func (n *testNode) fetch(_ context.Context, id string, request []byte) ([]byte, error) {
 	n.w.mu.Lock()
 	o := n.w.nodes[id]
 	n.w.mu.Unlock()

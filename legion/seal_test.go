@@ -10,14 +10,14 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-var sample = announcement{
-	valor: 98, flags: flagLord, vote: rawID{15: 9}, epoch: 1<<40 | 77, left: 3499 * time.Millisecond,
-	view: [8]byte{1, 2, 3}, scrolls: 1, scrollLen: 5, digest: digest("hello"), scroll: []byte("hello"),
+var sampleAnnouncement = announcement{
+	valor: 98, flags: flagLord, vote: nodeUUID{15: 9}, epoch: 1<<40 | 77, leaseLeft: 3499 * time.Millisecond,
+	viewHash: [8]byte{1, 2, 3}, scrollVersion: 1, scrollLen: 5, scrollDigest: hashScroll("hello"), scroll: []byte("hello"),
 }
 
-func id(t testing.TB, text string) rawID {
+func mustUUID(t testing.TB, text string) nodeUUID {
 	t.Helper()
-	raw, err := parseID(text)
+	raw, err := parseUUID(text)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -25,12 +25,12 @@ func id(t testing.TB, text string) rawID {
 }
 
 // The bytes on the wire, for fixed keys: nodes of different versions talk to each other.
-func TestSealedBytes(t *testing.T) {
+func TestSealedWireFormatIsStable(t *testing.T) {
 	keys := newLegionKeys("a secret of the legion", "blue")
-	s := newSealer(keys, id(t, nodeA), 3<<32|0xdeadbeef)
+	s := newSealer(keys, mustUUID(t, nodeA), 3<<32|0xdeadbeef)
 	var got []string
 	for range 2 {
-		b, err := s.seal(sample.encode())
+		b, err := s.seal(sampleAnnouncement.encode())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,17 +55,17 @@ func TestSealedBytes(t *testing.T) {
 	}
 }
 
-func TestOpener(t *testing.T) {
+func TestOpenerRejectsReplayedAndTamperedMessages(t *testing.T) {
 	blue, red, next := newLegionKeys("one", "blue"), newLegionKeys("one", "red"), newLegionKeys("two", "blue")
-	a := id(t, nodeA)
+	a := mustUUID(t, nodeA)
 	type step struct {
 		msg  []byte
-		want refusal
+		want openStatus
 	}
-	seal := func(k legionKeys, boot uint64, seq uint64) []byte {
-		s := newSealer(k, a, boot)
+	seal := func(k legionKeys, incarnation uint64, seq uint64) []byte {
+		s := newSealer(k, a, incarnation)
 		s.seq = seq - 1
-		b, err := s.seal(sample.encode())
+		b, err := s.seal(sampleAnnouncement.encode())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,93 +81,93 @@ func TestOpener(t *testing.T) {
 		secrets []legionKeys
 		steps   []step
 	}{
-		"in order":           {[]legionKeys{blue}, []step{{good, taken}, {seal(blue, 1<<32, 2), taken}}},
-		"twice":              {[]legionKeys{blue}, []step{{good, taken}, {good, oldNews}}},
-		"backwards":          {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), taken}, {good, oldNews}}},
-		"a later boot":       {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), taken}, {seal(blue, 2<<32, 1), taken}}},
-		"an earlier boot":    {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), taken}, {seal(blue, 1<<32, 9), oldBoot}}},
-		"same counter again": {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), taken}, {seal(blue, 2<<32|5, 9), oldBoot}}},
-		"another legion":     {[]legionKeys{blue}, []step{{seal(red, 1<<32, 1), foreign}}},
-		"another secret":     {[]legionKeys{blue}, []step{{seal(next, 1<<32, 1), foreign}}},
-		"both secrets":       {[]legionKeys{next, blue}, []step{{good, taken}, {seal(next, 1<<32, 2), taken}, {good, oldNews}}},
-		"flipped text":       {[]legionKeys{blue}, []step{{flip(good, 60), badSeal}}},
-		"flipped boot":       {[]legionKeys{blue}, []step{{flip(good, 26), badSeal}}},
-		"flipped sequence":   {[]legionKeys{blue}, []step{{good, taken}, {flip(good, 38), badSeal}}},
-		"flipped node":       {[]legionKeys{blue}, []step{{flip(good, 12), badSeal}}},
-		"flipped MAC":        {[]legionKeys{blue}, []step{{flip(good, len(good)-1), badSeal}}},
-		"cut off":            {[]legionKeys{blue}, []step{{good[:20], malformed}, {nil, malformed}}},
-		"longer":             {[]legionKeys{blue}, []step{{append(bytes.Clone(good), 0), badSeal}}},
-		"too long":           {[]legionKeys{blue}, []step{{append(bytes.Clone(good), make([]byte, maxSealed)...), malformed}}},
-		"uWSGI's version":    {[]legionKeys{blue}, []step{{flip(good, 0), malformed}}},
+		"in order":           {[]legionKeys{blue}, []step{{good, openOK}, {seal(blue, 1<<32, 2), openOK}}},
+		"twice":              {[]legionKeys{blue}, []step{{good, openOK}, {good, openDuplicate}}},
+		"backwards":          {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {good, openDuplicate}}},
+		"a later boot":       {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {seal(blue, 2<<32, 1), openOK}}},
+		"an earlier boot":    {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 1<<32, 9), openOldIncarnation}}},
+		"same counter again": {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 2<<32|5, 9), openOldIncarnation}}},
+		"another legion":     {[]legionKeys{blue}, []step{{seal(red, 1<<32, 1), openForeign}}},
+		"another secret":     {[]legionKeys{blue}, []step{{seal(next, 1<<32, 1), openForeign}}},
+		"both secrets":       {[]legionKeys{next, blue}, []step{{good, openOK}, {seal(next, 1<<32, 2), openOK}, {good, openDuplicate}}},
+		"flipped text":       {[]legionKeys{blue}, []step{{flip(good, 60), openBadMAC}}},
+		"flipped boot":       {[]legionKeys{blue}, []step{{flip(good, 26), openBadMAC}}},
+		"flipped sequence":   {[]legionKeys{blue}, []step{{good, openOK}, {flip(good, 38), openBadMAC}}},
+		"flipped node":       {[]legionKeys{blue}, []step{{flip(good, 12), openBadMAC}}},
+		"flipped MAC":        {[]legionKeys{blue}, []step{{flip(good, len(good)-1), openBadMAC}}},
+		"cut off":            {[]legionKeys{blue}, []step{{good[:20], openMalformed}, {nil, openMalformed}}},
+		"longer":             {[]legionKeys{blue}, []step{{append(bytes.Clone(good), 0), openBadMAC}}},
+		"too long":           {[]legionKeys{blue}, []step{{append(bytes.Clone(good), make([]byte, maxSealedSize)...), openMalformed}}},
+		"uWSGI's version":    {[]legionKeys{blue}, []step{{flip(good, 0), openMalformed}}},
 		"a refused one leaves no trace": {
 			[]legionKeys{blue},
-			[]step{{flip(seal(blue, 5<<32, 9), 60), badSeal}, {good, taken}},
+			[]step{{flip(seal(blue, 5<<32, 9), 60), openBadMAC}, {good, openOK}},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newOpener(tt.secrets...)
 			for i, step := range tt.steps {
-				got, why := o.open(step.msg)
-				if why != step.want {
-					t.Fatalf("message %d: refusal %d, want %d", i+1, why, step.want)
+				got, status := o.open(step.msg)
+				if status != step.want {
+					t.Fatalf("message %d: refusal %d, want %d", i+1, status, step.want)
 				}
-				if why == taken && !bytes.Equal(got.clear, sample.encode()) {
-					t.Errorf("message %d opened to %x", i+1, got.clear)
+				if status == openOK && !bytes.Equal(got.plaintext, sampleAnnouncement.encode()) {
+					t.Errorf("message %d opened to %x", i+1, got.plaintext)
 				}
 			}
 		})
 	}
 }
 
-func TestEqualAnnouncementsLookDifferent(t *testing.T) {
+func TestEqualAnnouncementsEncryptDifferently(t *testing.T) {
 	k := newLegionKeys("one", "blue")
-	s := newSealer(k, id(t, nodeA), 1<<32)
-	one, _ := s.seal(sample.encode())
-	two, _ := s.seal(sample.encode())
+	s := newSealer(k, mustUUID(t, nodeA), 1<<32)
+	one, _ := s.seal(sampleAnnouncement.encode())
+	two, _ := s.seal(sampleAnnouncement.encode())
 	if bytes.Equal(one[headerSize:headerSize+8], two[headerSize:headerSize+8]) {
 		t.Error("two announcements have the same first block")
 	}
-	other, _ := newSealer(k, id(t, nodeA), 2<<32).seal(sample.encode())
+	other, _ := newSealer(k, mustUUID(t, nodeA), 2<<32).seal(sampleAnnouncement.encode())
 	if bytes.Equal(one[headerSize:headerSize+8], other[headerSize:headerSize+8]) {
 		t.Error("two boots have the same first block")
 	}
 }
 
 func TestSequenceDoesNotWrap(t *testing.T) {
-	s := newSealer(newLegionKeys("one", "blue"), id(t, nodeA), 1<<32)
+	s := newSealer(newLegionKeys("one", "blue"), mustUUID(t, nodeA), 1<<32)
 	s.seq = maxSequence
 	if _, err := s.seal(nil); err == nil {
 		t.Error("sealed with a sequence that was used")
 	}
 }
 
-func TestAnnouncementsOfLaterVersions(t *testing.T) {
-	got, ok := decodeAnnouncement(append(sample.encode(), "what comes later"...))
-	if !ok || got.valor != sample.valor || string(got.scroll) != "hello" {
+func TestDecodeAnnouncementIgnoresTrailingBytes(t *testing.T) {
+	got, ok := decodeAnnouncement(append(sampleAnnouncement.encode(), "what comes later"...))
+	if !ok || got.valor != sampleAnnouncement.valor || string(got.scroll) != "hello" {
 		t.Errorf("decoded %+v, %v", got, ok)
 	}
 }
 
 func TestLongScrollIsNotInline(t *testing.T) {
-	long := strings.Repeat("x", inlineScroll+1)
-	a := announcement{scrollLen: uint32(len(long)), digest: digest(long), scroll: []byte(long)}
+	long := strings.Repeat("x", maxInlineScroll+1)
+	a := announcement{scrollLen: uint32(len(long)), scrollDigest: hashScroll(long), scroll: []byte(long)}
 	if n := len(a.encode()); n != announceSize {
 		t.Errorf("%d bytes, want %d", n, announceSize)
 	}
 }
 
-func TestIDs(t *testing.T) {
-	if got := id(t, nodeB).String(); got != nodeB {
+func TestParseUUIDAcceptsOnlyCanonicalForm(t *testing.T) {
+	if got := mustUUID(t, nodeB).String(); got != nodeB {
 		t.Errorf("%s became %s", nodeB, got)
 	}
 	for _, bad := range []string{"", "a", strings.ToUpper(nodeA), strings.ReplaceAll(nodeA, "-", "_"), nodeA + "0", nodeA[:35] + "g"} {
-		if _, err := parseID(bad); err == nil {
+		if _, err := parseUUID(bad); err == nil {
 			t.Errorf("parseID(%q) took it", bad)
 		}
 	}
 }
 
-func TestTickets(t *testing.T) {
+func TestTicketOpensOnlyIntactAndWithItsKey(t *testing.T) {
 	key, other := []byte("one key"), []byte("another key")
 	k := NewTicket("blue", nodeA, 1<<32, 7)
 	sealed, err := k.Seal(key)
@@ -202,9 +202,9 @@ func TestTickets(t *testing.T) {
 
 func FuzzOpener(f *testing.F) {
 	k := newLegionKeys("one", "blue")
-	good, _ := newSealer(k, id(f, nodeA), 1<<32).seal(sample.encode())
+	good, _ := newSealer(k, mustUUID(f, nodeA), 1<<32).seal(sampleAnnouncement.encode())
 	f.Add(good, true)
-	f.Add(sample.encode(), false)
+	f.Add(sampleAnnouncement.encode(), false)
 	f.Fuzz(func(t *testing.T, b []byte, sealed bool) {
 		if !sealed { // the clear text alone, which a member with the secret chooses
 			if a, ok := decodeAnnouncement(b); ok {
@@ -214,8 +214,8 @@ func FuzzOpener(f *testing.F) {
 			}
 			return
 		}
-		r := newRoll(rawID{}, k)
-		if _, news := r.merge(b, clock.Reading{}); news && !bytes.Equal(b, good) {
+		r := newMemberSet(nodeUUID{}, k)
+		if _, isNew := r.merge(b, clock.Reading{}); isNew && !bytes.Equal(b, good) {
 			t.Fatal("took a message that nobody sealed")
 		}
 	})
@@ -234,12 +234,12 @@ func FuzzOpenTicket(f *testing.F) {
 
 func BenchmarkOpen(b *testing.B) {
 	k := newLegionKeys("one", "blue")
-	s := newSealer(k, id(b, nodeA), 1<<32)
+	s := newSealer(k, mustUUID(b, nodeA), 1<<32)
 	o := newOpener(k)
 	for b.Loop() {
-		msg, _ := s.seal(sample.encode())
-		if _, why := o.open(msg); why != taken {
-			b.Fatal(why)
+		msg, _ := s.seal(sampleAnnouncement.encode())
+		if _, status := o.open(msg); status != openOK {
+			b.Fatal(status)
 		}
 	}
 }

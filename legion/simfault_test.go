@@ -2,26 +2,26 @@ package legion
 
 import "time"
 
-// fault does something bad, half of the time to a holder, and plans the next.
-func (s *sim) fault() {
-	if s.now >= simFaults-time.Second {
+// injectFault does something bad, half of the time to a holder, and plans the next.
+func (s *simulator) injectFault() {
+	if s.now >= simFaultPeriod-time.Second {
 		return
 	}
-	s.after(s.between(200*time.Millisecond, 3500*time.Millisecond), s.fault)
+	s.after(s.between(200*time.Millisecond, 3500*time.Millisecond), s.injectFault)
 	n, other := s.all[s.r.IntN(s.nodes)], s.all[s.r.IntN(s.nodes)]
 	if s.oneIn(2) {
 		for _, m := range s.all {
-			if m.holds() {
+			if m.hasEpoch() {
 				n = m
 			}
 		}
 	}
-	p := n.seats[s.r.IntN(len(n.seats))]
+	p := n.legions[s.r.IntN(len(n.legions))]
 	switch s.r.IntN(24) {
 	case 0, 1, 2:
 		n.pause(s.between(50*time.Millisecond, 20*time.Second))
 	case 3:
-		p.stall(s.between(0, s.numbers.Stall))
+		p.stall(s.between(0, s.timing.Stall))
 	case 4:
 		p.stall(s.between(time.Second, 20*time.Second))
 	case 5, 6, 7:
@@ -33,81 +33,81 @@ func (s *sim) fault() {
 	case 10:
 		n.upgrade(s.between(50*time.Millisecond, 2*time.Second))
 	case 11, 12:
-		s.cut(n, other)
+		s.partition(n, other)
 	case 13:
-		s.cut(n, other)
-		s.cut(other, n)
+		s.partition(n, other)
+		s.partition(other, n)
 	case 14:
 		for _, m := range s.all {
-			s.cut(n, m)
-			s.cut(m, n)
+			s.partition(n, m)
+			s.partition(m, n)
 		}
 	case 15:
-		s.log.lose()
+		s.log.dropLeader()
 	case 16:
-		n.install()
+		n.installSnapshot()
 	case 17:
 		n.lateUntil = s.now + s.between(time.Second, 7*time.Second)
 	case 18:
 		n.hookFails, n.undoFails = s.oneIn(2), s.oneIn(4)
 	case 19:
-		n.draining, n.drained = s.oneIn(2), s.now
+		n.draining, n.drainingSince = s.oneIn(2), s.now
 	case 20:
 		p.valor = int64(s.r.IntN(50))
 		other.draining = false
 	case 21:
-		p.ward.crashDaemon(s.r.IntN(simDaemons))
+		p.guardian.crashDaemon(s.r.IntN(simDaemons))
 	case 22:
-		if n.awake() {
-			p.ward.killGuardian()
+		if n.running() {
+			p.guardian.killGuardian()
 		}
 	case 23:
-		if !s.anew && s.oneIn(2) {
-			s.anew = true
+		if !s.recovered && s.oneIn(2) {
+			s.recovered = true
 			s.log.recover()
 		}
 	}
-	s.broken.more(s, n)
+	s.broken.injectExtraFaults(s, n)
 }
 
-// holds says whether an epoch is under way here.
-func (n *simNode) holds() bool {
-	for _, p := range n.seats {
-		if n.up && p.holder.phase != idle {
+// hasEpoch says whether an epoch is under way here.
+func (n *simNode) hasEpoch() bool {
+	for _, p := range n.legions {
+		if n.up && p.holder.phase != phaseIdle {
 			return true
 		}
 	}
 	return false
 }
 
-func (s *sim) cut(from, to *simNode) {
+func (s *simulator) partition(from, to *simNode) {
 	if from == to {
 		return
 	}
-	s.cuts[from.n][to.n]++
+	s.partitions[from.n][to.n]++
 	s.after(s.between(300*time.Millisecond, 12*time.Second), func() {
 		if !s.healed {
-			s.cuts[from.n][to.n]--
+			s.partitions[from.n][to.n]--
 		}
 	})
 }
 
 // heal ends all faults.
-func (s *sim) heal() {
+func (s *simulator) heal() {
 	s.healed = true
 	for _, n := range s.all {
-		clear(s.cuts[n.n])
+		clear(s.partitions[n.n])
 		n.pausedUntil, n.lateUntil = min(n.pausedUntil, s.now), min(n.lateUntil, s.now)
-		n.draining, n.hookFails, n.undoFails, n.voter.out = false, false, false, 0
-		for _, p := range n.seats {
-			p.valor = p.usual()
-			if w := p.ward; w != nil {
+		n.draining, n.hookFails, n.undoFails, n.voter.excludedUntil = false, false, false, 0
+		for _, p := range n.legions {
+			p.valor = p.defaultValor()
+			if w := p.guardian; w != nil {
 				w.stalledUntil = min(w.stalledUntil, s.now)
-				w.turn()
+				w.tick()
 			}
 		}
 		n.resume()
-		if n.booting && !n.sweeping && !n.away {
+		if n.booting && !n.sweeping && !n.upgrading {
 			n.sweep()
 		}
 	}
@@ -116,10 +116,10 @@ func (s *sim) heal() {
 // The promise holds as long as main or guardian gets to run within the stall budget: no fault here takes both away for
 // longer than that, unless the run is about just that.
 
-// guarded says whether main may be missing from now on.
-func (n *simNode) guarded() bool {
-	for _, p := range n.seats {
-		if w := p.ward; w != nil && w.phase != simDown && (w.dead || w.stalledUntil > n.s.now+n.s.numbers.Stall) && !n.s.broken.bothStop {
+// guardiansCanRun says whether main may be missing from now on.
+func (n *simNode) guardiansCanRun() bool {
+	for _, p := range n.legions {
+		if w := p.guardian; w != nil && w.phase != simDown && (w.dead || w.stalledUntil > n.s.now+n.s.timing.Stall) && !n.s.broken.bothStop {
 			return false
 		}
 	}
@@ -128,43 +128,43 @@ func (n *simNode) guarded() bool {
 
 func (n *simNode) pause(d time.Duration) {
 	s := n.s
-	if !n.up || !n.guarded() {
+	if !n.up || !n.guardiansCanRun() {
 		return
 	}
 	s.tracef("%s is stopped for %v", n.id, d)
 	n.pausedUntil = max(n.pausedUntil, s.now+d)
 	s.at(n.pausedUntil, n.resume)
 	if s.broken.bothStop {
-		for _, p := range n.seats {
-			p.ward.stall(d)
+		for _, p := range n.legions {
+			p.guardian.stall(d)
 		}
 	}
 }
 
 // stall stops a guardian, for as long as may be when main is missing too.
-func (p *simSeat) stall(d time.Duration) {
+func (p *simMember) stall(d time.Duration) {
 	n, s := p.n, p.s
-	if !n.awake() && !s.broken.bothStop {
-		if p.ward.stopped() {
+	if !n.running() && !s.broken.bothStop {
+		if p.guardian.stopped() {
 			return
 		}
-		d = min(d, s.numbers.Stall)
+		d = min(d, s.timing.Stall)
 	}
 	s.tracef("guardian of %s is stopped for %v", n.id, d)
-	p.ward.stall(d)
+	p.guardian.stall(d)
 }
 
 func (n *simNode) kill(restart time.Duration) {
 	b := &n.s.broken
-	if !n.up || !n.guarded() && !b.killStopped {
+	if !n.up || !n.guardiansCanRun() && !b.killStopped {
 		return
 	}
 	n.s.tracef("%s is killed", n.id)
-	n.end()
-	n.orphans()
+	n.exit()
+	n.orphanGuardians()
 	if b.bothKilled {
-		for _, p := range n.seats {
-			for _, w := range p.wards {
+		for _, p := range n.legions {
+			for _, w := range p.guardians {
 				w.dead = w.dead || w.phase != simDown
 			}
 		}
@@ -173,10 +173,10 @@ func (n *simNode) kill(restart time.Duration) {
 	n.boot(restart)
 }
 
-// orphans is what main's end is to its guardians.
-func (n *simNode) orphans() {
-	for _, p := range n.seats {
-		for _, w := range p.wards {
+// orphanGuardians is what main's end is to its guardians.
+func (n *simNode) orphanGuardians() {
+	for _, p := range n.legions {
+		for _, w := range p.guardians {
 			w.orphan()
 		}
 	}
@@ -187,11 +187,11 @@ func (n *simNode) crash(restart time.Duration) {
 		return
 	}
 	n.s.tracef("machine of %s is lost", n.id)
-	n.end()
-	n.lost++
-	for _, p := range n.seats {
-		for _, w := range p.wards {
-			w.vanish()
+	n.exit()
+	n.crashes++
+	for _, p := range n.legions {
+		for _, w := range p.guardians {
+			w.crash()
 		}
 	}
 	n.boot(restart)
@@ -200,124 +200,124 @@ func (n *simNode) crash(restart time.Duration) {
 // stop ends main in good order, as far as it goes.
 func (n *simNode) stop(restart time.Duration) {
 	s := n.s
-	if !n.awake() || n.quitting || n.leaving {
+	if !n.running() || n.shuttingDown || n.handingOff {
 		return
 	}
 	s.tracef("%s is told to end", n.id)
-	n.quitting = true
-	life, until := n.life, s.now+s.numbers.StopGrace+revokeMargin+2*s.numbers.Lease
-	var look func()
-	look = func() {
-		if n.life != life {
+	n.shuttingDown = true
+	life, until := n.generation, s.now+s.timing.StopGrace+revokeMargin+2*s.timing.Lease
+	var poll func()
+	poll = func() {
+		if n.generation != life {
 			return
 		}
 		n.onMain(func() {
-			if n.holds() && s.now < until {
-				s.after(50*time.Millisecond, look)
+			if n.hasEpoch() && s.now < until {
+				s.after(50*time.Millisecond, poll)
 				return
 			}
-			n.end()
-			n.orphans()
+			n.exit()
+			n.orphanGuardians()
 			n.boot(restart)
 		})
 	}
-	look()
+	poll()
 }
 
 // upgrade executes another binary: main is away for a while and comes back as the same boot, with its guardians.
 func (n *simNode) upgrade(away time.Duration) {
 	s := n.s
-	if !n.awake() || n.quitting || n.leaving {
+	if !n.running() || n.shuttingDown || n.handingOff {
 		return
 	}
 	s.tracef("%s is told to execute another binary", n.id)
 	if s.oneIn(5) {
 		away *= 4 // longer than a lease
 	}
-	n.leaving = true
-	life, until := n.life, s.now+keepPatience
-	var look func()
-	look = func() {
-		if n.life == life {
+	n.handingOff = true
+	life, until := n.generation, s.now+handoffTimeout
+	var poll func()
+	poll = func() {
+		if n.generation == life {
 			n.onMain(func() {
 				switch {
-				case n.settled() && n.guarded():
-					n.leave(away)
+				case n.canHandOff() && n.guardiansCanRun():
+					n.handOff(away)
 				case s.now > until:
-					n.leaving = false
+					n.handingOff = false
 					n.stop(0)
 				default:
-					s.after(20*time.Millisecond, look)
+					s.after(20*time.Millisecond, poll)
 				}
 			})
 		}
 	}
-	look()
+	poll()
 }
 
-// settled says whether another program could go on from here.
-func (n *simNode) settled() bool {
-	for _, p := range n.seats {
-		if p.holder.unsettled(n.read()) != "" {
+// canHandOff says whether another program could go on from here.
+func (n *simNode) canHandOff() bool {
+	for _, p := range n.legions {
+		if p.holder.handoffBlocker(n.readClock()) != "" {
 			return false
 		}
 	}
 	return true
 }
 
-// leave is the moment at which the old program is no more.
-func (n *simNode) leave(away time.Duration) {
+// handOff is the moment at which the old program is no more.
+func (n *simNode) handOff(away time.Duration) {
 	s := n.s
 	s.tracef("%s is away for %v", n.id, away)
-	var left []*Handoff
-	for _, p := range n.seats {
+	var handoffs []*Handoff
+	for _, p := range n.legions {
 		from := p.holder.handoff()
-		if s.broken.seqAnew {
+		if s.broken.resetRenewSeq {
 			from.Seq = 0
 		}
-		left = append(left, from)
+		handoffs = append(handoffs, from)
 	}
-	n.end()
-	n.booting, n.away = true, true
-	lost := n.lost
+	n.exit()
+	n.booting, n.upgrading = true, true
+	lost := n.crashes
 	s.after(away, func() {
 		switch {
-		case n.lost != lost:
+		case n.crashes != lost:
 		case s.oneIn(5): // what was left cannot be read
-			n.away = false
-			n.orphans()
+			n.upgrading = false
+			n.orphanGuardians()
 			n.boot(0)
 		default:
-			n.resumeFrom(left)
+			n.resumeFrom(handoffs)
 		}
 	})
 }
 
-func (n *simNode) resumeFrom(left []*Handoff) {
-	mail := n.mail
-	n.begin()
-	for i, p := range n.seats {
-		ward := p.ward
-		p.begin()
-		for _, w := range p.wards {
-			w.life = n.life
+func (n *simNode) resumeFrom(handoffs []*Handoff) {
+	queued := n.pipeBuffer
+	n.resetProcess()
+	for i, p := range n.legions {
+		workload := p.guardian
+		p.reset()
+		for _, w := range p.guardians {
+			w.generation = n.generation
 		}
-		todo := p.holder.resume(n.read(), left[i])
-		if p.holder.phase != idle {
-			p.ward = ward
+		actions := p.holder.resume(n.readClock(), handoffs[i])
+		if p.holder.phase != phaseIdle {
+			p.guardian = workload
 		}
-		p.act(todo)
+		p.executeActions(actions)
 	}
 	n.s.tracef("%s goes on as boot %d", n.id, n.counter)
 	n.start()
-	for _, do := range mail {
+	for _, do := range queued {
 		n.onMain(do)
 	}
 }
 
-func (w *simWard) crashDaemon(i int) {
+func (w *simGuardian) crashDaemon(i int) {
 	if w != nil {
-		w.die(&w.daemons[i], 0, 0)
+		w.exitDaemon(&w.daemons[i], 0, 0)
 	}
 }
 
@@ -330,20 +330,20 @@ func (n *simNode) freeze(d time.Duration, clocks bool) {
 	s.tracef("machine of %s is frozen for %v, its clocks go on: %v", n.id, d, clocks)
 	n.frozenUntil = s.now + d
 	n.pausedUntil = max(n.pausedUntil, n.frozenUntil)
-	for _, p := range n.seats {
-		for _, w := range p.wards {
+	for _, p := range n.legions {
+		for _, w := range p.guardians {
 			w.stall(d)
 		}
 	}
 	if !clocks {
-		n.clock.run(s.now, 0, 0, 0)
+		n.clock.setRates(s.now, 0, 0, 0)
 	}
 	s.at(n.frozenUntil, func() {
-		n.clock.run(s.now, n.rates[0], n.rates[1], n.rates[2])
+		n.clock.setRates(s.now, n.rates[0], n.rates[1], n.rates[2])
 		n.resume()
-		for _, p := range n.seats {
-			for _, w := range p.wards {
-				w.turn()
+		for _, p := range n.legions {
+			for _, w := range p.guardians {
+				w.tick()
 			}
 		}
 	})

@@ -11,18 +11,18 @@ import (
 // simLog is the control group: one list of what is agreed, a leader with what is not agreed yet, and voters with raft's
 // timers. Of what a lost leader leaves behind a random part is agreed later, and the rest never.
 type simLog struct {
-	s        *sim
-	entries  []simEntry
-	waiting  []simEntry // in the leader's log, or left by a lost one
-	looked   int        // how many the checker has seen
-	age      int        // how often the log was recovered from an older copy
-	leader   *simNode
-	ready    bool // an entry of its own term is applied
-	term     int
-	standing int  // candidates whose votes are on their way
-	split    bool // they took each other's
-	led      time.Duration
-	moved    time.Duration // when leadership was last taken off a lord's machine
+	s             *simulator
+	entries       []simEntry
+	uncommitted   []simEntry // in the leader's log, or left by a lost one
+	checked       int        // how many the checker has seen
+	generation    int        // how often the log was recovered from an older copy
+	leader        *simNode
+	ready         bool // an entry of its own term is applied
+	term          int
+	candidates    int  // candidates whose votes are on their way
+	splitVote     bool // they took each other's
+	leaderSince   time.Duration
+	transferredAt time.Duration // when leadership was last taken off a lord's machine
 }
 
 type simEntry struct {
@@ -32,38 +32,38 @@ type simEntry struct {
 
 // simVoter is a node's part in the control group.
 type simVoter struct {
-	knows  *simNode        // the leader as known
-	heard  time.Duration   // when it was heard last
-	acks   []time.Duration // leader: last answer of each
-	out    time.Duration   // takes no part until then, or until somebody else leads
-	ballot *simAlarm       // the next look for a leader
+	knownLeader   *simNode        // the leader as known
+	lastContact   time.Duration   // when it was heard last
+	acks          []time.Duration // leader: last answer of each
+	excludedUntil time.Duration   // takes no part until then, or until somebody else leads
+	electionTimer *simTimer       // the next look for a leader
 }
 
-func (s *sim) heartbeat() time.Duration {
-	if s.calm {
+func (s *simulator) heartbeat() time.Duration {
+	if s.noFaults {
 		return s.between(s.raft.Heartbeat/10, s.raft.Heartbeat/5)
 	}
 	return s.between(s.raft.Heartbeat/5, s.raft.Heartbeat/3)
 }
 
-func (s *sim) timeout() time.Duration { return s.between(s.raft.Heartbeat, 2*s.raft.Heartbeat) }
+func (s *simulator) timeout() time.Duration { return s.between(s.raft.Heartbeat, 2*s.raft.Heartbeat) }
 
 // append takes a command on a node that may lead. It says whether it does.
 func (l *simLog) append(n *simNode, cmd []byte, done func(op.Result)) bool {
 	if l.leader != n {
 		return false
 	}
-	l.waiting = append(l.waiting, simEntry{cmd, done})
+	l.uncommitted = append(l.uncommitted, simEntry{cmd, done})
 	l.commitSoon()
 	return true
 }
 
 func (l *simLog) commitSoon() {
-	term, most := l.term, 15*time.Millisecond
+	term, maxDelay := l.term, 15*time.Millisecond
 	if l.s.slow {
-		most = 500 * time.Millisecond
+		maxDelay = 500 * time.Millisecond
 	}
-	l.s.after(l.s.between(time.Millisecond, most), func() {
+	l.s.after(l.s.between(time.Millisecond, maxDelay), func() {
 		if l.term == term {
 			l.commit()
 		}
@@ -72,12 +72,12 @@ func (l *simLog) commitSoon() {
 
 // commit moves what waits into the log, if a majority is there. Else the next heartbeat tries again.
 func (l *simLog) commit() {
-	if l.leader == nil || !l.leader.awake() || !l.majority(l.leader) {
+	if l.leader == nil || !l.leader.running() || !l.hasMajority(l.leader) {
 		return
 	}
 	l.ready = true
-	batch := l.waiting
-	l.waiting = nil // what is applied may bring more
+	batch := l.uncommitted
+	l.uncommitted = nil // what is applied may bring more
 	for _, e := range batch {
 		l.add(e)
 	}
@@ -85,36 +85,36 @@ func (l *simLog) commit() {
 
 func (l *simLog) add(e simEntry) {
 	s := l.s
-	e.cmd = s.broken.bend(s.all, l.leader.table, e.cmd)
+	e.cmd = s.broken.rewriteCommand(s.all, l.leader.fsm, e.cmd)
 	l.entries = append(l.entries, e)
 	for _, n := range s.all {
 		if n == l.leader {
 			continue
 		}
 		lag := s.between(time.Millisecond, 40*time.Millisecond)
-		if !s.calm && !s.healed && s.oneIn(100) {
+		if !s.noFaults && !s.healed && s.oneIn(100) {
 			n.lateUntil = s.now + s.between(time.Second, 7*time.Second)
 		}
-		s.at(max(s.now+lag, n.lateUntil), func() { n.onMain(n.catch) })
+		s.at(max(s.now+lag, n.lateUntil), func() { n.onMain(n.catchUpFn) })
 	}
 	l.leader.catchUp()
 }
 
-// majority says whether n can talk with enough others.
-func (l *simLog) majority(n *simNode) bool {
+// hasMajority says whether n can talk with enough others.
+func (l *simLog) hasMajority(n *simNode) bool {
 	count := 0
 	for _, m := range l.s.all {
-		if m == n || m.votes() && l.s.both(n, m) {
+		if m == n || m.canVote() && l.s.connected(n, m) {
 			count++
 		}
 	}
 	return 2*count > len(l.s.all)
 }
 
-func (n *simNode) votes() bool { return n.awake() && n.s.now >= n.voter.out }
+func (n *simNode) canVote() bool { return n.running() && n.s.now >= n.voter.excludedUntil }
 
-// beat is one heartbeat of the leader, which looks first whether it still has a majority.
-func (l *simLog) beat(term int) {
+// sendHeartbeat is one heartbeat of the leader, which looks first whether it still has a majority.
+func (l *simLog) sendHeartbeat(term int) {
 	s, n := l.s, l.leader
 	if l.term != term || n == nil {
 		return
@@ -130,23 +130,23 @@ func (l *simLog) beat(term int) {
 		return
 	}
 	for _, m := range s.all {
-		if m == n || !s.open(n, m) {
+		if m == n || !s.reachable(n, m) {
 			continue
 		}
-		if m.votes() {
-			m.hears(n)
-			if s.open(m, n) {
+		if m.canVote() {
+			m.onHeartbeat(n)
+			if s.reachable(m, n) {
 				n.voter.acks[m.n] = s.now
 			}
 		}
 	}
-	if len(l.waiting) > 0 || !l.ready {
+	if len(l.uncommitted) > 0 || !l.ready {
 		l.commit()
 	}
 	l.balance()
 	s.after(s.heartbeat(), func() {
 		if l.leader == n {
-			n.onMain(func() { l.beat(term) })
+			n.onMain(func() { l.sendHeartbeat(term) })
 		}
 	})
 }
@@ -154,50 +154,50 @@ func (l *simLog) beat(term int) {
 func (l *simLog) stepDown() {
 	if n := l.leader; n != nil {
 		l.s.tracef("%s leads no more", n.id)
-		n.voter.knows, n.voter.heard = nil, l.s.now
+		n.voter.knownLeader, n.voter.lastContact = nil, l.s.now
 		l.leader = nil
 	}
 }
 
-// lose takes the leader away. It takes no part in the election that follows.
-func (l *simLog) lose() {
+// dropLeader takes the leader away. It takes no part in the election that follows.
+func (l *simLog) dropLeader() {
 	if n := l.leader; n != nil {
 		l.stepDown()
-		n.voter.out = l.s.now + 4*l.s.raft.Election
+		n.voter.excludedUntil = l.s.now + 4*l.s.raft.Election
 	}
 }
 
-// hears is a heartbeat that came.
-func (n *simNode) hears(leader *simNode) {
-	n.voter.heard = n.s.now
-	if n.voter.knows != leader {
-		n.voter.knows = leader
+// onHeartbeat is a heartbeat that came.
+func (n *simNode) onHeartbeat(leader *simNode) {
+	n.voter.lastContact = n.s.now
+	if n.voter.knownLeader != leader {
+		n.voter.knownLeader = leader
 		n.send()
 	}
-	if n.s.now >= n.lateUntil && (n.applied < len(n.s.log.entries) || n.age != n.s.log.age) {
-		n.s.after(n.s.between(time.Millisecond, 5*time.Millisecond), func() { n.onMain(n.catch) })
+	if n.s.now >= n.lateUntil && (n.applied < len(n.s.log.entries) || n.logGeneration != n.s.log.generation) {
+		n.s.after(n.s.between(time.Millisecond, 5*time.Millisecond), func() { n.onMain(n.catchUpFn) })
 	}
 }
 
-// look is what a voter does when its timer is due: stand for election if it has heard of no leader.
-func (n *simNode) look() {
-	n.voter.ballot.set(n.s.now + n.s.timeout())
-	if n.s.log.leader == n || !n.votes() {
+// checkElectionTimeout is what a voter does when its timer is due: stand for election if it has heard of no leader.
+func (n *simNode) checkElectionTimeout() {
+	n.voter.electionTimer.set(n.s.now + n.s.timeout())
+	if n.s.log.leader == n || !n.canVote() {
 		return
 	}
-	if n.voter.knows == nil || n.s.now-n.voter.heard >= n.s.raft.Heartbeat {
-		n.voter.knows = nil
-		n.stand(false)
+	if n.voter.knownLeader == nil || n.s.now-n.voter.lastContact >= n.s.raft.Heartbeat {
+		n.voter.knownLeader = nil
+		n.campaign(false)
 	}
 }
 
-// stand asks for votes. Unless it was told to stand by who knows that the leader is dead, a voter that knows of a leader
+// campaign asks for votes. Unless it was told to stand by who knows that the leader is dead, a voter that knows of a leader
 // says no.
-func (n *simNode) stand(told bool) {
+func (n *simNode) campaign(forced bool) {
 	s, l := n.s, &n.s.log
 	count := 0
 	for _, m := range s.all {
-		if m == n || m.votes() && s.both(n, m) && (told || m.voter.knows == nil) {
+		if m == n || m.canVote() && s.connected(n, m) && (forced || m.voter.knownLeader == nil) {
 			count++
 		}
 	}
@@ -205,20 +205,20 @@ func (n *simNode) stand(told bool) {
 		return
 	}
 	term := l.term
-	l.standing++
-	l.split = l.standing > 1 && s.oneIn(2)
+	l.candidates++
+	l.splitVote = l.candidates > 1 && s.oneIn(2)
 	s.after(s.between(2*time.Millisecond, 20*time.Millisecond), func() {
-		l.standing--
-		if l.term == term && !l.split && n.votes() && l.majority(n) {
-			l.take(n)
+		l.candidates--
+		if l.term == term && !l.splitVote && n.canVote() && l.hasMajority(n) {
+			l.becomeLeader(n)
 		}
 	})
 }
 
-// take makes n the leader. Of what the old leader had not committed, a part may have reached the new one.
-func (l *simLog) take(n *simNode) {
+// becomeLeader makes n the leader. Of what the old leader had not committed, a part may have reached the new one.
+func (l *simLog) becomeLeader(n *simNode) {
 	s := l.s
-	keep := l.waiting
+	keep := l.uncommitted
 	if l.leader != n {
 		keep = keep[:s.r.IntN(len(keep)+1)]
 	}
@@ -226,41 +226,41 @@ func (l *simLog) take(n *simNode) {
 		keep[i].done = nil
 	}
 	if l.leader != nil && l.leader != n {
-		l.leader.voter.knows = nil
+		l.leader.voter.knownLeader = nil
 	}
-	l.waiting = keep
+	l.uncommitted = keep
 	l.term++
-	l.leader, l.ready, l.led = n, false, s.now
+	l.leader, l.ready, l.leaderSince = n, false, s.now
 	for _, m := range s.all {
-		m.voter.out = 0
+		m.voter.excludedUntil = 0
 	}
 	v := &n.voter
-	v.knows, v.acks = n, make([]time.Duration, len(s.all))
+	v.knownLeader, v.acks = n, make([]time.Duration, len(s.all))
 	for i := range v.acks {
 		v.acks[i] = s.now
 	}
 	s.tracef("%s leads", n.id)
 	n.catchUp()
 	n.send()
-	l.beat(l.term)
+	l.sendHeartbeat(l.term)
 	l.commitSoon()
 }
 
 // Leadership is taken off a lord's machine after a while, as package node does it.
 const (
-	simSettle = 3 * time.Second
-	simMove   = 30 * time.Second
+	simTransferDelay    = 3 * time.Second
+	simTransferInterval = 30 * time.Second
 )
 
 func (l *simLog) balance() {
 	s := l.s
-	if s.now-l.led < simSettle || s.now-l.moved < simMove || !l.leader.rules() {
+	if s.now-l.leaderSince < simTransferDelay || s.now-l.transferredAt < simTransferInterval || !l.leader.isLord() {
 		return
 	}
 	for _, m := range s.all {
-		if !m.rules() && m.votes() && s.both(l.leader, m) {
-			l.moved = s.now
-			s.after(s.between(5*time.Millisecond, 50*time.Millisecond), func() { m.onMain(func() { m.stand(true) }) })
+		if !m.isLord() && m.canVote() && s.connected(l.leader, m) {
+			l.transferredAt = s.now
+			s.after(s.between(5*time.Millisecond, 50*time.Millisecond), func() { m.onMain(func() { m.campaign(true) }) })
 			return
 		}
 	}
@@ -277,8 +277,8 @@ func (l *simLog) recover() {
 	if !s.broken.noEra {
 		l.entries = append(l.entries, simEntry{cmd: lord.Era(1000)})
 	}
-	l.waiting = nil
-	l.age++
+	l.uncommitted = nil
+	l.generation++
 	l.term++
-	l.looked = min(l.looked, keep)
+	l.checked = min(l.checked, keep)
 }

@@ -12,42 +12,42 @@ import (
 
 // simNode is a machine with a main process; its guardians live apart from it.
 type simNode struct {
-	s     *sim
-	n     int
-	id    string
-	clock simClock
-	rates [3]float64
-	seats []*simSeat
+	s       *simulator
+	n       int
+	id      string
+	clock   simClock
+	rates   [3]float64
+	legions []*simMember
 
-	up                bool
-	booting, sweeping bool
-	away              bool // it executes another binary, as the same boot
-	quitting, leaving bool
-	draining          bool
-	drained           time.Duration
-	hookFails         bool
-	undoFails         bool
-	pausedUntil       time.Duration
-	frozenUntil       time.Duration // all of the machine
-	lost              int           // how often the machine was
-	counter           uint64
-	bootID            uint64
-	life              int // grows with each start and end of main
-	deferred          []func()
-	mail              []func() // from guardians, while main is away
+	up                       bool
+	booting, sweeping        bool
+	upgrading                bool // it executes another binary, as the same boot
+	shuttingDown, handingOff bool
+	draining                 bool
+	drainingSince            time.Duration
+	hookFails                bool
+	undoFails                bool
+	pausedUntil              time.Duration
+	frozenUntil              time.Duration // all of the machine
+	crashes                  int           // how often the machine was
+	counter                  uint64
+	incarnation              uint64
+	generation               int // grows with each start and end of main
+	deferred                 []func()
+	pipeBuffer               []func() // from guardians, while main is away
 
-	table     *lord.Table
-	applied   int
-	age       int // of the log that applied counts in
-	lateUntil time.Duration
-	catch     func() // catchUp, bound once
-	voter     simVoter
-	lane      simLane
+	fsm           *lord.Table
+	applied       int
+	logGeneration int // of the log that applied counts in
+	lateUntil     time.Duration
+	catchUpFn     func() // catchUp, bound once
+	voter         simVoter
+	batcher       simBatcher
 }
 
-func newSimNode(s *sim, i int) *simNode {
+func newSimNode(s *simulator, i int) *simNode {
 	n := &simNode{s: s, n: i, id: fmt.Sprintf("%c", 'a'+i)}
-	n.catch = n.catchUp
+	n.catchUpFn = n.catchUp
 	for i := range n.rates {
 		n.rates[i] = []float64{0.99, 1, 1.01, 0.995, 1.005}[s.r.IntN(5)]
 	}
@@ -55,15 +55,15 @@ func newSimNode(s *sim, i int) *simNode {
 		n.rates[0], n.rates[1] = n.rates[0]+k*s.slew, n.rates[1]+k*s.slew
 	}
 	n.clock = simClock{base: clock.Reading{Boot: time.Hour, Mono: time.Hour, Raw: time.Hour}}
-	n.clock.run(0, n.rates[0], n.rates[1], n.rates[2])
-	n.voter.ballot = newAlarm(s, func() { n.onMain(n.look) })
-	for _, c := range s.courts {
-		n.seats = append(n.seats, newSimSeat(n, c))
+	n.clock.setRates(0, n.rates[0], n.rates[1], n.rates[2])
+	n.voter.electionTimer = newSimTimer(s, func() { n.onMain(n.checkElectionTimeout) })
+	for _, c := range s.legionStates {
+		n.legions = append(n.legions, newSimMember(n, c))
 	}
 	return n
 }
 
-func (n *simNode) read() clock.Reading {
+func (n *simNode) readClock() clock.Reading {
 	r := n.clock.read(n.s.now)
 	if n.s.broken.oneClock {
 		return clock.Reading{Boot: r.Boot, Mono: r.Mono, Raw: r.Boot}
@@ -71,23 +71,23 @@ func (n *simNode) read() clock.Reading {
 	return r
 }
 
-func (n *simNode) awake() bool { return n.up && n.s.now >= n.pausedUntil }
+func (n *simNode) running() bool { return n.up && n.s.now >= n.pausedUntil }
 
 // onMain runs something in the main process of now: later if it is stopped, never if it dies first.
 func (n *simNode) onMain(do func()) {
 	switch {
 	case !n.up:
-	case n.awake() && len(n.deferred) == 0:
+	case n.running() && len(n.deferred) == 0:
 		do()
 	default:
 		n.deferred = append(n.deferred, do)
 	}
 }
 
-// thawed runs something on the machine that needs nobody's help: when it is not frozen.
-func (n *simNode) thawed(do func()) {
+// whenUnfrozen runs something on the machine that needs nobody's help: when it is not frozen.
+func (n *simNode) whenUnfrozen(do func()) {
 	if n.s.now < n.frozenUntil {
-		n.s.at(n.frozenUntil, func() { n.thawed(do) })
+		n.s.at(n.frozenUntil, func() { n.whenUnfrozen(do) })
 		return
 	}
 	do()
@@ -95,17 +95,17 @@ func (n *simNode) thawed(do func()) {
 
 // resume does what came while main was stopped, in the order in which it came.
 func (n *simNode) resume() {
-	for n.awake() && len(n.deferred) > 0 {
+	for n.running() && len(n.deferred) > 0 {
 		do := n.deferred[0]
 		n.deferred = n.deferred[1:]
 		do()
 	}
 }
 
-// rules says whether this node is lord anywhere.
-func (n *simNode) rules() bool {
-	for _, p := range n.seats {
-		if p.holder != nil && p.holder.phase == ruling {
+// isLord says whether this node is lord anywhere.
+func (n *simNode) isLord() bool {
+	for _, p := range n.legions {
+		if p.holder != nil && p.holder.phase == phaseLord {
 			return true
 		}
 	}
@@ -115,9 +115,9 @@ func (n *simNode) rules() bool {
 // boot starts main after a while: it sweeps first, then it begins.
 func (n *simNode) boot(wait time.Duration) {
 	n.booting, n.sweeping = true, false
-	life := n.life
+	life := n.generation
 	n.s.after(wait, func() {
-		if n.life == life && !n.sweeping {
+		if n.generation == life && !n.sweeping {
 			n.sweep()
 		}
 	})
@@ -126,8 +126,8 @@ func (n *simNode) boot(wait time.Duration) {
 func (n *simNode) sweep() {
 	n.sweeping = true
 	busy := false
-	for _, p := range n.seats {
-		for _, w := range p.wards {
+	for _, p := range n.legions {
+		for _, w := range p.guardians {
 			busy = !n.s.broken.noSweep && w.sweep() || busy
 		}
 	}
@@ -135,44 +135,44 @@ func (n *simNode) sweep() {
 		n.s.after(5*time.Millisecond, n.sweep)
 		return
 	}
-	for _, p := range n.seats {
+	for _, p := range n.legions {
 		if !n.s.broken.noSweep {
-			p.wards = nil
+			p.guardians = nil
 		}
 	}
-	if n.counter == 0 || !n.s.broken.sameBoot {
+	if n.counter == 0 || !n.s.broken.reuseIncarnation {
 		n.counter++
 	}
-	n.bootID = n.counter<<32 | uint64(n.n)
-	n.begin()
-	for _, p := range n.seats {
-		p.begin()
+	n.incarnation = n.counter<<32 | uint64(n.n)
+	n.resetProcess()
+	for _, p := range n.legions {
+		p.reset()
 	}
 	n.s.tracef("%s is up, boot %d", n.id, n.counter)
 	n.start()
 }
 
-// begin makes main a new process.
-func (n *simNode) begin() {
-	n.up, n.booting, n.away, n.pausedUntil, n.mail = true, false, false, 0, nil
-	n.quitting, n.leaving, n.drained = false, false, n.s.now
-	n.life++
-	n.table, n.applied, n.age = lord.New(), 0, n.s.log.age
-	n.lane = simLane{}
-	n.voter.knows, n.voter.heard, n.voter.out = nil, n.s.now, 0
+// resetProcess makes main a new process.
+func (n *simNode) resetProcess() {
+	n.up, n.booting, n.upgrading, n.pausedUntil, n.pipeBuffer = true, false, false, 0, nil
+	n.shuttingDown, n.handingOff, n.drainingSince = false, false, n.s.now
+	n.generation++
+	n.fsm, n.applied, n.logGeneration = lord.New(), 0, n.s.log.generation
+	n.batcher = simBatcher{}
+	n.voter.knownLeader, n.voter.lastContact, n.voter.excludedUntil = nil, n.s.now, 0
 }
 
 func (n *simNode) start() {
-	n.voter.ballot.set(n.s.now + n.s.timeout())
-	for _, p := range n.seats {
-		p.turn()
+	n.voter.electionTimer.set(n.s.now + n.s.timeout())
+	for _, p := range n.legions {
+		p.reconcile()
 	}
 }
 
-// end is that of main.
-func (n *simNode) end() {
+// exit is that of main.
+func (n *simNode) exit() {
 	n.up = false
-	n.life++
+	n.generation++
 	n.deferred = nil
 	if n.s.log.leader == n {
 		n.s.log.leader = nil
@@ -182,11 +182,11 @@ func (n *simNode) end() {
 // catchUp applies what this node can know of.
 func (n *simNode) catchUp() {
 	s, l := n.s, &n.s.log
-	if l.leader == nil || !s.open(l.leader, n) || s.now < n.lateUntil && l.leader != n {
+	if l.leader == nil || !s.reachable(l.leader, n) || s.now < n.lateUntil && l.leader != n {
 		return
 	}
-	if n.age != l.age {
-		n.table, n.applied, n.age = lord.New(), 0, l.age
+	if n.logGeneration != l.generation {
+		n.fsm, n.applied, n.logGeneration = lord.New(), 0, l.generation
 	}
 	if n.applied == len(l.entries) {
 		return
@@ -194,68 +194,68 @@ func (n *simNode) catchUp() {
 	for n.applied < len(l.entries) {
 		e := &l.entries[n.applied]
 		n.applied++
-		r := n.table.Apply(uint64(n.applied), 0, e.cmd)
-		s.agreed(n.applied, e.cmd, r)
+		r := n.fsm.Apply(uint64(n.applied), 0, e.cmd)
+		s.checkCommitted(n.applied, e.cmd, r)
 		if done := e.done; n == l.leader && done != nil {
 			e.done = nil
 			done(r)
 		}
 	}
-	for _, p := range n.seats {
-		p.poke()
+	for _, p := range n.legions {
+		p.wakeNow()
 	}
 }
 
-// install puts the leader's snapshot in, over all entries that are not applied here yet.
-func (n *simNode) install() {
+// installSnapshot puts the leader's snapshot in, over all entries that are not applied here yet.
+func (n *simNode) installSnapshot() {
 	l := &n.s.log
-	if !n.awake() || l.leader == nil || l.leader == n || !n.s.both(n, l.leader) {
+	if !n.running() || l.leader == nil || l.leader == n || !n.s.connected(n, l.leader) {
 		return
 	}
 	var b bytes.Buffer
-	if l.leader.table.Snapshot()(&b) != nil {
+	if l.leader.fsm.Snapshot()(&b) != nil {
 		panic("snapshot")
 	}
-	adopt, err := n.table.Restore(&b)
+	adopt, err := n.fsm.Restore(&b)
 	if err != nil {
 		panic(err)
 	}
 	adopt()
 	n.s.tracef("%s installs a snapshot", n.id)
-	n.applied, n.age = l.leader.applied, l.leader.age
-	for _, p := range n.seats {
-		p.poke()
+	n.applied, n.logGeneration = l.leader.applied, l.leader.logGeneration
+	for _, p := range n.legions {
+		p.wakeNow()
 	}
 }
 
-// simLane is how a node's commands reach the leader: one batch at a time, tried again until it is answered, as in package
+// simBatcher is how a node's commands reach the leader: one batch at a time, tried again until it is answered, as in package
 // cachefsm.
-type simLane struct {
-	queue []*simJob
-	sent  []*simJob
+type simBatcher struct {
+	queue []*simProposal
+	sent  []*simProposal
 	try   int
 	pause time.Duration
 }
 
-type simJob struct {
+type simProposal struct {
 	cmd   []byte
 	until time.Duration // its caller waits no longer
 	done  func(op.Result)
 }
 
-// do has a command agreed, or tells nothing.
-func (n *simNode) do(cmd []byte, patience time.Duration, done func(op.Result)) {
+// propose has a command agreed, or tells nothing.
+func (n *simNode) propose(cmd []byte, timeout time.Duration, done func(op.Result)) {
 	if !n.up {
 		return
 	}
-	n.lane.queue = append(n.lane.queue, &simJob{cmd, n.s.now + patience, done})
+	n.batcher.queue = append(n.batcher.queue, &simProposal{cmd, n.s.now + timeout, done})
 	n.send()
 }
 
 // send tries what is under way once more, or begins with the next batch.
 func (n *simNode) send() {
-	l, s := &n.lane, n.s
-	waiting := func(jobs []*simJob) []*simJob {
+	l, s := &n.batcher, n.s
+	waiting := func(jobs []*simProposal) []*simProposal {
 		kept := jobs[:0]
 		for _, j := range jobs {
 			if j.done != nil && s.now < j.until {
@@ -267,15 +267,15 @@ func (n *simNode) send() {
 	if l.sent = waiting(l.sent); len(l.sent) == 0 {
 		l.sent, l.queue, l.pause = waiting(l.queue), nil, 0
 	}
-	leader := n.voter.knows
+	leader := n.voter.knownLeader
 	if len(l.sent) == 0 || leader == nil {
 		return
 	}
 	l.try++
-	try, life := l.try, n.life
+	try, life := l.try, n.generation
 	again := func(pause time.Duration) {
 		s.after(pause, func() {
-			if n.life == life && l.try == try {
+			if n.generation == life && l.try == try {
 				n.onMain(n.send)
 			}
 		})
@@ -286,8 +286,8 @@ func (n *simNode) send() {
 	}
 	again(4 * s.raft.Heartbeat)
 	for _, j := range l.sent {
-		n.pass(leader, j.cmd, refused, func(r op.Result) {
-			if n.life != life {
+		n.forward(leader, j.cmd, refused, func(r op.Result) {
+			if n.generation != life {
 				return
 			}
 			n.onMain(func() {
@@ -303,8 +303,8 @@ func (n *simNode) send() {
 	}
 }
 
-// pass brings a command to who is taken for the leader, and its answer back.
-func (n *simNode) pass(to *simNode, cmd []byte, refused func(), done func(op.Result)) {
+// forward brings a command to who is taken for the leader, and its answer back.
+func (n *simNode) forward(to *simNode, cmd []byte, refused func(), done func(op.Result)) {
 	s := n.s
 	if to == n {
 		if !s.log.append(n, cmd, done) {
@@ -321,15 +321,15 @@ func (n *simNode) pass(to *simNode, cmd []byte, refused func(), done func(op.Res
 	})
 }
 
-// via tries once to have a command agreed through another voter.
-func (n *simNode) via(by *simNode, cmd []byte, done func(op.Result)) {
-	s, life := n.s, n.life
+// proposeVia tries once to have a command agreed through another voter.
+func (n *simNode) proposeVia(by *simNode, cmd []byte, done func(op.Result)) {
+	s, life := n.s, n.generation
 	s.deliver(n, by, func() {
 		by.onMain(func() {
-			if leader := by.voter.knows; leader != nil {
-				by.pass(leader, cmd, func() {}, func(r op.Result) {
+			if leader := by.voter.knownLeader; leader != nil {
+				by.forward(leader, cmd, func() {}, func(r op.Result) {
 					s.deliver(by, n, func() {
-						if n.life == life {
+						if n.generation == life {
 							n.onMain(func() { done(r) })
 						}
 					})

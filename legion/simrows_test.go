@@ -17,7 +17,7 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 	for _, row := range brokenRules {
 		t.Run(row.name, func(t *testing.T) {
 			setup := func(seed uint64) simSetup {
-				s := faulty(seed, 3)
+				s := faultySetup(seed, 3)
 				s.broken = row.broken
 				for _, change := range row.setup {
 					change(&s)
@@ -30,11 +30,11 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 			}
 			kinds := map[string]int{}
 			for first := 1; first <= seeds && !row.want.met(kinds); first += step {
-				for rule, n := range count(simulate(t, first, step, setup).bad) {
+				for rule, n := range countViolations(simulate(t, first, step, setup).violations) {
 					kinds[rule] += n
 				}
 			}
-			if want := row.want; (want <= slower) != want.met(kinds) && want != rare {
+			if want := row.want; (want <= wantSlow) != want.met(kinds) && want != wantRarelyUnsafe {
 				t.Errorf("in %d runs: %v", seeds, kinds)
 			}
 			t.Logf("of %d runs at most these were bad: %v", seeds, kinds)
@@ -51,16 +51,16 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 }
 
 // met says whether enough is seen: what must show has shown, or what must not show has.
-func (w wanted) met(kinds map[string]int) bool {
+func (w expectation) met(kinds map[string]int) bool {
 	switch w {
-	case slower, clean:
+	case wantSlow, wantClean:
 		return kinds["runs"] > 0
 	}
 	return kinds["unsafe"] > 0
 }
 
-// count is how many runs broke which promise.
-func count(bad map[uint64][]violation) map[string]int {
+// countViolations is how many runs broke which promise.
+func countViolations(bad map[uint64][]violation) map[string]int {
 	out := map[string]int{"runs": len(bad)}
 	for _, list := range bad {
 		had := map[string]bool{}

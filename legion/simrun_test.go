@@ -24,8 +24,8 @@ var (
 
 // simResult is what came of many seeds.
 type simResult struct {
-	bad  map[uint64][]violation
-	back []time.Duration // lord and daemons, after the faults
+	violations    map[uint64][]violation
+	recoveryTimes []time.Duration // lord and daemons, after the faults
 }
 
 // parallel calls do with 1 to n on all processors, and answers the results in this order.
@@ -47,17 +47,17 @@ func parallel[T any](n int, do func(i uint64) T) []T {
 
 // simulate runs seeds.
 func simulate(t *testing.T, first, seeds int, setup func(seed uint64) simSetup) simResult {
-	out := simResult{bad: map[uint64][]violation{}}
-	for i, s := range parallel(seeds, func(i uint64) *sim {
+	out := simResult{violations: map[uint64][]violation{}}
+	for i, s := range parallel(seeds, func(i uint64) *simulator {
 		seed := uint64(first) + i - 1
 		s := newSim(t, seed, setup(seed))
 		s.run()
-		return &sim{bad: s.bad, courts: s.courts}
+		return &simulator{violations: s.violations, legionStates: s.legionStates}
 	}) {
-		if len(s.bad) > 0 {
-			out.bad[uint64(first+i)] = s.bad
+		if len(s.violations) > 0 {
+			out.violations[uint64(first+i)] = s.violations
 		}
-		out.back = append(out.back, s.back())
+		out.recoveryTimes = append(out.recoveryTimes, s.recoveryTime())
 	}
 	return out
 }
@@ -72,27 +72,27 @@ func TestSimulation(t *testing.T) {
 		if testing.Short() {
 			seeds /= 10
 		}
-		began := time.Now()
+		start := time.Now()
 		var back []time.Duration
 		for first := 0; first < seeds && !t.Failed(); first += 200 {
-			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup { return faulty(seed, nodes) })
-			for _, seed := range slices.Sorted(maps.Keys(out.bad)) {
-				t.Errorf("%d voters, seed %d: %v", nodes, seed, out.bad[seed])
+			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup { return faultySetup(seed, nodes) })
+			for _, seed := range slices.Sorted(maps.Keys(out.violations)) {
+				t.Errorf("%d voters, seed %d: %v", nodes, seed, out.violations[seed])
 			}
-			back = append(back, out.back...)
+			back = append(back, out.recoveryTimes...)
 		}
 		slices.Sort(back)
 		n := len(back)
 		t.Logf("%d voters: %d seeds in %v; lord and daemons back after p50 %v, p99 %v, max %v",
-			nodes, n, time.Since(began).Round(ms), back[n/2].Round(ms), back[n*99/100].Round(ms), back[n-1].Round(ms))
+			nodes, n, time.Since(start).Round(ms), back[n/2].Round(ms), back[n*99/100].Round(ms), back[n-1].Round(ms))
 	}
 }
 
 // The same seed gives the same run, so that what was seen once can be looked at.
-func TestSimulationRepeats(t *testing.T) {
+func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
 		digest := func() uint64 {
-			s := newSim(t, seed, faulty(seed, 3))
+			s := newSim(t, seed, faultySetup(seed, 3))
 			s.run()
 			return s.digest
 		}

@@ -11,28 +11,28 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// simSeat is one legion on one node: what Legion is, but for goroutines, hooks and seals.
-type simSeat struct {
-	s *sim
+// simMember is one legion on one node: what Legion is, but for goroutines, hooks and seals.
+type simMember struct {
+	s *simulator
 	n *simNode
 	c *simLegion
 
-	valor     int64
-	holder    *holder
-	granter   *granter
-	members   []Member // as in muster, this node among them
-	newest    []uint64 // announcement heard of each
-	said      simNews
-	saidAt    clock.Reading
-	sequence  uint64 // of announcements, over all lives
-	proposing bool
-	wake      *simAlarm
-	ward      *simWard // the newest
-	wards     []*simWard
+	valor            int64
+	holder           *holder
+	granter          *granter
+	members          []Member // as in muster, this node among them
+	latestSeq        []uint64 // announcement heard of each
+	lastAnnouncement simAnnouncement
+	announcedAt      clock.Reading
+	sequence         uint64 // of announcements, over all lives
+	proposing        bool
+	wake             *simTimer
+	guardian         *simGuardian // the newest
+	guardians        []*simGuardian
 }
 
-// simNews is what an announcement says.
-type simNews struct {
+// simAnnouncement is what an announcement says.
+type simAnnouncement struct {
 	valor    int64
 	draining bool
 	lord     bool
@@ -42,75 +42,75 @@ type simNews struct {
 
 const simPreempt = 2 * time.Second
 
-func newSimSeat(n *simNode, c *simLegion) *simSeat {
-	p := &simSeat{s: n.s, n: n, c: c}
-	p.valor = p.usual()
-	p.wake = newAlarm(n.s, func() { n.onMain(p.turn) })
+func newSimMember(n *simNode, c *simLegion) *simMember {
+	p := &simMember{s: n.s, n: n, c: c}
+	p.valor = p.defaultValor()
+	p.wake = newSimTimer(n.s, func() { n.onMain(p.reconcile) })
 	return p
 }
 
-// usual is the valor when nobody has changed it: the second legion has it the other way round.
-func (p *simSeat) usual() int64 {
-	if p.c == p.s.courts[0] {
+// defaultValor is the valor when nobody has changed it: the second legion has it the other way round.
+func (p *simMember) defaultValor() int64 {
+	if p.c == p.s.legionStates[0] {
 		return int64(p.n.n+1) * 10
 	}
 	return int64(p.s.nodes-p.n.n) * 10
 }
 
-// begin is what Run begins with.
-func (p *simSeat) begin() {
+// reset is what Run begins with.
+func (p *simMember) reset() {
 	n, s := p.n, p.s
-	p.holder = newHolder(p.c.name, n.id, n.bootID, !s.broken.oldBoots)
-	p.granter = newGranter(rules{
-		quorum: s.nodes/2 + 1, preempt: simPreempt, announce: time.Second, lordError: 20 * time.Millisecond, numbers: s.numbers,
+	p.holder = newHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
+	p.granter = newGranter(grantPolicy{
+		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
-	p.members, p.newest = nil, make([]uint64, s.nodes)
-	p.proposing, p.ward = false, nil
-	p.said, p.saidAt = simNews{}, clock.Reading{}
+	p.members, p.latestSeq = nil, make([]uint64, s.nodes)
+	p.proposing, p.guardian = false, nil
+	p.lastAnnouncement, p.announcedAt = simAnnouncement{}, clock.Reading{}
 }
 
-// poke is news for the loop of Run.
-func (p *simSeat) poke() { p.wake.set(p.s.now) }
+// wakeNow is news for the loop of Run.
+func (p *simMember) wakeNow() { p.wake.set(p.s.now) }
 
-// turn is what Legion.turn does.
-func (p *simSeat) turn() {
+// reconcile is what Legion.reconcile does.
+func (p *simMember) reconcile() {
 	n := p.n
-	st := n.table.State(p.c.name)
-	now := n.read()
-	members := p.muster(now, st)
-	p.granter.watch(now, st, members, n.id)
-	p.speak(now, st)
-	quit := n.quitting || n.draining && p.s.now-n.drained >= drainPatience
-	w := wish{decline: n.quitting || n.draining || n.leaving, quit: quit}
-	p.act(p.holder.step(now, p.s.broken.seen(st), w))
-	p.s.broken.stepped(p, now)
+	st := n.fsm.State(p.c.name)
+	now := n.readClock()
+	members := p.refreshMembers(now, st)
+	p.granter.observe(now, st, members, n.id)
+	p.announceIfDue(now, st)
+	quit := n.shuttingDown || n.draining && p.s.now-n.drainingSince >= drainTimeout
+	w := nodeIntent{decline: n.shuttingDown || n.draining || n.handingOff, quit: quit}
+	p.executeActions(p.holder.step(now, p.s.broken.holderState(st), w))
+	p.s.broken.afterHolderStep(p, now)
 	p.propose(now, st)
-	most := evaluate
+	maxWait := reconcileInterval
 	switch { // less often than in the product if nothing is due: that makes nothing safer
-	case p.s.calm:
+	case p.s.noFaults:
 	case p.s.log.leader == n:
-		most *= 2
+		maxWait *= 2
 	default:
-		most *= 5
+		maxWait *= 5
 	}
-	p.wake.set(p.s.now + p.holder.next(now, most))
+	p.wake.set(p.s.now + p.holder.nextWakeup(now, maxWait))
 }
 
-// muster is who is here.
-func (p *simSeat) muster(now clock.Reading, st lord.State) []Member {
+// refreshMembers is who is here.
+func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	n := p.n
 	p.put(Member{
-		ID: n.id, Boot: n.bootID, Valor: p.valor, Draining: n.draining || n.quitting, Lord: p.holder.phase == ruling,
+		ID: n.id, Boot: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.phase == phaseLord,
 		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, Heard: now,
 	})
 	for i := range p.members {
-		p.members[i].Fresh = now.Longest(p.members[i].Heard) <= staleAfter*time.Second
+		p.members[i].Fresh = now.Longest(p.members[i].Heard) <= staleAfterIntervals*time.Second
 	}
 	return p.members
 }
 
 // put keeps members sorted, and where they are: the granter has seen the list.
-func (p *simSeat) put(m Member) {
+func (p *simMember) put(m Member) {
 	i, ok := slices.BinarySearchFunc(p.members, m.ID, func(o Member, id string) int { return cmp.Compare(o.ID, id) })
 	if !ok {
 		p.members = slices.Insert(p.members, i, m)
@@ -119,30 +119,30 @@ func (p *simSeat) put(m Member) {
 	p.members[i] = m
 }
 
-// speak announces this node when it has something new to say, or once a second.
-func (p *simSeat) speak(now clock.Reading, st lord.State) {
+// announceIfDue announces this node when it has something new to say, or once a second.
+func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
-	news := simNews{p.valor, n.draining || n.quitting, p.holder.phase == ruling, p.granter.best, st.Epoch}
-	ago := now.Longest(p.saidAt)
-	if ago < time.Second && (news == p.said || ago < betweenNews) {
+	current := simAnnouncement{p.valor, n.draining || n.shuttingDown, p.holder.phase == phaseLord, p.granter.best, st.Epoch}
+	ago := now.Longest(p.announcedAt)
+	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
 		return
 	}
-	p.said, p.saidAt = news, now
+	p.lastAnnouncement, p.announcedAt = current, now
 	p.sequence++
 	seq := p.sequence
 	m := Member{
-		ID: n.id, Boot: n.bootID, Valor: news.valor, Draining: news.draining, Lord: news.lord, Vote: news.vote, Epoch: news.epoch, Alive: true,
+		ID: n.id, Boot: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
 	}
 	for _, o := range s.all {
-		if o == n || !s.open(n, o) {
+		if o == n || !s.reachable(n, o) {
 			continue
 		}
-		to := o.seats[slices.Index(n.seats, p)]
+		to := o.legions[slices.Index(n.legions, p)]
 		s.after(s.between(time.Millisecond, 30*time.Millisecond), func() {
 			o.onMain(func() {
-				if seq > to.newest[n.n] {
-					to.newest[n.n] = seq
-					m.Heard = o.read()
+				if seq > to.latestSeq[n.n] {
+					to.latestSeq[n.n] = seq
+					m.Heard = o.readClock()
 					to.put(m)
 				}
 			})
@@ -151,98 +151,98 @@ func (p *simSeat) speak(now clock.Reading, st lord.State) {
 }
 
 // propose has the granter decide, if this node leads.
-func (p *simSeat) propose(now clock.Reading, st lord.State) {
+func (p *simMember) propose(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
 	if s.log.leader != n || !s.log.ready || p.proposing {
 		return
 	}
-	proposal, ok := p.granter.decide(now, s.broken.counted(st))
+	proposal, ok := p.granter.decide(now, s.broken.granterState(st))
 	if !ok {
 		return
 	}
-	s.tracef("%s proposes %s %s: %s", n.id, proposal.what, proposal.node, proposal.why)
-	if proposal.why == "votes below quorum" && s.lost != nil {
-		s.lost(proposal.why)
+	s.tracef("%s proposes %s %s: %s", n.id, proposal.kind, proposal.node, proposal.reason)
+	if proposal.reason == "votes below quorum" && s.onLordshipLost != nil {
+		s.onLordshipLost(proposal.reason)
 	}
 	p.proposing = true
-	life := n.life
+	life := n.generation
 	end := func() {
-		if n.life == life {
+		if n.generation == life {
 			p.proposing = false
 		}
 	}
-	s.after(retryPropose+s.between(0, retryPropose), end)
+	s.after(proposeRetry+s.between(0, proposeRetry), end)
 	s.log.append(n, proposal.cmd, func(op.Result) { end() })
 }
 
-// act does what the holder wants done, as Legion.hold does.
-func (p *simSeat) act(todo []action) {
+// executeActions does what the holder wants done, as Legion.executeActions does.
+func (p *simMember) executeActions(actions []holderAction) {
 	n, s := p.n, p.s
-	s.dirty = s.dirty || len(todo) > 0
-	for _, a := range todo {
-		switch a.do {
+	s.dirty = s.dirty || len(actions) > 0
+	for _, a := range actions {
+		switch a.kind {
 		case doRenew:
 			p.renew(a)
 		case doStart:
 			s.tracef("%s rules %s, epoch %d", n.id, p.c.name, a.epoch)
-			p.ward = newSimWard(p, a.epoch, a.since)
-			p.wards = append(p.wards, p.ward)
+			p.guardian = newSimGuardian(p, a.epoch, a.leaseStart)
+			p.guardians = append(p.guardians, p.guardian)
 		case doExtend:
-			w := p.ward
-			w.tell(func() { w.push(a.since) })
+			w := p.guardian
+			w.sendToGuardian(func() { w.extendDeadline(a.leaseStart) })
 		case doStop:
-			w := p.ward
-			w.tell(func() { w.end(deadline.Stop, w.numbers.StopGrace) })
+			w := p.guardian
+			w.sendToGuardian(func() { w.beginStop(deadline.Stop, w.leaseTiming.StopGrace) })
 		case doAbort:
-			w := p.ward
-			w.tell(func() { w.end(deadline.Abort, 0) })
+			w := p.guardian
+			w.sendToGuardian(func() { w.beginStop(deadline.Abort, 0) })
 		case doKill:
 			if !s.broken.oneKiller {
-				p.ward.slay()
+				p.guardian.killAll()
 			}
 		case doRelease:
 			p.release(a)
-		case doLose:
-			s.tracef("%s rules %s no more, epoch %d: %s", n.id, p.c.name, a.epoch, a.why)
-			if s.lost != nil {
-				s.lost(a.why)
+		case doLoseLordship:
+			s.tracef("%s rules %s no more, epoch %d: %s", n.id, p.c.name, a.epoch, a.detail)
+			if s.onLordshipLost != nil {
+				s.onLordshipLost(a.detail)
 			}
 		case doAlarm:
-			s.tracef("%s: %s", n.id, a.why)
+			s.tracef("%s: %s", n.id, a.detail)
 		}
 	}
 }
 
-func (p *simSeat) renew(a action) {
+func (p *simMember) renew(a holderAction) {
 	n, s := p.n, p.s
-	life, h := n.life, p.holder
-	cmd := lord.Renew(n.id, a.boot, lord.Renewal{Legion: p.c.name, Epoch: a.epoch, Seq: a.seq})
-	answer := func(r op.Result) {
-		s.broken.answered(n, func() {
-			if n.life == life {
+	life, h := n.generation, p.holder
+	cmd := lord.Renew(n.id, a.incarnation, lord.Renewal{Legion: p.c.name, Epoch: a.epoch, Seq: a.seq})
+	onReply := func(r op.Result) {
+		s.broken.deliverReply(n, func() {
+			if n.generation == life {
 				seq := a.seq
-				if s.broken.newestCounts {
+				if s.broken.replyConfirmsNewest {
 					seq = h.seq
 				}
-				p.act(h.answer(n.read(), a.epoch, seq, lord.Answers(r)[0]))
-				p.poke()
+				p.executeActions(h.onRenewalReply(n.readClock(), a.epoch, seq, lord.Answers(r)[0]))
+				p.wakeNow()
 			}
 		})
 	}
-	if a.try%2 == 1 {
-		n.via(s.all[(n.n+1+a.try/2%(s.nodes-1))%s.nodes], cmd, answer)
+	if a.attempt%2 == 1 {
+		n.proposeVia(s.all[(n.n+1+a.attempt/2%(s.nodes-1))%s.nodes], cmd, onReply)
 		return
 	}
-	n.do(cmd, h.numbers.Lease-h.numbers.Soft, answer)
+	n.propose(cmd, h.timing.Lease-h.timing.Soft, onReply)
 }
 
-func (p *simSeat) release(a action) {
+func (p *simMember) release(a holderAction) {
 	n := p.n
-	life := n.life
-	n.do(lord.Release(p.c.name, a.epoch, a.boot, a.reason), releaseWait, func(r op.Result) {
-		if n.life == life && a.boot == n.bootID && (r.Code == op.OK || r.Code == op.Refused) {
-			p.holder.releasedNow(a.epoch)
-			p.poke()
+	life := n.generation
+	n.propose(lord.Release(p.c.name, a.epoch, a.incarnation, a.reason), releaseTimeout, func(r op.Result) {
+		if n.generation == life && a.incarnation == n.incarnation && (r.Code == op.OK || r.Code == op.Refused) {
+			p.holder.onReleased(a.epoch)
+			p.wakeNow()
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 
 // How long it takes until the daemons run elsewhere, when nothing else is wrong: the bounds are those that
 // docs/failover.md gives for the default times, the figures are for people who think of others.
-func TestTakeoverTimes(t *testing.T) {
+func TestFailoverTimeIsBounded(t *testing.T) {
 	runs := max(40, *simSeeds/50)
 	for _, timeout := range []time.Duration{sec, sec / 2, 3 * sec / 10} {
 		raft := Raft{timeout, timeout, timeout}
@@ -20,43 +20,43 @@ func TestTakeoverTimes(t *testing.T) {
 			name    string
 			leads   bool
 			machine bool
-			most    time.Duration
+			limit   time.Duration
 		}{
 			{"main killed, leader elsewhere", false, false, 2 * sec},
 			{"main killed, it leads too", true, false, 2 * sec},
 			{"machine lost, leader elsewhere", false, true, lord.Defaults().Wait() + sec},
 			{"machine lost, it leads too", true, true, lord.Defaults().Wait() + raft.Reelection() + sec},
 		} {
-			all := parallel(runs, func(seed uint64) time.Duration { return takeover(t, seed, raft, tt.leads, tt.machine) })
+			all := parallel(runs, func(seed uint64) time.Duration { return measureFailover(t, seed, raft, tt.leads, tt.machine) })
 			slices.Sort(all)
 			n := len(all)
 			t.Logf("raft %v, %s: p50 %.2f s, max %.2f s of %d", timeout, tt.name, all[n/2].Seconds(), all[n-1].Seconds(), n)
-			if all[n-1] > tt.most {
-				t.Errorf("raft %v, %s: %v, want %v at most", timeout, tt.name, all[n-1], tt.most)
+			if all[n-1] > tt.limit {
+				t.Errorf("raft %v, %s: %v, want %v at most", timeout, tt.name, all[n-1], tt.limit)
 			}
 		}
 	}
 }
 
-// takeover kills the lord's main or loses its machine, and tells when the daemons run again.
-func takeover(t *testing.T, seed uint64, raft Raft, leads, machine bool) time.Duration {
-	s := newSim(t, seed, simSetup{nodes: 3, legions: 1, calm: true, numbers: lord.Defaults(), raft: raft, reap: lord.Defaults().Reap})
-	c := s.courts[0]
+// measureFailover kills the lord's main or loses its machine, and tells when the daemons run again.
+func measureFailover(t *testing.T, seed uint64, raft Raft, leads, machine bool) time.Duration {
+	s := newSim(t, seed, simSetup{nodes: 3, legions: 1, noFaults: true, timing: lord.Defaults(), raft: raft, reap: lord.Defaults().Reap})
+	c := s.legionStates[0]
 	s.end = s.between(20*sec, 30*sec)
 	s.run()
-	lord, epoch := s.best(0), c.epoch
+	lord, epoch := s.expectedLord(0), c.epoch
 	other := s.all[0]
 	if leads {
 		other = lord
 	}
-	s.log.take(other)
+	s.log.becomeLeader(other)
 	s.end += sec
 	s.run()
-	if !lord.rules() || !c.serving(epoch) || s.log.leader != other {
+	if !lord.isLord() || !c.serving(epoch) || s.log.leader != other {
 		t.Fatalf("seed %d: %s does not rule, or %s does not lead", seed, lord.id, other.id)
 	}
-	began := s.end
-	if s.now = began; machine {
+	start := s.end
+	if s.now = start; machine {
 		lord.crash(time.Hour)
 	} else {
 		lord.kill(time.Hour)
@@ -64,7 +64,7 @@ func takeover(t *testing.T, seed uint64, raft Raft, leads, machine bool) time.Du
 	s.end += time.Minute
 	for s.step() {
 		if c.epoch != epoch && c.serving(c.epoch) {
-			return s.now - began
+			return s.now - start
 		}
 	}
 	t.Fatalf("seed %d: no daemons within a minute", seed)

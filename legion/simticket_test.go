@@ -7,67 +7,67 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// ticket goes to all voters, again and again until one says that it is applied, or W has passed (R25).
-func (w *simWard) ticket() {
+// sendTicket goes to all voters, again and again until one says that it is applied, or W has passed (R25).
+func (w *simGuardian) sendTicket() {
 	for _, v := range w.s.all {
 		if !w.s.broken.noTicket {
-			w.give(v, w.s.now+w.numbers.Wait())
+			w.sendTicketTo(v, w.s.now+w.leaseTiming.Wait())
 		}
 	}
 }
 
-func (w *simWard) give(v *simNode, until time.Duration) {
+func (w *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
 	s := w.s
-	if w.taken || w.dead || s.now > until {
+	if w.ticketApplied || w.dead || s.now > until {
 		return
 	}
 	answered := false
 	again := func() {
 		if !answered {
 			answered = true
-			s.after(100*time.Millisecond, func() { w.give(v, until) })
+			s.after(100*time.Millisecond, func() { w.sendTicketTo(v, until) })
 		}
 	}
 	s.deliver(w.n, v, func() {
 		v.onMain(func() {
-			v.ticket(w, func(applied bool) {
+			v.handleTicket(w, func(applied bool) {
 				s.deliver(v, w.n, func() {
-					w.taken = w.taken || applied
+					w.ticketApplied = w.ticketApplied || applied
 					again()
 				})
 			})
 		})
 	})
-	s.after(ticketWait, again)
+	s.after(ticketTimeout, again)
 }
 
-// ticket is what Tickets does on a voter.
-func (n *simNode) ticket(w *simWard, answer func(applied bool)) {
+// handleTicket is what Tickets does on a voter.
+func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 	legion := w.p.c.name
 	over := func() bool {
-		s := n.table.State(legion)
+		s := n.fsm.State(legion)
 		return s.Epoch > w.epoch || s.Epoch == w.epoch && s.Phase == lord.Vacant
 	}
 	b := &n.s.broken
 	switch {
-	case over() && !b.epochFree:
-		answer(true)
+	case over() && !b.uncheckedRelease:
+		reply(true)
 		return
-	case w.n.up && w.n.bootID == w.boot && n.s.both(n, w.n) && !b.anyTicket:
-		answer(false) // a link to that very boot is up
+	case w.n.up && w.n.incarnation == w.incarnation && n.s.connected(n, w.n) && !b.alwaysSendTicket:
+		reply(false) // a link to that very boot is up
 		return
 	}
-	leads := func() bool { return n.voter.knows == w.n && (!w.n.up || w.n.bootID == w.boot) }
+	leads := func() bool { return n.voter.knownLeader == w.n && (!w.n.up || w.n.incarnation == w.incarnation) }
 	if leads() {
-		n.s.after(time.Duration(n.n)*hintStep, func() {
+		n.s.after(time.Duration(n.n)*campaignStagger, func() {
 			n.onMain(func() {
 				if leads() {
-					n.stand(true)
+					n.campaign(true)
 				}
 			})
 		})
 	}
-	n.do(lord.Release(legion, w.epoch, w.boot, lord.Dead), ticketWait, func(r op.Result) {
-		answer(r.Code == op.OK || over())
+	n.propose(lord.Release(legion, w.epoch, w.incarnation, lord.Dead), ticketTimeout, func(r op.Result) {
+		reply(r.Code == op.OK || over())
 	})
 }

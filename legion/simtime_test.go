@@ -8,7 +8,7 @@ import (
 
 // simQueue is what is going to happen: a heap of four branches, in the order of time and then of asking.
 type simQueue struct {
-	s    *sim
+	s    *simulator
 	heap []simEvent
 	seq  uint64
 }
@@ -64,22 +64,22 @@ func (q *simQueue) pop() simEvent {
 	return first
 }
 
-// simAlarm wakes something at the time to which it was set last.
-type simAlarm struct {
-	s      *sim
-	ring   func()
-	fire   func() // fired, bound once
-	due    time.Duration
-	queued time.Duration // the event that will look
+// simTimer wakes something at the time to which it was set last.
+type simTimer struct {
+	s        *simulator
+	callback func()
+	fire     func() // fired, bound once
+	due      time.Duration
+	queued   time.Duration // the event that will look
 }
 
-func newAlarm(s *sim, ring func()) *simAlarm {
-	a := &simAlarm{s: s, ring: ring, queued: -1}
+func newSimTimer(s *simulator, ring func()) *simTimer {
+	a := &simTimer{s: s, callback: ring, queued: -1}
 	a.fire = a.fired
 	return a
 }
 
-func (a *simAlarm) set(at time.Duration) {
+func (a *simTimer) set(at time.Duration) {
 	a.due = at
 	if a.queued > a.s.now && a.queued <= at {
 		return // early, and then it looks again
@@ -88,7 +88,7 @@ func (a *simAlarm) set(at time.Duration) {
 	a.s.at(at, a.fire)
 }
 
-func (a *simAlarm) fired() {
+func (a *simTimer) fired() {
 	if a.s.now != a.queued {
 		return // set to an earlier time since
 	}
@@ -97,7 +97,7 @@ func (a *simAlarm) fired() {
 		a.set(a.due)
 		return
 	}
-	a.ring()
+	a.callback()
 }
 
 // simClock is the clocks of one machine.
@@ -114,7 +114,7 @@ func (c *simClock) read(now time.Duration) clock.Reading {
 	}
 }
 
-// run changes the rates from now on.
-func (c *simClock) run(now time.Duration, boot, mono, raw float64) {
-	*c = simClock{now, c.read(now), boot, mono, raw}
+// setRates changes the rates from now on.
+func (c *simClock) setRates(now time.Duration, bootRate, monoRate, rawRate float64) {
+	*c = simClock{now, c.read(now), bootRate, monoRate, rawRate}
 }

@@ -11,39 +11,39 @@ import (
 // simDaemons is how many daemons a lord has.
 const simDaemons = 2
 
-// simWard is a guardian with two daemons and a lord hook whose effect lasts until it is undone or killed. It goes through
+// simGuardian is a guardian with two daemons and a lord hook whose effect lasts until it is undone or killed. It goes through
 // the phases of package daemons, with that package's deadlines. It has no fuse and its daemons no death signal: the rules
 // have to hold without them.
-type simWard struct {
+type simGuardian struct {
 	deadline.Deadline
-	s       *sim
-	n       *simNode
-	p       *simSeat
-	life    int // of the main that keeps it
-	epoch   uint64
-	boot    uint64
-	numbers lord.Numbers
+	s           *simulator
+	n           *simNode
+	p           *simMember
+	generation  int // of the main that keeps it
+	epoch       uint64
+	incarnation uint64
+	leaseTiming lord.Numbers
 
-	phase        simPhase
-	why          deadline.Reason
-	dead         bool // the guardian itself
-	eof          bool // main is dead
-	begun        bool
-	noTicket     bool
-	killAt       time.Duration // boot clock
-	stalledUntil time.Duration
-	inbox        []func()
-	wake         *simAlarm
-	daemons      [simDaemons]simDaemon
-	hook         *simLife // what the lord hook does
-	hookOver     bool     // its program has ended
-	hookFails    bool
-	unlord       *simLife // the unlord hook's program
-	undoFails    bool
-	undone       bool
-	killed       bool // everything was
-	sweepAt      time.Duration
-	taken        bool // its ticket
+	phase         simPhase
+	reason        deadline.Reason
+	dead          bool // the guardian itself
+	eof           bool // main is dead
+	hookStarted   bool
+	noTicket      bool
+	killAt        time.Duration // boot clock
+	stalledUntil  time.Duration
+	inbox         []func()
+	wake          *simTimer
+	daemons       [simDaemons]simDaemon
+	hook          *simActivity // what the lord hook does
+	hookExited    bool         // its program has ended
+	hookFails     bool
+	unlord        *simActivity // the unlord hook's program
+	undoFails     bool
+	undone        bool
+	killed        bool // everything was
+	sweepAt       time.Duration
+	ticketApplied bool // its ticket
 }
 
 type simPhase uint8
@@ -51,90 +51,90 @@ type simPhase uint8
 const (
 	simHooks simPhase = iota
 	simServe
-	simEnding
+	simStopping
 	simUndo
 	simDown
 )
 
 // simDaemon is a program under a guardian.
 type simDaemon struct {
-	life     *simLife
-	starting bool
-	proof    bool          // it ignores TERM
-	restart  time.Duration // not before
+	life        *simActivity
+	starting    bool
+	ignoresTerm bool          // it ignores TERM
+	restart     time.Duration // not before
 }
 
-func newSimWard(p *simSeat, epoch uint64, since clock.Reading) *simWard {
+func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardian {
 	n, s := p.n, p.s
-	w := &simWard{
-		Deadline: deadline.Deadline{Timing: timingOf(p.holder.numbers), Since: since},
-		s:        s, n: n, p: p, life: n.life, epoch: epoch, boot: n.bootID, numbers: p.holder.numbers,
+	w := &simGuardian{
+		Deadline: deadline.Deadline{Timing: timingOf(p.holder.timing), Since: since},
+		s:        s, n: n, p: p, generation: n.generation, epoch: epoch, incarnation: n.incarnation, leaseTiming: p.holder.timing,
 		hookFails: n.hookFails, undoFails: n.undoFails, sweepAt: -1,
 	}
-	w.wake = newAlarm(s, w.turn)
+	w.wake = newSimTimer(s, w.tick)
 	for i := range w.daemons {
-		w.daemons[i].proof = !s.calm && s.oneIn(3)
+		w.daemons[i].ignoresTerm = !s.noFaults && s.oneIn(3)
 	}
-	if !s.calm && s.oneIn(50) {
+	if !s.noFaults && s.oneIn(50) {
 		w.phase, w.dead = simDown, true // it cannot be started
 	}
 	w.later(2*time.Millisecond, 30*time.Millisecond, func() {
-		w.tellMain(func(h *holder) []action { return h.started(n.read(), epoch, w.phase != simDown) })
-		w.turn()
+		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStarted(n.readClock(), epoch, w.phase != simDown) })
+		w.tick()
 	})
 	return w
 }
 
 // later runs something on this machine, unless that is lost first.
-func (w *simWard) later(least, most time.Duration, do func()) {
-	lost := w.n.lost
-	w.s.after(w.s.between(least, most), func() {
-		if w.n.lost == lost {
-			w.n.thawed(do)
+func (w *simGuardian) later(minDelay, maxDelay time.Duration, do func()) {
+	lost := w.n.crashes
+	w.s.after(w.s.between(minDelay, maxDelay), func() {
+		if w.n.crashes == lost {
+			w.n.whenUnfrozen(do)
 		}
 	})
 }
 
 // stall keeps the guardian from running for a while.
-func (w *simWard) stall(d time.Duration) {
+func (w *simGuardian) stall(d time.Duration) {
 	if w != nil {
 		w.stalledUntil = max(w.stalledUntil, w.s.now+d)
-		w.s.at(w.stalledUntil, w.turn)
+		w.s.at(w.stalledUntil, w.tick)
 	}
 }
 
-func (w *simWard) stopped() bool { return w != nil && !w.dead && w.s.now < w.stalledUntil }
+func (w *simGuardian) stopped() bool { return w != nil && !w.dead && w.s.now < w.stalledUntil }
 
-// tell is what comes from main over the pipe.
-func (w *simWard) tell(do func()) {
+// sendToGuardian is what comes from main over the pipe.
+func (w *simGuardian) sendToGuardian(do func()) {
 	w.later(0, time.Millisecond, func() {
 		w.inbox = append(w.inbox, do)
-		w.turn()
+		w.tick()
 	})
 }
 
-// tellMain is what main hears, as long as it is the one that keeps this guardian.
-func (w *simWard) tellMain(do func(h *holder) []action) {
+// sendToMain is what main hears, as long as it is the one that keeps this guardian.
+func (w *simGuardian) sendToMain(do func(h *holder) []holderAction) {
 	n, p := w.n, w.p
 	w.later(0, time.Millisecond, func() {
-		told := func() {
-			p.act(do(p.holder))
-			p.poke()
+		deliver := func() {
+			p.executeActions(do(p.holder))
+			p.wakeNow()
 		}
-		if w.s.broken.silentEnd && p.holder.phase == ruling && w.phase >= simEnding {
+		if w.s.broken.ignoreGuardianExit && p.holder.phase == phaseLord && w.phase >= simStopping {
 			return
 		}
 		switch {
-		case n.life == w.life:
-			n.onMain(told)
-		case n.away && !w.eof:
-			n.mail = append(n.mail, told) // it stays in the pipe
+		case n.generation == w.generation:
+			n.onMain(deliver)
+		case n.upgrading && !w.eof:
+			n.pipeBuffer = append(n.pipeBuffer, deliver) // it stays in the pipe
 		}
 	})
 }
 
-// turn drains the pipe before it looks at the clock.
-func (w *simWard) turn() {
+// tick drains the pipe before it looks at the clock.
+func (w *simGuardian) tick() {
 	if w.dead || w.s.now < w.stalledUntil || w.phase == simDown {
 		return
 	}
@@ -143,109 +143,109 @@ func (w *simWard) turn() {
 		w.inbox = w.inbox[1:]
 		do()
 	}
-	w.step(w.n.read())
+	w.step(w.n.readClock())
 	if w.phase != simDown {
-		w.arm(w.n.read())
+		w.arm(w.n.readClock())
 	}
 }
 
 // arm sets the timer, which counts on the boot clock, as the guardian does it.
-func (w *simWard) arm(now clock.Reading) {
+func (w *simGuardian) arm(now clock.Reading) {
 	left := w.ToKill(now)
-	if w.phase < simEnding {
+	if w.phase < simStopping {
 		left = w.Left(now) - w.Timing.Soft
 	}
 	if left <= 0 {
 		left = 10 * time.Millisecond
 	}
-	next := deadline.Nap(left, w.Over(now) || w.phase >= simEnding)
-	if w.phase == simEnding && w.killAt > now.Boot {
+	next := deadline.Nap(left, w.Over(now) || w.phase >= simStopping)
+	if w.phase == simStopping && w.killAt > now.Boot {
 		next = min(next, w.killAt-now.Boot)
 	}
 	w.wake.set(w.s.now + time.Duration(float64(max(next, time.Millisecond))/max(w.n.clock.boot, 0.01)))
 }
 
-// push moves the deadline, unless the end has begun (R19).
-func (w *simWard) push(since clock.Reading) {
-	if w.phase < simEnding || w.why == deadline.Stop {
-		w.Extend(since, w.n.read())
+// extendDeadline moves the deadline, unless the end has begun (R19).
+func (w *simGuardian) extendDeadline(since clock.Reading) {
+	if w.phase < simStopping || w.reason == deadline.Stop {
+		w.Extend(since, w.n.readClock())
 	}
 }
 
-func (w *simWard) step(now clock.Reading) {
+func (w *simGuardian) step(now clock.Reading) {
 	if w.Over(now) {
 		w.noTicket = w.noTicket || !w.eof
-		if w.why != deadline.Passed {
-			w.end(deadline.Passed, 0)
+		if w.reason != deadline.Passed {
+			w.beginStop(deadline.Passed, 0)
 		}
 	}
-	if w.eof && w.why != deadline.Orphan && w.why != deadline.Passed {
-		w.end(deadline.Orphan, 0)
+	if w.eof && w.reason != deadline.Orphan && w.reason != deadline.Passed {
+		w.beginStop(deadline.Orphan, 0)
 	}
 	switch w.phase {
 	case simHooks:
 		w.stepHooks(now)
 	case simServe:
 		w.stepServe(now)
-	case simEnding:
-		w.stepEnding(now)
+	case simStopping:
+		w.stepStopping(now)
 	case simUndo:
 		w.stepUndo(now)
 	}
 }
 
-// end begins the end, or hurries one that has begun.
-func (w *simWard) end(why deadline.Reason, asked time.Duration) {
-	now := w.n.read()
-	killAt := now.Boot + deadline.Grace(why, w.Deadline, now, asked, true)
-	first := w.phase < simEnding
+// beginStop begins the end, or hurries one that has begun.
+func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
+	now := w.n.readClock()
+	killAt := now.Boot + deadline.Grace(reason, w.Deadline, now, grace, true)
+	first := w.phase < simStopping
 	if first {
-		w.phase, w.killAt = simEnding, killAt
-		w.tellMain(func(h *holder) []action { return h.ended(w.n.read(), w.epoch) })
+		w.phase, w.killAt = simStopping, killAt
+		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
 		for i := range w.daemons {
-			if d := &w.daemons[i]; !d.proof {
-				w.die(d, 5*time.Millisecond, 80*time.Millisecond) // TERM
+			if d := &w.daemons[i]; !d.ignoresTerm {
+				w.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // TERM
 			}
 		}
 	}
-	if first || why != deadline.Stop {
-		w.why = why
+	if first || reason != deadline.Stop {
+		w.reason = reason
 	}
 	w.killAt = min(w.killAt, killAt)
 }
 
-func (w *simWard) stepHooks(now clock.Reading) {
+func (w *simGuardian) stepHooks(now clock.Reading) {
 	switch {
-	case !w.begun && w.MayStart(now):
-		w.begun = true
+	case !w.hookStarted && w.MayStart(now):
+		w.hookStarted = true
 		w.fork(func() {
-			w.hook = &simLife{"lord hook", -1, w.epoch}
-			w.s.born(w.p.c, w.hook)
-			w.later(time.Millisecond, 20*time.Millisecond, func() { w.hookOver = true; w.turn() })
-		}, func() { w.begun = false })
-	case w.hookOver && w.hookFails:
-		w.end(deadline.Hook, 0)
-	case w.hookOver:
+			w.hook = &simActivity{"lord hook", -1, w.epoch}
+			w.s.activityStarted(w.p.c, w.hook)
+			w.later(time.Millisecond, 20*time.Millisecond, func() { w.hookExited = true; w.tick() })
+		}, func() { w.hookStarted = false })
+	case w.hookExited && w.hookFails:
+		w.beginStop(deadline.Hook, 0)
+	case w.hookExited:
 		w.phase = simServe
 		w.stepServe(now)
 	}
 }
 
 // fork starts a program. The child asks the clock by itself before it executes anything; a guardian that ends kills it.
-func (w *simWard) fork(born, not func()) {
+func (w *simGuardian) fork(born, not func()) {
 	w.later(time.Millisecond, 5*time.Millisecond, func() {
 		switch {
-		case w.dead || w.phase >= simEnding:
-		case w.MayStart(w.n.read()):
+		case w.dead || w.phase >= simStopping:
+		case w.MayStart(w.n.readClock()):
 			born()
 		default:
 			not()
 		}
-		w.turn()
+		w.tick()
 	})
 }
 
-func (w *simWard) stepServe(now clock.Reading) {
+func (w *simGuardian) stepServe(now clock.Reading) {
 	for i := range w.daemons {
 		d := &w.daemons[i]
 		if d.life != nil || d.starting || w.s.now < d.restart || !w.MayStart(now) {
@@ -254,43 +254,43 @@ func (w *simWard) stepServe(now clock.Reading) {
 		d.starting = true
 		w.fork(func() {
 			d.starting = false
-			d.life = &simLife{"daemon", i, w.epoch}
-			w.s.born(w.p.c, d.life)
+			d.life = &simActivity{"daemon", i, w.epoch}
+			w.s.activityStarted(w.p.c, d.life)
 		}, func() { d.starting = false })
 	}
 }
 
-// die is a daemon's death, unless it has died before.
-func (w *simWard) die(d *simDaemon, least, most time.Duration) {
+// exitDaemon is a daemon's death, unless it has died before.
+func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration) {
 	life := d.life
 	if life == nil {
 		return
 	}
-	w.later(least, most, func() {
+	w.later(minDelay, maxDelay, func() {
 		if d.life != life {
 			return
 		}
 		d.life = nil
-		w.s.gone(w.p.c, life)
-		if w.s.broken.ticketEach && w.eof {
-			w.ticket()
+		w.s.activityEnded(w.p.c, life)
+		if w.s.broken.ticketPerDaemon && w.eof {
+			w.sendTicket()
 		}
 		d.restart = w.s.now + w.s.between(100*time.Millisecond, time.Second)
 		if w.phase == simServe {
-			w.s.at(d.restart, w.turn)
+			w.s.at(d.restart, w.tick)
 		}
 		w.reaped()
 	})
 }
 
 // kill is SIGKILL to everything that runs.
-func (w *simWard) kill() {
+func (w *simGuardian) kill() {
 	if w.killed {
 		return
 	}
 	w.killed = true
 	for i := range w.daemons {
-		w.die(&w.daemons[i], time.Millisecond, w.s.reap)
+		w.exitDaemon(&w.daemons[i], time.Millisecond, w.s.reap)
 	}
 	unlord := w.unlord
 	w.later(time.Millisecond, w.s.reap, func() {
@@ -304,22 +304,22 @@ func (w *simWard) kill() {
 	})
 }
 
-func (w *simWard) dropHook() {
+func (w *simGuardian) dropHook() {
 	if w.hook != nil {
-		w.s.gone(w.p.c, w.hook)
+		w.s.activityEnded(w.p.c, w.hook)
 		w.hook = nil
 	}
 }
 
-func (w *simWard) endUnlord() {
+func (w *simGuardian) endUnlord() {
 	if w.unlord != nil {
-		w.s.gone(w.p.c, w.unlord)
+		w.s.activityEnded(w.p.c, w.unlord)
 		w.unlord = nil
 	}
 }
 
-// any says whether programs run.
-func (w *simWard) any() bool {
+// hasProcesses says whether programs run.
+func (w *simGuardian) hasProcesses() bool {
 	for i := range w.daemons {
 		if w.daemons[i].life != nil {
 			return true
@@ -329,27 +329,27 @@ func (w *simWard) any() bool {
 }
 
 // reaped is somebody's end: the guardian's to see, or main's if that one is dead.
-func (w *simWard) reaped() {
-	w.turn()
-	if w.dead && w.phase != simDown && !w.any() && w.hook == nil {
-		w.lost()
+func (w *simGuardian) reaped() {
+	w.tick()
+	if w.dead && w.phase != simDown && !w.hasProcesses() && w.hook == nil {
+		w.cleanUpAfterGuardian()
 	}
 }
 
-func (w *simWard) stepEnding(now clock.Reading) {
+func (w *simGuardian) stepStopping(now clock.Reading) {
 	late := now.Boot >= w.killAt || w.MustKill(now)
 	switch {
-	case w.any() && late:
+	case w.hasProcesses() && late:
 		w.kill()
-	case w.any():
-	case !w.begun:
-		w.down(true)
+	case w.hasProcesses():
+	case !w.hookStarted:
+		w.finish(true)
 	case w.MustKill(now):
 		w.kill()
-		w.down(false)
+		w.finish(false)
 	case w.s.broken.hookInMain && w.eof:
 		w.later(time.Second, 5*time.Second, w.dropHook) // nobody waits for what main had started
-		w.down(true)
+		w.finish(true)
 	default:
 		w.phase = simUndo
 		w.undo()
@@ -357,47 +357,47 @@ func (w *simWard) stepEnding(now clock.Reading) {
 }
 
 // undo runs the unlord hook.
-func (w *simWard) undo() {
-	unlord := &simLife{"unlord hook", -1, w.epoch}
+func (w *simGuardian) undo() {
+	unlord := &simActivity{"unlord hook", -1, w.epoch}
 	w.unlord, w.killed = unlord, false
-	w.s.born(w.p.c, unlord)
-	most := 30 * time.Millisecond
+	w.s.activityStarted(w.p.c, unlord)
+	maxDelay := 30 * time.Millisecond
 	if w.s.oneIn(30) {
-		most = time.Second
+		maxDelay = time.Second
 	}
-	w.later(time.Millisecond, most, func() {
+	w.later(time.Millisecond, maxDelay, func() {
 		if w.unlord == unlord {
 			w.endUnlord()
 			w.dropHook()
 			w.undone = !w.undoFails
-			w.turn()
+			w.tick()
 		}
 	})
 }
 
-func (w *simWard) stepUndo(now clock.Reading) {
+func (w *simGuardian) stepUndo(now clock.Reading) {
 	switch {
 	case w.unlord == nil:
-		w.down(w.undone)
+		w.finish(w.undone)
 	case w.MustKill(now):
 		w.kill()
 	}
 }
 
-// down is the guardian's last step: nothing of the epoch lives any more.
-func (w *simWard) down(undone bool) {
+// finish is the guardian's last step: nothing of the epoch lives any more.
+func (w *simGuardian) finish(undone bool) {
 	w.phase = simDown
-	if w.eof && undone && !w.noTicket || w.s.broken.anyTicket {
-		w.ticket()
+	if w.eof && undone && !w.noTicket || w.s.broken.alwaysSendTicket {
+		w.sendTicket()
 	}
 	if !w.eof {
 		o := Outcome{HookFailed: w.hookFails, Undone: undone}
-		w.tellMain(func(h *holder) []action { return h.down(w.n.read(), w.epoch, o) })
+		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadDown(w.n.readClock(), w.epoch, o) })
 	}
 }
 
-// slay is main's way to end all, the guardian too, at the kill time.
-func (w *simWard) slay() {
+// killAll is main's way to end all, the guardian too, at the kill time.
+func (w *simGuardian) killAll() {
 	if w != nil && w.phase != simDown {
 		w.dead, w.killed = true, false
 		w.kill()
@@ -405,38 +405,40 @@ func (w *simWard) slay() {
 }
 
 // killGuardian is kill -9 of the guardian alone: main ends what it has left (R22).
-func (w *simWard) killGuardian() {
+func (w *simGuardian) killGuardian() {
 	if w == nil || w.dead || w.phase == simDown {
 		return
 	}
 	w.s.tracef("guardian of %s is killed", w.n.id)
 	w.dead = true
 	w.later(0, 5*time.Millisecond, func() {
-		if w.n.life == w.life {
-			w.n.onMain(w.slay)
+		if w.n.generation == w.generation {
+			w.n.onMain(w.killAll)
 		}
 	})
 }
 
-// lost is what main does when a guardian is gone and so is all that it ran: it undoes the hooks, as long as there is time.
-func (w *simWard) lost() {
-	if w.eof || w.sweepAt >= 0 || w.n.life != w.life {
+// cleanUpAfterGuardian is what main does when a guardian is gone and so is all that it ran: it undoes the hooks, as long as there is time.
+func (w *simGuardian) cleanUpAfterGuardian() {
+	if w.eof || w.sweepAt >= 0 || w.n.generation != w.generation {
 		return
 	}
 	w.phase = simDown
-	now := w.n.read()
-	undone := !w.begun || !w.undoFails && w.ToKill(now) > deadline.StartMargin
+	now := w.n.readClock()
+	undone := !w.hookStarted || !w.undoFails && w.ToKill(now) > deadline.StartMargin
 	w.later(5*time.Millisecond, 50*time.Millisecond, func() {
-		w.tellMain(func(h *holder) []action { return h.ended(w.n.read(), w.epoch) })
-		w.tellMain(func(h *holder) []action { return h.down(w.n.read(), w.epoch, Outcome{Undone: undone}) })
+		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
+		w.sendToMain(func(h *holder) []holderAction {
+			return h.onWorkloadDown(w.n.readClock(), w.epoch, Outcome{Undone: undone})
+		})
 	})
 }
 
 // orphan is the end of main: the guardian ends all by itself and sends its ticket (R21).
-func (w *simWard) orphan() { w.tell(func() { w.eof = true }) }
+func (w *simGuardian) orphan() { w.sendToGuardian(func() { w.eof = true }) }
 
 // sweep is what a starting main does to an older boot's guardian. It says whether anything is left (R30).
-func (w *simWard) sweep() (busy bool) {
+func (w *simGuardian) sweep() (busy bool) {
 	if w.sweepAt < 0 {
 		w.sweepAt = w.s.now // at once, or it may finish by itself
 		if w.s.oneIn(2) {
@@ -449,19 +451,19 @@ func (w *simWard) sweep() (busy bool) {
 		}
 		w.kill()
 	}
-	if w.any() || !w.dead && w.phase != simDown {
+	if w.hasProcesses() || !w.dead && w.phase != simDown {
 		return true
 	}
 	w.dropHook()
 	return false
 }
 
-// vanish is the end of the machine.
-func (w *simWard) vanish() {
+// crash is the end of the machine.
+func (w *simGuardian) crash() {
 	w.dead = true
 	for i := range w.daemons {
 		if d := &w.daemons[i]; d.life != nil {
-			w.s.gone(w.p.c, d.life)
+			w.s.activityEnded(w.p.c, d.life)
 			d.life = nil
 		}
 	}

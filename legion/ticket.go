@@ -21,19 +21,19 @@ type Ticket struct {
 //	version 1 | legion length 1, legion | node length 1, node | boot 8 | epoch 8 | random 32 | HMAC-SHA256 32
 const (
 	ticketVersion = 1
-	ticketMAC     = sha256.Size
-	maxTicket     = 1 + 2*256 + 8 + 8 + 32 + ticketMAC
+	ticketMACSize = sha256.Size
+	maxTicketSize = 1 + 2*256 + 8 + 8 + 32 + ticketMACSize
 	infoTicket    = "cohort release ticket\x00"
 )
 
 var (
-	errTicket = errors.New("legion: not a release ticket")
-	errLong   = errors.New("legion: name too long for a release ticket")
+	errInvalidTicket = errors.New("legion: not a release ticket")
+	errNameTooLong   = errors.New("legion: name too long for a release ticket")
 )
 
 // NewTicket makes a ticket with a secret of its own.
-func NewTicket(legion, node string, boot, epoch uint64) Ticket {
-	t := Ticket{Legion: legion, Node: node, Boot: boot, Epoch: epoch}
+func NewTicket(legion, node string, incarnation, epoch uint64) Ticket {
+	t := Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}
 	rand.Read(t.Random[:]) //nolint:errcheck // never fails
 	return t
 }
@@ -41,7 +41,7 @@ func NewTicket(legion, node string, boot, epoch uint64) Ticket {
 // Seal makes the bytes that the guardian keeps. key comes from the cluster's secret.
 func (t Ticket) Seal(key []byte) ([]byte, error) {
 	if len(t.Legion) > 255 || len(t.Node) > 255 {
-		return nil, errLong
+		return nil, errNameTooLong
 	}
 	b := []byte{ticketVersion, byte(len(t.Legion))}
 	b = append(append(b, t.Legion...), byte(len(t.Node)))
@@ -66,20 +66,20 @@ func (t Ticket) mac(key, b []byte) []byte {
 
 // OpenTicket checks a sealed ticket against each key.
 func OpenTicket(sealed []byte, keys ...[]byte) (Ticket, error) {
-	if len(sealed) < ticketMAC || len(sealed) > maxTicket {
-		return Ticket{}, errTicket
+	if len(sealed) < ticketMACSize || len(sealed) > maxTicketSize {
+		return Ticket{}, errInvalidTicket
 	}
-	body, mac := sealed[:len(sealed)-ticketMAC], sealed[len(sealed)-ticketMAC:]
+	body, mac := sealed[:len(sealed)-ticketMACSize], sealed[len(sealed)-ticketMACSize:]
 	t, ok := parseTicket(body)
 	if !ok {
-		return Ticket{}, errTicket
+		return Ticket{}, errInvalidTicket
 	}
 	for _, key := range keys {
 		if hmac.Equal(t.mac(key, body), mac) {
 			return t, nil
 		}
 	}
-	return Ticket{}, errTicket
+	return Ticket{}, errInvalidTicket
 }
 
 func parseTicket(b []byte) (t Ticket, ok bool) {

@@ -20,9 +20,9 @@ const (
 )
 
 const (
-	ticketWait = 2 * time.Second       // for the log, per ticket
-	hintStep   = 80 * time.Millisecond // between two voters' tries to become leader (R32)
-	maxPending = 256
+	ticketTimeout     = 2 * time.Second       // for the log, per ticket
+	campaignStagger   = 80 * time.Millisecond // between two voters' tries to become leader (R32)
+	maxPendingTickets = 256
 )
 
 // Tickets takes release tickets on a voter, for all legions, also for those that this node is not in.
@@ -33,8 +33,8 @@ type Tickets struct {
 	Leader   func() string // of the control group, as known
 	Rank     func() int    // this voter's place among the voters, from 0
 	Peers    Peers
-	Linked   func(node string, boot uint64) bool // whether a connection to that boot is up; nil: never
-	Campaign func() error                        // asks to become leader without waiting for the old one's silence
+	Linked   func(node string, incarnation uint64) bool // whether a connection to that boot is up; nil: never
+	Campaign func() error                               // asks to become leader without waiting for the old one's silence
 	Log      *slog.Logger
 
 	mu      sync.Mutex
@@ -44,8 +44,8 @@ type Tickets struct {
 }
 
 type pendingTicket struct {
-	done   chan struct{}
-	answer byte
+	done  chan struct{}
+	reply byte
 }
 
 // TicketStats counts tickets.
@@ -64,7 +64,7 @@ func (t *Tickets) Handle(payload []byte) []byte {
 		t.refused.Add(1)
 		return []byte{TicketRefused}
 	}
-	if t.over(k) {
+	if t.epochEnded(k) {
 		return []byte{TicketApplied} // no need to ask the log twice
 	}
 	if t.Linked != nil && t.Linked(k.Node, k.Boot) {
@@ -74,7 +74,7 @@ func (t *Tickets) Handle(payload []byte) []byte {
 	}
 	t.mu.Lock()
 	p, ok := t.pending[k]
-	if !ok && len(t.pending) >= maxPending {
+	if !ok && len(t.pending) >= maxPendingTickets {
 		t.mu.Unlock()
 		return []byte{TicketLater}
 	}
@@ -82,28 +82,28 @@ func (t *Tickets) Handle(payload []byte) []byte {
 		if t.pending == nil {
 			t.pending = map[Ticket]*pendingTicket{}
 		}
-		p = &pendingTicket{done: make(chan struct{}), answer: TicketLater}
+		p = &pendingTicket{done: make(chan struct{}), reply: TicketLater}
 		t.pending[k] = p
 	}
 	t.mu.Unlock()
 	if ok {
 		<-p.done
-		return []byte{p.answer}
+		return []byte{p.reply}
 	}
-	p.answer = t.propose(k)
+	p.reply = t.propose(k)
 	t.mu.Lock()
 	delete(t.pending, k)
 	t.mu.Unlock()
 	close(p.done)
-	return []byte{p.answer}
+	return []byte{p.reply}
 }
 
 func (t *Tickets) propose(k Ticket) byte {
-	ctx, cancel := context.WithTimeout(context.Background(), ticketWait)
+	ctx, cancel := context.WithTimeout(context.Background(), ticketTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { t.hint(ctx, k) })
+	wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })
 	r, err := t.Control.Do(ctx, lord.Release(k.Legion, k.Epoch, k.Boot, lord.Dead), "")
 	cancel()
 	switch {
@@ -111,9 +111,9 @@ func (t *Tickets) propose(k Ticket) byte {
 		return TicketLater
 	case r.Code == op.OK:
 		t.applied.Add(1)
-		t.Log.Info("release ticket applied", "legion", k.Legion, "of", t.name(k.Node), "epoch", k.Epoch)
+		t.Log.Info("release ticket applied", "legion", k.Legion, "of", t.nodeName(k.Node), "epoch", k.Epoch)
 		return TicketApplied
-	case t.over(k):
+	case t.epochEnded(k):
 		return TicketApplied
 	case r.Code == op.Refused:
 		t.refused.Add(1)
@@ -122,15 +122,15 @@ func (t *Tickets) propose(k Ticket) byte {
 	return TicketLater
 }
 
-// over says whether the ticket's epoch has ended already.
-func (t *Tickets) over(k Ticket) bool {
+// epochEnded says whether the ticket's epoch has ended already.
+func (t *Tickets) epochEnded(k Ticket) bool {
 	s := t.State(k.Legion)
 	return s.Epoch > k.Epoch || s.Epoch == k.Epoch && s.Phase == lord.Vacant
 }
 
-// hint makes this voter the leader at once if the boot whose death the ticket proves was leading (R32). Voters try one
+// campaignIfLeaderDead makes this voter the leader at once if the boot whose death the ticket proves was leading (R32). Voters try one
 // after the other, so that two do not collide.
-func (t *Tickets) hint(ctx context.Context, k Ticket) {
+func (t *Tickets) campaignIfLeaderDead(ctx context.Context, k Ticket) {
 	leads := func() bool {
 		if t.Campaign == nil || t.Leader() != k.Node {
 			return false
@@ -142,7 +142,7 @@ func (t *Tickets) hint(ctx context.Context, k Ticket) {
 	if !leads() {
 		return
 	}
-	wait := time.NewTimer(time.Duration(t.Rank()) * hintStep)
+	wait := time.NewTimer(time.Duration(t.Rank()) * campaignStagger)
 	defer wait.Stop()
 	select {
 	case <-ctx.Done():
@@ -156,8 +156,8 @@ func (t *Tickets) hint(ctx context.Context, k Ticket) {
 	}
 }
 
-// name is what people call a node, if it is known.
-func (t *Tickets) name(id string) string {
+// nodeName is what people call a node, if it is known.
+func (t *Tickets) nodeName(id string) string {
 	for _, p := range t.Peers.Peers() {
 		if p.ID == id && p.Name != "" {
 			return p.Name

@@ -22,52 +22,52 @@ type View struct {
 	Epoch   uint64 // of the last grant
 	Scroll  string // the lord's
 
-	heir string // best but for this node
-	held *lease
-	busy string
+	successor      string // best but for this node
+	lease          *lease
+	handoffBlocker string
 }
 
 // Quorate says whether enough live members agree on the best.
 func (v *View) Quorate() bool { return v.Best != "" && v.Votes >= v.Quorum }
 
 // Member finds a member by its id.
-func (v *View) Member(id string) (Member, bool) { return find(v.Members, id) }
+func (v *View) Member(id string) (Member, bool) { return findMember(v.Members, id) }
 
 // Hash is a digest of who is here, as the ViewHash of others is.
 func (v *View) Hash() uint64 { return be64(viewHash(v.Members)) }
 
 // ValidFor is how long this node's own lordship, as it stood in this view, counts at a moment; zero if it is not lord. A
 // later renewal is in a later view.
-func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.held.valid(now), 0) }
+func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.validFor(now), 0) }
 
-func (v *View) same(o *View) bool {
+func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
-		v.Scroll == o.Scroll && v.heir == o.heir && v.busy == o.busy && (v.held == nil) == (o.held == nil) &&
+		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
 		slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
 			a.Heard, b.Heard = clock.Reading{}, clock.Reading{}
 			return a == b
 		})
 }
 
-// publish makes a new view and tells of what changed.
-func (l *Legion) publish(now clock.Reading, s lord.State, members []Member) {
+// publishView makes a new view and tells of what changed.
+func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) {
 	g := l.run.granter
 	v := &View{
 		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: l.cfg.Quorum,
-		Phase: s.Phase, Epoch: s.Epoch, held: l.held.Load(), busy: l.busy(now),
+		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now),
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {
 		v.Lord = s.Holder
-		if m, ok := find(members, s.Holder); ok {
+		if m, ok := findMember(members, s.Holder); ok {
 			v.Scroll = m.Scroll
 		}
 	}
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
-	v.heir, _ = elect(others, "", g.barredThisRound)
+	v.successor, _ = elect(others, "", g.excluded)
 	old := l.view.Swap(v)
 	if old.Lord != v.Lord || v.Lord != "" && old.Epoch != v.Epoch {
 		name := v.Lord
-		if m, ok := find(members, v.Lord); ok && m.Name != "" {
+		if m, ok := findMember(members, v.Lord); ok && m.Name != "" {
 			name = m.Name
 		}
 		l.stats.changes.Add(1)
@@ -78,7 +78,7 @@ func (l *Legion) publish(now clock.Reading, s lord.State, members []Member) {
 		}
 	}
 	l.runNodeHooks(v)
-	if !v.same(old) {
+	if !v.equivalent(old) {
 		l.mu.Lock()
 		close(l.changed)
 		l.changed = make(chan struct{})
@@ -97,27 +97,27 @@ func (l *Legion) runNodeHooks(v *View) {
 	}
 	if !r.joined && v.Quorate() {
 		r.joined = true
-		l.hook("join", l.cfg.Join)
+		l.queueHooks("join", l.cfg.Join)
 	}
 	for _, m := range v.Members {
 		_, now := present[m.ID]
 		if _, before := r.present[m.ID]; now && !before {
-			l.hook("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
+			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
 		}
 	}
 	for id, name := range r.present { // who said farewell is no member any more
 		if _, now := present[id]; !now {
 			if name == "" { // known from an earlier program only
-				m, _ := find(v.Members, id)
+				m, _ := findMember(v.Members, id)
 				name = m.Name
 			}
-			l.hook("node-left", l.cfg.NodeLeft, "COHORT_MEMBER="+id, "COHORT_MEMBER_NAME="+name)
+			l.queueHooks("node-left", l.cfg.NodeLeft, "COHORT_MEMBER="+id, "COHORT_MEMBER_NAME="+name)
 		}
 	}
 	r.present = present
 }
 
-func (l *Legion) hook(kind string, commands []string, env ...string) {
+func (l *Legion) queueHooks(kind string, commands []string, env ...string) {
 	l.hooks.add(hookJob{kind, commands, append(env, "COHORT_LEGION="+l.cfg.Name, "COHORT_NODE="+l.deps.Name, "COHORT_HOOK="+kind)})
 }
 
@@ -127,8 +127,8 @@ func (l *Legion) hookFailed(kind string, err error) { // without the command, wh
 }
 
 type counters struct {
-	said, heard, renewals, renewalsLost, gained, lost, changes, alarms, hooksFailed atomic.Uint64
-	grants, expires, handovers, revokes                                             atomic.Uint64
+	announced, received, renewals, renewalsUnanswered, gained, lost, changes, alarms, hooksFailed atomic.Uint64
+	grants, expires, handovers, revokes                                                           atomic.Uint64
 }
 
 // Stats are counters since the start.
@@ -148,11 +148,11 @@ type Stats struct {
 func (l *Legion) Stats() Stats {
 	c := &l.stats
 	l.mu.Lock()
-	refused := l.roll.refused
+	refused := l.memberSet.rejected
 	l.mu.Unlock()
 	return Stats{
-		Announced: c.said.Load(), Heard: c.heard.Load(), Refused: refused,
-		Renewals: c.renewals.Load(), RenewalsUnanswered: c.renewalsLost.Load(),
+		Announced: c.announced.Load(), Heard: c.received.Load(), Refused: refused,
+		Renewals: c.renewals.Load(), RenewalsUnanswered: c.renewalsUnanswered.Load(),
 		Gained: c.gained.Load(), Lost: c.lost.Load(), LordChanges: c.changes.Load(), Alarms: c.alarms.Load(),
 		HooksFailed: c.hooksFailed.Load(), Grants: c.grants.Load(), Expires: c.expires.Load(),
 		Handovers: c.handovers.Load(), Revokes: c.revokes.Load(),

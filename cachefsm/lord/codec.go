@@ -15,66 +15,66 @@ const version = 1
 
 var errFormat = errors.New("lord: cannot be decoded")
 
-// reader is op's reader with the bounds of this table.
-type reader struct {
+// decoder is op's reader with the bounds of this table.
+type decoder struct {
 	op.Reader
-	over bool // something was larger than this table takes
+	invalid bool // something was larger than this table takes
 }
 
-func read(b []byte) *reader { return &reader{Reader: op.Read(b)} }
+func newDecoder(b []byte) *decoder { return &decoder{Reader: op.Read(b)} }
 
-func (r *reader) text() string {
+func (r *decoder) text() string {
 	b := r.Bytes()
-	r.over = r.over || len(b) > maxName
+	r.invalid = r.invalid || len(b) > maxName
 	return string(b)
 }
 
-func (r *reader) time() time.Duration {
+func (r *decoder) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), math.MaxInt64))
 }
 
 // count reads how many of something follow, each of at least one byte.
-func (r *reader) count(most int) int {
+func (r *decoder) count(limit int) int {
 	n := r.Uvarint()
-	if n > uint64(most) || n > uint64(r.Len()) {
-		r.over = true
+	if n > uint64(limit) || n > uint64(r.Len()) {
+		r.invalid = true
 		return 0
 	}
 	return int(n)
 }
 
-func (r *reader) done() bool { return r.Done() && !r.over }
+func (r *decoder) done() bool { return r.Done() && !r.invalid }
 
 // rhoUnit makes a whole number of a rate: the wire has no fractions, and a millionth is finer than any clock.
 const rhoUnit = 1e6
 
-func putNumbers(b []byte, n Numbers) []byte {
+func appendTiming(b []byte, n Numbers) []byte {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer} {
 		b = op.Uvarint(b, uint64(max(d, 0)))
 	}
 	return op.Uvarint(b, uint64(math.Round(min(max(n.Rho, 0), 1)*rhoUnit)))
 }
 
-func (r *reader) numbers() Numbers {
+func (r *decoder) timing() Numbers {
 	n := Numbers{
-		Lease: r.time(), Renew: r.time(), Retry: r.time(), Soft: r.time(), Kill: r.time(),
-		Stall: r.time(), Reap: r.time(), Grace: r.time(), StopGrace: r.time(), Offer: r.time(),
+		Lease: r.duration(), Renew: r.duration(), Retry: r.duration(), Soft: r.duration(), Kill: r.duration(),
+		Stall: r.duration(), Reap: r.duration(), Grace: r.duration(), StopGrace: r.duration(), Offer: r.duration(),
 	}
 	n.Rho = float64(min(r.Uvarint(), rhoUnit)) / rhoUnit
 	return n
 }
 
-func sorted(m map[string]uint64) []string { return slices.Sorted(maps.Keys(m)) }
+func sortedKeys(m map[string]uint64) []string { return slices.Sorted(maps.Keys(m)) }
 
-func putMarks(b []byte, m map[string]uint64) []byte {
+func appendMarks(b []byte, m map[string]uint64) []byte {
 	b = op.Uvarint(b, uint64(len(m)))
-	for _, name := range sorted(m) {
+	for _, name := range sortedKeys(m) {
 		b = op.Uvarint(op.Bytes(b, name), m[name])
 	}
 	return b
 }
 
-func (r *reader) marks() map[string]uint64 {
+func (r *decoder) marks() map[string]uint64 {
 	n := r.count(maxMarks)
 	if n == 0 {
 		return nil
@@ -87,22 +87,22 @@ func (r *reader) marks() map[string]uint64 {
 	return m
 }
 
-func putState(b []byte, s State) []byte {
+func appendState(b []byte, s State) []byte {
 	b = op.Bytes(b, s.Legion)
 	b = append(b, byte(s.Phase), byte(s.Reason))
 	b = op.Uvarint(b, s.Epoch)
 	b = op.Bytes(b, s.Holder)
 	b = op.Uvarint(b, s.Boot)
 	b = op.Bytes(b, s.To)
-	b = putNumbers(b, s.Numbers)
+	b = appendTiming(b, s.Numbers)
 	for _, v := range []uint64{s.RenewIndex, s.RenewSeq, s.VacIndex} {
 		b = op.Uvarint(b, v)
 	}
-	b = putMarks(putMarks(b, s.Dead), s.Suspended)
+	b = appendMarks(appendMarks(b, s.Dead), s.Suspended)
 	return op.Uvarint(op.Uvarint(b, s.Era), s.EraIndex)
 }
 
-func (r *reader) state() State {
+func (r *decoder) state() State {
 	s := State{Legion: r.text()}
 	phase, reason := r.Byte(), r.Byte()
 	s.Phase, s.Reason = Phase(phase), Reason(reason)
@@ -110,19 +110,19 @@ func (r *reader) state() State {
 	s.Holder = r.text()
 	s.Boot = r.Uvarint()
 	s.To = r.text()
-	s.Numbers = r.numbers()
+	s.Numbers = r.timing()
 	s.RenewIndex, s.RenewSeq, s.VacIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	s.Dead, s.Suspended = r.marks(), r.marks()
 	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
-		r.over = true
+		r.invalid = true
 	}
 	return s
 }
 
 // DecodeState reads the answer to a Query.
 func DecodeState(b []byte) (State, error) {
-	r := read(b)
+	r := newDecoder(b)
 	if r.Byte() != version {
 		return State{}, errFormat
 	}

@@ -8,12 +8,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// FuzzAnswers reads what other nodes answer to a Query and to a Renew.
-func FuzzAnswers(f *testing.F) {
-	table := New()
-	play(table, Grant("blue", "a", boot1, 0, Defaults()), Release("blue", 1, boot1, Dead), Grant("blue", "b", boot2, 2, Defaults()), Era(7))
-	f.Add(table.Read(Query("blue")).Bytes)
-	f.Add(table.Read(Query("red")).Bytes)
+// FuzzReplies reads what other nodes answer to a Query and to a Renew.
+func FuzzReplies(f *testing.F) {
+	fsm := New()
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("blue", "b", incarnation2, 2, Defaults()), Era(7))
+	f.Add(fsm.Read(Query("blue")).Bytes)
+	f.Add(fsm.Read(Query("red")).Bytes)
 	f.Add([]byte{byte(op.OK), byte(op.Refused)})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n := len(Answers(op.Result{Bytes: b})); n != len(b) {
@@ -23,7 +23,7 @@ func FuzzAnswers(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := DecodeState(putState([]byte{version}, s))
+		again, err := DecodeState(appendState([]byte{version}, s))
 		if err != nil || !cmp.Equal(s, again) {
 			t.Errorf("state %x written again (%v):\n%s", b, err, cmp.Diff(s, again))
 		}

@@ -80,22 +80,22 @@ func (n Numbers) Wait() time.Duration {
 }
 
 const (
-	longest = time.Hour
-	most    = 0.5 // greatest Rho that is still called a clock
+	maxDuration = time.Hour
+	maxRho      = 0.5 // greatest Rho that is still called a clock
 )
 
-// sane says whether these numbers can be a grant's at all. The finer rules, with raft's times in them, are checked
+// valid says whether these numbers can be a grant's at all. The finer rules, with raft's times in them, are checked
 // where the ini is read; this is what a table asks of a command from a node it does not trust.
-func (n Numbers) sane() bool {
+func (n Numbers) valid() bool {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Kill, n.Offer} {
-		if d < time.Millisecond || d > longest {
+		if d < time.Millisecond || d > maxDuration {
 			return false
 		}
 	}
 	for _, d := range []time.Duration{n.Soft, n.Stall, n.Reap, n.Grace, n.StopGrace} {
-		if d < 0 || d > longest {
+		if d < 0 || d > maxDuration {
 			return false
 		}
 	}
-	return n.Rho >= 0 && n.Rho <= most && n.Kill < n.Soft && n.Soft < n.Lease && n.Renew < n.Lease && n.Retry <= n.Renew
+	return n.Rho >= 0 && n.Rho <= maxRho && n.Kill < n.Soft && n.Soft < n.Lease && n.Renew < n.Lease && n.Retry <= n.Renew
 }

@@ -14,20 +14,20 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-const boot1, boot2 = 1<<32 | 5, 2<<32 | 6
+const incarnation1, incarnation2 = 1<<32 | 5, 2<<32 | 6
 
-// play applies commands at indexes 1, 2, ... and answers the codes.
-func play(t *Table, cmds ...[]byte) (codes []op.Code) {
+// applyAll applies commands at indexes 1, 2, ... and answers the codes.
+func applyAll(t *Table, cmds ...[]byte) (codes []op.Code) {
 	for i, cmd := range cmds {
 		codes = append(codes, t.Apply(uint64(i+1), 0, cmd).Code)
 	}
 	return codes
 }
 
-func TestGuards(t *testing.T) {
+func TestCommandPreconditions(t *testing.T) {
 	n := Defaults()
-	grant := Grant("blue", "a", boot1, 0, n) // epoch 1
-	renew := func(seq uint64) []byte { return Renew("a", boot1, Renewal{"blue", 1, seq}) }
+	grant := Grant("blue", "a", incarnation1, 0, n) // epoch 1
+	renew := func(seq uint64) []byte { return Renew("a", incarnation1, Renewal{"blue", 1, seq}) }
 	ok, no := op.OK, op.Refused
 	for name, tt := range map[string]struct {
 		cmds  [][]byte
@@ -40,12 +40,12 @@ func TestGuards(t *testing.T) {
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
 		"R1 one grant for a vacancy": {
-			[][]byte{grant, Grant("blue", "b", boot1, 0, n)},
+			[][]byte{grant, Grant("blue", "b", incarnation1, 0, n)},
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
 		"R1 no grant of an older vacancy": {
-			[][]byte{grant, Release("blue", 1, boot1, Planned), Grant("blue", "b", boot1, 0, n)},
+			[][]byte{grant, Release("blue", 1, incarnation1, Planned), Grant("blue", "b", incarnation1, 0, n)},
 			[]op.Code{ok, ok, no},
 			func(s *State) { s.RenewIndex, s.VacIndex, s.Reason = 1, 2, Planned },
 		},
@@ -60,22 +60,22 @@ func TestGuards(t *testing.T) {
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 3 },
 		},
 		"R2 another boot cannot renew": {
-			[][]byte{grant, Renew("a", boot2, Renewal{"blue", 1, 1})},
+			[][]byte{grant, Renew("a", incarnation2, Renewal{"blue", 1, 1})},
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
 		"R2 another node cannot renew": {
-			[][]byte{grant, Renew("b", boot1, Renewal{"blue", 1, 1})},
+			[][]byte{grant, Renew("b", incarnation1, Renewal{"blue", 1, 1})},
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
 		"R2 another epoch cannot be renewed": {
-			[][]byte{grant, Renew("a", boot1, Renewal{"blue", 2, 1})},
+			[][]byte{grant, Renew("a", incarnation1, Renewal{"blue", 2, 1})},
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
 		"R2 vacant cannot be renewed": {
-			[][]byte{grant, Release("blue", 1, boot1, Lost), renew(1)},
+			[][]byte{grant, Release("blue", 1, incarnation1, Lost), renew(1)},
 			[]op.Code{ok, ok, no},
 			func(s *State) { s.RenewIndex, s.VacIndex, s.Reason = 1, 2, Lost },
 		},
@@ -105,21 +105,21 @@ func TestGuards(t *testing.T) {
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 1 },
 		},
 		"R3c dead marks the boot": {
-			[][]byte{grant, renew(1), Release("blue", 1, boot1, Dead)},
+			[][]byte{grant, renew(1), Release("blue", 1, incarnation1, Dead)},
 			[]op.Code{ok, ok, ok},
 			func(s *State) {
-				s.RenewIndex, s.RenewSeq, s.VacIndex, s.Reason, s.Dead = 2, 1, 3, Dead, map[string]uint64{"a": boot1}
+				s.RenewIndex, s.RenewSeq, s.VacIndex, s.Reason, s.Dead = 2, 1, 3, Dead, map[string]uint64{"a": incarnation1}
 			},
 		},
 		"R3c a lord error suspends": {
-			[][]byte{grant, Release("blue", 1, boot1, Failed)},
+			[][]byte{grant, Release("blue", 1, incarnation1, Failed)},
 			[]op.Code{ok, ok},
 			func(s *State) {
 				s.RenewIndex, s.VacIndex, s.Reason, s.Suspended = 1, 2, Failed, map[string]uint64{"a": 1}
 			},
 		},
 		"R3c another boot's release": {
-			[][]byte{grant, renew(1), Release("blue", 1, boot2, Dead), Release("blue", 2, boot1, Dead)},
+			[][]byte{grant, renew(1), Release("blue", 1, incarnation2, Dead), Release("blue", 2, incarnation1, Dead)},
 			[]op.Code{ok, ok, no, no},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 1 },
 		},
@@ -150,60 +150,60 @@ func TestGuards(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			table := New()
-			if codes := play(table, tt.cmds...); !cmp.Equal(codes, tt.codes) {
+			fsm := New()
+			if codes := applyAll(fsm, tt.cmds...); !cmp.Equal(codes, tt.codes) {
 				t.Errorf("codes %v, want %v", codes, tt.codes)
 			}
-			want := State{Legion: "blue", Epoch: 1, Holder: "a", Boot: boot1, Numbers: n}
+			want := State{Legion: "blue", Epoch: 1, Holder: "a", Boot: incarnation1, Numbers: n}
 			tt.want(&want)
-			if d := cmp.Diff(want, table.State("blue")); d != "" {
+			if d := cmp.Diff(want, fsm.State("blue")); d != "" {
 				t.Errorf("state (-want +got):\n%s", d)
 			}
 		})
 	}
 }
 
-func TestLordErrorsAreForgiven(t *testing.T) {
+func TestLongLordshipClearsSuspension(t *testing.T) {
 	n := Defaults()
-	table := New()
-	play(table, Grant("blue", "a", boot1, 0, n), Release("blue", 1, boot1, Failed))
-	table.Apply(3, 0, Grant("blue", "a", boot1, 2, n))
-	if got := table.State("blue").Suspended["a"]; got != 1 {
+	fsm := New()
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, n), Release("blue", 1, incarnation1, Failed))
+	fsm.Apply(3, 0, Grant("blue", "a", incarnation1, 2, n))
+	if got := fsm.State("blue").Suspended["a"]; got != 1 {
 		t.Fatalf("suspended %d, want 1", got)
 	}
-	table.Apply(4, 0, Renew("a", boot1, Renewal{"blue", 3, forgiveSeq}))
-	if got, ok := table.State("blue").Suspended["a"]; ok {
+	fsm.Apply(4, 0, Renew("a", incarnation1, Renewal{"blue", 3, clearSuspensionSeq}))
+	if got, ok := fsm.State("blue").Suspended["a"]; ok {
 		t.Errorf("suspended %d after a long lordship", got)
 	}
 }
 
 func TestEpochsOfALaterEraAreGreater(t *testing.T) {
 	n := Defaults()
-	table := New()
-	table.Apply(1000, 0, Grant("blue", "a", boot1, 0, n))
+	fsm := New()
+	fsm.Apply(1000, 0, Grant("blue", "a", incarnation1, 0, n))
 	// The log was lost; the same indexes come again.
-	table.Apply(3, 0, Era(50))
-	table.Apply(4, 0, Expire("blue", 1000, 3))
-	r := table.Apply(5, 0, Grant("blue", "a", boot1, 4, n))
+	fsm.Apply(3, 0, Era(50))
+	fsm.Apply(4, 0, Expire("blue", 1000, 3))
+	r := fsm.Apply(5, 0, Grant("blue", "a", incarnation1, 4, n))
 	if want := int64(50<<eraShift | 5); r.Code != op.OK || r.Num != want {
 		t.Errorf("grant = %+v, want epoch %d", r, want)
 	}
-	if r := table.Apply(6, 0, Era(50)); r.Num != 51 {
+	if r := fsm.Apply(6, 0, Era(50)); r.Num != 51 {
 		t.Errorf("a second era with the same minutes is %d, want 51", r.Num)
 	}
 }
 
-func TestOneRenewForManyLegions(t *testing.T) {
+func TestRenewReturnsCodePerLegion(t *testing.T) {
 	n := Defaults()
-	table := New()
-	play(table, Grant("blue", "a", boot1, 0, n), Grant("red", "a", boot1, 0, n))
-	r := table.Apply(3, 0, Renew("a", boot1, Renewal{"red", 2, 1}, Renewal{"blue", 2, 1}, Renewal{"blue", 1, 1}))
+	fsm := New()
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, n), Grant("red", "a", incarnation1, 0, n))
+	r := fsm.Apply(3, 0, Renew("a", incarnation1, Renewal{"red", 2, 1}, Renewal{"blue", 2, 1}, Renewal{"blue", 1, 1}))
 	if want := []op.Code{op.OK, op.Refused, op.OK}; r.Code != op.OK || !cmp.Equal(Answers(r), want) {
 		t.Errorf("renew = %v %v, want %v", r.Code, Answers(r), want)
 	}
 }
 
-func TestCommandsThatAreNotTaken(t *testing.T) {
+func TestInvalidCommandsAreRejected(t *testing.T) {
 	bad := Defaults()
 	bad.Lease = 0
 	wild := Defaults()
@@ -223,57 +223,57 @@ func TestCommandsThatAreNotTaken(t *testing.T) {
 		"a release as expiry": Release("blue", 1, 1, Expired),
 		"a query":             Query("blue"),
 	} {
-		table := New()
-		if r := table.Apply(1, 0, cmd); r.Code != op.Invalid {
+		fsm := New()
+		if r := fsm.Apply(1, 0, cmd); r.Code != op.Invalid {
 			t.Errorf("%s: %v, want %v", name, r.Code, op.Invalid)
 		}
-		if l := table.Legions(); len(l) != 0 {
+		if l := fsm.Legions(); len(l) != 0 {
 			t.Errorf("%s made legions %v", name, l)
 		}
 	}
 }
 
-func TestQuery(t *testing.T) {
-	table := New()
-	play(table, Grant("blue", "a", boot1, 0, Defaults()), Release("blue", 1, boot1, Dead))
-	s, err := DecodeState(table.Read(Query("blue")).Bytes)
+func TestQueryReturnsState(t *testing.T) {
+	fsm := New()
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead))
+	s, err := DecodeState(fsm.Read(Query("blue")).Bytes)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(table.State("blue"), s); d != "" {
+	if d := cmp.Diff(fsm.State("blue"), s); d != "" {
 		t.Errorf("state (-table +answer):\n%s", d)
 	}
-	if r := table.Read(Revoke("blue", 1)); r.Code != op.Invalid {
+	if r := fsm.Read(Revoke("blue", 1)); r.Code != op.Invalid {
 		t.Errorf("a command as a read: %v, want %v", r.Code, op.Invalid)
 	}
 }
 
-func TestWait(t *testing.T) {
+func TestExpiryWaitAllowsForClockDrift(t *testing.T) {
 	n := Defaults()
 	if got, want := n.Wait().Round(time.Millisecond), 5101*time.Millisecond; got != want {
 		t.Errorf("Wait = %v, want %v", got, want)
 	}
 }
 
-func TestStateWhileApplying(t *testing.T) {
-	table := New()
+func TestStateIsConsistentDuringApply(t *testing.T) {
+	fsm := New()
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for i := range uint64(2000) {
-			s := table.State("blue")
+			s := fsm.State("blue")
 			if s.Phase == Vacant {
-				table.Apply(i+1, 0, Grant("blue", "a", boot1, s.VacIndex, Defaults()))
+				fsm.Apply(i+1, 0, Grant("blue", "a", incarnation1, s.VacIndex, Defaults()))
 			} else {
-				table.Apply(i+1, 0, Release("blue", s.Epoch, boot1, Dead))
+				fsm.Apply(i+1, 0, Release("blue", s.Epoch, incarnation1, Dead))
 			}
 		}
 	})
 	wg.Go(func() {
 		for range 2000 {
-			if s := table.State("blue"); s.Phase == Vacant && s.Epoch != 0 && s.Dead["a"] != boot1 {
+			if s := fsm.State("blue"); s.Phase == Vacant && s.Epoch != 0 && s.Dead["a"] != incarnation1 {
 				t.Error("a state between two")
 			}
-			if err := table.Snapshot()(io.Discard); err != nil {
+			if err := fsm.Snapshot()(io.Discard); err != nil {
 				t.Error(err)
 			}
 		}
@@ -281,18 +281,18 @@ func TestStateWhileApplying(t *testing.T) {
 	wg.Wait()
 }
 
-// anyCommand draws commands that fit together often enough to get somewhere.
-func anyCommand(r *rapid.T, table *Table) []byte {
+// drawCommand draws commands that fit together often enough to get somewhere.
+func drawCommand(r *rapid.T, fsm *Table) []byte {
 	legion := rapid.SampledFrom([]string{"blue", "red"}).Draw(r, "legion")
 	node := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(r, "node")
-	s := table.State(legion)
+	s := fsm.State(legion)
 	near := func(v uint64, name string) uint64 {
 		if rapid.IntRange(0, 3).Draw(r, name) == 0 {
 			return v + rapid.Uint64Range(0, 2).Draw(r, name+" off")
 		}
 		return v
 	}
-	at := time.Unix(rapid.Int64Range(0, 2*maxFires).Draw(r, "at"), 0)
+	at := time.Unix(rapid.Int64Range(0, 2*maxClaims).Draw(r, "at"), 0)
 	switch rapid.IntRange(0, 10).Draw(r, "kind") {
 	case 8, 9:
 		return Fire(legion, near(s.Epoch, "epoch"), near(s.Boot, "boot"), node, at)
@@ -316,12 +316,12 @@ func anyCommand(r *rapid.T, table *Table) []byte {
 }
 
 // Two tables with the same commands are equal, one of which went through a snapshot; epochs only grow.
-func TestSnapshotAndTailIsReplay(t *testing.T) {
+func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		one, other := New(), New()
 		var last uint64
 		for index := range uint64(rapid.IntRange(1, 60).Draw(r, "length")) {
-			cmd := anyCommand(r, one)
+			cmd := drawCommand(r, one)
 			a, b := one.Apply(index+1, 0, cmd), other.Apply(index+1, 0, cmd)
 			if d := cmp.Diff(a, b); d != "" {
 				r.Fatalf("results differ:\n%s", d)
@@ -354,66 +354,66 @@ func snapshot(t *Table) []byte {
 	return b.Bytes()
 }
 
-func TestTablesAreBounded(t *testing.T) {
-	table := New()
+func TestLegionsAndMarksAreBounded(t *testing.T) {
+	fsm := New()
 	index := uint64(0)
 	for i := range maxLegions + 1 {
 		index++
-		r := table.Apply(index, 0, Grant(fmt.Sprint("legion", i), "a", boot1, 0, Defaults()))
+		r := fsm.Apply(index, 0, Grant(fmt.Sprint("legion", i), "a", incarnation1, 0, Defaults()))
 		if full := i == maxLegions; full != (r.Code == op.Full) {
 			t.Fatalf("legion %d: %v", i, r.Code)
 		}
 	}
 	for i := range maxMarks + 10 {
-		s := table.State("legion0")
+		s := fsm.State("legion0")
 		index++
-		table.Apply(index, 0, Release(s.Legion, s.Epoch, s.Boot, Dead))
-		s = table.State("legion0")
+		fsm.Apply(index, 0, Release(s.Legion, s.Epoch, s.Boot, Dead))
+		s = fsm.State("legion0")
 		index++
-		table.Apply(index, 0, Grant(s.Legion, fmt.Sprintf("node%04d", i), boot1, s.VacIndex, Defaults()))
+		fsm.Apply(index, 0, Grant(s.Legion, fmt.Sprintf("node%04d", i), incarnation1, s.VacIndex, Defaults()))
 	}
-	if n := len(table.State("legion0").Dead); n != maxMarks {
+	if n := len(fsm.State("legion0").Dead); n != maxMarks {
 		t.Errorf("%d dead marks, want %d", n, maxMarks)
 	}
 }
 
 func FuzzApply(f *testing.F) {
 	for _, cmd := range [][]byte{
-		Grant("blue", "a", boot1, 0, Defaults()), Renew("a", boot1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
-		Revoke("blue", 1), Release("blue", 1, boot1, Dead), Expire("blue", 1, 1), Era(9), Query("blue"),
-		Fire("blue", 1, boot1, "backup", time.Unix(60, 0)), TakeBack("blue", 1, "backup", time.Unix(60, 0)),
+		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
+		Revoke("blue", 1), Release("blue", 1, incarnation1, Dead), Expire("blue", 1, 1), Era(9), Query("blue"),
+		Fire("blue", 1, incarnation1, "backup", time.Unix(60, 0)), TakeBack("blue", 1, "backup", time.Unix(60, 0)),
 	} {
 		f.Add(cmd)
 	}
 	f.Fuzz(func(t *testing.T, cmd []byte) {
-		table := New()
-		play(table, Grant("blue", "a", boot1, 0, Defaults()), cmd, cmd)
-		table.Read(cmd)
+		fsm := New()
+		applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), cmd, cmd)
+		fsm.Read(cmd)
 		again := New()
-		if err := restore(again, bytes.NewReader(snapshot(table))); err != nil {
+		if err := restore(again, bytes.NewReader(snapshot(fsm))); err != nil {
 			t.Fatalf("own snapshot: %v", err)
 		}
 	})
 }
 
 func FuzzRestore(f *testing.F) {
-	table := New()
-	f.Add(snapshot(table))
-	play(table, Grant("blue", "a", boot1, 0, Defaults()), Release("blue", 1, boot1, Dead), Grant("red", "b", boot2, 0, Defaults()), Era(5))
-	f.Add(snapshot(table))
-	table = ruled()
-	table.Apply(3, 0, Fire("blue", 1, boot1, "backup", time.Unix(60, 0)))
-	f.Add(snapshot(table))
+	fsm := New()
+	f.Add(snapshot(fsm))
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("red", "b", incarnation2, 0, Defaults()), Era(5))
+	f.Add(snapshot(fsm))
+	fsm = newHeldFSM()
+	fsm.Apply(3, 0, Fire("blue", 1, incarnation1, "backup", time.Unix(60, 0)))
+	f.Add(snapshot(fsm))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		table := New()
-		if err := restore(table, bytes.NewReader(b)); err != nil {
+		fsm := New()
+		if err := restore(fsm, bytes.NewReader(b)); err != nil {
 			return
 		}
-		first := snapshot(table)
-		if err := restore(table, bytes.NewReader(first)); err != nil {
+		first := snapshot(fsm)
+		if err := restore(fsm, bytes.NewReader(first)); err != nil {
 			t.Fatalf("own snapshot: %v", err)
 		}
-		if second := snapshot(table); !bytes.Equal(first, second) {
+		if second := snapshot(fsm); !bytes.Equal(first, second) {
 			t.Fatalf("snapshot of a restored snapshot differs:\n%x\n%x", first, second)
 		}
 		DecodeState(b) //nolint:errcheck // must not panic
@@ -432,9 +432,9 @@ func ExampleTable() {
 
 // restore is Restore, adopted at once.
 func restore(t *Table, r io.Reader) error {
-	adopt, err := t.Restore(r)
+	install, err := t.Restore(r)
 	if err == nil {
-		adopt()
+		install()
 	}
 	return err
 }

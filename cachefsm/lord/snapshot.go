@@ -16,18 +16,18 @@ const maxSnapshot = 512 << 20
 // Snapshot returns a function that writes the table as it is now. The same state gives the same bytes on every node.
 func (t *Table) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
-	frozen := &Table{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), floor: t.floor, era: t.era, eraIndex: t.eraIndex}
+	snap := &Table{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
 	t.mu.RUnlock()
 	return func(w io.Writer) error {
 		b := []byte{version}
-		for _, v := range []uint64{frozen.floor, frozen.era, frozen.eraIndex, uint64(len(frozen.legions) + len(frozen.jobs))} {
+		for _, v := range []uint64{snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions) + len(snap.jobs))} {
 			b = op.Uvarint(b, v)
 		}
-		for _, key := range slices.Sorted(maps.Keys(frozen.jobs)) { // before all legions, so that all names are in order
-			b = putState(b, frozen.jobs[key].asLegion(key))
+		for _, key := range slices.Sorted(maps.Keys(snap.jobs)) { // before all legions, so that all names are in order
+			b = appendState(b, snap.jobs[key].toState(key))
 		}
-		for _, name := range frozen.names() {
-			b = putState(b, frozen.get(name))
+		for _, name := range snap.names() {
+			b = appendState(b, snap.get(name))
 		}
 		_, err := w.Write(b)
 		return err
@@ -35,23 +35,23 @@ func (t *Table) Snapshot() func(io.Writer) error {
 }
 
 // Restore reads a snapshot. adopt puts it in the place of the table.
-func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
+func (t *Table) Restore(from io.Reader) (install func(), err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {
 		return nil, fmt.Errorf("lord: read snapshot: %w", err)
 	}
-	r := read(b)
+	r := newDecoder(b)
 	if r.Byte() != version {
 		return nil, errFormat
 	}
 	floor, era, eraIndex := r.Uvarint(), r.Uvarint(), r.Uvarint()
 	n := r.count(maxLegions)
-	legions, jobs := make(map[string]State, n), map[string]job{}
+	legions, jobs := make(map[string]State, n), map[string]jobClaims{}
 	for range n {
 		s := r.state()
-		if strings.HasPrefix(s.Legion, jobMark) {
-			j, ok := s.asJob()
-			r.over = r.over || !ok
+		if strings.HasPrefix(s.Legion, jobKeyPrefix) {
+			j, ok := s.toJobClaims()
+			r.invalid = r.invalid || !ok
 			jobs[s.Legion] = j
 			continue
 		}
@@ -64,6 +64,6 @@ func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.legions, t.jobs, t.floor, t.era, t.eraIndex = legions, jobs, floor, era, eraIndex
+		t.legions, t.jobs, t.maxEpoch, t.era, t.eraIndex = legions, jobs, floor, era, eraIndex
 	}, nil
 }

@@ -96,33 +96,33 @@ type State struct {
 }
 
 // HeldBy says whether the grant, in whatever phase but vacant, is this boot's.
-func (s State) HeldBy(node string, boot, epoch uint64) bool {
-	return s.Phase != Vacant && s.Holder == node && s.Boot == boot && s.Epoch == epoch
+func (s State) HeldBy(node string, incarnation, epoch uint64) bool {
+	return s.Phase != Vacant && s.Holder == node && s.Boot == incarnation && s.Epoch == epoch
 }
 
 const (
-	maxName    = 255     // bytes of a legion's or a node's name
-	maxLegions = 1024    // in one table, jobs among them
-	maxMarks   = 256     // dead or suspended nodes of one legion
-	eraShift   = 40      // an epoch is the era above this bit and the log index below it
-	maxEra     = 1 << 24 // what is left above; minutes reach it in 2055
-	forgiveSeq = 240     // a lord that renewed this often in one epoch has its failures forgiven
-	maxTime    = 1 << 40 // seconds since 1970
+	maxName            = 255     // bytes of a legion's or a node's name
+	maxLegions         = 1024    // in one table, jobs among them
+	maxMarks           = 256     // dead or suspended nodes of one legion
+	eraShift           = 40      // an epoch is the era above this bit and the log index below it
+	maxEra             = 1 << 24 // what is left above; minutes reach it in 2055
+	clearSuspensionSeq = 240     // a lord that renewed this often in one epoch has its failures forgiven
+	maxTime            = 1 << 40 // seconds since 1970
 )
 
-// with returns m with one more entry, without touching m. Past maxMarks the first name goes: losing such a mark costs
+// withMark returns m with one more entry, without touching m. Past maxMarks the first name goes: losing such a mark costs
 // time, not safety.
-func with(m map[string]uint64, name string, value uint64) map[string]uint64 {
+func withMark(m map[string]uint64, name string, value uint64) map[string]uint64 {
 	out := make(map[string]uint64, len(m)+1)
 	maps.Copy(out, m)
 	if _, ok := out[name]; !ok && len(out) >= maxMarks {
-		delete(out, sorted(out)[0])
+		delete(out, sortedKeys(out)[0])
 	}
 	out[name] = value
 	return out
 }
 
-func without(m map[string]uint64, name string) map[string]uint64 {
+func withoutMark(m map[string]uint64, name string) map[string]uint64 {
 	if _, ok := m[name]; !ok {
 		return m
 	}

@@ -13,14 +13,14 @@ import (
 type Table struct {
 	mu       sync.RWMutex // held by the one who applies only to put results in
 	legions  map[string]State
-	jobs     map[string]job // by jobName
-	floor    uint64         // greatest epoch ever granted
+	jobs     map[string]jobClaims // by jobKey
+	maxEpoch uint64               // greatest epoch ever granted
 	era      uint64
 	eraIndex uint64
 }
 
 // New returns an empty table.
-func New() *Table { return &Table{legions: map[string]State{}, jobs: map[string]job{}} }
+func New() *Table { return &Table{legions: map[string]State{}, jobs: map[string]jobClaims{}} }
 
 // Timed says that no entry is needed just because time passes: leases are counted by whoever grants.
 func (t *Table) Timed() bool { return false }
@@ -68,7 +68,7 @@ func (t *Table) put(s State) {
 
 // Apply runs one command of the log. The stamp is not used.
 func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
-	r := read(cmd)
+	r := newDecoder(cmd)
 	if r.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
@@ -86,52 +86,52 @@ func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 	case kindExpire:
 		return t.expire(index, r)
 	case kindEra:
-		return t.begin(index, r)
-	case kindFire:
-		return t.fire(index, r)
-	case kindTakeBack:
-		return t.takeBack(index, r)
+		return t.beginEra(index, r)
+	case kindClaimRun:
+		return t.claimRun(index, r)
+	case kindUnclaimRun:
+		return t.unclaimRun(index, r)
 	}
 	return op.Result{Code: op.Invalid}
 }
 
 // Read answers a Query.
 func (t *Table) Read(cmd []byte) op.Result {
-	r := read(cmd)
+	r := newDecoder(cmd)
 	v, kind, legion := r.Byte(), r.Byte(), r.text()
 	if v != version || kind != kindQuery || !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
-	return op.Result{Bytes: putState([]byte{version}, t.State(legion))}
+	return op.Result{Bytes: appendState([]byte{version}, t.State(legion))}
 }
 
-func (t *Table) grant(index uint64, r *reader) op.Result {
-	legion, node, boot, seenVac, numbers := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.numbers()
-	if !r.done() || legion == "" || strings.HasPrefix(legion, jobMark) || node == "" || !numbers.sane() {
+func (t *Table) grant(index uint64, r *decoder) op.Result {
+	legion, node, incarnation, vacancyIndex, timing := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.timing()
+	if !r.done() || legion == "" || strings.HasPrefix(legion, jobKeyPrefix) || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
-	if s.Phase != Vacant || s.VacIndex != seenVac {
+	if s.Phase != Vacant || s.VacIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
 	}
-	if _, ok := t.legions[legion]; !ok && !t.makeRoom() {
+	if _, ok := t.legions[legion]; !ok && !t.ensureCapacity() {
 		return op.Result{Code: op.Full}
 	}
-	s.Phase, s.Holder, s.Boot, s.To, s.Numbers = Offered, node, boot, "", numbers
+	s.Phase, s.Holder, s.Boot, s.To, s.Numbers = Offered, node, incarnation, "", timing
 	if node == External {
 		s.Phase = Held
 	}
 	s.RenewIndex, s.RenewSeq = index, 0
-	s.Epoch = max(t.era<<eraShift|index&(1<<eraShift-1), t.floor+1)
+	s.Epoch = max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)
 	t.mu.Lock()
-	t.floor = s.Epoch
+	t.maxEpoch = s.Epoch
 	t.legions[legion] = s
 	t.mu.Unlock()
 	return op.Result{Num: int64(s.Epoch)}
 }
 
-func (t *Table) renew(index uint64, r *reader) op.Result {
-	node, boot := r.text(), r.Uvarint()
+func (t *Table) renew(index uint64, r *decoder) op.Result {
+	node, incarnation := r.text(), r.Uvarint()
 	n := r.count(maxLegions)
 	list := make([]Renewal, n)
 	for i := range list {
@@ -142,7 +142,7 @@ func (t *Table) renew(index uint64, r *reader) op.Result {
 	}
 	out := op.Result{Code: op.Refused, Bytes: make([]byte, n)}
 	for i, one := range list {
-		code := t.renewOne(index, node, boot, one)
+		code := t.renewOne(index, node, incarnation, one)
 		out.Bytes[i] = byte(code)
 		if code == op.OK {
 			out.Code = op.OK
@@ -151,9 +151,9 @@ func (t *Table) renew(index uint64, r *reader) op.Result {
 	return out
 }
 
-func (t *Table) renewOne(index uint64, node string, boot uint64, one Renewal) op.Code {
+func (t *Table) renewOne(index uint64, node string, incarnation uint64, one Renewal) op.Code {
 	s := t.get(one.Legion)
-	if !s.HeldBy(node, boot, one.Epoch) || s.Phase == Revoked {
+	if !s.HeldBy(node, incarnation, one.Epoch) || s.Phase == Revoked {
 		return op.Refused
 	}
 	// A late copy of an older renewal must not lengthen the wait after its sender's death.
@@ -164,14 +164,14 @@ func (t *Table) renewOne(index uint64, node string, boot uint64, one Renewal) op
 		s.Phase = Held
 	}
 	s.RenewIndex, s.RenewSeq = index, one.Seq
-	if one.Seq >= forgiveSeq {
-		s.Suspended = without(s.Suspended, node)
+	if one.Seq >= clearSuspensionSeq {
+		s.Suspended = withoutMark(s.Suspended, node)
 	}
 	t.put(s)
 	return op.OK
 }
 
-func (t *Table) handover(r *reader) op.Result {
+func (t *Table) handover(r *decoder) op.Result {
 	legion, epoch, to := r.text(), r.Uvarint(), r.text()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -185,7 +185,7 @@ func (t *Table) handover(r *reader) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) revoke(r *reader) op.Result {
+func (t *Table) revoke(r *decoder) op.Result {
 	legion, epoch := r.text(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -199,35 +199,35 @@ func (t *Table) revoke(r *reader) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) release(index uint64, r *reader) op.Result {
-	legion, epoch, boot, reason := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte())
+func (t *Table) release(index uint64, r *decoder) op.Result {
+	legion, epoch, incarnation, reason := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte())
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
-	if s.Phase == Vacant || s.Epoch != epoch || s.Boot != boot {
+	if s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {
 		return op.Result{Code: op.Refused}
 	}
 	switch reason {
 	case Dead:
-		s.Dead = with(s.Dead, s.Holder, boot)
+		s.Dead = withMark(s.Dead, s.Holder, incarnation)
 	case Failed:
-		s.Suspended = with(s.Suspended, s.Holder, s.Suspended[s.Holder]+1)
+		s.Suspended = withMark(s.Suspended, s.Holder, s.Suspended[s.Holder]+1)
 	case Planned:
-		s.Suspended = without(s.Suspended, s.Holder)
+		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}
 	s.Phase, s.VacIndex, s.Reason, s.To = Vacant, index, reason, ""
 	t.put(s)
 	return op.Result{}
 }
 
-func (t *Table) expire(index uint64, r *reader) op.Result {
-	legion, epoch, seenRenew := r.text(), r.Uvarint(), r.Uvarint()
+func (t *Table) expire(index uint64, r *decoder) op.Result {
+	legion, epoch, renewIndex := r.text(), r.Uvarint(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
-	if s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex != seenRenew || s.Holder == External {
+	if s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex != renewIndex || s.Holder == External {
 		return op.Result{Code: op.Refused}
 	}
 	s.Reason = Expired
@@ -239,7 +239,7 @@ func (t *Table) expire(index uint64, r *reader) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) begin(index uint64, r *reader) op.Result {
+func (t *Table) beginEra(index uint64, r *decoder) op.Result {
 	minutes := r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}

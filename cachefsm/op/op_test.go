@@ -20,7 +20,7 @@ func chunkOf(client string, first uint64, ops ...[]byte) []byte {
 	return b
 }
 
-func TestEntry(t *testing.T) {
+func TestEntryRoundTrip(t *testing.T) {
 	one := chunkOf("node-a", 7, []byte("x"), nil, []byte("zz"))
 	two := chunkOf("", 1, []byte("id"))
 	b := Bytes(Bytes(EntryHead(nil, 5*time.Second), one), two)
@@ -46,7 +46,7 @@ func TestEntry(t *testing.T) {
 	}
 }
 
-func TestBadChunks(t *testing.T) {
+func TestParseChunkRejectsMalformedInput(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"empty":                     nil,
 		"other version":             {9, 0, 1, 0},
@@ -61,7 +61,7 @@ func TestBadChunks(t *testing.T) {
 	}
 }
 
-func TestResults(t *testing.T) {
+func TestResultsRoundTripWithinLimits(t *testing.T) {
 	rs := []Result{
 		{},
 		{Code: Full},
@@ -91,7 +91,7 @@ func TestResults(t *testing.T) {
 	}
 }
 
-func TestCodeNames(t *testing.T) {
+func TestEveryCodeHasName(t *testing.T) {
 	for c := OK; c <= Stale; c++ {
 		if c.String() == "unknown code" {
 			t.Errorf("code %d has no name", c)
@@ -99,7 +99,7 @@ func TestCodeNames(t *testing.T) {
 	}
 }
 
-func TestStream(t *testing.T) {
+func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 	long := bytes.Repeat([]byte("long"), 200<<10)
 	b := Varint(Uvarint([]byte{3}, 1<<40), -5)
 	b = Bytes(Bytes(b, "key"), long)

@@ -46,7 +46,7 @@ func (r *Reader) Result() (res Result) {
 	res.Code = Code(r.Byte())
 	flags := r.Byte()
 	if flags >= isNumber<<1 {
-		r.bad = true // of a later version: guessing what follows would misread the rest
+		r.failed = true // of a later version: guessing what follows would misread the rest
 	}
 	res.IsNum = flags&isNumber != 0
 	if flags&hasNum != 0 {

@@ -33,8 +33,8 @@ func (s *Stream) Fail(err error) {
 	s.pos, s.end = 0, 0
 }
 
-// have makes n bytes available in the buffer, which must be able to hold them, or fewer at the end.
-func (s *Stream) have(n int) int {
+// fill makes n bytes available in the buffer, which must be able to hold them, or fewer at the end.
+func (s *Stream) fill(n int) int {
 	if s.end-s.pos >= n || s.err != nil {
 		return s.end - s.pos
 	}
@@ -54,11 +54,11 @@ func (s *Stream) have(n int) int {
 }
 
 // More says whether anything follows.
-func (s *Stream) More() bool { return s.have(1) > 0 }
+func (s *Stream) More() bool { return s.fill(1) > 0 }
 
 // Read reads what follows as it is: a Stream is an io.Reader too.
 func (s *Stream) Read(p []byte) (int, error) {
-	if s.have(1) < 1 {
+	if s.fill(1) < 1 {
 		if s.err != nil {
 			return 0, s.err
 		}
@@ -71,7 +71,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 
 // Byte takes one byte.
 func (s *Stream) Byte() byte {
-	if s.have(1) < 1 {
+	if s.fill(1) < 1 {
 		s.Fail(ErrCorrupt)
 		return 0
 	}
@@ -81,7 +81,7 @@ func (s *Stream) Byte() byte {
 
 // Uvarint takes an unsigned number.
 func (s *Stream) Uvarint() uint64 {
-	s.have(binary.MaxVarintLen64)
+	s.fill(binary.MaxVarintLen64)
 	v, n := binary.Uvarint(s.buf[s.pos:s.end])
 	if n <= 0 {
 		s.Fail(ErrCorrupt)
@@ -114,7 +114,7 @@ func (s *Stream) Bytes(limit int) []byte {
 		return nil
 	}
 	if n <= len(s.buf) {
-		if s.have(n) < n {
+		if s.fill(n) < n {
 			s.Fail(ErrCorrupt)
 			return nil
 		}
@@ -123,7 +123,7 @@ func (s *Stream) Bytes(limit int) []byte {
 	}
 	var b []byte // grows with what really arrives, whatever length was claimed
 	for len(b) < n {
-		got := min(s.have(min(n-len(b), len(s.buf))), n-len(b))
+		got := min(s.fill(min(n-len(b), len(s.buf))), n-len(b))
 		if got <= 0 {
 			s.Fail(ErrCorrupt)
 			return nil

@@ -5,45 +5,45 @@ import "encoding/binary"
 // Reader takes apart what was framed here. Once something does not fit it is bad for good and yields zeros,
 // so a decoder asks once, at its end. What it returns shares the input's bytes.
 type Reader struct {
-	b   []byte
-	at  int
-	bad bool
+	b      []byte
+	pos    int
+	failed bool
 }
 
 // Read starts reading b.
 func Read(b []byte) Reader { return Reader{b: b} }
 
 func (r *Reader) fail() {
-	r.bad, r.at = true, len(r.b)
+	r.failed, r.pos = true, len(r.b)
 }
 
 // Byte takes one byte.
 func (r *Reader) Byte() byte {
-	if r.at >= len(r.b) {
-		r.bad = true
+	if r.pos >= len(r.b) {
+		r.failed = true
 		return 0
 	}
-	r.at++
-	return r.b[r.at-1]
+	r.pos++
+	return r.b[r.pos-1]
 }
 
 // Uvarint takes an unsigned number.
 func (r *Reader) Uvarint() uint64 {
-	if r.at < len(r.b) && r.b[r.at] < 0x80 {
-		r.at++
-		return uint64(r.b[r.at-1])
+	if r.pos < len(r.b) && r.b[r.pos] < 0x80 {
+		r.pos++
+		return uint64(r.b[r.pos-1])
 	}
 	return r.longUvarint()
 }
 
 func (r *Reader) longUvarint() uint64 {
 	var v uint64
-	for i, c := range r.b[r.at:] {
+	for i, c := range r.b[r.pos:] {
 		if c < 0x80 {
 			if i >= binary.MaxVarintLen64 || i == binary.MaxVarintLen64-1 && c > 1 {
 				break // over 64 bits
 			}
-			r.at += i + 1
+			r.pos += i + 1
 			return v | uint64(c)<<(7*i)
 		}
 		v |= uint64(c&0x7f) << (7 * i)
@@ -60,11 +60,11 @@ func (r *Reader) Varint() int64 {
 
 // Bytes takes a length and that many bytes.
 func (r *Reader) Bytes() []byte {
-	if at := r.at; at < len(r.b) {
+	if at := r.pos; at < len(r.b) {
 		// Lengths are short nearly always; this is the hottest line of decoding.
 		if n := int(r.b[at]); n < 0x80 && n < len(r.b)-at {
-			r.at = at + 1 + n
-			return r.b[at+1 : r.at : r.at]
+			r.pos = at + 1 + n
+			return r.b[at+1 : r.pos : r.pos]
 		}
 	}
 	return r.longBytes()
@@ -72,23 +72,23 @@ func (r *Reader) Bytes() []byte {
 
 func (r *Reader) longBytes() []byte {
 	n := r.Uvarint()
-	if n > uint64(len(r.b)-r.at) {
+	if n > uint64(len(r.b)-r.pos) {
 		r.fail()
 		return nil
 	}
-	from := r.at
-	r.at += int(n)
-	return r.b[from:r.at:r.at]
+	from := r.pos
+	r.pos += int(n)
+	return r.b[from:r.pos:r.pos]
 }
 
 // Len is how many bytes are left.
-func (r *Reader) Len() int { return len(r.b) - r.at }
+func (r *Reader) Len() int { return len(r.b) - r.pos }
 
 // OK says that everything so far fitted.
-func (r *Reader) OK() bool { return !r.bad }
+func (r *Reader) OK() bool { return !r.failed }
 
 // Done says that everything fitted and nothing is left.
-func (r *Reader) Done() bool { return !r.bad && r.at == len(r.b) }
+func (r *Reader) Done() bool { return !r.failed && r.pos == len(r.b) }
 
 // Uvarint appends an unsigned number.
 func Uvarint(b []byte, v uint64) []byte {

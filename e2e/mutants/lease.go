@@ -56,85 +56,85 @@ func ofTheTable() []mutant {
 	return []mutant{
 		{
 			"R1: a grant of a legion that is held is taken",
-			one(tableFile, "s.Phase != Vacant || s.VacIndex != seenVac {", "s.VacIndex != seenVac {"),
-			lordTest("TestGuards"),
+			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.VacIndex != vacancyIndex {"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R1: a grant of an older vacancy is taken",
-			one(tableFile, "s.Phase != Vacant || s.VacIndex != seenVac {", "s.Phase != Vacant || seenVac == 1<<63 {"),
-			lordTest("TestGuards"),
+			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R2: any boot of the holder may renew, and a new boot takes its old epoch up",
-			append(one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == boot && s.Epoch", "s.Holder == node && s.Epoch"),
-				one(holdFile, "	if s.Boot != h.boot {\n", "	if false {\n")...),
+			append(one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
+				one(holdFile, "	if s.Boot != h.incarnation {\n", "	if false {\n")...),
 			simulation("60"),
 		},
 		{
 			"R2: any boot of the holder may renew",
-			one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == boot && s.Epoch", "s.Holder == node && s.Epoch"),
-			lordTest("TestGuards"),
+			one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R2: late copies of renewals lengthen the wait",
 			one(tableFile, "if one.Seq <= s.RenewSeq {", "if false {"),
-			legionTest("TestLateRenewalsDoNotLengthenTheWait"),
+			legionTest("TestDuplicateRenewalsDoNotDelayExpiry"),
 		},
 		{
 			"R3a: what is only offered is handed over",
 			one(tableFile, "if s.Phase != Held || s.Epoch != epoch {", "if s.Epoch != epoch {"),
-			lordTest("TestGuards"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3b: who is revoked renews on",
 			one(tableFile, "one.Epoch) || s.Phase == Revoked {", "one.Epoch) {"),
-			lordTest("TestGuards"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3c, R3d: a release or an expiry counts for whatever epoch there is",
-			append(one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != boot {", "s.Phase == Vacant || epoch == 1<<63 || boot == 1<<63 {"),
+			append(one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
 				one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex", "s.Phase == Vacant || epoch == 1<<63 || s.RenewIndex")...),
 			simulation("60"),
 		},
 		{
 			"R3c: a release of another epoch counts",
-			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != boot {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != boot {"),
-			lordTest("TestGuards"),
+			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != incarnation {"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3c: a release of another boot counts",
-			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != boot {", "s.Phase == Vacant || s.Epoch != epoch {"),
-			lordTest("TestGuards"),
+			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3d: an expiry counts although a renewal came in between",
-			one(tableFile, " || s.RenewIndex != seenRenew ||", " || seenRenew == 1<<63 ||"),
-			legionTest("TestLateEntriesOfALostLeader"),
+			one(tableFile, " || s.RenewIndex != renewIndex ||", " || renewIndex == 1<<63 ||"),
+			legionTest("TestStaleCommandsOfDeposedLeaderAreRefused"),
 		},
 		{
 			"R28: epochs of a new era are not greater",
-			one(tableFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.floor+1)", "index"),
+			one(tableFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)", "index"),
 			lordTest("TestEpochsOfALaterEraAreGreater"),
 		},
 		{
 			"R28: a new era leaves the lord in place",
 			one(tableFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
-			lordTest("TestGuards"),
+			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R12: a job of a legion is allowed again for the same time",
-			one("cachefsm/lord/fires.go", "if found || i == 0 && len(j.fires) >= maxFires {", "if found && at > maxTime || i == 0 && len(j.fires) >= maxFires {"),
-			lordTest("TestFire"),
+			one("cachefsm/lord/fires.go", "if found || i == 0 && len(j.claims) >= maxClaims {", "if found && at > maxTime || i == 0 && len(j.claims) >= maxClaims {"),
+			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: once a time of a job was taken back, those that are forgotten are allowed again",
-			one("cachefsm/lord/fires.go", "	case len(j.fires) >= manyFires:\n		return until\n", ""),
-			lordTest("TestATimeTakenBackOpensNoOther"),
+			one("cachefsm/lord/fires.go", "	case len(j.claims) >= truncatedClaims:\n		return until\n", ""),
+			lordTest("TestUnclaimDoesNotReopenEvictedTimes"),
 		},
 		{
 			"R12: who is lord no more is allowed to begin a job",
-			one("cachefsm/lord/fires.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != boot {", "s.Phase == Vacant && epoch == 1<<63 && boot == 1<<63 {"),
-			lordTest("TestFire"),
+			one("cachefsm/lord/fires.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
+			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: a lord begins jobs without asking the others",
@@ -144,27 +144,27 @@ func ofTheTable() []mutant {
 		{
 			"R12: a lord that may begin a job no more keeps its time",
 			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
-			suite{pkg: "./internal/cron", run: "TestJobsOfALegion"},
+			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R12: a lord whose hooks fail keeps the times of jobs that waited for them",
 			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
-			suite{pkg: "./internal/cron", run: "TestJobThatWasAllowedAndNotBegun"},
+			suite{pkg: "./internal/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
 		},
 		{
 			"R16: a lord hook that failed and cannot be undone is told nobody",
-			one("legion/hold.go", "		if !o.HookFailed {\n			h.close()\n		}\n", "		h.close()\n"),
-			legionTest("TestNodeWhoseHooksAllFail"),
+			one("legion/hold.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
+			legionTest("TestNodeIsSuspendedWhenBothHooksFail"),
 		},
 		{
 			"R12: a lord that hears too late that it may begin a job keeps its time",
 			one("internal/cron/runner.go", "			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n", ""),
-			suite{pkg: "./internal/cron", run: "TestJobsOfALegion"},
+			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R33: the lord outside of the cluster expires",
-			one(tableFile, "s.RenewIndex != seenRenew || s.Holder == External {", "s.RenewIndex != seenRenew {"),
-			lordTest("TestGuards"),
+			one(tableFile, "s.RenewIndex != renewIndex || s.Holder == External {", "s.RenewIndex != renewIndex {"),
+			lordTest("TestCommandPreconditions"),
 		},
 	}
 }
@@ -174,90 +174,90 @@ func ofTheHolder() []mutant {
 	return []mutant{
 		{
 			"R4: the lease is as long as the node's own default",
-			one(holdFile, "numbers: s.Numbers, renewing: true", "numbers: lord.Defaults(), renewing: true"),
-			legionTest("TestNumbersComeFromTheGrant"),
+			one(holdFile, "timing: s.Numbers, renewing: true", "timing: lord.Defaults(), renewing: true"),
+			legionTest("TestLeaseTimingComesFromGrant"),
 		},
 		{
 			"R5: the holder counts on one clock",
-			one(renewFile, "return h.numbers.Lease - now.Longest(h.since)", "return h.numbers.Lease - (now.Boot - h.since.Boot)"),
-			legionTest("TestHoldersDeadlinesCountFast"),
+			one(renewFile, "return h.timing.Lease - now.Longest(h.leaseStart)", "return h.timing.Lease - (now.Boot - h.leaseStart.Boot)"),
+			legionTest("TestHolderDeadlinesUseFasterClock"),
 		},
 		{
 			"R5: lordship counts on one clock",
-			one(renewFile, "return l.numbers.Lease - l.numbers.Soft - now.Longest(l.since)", "return l.numbers.Lease - l.numbers.Soft - (now.Boot - l.since.Boot)"),
-			legionTest("TestHolderCountsFast"),
+			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Boot)"),
+			legionTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
 			"R7: a grant is a lordship",
-			one(holdFile, "		return h.plan(lord.Declined, \"declined\", out)\n	}\n	return out\n}",
-				"		return h.plan(lord.Declined, \"declined\", out)\n	}\n	h.phase, h.ward, h.since, h.confirmed = ruling, wardStarting, now, 1\n"+
-					"	return append(out, action{do: doGain, epoch: h.epoch}, action{do: doStart, epoch: h.epoch, since: now})\n}"),
+			one(holdFile, "		return h.stopGracefully(lord.Declined, \"declined\", out)\n	}\n	return out\n}",
+				"		return h.stopGracefully(lord.Declined, \"declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = phaseLord, workloadStarting, now, 1\n"+
+					"	return append(out, holderAction{kind: doBecomeLord, epoch: h.epoch}, holderAction{kind: doStart, epoch: h.epoch, leaseStart: now})\n}"),
 			simulation("600"),
 		},
 		{
 			"R7: a first renewal that is confirmed late makes a lord",
-			one(renewFile, "h.left(now) >= h.numbers.Soft+acceptMargin", "h.left(now) > 0"),
-			legionTest("TestLateFirstAnswerIsNotLordship"),
+			one(renewFile, "h.leaseLeft(now) >= h.timing.Soft+acceptMargin", "h.leaseLeft(now) > 0"),
+			legionTest("TestHolderIsNotLordAfterLateFirstReply"),
 		},
 		{
 			"R8: a confirmation counts for the newest request",
-			one(renewFile, "at, known = r.at, true", "at, known = h.sent[len(h.sent)-1].at, true"),
-			legionTest("TestAnswerCountsForItsOwnRequest"),
+			one(renewFile, "at, known = r.at, true", "at, known = h.pending[len(h.pending)-1].at, true"),
+			legionTest("TestReplyConfirmsOnlyItsOwnRenewal"),
 		},
 		{
 			"R9: every renewal goes to the leader as known",
 			one(actFile, "if try%2 == 0 {", "if true {"),
-			legionTest("TestCutToTheLeaderAlone"),
+			legionTest("TestLordSurvivesPartitionFromLeaderOnly"),
 		},
 		{
 			"R10: lordship has no soft deadline",
-			one(renewFile, "return l.numbers.Lease - l.numbers.Soft - now.Longest(l.since)", "return l.numbers.Lease - now.Longest(l.since)"),
+			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - now.Longest(l.start)"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
 			"R10: lordship is a flag that somebody takes away later",
-			one("legion/legion.go", "return l.held.Load().valid(l.deps.Clock.Now()) > 0 }", "return l.held.Load() != nil }"),
+			one("legion/legion.go", "return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }", "return l.lease.Load() != nil }"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
 			"R11: a confirmation after the soft deadline brings the lordship back",
-			one(holdFile, "if left <= h.numbers.Soft && (h.phase", "if left <= 0 && (h.phase"),
-			legionTest("TestSoftDeadline"),
+			one(holdFile, "if left <= h.timing.Soft && (h.phase", "if left <= 0 && (h.phase"),
+			legionTest("TestHolderAbortsAtSoftDeadline"),
 		},
 		{
 			"R13: main does not kill at the kill time",
-			one(holdFile, "		out = append(out, action{do: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// follow", "	}\n	return out\n}\n\n// follow"),
+			one(holdFile, "		out = append(out, holderAction{kind: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// followState", "	}\n	return out\n}\n\n// followState"),
 			simulation("150"),
 		},
 		{
 			"R14: a renewal that is refused changes nothing",
-			one(renewFile, "return h.end(\"a renewal was refused\", out)", "return out"),
-			legionTest("TestRefusedEndsAtOnce"),
+			one(renewFile, "return h.abortLostEpoch(\"a renewal was refused\", out)", "return out"),
+			legionTest("TestHolderAbortsWhenRenewalIsRefused"),
 		},
 		{
 			"R14: an entry that ends the epoch changes nothing",
 			one(holdFile, "	case ended:\n", "	case ended && false:\n"),
-			legionTest("TestAppliedEntryEndsAtOnce"),
+			legionTest("TestHolderAbortsWhenStateEndsEpoch"),
 		},
 		{
 			"R15: who stops to plan renews no more",
-			one(holdFile, "h.phase, h.planned, h.reason = stopping, true, reason", "h.phase, h.planned, h.renewing, h.reason = stopping, true, false, reason"),
-			legionTest("TestHandoverWaitsForTheDaemon"),
+			one(holdFile, "h.phase, h.graceful, h.reason = phaseStopping, true, reason", "h.phase, h.graceful, h.renewing, h.reason = phaseStopping, true, false, reason"),
+			legionTest("TestHandoverWaitsForDaemonExit"),
 		},
 		{
 			"R16: a failed unlord hook releases the epoch all the same",
 			one(holdFile, "h.renewing, h.undone = false, o.Undone\n	if !o.Undone {", "h.renewing, h.undone = false, true\n	if false {"),
-			legionTest("TestFailedUnlordHookWaitsForTheLease"),
+			legionTest("TestFailedUnlordHookDelaysFailoverUntilExpiry"),
 		},
 		{
 			"R20: the end of the guardian is not the end of the lordship",
-			append(one(holdFile, "return h.force(lord.Lost, \"its guardian ended\", out)\n}\n\n// down", "return out\n}\n\n// down"),
-				one(holdFile, "		out = h.force(lord.Lost, \"its guardian ended\", out)\n", "")...),
-			legionTest("TestGuardiansEndIsFinal"),
+			append(one(holdFile, "return h.abort(lord.Lost, \"its guardian ended\", out)\n}\n\n// onWorkloadDown", "return out\n}\n\n// onWorkloadDown"),
+				one(holdFile, "		out = h.abort(lord.Lost, \"its guardian ended\", out)\n", "")...),
+			legionTest("TestGuardianExitEndsEpoch"),
 		},
 		{
 			"R31: what an older boot holds is not released",
-			one(holdFile, "if h.swept && s.Boot>>32 < h.boot>>32 &&", "if false && s.Boot>>32 < h.boot>>32 &&"),
+			one(holdFile, "if h.swept && s.Boot>>32 < h.incarnation>>32 &&", "if false && s.Boot>>32 < h.incarnation>>32 &&"),
 			legionTest("TestRebootReleasesTheOldEpoch"),
 		},
 	}
@@ -268,39 +268,39 @@ func ofTheGranter() []mutant {
 	return []mutant{
 		{
 			"R5: whoever grants counts on one clock",
-			one(grantFile, "waited := now.Shortest(g.renewed)", "waited := now.Boot - g.renewed.Boot"),
-			legionTest("TestGranterCountsSlow"),
+			one(grantFile, "waited := now.Shortest(g.renewedAt)", "waited := now.Boot - g.renewedAt.Boot"),
+			legionTest("TestGranterUsesSlowerClock"),
 		},
 		{
 			"R6: renewals are not counted from when they were seen",
-			one(grantFile, "g.renewal, g.renewed = key, now", "g.renewal = key"),
+			one(grantFile, "g.renewal, g.renewedAt = key, now", "g.renewal = key"),
 			simulation("60"),
 		},
 		{
 			"R6: whoever grants reads the clock before the table",
 			append(one("legion/run.go", "	s := l.deps.State(l.cfg.Name)\n", "	now = l.deps.Clock.Now()\n	s := l.deps.State(l.cfg.Name)\n"),
 				one("legion/run.go", "	now = l.deps.Clock.Now()\n	for _, event", "	for _, event")...),
-			legionTest("TestTheClockIsReadAfterTheTable"),
+			legionTest("TestReconcileReadsClockAfterState"),
 		},
 		{
 			"a node that has not read the log is made place for",
 			one(grantFile, "follows := best.Epoch >= s.Epoch", "follows := true"),
-			legionTest("TestDecide"),
+			legionTest("TestGranterDecisions"),
 		},
 		{
 			"R26: a boot that is known dead is granted",
-			one("legion/elect.go", "return !ok || boot != m.Boot", "return true || !ok || boot != m.Boot"),
-			legionTest("TestDeadBootIsNotGranted"),
+			one("legion/elect.go", "return !ok || incarnation != m.Boot", "return true || !ok || incarnation != m.Boot"),
+			legionTest("TestDeadIncarnationIsNotGranted"),
 		},
 		{
 			"R26: an offer that came to nothing is made again at once",
 			one(grantFile, "g.missed[s.Holder] = now", "_ = now"),
-			legionTest("TestMissedOfferBarsForAWhile"),
+			legionTest("TestMissedOfferExcludesNodeTemporarily"),
 		},
 		{
 			"R27: an offer that is not taken waits for a whole lease",
 			one(grantFile, "if waited >= s.Numbers.Offer {", "if expired {"),
-			legionTest("TestOfferNotTaken"),
+			legionTest("TestUnacceptedOfferGoesToNextCandidate"),
 		},
 		{
 			"R27: a lease is expired in half of its time",
@@ -309,8 +309,8 @@ func ofTheGranter() []mutant {
 		},
 		{
 			"R28: after a restore a lord is granted at once",
-			one(grantFile, "|| g.afterEra(now, s) {", "{"),
-			legionTest("TestRecoveredLogGrantsAfterTheWait"),
+			one(grantFile, "|| g.inEraWait(now, s) {", "{"),
+			legionTest("TestNewEraDelaysGrantByExpiryWait"),
 		},
 		{
 			"R28: a recovery begins no era",
@@ -330,7 +330,7 @@ func ofTheGranter() []mutant {
 		{
 			"the quorum is ignored",
 			one(grantFile, "enough := g.best != \"\" && g.votes >= g.quorum", "enough := g.best != \"\""),
-			legionTest("TestBelowQuorumNobodyRules"),
+			legionTest("TestNoLordBelowQuorum"),
 		},
 		{
 			"the quorum is ignored, in a whole cluster",
@@ -340,12 +340,12 @@ func ofTheGranter() []mutant {
 		{
 			"an arbiter rules",
 			one("legion/elect.go", "|| m.Valor <= 0 ||", "||"),
-			legionTest("TestNobodyElectsWhoMayNotRule"),
+			legionTest("TestElectNeverPicksIneligibleMember"),
 		},
 		{
 			"equal valor takes over",
 			one(grantFile, "best.Valor > holder.Valor && follows", "best.Valor >= holder.Valor && follows"),
-			legionTest("TestEqualValorNeverTakesOver"),
+			legionTest("TestEqualValorNeverPreempts"),
 		},
 	}
 }
@@ -356,37 +356,37 @@ func ofSeals() []mutant {
 		{
 			"announcements: the MAC is not checked",
 			one(sealFile, "if !hmac.Equal(keys.sum(msg[:end]), msg[end:]) {", "if !hmac.Equal(keys.sum(msg[:end]), msg[end:]) && false {"),
-			legionTest("TestOpener"),
+			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
 			"announcements: the counter in the boot is ignored",
-			one(sealFile, "if boot != peer.boot && boot>>32 <= peer.boot>>32 {", "if false {"),
-			legionTest("TestOpener"),
+			one(sealFile, "if incarnation != peer.incarnation && incarnation>>32 <= peer.incarnation>>32 {", "if false {"),
+			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
 			"announcements: the sequence is ignored",
-			one(sealFile, "if boot == peer.boot && seq <= peer.seq {", "if false {"),
-			legionTest("TestOpener"),
+			one(sealFile, "if incarnation == peer.incarnation && seq <= peer.seq {", "if false {"),
+			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
 			"announcements: another legion secret is a member's",
 			one(sealFile, "prk, err := hkdf.Extract(sha256.New, []byte(secret), []byte(saltSecret))", "prk, err := hkdf.Extract(sha256.New, []byte(secret[:0]), []byte(saltSecret))"),
-			legionTest("TestWrongLegionSecretIsNoMember"),
+			legionTest("TestNodeWithWrongSecretIsNotMember"),
 		},
 		{
 			"R23: the MAC of a ticket is not checked",
 			one("legion/ticket.go", "if hmac.Equal(t.mac(key, body), mac) {", "if hmac.Equal(t.mac(key, body), mac) || true {"),
-			legionTest("TestTicketsThatMustNotCount"),
+			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{
 			"R23: a ticket is taken while a link to its boot is up",
 			one(ticketFile, "if t.Linked != nil && t.Linked(k.Node, k.Boot) {", "if false {"),
-			legionTest("TestTicketsThatMustNotCount"),
+			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{
 			"R32: a ticket of the leader's death waits for an election",
-			one(ticketFile, "wg.Go(func() { t.hint(ctx, k) })", ""),
-			legionTest("TestTicketWhenTheLordLeads"),
+			one(ticketFile, "wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })", ""),
+			legionTest("TestTicketTriggersElectionWhenLordWasLeader"),
 		},
 	}
 }

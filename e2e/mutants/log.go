@@ -30,8 +30,8 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a copy of a node releases what its original holds",
-			one(holdFile, " && s.Boot>>32 >= h.firstHere", ""),
-			legionTest("TestOlderBootIsReleasedAndNeverRenewed"),
+			one(holdFile, " && s.Boot>>32 >= h.firstLocalIncarnation", ""),
+			legionTest("TestOldIncarnationEpochIsReleasedNotRenewed"),
 		},
 		{
 			"a leader whose disk hangs goes on leading",

@@ -29,11 +29,11 @@ type Run struct {
 
 // What is kept of the output of a run.
 const (
-	mostLines   = 20
-	longestLine = 500 // bytes
+	maxOutputLines = 20
+	maxLineBytes   = 500 // bytes
 )
 
-func (r *Run) end(o Outcome) {
+func (r *Run) finish(o Outcome) {
 	r.Ended, r.Took, r.Code, r.Limited = true, o.Took, o.Code, o.Limited
 	if o.Signal != 0 {
 		r.Signal = o.Signal.String()
@@ -41,8 +41,8 @@ func (r *Run) end(o Outcome) {
 	if o.Err != nil {
 		r.Error = o.Err.Error()
 	}
-	for _, line := range o.Tail[max(0, len(o.Tail)-mostLines):] {
-		r.Lines = append(r.Lines, line[:min(len(line), longestLine)])
+	for _, line := range o.Tail[max(0, len(o.Tail)-maxOutputLines):] {
+		r.Lines = append(r.Lines, line[:min(len(line), maxLineBytes)])
 	}
 }
 
@@ -64,11 +64,11 @@ func (r *Run) Why() string {
 	return ""
 }
 
-// began puts a run into the books. The Runner's mutex is held.
-func (r *Runner) began(j *job, at time.Time) *Run {
+// recordStart puts a run into the books. The Runner's mutex is held.
+func (r *Runner) recordStart(j *jobState, at time.Time) *Run {
 	run := &Run{Node: r.deps.Node, Scheduled: at, Began: time.Now()}
 	j.runs = append(j.runs, run)
-	for i := 0; len(j.runs) > mostRuns && i < len(j.runs); { // those that go on stay
+	for i := 0; len(j.runs) > maxRuns && i < len(j.runs); { // those that go on stay
 		if !j.runs[i].Ended {
 			i++
 			continue
@@ -78,59 +78,59 @@ func (r *Runner) began(j *job, at time.Time) *Run {
 	return run
 }
 
-// forget takes a run out of the books that never was.
-func (j *job) forget(run *Run) {
+// removeRun takes a run out of the books that never was.
+func (j *jobState) removeRun(run *Run) {
 	j.runs = slices.DeleteFunc(j.runs, func(other *Run) bool { return other == run })
 }
 
-// record is what the disk keeps of a job.
-type record struct {
+// historyFile is what the disk keeps of a job.
+type historyFile struct {
 	Last time.Time `json:"Last"`
 	Runs []*Run    `json:"Runs"`
 }
 
-func (r *Runner) file(j *job) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
+func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
 
 // save writes what is known of a job. Where that is not possible jobs run all the same, and Run tries again. The Runner's
 // mutex is not held: a disk may take long.
-func (r *Runner) save(j *job) {
+func (r *Runner) save(j *jobState) {
 	if r.deps.Dir == "" {
 		return
 	}
-	j.writing.Lock()
-	defer j.writing.Unlock()
+	j.saveMu.Lock()
+	defer j.saveMu.Unlock()
 	r.mu.Lock() // only now: who writes last writes the latest
-	b, err := json.Marshal(record{j.last, j.runs})
+	b, err := json.Marshal(historyFile{j.last, j.runs})
 	r.mu.Unlock()
 	if err == nil {
 		err = os.MkdirAll(r.deps.Dir, 0o700)
 	}
 	if err == nil {
-		err = atomicfile.Write(r.file(j), b)
+		err = atomicfile.Write(r.historyPath(j), b)
 	}
-	if behind := j.behind.Swap(err != nil); err != nil && !behind {
+	if failedBefore := j.saveFailed.Swap(err != nil); err != nil && !failedBefore {
 		r.deps.Log.Warn("what became of a job is not kept", "job", j.Name, "err", err)
 	}
 }
 
-// catchUp saves what could not be saved before.
-func (r *Runner) catchUp() {
+// retrySaves saves what could not be saved before.
+func (r *Runner) retrySaves() {
 	for _, j := range r.jobs {
-		if j.behind.Load() {
+		if j.saveFailed.Load() {
 			r.save(j)
 		}
 	}
 }
 
 // load reads it. Without it a job has never run.
-func (r *Runner) load(j *job) {
+func (r *Runner) load(j *jobState) {
 	if r.deps.Dir == "" {
 		return
 	}
-	var was record
-	b, err := os.ReadFile(r.file(j))
+	var saved historyFile
+	b, err := os.ReadFile(r.historyPath(j))
 	if err == nil {
-		err = json.Unmarshal(b, &was)
+		err = json.Unmarshal(b, &saved)
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -138,7 +138,7 @@ func (r *Runner) load(j *job) {
 		}
 		return
 	}
-	for _, run := range was.Runs {
+	for _, run := range saved.Runs {
 		if run == nil {
 			continue
 		}
@@ -147,5 +147,5 @@ func (r *Runner) load(j *job) {
 		}
 		j.runs = append(j.runs, run)
 	}
-	j.last = was.Last
+	j.last = saved.Last
 }

@@ -14,28 +14,28 @@ import (
 )
 
 // A disk that was full when a job began has its book as soon as there is room: the next program does not run it again.
-func TestBooksAfterAFullDisk(t *testing.T) {
+func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 	for name, block := range map[string]func(path string) error{
 		"cannot be written": func(path string) error { return os.Mkdir(path, 0o700) },
 		"cannot be synced":  func(path string) error { return os.Symlink(os.DevNull, path) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := newBench(t)
-				b.took = time.Hour
+				b := newFixture(t)
+				b.runDuration = time.Hour
 				job := b.job("0 0 * * * once")
 				obstacle := filepath.Join(b.dir, job.Key()+".json.new")
 				if err := block(obstacle); err != nil {
 					t.Fatal(err)
 				}
-				_, stop := b.begin(job)
+				_, stop := b.start(job)
 				defer stop()
 				time.Sleep(5 * time.Second)
 				if err := os.Remove(obstacle); err != nil {
 					t.Error(err)
 				}
 				time.Sleep(2 * time.Second)
-				_, stop = b.begin(job) // as after a death of the first
+				_, stop = b.start(job) // as after a death of the first
 				time.Sleep(2 * time.Second)
 				stop()
 				b.want("once 00:00:00 00:00:00")
@@ -45,20 +45,20 @@ func TestBooksAfterAFullDisk(t *testing.T) {
 }
 
 // Before a job begins its book has its name, and the directory was opened once more, which is for its sync.
-func TestBookIsSyncedBeforeTheRun(t *testing.T) {
-	b := newBench(t)
+func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
+	b := newFixture(t)
 	job := b.job("* * * * * often")
 	file := job.Key() + ".json"
-	told := testenv.Told(t, b.dir)
+	events := testenv.Told(t, b.dir)
 	run := func(context.Context, Order) Outcome {
-		if got := told(); !slices.Equal(got, []string{"open " + file + ".new", "name " + file, "open "}) {
+		if got := events(); !slices.Equal(got, []string{"open " + file + ".new", "name " + file, "open "}) {
 			t.Errorf("before the run: %q", got)
 		}
 		return Outcome{}
 	}
 	r := New([]Job{job}, Deps{Run: run, Dir: b.dir, Log: slog.New(slog.DiscardHandler)})
-	r.life = t.Context()
-	r.begin(r.jobs[0], time.Now().Truncate(time.Minute))
+	r.runCtx = t.Context()
+	r.startScheduled(r.jobs[0], time.Now().Truncate(time.Minute))
 	if len(r.jobs[0].runs) != 1 {
 		t.Error("it did not run")
 	}

@@ -55,8 +55,8 @@ func (j Job) Key() string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// delay is how much later than its time a run begins on a node. It is always the same for one time, whoever asks and when.
-func (j Job) delay(at time.Time, node string) time.Duration {
+// jitterDelay is how much later than its time a run begins on a node. It is always the same for one time, whoever asks and when.
+func (j Job) jitterDelay(at time.Time, node string) time.Duration {
 	if j.Jitter == 0 {
 		return 0
 	}
@@ -68,8 +68,8 @@ func (j Job) delay(at time.Time, node string) time.Duration {
 	return time.Duration(h.Sum64() % uint64(j.Jitter))
 }
 
-// good is how long a time stays good: who starts, or becomes lord, within its minute still runs the job, as in uWSGI.
-const good = time.Minute
+// startWindow is how long a time stays good: who starts, or becomes lord, within its minute still runs the job, as in uWSGI.
+const startWindow = time.Minute
 
 // due is the time that the job is to begin for now, if it ran last for another one; zero if there is none. late says that its
 // minute is over.
@@ -78,9 +78,9 @@ func (j Job) due(last, now time.Time, node string) (at time.Time, late bool) {
 	if at.IsZero() {
 		return at, false
 	}
-	delay := j.delay(at, node)
+	delay := j.jitterDelay(at, node)
 	if now.Before(at.Add(delay)) {
 		return time.Time{}, false
 	}
-	return at, now.Sub(at) >= good+delay
+	return at, now.Sub(at) >= startWindow+delay
 }

@@ -2,9 +2,9 @@ package cron
 
 import "time"
 
-// horizon is how far ahead a time is looked for. The 29th of February is a given weekday once in 28 years, or in 40 where a
+// searchHorizon is how far ahead a time is looked for. The 29th of February is a given weekday once in 28 years, or in 40 where a
 // century has no leap year.
-const horizon = 41 * 366 * 24 * time.Hour
+const searchHorizon = 41 * 366 * 24 * time.Hour
 
 // Next is the first time after t; zero if there is none.
 //
@@ -12,28 +12,28 @@ const horizon = 41 * 366 * 24 * time.Hour
 // up for when the clocks have gone forward, once for all that were skipped, and a time that clocks show twice counts once. A
 // schedule for every hour goes on as time passes.
 func (s Schedule) Next(t time.Time, zone *time.Location) time.Time {
-	return s.within(t, t.Add(horizon), zone)
+	return s.firstBetween(t, t.Add(searchHorizon), zone)
 }
 
 // Latest is the last time after one moment and up to another; zero if there is none.
 func (s Schedule) Latest(after, until time.Time, zone *time.Location) time.Time {
 	for back := 2 * time.Minute; ; back *= 4 { // the latest is nearly always of this minute
-		from := until.Add(-min(back, horizon))
+		from := until.Add(-min(back, searchHorizon))
 		if from.Before(after) {
 			from = after
 		}
-		latest := s.within(from, until, zone)
-		for next := latest; !next.IsZero(); next = s.within(next, until, zone) {
+		latest := s.firstBetween(from, until, zone)
+		for next := latest; !next.IsZero(); next = s.firstBetween(next, until, zone) {
 			latest = next
 		}
-		if !latest.IsZero() || !from.After(after) || back > horizon {
+		if !latest.IsZero() || !from.After(after) || back > searchHorizon {
 			return latest
 		}
 	}
 }
 
-// within is the first time after one moment and up to another; zero if there is none.
-func (s Schedule) within(after, until time.Time, zone *time.Location) time.Time {
+// firstBetween is the first time after one moment and up to another; zero if there is none.
+func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time.Time {
 	if s.every > 0 {
 		at := after.Truncate(s.every).Add(s.every)
 		if at.After(until) {
@@ -50,16 +50,16 @@ func (s Schedule) within(after, until time.Time, zone *time.Location) time.Time 
 		if end.IsZero() || end.After(until) {
 			end = until.Add(1) // that moment itself may be one
 		}
-		if !begin.IsZero() && s.namesHours() {
+		if !begin.IsZero() && s.restrictsHours() {
 			before := offsetAt(begin.Add(-1), zone)
-			if from.Sub(begin) < time.Minute && !s.first(wall(begin, before), wall(begin, offset)).IsZero() {
+			if from.Sub(begin) < time.Minute && !s.firstMatch(wallClock(begin, before), wallClock(begin, offset)).IsZero() {
 				return from.In(zone)
 			}
 			if repeated := begin.Add(before - offset); repeated.After(from) {
 				from = repeated
 			}
 		}
-		if at := s.first(wall(from, offset), wall(end, offset)); !at.IsZero() {
+		if at := s.firstMatch(wallClock(from, offset), wallClock(end, offset)); !at.IsZero() {
 			return at.Add(-offset).In(zone)
 		}
 		from = nextMinute(end.Add(-1))
@@ -74,16 +74,16 @@ func offsetAt(t time.Time, zone *time.Location) time.Duration {
 	return time.Duration(seconds) * time.Second
 }
 
-// wall is what clocks show that are ahead by offset, as if it were UTC: there every day has 24 hours.
-func wall(t time.Time, offset time.Duration) time.Time { return t.UTC().Add(offset) }
+// wallClock is what clocks show that are ahead by offset, as if it were UTC: there every day has 24 hours.
+func wallClock(t time.Time, offset time.Duration) time.Time { return t.UTC().Add(offset) }
 
-func (s Schedule) namesHours() bool { return s.fields[hour] != 1<<24-1 }
+func (s Schedule) restrictsHours() bool { return s.fields[hour] != 1<<24-1 }
 
-// first is the first minute that fits, from one moment on and before another; zero if there is none. Clocks do not change here.
-func (s Schedule) first(from, to time.Time) time.Time {
+// firstMatch is the first minute that fits, from one moment on and before another; zero if there is none. Clocks do not change here.
+func (s Schedule) firstMatch(from, to time.Time) time.Time {
 	for at := from; at.Before(to); {
 		switch {
-		case !s.onDay(at):
+		case !s.matchesDay(at):
 			at = at.Truncate(24 * time.Hour).Add(24 * time.Hour)
 		case !s.fields[hour].has(at.Hour()):
 			at = at.Truncate(time.Hour).Add(time.Hour)
@@ -96,7 +96,7 @@ func (s Schedule) first(from, to time.Time) time.Time {
 	return time.Time{}
 }
 
-func (s Schedule) onDay(t time.Time) bool {
-	number, weekday := s.fields[day].has(t.Day()), s.fields[week].has(int(t.Weekday()))
-	return s.fields[month].has(int(t.Month())) && (number && weekday || s.either && (number || weekday))
+func (s Schedule) matchesDay(t time.Time) bool {
+	number, weekday := s.fields[day].has(t.Day()), s.fields[dayOfWeek].has(int(t.Weekday()))
+	return s.fields[month].has(int(t.Month())) && (number && weekday || s.dayOrWeekday && (number || weekday))
 }

@@ -20,9 +20,9 @@ func location(t testing.TB, name string) *time.Location {
 	return zone
 }
 
-// TestClockChanges shows what becomes of jobs in the nights in which clocks change. Berlin's go from 2 to 3 on 29 March 2026,
+// TestNextAcrossDSTTransitions shows what becomes of jobs in the nights in which clocks change. Berlin's go from 2 to 3 on 29 March 2026,
 // and from 3 back to 2 on 25 October.
-func TestClockChanges(t *testing.T) {
+func TestNextAcrossDSTTransitions(t *testing.T) {
 	for name, tt := range map[string]struct {
 		line, zone, from string
 		want             []string
@@ -59,9 +59,9 @@ func TestClockChanges(t *testing.T) {
 	}
 }
 
-// anyField draws a field as people write them, with what fits it, found by looking at each value.
-func anyField(r *rapid.T, f field) (text string, fits func(int) bool) {
-	number := func(label string, least int) int { return rapid.IntRange(least, f.most).Draw(r, f.name+label) }
+// drawField draws a field as people write them, with what fits it, found by looking at each value.
+func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
+	number := func(label string, lowest int) int { return rapid.IntRange(lowest, f.max).Draw(r, f.name+label) }
 	switch rapid.IntRange(0, 6).Draw(r, f.name) {
 	case 0, 1, 2:
 		return rapid.SampledFrom([]string{"*", "-1"}).Draw(r, f.name+" any"), func(int) bool { return true }
@@ -70,13 +70,13 @@ func anyField(r *rapid.T, f field) (text string, fits func(int) bool) {
 		return "-" + strconv.Itoa(n), func(v int) bool { return v%n == 0 }
 	case 4:
 		n := number(" */N", 1)
-		return "*/" + strconv.Itoa(n), func(v int) bool { return (v-f.least)%n == 0 }
+		return "*/" + strconv.Itoa(n), func(v int) bool { return (v-f.min)%n == 0 }
 	case 5:
-		from := number(" from", f.least)
+		from := number(" from", f.min)
 		to, step := number(" to", from), number(" step", 1)
 		return fmt.Sprintf("%d-%d/%d", from, to, step), func(v int) bool { return v >= from && v <= to && (v-from)%step == 0 }
 	}
-	list := rapid.SliceOfNDistinct(rapid.IntRange(f.least, f.most), 1, 4, rapid.ID).Draw(r, f.name+" list")
+	list := rapid.SliceOfNDistinct(rapid.IntRange(f.min, f.max), 1, 4, rapid.ID).Draw(r, f.name+" list")
 	var words []string
 	for _, v := range list {
 		words = append(words, strconv.Itoa(v))
@@ -84,30 +84,30 @@ func anyField(r *rapid.T, f field) (text string, fits func(int) bool) {
 	return strings.Join(words, ","), func(v int) bool { return slices.Contains(list, v) }
 }
 
-// scan finds all times of some days by looking at each of their minutes, and at what clocks have shown before.
-func scan(fits [5]func(int) bool, either bool, from time.Time, days int) (all []time.Time) {
-	shown := func(t time.Time) time.Time {
+// scanMinutes finds all times of some days by looking at each of their minutes, and at what clocks have shown before.
+func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days int) (all []time.Time) {
+	wallTime := func(t time.Time) time.Time {
 		return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), 0, 0, time.UTC)
 	}
 	due := func(t time.Time) bool {
-		number, weekday := fits[day](t.Day()), fits[week](int(t.Weekday()))
-		return fits[minute](t.Minute()) && fits[hour](t.Hour()) && fits[month](int(t.Month())) && (number && weekday || either && (number || weekday))
+		number, weekday := matches[day](t.Day()), matches[dayOfWeek](int(t.Weekday()))
+		return matches[minute](t.Minute()) && matches[hour](t.Hour()) && matches[month](int(t.Month())) && (number && weekday || either && (number || weekday))
 	}
 	namesHours := false
 	for h := range 24 {
-		namesHours = namesHours || !fits[hour](h)
+		namesHours = namesHours || !matches[hour](h)
 	}
-	seen, last := map[time.Time]bool{}, shown(from.Add(-24*time.Hour))
+	seen, last := map[time.Time]bool{}, wallTime(from.Add(-24*time.Hour))
 	for at := from.Add(-24 * time.Hour).Add(time.Minute); !at.After(from.Add(time.Duration(days) * 24 * time.Hour)); at = at.Add(time.Minute) {
-		now := shown(at)
-		begins := due(now)
+		now := wallTime(at)
+		starts := due(now)
 		if namesHours {
-			begins = begins && !seen[now]
+			starts = starts && !seen[now]
 			for skipped := last.Add(time.Minute); skipped.Before(now); skipped = skipped.Add(time.Minute) {
-				begins = begins || due(skipped)
+				starts = starts || due(skipped)
 			}
 		}
-		if begins && at.After(from) {
+		if starts && at.After(from) {
 			all = append(all, at)
 		}
 		seen[now], last = true, now
@@ -116,13 +116,13 @@ func scan(fits [5]func(int) bool, either bool, from time.Time, days int) (all []
 }
 
 // Next finds what a look at every minute finds, and so does Latest.
-func TestNextIsAsAScan(t *testing.T) {
+func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 	zones := []string{"UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Havana", "Africa/Casablanca", "Asia/Kathmandu"}
 	rapid.Check(t, func(r *rapid.T) {
 		var texts [5]string
-		var fits [5]func(int) bool
-		for i, f := range fields {
-			texts[i], fits[i] = anyField(r, f)
+		var matches [5]func(int) bool
+		for i, f := range fieldSpecs {
+			texts[i], matches[i] = drawField(r, f)
 		}
 		s, err := Parse(texts)
 		if err != nil {
@@ -133,10 +133,10 @@ func TestNextIsAsAScan(t *testing.T) {
 		if _, change := from.ZoneBounds(); !change.IsZero() && rapid.Bool().Draw(r, "near a change") {
 			from = change.Truncate(time.Minute).Add(-time.Duration(rapid.IntRange(0, 300).Draw(r, "before")) * time.Minute)
 		}
-		either := !strings.ContainsAny(texts[day][:1], "*-") && !strings.ContainsAny(texts[week][:1], "*-")
+		either := !strings.ContainsAny(texts[day][:1], "*-") && !strings.ContainsAny(texts[dayOfWeek][:1], "*-")
 		const days = 3
 		at, end := from, from.Add(days*24*time.Hour)
-		for _, want := range scan(fits, either, from, days) {
+		for _, want := range scanMinutes(matches, either, from, days) {
 			next := s.Next(at, zone)
 			if !next.Equal(want) {
 				r.Fatalf("%q in %s after %v: Next = %v, want %v", texts, zone, at, next, want)
@@ -152,7 +152,7 @@ func TestNextIsAsAScan(t *testing.T) {
 	})
 }
 
-func TestRareDays(t *testing.T) {
+func TestNextFindsRareDates(t *testing.T) {
 	at := parseLine(t, "0 0 29 feb *").Next(time.Date(2097, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC)
 	if at.Year() != 2104 {
 		t.Errorf("the first 29 February after 2097 is in %d, want 2104", at.Year())

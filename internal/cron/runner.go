@@ -65,24 +65,24 @@ type Runner struct {
 	wake chan struct{} // has room for one: something ended
 	work sync.WaitGroup
 
-	mu   sync.Mutex
-	life context.Context // of Run; nil before it
-	kept bool            // nothing begins any more
-	jobs []*job
+	mu      sync.Mutex
+	runCtx  context.Context // of Run; nil before it
+	stopped bool            // nothing begins any more
+	jobs    []*jobState
 }
 
-// job is one job and how it stands. The Runner's mutex guards it, but for the first two.
-type job struct {
-	writing sync.Mutex  // while its books are written; taken before the Runner's
-	behind  atomic.Bool // they could not be written
+// jobState is one job and how it stands. The Runner's mutex guards it, but for the first two.
+type jobState struct {
+	saveMu     sync.Mutex  // while its books are written; taken before the Runner's
+	saveFailed atomic.Bool // they could not be written
 	Job
-	last   time.Time // the latest time that it began for, or that was let go
-	since  time.Time // stands for last where none is known: what was before it is no concern of this node
-	next   time.Time // the first time after that of the field after
-	after  time.Time
-	asking bool      // whether it may begin
-	told   time.Time // the time of which the log says that it waits
-	runs   []*Run    // the latest, oldest first
+	last      time.Time // the latest time that it began for, or that was let go
+	since     time.Time // stands for last where none is known: what was before it is no concern of this node
+	next      time.Time // the first time after that of the field after
+	after     time.Time
+	claiming  bool      // whether it may begin
+	warnedFor time.Time // the time of which the log says that it waits
+	runs      []*Run    // the latest, oldest first
 	Tally
 }
 
@@ -92,22 +92,22 @@ type Tally struct {
 	Missed       uint64 // times that passed without a run; those that follow each other are one
 }
 
-func (t *Tally) end(good bool) {
-	if good {
+func (t *Tally) count(succeeded bool) {
+	if succeeded {
 		t.Good++
 	} else {
 		t.Failed++
 	}
 }
 
-// mostRuns is how many runs of a job are remembered, and how many may go on at once.
-const mostRuns = 20
+// maxRuns is how many runs of a job are remembered, and how many may go on at once.
+const maxRuns = 20
 
 // New makes a Runner and reads what is known of earlier runs.
 func New(jobs []Job, deps Deps) *Runner {
 	r := &Runner{deps: deps, wake: make(chan struct{}, 1)}
 	for _, j := range jobs {
-		one := &job{Job: j}
+		one := &jobState{Job: j}
 		r.load(one)
 		r.jobs = append(r.jobs, one)
 	}
@@ -119,13 +119,13 @@ func (r *Runner) Run(ctx context.Context, ready func()) error {
 	defer r.work.Wait()
 	defer r.Keep()
 	r.mu.Lock()
-	r.life = ctx
+	r.runCtx = ctx
 	r.mu.Unlock()
 	ready()
 	for {
 		now := time.Now()
-		r.look(now)
-		r.catchUp()
+		r.poll(now)
+		r.retrySaves()
 		select {
 		case <-time.After(now.Truncate(time.Second).Add(time.Second).Sub(now)):
 		case <-r.wake:
@@ -135,19 +135,19 @@ func (r *Runner) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-func (r *Runner) look(now time.Time) {
+func (r *Runner) poll(now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, j := range r.jobs {
-		if !r.kept && !j.asking {
-			r.consider(j, now)
+		if !r.stopped && !j.claiming {
+			r.startIfDue(j, now)
 		}
 	}
 }
 
-// consider begins a job if it is due.
-func (r *Runner) consider(j *job, now time.Time) {
-	last, ours := r.lastOf(j, now)
+// startIfDue begins a job if it is due.
+func (r *Runner) startIfDue(j *jobState, now time.Time) {
+	last, ours := r.lastScheduled(j, now)
 	if !ours {
 		return
 	}
@@ -158,44 +158,44 @@ func (r *Runner) consider(j *job, now time.Time) {
 		return
 	}
 	at, late := j.due(last, now, r.deps.Node)
-	switch going := j.going(); {
+	switch running := j.running(); {
 	case at.IsZero():
 	case late && !j.RunOnce:
 		j.last = at
 		j.Missed++
-		r.deps.Log.Warn("job missed its time", "job", j.Name, "scheduled", at, "still_runs", going > 0)
-	case going > 0 && j.Unique: // when that has ended, it is looked at again
-	case going >= mostRuns:
+		r.deps.Log.Warn("job missed its time", "job", j.Name, "scheduled", at, "still_runs", running > 0)
+	case running > 0 && j.Unique: // when that has ended, it is looked at again
+	case running >= maxRuns:
 		j.last = at
 		j.Missed++
-		r.deps.Log.Error("job not begun: too many of its runs go on. Give it a limit, or unique", "job", j.Name, "scheduled", at, "going", going)
+		r.deps.Log.Error("job not begun: too many of its runs go on. Give it a limit, or unique", "job", j.Name, "scheduled", at, "going", running)
 	default:
-		j.asking = true
-		r.work.Go(func() { r.begin(j, at) })
+		j.claiming = true
+		r.work.Go(func() { r.startScheduled(j, at) })
 	}
 }
 
-// setBack is how far the clock may go back without a job running again for times that it ran for. A clock that goes back
+// maxClockRewind is how far the clock may go back without a job running again for times that it ran for. A clock that goes back
 // further was wrong before.
-const setBack = time.Hour
+const maxClockRewind = time.Hour
 
-// lastOf is the time after which a job is due, and whether it is this node's to run.
-func (r *Runner) lastOf(j *job, now time.Time) (last time.Time, ours bool) {
-	recent := now.Add(-good - j.Jitter)
-	if last = j.last; last.After(now.Add(setBack)) { // it counts again when the clock is right
+// lastScheduled is the time after which a job is due, and whether it is this node's to run.
+func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, responsible bool) {
+	recent := now.Add(-startWindow - j.Jitter)
+	if last = j.last; last.After(now.Add(maxClockRewind)) { // it counts again when the clock is right
 		last, j.since = time.Time{}, recent
 	}
 	if j.since.IsZero() || j.since.After(now) {
 		j.since = recent
 	}
-	ours = true
+	responsible = true
 	if j.Legion != "" {
-		if _, _, ours = r.deps.Lords.Lordship(j.Legion); !ours {
+		if _, _, responsible = r.deps.Lords.Lordship(j.Legion); !responsible {
 			j.since = recent
 			return last, false
 		}
-		if agreed := r.deps.Lords.Last(j.Legion, j.Key(), now); agreed.After(last) || last.After(now) {
-			last = agreed
+		if claimed := r.deps.Lords.Last(j.Legion, j.Key(), now); claimed.After(last) || last.After(now) {
+			last = claimed
 		}
 	}
 	if last.IsZero() {
@@ -204,7 +204,7 @@ func (r *Runner) lastOf(j *job, now time.Time) (last time.Time, ours bool) {
 	return last, true
 }
 
-func (j *job) going() (n int) {
+func (j *jobState) running() (n int) {
 	for _, run := range j.runs {
 		if !run.Ended {
 			n++
@@ -213,43 +213,43 @@ func (j *job) going() (n int) {
 	return n
 }
 
-// begin runs a job for one of its times, if it may.
-func (r *Runner) begin(j *job, at time.Time) {
-	ctx, cancel, epoch, err := r.reign(j)
+// startScheduled runs a job for one of its times, if it may.
+func (r *Runner) startScheduled(j *jobState, at time.Time) {
+	ctx, cancel, epoch, err := r.runContext(j)
 	defer cancel()
 	if err == nil && j.Legion != "" {
-		err = r.allowed(ctx, j, epoch, at)
+		err = r.claim(ctx, j, epoch, at)
 	}
 	r.mu.Lock()
-	j.asking = false
-	if err == nil && (r.kept || ctx.Err() != nil) { // what is noted now nobody would run
+	j.claiming = false
+	if err == nil && (r.stopped || ctx.Err() != nil) { // what is noted now nobody would run
 		err = errTooLate
 		if j.Legion != "" {
 			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
 		}
 	}
 	if err != nil {
-		r.waits(j, at, err)
+		r.logDeferred(j, at, err)
 		r.mu.Unlock()
 		return
 	}
 	before := j.last
 	j.last = at
-	run := r.began(j, at)
+	run := r.recordStart(j, at)
 	r.mu.Unlock()
 	if j.Legion == "" {
 		r.save(j)
 	} else { // all nodes know that it began: it need not wait for this disk
 		r.work.Go(func() { r.save(j) })
 	}
-	if ctx.Err() == nil && r.run(ctx, j, run) {
+	if ctx.Err() == nil && r.execute(ctx, j, run) {
 		return
 	}
 	r.mu.Lock()
 	if j.last.Equal(at) {
 		j.last = before
 	}
-	j.forget(run)
+	j.removeRun(run)
 	r.mu.Unlock()
 	r.save(j)
 	if j.Legion != "" {
@@ -257,16 +257,16 @@ func (r *Runner) begin(j *job, at time.Time) {
 	}
 }
 
-// tellAfter is how long a job may wait for the other nodes before that is worth a warning: while a lord changes it does.
-const tellAfter = 10 * time.Second
+// warnAfter is how long a job may wait for the other nodes before that is worth a warning: while a lord changes it does.
+const warnAfter = 10 * time.Second
 
-// waits notes that a job could not begin. It is tried again as long as its time is good.
-func (r *Runner) waits(j *job, at time.Time, err error) {
-	if errors.Is(err, errBegun) || time.Since(at) < tellAfter || j.told.Equal(at) {
+// logDeferred notes that a job could not begin. It is tried again as long as its time is good.
+func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
+	if errors.Is(err, errAlreadyStarted) || time.Since(at) < warnAfter || j.warnedFor.Equal(at) {
 		r.deps.Log.Debug("job not begun", "job", j.Name, "scheduled", at, "why", err)
 		return
 	}
-	j.told = at
+	j.warnedFor = at
 	r.deps.Log.Warn("job cannot begin", "job", j.Name, "scheduled", at, "why", err)
 }
 
@@ -278,43 +278,43 @@ var (
 	ErrNotBegun = errors.New("cron: not begun")
 )
 
-// reign is the context of a run, which ends with Run, and with the lordship where the job has a legion.
-func (r *Runner) reign(j *job) (ctx context.Context, cancel context.CancelFunc, epoch uint64, err error) {
+// runContext is the context of a run, which ends with Run, and with the lordship where the job has a legion.
+func (r *Runner) runContext(j *jobState) (ctx context.Context, cancel context.CancelFunc, epoch uint64, err error) {
 	if j.Legion == "" {
-		ctx, cancel = context.WithCancel(r.life)
+		ctx, cancel = context.WithCancel(r.runCtx)
 		return ctx, cancel, 0, nil
 	}
 	lordship, epoch, ok := r.deps.Lords.Lordship(j.Legion)
 	if !ok {
 		return nil, func() {}, 0, ErrNotLord
 	}
-	ctx, end := context.WithCancel(lordship)
-	stop := context.AfterFunc(r.life, end)
-	return ctx, func() { stop(); end() }, epoch, nil
+	ctx, cancelRun := context.WithCancel(lordship)
+	stop := context.AfterFunc(r.runCtx, cancelRun)
+	return ctx, func() { stop(); cancelRun() }, epoch, nil
 }
 
 var (
-	errBegun   = errors.New("it has begun already, here or on another node")
-	errTooLate = errors.New("this node may not begin it any more")
-	// errCutShort is for people: a context that was cancelled tells them nothing.
-	errCutShort = errors.New("ended with the node, or with its lordship")
+	errAlreadyStarted = errors.New("it has begun already, here or on another node")
+	errTooLate        = errors.New("this node may not begin it any more")
+	// errInterrupted is for people: a context that was cancelled tells them nothing.
+	errInterrupted = errors.New("ended with the node, or with its lordship")
 )
 
-// allowed asks the other nodes. What they allowed and cannot begin any more is given back, for the next lord to run.
-func (r *Runner) allowed(ctx context.Context, j *job, epoch uint64, at time.Time) error {
+// claim asks the other nodes. What they allowed and cannot begin any more is given back, for the next lord to run.
+func (r *Runner) claim(ctx context.Context, j *jobState, epoch uint64, at time.Time) error {
 	ok, err := r.deps.Lords.Allow(ctx, j.Legion, epoch, j.Key(), at)
 	switch {
 	case err == nil && !ok: // perhaps in this epoch, by an earlier program: to take that back would run it again
-		return errBegun
-	case err != nil && (ctx.Err() != nil || r.isKept()): // it may be allowed all the same
+		return errAlreadyStarted
+	case err != nil && (ctx.Err() != nil || r.isStopped()): // it may be allowed all the same
 		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
 		return errTooLate
 	}
 	return err
 }
 
-// run runs a job whose run is in the books. It is false when nothing came of one of its times: another may run it.
-func (r *Runner) run(ctx context.Context, j *job, run *Run) (begun bool) {
+// execute runs a job whose run is in the books. It is false when nothing came of one of its times: another may run it.
+func (r *Runner) execute(ctx context.Context, j *jobState, run *Run) (started bool) {
 	env := []string{"COHORT_JOB=" + j.Name}
 	if !run.Scheduled.IsZero() {
 		env = append(env, "COHORT_SCHEDULED="+run.Scheduled.Format(time.RFC3339))
@@ -324,11 +324,11 @@ func (r *Runner) run(ctx context.Context, j *job, run *Run) (begun bool) {
 	case errors.Is(o.Err, ErrNotBegun) && !run.Scheduled.IsZero():
 		return false
 	case errors.Is(o.Err, context.Canceled):
-		o.Err = errCutShort
+		o.Err = errInterrupted
 	}
 	r.mu.Lock()
-	run.end(o)
-	j.Tally.end(run.Good())
+	run.finish(o)
+	j.Tally.count(run.Good())
 	r.mu.Unlock()
 	r.save(j)
 	log := r.deps.Log.With("job", j.Name, "took", o.Took.Round(time.Millisecond))
@@ -358,26 +358,26 @@ var (
 func (r *Runner) Begin(name string) (Run, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.jobs, func(j *job) bool { return j.Name == name })
+	i := slices.IndexFunc(r.jobs, func(j *jobState) bool { return j.Name == name })
 	if i < 0 {
 		return Run{}, ErrNoJob
 	}
 	j := r.jobs[i]
-	switch going := j.going(); {
-	case r.kept || r.life == nil:
+	switch running := j.running(); {
+	case r.stopped || r.runCtx == nil:
 		return Run{}, fmt.Errorf("%w: the node is just starting or stopping", ErrBusy)
-	case going > 0 && j.Unique, going >= mostRuns:
+	case running > 0 && j.Unique, running >= maxRuns:
 		return Run{}, fmt.Errorf("%w: it still runs, since %s", ErrBusy, j.runs[len(j.runs)-1].Began.Format(time.DateTime))
 	}
-	ctx, cancel, _, err := r.reign(j)
+	ctx, cancel, _, err := r.runContext(j)
 	if err != nil {
 		return Run{}, err
 	}
-	run := r.began(j, time.Time{})
+	run := r.recordStart(j, time.Time{})
 	r.work.Go(func() {
 		defer cancel()
 		r.save(j)
-		r.run(ctx, j, run)
+		r.execute(ctx, j, run)
 	})
 	return *run, nil
 }
@@ -386,13 +386,13 @@ func (r *Runner) Begin(name string) (Run, error) {
 func (r *Runner) Keep() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.kept = true
+	r.stopped = true
 }
 
-func (r *Runner) isKept() bool {
+func (r *Runner) isStopped() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.kept
+	return r.stopped
 }
 
 // Status is one job as this node knows it.
@@ -411,7 +411,7 @@ func (r *Runner) Status() []Status {
 	now := time.Now()
 	out := make([]Status, 0, len(r.jobs))
 	for _, j := range r.jobs {
-		s := Status{Job: j.Job, Going: j.going(), Next: j.Schedule.Next(now, j.Zone), Tally: j.Tally}
+		s := Status{Job: j.Job, Going: j.running(), Next: j.Schedule.Next(now, j.Zone), Tally: j.Tally}
 		for _, run := range slices.Backward(j.runs) {
 			s.Runs = append(s.Runs, *run)
 		}

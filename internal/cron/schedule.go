@@ -11,10 +11,10 @@ import (
 
 // Schedule says when a job is due. Parse makes one; it never changes.
 type Schedule struct {
-	text   string
-	every  time.Duration // of @every; the fields are empty then
-	fields [5]set        // minute, hour, day, month, weekday
-	either bool          // a day fits by its number or by its weekday, not only by both
+	text         string
+	every        time.Duration // of @every; the fields are empty then
+	fields       [5]valueSet   // minute, hour, day, month, weekday
+	dayOrWeekday bool          // a day fits by its number or by its weekday, not only by both
 }
 
 // The places of the fields.
@@ -23,22 +23,22 @@ const (
 	hour
 	day
 	month
-	week
+	dayOfWeek
 )
 
-// set has a bit for each value of a field that fits.
-type set uint64
+// valueSet has a bit for each value of a field that fits.
+type valueSet uint64
 
-func (s set) has(n int) bool { return s>>n&1 == 1 }
+func (s valueSet) has(n int) bool { return s>>n&1 == 1 }
 
-// field is what may stand in one of the five places.
-type field struct {
-	name        string
-	least, most int
-	names       string // of the values from least on, three letters each
+// fieldSpec is what may stand in one of the five places.
+type fieldSpec struct {
+	name     string
+	min, max int
+	names    string // of the values from least on, three letters each
 }
 
-var fields = [5]field{
+var fieldSpecs = [5]fieldSpec{
 	{"minute", 0, 59, ""},
 	{"hour", 0, 23, ""},
 	{"day", 1, 31, ""},
@@ -46,8 +46,8 @@ var fields = [5]field{
 	{"weekday", 0, 6, "sunmontuewedthufrisat"}, // 7 is Sunday, too
 }
 
-// nicknames stand for five fields.
-var nicknames = map[string]string{
+// macros stand for five fields.
+var macros = map[string]string{
 	"@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *", "@monthly": "0 0 1 * *", "@weekly": "0 0 * * 0",
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
@@ -65,7 +65,7 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 		word, rest = cutWord(rest)
 		s, err = Every(word)
 	case strings.HasPrefix(word, "@"):
-		text, known := nicknames[word]
+		text, known := macros[word]
 		if !known {
 			return s, "", fmt.Errorf("%q is no schedule: there are @yearly, @monthly, @weekly, @daily, @hourly and @every TIME", word)
 		}
@@ -116,45 +116,45 @@ func Parse(texts [5]string) (Schedule, error) {
 	s := Schedule{text: strings.Join(texts[:], " ")}
 	var errs []error
 	for i, text := range texts {
-		fit, err := fields[i].parse(text)
+		matched, err := fieldSpecs[i].parse(text)
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s %q: %w", fields[i].name, text, err))
+			errs = append(errs, fmt.Errorf("%s %q: %w", fieldSpecs[i].name, text, err))
 		}
-		s.fields[i] = fit
+		s.fields[i] = matched
 	}
 	if err := errors.Join(errs...); err != nil {
 		return Schedule{}, err
 	}
-	outright := func(text string) bool { return !strings.ContainsAny(text[:1], "*-") }
-	s.either = outright(texts[day]) && outright(texts[week]) // as in uWSGI, and in crontabs
+	restricted := func(text string) bool { return !strings.ContainsAny(text[:1], "*-") }
+	s.dayOrWeekday = restricted(texts[day]) && restricted(texts[dayOfWeek]) // as in uWSGI, and in crontabs
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC).IsZero() {
 		return Schedule{}, fmt.Errorf("%s: no year has such a day", s.text)
 	}
 	return s, nil
 }
 
-func (f field) parse(text string) (all set, err error) {
+func (f fieldSpec) parse(text string) (all valueSet, err error) {
 	if number, negative := strings.CutPrefix(text, "-"); negative {
-		return f.divided(number)
+		return f.multiplesOf(number)
 	}
 	for part := range strings.SplitSeq(text, ",") {
-		fit, err := f.part(part)
+		matched, err := f.parseRange(part)
 		if err != nil {
 			return 0, err
 		}
-		all |= fit
+		all |= matched
 	}
 	return all, nil
 }
 
-// divided is uWSGI's -N: all that N divides, so -5 is the days 5, 10, 15 and not 1, 6, 11 as */5 is.
-func (f field) divided(number string) (all set, err error) {
-	most := f.most - f.least + 1
+// multiplesOf is uWSGI's -N: all that N divides, so -5 is the days 5, 10, 15 and not 1, 6, 11 as */5 is.
+func (f fieldSpec) multiplesOf(number string) (all valueSet, err error) {
+	limit := f.max - f.min + 1
 	n, err := strconv.ParseUint(number, 10, 16)
-	if err != nil || n < 1 || int(n) > most {
-		return 0, fmt.Errorf("-N stands for every N, with N from 1 to %d; for other steps there is @every TIME", most)
+	if err != nil || n < 1 || int(n) > limit {
+		return 0, fmt.Errorf("-N stands for every N, with N from 1 to %d; for other steps there is @every TIME", limit)
 	}
-	for v := f.least; v <= f.most; v++ {
+	for v := f.min; v <= f.max; v++ {
 		if v%int(n) == 0 {
 			all |= 1 << v
 		}
@@ -162,18 +162,18 @@ func (f field) divided(number string) (all set, err error) {
 	return all, nil
 }
 
-// part reads *, N or N-N, and a step behind it.
-func (f field) part(text string) (all set, err error) {
+// parseRange reads *, N or N-N, and a step behind it.
+func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 	span, steps, stepped := strings.Cut(text, "/")
-	from, to, by := f.least, f.most, 1
+	from, to, by := f.min, f.max, 1
 	if span != "*" {
 		first, last, isSpan := strings.Cut(span, "-")
-		if from, err = f.value(first); err != nil {
+		if from, err = f.parseValue(first); err != nil {
 			return 0, err
 		}
 		switch {
 		case isSpan:
-			to, err = f.value(last)
+			to, err = f.parseValue(last)
 		case !stepped: // with a step it goes on to the end
 			to = from
 		}
@@ -183,15 +183,15 @@ func (f field) part(text string) (all set, err error) {
 	}
 	if stepped {
 		n, err := strconv.ParseUint(steps, 10, 16)
-		if err != nil || n < 1 || int(n) > f.most+1 {
-			return 0, fmt.Errorf("%q is no step from 1 to %d", steps, f.most+1)
+		if err != nil || n < 1 || int(n) > f.max+1 {
+			return 0, fmt.Errorf("%q is no step from 1 to %d", steps, f.max+1)
 		}
 		by = int(n)
 	}
 	switch {
-	case f.isWeek() && to == 0 && from > 0:
+	case f.isDayOfWeek() && to == 0 && from > 0:
 		to = 7 // fri-sun
-	case f.isWeek() && from == 7 && to < 7:
+	case f.isDayOfWeek() && from == 7 && to < 7:
 		from = 0
 	}
 	if from > to {
@@ -200,30 +200,30 @@ func (f field) part(text string) (all set, err error) {
 	for v := from; v <= to; v += by {
 		all |= 1 << v
 	}
-	if f.isWeek() && all.has(7) {
+	if f.isDayOfWeek() && all.has(7) {
 		all = all&^(1<<7) | 1
 	}
 	return all, nil
 }
 
-func (f field) isWeek() bool { return f.name == fields[week].name }
+func (f fieldSpec) isDayOfWeek() bool { return f.name == fieldSpecs[dayOfWeek].name }
 
-func (f field) value(text string) (int, error) {
+func (f fieldSpec) parseValue(text string) (int, error) {
 	if i := strings.Index(f.names, strings.ToLower(text)); len(text) == 3 && i >= 0 && i%3 == 0 {
-		return f.least + i/3, nil
+		return f.min + i/3, nil
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
-	most := f.most
-	if f.isWeek() {
-		most = 7
+	limit := f.max
+	if f.isDayOfWeek() {
+		limit = 7
 	}
-	if err == nil && int(n) >= f.least && int(n) <= most {
+	if err == nil && int(n) >= f.min && int(n) <= limit {
 		return int(n), nil
 	}
 	if f.names != "" {
-		return 0, fmt.Errorf("%q is neither a number from %d to %d nor a name such as %s", text, f.least, f.most, f.names[:3])
+		return 0, fmt.Errorf("%q is neither a number from %d to %d nor a name such as %s", text, f.min, f.max, f.names[:3])
 	}
-	return 0, fmt.Errorf("%q is not a number from %d to %d", text, f.least, f.most)
+	return 0, fmt.Errorf("%q is not a number from %d to %d", text, f.min, f.max)
 }
 
 // String is the schedule as it was written, with single blanks.
@@ -235,13 +235,13 @@ func (s Schedule) Numbers() [5]int {
 	if s.every > 0 {
 		return out
 	}
-	for i, f := range fields {
+	for i, f := range fieldSpecs {
 		if bits.OnesCount64(uint64(s.fields[i])) == 1 {
 			out[i] = bits.TrailingZeros64(uint64(s.fields[i]))
 			continue
 		}
-		for n := 1; n <= f.most; n++ {
-			if fit, err := f.divided(strconv.Itoa(n)); err == nil && fit == s.fields[i] {
+		for n := 1; n <= f.max; n++ {
+			if matched, err := f.multiplesOf(strconv.Itoa(n)); err == nil && matched == s.fields[i] {
 				out[i] = -n
 				break
 			}

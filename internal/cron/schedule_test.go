@@ -18,8 +18,8 @@ func parseLine(t testing.TB, line string) Schedule {
 	return s
 }
 
-// TestFields shows what each way to write a field stands for.
-func TestFields(t *testing.T) {
+// TestFieldSyntax shows what each way to write a field stands for.
+func TestFieldSyntax(t *testing.T) {
 	for text, want := range map[string][]int{
 		"minute 7":           {7},
 		"minute -20":         {0, 20, 40},
@@ -43,8 +43,8 @@ func TestFields(t *testing.T) {
 		"weekday 7/2":        {0, 2, 4, 6},
 	} {
 		name, value, _ := strings.Cut(text, " ")
-		i := slices.IndexFunc(fields[:], func(f field) bool { return f.name == name })
-		all, err := fields[i].parse(value)
+		i := slices.IndexFunc(fieldSpecs[:], func(f fieldSpec) bool { return f.name == name })
+		all, err := fieldSpecs[i].parse(value)
 		var got []int
 		for n := range 64 {
 			if all.has(n) {
@@ -57,7 +57,7 @@ func TestFields(t *testing.T) {
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestParseLineErrors(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                          "five fields",
 		"* * * *":                   "five fields",
@@ -105,7 +105,7 @@ func TestParseLine(t *testing.T) {
 }
 
 // What uWSGI's stats show of a job.
-func TestNumbers(t *testing.T) {
+func TestUWSGIFields(t *testing.T) {
 	for line, want := range map[string][5]int{
 		"-1 -1 -1 -1 -1":       {-1, -1, -1, -1, -1},
 		"59 2 -1 -1 5":         {59, 2, -1, -1, 5},
