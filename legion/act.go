@@ -9,9 +9,10 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-const releaseTimeout = time.Second // for one try to have a Release agreed
+const releaseTimeout = time.Second // timeout of one attempt to commit a Release
 
-// executeActions does what the holder wants done. What IsLord computes from changes first.
+// executeActions performs the actions that the lease holder returned. It first publishes the current lease, so that
+// IsLord reflects the change before any action takes effect.
 func (l *Legion) executeActions(actions []holderAction) {
 	h := l.run.holder
 	if now := h.lease(); now == nil || l.lease.Load() == nil || *now != *l.lease.Load() {
@@ -31,7 +32,7 @@ func (l *Legion) executeActions(actions []holderAction) {
 		case doAbort:
 			l.withWorkload(Ward.Abort)
 		case doKill:
-			l.log.Warn("killing what the lord ran", "epoch", a.epoch)
+			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.epoch)
 			l.withWorkload(Ward.Kill)
 		case doRelease:
 			l.sendRelease(a)
@@ -41,15 +42,15 @@ func (l *Legion) executeActions(actions []holderAction) {
 			l.loseLordship(a.epoch, a.detail)
 		case doAlarm:
 			l.stats.alarms.Add(1)
-			l.log.Error("lordship did not end cleanly", "epoch", a.epoch, "why", a.detail)
+			l.log.Error("lord did not stop cleanly", "epoch", a.epoch, "reason", a.detail)
 		}
 	}
 }
 
-// logRenewalGap tells once how long the lease went without a renewal while one program took over from another.
+// logRenewalGap logs, once after an in-place upgrade, how long the lease went without a confirmed renewal.
 func (l *Legion) logRenewalGap() {
 	if r := &l.run; r.renewalGapStart != nil {
-		l.log.Info("lease renewed by the new program", "epoch", r.holder.epoch, "since_last", l.deps.Clock.Now().Longest(*r.renewalGapStart))
+		l.log.Info("lease renewed after upgrade", "epoch", r.holder.epoch, "since_last", l.deps.Clock.Now().Longest(*r.renewalGapStart))
 		r.renewalGapStart = nil
 	}
 }
@@ -76,17 +77,18 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 		r.cancel()
 	}
 	l.stats.lost.Add(1)
-	l.log.Info("this node is lord no more", "epoch", epoch, "why", reason)
+	l.log.Info("this node is no longer lord", "epoch", epoch, "reason", reason)
 }
 
-// sendRenewal counts from the moment the holder decided to send it, which is before it is sent.
+// sendRenewal proposes a lease renewal in the background and passes the reply to the holder. The renewed lease counts
+// from the time at which the holder decided to send it, which is before the actual send.
 func (l *Legion) sendRenewal(a holderAction, n lord.Numbers) {
 	r := &l.run
 	cmd := lord.Renew(l.deps.ID, a.incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.epoch, Seq: a.seq})
 	via := l.renewalRoute(a.attempt)
 	l.stats.renewals.Add(1)
 	r.wg.Go(func() {
-		// Confirmed later than this, it would be past its soft deadline.
+		// A confirmation that arrives after this timeout would already be past its soft deadline.
 		ctx, cancel := context.WithTimeout(r.workCtx, n.Lease-n.Soft)
 		defer cancel()
 		res, err := l.deps.Control.Do(ctx, cmd, via)
@@ -103,8 +105,9 @@ func (l *Legion) sendRenewal(a holderAction, n lord.Numbers) {
 	})
 }
 
-// renewalRoute is the way a renewal goes: the first of a round to the leader as known, then every other one through another
-// voter, so a cut between this node and the leader alone does not cost lordship (R9).
+// renewalRoute returns the ID of the voter that forwards a renewal attempt, or "" to send it directly to the raft
+// leader. Attempts alternate, starting with the leader, so that a network partition between this node and only the
+// leader does not cost the lease (R9).
 func (l *Legion) renewalRoute(try int) string {
 	if try%2 == 0 {
 		return ""
@@ -129,11 +132,11 @@ func (l *Legion) sendRelease(a holderAction) {
 		defer cancel()
 		res, err := l.deps.Control.Do(ctx, cmd, "")
 		if err != nil {
-			l.log.Debug("release not agreed", "epoch", a.epoch, "err", err)
+			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)
 			return
 		}
 		if res.Code == op.OK || res.Code == op.Refused {
-			l.log.Debug("released", "epoch", a.epoch, "reason", a.reason, "code", res.Code)
+			l.log.Debug("lease released", "epoch", a.epoch, "reason", a.reason, "code", res.Code)
 			l.post(func(clock.Reading) {
 				if a.incarnation == l.deps.Boot {
 					r.holder.onReleased(a.epoch)
@@ -143,12 +146,12 @@ func (l *Legion) sendRelease(a holderAction) {
 	})
 }
 
-// startWorkload starts what the epoch runs and then follows it to its end.
+// startWorkload starts the hooks and daemons of an epoch in the background and watches them until they have exited.
 func (l *Legion) startWorkload(a holderAction, n lord.Numbers) {
 	r := &l.run
 	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Boot, a.epoch).Seal(l.deps.TicketKey)
 	if err != nil {
-		l.log.Error("no release ticket for this epoch", "err", err) // costs time if this process dies, nothing else
+		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err) // only slows down failover if this process dies
 	}
 	c := Charge{
 		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.epoch, Numbers: n, Since: a.leaseStart,
@@ -158,7 +161,7 @@ func (l *Legion) startWorkload(a holderAction, n lord.Numbers) {
 		w, err := l.newWorkload(c)
 		l.post(func(now clock.Reading) {
 			if err != nil {
-				l.log.Error("cannot start what the lord runs", "epoch", a.epoch, "err", err)
+				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.epoch, "err", err)
 			} else {
 				r.workload = w
 			}
@@ -177,7 +180,7 @@ func (l *Legion) newWorkload(c Charge) (Ward, error) {
 	return l.deps.Guard.Start(c)
 }
 
-// watchWorkload tells the holder of the ward's end.
+// watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped.
 func (l *Legion) watchWorkload(epoch uint64, w Ward) {
 	r := &l.run
 	select {
@@ -197,10 +200,10 @@ func (l *Legion) watchWorkload(epoch uint64, w Ward) {
 	}
 }
 
-// recordProposal logs and counts what came of a proposal.
+// recordProposal logs and counts the result of a command that the granter proposed.
 func (l *Legion) recordProposal(p proposal, res op.Result, err error) {
 	if err != nil || res.Code != op.OK {
-		l.log.Debug("proposal came to nothing", "what", p.kind, "node", p.node, "code", res.Code, "err", err)
+		l.log.Debug("lease command failed", "command", p.kind, "node", p.node, "code", res.Code, "err", err)
 		return
 	}
 	switch p.kind {
@@ -217,5 +220,5 @@ func (l *Legion) recordProposal(p proposal, res op.Result, err error) {
 	if m, ok := l.View().Member(p.node); ok && m.Name != "" {
 		name = m.Name
 	}
-	l.log.Debug("agreed on lordship", "what", p.kind, "to", name, "why", p.reason)
+	l.log.Debug("lease command committed", "command", p.kind, "to", name, "reason", p.reason)
 }

@@ -8,39 +8,40 @@ import (
 	"time"
 )
 
-// announcementFlags of an announcement.
+// announcementFlags is the bit set of member states carried in an announcement.
 type announcementFlags uint8
 
 const (
-	flagDraining    announcementFlags = 1 << iota // gives lordship up and takes none
-	flagSuspended                                 // its lord hook failed lately
-	flagLord                                      // rules, by its own clock
-	flagSteppedDown                               // stepped down: rules only if nobody else can
-	flagLeaving                                   // is about to end: not a member any more
+	flagDraining    announcementFlags = 1 << iota // gives up the lease and accepts no offer
+	flagSuspended                                 // its lord hook failed recently
+	flagLord                                      // holds a valid lease according to its own clock
+	flagSteppedDown                               // stepped down: elected only if no other member is eligible
+	flagLeaving                                   // is shutting down and is no longer a member
 )
 
-// announcement is what a node says of itself to one legion.
+// announcement is the gossip message in which a node reports its valor, state and vote to the other members of a
+// legion.
 type announcement struct {
 	valor         uint32
 	flags         announcementFlags
-	vote          nodeUUID // the node it takes for the best
-	epoch         uint64   // newest it knows
+	vote          nodeUUID // the sender's preferred lord
+	epoch         uint64   // latest epoch known to the sender
 	leaseLeft     time.Duration
-	viewHash      [8]byte // digest of the members it sees
-	scrollVersion uint32  // grows when the scroll changes
+	viewHash      [8]byte // digest of the sender's member list
+	scrollVersion uint32  // incremented when the scroll changes
 	scrollLen     uint32
-	scrollDigest  [16]byte // of the scroll
-	scroll        []byte   // itself, if it is short
+	scrollDigest  [16]byte // truncated SHA-256 of the scroll
+	scroll        []byte   // present only up to maxInlineScroll bytes
 }
 
 const (
 	announceSize      = 4 + 1 + 16 + 8 + 4 + 8 + 4 + 4 + 16
-	maxInlineScroll   = 512      // longer ones are fetched from their node
-	maxScroll         = 64 << 10 // longer ones are refused in the ini
+	maxInlineScroll   = 512      // bytes; longer scrolls are fetched from their node
+	maxScroll         = 64 << 10 // bytes; a longer scroll is a configuration error
 	maxValor          = 1<<32 - 1
 	leaseLeftUnit     = time.Millisecond
 	emptyScroll       = ""
-	scrollRequestSize = 8 + 16 // legion, digest
+	scrollRequestSize = 8 + 16 // legion ID, scroll digest
 )
 
 func hashScroll(scroll string) (d [16]byte) {
@@ -68,7 +69,8 @@ func (a announcement) encode() []byte {
 	return b
 }
 
-// decodeAnnouncement reads the clear text. What follows the scroll belongs to later versions and is left alone.
+// decodeAnnouncement parses the plaintext of an announcement. Bytes after the scroll are reserved for later versions
+// and are ignored.
 func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if len(b) < announceSize {
 		return announcement{}, false
@@ -95,7 +97,8 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	return a, true
 }
 
-// viewHash is a short digest of who is here with which valor, to show on a dashboard who sees something else.
+// viewHash returns a short digest of the IDs and valors of the live members. Comparing digests, for example on a
+// dashboard, shows which nodes have a different view of the membership.
 func viewHash(members []Member) (h [8]byte) {
 	lines := make([]string, 0, len(members))
 	for _, m := range members {

@@ -25,7 +25,7 @@ func TestNoLordBelowQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t, func(c *Config) { c.Quorum = 3 })
 		w.wantLord(c, 5*time.Second)
-		a.stop() // its vote is gone, the group still agrees
+		a.stop() // the legion loses its quorum, but raft keeps a majority
 		time.Sleep(c.cfg.Numbers.Lease + 3*time.Second)
 		w.wantNoLord(20*time.Second, b, c)
 		a.start()
@@ -46,7 +46,7 @@ func TestQuorumOfTwoFailsOverFast(t *testing.T) {
 func TestHigherValorPreemptsAfterDelay(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change   func(*Config)
-		from, to time.Duration // of the takeover; zero: never
+		from, to time.Duration // bounds of the takeover time; zero means never
 	}{
 		"ten seconds":     {func(*Config) {}, 10 * time.Second, 11 * time.Second},
 		"at once":         {func(c *Config) { c.PreemptDelay = 0 }, 0, 500 * time.Millisecond},
@@ -79,7 +79,7 @@ func TestEqualValorNeverPreempts(t *testing.T) {
 		w.add(nodeA, 10)
 		b := w.add(nodeB, 20)
 		w.wantLord(b, 3*time.Second)
-		w.add(nodeC, 20) // greater uuid
+		w.add(nodeC, 20) // higher UUID
 		w.wantStableLord(b, time.Minute)
 	})
 }
@@ -125,14 +125,14 @@ func TestStepDownHandsOverUntilCooldownEnds(t *testing.T) {
 		w, _, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
 		if err := b.legion.StepDown(t.Context()); !errors.Is(err, ErrNotLord) {
-			t.Errorf("StepDown of another: %v, want %v", err, ErrNotLord)
+			t.Errorf("StepDown on a node that is not lord: %v, want %v", err, ErrNotLord)
 		}
 		if err := c.legion.StepDown(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		w.wantLord(b, 500*time.Millisecond)
 		w.wantStableLord(b, 28*time.Second)
-		w.wantLord(c, 4*time.Second) // the hold is over
+		w.wantLord(c, 4*time.Second) // the cooldown is over
 		if err := c.legion.StepDown(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestFailedUnlordHookDelaysFailoverUntilExpiry(t *testing.T) {
 		w.wantLord(b, 8*time.Second)
 		n := c.cfg.Numbers
 		if d := time.Since(start); d < n.Lease-n.Renew {
-			t.Errorf("next lord after %v, before the lease could run out", d)
+			t.Errorf("next lord after %v, before the lease could expire", d)
 		}
 		if c.legion.Stats().Alarms != 1 {
 			t.Errorf("%d alarms, want 1", c.legion.Stats().Alarms)
@@ -201,7 +201,8 @@ func TestFailedUnlordHookDelaysFailoverUntilExpiry(t *testing.T) {
 	})
 }
 
-// The strongest node can neither put up an address nor take it down, for instance: another has to rule.
+// If both the lord and the unlord hook of the best node fail, for example to add and remove an IP address, another node
+// must become lord.
 func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -212,7 +213,7 @@ func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 		start := time.Now()
 		w.wantLord(b, 8*time.Second)
 		if d := time.Since(start); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
-			t.Errorf("next lord after %v, before the lease could run out", d)
+			t.Errorf("next lord after %v, before the lease could expire", d)
 		}
 		if n := b.fsm.State("blue").Suspended[c.id]; n != 1 {
 			t.Errorf("suspended %d times, want 1", n)
@@ -231,7 +232,7 @@ func TestNodeIsSuspendedWhenGuardianFailsToStart(t *testing.T) {
 	})
 }
 
-// A node with the cluster's secret and another legion secret is no member, and its vote does not count.
+// A node with the cluster secret but a different legion secret is not a member, and its vote does not count.
 func TestNodeWithWrongSecretIsNotMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
@@ -254,7 +255,7 @@ func TestNodeWithWrongSecretIsNotMember(t *testing.T) {
 func TestNoGrantWithoutAnnouncements(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
-		a := w.add(nodeA, 0) // leads, and may not rule
+		a := w.add(nodeA, 0) // the raft leader, and an arbiter
 		w.mute = true
 		b, c := w.add(nodeB, 20), w.add(nodeC, 30)
 		w.wantNoLord(20*time.Second, a, b, c)
@@ -313,17 +314,17 @@ func TestLordshipContextIsCanceledAtSoftDeadline(t *testing.T) {
 			t.Fatalf("Lordship = %d, %v", epoch, ok)
 		}
 		if _, _, ok := b.legion.Lordship(); ok {
-			t.Error("b has a lordship")
+			t.Error("Lordship succeeded on b, which is not lord")
 		}
 		w.isolate(c)
 		start := time.Now()
 		<-ctx.Done()
 		n := c.cfg.Numbers
 		if d := time.Since(start); d > n.Lease-n.Soft+10*time.Millisecond {
-			t.Errorf("the context ended after %v, want %v at most", d, n.Lease-n.Soft)
+			t.Errorf("the context was canceled after %v, want %v at most", d, n.Lease-n.Soft)
 		}
 		if v := c.legion.View(); v.ValidFor(c.clock.Now()) != 0 {
-			t.Errorf("ValidFor = %v after the lordship", v.ValidFor(c.clock.Now()))
+			t.Errorf("ValidFor = %v after the lease was lost", v.ValidFor(c.clock.Now()))
 		}
 	})
 }
@@ -340,7 +341,7 @@ func TestNodeHooksRunInOrder(t *testing.T) {
 			}
 			got = append(got, line)
 			if command == "slow" {
-				time.Sleep(10 * time.Second) // must not keep the protocol from going on
+				time.Sleep(10 * time.Second) // a slow hook must not block the lease protocol
 			}
 			return nil
 		}
@@ -356,7 +357,7 @@ func TestNodeHooksRunInOrder(t *testing.T) {
 		w.wantLord(a, 3*time.Second)
 		b := w.add(nodeB, 5)
 		time.Sleep(12 * time.Second)
-		w.set(func() { b.deathUndetected = true }) // its farewell comes first
+		w.set(func() { b.deathUndetected = true }) // its leaving announcement arrives before failure detection
 		b.stop()
 		time.Sleep(time.Second)
 		a.stop()

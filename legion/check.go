@@ -8,13 +8,14 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// Raft is the times of the group in which leases are agreed.
+// RaftTimeouts holds the timeouts of the control group, the raft group that commits leases.
 type Raft struct{ Heartbeat, Election, LeaderLease time.Duration }
 
-// Reelection is E99: in 99 of 100 leader losses another one has committed by then.
+// ReelectionTime estimates how long raft needs to replace a lost leader: in 99 % of cases a new leader has committed an
+// entry by then. docs/lease.md calls this time E.
 func (r Raft) Reelection() time.Duration { return 3 * max(r.Heartbeat, r.Election) }
 
-// Default is a legion with every time at its default. An ini changes what it names.
+// Default returns a Config with the default quorum, timeouts and lease timing.
 func Default() Config {
 	return Config{
 		Quorum:       1,
@@ -26,7 +27,8 @@ func Default() Config {
 	}
 }
 
-// WithDefaults fills what was left zero, but for the preempt delay, where zero means at once.
+// WithDefaults returns c with zero fields set to their defaults. PreemptDelay is left unchanged, because zero means
+// immediate preemption.
 func (c Config) WithDefaults() Config {
 	d := Default()
 	if c.Quorum == 0 {
@@ -46,12 +48,12 @@ func (c Config) WithDefaults() Config {
 }
 
 const (
-	stopMargin  = 300 * time.Millisecond // between the soft deadline's TERM and the KILL
+	stopMargin  = 300 * time.Millisecond // minimum time from SIGTERM at the soft deadline to SIGKILL
 	timingSlack = 500 * time.Millisecond
 )
 
-// Check finds times that could not keep the promise or would lose the lord without need, and everything else that the
-// ini may get wrong. It says all at once.
+// Check validates the configuration and returns all errors joined. Besides invalid fields, it rejects lease timing that
+// could allow two lords at once, or that would lose the lease needlessly given the raft timeouts.
 func (c Config) Check(raft Raft) error {
 	c = c.WithDefaults()
 	return errors.Join(c.checkFields(), checkTiming(c.Numbers, raft))
@@ -64,14 +66,14 @@ func (c Config) checkFields() error {
 			errs = append(errs, fmt.Errorf("legion %s: "+format, append([]any{c.Name}, args...)...))
 		}
 	}
-	must(c.Name != "" && len(c.Name) <= 255, "the name must have 1 to 255 bytes")
-	must(c.Secret != "", "a secret is needed")
+	must(c.Name != "" && len(c.Name) <= 255, "name must be 1 to 255 bytes long")
+	must(c.Secret != "", "a secret is required")
 	must(c.Valor >= 0 && c.Valor <= maxValor, "valor %d is not between 0 and %d", c.Valor, maxValor)
 	must(c.Quorum >= 0, "quorum %d is negative", c.Quorum)
-	must(len(c.Scroll) <= maxScroll, "the scroll has %d bytes, more than %d", len(c.Scroll), maxScroll)
-	must(c.Announce >= 100*time.Millisecond && c.Announce <= time.Minute, "announcing every %v is not between 100ms and 1m", c.Announce)
-	must(c.HookTimeout > 0, "hook timeout %v is not above zero", c.HookTimeout)
-	must(c.LordError > 0, "suspension %v is not above zero", c.LordError)
+	must(len(c.Scroll) <= maxScroll, "scroll is %d bytes long; the maximum is %d", len(c.Scroll), maxScroll)
+	must(c.Announce >= 100*time.Millisecond && c.Announce <= time.Minute, "announce interval %v is not between 100ms and 1m", c.Announce)
+	must(c.HookTimeout > 0, "hook timeout %v must be positive", c.HookTimeout)
+	must(c.LordError > 0, "suspension after a failed lord hook (%v) must be positive", c.LordError)
 	must(c.PreemptDelay >= 0, "preempt delay %v is negative", c.PreemptDelay)
 	return errors.Join(errs...)
 }
@@ -86,11 +88,11 @@ func checkTiming(n lord.Numbers, raft Raft) error {
 	reelection := raft.Reelection()
 	must(n.Rho > 0 && n.Rho <= 0.1, "clock rate error %g is not between 0 and 0.1", n.Rho)
 	must(n.Stall+n.Reap <= n.Kill,
-		"stall %v + reap %v must be at most kill %v: the last killer would come too late", n.Stall, n.Reap, n.Kill)
+		"stall %v + reap %v must be at most kill %v: otherwise daemons could outlive the lease", n.Stall, n.Reap, n.Kill)
 	must(n.Kill+stopMargin <= n.Soft,
-		"kill %v + %v must be at most soft %v: no time to stop before the kill", n.Kill, stopMargin, n.Soft)
+		"kill %v + %v must be at most soft %v: otherwise daemons have no time to exit between SIGTERM and SIGKILL", n.Kill, stopMargin, n.Soft)
 	must(n.Lease-n.Soft >= n.Renew+n.Retry+reelection+timingSlack,
-		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: each election would cost the lord",
+		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: otherwise the lord can lose its lease in every raft election",
 		n.Lease, n.Soft, n.Renew, n.Retry, reelection, timingSlack)
 	must(n.Renew <= (n.Lease-n.Soft)/4,
 		"renew %v must be at most a quarter of lease %v - soft %v", n.Renew, n.Lease, n.Soft)

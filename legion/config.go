@@ -6,25 +6,25 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// Config is one legion as the ini gives it.
+// Config is the configuration of one legion on this node.
 type Config struct {
 	Name                                     string
-	Addr                                     string // ip:port of uWSGI's datagrams, empty for none
-	Valor                                    int64  // 0 is an arbiter: it votes and never rules
-	Cipher                                   string // as written before the secret's colon, such as bf-cbc
+	Addr                                     string // ip:port for uWSGI's legion datagrams; empty for none
+	Valor                                    int64  // election priority, highest wins; 0 makes the node an arbiter, which only votes
+	Cipher                                   string // cipher name that precedes the secret in the option, such as bf-cbc
 	Secret                                   string
-	OldSecret                                string // still accepted while a secret is changed
+	OldSecret                                string // also accepted, during secret rotation
 	IV                                       string
-	Nodes                                    []string // legion-node, for uWSGI's datagrams
-	Quorum                                   int      // votes it takes, own vote included; 0 counts as 1
+	Nodes                                    []string // legion-node: recipients of uWSGI's datagrams
+	Quorum                                   int      // votes required to elect a lord, including this node's; 0 means 1
 	Scroll                                   string
-	Lord, Unlord                             []string      // hook commands, run under the guardian
-	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands, run by the node
-	HookTimeout                              time.Duration // for each hook; 30 s
-	LordError                                time.Duration // legion-death-on-lord-error: suspension after a failed lord hook; 0: 3 s
-	PreemptDelay                             time.Duration // how long a stronger node must be eligible before it takes over; 10 s
+	Lord, Unlord                             []string      // hook commands run by the guardian
+	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process
+	HookTimeout                              time.Duration // timeout of each hook; default 30 s
+	LordError                                time.Duration // legion-death-on-lord-error: first suspension after a failed lord hook; default 3 s
+	PreemptDelay                             time.Duration // how long a member with higher valor must be eligible before it takes over; default 10 s
 	NoPreempt                                bool
-	Announce                                 time.Duration // announce interval; 1 s
+	Announce                                 time.Duration // time between announcements; default 1 s
 	Numbers                                  lord.Numbers
-	Where                                    string // file:line, for messages
+	Where                                    string // file:line of the definition, for error messages
 }

@@ -1,14 +1,14 @@
 package legion
 
-// exclusions are why members who would like to rule may not, beyond what they say themselves. All of it follows from what is
-// agreed in the table, so that all nodes vote alike.
+// exclusions lists the members that may not be elected for reasons other than their own announcements. It is derived
+// from the replicated lease state, so that all nodes vote alike.
 type exclusions struct {
-	dead      map[string]uint64 // a boot that is known dead may still be alive in gossip (R26)
-	suspended map[string]bool   // lord hook failed
-	missed    map[string]bool   // did not take an offer lately
+	dead      map[string]uint64 // node ID to dead incarnation, which gossip may still report as alive (R26)
+	suspended map[string]bool   // nodes whose lord hook failed
+	missed    map[string]bool   // nodes that recently missed or declined an offer
 }
 
-// eligible says whether a member may be granted lordship.
+// eligible reports whether the lease may be granted to m.
 func (b exclusions) eligible(m Member) bool {
 	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || b.suspended[m.ID] || b.missed[m.ID] {
 		return false
@@ -17,9 +17,12 @@ func (b exclusions) eligible(m Member) bool {
 	return !ok || incarnation != m.Boot
 }
 
-// elect names the best: greatest (valor, uuid) among the eligible, and how many of the live members, arbiters included,
-// name it too. self's own vote is this one. A member that stepped down is best only if nobody else can be. One that
-// disagrees costs its vote and blocks nobody, unlike in uWSGI (core/legion.c), where all members must agree.
+// elect returns the best candidate for lord and its number of votes. The best candidate is the eligible member with the
+// highest (valor, UUID); a member that stepped down is chosen only if no other is eligible. Each live member that names
+// this candidate counts as a vote, including arbiters, and self always does.
+//
+// A member that votes differently only withholds its vote. In uWSGI (core/legion.c) it would block the election,
+// because all members must agree.
 func elect(members []Member, self string, b exclusions) (best string, votes int) {
 	var first *Member
 	for i := range members {
@@ -39,7 +42,7 @@ func elect(members []Member, self string, b exclusions) (best string, votes int)
 	return first.ID, votes
 }
 
-// outranks says whether a is to rule rather than b.
+// outranks reports whether a is a better candidate for lord than b.
 func outranks(a, b Member) bool {
 	if a.Stepped != b.Stepped {
 		return b.Stepped

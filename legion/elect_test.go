@@ -22,23 +22,23 @@ func TestElectPicksBestEligibleMember(t *testing.T) {
 		best    string
 		votes   int
 	}{
-		"nobody":                           {nil, exclusions{}, "", 0},
+		"no members":                       {nil, exclusions{}, "", 0},
 		"greatest valor":                   {[]Member{m("a", 10), m("b", 20), m("c", 30)}, exclusions{}, "c", 3},
 		"equal valor: greater uuid":        {[]Member{m("a", 30), m("c", 30), m("b", 30)}, exclusions{}, "c", 3},
-		"arbiter votes and never rules":    {[]Member{m("b", 5, vote("b")), m("z", 0, vote("b"))}, exclusions{}, "b", 2},
+		"arbiter votes but is not elected": {[]Member{m("b", 5, vote("b")), m("z", 0, vote("b"))}, exclusions{}, "b", 2},
 		"only arbiters":                    {[]Member{m("a", 0), m("b", 0)}, exclusions{}, "", 0},
-		"who disagrees costs a vote":       {[]Member{m("a", 10), m("b", 20, vote("b")), m("c", 30)}, exclusions{}, "c", 2},
-		"own vote is this one":             {[]Member{m("a", 10, vote("x")), m("c", 30)}, exclusions{}, "c", 2},
+		"dissenting vote is not counted":   {[]Member{m("a", 10), m("b", 20, vote("b")), m("c", 30)}, exclusions{}, "c", 2},
+		"own vote always counts":           {[]Member{m("a", 10, vote("x")), m("c", 30)}, exclusions{}, "c", 2},
 		"draining is not eligible":         {[]Member{m("b", 20, vote("b")), m("c", 30, drain, vote("b"))}, exclusions{}, "b", 2},
 		"suspended is not eligible":        {[]Member{m("b", 20), m("c", 30, suspended)}, exclusions{}, "b", 0},
-		"suspended in the table":           {[]Member{m("b", 20), m("c", 30)}, exclusions{suspended: map[string]bool{"c": true}}, "b", 0},
-		"R26 dead boot":                    {[]Member{m("b", 20), m("c", 30)}, exclusions{dead: map[string]uint64{"c": 1}}, "b", 0},
-		"R26 dead boot before this":        {[]Member{m("b", 20), m("c", 30)}, exclusions{dead: map[string]uint64{"c": 7}}, "c", 2},
+		"suspended in replicated state":    {[]Member{m("b", 20), m("c", 30)}, exclusions{suspended: map[string]bool{"c": true}}, "b", 0},
+		"R26 dead incarnation":             {[]Member{m("b", 20), m("c", 30)}, exclusions{dead: map[string]uint64{"c": 1}}, "b", 0},
+		"R26 other incarnation is dead":    {[]Member{m("b", 20), m("c", 30)}, exclusions{dead: map[string]uint64{"c": 7}}, "c", 2},
 		"R26 missed offer":                 {[]Member{m("b", 20), m("c", 30)}, exclusions{missed: map[string]bool{"c": true}}, "b", 0},
-		"stale: neither rules nor votes":   {[]Member{m("a", 1), m("b", 2), m("c", 3, stale)}, exclusions{}, "b", 1},
-		"gone: neither rules nor votes":    {[]Member{m("a", 1), m("b", 2), m("c", 3, gone)}, exclusions{}, "b", 1},
+		"stale member is ignored":          {[]Member{m("a", 1), m("b", 2), m("c", 3, stale)}, exclusions{}, "b", 1},
+		"unreachable member is ignored":    {[]Member{m("a", 1), m("b", 2), m("c", 3, gone)}, exclusions{}, "b", 1},
 		"stepped down comes last":          {[]Member{m("a", 10), m("b", 20), m("c", 30, step)}, exclusions{}, "b", 1},
-		"stepped down but nobody else":     {[]Member{m("z", 0), m("c", 30, step)}, exclusions{}, "c", 2},
+		"stepped down, only candidate":     {[]Member{m("z", 0), m("c", 30, step)}, exclusions{}, "c", 2},
 		"all stepped down: greatest first": {[]Member{m("b", 20, step), m("c", 30, step)}, exclusions{}, "c", 2},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// noopWorkload is the ward of a legion that runs nothing: it is down as soon as it is told to end.
+// noopWorkload is the Workload of a legion without daemons or hooks. It is down as soon as it is stopped.
 type noopWorkload struct {
 	once sync.Once
 	done chan struct{}

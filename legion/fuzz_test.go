@@ -12,7 +12,8 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// A member with the secret chooses the clear text: whatever it is, what was read of it is told on alike.
+// A member that has the secret controls the plaintext. Any announcement that decodes must survive re-encoding
+// unchanged.
 func FuzzAnnouncement(f *testing.F) {
 	f.Add(sampleAnnouncement.encode())
 	f.Add(announcement{scrollLen: maxScroll, scrollDigest: hashScroll("long")}.encode())
@@ -35,7 +36,7 @@ func FuzzAnnouncement(f *testing.F) {
 	})
 }
 
-// Whatever members with the secret and strangers send in whatever order, no node's boot or sequence goes back.
+// No sequence of authentic or tampered announcements may decrease a node's recorded incarnation or sequence number.
 func FuzzMemberSet(f *testing.F) {
 	f.Add([]byte{1, 1, 0, 1, 2, 0, 1, 1, 9, 2, 1, 0, 1, 3, 1})
 	f.Fuzz(func(t *testing.T, script []byte) {
@@ -61,15 +62,15 @@ func FuzzMemberSet(f *testing.F) {
 			_, isNew := r.merge(msg, clock.Reading{})
 			switch n := r.latest[node]; {
 			case isNew && harm != 0:
-				t.Fatalf("took boot %x, sequence %d, with byte %d changed", incarnation, seq+1, int(harm)%len(msg))
+				t.Fatalf("accepted incarnation %x, sequence %d, with byte %d changed", incarnation, seq+1, int(harm)%len(msg))
 			case isNew && (n.incarnation>>32 < before.incarnation>>32 || n.incarnation>>32 == before.incarnation>>32 && (n.incarnation != before.incarnation && before.incarnation != 0 || n.incarnation == before.incarnation && n.seq <= before.seq)):
-				t.Fatalf("boot %x, sequence %d was taken after boot %x, sequence %d", n.incarnation, n.seq, before.incarnation, before.seq)
+				t.Fatalf("incarnation %x, sequence %d was accepted after incarnation %x, sequence %d", n.incarnation, n.seq, before.incarnation, before.seq)
 			}
 		}
 	})
 }
 
-// Only who has read an announcement gets its scroll.
+// A scroll is served only to a requester that knows its digest from the announcement.
 func FuzzScrollRequest(f *testing.F) {
 	const scroll = "a long scroll"
 	keys := newLegionKeys("a secret of the legion", "blue")
@@ -85,7 +86,7 @@ func FuzzScrollRequest(f *testing.F) {
 	})
 }
 
-// refusingControl answers no command, and notes that there was one.
+// refusingControl is a ControlGroup that records and refuses every command.
 type refusingControl struct{ cmds [][]byte }
 
 func (c *refusingControl) Do(_ context.Context, cmd []byte, _ string) (op.Result, error) {
@@ -100,8 +101,8 @@ type noPeers struct{}
 func (noPeers) Peers() []Peer            { return nil }
 func (noPeers) Changed() <-chan struct{} { return nil }
 
-// A ticket comes over a port that is open to all. What nobody with the key sealed asks for nothing, and what was
-// sealed releases the one epoch that it names.
+// Tickets arrive on an unauthenticated port. A forged ticket must propose nothing, and an authentic one must release
+// only the epoch that it names.
 func FuzzTicket(f *testing.F) {
 	key := []byte("one key")
 	f.Add("blue", nodeA, uint64(1<<32), uint64(7), []byte{})
@@ -119,7 +120,7 @@ func FuzzTicket(f *testing.F) {
 		}
 		if !bytes.Equal(other, sealed) {
 			if got := tickets.Handle(other); string(got) != string(TicketRefused) || len(control.cmds) != 0 {
-				t.Fatalf("a ticket that nobody sealed is answered %q with %d commands", got, len(control.cmds))
+				t.Fatalf("forged ticket: reply %q, %d commands proposed", got, len(control.cmds))
 			}
 		}
 		if err != nil {
@@ -127,14 +128,14 @@ func FuzzTicket(f *testing.F) {
 		}
 		opened, err := OpenTicket(sealed, tickets.Keys...)
 		if err != nil || opened != (Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}) {
-			t.Fatalf("OpenTicket = %+v, %v; sealed were %q %q %d %d", opened, err, legion, node, incarnation, epoch)
+			t.Fatalf("OpenTicket = %+v, %v; want %q %q %d %d", opened, err, legion, node, incarnation, epoch)
 		}
 		tickets.Handle(sealed)
 		want := lord.Release(legion, epoch, incarnation, lord.Dead)
 		switch {
-		case epoch == 0: // the table has no such epoch any more
+		case epoch == 0: // epoch 0 counts as already ended
 		case len(control.cmds) != 1 || !bytes.Equal(control.cmds[0], want):
-			t.Errorf("the ticket became %x, want %x", control.cmds, want)
+			t.Errorf("the ticket proposed %x, want %x", control.cmds, want)
 		}
 	})
 }

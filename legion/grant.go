@@ -7,31 +7,32 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// grantPolicy is what whoever grants takes from its ini.
+// grantPolicy holds the configuration settings that the granter uses.
 type grantPolicy struct {
 	quorum           int
-	preemptDelay     time.Duration // a stronger member must be eligible this long before it takes over
+	preemptDelay     time.Duration // how long a member with higher valor must be eligible before it takes over
 	noPreempt        bool
 	announceInterval time.Duration
-	baseSuspension   time.Duration // first suspension after a failed lord hook
-	timing           lord.Numbers  // of the next grant
+	baseSuspension   time.Duration // suspension after the first failed lord hook
+	timing           lord.Numbers  // used for the next grant
 }
 
 const (
-	missedOfferBackoff     = 3 * time.Second // not offered again for this long after an offer that came to nothing (R26)
-	revokeMargin           = 2 * time.Second // past stop-grace, until a holder that was asked to stop is made to (R3b)
-	maxSuspensionDoublings = 6               // of a suspension
+	missedOfferBackoff     = 3 * time.Second // no new offer for this long to a node that missed or declined one (R26)
+	revokeMargin           = 2 * time.Second // time after stop-grace until an unfinished handover is revoked (R3b)
+	maxSuspensionDoublings = 6               // limits a suspension to 64 times the first
 )
 
-// granter decides what to propose for one legion. It proposes on the control leader only, but it watches on every node:
-// a new leader has counted already and needs no extra wait. It asks no clock; each call brings the moment.
+// granter decides when to grant, expire, hand over or revoke the lease of one legion. Only the raft leader proposes
+// these commands, but every node runs a granter and times the lease, so a new leader needs no extra wait. The granter
+// reads no clock; each call passes the current time.
 type granter struct {
 	grantPolicy
 	started, stateSeen bool
-	startedAt          clock.Reading // first look
+	startedAt          clock.Reading // time of the first observation
 	renewal            renewalKey
 	renewedAt          clock.Reading // t_a: when this node saw that renewal applied (R6)
-	handoverEpoch      uint64        // epoch that is releasing
+	handoverEpoch      uint64        // latest epoch seen in the Releasing phase
 	handoverAt         clock.Reading
 	vacancy            uint64
 	era                uint64
@@ -39,10 +40,10 @@ type granter struct {
 	missed             map[string]clock.Reading
 	failures           map[string]hookFailure
 	eligibleSince      map[string]clock.Reading
-	observedAt         clock.Reading // the last look
-	candidate          string        // best member with enough votes
+	observedAt         clock.Reading // time of the latest observation
+	candidate          string        // the best member, if its votes reach the quorum
 	candidateSince     clock.Reading
-	belowQuorum        bool // votes are below the quorum
+	belowQuorum        bool // no eligible member has enough votes
 	belowQuorumSince   clock.Reading
 	best               string
 	votes              int
@@ -50,7 +51,7 @@ type granter struct {
 	excluded           exclusions
 }
 
-// renewalKey tells one renewal from all others; indexes alone may repeat after a restore.
+// renewalKey uniquely identifies a renewal. The log index alone does not, because indexes may repeat after a restore.
 type renewalKey struct{ era, epoch, index uint64 }
 
 type hookFailure struct {
@@ -65,11 +66,12 @@ func newGranter(r grantPolicy) *granter {
 	}
 }
 
-// maxObservationGap is how long a granter may have looked away and still know who was eligible all the time: a node that
-// stood still must not count that as its own or others' time of good conduct.
+// maxObservationGap is the longest time between two observations after which the granter still assumes that members
+// stayed eligible. After a longer pause of the process the preempt delay restarts for all members, including this node.
 const maxObservationGap = time.Second
 
-// observe takes in what is agreed and who is here. self's own vote in members is not looked at.
+// observe updates the granter with the replicated lease state and the current members. The Vote field of member self is
+// ignored.
 func (g *granter) observe(now clock.Reading, s lord.State, members []Member, self string) {
 	switch {
 	case !g.started:
@@ -97,8 +99,8 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	}
 }
 
-// trackState notes when things in the table were seen to change. What was there at the first look counts from then: after
-// a restart or an installed snapshot this only lengthens the wait (R6).
+// trackState records when this node first saw each change of the replicated lease state. State found at the first
+// observation is timed from that moment, which can only lengthen the wait after a restart or a snapshot install (R6).
 func (g *granter) trackState(now clock.Reading, s lord.State) {
 	if key := (renewalKey{s.Era, s.Epoch, s.RenewIndex}); !g.stateSeen || key != g.renewal {
 		g.renewal, g.renewedAt = key, now
@@ -134,7 +136,8 @@ func (g *granter) trackState(now clock.Reading, s lord.State) {
 func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions {
 	b := exclusions{dead: s.Dead, suspended: map[string]bool{}, missed: map[string]bool{}}
 	for id, f := range g.failures {
-		// The holder was granted after its last suspension, so that one is over, whenever this node came.
+		// The current holder was granted the lease after its last suspension. That suspension is therefore over, even
+		// if this node has only just started to time it.
 		if s.Phase != lord.Vacant && s.Holder == id {
 			continue
 		}
@@ -148,7 +151,8 @@ func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions 
 	return b
 }
 
-// suspension doubles with each failed lord hook in a row.
+// suspension returns how long a node is ineligible after count consecutive lord hook failures. The duration doubles
+// with each failure.
 func (g *granter) suspension(count uint64) time.Duration {
 	return g.baseSuspension << min(max(count, 1)-1, maxSuspensionDoublings)
 }
@@ -169,15 +173,15 @@ func (g *granter) trackQuorum(now clock.Reading) {
 	}
 }
 
-// proposal is a command and why it is proposed, for the log.
+// proposal is a lease command to propose to raft, with a description for the log.
 type proposal struct {
 	cmd    []byte
-	kind   string // grant, expire, handover, revoke
+	kind   string // "grant", "expire", "handover" or "revoke"
 	node   string
 	reason string
 }
 
-// decide says what to propose now, if this node leads.
+// decide returns the lease command, if any, that this node should propose now if it is the raft leader.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 	waited := now.Shortest(g.renewedAt)
 	expired := s.Holder != lord.External && waited > s.Numbers.Wait()
@@ -185,25 +189,25 @@ func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 	case lord.Vacant:
 		return g.grant(now, s)
 	case lord.Offered:
-		// No renewal was committed, so nobody rules: no need to wait for W (R27).
+		// No renewal was committed, so the holder cannot be lord and there is no need to wait for lease expiry (R27).
 		if waited >= s.Numbers.Offer {
-			return g.expire(s, "offer not taken"), true
+			return g.expire(s, "offer not accepted in time"), true
 		}
 	case lord.Held:
 		if expired {
-			return g.expire(s, "lease ran out"), true
+			return g.expire(s, "lease expired"), true
 		}
 		return g.decideHandover(now, s)
 	case lord.Releasing:
 		if expired {
-			return g.expire(s, "lease ran out"), true
+			return g.expire(s, "lease expired"), true
 		}
 		if now.Shortest(g.handoverAt) > s.Numbers.StopGrace+revokeMargin {
-			return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, "did not stop in time"}, true
+			return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, "holder did not stop in time"}, true
 		}
 	case lord.Revoked:
 		if expired {
-			return g.expire(s, "lease ran out"), true
+			return g.expire(s, "lease expired"), true
 		}
 	}
 	return proposal{}, false
@@ -218,12 +222,13 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 		return proposal{}, false
 	}
 	m, _ := findMember(g.members, g.candidate)
-	return proposal{lord.Grant(s.Legion, m.ID, m.Boot, s.VacIndex, g.timing), "grant", m.ID, "best"}, true
+	return proposal{lord.Grant(s.Legion, m.ID, m.Boot, s.VacIndex, g.timing), "grant", m.ID, "best candidate"}, true
 }
 
-// candidateStable says whether the choice is more than a passing view: the same for one announce round. When the last epoch was
-// ended by its holder or its guardian, waiting would only add to the failover; but never before this node has listened
-// for a round.
+// candidateStable reports whether the candidate may be granted the lease. Normally it must have been the best for one
+// announce interval, so that a transient view does not elect a lord. If the last epoch was released by its holder or
+// guardian, or its offer was missed, that wait would only delay failover; this node then only needs to have received
+// announcements for one interval.
 func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 	switch s.Reason {
 	case lord.NoReason, lord.Expired:
@@ -233,8 +238,8 @@ func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 	}
 }
 
-// inEraWait says whether a lord of the entries that were lost may still rule (R28). A grant of this era proves that the
-// wait is over.
+// inEraWait reports whether grants must wait after a log recovery, because a lord elected in the lost entries may still
+// hold a valid lease (R28). A grant in the current era proves that the wait is over.
 func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
 	if s.EraIndex == 0 || (s.Epoch != 0 && s.VacIndex > s.EraIndex && lord.EraOf(s.Epoch) == s.Era) {
 		return false
@@ -246,7 +251,7 @@ func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
 	return now.Shortest(g.eraAt) <= wait
 }
 
-// decideHandover says whether the holder is asked to make place, and for whom.
+// decideHandover returns a Handover proposal if the current holder should give up the lease.
 func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, bool) {
 	handover := func(to, reason string) (proposal, bool) {
 		if to == s.Holder {
@@ -256,7 +261,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	}
 	holder, ok := findMember(g.members, s.Holder)
 	if !ok || holder.Boot != s.Boot {
-		return proposal{}, false // silent, but it renews: only its lease tells
+		return proposal{}, false // the holder sends no announcements but still renews; only expiry replaces it
 	}
 	switch {
 	case g.belowQuorum && now.Shortest(g.belowQuorumSince) > s.Numbers.Lease:
@@ -274,10 +279,11 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	}
 	best, _ := findMember(g.members, g.candidate)
 	since, ok := g.eligibleSince[g.candidate]
-	// Who has just started may not have read the log yet. It would take no offer, and all would have stopped for nothing.
+	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
+	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
 	if best.Valor > holder.Valor && follows && ok && now.Shortest(since) >= g.preemptDelay {
-		return handover(g.candidate, "greater valor")
+		return handover(g.candidate, "higher valor")
 	}
 	return proposal{}, false
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// readingAt is a moment on clocks that all agree.
+// readingAt returns a clock reading at offset d on which all three clocks agree.
 func readingAt(d time.Duration) clock.Reading {
 	d += time.Hour
 	return clock.Reading{Boot: d, Mono: d, Raw: d}
@@ -30,7 +30,7 @@ func heldBy(id string, phase lord.Phase) lord.State {
 	}
 }
 
-// Each row looks at one state at second 0 and again at the given moment.
+// In each case the granter observes one state from time 0 until wait, and then decides.
 func TestGranterDecisions(t *testing.T) {
 	three := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
 	with := func(change func(*Member)) []Member {
@@ -51,14 +51,14 @@ func TestGranterDecisions(t *testing.T) {
 		members []Member
 		rules   func(*grantPolicy)
 		wait    time.Duration
-		want    []byte // nil: nothing
+		want    []byte // nil means no proposal
 	}{
 		"first grant after one announce round": {vacant, three, nil, time.Second, lord.Grant("blue", "c", 1<<32, 3, n)},
-		"not before":                           {vacant, three, nil, 900 * time.Millisecond, nil},
-		"nobody is eligible":                   {vacant, []Member{liveMember("a", 0)}, nil, time.Minute, nil},
+		"no grant before one round":            {vacant, three, nil, 900 * time.Millisecond, nil},
+		"no eligible member":                   {vacant, []Member{liveMember("a", 0)}, nil, time.Minute, nil},
 		"below quorum":                         {vacant, three, func(r *grantPolicy) { r.quorum = 4 }, time.Minute, nil},
-		"after a ticket at once":               {after(lord.Dead), three, nil, time.Second, lord.Grant("blue", "c", 1<<32, 12, n)},
-		"R26 not to a boot that is dead": {
+		"immediate grant after a ticket":       {after(lord.Dead), three, nil, time.Second, lord.Grant("blue", "c", 1<<32, 12, n)},
+		"R26 dead incarnation is skipped": {
 			func() lord.State {
 				s := after(lord.Dead)
 				s.Dead = map[string]uint64{"c": 1 << 32}
@@ -90,11 +90,11 @@ func TestGranterDecisions(t *testing.T) {
 			}(),
 			three, nil, 5 * time.Second, lord.Grant("blue", "b", 1<<32, 12, n),
 		},
-		"R27 an offer has its time": {heldBy("c", lord.Offered), three, nil, n.Offer - 1, nil},
-		"R27 and no more":           {heldBy("c", lord.Offered), three, nil, n.Offer, lord.Expire("blue", 7, 9)},
-		"held: W has not passed":    {heldBy("c", lord.Held), three, nil, w, nil},
-		"held: W has passed":        {heldBy("c", lord.Held), three, nil, w + 1, lord.Expire("blue", 7, 9)},
-		"R4 W of the grant, not of the ini": {
+		"R27 offer before its timeout": {heldBy("c", lord.Offered), three, nil, n.Offer - 1, nil},
+		"R27 offer at its timeout":     {heldBy("c", lord.Offered), three, nil, n.Offer, lord.Expire("blue", 7, 9)},
+		"held: W has not passed":       {heldBy("c", lord.Held), three, nil, w, nil},
+		"held: W has passed":           {heldBy("c", lord.Held), three, nil, w + 1, lord.Expire("blue", 7, 9)},
+		"R4 W of the grant, not of the config": {
 			heldBy("c", lord.Held), three,
 			func(r *grantPolicy) { r.timing.Lease = time.Second }, w, nil,
 		},
@@ -103,19 +103,19 @@ func TestGranterDecisions(t *testing.T) {
 		"revoked: W has not passed":    {heldBy("c", lord.Revoked), three, nil, w, nil},
 		"revoked: W has passed":        {heldBy("c", lord.Revoked), three, nil, w + 1, lord.Expire("blue", 7, 9)},
 		"R33 external does not expire": {heldBy(lord.External, lord.Held), three, nil, time.Hour, nil},
-		"greater valor after the delay": {
+		"higher valor after the delay": {
 			heldBy("b", lord.Held), three,
 			func(r *grantPolicy) { r.preemptDelay = 2 * time.Second }, 2 * time.Second, lord.Handover("blue", 7, "c"),
 		},
-		"greater valor before the delay": {
+		"higher valor before the delay": {
 			heldBy("b", lord.Held), three,
 			func(r *grantPolicy) { r.preemptDelay = 2 * time.Second }, 1900 * time.Millisecond, nil,
 		},
-		"greater valor that has not read the log": {
+		"higher valor that has not read the log": {
 			heldBy("b", lord.Held), with(func(m *Member) { m.Epoch = 6 }),
 			func(r *grantPolicy) { r.preemptDelay = 0 }, 4 * time.Second, nil,
 		},
-		"greater valor without preempt": {
+		"higher valor without preempt": {
 			heldBy("b", lord.Held), three,
 			func(r *grantPolicy) { r.preemptDelay, r.noPreempt = 0, true }, 4 * time.Second, nil,
 		},
@@ -149,7 +149,7 @@ func TestGranterDecisions(t *testing.T) {
 		"R28 a new era grants nothing for W": {
 			lord.State{Legion: "blue", VacIndex: 2, Era: 5, EraIndex: 2}, three, nil, w, nil,
 		},
-		"R28 and then it does": {
+		"R28 a new era grants after W": {
 			lord.State{Legion: "blue", VacIndex: 2, Era: 5, EraIndex: 2}, three, nil, w + 1, lord.Grant("blue", "c", 1<<32, 2, n),
 		},
 	} {
@@ -171,15 +171,15 @@ func TestGranterDecisions(t *testing.T) {
 	}
 }
 
-// A node that stood still and then decides on lordship must not count the time it did not see: the stronger
-// one, which may be itself, has the whole delay before it again.
+// A granter that was paused must not count the pause toward the preempt delay. The member with higher valor, which may
+// be the granter's own node, has to wait for the full delay again.
 func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 	r := testPolicy()
 	r.preemptDelay = 2 * time.Second
 	g, s := newGranter(r), heldBy("b", lord.Held)
 	three := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
 	poll := func(when time.Duration) bool {
-		s.RenewIndex++ // the holder renews all the time
+		s.RenewIndex++ // the holder keeps renewing
 		g.observe(readingAt(when), s, three, "a")
 		_, ok := g.decide(readingAt(when), s)
 		return ok
@@ -188,11 +188,11 @@ func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 	const thaw = time.Minute
 	for step := thaw; step < thaw+r.preemptDelay; step += 100 * time.Millisecond {
 		if poll(step) {
-			t.Fatalf("took lordship away %s after a pause, want the delay of %s first", step-thaw, r.preemptDelay)
+			t.Fatalf("proposed a handover %s after a pause, want the delay of %s first", step-thaw, r.preemptDelay)
 		}
 	}
 	if !poll(thaw + r.preemptDelay) {
-		t.Errorf("nothing happened %s after the pause", r.preemptDelay)
+		t.Errorf("no handover proposed %s after the pause", r.preemptDelay)
 	}
 }
 
@@ -202,7 +202,7 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 	limit := s.Numbers.StopGrace + revokeMargin
 	var when time.Duration
 	for step := time.Duration(0); when == 0 && step < time.Minute; step += 100 * time.Millisecond {
-		s.RenewIndex++ // the holder goes on renewing while it stops
+		s.RenewIndex++ // the holder keeps renewing while it stops
 		g.observe(readingAt(step), s, nil, "a")
 		if p, ok := g.decide(readingAt(step), s); ok {
 			if !cmp.Equal(p.cmd, lord.Revoke("blue", 7)) {
@@ -216,7 +216,7 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 	}
 }
 
-// R6: what a node counts from is when it saw the renewal applied; what it finds after a restart counts from then.
+// R6: a granter times a lease from when it first saw the renewal applied, also after a restart.
 func TestGranterCountsFromObservedRenewal(t *testing.T) {
 	s := heldBy("c", lord.Held)
 	w := s.Numbers.Wait()
@@ -233,15 +233,15 @@ func TestGranterCountsFromObservedRenewal(t *testing.T) {
 			t.Errorf("at %v: %q, want an expire: %v", tt.now, p.kind, tt.want)
 		}
 	}
-	// The same index in another era is another renewal.
+	// The same log index in another era is a different renewal.
 	s.Era++
 	old.observe(readingAt(2*w), s, nil, "a")
 	if p, _ := old.decide(readingAt(2*w), s); p.kind == "expire" {
-		t.Error("expired by what was counted in another era")
+		t.Error("lease expired based on a renewal from another era")
 	}
 }
 
-// R5: the granter counts on the slower of its clocks.
+// R5: the granter measures the lease on the slower of its clocks.
 func TestGranterUsesSlowerClock(t *testing.T) {
 	s := heldBy("c", lord.Held)
 	g := newGranter(testPolicy())

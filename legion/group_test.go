@@ -10,11 +10,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var errUnreachable = errors.New("nobody answers")
+var errUnreachable = errors.New("control group unreachable")
 
 func (n *testNode) control() *fakeControl { return &fakeControl{n: n, incarnation: n.counter} }
 
-// fakeControl is one boot's door to the group and to gossip: what a dead main says goes nowhere.
+// fakeControl connects one incarnation of a test node to the fake raft group and to gossip. It drops all messages once
+// that incarnation is dead.
 type fakeControl struct {
 	n           *testNode
 	incarnation uint64
@@ -94,14 +95,14 @@ func (c *fakeControl) Spread(_ string, msg []byte) {
 	}
 }
 
-// fakeGroup is the model of the control group: one list of entries, a leader, replicas that apply late.
+// fakeGroup models the raft control group with one log, a leader, and replicas that apply entries after a delay.
 type fakeGroup struct {
 	w            *testCluster
 	mu           sync.Mutex
 	entries      [][]byte
 	leader       string
-	lastLeader   string        // the last one
-	electionTime time.Duration // how long an election takes; 1 s if zero
+	lastLeader   string        // the most recent leader, even if it is dead
+	electionTime time.Duration // 1 s if zero
 	term         int
 }
 
@@ -111,7 +112,7 @@ func (g *fakeGroup) leaderNow() string {
 	return g.leader
 }
 
-// leaderKnown is what a follower takes for the leader: for a while after its death still the old one.
+// leaderKnown returns the leader as a follower sees it. A dead leader remains known until the next one is elected.
 func (g *fakeGroup) leaderKnown() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,7 +121,7 @@ func (g *fakeGroup) leaderKnown() string {
 
 func (g *fakeGroup) leads(id string) bool { return g.leaderNow() == id }
 
-// propose has an entry agreed, if the way is open and the leader has a majority.
+// propose commits a command if the route to the leader is open and the leader reaches a majority.
 func (g *fakeGroup) propose(from, via string, cmd []byte) (op.Result, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -168,7 +169,7 @@ func (n *testNode) isDead() bool {
 	return n.dead
 }
 
-// setApplyDelay makes entries arrive here this much later.
+// setApplyDelay delays the application of log entries on this node by d.
 func (n *testNode) setApplyDelay(d time.Duration) {
 	n.mu.Lock()
 	n.delay = d
@@ -182,7 +183,7 @@ func (n *testNode) applyLater(g *fakeGroup) {
 	time.AfterFunc(max(d, time.Millisecond), func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// An entry that is due may not overtake: with a delay, only what is old enough is applied.
+		// A node that is dead or partitioned from the leader applies nothing.
 		leader := g.leader
 		if n.isDead() || leader != "" && leader != n.id && !g.w.reachable(leader, n.id) {
 			return
@@ -191,7 +192,7 @@ func (n *testNode) applyLater(g *fakeGroup) {
 	})
 }
 
-// catchUp applies what is missing and answers the result of the last.
+// catchUp applies the missing entries and returns the result of the last one.
 func (n *testNode) catchUp(entries [][]byte) (r op.Result) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -207,7 +208,7 @@ func (n *testNode) catchUp(entries [][]byte) (r op.Result) {
 	return r
 }
 
-// nodeLost starts an election if the leader is gone.
+// nodeLost starts an election if the lost node was the leader.
 func (g *fakeGroup) nodeLost(id string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -217,7 +218,7 @@ func (g *fakeGroup) nodeLost(id string) {
 	g.startElection(id)
 }
 
-// ensureLeader starts an election if nobody leads.
+// ensureLeader starts an election if there is no leader.
 func (g *fakeGroup) ensureLeader() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -248,7 +249,7 @@ func (g *fakeGroup) startElection(not string) {
 	})
 }
 
-// setLeader makes n the leader; it has every entry.
+// setLeader makes n the leader and brings it up to date with the log.
 func (g *fakeGroup) setLeader(n *testNode) {
 	g.term++
 	g.leader, g.lastLeader = n.id, n.id
@@ -271,21 +272,21 @@ func (g *fakeGroup) campaign(id string) error {
 	return nil
 }
 
-// log is everything agreed so far.
+// log returns a copy of all committed entries.
 func (g *fakeGroup) log() [][]byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Clone(g.entries)
 }
 
-// setElectionTime makes elections take this long.
+// setElectionTime sets how long elections take.
 func (g *fakeGroup) setElectionTime(d time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.electionTime = d
 }
 
-// transfer moves leadership to another node.
+// transfer transfers raft leadership to n.
 func (g *fakeGroup) transfer(n *testNode) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -9,19 +9,19 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// fakeStarter is a model of guardians: each runs some daemons that take their time to obey TERM.
+// fakeStarter is a WorkloadStarter that models guardians, whose daemons exit a configurable time after SIGTERM.
 type fakeStarter struct {
 	node *testNode
 
 	mu              sync.Mutex
 	workloads       []*fakeWorkload
-	dead            bool            // main is dead
-	exitDelays      []time.Duration // what each daemon needs to obey TERM; nil: one daemon, 20 ms
-	paused          bool            // the guardian is stopped: it neither hears of deadlines nor holds to them
-	dropExtensions  bool            // later deadlines never reach the guardian
-	startErr        error           // Start fails
-	lordHookFails   bool            // the lord hook fails
-	unlordHookFails bool            // the unlord hook fails
+	dead            bool            // the main process is dead
+	exitDelays      []time.Duration // time from SIGTERM to exit for each daemon; nil means one daemon, 20 ms
+	paused          bool            // the guardian neither receives nor enforces deadlines
+	dropExtensions  bool            // deadline extensions never reach the guardian
+	startErr        error           // returned by Start
+	lordHookFails   bool
+	unlordHookFails bool
 }
 
 type fakeWorkload struct {
@@ -30,9 +30,9 @@ type fakeWorkload struct {
 
 	mu      sync.Mutex
 	since   clock.Reading
-	orphan  bool // main is dead: what it says and hears is nothing
+	orphan  bool // the main process is dead, so its calls are ignored
 	term    bool
-	final   bool // began to end, for good
+	final   bool // the workload has irreversibly begun to stop
 	killed  bool
 	running int
 	outcome Outcome
@@ -44,13 +44,13 @@ type fakeWorkload struct {
 	allGone             chan struct{}
 }
 
-var errStartFailed = errors.New("no more processes")
+var errStartFailed = errors.New("cannot fork")
 
 func (g *fakeStarter) Start(c Charge) (Ward, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.dead {
-		return nil, errStartFailed // a dead main starts nothing
+		return nil, errStartFailed // a dead main process cannot start a guardian
 	}
 	if g.startErr != nil {
 		return nil, g.startErr
@@ -73,7 +73,7 @@ func (g *fakeStarter) Start(c Charge) (Ward, error) {
 	return w, nil
 }
 
-// left is counted on the guardian's own clock, which is its machine's.
+// left returns the remaining lease time on the clock of the guardian's machine.
 func (w *fakeWorkload) left() time.Duration {
 	return w.spec.Numbers.Lease - w.starter.node.clock.Now().Longest(w.since)
 }
@@ -83,7 +83,7 @@ func (w *fakeWorkload) spawn(exitDelays []time.Duration) {
 	world.mu.Lock()
 	for epoch, n := range world.alive {
 		if n > 0 && epoch != w.spec.Epoch {
-			world.t.Errorf("at %v: ward of epoch %d starts while one of %d lives", time.Since(world.start), w.spec.Epoch, epoch)
+			world.t.Errorf("at %v: workload of epoch %d starts while that of epoch %d is running", time.Since(world.start), w.spec.Epoch, epoch)
 		}
 	}
 	world.alive[w.spec.Epoch] += len(exitDelays)
@@ -94,7 +94,7 @@ func (w *fakeWorkload) spawn(exitDelays []time.Duration) {
 	}
 }
 
-// daemon lives until it obeyed TERM or is killed.
+// daemon runs until exitDelay after SIGTERM, or until it is killed.
 func (w *fakeWorkload) daemon(exitDelay time.Duration) {
 	var termAt time.Time
 	for {
@@ -109,7 +109,7 @@ func (w *fakeWorkload) daemon(exitDelay time.Duration) {
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	time.Sleep(2 * time.Millisecond) // to be reaped
+	time.Sleep(2 * time.Millisecond) // time until it is reaped
 	world := w.starter.node.w
 	world.mu.Lock()
 	world.alive[w.spec.Epoch]--
@@ -123,7 +123,7 @@ func (w *fakeWorkload) daemon(exitDelay time.Duration) {
 	}
 }
 
-// guardian holds the deadlines, unless it is stopped.
+// guardian enforces the soft and kill times, except while it is paused.
 func (w *fakeWorkload) guardian() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -155,7 +155,7 @@ func (w *fakeWorkload) stopped() bool {
 	return w.starter.paused
 }
 
-// beginStop ends the ward for good: TERM, later KILL (R19).
+// beginStop irreversibly stops the workload: SIGTERM now, SIGKILL later (R19).
 func (w *fakeWorkload) beginStop() {
 	w.mu.Lock()
 	first := !w.final
@@ -181,7 +181,7 @@ func (w *fakeWorkload) kill() {
 }
 
 func (w *fakeWorkload) finished() {
-	for w.stopped() { // a stopped guardian reaps nothing
+	for w.stopped() { // a paused guardian cannot reap processes
 		time.Sleep(10 * time.Millisecond)
 	}
 	w.starter.mu.Lock()
@@ -198,7 +198,7 @@ func (w *fakeWorkload) finished() {
 	w.downOnce.Do(func() { close(w.down) })
 }
 
-// sendTicket goes to all voters until one says that it is applied (R25).
+// sendTicket sends the release ticket to all voters until one reports it applied (R25).
 func (w *fakeWorkload) sendTicket() {
 	w.mu.Lock()
 	w.tickets++
@@ -227,7 +227,7 @@ func (w *fakeWorkload) sendTicket() {
 	}
 }
 
-// connected says whether main can still reach the guardian.
+// connected reports whether the main process can still reach the guardian.
 func (w *fakeWorkload) connected() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -280,7 +280,7 @@ func (w *fakeWorkload) abort() {
 	})
 }
 
-// Kill works by pids: it needs no guardian.
+// Kill signals the processes directly, so it works while the guardian is paused.
 func (w *fakeWorkload) Kill() {
 	if w.connected() {
 		w.kill()
@@ -295,7 +295,7 @@ func (w *fakeWorkload) Outcome() Outcome {
 	return w.outcome
 }
 
-// orphan is the end of the main process: each guardian stops all, then sends its ticket.
+// orphan simulates the death of the main process: each guardian stops its workload and then sends its ticket.
 func (g *fakeStarter) orphan() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -305,14 +305,14 @@ func (g *fakeStarter) orphan() {
 		w.mu.Lock()
 		w.orphan = true
 		w.mu.Unlock()
-		// What main waits for is over for it; Run must not hang in the test.
+		// Close the channels that Run waits on, so that it returns in the test.
 		w.endedOnce.Do(func() { close(w.ended) })
 		w.downOnce.Do(func() { close(w.down) })
 		w.abort()
 	}
 }
 
-// crash is the end of the machine.
+// crash simulates the loss of the machine.
 func (g *fakeStarter) crash() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -321,7 +321,7 @@ func (g *fakeStarter) crash() {
 
 		w.mu.Lock()
 		w.orphan, w.killed = true, true
-		w.outcome.Undone = false // no ticket: it is gone too
+		w.outcome.Undone = false // a crashed guardian sends no ticket
 		w.mu.Unlock()
 		w.endedOnce.Do(func() { close(w.ended) })
 		w.downOnce.Do(func() { close(w.down) })
@@ -340,7 +340,7 @@ func (g *fakeStarter) ticketsSent() (n int) {
 	return n
 }
 
-// sweep kills what is left and waits until it is gone, as a starting node does.
+// sweep kills leftover daemons and waits for them to exit, as a starting node does.
 func (g *fakeStarter) sweep() {
 	g.mu.Lock()
 	workloads := g.workloads
@@ -351,7 +351,7 @@ func (g *fakeStarter) sweep() {
 	}
 }
 
-// setRunning wakes a stopped guardian, or stops it.
+// setRunning resumes or pauses the guardians.
 func (g *fakeStarter) setRunning(on bool) { g.set(func() { g.paused = !on }) }
 
 func (g *fakeStarter) set(change func()) {
@@ -360,7 +360,7 @@ func (g *fakeStarter) set(change func()) {
 	change()
 }
 
-// started are the wards so far.
+// started returns all workloads started so far.
 func (g *fakeStarter) started() []*fakeWorkload {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -8,43 +8,45 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// handoffTimeout is how long Run goes on after its end was asked for, when things are to be kept and something is
-// under way that only this program can finish. Renewals go on meanwhile.
+// handoffTimeout is how long Run waits, after PrepareHandoff and the cancellation of its context, for work that cannot
+// be handed to a new binary. Lease renewals continue during the wait.
 const handoffTimeout = 2 * time.Second
 
-// Handoff is what a legion leaves to the program that goes on as the same boot (R29).
+// Handoff is the state that a legion passes to the new binary in an in-place upgrade. The new binary continues as the
+// same incarnation (R29).
 type Handoff struct {
-	Sequence  uint64        `json:"Sequence"` // of the last announcement: others take only greater ones
-	Over      uint64        `json:"Over"`     // epochs up to this one have ended here, whatever the table says
-	Epoch     uint64        `json:"Epoch"`    // that this node rules in; 0: it does not rule
-	Numbers   lord.Numbers  `json:"Numbers"`  // of that epoch
-	Seq       uint64        `json:"Seq"`      // of the last renewal
-	Since     clock.Reading `json:"Since"`    // the lease ends at Since + Numbers.Lease
-	Stepped   bool          `json:"Stepped"`  // stepped down, at SteppedAt
+	Sequence  uint64        `json:"Sequence"` // of the last announcement; peers accept only higher numbers
+	Over      uint64        `json:"Over"`     // this node is done with epochs up to this one, whatever the replicated state shows
+	Epoch     uint64        `json:"Epoch"`    // epoch in which this node is lord; 0 if it is not lord
+	Numbers   lord.Numbers  `json:"Numbers"`  // lease timing of Epoch
+	Seq       uint64        `json:"Seq"`      // sequence number of the last renewal sent
+	Since     clock.Reading `json:"Since"`    // the lease expires Timing.Lease after this time
+	Stepped   bool          `json:"Stepped"`  // the node stepped down at SteppedDownAt
 	SteppedAt clock.Reading `json:"SteppedAt"`
-	Joined    bool          `json:"Joined"`  // the join hooks were run
-	Present   []string      `json:"Present"` // members whose node-joined hooks were run
-	Heard     []Heard       `json:"Heard"`   // the last word of each other node
+	Joined    bool          `json:"Joined"`  // the join hooks have run
+	Present   []string      `json:"Present"` // IDs of the members whose node-joined hooks have run
+	Heard     []Heard       `json:"Heard"`   // latest announcement of each other node
 }
 
-// Heard is an announcement as it came.
+// ReceivedAnnouncement is a sealed announcement with the time at which this node received it.
 type Heard struct {
 	At     clock.Reading `json:"At"`
 	Sealed []byte        `json:"Sealed"`
 }
 
-// Keep makes the end of Run leave all as it is for another program: it releases nothing and says no farewell, and
-// Handoff tells what that program has to know. What is under way is finished first; if that takes more than two
-// seconds, Run ends as ever.
+// PrepareHandoff makes Run keep the lease and the workload when it returns, for an in-place upgrade. Run then releases
+// nothing, does not announce that the node is leaving, and saves its state for [Legion.Handoff]. It first waits for
+// work that cannot be handed off; if that takes more than two seconds, it shuts down normally.
 func (l *Legion) Keep() { l.handoffRequested.Store(true) }
 
-// Handoff is there once Run has ended after Keep. It has no epoch where that was not to be kept.
+// Handoff returns the state for the new binary. It is nil until Run has returned after PrepareHandoff. Its Epoch is 0
+// if the node was not lord or could not keep the lease.
 func (l *Legion) Handoff() *Handoff { return l.handoff.Load() }
 
-// Busy says what is under way that only this program can finish; empty if nothing is.
+// HandoffBlocker describes the work in progress that prevents an in-place upgrade. It returns "" if there is none.
 func (v *View) Busy() string { return v.handoffBlocker }
 
-// handoffBlocker is the same for this node now.
+// handoffBlocker computes the current value of View.HandoffBlocker.
 func (l *Legion) handoffBlocker(now clock.Reading) string {
 	if reason := l.run.holder.handoffBlocker(now); reason != "" {
 		return reason
@@ -55,7 +57,7 @@ func (l *Legion) handoffBlocker(now clock.Reading) string {
 	return ""
 }
 
-// saveHandoff makes the Handoff.
+// saveHandoff builds and stores the state that is passed to the new binary in an upgrade.
 func (l *Legion) saveHandoff() {
 	r, out := &l.run, l.run.holder.handoff()
 	l.mu.Lock()
@@ -72,21 +74,21 @@ func (l *Legion) saveHandoff() {
 	l.handoff.Store(out)
 }
 
-// restoreMembers takes in what an earlier program knew of the others, before Run.
+// restoreMembers loads the announcement state that the previous binary saved. It is called before Run.
 func (l *Legion) restoreMembers(from *Handoff) {
 	l.sealer.seq = from.Sequence
 	l.steppedDown, l.steppedDownAt = from.Stepped, from.SteppedAt
 	for _, h := range from.Heard {
-		l.memberSet.merge(h.Sealed, h.At) // what cannot be opened any more comes from nobody who counts
+		l.memberSet.merge(h.Sealed, h.At) // skips announcements that the current secrets cannot open
 	}
 }
 
-// resume goes on where an earlier program of this boot has left.
+// resume continues the lease and the workload that the previous binary handed off in an upgrade.
 func (l *Legion) resume(from *Handoff) {
 	r := &l.run
 	r.joined = from.Joined
 	for _, id := range from.Present {
-		r.present[id] = "" // the next turn knows the name
+		r.present[id] = "" // the next reconcile fills in the name
 	}
 	now := l.deps.Clock.Now()
 	actions := r.holder.resume(now, from)
@@ -97,10 +99,10 @@ func (l *Legion) resume(from *Handoff) {
 		workload := r.workload
 		r.wg.Go(func() { l.watchWorkload(from.Epoch, workload) })
 		l.startLordContext(from.Epoch)
-		l.log.Info("lordship goes on", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
+		l.log.Info("still lord after upgrade", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
 	}
 	if from.Epoch != 0 && l.deps.Retire && r.holder.phase == phaseLord {
-		actions = r.holder.stopGracefully(lord.Planned, "what it runs has changed", actions)
+		actions = r.holder.stopGracefully(lord.Planned, "daemon or hook configuration changed", actions)
 	}
 	l.executeActions(actions)
 	if r.holder.phase == phaseLord {
@@ -108,7 +110,8 @@ func (l *Legion) resume(from *Handoff) {
 	}
 }
 
-// handoff is what the next program has to know of the epochs. One that is not settled ends with this program.
+// handoff returns the holder's state for the new binary in an upgrade. An epoch that is still starting or stopping is
+// not handed off and ends with this binary.
 func (h *holder) handoff() *Handoff {
 	if h.phase == phaseLord && h.workload == workloadUp {
 		return &Handoff{Over: h.endedEpoch, Epoch: h.epoch, Numbers: h.timing, Seq: h.seq, Since: h.leaseStart}
@@ -116,30 +119,30 @@ func (h *holder) handoff() *Handoff {
 	return &Handoff{Over: max(h.endedEpoch, h.epoch)}
 }
 
-// resume goes on with the epoch in which this boot ruled in its earlier program: the lease counts from the
-// renewal that was confirmed last, and the next one is due at once.
+// resume continues the epoch in which this node was lord before an upgrade. The lease counts from the last confirmed
+// renewal, and the next renewal is due immediately.
 func (h *holder) resume(now clock.Reading, from *Handoff) []holderAction {
 	h.endedEpoch = from.Over
 	if from.Epoch == 0 {
 		return nil
 	}
 	h.phase, h.epoch, h.timing, h.workload = phaseLord, from.Epoch, from.Numbers, workloadUp
-	// Answers to what the earlier program sent come to nobody, so all of it counts as answered.
+	// Replies to the previous binary's renewals are lost, so treat none of them as pending.
 	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.Seq, from.Seq, from.Since
 	return h.checkDeadlines(now, []holderAction{{kind: doExtend, epoch: h.epoch, leaseStart: h.leaseStart}})
 }
 
-// handoffBlocker says what only this program can finish; empty if another could go on from here.
+// handoffBlocker returns why the holder's state cannot be handed to a new binary now, or "" if it can.
 func (h *holder) handoffBlocker(now clock.Reading) string {
 	switch {
 	case !h.busy():
 		return ""
 	case h.phase == phaseStopping:
-		return "lordship is being given up"
+		return "the lord is releasing its lease"
 	case h.phase != phaseLord || h.workload != workloadUp:
-		return "lordship is just beginning"
+		return "the lord is still starting"
 	case h.leaseLeft(now) < h.timing.Lease-2*h.timing.Renew:
-		return "the lease is not being renewed as it should"
+		return "lease renewals are late"
 	}
 	return ""
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// upgrade has another program go on as the same boot, after a while without one.
+// upgrade simulates an in-place upgrade in which no binary runs for the duration gap.
 func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 	n.w.t.Helper()
 	n.legion.Keep()
@@ -33,11 +33,12 @@ func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 	})
 }
 
-// wantEpochKept says that an epoch goes on everywhere, and runs what it ran.
+// wantEpochKept checks that n is still lord of epoch in the view of all nodes, and has started the expected number of
+// workloads.
 func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
 	w.t.Helper()
 	if got := n.fsm.State("blue").Epoch; got != epoch || !n.legion.IsLord() || len(n.starter.started()) != workloads {
-		w.t.Errorf("epoch %d, lord %t, %d wards; want epoch %d, lord and %d wards", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
+		w.t.Errorf("epoch %d, lord %t, %d workloads; want epoch %d, lord and %d workloads", got, n.legion.IsLord(), len(n.starter.started()), epoch, workloads)
 	}
 	for _, o := range w.list() {
 		v := o.legion.View()
@@ -48,16 +49,17 @@ func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
 			w.t.Errorf("%s sees lord %q in epoch %d, want %s in %d", o.id[:1], v.Lord, v.Epoch, n.id, epoch)
 		}
 		if m, _ := v.Member(n.id); !m.live() || o != n && o.clock.Now().Longest(m.Heard) > 1200*time.Millisecond {
-			w.t.Errorf("%s takes %s for %+v, want it alive and heard of within the last interval", o.id[:1], n.id[:1], m)
+			w.t.Errorf("%s sees %s as %+v, want it live with an announcement in the last interval", o.id[:1], n.id[:1], m)
 		}
 	}
 }
 
-// Ten programs one after the other, one epoch, one ward; and the others take the lord's word all the time.
+// Ten successive upgrades keep the same epoch and workload, and the other nodes keep accepting the lord's
+// announcements.
 func TestUpgradeKeepsLordship(t *testing.T) { // R29
 	for name, leads := range map[string]func(lord, other *testNode) *testNode{
 		"leader elsewhere": func(_, other *testNode) *testNode { return other },
-		"lord leads":       func(lord, _ *testNode) *testNode { return lord },
+		"lord is leader":   func(lord, _ *testNode) *testNode { return lord },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -68,7 +70,7 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 				changes := b.legion.Stats().LordChanges
 				for i := range 10 {
 					w.group.transfer(leads(c, b))
-					c.upgrade(time.Duration(i) * 300 * time.Millisecond) // up to 2.7 s, of at least 3 s that are left
+					c.upgrade(time.Duration(i) * 300 * time.Millisecond) // up to 2.7 s, with at least 3 s left until the soft deadline
 					time.Sleep(time.Duration(2-i%2) * time.Second)
 					w.wantEpochKept(c, epoch, 1)
 				}
@@ -77,14 +79,15 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 				if got := b.legion.Stats(); got.LordChanges != changes || got.Refused.OldBoot > 0 || got.Refused.BadSeal > 0 {
 					t.Errorf("another node saw %d lord changes and refused %+v, want none", got.LordChanges-changes, got.Refused)
 				}
-				c.kill() // the last program's guardian is as any other
+				c.kill() // the guardian still sends its ticket after the upgrades
 				w.wantLord(b, time.Second)
 			})
 		})
 	}
 }
 
-// The gap is too long: the guardian ends what ran at its deadline, another rules after the wait, and the node comes back.
+// If an upgrade outlasts the lease, the guardian stops the workload at its deadline and another node becomes lord. The
+// upgraded node can be elected again later.
 func TestSlowUpgradeLosesLordship(t *testing.T) { // R10, R20
 	for _, gap := range []time.Duration{3600 * time.Millisecond, 4500 * time.Millisecond, 20 * time.Second} {
 		bubble(t, func(t *testing.T) {
@@ -99,7 +102,7 @@ func TestSlowUpgradeLosesLordship(t *testing.T) { // R10, R20
 	}
 }
 
-// What ends while it is to be kept ends as ever, and the next program does not take the epoch up again.
+// An epoch that is stopping during an upgrade stops normally, and the new binary does not resume it.
 func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -107,8 +110,8 @@ func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		c.legion.Drain(true)
 		time.Sleep(time.Second)
-		if reason := c.legion.View().Busy(); reason != "lordship is being given up" {
-			t.Errorf("Busy = %q while it is given up", reason)
+		if reason := c.legion.View().Busy(); reason != "the lord is releasing its lease" {
+			t.Errorf("Busy = %q while the lease is being released", reason)
 		}
 		c.upgrade(100*time.Millisecond, func(d *Deps) {
 			if d.Resume.Epoch != 0 || d.Resume.Over == 0 {
@@ -120,7 +123,7 @@ func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 	})
 }
 
-// The program ends right after the grant: it waits until everything is up, and then hands that on.
+// An upgrade immediately after the grant waits until the workload has started, and then hands it off.
 func TestUpgradeWaitsForStartingWorkload(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
@@ -134,7 +137,7 @@ func TestUpgradeWaitsForStartingWorkload(t *testing.T) {
 	})
 }
 
-// The ini has other daemons than the guardian runs: the epoch ends to plan, and the next one runs the new.
+// If the new configuration has different daemons, the epoch stops gracefully and the next epoch runs the new ones.
 func TestUpgradeWithChangedWorkloadStartsNewEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
@@ -144,12 +147,12 @@ func TestUpgradeWithChangedWorkloadStartsNewEpoch(t *testing.T) {
 		time.Sleep(time.Second)
 		w.wantLord(c, 2*time.Second)
 		if got := c.fsm.State("blue").Epoch; got <= epoch || len(c.starter.started()) != 2 {
-			t.Errorf("epoch %d after %d, %d wards; want a new epoch", got, epoch, len(c.starter.started()))
+			t.Errorf("epoch %d after %d, %d workloads; want a new epoch", got, epoch, len(c.starter.started()))
 		}
 	})
 }
 
-// Hooks that belong to a node's life run once in it, whatever program it is.
+// Node hooks run once per incarnation, not once per binary.
 func TestUpgradeRunsNoHooks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var mu sync.Mutex
@@ -186,7 +189,7 @@ func TestUpgradeRunsNoHooks(t *testing.T) {
 	})
 }
 
-// A hook that runs is waited for: it belongs to the program that began it.
+// A running hook blocks the handoff, because only the binary that started it can wait for it.
 func TestRunningHookBlocksHandoff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
@@ -208,7 +211,7 @@ func TestRunningHookBlocksHandoff(t *testing.T) {
 	})
 }
 
-// afterUpgrade is a holder that goes on where p's stood.
+// afterUpgrade returns a new holder that resumes from the handoff of p's holder, and its first actions.
 func (p *holderScript) afterUpgrade(d time.Duration) (*holderScript, []holderAction) {
 	next := &holderScript{t: p.t, h: newHolder("blue", "c", testIncarnation, true), s: p.s}
 	return next, next.record(next.h.resume(readingAt(d), p.h.handoff()))
@@ -217,7 +220,7 @@ func (p *holderScript) afterUpgrade(d time.Duration) (*holderScript, []holderAct
 func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29
 	p := newHolderScript(t)
 	p.becomeLord()
-	p.step(500 * time.Millisecond) // seq 2, which nobody answers any more
+	p.step(500 * time.Millisecond) // seq 2, still pending at the upgrade
 	next, out := p.afterUpgrade(900 * time.Millisecond)
 	p.want(out, doExtend)
 	if next.h.leaseLeft(readingAt(0)) != lord.Defaults().Lease || next.h.lease().validFor(readingAt(0)) != 3500*time.Millisecond {
@@ -226,15 +229,15 @@ func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29
 	out = next.step(900 * time.Millisecond)
 	p.want(out, doRenew)
 	if len(out) != 1 || out[0].seq != 3 || out[0].attempt != 0 {
-		t.Errorf("%+v, want one renewal with a number that was never used", out)
+		t.Errorf("%+v, want one renewal with an unused sequence number", out)
 	}
-	p.want(next.reply(910*time.Millisecond, 2, op.OK)) // the earlier program's: it says nothing to this one
+	p.want(next.reply(910*time.Millisecond, 2, op.OK)) // a reply to the previous binary is ignored
 	if next.h.leaseStart != readingAt(0) {
-		t.Error("an answer to the earlier program counted")
+		t.Error("a reply to the previous binary extended the lease")
 	}
 	p.want(next.reply(920*time.Millisecond, 3, op.OK), doExtend)
 	if next.h.leaseStart != readingAt(900*time.Millisecond) {
-		t.Errorf("since %v after the answer", next.h.leaseStart.Boot-time.Hour)
+		t.Errorf("lease starts at %v after the reply", next.h.leaseStart.Boot-time.Hour)
 	}
 }
 
@@ -255,11 +258,11 @@ func TestHolderDoesNotResumeStoppingEpoch(t *testing.T) {
 	p.becomeLord()
 	p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{quit: true}))
 	if reason := p.h.handoffBlocker(readingAt(300 * time.Millisecond)); reason == "" {
-		t.Error("settled while it stops")
+		t.Error("handoff allowed while stopping")
 	}
-	next, out := p.afterUpgrade(400 * time.Millisecond) // the program did not wait: then this epoch has ended with it
+	next, out := p.afterUpgrade(400 * time.Millisecond) // handed off while stopping, so the epoch is not resumed
 	p.want(out)
-	p.want(next.step(500 * time.Millisecond)) // though the table still shows it as ours
+	p.want(next.step(500 * time.Millisecond)) // although the replicated state still shows this node as holder
 	next.s.Epoch, next.s.Phase = 9, lord.Offered
 	p.want(next.step(600*time.Millisecond), doRenew)
 }
@@ -269,14 +272,14 @@ func TestHolderBlocksHandoffDuringTransitions(t *testing.T) {
 	check := func(d time.Duration, want bool) {
 		t.Helper()
 		if reason := p.h.handoffBlocker(readingAt(d)); (reason == "") != want {
-			t.Errorf("at %v unsettled = %q, want settled %t", d, reason, want)
+			t.Errorf("at %v handoffBlocker = %q, want handoff allowed: %t", d, reason, want)
 		}
 	}
 	check(0, true)
 	p.step(0)
 	check(0, false) // offered
 	p.reply(time.Millisecond, 1, op.OK)
-	check(time.Millisecond, false) // its guardian is starting
+	check(time.Millisecond, false) // the guardian is starting
 	p.s.Phase = lord.Held
 	p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
 	check(2*time.Millisecond, true)

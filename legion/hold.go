@@ -7,83 +7,85 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// holderPhase is how far this node is with the epoch it was offered.
+// holderPhase is the state of this node in the life cycle of one lease epoch.
 type holderPhase uint8
 
 const (
 	phaseIdle      holderPhase = iota
-	phaseAccepting             // offered: renewing, not lord yet
-	phaseLord                  // lord while the clock says so
-	phaseStopping              // lord no more; what it ran is being ended, then the epoch is released
+	phaseAccepting             // offered the lease and renewing it, but not yet lord
+	phaseLord                  // lord until the soft deadline
+	phaseStopping              // no longer lord; stopping the workload, then releasing the lease
 )
 
 const (
-	acceptMargin = 500 * time.Millisecond // a lease must reach this far past its soft deadline to become lord (R7)
+	acceptMargin = 500 * time.Millisecond // time that must remain before the soft deadline to become lord (R7)
 	releaseRetry = 200 * time.Millisecond
 )
 
-// actionKind is what the holder wants done.
+// actionKind identifies a side effect that the holder requests from its caller.
 type actionKind uint8
 
 const (
-	doRenew        actionKind = iota + 1 // send a renewal, with epoch, seq, try
-	doStart                              // start what the epoch runs, with epoch, since
-	doExtend                             // a newer renewal counts from since
-	doStop                               // planned
-	doAbort                              // forced
-	doKill                               // the second killer (R13)
-	doRelease                            // epoch, boot, reason
-	doBecomeLord                         // became lord of epoch
-	doLoseLordship                       // stopped being lord of epoch, with why
-	doAlarm                              // with why: an operator must look
+	doRenew        actionKind = iota + 1 // send a renewal; uses epoch, seq and attempt
+	doStart                              // start the workload; uses epoch and leaseStart
+	doExtend                             // extend the workload's deadline to count from leaseStart
+	doStop                               // stop the workload gracefully
+	doAbort                              // stop the workload with the short crash grace period
+	doKill                               // SIGKILL the workload from the main process (R13)
+	doRelease                            // propose a Release; uses epoch, incarnation and reason
+	doBecomeLord                         // this node became lord of epoch
+	doLoseLordship                       // this node is no longer lord of epoch; detail gives the cause
+	doAlarm                              // report an error that needs an operator; uses detail
 )
 
+// holderAction is a side effect that the holder requests, with its arguments.
 type holderAction struct {
 	kind        actionKind
 	epoch       uint64
 	incarnation uint64
 	seq         uint64
-	attempt     int // 0: the first of its round
+	attempt     int // 0 for the first attempt of a renewal round
 	leaseStart  clock.Reading
 	reason      lord.Reason
 	detail      string
 }
 
-// holder is what a node does with the epochs it is offered, as a pure machine: every call brings the moment and answers
-// what to do. It holds one epoch at a time.
+// holder is the lease holder's state machine: it accepts, renews and releases the lease of one legion, one epoch at a
+// time. It does no I/O and reads no clock; each call passes the current time and returns the actions to perform.
 type holder struct {
 	legion, node          string
 	incarnation           uint64
-	swept                 bool   // nothing of older boots is left on this machine
-	firstLocalIncarnation uint64 // the first boot that ran on it: of a copy of a node, earlier ones may run on another
-	endedEpoch            uint64 // epochs up to this one have ended here
+	swept                 bool   // no process of an earlier incarnation remains on this machine
+	firstLocalIncarnation uint64 // first incarnation run on this machine; if the node was cloned, earlier ones may still run elsewhere
+	endedEpoch            uint64 // this node is done with epochs up to this one
 	phase                 holderPhase
 	epoch                 uint64
 	timing                lord.Numbers
 
 	renewing   bool
-	seq        uint64           // last sent
-	pending    []pendingRenewal // unanswered
-	roundSeq   uint64           // first seq of the round
+	seq        uint64           // sequence number of the last renewal sent
+	pending    []pendingRenewal // renewals without a reply
+	roundSeq   uint64           // first sequence number of the current round
 	roundAt    clock.Reading
 	attempt    int
 	sentAt     clock.Reading
-	confirmed  uint64        // greatest seq confirmed
-	leaseStart clock.Reading // its t_s: the lease ends at since + L
+	confirmed  uint64        // highest confirmed sequence number
+	leaseStart clock.Reading // t_s, the send time of that renewal; the lease expires at t_s + L
 
 	workload       workloadPhase
-	graceful       bool // stopping to plan: renewals go on
-	killed         bool // for the deadline of since
+	graceful       bool // the stop is graceful, so renewals continue
+	killed         bool // doKill was issued for the current leaseStart
 	reason         lord.Reason
-	undone         bool // everything was reaped and the hooks undone
-	releaseSent    bool // a Release was sent, first at firstReleaseAt, last at released
+	undone         bool // all processes were reaped and the lord hooks were undone
+	releaseSent    bool // a Release was sent at least once
 	firstReleaseAt clock.Reading
 	lastReleaseAt  clock.Reading
 
-	staleEpoch     uint64 // epoch of an older boot that was released
+	staleEpoch     uint64 // epoch of an earlier incarnation for which a Release was sent
 	staleReleaseAt clock.Reading
 }
 
+// workloadPhase is the holder's record of whether the daemons and hooks of its epoch are running.
 type workloadPhase uint8
 
 const (
@@ -96,13 +98,14 @@ func newHolder(legion, node string, incarnation uint64, swept bool) *holder {
 	return &holder{legion: legion, node: node, incarnation: incarnation, swept: swept}
 }
 
-// nodeIntent is what the node wants, whatever the table says.
+// nodeIntent is the local node's request to refuse or give up the lease, for example because it is draining or shutting
+// down.
 type nodeIntent struct {
-	decline bool // no offers, please
-	quit    bool // and nothing that is held either
+	decline bool // decline offers
+	quit    bool // give up a lease that is already held
 }
 
-// step looks at the table and the clock.
+// step advances the holder to the current time and replicated state, and returns the actions to perform.
 func (h *holder) step(now clock.Reading, s lord.State, w nodeIntent) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	out = h.followState(now, s, w, out)
@@ -110,8 +113,8 @@ func (h *holder) step(now clock.Reading, s lord.State, w nodeIntent) []holderAct
 	return h.release(now, out)
 }
 
-// checkDeadlines comes before everything else in every call: an answer that arrives after the soft deadline passed does not
-// bring the lordship back (R11).
+// checkDeadlines aborts the workload at the soft deadline and kills it at the kill time. Every event handler that
+// returns actions calls it first, so that a reply arriving after the soft deadline cannot restore lordship (R11).
 func (h *holder) checkDeadlines(now clock.Reading, out []holderAction) []holderAction {
 	if h.confirmed == 0 || h.phase == phaseIdle {
 		return out
@@ -127,7 +130,7 @@ func (h *holder) checkDeadlines(now clock.Reading, out []holderAction) []holderA
 	return out
 }
 
-// followState does what the table says.
+// followState reacts to changes of the replicated lease state and of the node's intent.
 func (h *holder) followState(now clock.Reading, s lord.State, w nodeIntent, out []holderAction) []holderAction {
 	if h.phase == phaseIdle {
 		return h.handleOffer(now, s, w, out)
@@ -135,7 +138,7 @@ func (h *holder) followState(now clock.Reading, s lord.State, w nodeIntent, out 
 	ended := s.Epoch > h.epoch || s.Epoch == h.epoch && (s.Phase == lord.Vacant || s.Phase == lord.Revoked)
 	switch {
 	case ended:
-		out = h.abortLostEpoch("the table ended it", out)
+		out = h.abortLostEpoch("the lease expired or was revoked", out)
 		if s.Epoch > h.epoch || s.Phase == lord.Vacant {
 			h.closeIfStopped()
 		}
@@ -143,22 +146,23 @@ func (h *holder) followState(now clock.Reading, s lord.State, w nodeIntent, out 
 			return h.handleOffer(now, s, w, out)
 		}
 	case h.phase == phaseAccepting && w.decline:
-		out = h.stopGracefully(lord.Declined, "declined", out)
+		out = h.stopGracefully(lord.Declined, "offer declined", out)
 	case h.phase == phaseLord && w.quit:
-		out = h.stopGracefully(lord.Planned, "stopping", out)
+		out = h.stopGracefully(lord.Planned, "node is draining or shutting down", out)
 	case h.phase != phaseStopping && s.Epoch == h.epoch && s.Phase == lord.Releasing:
 		out = h.stopGracefully(lord.Planned, "handed over", out)
 	}
 	return out
 }
 
-// handleOffer takes an offer, or releases what an older boot of this node left behind.
+// handleOffer accepts or declines a lease offered to this node, or releases a lease that an earlier incarnation of this
+// node still holds.
 func (h *holder) handleOffer(now clock.Reading, s lord.State, w nodeIntent, out []holderAction) []holderAction {
 	if s.Phase == lord.Vacant || s.Holder != h.node || s.Epoch <= h.endedEpoch {
 		return out
 	}
 	if s.Boot != h.incarnation {
-		// Only boots before this one: their counter is smaller (R30, R31).
+		// Release only for earlier incarnations. The upper 32 bits count the node's starts (R30, R31).
 		if h.swept && s.Boot>>32 < h.incarnation>>32 && s.Boot>>32 >= h.firstLocalIncarnation && (h.staleEpoch != s.Epoch || now.Longest(h.staleReleaseAt) >= releaseRetry) {
 			h.staleEpoch, h.staleReleaseAt = s.Epoch, now
 			out = append(out, holderAction{kind: doRelease, epoch: s.Epoch, incarnation: s.Boot, reason: lord.Dead})
@@ -173,12 +177,12 @@ func (h *holder) handleOffer(now clock.Reading, s lord.State, w nodeIntent, out 
 		phase: phaseAccepting, epoch: s.Epoch, timing: s.Numbers, renewing: true,
 	}
 	if w.decline {
-		return h.stopGracefully(lord.Declined, "declined", out)
+		return h.stopGracefully(lord.Declined, "offer declined", out)
 	}
 	return out
 }
 
-// stopGracefully begins an orderly stop: renewals go on until everything is down (R15).
+// stopGracefully begins an orderly stop of the workload. Renewals continue until all its processes have exited (R15).
 func (h *holder) stopGracefully(reason lord.Reason, detail string, out []holderAction) []holderAction {
 	if h.phase == phaseLord {
 		out = append(out, holderAction{kind: doLoseLordship, epoch: h.epoch, detail: detail})
@@ -193,7 +197,8 @@ func (h *holder) stopGracefully(reason lord.Reason, detail string, out []holderA
 	return out
 }
 
-// abort stops at once: what runs has until crash-grace, and never past D - K.
+// abort stops renewing and stops the workload immediately. Its processes are killed after crash-grace, and no later
+// than the kill time D - K.
 func (h *holder) abort(reason lord.Reason, detail string, out []holderAction) []holderAction {
 	if h.phase == phaseLord {
 		out = append(out, holderAction{kind: doLoseLordship, epoch: h.epoch, detail: detail})
@@ -211,12 +216,14 @@ func (h *holder) abort(reason lord.Reason, detail string, out []holderAction) []
 	return out
 }
 
-// abortLostEpoch is force for an epoch that the table has ended or revoked. A Release that comes to nothing is harmless.
+// abortLostEpoch aborts an epoch that the replicated state has ended or revoked. The Release that follows may be
+// refused, which is harmless.
 func (h *holder) abortLostEpoch(detail string, out []holderAction) []holderAction {
 	return h.abort(lord.Lost, detail, out)
 }
 
-// closeIfStopped forgets an epoch that the table shows ended, once nothing of it runs here.
+// closeIfStopped returns the holder to idle if its workload has exited. It is called when the replicated state shows
+// that the epoch has ended.
 func (h *holder) closeIfStopped() {
 	if h.phase == phaseStopping && h.workload == noWorkload {
 		h.closeEpoch()
@@ -228,7 +235,7 @@ func (h *holder) closeEpoch() {
 	h.phase, h.renewing, h.pending, h.confirmed = phaseIdle, false, nil, 0
 }
 
-// onWorkloadStarted tells that what the epoch runs is up, or could not be started.
+// onWorkloadStarted handles the result of starting the workload; ok is false if the start failed.
 func (h *holder) onWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	if epoch != h.epoch || h.workload != workloadStarting {
@@ -236,7 +243,7 @@ func (h *holder) onWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []h
 	}
 	if !ok {
 		h.workload = noWorkload
-		out = h.abort(lord.Failed, "the guardian did not start", out)
+		out = h.abort(lord.Failed, "the guardian failed to start", out)
 		h.reason, h.undone, h.renewing = lord.Failed, true, false
 		return out
 	}
@@ -255,16 +262,17 @@ func (h *holder) onWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []h
 	return out
 }
 
-// onWorkloadStopping tells that the guardian began to end, for whatever reason. That is final (R20).
+// onWorkloadStopping handles the report that the guardian has begun to exit. Whatever the cause, this node gives up the
+// epoch permanently (R20).
 func (h *holder) onWorkloadStopping(now clock.Reading, epoch uint64) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	if epoch != h.epoch || h.workload == noWorkload || h.phase == phaseStopping {
 		return out
 	}
-	return h.abort(lord.Lost, "its guardian ended", out)
+	return h.abort(lord.Lost, "the guardian exited", out)
 }
 
-// onWorkloadDown tells that everything the epoch ran is reaped, and how it went.
+// onWorkloadDown handles the report that all processes of the epoch have been reaped.
 func (h *holder) onWorkloadDown(now clock.Reading, epoch uint64, o Outcome) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	if epoch != h.epoch || h.workload == noWorkload {
@@ -272,30 +280,31 @@ func (h *holder) onWorkloadDown(now clock.Reading, epoch uint64, o Outcome) []ho
 	}
 	h.workload = noWorkload
 	if h.phase == phaseLord {
-		out = h.abort(lord.Lost, "its guardian ended", out)
+		out = h.abort(lord.Lost, "the guardian exited", out)
 	}
 	if o.HookFailed {
 		h.reason = lord.Failed
 	}
 	h.renewing, h.undone = false, o.Undone
 	if !o.Undone {
-		// Not safe to say that all is gone; the lease must run out (R16).
+		// The effects of the lord hook may remain, so an early release is unsafe. Let the lease expire (R16).
 		h.graceful = false
 		if !o.HookFailed {
 			h.closeEpoch()
 		}
-		out = append(out, holderAction{kind: doAlarm, epoch: epoch, detail: "an unlord hook failed: the lease has to run out"})
+		out = append(out, holderAction{kind: doAlarm, epoch: epoch, detail: "an unlord hook failed; waiting for the lease to expire"})
 	}
 	return out
 }
 
-// awaitingExpiry says that a lord hook has failed and could not be undone. The lease has to run out first, but then the table has
-// to hear of it: else this node would be granted again, and nobody else ever.
+// awaitingExpiry reports whether a lord hook failed and could not be undone. The holder then waits for the lease to
+// expire, but must still send a Release that records the failure. Otherwise this node would win every following
+// election.
 func (h *holder) awaitingExpiry() bool {
 	return h.phase == phaseStopping && h.workload == noWorkload && !h.undone
 }
 
-// release says that all is gone, until the table has heard it.
+// release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *holder) release(now clock.Reading, out []holderAction) []holderAction {
 	if h.phase != phaseStopping || h.workload != noWorkload || h.awaitingExpiry() && now.Shortest(h.leaseStart) < h.timing.Lease {
 		return out
@@ -310,17 +319,17 @@ func (h *holder) release(now clock.Reading, out []holderAction) []holderAction {
 	return append(out, holderAction{kind: doRelease, epoch: h.epoch, incarnation: h.incarnation, reason: h.reason})
 }
 
-// onReleased tells what came of a Release: applied, or refused because the table had ended the epoch already.
+// onReleased handles the reply to a Release, which was either applied or refused because the epoch had already ended.
 func (h *holder) onReleased(epoch uint64) {
 	if epoch == h.epoch && h.phase == phaseStopping && h.workload == noWorkload {
 		h.closeEpoch()
 	}
 }
 
-// busy says whether an epoch is still being ended here.
+// busy reports whether the holder has an epoch that it must stop or release before the node can exit.
 func (h *holder) busy() bool { return h.phase != phaseIdle && !h.awaitingExpiry() }
 
-// releasePendingFor is for how long only the answer to a Release has been missing.
+// releasePendingFor returns how long the holder has been waiting only for the reply to a Release, or 0.
 func (h *holder) releasePendingFor(now clock.Reading) time.Duration {
 	if h.phase != phaseStopping || h.workload != noWorkload || !h.releaseSent {
 		return 0
@@ -328,7 +337,7 @@ func (h *holder) releasePendingFor(now clock.Reading) time.Duration {
 	return now.Longest(h.firstReleaseAt)
 }
 
-// nextWakeup is how long nothing needs to be done, if nothing happens.
+// nextWakeup returns the time until step must be called again if no event occurs, at most maxWait.
 func (h *holder) nextWakeup(now clock.Reading, maxWait time.Duration) time.Duration {
 	wait := maxWait
 	sooner := func(d time.Duration) { wait = min(wait, max(d, 0)) }
@@ -351,7 +360,7 @@ func (h *holder) nextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 	if h.phase == phaseStopping && h.workload == noWorkload && h.releaseSent {
 		sooner(releaseRetry - now.Longest(h.lastReleaseAt))
 	}
-	if h.awaitingExpiry() && !h.releaseSent { // the granter ends the epoch soon after, and would grant this node the next
+	if h.awaitingExpiry() && !h.releaseSent { // release before the granter expires the epoch and elects this node again
 		sooner(h.timing.Lease - now.Shortest(h.leaseStart))
 	}
 	return wait

@@ -11,7 +11,7 @@ import (
 
 const testIncarnation = 5<<32 | 1
 
-// holderScript drives one holder and remembers what it wanted.
+// holderScript drives one holder through a test and records the actions that it returns.
 type holderScript struct {
 	t   *testing.T
 	h   *holder
@@ -38,14 +38,14 @@ func (p *holderScript) reply(d time.Duration, seq uint64, code op.Code) []holder
 	return p.record(p.h.onRenewalReply(readingAt(d), 7, seq, code))
 }
 
-// becomeLord brings the holder into office at second 0, with everything started.
+// becomeLord makes the holder lord at time 0, with its workload running.
 func (p *holderScript) becomeLord() {
 	p.step(0)
 	p.reply(time.Millisecond, 1, op.OK)
 	p.s.Phase, p.s.RenewSeq = lord.Held, 1
 	p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
 	if p.h.phase != phaseLord || p.h.workload != workloadUp {
-		p.t.Fatalf("phase %d, ward %d after the first answer", p.h.phase, p.h.workload)
+		p.t.Fatalf("phase %d, workload %d after the first reply", p.h.phase, p.h.workload)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestHolderIsNotLordBeforeFirstRenewal(t *testing.T) { // R7
 	p := newHolderScript(t)
 	p.want(p.step(0), doRenew)
 	if p.h.lease() != nil {
-		t.Error("lord on sight of the grant")
+		t.Error("lord before the first renewal was confirmed")
 	}
 	p.want(p.reply(time.Millisecond, 1, op.OK), doBecomeLord, doStart)
 	if l := p.h.lease(); l.validFor(readingAt(0)) != 3500*time.Millisecond || l.validFor(readingAt(3500*time.Millisecond)) > 0 {
@@ -86,11 +86,11 @@ func TestHolderIsNotLordAfterLateFirstReply(t *testing.T) { // R7
 	p := newHolderScript(t)
 	p.step(0)
 	p.step(100 * time.Millisecond)
-	p.want(p.reply(3100*time.Millisecond, 1, op.OK)) // 3.5 - 3.1 is less than half a second
+	p.want(p.reply(3100*time.Millisecond, 1, op.OK)) // only 0.4 s remain until the soft deadline at 3.5 s
 	if p.h.lease() != nil {
-		t.Error("lord with almost nothing left")
+		t.Error("lord although the soft deadline is too close")
 	}
-	p.want(p.reply(3050*time.Millisecond, 2, op.OK), doBecomeLord) // of 0.1 s: more than half a second left
+	p.want(p.reply(3050*time.Millisecond, 2, op.OK), doBecomeLord) // sent at 0.1 s, so more than 0.5 s remain
 }
 
 func TestReplyConfirmsOnlyItsOwnRenewal(t *testing.T) { // R8
@@ -105,7 +105,7 @@ func TestReplyConfirmsOnlyItsOwnRenewal(t *testing.T) { // R8
 	}{{3, 600 * time.Millisecond}, {2, 600 * time.Millisecond}, {3, 600 * time.Millisecond}, {99, 600 * time.Millisecond}, {4, 1000 * time.Millisecond}} {
 		p.reply(1100*time.Millisecond, tt.seq, op.OK)
 		if p.h.leaseStart != readingAt(tt.since) {
-			t.Errorf("after the answer to %d the lease counts from %v, want %v", tt.seq, p.h.leaseStart.Boot-time.Hour, tt.since)
+			t.Errorf("after the reply to %d the lease counts from %v, want %v", tt.seq, p.h.leaseStart.Boot-time.Hour, tt.since)
 		}
 	}
 }
@@ -122,7 +122,7 @@ func TestHolderRetriesUnconfirmedRenewals(t *testing.T) { // R9
 			}
 		}
 		if d == 750*time.Millisecond {
-			p.reply(d, sent[1].seq, op.OK) // the second of the round
+			p.reply(d, sent[1].seq, op.OK) // the second attempt of the round
 		}
 	}
 	wantWhen := []time.Duration{500, 600, 700}
@@ -143,13 +143,13 @@ func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
 	if p.step(3499 * time.Millisecond); hasAction(p.all, doLoseLordship) {
 		t.Fatal("lost before the soft deadline")
 	}
-	// The answer that would have saved it comes one moment too late.
+	// The reply that would have extended the lease arrives just too late.
 	p.want(p.reply(3500*time.Millisecond, 2, op.OK), doLoseLordship, doAbort)
 	if hasAction(p.all, doExtend) && p.h.leaseStart != readingAt(0) {
-		t.Error("a late answer moved the deadline")
+		t.Error("a late reply moved the deadline")
 	}
 	p.want(p.step(3999 * time.Millisecond))
-	p.want(p.step(4*time.Second), doKill) // D - K, the second killer
+	p.want(p.step(4*time.Second), doKill) // at D - K the main process kills the workload
 	p.want(p.step(4100 * time.Millisecond))
 	p.want(p.record(p.h.onWorkloadDown(readingAt(4150*time.Millisecond), 7, Outcome{Undone: true})))
 	out := p.step(4151 * time.Millisecond)
@@ -158,7 +158,7 @@ func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
 		t.Errorf("release %+v", out[0])
 	}
 	p.h.onReleased(7)
-	p.want(p.step(4200 * time.Millisecond)) // the table still shows it: not taken up again
+	p.want(p.step(4200 * time.Millisecond)) // the replicated state still shows the epoch, but it is not resumed
 	p.s.Epoch, p.s.Phase = 9, lord.Offered
 	p.want(p.step(5*time.Second), doRenew)
 }
@@ -168,8 +168,8 @@ func TestKillDeadlineFollowsEachRenewal(t *testing.T) { // R13
 	p.becomeLord()
 	p.s.Phase = lord.Releasing
 	p.want(p.step(500*time.Millisecond), doLoseLordship, doStop, doRenew)
-	p.want(p.reply(510*time.Millisecond, 2, op.OK), doExtend) // renewals go on while it stops
-	p.want(p.step(4*time.Second), doAbort)                    // its new soft deadline
+	p.want(p.reply(510*time.Millisecond, 2, op.OK), doExtend) // renewals continue during a graceful stop
+	p.want(p.step(4*time.Second), doAbort)                    // the extended soft deadline
 	p.want(p.step(4500*time.Millisecond), doKill)
 }
 
@@ -195,7 +195,7 @@ func TestHolderAbortsWhenStateEndsEpoch(t *testing.T) { // R14
 	}
 	p := newHolderScript(t)
 	p.becomeLord()
-	p.s.Epoch, p.s.Phase = 3, lord.Vacant // a replica that is behind
+	p.s.Epoch, p.s.Phase = 3, lord.Vacant // a lagging replica
 	if out := p.step(300 * time.Millisecond); hasAction(out, doLoseLordship) {
 		t.Error("stopped for an older epoch")
 	}
@@ -216,12 +216,12 @@ func TestGracefulStopRenewsUntilWorkloadIsDown(t *testing.T) { // R15
 	if hasAction(out, doRenew) || out[0].reason != lord.Planned {
 		t.Errorf("%+v, want one planned release", out)
 	}
-	p.want(p.step(700 * time.Millisecond)) // asked already
+	p.want(p.step(700 * time.Millisecond)) // the Release is not retried yet
 	p.want(p.step(900*time.Millisecond), doRelease)
 	p.s.Phase = lord.Vacant
 	p.step(910 * time.Millisecond)
 	if p.h.busy() {
-		t.Error("busy after the table showed the release")
+		t.Error("busy after the replicated state showed the release")
 	}
 }
 
@@ -241,9 +241,9 @@ func TestHookFailureIsReportedAfterLeaseExpiry(t *testing.T) {
 	p.record(p.h.onWorkloadStopping(readingAt(300*time.Millisecond), 7))
 	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{HookFailed: true})), doAlarm)
 	if p.h.busy() || p.h.handoffBlocker(readingAt(601*time.Millisecond)) != "" {
-		t.Error("the node may not end, though there is nothing left to do")
+		t.Error("the holder blocks shutdown or handoff while it only waits for expiry")
 	}
-	lease := p.h.timing.Lease // renewed last at second 0
+	lease := p.h.timing.Lease // last renewed at time 0
 	for d := 700 * time.Millisecond; d < lease; d += 100 * time.Millisecond {
 		p.want(p.step(d))
 	}
@@ -283,9 +283,9 @@ func TestHolderDoesNotReleaseWhileGuardianStarts(t *testing.T) {
 	p := newHolderScript(t)
 	p.step(0)
 	p.reply(time.Millisecond, 1, op.OK)
-	p.want(p.step(10*time.Second), doLoseLordship, doKill) // main was stopped for long
+	p.want(p.step(10*time.Second), doLoseLordship, doKill) // the main process was paused for a long time
 	if hasAction(p.step(10100*time.Millisecond), doRelease) {
-		t.Error("released while something may be starting")
+		t.Error("released while the workload may be starting")
 	}
 	p.want(p.record(p.h.onWorkloadStarted(readingAt(10200*time.Millisecond), 7, true)), doAbort, doKill)
 }
@@ -296,17 +296,17 @@ func TestOldIncarnationEpochIsReleasedNotRenewed(t *testing.T) { // R30, R31
 	out := p.step(0)
 	p.want(out, doRelease)
 	if len(out) != 1 || out[0].incarnation != p.s.Boot || out[0].reason != lord.Dead {
-		t.Errorf("%+v, want one release of the old boot", out)
+		t.Errorf("%+v, want one release of the old incarnation", out)
 	}
 	p.want(p.step(100 * time.Millisecond))
 	p.want(p.step(300*time.Millisecond), doRelease)
 
 	p.h.swept = false
 	p.want(p.step(time.Second))
-	p.h.swept, p.h.firstLocalIncarnation = true, 5 // of a copied node the boot may run on
+	p.h.swept, p.h.firstLocalIncarnation = true, 5 // on a cloned node, that incarnation may still run elsewhere
 	p.want(p.step(1500 * time.Millisecond))
 	p.h.firstLocalIncarnation = 4
-	p.s.Boot = 6<<32 | 9 // a later boot: not for this one to say
+	p.s.Boot = 6<<32 | 9 // a later incarnation must not be released
 	p.want(p.step(2 * time.Second))
 }
 
@@ -328,14 +328,14 @@ func TestLeaseValidityUsesFasterClock(t *testing.T) { // R5
 		t.Error("valid by the slower clock")
 	}
 	now = readingAt(0)
-	now.Boot += time.Hour // suspended meanwhile
+	now.Boot += time.Hour // the machine was suspended
 	if p.h.lease().validFor(now) > 0 {
 		t.Error("valid after a suspend")
 	}
 	now = readingAt(0)
-	now.Mono += time.Hour // not a clock that the holder looks at
+	now.Mono += time.Hour // the holder does not use this clock
 	if p.h.lease().validFor(now) <= 0 {
-		t.Error("not valid by a clock that does not count")
+		t.Error("lease invalidated by the monotonic clock, which the holder must ignore")
 	}
 }
 

@@ -8,27 +8,28 @@ import (
 	"time"
 )
 
-// hookJob is some hook commands, with what they get to know.
+// hookJob is the list of hook commands for one event, with their environment variables.
 type hookJob struct {
 	kind     string
 	commands []string
 	env      []string
 }
 
-// hookKillTimeout is how long a hook may take to end when its time is up.
+// hookKillTimeout is how long to wait for a hook to exit after its timeout has expired and it was killed.
 const hookKillTimeout = 5 * time.Second
 
-// hookQueue runs the node's own hook commands one after the other, away from the protocol. Hooks of a lord are not run here:
-// they could outlive this process.
+// hookQueue runs the node's hook commands (setup, join, death, node-joined, node-left) sequentially in its own
+// goroutine, so that they cannot delay the lease protocol. Lord and unlord hooks run under the guardian instead,
+// because they could outlive this process.
 type hookQueue struct {
-	timeout   time.Duration // for each command
+	timeout   time.Duration // per command
 	run       func(ctx context.Context, command string, env []string) error
 	onFailure func(kind string, err error)
 
 	mu      sync.Mutex
 	queue   []hookJob
 	wakeCh  chan struct{}
-	running bool // a job is under way
+	running bool // a job is running
 	closed  bool
 }
 
@@ -55,7 +56,7 @@ func (h *hookQueue) wake() {
 	}
 }
 
-// close lets serve return once all that was added has run.
+// close stops accepting jobs. serve returns after the queued jobs have run.
 func (h *hookQueue) close() {
 	h.mu.Lock()
 	h.closed = true
@@ -63,14 +64,14 @@ func (h *hookQueue) close() {
 	h.wake()
 }
 
-// busy says whether something is to be run, or runs.
+// busy reports whether a hook is queued or running.
 func (h *hookQueue) busy() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.running || len(h.queue) > 0
 }
 
-// serve runs the jobs in order until finish.
+// serve runs queued jobs in order until the queue is closed and empty.
 func (h *hookQueue) serve(ctx context.Context) {
 	for {
 		h.mu.Lock()
@@ -101,10 +102,10 @@ func (h *hookQueue) runCommand(ctx context.Context, job hookJob, command string)
 	select {
 	case err = <-ended:
 		if ctx.Err() != nil {
-			err = fmt.Errorf("it took longer than %v, and was ended", h.timeout)
+			err = fmt.Errorf("timed out after %v and was killed", h.timeout)
 		}
-	case <-time.After(h.timeout + hookKillTimeout): // it waits for a disk or a server that is gone: neither others nor the node wait with it
-		err = errors.New("it does not end, though it was killed")
+	case <-time.After(h.timeout + hookKillTimeout): // stuck on a dead disk or server; do not block later hooks or shutdown
+		err = errors.New("timed out and did not exit after being killed")
 	}
 	if err != nil {
 		h.onFailure(job.kind, err)

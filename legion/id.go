@@ -5,10 +5,10 @@ import (
 	"fmt"
 )
 
-// nodeUUID is a node's uuid as announcements carry it. All zero is nobody.
+// nodeUUID is a node ID in the binary form used in announcements. The zero value means no node.
 type nodeUUID [16]byte
 
-// parseUUID reads the usual text of a uuid: 36 characters, lower case.
+// parseUUID parses a UUID in canonical form: 36 characters, lower case.
 func parseUUID(text string) (id nodeUUID, err error) {
 	if len(text) == 36 && text[8] == '-' && text[13] == '-' && text[18] == '-' && text[23] == '-' {
 		plain := text[:8] + text[9:13] + text[14:18] + text[19:23] + text[24:]
@@ -16,10 +16,10 @@ func parseUUID(text string) (id nodeUUID, err error) {
 			return id, nil
 		}
 	}
-	return nodeUUID{}, fmt.Errorf("legion: %q is not a uuid", text)
+	return nodeUUID{}, fmt.Errorf("legion: node ID %q is not a UUID", text)
 }
 
-// String is the text of the uuid, empty for nobody.
+// String returns the UUID in canonical form, or "" for the zero value.
 func (id nodeUUID) String() string {
 	if id == (nodeUUID{}) {
 		return ""

@@ -1,13 +1,19 @@
-// Package legion knows who is here and who is lord of each legion.
+// Package legion implements lease-based leader election. A legion is a named group of nodes, and its lord is the member
+// that holds the lease and runs the legion's singleton daemons.
 //
-// Sealed announcements say who is here, with which valor, and whom each takes for the best. They only suggest. Who is
-// lord is decided by a lease in the control group, and the holder ends what it runs before that lease can be granted
-// to another: docs/lease.md has the promise and the rules, cited here as R1, R2 and so on. What decides stands apart
-// from what does: elect, granter and holder are functions of their arguments, the moment among them, and a simulation
-// runs these same functions with clocks that drift, pauses, cuts and crashes.
+// Members gossip encrypted announcements that carry their valor (election priority) and their vote. Announcements only
+// select a candidate. The lord is decided by a lease committed in the raft control group: the granter, on the raft
+// leader, grants and expires the lease, and the holder renews it. The holder stops its daemons before the lease can be
+// granted to another node. Each grant has a higher epoch, which serves as a fencing token. docs/lease.md states the
+// safety guarantee and the rules that are cited here as R1, R2 and so on.
 //
-// A Legion is one legion on one node. Run owns all goroutines and touches the machines; everything else may be called
-// from anywhere.
+// Decisions are separate from I/O. elect, granter and holder depend only on their arguments, including the current
+// time, so a deterministic simulation can run the same code under clock drift, pauses, network partitions and crashes.
+//
+// A [Legion] is one node's membership in one legion. [Legion.Run] owns all goroutines and is the only user of the
+// granter and the holder. All other methods are safe for concurrent use.
+//
+// This package is part of cohort's implementation and carries no compatibility promise.
 package legion
 
 import (
@@ -24,17 +30,19 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Control is the group in which leases are agreed.
+// ControlGroup is the raft group that commits lease commands.
 type Control interface {
-	// Do has a command agreed. via names another voter to go through; "" is the leader as known. It does not outlive ctx.
+	// Do proposes cmd and returns its result once it is applied. via is the ID of a voter that forwards the command; ""
+	// sends it directly to the known leader. Do returns when ctx is done at the latest.
 	Do(ctx context.Context, cmd []byte, via string) (op.Result, error)
-	// Leading says whether this node leads and has applied an entry of its own term.
+	// Leading reports whether this node is the raft leader and has applied an entry of its own term.
 	Leading() bool
-	// Applied is closed after the next applied entry; a new channel each time.
+	// Applied returns a channel that is closed when the next log entry is applied.
 	Applied() <-chan struct{}
 }
 
-// Gossip carries announcements to all others. Spread must not block; a newer message of the same key replaces it.
+// Gossip broadcasts announcements to the other nodes. Its method must not block. A newer message replaces a queued one
+// with the same key.
 type Gossip interface {
 	Spread(key string, msg []byte)
 }
@@ -44,91 +52,95 @@ type Peer struct {
 	ID, Name string
 	Boot     uint64
 	Alive    bool
-	Voter    bool // of the control group
+	Voter    bool // votes in the control group
 }
 
-// Peers are the nodes of the cluster, this one included or not.
+// PeerSource lists the nodes of the cluster. The list may or may not include this node.
 type Peers interface {
 	Peers() []Peer
-	Changed() <-chan struct{} // closed at the next change; a new channel each time
+	Changed() <-chan struct{} // returns a channel that is closed at the next change
 }
 
-// Charge is what a guardian is to run for one epoch.
+// WorkloadSpec describes what a guardian runs for one epoch, and under which lease.
 type Charge struct {
 	Legion, Node           string
 	Epoch                  uint64
 	Numbers                lord.Numbers
-	Since                  clock.Reading // the lease ends at Since + Numbers.Lease
+	Since                  clock.Reading // the lease expires at Since + Timing.Lease
 	LordHooks, UnlordHooks []string
 	HookTimeout            time.Duration
-	Ticket                 []byte // to release the epoch when this process is dead
+	Ticket                 []byte // sealed release ticket, which the guardian sends if this process dies
 }
 
-// Guard starts what one epoch runs, in a process of its own that ends it at the deadline.
+// WorkloadStarter starts the hooks and daemons of one epoch under a guardian, a separate process that kills them before
+// the lease expires.
 type Guard interface {
 	Start(c Charge) (Ward, error)
 }
 
-// Ward is everything one epoch runs. No method blocks.
+// Workload controls the hooks and daemons that the lord runs in one epoch. No method blocks.
 type Ward interface {
-	Extend(since clock.Reading) // a newer renewal was confirmed: the lease counts from since
-	Stop(grace time.Duration)   // planned: unlord hooks, TERM, KILL after grace
-	Abort()                     // forced: TERM, KILL after crash-grace, never later than the kill time
-	Kill()                      // KILL all of it now
-	Ended() <-chan struct{}     // closed when it began to end for good, whoever began it
-	Down() <-chan struct{}      // closed when everything is reaped
-	Outcome() Outcome           // after Down
+	Extend(since clock.Reading) // moves the deadline after a confirmed renewal; the lease counts from since
+	Stop(grace time.Duration)   // stops gracefully: unlord hooks, SIGTERM, SIGKILL after grace
+	Abort()                     // sends SIGTERM, then SIGKILL after crash-grace or at the kill time
+	Kill()                      // sends SIGKILL to all processes now
+	Ended() <-chan struct{}     // closed when the workload irreversibly begins to stop, for any reason
+	Down() <-chan struct{}      // closed when all processes are reaped
+	Outcome() Outcome           // valid after Down is closed
 }
 
-// Outcome is how a ward's end went.
+// WorkloadOutcome reports whether the hooks of a stopped workload succeeded.
 type Outcome struct {
-	HookFailed bool // a lord hook failed: another node should try
-	Undone     bool // every lord hook that ran was undone, so that another may begin
+	HookFailed bool // a lord hook failed, so another node should be elected
+	Undone     bool // every lord hook that ran was undone, so the next lord may start
 }
 
-// Deps is what a Legion needs from the rest of the node.
+// Deps holds the dependencies that a Legion needs from the rest of the node.
 type Deps struct {
-	ID, Name  string // uuid, and the name people know
-	Boot      uint64 // counter << 32 | random, the counter grows with each start
+	ID, Name  string // the node's UUID and human-readable name
+	Boot      uint64 // identifies this start of the node: start counter << 32 | random
 	Clock     clock.Clock
 	Control   Control
 	State     func(legion string) lord.State
 	Gossip    Gossip
 	Peers     Peers
-	Guard     Guard  // nil: lordship runs nothing
-	TicketKey []byte // from the cluster's secret
-	// Swept says, when Run begins, that whatever older boots of this node had run is gone, and undone. Then an epoch that
-	// such a boot still holds is released at once (R31); otherwise it has to run out.
+	Guard     Guard  // nil if the lord runs no daemons or hooks
+	TicketKey []byte // authenticates release tickets; derived from the cluster secret
+	// Swept reports whether all processes of this node's earlier incarnations are gone and their hooks undone. Run
+	// calls it once at startup. If it returns true, a lease that such an incarnation still holds is released
+	// immediately (R31); otherwise the lease must expire.
 	Swept func() bool
-	Since uint32 // the first boot of this node whose remains can be on this machine
-	// Fetch asks a node's HandleScroll for a long scroll; nil: long scrolls stay unknown.
+	Since uint32 // start counter of the first incarnation that ran on this machine
+	// Fetch requests a long scroll from another node's HandleScroll. If it is nil, long scrolls are not fetched.
 	Fetch func(ctx context.Context, node string, request []byte) ([]byte, error)
-	// Hook runs one of the node's own hook commands to its end, and ends it with ctx. Nothing of it may outlive the node.
+	// Hook runs one node hook command and waits for it, killing it when ctx is done. No process that it starts may
+	// outlive the node.
 	Hook func(ctx context.Context, command string, env []string) error
-	// Resume is what an earlier program of this boot has left, nil if this is the first; Ward is what its epoch runs, nil
-	// with a nil Guard. Retire says that the next epoch would run something else: then this one ends to plan.
+	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
+	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
+	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
 	Resume *Handoff
 	Ward   Ward
 	Retire bool
 	Log    *slog.Logger
 }
 
-// Legion is one legion on this node. New makes one.
+// Legion is this node's membership in one legion. Create it with New.
 type Legion struct {
 	cfg      Config
 	deps     Deps
 	id       nodeUUID
 	log      *slog.Logger
 	hooks    *hookQueue
-	legionID [8]byte // the legion id that our scroll requests carry
+	legionID [8]byte // sent in scroll requests
 
-	mu              sync.Mutex // guards what follows
+	mu              sync.Mutex // guards the fields in this block
 	memberSet       *memberSet
 	sealer          *announcementSealer
-	ownAnnouncement []byte // our newest announcement, sealed
+	ownAnnouncement []byte // this node's latest announcement, sealed
 	valor           int64
 	draining        bool
-	drainingSince   clock.Reading // since when
+	drainingSince   clock.Reading
 	steppedDown     bool
 	steppedDownAt   clock.Reading
 	events          []loopEvent
@@ -138,47 +150,48 @@ type Legion struct {
 	lease            atomic.Pointer[lease]
 	view             atomic.Pointer[View]
 	lordCtx          atomic.Pointer[lordContext]
-	handoffRequested atomic.Bool // the end of Run leaves all as it is
+	handoffRequested atomic.Bool // Run keeps the lease and the workload when it returns
 	handoff          atomic.Pointer[Handoff]
 	stats            counters
 
-	run loopState // touched by Run's goroutine only
+	run loopState // accessed only by Run's goroutine
 }
 
-// loopState is what Run's goroutine owns.
+// loopState is the state of a Legion's event loop. Only Run's goroutine accesses it.
 type loopState struct {
-	workCtx          context.Context // ends when everything has ended
+	workCtx          context.Context // for background requests; canceled when the loop has exited
 	wg               sync.WaitGroup
 	holder           *holder
 	granter          *granter
 	workload         Ward
 	shuttingDown     bool
-	handingOff       bool           // as quitting, but all is to be kept
-	renewalGapStart  *clock.Reading // the last renewal of the earlier program, until one of this is confirmed
+	handingOff       bool           // exiting for an upgrade, keeping the lease and the workload
+	renewalGapStart  *clock.Reading // the previous binary's last renewal, until a new one is confirmed
 	lastAnnouncement announcement
 	announcedAt      clock.Reading
 	announced        bool
 	proposing        bool
-	proposalFailed   bool // the last proposal came to nothing, at proposalFailedAt
+	proposalFailed   bool // the last proposal failed, at proposalFailedAt
 	proposalFailedAt clock.Reading
-	joined           bool              // the join hooks were run
-	present          map[string]string // live members at the last turn, but for this node, with their names
+	joined           bool              // the join hooks have run
+	present          map[string]string // ID to name of the other live members at the last reconcile
 	fetching         bool
 	fetchedAt        clock.Reading
-	released         bool // quitting, and nothing is held any more since releasedAt
+	released         bool // shutting down, with no lease held since releasedAt
 	releasedAt       clock.Reading
-	abandoned        chan struct{} // closed when Run stops to wait for wards
+	abandoned        chan struct{} // closed when Run stops waiting for workloads
 }
 
-// lordContext is a context that lasts as long as one lordship.
+// lordContext holds a context that is canceled when this node stops being lord of an epoch.
 type lordContext struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	epoch  uint64
-	since  time.Time // by the wall clock, for people
+	since  time.Time // wall-clock time, for display only
 }
 
-// New makes a legion of this node. cfg should have passed Check.
+// New creates this node's member of a legion. It returns an error if a field of cfg or the node ID is invalid. It does
+// not validate the lease timing; call [Config.Check] for that.
 func New(cfg Config, deps Deps) (*Legion, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.checkFields(); err != nil {
@@ -205,11 +218,12 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 	return l, nil
 }
 
-// Name is the legion's name.
+// Name returns the name of the legion.
 func (l *Legion) Name() string { return l.cfg.Name }
 
-// Merge takes an announcement from anywhere. The key is empty if it is not one of this legion's that could be opened;
-// news says that it should be handed on.
+// Merge processes a sealed announcement received from any node. It returns the sender's gossip key, or "" if the
+// message is rejected before its sender is established. isNew reports whether the announcement was accepted and should
+// be gossiped further.
 func (l *Legion) Merge(msg []byte) (key string, isNew bool) {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
@@ -229,7 +243,8 @@ func (l *Legion) gossipKey(sender nodeUUID) string {
 	return "legion/" + l.cfg.Name + "/" + sender.String()
 }
 
-// State is the newest announcement of every node, this one included, for push/pull.
+// State returns the latest sealed announcement of every node that is not stale, including this one, for gossip's
+// push/pull synchronization.
 func (l *Legion) State() [][]byte {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
@@ -241,11 +256,12 @@ func (l *Legion) State() [][]byte {
 	return out
 }
 
-// IsLord says whether this node is lord at this very moment. It is computed from the clock at each call (R10).
+// IsLord reports whether this node is lord at this moment. Each call compares the lease with the clock; the result is
+// never cached (R10).
 func (l *Legion) IsLord() bool { return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }
 
-// Lordship is a context that ends with this node's lordship, and its epoch; ok is false when it is not lord. What acts as
-// lord in this process takes the context (R12).
+// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if the
+// node is not lord. Code that acts as lord in this process must use the context (R12).
 func (l *Legion) Lordship() (ctx context.Context, epoch uint64, ok bool) {
 	r := l.lordCtx.Load()
 	if r == nil || !l.IsLord() || r.ctx.Err() != nil {
@@ -254,7 +270,8 @@ func (l *Legion) Lordship() (ctx context.Context, epoch uint64, ok bool) {
 	return r.ctx, r.epoch, true
 }
 
-// Since is when this node's lordship began, or when this program took it over; zero if it is not lord.
+// LordSince returns when this node became lord, or when this binary resumed the lease after an upgrade. It returns the
+// zero time if the node is not lord.
 func (l *Legion) Since() time.Time {
 	if _, _, ok := l.Lordship(); !ok {
 		return time.Time{}
@@ -262,7 +279,7 @@ func (l *Legion) Since() time.Time {
 	return l.lordCtx.Load().since
 }
 
-// AssertLord is nil if this node is lord of this very epoch now.
+// AssertLord returns an error that wraps ErrNotLord unless this node is currently lord of the given epoch.
 func (l *Legion) AssertLord(epoch uint64) error {
 	h := l.lease.Load()
 	if h.validFor(l.deps.Clock.Now()) <= 0 || h.epoch != epoch {
@@ -272,13 +289,13 @@ func (l *Legion) AssertLord(epoch uint64) error {
 }
 
 var (
-	// ErrNotLord says that this node does not rule now.
+	// ErrNotLord is returned when an operation requires this node to be lord and it is not.
 	ErrNotLord = errors.New("legion: not the lord")
-	// ErrNoHeir says that no other node could rule instead.
-	ErrNoHeir = errors.New("legion: nobody else can rule")
+	// ErrNoSuccessor is returned by StepDown when no other member is eligible to become lord.
+	ErrNoHeir = errors.New("legion: no other member is eligible to become lord")
 )
 
-// Drain begins or ends draining: a draining node gives lordship up and takes none.
+// Drain turns draining on or off. A draining node gives up the lease and declines offers.
 func (l *Legion) Drain(on bool) {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
@@ -290,7 +307,8 @@ func (l *Legion) Drain(on bool) {
 	l.wake()
 }
 
-// SetValor changes this node's valor; 0 makes it an arbiter.
+// SetValor changes this node's valor and cancels the effect of StepDown. The value is clamped to the range of a uint32.
+// Valor 0 makes the node an arbiter.
 func (l *Legion) SetValor(valor int64) {
 	l.mu.Lock()
 	l.valor = min(max(valor, 0), maxValor)
@@ -299,11 +317,14 @@ func (l *Legion) SetValor(valor int64) {
 	l.wake()
 }
 
-// stepDownCooldown is how long a node that stepped down does not come back, unless its valor is set or nobody else can rule.
+// stepDownCooldown is how long a node that stepped down ranks below all other eligible members. SetValor ends it early.
 const stepDownCooldown = 30 * time.Second
 
-// StepDown hands lordship over to the next best and waits until this node has stopped. For stepDownCooldown this node then rules
-// only if nobody else can.
+// StepDown hands the lease over to the next best member and waits until this node has stopped being lord. For the next
+// 30 seconds this node is elected only if no other member is eligible.
+//
+// It returns ErrNotLord or ErrNoSuccessor without stepping down. If ctx is done first, it returns the wrapped context
+// error and the handover continues.
 func (l *Legion) StepDown(ctx context.Context) error {
 	v := l.View()
 	if !l.IsLord() {
@@ -319,7 +340,7 @@ func (l *Legion) StepDown(ctx context.Context) error {
 	l.wake()
 	for {
 		changed := l.Changed()
-		if n := l.View(); n.Epoch != v.Epoch || n.Lord != l.deps.ID && !l.IsLord() { // the view learns of a new lord a little later
+		if n := l.View(); n.Epoch != v.Epoch || n.Lord != l.deps.ID && !l.IsLord() { // the view can lag behind IsLord
 			return nil
 		}
 		select {
@@ -330,10 +351,10 @@ func (l *Legion) StepDown(ctx context.Context) error {
 	}
 }
 
-// View is how things stand; it never changes, a newer one replaces it.
+// View returns an immutable snapshot of the legion's current state.
 func (l *Legion) View() *View { return l.view.Load() }
 
-// Changed is closed when the next View differs in more than times.
+// Changed returns a channel that is closed when the View next changes in anything other than timestamps.
 func (l *Legion) Changed() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -347,7 +368,7 @@ func (l *Legion) wake() {
 	}
 }
 
-// loopEvent is something that happened elsewhere, told to Run's goroutine.
+// loopEvent is a function that another goroutine queues for execution in Run's goroutine.
 type loopEvent func(now clock.Reading)
 
 func (l *Legion) post(e loopEvent) {

@@ -8,34 +8,35 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Member is one node of the legion as this node knows it.
+// Member is this node's view of one member of a legion.
 type Member struct {
 	ID, Name  string
 	Boot      uint64
 	Valor     int64
-	Draining  bool // gives lordship up and takes none
-	Suspended bool // its lord hook failed lately
-	Stepped   bool // stepped down: rules only if nobody else can
-	Lord      bool // says of itself that it rules
+	Draining  bool // gives up the lease and accepts no offer
+	Suspended bool // its lord hook failed recently
+	Stepped   bool // elected only if no other member is eligible
+	Lord      bool // reports that it is lord
 	Vote      string
-	Epoch     uint64 // newest it knows
-	ViewHash  uint64 // digest of the members it sees
+	Epoch     uint64 // latest epoch known to the member
+	ViewHash  uint64 // digest of the member's own member list
 	Scroll    string
-	Alive     bool          // the cluster reaches it
+	Alive     bool          // reachable according to cluster membership
 	Fresh     bool          // its last announcement is at most three intervals old
-	Heard     clock.Reading // when that came, on this node's clock
+	Heard     clock.Reading // when that announcement arrived, on this node's clock
 }
 
-// Arbiter says whether the member votes and never rules.
+// Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
 func (m Member) Arbiter() bool { return m.Valor == 0 }
 
-// live says whether the member's word counts now.
+// live reports whether the member is reachable and has announced itself recently. Only live members vote or are
+// elected.
 func (m Member) live() bool { return m.Alive && m.Fresh }
 
-// staleAfterIntervals is how many announce intervals a member may be silent.
+// staleAfterIntervals is the number of announce intervals after which a silent member is no longer live.
 const staleAfterIntervals = 3
 
-// latestAnnouncement is the last announcement of a node, sealed as it came.
+// latestAnnouncement is the most recent announcement received from a node, both decoded and in its sealed form.
 type latestAnnouncement struct {
 	announcement
 	incarnation, seq uint64
@@ -43,32 +44,32 @@ type latestAnnouncement struct {
 	sealed           []byte
 }
 
-// memberSet keeps the newest announcement of each node.
+// memberSet stores the latest announcement of each other member of a legion.
 type memberSet struct {
 	opener   *announcementOpener
 	self     nodeUUID
 	latest   map[nodeUUID]*latestAnnouncement
-	scrolls  map[[16]byte]string // long ones that were fetched
+	scrolls  map[[16]byte]string // fetched long scrolls, by digest
 	rejected Refused
 }
 
-// Refused counts announcements that were not taken, by the reason.
+// RejectCounts counts rejected announcements by reason.
 type Refused struct {
-	Foreign   uint64 // another legion's, or sealed with another secret
+	Foreign   uint64 // for another legion, or sealed with an unknown secret
 	Malformed uint64
 	BadSeal   uint64
-	OldBoot   uint64 // replayed from an earlier boot
-	OldNews   uint64 // seen before; each one comes several times, so this grows in good health
+	OldBoot   uint64 // replayed from an earlier incarnation of the sender
+	OldNews   uint64 // already seen; grows in a healthy cluster, because gossip delivers copies
 }
 
 func newMemberSet(self nodeUUID, secrets ...legionKeys) *memberSet {
 	return &memberSet{opener: newOpener(secrets...), self: self, latest: map[nodeUUID]*latestAnnouncement{}, scrolls: map[[16]byte]string{}}
 }
 
-// merge takes one message; news says whether it told something new.
+// merge authenticates and stores one sealed announcement. isNew reports whether it was accepted as the sender's latest.
 func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew bool) {
 	if len(msg) >= headerSize && nodeUUID(msg[9:25]) == r.self {
-		return r.self, false // our own, come back
+		return r.self, false // this node's own announcement, echoed by gossip
 	}
 	o, status := r.opener.open(msg)
 	switch status {
@@ -95,7 +96,8 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 	return o.node, true
 }
 
-// freshAnnouncements is the newest message of each node that is not stale: an old one, handed on, would look new elsewhere.
+// freshAnnouncements returns the latest sealed announcement of each node that is not stale. A stale one must not be
+// forwarded, because the receiver would treat it as recent.
 func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration) [][]byte {
 	var out [][]byte
 	for _, n := range r.latest {
@@ -106,7 +108,8 @@ func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration
 	return out
 }
 
-// members are all nodes that announced themselves and that the cluster knows, sorted by id, without this node.
+// members returns the cluster peers that have sent an announcement and are not leaving, sorted by ID. This node is not
+// included.
 func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []Peer) []Member {
 	var out []Member
 	for _, p := range peers {
@@ -156,7 +159,8 @@ func sortMembers(list []Member) {
 	slices.SortFunc(list, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// missingScrolls are long scrolls that fresh members have and this node does not.
+// missingScrolls returns the digests of the long scrolls that have yet to be fetched, each with the ID of a fresh
+// member that has it. It also drops cached scrolls that no member announces any more.
 func (r *memberSet) missingScrolls(now clock.Reading, interval time.Duration) map[[16]byte]string {
 	out := map[[16]byte]string{}
 	used := map[[16]byte]bool{}

@@ -8,25 +8,26 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// pendingRenewal is one renewal under way.
+// pendingRenewal is a lease renewal that was sent and has no reply yet.
 type pendingRenewal struct {
 	seq uint64
-	at  clock.Reading // t_s
+	at  clock.Reading // t_s, the send time
 }
 
-// leaseLeft is how long the lease still lasts, on the faster clock (R5).
+// leaseLeft returns the time until the lease expires, measured on the faster clock (R5).
 func (h *holder) leaseLeft(now clock.Reading) time.Duration {
 	return h.timing.Lease - now.Longest(h.leaseStart)
 }
 
-// lease is what IsLord computes from (R10).
+// lease is an immutable snapshot of the lease that this node holds. IsLord compares it with the clock (R10).
 type lease struct {
 	epoch  uint64
 	start  clock.Reading
 	timing lord.Numbers
 }
 
-// validFor says how long the lordship still counts; zero or less is not at all.
+// validFor returns the time until the soft deadline, when this node stops being lord. A result of zero or less means
+// that it is not lord. l may be nil.
 func (l *lease) validFor(now clock.Reading) time.Duration {
 	if l == nil {
 		return 0
@@ -34,7 +35,7 @@ func (l *lease) validFor(now clock.Reading) time.Duration {
 	return l.timing.Lease - l.timing.Soft - now.Longest(l.start)
 }
 
-// lease is nil unless this node rules.
+// lease returns a snapshot of the held lease, or nil if the holder is not in phaseLord.
 func (h *holder) lease() *lease {
 	if h.phase != phaseLord {
 		return nil
@@ -42,7 +43,8 @@ func (h *holder) lease() *lease {
 	return &lease{h.epoch, h.leaseStart, h.timing}
 }
 
-// renew sends a renewal when one is due: once a round, and again while it is unanswered, each with its own t_s.
+// renew requests a lease renewal if one is due: once per renewal interval, with retries until one is confirmed. Each
+// attempt has its own sequence number and send time.
 func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 	if !h.renewing {
 		return out
@@ -59,13 +61,14 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 	h.seq++
 	h.sentAt = now
 	for len(h.pending) > 0 && now.Longest(h.pending[0].at) >= h.timing.Lease {
-		h.pending = h.pending[1:] // its answer could not help any more
+		h.pending = h.pending[1:] // too old for its confirmation to extend the lease
 	}
 	h.pending = append(h.pending, pendingRenewal{h.seq, now})
 	return append(out, holderAction{kind: doRenew, epoch: h.epoch, incarnation: h.incarnation, seq: h.seq, attempt: h.attempt})
 }
 
-// retryInterval is how soon an unanswered renewal is repeated. When nobody has answered for a whole lease there is no hurry.
+// retryInterval returns how soon an unconfirmed renewal is retried. After a whole lease duration without a
+// confirmation, retries slow down to the renewal interval.
 func (h *holder) retryInterval(now clock.Reading) time.Duration {
 	if now.Longest(h.roundAt) >= h.timing.Lease {
 		return h.timing.Renew
@@ -73,7 +76,8 @@ func (h *holder) retryInterval(now clock.Reading) time.Duration {
 	return h.timing.Retry
 }
 
-// onRenewalReply takes what came of one renewal. Only for this request's own t_s does it count (R8).
+// onRenewalReply handles the reply to one renewal. A confirmation extends the lease only from the send time of that
+// same request (R8).
 func (h *holder) onRenewalReply(now clock.Reading, epoch, seq uint64, code op.Code) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	if epoch != h.epoch || h.phase == phaseIdle {
@@ -89,8 +93,8 @@ func (h *holder) onRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 		}
 	}
 	if code == op.Refused {
-		// For good, whichever renewal it was: an epoch that ended never comes back (R14).
-		return h.abortLostEpoch("a renewal was refused", out)
+		// A refusal is final, whichever renewal it belongs to: an ended epoch never becomes valid again (R14).
+		return h.abortLostEpoch("a lease renewal was refused", out)
 	}
 	if code != op.OK || !known || seq <= h.confirmed || !h.renewing {
 		return out

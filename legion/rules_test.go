@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// manualClock is moved by hand.
+// manualClock is a Clock that advances only when the test moves it.
 type manualClock struct{ now clock.Reading }
 
 func (c *manualClock) Now() clock.Reading { return c.now }
@@ -23,7 +23,7 @@ type noGossip struct{}
 
 func (noGossip) Spread(string, []byte) {}
 
-// newIdleLegion is a legion whose Run is not under way: nothing happens in it but what is asked.
+// newIdleLegion returns a Legion on which Run is not called, so that only the test changes its state.
 func newIdleLegion(t *testing.T, c clock.Clock, state func(string) lord.State) *Legion {
 	t.Helper()
 	cfg := Default()
@@ -38,7 +38,7 @@ func newIdleLegion(t *testing.T, c clock.Clock, state func(string) lord.State) *
 	return l
 }
 
-// Nobody has to run for a lordship to end: it is computed from the clock at each question (R10).
+// Lordship ends even if no goroutine runs, because every query compares the lease with the clock (R10).
 func TestLordshipIsComputedFromTheClock(t *testing.T) {
 	c := &manualClock{}
 	l := newIdleLegion(t, c, nil)
@@ -66,7 +66,7 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 	}
 }
 
-// Whatever ends at a deadline ends by the faster clock (R5).
+// The soft deadline and the kill time are measured on the faster clock (R5).
 func TestHolderDeadlinesUseFasterClock(t *testing.T) {
 	for name, run := range map[string]func(*clock.Reading, time.Duration){
 		"a suspended machine": func(r *clock.Reading, d time.Duration) { r.Boot += d },
@@ -87,12 +87,12 @@ func TestHolderDeadlinesUseFasterClock(t *testing.T) {
 	}
 }
 
-// Whoever grants may be stopped between any two lines: what it sees in the table counts from after it has looked (R6).
+// The granter may be paused between any two lines, so it must time a renewal from after it read the state (R6).
 func TestReconcileReadsClockAfterState(t *testing.T) {
 	c := &manualClock{}
 	seen := time.Duration(0)
 	l := newIdleLegion(t, c, func(string) lord.State {
-		c.add(20 * time.Second) // stopped, just after it has looked
+		c.add(20 * time.Second) // a pause during the state read
 		seen = c.now.Mono
 		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Boot: testIncarnation, Numbers: lord.Defaults(), RenewIndex: 9}
 	})
@@ -103,26 +103,26 @@ func TestReconcileReadsClockAfterState(t *testing.T) {
 	}
 }
 
-// Members that may not rule may not rule either when nobody else can.
+// An ineligible member is not elected, even if it is the only member.
 func TestElectNeverPicksIneligibleMember(t *testing.T) {
 	member := Member{ID: nodeA, Boot: 9, Valor: 10, Alive: true, Fresh: true}
 	if best, _ := elect([]Member{member}, "", exclusions{}); best != nodeA {
 		t.Fatalf("elect = %q, want %q", best, nodeA)
 	}
 	for name, change := range map[string]func(*Member, *exclusions){
-		"an arbiter":             func(m *Member, _ *exclusions) { m.Valor = 0 },
-		"a draining one":         func(m *Member, _ *exclusions) { m.Draining = true },
-		"a silent one":           func(m *Member, _ *exclusions) { m.Fresh = false },
-		"a dead one":             func(m *Member, _ *exclusions) { m.Alive = false },
-		"one that says it fails": func(m *Member, _ *exclusions) { m.Suspended = true },
-		"one that fails":         func(_ *Member, b *exclusions) { b.suspended = map[string]bool{nodeA: true} },
-		"one that missed offers": func(_ *Member, b *exclusions) { b.missed = map[string]bool{nodeA: true} },
-		"a dead boot":            func(_ *Member, b *exclusions) { b.dead = map[string]uint64{nodeA: 9} },
+		"an arbiter":               func(m *Member, _ *exclusions) { m.Valor = 0 },
+		"draining":                 func(m *Member, _ *exclusions) { m.Draining = true },
+		"stale":                    func(m *Member, _ *exclusions) { m.Fresh = false },
+		"unreachable":              func(m *Member, _ *exclusions) { m.Alive = false },
+		"announces its suspension": func(m *Member, _ *exclusions) { m.Suspended = true },
+		"suspended in the state":   func(_ *Member, b *exclusions) { b.suspended = map[string]bool{nodeA: true} },
+		"missed an offer":          func(_ *Member, b *exclusions) { b.missed = map[string]bool{nodeA: true} },
+		"dead incarnation":         func(_ *Member, b *exclusions) { b.dead = map[string]uint64{nodeA: 9} },
 	} {
 		m, b := member, exclusions{}
 		change(&m, &b)
 		if best, votes := elect([]Member{m}, nodeB, b); best != "" || votes != 0 {
-			t.Errorf("%s: elect = %q with %d votes, want nobody", name, best, votes)
+			t.Errorf("%s: elect = %q with %d votes, want no candidate", name, best, votes)
 		}
 	}
 }

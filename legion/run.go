@@ -10,20 +10,22 @@ import (
 )
 
 const (
-	reconcileInterval      = 100 * time.Millisecond // how often everything is looked at, if nothing happens
-	drainTimeout           = 2 * time.Second        // until a draining lord stops without having been asked by the granter
-	minAnnounceGap         = 20 * time.Millisecond  // least time between two announcements
+	reconcileInterval      = 100 * time.Millisecond // maximum time between two reconcile calls
+	drainTimeout           = 2 * time.Second        // a draining lord stops after this long, even without a Handover
+	minAnnounceGap         = 20 * time.Millisecond  // minimum time between two announcements
 	proposeRetry           = 100 * time.Millisecond
 	shutdownReleaseTimeout = 2 * time.Second
 	proposeTimeout         = 2 * time.Second
 )
 
-// errWorkloadStuck says that what an epoch ran is still not gone long after it was killed.
-var errWorkloadStuck = errors.New("legion: a killed process does not go away; the lease has to run out")
+// errWorkloadStuck is returned by Run when a process of the workload still exists long after it was killed.
+var errWorkloadStuck = errors.New("legion: a process did not exit after SIGKILL; the lease is left to expire")
 
-// Run lives until ctx ends, then stops what it rules, releases the lease, says farewell and returns when all that it
-// started is gone; after Keep it leaves all of that to another program. The node has swept what older boots left before
-// it calls Run (R30).
+// Run takes part in the legion until ctx is canceled. It calls ready once it has started. On cancellation it stops the
+// workload, releases the lease, announces that the node is leaving and waits for its goroutines. It returns an error if
+// the workload does not exit. After PrepareHandoff it leaves the workload and the lease to the new binary instead.
+//
+// The caller must first sweep the processes left by earlier incarnations (R30).
 func (l *Legion) Run(ctx context.Context, ready func()) error {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -52,7 +54,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	}
 	l.hooks.close()
 	close(r.abandoned)
-	cancel() // renewals and proposals; hooks end by their own limit
+	cancel() // cancels renewals and proposals; hooks have their own timeout
 	r.wg.Wait()
 	return err
 }
@@ -61,9 +63,9 @@ func (l *Legion) loop(ctx context.Context) error {
 	timer := time.NewTimer(reconcileInterval)
 	defer timer.Stop()
 	done := ctx.Done()
-	var since clock.Reading // when the end was asked for
+	var since clock.Reading // when ctx was canceled
 	for {
-		// Taken before looking: what comes while a turn is under way wakes the next.
+		// Get the channels before reading the state, so that a change during reconcile wakes the next iteration.
 		applied, peers := l.deps.Control.Applied(), l.deps.Peers.Changed()
 		now, wait := l.reconcile()
 		if l.run.handingOff {
@@ -71,7 +73,7 @@ func (l *Legion) loop(ctx context.Context) error {
 				return nil
 			}
 			if now.Longest(since) > handoffTimeout {
-				l.log.Warn("lordship is not handed on", "why", l.handoffBlocker(now))
+				l.log.Warn("cannot keep the lease across the upgrade; stopping normally", "reason", l.handoffBlocker(now))
 				l.run.handingOff, l.run.shuttingDown, since = false, true, now
 			}
 		}
@@ -99,11 +101,12 @@ func (l *Legion) loop(ctx context.Context) error {
 	}
 }
 
-// shutdownComplete says whether nothing is left to do here: this node holds nothing, and if it leads, the next lord is granted.
+// shutdownComplete reports whether Run may return: this node holds no lease and, if it is the raft leader, it has
+// granted the lease to a successor. Both waits are limited by shutdownReleaseTimeout.
 func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	h := l.run.holder
 	if h.busy() {
-		return h.releasePendingFor(now) > shutdownReleaseTimeout // nobody agrees on anything; the lease runs out
+		return h.releasePendingFor(now) > shutdownReleaseTimeout // the Release does not commit; let the lease expire
 	}
 	if r := &l.run; !r.released {
 		r.released, r.releasedAt = true, now
@@ -112,13 +115,15 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	return !l.deps.Control.Leading() || v.successor == "" || v.Phase != lord.Vacant || now.Longest(l.run.releasedAt) > shutdownReleaseTimeout
 }
 
-// shutdownTimeout is how long the end may take: an orderly stop, a lease after it, and the next lord.
+// shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease and
+// the next grant.
 func (l *Legion) shutdownTimeout() time.Duration {
 	n := l.run.holder.timing
 	return n.StopGrace + revokeMargin + 2*n.Lease + shutdownReleaseTimeout
 }
 
-// reconcile looks at everything once and does what there is to do. It answers when that was and how long it may sleep.
+// reconcile runs one iteration of the event loop: it handles queued events, advances the granter and the holder, sends
+// a due announcement and publishes the view. It returns the clock reading that it used and how long the loop may sleep.
 func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	r := &l.run
 	l.mu.Lock()
@@ -126,8 +131,8 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	l.events = nil
 	l.mu.Unlock()
 	s := l.deps.State(l.cfg.Name)
-	// The clock comes after the table: this process may be stopped between any two lines, and what is seen applied must
-	// not count from before it was (R6).
+	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
+	// from before it was applied (R6).
 	now = l.deps.Clock.Now()
 	for _, event := range events {
 		event(now)
@@ -142,7 +147,8 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	return now, min(r.holder.nextWakeup(now, reconcileInterval), due)
 }
 
-// membersAndIntent is who is here, this node included, and what this node wants.
+// membersAndIntent returns the current members, including this node, and whether this node wants to decline or give up
+// the lease.
 func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, nodeIntent) {
 	peers := l.deps.Peers.Peers()
 	l.mu.Lock()
@@ -162,7 +168,8 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 	return members, w
 }
 
-// announceIfDue announces this node when it has something new to say, or once an interval. It answers when the next is due.
+// announceIfDue broadcasts an announcement if this node's state has changed or the announce interval has passed. It
+// returns the time until the next one is due.
 func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member) time.Duration {
 	r := &l.run
 	self, _ := findMember(members, l.deps.ID)
@@ -193,7 +200,8 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	return l.cfg.Announce - ago
 }
 
-// announcementChanged says whether a differs from what was said last, but for what changes all the time.
+// announcementChanged reports whether a differs from the last announcement sent. It ignores the remaining lease time
+// and the view hash, which change often.
 func (l *Legion) announcementChanged(a announcement) bool {
 	b := l.run.lastAnnouncement
 	return a.valor != b.valor || a.flags != b.flags || a.vote != b.vote || a.epoch != b.epoch || a.scrollDigest != b.scrollDigest
@@ -207,7 +215,7 @@ func (l *Legion) announce(now clock.Reading, a announcement) {
 	}
 	l.mu.Unlock()
 	if err != nil {
-		l.log.Error("cannot announce", "err", err)
+		l.log.Error("failed to seal announcement", "err", err)
 		return
 	}
 	l.run.lastAnnouncement, l.run.announcedAt, l.run.announced = a, now, true
@@ -215,7 +223,7 @@ func (l *Legion) announce(now clock.Reading, a announcement) {
 	l.deps.Gossip.Spread(l.gossipKey(l.id), sealed)
 }
 
-// announceLeaving takes this node out of the others' view at once.
+// announceLeaving broadcasts a final announcement that makes the other members remove this node immediately.
 func (l *Legion) announceLeaving(now clock.Reading) {
 	a := l.run.lastAnnouncement
 	a.flags |= flagLeaving | flagDraining
@@ -224,7 +232,7 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 	l.announce(now, a)
 }
 
-// propose has the granter decide, if this node leads. One proposal at a time is under way.
+// propose submits the granter's next lease command if this node is the raft leader. At most one proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
 	if r.proposing || !l.deps.Control.Leading() || r.proposalFailed && now.Longest(r.proposalFailedAt) < proposeRetry {

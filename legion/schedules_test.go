@@ -13,8 +13,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// The schedules here once broke leases, in a simulation or on paper. world checks at every moment that at most one node
-// is lord and that wards of two epochs never live at once; each test adds what must happen besides.
+// Each scenario in this file once broke the lease protocol, in simulation or in design review. testCluster continuously
+// checks that at most one node is lord and that workloads of two epochs never overlap. Each test adds its own
+// expectations.
 
 func bubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
@@ -23,7 +24,7 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 
 func isRenew(cmd []byte) bool { return cmd[1] == kindRenew }
 
-// 1: two daemons, one of which ignores TERM, and kill -9 of main.
+// Scenario 1: the main process is killed, and one of its two daemons ignores SIGTERM.
 func TestTicketIsSentOnceAfterLastDaemonExits(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -42,7 +43,7 @@ func TestTicketIsSentOnceAfterLastDaemonExits(t *testing.T) {
 	})
 }
 
-// 2: kill -9 of main and a restart while the old guardian is still stopping things.
+// Scenario 2: the main process is killed and restarts while the old guardian is still stopping the daemons.
 func TestRestartDoesNotRenewOldEpoch(t *testing.T) {
 	for _, pause := range []time.Duration{50 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond} {
 		bubble(t, func(t *testing.T) {
@@ -58,7 +59,7 @@ func TestRestartDoesNotRenewOldEpoch(t *testing.T) {
 			renewal := lord.Renew(c.id, c.incarnation, lord.Renewal{Legion: "blue", Epoch: epoch, Seq: 1})
 			for _, e := range w.group.log()[mark:] {
 				if isRenew(e) && bytes.Equal(e[:len(renewal)-1], renewal[:len(renewal)-1]) {
-					t.Fatalf("the new boot renewed the old boot's epoch %d", epoch)
+					t.Fatalf("the new incarnation renewed the old incarnation's epoch %d", epoch)
 				}
 			}
 			w.wantLord(c, time.Second)
@@ -69,7 +70,7 @@ func TestRestartDoesNotRenewOldEpoch(t *testing.T) {
 	}
 }
 
-// 3: tickets that come late, twice, or are not what they say.
+// Scenario 3: release tickets that are late, duplicated or forged.
 func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
@@ -85,18 +86,18 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 			}
 		}
 		w.wantStableLord(b, 5*time.Second)
-		c.start() // and a grant to the node that the ticket names
+		c.start() // the node named in the ticket gets a new grant
 		w.wantLord(c, 5*time.Second)
 		a.tickets.Handle(late)
 		w.wantStableLord(c, 5*time.Second)
 
 		now := c.fsm.State("blue")
 		for name, forged := range map[string]Ticket{
-			"boot of before":  NewTicket("blue", c.id, c.incarnation-1<<32, now.Epoch),
-			"epoch of before": NewTicket("blue", c.id, c.incarnation, epoch),
-			"epoch to come":   NewTicket("blue", c.id, c.incarnation, now.Epoch+5),
-			"other node":      NewTicket("blue", b.id, b.incarnation, now.Epoch),
-			"other legion":    NewTicket("red", c.id, c.incarnation, now.Epoch),
+			"earlier incarnation": NewTicket("blue", c.id, c.incarnation-1<<32, now.Epoch),
+			"earlier epoch":       NewTicket("blue", c.id, c.incarnation, epoch),
+			"future epoch":        NewTicket("blue", c.id, c.incarnation, now.Epoch+5),
+			"other node":          NewTicket("blue", b.id, b.incarnation, now.Epoch),
+			"other legion":        NewTicket("red", c.id, c.incarnation, now.Epoch),
 		} {
 			sealed, err := forged.Seal(ticketKey)
 			if err != nil {
@@ -111,17 +112,17 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 		a.tickets.Linked = func(node string, incarnation uint64) bool { return node == c.id && incarnation == c.incarnation }
 		stolen, _ := right.Seal(ticketKey)
 		if got := a.tickets.Handle(stolen)[0]; got != TicketLater {
-			t.Errorf("ticket of a boot that is there: %c, want %c", got, TicketLater)
+			t.Errorf("ticket of a connected incarnation: %c, want %c", got, TicketLater)
 		}
 		sealed, _ := right.Seal([]byte("another cluster's key"))
 		if got := a.tickets.Handle(sealed)[0]; got != TicketRefused {
-			t.Errorf("ticket with a foreign seal: %c, want %c", got, TicketRefused)
+			t.Errorf("ticket sealed with another key: %c, want %c", got, TicketRefused)
 		}
 		w.wantStableLord(c, 10*time.Second)
 	})
 }
 
-// 4: the chosen node applies its grant six seconds late.
+// Scenario 4: the elected node applies its grant six seconds late.
 func TestGrantAppliedLateGoesToNextCandidate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
@@ -136,7 +137,7 @@ func TestGrantAppliedLateGoesToNextCandidate(t *testing.T) {
 	})
 }
 
-// 5: answers to renewals come late and out of order; each counts for its own moment only.
+// Scenario 5: renewal replies arrive late and out of order. Each extends the lease only from its own send time.
 func TestLateRepliesDoNotExtendLease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
@@ -154,7 +155,7 @@ func TestLateRepliesDoNotExtendLease(t *testing.T) {
 		})
 		w.wantLord(c, 3*time.Second)
 		w.wantStableLord(c, 30*time.Second)
-		// From now on every answer is late by more than a lease can bear.
+		// From now on every reply arrives after its soft deadline.
 		w.set(func() {
 			c.replyDelay = func(cmd []byte, _ op.Result) time.Duration {
 				if isRenew(cmd) {
@@ -165,12 +166,12 @@ func TestLateRepliesDoNotExtendLease(t *testing.T) {
 		})
 		time.Sleep(5 * time.Second)
 		if c.legion.IsLord() {
-			t.Error("lord by answers that are older than L - G")
+			t.Error("still lord after replies older than L - G")
 		}
 	})
 }
 
-// 6: entries of a leader that is none any more, committed late.
+// Scenario 6: commands of a deposed raft leader commit late.
 func TestStaleCommandsOfDeposedLeaderAreRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -194,7 +195,7 @@ func TestStaleCommandsOfDeposedLeaderAreRefused(t *testing.T) {
 	})
 }
 
-// 7: every voter has other times in its ini.
+// Scenario 7: each voter has a different lease timing in its configuration.
 func TestLeaseTimingComesFromGrant(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
@@ -205,9 +206,9 @@ func TestLeaseTimingComesFromGrant(t *testing.T) {
 		a, b, c := w.add(nodeA, 10, long), w.add(nodeB, 20), w.add(nodeC, 30, slow)
 		w.wantLord(c, 3*time.Second)
 		if got := c.starter.started()[0].spec.Numbers; got != a.cfg.Numbers {
-			t.Errorf("the ward was started with %+v, want the granter's %+v", got, a.cfg.Numbers)
+			t.Errorf("the workload was started with %+v, want the granter's %+v", got, a.cfg.Numbers)
 		}
-		w.group.transfer(b) // its own lease is 5 s, the grant's 12
+		w.group.transfer(b) // b is configured with a 5 s lease, but the grant has 12 s
 		start := time.Now()
 		w.isolate(c)
 		w.group.transfer(b)
@@ -218,7 +219,7 @@ func TestLeaseTimingComesFromGrant(t *testing.T) {
 	})
 }
 
-// 8: the guardian is stopped for 20 s, main alive, and the lease is lost.
+// Scenario 8: the guardian is paused for 20 s and the lease is lost while the main process is alive.
 func TestMainKillsWorkloadWhenGuardianIsPaused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -234,7 +235,7 @@ func TestMainKillsWorkloadWhenGuardianIsPaused(t *testing.T) {
 	})
 }
 
-// 12: the guardian misses the deadlines and ends, while main goes on renewing.
+// Scenario 12: the guardian receives no deadline extensions and exits while the main process keeps renewing.
 func TestGuardianExitEndsEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
@@ -243,7 +244,7 @@ func TestGuardianExitEndsEpoch(t *testing.T) {
 		epoch := c.fsm.State("blue").Epoch
 		time.Sleep(4 * time.Second) // L - G = 3.5 s
 		if s := c.fsm.State("blue"); s.Epoch == epoch && s.Phase != lord.Vacant {
-			t.Fatalf("epoch %d goes on without anything that it runs: %+v", epoch, s)
+			t.Fatalf("epoch %d continues without its workload: %+v", epoch, s)
 		}
 		c.starter.set(func() { c.starter.dropExtensions = false })
 		time.Sleep(5 * time.Second)
@@ -251,7 +252,7 @@ func TestGuardianExitEndsEpoch(t *testing.T) {
 	})
 }
 
-// 13: a daemon that ignores TERM at the soft deadline, while renewals come back.
+// Scenario 13: a daemon ignores SIGTERM at the soft deadline, just as renewals succeed again.
 func TestSoftDeadlineIsFinal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
@@ -275,7 +276,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		if s := c.fsm.State("blue"); s.Epoch == epoch {
-			t.Errorf("epoch %d is still there: %+v", epoch, s)
+			t.Errorf("epoch %d has not ended: %+v", epoch, s)
 		}
 	})
 }
@@ -286,7 +287,7 @@ func (w *testCluster) epochAlive(epoch uint64) bool {
 	return w.alive[epoch] > 0
 }
 
-// 14: handover with a daemon that needs 8 s, and one that does not stop.
+// Scenario 14: a handover with a daemon that needs 8 s to exit, and one with a daemon that never exits.
 func TestHandoverWaitsForDaemonExit(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -303,7 +304,7 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
 		c.starter.set(func() { c.starter.exitDelays = []time.Duration{time.Hour} })
 		w.wantLord(c, 3*time.Second)
-		c.starter.setRunning(false) // it never hears of the stop
+		c.starter.setRunning(false) // the guardian never receives the stop request
 		epoch := c.fsm.State("blue").Epoch
 		start := time.Now()
 		c.legion.Drain(true)
@@ -319,18 +320,19 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 	})
 }
 
-// 15: the lord leads the group; its death is an election too. The ticket tells a voter to take over at once.
+// Scenario 15: the lord is also the raft leader, so its death requires an election. The release ticket makes a voter
+// start it immediately.
 func TestTicketTriggersElectionWhenLordWasLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		w.group.transfer(c)
-		w.group.setElectionTime(4 * time.Second) // the hint must be faster
+		w.group.setElectionTime(4 * time.Second) // the ticket must be faster than a normal election
 		time.Sleep(time.Second)
 		c.kill()
 		w.wantLord(b, time.Second)
 	})
-	bubble(t, func(t *testing.T) { // an election is under way already
+	bubble(t, func(t *testing.T) { // an election is already in progress
 		w, a, b, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		w.group.setElectionTime(1500 * time.Millisecond)
@@ -341,7 +343,7 @@ func TestTicketTriggersElectionWhenLordWasLeader(t *testing.T) {
 	})
 }
 
-// 16: the dead lord is still alive in gossip, with the greatest valor.
+// Scenario 16: gossip still reports the dead lord as alive, and it has the highest valor.
 func TestDeadIncarnationIsNotGranted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t)
@@ -350,12 +352,12 @@ func TestDeadIncarnationIsNotGranted(t *testing.T) {
 		c.kill()
 		w.wantLord(b, 300*time.Millisecond)
 		if s := a.fsm.State("blue"); s.Dead[c.id] != c.incarnation {
-			t.Errorf("dead = %v, want boot %d of c", s.Dead, c.incarnation)
+			t.Errorf("dead = %v, want incarnation %d of c", s.Dead, c.incarnation)
 		}
 	})
 }
 
-// 17: the offer goes to a node that does not take it.
+// Scenario 17: the lease is offered to a node that does not accept it.
 func TestUnacceptedOfferGoesToNextCandidate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
@@ -368,7 +370,7 @@ func TestUnacceptedOfferGoesToNextCandidate(t *testing.T) {
 	})
 }
 
-// 18: leadership moves all the time, also to a node that has just installed a snapshot.
+// Scenario 18: raft leadership changes constantly, including to a node that has just installed a snapshot.
 func TestLeaderChangesKeepEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t)
@@ -384,7 +386,7 @@ func TestLeaderChangesKeepEpoch(t *testing.T) {
 		if got := c.fsm.State("blue").Epoch; got != epoch || !c.legion.IsLord() {
 			t.Fatalf("epoch %d became %d by leader changes alone", epoch, got)
 		}
-		// A new leader that starts to count after an installed snapshot waits longer, never shorter.
+		// A new leader that starts timing after a snapshot install may wait longer, but never shorter.
 		w.isolate(c)
 		start := time.Now()
 		time.Sleep(3 * time.Second)
@@ -397,8 +399,8 @@ func TestLeaderChangesKeepEpoch(t *testing.T) {
 	})
 }
 
-// The same with lordship on the move: every handover, release and grant meets a change of leaders, and some of these have
-// just installed a snapshot.
+// Scenario 18 with a changing lord: handovers, releases and grants coincide with leader changes, and some of the new
+// leaders have just installed a snapshot.
 func TestHandoverSucceedsDuringLeaderChanges(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
@@ -451,7 +453,7 @@ func reinstallSnapshot(t *testing.T, n *testNode) {
 	adopt()
 }
 
-// 19: the lord's machine reboots: the new boot releases what the old one held.
+// Scenario 19: the lord's machine reboots, and the new incarnation releases the old one's lease.
 func TestRebootReleasesTheOldEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -471,7 +473,7 @@ func TestRebootReleasesTheOldEpoch(t *testing.T) {
 	})
 }
 
-// 20: copies of a dead boot's renewals keep coming.
+// Scenario 20: duplicates of a dead incarnation's renewals keep arriving.
 func TestDuplicateRenewalsDoNotDelayExpiry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)
@@ -489,14 +491,14 @@ func TestDuplicateRenewalsDoNotDelayExpiry(t *testing.T) {
 	})
 }
 
-// 23: clock rates at their extremes, and one clock slewed by 8 %.
+// Scenario 23: clock rates at their limits, and one clock slewed by 8 %.
 func TestLeaseIsSafeUnderWorstCaseClockDrift(t *testing.T) {
-	for name, rates := range map[string][2][3]float64{ // boot, mono, raw of the holder, then of the others
-		"slow holder, fast granter": {{0.99, 0.99, 0.99}, {1.01, 1.01, 1.01}},
-		"fast holder, slow granter": {{1.01, 1.01, 1.01}, {0.99, 0.99, 0.99}},
-		"holder's boot slewed down": {{0.92, 0.92, 0.99}, {1.01, 1.01, 1.01}},
-		"granter's mono slewed up":  {{0.99, 0.99, 0.99}, {1.08, 1.08, 1.01}},
-		"granter's raw runs wild":   {{0.99, 0.99, 0.99}, {1.01, 1.01, 1.2}},
+	for name, rates := range map[string][2][3]float64{ // boot, monotonic and raw rates of the holder, then of the other nodes
+		"slow holder, fast granter":     {{0.99, 0.99, 0.99}, {1.01, 1.01, 1.01}},
+		"fast holder, slow granter":     {{1.01, 1.01, 1.01}, {0.99, 0.99, 0.99}},
+		"holder's boot slewed down":     {{0.92, 0.92, 0.99}, {1.01, 1.01, 1.01}},
+		"granter's mono slewed up":      {{0.99, 0.99, 0.99}, {1.08, 1.08, 1.01}},
+		"granter's raw clock 20 % fast": {{0.99, 0.99, 0.99}, {1.01, 1.01, 1.2}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -519,7 +521,7 @@ func TestLeaseIsSafeUnderWorstCaseClockDrift(t *testing.T) {
 	}
 }
 
-// 27: only the way between holder and leader is cut, in one direction.
+// Scenario 27: only the link between the holder and the raft leader is partitioned, in one or both directions.
 func TestLordSurvivesPartitionFromLeaderOnly(t *testing.T) {
 	for name, cut := range map[string]func(w *testCluster, a, c *testNode){
 		"holder to leader": func(w *testCluster, a, c *testNode) { w.partition(c, a) },

@@ -12,8 +12,9 @@ const (
 	scrollFetchTimeout  = 3 * time.Second
 )
 
-// HandleScroll answers another node's request for this node's long scroll. Only who has read the sealed announcement
-// knows its digest. ok is false for a request that is not for this legion.
+// HandleScroll serves another node's request for this node's scroll, when it is too long to fit in an announcement. The
+// request must contain the scroll's digest, which proves that the requester could decrypt the announcement. ok is false
+// if the request names another legion or digest.
 func (l *Legion) HandleScroll(request []byte) (scroll []byte, ok bool) {
 	if len(request) != scrollRequestSize {
 		return nil, false
@@ -28,7 +29,7 @@ func (l *Legion) HandleScroll(request []byte) (scroll []byte, ok bool) {
 	return []byte(l.cfg.Scroll), true
 }
 
-// fetchScrolls asks for one long scroll that is not here yet.
+// fetchScrolls starts a background request for one long scroll that this node has not cached yet.
 func (l *Legion) fetchScrolls(now clock.Reading) {
 	r := &l.run
 	if l.deps.Fetch == nil || r.fetching || now.Longest(r.fetchedAt) < scrollFetchInterval {
@@ -47,7 +48,7 @@ func (l *Legion) fetchScrolls(now clock.Reading) {
 			l.post(func(clock.Reading) {
 				r.fetching = false
 				if err != nil || len(b) > maxScroll || hashScroll(string(b)) != want {
-					l.log.Debug("scroll not fetched", "node", node, "err", err)
+					l.log.Debug("failed to fetch scroll", "node", node, "err", err)
 					return
 				}
 				l.mu.Lock()

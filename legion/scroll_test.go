@@ -25,12 +25,12 @@ func TestLongScrollsAreFetched(t *testing.T) {
 			t.Errorf("the lord's scroll has %d bytes, want %d", len(v.Scroll), len(long))
 		}
 		if _, ok := c.legion.HandleScroll(make([]byte, scrollRequestSize)); ok {
-			t.Error("a scroll without its digest was given away")
+			t.Error("HandleScroll served a request without the digest")
 		}
 	})
 }
 
-// fetch asks the node for its scroll, as the frames between nodes do.
+// fetch requests a scroll from another test node, in place of the cluster RPC.
 func (n *testNode) fetch(_ context.Context, id string, request []byte) ([]byte, error) {
 	n.w.mu.Lock()
 	o := n.w.nodes[id]

@@ -8,22 +8,24 @@ import (
 	"encoding/binary"
 	"errors"
 
-	//lint:ignore SA1019 Blowfish is the legion's cipher by name; each key seals gossip only, and a MAC guards it
+	//lint:ignore SA1019 Blowfish is the legion's specified cipher; its keys encrypt only gossip, and a MAC authenticates it
 	"golang.org/x/crypto/blowfish"
 )
 
-// A sealed announcement, version 2 (uWSGI's own is version 1), all numbers big endian:
+// Wire format of a sealed announcement, version 2 (uWSGI's format is version 1). Sizes are in bytes and integers are
+// big-endian:
 //
-//	version 2 | legion 8 | node 16 | boot 8 | sequence 6 | Blowfish-CTR ciphertext | HMAC-SHA256 16
+//	version 2 | legion 8 | node 16 | incarnation 8 | sequence 6 | Blowfish-CTR ciphertext | HMAC-SHA256 16
 //
-// legion is a keyed hash of the name. Each boot of each node has its own keys, so the counter block, sequence (48 bits)
-// then block number (16 bits), never repeats under one. The MAC covers all before it and is checked before anything else.
+// The legion field is a keyed hash of the legion's name. Each incarnation of each node has its own keys, so the counter
+// block (48-bit sequence number, 16-bit block number) never repeats under one key. The MAC covers all preceding bytes
+// and is verified before the replay check and decryption.
 const (
 	sealVersion     = 2
 	headerSize      = 1 + 8 + 16 + 8 + 6
 	macSize         = 16
 	maxSequence     = 1<<48 - 1
-	maxSealedSize   = 4096 // an announcement is far smaller; the block number would bear 512 KiB
+	maxSealedSize   = 4096 // far above any real announcement; the block number allows 512 KiB
 	blowfishKeySize = 56
 	macKeySize      = 32
 	saltSecret      = "cohort legion 2"
@@ -31,19 +33,20 @@ const (
 	infoAnnounce    = "announcement\x00"
 )
 
-// openStatus says why a message was not taken.
+// openStatus is the result of authenticating and decrypting an announcement: openOK or the reason for rejection.
 type openStatus uint8
 
 const (
 	openOK             openStatus = iota
-	openForeign                   // another legion's, or sealed with another secret
-	openMalformed                 // too short, too long, or not understood
-	openBadMAC                    // the MAC is wrong
-	openOldIncarnation            // from a boot before the one known
-	openDuplicate                 // this one or a later one of the same boot is known
+	openForeign                   // for another legion, or sealed with an unknown secret
+	openMalformed                 // too short, too long, or an unknown version
+	openBadMAC                    // authentication failed
+	openOldIncarnation            // from an incarnation older than the sender's latest
+	openDuplicate                 // sequence number not above the latest of this incarnation
 )
 
-// legionKeys is what one secret makes of one legion.
+// legionKeys holds the HKDF pseudorandom key derived from one legion secret, and the legion ID derived from that key
+// and the legion's name.
 type legionKeys struct {
 	prk []byte
 	id  [8]byte
@@ -52,7 +55,7 @@ type legionKeys struct {
 func newLegionKeys(secret, name string) legionKeys {
 	prk, err := hkdf.Extract(sha256.New, []byte(secret), []byte(saltSecret))
 	if err != nil {
-		panic("legion: " + err.Error()) // only for a hash that FIPS mode forbids
+		panic("legion: " + err.Error()) // fails only if FIPS mode forbids the hash
 	}
 	k := legionKeys{prk: prk}
 	h := hmac.New(sha256.New, prk)
@@ -61,13 +64,13 @@ func newLegionKeys(secret, name string) legionKeys {
 	return k
 }
 
-// incarnationKeys seals or opens what one boot of one node announces.
+// incarnationKeys holds the encryption and MAC keys for the announcements of one incarnation of one node.
 type incarnationKeys struct {
 	secret, mac []byte
-	block       cipher.Block // nil until the first use: Blowfish's key setup is slow and comes after the MAC
+	block       cipher.Block // created on first use: Blowfish key setup is slow, so it follows the MAC check
 }
 
-// derive takes the header's legion, node and boot, as they stand there.
+// derive returns the keys of a sender, which is identified by the legion, node and incarnation bytes of the header.
 func (k legionKeys) derive(sender []byte) *incarnationKeys {
 	out, err := hkdf.Expand(sha256.New, k.prk, infoAnnounce+string(sender), blowfishKeySize+macKeySize)
 	if err != nil {
@@ -86,7 +89,7 @@ func (k *incarnationKeys) crypt(b, sequence []byte) {
 	if k.block == nil {
 		block, err := blowfish.NewCipher(k.secret)
 		if err != nil {
-			panic("legion: " + err.Error()) // 56 bytes are always right
+			panic("legion: " + err.Error()) // unreachable: 56 bytes is a valid key size
 		}
 		k.block = block
 	}
@@ -95,7 +98,7 @@ func (k *incarnationKeys) crypt(b, sequence []byte) {
 	cipher.NewCTR(k.block, counter[:]).XORKeyStream(b, b)
 }
 
-// announcementSealer seals this boot's announcements.
+// announcementSealer encrypts and authenticates the announcements of this incarnation.
 type announcementSealer struct {
 	header [headerSize]byte
 	keys   *incarnationKeys
@@ -112,11 +115,11 @@ func newSealer(k legionKeys, node nodeUUID, incarnation uint64) *announcementSea
 	return s
 }
 
-var errSequenceExhausted = errors.New("legion: sequence used up")
+var errSequenceExhausted = errors.New("legion: announcement sequence numbers exhausted")
 
 func (s *announcementSealer) seal(plaintext []byte) ([]byte, error) {
 	if s.seq >= maxSequence {
-		return nil, errSequenceExhausted // nine million years of announcements a second
+		return nil, errSequenceExhausted // takes nine million years at one announcement per second
 	}
 	s.seq++
 	putUint48(s.header[33:], s.seq)
@@ -135,22 +138,24 @@ func uint48(b []byte) uint64 {
 	return uint64(binary.BigEndian.Uint16(b))<<32 | uint64(binary.BigEndian.Uint32(b[2:]))
 }
 
-// openedMessage is who sealed a message, and what was in it.
+// openedMessage is an authenticated and decrypted announcement with the identity of its sender.
 type openedMessage struct {
 	node             nodeUUID
 	incarnation, seq uint64
 	plaintext        []byte
 }
 
-// announcementOpener opens everybody's announcements of one legion. It remembers each node's newest, so none is taken twice.
+// announcementOpener authenticates and decrypts the announcements of one legion. It records each sender's latest
+// incarnation and sequence number to reject replays.
 type announcementOpener struct {
-	secrets []legionKeys // the one in use first
+	secrets []legionKeys // the current secret first
 	peers   map[nodeUUID]*senderState
 }
 
+// senderState holds the replay protection state and the cached keys for one sender of announcements.
 type senderState struct {
 	incarnation, seq uint64
-	legionID         [8]byte // the legion id, which tells the secret
+	legionID         [8]byte // identifies the secret that keys was derived from
 	keys             *incarnationKeys
 }
 
@@ -189,7 +194,8 @@ func (o *announcementOpener) open(msg []byte) (openedMessage, openStatus) {
 		return openedMessage{}, openBadMAC
 	}
 	if peer != nil {
-		// The upper half of a boot id is a counter in the node's data directory, the lower half is random.
+		// The upper 32 bits of an incarnation are a start counter stored in the node's data directory. The lower 32
+		// bits are random.
 		if incarnation != peer.incarnation && incarnation>>32 <= peer.incarnation>>32 {
 			return openedMessage{}, openOldIncarnation
 		}

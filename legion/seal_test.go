@@ -24,7 +24,7 @@ func mustUUID(t testing.TB, text string) nodeUUID {
 	return raw
 }
 
-// The bytes on the wire, for fixed keys: nodes of different versions talk to each other.
+// The wire format must not change, because nodes of different versions exchange these messages.
 func TestSealedWireFormatIsStable(t *testing.T) {
 	keys := newLegionKeys("a secret of the legion", "blue")
 	s := newSealer(keys, mustUUID(t, nodeA), 3<<32|0xdeadbeef)
@@ -81,25 +81,25 @@ func TestOpenerRejectsReplayedAndTamperedMessages(t *testing.T) {
 		secrets []legionKeys
 		steps   []step
 	}{
-		"in order":           {[]legionKeys{blue}, []step{{good, openOK}, {seal(blue, 1<<32, 2), openOK}}},
-		"twice":              {[]legionKeys{blue}, []step{{good, openOK}, {good, openDuplicate}}},
-		"backwards":          {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {good, openDuplicate}}},
-		"a later boot":       {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {seal(blue, 2<<32, 1), openOK}}},
-		"an earlier boot":    {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 1<<32, 9), openOldIncarnation}}},
-		"same counter again": {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 2<<32|5, 9), openOldIncarnation}}},
-		"another legion":     {[]legionKeys{blue}, []step{{seal(red, 1<<32, 1), openForeign}}},
-		"another secret":     {[]legionKeys{blue}, []step{{seal(next, 1<<32, 1), openForeign}}},
-		"both secrets":       {[]legionKeys{next, blue}, []step{{good, openOK}, {seal(next, 1<<32, 2), openOK}, {good, openDuplicate}}},
-		"flipped text":       {[]legionKeys{blue}, []step{{flip(good, 60), openBadMAC}}},
-		"flipped boot":       {[]legionKeys{blue}, []step{{flip(good, 26), openBadMAC}}},
-		"flipped sequence":   {[]legionKeys{blue}, []step{{good, openOK}, {flip(good, 38), openBadMAC}}},
-		"flipped node":       {[]legionKeys{blue}, []step{{flip(good, 12), openBadMAC}}},
-		"flipped MAC":        {[]legionKeys{blue}, []step{{flip(good, len(good)-1), openBadMAC}}},
-		"cut off":            {[]legionKeys{blue}, []step{{good[:20], openMalformed}, {nil, openMalformed}}},
-		"longer":             {[]legionKeys{blue}, []step{{append(bytes.Clone(good), 0), openBadMAC}}},
-		"too long":           {[]legionKeys{blue}, []step{{append(bytes.Clone(good), make([]byte, maxSealedSize)...), openMalformed}}},
-		"uWSGI's version":    {[]legionKeys{blue}, []step{{flip(good, 0), openMalformed}}},
-		"a refused one leaves no trace": {
+		"in order":            {[]legionKeys{blue}, []step{{good, openOK}, {seal(blue, 1<<32, 2), openOK}}},
+		"twice":               {[]legionKeys{blue}, []step{{good, openOK}, {good, openDuplicate}}},
+		"backwards":           {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {good, openDuplicate}}},
+		"later incarnation":   {[]legionKeys{blue}, []step{{seal(blue, 1<<32, 9), openOK}, {seal(blue, 2<<32, 1), openOK}}},
+		"earlier incarnation": {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 1<<32, 9), openOldIncarnation}}},
+		"same counter again":  {[]legionKeys{blue}, []step{{seal(blue, 2<<32, 1), openOK}, {seal(blue, 2<<32|5, 9), openOldIncarnation}}},
+		"another legion":      {[]legionKeys{blue}, []step{{seal(red, 1<<32, 1), openForeign}}},
+		"another secret":      {[]legionKeys{blue}, []step{{seal(next, 1<<32, 1), openForeign}}},
+		"both secrets":        {[]legionKeys{next, blue}, []step{{good, openOK}, {seal(next, 1<<32, 2), openOK}, {good, openDuplicate}}},
+		"flipped text":        {[]legionKeys{blue}, []step{{flip(good, 60), openBadMAC}}},
+		"flipped incarnation": {[]legionKeys{blue}, []step{{flip(good, 26), openBadMAC}}},
+		"flipped sequence":    {[]legionKeys{blue}, []step{{good, openOK}, {flip(good, 38), openBadMAC}}},
+		"flipped node":        {[]legionKeys{blue}, []step{{flip(good, 12), openBadMAC}}},
+		"flipped MAC":         {[]legionKeys{blue}, []step{{flip(good, len(good)-1), openBadMAC}}},
+		"truncated":           {[]legionKeys{blue}, []step{{good[:20], openMalformed}, {nil, openMalformed}}},
+		"longer":              {[]legionKeys{blue}, []step{{append(bytes.Clone(good), 0), openBadMAC}}},
+		"too long":            {[]legionKeys{blue}, []step{{append(bytes.Clone(good), make([]byte, maxSealedSize)...), openMalformed}}},
+		"uWSGI's version":     {[]legionKeys{blue}, []step{{flip(good, 0), openMalformed}}},
+		"rejected message changes no state": {
 			[]legionKeys{blue},
 			[]step{{flip(seal(blue, 5<<32, 9), 60), openBadMAC}, {good, openOK}},
 		},
@@ -109,7 +109,7 @@ func TestOpenerRejectsReplayedAndTamperedMessages(t *testing.T) {
 			for i, step := range tt.steps {
 				got, status := o.open(step.msg)
 				if status != step.want {
-					t.Fatalf("message %d: refusal %d, want %d", i+1, status, step.want)
+					t.Fatalf("message %d: status %d, want %d", i+1, status, step.want)
 				}
 				if status == openOK && !bytes.Equal(got.plaintext, sampleAnnouncement.encode()) {
 					t.Errorf("message %d opened to %x", i+1, got.plaintext)
@@ -129,7 +129,7 @@ func TestEqualAnnouncementsEncryptDifferently(t *testing.T) {
 	}
 	other, _ := newSealer(k, mustUUID(t, nodeA), 2<<32).seal(sampleAnnouncement.encode())
 	if bytes.Equal(one[headerSize:headerSize+8], other[headerSize:headerSize+8]) {
-		t.Error("two boots have the same first block")
+		t.Error("two incarnations have the same first block")
 	}
 }
 
@@ -162,7 +162,7 @@ func TestParseUUIDAcceptsOnlyCanonicalForm(t *testing.T) {
 	}
 	for _, bad := range []string{"", "a", strings.ToUpper(nodeA), strings.ReplaceAll(nodeA, "-", "_"), nodeA + "0", nodeA[:35] + "g"} {
 		if _, err := parseUUID(bad); err == nil {
-			t.Errorf("parseID(%q) took it", bad)
+			t.Errorf("parseID(%q) succeeded, want an error", bad)
 		}
 	}
 }
@@ -206,7 +206,7 @@ func FuzzOpener(f *testing.F) {
 	f.Add(good, true)
 	f.Add(sampleAnnouncement.encode(), false)
 	f.Fuzz(func(t *testing.T, b []byte, sealed bool) {
-		if !sealed { // the clear text alone, which a member with the secret chooses
+		if !sealed { // fuzz the plaintext, which any member with the secret controls
 			if a, ok := decodeAnnouncement(b); ok {
 				if again, ok := decodeAnnouncement(a.encode()); !ok || string(again.scroll) != string(a.scroll) || again.epoch != a.epoch {
 					t.Fatalf("%+v became %+v", a, again)
@@ -216,7 +216,7 @@ func FuzzOpener(f *testing.F) {
 		}
 		r := newMemberSet(nodeUUID{}, k)
 		if _, isNew := r.merge(b, clock.Reading{}); isNew && !bytes.Equal(b, good) {
-			t.Fatal("took a message that nobody sealed")
+			t.Fatal("accepted a forged message")
 		}
 	})
 }
@@ -227,7 +227,7 @@ func FuzzOpenTicket(f *testing.F) {
 	f.Add(good)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if _, err := OpenTicket(b, key); err == nil && !bytes.Equal(b, good) {
-			t.Fatal("took a ticket that nobody sealed")
+			t.Fatal("accepted a forged ticket")
 		}
 	})
 }

@@ -11,41 +11,42 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var simTrace = flag.Bool("sim.trace", false, "print what happens")
+var simTrace = flag.Bool("sim.trace", false, "log every simulation event")
 
-// The simulation runs this package's own holder and granter, the table of cachefsm/lord and the deadlines of package
-// daemons over a model of the control group, of clocks, of guardians and of all that may go wrong, and it knows the true
-// time. It is one goroutine a seed, and the same seed gives the same run.
+// This deterministic discrete-event simulation runs the production holder and granter, the state machine of
+// cachefsm/lord and the deadlines of package daemons. The control group, clocks, guardians and faults are modeled. The
+// checker knows the true time. Each seed runs in one goroutine and always produces the same run.
 
 const (
-	simFaultPeriod = 60 * time.Second // faults until then
-	simMaxDelay    = 40 * time.Second // longest way of a message
+	simFaultPeriod = 60 * time.Second // faults are injected until this time
+	simMaxDelay    = 40 * time.Second // maximum message delay
 	simEnd         = simFaultPeriod + simMaxDelay + 10*time.Second
-	simMaxElection = 2 * time.Second  // longest election
-	simSettleTime  = 25 * time.Second // after the faults no lord change is to be seen any more
+	simMaxElection = 2 * time.Second  // maximum duration of a raft election
+	simSettleTime  = 25 * time.Second // the lord must not change later than this after the faults
 )
 
-// simSetup is what a run is of.
+// simSetup holds the parameters of one simulation run.
 type simSetup struct {
-	nodes    int // voters
+	nodes    int // number of voters
 	legions  int
 	timing   lord.Numbers
 	raft     Raft
-	reap     time.Duration // most time from SIGKILL to reaped
-	slew     float64       // most that the boot and the monotonic clock are off beyond rho, together
+	reap     time.Duration // maximum time from SIGKILL until a process is reaped
+	slew     float64       // rate error beyond rho, applied to both the boot and the monotonic clock
 	slow     bool          // messages and commits take up to half a second
-	noFaults bool          // no faults but those that the run's owner makes, and a network in good health
+	noFaults bool          // healthy network and no random faults; the test injects its own
 	broken   brokenRuleSet
 }
 
-// simTiming are the defaults, with a stop-grace that lets many handovers happen.
+// simTiming returns the default lease timing with a short stop-grace, so that a run contains many handovers.
 func simTiming() lord.Numbers {
 	n := lord.Defaults()
 	n.StopGrace = 2 * time.Second
 	return n
 }
 
-// faultySetup is the setup that TestSimulation runs: some seeds have two legions, and raft's times differ.
+// faultySetup returns the setup of TestSimulation. The raft timeouts vary with the seed, and some seeds have two
+// legions.
 func faultySetup(seed uint64, nodes int) simSetup {
 	t := time.Duration(300+70*(seed%6)) * time.Millisecond
 	return simSetup{
@@ -63,36 +64,36 @@ type simulator struct {
 	log            simLog
 	all            []*simNode
 	legionStates   []*simLegion
-	partitions     [][]int // [from][to]: how many faults cut this way now
-	digest         uint64  // of the whole run
-	dirty          bool    // somebody may have become lord
-	healed         bool    // the faults are over
-	recovered      bool    // the log was recovered, which happens once in a run at most
+	partitions     [][]int // [from][to]: number of active faults that block this direction
+	digest         uint64  // hash of all event times, to check determinism
+	dirty          bool    // a node may have become lord since the last check
+	healed         bool    // the fault period is over
+	recovered      bool    // the log was recovered, which happens at most once per run
 	violations     []violation
-	onLordshipLost func(reason string) // told of each lordship that ends
+	onLordshipLost func(reason string) // called whenever a node stops being lord
 }
 
-// simLegion is what the checker knows of a legion.
+// simLegion is the invariant checker's state for one legion.
 type simLegion struct {
 	name          string
 	alive         []*simActivity
-	epoch         uint64        // granted last
-	recoveredAt   time.Duration // lord and daemons back after the faults
-	lateRenewalAt time.Duration // the last renewal that was applied after its sender had stopped
+	epoch         uint64        // latest epoch granted
+	recoveredAt   time.Duration // when the lord and its daemons were running again after the faults
+	lateRenewalAt time.Duration // last time a renewal was applied after its sender had stopped renewing
 	lordEpoch     uint64
-	changes       int // of the lord in the quiet time
+	changes       int // lord changes after simSettleTime
 }
 
-// simActivity is a process or an effect that belongs to an epoch.
+// simActivity is a running process or a lasting hook effect that belongs to an epoch.
 type simActivity struct {
 	what  string
-	index int // of a daemon; -1 for what hooks do
+	index int // daemon number, or -1 for a hook
 	epoch uint64
 }
 
 func (l *simActivity) hook() bool { return l.index < 0 }
 
-// violation is a broken promise: one of the invariants, and what happened.
+// violation names an invariant that a simulation run broke and describes what happened.
 type violation struct{ rule, text string }
 
 func (v violation) String() string { return v.rule + " " + v.text }
@@ -136,7 +137,7 @@ func (s *simulator) run() {
 	}
 }
 
-// step runs the next event.
+// step runs the next event and reports whether there was one before the end of the run.
 func (s *simulator) step() bool {
 	if len(s.queue.heap) == 0 || s.queue.heap[0].at > s.end {
 		return false
@@ -151,7 +152,7 @@ func (s *simulator) step() bool {
 	return true
 }
 
-// delay is a message's way: short mostly, up to 40 s rarely.
+// delay returns a random message delay: usually milliseconds, rarely up to 40 s.
 func (s *simulator) delay() time.Duration {
 	if s.slow {
 		return s.between(50*time.Millisecond, 400*time.Millisecond)
@@ -165,7 +166,8 @@ func (s *simulator) delay() time.Duration {
 	return s.between(time.Second, simMaxDelay)
 }
 
-// deliver brings a message from one node to another, unless the way is cut; now and then twice.
+// deliver sends a message between two nodes, unless they are partitioned when it arrives. It occasionally duplicates
+// the message.
 func (s *simulator) deliver(from, to *simNode, do func()) {
 	arrive := func() {
 		if s.reachable(from, to) {
@@ -184,7 +186,7 @@ func (s *simulator) deliver(from, to *simNode, do func()) {
 
 func (s *simulator) reachable(from, to *simNode) bool { return s.partitions[from.n][to.n] == 0 }
 
-// connected says whether two nodes can talk.
+// connected reports whether two nodes can reach each other in both directions.
 func (s *simulator) connected(a, b *simNode) bool { return s.reachable(a, b) && s.reachable(b, a) }
 
 func (s *simulator) tracef(format string, args ...any) {
@@ -201,18 +203,19 @@ func (s *simulator) violate(rule, format string, args ...any) {
 	}
 }
 
-// activityStarted and gone keep the life spans of all that acts for an epoch. I2: spans of two epochs do not meet; I2s: neither do
-// those of two copies of one daemon; I2h: the same for what hooks do.
+// activityStarted registers a process or hook effect and checks that it overlaps with no other. The invariants are I2
+// (no daemons of two epochs at once), I2s (no two copies of one daemon) and I2h (no hook activity during another
+// epoch).
 func (s *simulator) activityStarted(c *simLegion, life *simActivity) {
 	for _, o := range c.alive {
 		switch {
 		case o.epoch == life.epoch && (o.index != life.index || life.hook()):
 		case o.hook() || life.hook():
-			s.violate("I2h", "%s of epoch %d begins while %s of epoch %d lives", life.what, life.epoch, o.what, o.epoch)
+			s.violate("I2h", "%s of epoch %d starts while %s of epoch %d is active", life.what, life.epoch, o.what, o.epoch)
 		case o.epoch == life.epoch:
-			s.violate("I2s", "a second %s %d of epoch %d begins", life.what, life.index, life.epoch)
+			s.violate("I2s", "a second %s %d of epoch %d starts", life.what, life.index, life.epoch)
 		default:
-			s.violate("I2", "%s of epoch %d begins while %s of epoch %d lives", life.what, life.epoch, o.what, o.epoch)
+			s.violate("I2", "%s of epoch %d starts while %s of epoch %d is active", life.what, life.epoch, o.what, o.epoch)
 		}
 	}
 	c.alive = append(c.alive, life)
@@ -227,7 +230,7 @@ func (s *simulator) activityEnded(c *simLegion, life *simActivity) {
 	}
 }
 
-// serving says whether both daemons of an epoch run.
+// serving reports whether both daemons of an epoch are running.
 func (c *simLegion) serving(epoch uint64) bool {
 	n := 0
 	for _, l := range c.alive {
@@ -238,8 +241,9 @@ func (c *simLegion) serving(epoch uint64) bool {
 	return n >= simDaemons
 }
 
-// checkSingleLord is I1, and notes when the lord is back. A lease only ever gains time in a call of the holder, and then dirty is
-// set: nothing is missed by not looking in between.
+// checkSingleLord checks invariant I1, that at most one node is a valid lord, and records when the legion has
+// recovered. A lease is extended only in a call to the holder, which sets dirty, so no violation can start between
+// checks.
 func (s *simulator) checkSingleLord() {
 	s.dirty = false
 	for i, c := range s.legionStates {
@@ -260,7 +264,7 @@ func (s *simulator) checkSingleLord() {
 	}
 }
 
-// recordLord takes note of who rules when the faults are over.
+// recordLord records the current lord's epoch after the fault period.
 func (c *simLegion) recordLord(now time.Duration, epoch uint64) {
 	if c.recoveredAt == 0 && c.serving(epoch) {
 		c.recoveredAt = now
@@ -273,7 +277,7 @@ func (c *simLegion) recordLord(now time.Duration, epoch uint64) {
 	}
 }
 
-// recoveryTime is how long after the faults every legion had its lord and daemons again.
+// recoveryTime returns how long after the fault period every legion had a lord with running daemons again.
 func (s *simulator) recoveryTime() (d time.Duration) {
 	for _, c := range s.legionStates {
 		d = max(d, c.recoveredAt-simFaultPeriod)
@@ -281,8 +285,8 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 	return d
 }
 
-// checkLiveness looks at what should be true at the end: I7 the lord and its daemons were back in time, I6 nothing changed since,
-// I5 the best node rules.
+// checkLiveness checks the invariants at the end of a run: the lord and its daemons recovered in time (I7), the lord
+// did not change afterwards (I6), and the best node is lord (I5).
 func (s *simulator) checkLiveness() {
 	limit := s.timing.Wait() + simMaxElection + time.Second
 	for i, c := range s.legionStates {
@@ -293,12 +297,12 @@ func (s *simulator) checkLiveness() {
 			s.violate("I7", "%s: lord and daemons back at %v, want %v after %v at most", c.name, c.recoveredAt, limit, from)
 		}
 		if c.changes > 0 {
-			s.violate("I6", "%s: %d lord changes in the quiet time", c.name, c.changes)
+			s.violate("I6", "%s: %d lord changes after the settle time", c.name, c.changes)
 		}
 		for _, n := range s.all {
 			p := n.legions[i]
 			if best := s.expectedLord(i); p.holder.lease() != nil && n != best {
-				s.violate("I5", "%s: %s rules at the end, want %s", c.name, n.id, best.id)
+				s.violate("I5", "%s: %s is lord at the end, want %s", c.name, n.id, best.id)
 			}
 		}
 		if c.lordEpoch != 0 && !c.serving(c.lordEpoch) {
@@ -307,7 +311,7 @@ func (s *simulator) checkLiveness() {
 	}
 }
 
-// expectedLord is who should rule a legion in the end: the last node one of them, the first the other.
+// expectedLord returns the node with the highest default valor: the last node for legion 0, the first for legion 1.
 func (s *simulator) expectedLord(legion int) *simNode {
 	if legion == 0 {
 		return s.all[len(s.all)-1]
@@ -315,7 +319,8 @@ func (s *simulator) expectedLord(legion int) *simNode {
 	return s.all[0]
 }
 
-// checkCommitted looks at each entry when it is applied for the first time. I3: epochs grow, also over a recovered log.
+// checkCommitted inspects each log entry when it is first applied. It checks invariant I3: epochs increase, even across
+// a log recovery.
 func (s *simulator) checkCommitted(index int, cmd []byte, r op.Result) {
 	if index <= s.log.checked || r.Code != op.OK {
 		return
@@ -335,7 +340,8 @@ func (s *simulator) checkCommitted(index int, cmd []byte, r op.Result) {
 	}
 }
 
-// recordLateRenewal takes note of a renewal that arrives when its sender has long stopped: the wait begins anew with it.
+// recordLateRenewal records a renewal that commits after its sender has stopped renewing. Such a renewal restarts the
+// expiry wait.
 func (s *simulator) recordLateRenewal(cmd []byte) {
 	node, legion, epoch := parseRenew(cmd)
 	for _, n := range s.all {
@@ -356,7 +362,7 @@ func (s *simulator) legionState(legion string) *simLegion {
 	panic("no legion " + legion)
 }
 
-// Second bytes of commands.
+// Command kinds of package lord, found in the second byte of a command.
 const (
 	kindGrant    = 1
 	kindRenew    = 2
@@ -366,7 +372,7 @@ const (
 	kindExpire   = 6
 )
 
-// commandLegion is the legion of any command but a Renew.
+// commandLegion returns the legion name in any command except Renew.
 func commandLegion(cmd []byte) string {
 	r := op.Read(cmd[2:])
 	return string(r.Bytes())

@@ -8,41 +8,42 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// brokenRuleSet takes one rule away, or goes beyond what is promised, to see that the checker notices.
+// brokenRuleSet selects safety rules to disable, or faults outside the guarantee to inject, in order to test that the
+// invariant checker detects the consequences.
 type brokenRuleSet struct {
-	lordOnGrant         bool // R7: the grant alone makes the lord
-	replyConfirmsNewest bool // R8: an answer counts for the newest request
-	reuseIncarnation    bool // R2: a restarted main goes on as the same boot
-	noSweep             bool // R30: a restarted main leaves what it finds
-	localTiming         bool // R4: the holder goes by its own ini
-	ticketPerDaemon     bool // R17: each daemon's end sends the ticket
-	hookInMain          bool // R12: what a lord hook does outlives main
-	oneKiller           bool // R13: only the guardian kills
-	uncheckedExpire     bool // R3d: no look at the renewal
-	uncheckedRelease    bool // R3c: a node's Release ends whatever epoch it has
-	shortWait           bool // W: the granter waits for L/2
-	oneClock            bool // R5: no look at the raw clock
-	ignoreGuardianExit  bool // R20: main does not hear of the guardian's end
-	alwaysSendTicket    bool // R24: the ticket is sent whoever ends the epoch
-	noEra               bool // R28: a recovered log begins no era
-	resetRenewSeq       bool // R29: another program of the boot counts its renewals anew
+	lordOnGrant         bool // R7: a node becomes lord on the grant, without a renewal
+	replyConfirmsNewest bool // R8: any reply confirms the newest renewal
+	reuseIncarnation    bool // R2: a restarted node keeps its incarnation
+	noSweep             bool // R30: a restarted node does not kill leftover processes
+	localTiming         bool // R4: the holder uses its locally configured lease timing
+	ticketPerDaemon     bool // R17: the ticket is sent when any one daemon exits
+	hookInMain          bool // R12: the effect of a lord hook outlives the main process
+	oneKiller           bool // R13: only the guardian kills the workload
+	uncheckedExpire     bool // R3d: Expire does not check the renewal index
+	uncheckedRelease    bool // R3c: a node's Release ends its current epoch, whichever it names
+	shortWait           bool // W: the granter waits only L/2
+	oneClock            bool // R5: the raw clock is ignored
+	ignoreGuardianExit  bool // R20: the main process does not notice that the guardian exits
+	alwaysSendTicket    bool // R24: the ticket is sent even if the main process is alive
+	noEra               bool // R28: a recovered log does not start a new era
+	resetRenewSeq       bool // R29: renewal sequence numbers restart after an upgrade
 
-	// Beyond the promise.
-	bothStop     bool // main and guardian are stopped together
-	killStopped  bool // main may be killed while its guardian is stopped
-	bothKilled   bool // main and guardian are killed together
-	freeze       bool // all of the machine stands still
-	freezeClocks bool // and its clocks do too
-	stalls       bool // guardians stall all the time, for as long as is allowed
+	// Faults that the guarantee does not cover.
+	bothStop     bool // the main process and the guardian are paused together
+	killStopped  bool // the main process may be killed while its guardian is paused
+	bothKilled   bool // the main process and the guardian are killed together
+	freeze       bool // the whole machine is frozen
+	freezeClocks bool // the machine is frozen and its clocks stop
+	stalls       bool // guardians repeatedly stall for the maximum allowed time
 
-	// Only slower.
-	noTicket       bool // R25
-	noDeadMark     bool // R26: the dead boot is not marked
-	uncheckedGrant bool // R1: no look at which vacancy it was
-	keepStaleEpoch bool // R31: an older boot's epoch has to run out
+	// Rules that affect only failover time.
+	noTicket       bool // R25: no release ticket is sent
+	noDeadMark     bool // R26: a dead incarnation is not marked
+	uncheckedGrant bool // R1: Grant does not check the vacancy index
+	keepStaleEpoch bool // R31: an earlier incarnation's lease is left to expire
 }
 
-// rewriteCommand changes a command on its way into the log.
+// rewriteCommand modifies a command before it is committed, to bypass the preconditions that are disabled.
 func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.Table, cmd []byte) []byte {
 	if *b == (brokenRuleSet{}) || cmd[1] == kindRenew {
 		return cmd
@@ -55,7 +56,7 @@ func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.Table, cmd []byte
 		if epoch, seen := r.Uvarint(), r.Uvarint(); epoch == s.Epoch && seen != s.RenewIndex {
 			for _, n := range all {
 				if n.id == s.Holder {
-					n.lateUntil = n.s.now + 2*time.Second // it gets its answer before it sees the entry
+					n.lateUntil = n.s.now + 2*time.Second // the holder gets its renewal reply before it applies this entry
 				}
 			}
 		}
@@ -76,8 +77,8 @@ func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.Table, cmd []byte
 	return cmd
 }
 
-// deliverReply is the way back of a renewal's answer. The one that could do harm comes late, to a node that is not heard any
-// more.
+// deliverReply delivers the reply to a renewal. With replyConfirmsNewest it sometimes forces the harmful case: the
+// reply is delayed while the node's outgoing messages are dropped.
 func (b *brokenRuleSet) deliverReply(n *simNode, do func()) {
 	s := n.s
 	if !b.replyConfirmsNewest || s.healed || !s.oneIn(20) {
@@ -90,7 +91,7 @@ func (b *brokenRuleSet) deliverReply(n *simNode, do func()) {
 	s.after(s.between(time.Second, 4*time.Second), func() { n.onMain(do) })
 }
 
-// holderState is what the holder sees of the table.
+// holderState returns the lease state as the holder sees it under the broken rules.
 func (b *brokenRuleSet) holderState(s lord.State) lord.State {
 	if b.localTiming {
 		s.Numbers.Lease = 10 * time.Second
@@ -98,7 +99,7 @@ func (b *brokenRuleSet) holderState(s lord.State) lord.State {
 	return s
 }
 
-// granterState is what the granter sees of it.
+// granterState returns the lease state as the granter sees it under the broken rules.
 func (b *brokenRuleSet) granterState(s lord.State) lord.State {
 	if b.shortWait {
 		s.Numbers.Lease /= 2
@@ -106,14 +107,14 @@ func (b *brokenRuleSet) granterState(s lord.State) lord.State {
 	return s
 }
 
-// afterHolderStep follows each step of the holder.
+// afterHolderStep implements lordOnGrant by confirming the first renewal without a reply.
 func (b *brokenRuleSet) afterHolderStep(p *simMember, now clock.Reading) {
 	if h := p.holder; b.lordOnGrant && h.phase == phaseAccepting && h.confirmed == 0 {
 		p.executeActions(h.onRenewalReply(now, h.epoch, h.seq, op.OK))
 	}
 }
 
-// injectExtraFaults is a fault beside the usual ones.
+// injectExtraFaults injects the faults that the broken rules add to the usual ones.
 func (b *brokenRuleSet) injectExtraFaults(s *simulator, n *simNode) {
 	if (b.freeze || b.freezeClocks) && s.oneIn(3) {
 		n.freeze(s.between(time.Second, 20*time.Second), !b.freezeClocks)
@@ -128,27 +129,27 @@ func (b *brokenRuleSet) injectExtraFaults(s *simulator, n *simNode) {
 	}
 }
 
-// withSlewedClocks makes the clocks that are corrected run wrong by a twelfth, as chrony may have them do.
+// withSlewedClocks makes the adjustable clocks drift by one twelfth, which chrony's slewing can do.
 func withSlewedClocks(s *simSetup) { s.slew = 0.083 }
 
-// withSlowNetwork makes each message and each commit slow, so that offers are taken in the last moment.
+// withSlowNetwork delays every message and commit, so that offers are accepted just before they time out.
 func withSlowNetwork(s *simSetup) { s.slow, s.timing.Offer = true, 300*ms }
 
-// withKillTiming is less time from the kill to the end of the lease.
+// withKillTiming returns a setup option that shortens the time from the kill time to lease expiry.
 func withKillTiming(kill, stall, reap time.Duration) func(*simSetup) {
 	return func(s *simSetup) {
 		s.timing.Kill, s.timing.Stall, s.timing.Reap, s.reap = kill, stall, reap, reap
 	}
 }
 
-// expectation is what a row of brokenRules must come to.
+// expectation is the result that the simulation must produce for one row of brokenRules.
 type expectation uint8
 
 const (
-	wantUnsafe       expectation = iota // one of I1 to I3
-	wantSlow                            // something else: a lord too late, none, or without daemons
-	wantRarelyUnsafe                    // one of I1 to I3, in too few runs to wait for
-	wantSafe                            // slower perhaps, but none of I1 to I3
+	wantUnsafe       expectation = iota // a safety violation (I1 to I3)
+	wantSlow                            // any violation, such as a lord that is late, missing or without daemons
+	wantRarelyUnsafe                    // a safety violation that is too rare to test for
+	wantSafe                            // no safety violation, though failover may be slower
 	wantClean                           // no violation at all
 )
 
@@ -158,32 +159,32 @@ var brokenRules = []struct {
 	name   string
 	rule   string
 	want   expectation
-	seeds  int // to look at most until it is caught, or all of them
+	seeds  int // maximum number of seeds to run
 	broken brokenRuleSet
 	setup  []func(*simSetup)
 }{
 	{"nothing", "", wantClean, 20, brokenRuleSet{}, nil},
-	{"ticket for each daemon", "R17", wantUnsafe, 100, brokenRuleSet{ticketPerDaemon: true}, nil},
-	{"hooks in main", "R12", wantUnsafe, 100, brokenRuleSet{hookInMain: true}, nil},
-	{"release of any epoch", "R3", wantUnsafe, 100, brokenRuleSet{uncheckedRelease: true}, nil},
-	{"boot not bound", "R2", wantUnsafe, 300, brokenRuleSet{reuseIncarnation: true}, nil},
-	{"boot not bound and no sweep", "R2, R30", wantUnsafe, 100, brokenRuleSet{reuseIncarnation: true, noSweep: true}, nil},
-	{"renewals counted anew", "R29, upgrades all the time", wantUnsafe, 300, brokenRuleSet{resetRenewSeq: true}, nil},
-	{"lease from its own ini", "R4", wantUnsafe, 100, brokenRuleSet{localTiming: true}, nil},
-	{"answer counts for the newest", "R8", wantUnsafe, 300, brokenRuleSet{replyConfirmsNewest: true}, nil},
-	{"expire without the renewal", "R3", wantUnsafe, 500, brokenRuleSet{uncheckedExpire: true}, []func(*simSetup){withSlowNetwork}},
+	{"ticket sent per daemon", "R17", wantUnsafe, 100, brokenRuleSet{ticketPerDaemon: true}, nil},
+	{"hooks run in main process", "R12", wantUnsafe, 100, brokenRuleSet{hookInMain: true}, nil},
+	{"release ignores epoch", "R3", wantUnsafe, 100, brokenRuleSet{uncheckedRelease: true}, nil},
+	{"incarnation reused", "R2", wantUnsafe, 300, brokenRuleSet{reuseIncarnation: true}, nil},
+	{"incarnation reused and no sweep", "R2, R30", wantUnsafe, 100, brokenRuleSet{reuseIncarnation: true, noSweep: true}, nil},
+	{"renewal sequence reset", "R29, frequent upgrades", wantUnsafe, 300, brokenRuleSet{resetRenewSeq: true}, nil},
+	{"lease timing from local config", "R4", wantUnsafe, 100, brokenRuleSet{localTiming: true}, nil},
+	{"reply confirms newest renewal", "R8", wantUnsafe, 300, brokenRuleSet{replyConfirmsNewest: true}, nil},
+	{"expire ignores renewal index", "R3", wantUnsafe, 500, brokenRuleSet{uncheckedExpire: true}, []func(*simSetup){withSlowNetwork}},
 	{"nothing, slow messages", "", wantSafe, 20, brokenRuleSet{}, []func(*simSetup){withSlowNetwork}},
-	{"lord on sight of the grant", "R7", wantUnsafe, 500, brokenRuleSet{lordOnGrant: true}, nil},
-	{"granter waits half", "W", wantUnsafe, 100, brokenRuleSet{shortWait: true}, nil},
-	{"one killer", "R13, guardian stopped up to 20 s", wantUnsafe, 300, brokenRuleSet{oneKiller: true}, nil},
+	{"lord before first renewal", "R7", wantUnsafe, 500, brokenRuleSet{lordOnGrant: true}, nil},
+	{"granter waits half the lease", "W", wantUnsafe, 100, brokenRuleSet{shortWait: true}, nil},
+	{"only guardian kills", "R13, guardian stopped up to 20 s", wantUnsafe, 300, brokenRuleSet{oneKiller: true}, nil},
 	{"no sweep", "R30, main killed while its guardian is stopped", wantUnsafe, 300, brokenRuleSet{noSweep: true, killStopped: true}, nil},
-	{"guardian's end not heard", "R20", wantSlow, 100, brokenRuleSet{ignoreGuardianExit: true}, nil},
-	{"ticket whoever ends the epoch", "R24", wantSlow, 100, brokenRuleSet{alwaysSendTicket: true}, nil},
+	{"guardian exit ignored", "R20", wantSlow, 100, brokenRuleSet{ignoreGuardianExit: true}, nil},
+	{"ticket sent while main is alive", "R24", wantSlow, 100, brokenRuleSet{alwaysSendTicket: true}, nil},
 	{"no era after a recovery", "R28", wantUnsafe, 100, brokenRuleSet{noEra: true}, nil},
 	{"main and guardian both stopped", "not covered", wantUnsafe, 100, brokenRuleSet{bothStop: true}, nil},
 	{"main and guardian both killed", "not covered, no pid namespace", wantUnsafe, 100, brokenRuleSet{bothKilled: true}, nil},
-	{"machine stands still", "not covered", wantUnsafe, 100, brokenRuleSet{freeze: true}, nil},
-	{"machine and its clocks stand still", "not covered", wantUnsafe, 100, brokenRuleSet{freezeClocks: true}, nil},
+	{"machine frozen", "not covered", wantUnsafe, 100, brokenRuleSet{freeze: true}, nil},
+	{"machine and clocks frozen", "not covered", wantUnsafe, 100, brokenRuleSet{freezeClocks: true}, nil},
 	{"kill takes 10 s", "not covered", wantUnsafe, 100, brokenRuleSet{}, []func(*simSetup){func(s *simSetup) { s.reap = 10 * time.Second }}},
 	{"clocks off by 8.3 %", "R5, one clock, K 1 s", wantClean, 20, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks}},
 	{"the same, K 0.5 s", "", wantRarelyUnsafe, 0, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks, withKillTiming(500*ms, 300*ms, 200*ms)}},
@@ -191,7 +192,7 @@ var brokenRules = []struct {
 	{"the same, K 0.25 s, both clocks", "R5 kept", wantSafe, 20, brokenRuleSet{stalls: true}, []func(*simSetup){withSlewedClocks, withKillTiming(250*ms, 50*ms, 200*ms)}},
 	{"guardian stalls up to 1.5 s, K 0.5 s", "S + Kd <= K", wantUnsafe, 500, brokenRuleSet{stalls: true}, []func(*simSetup){withKillTiming(500*ms, 1500*ms, 200*ms)}},
 	{"no ticket", "R25", wantSafe, 20, brokenRuleSet{noTicket: true}, nil},
-	{"dead boot not marked", "R26", wantSafe, 20, brokenRuleSet{noDeadMark: true}, nil},
-	{"grant of any vacancy", "R1", wantSafe, 20, brokenRuleSet{uncheckedGrant: true}, nil},
-	{"older boot's epoch not released", "R31", wantSafe, 20, brokenRuleSet{keepStaleEpoch: true}, nil},
+	{"dead incarnation not marked", "R26", wantSafe, 20, brokenRuleSet{noDeadMark: true}, nil},
+	{"grant ignores vacancy index", "R1", wantSafe, 20, brokenRuleSet{uncheckedGrant: true}, nil},
+	{"old incarnation's epoch not released", "R31", wantSafe, 20, brokenRuleSet{keepStaleEpoch: true}, nil},
 }

@@ -2,7 +2,7 @@ package legion
 
 import "time"
 
-// injectFault does something bad, half of the time to a holder, and plans the next.
+// injectFault injects one random fault and schedules the next. Half of the faults target a lease holder.
 func (s *simulator) injectFault() {
 	if s.now >= simFaultPeriod-time.Second {
 		return
@@ -70,7 +70,7 @@ func (s *simulator) injectFault() {
 	s.broken.injectExtraFaults(s, n)
 }
 
-// hasEpoch says whether an epoch is under way here.
+// hasEpoch reports whether the node is accepting, holding or releasing a lease.
 func (n *simNode) hasEpoch() bool {
 	for _, p := range n.legions {
 		if n.up && p.holder.phase != phaseIdle {
@@ -92,7 +92,7 @@ func (s *simulator) partition(from, to *simNode) {
 	})
 }
 
-// heal ends all faults.
+// heal clears all active faults and ends the fault period.
 func (s *simulator) heal() {
 	s.healed = true
 	for _, n := range s.all {
@@ -113,10 +113,11 @@ func (s *simulator) heal() {
 	}
 }
 
-// The promise holds as long as main or guardian gets to run within the stall budget: no fault here takes both away for
-// longer than that, unless the run is about just that.
+// The safety guarantee assumes that the main process or the guardian can run within the stall budget. No fault below
+// disables both for longer, unless the run tests exactly that case.
 
-// guardiansCanRun says whether main may be missing from now on.
+// guardiansCanRun reports whether all guardians of the node can run within the stall budget, so that the main process
+// may be paused or killed.
 func (n *simNode) guardiansCanRun() bool {
 	for _, p := range n.legions {
 		if w := p.guardian; w != nil && w.phase != simDown && (w.dead || w.stalledUntil > n.s.now+n.s.timing.Stall) && !n.s.broken.bothStop {
@@ -131,7 +132,7 @@ func (n *simNode) pause(d time.Duration) {
 	if !n.up || !n.guardiansCanRun() {
 		return
 	}
-	s.tracef("%s is stopped for %v", n.id, d)
+	s.tracef("%s is paused for %v", n.id, d)
 	n.pausedUntil = max(n.pausedUntil, s.now+d)
 	s.at(n.pausedUntil, n.resume)
 	if s.broken.bothStop {
@@ -141,7 +142,8 @@ func (n *simNode) pause(d time.Duration) {
 	}
 }
 
-// stall stops a guardian, for as long as may be when main is missing too.
+// stall pauses the member's guardian. If the main process is not running either, the pause is limited to the stall
+// budget.
 func (p *simMember) stall(d time.Duration) {
 	n, s := p.n, p.s
 	if !n.running() && !s.broken.bothStop {
@@ -150,7 +152,7 @@ func (p *simMember) stall(d time.Duration) {
 		}
 		d = min(d, s.timing.Stall)
 	}
-	s.tracef("guardian of %s is stopped for %v", n.id, d)
+	s.tracef("guardian of %s is paused for %v", n.id, d)
 	p.guardian.stall(d)
 }
 
@@ -173,7 +175,7 @@ func (n *simNode) kill(restart time.Duration) {
 	n.boot(restart)
 }
 
-// orphanGuardians is what main's end is to its guardians.
+// orphanGuardians notifies the node's guardians that the main process has exited.
 func (n *simNode) orphanGuardians() {
 	for _, p := range n.legions {
 		for _, w := range p.guardians {
@@ -197,13 +199,13 @@ func (n *simNode) crash(restart time.Duration) {
 	n.boot(restart)
 }
 
-// stop ends main in good order, as far as it goes.
+// stop shuts the main process down gracefully, within a time limit, and restarts it after the given delay.
 func (n *simNode) stop(restart time.Duration) {
 	s := n.s
 	if !n.running() || n.shuttingDown || n.handingOff {
 		return
 	}
-	s.tracef("%s is told to end", n.id)
+	s.tracef("%s is shutting down", n.id)
 	n.shuttingDown = true
 	life, until := n.generation, s.now+s.timing.StopGrace+revokeMargin+2*s.timing.Lease
 	var poll func()
@@ -224,15 +226,16 @@ func (n *simNode) stop(restart time.Duration) {
 	poll()
 }
 
-// upgrade executes another binary: main is away for a while and comes back as the same boot, with its guardians.
+// upgrade simulates an in-place upgrade: the main process is unavailable for a while, then resumes as the same
+// incarnation with the same guardians.
 func (n *simNode) upgrade(away time.Duration) {
 	s := n.s
 	if !n.running() || n.shuttingDown || n.handingOff {
 		return
 	}
-	s.tracef("%s is told to execute another binary", n.id)
+	s.tracef("%s starts an upgrade", n.id)
 	if s.oneIn(5) {
-		away *= 4 // longer than a lease
+		away *= 4 // can exceed the lease
 	}
 	n.handingOff = true
 	life, until := n.generation, s.now+handoffTimeout
@@ -255,7 +258,7 @@ func (n *simNode) upgrade(away time.Duration) {
 	poll()
 }
 
-// canHandOff says whether another program could go on from here.
+// canHandOff reports whether the state of every holder can be passed to a new binary.
 func (n *simNode) canHandOff() bool {
 	for _, p := range n.legions {
 		if p.holder.handoffBlocker(n.readClock()) != "" {
@@ -265,10 +268,10 @@ func (n *simNode) canHandOff() bool {
 	return true
 }
 
-// handOff is the moment at which the old program is no more.
+// handOff simulates the exec of the new binary, which resumes after the given delay.
 func (n *simNode) handOff(away time.Duration) {
 	s := n.s
-	s.tracef("%s is away for %v", n.id, away)
+	s.tracef("%s is down for an upgrade for %v", n.id, away)
 	var handoffs []*Handoff
 	for _, p := range n.legions {
 		from := p.holder.handoff()
@@ -283,7 +286,7 @@ func (n *simNode) handOff(away time.Duration) {
 	s.after(away, func() {
 		switch {
 		case n.crashes != lost:
-		case s.oneIn(5): // what was left cannot be read
+		case s.oneIn(5): // the new binary cannot read the handoff
 			n.upgrading = false
 			n.orphanGuardians()
 			n.boot(0)
@@ -308,7 +311,7 @@ func (n *simNode) resumeFrom(handoffs []*Handoff) {
 		}
 		p.executeActions(actions)
 	}
-	n.s.tracef("%s goes on as boot %d", n.id, n.counter)
+	n.s.tracef("%s resumes as incarnation %d", n.id, n.counter)
 	n.start()
 	for _, do := range queued {
 		n.onMain(do)
@@ -321,13 +324,13 @@ func (w *simGuardian) crashDaemon(i int) {
 	}
 }
 
-// freeze stops all of a machine; its clocks go on or stand still.
+// freeze pauses the whole machine for d. Its clocks keep running only if clocks is true.
 func (n *simNode) freeze(d time.Duration, clocks bool) {
 	s := n.s
 	if s.now < n.frozenUntil {
 		return
 	}
-	s.tracef("machine of %s is frozen for %v, its clocks go on: %v", n.id, d, clocks)
+	s.tracef("machine of %s is frozen for %v, clocks running: %v", n.id, d, clocks)
 	n.frozenUntil = s.now + d
 	n.pausedUntil = max(n.pausedUntil, n.frozenUntil)
 	for _, p := range n.legions {

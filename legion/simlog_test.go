@@ -8,35 +8,35 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// simLog is the control group: one list of what is agreed, a leader with what is not agreed yet, and voters with raft's
-// timers. Of what a lost leader leaves behind a random part is agreed later, and the rest never.
+// simLog models the raft control group: one committed log, a leader with uncommitted entries, and voters with election
+// timers. When a leader is lost, a random prefix of its uncommitted entries commits later and the rest is dropped.
 type simLog struct {
 	s             *simulator
 	entries       []simEntry
-	uncommitted   []simEntry // in the leader's log, or left by a lost one
-	checked       int        // how many the checker has seen
-	generation    int        // how often the log was recovered from an older copy
+	uncommitted   []simEntry // in the leader's log, or left by a lost leader
+	checked       int        // number of entries that the checker has seen
+	generation    int        // number of times the log was recovered from an older copy
 	leader        *simNode
-	ready         bool // an entry of its own term is applied
+	ready         bool // the leader has applied an entry of its own term
 	term          int
-	candidates    int  // candidates whose votes are on their way
-	splitVote     bool // they took each other's
+	candidates    int  // candidates that are waiting for votes
+	splitVote     bool // the current election is a split vote
 	leaderSince   time.Duration
-	transferredAt time.Duration // when leadership was last taken off a lord's machine
+	transferredAt time.Duration // when leadership was last transferred away from a lord
 }
 
 type simEntry struct {
 	cmd  []byte
-	done func(op.Result) // when applied on the leader
+	done func(op.Result) // called when the leader applies the entry
 }
 
-// simVoter is a node's part in the control group.
+// simVoter is the raft state of one node in the control group.
 type simVoter struct {
-	knownLeader   *simNode        // the leader as known
-	lastContact   time.Duration   // when it was heard last
-	acks          []time.Duration // leader: last answer of each
-	excludedUntil time.Duration   // takes no part until then, or until somebody else leads
-	electionTimer *simTimer       // the next look for a leader
+	knownLeader   *simNode        // nil if unknown
+	lastContact   time.Duration   // time of the last heartbeat received
+	acks          []time.Duration // on the leader: time of each follower's last reply
+	excludedUntil time.Duration   // does not vote until then, or until a new leader is elected
+	electionTimer *simTimer
 }
 
 func (s *simulator) heartbeat() time.Duration {
@@ -48,7 +48,7 @@ func (s *simulator) heartbeat() time.Duration {
 
 func (s *simulator) timeout() time.Duration { return s.between(s.raft.Heartbeat, 2*s.raft.Heartbeat) }
 
-// append takes a command on a node that may lead. It says whether it does.
+// append adds a command to the log if n is the leader, and reports whether it is.
 func (l *simLog) append(n *simNode, cmd []byte, done func(op.Result)) bool {
 	if l.leader != n {
 		return false
@@ -70,14 +70,14 @@ func (l *simLog) commitSoon() {
 	})
 }
 
-// commit moves what waits into the log, if a majority is there. Else the next heartbeat tries again.
+// commit commits the leader's uncommitted entries if it can reach a majority. Otherwise the next heartbeat retries.
 func (l *simLog) commit() {
 	if l.leader == nil || !l.leader.running() || !l.hasMajority(l.leader) {
 		return
 	}
 	l.ready = true
 	batch := l.uncommitted
-	l.uncommitted = nil // what is applied may bring more
+	l.uncommitted = nil // applying the batch may append more entries
 	for _, e := range batch {
 		l.add(e)
 	}
@@ -100,7 +100,7 @@ func (l *simLog) add(e simEntry) {
 	l.leader.catchUp()
 }
 
-// hasMajority says whether n can talk with enough others.
+// hasMajority reports whether n is connected to a majority of the voters.
 func (l *simLog) hasMajority(n *simNode) bool {
 	count := 0
 	for _, m := range l.s.all {
@@ -113,7 +113,8 @@ func (l *simLog) hasMajority(n *simNode) bool {
 
 func (n *simNode) canVote() bool { return n.running() && n.s.now >= n.voter.excludedUntil }
 
-// sendHeartbeat is one heartbeat of the leader, which looks first whether it still has a majority.
+// sendHeartbeat sends one round of heartbeats. The leader steps down instead if a majority has not replied within its
+// leader lease.
 func (l *simLog) sendHeartbeat(term int) {
 	s, n := l.s, l.leader
 	if l.term != term || n == nil {
@@ -153,13 +154,13 @@ func (l *simLog) sendHeartbeat(term int) {
 
 func (l *simLog) stepDown() {
 	if n := l.leader; n != nil {
-		l.s.tracef("%s leads no more", n.id)
+		l.s.tracef("%s is no longer leader", n.id)
 		n.voter.knownLeader, n.voter.lastContact = nil, l.s.now
 		l.leader = nil
 	}
 }
 
-// dropLeader takes the leader away. It takes no part in the election that follows.
+// dropLeader makes the leader step down and excludes it from the next election.
 func (l *simLog) dropLeader() {
 	if n := l.leader; n != nil {
 		l.stepDown()
@@ -167,7 +168,7 @@ func (l *simLog) dropLeader() {
 	}
 }
 
-// onHeartbeat is a heartbeat that came.
+// onHeartbeat handles a heartbeat from the leader.
 func (n *simNode) onHeartbeat(leader *simNode) {
 	n.voter.lastContact = n.s.now
 	if n.voter.knownLeader != leader {
@@ -179,7 +180,7 @@ func (n *simNode) onHeartbeat(leader *simNode) {
 	}
 }
 
-// checkElectionTimeout is what a voter does when its timer is due: stand for election if it has heard of no leader.
+// checkElectionTimeout starts an election if the voter has had no recent heartbeat from a leader.
 func (n *simNode) checkElectionTimeout() {
 	n.voter.electionTimer.set(n.s.now + n.s.timeout())
 	if n.s.log.leader == n || !n.canVote() {
@@ -191,8 +192,8 @@ func (n *simNode) checkElectionTimeout() {
 	}
 }
 
-// campaign asks for votes. Unless it was told to stand by who knows that the leader is dead, a voter that knows of a leader
-// says no.
+// campaign requests votes. A voter that knows a leader refuses, unless the election is forced by a release ticket or a
+// leadership transfer.
 func (n *simNode) campaign(forced bool) {
 	s, l := n.s, &n.s.log
 	count := 0
@@ -215,7 +216,7 @@ func (n *simNode) campaign(forced bool) {
 	})
 }
 
-// becomeLeader makes n the leader. Of what the old leader had not committed, a part may have reached the new one.
+// becomeLeader makes n the leader. A random prefix of the old leader's uncommitted entries survives.
 func (l *simLog) becomeLeader(n *simNode) {
 	s := l.s
 	keep := l.uncommitted
@@ -239,14 +240,14 @@ func (l *simLog) becomeLeader(n *simNode) {
 	for i := range v.acks {
 		v.acks[i] = s.now
 	}
-	s.tracef("%s leads", n.id)
+	s.tracef("%s is leader", n.id)
 	n.catchUp()
 	n.send()
 	l.sendHeartbeat(l.term)
 	l.commitSoon()
 }
 
-// Leadership is taken off a lord's machine after a while, as package node does it.
+// Like package node, the simulation transfers raft leadership away from a lord after a delay.
 const (
 	simTransferDelay    = 3 * time.Second
 	simTransferInterval = 30 * time.Second
@@ -266,8 +267,8 @@ func (l *simLog) balance() {
 	}
 }
 
-// recover brings the group back from an older copy of its log, with a new era (R28). Everybody takes that copy as soon
-// as it hears from the new leader; who rules by what was lost goes on until then.
+// recover restores the group from an older copy of its log and starts a new era (R28). Each node switches to that log
+// when the new leader contacts it. Until then, a lord elected in the lost entries stays lord.
 func (l *simLog) recover() {
 	s := l.s
 	keep := len(l.entries) - s.r.IntN(min(len(l.entries), 80)+1)

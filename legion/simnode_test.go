@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// simNode is a machine with a main process; its guardians live apart from it.
+// simNode models one machine and its main process. Its guardians are modeled separately.
 type simNode struct {
 	s       *simulator
 	n       int
@@ -21,26 +21,26 @@ type simNode struct {
 
 	up                       bool
 	booting, sweeping        bool
-	upgrading                bool // it executes another binary, as the same boot
+	upgrading                bool // the main process is executing a new binary
 	shuttingDown, handingOff bool
 	draining                 bool
 	drainingSince            time.Duration
 	hookFails                bool
 	undoFails                bool
 	pausedUntil              time.Duration
-	frozenUntil              time.Duration // all of the machine
-	crashes                  int           // how often the machine was
+	frozenUntil              time.Duration // the whole machine is frozen until then
+	crashes                  int           // number of machine crashes
 	counter                  uint64
 	incarnation              uint64
-	generation               int // grows with each start and end of main
+	generation               int // incremented at each start and exit of the main process
 	deferred                 []func()
-	pipeBuffer               []func() // from guardians, while main is away
+	pipeBuffer               []func() // messages from guardians that arrive during an upgrade
 
 	fsm           *lord.Table
 	applied       int
-	logGeneration int // of the log that applied counts in
+	logGeneration int // the simLog.generation that applied refers to
 	lateUntil     time.Duration
-	catchUpFn     func() // catchUp, bound once
+	catchUpFn     func() // method value of catchUp, allocated once
 	voter         simVoter
 	batcher       simBatcher
 }
@@ -73,7 +73,8 @@ func (n *simNode) readClock() clock.Reading {
 
 func (n *simNode) running() bool { return n.up && n.s.now >= n.pausedUntil }
 
-// onMain runs something in the main process of now: later if it is stopped, never if it dies first.
+// onMain runs do in the current main process. It is deferred while the process is paused, and dropped if the process
+// dies first.
 func (n *simNode) onMain(do func()) {
 	switch {
 	case !n.up:
@@ -84,7 +85,7 @@ func (n *simNode) onMain(do func()) {
 	}
 }
 
-// whenUnfrozen runs something on the machine that needs nobody's help: when it is not frozen.
+// whenUnfrozen runs do as soon as the machine is not frozen, whatever the state of the main process.
 func (n *simNode) whenUnfrozen(do func()) {
 	if n.s.now < n.frozenUntil {
 		n.s.at(n.frozenUntil, func() { n.whenUnfrozen(do) })
@@ -93,7 +94,7 @@ func (n *simNode) whenUnfrozen(do func()) {
 	do()
 }
 
-// resume does what came while main was stopped, in the order in which it came.
+// resume runs, in order, the events that were deferred while the main process was paused.
 func (n *simNode) resume() {
 	for n.running() && len(n.deferred) > 0 {
 		do := n.deferred[0]
@@ -102,7 +103,7 @@ func (n *simNode) resume() {
 	}
 }
 
-// isLord says whether this node is lord anywhere.
+// isLord reports whether this node is lord of any legion.
 func (n *simNode) isLord() bool {
 	for _, p := range n.legions {
 		if p.holder != nil && p.holder.phase == phaseLord {
@@ -112,7 +113,7 @@ func (n *simNode) isLord() bool {
 	return false
 }
 
-// boot starts main after a while: it sweeps first, then it begins.
+// boot starts the main process after a delay. The process first sweeps leftover guardians.
 func (n *simNode) boot(wait time.Duration) {
 	n.booting, n.sweeping = true, false
 	life := n.generation
@@ -148,11 +149,11 @@ func (n *simNode) sweep() {
 	for _, p := range n.legions {
 		p.reset()
 	}
-	n.s.tracef("%s is up, boot %d", n.id, n.counter)
+	n.s.tracef("%s is up, incarnation %d", n.id, n.counter)
 	n.start()
 }
 
-// resetProcess makes main a new process.
+// resetProcess initializes the state of a new main process.
 func (n *simNode) resetProcess() {
 	n.up, n.booting, n.upgrading, n.pausedUntil, n.pipeBuffer = true, false, false, 0, nil
 	n.shuttingDown, n.handingOff, n.drainingSince = false, false, n.s.now
@@ -169,7 +170,7 @@ func (n *simNode) start() {
 	}
 }
 
-// exit is that of main.
+// exit terminates the main process.
 func (n *simNode) exit() {
 	n.up = false
 	n.generation++
@@ -179,7 +180,7 @@ func (n *simNode) exit() {
 	}
 }
 
-// catchUp applies what this node can know of.
+// catchUp applies the committed entries that this node can receive from the leader.
 func (n *simNode) catchUp() {
 	s, l := n.s, &n.s.log
 	if l.leader == nil || !s.reachable(l.leader, n) || s.now < n.lateUntil && l.leader != n {
@@ -206,7 +207,8 @@ func (n *simNode) catchUp() {
 	}
 }
 
-// installSnapshot puts the leader's snapshot in, over all entries that are not applied here yet.
+// installSnapshot replaces the node's state with a snapshot from the leader, skipping the entries that it has not
+// applied.
 func (n *simNode) installSnapshot() {
 	l := &n.s.log
 	if !n.running() || l.leader == nil || l.leader == n || !n.s.connected(n, l.leader) {
@@ -228,8 +230,8 @@ func (n *simNode) installSnapshot() {
 	}
 }
 
-// simBatcher is how a node's commands reach the leader: one batch at a time, tried again until it is answered, as in package
-// cachefsm.
+// simBatcher models how package cachefsm forwards commands to the leader: one batch at a time, retried until it gets a
+// reply.
 type simBatcher struct {
 	queue []*simProposal
 	sent  []*simProposal
@@ -239,11 +241,11 @@ type simBatcher struct {
 
 type simProposal struct {
 	cmd   []byte
-	until time.Duration // its caller waits no longer
+	until time.Duration // the caller's deadline
 	done  func(op.Result)
 }
 
-// propose has a command agreed, or tells nothing.
+// propose submits a command and calls done with its result. done is not called if the proposal times out.
 func (n *simNode) propose(cmd []byte, timeout time.Duration, done func(op.Result)) {
 	if !n.up {
 		return
@@ -252,7 +254,7 @@ func (n *simNode) propose(cmd []byte, timeout time.Duration, done func(op.Result
 	n.send()
 }
 
-// send tries what is under way once more, or begins with the next batch.
+// send retries the batch in flight, or sends the next batch.
 func (n *simNode) send() {
 	l, s := &n.batcher, n.s
 	waiting := func(jobs []*simProposal) []*simProposal {
@@ -303,7 +305,7 @@ func (n *simNode) send() {
 	}
 }
 
-// forward brings a command to who is taken for the leader, and its answer back.
+// forward sends a command to the presumed leader and delivers the reply.
 func (n *simNode) forward(to *simNode, cmd []byte, refused func(), done func(op.Result)) {
 	s := n.s
 	if to == n {
@@ -321,7 +323,7 @@ func (n *simNode) forward(to *simNode, cmd []byte, refused func(), done func(op.
 	})
 }
 
-// proposeVia tries once to have a command agreed through another voter.
+// proposeVia makes one attempt to commit a command through another voter.
 func (n *simNode) proposeVia(by *simNode, cmd []byte, done func(op.Result)) {
 	s, life := n.s, n.generation
 	s.deliver(n, by, func() {

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-var simRows = flag.Int("sim.rows", 0, "seeds for each row of broken rules; 0: until one is caught")
+var simRows = flag.Int("sim.rows", 0, "seeds for each row of broken rules; 0 stops at the first violation")
 
-// A checker that finds nothing proves nothing: each rule taken away must show.
+// This test validates the invariant checker: disabling a safety rule must produce a violation that the checker detects.
 func TestSimulationFindsBrokenRules(t *testing.T) {
 	var table strings.Builder
 	for _, row := range brokenRules {
@@ -37,7 +37,7 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 			if want := row.want; (want <= wantSlow) != want.met(kinds) && want != wantRarelyUnsafe {
 				t.Errorf("in %d runs: %v", seeds, kinds)
 			}
-			t.Logf("of %d runs at most these were bad: %v", seeds, kinds)
+			t.Logf("violations in at most %d runs: %v", seeds, kinds)
 			fmt.Fprintf(&table, "| %s | %s | %d |", row.name, row.rule, kinds["runs"])
 			for _, rule := range []string{"I1", "I2", "I2s", "I2h", "I3", "other"} {
 				fmt.Fprintf(&table, " %d |", kinds[rule])
@@ -46,11 +46,11 @@ func TestSimulationFindsBrokenRules(t *testing.T) {
 		})
 	}
 	if *simRows > 0 {
-		t.Logf("bad of %d runs, and of these by promise:\n| taken away | rule | bad | I1 | I2 | I2s | I2h | I3 | other |\n|---|---|---|---|---|---|---|---|---|\n%s", *simRows, table.String())
+		t.Logf("failed runs out of %d, by invariant:\n| broken rule | rule | failed | I1 | I2 | I2s | I2h | I3 | other |\n|---|---|---|---|---|---|---|---|---|\n%s", *simRows, table.String())
 	}
 }
 
-// met says whether enough is seen: what must show has shown, or what must not show has.
+// met reports whether the runs so far contain the kind of violation that the expectation requires or forbids.
 func (w expectation) met(kinds map[string]int) bool {
 	switch w {
 	case wantSlow, wantClean:
@@ -59,7 +59,7 @@ func (w expectation) met(kinds map[string]int) bool {
 	return kinds["unsafe"] > 0
 }
 
-// countViolations is how many runs broke which promise.
+// countViolations returns the number of runs that violated each invariant.
 func countViolations(bad map[uint64][]violation) map[string]int {
 	out := map[string]int{"runs": len(bad)}
 	for _, list := range bad {

@@ -1,5 +1,5 @@
-// The simulation has one goroutine a seed, so the race detector finds nothing in it and makes it ten times slower: `make
-// test` runs it without.
+// The simulation uses one goroutine per seed, so the race detector would find nothing and make it ten times slower. It
+// is excluded from race builds.
 
 //go:build !race
 
@@ -22,15 +22,15 @@ var (
 	simFirst = flag.Int("sim.first", 1, "first seed of the lease simulation")
 )
 
-// simResult is what came of many seeds.
+// simResult aggregates the results of many simulation runs.
 type simResult struct {
 	violations    map[uint64][]violation
-	recoveryTimes []time.Duration // lord and daemons, after the faults
+	recoveryTimes []time.Duration // time until the lord and its daemons ran again after the faults
 }
 
-// parallel calls do with 1 to n on all processors, and answers the results in this order.
+// parallel calls do for 1 to n on all CPUs and returns the results in that order.
 func parallel[T any](n int, do func(i uint64) T) []T {
-	defer debug.SetGCPercent(debug.SetGCPercent(800)) // runs leave much garbage and keep little
+	defer debug.SetGCPercent(debug.SetGCPercent(800)) // runs allocate a lot and retain little
 	out := make([]T, n)
 	var next atomic.Int64
 	var wg sync.WaitGroup
@@ -45,7 +45,7 @@ func parallel[T any](n int, do func(i uint64) T) []T {
 	return out
 }
 
-// simulate runs seeds.
+// simulate runs the simulation for a range of seeds.
 func simulate(t *testing.T, first, seeds int, setup func(seed uint64) simSetup) simResult {
 	out := simResult{violations: map[uint64][]violation{}}
 	for i, s := range parallel(seeds, func(i uint64) *simulator {
@@ -62,7 +62,7 @@ func simulate(t *testing.T, first, seeds int, setup func(seed uint64) simSetup) 
 	return out
 }
 
-// Every fault, many seeds.
+// TestSimulation checks all lease invariants under random faults, for many seeds.
 func TestSimulation(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		seeds := *simSeeds / 3
@@ -88,7 +88,7 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// The same seed gives the same run, so that what was seen once can be looked at.
+// A seed must always produce the same run, so that failures can be reproduced.
 func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
 		digest := func() uint64 {

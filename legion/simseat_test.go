@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// simMember is one legion on one node: what Legion is, but for goroutines, hooks and seals.
+// simMember models a Legion: one node's membership in one legion, without goroutines, node hooks or encryption.
 type simMember struct {
 	s *simulator
 	n *simNode
@@ -20,18 +20,18 @@ type simMember struct {
 	valor            int64
 	holder           *holder
 	granter          *granter
-	members          []Member // as in muster, this node among them
-	latestSeq        []uint64 // announcement heard of each
+	members          []Member // includes this node, as in Legion.membersAndIntent
+	latestSeq        []uint64 // highest announcement sequence number received from each node
 	lastAnnouncement simAnnouncement
 	announcedAt      clock.Reading
-	sequence         uint64 // of announcements, over all lives
+	sequence         uint64 // announcement sequence number; not reset by a restart
 	proposing        bool
 	wake             *simTimer
-	guardian         *simGuardian // the newest
+	guardian         *simGuardian // the most recently started
 	guardians        []*simGuardian
 }
 
-// simAnnouncement is what an announcement says.
+// simAnnouncement is the content of a simulated announcement.
 type simAnnouncement struct {
 	valor    int64
 	draining bool
@@ -49,7 +49,7 @@ func newSimMember(n *simNode, c *simLegion) *simMember {
 	return p
 }
 
-// defaultValor is the valor when nobody has changed it: the second legion has it the other way round.
+// defaultValor returns the member's valor in the absence of faults. The second legion ranks the nodes in reverse order.
 func (p *simMember) defaultValor() int64 {
 	if p.c == p.s.legionStates[0] {
 		return int64(p.n.n+1) * 10
@@ -57,7 +57,7 @@ func (p *simMember) defaultValor() int64 {
 	return int64(p.s.nodes-p.n.n) * 10
 }
 
-// reset is what Run begins with.
+// reset initializes the member as Legion.Run does at startup.
 func (p *simMember) reset() {
 	n, s := p.n, p.s
 	p.holder = newHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
@@ -69,10 +69,10 @@ func (p *simMember) reset() {
 	p.lastAnnouncement, p.announcedAt = simAnnouncement{}, clock.Reading{}
 }
 
-// wakeNow is news for the loop of Run.
+// wakeNow schedules an immediate reconcile.
 func (p *simMember) wakeNow() { p.wake.set(p.s.now) }
 
-// reconcile is what Legion.reconcile does.
+// reconcile mirrors Legion.reconcile.
 func (p *simMember) reconcile() {
 	n := p.n
 	st := n.fsm.State(p.c.name)
@@ -86,7 +86,7 @@ func (p *simMember) reconcile() {
 	p.s.broken.afterHolderStep(p, now)
 	p.propose(now, st)
 	maxWait := reconcileInterval
-	switch { // less often than in the product if nothing is due: that makes nothing safer
+	switch { // poll less often than production when idle, which cannot hide a safety violation
 	case p.s.noFaults:
 	case p.s.log.leader == n:
 		maxWait *= 2
@@ -96,7 +96,7 @@ func (p *simMember) reconcile() {
 	p.wake.set(p.s.now + p.holder.nextWakeup(now, maxWait))
 }
 
-// refreshMembers is who is here.
+// refreshMembers updates this node's own entry and the freshness of all members, and returns them.
 func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	n := p.n
 	p.put(Member{
@@ -109,7 +109,8 @@ func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	return p.members
 }
 
-// put keeps members sorted, and where they are: the granter has seen the list.
+// put inserts or updates a member, keeping the list sorted. It updates in place because the granter holds the same
+// slice.
 func (p *simMember) put(m Member) {
 	i, ok := slices.BinarySearchFunc(p.members, m.ID, func(o Member, id string) int { return cmp.Compare(o.ID, id) })
 	if !ok {
@@ -119,7 +120,7 @@ func (p *simMember) put(m Member) {
 	p.members[i] = m
 }
 
-// announceIfDue announces this node when it has something new to say, or once a second.
+// announceIfDue sends an announcement if this node's state has changed or one second has passed.
 func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
 	current := simAnnouncement{p.valor, n.draining || n.shuttingDown, p.holder.phase == phaseLord, p.granter.best, st.Epoch}
@@ -150,7 +151,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	}
 }
 
-// propose has the granter decide, if this node leads.
+// propose submits the granter's next command if this node is the raft leader.
 func (p *simMember) propose(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
 	if s.log.leader != n || !s.log.ready || p.proposing {
@@ -175,7 +176,7 @@ func (p *simMember) propose(now clock.Reading, st lord.State) {
 	s.log.append(n, proposal.cmd, func(op.Result) { end() })
 }
 
-// executeActions does what the holder wants done, as Legion.executeActions does.
+// executeActions mirrors Legion.executeActions.
 func (p *simMember) executeActions(actions []holderAction) {
 	n, s := p.n, p.s
 	s.dirty = s.dirty || len(actions) > 0
@@ -184,7 +185,7 @@ func (p *simMember) executeActions(actions []holderAction) {
 		case doRenew:
 			p.renew(a)
 		case doStart:
-			s.tracef("%s rules %s, epoch %d", n.id, p.c.name, a.epoch)
+			s.tracef("%s is lord of %s, epoch %d", n.id, p.c.name, a.epoch)
 			p.guardian = newSimGuardian(p, a.epoch, a.leaseStart)
 			p.guardians = append(p.guardians, p.guardian)
 		case doExtend:
@@ -203,7 +204,7 @@ func (p *simMember) executeActions(actions []holderAction) {
 		case doRelease:
 			p.release(a)
 		case doLoseLordship:
-			s.tracef("%s rules %s no more, epoch %d: %s", n.id, p.c.name, a.epoch, a.detail)
+			s.tracef("%s is no longer lord of %s, epoch %d: %s", n.id, p.c.name, a.epoch, a.detail)
 			if s.onLordshipLost != nil {
 				s.onLordshipLost(a.detail)
 			}

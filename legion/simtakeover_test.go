@@ -10,8 +10,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// How long it takes until the daemons run elsewhere, when nothing else is wrong: the bounds are those that
-// docs/failover.md gives for the default times, the figures are for people who think of others.
+// This test measures the time until the daemons run on another node after a single fault. The bounds are those that
+// docs/failover.md gives for the default timing. The logged figures help to evaluate other timings.
 func TestFailoverTimeIsBounded(t *testing.T) {
 	runs := max(40, *simSeeds/50)
 	for _, timeout := range []time.Duration{sec, sec / 2, 3 * sec / 10} {
@@ -23,9 +23,9 @@ func TestFailoverTimeIsBounded(t *testing.T) {
 			limit   time.Duration
 		}{
 			{"main killed, leader elsewhere", false, false, 2 * sec},
-			{"main killed, it leads too", true, false, 2 * sec},
+			{"main killed, lord is leader", true, false, 2 * sec},
 			{"machine lost, leader elsewhere", false, true, lord.Defaults().Wait() + sec},
-			{"machine lost, it leads too", true, true, lord.Defaults().Wait() + raft.Reelection() + sec},
+			{"machine lost, lord is leader", true, true, lord.Defaults().Wait() + raft.Reelection() + sec},
 		} {
 			all := parallel(runs, func(seed uint64) time.Duration { return measureFailover(t, seed, raft, tt.leads, tt.machine) })
 			slices.Sort(all)
@@ -38,7 +38,8 @@ func TestFailoverTimeIsBounded(t *testing.T) {
 	}
 }
 
-// measureFailover kills the lord's main or loses its machine, and tells when the daemons run again.
+// measureFailover kills the lord's main process or crashes its machine, and returns the time until the daemons run
+// again.
 func measureFailover(t *testing.T, seed uint64, raft Raft, leads, machine bool) time.Duration {
 	s := newSim(t, seed, simSetup{nodes: 3, legions: 1, noFaults: true, timing: lord.Defaults(), raft: raft, reap: lord.Defaults().Reap})
 	c := s.legionStates[0]
@@ -53,7 +54,7 @@ func measureFailover(t *testing.T, seed uint64, raft Raft, leads, machine bool) 
 	s.end += sec
 	s.run()
 	if !lord.isLord() || !c.serving(epoch) || s.log.leader != other {
-		t.Fatalf("seed %d: %s does not rule, or %s does not lead", seed, lord.id, other.id)
+		t.Fatalf("seed %d: %s is not lord, or %s is not leader", seed, lord.id, other.id)
 	}
 	start := s.end
 	if s.now = start; machine {

@@ -7,7 +7,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// sendTicket goes to all voters, again and again until one says that it is applied, or W has passed (R25).
+// sendTicket sends the release ticket to all voters and retries until one reports it applied or the expiry wait W has
+// passed (R25).
 func (w *simGuardian) sendTicket() {
 	for _, v := range w.s.all {
 		if !w.s.broken.noTicket {
@@ -41,7 +42,7 @@ func (w *simGuardian) sendTicketTo(v *simNode, until time.Duration) {
 	s.after(ticketTimeout, again)
 }
 
-// handleTicket is what Tickets does on a voter.
+// handleTicket mirrors TicketHandler.Handle on a voter.
 func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 	legion := w.p.c.name
 	over := func() bool {
@@ -54,7 +55,7 @@ func (n *simNode) handleTicket(w *simGuardian, reply func(applied bool)) {
 		reply(true)
 		return
 	case w.n.up && w.n.incarnation == w.incarnation && n.s.connected(n, w.n) && !b.alwaysSendTicket:
-		reply(false) // a link to that very boot is up
+		reply(false) // still connected to that incarnation
 		return
 	}
 	leads := func() bool { return n.voter.knownLeader == w.n && (!w.n.up || w.n.incarnation == w.incarnation) }

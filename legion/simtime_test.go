@@ -6,7 +6,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// simQueue is what is going to happen: a heap of four branches, in the order of time and then of asking.
+// simQueue is the simulation's event queue: a 4-ary heap ordered by time, then by insertion order.
 type simQueue struct {
 	s    *simulator
 	heap []simEvent
@@ -64,13 +64,13 @@ func (q *simQueue) pop() simEvent {
 	return first
 }
 
-// simTimer wakes something at the time to which it was set last.
+// simTimer is a resettable timer in simulated time.
 type simTimer struct {
 	s        *simulator
 	callback func()
-	fire     func() // fired, bound once
+	fire     func() // method value of fired, allocated once
 	due      time.Duration
-	queued   time.Duration // the event that will look
+	queued   time.Duration // time of the pending queue event, or -1
 }
 
 func newSimTimer(s *simulator, ring func()) *simTimer {
@@ -82,7 +82,7 @@ func newSimTimer(s *simulator, ring func()) *simTimer {
 func (a *simTimer) set(at time.Duration) {
 	a.due = at
 	if a.queued > a.s.now && a.queued <= at {
-		return // early, and then it looks again
+		return // the pending event fires earlier and reschedules itself
 	}
 	a.queued = max(at, a.s.now)
 	a.s.at(at, a.fire)
@@ -90,7 +90,7 @@ func (a *simTimer) set(at time.Duration) {
 
 func (a *simTimer) fired() {
 	if a.s.now != a.queued {
-		return // set to an earlier time since
+		return // superseded by an earlier event
 	}
 	a.queued = -1
 	if a.s.now < a.due {
@@ -100,11 +100,11 @@ func (a *simTimer) fired() {
 	a.callback()
 }
 
-// simClock is the clocks of one machine.
+// simClock models the three clocks of one machine, each with its own rate.
 type simClock struct {
-	since           time.Duration // true time of base
+	since           time.Duration // true time at which base was read
 	base            clock.Reading
-	boot, mono, raw float64 // rates since then
+	boot, mono, raw float64 // clock rates relative to true time
 }
 
 func (c *simClock) read(now time.Duration) clock.Reading {
@@ -114,7 +114,7 @@ func (c *simClock) read(now time.Duration) clock.Reading {
 	}
 }
 
-// setRates changes the rates from now on.
+// setRates changes the clock rates from now on.
 func (c *simClock) setRates(now time.Duration, bootRate, monoRate, rawRate float64) {
 	*c = simClock{now, c.read(now), bootRate, monoRate, rawRate}
 }

@@ -8,42 +8,42 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// simDaemons is how many daemons a lord has.
+// simDaemons is the number of daemons that each lord runs.
 const simDaemons = 2
 
-// simGuardian is a guardian with two daemons and a lord hook whose effect lasts until it is undone or killed. It goes through
-// the phases of package daemons, with that package's deadlines. It has no fuse and its daemons no death signal: the rules
-// have to hold without them.
+// simGuardian models a guardian with two daemons and a lord hook whose effect lasts until it is undone or killed. It
+// follows the phases of package daemons and uses that package's deadlines. It has no kernel kill timer and its daemons
+// have no parent-death signal, because the rules must be safe without them.
 type simGuardian struct {
 	deadline.Deadline
 	s           *simulator
 	n           *simNode
 	p           *simMember
-	generation  int // of the main that keeps it
+	generation  int // simNode.generation of the main process that owns it
 	epoch       uint64
 	incarnation uint64
 	leaseTiming lord.Numbers
 
 	phase         simPhase
 	reason        deadline.Reason
-	dead          bool // the guardian itself
-	eof           bool // main is dead
+	dead          bool // the guardian process is dead
+	eof           bool // the pipe is closed: the main process is dead
 	hookStarted   bool
 	noTicket      bool
-	killAt        time.Duration // boot clock
+	killAt        time.Duration // on the boot clock
 	stalledUntil  time.Duration
 	inbox         []func()
 	wake          *simTimer
 	daemons       [simDaemons]simDaemon
-	hook          *simActivity // what the lord hook does
-	hookExited    bool         // its program has ended
+	hook          *simActivity // the lasting effect of the lord hook
+	hookExited    bool         // the lord hook's process has exited
 	hookFails     bool
-	unlord        *simActivity // the unlord hook's program
+	unlord        *simActivity // the unlord hook's process
 	undoFails     bool
 	undone        bool
-	killed        bool // everything was
+	killed        bool // SIGKILL was sent to all processes
 	sweepAt       time.Duration
-	ticketApplied bool // its ticket
+	ticketApplied bool // a voter reported the release ticket as applied
 }
 
 type simPhase uint8
@@ -56,12 +56,12 @@ const (
 	simDown
 )
 
-// simDaemon is a program under a guardian.
+// simDaemon models a daemon process under a guardian.
 type simDaemon struct {
 	life        *simActivity
 	starting    bool
-	ignoresTerm bool          // it ignores TERM
-	restart     time.Duration // not before
+	ignoresTerm bool
+	restart     time.Duration // earliest restart time
 }
 
 func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardian {
@@ -76,7 +76,7 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 		w.daemons[i].ignoresTerm = !s.noFaults && s.oneIn(3)
 	}
 	if !s.noFaults && s.oneIn(50) {
-		w.phase, w.dead = simDown, true // it cannot be started
+		w.phase, w.dead = simDown, true // the guardian fails to start
 	}
 	w.later(2*time.Millisecond, 30*time.Millisecond, func() {
 		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStarted(n.readClock(), epoch, w.phase != simDown) })
@@ -85,7 +85,7 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 	return w
 }
 
-// later runs something on this machine, unless that is lost first.
+// later runs do after a random delay, unless the machine crashes first.
 func (w *simGuardian) later(minDelay, maxDelay time.Duration, do func()) {
 	lost := w.n.crashes
 	w.s.after(w.s.between(minDelay, maxDelay), func() {
@@ -95,7 +95,7 @@ func (w *simGuardian) later(minDelay, maxDelay time.Duration, do func()) {
 	})
 }
 
-// stall keeps the guardian from running for a while.
+// stall pauses the guardian for d.
 func (w *simGuardian) stall(d time.Duration) {
 	if w != nil {
 		w.stalledUntil = max(w.stalledUntil, w.s.now+d)
@@ -105,7 +105,7 @@ func (w *simGuardian) stall(d time.Duration) {
 
 func (w *simGuardian) stopped() bool { return w != nil && !w.dead && w.s.now < w.stalledUntil }
 
-// sendToGuardian is what comes from main over the pipe.
+// sendToGuardian delivers a message from the main process over the pipe.
 func (w *simGuardian) sendToGuardian(do func()) {
 	w.later(0, time.Millisecond, func() {
 		w.inbox = append(w.inbox, do)
@@ -113,7 +113,7 @@ func (w *simGuardian) sendToGuardian(do func()) {
 	})
 }
 
-// sendToMain is what main hears, as long as it is the one that keeps this guardian.
+// sendToMain delivers a report to the holder, if the main process that owns this guardian is still alive.
 func (w *simGuardian) sendToMain(do func(h *holder) []holderAction) {
 	n, p := w.n, w.p
 	w.later(0, time.Millisecond, func() {
@@ -128,12 +128,12 @@ func (w *simGuardian) sendToMain(do func(h *holder) []holderAction) {
 		case n.generation == w.generation:
 			n.onMain(deliver)
 		case n.upgrading && !w.eof:
-			n.pipeBuffer = append(n.pipeBuffer, deliver) // it stays in the pipe
+			n.pipeBuffer = append(n.pipeBuffer, deliver) // buffered in the pipe during the upgrade
 		}
 	})
 }
 
-// tick drains the pipe before it looks at the clock.
+// tick runs one iteration of the guardian's loop. It drains the pipe before it checks the clock.
 func (w *simGuardian) tick() {
 	if w.dead || w.s.now < w.stalledUntil || w.phase == simDown {
 		return
@@ -149,7 +149,7 @@ func (w *simGuardian) tick() {
 	}
 }
 
-// arm sets the timer, which counts on the boot clock, as the guardian does it.
+// arm sets the wakeup timer on the boot clock, as the real guardian does.
 func (w *simGuardian) arm(now clock.Reading) {
 	left := w.ToKill(now)
 	if w.phase < simStopping {
@@ -165,7 +165,7 @@ func (w *simGuardian) arm(now clock.Reading) {
 	w.wake.set(w.s.now + time.Duration(float64(max(next, time.Millisecond))/max(w.n.clock.boot, 0.01)))
 }
 
-// extendDeadline moves the deadline, unless the end has begun (R19).
+// extendDeadline moves the deadline, unless a forced stop has begun (R19).
 func (w *simGuardian) extendDeadline(since clock.Reading) {
 	if w.phase < simStopping || w.reason == deadline.Stop {
 		w.Extend(since, w.n.readClock())
@@ -194,7 +194,7 @@ func (w *simGuardian) step(now clock.Reading) {
 	}
 }
 
-// beginStop begins the end, or hurries one that has begun.
+// beginStop starts to stop the workload, or moves the kill time forward if it is already stopping.
 func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
 	now := w.n.readClock()
 	killAt := now.Boot + deadline.Grace(reason, w.Deadline, now, grace, true)
@@ -204,7 +204,7 @@ func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
 		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
 		for i := range w.daemons {
 			if d := &w.daemons[i]; !d.ignoresTerm {
-				w.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // TERM
+				w.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // SIGTERM
 			}
 		}
 	}
@@ -231,7 +231,7 @@ func (w *simGuardian) stepHooks(now clock.Reading) {
 	}
 }
 
-// fork starts a program. The child asks the clock by itself before it executes anything; a guardian that ends kills it.
+// fork starts a child process. The child checks the deadline itself before exec, and a stopping guardian kills it.
 func (w *simGuardian) fork(born, not func()) {
 	w.later(time.Millisecond, 5*time.Millisecond, func() {
 		switch {
@@ -260,7 +260,7 @@ func (w *simGuardian) stepServe(now clock.Reading) {
 	}
 }
 
-// exitDaemon is a daemon's death, unless it has died before.
+// exitDaemon makes a daemon exit after a random delay, unless it has exited by then.
 func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration) {
 	life := d.life
 	if life == nil {
@@ -283,7 +283,7 @@ func (w *simGuardian) exitDaemon(d *simDaemon, minDelay, maxDelay time.Duration)
 	})
 }
 
-// kill is SIGKILL to everything that runs.
+// kill sends SIGKILL to all running processes.
 func (w *simGuardian) kill() {
 	if w.killed {
 		return
@@ -318,7 +318,7 @@ func (w *simGuardian) endUnlord() {
 	}
 }
 
-// hasProcesses says whether programs run.
+// hasProcesses reports whether a daemon or the unlord hook is running.
 func (w *simGuardian) hasProcesses() bool {
 	for i := range w.daemons {
 		if w.daemons[i].life != nil {
@@ -328,7 +328,7 @@ func (w *simGuardian) hasProcesses() bool {
 	return w.unlord != nil
 }
 
-// reaped is somebody's end: the guardian's to see, or main's if that one is dead.
+// reaped handles the exit of a process, in the guardian or, if the guardian is dead, in the main process.
 func (w *simGuardian) reaped() {
 	w.tick()
 	if w.dead && w.phase != simDown && !w.hasProcesses() && w.hook == nil {
@@ -348,7 +348,7 @@ func (w *simGuardian) stepStopping(now clock.Reading) {
 		w.kill()
 		w.finish(false)
 	case w.s.broken.hookInMain && w.eof:
-		w.later(time.Second, 5*time.Second, w.dropHook) // nobody waits for what main had started
+		w.later(time.Second, 5*time.Second, w.dropHook) // the guardian does not wait for a hook that main started
 		w.finish(true)
 	default:
 		w.phase = simUndo
@@ -384,7 +384,8 @@ func (w *simGuardian) stepUndo(now clock.Reading) {
 	}
 }
 
-// finish is the guardian's last step: nothing of the epoch lives any more.
+// finish is the guardian's last step, after all processes of the epoch have exited. It sends the ticket or reports to
+// the main process.
 func (w *simGuardian) finish(undone bool) {
 	w.phase = simDown
 	if w.eof && undone && !w.noTicket || w.s.broken.alwaysSendTicket {
@@ -396,7 +397,7 @@ func (w *simGuardian) finish(undone bool) {
 	}
 }
 
-// killAll is main's way to end all, the guardian too, at the kill time.
+// killAll models the main process killing the guardian and its workload at the kill time.
 func (w *simGuardian) killAll() {
 	if w != nil && w.phase != simDown {
 		w.dead, w.killed = true, false
@@ -404,7 +405,7 @@ func (w *simGuardian) killAll() {
 	}
 }
 
-// killGuardian is kill -9 of the guardian alone: main ends what it has left (R22).
+// killGuardian sends SIGKILL to the guardian only. The main process then kills the remaining processes (R22).
 func (w *simGuardian) killGuardian() {
 	if w == nil || w.dead || w.phase == simDown {
 		return
@@ -418,7 +419,8 @@ func (w *simGuardian) killGuardian() {
 	})
 }
 
-// cleanUpAfterGuardian is what main does when a guardian is gone and so is all that it ran: it undoes the hooks, as long as there is time.
+// cleanUpAfterGuardian models the main process after a guardian and all its processes have died: it undoes the hooks if
+// there is enough time.
 func (w *simGuardian) cleanUpAfterGuardian() {
 	if w.eof || w.sweepAt >= 0 || w.n.generation != w.generation {
 		return
@@ -434,13 +436,15 @@ func (w *simGuardian) cleanUpAfterGuardian() {
 	})
 }
 
-// orphan is the end of main: the guardian ends all by itself and sends its ticket (R21).
+// orphan closes the pipe, as the death of the main process does. The guardian then stops the workload and sends its
+// ticket (R21).
 func (w *simGuardian) orphan() { w.sendToGuardian(func() { w.eof = true }) }
 
-// sweep is what a starting main does to an older boot's guardian. It says whether anything is left (R30).
+// sweep models a starting node that kills a guardian of an earlier incarnation. It reports whether any process remains
+// (R30).
 func (w *simGuardian) sweep() (busy bool) {
 	if w.sweepAt < 0 {
-		w.sweepAt = w.s.now // at once, or it may finish by itself
+		w.sweepAt = w.s.now // kill immediately, or leave it some time to finish
 		if w.s.oneIn(2) {
 			w.sweepAt += w.s.between(0, 1500*time.Millisecond)
 		}
@@ -458,7 +462,7 @@ func (w *simGuardian) sweep() (busy bool) {
 	return false
 }
 
-// crash is the end of the machine.
+// crash removes the guardian and all its processes, as the loss of the machine does.
 func (w *simGuardian) crash() {
 	w.dead = true
 	for i := range w.daemons {
@@ -471,7 +475,7 @@ func (w *simGuardian) crash() {
 	w.endUnlord()
 }
 
-// timingOf is what package node gives a guardian of a grant.
+// timingOf converts the lease timing of a grant to guardian deadlines, as package node does.
 func timingOf(n lord.Numbers) deadline.Timing {
 	return deadline.Timing{Lease: n.Lease, Soft: n.Soft, Kill: n.Kill, Grace: n.Grace, StopGrace: n.StopGrace, Wait: n.Wait()}
 }

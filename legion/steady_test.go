@@ -13,12 +13,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// How often a lord loses its place without need: hours of an ordinary cluster of three whose hosts stall, or whose control
-// leader goes away all the time. Nobody dies and nothing is cut.
+// These tests measure how often a lord loses its lease needlessly. They simulate hours of a three-node cluster with
+// stalling hosts or frequent raft leader changes, but without crashes or partitions.
 
-var stabilityHours = flag.Int("sim.hours", 0, "hours for each cell of the steadiness table; 0: a few, and the default row only")
+var stabilityHours = flag.Int("sim.hours", 0, "simulated hours per cell of the stability table; 0 runs two hours of the default row only")
 
-// stabilityRow is a set of times, with the losses an hour that it may have in each column; less than zero is no bound.
+// stabilityRow is one lease timing, with the allowed lease losses per hour for each entry of stabilityColumns.
 type stabilityRow struct {
 	name                            string
 	lease, renew, retry, soft, kill time.Duration
@@ -39,9 +39,9 @@ var stabilityRows = []stabilityRow{
 
 const sec = time.Second
 
-const stabilityDefaultRow = 3 // row
+const stabilityDefaultRow = 3 // index in stabilityRows
 
-// stabilityColumns are what goes wrong.
+// stabilityColumns lists the disturbances under which each timing is simulated.
 var stabilityColumns = [5]struct {
 	name string
 	plan func(s *simulator)
@@ -59,7 +59,7 @@ var stabilityColumns = [5]struct {
 	{"0.2-0.6 s each 3 s", func(s *simulator) { s.stalls(3*sec, sec/5, 3*sec/5) }},
 }
 
-// every does something again and again, at random intervals around this one.
+// every calls do repeatedly, at random intervals that average the given one.
 func (s *simulator) every(interval time.Duration, do func()) {
 	s.after(s.between(interval/2, 3*interval/2), func() {
 		do()
@@ -73,7 +73,7 @@ func (s *simulator) stalls(interval, minStall, maxStall time.Duration) {
 	}
 }
 
-// hang is a host that does not run for a while: main and guardians.
+// hang pauses the main process and the guardians of a host for d.
 func (n *simNode) hang(d time.Duration) {
 	n.pausedUntil = max(n.pausedUntil, n.s.now+d)
 	n.s.at(n.pausedUntil, n.resume)
@@ -88,7 +88,7 @@ func (r *stabilityRow) setup() simSetup {
 	return simSetup{nodes: 3, legions: 1, noFaults: true, timing: n, raft: Raft{r.raft, r.raft, r.leaderLease}, reap: n.Reap}
 }
 
-// losses counts unplanned ends of lordship over some hours, each hour a run of its own.
+// losses counts unplanned lease losses over the given number of one-hour runs.
 func (r *stabilityRow) losses(t *testing.T, column, hours int) int {
 	counts := parallel(hours, func(hour uint64) int {
 		s := newSim(t, hour, r.setup())
@@ -122,17 +122,18 @@ func TestLordStability(t *testing.T) {
 			n := row.losses(t, i, hours)
 			fmt.Fprintf(&table, " %.2g |", float64(n)/float64(hours))
 			if limit := poissonQuantile(1.1 * row.maxLosses[i] * float64(hours)); row.accepted() && n > limit {
-				t.Errorf("%s, %s: %d losses in %d hours, want %d at most, which is %g an hour and what chance allows",
+				t.Errorf("%s, %s: %d losses in %d hours, want %d at most, which is %g per hour plus random variation",
 					row.name, column.name, n, hours, limit, 1.1*row.maxLosses[i])
 			}
 		}
 		fmt.Fprintln(&table)
 	}
-	t.Logf("losses an hour, %d hours each:\n%s", hours, table.String())
+	t.Logf("losses per hour, %d hours each:\n%s", hours, table.String())
 }
 
-// poissonQuantile is the count that stays below in 99 of 100 cases if mean is right: with few events a test cannot ask for less.
-// For a mean of 0 it is 0; far from there chance is as good as normal, and Exp would be 0.
+// poissonQuantile returns the 99th percentile of a Poisson distribution, which is the tightest bound that a test can
+// put on a count of rare events. It returns 0 for a mean of 0. For large means it uses the normal approximation,
+// because Exp would underflow.
 func poissonQuantile(mean float64) int {
 	if mean > 100 {
 		return int(mean + 2.33*math.Sqrt(mean))
@@ -148,7 +149,7 @@ func poissonQuantile(mean float64) int {
 	return n
 }
 
-// The rows that lose the lord too often are those that a node refuses at start.
+// The timings that lose the lease too often are exactly those that a node rejects at startup.
 func TestCheckRejectsUnstableTiming(t *testing.T) {
 	refused := map[int]bool{0: true, 1: true, 4: true, 7: true}
 	for i, row := range stabilityRows {
@@ -158,7 +159,7 @@ func TestCheckRejectsUnstableTiming(t *testing.T) {
 	}
 }
 
-// accepted says whether a node starts with these times.
+// accepted reports whether a node would start with this timing.
 func (r *stabilityRow) accepted() bool { return r.check() == nil }
 
 func (r *stabilityRow) check() error { return checkTiming(r.setup().timing, r.setup().raft) }

@@ -9,16 +9,17 @@ import (
 	"errors"
 )
 
-// Ticket is a Release of one epoch that its guardian may send when the node is dead (R23). It can do nothing else.
+// ReleaseTicket authorizes a guardian to release the lease of one epoch after its node's main process has died (R23).
+// It authorizes nothing else.
 type Ticket struct {
 	Legion, Node string
 	Boot, Epoch  uint64
 	Random       [32]byte
 }
 
-// A sealed ticket, numbers big endian:
+// Wire format of a sealed ticket. Sizes are in bytes and integers are big-endian:
 //
-//	version 1 | legion length 1, legion | node length 1, node | boot 8 | epoch 8 | random 32 | HMAC-SHA256 32
+//	version 1 | legion length 1, legion | node length 1, node | incarnation 8 | epoch 8 | random 32 | HMAC-SHA256 32
 const (
 	ticketVersion = 1
 	ticketMACSize = sha256.Size
@@ -27,18 +28,19 @@ const (
 )
 
 var (
-	errInvalidTicket = errors.New("legion: not a release ticket")
+	errInvalidTicket = errors.New("legion: invalid release ticket")
 	errNameTooLong   = errors.New("legion: name too long for a release ticket")
 )
 
-// NewTicket makes a ticket with a secret of its own.
+// NewTicket returns a release ticket with a fresh random nonce.
 func NewTicket(legion, node string, incarnation, epoch uint64) Ticket {
 	t := Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}
 	rand.Read(t.Random[:]) //nolint:errcheck // never fails
 	return t
 }
 
-// Seal makes the bytes that the guardian keeps. key comes from the cluster's secret.
+// Seal encodes the ticket and appends a MAC. key is derived from the cluster secret. Seal fails if the legion name or
+// the node ID is longer than 255 bytes.
 func (t Ticket) Seal(key []byte) ([]byte, error) {
 	if len(t.Legion) > 255 || len(t.Node) > 255 {
 		return nil, errNameTooLong
@@ -52,7 +54,7 @@ func (t Ticket) Seal(key []byte) ([]byte, error) {
 	return append(b, t.mac(key, b)...), nil
 }
 
-// mac is keyed for one boot of one node.
+// mac returns the HMAC of b under a key derived for the ticket's node and incarnation.
 func (t Ticket) mac(key, b []byte) []byte {
 	info := binary.BigEndian.AppendUint64([]byte(infoTicket+t.Node), t.Boot)
 	k, err := hkdf.Key(sha256.New, key, nil, string(info), sha256.Size)
@@ -64,7 +66,8 @@ func (t Ticket) mac(key, b []byte) []byte {
 	return h.Sum(nil)
 }
 
-// OpenTicket checks a sealed ticket against each key.
+// OpenTicket decodes a sealed ticket. It returns an error if the ticket is malformed or none of the keys authenticates
+// it.
 func OpenTicket(sealed []byte, keys ...[]byte) (Ticket, error) {
 	if len(sealed) < ticketMACSize || len(sealed) > maxTicketSize {
 		return Ticket{}, errInvalidTicket

@@ -12,29 +12,30 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Answers to a ticket. A guardian repeats its ticket to all voters until one says Applied.
+// Replies to a release ticket. A guardian resends its ticket to all voters until one replies TicketApplied.
 const (
-	TicketApplied = 'A' // the epoch is over
-	TicketRefused = 'R' // the seal is not ours, or epoch and boot do not fit: another voter may know better
-	TicketLater   = 'L' // nobody can agree on it now
+	TicketApplied = 'A' // the epoch has ended
+	TicketRefused = 'R' // bad MAC, or wrong epoch or incarnation; another voter may still accept it
+	TicketLater   = 'L' // the release cannot be committed now
 )
 
 const (
-	ticketTimeout     = 2 * time.Second       // for the log, per ticket
-	campaignStagger   = 80 * time.Millisecond // between two voters' tries to become leader (R32)
+	ticketTimeout     = 2 * time.Second       // for committing the Release of one ticket
+	campaignStagger   = 80 * time.Millisecond // delay between the election attempts of successive voters (R32)
 	maxPendingTickets = 256
 )
 
-// Tickets takes release tickets on a voter, for all legions, also for those that this node is not in.
+// TicketHandler runs on a voter and turns release tickets into Release commands. It serves all legions, including those
+// that this node is not a member of. It is safe for concurrent use.
 type Tickets struct {
-	Keys     [][]byte // from the cluster's secret; the second while the secret is changed
+	Keys     [][]byte // derived from the cluster secret; two during secret rotation
 	Control  Control
 	State    func(legion string) lord.State
-	Leader   func() string // of the control group, as known
-	Rank     func() int    // this voter's place among the voters, from 0
+	Leader   func() string // returns the ID of the last known control group leader
+	Rank     func() int    // returns this voter's position among the voters, from 0
 	Peers    Peers
-	Linked   func(node string, incarnation uint64) bool // whether a connection to that boot is up; nil: never
-	Campaign func() error                               // asks to become leader without waiting for the old one's silence
+	Linked   func(node string, incarnation uint64) bool // reports a live connection to that incarnation; may be nil
+	Campaign func() error                               // starts a raft election without waiting for the election timeout
 	Log      *slog.Logger
 
 	mu      sync.Mutex
@@ -48,16 +49,16 @@ type pendingTicket struct {
 	reply byte
 }
 
-// TicketStats counts tickets.
+// TicketStats counts the release tickets that were applied and refused.
 type TicketStats struct{ Applied, Refused uint64 }
 
-// Stats are the counters so far.
+// Stats returns the current counters.
 func (t *Tickets) Stats() TicketStats {
 	return TicketStats{t.applied.Load(), t.refused.Load()}
 }
 
-// Handle answers one sealed ticket. It returns within about two seconds; a ticket that comes again meanwhile waits for
-// the same answer.
+// Handle processes one sealed ticket and returns a one-byte reply within about two seconds. A duplicate that arrives in
+// the meantime waits for the same reply.
 func (t *Tickets) Handle(payload []byte) []byte {
 	k, err := OpenTicket(payload, t.Keys...)
 	if err != nil {
@@ -65,11 +66,11 @@ func (t *Tickets) Handle(payload []byte) []byte {
 		return []byte{TicketRefused}
 	}
 	if t.epochEnded(k) {
-		return []byte{TicketApplied} // no need to ask the log twice
+		return []byte{TicketApplied} // no need to propose the Release again
 	}
 	if t.Linked != nil && t.Linked(k.Node, k.Boot) {
-		// Who has the ticket says that this boot is dead, and it is not, or not that we know: a ticket that was stolen
-		// ends no lordship.
+		// The ticket claims that this incarnation is dead, but this node is still connected to it. Do not release the
+		// lease, so that a stolen ticket cannot depose a live lord.
 		return []byte{TicketLater}
 	}
 	t.mu.Lock()
@@ -111,7 +112,7 @@ func (t *Tickets) propose(k Ticket) byte {
 		return TicketLater
 	case r.Code == op.OK:
 		t.applied.Add(1)
-		t.Log.Info("release ticket applied", "legion", k.Legion, "of", t.nodeName(k.Node), "epoch", k.Epoch)
+		t.Log.Info("release ticket applied", "legion", k.Legion, "holder", t.nodeName(k.Node), "epoch", k.Epoch)
 		return TicketApplied
 	case t.epochEnded(k):
 		return TicketApplied
@@ -122,14 +123,14 @@ func (t *Tickets) propose(k Ticket) byte {
 	return TicketLater
 }
 
-// epochEnded says whether the ticket's epoch has ended already.
+// epochEnded reports whether the ticket's epoch has already ended in the replicated state.
 func (t *Tickets) epochEnded(k Ticket) bool {
 	s := t.State(k.Legion)
 	return s.Epoch > k.Epoch || s.Epoch == k.Epoch && s.Phase == lord.Vacant
 }
 
-// campaignIfLeaderDead makes this voter the leader at once if the boot whose death the ticket proves was leading (R32). Voters try one
-// after the other, so that two do not collide.
+// campaignIfLeaderDead starts a raft election without waiting for the timeout if the ticket proves that the current
+// leader is dead (R32). Voters stagger their attempts by rank to avoid a split vote.
 func (t *Tickets) campaignIfLeaderDead(ctx context.Context, k Ticket) {
 	leads := func() bool {
 		if t.Campaign == nil || t.Leader() != k.Node {
@@ -151,12 +152,12 @@ func (t *Tickets) campaignIfLeaderDead(ctx context.Context, k Ticket) {
 	}
 	if leads() {
 		if err := t.Campaign(); err != nil {
-			t.Log.Debug("cannot take over from a dead leader", "err", err)
+			t.Log.Debug("failed to start an election after the raft leader died", "err", err)
 		}
 	}
 }
 
-// nodeName is what people call a node, if it is known.
+// nodeName returns the human-readable name of a node, or its ID if the name is unknown.
 func (t *Tickets) nodeName(id string) string {
 	for _, p := range t.Peers.Peers() {
 		if p.ID == id && p.Name != "" {

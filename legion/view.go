@@ -9,35 +9,35 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// View is how a legion stands as one node sees it. It never changes.
+// View is an immutable snapshot of a legion's membership and lease as seen by one node.
 type View struct {
 	Legion  string
 	Self    string
-	Members []Member // all that announced themselves, this node included, sorted by id
-	Best    string   // greatest (valor, uuid) among the eligible
-	Votes   int      // live members that name it too
+	Members []Member // all nodes that have announced themselves, including this one, sorted by ID
+	Best    string   // ID of the eligible member with the highest (valor, UUID)
+	Votes   int      // number of live members that vote for Best
 	Quorum  int
 	Phase   lord.Phase
-	Lord    string // id of the holder of the lease; empty when it is vacant or only offered
-	Epoch   uint64 // of the last grant
-	Scroll  string // the lord's
+	Lord    string // ID of the lease holder; empty while the lease is vacant or only offered
+	Epoch   uint64 // epoch of the latest grant
+	Scroll  string // the lord's scroll
 
-	successor      string // best but for this node
+	successor      string // best candidate other than this node
 	lease          *lease
 	handoffBlocker string
 }
 
-// Quorate says whether enough live members agree on the best.
+// Quorate reports whether the best candidate has at least Quorum votes.
 func (v *View) Quorate() bool { return v.Best != "" && v.Votes >= v.Quorum }
 
-// Member finds a member by its id.
+// Member returns the member with the given ID.
 func (v *View) Member(id string) (Member, bool) { return findMember(v.Members, id) }
 
-// Hash is a digest of who is here, as the ViewHash of others is.
+// Hash returns a digest of the live members, comparable with the ViewHash that other members announce.
 func (v *View) Hash() uint64 { return be64(viewHash(v.Members)) }
 
-// ValidFor is how long this node's own lordship, as it stood in this view, counts at a moment; zero if it is not lord. A
-// later renewal is in a later view.
+// ValidFor returns how long after now this node remains lord under the lease in this view, or zero if it is not lord.
+// Later renewals appear only in later views.
 func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.validFor(now), 0) }
 
 func (v *View) equivalent(o *View) bool {
@@ -49,7 +49,8 @@ func (v *View) equivalent(o *View) bool {
 		})
 }
 
-// publishView makes a new view and tells of what changed.
+// publishView stores a new View, logs a change of lord, queues membership hooks and wakes the callers that wait on
+// Changed.
 func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) {
 	g := l.run.granter
 	v := &View{
@@ -72,7 +73,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 		}
 		l.stats.changes.Add(1)
 		if name == "" {
-			l.log.Info("no lord", "last_epoch", v.Epoch, "votes", v.Votes)
+			l.log.Info("legion has no lord", "last_epoch", v.Epoch, "votes", v.Votes)
 		} else {
 			l.log.Info("lord changed", "lord", name, "epoch", v.Epoch, "votes", v.Votes)
 		}
@@ -86,7 +87,8 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	}
 }
 
-// runNodeHooks has the hooks run for members that came and went, and once for the first quorum.
+// runNodeHooks queues the node-joined and node-left hooks for membership changes, and the join hooks when the quorum is
+// first reached.
 func (l *Legion) runNodeHooks(v *View) {
 	r := &l.run
 	present := map[string]string{}
@@ -105,9 +107,9 @@ func (l *Legion) runNodeHooks(v *View) {
 			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
 		}
 	}
-	for id, name := range r.present { // who said farewell is no member any more
+	for id, name := range r.present { // a member that announced its departure is no longer in v.Members
 		if _, now := present[id]; !now {
-			if name == "" { // known from an earlier program only
+			if name == "" { // the entry came from an upgrade handoff, which has no names
 				m, _ := findMember(v.Members, id)
 				name = m.Name
 			}
@@ -121,7 +123,7 @@ func (l *Legion) queueHooks(kind string, commands []string, env ...string) {
 	l.hooks.add(hookJob{kind, commands, append(env, "COHORT_LEGION="+l.cfg.Name, "COHORT_NODE="+l.deps.Name, "COHORT_HOOK="+kind)})
 }
 
-func (l *Legion) hookFailed(kind string, err error) { // without the command, which may have a password in it
+func (l *Legion) hookFailed(kind string, err error) { // omits the command, which may contain a password
 	l.stats.hooksFailed.Add(1)
 	l.log.Warn("hook failed", "hook", kind, "err", err)
 }
@@ -131,20 +133,20 @@ type counters struct {
 	grants, expires, handovers, revokes                                                           atomic.Uint64
 }
 
-// Stats are counters since the start.
+// Stats holds a legion's event counters since this binary started.
 type Stats struct {
-	Announced, Heard             uint64 // announcements sent, and taken from others
+	Announced, Heard             uint64 // announcements sent, and accepted from other nodes
 	Refused                      Refused
 	Renewals, RenewalsUnanswered uint64
-	Gained, Lost                 uint64 // this node's lordships
-	LordChanges                  uint64 // as seen by this node
-	Alarms                       uint64 // lordships that did not end cleanly
-	HooksFailed                  uint64 // of the node's own hooks
-	Grants, Expires              uint64 // proposed by this node and agreed
+	Gained, Lost                 uint64 // times this node became lord, and stopped being lord
+	LordChanges                  uint64 // as observed by this node
+	Alarms                       uint64 // times this node did not stop cleanly as lord
+	HooksFailed                  uint64 // node hooks only, not lord or unlord hooks
+	Grants, Expires              uint64 // commands that this node proposed and that were applied
 	Handovers, Revokes           uint64
 }
 
-// Stats are the counters so far.
+// Stats returns the current counters.
 func (l *Legion) Stats() Stats {
 	c := &l.stats
 	l.mu.Lock()

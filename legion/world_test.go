@@ -14,19 +14,19 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// testCluster is some nodes around a model of the control group, inside of a bubble. It checks all the time that at most one
-// node is lord and that wards of two epochs never live at once.
+// testCluster runs real Legions against a fake control group in a synctest bubble. It continuously checks that at most
+// one node is lord and that workloads of two epochs never overlap.
 type testCluster struct {
 	t     *testing.T
 	start time.Time
 	nodes map[string]*testNode
 	group *fakeGroup
 	runs  sync.WaitGroup
-	mute  bool // nodes that are added are not heard
+	mute  bool // drop the announcements of nodes added from now on
 
 	mu         sync.Mutex
 	partitions map[[2]string]bool
-	alive      map[uint64]int // wards by epoch
+	alive      map[uint64]int // running daemons by epoch
 }
 
 const (
@@ -37,7 +37,7 @@ const (
 
 var ticketKey = []byte("the key that comes from the cluster's secret")
 
-// testNode is one machine: it can be killed and come back as another boot.
+// testNode is one machine of a testCluster. It can be killed and restarted as a new incarnation.
 type testNode struct {
 	w               *testCluster
 	id              string
@@ -49,8 +49,8 @@ type testNode struct {
 	starter         *fakeStarter
 	counter         uint64
 	incarnation     uint64
-	dead            bool // the main process is gone
-	deathUndetected bool // the others take it for alive although it is dead
+	dead            bool // the main process has exited
+	deathUndetected bool // peers still report the node as alive after it has died
 	client          bool
 	muted           bool // its announcements are dropped
 	hook            func(ctx context.Context, command string, env []string) error
@@ -60,13 +60,13 @@ type testNode struct {
 	mu         sync.Mutex
 	applied    int
 	appliedCh  chan struct{}
-	delay      time.Duration                               // until an entry is applied here
-	replyDelay func(cmd []byte, r op.Result) time.Duration // how long an answer takes; negative is lost
-	filter     func(cmd []byte) bool                       // false: the command never leaves
+	delay      time.Duration                               // delay before a log entry is applied on this node
+	replyDelay func(cmd []byte, r op.Result) time.Duration // delay of a reply; negative drops it
+	filter     func(cmd []byte) bool                       // returns false to drop a command before it is sent
 	peersCh    chan struct{}
 }
 
-// testClock runs on the bubble's time, with rates of its own.
+// testClock is a Clock that follows synctest's virtual time at configurable rates.
 type testClock struct {
 	mu              sync.Mutex
 	start           time.Time
@@ -101,7 +101,7 @@ func newTestCluster(t *testing.T) *testCluster {
 	return w
 }
 
-// checkSingleLord asks every node for lordship again and again.
+// checkSingleLord polls all nodes until stop is closed, and fails the test if more than one is lord.
 func (w *testCluster) checkSingleLord(stop chan struct{}) {
 	for {
 		select {
@@ -123,14 +123,14 @@ func (w *testCluster) checkSingleLord(stop chan struct{}) {
 	}
 }
 
-// set changes what running nodes look at.
+// set runs change under the cluster's lock, for modifying state that running nodes read.
 func (w *testCluster) set(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	change()
 }
 
-// add makes a node and starts it. The first one leads.
+// add creates and starts a node. The first node becomes the raft leader.
 func (w *testCluster) add(id string, valor int64, change ...func(*Config)) *testNode {
 	cfg := Default()
 	cfg.Name, cfg.Secret, cfg.Valor = "blue", "a secret of the legion", valor
@@ -163,7 +163,7 @@ func (n *testNode) start() {
 	n.startBinary(func(*Deps) {})
 }
 
-// startBinary starts a program of this boot.
+// startBinary creates and runs a Legion for the node's current incarnation.
 func (n *testNode) startBinary(change func(*Deps)) {
 	d := Deps{
 		ID: n.id, Name: n.id[:1], Boot: n.incarnation, Clock: n.clock, Control: n.control(), State: n.state,
@@ -196,7 +196,7 @@ func (n *testNode) startBinary(change func(*Deps)) {
 
 func (n *testNode) log() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// stop ends a node in good order.
+// stop shuts the node down gracefully.
 func (n *testNode) stop() {
 	n.cancel()
 	<-n.done
@@ -207,7 +207,7 @@ func (n *testNode) stop() {
 	n.w.peersChanged()
 }
 
-// kill is kill -9 of the main process: guardians see it and go on alone.
+// kill simulates SIGKILL of the main process. Its guardians notice and continue on their own.
 func (n *testNode) kill() {
 	n.w.mu.Lock()
 	n.dead = true
@@ -218,7 +218,7 @@ func (n *testNode) kill() {
 	n.cancel()
 }
 
-// crash is the loss of the machine.
+// crash simulates the loss of the machine.
 func (n *testNode) crash() {
 	n.w.mu.Lock()
 	n.dead = true
@@ -271,7 +271,7 @@ func compareIDs(a, b string) int {
 
 func (n *testNode) state(legion string) lord.State { return n.fsm.State(legion) }
 
-// partition holds back everything from one node to another.
+// partition drops all traffic from one node to another, in that direction only.
 func (w *testCluster) partition(from, to *testNode) {
 	w.mu.Lock()
 	w.partitions[[2]string{from.id, to.id}] = true
@@ -309,7 +309,7 @@ func (w *testCluster) peersChanged() {
 	}
 }
 
-// fakePeers is a node's view of the cluster.
+// fakePeers is the PeerSource of a testNode.
 type fakePeers testNode
 
 func (p *fakePeers) Peers() []Peer {
@@ -332,17 +332,17 @@ func (p *fakePeers) Changed() <-chan struct{} {
 	return n.peersCh
 }
 
-// settle waits until the wanted node has been lord for a moment.
+// wantLord fails the test unless n becomes lord within the given time.
 func (w *testCluster) wantLord(n *testNode, within time.Duration) {
 	w.t.Helper()
 	end := time.Now().Add(within)
 	for n.isDead() || !n.legion.IsLord() {
 		if time.Now().After(end) {
-			w.t.Fatalf("at %v: %s is not lord within %v; table %+v", time.Since(w.start), n.id[:1], within, n.fsm.State("blue"))
+			w.t.Fatalf("at %v: %s is not lord within %v; state %+v", time.Since(w.start), n.id[:1], within, n.fsm.State("blue"))
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	time.Sleep(50 * time.Millisecond) // until what it runs is up
+	time.Sleep(50 * time.Millisecond) // let its workload start
 }
 
 func (w *testCluster) wantNoLord(during time.Duration, nodes ...*testNode) {
@@ -351,31 +351,31 @@ func (w *testCluster) wantNoLord(during time.Duration, nodes ...*testNode) {
 	for time.Now().Before(end) {
 		for _, n := range nodes {
 			if n.legion.IsLord() {
-				w.t.Fatalf("at %v: %s is lord, want nobody", time.Since(w.start), n.id[:1])
+				w.t.Fatalf("at %v: %s is lord, want no lord", time.Since(w.start), n.id[:1])
 			}
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// wantStableLord says that nothing changes any more.
+// wantStableLord fails the test unless n stays lord of the same epoch for the given time.
 func (w *testCluster) wantStableLord(n *testNode, during time.Duration) {
 	w.t.Helper()
 	epoch := n.fsm.State("blue").Epoch
 	end := time.Now().Add(during)
 	for time.Now().Before(end) {
 		if s := n.fsm.State("blue"); !n.legion.IsLord() || s.Epoch != epoch {
-			w.t.Fatalf("at %v: %s lost epoch %d, table %+v", time.Since(w.start), n.id[:1], epoch, s)
+			w.t.Fatalf("at %v: %s lost epoch %d, state %+v", time.Since(w.start), n.id[:1], epoch, s)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// inject has a command agreed that no node sent.
+// inject commits a command that no node proposed.
 func (w *testCluster) inject(cmd []byte) op.Result {
 	r, ok := w.group.propose(w.group.leaderNow(), "", cmd)
 	if !ok {
-		w.t.Fatal("nobody to agree on an injected command")
+		w.t.Fatal("injected command was not committed: no leader or no majority")
 	}
 	return r
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// version is the first byte of every command, answer and snapshot.
+// version is the first byte of every command, query reply and snapshot.
 const version = 1
 
-var errFormat = errors.New("lord: cannot be decoded")
+var errFormat = errors.New("lord: malformed lease state or unknown format version")
 
-// decoder is op's reader with the bounds of this table.
+// decoder wraps op.Reader and enforces the size limits of the lease state machine.
 type decoder struct {
 	op.Reader
-	invalid bool // something was larger than this table takes
+	invalid bool // a value was out of range
 }
 
 func newDecoder(b []byte) *decoder { return &decoder{Reader: op.Read(b)} }
@@ -33,7 +33,8 @@ func (r *decoder) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), math.MaxInt64))
 }
 
-// count reads how many of something follow, each of at least one byte.
+// count reads the length of a list. It rejects a length above limit or above the number of remaining bytes, since each
+// element takes at least one byte.
 func (r *decoder) count(limit int) int {
 	n := r.Uvarint()
 	if n > uint64(limit) || n > uint64(r.Len()) {
@@ -45,7 +46,8 @@ func (r *decoder) count(limit int) int {
 
 func (r *decoder) done() bool { return r.Done() && !r.invalid }
 
-// rhoUnit makes a whole number of a rate: the wire has no fractions, and a millionth is finer than any clock.
+// rhoUnit scales the clock rate error to parts per million, because the encoding has only integers. No clock needs more
+// precision.
 const rhoUnit = 1e6
 
 func appendTiming(b []byte, n Numbers) []byte {
@@ -120,7 +122,7 @@ func (r *decoder) state() State {
 	return s
 }
 
-// DecodeState reads the answer to a Query.
+// DecodeState decodes the result of a Query. It returns an error if b is malformed or has an unknown version.
 func DecodeState(b []byte) (State, error) {
 	r := newDecoder(b)
 	if r.Byte() != version {

@@ -4,7 +4,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Kinds of commands. The numbers are in the log and are never reused.
+// Command kinds. The values are stored in the raft log and must never be reused.
 const (
 	kindGrant      = 1
 	kindRenew      = 2
@@ -15,24 +15,26 @@ const (
 	kindEra        = 7
 	kindClaimRun   = 8
 	kindUnclaimRun = 9
-	kindQuery      = 64 // read, not in the log
+	kindQuery      = 64 // read-only; never written to the log
 )
 
-// Renewal is one legion's part of a Renew.
+// Renewal identifies one lease in a Renew command.
 type Renewal struct {
 	Legion     string
 	Epoch, Seq uint64
 }
 
-// Grant offers a vacant legion to a boot of a node (R1). vacancyIndex is the VacIndex that whoever grants looked at: a grant
-// of an older vacancy changes nothing. The result's Num is the epoch.
+// Grant encodes a command that offers a vacant lease to one incarnation of a node (R1). vacancyIndex is the
+// State.VacancyIndex that the granter observed; the command is refused if that is out of date. On success the result's
+// Num is the new epoch.
 func Grant(legion, node string, incarnation, vacancyIndex uint64, n Numbers) []byte {
 	b := op.Bytes(op.Bytes(newCommand(kindGrant), legion), node)
 	b = op.Uvarint(op.Uvarint(b, incarnation), vacancyIndex)
 	return appendTiming(b, n)
 }
 
-// Renew keeps the epochs that a boot of a node holds (R2). Answers tells what came of each.
+// Renew encodes a command that renews leases held by one incarnation of a node (R2). RenewCodes extracts the result for
+// each lease.
 func Renew(node string, incarnation uint64, renewals ...Renewal) []byte {
 	b := op.Uvarint(op.Bytes(newCommand(kindRenew), node), incarnation)
 	b = op.Uvarint(b, uint64(len(renewals)))
@@ -42,7 +44,8 @@ func Renew(node string, incarnation uint64, renewals ...Renewal) []byte {
 	return b
 }
 
-// Answers are the codes of each renewal, in their order; nil if the command itself was not understood.
+// RenewCodes returns the result code of each renewal in a Renew command, in order. The slice is empty if the command
+// was invalid.
 func Answers(r op.Result) []op.Code {
 	codes := make([]op.Code, len(r.Bytes))
 	for i, c := range r.Bytes {
@@ -51,36 +54,40 @@ func Answers(r op.Result) []op.Code {
 	return codes
 }
 
-// Handover asks the holder to stop and make place (R3a).
+// Handover encodes a command that requests the holder to stop and release the lease (R3a). to is the intended
+// successor, or "" for any member.
 func Handover(legion string, epoch uint64, to string) []byte {
 	return op.Bytes(op.Uvarint(op.Bytes(newCommand(kindHandover), legion), epoch), to)
 }
 
-// Revoke ends the renewals of a holder that was asked to stop and does not come to an end (R3b).
+// Revoke encodes a command that blocks further renewals by a holder that has not completed a handover in time (R3b).
 func Revoke(legion string, epoch uint64) []byte {
 	return op.Uvarint(op.Bytes(newCommand(kindRevoke), legion), epoch)
 }
 
-// Release makes a legion vacant: everything of this epoch is gone (R3c). Only the holder, its guardian's ticket, or a later
-// boot of the same node that swept may send it.
+// Release encodes a command that makes a lease vacant because all processes of the epoch have exited (R3c). It may be
+// sent only by the holder, for its guardian's release ticket, or by a later incarnation of the same node after its
+// sweep.
 func Release(legion string, epoch, incarnation uint64, reason Reason) []byte {
 	b := op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindRelease), legion), epoch), incarnation)
 	return append(b, byte(reason))
 }
 
-// Expire makes a legion vacant whose lease ran out (R3d). renewIndex is the RenewIndex whose lease that is.
+// Expire encodes a command that makes an expired lease vacant (R3d). renewIndex is the State.RenewIndex of the renewal
+// that the granter timed; the command is refused if the lease has been renewed since.
 func Expire(legion string, epoch, renewIndex uint64) []byte {
 	return op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindExpire), legion), epoch), renewIndex)
 }
 
-// Era begins a new era (R28). It is the first entry after a log was recovered from a lost quorum or restored from a
-// backup: log indexes may repeat after that, epochs may not. minutes are those since 2024, so that two restores of one
-// backup differ. Whatever was held is revoked: a later lord may have lived in the entries that were lost.
+// NewEra encodes a command that starts a new era (R28). It is the first entry after recovery from a lost quorum or a
+// restore from backup, where log indexes may repeat but epochs must not. minutes is the time since the start of 2024,
+// so that two restores of one backup get different eras. All held leases are revoked, because the lost entries may have
+// elected a later lord.
 func Era(minutes uint64) []byte {
 	return op.Uvarint(newCommand(kindEra), minutes)
 }
 
-// Query reads a legion's state; DecodeState reads the answer.
+// Query encodes a read-only request for a legion's State. DecodeState decodes the result.
 func Query(legion string) []byte { return op.Bytes(newCommand(kindQuery), legion) }
 
 func newCommand(kind byte) []byte {

@@ -10,47 +10,53 @@ import (
 )
 
 const (
-	// jobKeyPrefix begins the name that a job has in a snapshot. No legion's does.
+	// jobKeyPrefix distinguishes job keys from legion names in a snapshot. No legion name may start with it.
 	jobKeyPrefix = "\x00"
-	// maxClaims are remembered of a job. Whatever is older than all of them counts as begun.
+	// maxClaims is the number of claims kept per job. When the list is full, any time before its oldest entry counts as
+	// claimed.
 	maxClaims = 32
-	// truncatedClaims say that there were older ones, which are forgotten: some of the 32 may have been taken back since.
+	// truncatedClaims is the list length from which older claims are assumed to have been evicted. It is below
+	// maxClaims because UnclaimRun may have shortened a full list.
 	truncatedClaims = maxClaims / 2
 )
 
-// runClaim is a time for which a job was begun, in seconds of the Unix epoch, and the epoch of the lord that began it.
+// runClaim records that the lord of an epoch claimed one run of a cron job. at is the scheduled time in Unix seconds.
 type runClaim struct{ at, epoch uint64 }
 
-// jobClaims is what is remembered of a job of a legion. It is never written to: snapshots share it.
+// jobClaims holds the recent run claims of one cron job. It is immutable, because snapshots share it.
 type jobClaims struct {
-	index  uint64     // of the entry that changed it last
-	claims []runClaim // by their times
+	index  uint64     // log index of the last change
+	claims []runClaim // sorted by scheduled time
 }
 
 func jobKey(legion, name string) string { return jobKeyPrefix + legion + jobKeyPrefix + name }
 
-// find is the place of a time, and whether it is there.
+// find returns the position of a scheduled time in the claims, and whether it is present.
 func (j jobClaims) find(at uint64) (int, bool) {
 	return slices.BinarySearchFunc(j.claims, at, func(f runClaim, at uint64) int { return cmp.Compare(f.at, at) })
 }
 
-// Fire asks whether a job of a legion may begin for its time at (R12). Whoever is told op.OK begins it, and nobody is told so
-// twice for one time, whatever the clocks of the nodes show: later it is op.Exists. Only the holder of the epoch may ask, and only
-// for a time after LastFire.
+// ClaimRun encodes a command that claims the run of a legion's cron job scheduled for at (R12). The caller starts the
+// job only if the result is op.OK. Later claims of the same time return op.Exists, whatever the nodes' clocks show.
+// Only the holder of the epoch may claim a run, and only for a time after LastClaim.
 func Fire(legion string, epoch, incarnation uint64, name string, at time.Time) []byte {
 	b := op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindClaimRun), legion), epoch), incarnation)
 	return op.Uvarint(op.Bytes(b, name), uint64(max(at.Unix(), 0)))
 }
 
-// TakeBack says that a job that Fire allowed in this epoch did not begin, and never will: the next lord may ask.
+// UnclaimRun encodes a command that withdraws a claim made in this epoch, so that the next lord can claim the run. The
+// caller guarantees that it did not start the job and never will.
 func TakeBack(legion string, epoch uint64, name string, at time.Time) []byte {
 	b := op.Bytes(op.Uvarint(op.Bytes(newCommand(kindUnclaimRun), legion), epoch), name)
 	return op.Uvarint(b, uint64(max(at.Unix(), 0)))
 }
 
-// LastFire is the latest time up to until for which a job was begun; zero if none is remembered. It is until itself where what was
-// begun then is forgotten. A lord must see to that before it asks: after a TakeBack Fire would allow such a time again, and it
-// has to answer as it did in earlier versions, or nodes would differ while they are upgraded. Safe to call at any time.
+// LastClaim returns the latest claimed time of a job that is not after until, or the zero time if there is none. If the
+// claims from that period may have been evicted, it returns until itself. It is safe for concurrent use.
+//
+// A lord must check LastClaim before ClaimRun, because after an UnclaimRun the state machine would accept an evicted
+// time again. Apply cannot reject that itself: it must behave as in earlier versions, or replicas would diverge during
+// a rolling upgrade.
 func (t *Table) LastFire(legion, name string, until time.Time) time.Time {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -74,7 +80,7 @@ func (t *Table) claimRun(index uint64, r *decoder) op.Result {
 	if !r.done() || legion == "" || name == "" || len(key) > maxName || at > maxTime {
 		return op.Result{Code: op.Invalid}
 	}
-	// Who is asked to make place would end the job at once.
+	// Refuse a holder that is handing over, since it would kill the job immediately.
 	if s := t.get(legion); s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {
 		return op.Result{Code: op.Refused}
 	}
@@ -112,8 +118,8 @@ func (t *Table) putJob(key string, j jobClaims) {
 	t.jobs[key] = j
 }
 
-// ensureCapacity sees that a snapshot has a place for one more legion or job. The job goes that changed longest ago: its next time is
-// far from those that are forgotten.
+// ensureCapacity makes space for one more legion or job within the snapshot's limit, and reports whether it could. It
+// evicts the least recently changed job, whose next run is the farthest from the claims that are lost.
 func (t *Table) ensureCapacity() bool {
 	if len(t.legions)+len(t.jobs) < maxLegions {
 		return true
@@ -133,8 +139,8 @@ func (t *Table) ensureCapacity() bool {
 	return true
 }
 
-// toState is a job in a snapshot: a legion that nobody rules, with its times where failed hooks are counted. A version that
-// knows of no jobs reads it so, keeps it, and has it in its own snapshots.
+// toState encodes a job's claims for a snapshot as a vacant legion, with the claims in the Suspended map. A version
+// without cron support reads this as a legion and preserves it in its own snapshots.
 func (j jobClaims) toState(key string) State {
 	s := State{Legion: key, RenewIndex: j.index, Suspended: make(map[string]uint64, len(j.claims))}
 	for _, f := range j.claims {
@@ -143,7 +149,7 @@ func (j jobClaims) toState(key string) State {
 	return s
 }
 
-// toJobClaims is what toState was made of.
+// toJobClaims is the inverse of jobClaims.toState. ok is false if s is not a valid encoding.
 func (s State) toJobClaims() (j jobClaims, ok bool) {
 	j.index = s.RenewIndex
 	for text, epoch := range s.Suspended {

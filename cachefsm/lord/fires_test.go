@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// newHeldFSM is a table in which boot1 of node a holds blue in epoch 1.
+// newHeldFSM returns a state machine in which incarnation1 of node a holds the lease of blue in epoch 1.
 func newHeldFSM() *Table {
 	t := New()
 	applyAll(t, Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}))
@@ -30,16 +30,16 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 		last  int64 // minute
 	}{
 		"once for each time":           {[][]byte{claim(5), claim(5), claim(6), claim(5)}, []op.Code{ok, again, ok, again}, 6},
-		"each job by itself":           {[][]byte{claim(5), Fire("blue", 1, incarnation1, "other", minute(5))}, []op.Code{ok, ok}, 5},
+		"jobs are independent":         {[][]byte{claim(5), Fire("blue", 1, incarnation1, "other", minute(5))}, []op.Code{ok, ok}, 5},
 		"times may come in any order":  {[][]byte{claim(9), claim(5), claim(9)}, []op.Code{ok, ok, again}, 9},
-		"nobody but this boot":         {[][]byte{Fire("blue", 1, incarnation2, "backup", minute(5))}, []op.Code{no}, 0},
-		"nobody of another epoch":      {[][]byte{Fire("blue", 2, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
-		"no other legion":              {[][]byte{Fire("red", 1, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
-		"not who makes place":          {[][]byte{Handover("blue", 1, "b"), claim(5)}, []op.Code{ok, no}, 0},
-		"not who released":             {[][]byte{Release("blue", 1, incarnation1, Planned), claim(5)}, []op.Code{ok, no}, 0},
-		"what is taken back":           {[][]byte{claim(5), TakeBack("blue", 1, "backup", minute(5)), claim(5)}, []op.Code{ok, ok, ok}, 5},
-		"what another epoch took back": {[][]byte{claim(5), TakeBack("blue", 2, "backup", minute(5)), claim(5)}, []op.Code{ok, no, again}, 5},
-		"nothing to take back":         {[][]byte{TakeBack("blue", 1, "backup", minute(5))}, []op.Code{no}, 0},
+		"other incarnation is refused": {[][]byte{Fire("blue", 1, incarnation2, "backup", minute(5))}, []op.Code{no}, 0},
+		"other epoch is refused":       {[][]byte{Fire("blue", 2, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
+		"other legion is refused":      {[][]byte{Fire("red", 1, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
+		"refused during handover":      {[][]byte{Handover("blue", 1, "b"), claim(5)}, []op.Code{ok, no}, 0},
+		"refused after release":        {[][]byte{Release("blue", 1, incarnation1, Planned), claim(5)}, []op.Code{ok, no}, 0},
+		"claim after unclaim":          {[][]byte{claim(5), TakeBack("blue", 1, "backup", minute(5)), claim(5)}, []op.Code{ok, ok, ok}, 5},
+		"unclaim by another epoch":     {[][]byte{claim(5), TakeBack("blue", 2, "backup", minute(5)), claim(5)}, []op.Code{ok, no, again}, 5},
+		"unclaim without a claim":      {[][]byte{TakeBack("blue", 1, "backup", minute(5))}, []op.Code{no}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsm := newHeldFSM()
@@ -55,28 +55,28 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 				want = minute(tt.last)
 			}
 			if got := fsm.LastFire("blue", "backup", minute(100)); !got.Equal(want) {
-				t.Errorf("LastFire = %v, want %v", got, want)
+				t.Errorf("LastClaim = %v, want %v", got, want)
 			}
 		})
 	}
 }
 
-// A lord whose clock is years ahead does not keep jobs from running when the clocks are right again.
+// A claim by a lord whose clock is years ahead does not block the job once the clock is correct again.
 func TestLastClaimIgnoresFutureTimes(t *testing.T) {
 	fsm := newHeldFSM()
 	fsm.Apply(3, 0, Fire("blue", 1, incarnation1, "backup", minute(1e6)))
 	if got := fsm.LastFire("blue", "backup", minute(5)); !got.IsZero() {
-		t.Errorf("before minute 5 the last one is %v, want none", got)
+		t.Errorf("before minute 5 the last claim is %v, want none", got)
 	}
 	if r := fsm.Apply(4, 0, Fire("blue", 1, incarnation1, "backup", minute(5))); r.Code != op.OK {
 		t.Errorf("a job for minute 5 after one for minute 1,000,000: %v", r.Code)
 	}
 	if got := fsm.LastFire("blue", "backup", minute(5)); !got.Equal(minute(5)) {
-		t.Errorf("LastFire = %v, want %v", got, minute(5))
+		t.Errorf("LastClaim = %v, want %v", got, minute(5))
 	}
 }
 
-// However many times and in whatever order: none is allowed twice.
+// No scheduled time is claimed twice, for any number and order of claims.
 func TestNoTimeIsClaimedTwice(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		fsm, allowed := newHeldFSM(), map[int64]bool{}
@@ -86,14 +86,15 @@ func TestNoTimeIsClaimedTwice(t *testing.T) {
 				continue
 			}
 			if allowed[at] {
-				r.Fatalf("minute %d was allowed twice", at)
+				r.Fatalf("minute %d was claimed twice", at)
 			}
 			allowed[at] = true
 		}
 	})
 }
 
-// A job was begun for more times than are remembered, and the last one was taken back. The next lord's clock is behind.
+// A job has had more claims than are retained, and the latest is withdrawn. A next lord whose clock is behind must not
+// be able to claim an evicted time.
 func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 	fsm, index, last := newHeldFSM(), uint64(3), int64(maxClaims+9)
 	starts := func(n int64) bool {
@@ -103,17 +104,17 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 	}
 	for n := range last + 1 {
 		if !starts(n) {
-			t.Fatalf("minute %d was not allowed", n)
+			t.Fatalf("minute %d could not be claimed", n)
 		}
 	}
 	fsm.Apply(index+1, 0, TakeBack("blue", 1, "backup", minute(last)))
 	for n := range last {
 		if starts(n) {
-			t.Errorf("minute %d was allowed twice", n)
+			t.Errorf("minute %d was claimed twice", n)
 		}
 	}
 	if !starts(last) {
-		t.Error("what was taken back is not allowed again")
+		t.Error("an unclaimed run cannot be claimed again")
 	}
 }
 
@@ -128,15 +129,15 @@ func TestJobsAreBounded(t *testing.T) {
 		t.Errorf("%d names, want %d", n, maxLegions)
 	}
 	if fsm.LastFire("blue", "job0", minute(9)) != (time.Time{}) || fsm.LastFire("blue", "job1033", minute(9)) == (time.Time{}) {
-		t.Error("not the oldest job was forgotten")
+		t.Error("the evicted job is not the oldest")
 	}
-	// A legion is worth more than the memory of a job.
+	// A job is evicted to make space for a legion.
 	if r := fsm.Apply(5000, 0, Grant("red", "a", incarnation1, 0, Defaults())); r.Code != op.OK {
-		t.Errorf("a legion beside very many jobs: %v", r.Code)
+		t.Errorf("grant with the job limit reached: %v", r.Code)
 	}
 }
 
-// A version without jobs restores such a snapshot, and nothing of them is lost on its way through it.
+// A version without cron support can restore a snapshot with jobs, and preserves them in its own snapshots.
 func TestSnapshotSurvivesVersionWithoutJobs(t *testing.T) {
 	fsm := newHeldFSM()
 	for i := range uint64(2 * maxClaims) {
@@ -145,23 +146,23 @@ func TestSnapshotSurvivesVersionWithoutJobs(t *testing.T) {
 	b := snapshot(fsm)
 	old := restoreWithoutJobs(t, b)
 	if got := old.State("blue"); got.Holder != "a" || got.Epoch != 1 {
-		t.Errorf("blue is %+v there", got)
+		t.Errorf("blue is %+v in the old version", got)
 	}
 	again := New()
 	if err := restore(again, bytes.NewReader(snapshot(old))); err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(fsm.jobs, again.jobs, cmp.AllowUnexported(jobClaims{}, runClaim{})); d != "" {
-		t.Errorf("jobs after a version that knows of none (-before +after):\n%s", d)
+		t.Errorf("jobs after a version without jobs (-before +after):\n%s", d)
 	}
 }
 
-// restoreWithoutJobs reads a snapshot as the versions did that had no jobs: every name is a legion's.
+// restoreWithoutJobs decodes a snapshot as versions without cron support did, treating every entry as a legion.
 func restoreWithoutJobs(t *testing.T, b []byte) *Table {
 	t.Helper()
 	r := newDecoder(b)
 	if r.Byte() != version {
-		t.Fatal("another version")
+		t.Fatal("unexpected snapshot version")
 	}
 	fsm := New()
 	fsm.maxEpoch, fsm.era, fsm.eraIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()

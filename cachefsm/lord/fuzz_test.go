@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// FuzzReplies reads what other nodes answer to a Query and to a Renew.
+// FuzzReplies decodes arbitrary bytes as the reply to a Query and to a Renew.
 func FuzzReplies(f *testing.F) {
 	fsm := New()
 	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("blue", "b", incarnation2, 2, Defaults()), Era(7))
@@ -17,7 +17,7 @@ func FuzzReplies(f *testing.F) {
 	f.Add([]byte{byte(op.OK), byte(op.Refused)})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n := len(Answers(op.Result{Bytes: b})); n != len(b) {
-			t.Errorf("%d answers to %d renewals", n, len(b))
+			t.Errorf("%d codes to %d renewals", n, len(b))
 		}
 		s, err := DecodeState(b)
 		if err != nil {
@@ -25,7 +25,7 @@ func FuzzReplies(f *testing.F) {
 		}
 		again, err := DecodeState(appendState([]byte{version}, s))
 		if err != nil || !cmp.Equal(s, again) {
-			t.Errorf("state %x written again (%v):\n%s", b, err, cmp.Diff(s, again))
+			t.Errorf("state %x changed by re-encoding (%v):\n%s", b, err, cmp.Diff(s, again))
 		}
 	})
 }

@@ -1,13 +1,13 @@
-// Package lord is the pure table of who may rule each legion.
+// Package lord implements the replicated state machine that records which node holds the lease of each legion.
 //
-// Every change is a command with a guard: a command that comes late, twice or from a leader that is none any more
-// finds its guard broken, changes nothing and answers op.Refused. The table asks no clock. When a lease has run out is
-// found by whoever grants, by counting on its own clock since it saw the last renewal applied, and that renewal is named
-// in the command, so a renewal that came in between wins. docs/lease.md holds the rules, cited here as R1, R2 and so on.
+// Every command has a precondition. A command that is late, duplicated or from a deposed leader fails it, changes
+// nothing and returns op.Refused. The state machine reads no clock. The granter detects expiry on its own clock,
+// counting from when it saw the last renewal applied. Its Expire command names that renewal, so a newer renewal takes
+// precedence. docs/lease.md defines the rules that are cited here as R1, R2 and so on.
 //
-// It is also where a lord asks whether a job may begin that is to run once in the whole cluster: see Fire.
+// The state machine also records the runs of cron jobs that must start at most once in the cluster; see [ClaimRun].
 //
-// One goroutine applies; State may be called from any other at the same time.
+// One goroutine applies commands. Other goroutines may read the state concurrently.
 package lord
 
 import (
@@ -15,23 +15,25 @@ import (
 	"time"
 )
 
-// Numbers are the times of one grant. Holder and guardian use the numbers of the grant, never their own
-// ini: nodes with different files still agree on when a lease ends.
+// LeaseTiming holds the timing parameters of one lease grant. The holder and its guardian use the parameters of the
+// grant, never their local configuration, so that differently configured nodes agree on when a lease expires. The
+// letters are the symbols used in docs/lease.md.
 type Numbers struct {
-	Lease     time.Duration `json:"Lease"`     // L: a renewal sent at t holds until t+L
-	Renew     time.Duration `json:"Renew"`     // R: how often the holder renews
-	Retry     time.Duration `json:"Retry"`     // how often an unanswered renewal is sent again
-	Soft      time.Duration `json:"Soft"`      // G: this long before the end it is lord no more and stops what it runs
-	Kill      time.Duration `json:"Kill"`      // K: this long before the end all is killed
-	Stall     time.Duration `json:"Stall"`     // S: how long the last killer may be kept from running
-	Reap      time.Duration `json:"Reap"`      // Kd: from SIGKILL to reaped
-	Grace     time.Duration `json:"Grace"`     // crash-grace: TERM to KILL when the node died
-	StopGrace time.Duration `json:"StopGrace"` // stop-grace: TERM to KILL when all goes to plan
-	Offer     time.Duration `json:"Offer"`     // offer-timeout: how long a grant may wait for its first renewal
-	Rho       float64       `json:"Rho"`       // most that a clock's rate may be off, as a fraction
+	Lease     time.Duration `json:"Lease"`     // L: a renewal sent at t is valid until t+L
+	Renew     time.Duration `json:"Renew"`     // R: interval between renewals
+	Retry     time.Duration `json:"Retry"`     // interval between retries of an unconfirmed renewal
+	Soft      time.Duration `json:"Soft"`      // G: this long before expiry the holder stops being lord and stops its daemons
+	Kill      time.Duration `json:"Kill"`      // K: this long before expiry the daemons get SIGKILL
+	Stall     time.Duration `json:"Stall"`     // S: maximum scheduling delay of the process that sends SIGKILL
+	Reap      time.Duration `json:"Reap"`      // Kd: maximum time from SIGKILL until a process is reaped
+	Grace     time.Duration `json:"Grace"`     // crash-grace: SIGTERM to SIGKILL after the main process died
+	StopGrace time.Duration `json:"StopGrace"` // stop-grace: SIGTERM to SIGKILL in a graceful stop
+	Offer     time.Duration `json:"Offer"`     // offer-timeout: maximum time from a grant to its first renewal
+	Rho       float64       `json:"Rho"`       // maximum clock rate error, as a fraction
 }
 
-// Defaults are the numbers for ordinary hosts. They bear raft elections and stalls of a second without losing the lord.
+// Defaults returns the lease timing for ordinary hosts. With it the lord keeps its lease through raft elections and
+// stalls of one second.
 func Defaults() Numbers {
 	return Numbers{
 		Lease:     5 * time.Second,
@@ -48,7 +50,7 @@ func Defaults() Numbers {
 	}
 }
 
-// WithDefaults fills what was left zero.
+// WithDefaults returns n with zero fields set to their defaults.
 func (n Numbers) WithDefaults() Numbers {
 	d := Defaults()
 	for _, f := range []struct{ have, want *time.Duration }{
@@ -73,19 +75,19 @@ func (n Numbers) WithDefaults() Numbers {
 	return n
 }
 
-// Wait is W: how long whoever grants lets pass, on its own clock, after the last renewal it saw applied. With both
-// clocks off by Rho in the worst directions the holder's lease is over by then.
+// ExpiryWait returns W, the time that the granter waits on its own clock after it saw the last renewal applied. The
+// holder's lease has expired by then, even if both clocks drift by Rho in the worst direction.
 func (n Numbers) Wait() time.Duration {
 	return time.Duration(math.Ceil(float64(n.Lease) * (1 + n.Rho) / (1 - n.Rho)))
 }
 
 const (
 	maxDuration = time.Hour
-	maxRho      = 0.5 // greatest Rho that is still called a clock
+	maxRho      = 0.5 // largest clock rate error accepted in a grant
 )
 
-// valid says whether these numbers can be a grant's at all. The finer rules, with raft's times in them, are checked
-// where the ini is read; this is what a table asks of a command from a node it does not trust.
+// valid reports whether the timing is within the bounds that the state machine enforces on untrusted commands. Stricter
+// rules, which involve the raft timeouts, are checked when the configuration is loaded.
 func (n Numbers) valid() bool {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Kill, n.Offer} {
 		if d < time.Millisecond || d > maxDuration {

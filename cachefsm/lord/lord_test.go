@@ -16,7 +16,7 @@ import (
 
 const incarnation1, incarnation2 = 1<<32 | 5, 2<<32 | 6
 
-// applyAll applies commands at indexes 1, 2, ... and answers the codes.
+// applyAll applies commands at log indexes 1, 2, ... and returns their result codes.
 func applyAll(t *Table, cmds ...[]byte) (codes []op.Code) {
 	for i, cmd := range cmds {
 		codes = append(codes, t.Apply(uint64(i+1), 0, cmd).Code)
@@ -59,7 +59,7 @@ func TestCommandPreconditions(t *testing.T) {
 			[]op.Code{ok, ok, ok, ok},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 3 },
 		},
-		"R2 another boot cannot renew": {
+		"R2 another incarnation cannot renew": {
 			[][]byte{grant, Renew("a", incarnation2, Renewal{"blue", 1, 1})},
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
@@ -84,12 +84,12 @@ func TestCommandPreconditions(t *testing.T) {
 			[]op.Code{ok, no},
 			func(s *State) { s.Phase, s.RenewIndex = Offered, 1 },
 		},
-		"R3a renewals go on": {
+		"R3a renewals continue": {
 			[][]byte{grant, renew(1), Handover("blue", 1, "b"), renew(2)},
 			[]op.Code{ok, ok, ok, ok},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.To = Releasing, 4, 2, "b" },
 		},
-		"R3a of this epoch": {
+		"R3a requires the current epoch": {
 			[][]byte{grant, renew(1), Handover("blue", 7, "b")},
 			[]op.Code{ok, ok, no},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 1 },
@@ -104,7 +104,7 @@ func TestCommandPreconditions(t *testing.T) {
 			[]op.Code{ok, ok, no},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 1 },
 		},
-		"R3c dead marks the boot": {
+		"R3c dead marks the incarnation": {
 			[][]byte{grant, renew(1), Release("blue", 1, incarnation1, Dead)},
 			[]op.Code{ok, ok, ok},
 			func(s *State) {
@@ -118,7 +118,7 @@ func TestCommandPreconditions(t *testing.T) {
 				s.RenewIndex, s.VacIndex, s.Reason, s.Suspended = 1, 2, Failed, map[string]uint64{"a": 1}
 			},
 		},
-		"R3c another boot's release": {
+		"R3c another incarnation's release": {
 			[][]byte{grant, renew(1), Release("blue", 1, incarnation2, Dead), Release("blue", 2, incarnation1, Dead)},
 			[]op.Code{ok, ok, no, no},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq = Held, 2, 1 },
@@ -181,7 +181,7 @@ func TestEpochsOfALaterEraAreGreater(t *testing.T) {
 	n := Defaults()
 	fsm := New()
 	fsm.Apply(1000, 0, Grant("blue", "a", incarnation1, 0, n))
-	// The log was lost; the same indexes come again.
+	// The log was lost, so log indexes repeat.
 	fsm.Apply(3, 0, Era(50))
 	fsm.Apply(4, 0, Expire("blue", 1000, 3))
 	r := fsm.Apply(5, 0, Grant("blue", "a", incarnation1, 4, n))
@@ -209,19 +209,19 @@ func TestInvalidCommandsAreRejected(t *testing.T) {
 	wild := Defaults()
 	wild.Rho = 0.9
 	for name, cmd := range map[string][]byte{
-		"nothing":             nil,
-		"another version":     {9, kindGrant},
-		"another kind":        {version, 99},
-		"cut off":             Grant("blue", "a", 1, 0, Defaults())[:9],
-		"more behind":         append(Revoke("blue", 1), 0),
-		"no lease":            Grant("blue", "a", 1, 0, bad),
-		"no clock":            Grant("blue", "a", 1, 0, wild),
-		"no name":             Grant("", "a", 1, 0, Defaults()),
-		"no node":             Grant("blue", "", 1, 0, Defaults()),
-		"a very long name":    Grant(string(make([]byte, 300)), "a", 1, 0, Defaults()),
-		"a release for none":  Release("blue", 1, 1, NoReason),
-		"a release as expiry": Release("blue", 1, 1, Expired),
-		"a query":             Query("blue"),
+		"nothing":                nil,
+		"another version":        {9, kindGrant},
+		"another kind":           {version, 99},
+		"truncated":              Grant("blue", "a", 1, 0, Defaults())[:9],
+		"trailing bytes":         append(Revoke("blue", 1), 0),
+		"no lease":               Grant("blue", "a", 1, 0, bad),
+		"rho too large":          Grant("blue", "a", 1, 0, wild),
+		"no name":                Grant("", "a", 1, 0, Defaults()),
+		"no node":                Grant("blue", "", 1, 0, Defaults()),
+		"a very long name":       Grant(string(make([]byte, 300)), "a", 1, 0, Defaults()),
+		"release without reason": Release("blue", 1, 1, NoReason),
+		"a release as expiry":    Release("blue", 1, 1, Expired),
+		"a query":                Query("blue"),
 	} {
 		fsm := New()
 		if r := fsm.Apply(1, 0, cmd); r.Code != op.Invalid {
@@ -241,7 +241,7 @@ func TestQueryReturnsState(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(fsm.State("blue"), s); d != "" {
-		t.Errorf("state (-table +answer):\n%s", d)
+		t.Errorf("state (-State +Query):\n%s", d)
 	}
 	if r := fsm.Read(Revoke("blue", 1)); r.Code != op.Invalid {
 		t.Errorf("a command as a read: %v, want %v", r.Code, op.Invalid)
@@ -271,7 +271,7 @@ func TestStateIsConsistentDuringApply(t *testing.T) {
 	wg.Go(func() {
 		for range 2000 {
 			if s := fsm.State("blue"); s.Phase == Vacant && s.Epoch != 0 && s.Dead["a"] != incarnation1 {
-				t.Error("a state between two")
+				t.Error("observed a partially applied state")
 			}
 			if err := fsm.Snapshot()(io.Discard); err != nil {
 				t.Error(err)
@@ -281,7 +281,7 @@ func TestStateIsConsistentDuringApply(t *testing.T) {
 	wg.Wait()
 }
 
-// drawCommand draws commands that fit together often enough to get somewhere.
+// drawCommand generates a random command that meets its precondition often enough to reach all phases.
 func drawCommand(r *rapid.T, fsm *Table) []byte {
 	legion := rapid.SampledFrom([]string{"blue", "red"}).Draw(r, "legion")
 	node := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(r, "node")
@@ -315,7 +315,8 @@ func drawCommand(r *rapid.T, fsm *Table) []byte {
 	return Revoke(legion, near(s.Epoch, "epoch"))
 }
 
-// Two tables with the same commands are equal, one of which went through a snapshot; epochs only grow.
+// Two state machines that apply the same commands end up equal, even if one is restored from snapshots along the way.
+// Epochs only increase.
 func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		one, other := New(), New()
@@ -430,7 +431,7 @@ func ExampleTable() {
 	// Output: node-a held 1
 }
 
-// restore is Restore, adopted at once.
+// restore decodes a snapshot and installs it.
 func restore(t *Table, r io.Reader) error {
 	install, err := t.Restore(r)
 	if err == nil {

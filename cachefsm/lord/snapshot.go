@@ -10,10 +10,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// maxSnapshot bounds what Restore reads: far more than maxLegions with all their marks.
+// maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full dead and
+// suspended lists.
 const maxSnapshot = 512 << 20
 
-// Snapshot returns a function that writes the table as it is now. The same state gives the same bytes on every node.
+// Snapshot captures the current state and returns a function that writes it. The encoding is deterministic: equal
+// states produce equal bytes on every node.
 func (t *Table) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	snap := &Table{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
@@ -23,7 +25,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 		for _, v := range []uint64{snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions) + len(snap.jobs))} {
 			b = op.Uvarint(b, v)
 		}
-		for _, key := range slices.Sorted(maps.Keys(snap.jobs)) { // before all legions, so that all names are in order
+		for _, key := range slices.Sorted(maps.Keys(snap.jobs)) { // job keys sort before all legion names
 			b = appendState(b, snap.jobs[key].toState(key))
 		}
 		for _, name := range snap.names() {
@@ -34,7 +36,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 	}
 }
 
-// Restore reads a snapshot. adopt puts it in the place of the table.
+// Restore decodes a snapshot without changing the state. Calling install replaces the state with the snapshot.
 func (t *Table) Restore(from io.Reader) (install func(), err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {

@@ -5,16 +5,16 @@ import (
 	"maps"
 )
 
-// Phase is where a legion's grant stands.
+// Phase is the stage of a legion's lease in its life cycle.
 type Phase uint8
 
-// The phases. Their numbers are stored in snapshots and never change.
+// Lease phases. The values are stored in snapshots and must not change.
 const (
-	Vacant    Phase = 0 // nobody may rule
-	Offered   Phase = 1 // granted, not yet renewed: nobody rules
+	Vacant    Phase = 0 // no node holds the lease
+	Offered   Phase = 1 // granted but not yet renewed, so there is no lord
 	Held      Phase = 2 // renewed by its holder
-	Releasing Phase = 3 // the holder was asked to stop; it may renew while it does
-	Revoked   Phase = 4 // the holder may not renew any more; its lease runs out
+	Releasing Phase = 3 // a handover was requested; the holder may renew while it stops
+	Revoked   Phase = 4 // renewals are refused, so the lease will expire
 )
 
 func (p Phase) String() string {
@@ -33,19 +33,20 @@ func (p Phase) String() string {
 	return fmt.Sprintf("phase %d", uint8(p))
 }
 
-// Reason says how an epoch ended.
+// Reason records why an epoch ended.
 type Reason uint8
 
-// The reasons. The first five come in a Release, the others from the table itself. Their numbers never change.
+// Reasons for the end of an epoch. Planned through Declined are sent in a Release; the state machine sets the others.
+// The values must not change.
 const (
-	NoReason Reason = 0 // none has ended yet
-	Planned  Reason = 1 // handed over, drained or stopped, everything down
-	Dead     Reason = 2 // the node's main process died and everything it ran is gone
-	Failed   Reason = 3 // a lord hook failed: the node is suspended for a while
-	Lost     Reason = 4 // the lease came too near its end; everything is down
-	Declined Reason = 5 // the node was offered it and does not want it now
-	Missed   Reason = 6 // the offer was not taken in time
-	Expired  Reason = 7 // the lease ran out
+	NoReason Reason = 0 // no epoch has ended yet
+	Planned  Reason = 1 // graceful stop after a handover, drain or shutdown
+	Dead     Reason = 2 // the holder's main process died and its workload has exited
+	Failed   Reason = 3 // a lord hook failed; the node is temporarily suspended
+	Lost     Reason = 4 // the lease was not renewed in time, and the workload has exited
+	Declined Reason = 5 // the node declined the offer
+	Missed   Reason = 6 // the offer was not accepted in time
+	Expired  Reason = 7 // the lease expired
 )
 
 func (r Reason) String() string {
@@ -70,48 +71,49 @@ func (r Reason) String() string {
 	return fmt.Sprintf("reason %d", uint8(r))
 }
 
-// External is the holder that stands for a uWSGI node outside of the cluster (R33): it never renews and never expires.
+// External is the holder ID that represents a uWSGI node outside the cluster (R33). Its lease is never renewed and
+// never expires.
 const External = "external"
 
-// State is what is agreed on one legion. It is a copy: it never changes, and its maps must not be written to.
-// When Phase is Vacant, the fields of the grant tell of the last one.
+// State is a snapshot of the replicated lease state of one legion. Callers must not modify its maps. When Phase is
+// Vacant, the grant's fields describe the previous grant.
 type State struct {
 	Legion     string
 	Phase      Phase
-	Epoch      uint64 // grows with every grant, over all legions and eras
-	Holder     string // node id
-	Boot       uint64 // of the holder
-	To         string // whom the holder was asked to make place for; "" is anybody
+	Epoch      uint64 // fencing token; increases with every grant, across all legions and eras
+	Holder     string // node ID
+	Boot       uint64 // the holder's incarnation
+	To         string // intended next holder during a handover; "" means any member
 	Numbers    Numbers
 	RenewIndex uint64 // log index of the last renewal, or of the grant
-	RenewSeq   uint64 // greatest sequence renewed
-	VacIndex   uint64 // log index that made it vacant
-	Reason     Reason // how the last epoch ended
+	RenewSeq   uint64 // highest renewal sequence number applied
+	VacIndex   uint64 // log index at which the lease became vacant
+	Reason     Reason // why the last epoch ended
 
-	Dead      map[string]uint64 // node -> boot that is known dead
-	Suspended map[string]uint64 // node -> failed lord hooks in a row
+	Dead      map[string]uint64 // node ID to the incarnation known to be dead
+	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures
 
-	Era      uint64 // grows when a log was recovered or restored: its indexes may repeat
-	EraIndex uint64 // log index that began the era; 0 for the first
+	Era      uint64 // increases when the log is recovered or restored, after which indexes may repeat
+	EraIndex uint64 // log index at which the era began; 0 for the first era
 }
 
-// HeldBy says whether the grant, in whatever phase but vacant, is this boot's.
+// HeldBy reports whether the lease is granted to this node, incarnation and epoch, in any phase except Vacant.
 func (s State) HeldBy(node string, incarnation, epoch uint64) bool {
 	return s.Phase != Vacant && s.Holder == node && s.Boot == incarnation && s.Epoch == epoch
 }
 
 const (
-	maxName            = 255     // bytes of a legion's or a node's name
-	maxLegions         = 1024    // in one table, jobs among them
-	maxMarks           = 256     // dead or suspended nodes of one legion
-	eraShift           = 40      // an epoch is the era above this bit and the log index below it
-	maxEra             = 1 << 24 // what is left above; minutes reach it in 2055
-	clearSuspensionSeq = 240     // a lord that renewed this often in one epoch has its failures forgiven
-	maxTime            = 1 << 40 // seconds since 1970
+	maxName            = 255     // bytes in a legion name or node ID
+	maxLegions         = 1024    // legions and jobs together
+	maxMarks           = 256     // dead or suspended nodes per legion
+	eraShift           = 40      // an epoch has the era above this bit and the log index below it
+	maxEra             = 1 << 24 // the remaining 24 bits; minutes since 2024 reach this in 2055
+	clearSuspensionSeq = 240     // this many renewals in one epoch reset the holder's failure count
+	maxTime            = 1 << 40 // latest scheduled time of a job, in Unix seconds
 )
 
-// withMark returns m with one more entry, without touching m. Past maxMarks the first name goes: losing such a mark costs
-// time, not safety.
+// withMark returns a copy of m with name set to value. If m already has maxMarks entries, the first name in sort order
+// is evicted. Losing a dead or suspended mark can slow down failover but does not affect safety.
 func withMark(m map[string]uint64, name string, value uint64) map[string]uint64 {
 	out := make(map[string]uint64, len(m)+1)
 	maps.Copy(out, m)
@@ -131,5 +133,5 @@ func withoutMark(m map[string]uint64, name string) map[string]uint64 {
 	return out
 }
 
-// EraOf is the era in which an epoch was granted.
+// EraOf returns the era in which an epoch was granted.
 func EraOf(epoch uint64) uint64 { return epoch >> eraShift }

@@ -9,33 +9,34 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Table holds the state of all legions. New makes one.
+// StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
 type Table struct {
-	mu       sync.RWMutex // held by the one who applies only to put results in
+	mu       sync.RWMutex // Apply locks it only to write, since it is the only writer
 	legions  map[string]State
 	jobs     map[string]jobClaims // by jobKey
-	maxEpoch uint64               // greatest epoch ever granted
+	maxEpoch uint64               // highest epoch ever granted
 	era      uint64
 	eraIndex uint64
 }
 
-// New returns an empty table.
+// New returns an empty state machine.
 func New() *Table { return &Table{legions: map[string]State{}, jobs: map[string]jobClaims{}} }
 
-// Timed says that no entry is needed just because time passes: leases are counted by whoever grants.
+// Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
+// expiry.
 func (t *Table) Timed() bool { return false }
 
-// Advance does nothing: nothing in this table depends on the log's time.
+// Advance does nothing, because the lease state does not depend on log timestamps.
 func (t *Table) Advance(time.Duration) {}
 
-// State is what is agreed on a legion, vacant if it was never granted. Safe to call at any time.
+// State returns the lease state of a legion, which is vacant if it was never granted. It is safe for concurrent use.
 func (t *Table) State(legion string) State {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.get(legion)
 }
 
-// Legions are the names of all legions that were ever granted, sorted.
+// Legions returns the sorted names of all legions whose lease was ever granted.
 func (t *Table) Legions() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -66,7 +67,7 @@ func (t *Table) put(s State) {
 	t.mu.Unlock()
 }
 
-// Apply runs one command of the log. The stamp is not used.
+// Apply applies one committed command. It ignores the entry's timestamp.
 func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 	r := newDecoder(cmd)
 	if r.Byte() != version {
@@ -95,7 +96,7 @@ func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 	return op.Result{Code: op.Invalid}
 }
 
-// Read answers a Query.
+// Read executes a Query. Any other command returns op.Invalid.
 func (t *Table) Read(cmd []byte) op.Result {
 	r := newDecoder(cmd)
 	v, kind, legion := r.Byte(), r.Byte(), r.text()
@@ -156,7 +157,7 @@ func (t *Table) renewOne(index uint64, node string, incarnation uint64, one Rene
 	if !s.HeldBy(node, incarnation, one.Epoch) || s.Phase == Revoked {
 		return op.Refused
 	}
-	// A late copy of an older renewal must not lengthen the wait after its sender's death.
+	// Ignore a delayed duplicate of an older renewal. It must not postpone expiry after its sender has died.
 	if one.Seq <= s.RenewSeq {
 		return op.OK
 	}

@@ -5,22 +5,24 @@ import (
 	"time"
 )
 
-// Chunk is what one client packed at once: Count ops, numbered First, First+1 and so on. A retry carries the
-// same numbers, by which a table knows it again.
+// Chunk is a batch of Count operations from one client, with consecutive sequence numbers starting at First. A retry
+// carries the same numbers, which lets the state machine detect duplicates.
 type Chunk struct {
-	Client []byte // who: its node and that node's boot; shares the input's bytes
+	Client []byte // the client's node and incarnation; aliases the input
 	First  uint64
 	Count  int
 	ops    Reader
 }
 
-// ChunkHead appends the head of a chunk of count ops; the ops follow, each appended by Bytes.
+// AppendChunkHeader appends the header of a chunk of count operations. The caller then appends each operation with
+// AppendBytes.
 func ChunkHead(b []byte, client string, first uint64, count int) []byte {
 	b = Bytes(append(b, Version), client)
 	return Uvarint(Uvarint(b, first), uint64(count))
 }
 
-// ParseChunk reads the head of a chunk and leaves its ops undecoded.
+// ParseChunk decodes the header of a chunk and leaves its operations undecoded. ok is false if the header is malformed
+// or the chunk is too long.
 func ParseChunk(b []byte) (c Chunk, ok bool) {
 	c.ops = Read(b)
 	if c.ops.Byte() != Version {
@@ -29,7 +31,7 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 	c.Client = c.ops.Bytes()
 	c.First = c.ops.Uvarint()
 	count := c.ops.Uvarint()
-	// Each op takes a byte at least, so no count makes anyone allocate more than the chunk is long.
+	// Each operation takes at least one byte. Checking count against the length bounds what callers allocate.
 	if !c.ops.OK() || count > uint64(c.ops.Len()) || len(b) > MaxChunk || c.First > math.MaxUint64-count {
 		return Chunk{}, false
 	}
@@ -37,7 +39,7 @@ func ParseChunk(b []byte) (c Chunk, ok bool) {
 	return c, true
 }
 
-// Next is the next op, sharing the chunk's bytes, or false if there is none.
+// Next returns the next operation, which aliases the chunk's bytes. It returns false at the end or on malformed input.
 func (c *Chunk) Next() ([]byte, bool) {
 	if c.ops.Len() == 0 {
 		return nil, false
@@ -46,18 +48,18 @@ func (c *Chunk) Next() ([]byte, bool) {
 	return o, c.ops.OK()
 }
 
-// Entry is one entry of the log: what was appended at once, and the leader's time of it.
+// Entry is one raft log entry: a batch of chunks with the leader's timestamp.
 type Entry struct {
 	Stamp  time.Duration
 	chunks Reader
 }
 
-// EntryHead appends the head of an entry; the chunks follow, each appended by Bytes.
+// AppendEntryHeader appends the header of a log entry. The caller then appends each chunk with AppendBytes.
 func EntryHead(b []byte, stamp time.Duration) []byte {
 	return Uvarint(append(b, Version), uint64(stamp))
 }
 
-// ParseEntry reads the head of an entry.
+// ParseEntry decodes the header of a log entry. ok is false if it is malformed.
 func ParseEntry(b []byte) (e Entry, ok bool) {
 	e.chunks = Read(b)
 	v, stamp := e.chunks.Byte(), e.chunks.Uvarint()
@@ -68,7 +70,7 @@ func ParseEntry(b []byte) (e Entry, ok bool) {
 	return e, true
 }
 
-// Next is the next chunk, sharing the entry's bytes, or false if there is none.
+// Next returns the next chunk, which aliases the entry's bytes. It returns false at the end or on malformed input.
 func (e *Entry) Next() ([]byte, bool) {
 	if e.chunks.Len() == 0 {
 		return nil, false

@@ -7,7 +7,7 @@ import (
 	"testing/iotest"
 )
 
-// A Stream and a Reader read the same from the same bytes, however they arrive.
+// Stream and Reader decode the same values from the same bytes, however the input is split into reads.
 func FuzzStream(f *testing.F) {
 	b := Bytes(Varint(Uvarint([]byte{3}, 1<<40), -5), "key")
 	f.Add(b, []byte("buvs"))
@@ -33,7 +33,7 @@ func FuzzStream(f *testing.F) {
 			for _, s := range []*Stream{whole, slow} {
 				got := read(s)
 				if (s.Err() == nil) != r.OK() {
-					t.Fatalf("call %d of %q on %x: the stream ends with %v, the reader is well: %v", i, calls, b, s.Err(), r.OK())
+					t.Fatalf("call %d of %q on %x: Stream.Err = %v, Reader.OK = %v", i, calls, b, s.Err(), r.OK())
 				}
 				if r.OK() && got != want {
 					t.Fatalf("call %d of %q on %x: the stream reads %v, the reader %v", i, calls, b, got, want)
@@ -58,7 +58,7 @@ func FuzzResult(f *testing.F) {
 		r = Read(AppendResult(nil, one))
 		two := r.Result()
 		if !r.Done() || one.Code != two.Code || one.IsNum != two.IsNum || one.Num != two.Num || one.Left != two.Left || !bytes.Equal(one.Bytes, two.Bytes) {
-			t.Errorf("%x reads as %+v, and written again as %+v", b, one, two)
+			t.Errorf("%x decodes as %+v, and after re-encoding as %+v", b, one, two)
 		}
 	})
 }

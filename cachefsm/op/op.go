@@ -1,44 +1,44 @@
-// Package op is the framing of what is agreed: varints, ops, results and their codes.
+// Package op defines the binary encoding of raft log entries, of the operations (ops) in them, and of their results.
 //
-// It is written by hand because an op is encoded and decoded on every request; see the benchmarks. Callers
-// pack ops into chunks, and the leader packs chunks, undecoded, into one entry of the log:
+// The codec is written by hand because an op is encoded and decoded on every request; see the benchmarks. Clients batch
+// ops into chunks, and the leader batches chunks into one log entry without decoding them:
 //
-//	entry  = version stamp { length chunk }
+//	entry  = version timestamp { length chunk }
 //	chunk  = version length client first count { length op }
-//	op     = whatever its table understands; the first byte is its kind
+//	op     = defined by the state machine; the first byte is its kind
 //
-// Decoders take strangers' bytes: they never panic, never allocate more than the input is long, and leave
-// it to their caller to answer Invalid.
+// Decoders accept untrusted input. They never panic and never allocate more than the length of the input. On failure,
+// the caller is responsible for returning Invalid.
 package op
 
 import "time"
 
-// Version is the first byte of entries, chunks and results. A change of the framing is a new version.
+// Version is the first byte of entries, chunks and result lists. Any change to the framing requires a new version.
 const Version = 1
 
 const (
-	// MaxOp is the most bytes of one op: a value of 1 MiB and what stands around it.
+	// MaxOp is the maximum size of an op in bytes: a 1 MiB value plus its key and other fields.
 	MaxOp = 1<<20 + 8<<10
-	// MaxChunk is the most bytes of one chunk, which may be a single op.
+	// MaxChunk is the maximum size of a chunk in bytes. It is large enough for one op of size MaxOp.
 	MaxChunk = MaxOp + 4<<10
 )
 
-// Code says how an op ended. Codes are agreed by raft and so must be equal on all nodes and in all
-// versions: numbers are never reused.
+// Code is the status of an applied op. All replicas and all versions must produce the same code, so values are never
+// reused.
 type Code uint8
 
 const (
 	OK        Code = 0
-	NotFound  Code = 1  // the key is not there
-	Exists    Code = 2  // set found the key
-	NoCache   Code = 3  // no cache of that name was defined
+	NotFound  Code = 1  // the key does not exist
+	Exists    Code = 2  // the key already exists
+	NoCache   Code = 3  // no cache with that name is defined
 	TooLong   Code = 4  // the key is empty or longer than keysize
-	TooBig    Code = 5  // the value is empty where it may not be, or longer than blocksize
-	Full      Code = 6  // the cache holds its last item
-	NotNumber Code = 7  // math met an item of bytes
-	Refused   Code = 8  // a guard did not hold; nothing changed
-	Invalid   Code = 9  // the op cannot be decoded, or is unknown here
-	Stale     Code = 10 // a retry that is older than what the table remembers; it was not applied now
+	TooBig    Code = 5  // the value is longer than blocksize, or empty where that is not allowed
+	Full      Code = 6  // the cache has reached its item limit
+	NotNumber Code = 7  // arithmetic on an item that is not a number
+	Refused   Code = 8  // a precondition failed; nothing changed
+	Invalid   Code = 9  // the op is malformed or unknown to this version
+	Stale     Code = 10 // a retry too old for duplicate detection; it was not applied this time
 )
 
 func (c Code) String() string {
@@ -52,11 +52,11 @@ func (c Code) String() string {
 	return "unknown code"
 }
 
-// Result is what an op came to. It is the same on every node.
+// Result is the outcome of applying an op. It is identical on every replica.
 type Result struct {
 	Code  Code
-	IsNum bool          // the item holds a number; after a get, Bytes is that number in decimal
-	Num   int64         // the number an item holds, after math
-	Bytes []byte        // the bytes an item holds, or what a table answers otherwise
-	Left  time.Duration // after a get: how long the item still lives; 0: until it is deleted
+	IsNum bool          // the item is a number; after a get, Bytes holds it in decimal
+	Num   int64         // the item's value after an arithmetic op
+	Bytes []byte        // the item's value, or another reply defined by the state machine
+	Left  time.Duration // after a get, the item's remaining lifetime; 0 means no expiry
 }

@@ -50,7 +50,7 @@ func TestParseChunkRejectsMalformedInput(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"empty":                     nil,
 		"other version":             {9, 0, 1, 0},
-		"cut in the client":         {Version, 200, 'a'},
+		"truncated client ID":       {Version, 200, 'a'},
 		"more ops than bytes":       ChunkHead(nil, "a", 1, 1000),
 		"sequence numbers overflow": Bytes(ChunkHead(nil, "a", math.MaxUint64, 1), "o"),
 		"too long":                  make([]byte, MaxChunk+1),
@@ -84,7 +84,7 @@ func TestResultsRoundTripWithinLimits(t *testing.T) {
 		t.Errorf("AppendResults with a small limit took %d results, want one at least", n)
 	}
 	if _, ok = ParseResults(nil, b, len(rs)-1); ok {
-		t.Error("ParseResults took more results than were asked for")
+		t.Error("ParseResults accepted more results than its limit")
 	}
 	if r := Read([]byte{0, 0x10}); r.Result().Code != OK || r.OK() {
 		t.Error("a result with an unknown flag was read")
@@ -114,10 +114,10 @@ func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 		}
 	}
 	if s := NewStream(bytes.NewReader(Bytes(nil, "toolong"))); s.Bytes(3) != nil || s.Err() == nil {
-		t.Error("Bytes(3) took a length of 7")
+		t.Error("Bytes(3) accepted a length of 7")
 	}
 	if s := NewStream(bytes.NewReader(Uvarint(nil, 1<<30))); s.Bytes(1<<31) != nil || s.Err() == nil {
-		t.Error("Bytes believed a length that the source does not have")
+		t.Error("Bytes accepted a length beyond the end of the input")
 	}
 	if s := NewStream(iotest.ErrReader(io.ErrClosedPipe)); s.Byte() != 0 || s.Err() == nil {
 		t.Error("a failed source read as zero")
@@ -136,7 +136,7 @@ func FuzzEntry(f *testing.F) {
 			again = Bytes(again, c)
 		}
 		if e2, ok := ParseEntry(again); !ok || e2.Stamp != e.Stamp {
-			t.Errorf("entry %x written again is %x, which does not parse alike", b, again)
+			t.Errorf("entry %x re-encodes as %x, which parses differently", b, again)
 		}
 	})
 }
@@ -157,7 +157,7 @@ func FuzzChunk(f *testing.F) {
 		}
 		again, ok := ParseChunk(chunkOf(string(c.Client), c.First, ops...))
 		if !ok && len(ops) > 0 && c.First < math.MaxUint64-uint64(len(ops)) && len(b) < MaxChunk/2 {
-			t.Errorf("chunk %x does not survive being written again: %+v", b, again)
+			t.Errorf("chunk %x does not survive re-encoding: %+v", b, again)
 		}
 	})
 }
@@ -173,12 +173,12 @@ func FuzzResults(f *testing.F) {
 		again, _ := AppendResults(nil, rs, math.MaxInt)
 		rs2, ok := ParseResults(nil, again, 1000)
 		if !ok || len(rs) != len(rs2) {
-			t.Errorf("results %x written again: %x, ok = %v", b, again, ok)
+			t.Errorf("results %x re-encoded: %x, ok = %v", b, again, ok)
 		}
 	})
 }
 
-// Ops as in a limiter: a 20-byte key and three numbers, 64 of them to a chunk.
+// benchOp appends a typical rate limiter op: a 20-byte key and three numbers. The benchmarks put 64 in a chunk.
 func benchOp(b []byte, i int) []byte {
 	b = Bytes(append(b, 6), "limits")
 	b = Bytes(b, "client-192.168.100.7")

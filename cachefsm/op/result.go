@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// What follows a result's code on the wire.
+// Flags in the byte that follows the code of an encoded result.
 const (
 	hasNum = 1 << iota
 	hasBytes
@@ -13,7 +13,7 @@ const (
 	isNumber
 )
 
-// AppendResult appends one result.
+// AppendResult appends the encoding of r to b.
 func AppendResult(b []byte, r Result) []byte {
 	var flags byte
 	if r.Num != 0 {
@@ -41,12 +41,12 @@ func AppendResult(b []byte, r Result) []byte {
 	return b
 }
 
-// Result takes one result. Its bytes are a copy, so that a small result does not keep a large frame alive.
+// Result decodes one result. Its Bytes are copied, so that a small result does not keep a large frame in memory.
 func (r *Reader) Result() (res Result) {
 	res.Code = Code(r.Byte())
 	flags := r.Byte()
 	if flags >= isNumber<<1 {
-		r.failed = true // of a later version: guessing what follows would misread the rest
+		r.failed = true // unknown flag from a later version; the remaining fields cannot be located
 	}
 	res.IsNum = flags&isNumber != 0
 	if flags&hasNum != 0 {
@@ -61,7 +61,8 @@ func (r *Reader) Result() (res Result) {
 	return res
 }
 
-// AppendResults appends results until about limit bytes are reached, at least one, and says how many it took.
+// AppendResults encodes results until about limit bytes are reached, and returns how many it encoded. It always encodes
+// the first one.
 func AppendResults(b []byte, rs []Result, limit int) ([]byte, int) {
 	start, n := len(b), 0
 	b = append(b, Version)
@@ -75,7 +76,8 @@ func AppendResults(b []byte, rs []Result, limit int) ([]byte, int) {
 	return b, n
 }
 
-// ParseResults appends the results in b to rs, at most limit of them.
+// ParseResults decodes the results in b and appends them to rs. It returns false if b is malformed or holds more than
+// limit results.
 func ParseResults(rs []Result, b []byte, limit int) ([]Result, bool) {
 	r := Read(b)
 	if r.Byte() != Version {

@@ -7,11 +7,11 @@ import (
 	"io"
 )
 
-// ErrCorrupt says that a snapshot cannot be read.
-var ErrCorrupt = errors.New("snapshot is cut off or corrupt")
+// ErrCorrupt is returned when a snapshot is truncated or malformed.
+var ErrCorrupt = errors.New("snapshot is truncated or corrupt")
 
-// Stream is a Reader for what is too long to hold in memory: a snapshot. It may read beyond what it was
-// asked for; share one Stream among all who read from the same source.
+// Stream decodes the same encoding as Reader from an io.Reader, for snapshots that are too large to hold in memory. It
+// reads ahead, so all decoders of one source must share one Stream. After an error, its methods return zero values.
 type Stream struct {
 	r        io.Reader
 	buf      []byte
@@ -19,13 +19,13 @@ type Stream struct {
 	err      error
 }
 
-// NewStream reads from r.
+// NewStream returns a Stream that reads from r.
 func NewStream(r io.Reader) *Stream { return &Stream{r: r, buf: make([]byte, 256<<10)} }
 
-// Err says what went wrong, if anything did.
+// Err returns the first error that occurred, if any.
 func (s *Stream) Err() error { return s.err }
 
-// Fail makes the stream end here; the first reason stays.
+// Fail stops the stream with err, unless it has already failed with another error.
 func (s *Stream) Fail(err error) {
 	if s.err == nil {
 		s.err = err
@@ -33,7 +33,8 @@ func (s *Stream) Fail(err error) {
 	s.pos, s.end = 0, 0
 }
 
-// fill makes n bytes available in the buffer, which must be able to hold them, or fewer at the end.
+// fill buffers at least n bytes, or fewer at the end of the input, and returns the number buffered. n must not exceed
+// the buffer size.
 func (s *Stream) fill(n int) int {
 	if s.end-s.pos >= n || s.err != nil {
 		return s.end - s.pos
@@ -53,10 +54,10 @@ func (s *Stream) fill(n int) int {
 	return s.end - s.pos
 }
 
-// More says whether anything follows.
+// More reports whether any input remains.
 func (s *Stream) More() bool { return s.fill(1) > 0 }
 
-// Read reads what follows as it is: a Stream is an io.Reader too.
+// Read implements io.Reader for the remaining raw bytes.
 func (s *Stream) Read(p []byte) (int, error) {
 	if s.fill(1) < 1 {
 		if s.err != nil {
@@ -69,7 +70,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Byte takes one byte.
+// Byte reads one byte.
 func (s *Stream) Byte() byte {
 	if s.fill(1) < 1 {
 		s.Fail(ErrCorrupt)
@@ -79,7 +80,7 @@ func (s *Stream) Byte() byte {
 	return s.buf[s.pos-1]
 }
 
-// Uvarint takes an unsigned number.
+// Uvarint reads an unsigned varint.
 func (s *Stream) Uvarint() uint64 {
 	s.fill(binary.MaxVarintLen64)
 	v, n := binary.Uvarint(s.buf[s.pos:s.end])
@@ -91,13 +92,13 @@ func (s *Stream) Uvarint() uint64 {
 	return v
 }
 
-// Varint takes a signed number.
+// Varint reads a signed, zigzag-encoded varint.
 func (s *Stream) Varint() int64 {
 	u := s.Uvarint()
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-// Count takes an unsigned number that must not be over limit.
+// Count reads an unsigned varint and fails with ErrCorrupt if it exceeds limit.
 func (s *Stream) Count(limit int) int {
 	n := s.Uvarint()
 	if n > uint64(limit) {
@@ -107,7 +108,7 @@ func (s *Stream) Count(limit int) int {
 	return int(n)
 }
 
-// Bytes takes a length, which must not be over limit, and that many bytes. They are good until the next call.
+// Bytes reads a length-prefixed byte string of at most limit bytes. The result is valid until the next read.
 func (s *Stream) Bytes(limit int) []byte {
 	n := s.Count(limit)
 	if s.err != nil {
@@ -121,7 +122,7 @@ func (s *Stream) Bytes(limit int) []byte {
 		s.pos += n
 		return s.buf[s.pos-n : s.pos]
 	}
-	var b []byte // grows with what really arrives, whatever length was claimed
+	var b []byte // grows as data arrives, because the declared length is untrusted
 	for len(b) < n {
 		got := min(s.fill(min(n-len(b), len(s.buf))), n-len(b))
 		if got <= 0 {
@@ -134,8 +135,8 @@ func (s *Stream) Bytes(limit int) []byte {
 	return b
 }
 
-// Copy takes what Bytes takes and keeps it.
+// Copy is like Bytes but returns a copy that the caller may keep.
 func (s *Stream) Copy(limit int) []byte { return append([]byte(nil), s.Bytes(limit)...) }
 
-// String takes what Bytes takes, as a string.
+// String is like Bytes but returns a string.
 func (s *Stream) String(limit int) string { return string(s.Bytes(limit)) }

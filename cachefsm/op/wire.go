@@ -2,22 +2,22 @@ package op
 
 import "encoding/binary"
 
-// Reader takes apart what was framed here. Once something does not fit it is bad for good and yields zeros,
-// so a decoder asks once, at its end. What it returns shares the input's bytes.
+// Reader decodes values from a byte slice. After the first error it returns only zero values, so a decoder needs to
+// check for failure only once, at the end. Returned slices alias the input.
 type Reader struct {
 	b      []byte
 	pos    int
 	failed bool
 }
 
-// Read starts reading b.
+// NewReader returns a Reader positioned at the start of b.
 func Read(b []byte) Reader { return Reader{b: b} }
 
 func (r *Reader) fail() {
 	r.failed, r.pos = true, len(r.b)
 }
 
-// Byte takes one byte.
+// Byte reads one byte.
 func (r *Reader) Byte() byte {
 	if r.pos >= len(r.b) {
 		r.failed = true
@@ -27,7 +27,7 @@ func (r *Reader) Byte() byte {
 	return r.b[r.pos-1]
 }
 
-// Uvarint takes an unsigned number.
+// Uvarint reads an unsigned varint.
 func (r *Reader) Uvarint() uint64 {
 	if r.pos < len(r.b) && r.b[r.pos] < 0x80 {
 		r.pos++
@@ -41,7 +41,7 @@ func (r *Reader) longUvarint() uint64 {
 	for i, c := range r.b[r.pos:] {
 		if c < 0x80 {
 			if i >= binary.MaxVarintLen64 || i == binary.MaxVarintLen64-1 && c > 1 {
-				break // over 64 bits
+				break // overflows 64 bits
 			}
 			r.pos += i + 1
 			return v | uint64(c)<<(7*i)
@@ -52,16 +52,16 @@ func (r *Reader) longUvarint() uint64 {
 	return 0
 }
 
-// Varint takes a signed number.
+// Varint reads a signed, zigzag-encoded varint.
 func (r *Reader) Varint() int64 {
 	u := r.Uvarint()
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-// Bytes takes a length and that many bytes.
+// Bytes reads a length-prefixed byte string.
 func (r *Reader) Bytes() []byte {
 	if at := r.pos; at < len(r.b) {
-		// Lengths are short nearly always; this is the hottest line of decoding.
+		// Fast path for one-byte lengths, which are by far the most common. This is the hottest code in decoding.
 		if n := int(r.b[at]); n < 0x80 && n < len(r.b)-at {
 			r.pos = at + 1 + n
 			return r.b[at+1 : r.pos : r.pos]
@@ -81,16 +81,16 @@ func (r *Reader) longBytes() []byte {
 	return r.b[from:r.pos:r.pos]
 }
 
-// Len is how many bytes are left.
+// Len returns the number of unread bytes.
 func (r *Reader) Len() int { return len(r.b) - r.pos }
 
-// OK says that everything so far fitted.
+// OK reports whether all reads so far have succeeded.
 func (r *Reader) OK() bool { return !r.failed }
 
-// Done says that everything fitted and nothing is left.
+// Done reports whether all reads have succeeded and no input remains.
 func (r *Reader) Done() bool { return !r.failed && r.pos == len(r.b) }
 
-// Uvarint appends an unsigned number.
+// AppendUvarint appends v to b as an unsigned varint.
 func Uvarint(b []byte, v uint64) []byte {
 	if v < 0x80 {
 		return append(b, byte(v))
@@ -98,12 +98,12 @@ func Uvarint(b []byte, v uint64) []byte {
 	return binary.AppendUvarint(b, v)
 }
 
-// Varint appends a signed number.
+// AppendVarint appends v to b as a signed, zigzag-encoded varint.
 func Varint(b []byte, v int64) []byte {
 	return Uvarint(b, uint64(v)<<1^uint64(v>>63))
 }
 
-// Bytes appends a length and the bytes.
+// AppendBytes appends s to b with a varint length prefix.
 func Bytes[T string | []byte](b []byte, s T) []byte {
 	return append(Uvarint(b, uint64(len(s))), s...)
 }

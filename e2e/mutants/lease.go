@@ -4,29 +4,29 @@ package main
 // holds them, or what they guard against is the simulation's own. It must list them and find each.
 func simulated() []string {
 	return []string{
-		"boot not bound",                       // R2
-		"boot not bound and no sweep",          // R2, R30
-		"release of any epoch",                 // R3
-		"expire without the renewal",           // R3
-		"lease from its own ini",               // R4
+		"incarnation reused",                   // R2
+		"incarnation reused and no sweep",      // R2, R30
+		"release ignores epoch",                // R3
+		"expire ignores renewal index",         // R3
+		"lease timing from local config",       // R4
 		"the same, K 0.25 s",                   // R5: clocks off by 8.3 %
-		"lord on sight of the grant",           // R7
-		"answer counts for the newest",         // R8
-		"hooks in main",                        // R12
-		"one killer",                           // R13
-		"ticket for each daemon",               // R17
-		"guardian's end not heard",             // R20
-		"ticket whoever ends the epoch",        // R24
+		"lord before first renewal",            // R7
+		"reply confirms newest renewal",        // R8
+		"hooks run in main process",            // R12
+		"only guardian kills",                  // R13
+		"ticket sent per daemon",               // R17
+		"guardian exit ignored",                // R20
+		"ticket sent while main is alive",      // R24
 		"no era after a recovery",              // R28
-		"renewals counted anew",                // R29
+		"renewal sequence reset",               // R29
 		"no sweep",                             // R30
-		"granter waits half",                   // W
+		"granter waits half the lease",         // W
 		"guardian stalls up to 1.5 s, K 0.5 s", // S + Kd <= K
 		"kill takes 10 s",                      // and what the promise leaves out
 		"main and guardian both stopped",
 		"main and guardian both killed",
-		"machine stands still",
-		"machine and its clocks stand still",
+		"machine frozen",
+		"machine and clocks frozen",
 	}
 }
 
@@ -226,12 +226,12 @@ func ofTheHolder() []mutant {
 		},
 		{
 			"R13: main does not kill at the kill time",
-			one(holdFile, "		out = append(out, holderAction{kind: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// followState", "	}\n	return out\n}\n\n// followState"),
+			one(holdFile, "		out = append(out, holderAction{kind: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent.", "	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent."),
 			simulation("150"),
 		},
 		{
 			"R14: a renewal that is refused changes nothing",
-			one(renewFile, "return h.abortLostEpoch(\"a renewal was refused\", out)", "return out"),
+			one(renewFile, "return h.abortLostEpoch(\"a lease renewal was refused\", out)", "return out"),
 			legionTest("TestHolderAbortsWhenRenewalIsRefused"),
 		},
 		{
@@ -251,8 +251,8 @@ func ofTheHolder() []mutant {
 		},
 		{
 			"R20: the end of the guardian is not the end of the lordship",
-			append(one(holdFile, "return h.abort(lord.Lost, \"its guardian ended\", out)\n}\n\n// onWorkloadDown", "return out\n}\n\n// onWorkloadDown"),
-				one(holdFile, "		out = h.abort(lord.Lost, \"its guardian ended\", out)\n", "")...),
+			append(one(holdFile, "return h.abort(lord.Lost, \"the guardian exited\", out)\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped."),
+				one(holdFile, "		out = h.abort(lord.Lost, \"the guardian exited\", out)\n", "")...),
 			legionTest("TestGuardianExitEndsEpoch"),
 		},
 		{

@@ -1,4 +1,4 @@
-// Package atomicfile writes files that outlive a power loss.
+// Package atomicfile replaces files atomically and durably, so that they survive a power loss.
 package atomicfile
 
 import (
@@ -7,8 +7,9 @@ import (
 	"path/filepath"
 )
 
-// Write puts b into a file in the place of what it held, for its owner alone. After a power loss the file holds the one or the
-// other, and b once Write has returned. Two must not write the same file at a time.
+// Write atomically replaces the file at path with b, using mode 0600. After a power loss the file has either its old or
+// its new contents; once Write has returned nil, it has the new contents. Concurrent writes to the same path are not
+// allowed.
 func Write(path string, b []byte) error {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -24,7 +25,8 @@ func Write(path string, b []byte) error {
 	return Dir(filepath.Dir(path))
 }
 
-// Dir makes the names in a directory outlive a power loss. The contents of its files are for their owners to sync.
+// SyncDir calls fsync on a directory, which makes its entries durable. It does not sync the contents of the files in
+// it.
 func Dir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {

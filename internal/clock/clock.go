@@ -1,8 +1,8 @@
-// Package clock reads the kernel clocks that leases are counted on.
+// Package clock reads the monotonic kernel clocks that measure leases.
 //
-// No clock here is the wall clock: a step of the wall clock changes nothing. Leases need three, because
-// two of them are slewed and one stands still during suspend. Whoever holds a lease counts on the fastest
-// one and whoever grants it on the slowest, so a clock that is off costs time and never exclusion.
+// It never reads the wall clock, so setting the system time has no effect. Leases need three clocks, because two are
+// subject to NTP slewing and only one counts during suspend. The lease holder uses the faster of its clocks and the
+// granter the slower, so an inaccurate clock can delay failover but does not break mutual exclusion.
 package clock
 
 import (
@@ -11,33 +11,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reading is one moment on this machine's clocks. Readings of different machines, or of the same machine
-// before and after a reboot, cannot be compared.
+// Reading is one instant on this machine's three monotonic clocks. Readings from different machines, or from before and
+// after a reboot, are not comparable.
 type Reading struct {
-	Boot time.Duration `json:"Boot"` // CLOCK_BOOTTIME: counts on during suspend, slewed
-	Mono time.Duration `json:"Mono"` // CLOCK_MONOTONIC: stands still during suspend, slewed
-	Raw  time.Duration `json:"Raw"`  // CLOCK_MONOTONIC_RAW: stands still during suspend, never slewed
+	Boot time.Duration `json:"Boot"` // CLOCK_BOOTTIME: counts during suspend; slewed
+	Mono time.Duration `json:"Mono"` // CLOCK_MONOTONIC: stops during suspend; slewed
+	Raw  time.Duration `json:"Raw"`  // CLOCK_MONOTONIC_RAW: stops during suspend; never slewed
 }
 
-// Clock is where a part that holds or grants leases gets its time from; System outside of tests.
+// Clock is the time source of components that hold or grant leases. Production code uses System.
 type Clock interface {
 	Now() Reading
 }
 
-// System is the machine's own clocks. The zero value is ready.
+// System is the Clock that reads the kernel's clocks. The zero value is ready to use.
 type System struct{}
 
-// Now reads the three clocks, with a system call each.
+// Now reads the three clocks, with one system call each.
 func (System) Now() Reading {
 	return Reading{Boot: read(unix.CLOCK_BOOTTIME), Mono: read(unix.CLOCK_MONOTONIC), Raw: read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
-// Longest is the time from earlier to r on the faster of the clocks that a holder may trust.
+// MaxSince returns the time from earlier to r on the faster of the boot and raw clocks. A lease holder uses it, so that
+// it never underestimates elapsed time.
 func (r Reading) Longest(earlier Reading) time.Duration {
 	return max(r.Boot-earlier.Boot, r.Raw-earlier.Raw)
 }
 
-// Shortest is the time from earlier to r on the slower of the clocks that a granter may trust.
+// MinSince returns the time from earlier to r on the slower of the monotonic and raw clocks. A granter uses it, so that
+// it never overestimates elapsed time.
 func (r Reading) Shortest(earlier Reading) time.Duration {
 	return min(r.Mono-earlier.Mono, r.Raw-earlier.Raw)
 }
@@ -45,7 +47,7 @@ func (r Reading) Shortest(earlier Reading) time.Duration {
 func read(id int32) time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(id, &ts); err != nil {
-		panic("clock: the kernel does not know clock " + string('0'+id)) // Linux has had all three since 2.6.39
+		panic("clock: clock_gettime failed for clock ID " + string('0'+id)) // Linux has supported all three since 2.6.39
 	}
 	return time.Duration(ts.Nano())
 }

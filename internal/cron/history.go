@@ -13,24 +13,24 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
-// Run is one run of a job.
+// RunRecord is the history entry for one run of a job.
 type Run struct {
 	Node      string        `json:"Node"`
-	Scheduled time.Time     `json:"Scheduled"` // the time that it began for; zero: somebody asked for it
+	Scheduled time.Time     `json:"Scheduled"` // zero if the run was started manually
 	Began     time.Time     `json:"Began"`
 	Ended     bool          `json:"Ended"`
 	Took      time.Duration `json:"Took"`
-	Code      int           `json:"Code"`    // of its exit
-	Signal    string        `json:"Signal"`  // that ended it
-	Limited   bool          `json:"Limited"` // it took longer than its limit
-	Error     string        `json:"Error"`   // why it could not be run
+	Code      int           `json:"Code"`    // exit code
+	Signal    string        `json:"Signal"`  // signal that terminated the command
+	Limited   bool          `json:"Limited"` // the run exceeded the job's timeout
+	Error     string        `json:"Error"`   // why the command could not be run
 	Lines     []string      `json:"Lines"`
 }
 
-// What is kept of the output of a run.
+// Limits on the output that is stored for a run.
 const (
 	maxOutputLines = 20
-	maxLineBytes   = 500 // bytes
+	maxLineBytes   = 500
 )
 
 func (r *Run) finish(o Outcome) {
@@ -46,16 +46,16 @@ func (r *Run) finish(o Outcome) {
 	}
 }
 
-// Good says that a run came to a good end.
+// Succeeded reports whether the run has finished without a failure.
 func (r *Run) Good() bool { return r.Ended && r.Why() == "" }
 
-// Why is how a run failed; empty if it did not.
+// FailureReason describes why the run failed. It returns "" if it has not failed.
 func (r *Run) Why() string {
 	switch {
 	case r.Error != "":
 		return r.Error
 	case r.Limited:
-		return "it took too long"
+		return "timed out"
 	case r.Signal != "":
 		return "signal: " + r.Signal
 	case r.Code != 0:
@@ -64,11 +64,12 @@ func (r *Run) Why() string {
 	return ""
 }
 
-// recordStart puts a run into the books. The Runner's mutex is held.
+// recordStart adds a new run to the job's history and drops the oldest finished runs beyond maxRuns. The caller holds
+// r.mu.
 func (r *Runner) recordStart(j *jobState, at time.Time) *Run {
 	run := &Run{Node: r.deps.Node, Scheduled: at, Began: time.Now()}
 	j.runs = append(j.runs, run)
-	for i := 0; len(j.runs) > maxRuns && i < len(j.runs); { // those that go on stay
+	for i := 0; len(j.runs) > maxRuns && i < len(j.runs); { // unfinished runs are never dropped
 		if !j.runs[i].Ended {
 			i++
 			continue
@@ -78,12 +79,12 @@ func (r *Runner) recordStart(j *jobState, at time.Time) *Run {
 	return run
 }
 
-// removeRun takes a run out of the books that never was.
+// removeRun deletes the history entry of a run that did not start.
 func (j *jobState) removeRun(run *Run) {
 	j.runs = slices.DeleteFunc(j.runs, func(other *Run) bool { return other == run })
 }
 
-// historyFile is what the disk keeps of a job.
+// historyFile is the JSON format in which a job's last scheduled time and recent runs are stored on disk.
 type historyFile struct {
 	Last time.Time `json:"Last"`
 	Runs []*Run    `json:"Runs"`
@@ -91,15 +92,15 @@ type historyFile struct {
 
 func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
 
-// save writes what is known of a job. Where that is not possible jobs run all the same, and Run tries again. The Runner's
-// mutex is not held: a disk may take long.
+// save writes a job's history to disk. If that fails, jobs still run and Run retries the write. The caller must not
+// hold r.mu, because the disk may be slow.
 func (r *Runner) save(j *jobState) {
 	if r.deps.Dir == "" {
 		return
 	}
 	j.saveMu.Lock()
 	defer j.saveMu.Unlock()
-	r.mu.Lock() // only now: who writes last writes the latest
+	r.mu.Lock() // taken after saveMu, so that the last writer writes the latest state
 	b, err := json.Marshal(historyFile{j.last, j.runs})
 	r.mu.Unlock()
 	if err == nil {
@@ -109,11 +110,11 @@ func (r *Runner) save(j *jobState) {
 		err = atomicfile.Write(r.historyPath(j), b)
 	}
 	if failedBefore := j.saveFailed.Swap(err != nil); err != nil && !failedBefore {
-		r.deps.Log.Warn("what became of a job is not kept", "job", j.Name, "err", err)
+		r.deps.Log.Warn("failed to save cron job history", "job", j.Name, "err", err)
 	}
 }
 
-// retrySaves saves what could not be saved before.
+// retrySaves writes the history of every job whose last save failed.
 func (r *Runner) retrySaves() {
 	for _, j := range r.jobs {
 		if j.saveFailed.Load() {
@@ -122,7 +123,7 @@ func (r *Runner) retrySaves() {
 	}
 }
 
-// load reads it. Without it a job has never run.
+// load reads a job's history from disk. A job without a readable file is treated as never having run.
 func (r *Runner) load(j *jobState) {
 	if r.deps.Dir == "" {
 		return
@@ -134,7 +135,7 @@ func (r *Runner) load(j *jobState) {
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			r.deps.Log.Warn("what became of a job earlier cannot be read", "job", j.Name, "err", err)
+			r.deps.Log.Warn("failed to load cron job history", "job", j.Name, "err", err)
 		}
 		return
 	}
@@ -143,7 +144,7 @@ func (r *Runner) load(j *jobState) {
 			continue
 		}
 		if !run.Ended {
-			run.Ended, run.Error = true, "the node ended while it ran"
+			run.Ended, run.Error = true, "the node exited during the run"
 		}
 		j.runs = append(j.runs, run)
 	}

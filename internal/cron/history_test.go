@@ -13,7 +13,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A disk that was full when a job began has its book as soon as there is room: the next program does not run it again.
+// If the disk is full when a job starts, its history is saved as soon as there is space, so a restarted node does not
+// repeat the run.
 func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 	for name, block := range map[string]func(path string) error{
 		"cannot be written": func(path string) error { return os.Mkdir(path, 0o700) },
@@ -35,7 +36,7 @@ func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 					t.Error(err)
 				}
 				time.Sleep(2 * time.Second)
-				_, stop = b.start(job) // as after a death of the first
+				_, stop = b.start(job) // as if the first runner had crashed
 				time.Sleep(2 * time.Second)
 				stop()
 				b.want("once 00:00:00 00:00:00")
@@ -44,7 +45,7 @@ func TestHistoryIsSavedAfterDiskRecovers(t *testing.T) {
 	}
 }
 
-// Before a job begins its book has its name, and the directory was opened once more, which is for its sync.
+// Before a job starts, its history file has been renamed into place and the directory has been opened for fsync.
 func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 	b := newFixture(t)
 	job := b.job("* * * * * often")

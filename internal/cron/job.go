@@ -7,30 +7,31 @@ import (
 	"hash/fnv"
 	"strings"
 	"time"
-	_ "time/tzdata" // where the machine has no zones
+	_ "time/tzdata" // for hosts without a time zone database
 )
 
-// Job is one command that runs by the clock.
+// Job is the configuration of a command that runs on a schedule.
 type Job struct {
-	Name     string // for people
-	Named    bool   // by the ini; else it comes from the command
+	Name     string // shown in logs and status
+	Named    bool   // Name was configured, not derived from the command
 	Command  string
-	Legion   string // runs where this legion's lord is, once in the whole cluster; empty: on every node
+	Legion   string // if set, the job runs once per cluster, on this legion's lord; otherwise on every node
 	Schedule Schedule
 	Zone     *time.Location
-	Jitter   time.Duration // begins up to this much later, each node and time by itself
-	Unique   bool          // does not begin while it runs
-	RunOnce  bool          // a time that was missed is made up for, the latest of them
-	Limit    time.Duration // after which it is ended; 0: never
-	Where    string        // file:line, for messages
+	Jitter   time.Duration // maximum start delay, which varies by node and scheduled time
+	Unique   bool          // do not start while a previous run is still running
+	RunOnce  bool          // run once for the latest missed time instead of skipping it
+	Limit    time.Duration // the run is stopped after this long; 0 means no timeout
+	Where    string        // file:line of the definition, for error messages
 }
 
-// Check says what is wrong with a job as a whole.
+// Check returns an error if the job's jitter is not shorter than the interval between its runs.
 func (j Job) Check() error {
 	if j.Jitter == 0 {
 		return nil
 	}
-	// The times of a year show how near to each other they can be, and a hundred of them nearly always do.
+	// Finding the shortest interval exactly would take a year of scheduled times. The first 100 are almost always
+	// enough.
 	at := j.Schedule.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC)
 	for range 100 {
 		next := j.Schedule.Next(at, time.UTC)
@@ -38,15 +39,16 @@ func (j Job) Check() error {
 			return nil
 		}
 		if apart := next.Sub(at); apart <= j.Jitter {
-			return fmt.Errorf("jitter=%v leads into the next run: they are %v apart", j.Jitter, apart)
+			return fmt.Errorf("jitter=%v must be shorter than the interval between runs (%v)", j.Jitter, apart)
 		}
 		at = next
 	}
 	return nil
 }
 
-// Key is how nodes know a job of a legion among each other: by its name where the ini gives it one, else by what it does and
-// when. The same job may be another line of another node's ini.
+// Key returns the identifier of the job across the cluster: its name if one is configured, otherwise a hash of its
+// legion, schedule, time zone and command. It does not depend on the position in the configuration file, which may
+// differ between nodes.
 func (j Job) Key() string {
 	if j.Named {
 		return j.Name
@@ -55,24 +57,26 @@ func (j Job) Key() string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// jitterDelay is how much later than its time a run begins on a node. It is always the same for one time, whoever asks and when.
+// jitterDelay returns how long after its scheduled time a run starts on a node. The delay is a deterministic function
+// of the job, the time and the node.
 func (j Job) jitterDelay(at time.Time, node string) time.Duration {
 	if j.Jitter == 0 {
 		return 0
 	}
 	if j.Legion != "" {
-		node = "" // whoever becomes lord meanwhile waits for the same moment
+		node = "" // all nodes use the same delay, so that a failover does not change it
 	}
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s %s %d", j.Key(), node, at.Unix())
 	return time.Duration(h.Sum64() % uint64(j.Jitter))
 }
 
-// startWindow is how long a time stays good: who starts, or becomes lord, within its minute still runs the job, as in uWSGI.
+// startWindow is how long after its scheduled time a run may still start. As in uWSGI, a node that starts or becomes
+// lord within that minute runs the job.
 const startWindow = time.Minute
 
-// due is the time that the job is to begin for now, if it ran last for another one; zero if there is none. late says that its
-// minute is over.
+// due returns the latest scheduled time after last, if it is due now, or else the zero time. late reports that its
+// start window has passed.
 func (j Job) due(last, now time.Time, node string) (at time.Time, late bool) {
 	at = j.Schedule.Latest(last, now, j.Zone)
 	if at.IsZero() {

@@ -2,22 +2,22 @@ package cron
 
 import "time"
 
-// searchHorizon is how far ahead a time is looked for. The 29th of February is a given weekday once in 28 years, or in 40 where a
-// century has no leap year.
+// searchHorizon limits how far ahead Next searches. February 29 falls on a given weekday every 28 years, or after 40
+// years across a century year that is not a leap year.
 const searchHorizon = 41 * 366 * 24 * time.Hour
 
-// Next is the first time after t; zero if there is none.
+// Next returns the first scheduled time after t, or the zero time if there is none.
 //
-// When the clocks of the zone change, a schedule that names its hours keeps to what clocks show: a time that is skipped is made
-// up for when the clocks have gone forward, once for all that were skipped, and a time that clocks show twice counts once. A
-// schedule for every hour goes on as time passes.
+// At a daylight saving transition, a schedule that restricts the hour follows local time. Times in the skipped interval
+// result in one run when the clock has jumped forward, and a time that occurs twice runs once. A schedule that matches
+// every hour follows elapsed time.
 func (s Schedule) Next(t time.Time, zone *time.Location) time.Time {
 	return s.firstBetween(t, t.Add(searchHorizon), zone)
 }
 
-// Latest is the last time after one moment and up to another; zero if there is none.
+// Latest returns the last scheduled time in the interval (after, until], or the zero time if there is none.
 func (s Schedule) Latest(after, until time.Time, zone *time.Location) time.Time {
-	for back := 2 * time.Minute; ; back *= 4 { // the latest is nearly always of this minute
+	for back := 2 * time.Minute; ; back *= 4 { // start with a short window: the result is almost always in the current minute
 		from := until.Add(-min(back, searchHorizon))
 		if from.Before(after) {
 			from = after
@@ -32,7 +32,7 @@ func (s Schedule) Latest(after, until time.Time, zone *time.Location) time.Time 
 	}
 }
 
-// firstBetween is the first time after one moment and up to another; zero if there is none.
+// firstBetween returns the first scheduled time in the interval (after, until], or the zero time if there is none.
 func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time.Time {
 	if s.every > 0 {
 		at := after.Truncate(s.every).Add(s.every)
@@ -44,11 +44,11 @@ func (s Schedule) firstBetween(after, until time.Time, zone *time.Location) time
 	for from := nextMinute(after); !from.After(until); {
 		offset := offsetAt(from, zone)
 		begin, end := from.In(zone).ZoneBounds()
-		if !end.IsZero() && !end.After(from) { // Go takes each year for one of 365 days, where a rule says when clocks change
+		if !end.IsZero() && !end.After(from) { // where a rule defines the transitions, ZoneBounds assumes 365-day years
 			end = from.Truncate(24 * time.Hour).Add(24 * time.Hour)
 		}
 		if end.IsZero() || end.After(until) {
-			end = until.Add(1) // that moment itself may be one
+			end = until.Add(1) // until is inclusive
 		}
 		if !begin.IsZero() && s.restrictsHours() {
 			before := offsetAt(begin.Add(-1), zone)
@@ -74,12 +74,13 @@ func offsetAt(t time.Time, zone *time.Location) time.Duration {
 	return time.Duration(seconds) * time.Second
 }
 
-// wallClock is what clocks show that are ahead by offset, as if it were UTC: there every day has 24 hours.
+// wallClock returns the local time at the given UTC offset, represented in UTC so that every day has 24 hours.
 func wallClock(t time.Time, offset time.Duration) time.Time { return t.UTC().Add(offset) }
 
 func (s Schedule) restrictsHours() bool { return s.fields[hour] != 1<<24-1 }
 
-// firstMatch is the first minute that fits, from one moment on and before another; zero if there is none. Clocks do not change here.
+// firstMatch returns the first minute in [from, to) that matches the schedule, or the zero time if there is none. Its
+// arguments come from wallClock, so there are no daylight saving transitions.
 func (s Schedule) firstMatch(from, to time.Time) time.Time {
 	for at := from; at.Before(to); {
 		switch {

@@ -20,26 +20,26 @@ func location(t testing.TB, name string) *time.Location {
 	return zone
 }
 
-// TestNextAcrossDSTTransitions shows what becomes of jobs in the nights in which clocks change. Berlin's go from 2 to 3 on 29 March 2026,
-// and from 3 back to 2 on 25 October.
+// This test covers daylight saving transitions. In Berlin, clocks jump from 02:00 to 03:00 on 29 March 2026, and from
+// 03:00 back to 02:00 on 25 October.
 func TestNextAcrossDSTTransitions(t *testing.T) {
 	for name, tt := range map[string]struct {
 		line, zone, from string
 		want             []string
 	}{
-		"a time that is skipped is made up for": {"30 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:30 CEST"}},
-		"many that are skipped, once":           {"*/10 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
-		"the next hour runs by itself":          {"0 2,3 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
-		"a time that comes twice counts once":   {"30 2 * * *", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
-		"uWSGI's numbers are no other":          {"30 2 -1 -1 -1", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
-		"the end of the hour that comes twice":  {"0 3 * * *", "Europe/Berlin", "2026-10-24 12:00", []string{"25 03:00 CET", "26 03:00 CET"}},
-		"every hour goes on in spring":          {"30 * * * *", "Europe/Berlin", "2026-03-29 01:00", []string{"29 01:30 CET", "29 03:30 CEST", "29 04:30 CEST"}},
-		"every hour goes on in autumn":          {"30 * * * *", "Europe/Berlin", "2026-10-25 01:00", []string{"25 01:30 CEST", "25 02:30 CEST", "25 02:30 CET", "25 03:30 CET"}},
-		"midnight can be skipped":               {"@daily", "America/Havana", "2026-03-07 12:00", []string{"08 01:00 CDT", "09 00:00 CDT"}},
-		"midnight can come twice":               {"@daily", "America/Havana", "2026-10-31 12:00", []string{"01 00:00 CDT", "02 00:00 CST"}},
-		"half an hour":                          {"15 2 * * *", "Australia/Lord_Howe", "2026-10-03 12:00", []string{"04 02:30 +11", "05 02:15 +11"}},
-		"UTC has no such nights":                {"30 2 * * *", "UTC", "2026-03-28 12:00", []string{"29 02:30 UTC", "30 02:30 UTC"}},
-		"steps of @every":                       {"@every 90m", "Europe/Berlin", "2026-03-29 00:50", []string{"29 01:00 CET", "29 03:30 CEST", "29 05:00 CEST"}},
+		"skipped time runs after the jump":   {"30 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:30 CEST"}},
+		"several skipped times run once":     {"*/10 2 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
+		"skipped time merges with next hour": {"0 2,3 * * *", "Europe/Berlin", "2026-03-28 12:00", []string{"29 03:00 CEST", "30 02:00 CEST"}},
+		"repeated time runs once":            {"30 2 * * *", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
+		"same in uWSGI notation":             {"30 2 -1 -1 -1", "Europe/Berlin", "2026-10-24 12:00", []string{"25 02:30 CEST", "26 02:30 CET"}},
+		"end of the repeated hour":           {"0 3 * * *", "Europe/Berlin", "2026-10-24 12:00", []string{"25 03:00 CET", "26 03:00 CET"}},
+		"hourly job continues in spring":     {"30 * * * *", "Europe/Berlin", "2026-03-29 01:00", []string{"29 01:30 CET", "29 03:30 CEST", "29 04:30 CEST"}},
+		"hourly job continues in autumn":     {"30 * * * *", "Europe/Berlin", "2026-10-25 01:00", []string{"25 01:30 CEST", "25 02:30 CEST", "25 02:30 CET", "25 03:30 CET"}},
+		"midnight can be skipped":            {"@daily", "America/Havana", "2026-03-07 12:00", []string{"08 01:00 CDT", "09 00:00 CDT"}},
+		"midnight can come twice":            {"@daily", "America/Havana", "2026-10-31 12:00", []string{"01 00:00 CDT", "02 00:00 CST"}},
+		"half an hour":                       {"15 2 * * *", "Australia/Lord_Howe", "2026-10-03 12:00", []string{"04 02:30 +11", "05 02:15 +11"}},
+		"UTC has no transitions":             {"30 2 * * *", "UTC", "2026-03-28 12:00", []string{"29 02:30 UTC", "30 02:30 UTC"}},
+		"steps of @every":                    {"@every 90m", "Europe/Berlin", "2026-03-29 00:50", []string{"29 01:00 CET", "29 03:30 CEST", "29 05:00 CEST"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, zone := parseLine(t, tt.line), location(t, tt.zone)
@@ -59,7 +59,7 @@ func TestNextAcrossDSTTransitions(t *testing.T) {
 	}
 }
 
-// drawField draws a field as people write them, with what fits it, found by looking at each value.
+// drawField generates the text of a random schedule field and an independent predicate for the values that it matches.
 func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
 	number := func(label string, lowest int) int { return rapid.IntRange(lowest, f.max).Draw(r, f.name+label) }
 	switch rapid.IntRange(0, 6).Draw(r, f.name) {
@@ -84,7 +84,8 @@ func drawField(r *rapid.T, f fieldSpec) (text string, matches func(int) bool) {
 	return strings.Join(words, ","), func(v int) bool { return slices.Contains(list, v) }
 }
 
-// scanMinutes finds all times of some days by looking at each of their minutes, and at what clocks have shown before.
+// scanMinutes is a reference implementation that finds all scheduled times in a range of days by testing every minute
+// and tracking which local times have already occurred.
 func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days int) (all []time.Time) {
 	wallTime := func(t time.Time) time.Time {
 		return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), 0, 0, time.UTC)
@@ -115,7 +116,7 @@ func scanMinutes(matches [5]func(int) bool, either bool, from time.Time, days in
 	return all
 }
 
-// Next finds what a look at every minute finds, and so does Latest.
+// Next and Latest agree with a scan of every minute.
 func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 	zones := []string{"UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Havana", "Africa/Casablanca", "Asia/Kathmandu"}
 	rapid.Check(t, func(r *rapid.T) {
@@ -126,10 +127,10 @@ func TestNextMatchesMinuteByMinuteScan(t *testing.T) {
 		}
 		s, err := Parse(texts)
 		if err != nil {
-			r.Skip("there is no such day")
+			r.Skip("the schedule matches no date")
 		}
 		zone := location(t, rapid.SampledFrom(zones).Draw(r, "zone"))
-		from := time.Unix(60*rapid.Int64Range(28e6, 40e6).Draw(r, "minute"), 0).In(zone) // 2023 to 2046: from 2038 on a rule says when clocks change
+		from := time.Unix(60*rapid.Int64Range(28e6, 40e6).Draw(r, "minute"), 0).In(zone) // 2023 to 2046; from 2038 on, a rule defines the transitions
 		if _, change := from.ZoneBounds(); !change.IsZero() && rapid.Bool().Draw(r, "near a change") {
 			from = change.Truncate(time.Minute).Add(-time.Duration(rapid.IntRange(0, 300).Draw(r, "before")) * time.Minute)
 		}
@@ -162,7 +163,7 @@ func TestNextFindsRareDates(t *testing.T) {
 	if at.Format(time.DateOnly) != "2040-12-31" {
 		t.Errorf("the day after 30 December of a leap year is %v", at)
 	}
-	// With a star in either, both days must fit.
+	// If the day or the weekday starts with *, both must match.
 	at = parseLine(t, "0 0 */28 feb mon").Next(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC)
 	if at.Format(time.DateOnly) != "2027-02-01" {
 		t.Errorf("the first Monday that is the 1st or 29th of February is %v", at)

@@ -1,12 +1,12 @@
-// Package cron runs jobs by the clock: it reads their schedules, knows when they are due, and remembers how they went.
+// Package cron parses cron schedules, runs jobs when they are due and records their history.
 //
-// Schedules are values, and all about them is a function of its arguments. A Runner is one node's jobs; Run owns all goroutines
-// and returns when every job that it began has ended. It looks at the wall clock once a second, so a clock that is set, or a
-// machine that slept, puts nothing out of order.
+// A [Schedule] is an immutable value with pure methods. A [Runner] runs the jobs of one node. [Runner.Run] owns all
+// goroutines and returns after every job that it started has exited. It polls the wall clock once per second, so it
+// tolerates clock steps and system suspend.
 //
-// A job without a legion begins at most once for each of its times on a node, and the node's disk remembers which. A job of a
-// legion begins at most once for each of its times in the whole cluster: its lord asks Lords first, and runs what was allowed.
-// If it dies between the two, nobody runs the job for that time.
+// A job without a legion starts at most once per scheduled time on each node, which records that time on disk. A job
+// with a legion starts at most once per scheduled time in the whole cluster: the lord claims the run through the
+// [Coordinator] and then starts it. If the lord dies between these two steps, that run is skipped.
 package cron
 
 import (
@@ -21,75 +21,78 @@ import (
 	"time"
 )
 
-// Order is a command to be run.
+// RunRequest describes a command that the Runner needs executed.
 type Order struct {
 	Name, Command, Legion string
-	Env                   []string // beside what every program of the node gets
+	Env                   []string // added to the environment that the node gives to all its commands
 	Limit                 time.Duration
 }
 
-// Outcome is how a command went.
+// RunResult is the result of executing a job's command.
 type Outcome struct {
-	Code    int // of its exit
+	Code    int // exit code
 	Signal  syscall.Signal
-	Limited bool // it took longer than its limit
+	Limited bool // the command exceeded its timeout
 	Took    time.Duration
-	Tail    []string // the end of its output
-	Err     error    // it could not be run
+	Tail    []string // last lines of output
+	Err     error    // the command could not be run
 }
 
-// Lords are the legions of this node, and what the nodes agree on about their jobs.
+// Coordinator reports where this node is lord, and keeps the replicated record of which runs of legion jobs have been
+// claimed.
 type Lords interface {
-	// Lordship is a context that ends with this node's lordship, and its epoch; ok is false when it is not lord.
+	// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if
+	// the node is not lord.
 	Lordship(legion string) (ctx context.Context, epoch uint64, ok bool)
-	// Allow asks all nodes whether the lord of an epoch may begin a job for its time at; they allow that once.
+	// Claim reserves the run scheduled for at on behalf of the lord of epoch. It returns false if the run is already
+	// claimed.
 	Allow(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error)
-	// TakeBack tells them that it did not begin, whether or not it was allowed.
+	// Unclaim withdraws the claim of a run that did not start. It may be called even if the claim did not commit.
 	TakeBack(legion string, epoch uint64, job string, at time.Time)
-	// Last is the latest time up to until for which a job was allowed; zero if none is known.
+	// LastClaim returns the latest claimed time of a job that is not after until, or the zero time if none is known.
 	Last(legion, job string, until time.Time) time.Time
 }
 
-// Deps is what a Runner needs from the rest of the node.
+// Deps holds the dependencies that a Runner needs from the rest of the node.
 type Deps struct {
 	Node  string
-	Run   func(ctx context.Context, o Order) Outcome // returns when all of it is gone; ctx ends it
-	Lords Lords                                      // nil: no job has a legion
-	Dir   string                                     // keeps what ran over a restart; empty: nothing does
+	Run   func(ctx context.Context, o Order) Outcome // returns when all its processes have exited; ctx stops them
+	Lords Lords                                      // may be nil if no job has a legion
+	Dir   string                                     // directory for job history; "" disables persistence
 	Log   *slog.Logger
 }
 
-// Runner runs the jobs of one node. New makes one.
+// Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
 type Runner struct {
 	deps Deps
-	wake chan struct{} // has room for one: something ended
+	wake chan struct{} // capacity 1; signaled when a run finishes
 	work sync.WaitGroup
 
 	mu      sync.Mutex
-	runCtx  context.Context // of Run; nil before it
-	stopped bool            // nothing begins any more
+	runCtx  context.Context // the context of Run; nil until Run is called
+	stopped bool            // no new runs may start
 	jobs    []*jobState
 }
 
-// jobState is one job and how it stands. The Runner's mutex guards it, but for the first two.
+// jobState is a Job with its scheduling state and history. Runner.mu guards all fields except saveMu and saveFailed.
 type jobState struct {
-	saveMu     sync.Mutex  // while its books are written; taken before the Runner's
-	saveFailed atomic.Bool // they could not be written
+	saveMu     sync.Mutex  // held while the history is written; acquired before Runner.mu
+	saveFailed atomic.Bool // the last write of the history failed
 	Job
-	last      time.Time // the latest time that it began for, or that was let go
-	since     time.Time // stands for last where none is known: what was before it is no concern of this node
-	next      time.Time // the first time after that of the field after
+	last      time.Time // latest scheduled time that was started or skipped
+	since     time.Time // replaces last if that is unknown; this node ignores earlier times
+	next      time.Time // cached result of Schedule.Next(after)
 	after     time.Time
-	claiming  bool      // whether it may begin
-	warnedFor time.Time // the time of which the log says that it waits
-	runs      []*Run    // the latest, oldest first
+	claiming  bool      // a run is being claimed
+	warnedFor time.Time // scheduled time for which a delay warning was logged
+	runs      []*Run    // most recent runs, oldest first
 	Tally
 }
 
-// Tally counts since this program of the node began.
+// RunCounts counts the results of a job's runs since this binary started.
 type Tally struct {
-	Good, Failed uint64 // runs that have ended
-	Missed       uint64 // times that passed without a run; those that follow each other are one
+	Good, Failed uint64 // finished runs
+	Missed       uint64 // skipped scheduled times; consecutive ones count once
 }
 
 func (t *Tally) count(succeeded bool) {
@@ -100,10 +103,10 @@ func (t *Tally) count(succeeded bool) {
 	}
 }
 
-// maxRuns is how many runs of a job are remembered, and how many may go on at once.
+// maxRuns limits both the history length and the number of concurrent runs of a job.
 const maxRuns = 20
 
-// New makes a Runner and reads what is known of earlier runs.
+// New returns a Runner for jobs and loads their history from deps.Dir.
 func New(jobs []Job, deps Deps) *Runner {
 	r := &Runner{deps: deps, wake: make(chan struct{}, 1)}
 	for _, j := range jobs {
@@ -114,7 +117,8 @@ func New(jobs []Job, deps Deps) *Runner {
 	return r
 }
 
-// Run begins jobs when they are due, until ctx ends. Then it ends those that go on.
+// Run starts jobs when they are due, until ctx is canceled. It then stops the running jobs and waits for them. It calls
+// ready once it has started, and always returns nil.
 func (r *Runner) Run(ctx context.Context, ready func()) error {
 	defer r.work.Wait()
 	defer r.Keep()
@@ -145,7 +149,7 @@ func (r *Runner) poll(now time.Time) {
 	}
 }
 
-// startIfDue begins a job if it is due.
+// startIfDue starts a job if it is due, or records that it missed its time. The caller holds r.mu.
 func (r *Runner) startIfDue(j *jobState, now time.Time) {
 	last, ours := r.lastScheduled(j, now)
 	if !ours {
@@ -163,26 +167,27 @@ func (r *Runner) startIfDue(j *jobState, now time.Time) {
 	case late && !j.RunOnce:
 		j.last = at
 		j.Missed++
-		r.deps.Log.Warn("job missed its time", "job", j.Name, "scheduled", at, "still_runs", running > 0)
-	case running > 0 && j.Unique: // when that has ended, it is looked at again
+		r.deps.Log.Warn("cron job missed its scheduled time", "job", j.Name, "scheduled", at, "still_running", running > 0)
+	case running > 0 && j.Unique: // checked again when the current run finishes
 	case running >= maxRuns:
 		j.last = at
 		j.Missed++
-		r.deps.Log.Error("job not begun: too many of its runs go on. Give it a limit, or unique", "job", j.Name, "scheduled", at, "going", running)
+		r.deps.Log.Error("cron job skipped: too many concurrent runs; set harakiri or unique on the job", "job", j.Name, "scheduled", at, "running", running)
 	default:
 		j.claiming = true
 		r.work.Go(func() { r.startScheduled(j, at) })
 	}
 }
 
-// maxClockRewind is how far the clock may go back without a job running again for times that it ran for. A clock that goes back
-// further was wrong before.
+// maxClockRewind is how far the wall clock may be set back without repeating runs. After a larger step, the earlier
+// time is assumed to have been wrong.
 const maxClockRewind = time.Hour
 
-// lastScheduled is the time after which a job is due, and whether it is this node's to run.
+// lastScheduled returns the time after which the job's next run is due, and whether this node is responsible for
+// running it.
 func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, responsible bool) {
 	recent := now.Add(-startWindow - j.Jitter)
-	if last = j.last; last.After(now.Add(maxClockRewind)) { // it counts again when the clock is right
+	if last = j.last; last.After(now.Add(maxClockRewind)) { // keep j.last, which applies again if the clock is corrected
 		last, j.since = time.Time{}, recent
 	}
 	if j.since.IsZero() || j.since.After(now) {
@@ -213,7 +218,8 @@ func (j *jobState) running() (n int) {
 	return n
 }
 
-// startScheduled runs a job for one of its times, if it may.
+// startScheduled runs a job for one scheduled time, after claiming the run if the job has a legion. If the command does
+// not start, it undoes the history entry and the claim.
 func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	ctx, cancel, epoch, err := r.runContext(j)
 	defer cancel()
@@ -222,7 +228,7 @@ func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	}
 	r.mu.Lock()
 	j.claiming = false
-	if err == nil && (r.stopped || ctx.Err() != nil) { // what is noted now nobody would run
+	if err == nil && (r.stopped || ctx.Err() != nil) { // do not record a run that would never start
 		err = errTooLate
 		if j.Legion != "" {
 			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
@@ -239,7 +245,7 @@ func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	r.mu.Unlock()
 	if j.Legion == "" {
 		r.save(j)
-	} else { // all nodes know that it began: it need not wait for this disk
+	} else { // the claim is replicated, so the run need not wait for the local disk
 		r.work.Go(func() { r.save(j) })
 	}
 	if ctx.Err() == nil && r.execute(ctx, j, run) {
@@ -257,28 +263,29 @@ func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	}
 }
 
-// warnAfter is how long a job may wait for the other nodes before that is worth a warning: while a lord changes it does.
+// warnAfter is how long a run may be delayed before a warning is logged. Shorter delays are normal during a failover.
 const warnAfter = 10 * time.Second
 
-// logDeferred notes that a job could not begin. It is tried again as long as its time is good.
+// logDeferred logs that a due run could not start. The run is retried until its start window has passed.
 func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
 	if errors.Is(err, errAlreadyStarted) || time.Since(at) < warnAfter || j.warnedFor.Equal(at) {
-		r.deps.Log.Debug("job not begun", "job", j.Name, "scheduled", at, "why", err)
+		r.deps.Log.Debug("cron job not started", "job", j.Name, "scheduled", at, "reason", err)
 		return
 	}
 	j.warnedFor = at
-	r.deps.Log.Warn("job cannot begin", "job", j.Name, "scheduled", at, "why", err)
+	r.deps.Log.Warn("cron job is due but cannot start", "job", j.Name, "scheduled", at, "reason", err)
 }
 
 var (
-	// ErrNotLord says that a job is for the lord of its legion to run.
+	// ErrNotLord is returned when a job belongs to a legion of which this node is not lord.
 	ErrNotLord = errors.New("cron: not the lord")
-	// ErrNotBegun is for Deps.Run to say that a command was not started, though it could have been: the next lord, or the next
-	// program of this node, may run it.
-	ErrNotBegun = errors.New("cron: not begun")
+	// ErrNotStarted is the error that Deps.Run reports when it did not attempt to start the command. The next lord, or
+	// the new binary after an upgrade, may then run it.
+	ErrNotBegun = errors.New("cron: command not started")
 )
 
-// runContext is the context of a run, which ends with Run, and with the lordship where the job has a legion.
+// runContext returns the context for one run. It is canceled when Run returns or, for a legion job, when this node
+// stops being lord.
 func (r *Runner) runContext(j *jobState) (ctx context.Context, cancel context.CancelFunc, epoch uint64, err error) {
 	if j.Legion == "" {
 		ctx, cancel = context.WithCancel(r.runCtx)
@@ -294,26 +301,28 @@ func (r *Runner) runContext(j *jobState) (ctx context.Context, cancel context.Ca
 }
 
 var (
-	errAlreadyStarted = errors.New("it has begun already, here or on another node")
-	errTooLate        = errors.New("this node may not begin it any more")
-	// errInterrupted is for people: a context that was cancelled tells them nothing.
-	errInterrupted = errors.New("ended with the node, or with its lordship")
+	errAlreadyStarted = errors.New("the run was already started on this or another node")
+	errTooLate        = errors.New("this node is stopping or is no longer lord")
+	// errInterrupted replaces context.Canceled in the history, where "context canceled" would not help an operator.
+	errInterrupted = errors.New("interrupted because the node shut down or stopped being lord")
 )
 
-// claim asks the other nodes. What they allowed and cannot begin any more is given back, for the next lord to run.
+// claim reserves a run in the cluster. If this node can no longer start the run, claim withdraws the reservation so
+// that the next lord can.
 func (r *Runner) claim(ctx context.Context, j *jobState, epoch uint64, at time.Time) error {
 	ok, err := r.deps.Lords.Allow(ctx, j.Legion, epoch, j.Key(), at)
 	switch {
-	case err == nil && !ok: // perhaps in this epoch, by an earlier program: to take that back would run it again
+	case err == nil && !ok: // the previous binary may have run it in this epoch; Unclaim would repeat it
 		return errAlreadyStarted
-	case err != nil && (ctx.Err() != nil || r.isStopped()): // it may be allowed all the same
+	case err != nil && (ctx.Err() != nil || r.isStopped()): // the claim may have committed despite the error
 		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
 		return errTooLate
 	}
 	return err
 }
 
-// execute runs a job whose run is in the books. It is false when nothing came of one of its times: another may run it.
+// execute runs the command of a recorded run and stores the result. It returns false if a scheduled run did not start
+// and may be retried.
 func (r *Runner) execute(ctx context.Context, j *jobState, run *Run) (started bool) {
 	env := []string{"COHORT_JOB=" + j.Name}
 	if !run.Scheduled.IsZero() {
@@ -331,14 +340,14 @@ func (r *Runner) execute(ctx context.Context, j *jobState, run *Run) (started bo
 	j.Tally.count(run.Good())
 	r.mu.Unlock()
 	r.save(j)
-	log := r.deps.Log.With("job", j.Name, "took", o.Took.Round(time.Millisecond))
+	log := r.deps.Log.With("job", j.Name, "duration", o.Took.Round(time.Millisecond))
 	switch {
 	case run.Good():
-		log.Info("job done")
-	case ctx.Err() != nil: // the node stops, or is lord no more
-		log.Warn("job not seen to its end", "why", run.Why())
+		log.Info("cron job finished")
+	case ctx.Err() != nil: // the node is shutting down or is no longer lord
+		log.Warn("cron job interrupted", "reason", run.Why())
 	default:
-		log.Warn("job failed", "why", run.Why())
+		log.Warn("cron job failed", "reason", run.Why())
 	}
 	select {
 	case r.wake <- struct{}{}:
@@ -348,13 +357,14 @@ func (r *Runner) execute(ctx context.Context, j *jobState, run *Run) (started bo
 }
 
 var (
-	// ErrNoJob says that no job has this name.
+	// ErrNoJob is returned by RunNow for an unknown job name.
 	ErrNoJob = errors.New("cron: no such job")
-	// ErrBusy says that a job may not begin just now.
+	// ErrBusy is returned by RunNow when the job is already running, or the node is starting or stopping.
 	ErrBusy = errors.New("cron: busy")
 )
 
-// Begin runs a job now, whatever its schedule. It returns when that has begun.
+// RunNow starts the named job in the background, regardless of its schedule, and returns the new history entry. Its
+// errors match ErrNoJob, ErrBusy or ErrNotLord.
 func (r *Runner) Begin(name string) (Run, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -365,9 +375,9 @@ func (r *Runner) Begin(name string) (Run, error) {
 	j := r.jobs[i]
 	switch running := j.running(); {
 	case r.stopped || r.runCtx == nil:
-		return Run{}, fmt.Errorf("%w: the node is just starting or stopping", ErrBusy)
+		return Run{}, fmt.Errorf("%w: the node is starting or stopping", ErrBusy)
 	case running > 0 && j.Unique, running >= maxRuns:
-		return Run{}, fmt.Errorf("%w: it still runs, since %s", ErrBusy, j.runs[len(j.runs)-1].Began.Format(time.DateTime))
+		return Run{}, fmt.Errorf("%w: the job has been running since %s", ErrBusy, j.runs[len(j.runs)-1].Began.Format(time.DateTime))
 	}
 	ctx, cancel, _, err := r.runContext(j)
 	if err != nil {
@@ -382,7 +392,8 @@ func (r *Runner) Begin(name string) (Run, error) {
 	return *run, nil
 }
 
-// Keep lets no job begin any more. When another program takes over, what is due meanwhile is that one's.
+// StopScheduling prevents new runs from starting. During an in-place upgrade, runs that become due are left to the new
+// binary.
 func (r *Runner) Keep() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -395,16 +406,16 @@ func (r *Runner) isStopped() bool {
 	return r.stopped
 }
 
-// Status is one job as this node knows it.
+// Status is the configuration, state and history of one job on this node.
 type Status struct {
 	Job
-	Next  time.Time // zero: never, or not known yet
-	Going int       // runs on this node, now
-	Runs  []Run     // on this node, the latest first
+	Next  time.Time // next scheduled time; zero if there is none or it is not known yet
+	Going int       // runs in progress on this node
+	Runs  []Run     // runs on this node, newest first
 	Tally
 }
 
-// Status tells of all jobs, in the order of the ini.
+// Status returns the status of all jobs, in configuration order.
 func (r *Runner) Status() []Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()

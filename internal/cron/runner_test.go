@@ -17,23 +17,23 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fixture is a node's jobs in a bubble, where it is midnight of 1 January 2000, UTC.
+// fixture runs a node's jobs with a fake executor. In a synctest bubble, time starts at midnight UTC on 1 January 2000.
 type fixture struct {
 	t           *testing.T
 	dir         string
-	runDuration time.Duration // by each run
+	runDuration time.Duration // of each run
 	coordinator *fakeCoordinator
 
 	mu          sync.Mutex
-	refuseStart bool     // what is to be run does not begin
-	runs        []string // "job scheduled began", times as they show on clocks
+	refuseStart bool     // commands fail with ErrNotStarted
+	runs        []string // "job scheduled started", with times as HH:MM:SS
 }
 
 func newFixture(t *testing.T) *fixture { return &fixture{t: t, dir: t.TempDir()} }
 
 func (b *fixture) run(ctx context.Context, o Order) Outcome {
 	start := time.Now()
-	scheduled := "by hand"
+	scheduled := "manual"
 	for _, v := range o.Env {
 		if text, ok := strings.CutPrefix(v, "COHORT_SCHEDULED="); ok {
 			at, err := time.Parse(time.RFC3339, text)
@@ -128,7 +128,7 @@ func TestJobsRunWhenTheyAreDue(t *testing.T) {
 	})
 }
 
-// A time is good for its minute, and no restart makes it run twice.
+// A run can start at any point in its scheduled minute, and a restart does not repeat it.
 func TestRestartDoesNotRepeatRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -146,7 +146,7 @@ func TestRestartDoesNotRepeatRun(t *testing.T) {
 		_, stop = b.start(job)
 		time.Sleep(time.Minute)
 		stop()
-		b.want() // its minute was over
+		b.want() // the start window had passed
 	})
 }
 
@@ -164,7 +164,7 @@ func TestMissedRunIsSkippedOrCaughtUp(t *testing.T) {
 		stop()
 		for i, want := range []Tally{{Good: 1, Missed: 1}, {Good: 2}, {}} {
 			if got := r.Status()[i].Tally; got != want {
-				t.Errorf("of %s it counted %+v, want %+v", jobs[i].Name, got, want)
+				t.Errorf("counts of %s = %+v, want %+v", jobs[i].Name, got, want)
 			}
 		}
 		b.want("skip 05:00:00 05:00:00", "make-up 04:00:00 04:20:00", "make-up 05:00:00 05:00:00")
@@ -190,20 +190,20 @@ func TestRunsAreBounded(t *testing.T) {
 		r, stop := b.start(b.job("* * * * * hangs"))
 		sleepUntil("01:00:30")
 		if s := r.Status()[0]; s.Going != maxRuns || len(s.Runs) != maxRuns {
-			t.Errorf("%d runs go on, %d are known; want %d", s.Going, len(s.Runs), maxRuns)
+			t.Errorf("%d runs in progress, %d in the history; want %d", s.Going, len(s.Runs), maxRuns)
 		}
 		stop()
 		b.runDuration = 0
 		r, stop = b.start(b.job("@every 1s short"))
 		time.Sleep(time.Minute + time.Millisecond)
 		if s := r.Status()[0]; s.Going != 0 || len(s.Runs) != maxRuns || !s.Runs[0].Began.After(s.Runs[1].Began) {
-			t.Errorf("%d runs go on, %d are known; want the last %d, the latest first", s.Going, len(s.Runs), maxRuns)
+			t.Errorf("%d runs in progress, %d in the history; want the last %d, the latest first", s.Going, len(s.Runs), maxRuns)
 		}
 		stop()
 	})
 }
 
-// What is known of a job outlives the node, and what went on when it died is told.
+// Job history survives a restart, and a run that was in progress when the node died is reported as failed.
 func TestHistorySurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -227,7 +227,7 @@ func TestHistorySurvivesRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := New([]Job{job}, Deps{Dir: b.dir, Log: slog.New(slog.DiscardHandler)}).Status()[0]
-			if len(s.Runs) != want || want == 1 && s.Runs[0].Why() != "the node ended while it ran" {
+			if len(s.Runs) != want || want == 1 && s.Runs[0].Why() != "the node exited during the run" {
 				t.Errorf("from %q: %+v, want %d runs", text, s.Runs, want)
 			}
 		}
@@ -239,27 +239,27 @@ func TestRunNowStartsJobUnlessBusy(t *testing.T) {
 		b := newFixture(t)
 		b.runDuration = time.Minute
 		sleepUntil("00:10:00")
-		r, stop := b.start(b.job("@daily by-hand", unique))
+		r, stop := b.start(b.job("@daily on-demand", unique))
 		time.Sleep(time.Second)
 		if _, err := r.Begin("nothing"); !errors.Is(err, ErrNoJob) {
-			t.Errorf("Begin of no job: %v", err)
+			t.Errorf("RunNow of an unknown job: %v", err)
 		}
-		if _, err := r.Begin("by-hand"); err != nil {
+		if _, err := r.Begin("on-demand"); err != nil {
 			t.Error(err)
 		}
-		if _, err := r.Begin("by-hand"); !errors.Is(err, ErrBusy) {
-			t.Errorf("Begin of a unique job that runs: %v", err)
+		if _, err := r.Begin("on-demand"); !errors.Is(err, ErrBusy) {
+			t.Errorf("RunNow of a running unique job: %v", err)
 		}
 		synctest.Wait()
 		stop()
-		b.want("by-hand by hand 00:10:01")
-		if _, err := r.Begin("by-hand"); !errors.Is(err, ErrBusy) {
-			t.Errorf("Begin after the end: %v", err)
+		b.want("on-demand manual 00:10:01")
+		if _, err := r.Begin("on-demand"); !errors.Is(err, ErrBusy) {
+			t.Errorf("RunNow after Run returned: %v", err)
 		}
 	})
 }
 
-// Once another program is about to take over nothing begins, and what was due meanwhile is that one's.
+// After StopScheduling no job starts, and the new binary runs the jobs that became due during the upgrade.
 func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -269,7 +269,7 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 		r.Keep()
 		sleepUntil("00:01:03")
 		if _, err := r.Begin("often"); !errors.Is(err, ErrBusy) {
-			t.Errorf("Begin = %v, want ErrBusy", err)
+			t.Errorf("RunNow = %v, want ErrBusy", err)
 		}
 		stop()
 		_, stop = b.start(job)
@@ -279,7 +279,7 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 	})
 }
 
-// A job that another program is to begin is not noted as one that has run, however late that one comes.
+// A run that is left to the new binary is not recorded as started, however late that binary starts.
 func TestStopSchedulingDuringStartRecordsNoRun(t *testing.T) {
 	b := newFixture(t)
 	at := time.Now().Truncate(time.Minute)
@@ -290,14 +290,14 @@ func TestStopSchedulingDuringStartRecordsNoRun(t *testing.T) {
 		r := New([]Job{b.job("* * * * * often", func(j *Job) { j.Legion = legion })}, Deps{Run: b.run, Lords: b.coordinator, Log: slog.New(slog.DiscardHandler)})
 		r.runCtx = t.Context()
 		r.Keep()
-		r.startScheduled(r.jobs[0], at) // which consider has decided on before
+		r.startScheduled(r.jobs[0], at) // startIfDue decided on this before StopScheduling
 		if j := r.jobs[0]; !j.last.IsZero() || len(j.runs) > 0 || len(b.coordinator.claims) > 0 {
-			t.Errorf("legion %q: the next program takes %v for done", legion, j.last)
+			t.Errorf("legion %q: the new binary would consider %v done", legion, j.last)
 		}
 	}
 }
 
-// What has begun already is not given back: the next lord would run it again.
+// The claim of a run that has already started is not withdrawn, or the next lord would repeat the run.
 func TestStartedRunIsNotUnclaimed(t *testing.T) {
 	b := newFixture(t)
 	at := time.Now().Truncate(time.Minute)
@@ -309,7 +309,7 @@ func TestStartedRunIsNotUnclaimed(t *testing.T) {
 	r.Keep()
 	r.startScheduled(r.jobs[0], at)
 	if len(b.coordinator.claims) != 1 {
-		t.Error("a run of the same lordship, by an earlier program, was taken back")
+		t.Error("a run that the previous binary started in this epoch was unclaimed")
 	}
 }
 
@@ -329,13 +329,13 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 		t.Errorf("%d delays for 100 times; n1 %v, n2 %v", len(delays), h.jitterDelay(at, "n1"), h.jitterDelay(at, "n2"))
 	}
 	if h.Legion = "web"; h.jitterDelay(at, "n1") != h.jitterDelay(at, "n2") {
-		t.Error("the next lord waits for another moment")
+		t.Error("the jitter of a legion job differs between nodes")
 	}
 	if err := h.Check(); err != nil {
 		t.Error(err)
 	}
 	if h.Jitter = time.Hour; h.Check() == nil {
-		t.Error("a jitter as long as the time between two runs is taken")
+		t.Error("a jitter as long as the time between two runs was accepted")
 	}
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -353,7 +353,7 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 	})
 }
 
-// A clock that was years ahead does not keep a job from running, and one that is set back a little does not repeat it.
+// A clock that was years ahead does not block a job, and a clock that is set back a little does not repeat it.
 func TestClockStepsNeitherBlockNorRepeatJobs(t *testing.T) {
 	b := &fixture{t: t}
 	r := New([]Job{b.job("* * * * * minutely")}, Deps{Log: slog.New(slog.DiscardHandler)})
@@ -371,20 +371,20 @@ func TestClockStepsNeitherBlockNorRepeatJobs(t *testing.T) {
 		t.Errorf("after a clock that was five minutes ahead %v is due, want nothing until they are over", at)
 	}
 	j.last = now
-	r.lastScheduled(j, time.Unix(0, 0)) // as some machines start
+	r.lastScheduled(j, time.Unix(0, 0)) // some machines boot with the clock at 1970
 	if last, _ := r.lastScheduled(j, now); !last.Equal(now) {
 		t.Errorf("after a clock that was behind for a while the last run is %v, want %v", last, now)
 	}
 }
 
-// fakeCoordinator is a cluster in which the test says who is lord. It allows each time once.
+// fakeCoordinator is a Coordinator in which the test decides whether the node is lord. Each time can be claimed once.
 type fakeCoordinator struct {
 	mu               sync.Mutex
 	lordCtx          context.Context
 	cancel           context.CancelFunc
 	epoch            uint64
-	replyDelay       time.Duration // until the nodes answer
-	replyAfterCancel bool          // it is heard, too, when the lordship is over
+	replyDelay       time.Duration // delay of the reply to a claim
+	replyAfterCancel bool          // a claim returns its result even after the context is canceled
 	claims           map[time.Time]uint64
 	unclaims         int
 }
@@ -452,7 +452,8 @@ func (l *fakeCoordinator) Last(_, _ string, until time.Time) (last time.Time) {
 
 func inLegion(j *Job) { j.Legion = "web" }
 
-// A lord that loses its lordship while its hooks still run begins no job: that is for the next one, which may be the same node.
+// A lord that loses its lease while its hooks are still running starts no job. The run is left to the next lord, which
+// may be the same node.
 func TestClaimedButUnstartedRunIsUnclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -467,7 +468,7 @@ func TestClaimedButUnstartedRunIsUnclaimed(t *testing.T) {
 		synctest.Wait()
 		b.want()
 		if n := len(b.coordinator.claims); b.coordinator.unclaims == 0 || n != 0 || len(r.Status()[0].Runs) != 0 {
-			t.Errorf("%d times given back, %d kept, books %+v", b.coordinator.unclaims, n, r.Status()[0])
+			t.Errorf("%d claims withdrawn, %d kept, status %+v", b.coordinator.unclaims, n, r.Status()[0])
 		}
 		b.mu.Lock()
 		b.refuseStart = false
@@ -488,24 +489,24 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 		defer stop()
 		sleepUntil("00:01:30")
 		time.Sleep(time.Millisecond)
-		b.want() // nobody rules
+		b.want() // there is no lord
 		if _, err := r.Begin("agreed"); !errors.Is(err, ErrNotLord) {
-			t.Errorf("Begin without a lord: %v", err)
+			t.Errorf("RunNow without a lord: %v", err)
 		}
 		b.coordinator.setLord(true)
 		sleepUntil("00:02:10")
-		b.want("agreed 00:01:00 00:01:31", "agreed 00:02:00 00:02:00") // the minute was not over
+		b.want("agreed 00:01:00 00:01:31", "agreed 00:02:00 00:02:00") // still within the start window
 		b.coordinator.setLord(false)
 		synctest.Wait()
 		if s := r.Status()[0]; s.Going != 0 || s.Runs[0].Good() {
-			t.Errorf("the lordship ended, and its job: %+v", s.Runs[0])
+			t.Errorf("run after the lease was lost: %+v", s.Runs[0])
 		}
 		b.coordinator.setLord(true)
 		sleepUntil("00:02:50")
-		b.want() // it was begun for this minute
+		b.want() // this minute's run has already started
 
-		// The lordship ends while the nodes are asked, or just when they have answered: they are told that nothing began, and the
-		// next lord begins it.
+		// The lease is lost while a claim is pending, or just as it returns. The claim is withdrawn and the next lord
+		// starts the run.
 		for i, late := range []bool{false, true} {
 			b.coordinator.mu.Lock()
 			b.coordinator.replyDelay, b.coordinator.replyAfterCancel = 200*time.Millisecond, late
@@ -523,7 +524,7 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 		b.coordinator.mu.Lock()
 		defer b.coordinator.mu.Unlock()
 		if b.coordinator.unclaims != 2 {
-			t.Errorf("%d were taken back, want 2", b.coordinator.unclaims)
+			t.Errorf("%d claims were withdrawn, want 2", b.coordinator.unclaims)
 		}
 	})
 }

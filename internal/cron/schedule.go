@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// Schedule says when a job is due. Parse makes one; it never changes.
+// Schedule is an immutable set of times at which a job is due. Create it with Parse, ParseLine or Every.
 type Schedule struct {
 	text         string
-	every        time.Duration // of @every; the fields are empty then
+	every        time.Duration // interval of an @every schedule, whose fields are empty
 	fields       [5]valueSet   // minute, hour, day, month, weekday
-	dayOrWeekday bool          // a day fits by its number or by its weekday, not only by both
+	dayOrWeekday bool          // a date matches if either its day of month or its weekday does
 }
 
-// The places of the fields.
+// Indexes of the five schedule fields.
 const (
 	minute = iota
 	hour
@@ -26,16 +26,16 @@ const (
 	dayOfWeek
 )
 
-// valueSet has a bit for each value of a field that fits.
+// valueSet is a bit set of the values that a schedule field matches.
 type valueSet uint64
 
 func (s valueSet) has(n int) bool { return s>>n&1 == 1 }
 
-// fieldSpec is what may stand in one of the five places.
+// fieldSpec describes the valid values of one of the five schedule fields.
 type fieldSpec struct {
 	name     string
 	min, max int
-	names    string // of the values from least on, three letters each
+	names    string // concatenated three-letter names of the values, starting at min
 }
 
 var fieldSpecs = [5]fieldSpec{
@@ -43,21 +43,21 @@ var fieldSpecs = [5]fieldSpec{
 	{"hour", 0, 23, ""},
 	{"day", 1, 31, ""},
 	{"month", 1, 12, "janfebmaraprmayjunjulaugsepoctnovdec"},
-	{"weekday", 0, 6, "sunmontuewedthufrisat"}, // 7 is Sunday, too
+	{"weekday", 0, 6, "sunmontuewedthufrisat"}, // 7 also means Sunday
 }
 
-// macros stand for five fields.
+// macros maps the predefined schedules, such as @daily, to their five fields.
 var macros = map[string]string{
 	"@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *", "@monthly": "0 0 1 * *", "@weekly": "0 0 * * 0",
 	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
 }
 
 var (
-	errNoCommand = errors.New("the command is missing behind the schedule")
-	errFields    = errors.New("a schedule has five fields, minute hour day month weekday, such as 30 2 -1 -1 -1 or 30 2 * * *; or it is @daily, or @every 90s")
+	errNoCommand = errors.New("the command is missing after the schedule")
+	errFields    = errors.New("a schedule must be five fields (minute hour day month weekday), such as 30 2 -1 -1 -1 or 30 2 * * *, or a macro such as @daily or @every 90s")
 )
 
-// ParseLine takes a schedule off the beginning of a line. What follows it is the command.
+// ParseLine splits a crontab line into its schedule and the command that follows.
 func ParseLine(line string) (s Schedule, command string, err error) {
 	word, rest := cutWord(line)
 	switch {
@@ -67,7 +67,7 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 	case strings.HasPrefix(word, "@"):
 		text, known := macros[word]
 		if !known {
-			return s, "", fmt.Errorf("%q is no schedule: there are @yearly, @monthly, @weekly, @daily, @hourly and @every TIME", word)
+			return s, "", fmt.Errorf("unknown schedule %q: use @yearly, @monthly, @weekly, @daily, @hourly or @every TIME", word)
 		}
 		s, err = Parse([5]string(strings.Fields(text)))
 		s.text = word
@@ -87,7 +87,7 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 	case rest == "":
 		return s, "", errNoCommand
 	case strings.Trim(first, "*/,-0123456789") == "":
-		return s, "", fmt.Errorf("%q stands where the command begins: there are five fields, and none for seconds", first)
+		return s, "", fmt.Errorf("expected a command, found %q: a schedule has five fields and no seconds field", first)
 	}
 	return s, rest, nil
 }
@@ -101,17 +101,18 @@ func cutWord(s string) (word, rest string) {
 	return s[:i], strings.Trim(s[i:], " \t")
 }
 
-// Every is a schedule of equal steps. They are counted from one fixed moment, so that they fall together on all nodes.
+// Every returns a schedule with a fixed interval, given as a duration of whole seconds up to one year. Intervals are
+// counted from a fixed origin, so the times are the same on all nodes.
 func Every(text string) (Schedule, error) {
 	d, err := time.ParseDuration(text)
 	if err != nil || d < time.Second || d > 365*24*time.Hour || d%time.Second != 0 {
-		return Schedule{}, fmt.Errorf("@every %q: write whole seconds, up to a year, such as 90s, 15m or 1h30m", text)
+		return Schedule{}, fmt.Errorf("@every %q: the interval must be whole seconds, up to a year, such as 90s, 15m or 1h30m", text)
 	}
 	return Schedule{text: "@every " + text, every: d}, nil
 }
 
-// Parse reads the five fields: minute, hour, day, month and weekday. Each is written as in a crontab or as in uWSGI, where a
-// negative number stands for all that it divides.
+// Parse parses the five schedule fields: minute, hour, day, month and weekday. Each uses crontab syntax or uWSGI's, in
+// which -N matches all multiples of N. It returns an error if a field is invalid or no date can match.
 func Parse(texts [5]string) (Schedule, error) {
 	s := Schedule{text: strings.Join(texts[:], " ")}
 	var errs []error
@@ -126,9 +127,9 @@ func Parse(texts [5]string) (Schedule, error) {
 		return Schedule{}, err
 	}
 	restricted := func(text string) bool { return !strings.ContainsAny(text[:1], "*-") }
-	s.dayOrWeekday = restricted(texts[day]) && restricted(texts[dayOfWeek]) // as in uWSGI, and in crontabs
+	s.dayOrWeekday = restricted(texts[day]) && restricted(texts[dayOfWeek]) // as in uWSGI and crontab
 	if s.Next(time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC), time.UTC).IsZero() {
-		return Schedule{}, fmt.Errorf("%s: no year has such a day", s.text)
+		return Schedule{}, fmt.Errorf("%s: the schedule never matches a valid date", s.text)
 	}
 	return s, nil
 }
@@ -147,12 +148,13 @@ func (f fieldSpec) parse(text string) (all valueSet, err error) {
 	return all, nil
 }
 
-// multiplesOf is uWSGI's -N: all that N divides, so -5 is the days 5, 10, 15 and not 1, 6, 11 as */5 is.
+// multiplesOf parses the N of uWSGI's -N syntax, which matches all multiples of N. For days, -5 matches 5, 10, 15,
+// whereas */5 matches 1, 6, 11.
 func (f fieldSpec) multiplesOf(number string) (all valueSet, err error) {
 	limit := f.max - f.min + 1
 	n, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || n < 1 || int(n) > limit {
-		return 0, fmt.Errorf("-N stands for every N, with N from 1 to %d; for other steps there is @every TIME", limit)
+		return 0, fmt.Errorf("-N means every N, and N must be from 1 to %d; use @every TIME for other intervals", limit)
 	}
 	for v := f.min; v <= f.max; v++ {
 		if v%int(n) == 0 {
@@ -162,7 +164,7 @@ func (f fieldSpec) multiplesOf(number string) (all valueSet, err error) {
 	return all, nil
 }
 
-// parseRange reads *, N or N-N, and a step behind it.
+// parseRange parses one element of a comma-separated field: *, N or N-M, with an optional /step.
 func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 	span, steps, stepped := strings.Cut(text, "/")
 	from, to, by := f.min, f.max, 1
@@ -174,7 +176,7 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 		switch {
 		case isSpan:
 			to, err = f.parseValue(last)
-		case !stepped: // with a step it goes on to the end
+		case !stepped: // N/step extends to the maximum
 			to = from
 		}
 		if err != nil {
@@ -184,7 +186,7 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 	if stepped {
 		n, err := strconv.ParseUint(steps, 10, 16)
 		if err != nil || n < 1 || int(n) > f.max+1 {
-			return 0, fmt.Errorf("%q is no step from 1 to %d", steps, f.max+1)
+			return 0, fmt.Errorf("step %q is not a number from 1 to %d", steps, f.max+1)
 		}
 		by = int(n)
 	}
@@ -195,7 +197,7 @@ func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 		from = 0
 	}
 	if from > to {
-		return 0, fmt.Errorf("%s ends before it begins: write two spans with a comma between them", span)
+		return 0, fmt.Errorf("range %s ends before it starts: use two ranges separated by a comma", span)
 	}
 	for v := from; v <= to; v += by {
 		all |= 1 << v
@@ -226,10 +228,11 @@ func (f fieldSpec) parseValue(text string) (int, error) {
 	return 0, fmt.Errorf("%q is not a number from %d to %d", text, f.min, f.max)
 }
 
-// String is the schedule as it was written, with single blanks.
+// String returns the schedule as it was written, with fields separated by single spaces.
 func (s Schedule) String() string { return s.text }
 
-// Numbers are the five fields as uWSGI writes them: -1 for any, -N for all that N divides. What cannot be said so is -1.
+// UWSGIFields returns the five fields in uWSGI's notation: a single value, -1 for any value, or -N for multiples of N.
+// A field that this notation cannot express is returned as -1.
 func (s Schedule) Numbers() [5]int {
 	out := [5]int{-1, -1, -1, -1, -1}
 	if s.every > 0 {

@@ -18,7 +18,7 @@ func parseLine(t testing.TB, line string) Schedule {
 	return s
 }
 
-// TestFieldSyntax shows what each way to write a field stands for.
+// This test lists the values that each form of field syntax matches.
 func TestFieldSyntax(t *testing.T) {
 	for text, want := range map[string][]int{
 		"minute 7":           {7},
@@ -28,7 +28,7 @@ func TestFieldSyntax(t *testing.T) {
 		"minute 5/20":        {5, 25, 45},
 		"minute 10-30/10":    {10, 20, 30},
 		"minute 50-52,1,1-2": {1, 2, 50, 51, 52},
-		"day -10":            {10, 20, 30}, // what 10 divides, as in uWSGI
+		"day -10":            {10, 20, 30}, // multiples of 10, as in uWSGI
 		"day */10":           {1, 11, 21, 31},
 		"month -6":           {6, 12},
 		"month jan,Jun-aug":  {1, 6, 7, 8},
@@ -52,7 +52,7 @@ func TestFieldSyntax(t *testing.T) {
 			}
 		}
 		if err != nil || !slices.Equal(got, want) {
-			t.Errorf("%s stands for %v, %v; want %v", text, got, err, want)
+			t.Errorf("%s matches %v, %v; want %v", text, got, err, want)
 		}
 	}
 }
@@ -63,24 +63,24 @@ func TestParseLineErrors(t *testing.T) {
 		"* * * *":                   "five fields",
 		"* * * * *":                 "the command is missing",
 		"-1 -1 -1 -1 -1":            "the command is missing",
-		"0 */5 * * * * backup":      `"*" stands where the command begins`,
+		"0 */5 * * * * backup":      `expected a command, found "*"`,
 		"60 * * * * x":              `minute "60": "60" is not a number from 0 to 59`,
 		"* 24 * * * x":              `hour "24"`,
 		"* * 0 * * x":               `day "0"`,
 		"* * * 13 * x":              `"13" is neither a number from 1 to 12 nor a name such as jan`,
 		"* * * * monday x":          `"monday" is neither a number from 0 to 6 nor a name such as sun`,
 		"-90 * * * * x":             "@every",
-		"*/0 * * * * x":             `"0" is no step`,
-		"* 22-2 * * * x":            "22-2 ends before it begins",
+		"*/0 * * * * x":             `step "0" is not a number`,
+		"* 22-2 * * * x":            "22-2 ends before it starts",
 		"1, * * * * x":              `"" is not a number`,
 		"+5 * * * * x":              `"+5" is not a number`,
-		"0 0 30 2 * x":              "no year has such a day",
-		"0 0 31 2,4,6,9,11 * x":     "no year has such a day",
-		"@often x":                  "there are @yearly",
-		"@every 90 x":               "write whole seconds",
-		"@every 500ms x":            "write whole seconds",
-		"@every -5s x":              "write whole seconds",
-		"@every":                    "write whole seconds",
+		"0 0 30 2 * x":              "the schedule never matches a valid date",
+		"0 0 31 2,4,6,9,11 * x":     "the schedule never matches a valid date",
+		"@often x":                  "use @yearly",
+		"@every 90 x":               "must be whole seconds",
+		"@every 500ms x":            "must be whole seconds",
+		"@every -5s x":              "must be whole seconds",
+		"@every":                    "must be whole seconds",
 		"@daily":                    "the command is missing",
 		"61 25 * * * two at a time": `hour "25"`,
 	} {
@@ -104,7 +104,7 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
-// What uWSGI's stats show of a job.
+// These values appear in the uWSGI-compatible stats of a job.
 func TestUWSGIFields(t *testing.T) {
 	for line, want := range map[string][5]int{
 		"-1 -1 -1 -1 -1":       {-1, -1, -1, -1, -1},
@@ -116,7 +116,7 @@ func TestUWSGIFields(t *testing.T) {
 		"@every 90s":           {-1, -1, -1, -1, -1},
 	} {
 		if d := cmp.Diff(want, parseLine(t, line).Numbers()); d != "" {
-			t.Errorf("Numbers of %q (-want +got):\n%s", line, d)
+			t.Errorf("UWSGIFields of %q (-want +got):\n%s", line, d)
 		}
 	}
 }
