@@ -31,13 +31,13 @@ func simulated() []string {
 }
 
 const (
-	tableFile  = "cachefsm/lord/table.go"
-	holdFile   = "legion/hold.go"
+	tableFile  = "cachefsm/lord/fsm.go"
+	holdFile   = "legion/holder.go"
 	renewFile  = "legion/renew.go"
-	grantFile  = "legion/grant.go"
-	actFile    = "legion/act.go"
+	grantFile  = "legion/granter.go"
+	actFile    = "legion/actions.go"
 	sealFile   = "legion/seal.go"
-	ticketFile = "legion/tickets.go"
+	ticketFile = "legion/tickethandler.go"
 )
 
 func one(file, old, new string) []edit { return []edit{{file, old, new}} }
@@ -123,17 +123,17 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R12: a job of a legion is allowed again for the same time",
-			one("cachefsm/lord/fires.go", "if found || i == 0 && len(j.claims) >= maxClaims {", "if found && at > maxTime || i == 0 && len(j.claims) >= maxClaims {"),
+			one("cachefsm/lord/claims.go", "if found || i == 0 && len(j.claims) >= maxClaims {", "if found && at > maxTime || i == 0 && len(j.claims) >= maxClaims {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: once a time of a job was taken back, those that are forgotten are allowed again",
-			one("cachefsm/lord/fires.go", "	case len(j.claims) >= truncatedClaims:\n		return until\n", ""),
+			one("cachefsm/lord/claims.go", "	case len(j.claims) >= truncatedClaims:\n		return until\n", ""),
 			lordTest("TestUnclaimDoesNotReopenEvictedTimes"),
 		},
 		{
 			"R12: who is lord no more is allowed to begin a job",
-			one("cachefsm/lord/fires.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
+			one("cachefsm/lord/claims.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
@@ -153,7 +153,7 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R16: a lord hook that failed and cannot be undone is told nobody",
-			one("legion/hold.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
+			one("legion/holder.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
 			legionTest("TestNodeIsSuspendedWhenBothHooksFail"),
 		},
 		{
