@@ -13,5 +13,5 @@ func ExampleConfig_Check() {
 	c.Numbers.Kill = 1400 * time.Millisecond
 	half := 500 * time.Millisecond
 	fmt.Println(c.Check(legion.Raft{Heartbeat: half, Election: half, LeaderLease: half}))
-	// Output: lease: kill 1.4s + 300ms must be at most soft 1.5s: no time to stop before the kill
+	// Output: lease: kill 1.4s + 300ms must be at most soft 1.5s: otherwise daemons have no time to exit between SIGTERM and SIGKILL
 }

@@ -189,8 +189,8 @@ func ofTheHolder() []mutant {
 		},
 		{
 			"R7: a grant is a lordship",
-			one(holdFile, "		return h.stopGracefully(lord.Declined, \"declined\", out)\n	}\n	return out\n}",
-				"		return h.stopGracefully(lord.Declined, \"declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = phaseLord, workloadStarting, now, 1\n"+
+			one(holdFile, "		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	return out\n}",
+				"		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = phaseLord, workloadStarting, now, 1\n"+
 					"	return append(out, holderAction{kind: doBecomeLord, epoch: h.epoch}, holderAction{kind: doStart, epoch: h.epoch, leaseStart: now})\n}"),
 			simulation("600"),
 		},

@@ -39,7 +39,7 @@ func TestMutantsFitTheProduct(t *testing.T) {
 	}
 	text := testsOf(t, filepath.Join(root, "legion"))
 	for _, rule := range simulated() {
-		if row := regexp.MustCompile(`\{"` + regexp.QuoteMeta(rule) + `", "[^"]*", (caught|slower), `); !row.MatchString(text) {
+		if row := regexp.MustCompile(`\{"` + regexp.QuoteMeta(rule) + `", "[^"]*", (wantUnsafe|wantSlow), `); !row.MatchString(text) {
 			t.Errorf("the lease's simulation does not take %q away any more, or does not look for it", rule)
 		}
 	}
@@ -103,7 +103,7 @@ func TestAMutantThatFitsNowhereIsAnError(t *testing.T) {
 }
 
 func TestMutantsAreSelectedByPackage(t *testing.T) {
-	m := mutant{edits: one("cachefsm/lord/table.go", "a", "b")}
+	m := mutant{edits: one("cachefsm/lord/fsm.go", "a", "b")}
 	for dir, want := range map[string]bool{"": true, "./cachefsm": true, "cachefsm/lord/": true, "./cachefsm/...": true, "./cache": false, "./legion": false} {
 		if got := m.changes(dir); got != want {
 			t.Errorf("changes(%q) = %t, want %t", dir, got, want)
