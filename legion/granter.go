@@ -23,9 +23,9 @@ const (
 	maxSuspensionDoublings = 6               // limits a suspension to 64 times the first
 )
 
-// granter decides when to grant, expire, hand over or revoke the lease of one legion. Only the raft leader proposes
-// these commands, but every node runs a granter and times the lease, so a new leader needs no extra wait. The granter
-// reads no clock; each call passes the current time.
+// granter decides when to grant, expire, hand over or revoke the lease of one legion. Only one node proposes these
+// commands, normally the raft leader (see View.ShouldPropose). Every node runs a granter and times the lease, so a new
+// proposer needs no extra wait. The granter reads no clock; each call passes the current time.
 type granter struct {
 	grantPolicy
 	started, stateSeen bool
@@ -181,7 +181,7 @@ type proposal struct {
 	reason string
 }
 
-// decide returns the lease command, if any, that this node should propose now if it is the raft leader.
+// decide returns the lease command, if any, that is due now. Only the proposing node calls it.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 	waited := now.Shortest(g.renewedAt)
 	expired := s.Holder != lord.External && waited > s.Numbers.Wait()

@@ -35,7 +35,8 @@ type Control interface {
 	// Do proposes cmd and returns its result once it is applied. via is the ID of a voter that forwards the command; ""
 	// sends it directly to the known leader. Do returns when ctx is done at the latest.
 	Do(ctx context.Context, cmd []byte, via string) (op.Result, error)
-	// Leading reports whether this node is the raft leader and has applied an entry of its own term.
+	// Leading reports whether this node should propose the granter's commands. That is normally the raft leader, once
+	// it has applied an entry of its own term; see View.ShouldPropose.
 	Leading() bool
 	// Applied returns a channel that is closed when the next log entry is applied.
 	Applied() <-chan struct{}

@@ -232,7 +232,8 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 	l.announce(now, a)
 }
 
-// propose submits the granter's next lease command if this node is the raft leader. At most one proposal is in flight.
+// propose submits the granter's next lease command if this node is the proposer, normally the raft leader. At most one
+// proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
 	if r.proposing || !l.deps.Control.Leading() || r.proposalFailed && now.Longest(r.proposalFailedAt) < proposeRetry {
