@@ -7,23 +7,37 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/router"
 )
 
-// openAlarms puts the alarms between the parts and the log. They hear what the parts say, and nobody hears them: what they
-// say themselves goes to the log that was there before.
-func (n *Node) openAlarms() {
-	secrets := []string{n.cfg.Cluster.Secret, n.cfg.Cluster.OldSecret}
-	for _, l := range n.cfg.Legions {
+// alarmService connects the alarm system to the routing rules, the admin API and the alarm-fd descriptors.
+type alarmService struct {
+	*alarm.System
+	cfg       alarm.Config
+	upgrading func() bool
+	files     []alarm.File // usable alarm-fd descriptors
+
+	// log is the node's logger. Its records pass through the alarm system, so that log lines can raise alarms. The alarm
+	// system itself logs to the underlying handler, which prevents loops.
+	log *slog.Logger
+}
+
+func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alarmService {
+	secrets := []string{cfg.Cluster.Secret, cfg.Cluster.OldSecret}
+	for _, l := range cfg.Legions {
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
-	n.alarms = alarm.New(n.cfg.Alarm, alarm.Deps{Log: n.log.With("part", "alarms"), Node: n.cfg.Node, Version: n.deps.Version, Secrets: secrets})
-	n.log = slog.New(n.alarms.Listen(n.deps.Log.Handler())).With("node", n.cfg.Node)
+	system := alarm.New(cfg.Alarm, alarm.Deps{Log: deps.Log.With("node", cfg.Node, "part", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets})
+	log := slog.New(system.Listen(deps.Log.Handler())).With("node", cfg.Node)
+	return &alarmService{System: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
 }
 
 const (
@@ -33,9 +47,9 @@ const (
 	lastAlarmsOfProgram = 200 * time.Millisecond
 )
 
-func (n *Node) tellAlarms(ctx context.Context, ready func()) error {
-	return n.alarms.Run(ctx, ready, func() time.Duration {
-		if n.next.Load() != nil {
+func (a *alarmService) tellAlarms(ctx context.Context, ready func()) error {
+	return a.Run(ctx, ready, func() time.Duration {
+		if a.upgrading() {
 			return lastAlarmsOfProgram
 		}
 		return lastAlarms
@@ -43,19 +57,19 @@ func (n *Node) tellAlarms(ctx context.Context, ready func()) error {
 }
 
 // alarmMenu has the action alarm:, and hears of requests that have failed.
-func (n *Node) alarmMenu() router.Menu {
-	m := router.Menu{Actions: map[string]router.Builder{"alarm": n.alarmAction}}
-	if len(n.cfg.Alarm.Alarms) > 0 {
-		m.Troubled = n.troubled
+func (a *alarmService) alarmMenu() router.Menu {
+	m := router.Menu{Actions: map[string]router.Builder{"alarm": a.alarmAction}}
+	if len(a.cfg.Alarms) > 0 {
+		m.Troubled = a.troubled
 	}
 	return m
 }
 
 // alarmAction is alarm:NAME MESSAGE. As in uWSGI both may have variables.
-func (n *Node) alarmAction(args string, s *router.Scope) (router.Action, error) {
+func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action, error) {
 	h, err := alarm.ParseHook(args)
 	if err == nil && !strings.Contains(h.Alarm, "$") {
-		err = n.alarms.Known(h.Alarm)
+		err = a.Known(h.Alarm)
 	}
 	if err != nil {
 		return nil, err
@@ -63,7 +77,7 @@ func (n *Node) alarmAction(args string, s *router.Scope) (router.Action, error) 
 	name, text := s.Text(h.Alarm), s.Text(h.Text)
 	return func(r *router.Request) router.Verdict {
 		e := report.Event{Kind: "rule", Text: text.Expand(r), Own: true, Request: asked(r)}
-		if err := n.alarms.Raise(name.Expand(r), e); err != nil {
+		if err := a.Raise(name.Expand(r), e); err != nil {
 			r.Log().Warn("alarm not raised", "err", err)
 		}
 		return router.Next
@@ -71,7 +85,7 @@ func (n *Node) alarmAction(args string, s *router.Scope) (router.Action, error) 
 }
 
 // troubled tells of a request that has failed.
-func (n *Node) troubled(r *router.Request, t router.Trouble) {
+func (a *alarmService) troubled(r *router.Request, t router.Trouble) {
 	e := report.Event{Kind: alarm.ServerError, Where: t.Where, Request: asked(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
 	switch {
 	case t.Panic:
@@ -85,7 +99,7 @@ func (n *Node) troubled(r *router.Request, t router.Trouble) {
 		e.Text += ": " + t.Err.Error()
 	}
 	e.Key = alarm.Key(e.Kind, e.Where, e.Text)
-	n.alarms.Publish(e)
+	a.Publish(e)
 }
 
 // toldHeaders help to find out what happened, and are no secrets.
@@ -108,12 +122,12 @@ func asked(r *router.Request) *report.Request {
 }
 
 // alarmStatus is where the alarms stand, in the words of the API.
-func (n *Node) alarmStatus() []api.Alarm {
+func (a *alarmService) alarmStatus() []api.Alarm {
 	out := []api.Alarm{}
-	for _, a := range n.alarms.Status() {
+	for _, s := range a.Status() {
 		out = append(out, api.Alarm{
-			Name: a.Name, Action: a.Action, To: a.To, On: append([]string{}, a.On...),
-			Raised: a.Stats.Raised, Delivered: a.Stats.Delivered, Repeated: a.Stats.Repeated, Dropped: a.Stats.Dropped, Failed: a.Stats.Failed,
+			Name: s.Name, Action: s.Action, To: s.To, On: append([]string{}, s.On...),
+			Raised: s.Stats.Raised, Delivered: s.Stats.Delivered, Repeated: s.Stats.Repeated, Dropped: s.Stats.Dropped, Failed: s.Stats.Failed,
 		})
 	}
 	return out
@@ -140,4 +154,54 @@ func alarmError(err error) error {
 		return &api.Error{Kind: api.NotFound, Text: err.Error()}
 	}
 	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("nobody was told: %v", err)}
+}
+
+// resume keeps the files of alarm-fd for this node, and for the program that follows. A node that lives does not end
+// for one that is lost.
+func (a *alarmService) resume(h *upgrade.Handoff) error {
+	for _, f := range a.cfg.Files {
+		if err := a.takeAlarmFile(f, h); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a *alarmService) takeAlarmFile(f alarm.File, h *upgrade.Handoff) error {
+	if !h.HasAlarmFile(f.FD) {
+		err := f.Check()
+		switch {
+		case err != nil && h == nil:
+			return err
+		case err != nil:
+			a.log.Error("an alarm hears of nothing", "alarm", f.Alarm, "err", err)
+			return nil
+		}
+	}
+	f.Take()
+	a.files = append(a.files, f)
+	return nil
+}
+
+// heedFiles raises the alarms of alarm-fd.
+func (a *alarmService) heedFiles(ctx context.Context, ready func()) error {
+	var wg sync.WaitGroup
+	for _, f := range a.files {
+		wg.Go(func() {
+			if err := a.Wait(ctx, f); err != nil {
+				a.log.Warn("an alarm hears of nothing more", "alarm", f.Alarm, "file", f.FD, "err", err)
+			}
+		})
+	}
+	ready()
+	wg.Wait()
+	<-ctx.Done()
+	return nil
+}
+
+func (a *alarmService) export(h *upgrade.Handoff) error {
+	for _, f := range a.files {
+		h.Alarms = append(h.Alarms, f.FD)
+	}
+	return nil
 }

@@ -208,12 +208,12 @@ func (b *box) kill() {
 func (b *box) upgrade(gap time.Duration) {
 	b.w.t.Helper()
 	n := b.running()
-	b.w.eventually(settlePatience, b.name+" can be upgraded", func() bool { return n.busy() == "" })
-	if err := n.keep(); err != nil {
+	b.w.eventually(settlePatience, b.name+" can be upgraded", func() bool { return n.upgrader.busy() == "" })
+	if err := n.upgrader.keep(); err != nil {
 		b.w.t.Fatal(err)
 	}
-	n.stopped = n.deps.Clock.Now()
-	n.next.Store(&upgrade.Binary{})
+	n.upgrader.stopped = n.deps.Clock.Now()
+	n.upgrader.next.Store(&upgrade.Binary{})
 	n.leave()
 	<-b.done
 	var h *upgrade.Handoff

@@ -18,7 +18,8 @@ import (
 )
 
 // counters returns the counters of all components, sorted by name. The names appear in `cohort status` and as metric labels.
-func (n *Node) counters() []api.Counter {
+func (a admin) counters() []api.Counter {
+	n := a.n
 	all := []api.Counter{}
 	add := func(prefix string, values map[string]uint64) {
 		for name, value := range values {
@@ -41,8 +42,8 @@ func (n *Node) counters() []api.Counter {
 	if n.locks != nil {
 		add("locks", lockCounters(n.locks.Stats()))
 	}
-	for _, a := range n.alarms.Status() {
-		add("alarm."+a.Name, alarmCounters(a.Stats))
+	for _, s := range n.alarms.Status() {
+		add("alarm."+s.Name, alarmCounters(s.Stats))
 	}
 	if n.cluster != nil {
 		add("port", clusterCounters(n.cluster.Stats()))

@@ -16,28 +16,42 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// openCrons has the jobs of the ini run by the clock.
-func (n *Node) openCrons() {
+// cronService connects the cron scheduler to the job runner, the legions and the admin API.
+type cronService struct {
+	n         *Node
+	scheduler *cron.Runner
+}
+
+// resume has the jobs of the ini run by the clock.
+func (cs *cronService) resume(*upgrade.Handoff) error {
+	n := cs.n
 	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.Job, Lords: lords{n}, Log: n.log.With("part", "cron")}
 	if d.Run == nil {
-		d.Run = n.runJob
+		d.Run = cs.runJob
 	}
 	if !n.deps.Memory {
 		d.Dir = filepath.Join(n.cfg.Data, "cron")
 	}
-	n.crons = cron.New(n.cfg.Crons, d)
+	cs.scheduler = cron.New(n.cfg.Crons, d)
 	if n.cluster != nil {
-		n.cluster.Handle(runsFrame, n.tellRuns)
+		n.cluster.Handle(runsFrame, cs.tellRuns)
 	}
+	return nil
 }
+
+func (cs *cronService) keep() { cs.scheduler.Keep() }
+
+// export has nothing to do: the run history is stored in the data directory.
+func (cs *cronService) export(*upgrade.Handoff) error { return nil }
 
 // errHandedOn says where the end of a job is told that went on while the program changed.
 var errHandedOn = errors.New("it went on when another program of the node took over, whose log has its end")
 
-func (n *Node) runJob(ctx context.Context, o cron.Order) cron.Outcome {
-	out := n.jobs.Run(ctx, daemons.Job(o))
+func (cs *cronService) runJob(ctx context.Context, o cron.Order) cron.Outcome {
+	out := cs.n.jobs.runner.Run(ctx, daemons.Job(o))
 	switch {
 	case errors.Is(out.Err, daemons.ErrGoesOn):
 		out.Err = errHandedOn
@@ -53,7 +67,7 @@ type lords struct{ n *Node }
 // Lordship begins for jobs when there is a guardian to run them, a moment later than for others.
 func (l lords) Lordship(name string) (context.Context, uint64, bool) {
 	legion := l.n.legion(name)
-	if legion == nil || l.n.deps.Guard == nil && l.n.lordGuardian(name) == nil {
+	if legion == nil || l.n.deps.Guard == nil && l.n.jobs.lordGuardian(name) == nil {
 		return nil, 0, false
 	}
 	return legion.Lordship()
@@ -67,7 +81,7 @@ func (l lords) Last(legion, job string, until time.Time) time.Time {
 const jobsSince = 2
 
 func (l lords) Allow(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
-	if name := l.n.outdated(); name != "" {
+	if name := l.n.crons.outdated(); name != "" {
 		return false, fmt.Errorf("node %s runs a version without jobs: they wait until it is upgraded", name)
 	}
 	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))
@@ -81,11 +95,11 @@ func (l lords) Allow(ctx context.Context, legion string, epoch uint64, job strin
 }
 
 // outdated is the name of a node that knows of no jobs; empty if all do.
-func (n *Node) outdated() string {
-	if n.cluster == nil {
+func (cs *cronService) outdated() string {
+	if cs.n.cluster == nil {
 		return ""
 	}
-	for _, m := range n.alive() {
+	for _, m := range cs.n.alive() {
 		if m.Meta.Protocol < jobsSince {
 			return m.Name
 		}
@@ -104,9 +118,9 @@ func (l lords) TakeBack(legion string, epoch uint64, job string, at time.Time) {
 	}
 }
 
-func (n *Node) cronStatus() []api.Cron {
+func (cs *cronService) cronStatus() []api.Cron {
 	out := []api.Cron{}
-	for _, s := range n.crons.Status() {
+	for _, s := range cs.scheduler.Status() {
 		fields := s.Schedule.Numbers()
 		c := api.Cron{
 			Name: s.Name, Schedule: s.Schedule.String(), Zone: s.Zone.String(), Fields: fields[:], Command: s.Command,
@@ -139,9 +153,9 @@ func (a admin) CronRuns(ctx context.Context, name string) ([]api.CronRun, error)
 		return nil, noJob(name)
 	}
 	job := n.cfg.Crons[i]
-	runs := n.cronRuns(job.Key())
+	runs := n.crons.cronRuns(job.Key())
 	if job.Legion != "" && n.cluster != nil {
-		runs = append(runs, n.runsElsewhere(ctx, job.Key())...)
+		runs = append(runs, n.crons.runsElsewhere(ctx, job.Key())...)
 	}
 	slices.SortStableFunc(runs, func(a, b api.CronRun) int { return b.Began.Compare(a.Began) })
 	return runs[:min(len(runs), mostCronRuns)], nil
@@ -152,9 +166,9 @@ func noJob(name string) error {
 }
 
 // cronRuns are the runs of a job on this node.
-func (n *Node) cronRuns(key string) []api.CronRun {
+func (cs *cronService) cronRuns(key string) []api.CronRun {
 	out := []api.CronRun{}
-	for _, s := range n.crons.Status() {
+	for _, s := range cs.scheduler.Status() {
 		if s.Key() != key {
 			continue
 		}
@@ -166,12 +180,13 @@ func (n *Node) cronRuns(key string) []api.CronRun {
 }
 
 // tellRuns answers another node's runsElsewhere.
-func (n *Node) tellRuns(_ context.Context, _ string, key []byte) ([]byte, error) {
-	return json.Marshal(n.cronRuns(string(key)))
+func (cs *cronService) tellRuns(_ context.Context, _ string, key []byte) ([]byte, error) {
+	return json.Marshal(cs.cronRuns(string(key)))
 }
 
 // runsElsewhere asks the other nodes, and does without those that do not answer.
-func (n *Node) runsElsewhere(ctx context.Context, key string) (runs []api.CronRun) {
+func (cs *cronService) runsElsewhere(ctx context.Context, key string) (runs []api.CronRun) {
+	n := cs.n
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -201,7 +216,7 @@ func (n *Node) runsElsewhere(ctx context.Context, key string) (runs []api.CronRu
 
 // CronRun begins a job now.
 func (a admin) CronRun(_ context.Context, name string) (api.CronRun, error) {
-	run, err := a.n.crons.Begin(name)
+	run, err := a.n.crons.scheduler.Begin(name)
 	switch {
 	case errors.Is(err, cron.ErrNoJob):
 		return api.CronRun{}, noJob(name)

@@ -87,7 +87,7 @@ func (g *guards) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
 		return nil, "", 0, err
 	}
 	if guardian.Legion() == "" {
-		n.ownAdopted = append(n.ownAdopted, guardian)
+		n.upgrader.ownAdopted = append(n.upgrader.ownAdopted, guardian)
 		return nil, "", 0, nil
 	}
 	g.add(guardian)

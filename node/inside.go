@@ -74,16 +74,19 @@ func (n *Node) Legion(name string) *legion.Legion {
 	return n.legion(name)
 }
 
+// embedder runs the lord and exit callbacks of the host application.
+type embedder struct{ n *Node }
+
 // lordly runs what the program around does as lord. It is a part that ends before its legion does, so whoever rules next
 // begins after it.
-func (n *Node) lordly(what Lord) func(context.Context, func()) error {
+func (e embedder) lordly(what Lord) func(context.Context, func()) error {
 	return func(ctx context.Context, ready func()) error {
 		ready()
-		l := n.legion(what.Legion)
+		l := e.n.legion(what.Legion)
 		for ctx.Err() == nil {
 			changed := l.Changed()
 			if reign, _, ok := l.Lordship(); ok {
-				n.reign(ctx, reign, what)
+				e.reign(ctx, reign, what)
 				continue
 			}
 			select {
@@ -96,7 +99,7 @@ func (n *Node) lordly(what Lord) func(context.Context, func()) error {
 }
 
 // reign runs the function once for a lordship, and returns when both have ended.
-func (n *Node) reign(ctx, reign context.Context, what Lord) {
+func (e embedder) reign(ctx, reign context.Context, what Lord) {
 	own, cancel := context.WithCancel(reign)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
@@ -110,7 +113,7 @@ func (n *Node) reign(ctx, reign context.Context, what Lord) {
 	case <-done:
 		return
 	case <-time.After(aroundLimit):
-		n.log.Error("a function of the program goes on although its lordship is over", "legion", what.Legion)
+		e.n.log.Error("a function of the program goes on although its lordship is over", "legion", what.Legion)
 	}
 	select {
 	case <-done:
@@ -140,13 +143,13 @@ func endsWith(ctx context.Context, do func()) bool {
 }
 
 // lastCalls tells the program around that the node ends, when nobody is served any more and caches still answer.
-func (n *Node) lastCalls(ctx context.Context, ready func()) error {
+func (e embedder) lastCalls(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
-	for _, call := range n.deps.Around.Exit {
+	for _, call := range e.n.deps.Around.Exit {
 		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), aroundLimit)
 		if !endsWith(ctx, func() { call(limit) }) {
-			n.log.Error("a function of the program did not end in time, and the node ends without it", "limit", aroundLimit)
+			e.n.log.Error("a function of the program did not end in time, and the node ends without it", "limit", aroundLimit)
 		}
 		cancel()
 	}
@@ -154,12 +157,12 @@ func (n *Node) lastCalls(ctx context.Context, ready func()) error {
 }
 
 // aroundParts are the parts that do what the program around wants.
-func (n *Node) aroundParts() (parts []part) {
-	for _, what := range n.deps.Around.Lords {
-		parts = append(parts, part{"lord of " + what.Legion, n.lordly(what)})
+func (e embedder) aroundParts() (parts []part) {
+	for _, what := range e.n.deps.Around.Lords {
+		parts = append(parts, part{"lord of " + what.Legion, e.lordly(what)})
 	}
-	if len(n.deps.Around.Exit) > 0 {
-		parts = append(parts, part{"last calls", n.lastCalls})
+	if len(e.n.deps.Around.Exit) > 0 {
+		parts = append(parts, part{"last calls", e.lastCalls})
 	}
 	return parts
 }

@@ -18,7 +18,8 @@ import (
 )
 
 // authStatus is what the rules that ask who clients are have said, in the words of the API.
-func (n *Node) authStatus() []api.Auth {
+func (a admin) authStatus() []api.Auth {
+	n := a.n
 	places := map[auth.Label][]string{}
 	for where, what := range n.router.Offered(nil) {
 		if label, ok := n.auth.LabelOf(what); ok {
@@ -57,7 +58,7 @@ func (a admin) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, er
 	if _, err := netip.ParseAddr(r.Client); r.Client != "" && err != nil {
 		return api.AuthTested{}, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("client %q is no address", r.Client)}
 	}
-	rules, err := n.rulesFor(r)
+	rules, err := a.rulesFor(r)
 	if err != nil {
 		return api.AuthTested{}, err
 	}
@@ -77,7 +78,8 @@ func (a admin) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, er
 }
 
 // rulesFor are the rules that a login is tried on: those that a request would come to, or the one that is named.
-func (n *Node) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
+func (a admin) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
+	n := a.n
 	if strings.HasPrefix(r.Route, "/") || strings.Contains(r.Route, "://") {
 		req, err := requestFor(r)
 		if err != nil {

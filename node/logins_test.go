@@ -62,7 +62,7 @@ func TestAuthTestAsksTheRulesOfTheRoute(t *testing.T) {
 			t.Errorf("AuthTest of %q = %+v, want that it goes on as nobody", tt.route, answer)
 		}
 	}
-	if all := (admin{n}).n.authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
+	if all := (admin{n}).authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
 		t.Errorf("the status has %+v", all)
 	}
 }

@@ -15,11 +15,11 @@ type monitorSource struct{ n *Node }
 
 // newMonitor returns the component that raises alarms for changes of the node's state.
 func newMonitor(n *Node) *monitor.Monitor {
-	return &monitor.Monitor{Config: n.cfg.Alarm, Source: monitorSource{n}, Alarms: n.alarms, Resumed: n.resumed != nil, Log: n.log}
+	return &monitor.Monitor{Config: n.cfg.Alarm, Source: monitorSource{n}, Alarms: n.alarms.System, Resumed: n.upgrader.resumed != nil, Log: n.log}
 }
 
 // Upgrading implements monitor.Source.
-func (src monitorSource) Upgrading() bool { return src.n.next.Load() != nil }
+func (src monitorSource) Upgrading() bool { return src.n.upgrader.pending() }
 
 // Snapshot implements monitor.Source.
 func (src monitorSource) Snapshot() monitor.Snapshot {
@@ -63,7 +63,7 @@ func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
 	if len(t.All) == 0 {
 		return
 	}
-	told := n.told()
+	told := n.stats.told()
 	numbers := told.Numbers()
 	for _, m := range told.Metrics {
 		if !m.Told {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -17,11 +18,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// mules are the queues of messages, and who gets them. Its programs are daemons like all others: what is here is the sockets
-// where they fetch.
-type mules struct {
-	queues  map[string]*mule.Queue
-	sockets map[string]*net.UnixListener
+// muleService owns the message queues of the mules and the Unix sockets from which mule processes read them. The processes
+// themselves are ordinary daemons.
+type muleService struct {
+	processes []config.Mule // mules that are external programs
+	funcs     []Mule        // mules that are functions of the host application
+	upgrading func() bool
+	log       *slog.Logger
+
+	queues  map[string]*mule.Queue       // by mule name
+	sockets map[string]*net.UnixListener // by mule name
 }
 
 // Mule is what a function of the program around does with messages, in so many goroutines at once.
@@ -31,39 +37,41 @@ type Mule struct {
 	Run     func(context.Context, []byte)
 }
 
-func (n *Node) newMules() error {
-	n.mules = mules{map[string]*mule.Queue{}, map[string]*net.UnixListener{}}
-	for _, m := range n.cfg.Mules {
-		n.mules.queues[m.Name] = mule.New(m.Queue)
+func newMuleService(processes []config.Mule, funcs []Mule, upgrading func() bool, log *slog.Logger) (*muleService, error) {
+	ms := &muleService{
+		processes: processes, funcs: funcs, upgrading: upgrading, log: log,
+		queues: map[string]*mule.Queue{}, sockets: map[string]*net.UnixListener{},
 	}
-	for _, m := range n.deps.Around.Mules {
-		if n.mules.queues[m.Name] != nil {
-			return fmt.Errorf("there are two mules %q: a queue has either a program of the ini or one function", m.Name)
+	for _, m := range processes {
+		ms.queues[m.Name] = mule.New(m.Queue)
+	}
+	for _, m := range funcs {
+		if ms.queues[m.Name] != nil {
+			return nil, fmt.Errorf("there are two mules %q: a queue has either a program of the ini or one function", m.Name)
 		}
-		n.mules.queues[m.Name] = mule.New(config.MostMessages)
+		ms.queues[m.Name] = mule.New(config.MostMessages)
 	}
-	return nil
+	return ms, nil
 }
 
-// openMules binds the sockets of the programs, or takes them from an earlier program of this node with what waits.
-func (n *Node) openMules() error {
-	h := n.resumed
+// resume binds the sockets of the programs, or takes them from an earlier program of this node with what waits.
+func (ms *muleService) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		h = &upgrade.Handoff{}
 	}
-	for _, m := range n.cfg.Mules {
+	for _, m := range ms.processes {
 		l, err := listenMule(m.Socket, h.TakeMule(m.Name))
 		if err != nil {
 			return fmt.Errorf("%s: mule: %w", m.Where, err)
 		}
-		n.mules.sockets[m.Name] = l
+		ms.sockets[m.Name] = l
 	}
 	for name := range h.Mules { // not in this ini
 		h.TakeMule(name).Close()
 	}
 	for name, messages := range h.Messages {
 		lost := len(messages)
-		if q := n.mules.queues[name]; q != nil {
+		if q := ms.queues[name]; q != nil {
 			for _, m := range messages {
 				if q.Send(m) == nil {
 					lost--
@@ -71,7 +79,7 @@ func (n *Node) openMules() error {
 			}
 		}
 		if lost > 0 {
-			n.log.Warn("messages are lost: there is no place for them in the new ini", "mule", name, "messages", lost)
+			ms.log.Warn("messages are lost: there is no place for them in the new ini", "mule", name, "messages", lost)
 		}
 	}
 	h.Messages = nil
@@ -95,38 +103,38 @@ func listenMule(path string, left *os.File) (*net.UnixListener, error) {
 
 // serveMules hands out messages until ctx ends. What waits then is for the next program, if there is one; else it has a few
 // seconds to find somebody.
-func (n *Node) serveMules(ctx context.Context, ready func()) error {
+func (ms *muleService) serveMules(ctx context.Context, ready func()) error {
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	var wg sync.WaitGroup
-	for name, l := range n.mules.sockets {
-		wg.Go(func() { n.mules.queues[name].Deliver(work, l) })
+	for name, l := range ms.sockets {
+		wg.Go(func() { ms.queues[name].Deliver(work, l) })
 	}
-	for _, m := range n.deps.Around.Mules {
-		wg.Go(func() { n.mules.queues[m.Name].Work(work, m.Workers, m.Run, n.log.With("mule", m.Name)) })
+	for _, m := range ms.funcs {
+		wg.Go(func() { ms.queues[m.Name].Work(work, m.Workers, m.Run, ms.log.With("mule", m.Name)) })
 	}
 	ready()
 	<-ctx.Done()
-	if n.next.Load() == nil {
+	if !ms.upgrading() {
 		last, cancel := context.WithTimeout(work, aroundLimit)
 		defer cancel()
-		for name, q := range n.mules.queues {
+		for name, q := range ms.queues {
 			if left := q.Settle(last); left > 0 {
-				n.log.Error("messages are lost with the end of the node", "mule", name, "messages", left)
+				ms.log.Error("messages are lost with the end of the node", "mule", name, "messages", left)
 			}
 		}
 	}
 	stop()
 	if !endsWith(ctx, wg.Wait) {
-		n.log.Error("a function that handles messages did not end in time, and the node ends without it", "limit", aroundLimit)
+		ms.log.Error("a function that handles messages did not end in time, and the node ends without it", "limit", aroundLimit)
 	}
 	return nil
 }
 
-// lendMules keeps the sockets open for the next program: who waits there does not notice.
-func (n *Node) lendMules(h *upgrade.Handoff) error {
+// dupFiles keeps the sockets open for the next program: who waits there does not notice.
+func (ms *muleService) dupFiles(h *upgrade.Handoff) error {
 	h.Mules = map[string]int{}
-	for name, l := range n.mules.sockets {
+	for name, l := range ms.sockets {
 		f, err := l.File()
 		if err == nil {
 			l.SetUnlinkOnClose(false)
@@ -142,11 +150,11 @@ func (n *Node) lendMules(h *upgrade.Handoff) error {
 // mostLeft is how many bytes of messages go to the next program. A handoff that is too long would be refused as a whole.
 const mostLeft = 64 << 20
 
-// collectMessages leaves what waits to the next program.
-func (n *Node) collectMessages(h *upgrade.Handoff) {
+// export leaves what waits to the next program.
+func (ms *muleService) export(h *upgrade.Handoff) error {
 	h.Messages = map[string][][]byte{}
 	size := 0
-	for name, q := range n.mules.queues {
+	for name, q := range ms.queues {
 		lost := 0
 		for _, m := range q.Rest() {
 			if size+len(m) > mostLeft {
@@ -157,20 +165,23 @@ func (n *Node) collectMessages(h *upgrade.Handoff) {
 			h.Messages[name] = append(h.Messages[name], m)
 		}
 		if lost > 0 {
-			n.log.Error("messages are lost: more wait than one program can leave to the next", "mule", name, "messages", lost)
+			ms.log.Error("messages are lost: more wait than one program can leave to the next", "mule", name, "messages", lost)
 		}
 	}
+	return nil
 }
 
-func (n *Node) closeMules() {
-	for _, l := range n.mules.sockets {
+func (ms *muleService) closeMules() {
+	for _, l := range ms.sockets {
 		l.Close()
 	}
 }
 
 // Send has a mule get a message. It may be called once the node runs.
-func (n *Node) Send(name string, message []byte) error {
-	q := n.mules.queues[name]
+func (n *Node) Send(name string, message []byte) error { return n.mules.send(name, message) }
+
+func (ms *muleService) send(name string, message []byte) error {
+	q := ms.queues[name]
 	if q == nil {
 		return fmt.Errorf("there is no mule %q", name)
 	}
@@ -178,17 +189,17 @@ func (n *Node) Send(name string, message []byte) error {
 }
 
 // muleAction is mule:NAME MESSAGE. A full queue is told as a full cache is.
-func (n *Node) muleAction(args string, s *router.Scope) (router.Action, error) {
+func (ms *muleService) muleAction(args string, s *router.Scope) (router.Action, error) {
 	name, message, _ := strings.Cut(args, " ")
 	if message == "" {
 		return nil, errors.New("it needs NAME MESSAGE")
 	}
-	if n.mules.queues[name] == nil {
+	if ms.queues[name] == nil {
 		return nil, fmt.Errorf("there is no mule %q", name)
 	}
 	text := s.Text(message)
 	return func(r *router.Request) router.Verdict {
-		err := n.Send(name, []byte(text.Expand(r)))
+		err := ms.send(name, []byte(text.Expand(r)))
 		if errors.Is(err, mule.ErrFull) {
 			err = &router.Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err}
 		}

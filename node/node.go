@@ -7,20 +7,15 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/bootstrap"
@@ -32,8 +27,6 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/procsetup"
-	"github.com/cohortd/cohort/internal/stats"
-	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
@@ -69,76 +62,59 @@ type runJob = func(context.Context, cron.Order) cron.Outcome
 // Exit is the error of a node that a hook has ended: the code that its process is to end with.
 type Exit = hooks.Exit
 
-// Node is one node. It does nothing until Run.
+// Node is one member of a cluster, or a standalone server. It does nothing until Run is called.
 type Node struct {
 	cfg   *config.Config
 	deps  Deps
 	log   *slog.Logger
-	began clock.Reading // the boot
+	began clock.Reading // start of this incarnation
 
+	// Cluster membership and replicated state.
 	id        *cluster.Identity
 	keys      *cluster.Keys
-	cluster   *cluster.Cluster // nil: a cluster of one
-	control   *cachefsm.Group
-	cache     *cachefsm.Group
+	cluster   *cluster.Cluster // nil for a standalone node
 	bootstrap *bootstrap.Bootstrapper
+	control   *cachefsm.Group // raft group for leases
+	cache     *cachefsm.Group // raft group for caches and WebDAV locks
 	lords     *lord.Table
-	items     *cache.Table
-	caches    *cachesvc.Service
-	legions   []*legion.Legion
-	tickets   *legion.Tickets
-	guards    *guards
-	own       *daemons.Supervisor
-	crons     *cron.Runner
-	jobs      *daemons.Runner // commands that run once
-	hooks     *daemons.Runner // those of the legions' members
-	unclean   []string        // legions whose lord hooks an earlier boot has run and Run could not undo
-	touch     *touch.Watcher  // nil: no command waits for a file
-	wishes    *touch.Watcher  // nil: the node itself waits for none
-	router    *router.Router
-	origins   *gateway.Origins
-	shares    *webdav.Server // nil: there are none
-	locks     *lock.Cluster  // of shares; nil: a cluster of one
 	held      *davlock.Table
-	auth      *auth.Stack // what the rules that ask who clients are have together
-	gateway   *gateway.Gateway
-	alarms    *alarm.System
+	caches    *cachesvc.Service
+	numbers   *cachesvc.SharedMetrics // nil if no metric is shared
+	failures  *cachesvc.LoginFailures // nil if failed logins are counted per node
 
-	alarmFiles []alarm.File // of alarm-fd
-	mules      mules
+	// Leader election and processes.
+	legions []*legion.Legion
+	tickets *legion.Tickets
+	guards  *guards
+	own     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
+	unclean []string            // legions whose lord hooks from the previous run could not be undone by the sweep
+	jobs    *jobService
+	crons   *cronService
+	touches *touchService
+	mules   *muleService
 
-	requests *stats.Requests
-	agreed   stats.Waits             // changes of caches, by those who wait for them
-	behind   map[string]*stats.Waits // answers of the servers that the ini names, by address
-	routes   []string                // names under which rules have requests counted
-	numbers  *cachesvc.SharedMetrics // metrics of the cluster; nil: there are none
+	// Request handling.
+	gateway *gateway.Gateway
+	router  *router.Router
+	origins *gateway.Origins
+	auth    *auth.Stack    // state shared by all authentication rules
+	shares  *webdav.Server // nil if no WebDAV share is configured
+	locks   *lock.Cluster  // WebDAV lock service; nil for a standalone node
 
-	failures *cachesvc.LoginFailures // nil: this node counts failed logins alone
+	// Operations.
+	adminServer *adminServer
+	alarms      *alarmService
+	stats       *statsService
+	upgrader    *upgrader
 
+	// Lifecycle.
+	leave    context.CancelFunc // stops all components
 	draining atomic.Bool
-	opened   atomic.Bool // the program around may ask
-	up       atomic.Bool // all parts are ready
+	opened   atomic.Bool // all components are built, so the host application may call the node
+	up       atomic.Bool // all components are ready
 	ending   atomic.Bool
-	exit     atomic.Pointer[Exit] // what a hook wants the end of the node to be
-	lost     atomic.Bool          // a daemon has ended that the node does not go on without
-	admin    net.Listener
-
-	relay     relay // nil: wards cannot go from one program to another
-	upgrading sync.Mutex
-	leave     context.CancelFunc // ends all parts; next goes on
-	next      atomic.Pointer[upgrade.Binary]
-	stopped   clock.Reading    // when leave was called
-	handoff   *upgrade.Handoff // as far as it is known before all parts have ended
-
-	resumed     *upgrade.Handoff // of the program before this one; nil in the first of a boot
-	count       int              // programs of this boot before this one
-	adopted     []adoptedWard
-	retired     []string            // legions whose adopted epochs end, since the ini has changed what they run
-	ownAdopted  []*daemons.Guardian // of no legion
-	jobsAdopted []*daemons.Guardian // of commands of no legion that run once
-	dismissing  atomic.Int32        // of the adopted: epochs that are being given up
-	disowned    []int               // guardians of an earlier program that could not be taken over, which end as children of this process
-	upgrade     atomic.Pointer[api.Upgrade]
+	exit     atomic.Pointer[Exit] // exit code requested by a hook
+	lost     atomic.Bool          // a required daemon has exited
 }
 
 // New checks what can be checked without touching anything, and prepares a node.
@@ -149,8 +125,12 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
 	}
-	n := &Node{cfg: cfg, deps: deps, log: deps.Log.With("node", cfg.Node), began: deps.Clock.Now()}
-	n.openAlarms()
+	n := &Node{cfg: cfg, deps: deps, began: deps.Clock.Now()}
+	n.upgrader = &upgrader{n: n}
+	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
+	n.log = n.alarms.log
+	n.adminServer = &adminServer{dir: cfg.Data, node: admin{n}}
+	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("part", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	if err := n.checkAround(); err != nil {
@@ -166,7 +146,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if err = n.openShares(); err != nil {
 		return nil, err
 	}
-	if err = n.newMules(); err != nil {
+	if n.mules, err = newMuleService(cfg.Mules, deps.Around.Mules, n.upgrader.pending, n.log); err != nil {
 		return nil, err
 	}
 	if n.router, err = n.rules(); err != nil {
@@ -177,7 +157,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("part", "gateway"))
 	n.gateway.Adopt(deps.Process.Sockets())
-	n.watch()
+	n.stats.watch()
 	return n, nil
 }
 
@@ -226,9 +206,9 @@ func (n *Node) live(ctx context.Context, up func()) error {
 	err := runParts(ctx, n.log, n.parts(), func() {
 		n.up.Store(true)
 		up()
-		if n.resumed != nil {
-			n.wentOn()
-			if n.resumed.Ending {
+		if n.upgrader.resumed != nil {
+			n.upgrader.wentOn()
+			if n.upgrader.resumed.Ending {
 				n.leave()
 			}
 		}
@@ -236,14 +216,14 @@ func (n *Node) live(ctx context.Context, up func()) error {
 	if end := n.exit.Load(); err == nil && end != nil {
 		err = *end
 	}
-	if n.next.Load() == nil {
+	if !n.upgrader.pending() {
 		return err
 	}
 	if err != nil {
-		n.handoff.Close()
+		n.upgrader.handoff.Close()
 		return err
 	}
-	h, err := n.collect(n.next.Load())
+	h, err := n.upgrader.collect(n.upgrader.next.Load())
 	if err != nil {
 		return err
 	}
@@ -253,12 +233,12 @@ func (n *Node) live(ctx context.Context, up func()) error {
 // open takes the data directory and builds every part, without starting any.
 func (n *Node) open() (err error) {
 	n.guards = newGuards(n)
-	n.relay = n.guards
+	n.upgrader.relay = n.guards
 	if n.deps.Guard != nil {
-		n.relay, _ = n.deps.Guard.(relay)
+		n.upgrader.relay, _ = n.deps.Guard.(relay)
 	}
 	if h := n.deps.Handoff; h != nil {
-		if err := n.resume(h); err != nil {
+		if err := n.upgrader.resume(h); err != nil {
 			n.log.Error("what an earlier program of this node has left cannot be taken over, and is ended: this is a new boot", "err", err)
 		}
 	}
@@ -272,55 +252,17 @@ func (n *Node) open() (err error) {
 			n.close()
 		}
 	}()
-	if err = n.takeAlarmFiles(); err != nil {
-		return err
-	}
-	if n.keys = n.deps.Keys; n.keys == nil {
-		var known []cluster.Root
-		if n.resumed != nil {
-			known = n.resumed.Keys
-		}
-		c := n.cfg.Cluster
-		if n.keys, err = cluster.ResumeKeys(known, c.Secret, c.OldSecret, c.Name); err != nil {
+	for _, c := range n.statefulComponents() {
+		if err = c.resume(n.upgrader.resumed); err != nil {
 			return err
 		}
-	}
-	if n.cfg.Cluster.Bind != "" {
-		if err = n.openCluster(); err != nil {
-			return err
-		}
-	}
-	if err = n.openGroups(); err != nil {
-		return err
 	}
 	n.joinLocks()
 	n.shareFailures()
 	if n.cfg.Cluster.Secret != "" { // without one the keys are everybody's
 		n.auth.KeepCookies(n.keys.Derive("login cookies"))
 	}
-	hasOwn := slices.ContainsFunc(n.cfg.Daemons, func(d daemons.Daemon) bool { return d.Legion == "" })
-	if hasOwn || len(n.ownAdopted) > 0 {
-		n.own = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Boot(), n.guardianDir(), n.deps.Binary, n.log)
-		if n.resumed != nil {
-			n.own.Adopt(n.ownAdopted)
-		}
-		n.own.Turns(n.exchange)
-		n.own.Lost(func(d daemons.Status) {
-			n.log.Error("a daemon has ended that the node does not go on without, stopping", "daemon", d.Name, "exit", d.LastExit)
-			n.lost.Store(true) // which the next program has to know, if there is one
-			n.leave()
-		})
-	}
-	if n.resumed != nil {
-		n.origins.Resume(n.resumed.Subscribed)
-	}
-	if err = n.openMules(); err != nil {
-		return err
-	}
-	n.openJobs()
-	n.openWishes()
-	n.openCrons()
-	return n.openLegions()
+	return nil
 }
 
 func (n *Node) openIdentity() (*cluster.Identity, error) {
@@ -335,7 +277,7 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 
 // close gives back what open took. A part that ran has closed what is its own.
 func (n *Node) close() {
-	n.closeMules()
+	n.mules.closeMules()
 	if n.cluster != nil {
 		if err := n.cluster.Close(); err != nil {
 			n.log.Warn("port not closed", "err", err)
@@ -364,14 +306,14 @@ func (n *Node) parts() (parts []part) {
 			parts = append(parts, part{name, run})
 		}
 	}
-	first := n.resumed == nil // no earlier program was this node
+	first := n.upgrader.resumed == nil // no earlier program was this node
 	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Phases
 
-	add(n.deps.Network == nil, "admin socket", n.serveAdmin)
-	add(n.cfg.Stats.Addr != "", "stats", n.insisting(n.serveStats))
-	add(n.cfg.Stats.Pages != "", "metrics", n.insisting(n.servePages))
-	add(n.cfg.Stats.Pushes(), "pushers", n.pushStats)
-	add(alarms, "alarms", n.tellAlarms)
+	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
+	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.insisting(n.stats.serveStats))
+	add(n.cfg.Stats.Pages != "", "metrics", n.upgrader.insisting(n.stats.servePages))
+	add(n.cfg.Stats.Pushes(), "pushers", n.stats.pushStats)
+	add(alarms, "alarms", n.alarms.tellAlarms)
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)
@@ -382,33 +324,33 @@ func (n *Node) parts() (parts []part) {
 	add(n.locks != nil, "locks", n.locks.Run)
 	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "lookout", newMonitor(n).Run)
 	add(n.cluster != nil && !n.cfg.Cluster.Client, "inis", n.bootstrap.WatchExpect)
-	add(len(n.alarmFiles) > 0, "files of alarms", n.heedFiles)
-	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.startAndExit)
+	add(len(n.alarms.files) > 0, "files of alarms", n.alarms.heedFiles)
+	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.jobs.startAndExit)
 	for _, l := range n.legions {
 		add(true, "legion "+l.Name(), l.Run)
 	}
-	add(len(n.dismissed()) > 0, "dismissed legions", n.dismiss)
+	add(len(n.upgrader.dismissed()) > 0, "dismissed legions", n.upgrader.dismiss)
 	add(true, "balance", n.balance)
 	add(len(n.cfg.Apps) > 0, "applications", n.origins.Attend)
-	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.insisting(n.origins.Listen))
+	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.insisting(n.origins.Listen))
 	add(n.own != nil, "daemons", n.own.Run)
-	add(true, "commands", n.jobs.Serve)
-	add(len(n.cfg.Crons) > 0, "cron", n.crons.Run)
-	add(n.touch != nil, "touch", n.touch.Run)
-	add(n.wishes != nil, "wishes", n.wishes.Run)
-	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.answerTouches)
+	add(true, "commands", n.jobs.runner.Serve)
+	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)
+	add(n.jobs.watcher != nil, "touch", n.jobs.watcher.Run)
+	add(n.touches.wishes != nil, "wishes", n.touches.wishes.Run)
+	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.touches.answerTouches)
 	add(true, "caches", n.caches.Run)
 	add(n.failures != nil, "failed logins", n.failures.Run)
 	add(n.numbers != nil, "metrics of the cluster", n.numbers.Run)
 	add(len(n.cfg.CacheSync) > 0, "caches of others", n.importCaches)
 	add(len(n.cfg.Pages.Presets) > 0, "cache items", n.preloadCaches)
 	add(n.shares != nil, "webdav", n.tendShares)
-	add(first && len(phases.PostApp) > 0, "post-app", n.doing(phases.PostApp))
-	add(len(n.mules.queues) > 0, "mules", n.serveMules)
-	parts = append(parts, n.aroundParts()...)
+	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.doing(phases.PostApp))
+	add(len(n.mules.queues) > 0, "mules", n.mules.serveMules)
+	parts = append(parts, embedder{n}.aroundParts()...)
 	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.serveClients) // an earlier program may have listened
 	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribed", n.subscribe)        // it says farewell before the gateway stops
-	add(first && len(phases.Serving) > 0, "accepting", n.doing(phases.Serving))
+	add(first && len(phases.Serving) > 0, "accepting", n.jobs.doing(phases.Serving))
 	return parts
 }
 
@@ -421,27 +363,14 @@ func (n *Node) serveClients(ctx context.Context, ready func()) error {
 
 // subscribe tells other routers of this node. A program that takes the place of this one does so, too.
 func (n *Node) subscribe(ctx context.Context, ready func()) error {
-	return n.origins.Announce(ctx, ready, func() bool { return n.next.Load() != nil })
-}
-
-func (n *Node) serveAdmin(ctx context.Context, ready func()) (err error) {
-	if n.resumed != nil && n.resumed.Admin != 0 {
-		n.admin, err = api.Resume(n.cfg.Data, upgrade.TakeFile(&n.resumed.Admin, api.SocketName))
-	} else {
-		n.admin, err = api.Listen(n.cfg.Data)
-	}
-	if err != nil {
-		return err
-	}
-	ready()
-	return api.Serve(ctx, n.admin, admin{n})
+	return n.origins.Announce(ctx, ready, func() bool { return n.upgrader.pending() })
 }
 
 // sweep ends what an earlier boot of this node left running, before any legion, daemon or command of this boot may start.
 func (n *Node) sweep(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { daemons.Bury(ctx, n.disowned) })
+	wg.Go(func() { daemons.Bury(ctx, n.upgrader.disowned) })
 	swept, err := daemons.Sweep(ctx, n.guardianDir(), n.id.Boot(), n.deps.Binary, n.log)
 	if err != nil {
 		return fmt.Errorf("end what an earlier run left: %w", err)

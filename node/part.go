@@ -62,8 +62,8 @@ func runParts(ctx context.Context, log *slog.Logger, parts []part, up func()) er
 
 // insisting is for a part whose address is not handed on from program to program: somebody else may have taken it meanwhile. A
 // node that lives already does not end by that, but tries again.
-func (n *Node) insisting(run func(ctx context.Context, ready func()) error) func(ctx context.Context, ready func()) error {
-	if n.resumed == nil {
+func (u *upgrader) insisting(run func(ctx context.Context, ready func()) error) func(ctx context.Context, ready func()) error {
+	if u.resumed == nil {
 		return run
 	}
 	return func(ctx context.Context, ready func()) error {
@@ -73,7 +73,7 @@ func (n *Node) insisting(run func(ctx context.Context, ready func()) error) func
 				return nil
 			}
 			if !said {
-				n.log.Error("a part of the node does not run; it is tried again and again", "err", err)
+				u.n.log.Error("a part of the node does not run; it is tried again and again", "err", err)
 			}
 			ready()
 			pause(ctx)

@@ -152,9 +152,9 @@ type noNetwork struct{ cluster.Network }
 func TestInsisting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for resumed, want := range map[*upgrade.Handoff]int{nil: 1, {}: 3} {
-			n := &Node{resumed: resumed, log: slog.New(slog.DiscardHandler)}
+			u := &upgrader{resumed: resumed, n: &Node{log: slog.New(slog.DiscardHandler)}}
 			tries := 0
-			err := n.insisting(func(context.Context, func()) error {
+			err := u.insisting(func(context.Context, func()) error {
 				if tries++; tries < 3 {
 					return errors.New("address in use")
 				}

@@ -24,6 +24,17 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
+// statsService collects the node's statistics and publishes them: the uWSGI stats server, Prometheus metrics, health
+// endpoints and push targets.
+type statsService struct {
+	n *Node
+
+	requests *stats.Requests
+	agreed   stats.Waits             // commit latency of writes to replicated caches
+	behind   map[string]*stats.Waits // response latency of the configured upstreams, by address
+	routes   []string                // names used by countas: rules
+}
+
 // watcher has the requests of clients counted.
 type watcher struct {
 	requests *stats.Requests
@@ -32,18 +43,19 @@ type watcher struct {
 }
 
 // watch counts from now on. The addresses of the ini are told apart.
-func (n *Node) watch() {
+func (ss *statsService) watch() {
+	n := ss.n
 	var listeners []string
 	for _, l := range n.cfg.Gateway.Listen {
 		listeners = append(listeners, l.Addr)
 	}
-	n.requests = stats.NewRequests(listeners, n.routes)
-	n.behind = map[string]*stats.Waits{}
+	ss.requests = stats.NewRequests(listeners, ss.routes)
+	ss.behind = map[string]*stats.Waits{}
 	n.origins.Timed(func(addr string) func(time.Duration) {
-		n.behind[addr] = new(stats.Waits)
-		return n.behind[addr].Add
+		ss.behind[addr] = new(stats.Waits)
+		return ss.behind[addr].Add
 	})
-	n.router.Watch(&watcher{n.requests, n.gateway, n.cfg.Stats.Vars})
+	n.router.Watch(&watcher{ss.requests, n.gateway, n.cfg.Stats.Vars})
 }
 
 // Begin implements router.Watcher.
@@ -76,17 +88,17 @@ const (
 const mostRoutes = 200
 
 // countAs is countas:NAME. Names come from the ini alone: each is a series of metrics.
-func (n *Node) countAs(name string, _ *router.Scope) (router.Action, error) {
+func (ss *statsService) countAs(name string, _ *router.Scope) (router.Action, error) {
 	switch {
 	case name == "" || len(name) > 100 || strings.ContainsAny(name, "$ "):
 		return nil, errors.New("it wants a NAME of 100 bytes at most, without spaces and variables")
-	case !slices.Contains(n.routes, name):
-		n.routes = append(n.routes, name)
+	case !slices.Contains(ss.routes, name):
+		ss.routes = append(ss.routes, name)
 	}
-	if len(n.routes) > mostRoutes {
+	if len(ss.routes) > mostRoutes {
 		return nil, fmt.Errorf("there are more than %d names", mostRoutes)
 	}
-	number := slices.Index(n.routes, name) + 1
+	number := slices.Index(ss.routes, name) + 1
 	return func(r *router.Request) router.Verdict {
 		r.Place = r.Place&placeMask | number<<placeBits
 		return router.Next
@@ -123,66 +135,69 @@ func (t timed) Do(ctx context.Context, o []byte) (op.Result, error) {
 }
 
 // pages are /metrics, /livez and /readyz.
-func (n *Node) pages() http.Handler { return stats.Pages(n.told, n.unready) }
+func (ss *statsService) pages() http.Handler { return stats.Pages(ss.told, ss.n.unready) }
 
 // Pages implements api.Node.
-func (a admin) Pages() http.Handler { return a.n.pages() }
+func (a admin) Pages() http.Handler { return a.n.stats.pages() }
 
 // statsMenu has health:, for who asks on the addresses of clients whether this node should get any, which is no request; and
 // countas:.
-func (n *Node) statsMenu() router.Menu {
+func (ss *statsService) statsMenu() router.Menu {
 	return router.Menu{Actions: map[string]router.Builder{
-		"health":  router.Health(func() bool { return n.unready() == "" }),
-		"countas": n.countAs,
+		"health":  router.Health(func() bool { return ss.n.unready() == "" }),
+		"countas": ss.countAs,
 	}}
 }
 
 // serveStats is uWSGI's stats server.
-func (n *Node) serveStats(ctx context.Context, ready func()) error {
-	l, err := n.openFor(ctx, "stats", n.cfg.Stats.Addr, n.cfg.Stats.Where)
+func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
+	n := ss.n
+	l, err := ss.openFor(ctx, "stats", n.cfg.Stats.Addr, n.cfg.Stats.Where)
 	if err != nil {
 		return err
 	}
 	ready()
-	return n.cfg.Stats.Serve(ctx, l, n.told)
+	return n.cfg.Stats.Serve(ctx, l, ss.told)
 }
 
 // servePages is http-metrics.
-func (n *Node) servePages(ctx context.Context, ready func()) error {
-	l, err := n.openFor(ctx, "metrics", n.cfg.Stats.Pages, n.cfg.Stats.PagesWhere)
+func (ss *statsService) servePages(ctx context.Context, ready func()) error {
+	n := ss.n
+	l, err := ss.openFor(ctx, "metrics", n.cfg.Stats.Pages, n.cfg.Stats.PagesWhere)
 	if err != nil {
 		return err
 	}
 	ready()
-	return stats.ServePages(ctx, l, n.pages(), n.log.With("part", "metrics"))
+	return stats.ServePages(ctx, l, ss.pages(), n.log.With("part", "metrics"))
 }
 
 // pushStats is stats-push and carbon.
-func (n *Node) pushStats(ctx context.Context, ready func()) error {
+func (ss *statsService) pushStats(ctx context.Context, ready func()) error {
 	ready()
-	n.cfg.Stats.Push(ctx, n.told, n.log.With("part", "pushers"))
+	ss.n.cfg.Stats.Push(ctx, ss.told, ss.n.log.With("part", "pushers"))
 	<-ctx.Done()
 	return nil
 }
 
-func (n *Node) openFor(ctx context.Context, part, addr, where string) (net.Listener, error) {
-	l, err := n.cfg.Gateway.Open(ctx, gateway.Listen{Addr: addr, Where: where})
+func (ss *statsService) openFor(ctx context.Context, part, addr, where string) (net.Listener, error) {
+	l, err := ss.n.cfg.Gateway.Open(ctx, gateway.Listen{Addr: addr, Where: where})
 	if err == nil {
-		n.log.Info("listening", "part", part, "addr", l.Addr().String())
+		ss.n.log.Info("listening", "part", part, "addr", l.Addr().String())
 	}
 	return l, err
 }
 
 // told is how this node is now, in plain values. It waits for nobody.
-func (n *Node) told() stats.Node {
+func (ss *statsService) told() stats.Node {
+	n := ss.n
 	status := admin{n}.Status()
 	dir, _ := os.Getwd() // empty when it was removed
 	requests, clients, behind := n.router.Stats(), n.gateway.Stats(), n.origins.Stats()
 	t := stats.Node{
-		Version: n.deps.Version, Ready: n.unready() == "", Began: time.Now().Add(-status.Uptime), Programs: n.count + 1, Dir: dir,
-		Mapped: router.Memory(0), Resident: router.Memory(1), Load: n.requests.Load(), Refused: clients.Refused, Overdue: requests.Overdue, CutShort: requests.CutShort,
-		Open: int(clients.Connections), Retried: stats.Retries{Unreached: behind.Unreached, Late: behind.Late, Broken: behind.Broken}, Sockets: n.socketsTold(), Caches: n.cachesTold(),
-		Groups: n.groupsTold(status.Groups), Logins: loginsTold(status.Auth), Metrics: n.metricsTold(),
+		Version: n.deps.Version, Ready: n.unready() == "", Began: time.Now().Add(-status.Uptime), Programs: n.upgrader.count + 1, Dir: dir,
+		Mapped: router.Memory(0), Resident: router.Memory(1), Load: ss.requests.Load(), Refused: clients.Refused, Overdue: requests.Overdue, CutShort: requests.CutShort,
+		Open: int(clients.Connections), Retried: stats.Retries{Unreached: behind.Unreached, Late: behind.Late, Broken: behind.Broken}, Sockets: ss.socketsTold(), Caches: ss.cachesTold(),
+		Groups: ss.groupsTold(status.Groups), Logins: loginsTold(status.Auth), Metrics: ss.metricsTold(),
 	}
 	open := report.NewFilter().Text // whoever connects is told of commands, and not of passwords in them
 	for _, d := range n.allDaemons() {
@@ -199,7 +214,7 @@ func (n *Node) told() stats.Node {
 		status.Daemons[i].Lines = nil // what programs say may be secret
 		status.Daemons[i].Command = open(status.Daemons[i].Command)
 	}
-	jobs := n.crons.Status()
+	jobs := n.crons.scheduler.Status()
 	for i, c := range status.Crons {
 		c.Command = open(c.Command)
 		status.Crons[i].Command = c.Command
@@ -222,10 +237,10 @@ func (n *Node) told() stats.Node {
 		t.Alarms = append(t.Alarms, stats.Alarm{Name: a.Name, Raised: a.Raised, Delivered: a.Delivered, Repeated: a.Repeated, Dropped: a.Dropped, Failed: a.Failed})
 	}
 	for _, l := range n.legions {
-		t.Legions = append(t.Legions, n.legionTold(l))
+		t.Legions = append(t.Legions, ss.legionTold(l))
 	}
 	for _, u := range n.origins.Upstreams() {
-		t.Upstreams = append(t.Upstreams, stats.Upstream{Address: u.Address, Up: u.Up, Answered: u.Answered, Failed: u.Failed, Took: n.behind[u.Address].Times()})
+		t.Upstreams = append(t.Upstreams, stats.Upstream{Address: u.Address, Up: u.Up, Answered: u.Answered, Failed: u.Failed, Took: ss.behind[u.Address].Times()})
 	}
 	for _, c := range status.Counters {
 		t.Events = append(t.Events, stats.Event{Name: c.Name, Count: c.Value})
@@ -246,7 +261,8 @@ func daemonTold(d daemons.Status, now time.Time) stats.Daemon {
 	return told
 }
 
-func (n *Node) socketsTold() (all []stats.Socket) {
+func (ss *statsService) socketsTold() (all []stats.Socket) {
+	n := ss.n
 	queues, received := n.gateway.Queues(), n.gateway.Received()
 	for i, l := range n.cfg.Gateway.Listen {
 		s := stats.Socket{Name: l.Addr, Protocol: "http", Waiting: queues[i].Waiting, Most: queues[i].Most, Received: received[i]}
@@ -261,11 +277,11 @@ func (n *Node) socketsTold() (all []stats.Socket) {
 	return all
 }
 
-func (n *Node) cachesTold() (all []stats.Cache) {
-	for i, scope := range n.caches.Infos() {
+func (ss *statsService) cachesTold() (all []stats.Cache) {
+	for i, scope := range ss.n.caches.Infos() {
 		s := i.Spec
 		told := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, Most: s.Items, Key: s.KeySize, Block: s.BlockSize}
-		u := n.caches.Usage(s.Name)
+		u := ss.n.caches.Usage(s.Name)
 		told.Hits, told.Misses, told.Full, told.Changes, told.Changed = u.Hits, u.Misses, u.Full, u.Changes, u.Changed
 		all = append(all, told)
 	}
@@ -273,11 +289,11 @@ func (n *Node) cachesTold() (all []stats.Cache) {
 	return all
 }
 
-func (n *Node) groupsTold(status []api.Group) (all []stats.Group) {
+func (ss *statsService) groupsTold(status []api.Group) (all []stats.Group) {
 	for _, g := range status {
-		told := stats.Group{Name: g.Name, Leads: g.Leader == n.cfg.Node, Led: g.Leader != "", Applied: g.Applied, Peers: len(g.Voters) + len(g.Others)}
+		told := stats.Group{Name: g.Name, Leads: g.Leader == ss.n.cfg.Node, Led: g.Leader != "", Applied: g.Applied, Peers: len(g.Voters) + len(g.Others)}
 		if g.Name == "cache" {
-			told.Agreed = n.agreed.Times()
+			told.Agreed = ss.agreed.Times()
 		}
 		all = append(all, told)
 	}
@@ -302,9 +318,9 @@ func loginsTold(status []api.Auth) (all []stats.Login) {
 	return all
 }
 
-func (n *Node) metricsTold() (all []stats.Metric) {
-	_, leads := n.cache.Leading()
-	metrics := n.router.Metrics()
+func (ss *statsService) metricsTold() (all []stats.Metric) {
+	_, leads := ss.n.cache.Leading()
+	metrics := ss.n.router.Metrics()
 	for _, name := range metrics.Names() {
 		m, _ := metrics.Metric(name)
 		all = append(all, stats.Metric{Name: name, Value: m.Value(), Shared: m.Shared(), Told: !m.Shared() || leads})
@@ -313,7 +329,8 @@ func (n *Node) metricsTold() (all []stats.Metric) {
 }
 
 // legionTold is a legion with the times that uWSGI tells, which are those of the wall clock.
-func (n *Node) legionTold(l *legion.Legion) stats.Legion {
+func (ss *statsService) legionTold(l *legion.Legion) stats.Legion {
+	n := ss.n
 	v, now, wall, s := l.View(), n.deps.Clock.Now(), time.Now(), l.Stats()
 	t := stats.Legion{
 		Name: l.Name(), Address: n.addrOf(), ID: v.Self, View: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, Rules: l.IsLord(), Since: l.Since(), Term: v.Epoch, Elections: s.LordChanges,

@@ -30,7 +30,7 @@ func TestWatchersAllocateNothing(t *testing.T) {
 	if bare := allocs(); watched > bare {
 		t.Errorf("a request allocates %.0f times, and %.0f times when nobody counts", watched, bare)
 	}
-	if got := n.requests.Load().Total.Requests; got < 200 {
+	if got := n.stats.requests.Load().Total.Requests; got < 200 {
 		t.Errorf("%d requests were counted", got)
 	}
 }

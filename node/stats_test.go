@@ -32,7 +32,7 @@ func ask(site http.Handler, path string) *httptest.ResponseRecorder {
 // metric are the lines of a node's metrics that begin so.
 func metric(b *box, begins string) string {
 	var found []string
-	for line := range strings.Lines(ask(b.running().pages(), "/metrics").Body.String()) {
+	for line := range strings.Lines(ask(b.running().stats.pages(), "/metrics").Body.String()) {
 		if strings.HasPrefix(line, begins) {
 			found = append(found, strings.TrimSpace(line))
 		}
@@ -62,7 +62,7 @@ func TestStatsHidePasswords(t *testing.T) {
 			}
 			c.Crons = []cron.Job{{Name: "backup", Command: command, Schedule: schedule, Zone: time.UTC}}
 		}
-		text, err := stats.Config{}.JSON(w.ready(1)[0].running().told())
+		text, err := stats.Config{}.JSON(w.ready(1)[0].running().stats.told())
 		if err != nil || !strings.Contains(string(text), "backup --password") || strings.Contains(string(text), "welcome") {
 			w.t.Errorf("%v, %s", err, text)
 		}
@@ -80,7 +80,7 @@ func TestProbesAreNoRequests(t *testing.T) {
 		}
 		b := w.ready(1)[0]
 		w.eventually(time.Second, "clients may come", func() bool { return b.running().unready() == "" })
-		site, pages := b.running().Handler(), b.running().pages()
+		site, pages := b.running().Handler(), b.running().stats.pages()
 		for range 3 {
 			ask(site, "/")
 		}
@@ -100,7 +100,7 @@ func TestProbesAreNoRequests(t *testing.T) {
 		if got := metric(b, "cohort_http_requests_total"); got != want {
 			w.t.Errorf("after 1,000 probes:\n%s, want\n%s", got, want)
 		}
-		load := b.running().requests.Load()
+		load := b.running().stats.requests.Load()
 		if load.Sent != 6 || load.Total.Requests != 3 || load.Running != 0 || b.running().router.Stats().Requests != 3 {
 			w.t.Errorf("counted were %+v", load.Total)
 		}
@@ -154,7 +154,7 @@ func TestReadiness(t *testing.T) {
 			if drained {
 				status, why = 503, "the node is drained\n"
 			}
-			if got := ask(n.pages(), "/readyz"); got.Code != status || got.Body.String() != why {
+			if got := ask(n.stats.pages(), "/readyz"); got.Code != status || got.Body.String() != why {
 				w.t.Errorf("drained %t: %d %q", drained, got.Code, got.Body)
 			}
 			if got := ask(n.Handler(), "/"); got.Code != status || strings.Contains(got.Body.String(), "drained") {
@@ -182,7 +182,7 @@ func TestWhatANodeTells(t *testing.T) {
 			return !slices.ContainsFunc(all, func(b *box) bool { return b.blue().View().Lord != all[2].id })
 		})
 		for _, b := range all {
-			text, err := stats.Config{}.JSON(b.running().told())
+			text, err := stats.Config{}.JSON(b.running().stats.told())
 			if err != nil {
 				w.t.Fatal(err)
 			}
@@ -340,11 +340,11 @@ func TestRestingDaemons(t *testing.T) {
 // Names are series of metrics, so no client can have a part in them, and there are not too many.
 func TestCountAs(t *testing.T) {
 	for args, good := range map[string]bool{"shop": true, "": false, "a b": false, "${REMOTE_ADDR}": false, strings.Repeat("x", 101): false} {
-		if _, err := (&Node{}).countAs(args, nil); (err == nil) != good {
+		if _, err := (&statsService{}).countAs(args, nil); (err == nil) != good {
 			t.Errorf("countas:%s: %v", args, err)
 		}
 	}
-	n := &Node{}
+	n := &statsService{}
 	for i := range mostRoutes + 1 {
 		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < mostRoutes) {
 			t.Fatalf("name %d: %v", i+1, err)

@@ -45,7 +45,7 @@ func TestTouchOfTheCluster(t *testing.T) {
 		}
 		touchOn := func(b *box) {
 			w.t.Helper()
-			if err := b.running().wishTold("deploy")(w.t.Context(), nil); err != nil {
+			if err := b.running().touches.wishTold("deploy")(w.t.Context(), nil); err != nil {
 				w.t.Error(err)
 			}
 		}

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
@@ -27,14 +30,41 @@ type relay interface {
 	Adopt(h daemons.Handoff) (ward legion.Ward, legion string, epoch uint64, err error)
 }
 
+// upgrader orchestrates in-place upgrades and reloads. It holds the state of both directions: the handoff that this binary
+// was started with, and the one that it prepares for the next binary.
+type upgrader struct {
+	n     *Node
+	relay relay // nil if guardians cannot be handed over
+
+	// Outgoing upgrade.
+	inProgress sync.Mutex                     // held from the start of an upgrade until it fails
+	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
+	stopped    clock.Reading                  // when the components were told to stop
+	handoff    *upgrade.Handoff               // the part that is collected before the components stop
+
+	// Incoming upgrade.
+	resumed     *upgrade.Handoff // from the previous binary; nil on a cold start
+	count       int              // number of upgrades in this incarnation
+	adopted     []adoptedWard
+	retired     []string            // legions whose adopted epoch ends because its daemons or hooks were reconfigured
+	ownAdopted  []*daemons.Guardian // guardians of daemons that belong to no legion
+	jobsAdopted []*daemons.Guardian // guardians of jobs that belong to no legion
+	dismissing  atomic.Int32        // adopted epochs of removed legions that are still stopping
+	disowned    []int               // pids of inherited guardians that could not be adopted; they must be reaped
+	lastStatus  atomic.Pointer[api.Upgrade]
+}
+
+// pending reports whether the node is stopping for an upgrade rather than for good.
+func (u *upgrader) pending() bool { return u.next.Load() != nil }
+
 var errUpgrading = &api.Error{Kind: api.Conflict, Text: "an upgrade is under way already"}
 
 // Reload has the node read its ini again. An upgrade that is under way may have read it too early, so its end is waited for, and
 // so are daemons that the reload before has ended, which may take longer than an upgrade waits.
 // Once another program is to go on, the answer is daemons.ErrNotBegun: that one has to read it again.
 func (n *Node) Reload(ctx context.Context) error {
-	for n.next.Load() == nil {
-		if n.stops() == "" {
+	for !n.upgrader.pending() {
+		if n.upgrader.stops() == "" {
 			if _, err := (admin{n}).Upgrade(ctx, api.UpgradeRequest{Reload: true}); !errors.Is(err, errUpgrading) {
 				return err
 			}
@@ -51,12 +81,12 @@ func (n *Node) Reload(ctx context.Context) error {
 // Upgrade has another program go on as this node. Once it has answered without an error, Run is about to end.
 func (a admin) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading, error) {
 	n := a.n
-	if !n.upgrading.TryLock() {
+	if !n.upgrader.inProgress.TryLock() {
 		return api.Upgrading{}, errUpgrading
 	}
-	next, to, err := n.prepare(ctx, r)
+	next, to, err := n.upgrader.prepare(ctx, r)
 	if err != nil {
-		n.upgrading.Unlock()
+		n.upgrader.inProgress.Unlock()
 		return api.Upgrading{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("nothing was changed: %v", err)}
 	}
 	if r.Reload {
@@ -64,14 +94,15 @@ func (a admin) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading
 	} else {
 		n.log.Info("another program takes over", "version", to, "binary", next.Name())
 	}
-	n.stopped = n.deps.Clock.Now()
-	n.next.Store(next)
+	n.upgrader.stopped = n.deps.Clock.Now()
+	n.upgrader.next.Store(next)
 	n.leave() // upgrading stays locked: there is nothing more to begin
 	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
 // prepare does all that can fail, as far as that is possible.
-func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
+func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
+	n := u.n
 	if len(n.deps.Args) == 0 {
 		return nil, "", errors.New("only a node that `cohort run` runs can be upgraded")
 	}
@@ -85,10 +116,10 @@ func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade
 		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
 	}
 	if err == nil {
-		err = n.settle(ctx)
+		err = u.settle(ctx)
 	}
 	if err == nil {
-		err = n.keep()
+		err = u.keep()
 	}
 	if err != nil {
 		next.Close()
@@ -98,13 +129,13 @@ func (n *Node) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade
 }
 
 // settle waits until nothing is under way that only this program can finish.
-func (n *Node) settle(ctx context.Context) error {
+func (u *upgrader) settle(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, settlePatience)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		why := n.busy()
+		why := u.busy()
 		if why == "" {
 			return nil
 		}
@@ -116,7 +147,8 @@ func (n *Node) settle(ctx context.Context) error {
 	}
 }
 
-func (n *Node) busy() string {
+func (u *upgrader) busy() string {
+	n := u.n
 	switch {
 	case !n.up.Load():
 		return "the node is just starting"
@@ -125,7 +157,7 @@ func (n *Node) busy() string {
 	case n.control.ClusterID() == "" && n.id.Cluster() == "":
 		return "the node is in no cluster yet"
 	}
-	if why := n.stops(); why != "" {
+	if why := u.stops(); why != "" {
 		return why
 	}
 	for _, l := range n.legions {
@@ -140,193 +172,61 @@ func (n *Node) busy() string {
 }
 
 // stops says which daemons are being stopped, in the time that the ini gives them.
-func (n *Node) stops() string {
+func (u *upgrader) stops() string {
 	switch {
-	case n.dismissing.Load() > 0:
+	case u.dismissing.Load() > 0:
 		return "the daemons of a legion that left the ini are being stopped"
-	case n.own != nil && n.own.Stopping():
+	case u.n.own != nil && u.n.own.Stopping():
 		return "daemons that left the ini, or changed in it, are being stopped"
 	}
 	return ""
 }
 
-// keep makes every part leave what it has when it ends. What can fail comes first and changes nothing.
-func (n *Node) keep() error {
-	h := &upgrade.Handoff{}
-	if err := n.lendFiles(h); err != nil {
-		h.Close()
-		return err
-	}
-	n.handoff = h
-	if n.cluster != nil {
-		n.cluster.Keep()
-	}
-	for _, l := range n.legions {
-		l.Keep()
-	}
-	if n.own != nil {
-		n.own.Keep()
-	}
-	n.crons.Keep() // before jobs, or it would begin what is not run
-	n.jobs.Keep()
-	n.gateway.Keep()
-	return nil
-}
-
-// lendFiles takes copies of what is closed when its part ends.
-func (n *Node) lendFiles(h *upgrade.Handoff) (err error) {
-	if h.Lock, err = upgrade.DupFile(n.id.Lock()); err != nil {
-		return fmt.Errorf("keep the data directory: %w", err)
-	}
-	if n.cluster != nil {
-		tcp, udp, err := n.cluster.Sockets()
-		if err == nil {
-			var errs [2]error
-			h.TCP, errs[0] = upgrade.TransferFile(tcp)
-			h.UDP, errs[1] = upgrade.TransferFile(udp)
-			err = errors.Join(errs[:]...)
-		}
-		if err != nil {
-			return fmt.Errorf("keep the cluster's port: %w", err)
-		}
-	}
-	if n.admin != nil {
-		f, err := api.Keep(n.admin)
-		if err != nil {
-			return err
-		}
-		if h.Admin, err = upgrade.TransferFile(f); err != nil {
-			return fmt.Errorf("keep the admin socket: %w", err)
-		}
-	}
-	return n.lendMules(h)
-}
-
-// collect gathers what the parts have left, once all have ended.
-func (n *Node) collect(next *upgrade.Binary) (h *upgrade.Handoff, err error) {
-	h, n.handoff = n.handoff, nil
-	defer func() {
-		if err != nil {
-			h.Close()
-		}
-	}()
-	h.Version, h.Count, h.Node = n.deps.Version, n.count+1, n.cfg.Node
-	h.SetNext(next, n.cfg.Texts)
-	h.ID, h.Boot, h.Began, h.Stopped = n.id.ID, n.id.Boot(), n.began, n.stopped
-	h.Keys, h.Ending = n.keys.Roots(), n.lost.Load()
-	h.Draining, h.Control, h.Cache = n.draining.Load(), n.control.Sequence(), n.cache.Sequence()
-	if n.cluster != nil {
-		h.Self = n.cluster.Self().Addr
-		for _, m := range n.cluster.Members() {
-			if m.ID != n.id.ID && m.Alive {
-				h.Peers = append(h.Peers, m.Addr)
-			}
-		}
-	}
-	for _, f := range n.alarmFiles {
-		h.Alarms = append(h.Alarms, f.FD)
-	}
-	h.HTTP = map[string]int{}
-	for addr, f := range n.gateway.Sockets() {
-		fd, err := upgrade.TransferFile(f)
-		if err != nil {
-			return h, fmt.Errorf("keep %s: %w", addr, err)
-		}
-		h.HTTP[addr] = fd
-	}
-	n.collectMessages(h)
-	h.Subscribed = n.origins.Subscribed()
-	if err := n.collectGuardians(h); err != nil {
-		return h, err
-	}
-	h.Left = n.deps.Clock.Now()
-	return h, nil
-}
-
-// collectGuardians leaves no guardian behind: each is handed on, or is gone.
-func (n *Node) collectGuardians(h *upgrade.Handoff) error {
-	var all []*daemons.Handoff
-	if n.own != nil {
-		all = append(all, n.own.Handoffs()...)
-	}
-	h.Legions = map[string]*legion.Handoff{}
-	if n.resumed != nil { // a legion may be back in a later ini, and what this boot has said of it still counts
-		for name, was := range n.resumed.Legions {
-			h.Legions[name] = &legion.Handoff{Sequence: was.Sequence, Over: max(was.Over, was.Epoch)}
-		}
-	}
-	for _, l := range n.legions {
-		left := l.Handoff()
-		if left == nil {
-			return fmt.Errorf("legion %s left nothing", l.Name())
-		}
-		h.Legions[l.Name()] = left
-		if left.Epoch == 0 {
-			continue
-		}
-		g, err := n.relay.Leave(l.Name(), left.Epoch)
-		if err != nil {
-			n.log.Warn("lordship is not handed on", "legion", l.Name(), "epoch", left.Epoch, "err", err)
-			left.Over, left.Epoch = left.Epoch, 0
-			continue
-		}
-		all = append(all, g)
-	}
-	var errs []error
-	for _, g := range all {
-		fd, err := upgrade.TransferFile(g.Control)
-		h.Guardians = append(h.Guardians, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.Jobs})
-		errs = append(errs, err)
-	}
-	return errors.Join(append(errs, n.collectJobs(h))...)
-}
-
 // resume takes over what an earlier program of this boot has left, all of it or nothing: then this is a new boot, and what
 // hangs on the files that are closed now ends by itself.
-func (n *Node) resume(h *upgrade.Handoff) error {
+func (u *upgrader) resume(h *upgrade.Handoff) error {
 	err := h.Err()
-	if err == nil && n.relay == nil {
+	if err == nil && u.relay == nil {
 		err = errors.New("this program knows nothing of guardians")
 	}
 	if err == nil {
-		err = n.adopt(h)
+		err = u.adopt(h)
 	}
 	if err == nil {
-		err = n.resumeIdentity(h)
+		err = u.resumeIdentity(h)
 	}
 	if err != nil {
-		n.disown()
+		u.disown()
 		h.Close()
 		return err
 	}
-	n.resumed, n.count, n.began = h, h.Count, h.Began
-	n.draining.Store(h.Draining)
-	n.dismissing.Store(int32(len(n.dismissed())))
-	n.upgrade.Store(&api.Upgrade{Count: h.Count, From: h.Version})
-	n.gateway.Adopt(h.TakeSockets())
+	u.resumed, u.count, u.n.began = h, h.Count, h.Began
+	u.n.draining.Store(h.Draining)
+	u.dismissing.Store(int32(len(u.dismissed())))
+	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version})
 	return nil
 }
 
-func (n *Node) resumeIdentity(h *upgrade.Handoff) error {
+func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 	lock := upgrade.TakeFile(&h.Lock, "lock")
-	id, err := cluster.ResumeIdentity(n.cfg.Data, lock, h.ID, h.Boot)
+	id, err := cluster.ResumeIdentity(u.n.cfg.Data, lock, h.ID, h.Boot)
 	if err != nil {
 		lock.Close() //nolint:errcheck // there may be none
 		return err
 	}
-	n.id = id
+	u.n.id = id
 	return nil
 }
 
 // disown lets go of all guardians that were adopted, which takes this node for dead then.
-func (n *Node) disown() {
+func (u *upgrader) disown() {
 	var all []*daemons.Handoff
-	for _, w := range n.adopted {
-		if g, err := n.relay.Leave(w.legion, w.epoch); err == nil {
+	for _, w := range u.adopted {
+		if g, err := u.relay.Leave(w.legion, w.epoch); err == nil {
 			all = append(all, g)
 		}
 	}
-	for _, own := range slices.Concat(n.ownAdopted, n.jobsAdopted) {
+	for _, own := range slices.Concat(u.ownAdopted, u.jobsAdopted) {
 		if g, err := own.Leave(); err == nil {
 			all = append(all, g)
 		}
@@ -336,7 +236,7 @@ func (n *Node) disown() {
 			g.Control.Close()
 		}
 	}
-	n.adopted, n.ownAdopted, n.jobsAdopted, n.disowned = nil, nil, nil, daemons.Inherited()
+	u.adopted, u.ownAdopted, u.jobsAdopted, u.disowned = nil, nil, nil, daemons.Inherited()
 }
 
 // adoptedWard is what one epoch runs, from an earlier program.
@@ -347,7 +247,7 @@ type adoptedWard struct {
 }
 
 // adopt makes handles of all guardians, and looks that each has its epoch and each epoch one.
-func (n *Node) adopt(h *upgrade.Handoff) error {
+func (u *upgrader) adopt(h *upgrade.Handoff) error {
 	want := map[string]uint64{}
 	for name, l := range h.Legions {
 		if l.Epoch != 0 {
@@ -355,10 +255,10 @@ func (n *Node) adopt(h *upgrade.Handoff) error {
 		}
 	}
 	for i := range h.Guardians {
-		if w, name, epoch, err := n.relay.Adopt(h.Guardians[i].Take()); err != nil {
+		if w, name, epoch, err := u.relay.Adopt(h.Guardians[i].Take()); err != nil {
 			return err
 		} else if name != "" {
-			n.adopted = append(n.adopted, adoptedWard{w, name, epoch})
+			u.adopted = append(u.adopted, adoptedWard{w, name, epoch})
 			if want[name] != epoch {
 				return fmt.Errorf("a guardian runs epoch %d of legion %s, and the handoff has %d", epoch, name, want[name])
 			}
@@ -368,12 +268,12 @@ func (n *Node) adopt(h *upgrade.Handoff) error {
 	if len(want) > 0 {
 		return fmt.Errorf("no guardian of %v", slices.Sorted(maps.Keys(want)))
 	}
-	return n.adoptJobs(h)
+	return u.adoptJobs(h)
 }
 
 // wardOf is what an earlier program has left for a legion; nil if that is nothing.
-func (n *Node) wardOf(name string) legion.Ward {
-	for _, w := range n.adopted {
+func (u *upgrader) wardOf(name string) legion.Ward {
+	for _, w := range u.adopted {
 		if w.legion == name {
 			return w.Ward
 		}
@@ -382,38 +282,38 @@ func (n *Node) wardOf(name string) legion.Ward {
 }
 
 // dismissed are epochs of legions that the ini does not have any more.
-func (n *Node) dismissed() []adoptedWard {
-	return slices.DeleteFunc(slices.Clone(n.adopted), func(w adoptedWard) bool {
-		return slices.ContainsFunc(n.cfg.Legions, func(l legion.Config) bool { return l.Name == w.legion })
+func (u *upgrader) dismissed() []adoptedWard {
+	return slices.DeleteFunc(slices.Clone(u.adopted), func(w adoptedWard) bool {
+		return slices.ContainsFunc(u.n.cfg.Legions, func(l legion.Config) bool { return l.Name == w.legion })
 	})
 }
 
 // dismiss ends them to plan and gives the leases back. Nobody renews these any more, so it takes no longer than that allows.
-func (n *Node) dismiss(ctx context.Context, ready func()) error {
+func (u *upgrader) dismiss(ctx context.Context, ready func()) error {
 	ready()
-	all := n.dismissed()
+	all := u.dismissed()
 	for _, w := range all {
-		n.log.Info("legion is not in the ini any more, stopping what its lord ran", "legion", w.legion, "epoch", w.epoch)
+		u.n.log.Info("legion is not in the ini any more, stopping what its lord ran", "legion", w.legion, "epoch", w.epoch)
 		w.Stop(0)
 	}
 	for _, w := range all {
 		<-w.Down()
 		if w.Outcome().Undone {
-			n.release(ctx, w.legion, w.epoch)
+			u.release(ctx, w.legion, w.epoch)
 		}
-		n.dismissing.Add(-1)
+		u.dismissing.Add(-1)
 	}
 	<-ctx.Done()
 	return nil
 }
 
-func (n *Node) release(ctx context.Context, name string, epoch uint64) {
-	cmd := lord.Release(name, epoch, n.id.Boot(), lord.Planned)
+func (u *upgrader) release(ctx context.Context, name string, epoch uint64) {
+	cmd := lord.Release(name, epoch, u.n.id.Boot(), lord.Planned)
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // by then it has run out
 	defer cancel()
 	for ctx.Err() == nil {
 		attempt, stop := context.WithTimeout(ctx, time.Second)
-		r, err := n.control.Do(attempt, cmd)
+		r, err := u.n.control.Do(attempt, cmd)
 		stop()
 		if err == nil && (r.Code == op.OK || r.Code == op.Refused) {
 			return
@@ -424,24 +324,37 @@ func (n *Node) release(ctx context.Context, name string, epoch uint64) {
 
 // upgradeStatus is how the last upgrade went; nil if there was none. It is over when nothing of it is under way any more,
 // and this node takes part in everything again.
-func (n *Node) upgradeStatus() *api.Upgrade {
-	u := n.upgrade.Load()
-	if u == nil || !u.Ready || n.busy() == "" && n.control.Leader() != "" && n.cache.Leader() != "" {
-		return u
+func (u *upgrader) upgradeStatus() *api.Upgrade {
+	last := u.lastStatus.Load()
+	if last == nil || !last.Ready || u.busy() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
+		return last
 	}
-	now := *u
+	now := *last
 	now.Ready = false
 	return &now
 }
 
 // wentOn is the log's and the status's word on how the upgrade went. It comes when all parts are ready.
-func (n *Node) wentOn() {
-	h := n.resumed
+func (u *upgrader) wentOn() {
+	n := u.n
+	h := u.resumed
 	if h.Failed != "" {
 		n.log.Error("the other program could not be started, this one goes on", "err", h.Failed)
 	}
 	now := n.deps.Clock.Now()
-	n.upgrade.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.Stopped), Ready: true, Changed: n.retired})
+	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.Stopped), Ready: true, Changed: u.retired})
 	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.Longest(h.Stopped), "stopping", h.Left.Longest(h.Stopped),
-		"starting", now.Longest(h.Left), "legions", len(n.adopted)-len(n.dismissed()), "daemons", len(h.Guardians))
+		"starting", now.Longest(h.Left), "legions", len(u.adopted)-len(u.dismissed()), "daemons", len(h.Guardians))
+}
+
+// adoptJobs takes over the guardians of jobs of no legion.
+func (u *upgrader) adoptJobs(h *upgrade.Handoff) error {
+	for i := range h.Jobs {
+		g, err := daemons.Adopt(h.Jobs[i].Take(), u.n.deps.Binary, u.n.log)
+		if err != nil {
+			return fmt.Errorf("adopt what runs once: %w", err)
+		}
+		u.jobsAdopted = append(u.jobsAdopted, g)
+	}
+	return nil
 }

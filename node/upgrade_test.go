@@ -118,7 +118,7 @@ func TestUpgradeWithoutTheLegion(t *testing.T) {
 		all[2].cfg.Legions = nil
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantLord(2*time.Second, all[1])
-		if why := all[2].running().busy(); why != "" {
+		if why := all[2].running().upgrader.busy(); why != "" {
 			t.Errorf("busy = %q once all is given back", why)
 		}
 		all[2].upgrade(200 * time.Millisecond)
@@ -133,7 +133,7 @@ func TestUpgradeWithoutTheLegion(t *testing.T) {
 func TestReloadBehindASlowDaemon(t *testing.T) {
 	bubble(t, func(w *world) {
 		n := w.ready(3)[0].running()
-		n.dismissing.Add(1)
+		n.upgrader.dismissing.Add(1)
 		reloaded := make(chan error, 1)
 		go func() { reloaded <- n.Reload(context.Background()) }()
 		time.Sleep(time.Minute)
@@ -142,7 +142,7 @@ func TestReloadBehindASlowDaemon(t *testing.T) {
 			t.Fatalf("Reload = %v before the daemon has ended", err)
 		default:
 		}
-		n.dismissing.Add(-1)
+		n.upgrader.dismissing.Add(-1)
 		if err := <-reloaded; err == nil || !strings.Contains(err.Error(), "cohort run") {
 			t.Errorf("Reload = %v, want that no other program can go on as a node of this test", err)
 		}
@@ -165,10 +165,10 @@ func TestUpgradeThatDoesNotFit(t *testing.T) {
 				all := w.ready(3, withDisk)
 				lord := all[2]
 				n := lord.running()
-				if err := n.keep(); err != nil {
+				if err := n.upgrader.keep(); err != nil {
 					t.Fatal(err)
 				}
-				n.next.Store(&upgrade.Binary{})
+				n.upgrader.next.Store(&upgrade.Binary{})
 				n.leave()
 				<-lord.done
 				h := lord.err.(*upgrade.Handoff)

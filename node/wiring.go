@@ -47,23 +47,23 @@ const protocol = jobsSince
 // defaultControlTimeout is shorter than the cache group's: the control group is idle, and a lord waits for it.
 const defaultControlTimeout = 500 * time.Millisecond
 
-func (n *Node) openCluster() error {
+func (n *Node) openCluster(h *upgrade.Handoff) error {
 	meta := cluster.Meta{Client: n.cfg.Cluster.Client, Draining: n.draining.Load(), Expect: n.cfg.Cluster.Expect, ClusterID: n.id.ClusterID, Protocol: protocol}
 	network := n.deps.Network
-	if h := n.resumed; h != nil && h.TCP != 0 {
+	if h != nil && h.TCP != 0 {
 		network = cluster.Inherit(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
 	}
 	cfg := n.cfg.Cluster
-	if n.resumed != nil {
-		cfg.Known = n.resumed.Self
+	if h != nil {
+		cfg.Known = h.Self
 	}
 	c, err := cluster.Open(cfg, n.id, n.keys, meta, network, n.log.With("part", "cluster"))
 	if err != nil {
 		return err
 	}
 	n.cluster = c
-	if n.resumed != nil {
-		c.Resume(n.resumed.Peers)
+	if h != nil {
+		c.Resume(h.Peers)
 	}
 	c.SetGossip(gossip{n})
 	c.SetEnding(n.ending.Load)
@@ -71,17 +71,21 @@ func (n *Node) openCluster() error {
 	return nil
 }
 
-func (n *Node) openGroups() (err error) {
-	n.lords, n.items, n.held = lord.New(), cache.New(), davlock.New()
-	n.control, err = n.openGroup("control", cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.lords, controlStream, controlFrames)
+func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
+	var controlSeq, cacheSeq uint64
+	if h != nil {
+		controlSeq, cacheSeq = h.Control, h.Cache
+	}
+	n.lords, n.held = lord.New(), davlock.New()
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.lords, controlStream, controlFrames)
 	if err != nil {
 		return err
 	}
-	n.cache, err = n.openGroup("cache", n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(n.items, n.held), cacheStream, cacheFrames)
+	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.held), cacheStream, cacheFrames)
 	if err != nil {
 		return err
 	}
-	n.caches.SetGroup(timed{n.cache, &n.agreed})
+	n.caches.SetGroup(timed{n.cache, &n.stats.agreed})
 	if n.numbers != nil {
 		n.numbers.SetGroup(n.cache)
 	}
@@ -99,14 +103,11 @@ func (n *Node) openGroups() (err error) {
 	return nil
 }
 
-func (n *Node) openGroup(name string, timeout time.Duration, table cachefsm.Table, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
+func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.Table, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
-		Name: name, ID: n.id.ID, Boot: n.id.Boot(), WAL: n.cfg.Raft.WAL, Timeout: timeout, Table: table, Clock: n.deps.Clock,
+		Name: name, ID: n.id.ID, Boot: n.id.Boot(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, Table: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.Kinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
 		Log:   n.log, Called: n.name, Ending: n.ending.Load, Reap: n.cfg.Raft.Reap,
-	}
-	if h := n.resumed; h != nil {
-		o.Seq = map[string]uint64{"control": h.Control, "cache": h.Cache}[name]
 	}
 	if !n.deps.Memory {
 		o.Dir = filepath.Join(n.cfg.Data, name)
@@ -266,7 +267,7 @@ func (n *Node) legion(name string) *legion.Legion {
 	return nil
 }
 
-func (n *Node) openLegions() error {
+func (n *Node) openLegions(h *upgrade.Handoff) error {
 	var guard legion.Guard = n.guards
 	if n.deps.Guard != nil {
 		guard = n.deps.Guard
@@ -277,9 +278,9 @@ func (n *Node) openLegions() error {
 			Control: control{n.control, n, cfg.Name}, State: n.lords.State, Gossip: nobody{}, Peers: legionPeers{n}, Guard: guard,
 			TicketKey: n.keys.Derive(ticketInfo), Log: n.log,
 			// Run sweeps before any legion runs, in the first program of a boot.
-			Swept: func() bool { return n.resumed == nil && !slices.Contains(n.unclean, cfg.Name) },
+			Swept: func() bool { return h == nil && !slices.Contains(n.unclean, cfg.Name) },
 			Since: n.id.Since,
-			Hook:  n.legionHook,
+			Hook:  n.jobs.legionHook,
 		}
 		if n.cluster != nil {
 			d.Gossip = n.cluster
@@ -287,12 +288,12 @@ func (n *Node) openLegions() error {
 				return n.cluster.Call(ctx, node, scrollFrame, request)
 			}
 		}
-		if h := n.resumed; h != nil && h.Legions[cfg.Name] != nil {
-			d.Resume, d.Ward = h.Legions[cfg.Name], n.wardOf(cfg.Name)
+		if h != nil && h.Legions[cfg.Name] != nil {
+			d.Resume, d.Ward = h.Legions[cfg.Name], n.upgrader.wardOf(cfg.Name)
 			if w, ok := d.Ward.(ward); ok {
-				d.Retire = !n.guards.runs(w, cfg) || n.hasJobs(cfg.Name) && !w.TakesJobs()
+				d.Retire = !n.guards.runs(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.TakesJobs()
 				if d.Retire {
-					n.retired = append(n.retired, cfg.Name)
+					n.upgrader.retired = append(n.upgrader.retired, cfg.Name)
 				}
 			}
 		}
@@ -339,9 +340,9 @@ func (n *Node) menu() router.Menu {
 		With(transform.Menu(n.cfg.Gateway.Transformation)).
 		With(n.origins.Menu()).
 		With(n.legionMenu()).
-		With(n.statsMenu()).
-		With(n.alarmMenu()).
-		With(router.Menu{Actions: map[string]router.Builder{"mule": n.muleAction}})
+		With(n.stats.statsMenu()).
+		With(n.alarms.alarmMenu()).
+		With(router.Menu{Actions: map[string]router.Builder{"mule": n.mules.muleAction}})
 }
 
 // inTheClear are the addresses where other machines' requests come in without TLS.

@@ -303,7 +303,7 @@ func (w *world) state() string {
 		v, table := b.blue().View(), n.lords.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
-		for _, g := range []api.Group{n.group(n.control, "control"), n.group(n.cache, "cache")} {
+		for _, g := range []api.Group{admin{n}.group(n.control, "control"), admin{n}.group(n.cache, "cache")} {
 			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "nobody"), g.Term, g.Applied, g.Voters, g.Others)
 		}
 		for _, m := range n.cluster.Members() {

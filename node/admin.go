@@ -1,0 +1,188 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/legion"
+)
+
+// adminServer serves the admin API on the Unix socket in the data directory.
+type adminServer struct {
+	dir       string
+	node      api.Node
+	inherited *os.File     // socket of the previous binary; nil on a cold start
+	listener  net.Listener // nil until run has been called
+}
+
+func (s *adminServer) run(ctx context.Context, ready func()) (err error) {
+	if s.inherited != nil {
+		s.listener, err = api.Resume(s.dir, s.inherited)
+	} else {
+		s.listener, err = api.Listen(s.dir)
+	}
+	if err != nil {
+		return err
+	}
+	ready()
+	return api.Serve(ctx, s.listener, s.node)
+}
+
+func (s *adminServer) resume(h *upgrade.Handoff) error {
+	if h != nil {
+		s.inherited = upgrade.TakeFile(&h.Admin, api.SocketName)
+	}
+	return nil
+}
+
+func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
+	if s.listener == nil {
+		return nil
+	}
+	f, err := api.Keep(s.listener)
+	if err != nil {
+		return err
+	}
+	if h.Admin, err = upgrade.TransferFile(f); err != nil {
+		return fmt.Errorf("keep the admin socket: %w", err)
+	}
+	return nil
+}
+
+func (s *adminServer) export(*upgrade.Handoff) error { return nil }
+
+// admin is a node in the words of the API.
+type admin struct{ n *Node }
+
+// Admin is what other programs may ask of the node. Nobody may use it before Run has called up.
+func (n *Node) Admin() api.Node { return admin{n} }
+
+// Ask asks the node for its status as another program does, through its admin socket.
+func (n *Node) Ask(ctx context.Context) (api.Status, error) {
+	return api.NewClient(n.cfg.Data).Status(ctx)
+}
+
+func (a admin) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
+	return a.n.caches.Do(ctx, r)
+}
+
+// Drain hands over every legion this node holds, then the leadership of both groups. It returns once the
+// others have them, or ctx ends.
+func (a admin) Drain(ctx context.Context, on bool) error {
+	n := a.n
+	n.setDraining(on)
+	for _, l := range n.legions {
+		l.Drain(on)
+	}
+	if !on {
+		return nil
+	}
+	for _, l := range n.legions {
+		if err := notLord(ctx, l); err != nil {
+			return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("the drain goes on; legion %s was not handed over in time: %v", l.Name(), err)}
+		}
+	}
+	a.leadNothing(ctx)
+	return nil
+}
+
+// Forget gives up the seats of a node that is gone for good, by its name or id.
+func (a admin) Forget(ctx context.Context, node string) error {
+	alive := a.n.alive()
+	found, lives := false, false
+	for _, g := range []*cachefsm.Group{a.n.control, a.n.cache} {
+		voters, others := g.Members()
+		for _, id := range append(voters, others...) {
+			if id != node && g.Name(id) != node {
+				continue
+			}
+			if _, ok := alive[id]; ok || id == a.n.id.ID {
+				lives = true // or what was under its name before is meant
+				continue
+			}
+			found = true
+			if err := g.Forget(ctx, id); err != nil {
+				return notForgotten(node, err)
+			}
+		}
+	}
+	switch {
+	case found:
+		return nil
+	case lives:
+		return notForgotten(node, errors.New("it is alive"))
+	}
+	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no node %s has a vote here", node)}
+}
+
+func notForgotten(node string, err error) error {
+	kind := api.Conflict
+	if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
+		kind = api.NoQuorum
+	}
+	return &api.Error{Kind: kind, Text: fmt.Sprintf("%s is not forgotten: %v", node, err)}
+}
+
+func notLord(ctx context.Context, l *legion.Legion) error {
+	for {
+		changed := l.Changed()
+		if l.View().Lord != l.View().Self && !l.IsLord() { // the view learns of a new lord a little later
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// leadNothing gives the leadership of both groups to any other voter. Where that fails the next election does it.
+func (a admin) leadNothing(ctx context.Context) {
+	n := a.n
+	for _, g := range []*cachefsm.Group{n.control, n.cache} {
+		if _, leads := g.Leading(); !leads {
+			continue
+		}
+		voters, _ := g.Members()
+		alive := n.alive()
+		for _, id := range voters {
+			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id) == nil {
+				break
+			}
+		}
+	}
+}
+
+func (a admin) StepDown(ctx context.Context, name string) error {
+	l := a.n.legion(name)
+	if l == nil {
+		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no legion %q on this node", name)}
+	}
+	err := l.StepDown(ctx)
+	switch {
+	case errors.Is(err, legion.ErrNotLord):
+		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("this node is not lord of %s; ask the one that is", name)}
+	case errors.Is(err, legion.ErrNoHeir):
+		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("nobody else may rule %s now: cohort legion shows who is there", name)}
+	}
+	return err
+}
+
+// Backup returns the replicated state as a tar archive; see backup.Create.
+func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
+	n := a.n
+	dir := ""
+	if !n.deps.Memory {
+		dir = n.cfg.Data // it has room for as much already, and is private
+	}
+	return backup.Create(ctx, backup.Source{Node: n.cfg.Node, Version: n.deps.Version, Control: n.control, Cache: n.cache, TempDir: dir}, stale)
+}

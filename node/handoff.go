@@ -1,0 +1,291 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/legion"
+)
+
+// statefulComponent is a component that is built when the node opens and whose state survives an in-place upgrade. To add
+// one, implement this interface, give it fields in upgrade.Handoff, and list it in Node.statefulComponents.
+//
+// An upgrade calls dupFiles (see fileHolder) and keep (see keeper) while the node is still running, stops all components,
+// and then calls export. The new binary calls resume before it starts any component.
+type statefulComponent interface {
+	// resume builds the component from the state in h, and takes ownership of its files. h is nil on a cold start.
+	resume(h *upgrade.Handoff) error
+	// export stores the state of the stopped component in h.
+	export(h *upgrade.Handoff) error
+}
+
+// fileHolder is a statefulComponent that closes files when it stops, although the new binary needs them.
+type fileHolder interface {
+	// dupFiles stores duplicates of the file descriptors in h. If it fails, the upgrade is cancelled.
+	dupFiles(h *upgrade.Handoff) error
+}
+
+// keeper is a statefulComponent whose normal shutdown would release something that must outlive the binary, such as a
+// lease, a process or a socket.
+type keeper interface {
+	// keep makes the next shutdown preserve these resources. It cannot fail and cannot be undone.
+	keep()
+}
+
+// statefulComponents lists the components in dependency order: each one may use the earlier ones in resume.
+func (n *Node) statefulComponents() []statefulComponent {
+	return []statefulComponent{
+		n.alarms,
+		identityState{n},
+		clusterState{n},
+		raftState{n},
+		n.adminServer,
+		supervisorState{n},
+		gatewayState{n},
+		n.mules, n.jobs, n.touches, n.crons,
+		legionState{n},
+	}
+}
+
+// keep prepares all components for the handoff. The steps that can fail come first, so a failure leaves the node running.
+func (u *upgrader) keep() error {
+	h, all := &upgrade.Handoff{}, u.n.statefulComponents()
+	for _, c := range all {
+		if c, ok := c.(fileHolder); ok {
+			if err := c.dupFiles(h); err != nil {
+				h.Close()
+				return err
+			}
+		}
+	}
+	u.handoff = h
+	for _, c := range slices.Backward(all) { // cron must stop scheduling before the job runner stops accepting jobs
+		if c, ok := c.(keeper); ok {
+			c.keep()
+		}
+	}
+	return nil
+}
+
+// collect completes the handoff after all components have stopped. On error it closes the files of the handoff.
+func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
+	n, h := u.n, u.handoff
+	u.handoff = nil
+	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
+	h.Began, h.Stopped, h.Draining, h.Ending = n.began, u.stopped, n.draining.Load(), n.lost.Load()
+	h.SetNext(next, n.cfg.Texts)
+	for _, c := range n.statefulComponents() {
+		if err := c.export(h); err != nil {
+			h.Close()
+			return nil, err
+		}
+	}
+	h.Left = n.deps.Clock.Now()
+	return h, nil
+}
+
+// exportGuardians appends guardians to list, which takes ownership of their control sockets.
+func exportGuardians(list *[]upgrade.Guardian, guardians []*daemons.Handoff) error {
+	var errs []error
+	for _, g := range guardians {
+		fd, err := upgrade.TransferFile(g.Control)
+		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.Jobs})
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// identityState carries the node ID, the lock of the data directory and the derived cluster keys across an upgrade.
+// The ID and the lock are resumed earlier, by upgrader.resume, because they decide whether the handoff is usable at all.
+type identityState struct{ n *Node }
+
+func (s identityState) resume(h *upgrade.Handoff) (err error) {
+	n := s.n
+	if n.keys = n.deps.Keys; n.keys != nil {
+		return nil
+	}
+	var known []cluster.Root
+	if h != nil {
+		known = h.Keys
+	}
+	c := n.cfg.Cluster
+	n.keys, err = cluster.ResumeKeys(known, c.Secret, c.OldSecret, c.Name)
+	return err
+}
+
+func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
+	if h.Lock, err = upgrade.DupFile(s.n.id.Lock()); err != nil {
+		return fmt.Errorf("keep the data directory: %w", err)
+	}
+	return nil
+}
+
+func (s identityState) export(h *upgrade.Handoff) error {
+	h.ID, h.Boot, h.Keys = s.n.id.ID, s.n.id.Boot(), s.n.keys.Roots()
+	return nil
+}
+
+// clusterState carries the cluster port and the addresses of the peers across an upgrade.
+type clusterState struct{ n *Node }
+
+func (s clusterState) resume(h *upgrade.Handoff) error {
+	if s.n.cfg.Cluster.Bind == "" {
+		return nil
+	}
+	return s.n.openCluster(h)
+}
+
+func (s clusterState) dupFiles(h *upgrade.Handoff) error {
+	if s.n.cluster == nil {
+		return nil
+	}
+	tcp, udp, err := s.n.cluster.Sockets()
+	if err == nil {
+		var errs [2]error
+		h.TCP, errs[0] = upgrade.TransferFile(tcp)
+		h.UDP, errs[1] = upgrade.TransferFile(udp)
+		err = errors.Join(errs[:]...)
+	}
+	if err != nil {
+		return fmt.Errorf("keep the cluster's port: %w", err)
+	}
+	return nil
+}
+
+func (s clusterState) keep() {
+	if s.n.cluster != nil {
+		s.n.cluster.Keep()
+	}
+}
+
+func (s clusterState) export(h *upgrade.Handoff) error {
+	n := s.n
+	if n.cluster == nil {
+		return nil
+	}
+	h.Self = n.cluster.Self().Addr
+	for _, m := range n.cluster.Members() {
+		if m.ID != n.id.ID && m.Alive {
+			h.Peers = append(h.Peers, m.Addr)
+		}
+	}
+	return nil
+}
+
+// raftState carries the request sequence numbers of both raft groups across an upgrade.
+type raftState struct{ n *Node }
+
+func (s raftState) resume(h *upgrade.Handoff) error { return s.n.openGroups(h) }
+
+func (s raftState) export(h *upgrade.Handoff) error {
+	h.Control, h.Cache = s.n.control.Sequence(), s.n.cache.Sequence()
+	return nil
+}
+
+// supervisorState carries the daemons that belong to no legion across an upgrade.
+type supervisorState struct{ n *Node }
+
+func (s supervisorState) resume(h *upgrade.Handoff) error {
+	n := s.n
+	hasOwn := slices.ContainsFunc(n.cfg.Daemons, func(d daemons.Daemon) bool { return d.Legion == "" })
+	if !hasOwn && len(n.upgrader.ownAdopted) == 0 {
+		return nil
+	}
+	n.own = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Boot(), n.guardianDir(), n.deps.Binary, n.log)
+	if h != nil {
+		n.own.Adopt(n.upgrader.ownAdopted)
+	}
+	n.own.Turns(n.exchange)
+	n.own.Lost(func(d daemons.Status) {
+		n.log.Error("a daemon has ended that the node does not go on without, stopping", "daemon", d.Name, "exit", d.LastExit)
+		n.lost.Store(true) // if an upgrade is in progress, the new binary must shut down too
+		n.leave()
+	})
+	return nil
+}
+
+func (s supervisorState) keep() {
+	if s.n.own != nil {
+		s.n.own.Keep()
+	}
+}
+
+func (s supervisorState) export(h *upgrade.Handoff) error {
+	if s.n.own == nil {
+		return nil
+	}
+	return exportGuardians(&h.Guardians, s.n.own.Handoffs())
+}
+
+// gatewayState carries the listening sockets and the subscribed upstreams across an upgrade.
+type gatewayState struct{ n *Node }
+
+func (s gatewayState) resume(h *upgrade.Handoff) error {
+	if h != nil {
+		s.n.gateway.Adopt(h.TakeSockets())
+		s.n.origins.Resume(h.Subscribed)
+	}
+	return nil
+}
+
+func (s gatewayState) keep() { s.n.gateway.Keep() }
+
+func (s gatewayState) export(h *upgrade.Handoff) error {
+	h.HTTP = map[string]int{}
+	for addr, f := range s.n.gateway.Sockets() {
+		fd, err := upgrade.TransferFile(f)
+		if err != nil {
+			return fmt.Errorf("keep %s: %w", addr, err)
+		}
+		h.HTTP[addr] = fd
+	}
+	h.Subscribed = s.n.origins.Subscribed()
+	return nil
+}
+
+// legionState carries the leases, and the guardians that run under them, across an upgrade.
+type legionState struct{ n *Node }
+
+func (s legionState) resume(h *upgrade.Handoff) error { return s.n.openLegions(h) }
+
+func (s legionState) keep() {
+	for _, l := range s.n.legions {
+		l.Keep()
+	}
+}
+
+// export leaves no guardian behind: each one is either handed over or has exited.
+func (s legionState) export(h *upgrade.Handoff) error {
+	n := s.n
+	h.Legions = map[string]*legion.Handoff{}
+	// A legion that was removed may return in a later configuration. Its announcement sequence and its finished epochs
+	// remain valid for this incarnation.
+	if previous := n.upgrader.resumed; previous != nil {
+		for name, was := range previous.Legions {
+			h.Legions[name] = &legion.Handoff{Sequence: was.Sequence, Over: max(was.Over, was.Epoch)}
+		}
+	}
+	var guardians []*daemons.Handoff
+	for _, l := range n.legions {
+		state := l.Handoff()
+		if state == nil {
+			return fmt.Errorf("legion %s left nothing", l.Name())
+		}
+		h.Legions[l.Name()] = state
+		if state.Epoch == 0 {
+			continue
+		}
+		g, err := n.upgrader.relay.Leave(l.Name(), state.Epoch)
+		if err != nil {
+			n.log.Warn("lordship is not handed on", "legion", l.Name(), "epoch", state.Epoch, "err", err)
+			state.Over, state.Epoch = state.Epoch, 0
+			continue
+		}
+		guardians = append(guardians, g)
+	}
+	return exportGuardians(&h.Guardians, guardians)
+}
