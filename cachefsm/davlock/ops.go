@@ -7,22 +7,22 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Kinds of ops. They are in the logs of running clusters, beside those of caches: numbers are never reused.
+// Command kinds. They are stored in the raft log next to the cache commands, so a number must never be reused.
 const (
-	FirstKind = 64 // smaller ones are other tables'
+	FirstKind = 64 // lower kinds belong to other state machines
 
 	kindFence   = 64
 	kindCreate  = 65
 	kindRefresh = 66
 	kindUnlock  = 67
 	kindDrop    = 68
-	kindChanged = 80 // from here on ops only read
+	kindChanged = 80 // kinds from here on are read-only
 )
 
-// What a field may hold: no node is trusted to have checked.
+// Field limits. The state machine enforces them itself because it does not trust the proposing node.
 const (
 	maxToken = 128
-	maxText  = 16 << 10 // of a path, an owner, a user
+	maxText  = 16 << 10 // bytes in a path, href, owner or principal
 	maxTTL   = 7 * 24 * time.Hour
 )
 
@@ -32,30 +32,31 @@ const (
 	flagSelf
 )
 
-// Fence makes a new number that Create and Drop must carry: the result's Num. Those who were told an earlier one come too late.
+// Fence returns a command that advances the fencing token. The new token is in the result's Num. From then on, Create
+// and Drop commands that carry an earlier token are rejected.
 func Fence() []byte { return []byte{kindFence} }
 
-// Create grants a lock. The result is Exists if others are in its way, Full if there are too many, and Refused if the fence
-// is another one.
+// Create returns a command that grants l. Its result code is op.Exists if l conflicts with other locks, op.Full if a
+// lock limit is reached, op.TooBig if a field is too long, and op.Refused if fence is not the current fencing token.
 func Create(fence uint64, l Lock) []byte {
 	return appendLock(op.Uvarint([]byte{kindCreate}, fence), &l)
 }
 
-// Refresh has a lock that covers the path last for ttl from now on. The result is NotFound if there is none, and Refused if
-// it is another user's; so is that of Unlock.
+// Refresh returns a command that makes the lock with the given token expire ttl after the command is applied. Its
+// result code is op.NotFound if no such lock covers path, and op.Refused if the lock belongs to another principal.
 func Refresh(token, path, principal string, ttl time.Duration) []byte {
 	return op.Uvarint(named(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
 }
 
-// Unlock ends a lock that covers the path.
+// Unlock returns a command that removes the lock with the given token. Its result codes are those of Refresh.
 func Unlock(token, path, principal string) []byte { return named(kindUnlock, token, path, principal) }
 
 func named(kind byte, token, path, principal string) []byte {
 	return op.Bytes(op.Bytes(op.Bytes([]byte{kind}, token), path), principal)
 }
 
-// Drop ends all locks below the path, and, if self is true, those of the path itself. The result is Refused if the fence is
-// another one.
+// Drop returns a command that removes all locks rooted below path and, if self is true, those rooted at path. Its
+// result code is op.Refused if fence is not the current fencing token.
 func Drop(fence uint64, path string, self bool) []byte {
 	var flags byte
 	if self {
@@ -64,7 +65,7 @@ func Drop(fence uint64, path string, self bool) []byte {
 	return append(op.Bytes(op.Uvarint([]byte{kindDrop}, fence), path), flags)
 }
 
-// Changed asks for the last entry that changed a lock, in the result's Num. It is for Read.
+// Changed returns a query for Table.Read. The result's Num is the index of the last log entry that changed a lock.
 func Changed() []byte { return []byte{kindChanged} }
 
 func appendLock(b []byte, l *Lock) []byte {
@@ -82,7 +83,7 @@ func appendLock(b []byte, l *Lock) []byte {
 	return op.Uvarint(b, uint64(max(l.TTL, 0)))
 }
 
-// reader is what locks are read from: an op, or a snapshot.
+// fieldReader is the part of a command or snapshot decoder that readLock needs.
 type reader interface {
 	Byte() byte
 	Uvarint() uint64
@@ -98,7 +99,8 @@ func readLock(r reader, text func(limit int) string) (l Lock) {
 
 func readTTL(r reader) time.Duration { return time.Duration(min(r.Uvarint(), uint64(maxTTL))) }
 
-// moment is a table's time as a time.Time: what it is of the wall's, only the first leader of a cluster has known.
+// toTime converts the replicated log time to a time.Time. The result is comparable only with other log times, not with
+// the wall clock: only the cluster's first leader knew the offset between the two.
 func moment(at time.Duration) time.Time { return time.Unix(0, int64(at)) }
 
 func readMoment(r reader) time.Time {

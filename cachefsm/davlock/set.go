@@ -10,59 +10,61 @@ import (
 	"time"
 )
 
-// Lock is one write lock (RFC 4918, 6).
+// Lock is a WebDAV write lock (RFC 4918, section 6).
 type Lock struct {
-	Token     string        `json:"Token"`     // a URI
-	Path      string        `json:"Path"`      // key of what is locked
-	Href      string        `json:"Href"`      // the same as the client named it, for other clients to see
-	Deep      bool          `json:"Deep"`      // everything below is locked, too
-	Shared    bool          `json:"Shared"`    // others may share it
-	Owner     string        `json:"Owner"`     // XML with which the client says who it is
-	Principal string        `json:"Principal"` // name of the user; empty: nobody was asked
-	TTL       time.Duration `json:"TTL"`       // as granted last
+	Token     string        `json:"Token"`     // lock token, a URI
+	Path      string        `json:"Path"`      // key of the lock root
+	Href      string        `json:"Href"`      // URL path of the lock root, as shown to clients
+	Deep      bool          `json:"Deep"`      // Depth: infinity; descendants are locked too
+	Shared    bool          `json:"Shared"`    // shared rather than exclusive
+	Owner     string        `json:"Owner"`     // content of the client's DAV:owner element, as XML
+	Principal string        `json:"Principal"` // authenticated user name; empty if anonymous
+	TTL       time.Duration `json:"TTL"`       // timeout granted by the last LOCK or refresh
 	Expires   time.Time     `json:"Expires"`
 }
 
-// How many locks there may be; clients that forget to unlock must not take all memory.
+// Limits on the locks in a Set. They bound the memory used by clients that never unlock.
 const (
 	Most            = 100_000
 	MostOfPrincipal = 1000
-	mostText        = 256 << 20 // bytes in all of them
+	mostText        = 256 << 20 // total size of the string fields of all locks
 )
 
 func (l *Lock) text() int {
 	return len(l.Token) + len(l.Path) + len(l.Href) + len(l.Owner) + len(l.Principal)
 }
 
-// Covers says whether the path is locked by l.
+// Covers reports whether l applies to path, either directly or as a deep lock on an ancestor.
 func (l *Lock) Covers(path string) bool { return l.Path == path || l.Deep && IsBelow(l.Path, path) }
 
-// Set is locks, found by token and by path. It knows no clock: Expire takes away what has ended. A path is segments
-// between slashes; what is below a collection begins with its path and a slash.
+// Set is a collection of locks, indexed by token and by path. A path consists of slash-separated segments; a descendant
+// of a collection starts with the collection's path and a slash.
+//
+// A Set reads no clock: the caller removes expired locks with Expire. It is not safe for concurrent use.
 type Set struct {
 	byToken   map[string]*member
-	byPath    map[string][]*member // in the order of their tokens
-	within    map[string]int       // locks at or below a path
+	byPath    map[string][]*member // sorted by token
+	within    map[string]int       // number of locks rooted at or below each path
 	principal map[string]int
 	text      int
 	due       queue
 }
 
-// member is a lock in a Set. The lock is never changed, only replaced.
+// setEntry is a lock stored in a Set. The Lock is immutable; a refresh replaces it.
 type member struct {
 	*Lock
-	at int // in the queue
+	at int // position in the expiry heap
 }
 
-// NewSet makes an empty one.
+// NewSet returns an empty Set.
 func NewSet() *Set {
 	return &Set{byToken: map[string]*member{}, byPath: map[string][]*member{}, within: map[string]int{}, principal: map[string]int{}}
 }
 
-// Len is how many locks there are.
+// Len returns the number of locks.
 func (s *Set) Len() int { return len(s.byToken) }
 
-// All gives every lock, in no order.
+// All iterates over all locks in unspecified order.
 func (s *Set) All() iter.Seq[*Lock] {
 	return func(yield func(*Lock) bool) {
 		for m := range maps.Values(s.byToken) {
@@ -73,19 +75,19 @@ func (s *Set) All() iter.Seq[*Lock] {
 	}
 }
 
-// Expire takes away what has ended by now.
+// Expire removes the locks that expire at or before now.
 func (s *Set) Expire(now time.Time) {
 	for len(s.due) > 0 && !now.Before(s.due[0].Expires) {
 		s.remove(s.due[0])
 	}
 }
 
-// HasRoom says whether one more lock may come.
+// HasCapacity reports whether l can be added without exceeding the limits on lock count and total size.
 func (s *Set) HasRoom(l Lock) bool {
 	return len(s.byToken) < Most && s.principal[l.Principal] < MostOfPrincipal && s.text+l.text() <= mostText
 }
 
-// Put adds a lock, in place of the one with its token.
+// Put adds l, replacing any lock with the same token.
 func (s *Set) Put(l Lock) {
 	s.Remove(l.Token)
 	m := &member{Lock: &l}
@@ -100,7 +102,7 @@ func (s *Set) Put(l Lock) {
 	heap.Push(&s.due, m)
 }
 
-// Remove takes a lock away, if there is one of that token.
+// Remove removes the lock with the given token, if it exists.
 func (s *Set) Remove(token string) {
 	if m := s.byToken[token]; m != nil {
 		s.remove(m)
@@ -128,7 +130,7 @@ func decrease(counts map[string]int, key string) {
 	}
 }
 
-// upwards gives the path and every collection above it.
+// selfAndAncestors iterates over path and then each of its ancestors, nearest first.
 func upwards(path string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for yield(path) {
@@ -141,12 +143,12 @@ func upwards(path string) iter.Seq[string] {
 	}
 }
 
-// IsBelow says whether other is in the collection of the path, at any depth.
+// IsBelow reports whether other is a descendant of path, at any depth.
 func IsBelow(path, other string) bool {
 	return len(other) > len(path) && other[len(path)] == '/' && other[:len(path)] == path
 }
 
-// Find gives the lock of a token, if it covers the path.
+// Find returns the lock with the given token, provided that it covers path.
 func (s *Set) Find(token, path string) (l Lock, ok bool) {
 	m := s.byToken[token]
 	if m == nil || !m.Covers(path) {
@@ -155,7 +157,7 @@ func (s *Set) Find(token, path string) (l Lock, ok bool) {
 	return *m.Lock, true
 }
 
-// Covering are the locks that lock the path.
+// Covering returns the locks that apply to path: those rooted at path and the deep locks of its ancestors.
 func (s *Set) Covering(path string) (found []Lock) {
 	if len(s.byToken) == 0 {
 		return nil
@@ -170,7 +172,7 @@ func (s *Set) Covering(path string) (found []Lock) {
 	return found
 }
 
-// Below are the locks that begin below the path, in the order of their paths.
+// Below returns the locks rooted at descendants of path, sorted by path and then by token.
 func (s *Set) Below(path string) (found []Lock) {
 	if s.within[path] == len(s.byPath[path]) {
 		return nil
@@ -186,7 +188,8 @@ func (s *Set) Below(path string) (found []Lock) {
 	return found
 }
 
-// Under are the locks that go when what is at the path goes: those below it, and with self its own.
+// Under returns the locks rooted at descendants of path and, if self is true, at path itself. These are the locks that
+// disappear when the resource is deleted or replaced.
 func (s *Set) Under(path string, self bool) []Lock {
 	found := s.Below(path)
 	if self {
@@ -197,7 +200,7 @@ func (s *Set) Under(path string, self bool) []Lock {
 	return found
 }
 
-// Conflicts are the locks that l cannot be beside.
+// Conflicts returns the existing locks that prevent l from being granted.
 func (s *Set) Conflicts(l Lock) []Lock {
 	near := s.Covering(l.Path)
 	if l.Deep {
@@ -206,7 +209,7 @@ func (s *Set) Conflicts(l Lock) []Lock {
 	return slices.DeleteFunc(near, func(o Lock) bool { return o.Shared && l.Shared })
 }
 
-// queue is a heap: who ends first is at its top.
+// expiryHeap is a min-heap of locks ordered by expiry time.
 type queue []*member
 
 func (q queue) Len() int           { return len(q) }
@@ -217,13 +220,13 @@ func (q queue) Swap(i, j int) {
 	q[i].at, q[j].at = i, j
 }
 
-// Push and Pop are for container/heap.
+// Push implements heap.Interface.
 func (q *queue) Push(m any) {
 	m.(*member).at = len(*q)
 	*q = append(*q, m.(*member))
 }
 
-// Pop takes the last.
+// Pop implements heap.Interface.
 func (q *queue) Pop() any {
 	last := len(*q) - 1
 	m := (*q)[last]

@@ -11,13 +11,15 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A snapshot is: version, time, fence, last change, number of locks, then these by token, then an end mark.
+// A snapshot consists of the format version, the log time, the fencing token, the index of the last change, the number
+// of locks, the locks sorted by token, and an end marker.
 const (
 	snapshotVersion = 1
 	snapshotEnd     = 0xed
 )
 
-// Snapshot takes the state as it is now and returns what writes it, which may run while the table goes on.
+// Snapshot captures the current state and returns a function that serializes it. The function may run concurrently with
+// later calls to Apply.
 func (t *Table) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -28,21 +30,21 @@ func (t *Table) Snapshot() func(io.Writer) error {
 	locks := slices.Collect(t.set.All())
 	return func(to io.Writer) error {
 		slices.SortFunc(locks, func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
-		w := bufio.NewWriter(to) // which keeps its first error
+		w := bufio.NewWriter(to) // write errors are sticky and reported by Flush
 		for _, l := range locks {
 			w.Write(b)
 			b = op.Uvarint(appendLock(b[:0], l), uint64(l.Expires.UnixNano()))
 		}
 		w.Write(append(b, snapshotEnd))
 		if err := w.Flush(); err != nil {
-			return fmt.Errorf("write locks: %w", err)
+			return fmt.Errorf("write lock snapshot: %w", err)
 		}
 		return nil
 	}
 }
 
-// Restore reads a snapshot. adopt puts it in the place of all that is here. A snapshot that ends before
-// the first byte is from before there were locks.
+// Restore decodes a snapshot without changing the table, and returns a function that replaces the table's state with
+// it. An empty input yields an empty table: it comes from a version that did not replicate locks.
 func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
 	s, ok := from.(*op.Stream)
 	if !ok {
@@ -53,7 +55,7 @@ func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
 		fresh.read(s)
 	}
 	if s.Err() != nil {
-		return nil, fmt.Errorf("read locks: %w", s.Err())
+		return nil, fmt.Errorf("read lock snapshot: %w", s.Err())
 	}
 	return func() {
 		t.mu.Lock()
@@ -64,7 +66,7 @@ func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
 
 func (t *Table) read(s *op.Stream) {
 	if v := s.Byte(); v != snapshotVersion {
-		s.Fail(fmt.Errorf("version %d is not known here", v))
+		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}
 	t.at = time.Duration(readMoment(s).UnixNano())
 	t.fence, t.changed = s.Uvarint(), s.Uvarint()

@@ -1,8 +1,11 @@
-// Package davlock is the pure table of WebDAV's locks: what all nodes agree is locked.
+// Package davlock is the deterministic state machine that replicates WebDAV locks through raft.
 //
-// Who writes holds its paths for a moment, and asks which locks are in its way; such holds are not here, for they would bind
-// every upload to a write of the log. The fence ties the two together: a lock is granted to who holds its path, and an op that
-// comes after its hold was given to others carries an old number and does nothing.
+// A request that modifies a share first takes a short write lease on its paths and checks them for locks. Write leases
+// are not stored here, because every upload would then need a raft write. A fencing token connects the two: only the
+// holder of a path's write lease may create or drop its locks, and a command that arrives after the lease was
+// reassigned carries a stale token and is rejected.
+//
+// The package is part of cohort's implementation and carries no compatibility promise.
 package davlock
 
 import (
@@ -12,22 +15,23 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Table is all locks of a cluster. New makes one. Ops come one at a time; everything else is safe at any time.
+// Table is the replicated table of all WebDAV locks in a cluster. Create one with New. Calls to Apply must be
+// serialized; all other methods are safe for concurrent use.
 type Table struct {
 	mu      sync.RWMutex
 	set     *Set
-	at      time.Duration // of the last entry
-	fence   uint64        // index of the last entry with one
+	at      time.Duration // log time of the last entry
+	fence   uint64        // current fencing token: index of the last Fence command
 	changed uint64        // index of the last entry that changed a lock
 }
 
-// New returns a table without locks.
+// New returns an empty table.
 func New() *Table { return &Table{set: NewSet()} }
 
-// Timed says that something here waits for time to pass.
+// Timed reports whether the table contains locks that can expire, and therefore needs the log time to advance.
 func (t *Table) Timed() bool { return t.Len() > 0 }
 
-// Advance ends what is due at that time.
+// Advance moves the log time forward to at and removes expired locks.
 func (t *Table) Advance(at time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -35,7 +39,8 @@ func (t *Table) Advance(at time.Duration) {
 	t.set.Expire(moment(t.at))
 }
 
-// Apply changes the table. Ops that only read are for Read and are Invalid here.
+// Apply executes the command in the log entry with the given index. Malformed commands and read-only queries return
+// op.Invalid.
 func (t *Table) Apply(index uint64, _ time.Duration, o []byte) op.Result {
 	r := op.Read(o)
 	t.mu.Lock()
@@ -89,7 +94,7 @@ func (t *Table) create(r *op.Reader) op.Code {
 	return op.OK
 }
 
-// find reads which lock is meant, and by whom.
+// find decodes a token, path and principal from r and returns the lock that they identify.
 func (t *Table) find(r *op.Reader) (l Lock, code op.Code) {
 	token, path, principal := string(r.Bytes()), string(r.Bytes()), string(r.Bytes())
 	l, ok := t.set.Find(token, path)
@@ -140,7 +145,7 @@ func (t *Table) drop(r *op.Reader) op.Code {
 	return op.OK
 }
 
-// Read answers Changed.
+// Read executes a read-only query. Changed is the only one; anything else returns op.Invalid.
 func (t *Table) Read(o []byte) op.Result {
 	if len(o) != 1 || o[0] != kindChanged {
 		return op.Result{Code: op.Invalid}
@@ -148,63 +153,63 @@ func (t *Table) Read(o []byte) op.Result {
 	return op.Result{Num: int64(t.Changed())}
 }
 
-// Len is how many locks there are.
+// Len returns the number of locks.
 func (t *Table) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Len()
 }
 
-// Changed is the last entry that changed a lock.
+// Changed returns the index of the last log entry that changed a lock.
 func (t *Table) Changed() uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.changed
 }
 
-// Fence is the number that Create and Drop must carry now.
+// Fence returns the current fencing token, which Create and Drop commands must carry.
 func (t *Table) Fence() uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.fence
 }
 
-// Now is the table's time, which Expires of its locks is to be compared with.
+// Now returns the current log time. Compare the Expires field of the table's locks with it, not with the wall clock.
 func (t *Table) Now() time.Time {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return moment(t.at)
 }
 
-// Find is that of a Set, and so are the four below.
+// Find returns the lock with the given token, provided that it covers path.
 func (t *Table) Find(token, path string) (Lock, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Find(token, path)
 }
 
-// Covering are the locks that lock the path.
+// Covering returns the locks that apply to path. See Set.Covering.
 func (t *Table) Covering(path string) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Covering(path)
 }
 
-// Below are the locks that begin below the path.
+// Below returns the locks rooted at descendants of path. See Set.Below.
 func (t *Table) Below(path string) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Below(path)
 }
 
-// Under are the locks that go when what is at the path goes.
+// Under returns the locks that disappear when the resource at path is deleted or replaced. See Set.Under.
 func (t *Table) Under(path string, self bool) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Under(path, self)
 }
 
-// Conflicts are the locks that l cannot be beside.
+// Conflicts returns the existing locks that prevent l from being granted.
 func (t *Table) Conflicts(l Lock) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -16,13 +16,13 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// step is one entry: a time and an op.
+// logEntry is a command with the log time at which it is applied.
 type step struct {
 	at time.Duration
 	op []byte
 }
 
-// run applies steps, of which so many were applied before. The first entry has index 1.
+// applyAll applies entries to a table whose last applied index is lastIndex. The first entry of a log has index 1.
 func run(t *Table, before int, steps ...step) (results []op.Result) {
 	for i, s := range steps {
 		t.Advance(s.at)
@@ -69,7 +69,7 @@ func drawSteps(t *rapid.T) (steps []step) {
 	return steps
 }
 
-// naive does what the table does by looking at everything each time.
+// referenceTable is a model of Table that scans all locks for every command.
 type naive struct {
 	locks map[string]Lock
 	fence uint64
@@ -128,7 +128,7 @@ func TestRandomOps(t *testing.T) {
 			if got != want {
 				t.Fatalf("step %d, %q: %v, want %v", i, s.op, got, want)
 			}
-			// What ended in this very moment is gone with the next entry.
+			// A lock that expires at this exact time is removed by the next entry.
 			has := map[string]Lock{}
 			for l := range table.set.All() {
 				has[l.Token] = *l
@@ -166,7 +166,7 @@ func TestSnapshotAndTailAreReplay(t *testing.T) {
 		written := whole.Snapshot()
 		want := run(whole, cut, steps[cut:]...)
 		var b bytes.Buffer
-		if err := written(&b); err != nil { // after the table has gone on
+		if err := written(&b); err != nil { // serialize after the table has changed
 			rt.Fatal(err)
 		}
 		if err := restore(restored, &b); err != nil {
@@ -176,7 +176,7 @@ func TestSnapshotAndTailAreReplay(t *testing.T) {
 			rt.Fatalf("after a restore: %v, want %v", got, want)
 		}
 		if !bytes.Equal(snapshotOf(t, whole), snapshotOf(t, restored)) {
-			rt.Fatal("two states")
+			rt.Fatal("restored table differs from the original")
 		}
 	})
 }
@@ -191,7 +191,7 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 		}
 	}
 	if len(table.Covering("/s")) != 1 {
-		t.Error("the lock is gone")
+		t.Error("a failed restore removed the lock")
 	}
 }
 
@@ -210,12 +210,12 @@ func TestBounds(t *testing.T) {
 	run(table, 2, step{1, Unlock("1", "/s/1", "0")}, step{1, Unlock("99999", "/s/99999", "99")})
 	for user, want := range map[string]op.Code{"0": op.OK, "5": op.Full} {
 		if got := table.Apply(1, 1, Create(0, Lock{Token: "of " + user, Path: "/t/" + user, Principal: user, TTL: time.Hour})).Code; got != want {
-			t.Errorf("one more of user %s: %v, want %v", user, got, want)
+			t.Errorf("extra lock for user %s: %v, want %v", user, got, want)
 		}
 	}
 	long := strings.Repeat("x", maxText+1)
 	if got := New().Apply(1, 1, Create(0, Lock{Token: "t", Path: "/s", Owner: long})).Code; got != op.TooBig {
-		t.Errorf("an owner of %d bytes: %v", len(long), got)
+		t.Errorf("owner of %d bytes: got %v, want TooBig", len(long), got)
 	}
 }
 
@@ -231,7 +231,7 @@ func FuzzApply(f *testing.F) {
 			run(tables[i], 1, step{1, Create(0, Lock{Token: "known", Path: "/k", Principal: "ann", TTL: time.Hour})}, step{2, slices.Clone(o)}, step{3, o})
 		}
 		if !bytes.Equal(snapshotOf(t, tables[0]), snapshotOf(t, tables[1])) {
-			t.Errorf("%x leaves two states", o)
+			t.Errorf("applying %x is not deterministic", o)
 		}
 	})
 }
@@ -247,7 +247,7 @@ func FuzzRestore(f *testing.F) {
 		}
 		again := New()
 		if err := restore(again, bytes.NewReader(snapshotOf(t, table))); err != nil || !bytes.Equal(snapshotOf(t, again), snapshotOf(t, table)) {
-			t.Errorf("snapshot %x restored and written again: %v", b, err)
+			t.Errorf("snapshot %x does not round-trip: %v", b, err)
 		}
 	})
 }
@@ -265,7 +265,7 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-// restore is Restore, adopted at once.
+// restore decodes a snapshot and installs it in t.
 func restore(t *Table, r io.Reader) error {
 	adopt, err := t.Restore(r)
 	if err == nil {

@@ -67,7 +67,7 @@ func ofTheShares() []mutant {
 		},
 		{
 			"shares: document types are read",
-			one("internal/webdav/davxml/read.go", `		return errors.New("a document type is not taken")`, "		return nil"),
+			one("internal/webdav/davxml/read.go", `		return errors.New("XML document type declarations are not allowed")`, "		return nil"),
 			sharesTest("TestHostileBodies"),
 		},
 		{

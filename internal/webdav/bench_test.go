@@ -24,7 +24,7 @@ func unescape(t *testing.T, path string) string {
 	return out
 }
 
-// nobody takes an answer and keeps nothing of it.
+// discardWriter is an http.ResponseWriter that counts the response body and discards it.
 type nobody struct {
 	head   http.Header
 	status int
@@ -70,7 +70,7 @@ func BenchmarkPropfind(b *testing.B) {
 	}
 }
 
-// How long it takes until the answer for a large directory begins, over a connection as clients have one.
+// Measures the time to the first byte of the response for a large directory, over a real connection.
 func BenchmarkPropfindFirstByte(b *testing.B) {
 	s := newShare(b, Config{})
 	for i := range 20_000 {
@@ -79,7 +79,7 @@ func BenchmarkPropfindFirstByte(b *testing.B) {
 	server := httptest.NewServer(s)
 	defer server.Close()
 	b.ReportAllocs()
-	first := time.Hour // the shortest of all: others may keep the machine busy
+	first := time.Hour // use the minimum, because the machine may be busy
 	for b.Loop() {
 		r, err := http.NewRequest("PROPFIND", server.URL+"/dav/", strings.NewReader(fourProps))
 		if err != nil {
@@ -127,7 +127,7 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// A card costs about the same in a book of many as in one of few.
+// The cost of storing a vCard should not depend on the size of the address book.
 func BenchmarkPutCard(b *testing.B) {
 	for _, n := range []int{10, 10_000} {
 		b.Run(strconv.Itoa(n), func(b *testing.B) {
@@ -136,7 +136,7 @@ func BenchmarkPutCard(b *testing.B) {
 			for i := range n {
 				s.put(fmt.Sprintf("b/%d.vcf", i), vcard(strconv.Itoa(i)))
 			}
-			s.want(201, "PUT /dav/b/first.vcf\n\n"+vcard("first")) // looks at all
+			s.want(201, "PUT /dav/b/first.vcf\n\n"+vcard("first")) // builds the UID index
 			for i := 0; b.Loop(); i++ {
 				s.want(201, fmt.Sprintf("PUT /dav/b/new%d.vcf\n\n%s", i, vcard(fmt.Sprint("new", i))))
 			}
@@ -144,7 +144,7 @@ func BenchmarkPutCard(b *testing.B) {
 	}
 }
 
-// A PROPFIND takes the same memory for many files as for few, and its answer begins before it is complete.
+// A PROPFIND streams its response, so its memory use does not depend on the number of files.
 func TestPropfindStreams(t *testing.T) {
 	const files = 30_000
 	s := newShare(t, Config{})
@@ -177,7 +177,7 @@ func TestPropfindStreams(t *testing.T) {
 	}
 }
 
-// probing looks at the heap now and then.
+// samplingWriter is a discardWriter that calls sample on every hundredth write.
 type probing struct {
 	nobody
 	writes int
@@ -193,7 +193,7 @@ func (w *probing) Write(p []byte) (int, error) {
 
 var _ io.Writer = (*probing)(nil)
 
-// So does a PUT, however much comes.
+// The memory use of a PUT does not depend on the size of the body.
 func TestPutStreams(t *testing.T) {
 	s := newShare(t, Config{})
 	zeros, err := os.Open("/dev/zero")
@@ -215,6 +215,6 @@ func TestPutStreams(t *testing.T) {
 		return after.TotalAlloc - before.TotalAlloc
 	}
 	if few, many := takes(1<<20), takes(200<<20); many > few+1<<20 {
-		t.Errorf("200 MiB take %d bytes of memory, and 1 MiB %d", many, few)
+		t.Errorf("allocated %d bytes for a 200 MiB upload and %d for a 1 MiB upload", many, few)
 	}
 }

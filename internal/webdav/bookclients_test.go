@@ -14,16 +14,17 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// vdirsyncer keeps a directory of files, one for each entry, and a book the same.
+// vdirsyncer drives the vdirsyncer program, which synchronizes a local directory with an address book or calendar.
 type vdirsyncer struct {
 	t             *testing.T
 	program, work string
-	book          string // the directory here
-	there         string // the one of the server
+	book          string // client-side directory
+	there         string // server-side directory
 	url           string
 }
 
-// pair has vdirsyncer know of a collection that is here alone, and of the server by its name alone.
+// newVdirsyncer configures vdirsyncer with a collection that exists only locally and with only the server's base URL,
+// and runs discovery.
 func pair(t *testing.T, kind, extension string) *vdirsyncer {
 	program := testenv.Program(t, "vdirsyncer")
 	url, dir := serveShare(t, Config{Sync: syncNone})
@@ -61,7 +62,7 @@ func (v *vdirsyncer) write(path, content string) {
 	}
 }
 
-// run runs it, and answers yes to whatever it asks.
+// run runs vdirsyncer and answers yes to every prompt.
 func (v *vdirsyncer) run(args ...string) {
 	v.t.Helper()
 	cmd := exec.Command(v.program, append([]string{"-c", filepath.Join(v.work, "config"), "-vDEBUG"}, args...)...)
@@ -72,7 +73,7 @@ func (v *vdirsyncer) run(args ...string) {
 	}
 }
 
-// same wants both sides to have these entries, which are told by a part of their text.
+// wantBothSides checks that the client and the server have exactly these objects, each identified by a substring.
 func (v *vdirsyncer) same(parts ...string) {
 	v.t.Helper()
 	for _, dir := range []string{v.book, v.there} {
@@ -96,7 +97,7 @@ func (v *vdirsyncer) same(parts ...string) {
 	}
 }
 
-// curl changes an entry as another client would.
+// curl changes an object on the server, acting as another client.
 func (v *vdirsyncer) curl(args ...string) {
 	v.t.Helper()
 	cmd := exec.Command(testenv.Program(v.t, "curl"), append([]string{"-sS", "--fail-with-body"}, args...)...)
@@ -105,8 +106,8 @@ func (v *vdirsyncer) curl(args ...string) {
 	}
 }
 
-// everyWay has entries made, changed and deleted on both sides, and one changed on both. entry makes one of a UID and
-// a title.
+// exerciseSync creates, changes and deletes objects on both sides, including one conflicting change. entry builds an
+// object from a UID and a title.
 func (v *vdirsyncer) everyWay(extension string, entry func(uid, title string) string) {
 	v.t.Helper()
 	here := func(uid string) string { return filepath.Join(v.book, uid+extension) }
@@ -151,7 +152,7 @@ func TestAddressBookClients(t *testing.T) {
 		t.Errorf("khard: %v: %s", err, said)
 	}
 	if r, err := http.Get(v.url); err != nil || r.Body.Close() != nil || r.StatusCode != http.StatusOK {
-		t.Errorf("the book as a page: %v, %v", r, err)
+		t.Errorf("HTML listing of the address book: %v, %v", r, err)
 	}
 }
 

@@ -8,7 +8,8 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// bookProperties are what clients of address books and calendars ask for, by name.
+// collectionProperties returns the live properties of CardDAV and CalDAV. They are returned only when requested by
+// name.
 func (s *Server) bookProperties() (all []*liveProperty) {
 	add := func(space, local string, content func([]byte, *entry) ([]byte, bool)) {
 		all = append(all, &liveProperty{name: davxml.Name{Space: space, Local: local}, quiet: true, add: content})
@@ -30,7 +31,7 @@ func (s *Server) bookProperties() (all []*liveProperty) {
 	add(davxml.Namespace, "principal-URL", func(b []byte, e *entry) ([]byte, bool) {
 		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
 	})
-	add(calendarSpace, "calendar-user-address-set", func(b []byte, e *entry) ([]byte, bool) { // iPhones want one
+	add(calendarSpace, "calendar-user-address-set", func(b []byte, e *entry) ([]byte, bool) { // iOS requires this property
 		return appendHrefElement(b, e.principal()), e.isPrincipal(e.name)
 	})
 	add(davxml.Namespace, "supported-report-set", supportedReports)
@@ -44,19 +45,19 @@ func appendHrefElement(b []byte, path string) []byte {
 	return append(appendEscaped(append(b, "<D:href>"...), path), "</D:href>"...)
 }
 
-// book is the kind of book that an entry of an answer is, or nil.
+// collectionType returns the type of the resource if it is an address book or calendar, and nil otherwise.
 func (e *entry) book() *bookKind {
 	if !e.collection() {
 		return nil
 	}
 	kind, err := e.bookAt(e.name)
 	if err != nil {
-		e.s.deps.Log.Debug("webdav properties not read", "name", e.name, "err", err)
+		e.s.deps.Log.Debug("failed to read WebDAV properties", "name", e.name, "err", err)
 	}
 	return kind
 }
 
-// ofBooks is a property that all books of a kind have.
+// fixedProperty returns a property that has the same value on every collection of the given type.
 func ofBooks(kind *bookKind, content string) func([]byte, *entry) ([]byte, bool) {
 	return func(b []byte, e *entry) ([]byte, bool) { return append(b, content...), e.book() == kind }
 }
@@ -75,7 +76,8 @@ func supportedReports(b []byte, e *entry) ([]byte, bool) {
 	return b, true
 }
 
-// privileges are what the user may do (RFC 3744, 5.4): phones show books that they cannot write to otherwise.
+// privileges appends DAV:current-user-privilege-set (RFC 3744, section 5.4). Mobile clients use it to show which
+// address books and calendars are read-only.
 func privileges(b []byte, e *entry) ([]byte, bool) {
 	for _, p := range strings.Fields("read write write-properties write-content bind unbind") {
 		b = append(b, "<D:privilege><D:"+p+"/></D:privilege>"...)
@@ -86,7 +88,8 @@ func privileges(b []byte, e *entry) ([]byte, bool) {
 	return b, true
 }
 
-// syncToken is the state that a book is in.
+// syncToken appends the current sync token of an address book or calendar and, unless the share is read-only, saves the
+// matching sync state.
 func syncToken(b []byte, e *entry) ([]byte, bool) {
 	if e.book() == nil {
 		return b, false
@@ -98,7 +101,7 @@ func syncToken(b []byte, e *entry) ([]byte, bool) {
 	_, token := packState(entries)
 	if !e.m.readOnly {
 		if _, err := e.keepState(e.name, entries); err != nil {
-			e.log("state of a book not kept", 500, err)
+			e.log("failed to save collection sync state", 500, err)
 			return b, false
 		}
 	}

@@ -10,22 +10,24 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// Namespaces of books.
+// XML namespaces of CardDAV, CalDAV and the CalendarServer extensions.
 const (
 	cardSpace     = "urn:ietf:params:xml:ns:carddav"
 	calendarSpace = "urn:ietf:params:xml:ns:caldav"
 	serverSpace   = "http://calendarserver.org/ns/"
 )
 
-// bookKind is what a book is for. A book is a directory whose record says so: it has entries and nothing else.
+// collectionType describes one of the two special kinds of collection: CardDAV address books and CalDAV calendars. Such
+// a collection is a directory whose stored properties record its type. It contains only objects (vCards or calendar
+// objects), and no subcollections.
 type bookKind struct {
-	element davxml.Name // in its resourcetype
-	media   string      // type of its entries
-	data    davxml.Name // the property with an entry's text
-	inside  string      // the precondition that a collection in it breaks
+	element davxml.Name // element in DAV:resourcetype
+	media   string      // media type of its objects
+	data    davxml.Name // property that returns an object's content
+	inside  string      // precondition violated by creating a subcollection
 
-	supported string // XML that says which data entries can have
-	collation string // how texts are compared where a filter does not say
+	supported string // XML that lists the supported data formats
+	collation string // default collation for text-match filters
 	read      func(data []byte) (entry *vobject.Component, uid string, err error)
 	filter    func(k *bookKind, c *call, query *davxml.Element) (matches func(*vobject.Component) bool, err error)
 }
@@ -40,10 +42,12 @@ var (
 	bookKinds = []*bookKind{addressBook, calendar}
 )
 
-// nameType is live, so no client sets it; in the record of a book it has the name of its kind.
+// nameType is DAV:resourcetype. Clients cannot set it, so the server uses this name among the dead properties to store
+// a collection's type.
 var nameType = davxml.Name{Space: davxml.Namespace, Local: "resourcetype"}
 
-// bookAt is what kind of book a directory is; nil: none. The last answer is remembered: a listing asks for each file.
+// collectionTypeAt returns the type of dir if it is an address book or calendar, and nil otherwise. The last result is
+// cached, because a listing needs it for every file.
 func (c *call) bookAt(dir string) (*bookKind, error) {
 	if c.lastBook.asked && c.lastBook.dir == dir {
 		return c.lastBook.kind, nil
@@ -69,7 +73,7 @@ func (c *call) bookAt(dir string) (*bookKind, error) {
 	return kind, nil
 }
 
-// bookAround is the kind of the book that a name is in, or nil.
+// parentCollectionType returns the type of the address book or calendar that contains name, or nil.
 func (c *call) bookAround(name string) (*bookKind, error) {
 	if name == root {
 		return nil, nil
@@ -77,8 +81,9 @@ func (c *call) bookAround(name string) (*bookKind, error) {
 	return c.bookAt(dirOf(name))
 }
 
-// takeTypes takes the elements of books out of what the configuration adds to each resourcetype. uWSGI's examples
-// call every directory an address book; here those are that stand in a home.
+// extractImpliedType removes the address book and calendar elements from the configured resource types, and makes the
+// first of them the implied type. uWSGI's examples declare every directory an address book; here that applies only to
+// directories directly inside a home.
 func (s *Server) takeTypes() {
 	s.cfg.Types = slices.DeleteFunc(slices.Clone(s.cfg.Types), func(t Type) bool {
 		for _, kind := range bookKinds {
@@ -93,7 +98,7 @@ func (s *Server) takeTypes() {
 	})
 }
 
-// impliedBook is the kind of a directory that no client made a book.
+// impliedType returns the collection type of a directory for which no client has set one, or nil.
 func (s *Server) impliedBook(m *mount, dir string) *bookKind {
 	if s.implied == nil || dir == root {
 		return nil
@@ -104,7 +109,8 @@ func (s *Server) impliedBook(m *mount, dir string) *bookKind {
 	return s.implied
 }
 
-// isHome says whether the path, without a slash at its end, is where somebody's books are.
+// isHome reports whether a URL path, without a trailing slash, is a home collection: the parent of a user's address
+// books and calendars.
 func (s *Server) isHome(m *mount, at string) bool {
 	named := false
 	for _, c := range s.cfg.Constants {
@@ -121,7 +127,7 @@ func (s *Server) isHome(m *mount, at string) bool {
 	return !named && at == m.prefix
 }
 
-// readEntry reads a file of a book, with what it was like then.
+// readObject returns the content of an address book or calendar object and the file info that goes with it.
 func (c *call) readEntry(name string) (data []byte, info fs.FileInfo, err error) {
 	f, err := c.t.open(name)
 	if err != nil {
@@ -138,7 +144,8 @@ func (c *call) readEntry(name string) (data []byte, info fs.FileInfo, err error)
 	return data, info, err
 }
 
-// media is the type of a file: that of the book around it, or the one that belongs to its name.
+// contentType returns the media type of a file. Inside an address book or calendar it is that of the collection;
+// elsewhere it is derived from the file name.
 func (c *call) media(name string) string {
 	if kind, err := c.bookAround(name); err == nil && kind != nil {
 		return kind.media + "; charset=utf-8"

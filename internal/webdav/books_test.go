@@ -19,14 +19,15 @@ func vcard(uid string, lines ...string) string {
 	return "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:" + uid + "\r\nFN:" + uid + "\r\n" + strings.Join(append(lines, ""), "\r\n") + "END:VCARD\r\n"
 }
 
-// ask for properties of DAV:, CardDAV (C), CalDAV (L) and calendarserver.org (S).
+// propfind returns a PROPFIND body for properties with the prefixes D (DAV:), C (CardDAV), L (CalDAV) and S
+// (CalendarServer).
 func propfind(names ...string) string {
 	return `<D:propfind ` + spaces + `><D:prop><` + strings.Join(names, "/><") + `/></D:prop></D:propfind>`
 }
 
 const spaces = `xmlns:D="DAV:" xmlns:C="urn:ietf:params:xml:ns:carddav" xmlns:L="urn:ietf:params:xml:ns:caldav" xmlns:S="http://calendarserver.org/ns/"`
 
-// sync asks what was changed since the token; changes are names, with a minus where the entry is gone.
+// sync sends a sync-collection report. changes lists the changed names; deleted ones have a "-" prefix.
 func (s *share) sync(path, token string, most int) (changes []string, next string, more bool) {
 	s.t.Helper()
 	limit := ""
@@ -60,7 +61,7 @@ func responses(body string) (all []response) {
 	return all
 }
 
-// hrefs are the last segments of what a report tells of.
+// hrefs sends a request and returns the last path segment of each href in the multistatus response.
 func (s *share) hrefs(request string) (names []string) {
 	s.t.Helper()
 	for _, r := range responses(s.want(207, request).Body.String()) {
@@ -69,51 +70,51 @@ func (s *share) hrefs(request string) (names []string) {
 	return names
 }
 
-// Each case is a share with a book b that has an entry a.vcf with the UID a, and a directory d with the file a.vcf.
+// Each case starts with an address book b that contains a.vcf with UID a, and a plain directory d that contains a.vcf.
 func TestBooks(t *testing.T) {
 	long := vcard("new", "NOTE:"+strings.Repeat("x", 4<<20))
 	for name, tt := range map[string]struct {
 		want      int
-		condition string // of CardDAV, in the answer
+		condition string // CardDAV precondition expected in the response
 		request   string
 	}{
-		"PUT an entry":                        {201, "", "PUT /dav/b/n.vcf\n\n" + vcard("n")},
-		"PUT an entry of version 4":           {201, "", "PUT /dav/b/n.vcf\n\n" + strings.Replace(vcard("n"), "3.0", "4.0", 1)},
-		"PUT over an entry":                   {204, "", "PUT /dav/b/a.vcf\n\n" + vcard("a", "NOTE:x")},
-		"PUT another UID over an entry":       {409, "no-uid-conflict", "PUT /dav/b/a.vcf\n\n" + vcard("n")},
-		"PUT a UID that is there":             {409, "no-uid-conflict", "PUT /dav/b/n.vcf\n\n" + vcard("a")},
-		"PUT something else":                  {403, "valid-address-data", "PUT /dav/b/n.vcf\n\nnew"},
-		"PUT something else beside books":     {201, "", "PUT /dav/d/n.vcf\n\nnew"},
-		"PUT a card without a UID":            {403, "valid-address-data", "PUT /dav/b/n.vcf\n\nBEGIN:VCARD\nVERSION:3.0\nFN:n\nEND:VCARD\n"},
-		"PUT two cards":                       {403, "valid-address-data", "PUT /dav/b/n.vcf\n\n" + vcard("n") + vcard("m")},
-		"PUT a card of version 2.1":           {403, "supported-address-data", "PUT /dav/b/n.vcf\n\n" + strings.Replace(vcard("n"), "3.0", "2.1", 1)},
-		"PUT too much":                        {403, "max-resource-size", "PUT /dav/b/n.vcf\n\n" + long},
-		"PUT a new entry over one":            {412, "", "PUT /dav/b/a.vcf\nIf-None-Match: *\n\n" + vcard("a")},
-		"PUT over another version":            {412, "", "PUT /dav/b/a.vcf\nIf-Match: \"1\"\n\n" + vcard("a")},
-		"MKCOL in a book":                     {403, "addressbook-collection-location-ok", "MKCOL /dav/b/c"},
-		"MKCOL a book in a book":              {403, "addressbook-collection-location-ok", "MKCOL /dav/b/c\n\n" + addressbookBody},
-		"MKCOL a book in a directory":         {201, "", "MKCOL /dav/d/c\n\n" + addressbookBody},
-		"MKCOL a book over one":               {405, "", "MKCOL /dav/b\n\n" + addressbookBody},
-		"MKCOL a book without a body":         {415, "", "MKCOL /dav/c\n\n<D:propfind xmlns:D='DAV:'/>"},
-		"MKCOL of an unknown type":            {403, "", "MKCOL /dav/c\n\n" + strings.Replace(addressbookBody, "C:addressbook", "C:other", 1)},
-		"MKCOL with a property of the server": {403, "", "MKCOL /dav/c\n\n" + strings.ReplaceAll(addressbookBody, "displayname", "getetag")},
-		"COPY an entry in its book":           {409, "no-uid-conflict", "COPY /dav/b/a.vcf\nDestination: /dav/b/c.vcf"},
-		"MOVE an entry in its book":           {201, "", "MOVE /dav/b/a.vcf\nDestination: /dav/b/c.vcf"},
-		"MOVE an entry out":                   {201, "", "MOVE /dav/b/a.vcf\nDestination: /dav/c.vcf"},
-		"MOVE a file in":                      {403, "valid-address-data", "MOVE /dav/d/a.vcf\nDestination: /dav/b/c.vcf"},
-		"COPY a directory in":                 {403, "addressbook-collection-location-ok", "COPY /dav/d\nDestination: /dav/b/d"},
-		"COPY a book":                         {201, "", "COPY /dav/b\nDestination: /dav/d/c"},
-		"LOCK a name that is free":            {403, "valid-address-data", "LOCK /dav/b/c.vcf\n\n" + lockBody("exclusive")},
-		"DELETE an entry":                     {204, "", "DELETE /dav/b/a.vcf"},
-		"DELETE a book":                       {204, "", "DELETE /dav/b/"},
-		"PROPPATCH the type":                  {207, "", "PROPPATCH /dav/d\n\n<propertyupdate xmlns='DAV:'><set><prop><resourcetype/></prop></set></propertyupdate>"},
-		"REPORT on no book":                   {403, "", "REPORT /dav/d\n\n<C:addressbook-query " + spaces + "/>"},
-		"REPORT without a body":               {400, "", "REPORT /dav/b"},
-		"REPORT of an unknown kind":           {403, "", "REPORT /dav/b\n\n<D:expand-property " + spaces + "/>"},
-		"REPORT with another's token":         {403, "", "REPORT /dav/b\n\n<D:sync-collection " + spaces + "><D:sync-token>urn:x-cohort:sync:00000000000000000000000000000000</D:sync-token></D:sync-collection>"},
-		"REPORT with no token of ours":        {403, "", "REPORT /dav/b\n\n<D:sync-collection " + spaces + "><D:sync-token>../../a</D:sync-token></D:sync-collection>"},
-		"REPORT with an unknown collation":    {403, "supported-collation", "REPORT /dav/b\n\n" + query(`<C:prop-filter name="FN"><C:text-match collation="x">a</C:text-match></C:prop-filter>`)},
-		"REPORT with an unknown filter":       {403, "supported-filter", "REPORT /dav/b\n\n" + query(`<C:else/>`)},
+		"PUT a card":                               {201, "", "PUT /dav/b/n.vcf\n\n" + vcard("n")},
+		"PUT a card of version 4":                  {201, "", "PUT /dav/b/n.vcf\n\n" + strings.Replace(vcard("n"), "3.0", "4.0", 1)},
+		"PUT over a card":                          {204, "", "PUT /dav/b/a.vcf\n\n" + vcard("a", "NOTE:x")},
+		"PUT another UID over a card":              {409, "no-uid-conflict", "PUT /dav/b/a.vcf\n\n" + vcard("n")},
+		"PUT a duplicate UID":                      {409, "no-uid-conflict", "PUT /dav/b/n.vcf\n\n" + vcard("a")},
+		"PUT invalid data":                         {403, "valid-address-data", "PUT /dav/b/n.vcf\n\nnew"},
+		"PUT invalid data in a plain directory":    {201, "", "PUT /dav/d/n.vcf\n\nnew"},
+		"PUT a card without a UID":                 {403, "valid-address-data", "PUT /dav/b/n.vcf\n\nBEGIN:VCARD\nVERSION:3.0\nFN:n\nEND:VCARD\n"},
+		"PUT two cards":                            {403, "valid-address-data", "PUT /dav/b/n.vcf\n\n" + vcard("n") + vcard("m")},
+		"PUT a card of version 2.1":                {403, "supported-address-data", "PUT /dav/b/n.vcf\n\n" + strings.Replace(vcard("n"), "3.0", "2.1", 1)},
+		"PUT an oversized card":                    {403, "max-resource-size", "PUT /dav/b/n.vcf\n\n" + long},
+		"PUT If-None-Match over a card":            {412, "", "PUT /dav/b/a.vcf\nIf-None-Match: *\n\n" + vcard("a")},
+		"PUT over another version":                 {412, "", "PUT /dav/b/a.vcf\nIf-Match: \"1\"\n\n" + vcard("a")},
+		"MKCOL in an address book":                 {403, "addressbook-collection-location-ok", "MKCOL /dav/b/c"},
+		"MKCOL an address book in an address book": {403, "addressbook-collection-location-ok", "MKCOL /dav/b/c\n\n" + addressbookBody},
+		"MKCOL an address book in a directory":     {201, "", "MKCOL /dav/d/c\n\n" + addressbookBody},
+		"MKCOL an address book over one":           {405, "", "MKCOL /dav/b\n\n" + addressbookBody},
+		"MKCOL with the wrong root element":        {415, "", "MKCOL /dav/c\n\n<D:propfind xmlns:D='DAV:'/>"},
+		"MKCOL of an unknown type":                 {403, "", "MKCOL /dav/c\n\n" + strings.Replace(addressbookBody, "C:addressbook", "C:other", 1)},
+		"MKCOL with a protected property":          {403, "", "MKCOL /dav/c\n\n" + strings.ReplaceAll(addressbookBody, "displayname", "getetag")},
+		"COPY a card within its address book":      {409, "no-uid-conflict", "COPY /dav/b/a.vcf\nDestination: /dav/b/c.vcf"},
+		"MOVE a card within its address book":      {201, "", "MOVE /dav/b/a.vcf\nDestination: /dav/b/c.vcf"},
+		"MOVE a card out":                          {201, "", "MOVE /dav/b/a.vcf\nDestination: /dav/c.vcf"},
+		"MOVE a file in":                           {403, "valid-address-data", "MOVE /dav/d/a.vcf\nDestination: /dav/b/c.vcf"},
+		"COPY a directory in":                      {403, "addressbook-collection-location-ok", "COPY /dav/d\nDestination: /dav/b/d"},
+		"COPY an address book":                     {201, "", "COPY /dav/b\nDestination: /dav/d/c"},
+		"LOCK an unmapped URL":                     {403, "valid-address-data", "LOCK /dav/b/c.vcf\n\n" + lockBody("exclusive")},
+		"DELETE a card":                            {204, "", "DELETE /dav/b/a.vcf"},
+		"DELETE an address book":                   {204, "", "DELETE /dav/b/"},
+		"PROPPATCH the type":                       {207, "", "PROPPATCH /dav/d\n\n<propertyupdate xmlns='DAV:'><set><prop><resourcetype/></prop></set></propertyupdate>"},
+		"REPORT on a plain directory":              {403, "", "REPORT /dav/d\n\n<C:addressbook-query " + spaces + "/>"},
+		"REPORT without a body":                    {400, "", "REPORT /dav/b"},
+		"REPORT of an unknown kind":                {403, "", "REPORT /dav/b\n\n<D:expand-property " + spaces + "/>"},
+		"REPORT with an unknown sync token":        {403, "", "REPORT /dav/b\n\n<D:sync-collection " + spaces + "><D:sync-token>urn:x-cohort:sync:00000000000000000000000000000000</D:sync-token></D:sync-collection>"},
+		"REPORT with a malformed sync token":       {403, "", "REPORT /dav/b\n\n<D:sync-collection " + spaces + "><D:sync-token>../../a</D:sync-token></D:sync-collection>"},
+		"REPORT with an unknown collation":         {403, "supported-collation", "REPORT /dav/b\n\n" + query(`<C:prop-filter name="FN"><C:text-match collation="x">a</C:text-match></C:prop-filter>`)},
+		"REPORT with an unknown filter":            {403, "supported-filter", "REPORT /dav/b\n\n" + query(`<C:else/>`)},
 	} {
 		for _, props := range []string{propsAuto, propsSidecar} {
 			t.Run(name+"/"+props, func(t *testing.T) {
@@ -123,7 +124,7 @@ func TestBooks(t *testing.T) {
 				s.put("d/a.vcf", "no card")
 				said := s.want(tt.want, tt.request).Body.String()
 				if !strings.Contains(said, tt.condition) {
-					t.Errorf("the answer lacks %s: %s", tt.condition, said)
+					t.Errorf("response lacks %s: %s", tt.condition, said)
 				}
 			})
 		}
@@ -134,7 +135,7 @@ func query(filter string) string {
 	return `<C:addressbook-query ` + spaces + `><D:prop><D:getetag/></D:prop><C:filter>` + filter + `</C:filter></C:addressbook-query>`
 }
 
-// A client that knows the server's name alone finds the books of its user, and can make one.
+// A client that knows only the server's address can discover the user's address books and create one.
 func TestDiscovery(t *testing.T) {
 	for name, tt := range map[string]struct {
 		cfg             Config
@@ -175,12 +176,12 @@ func TestDiscovery(t *testing.T) {
 					books = append(books, r.href)
 				}
 				if r.href == home+"b%20b/" && !strings.Contains(r.rest, "<D:displayname>People<") {
-					t.Errorf("the book's name is lost: %s", r.rest)
+					t.Errorf("displayname of the address book is missing: %s", r.rest)
 				}
 			}
 			want := []string{home + "b%20b/"}
 			if len(tt.cfg.Types) > 0 {
-				want = append(want, home+"plain/") // uWSGI calls every directory a book
+				want = append(want, home+"plain/") // uWSGI's example declares every directory an address book
 			}
 			if !sameSet(books, want) {
 				t.Errorf("books %q, want %q", books, want)
@@ -205,7 +206,7 @@ func sameSet(a, b []string) bool {
 	return true
 }
 
-// What is stored is told byte by byte, with one tag everywhere.
+// GET and REPORT return a stored object byte for byte, with the same ETag.
 func TestEntryIsUnchanged(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -229,12 +230,12 @@ func TestEntryIsUnchanged(t *testing.T) {
 			t.Errorf("REPORT: %s", body)
 		}
 		if strings.Contains(report, "multiget") && strings.Count(body, "404 Not Found") != 2 {
-			t.Errorf("what is not there is not a 404 each: %s", body)
+			t.Errorf("want a 404 for each missing href: %s", body)
 		}
 	}
 	part := strings.Replace(query(""), "<D:getetag/>", `<C:address-data><C:prop name="TEL"/><C:prop name="UID" novalue="yes"/></C:address-data>`, 1)
 	if body := s.want(207, "REPORT /dav/b/\n\n"+part).Body.String(); !strings.Contains(body, "+1") || strings.Contains(body, "folded") || strings.Contains(body, "ä") {
-		t.Errorf("a part of a card: %s", body)
+		t.Errorf("partial vCard: %s", body)
 	}
 }
 
@@ -246,18 +247,18 @@ func TestQuery(t *testing.T) {
 	s.want(201, "PUT /dav/b/eve\n\n"+vcard("eve"))
 	s.put("b/broken", "no card")
 	for name, tt := range map[string]struct{ filter, want string }{
-		"no filter":          {"", "ann bob eve"},
-		"there":              {`<C:prop-filter name="email"/>`, "ann bob"},
-		"not there":          {`<C:prop-filter name="EMAIL"><C:is-not-defined/></C:prop-filter>`, "eve"},
-		"contains":           {`<C:prop-filter name="EMAIL"><C:text-match>EXAMPLE.o</C:text-match></C:prop-filter>`, "bob"},
-		"case of all people": {`<C:prop-filter name="NICKNAME"><C:text-match match-type="equals">äNNE</C:text-match></C:prop-filter>`, "ann"},
-		"bytes":              {`<C:prop-filter name="FN"><C:text-match collation="i;octet">ANN</C:text-match></C:prop-filter>`, ""},
-		"begins":             {`<C:prop-filter name="FN"><C:text-match match-type="starts-with">a</C:text-match></C:prop-filter>`, "ann"},
-		"ends, or not":       {`<C:prop-filter name="FN"><C:text-match match-type="ends-with" negate-condition="yes">e</C:text-match></C:prop-filter>`, "ann bob"},
-		"a parameter":        {`<C:prop-filter name="EMAIL"><C:param-filter name="type"><C:text-match>work</C:text-match></C:param-filter></C:prop-filter>`, "ann"},
-		"a group":            {`<C:prop-filter name="G.EMAIL"/>`, "bob"},
-		"one of two":         {`<C:prop-filter name="FN"><C:text-match>ann</C:text-match></C:prop-filter><C:prop-filter name="FN"><C:text-match>eve</C:text-match></C:prop-filter>`, "ann eve"},
-		"both, in one":       {`<C:prop-filter name="FN" test="allof"><C:text-match>b</C:text-match><C:text-match>o</C:text-match></C:prop-filter>`, "bob"},
+		"no filter":            {"", "ann bob eve"},
+		"there":                {`<C:prop-filter name="email"/>`, "ann bob"},
+		"not defined":          {`<C:prop-filter name="EMAIL"><C:is-not-defined/></C:prop-filter>`, "eve"},
+		"contains":             {`<C:prop-filter name="EMAIL"><C:text-match>EXAMPLE.o</C:text-match></C:prop-filter>`, "bob"},
+		"Unicode case folding": {`<C:prop-filter name="NICKNAME"><C:text-match match-type="equals">äNNE</C:text-match></C:prop-filter>`, "ann"},
+		"bytes":                {`<C:prop-filter name="FN"><C:text-match collation="i;octet">ANN</C:text-match></C:prop-filter>`, ""},
+		"begins":               {`<C:prop-filter name="FN"><C:text-match match-type="starts-with">a</C:text-match></C:prop-filter>`, "ann"},
+		"negated ends-with":    {`<C:prop-filter name="FN"><C:text-match match-type="ends-with" negate-condition="yes">e</C:text-match></C:prop-filter>`, "ann bob"},
+		"a parameter":          {`<C:prop-filter name="EMAIL"><C:param-filter name="type"><C:text-match>work</C:text-match></C:param-filter></C:prop-filter>`, "ann"},
+		"a group":              {`<C:prop-filter name="G.EMAIL"/>`, "bob"},
+		"anyof":                {`<C:prop-filter name="FN"><C:text-match>ann</C:text-match></C:prop-filter><C:prop-filter name="FN"><C:text-match>eve</C:text-match></C:prop-filter>`, "ann eve"},
+		"allof":                {`<C:prop-filter name="FN" test="allof"><C:text-match>b</C:text-match><C:text-match>o</C:text-match></C:prop-filter>`, "bob"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := s.hrefs("REPORT /dav/b\nDepth: 1\n\n" + query(tt.filter)); strings.Join(got, " ") != tt.want {
@@ -267,7 +268,7 @@ func TestQuery(t *testing.T) {
 	}
 	few := strings.Replace(query(""), "</C:addressbook-query>", "<C:limit><C:nresults>2</C:nresults></C:limit></C:addressbook-query>", 1)
 	if got := s.hrefs("REPORT /dav/b\n\n" + few); len(got) != 3 || got[2] != "" {
-		t.Errorf("two of three, and that there are more: %q", got)
+		t.Errorf("limited query = %q, want two results and a truncation marker", got)
 	}
 }
 
@@ -288,7 +289,7 @@ func TestSync(t *testing.T) {
 	}
 	all := step(empty, 0, "a b c", false)
 	if again := step(all, 0, "", false); again != all {
-		t.Errorf("the token of the same state was %s, is %s", all, again)
+		t.Errorf("sync token changed from %s to %s without a change", all, again)
 	}
 	for _, property := range []string{"D:sync-token", "S:getctag"} {
 		if body := s.want(207, "PROPFIND /dav/b\nDepth: 0\n\n"+propfind(property)).Body.String(); !strings.Contains(body, ">"+all+"<") {
@@ -297,20 +298,20 @@ func TestSync(t *testing.T) {
 	}
 	s.want(204, "DELETE /dav/b/a")
 	s.want(204, "PUT /dav/b/b\n\n"+vcard("b", "NOTE:new"))
-	s.put("b/d", "past the server")
+	s.put("b/d", "written directly")
 	step(all, 0, "-a b d", false)
 	step(empty, 0, "b c d", false)
 	part := step("", 2, "b c", true)
 	step(part, 2, "d", false)
 	if part = step(all, 1, "-a", true); part == all {
-		t.Error("half the way has the token of its beginning")
+		t.Error("a truncated sync did not advance the token")
 	}
 	step(part, 0, "b d", false)
 	s.want(201, "MKCOL /dav/other\n\n"+addressbookBody)
 	s.want(403, "REPORT /dav/other\n\n<D:sync-collection "+spaces+"><D:sync-token>"+all+"</D:sync-token><D:prop/></D:sync-collection>")
 }
 
-// What is in the home of a user is there for nobody else, by no method and on no way.
+// No method or path gives a user access to another user's home.
 func TestHomesArePrivate(t *testing.T) {
 	for _, written := range []string{"/dav/u/", "/dav/u", "/dav/u/home-"} {
 		s := newShare(t, Config{PrincipalBase: written, Infinity: 100})
@@ -338,12 +339,12 @@ func TestHomesArePrivate(t *testing.T) {
 		for _, user := range []string{"bob", "", "an", "ann/secret"} {
 			for _, request := range []string{"PROPFIND /dav/\nDepth: infinity", "GET /dav/u", "GET " + ann + "/secret", "GET /dav/u/../" + ann[len("/dav/u/"):] + "/secret"} {
 				if said := s.as(user, request).Body.String(); strings.Contains(said, "ann") {
-					t.Errorf("%q learns of ann by %s: %s", user, request, said)
+					t.Errorf("user %q sees ann's home through %s: %s", user, request, said)
 				}
 			}
 		}
 		if s.as("ann", "GET "+ann+"/secret").Body.String() != "of ann" {
-			t.Error("ann's secret is lost")
+			t.Error("ann cannot read her own file")
 		}
 	}
 	s := newShare(t, Config{PrincipalBase: "/dav/"})
@@ -359,7 +360,7 @@ func TestHomesArePrivate(t *testing.T) {
 	}
 }
 
-// Of several clients that store one UID under names of their own, one does.
+// When several clients concurrently store the same UID under different names, exactly one succeeds.
 func TestOneUIDWins(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -373,7 +374,8 @@ func TestOneUIDWins(t *testing.T) {
 	}
 }
 
-// Where the file system does not heed case, or nobody knows as yet, another spelling does not lead into the homes of others.
+// On a case-insensitive or not yet probed file system, a different spelling must not give access to another user's
+// home.
 func TestHomesOfAnySpelling(t *testing.T) {
 	s := newShare(t, Config{PrincipalBase: "/dav/access/"})
 	for _, tree := range []*tree{{fold: true, probed: true}, {}} {
@@ -382,11 +384,11 @@ func TestHomesOfAnySpelling(t *testing.T) {
 			"access/ann": true, "ACCESS/ann": true, "acce\u00df/ann": true, "acce\u017f\u017f/ann": true, "access/bob": false, "access": false, "other/ann": false, "access/BOB": true, "acce\u00adss/ann": true, "a\ufe0fccess\u200b/ann": true,
 		} {
 			if got := c.foreign(name); got != want {
-				t.Errorf("foreign(%q) = %v, want %v", name, got, want)
+				t.Errorf("inOtherHome(%q) = %v, want %v", name, got, want)
 			}
 		}
 		if !c.hasHomes("ACCE\u1e9e") || !c.hasHomes("acce\u00adss") || c.hasHomes("other") {
-			t.Error("the homes are not found above themselves")
+			t.Error("containsHomes gives a wrong result for the parent of the homes")
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// Whatever a REPORT asks, the answer is one, and XML where it says so.
+// Any REPORT body gets a valid status, and a response declared as XML is well-formed.
 func FuzzReport(f *testing.F) {
 	for _, seed := range []string{
 		query(`<C:prop-filter name="FN" test="allof"><C:text-match match-type="equals" negate-condition="yes">a</C:text-match><C:param-filter name="TYPE"><C:is-not-defined/></C:param-filter></C:prop-filter>`),
@@ -48,7 +48,7 @@ func FuzzReport(f *testing.F) {
 	})
 }
 
-// A query tells of the cards that a plain look at each finds.
+// An addressbook-query returns the same cards as a direct scan.
 func TestQueryIsAScan(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -86,7 +86,7 @@ func TestQueryIsAScan(t *testing.T) {
 	})
 }
 
-// A query for a time tells of the events that a plain walk over their days finds.
+// A time-range query returns the same events as a direct enumeration of their instances.
 func TestTimesAreAScan(t *testing.T) {
 	s := newShare(t, Config{})
 	const stamp = "20060102T150405Z"

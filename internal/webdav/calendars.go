@@ -16,13 +16,14 @@ var calendar = &bookKind{
 	supported: `<C:calendar-data xmlns:C="` + calendarSpace + `" content-type="text/calendar" version="2.0"/>`,
 }
 
-// nameComponents is what a calendar is for, such as tasks alone. A client says it when it makes the calendar.
+// CalDAV collection properties. nameComponents restricts a calendar to certain component types, such as VTODO, and can
+// be set only when the calendar is created.
 var (
 	nameComponents = davxml.Name{Space: calendarSpace, Local: "supported-calendar-component-set"}
 	nameTimezone   = davxml.Name{Space: calendarSpace, Local: "calendar-timezone"}
 )
 
-// serveMkcalendar makes a calendar (RFC 4791, 5.3.1).
+// serveMkcalendar handles MKCALENDAR (RFC 4791, section 5.3.1).
 func (c *call) serveMkcalendar() error {
 	body, err := davxml.Parse(c.r.Body)
 	if err != nil {
@@ -31,7 +32,7 @@ func (c *call) serveMkcalendar() error {
 	if body == nil {
 		body = &davxml.Element{}
 	} else if body.Name != (davxml.Name{Space: calendarSpace, Local: "mkcalendar"}) {
-		return failText(http.StatusBadRequest, "the body of MKCALENDAR is a mkcalendar")
+		return failText(http.StatusBadRequest, "MKCALENDAR body must be a mkcalendar element")
 	}
 	p, err := c.initial(body, calendar)
 	if err != nil {
@@ -40,7 +41,7 @@ func (c *call) serveMkcalendar() error {
 	return c.makeCollection(p)
 }
 
-// valueOf is the XML in a property that was set for a collection, or nil.
+// deadPropXML returns the parsed value of a dead property of a collection, or nil if it is not set.
 func (c *call) valueOf(dir string, name davxml.Name) (*davxml.Element, error) {
 	info, err := c.t.stat(dir)
 	if err != nil {
@@ -57,7 +58,7 @@ func (c *call) valueOf(dir string, name davxml.Name) (*davxml.Element, error) {
 	return davxml.Parse(strings.NewReader("<value>" + own.value + "</value>"))
 }
 
-// takes says whether a calendar is for entries like this one.
+// checkComponentType returns an error unless the calendar accepts the object's component type.
 func (c *call) takes(dir string, entry *vobject.Component) error {
 	set, err := c.valueOf(dir, nameComponents)
 	if err != nil || set == nil {
@@ -78,7 +79,7 @@ func componentSet(b []byte, e *entry) ([]byte, bool) {
 	return b, e.book() == calendar
 }
 
-// calendarFilter reads the filter of a calendar-query.
+// calendarFilter parses the filter of a calendar-query report.
 func calendarFilter(k *bookKind, c *call, body *davxml.Element) (func(*vobject.Component) bool, error) {
 	r := &filterReader{kind: k}
 	filter := vobject.Filter{Name: "VCALENDAR"}
@@ -101,7 +102,7 @@ func calendarFilter(k *bookKind, c *call, body *davxml.Element) (func(*vobject.C
 	return vobject.NewQuery(filter, floating).Matches, nil
 }
 
-// floating is the zone of times that have none: what the query says, or the calendar, or UTC.
+// floatingZone returns the time zone for floating times: the one in the query, else the calendar's, else UTC.
 func (c *call) floating(body *davxml.Element) (*vobject.Zone, error) {
 	for _, e := range body.Children() {
 		if e.Name == (davxml.Name{Space: calendarSpace, Local: "timezone"}) {
@@ -148,7 +149,7 @@ func (r *filterReader) component(e *davxml.Element) (f vobject.Filter, err error
 	return f, nil
 }
 
-// timeRange reads a time-range, whose ends are in UTC.
+// timeRange parses a time-range element, whose start and end are in UTC.
 func (r *filterReader) timeRange(e *davxml.Element) (*vobject.Range, error) {
 	var t vobject.Range
 	for _, end := range []struct {
@@ -171,7 +172,7 @@ func (r *filterReader) timeRange(e *davxml.Element) (*vobject.Range, error) {
 	return &t, nil
 }
 
-// expanded reads whether a client wants instances by themselves.
+// parseExpand configures o to expand recurring events if the calendar-data element requests it.
 func (c *call) expanded(o *object, body, data *davxml.Element) error {
 	all := data.Children()
 	i := slices.IndexFunc(all, func(e *davxml.Element) bool { return e.Name == davxml.Name{Space: calendarSpace, Local: "expand"} })
@@ -185,7 +186,7 @@ func (c *call) expanded(o *object, body, data *davxml.Element) error {
 	return err
 }
 
-// span reads a time range that has both ends, and the zone of times without one.
+// boundedRange parses a time range that must have both a start and an end. It also returns the zone for floating times.
 func (c *call) span(kind *bookKind, body, e *davxml.Element) (*vobject.Range, *vobject.Zone, error) {
 	times, err := (&filterReader{kind: kind}).timeRange(e)
 	if err != nil {

@@ -19,32 +19,33 @@ func calendarQuery(filter string) string {
 	return `<L:calendar-query ` + spaces + `><D:prop><D:getetag/></D:prop><L:filter>` + filter + `</L:filter></L:calendar-query>`
 }
 
-// Each case is a share with a calendar c that has an event a.ics with the UID a, and one for tasks alone, t.
+// Each case starts with a calendar c that contains the event a.ics with UID a, and a calendar t that accepts only
+// tasks.
 func TestCalendars(t *testing.T) {
 	for name, tt := range map[string]struct {
 		want      int
-		condition string // of CalDAV, in the answer
+		condition string // CalDAV precondition expected in the response
 		request   string
 	}{
-		"PUT an event":                    {201, "", "PUT /dav/c/n.ics\n\n" + event("n")},
-		"PUT a task":                      {201, "", "PUT /dav/c/n.ics\n\n" + component("VTODO", "n")},
-		"PUT a task among tasks":          {201, "", "PUT /dav/t/n.ics\n\n" + component("VTODO", "n")},
-		"PUT an event among tasks":        {403, "supported-calendar-component", "PUT /dav/t/n.ics\n\n" + event("n")},
-		"MOVE an event among tasks":       {403, "supported-calendar-component", "MOVE /dav/c/a.ics\nDestination: /dav/t/a.ics"},
-		"PUT a card":                      {403, "valid-calendar-data", "PUT /dav/c/n.ics\n\n" + vcard("n")},
-		"PUT a UID that is there":         {409, "no-uid-conflict", "PUT /dav/c/n.ics\n\n" + event("a")},
-		"PUT version 1":                   {403, "supported-calendar-data", "PUT /dav/c/n.ics\n\n" + strings.Replace(event("n"), "2.0", "1.0", 1)},
-		"MKCALENDAR":                      {201, "", "MKCALENDAR /dav/n"},
-		"MKCALENDAR over one":             {405, "", "MKCALENDAR /dav/c"},
-		"MKCALENDAR in one":               {403, "calendar-collection-location-ok", "MKCALENDAR /dav/c/n"},
-		"MKCALENDAR in nothing":           {409, "", "MKCALENDAR /dav/x/n"},
-		"MKCALENDAR with another body":    {400, "", "MKCALENDAR /dav/n\n\n" + addressbookBody},
-		"PROPFIND what it is for":         {207, `:caldav"><L:comp xmlns:L="urn:ietf:params:xml:ns:caldav" name="VTODO"/></x:`, "PROPFIND /dav/t\nDepth: 0\n\n" + propfind("L:supported-calendar-component-set")},
-		"PROPPATCH what it is for":        {207, "cannot-modify-protected-property", "PROPPATCH /dav/c\n\n<D:propertyupdate " + spaces + "><D:set><D:prop><L:supported-calendar-component-set/></D:prop></D:set></D:propertyupdate>"},
-		"REPORT for cards":                {403, "supported-report", "REPORT /dav/c\n\n" + query("")},
-		"REPORT of two components":        {403, "supported-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"/><L:comp-filter name="VCALENDAR"/>`)},
-		"REPORT when an alarm rings":      {403, "supported-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VALARM"><L:time-range start="20260101T000000Z"/></L:comp-filter></L:comp-filter>`)},
-		"REPORT of a range without a day": {403, "valid-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VEVENT"><L:time-range start="today"/></L:comp-filter></L:comp-filter>`)},
+		"PUT an event":                      {201, "", "PUT /dav/c/n.ics\n\n" + event("n")},
+		"PUT a task":                        {201, "", "PUT /dav/c/n.ics\n\n" + component("VTODO", "n")},
+		"PUT a task in a task calendar":     {201, "", "PUT /dav/t/n.ics\n\n" + component("VTODO", "n")},
+		"PUT an event in a task calendar":   {403, "supported-calendar-component", "PUT /dav/t/n.ics\n\n" + event("n")},
+		"MOVE an event in a task calendar":  {403, "supported-calendar-component", "MOVE /dav/c/a.ics\nDestination: /dav/t/a.ics"},
+		"PUT a card":                        {403, "valid-calendar-data", "PUT /dav/c/n.ics\n\n" + vcard("n")},
+		"PUT a duplicate UID":               {409, "no-uid-conflict", "PUT /dav/c/n.ics\n\n" + event("a")},
+		"PUT version 1":                     {403, "supported-calendar-data", "PUT /dav/c/n.ics\n\n" + strings.Replace(event("n"), "2.0", "1.0", 1)},
+		"MKCALENDAR":                        {201, "", "MKCALENDAR /dav/n"},
+		"MKCALENDAR over a calendar":        {405, "", "MKCALENDAR /dav/c"},
+		"MKCALENDAR inside a calendar":      {403, "calendar-collection-location-ok", "MKCALENDAR /dav/c/n"},
+		"MKCALENDAR without a parent":       {409, "", "MKCALENDAR /dav/x/n"},
+		"MKCALENDAR with another body":      {400, "", "MKCALENDAR /dav/n\n\n" + addressbookBody},
+		"PROPFIND supported components":     {207, `:caldav"><L:comp xmlns:L="urn:ietf:params:xml:ns:caldav" name="VTODO"/></x:`, "PROPFIND /dav/t\nDepth: 0\n\n" + propfind("L:supported-calendar-component-set")},
+		"PROPPATCH supported components":    {207, "cannot-modify-protected-property", "PROPPATCH /dav/c\n\n<D:propertyupdate " + spaces + "><D:set><D:prop><L:supported-calendar-component-set/></D:prop></D:set></D:propertyupdate>"},
+		"REPORT for cards":                  {403, "supported-report", "REPORT /dav/c\n\n" + query("")},
+		"REPORT of two components":          {403, "supported-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"/><L:comp-filter name="VCALENDAR"/>`)},
+		"REPORT with a VALARM time range":   {403, "supported-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VALARM"><L:time-range start="20260101T000000Z"/></L:comp-filter></L:comp-filter>`)},
+		"REPORT with an invalid time range": {403, "valid-filter", "REPORT /dav/c\n\n" + calendarQuery(`<L:comp-filter name="VCALENDAR"><L:comp-filter name="VEVENT"><L:time-range start="today"/></L:comp-filter></L:comp-filter>`)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShare(t, Config{})
@@ -52,7 +53,7 @@ func TestCalendars(t *testing.T) {
 			s.want(201, "MKCALENDAR /dav/t\n\n"+tasksBody)
 			s.want(201, "PUT /dav/c/a.ics\n\n"+event("a"))
 			if said := s.want(tt.want, tt.request).Body.String(); !strings.Contains(said, tt.condition) {
-				t.Errorf("the answer lacks %s: %s", tt.condition, said)
+				t.Errorf("response lacks %s: %s", tt.condition, said)
 			}
 		})
 	}
@@ -78,16 +79,16 @@ END:VCALENDAR&#13;
 		return `<L:comp-filter name="VCALENDAR"><L:comp-filter name="` + name + `">` + filter + `</L:comp-filter></L:comp-filter>`
 	}
 	for name, tt := range map[string]struct{ filter, want string }{
-		"all":                {`<L:comp-filter name="VCALENDAR"/>`, "daily floating task"},
-		"events":             {in("VEVENT", ""), "daily floating"},
-		"no events":          {in("VEVENT", "<L:is-not-defined/>"), "task"},
-		"one minute":         {in("VEVENT", `<L:time-range start="20260201T000000Z" end="20260201T000100Z"/>`), "floating"},
-		"a later day":        {in("VEVENT", `<L:time-range start="20270201T000000Z" end="20270202T000000Z"/>`), "daily"},
-		"a word":             {in("VEVENT", `<L:prop-filter name="SUMMARY"><L:text-match>UP</L:text-match></L:prop-filter>`), "daily"},
-		"a parameter":        {in("VEVENT", `<L:prop-filter name="ATTENDEE"><L:param-filter name="PARTSTAT"><L:text-match collation="i;octet">DECLINED</L:text-match></L:param-filter></L:prop-filter>`), "daily"},
-		"not another":        {in("VEVENT", `<L:prop-filter name="SUMMARY"><L:text-match negate-condition="yes">up</L:text-match></L:prop-filter>`), "floating"},
-		"a day and a word":   {in("VEVENT", `<L:time-range start="20260301T000000Z"/><L:prop-filter name="SUMMARY"><L:text-match>breakfast</L:text-match></L:prop-filter>`), ""},
-		"when it was stored": {in("VTODO", `<L:prop-filter name="DTSTAMP"><L:time-range end="20260102T000000Z"/></L:prop-filter>`), "task"},
+		"all":              {`<L:comp-filter name="VCALENDAR"/>`, "daily floating task"},
+		"events":           {in("VEVENT", ""), "daily floating"},
+		"no events":        {in("VEVENT", "<L:is-not-defined/>"), "task"},
+		"one minute":       {in("VEVENT", `<L:time-range start="20260201T000000Z" end="20260201T000100Z"/>`), "floating"},
+		"a later day":      {in("VEVENT", `<L:time-range start="20270201T000000Z" end="20270202T000000Z"/>`), "daily"},
+		"a word":           {in("VEVENT", `<L:prop-filter name="SUMMARY"><L:text-match>UP</L:text-match></L:prop-filter>`), "daily"},
+		"a parameter":      {in("VEVENT", `<L:prop-filter name="ATTENDEE"><L:param-filter name="PARTSTAT"><L:text-match collation="i;octet">DECLINED</L:text-match></L:param-filter></L:prop-filter>`), "daily"},
+		"negated text":     {in("VEVENT", `<L:prop-filter name="SUMMARY"><L:text-match negate-condition="yes">up</L:text-match></L:prop-filter>`), "floating"},
+		"a day and a word": {in("VEVENT", `<L:time-range start="20260301T000000Z"/><L:prop-filter name="SUMMARY"><L:text-match>breakfast</L:text-match></L:prop-filter>`), ""},
+		"DTSTAMP range":    {in("VTODO", `<L:prop-filter name="DTSTAMP"><L:time-range end="20260102T000000Z"/></L:prop-filter>`), "task"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := strings.Join(s.hrefs("REPORT /dav/c\nDepth: 1\n\n"+calendarQuery(tt.filter)), " "); got != tt.want {
@@ -98,7 +99,7 @@ END:VCALENDAR&#13;
 	expand := strings.Replace(calendarQuery(in("VEVENT", `<L:time-range start="20260301T000000Z" end="20260304T000000Z"/>`)), "<D:getetag/>",
 		`<L:calendar-data><L:expand start="20260301T000000Z" end="20260304T000000Z"/></L:calendar-data>`, 1)
 	if body := s.want(207, "REPORT /dav/c\n\n"+expand).Body.String(); strings.Count(body, "BEGIN:VEVENT") != 3 || strings.Contains(body, "RRULE") {
-		t.Errorf("three days are not three events: %s", body)
+		t.Errorf("want three instances and no RRULE: %s", body)
 	}
 	s.want(403, "REPORT /dav/c\n\n"+strings.Replace(expand, `<L:expand start="20260301T000000Z"`, "<L:expand", 1))
 	s.want(201, "PUT /dav/c/maybe\n\n"+event("4", "DTSTART:20260301T100000Z", "DURATION:PT2H", "STATUS:TENTATIVE"))

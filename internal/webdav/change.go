@@ -7,7 +7,7 @@ import (
 	"net/http"
 )
 
-// serveMkcol makes a collection (RFC 4918, 9.3).
+// serveMkcol handles MKCOL (RFC 4918, section 9.3).
 func (c *call) serveMkcol() error {
 	p, err := c.newCollection()
 	if err != nil {
@@ -16,7 +16,7 @@ func (c *call) serveMkcol() error {
 	return c.makeCollection(p)
 }
 
-// makeCollection makes one that has the properties.
+// makeCollection creates the requested collection with the dead properties p and writes the response.
 func (c *call) makeCollection(p properties) error {
 	release, old, err := c.held(c.own(false), c.members(c.name))
 	if err != nil {
@@ -36,7 +36,7 @@ func (c *call) makeCollection(p properties) error {
 		return err
 	}
 	if err := c.charged(func() error { return c.makeWith(p) }, change{name: c.name, more: quotaStep}); err != nil {
-		if errors.Is(err, fs.ErrExist) { // a link that leads nowhere
+		if errors.Is(err, fs.ErrExist) { // a dangling symlink
 			return fail(http.StatusMethodNotAllowed)
 		}
 		return err
@@ -48,21 +48,22 @@ func (c *call) makeCollection(p properties) error {
 	return nil
 }
 
-// serveDelete takes a resource away, with all below it. A link goes, never what it leads to.
+// serveDelete handles DELETE, which removes a resource and all its descendants. For a symlink it removes the link,
+// never its target.
 func (c *call) serveDelete() error {
 	if c.name == root {
-		return failText(http.StatusForbidden, "the top of a share stays")
+		return failText(http.StatusForbidden, "the root of a share cannot be deleted")
 	}
 	if depth := c.depth(); depth != "" && depth != "infinity" && c.isCollection() {
-		return failText(http.StatusBadRequest, "a collection is deleted with Depth infinity")
+		return failText(http.StatusBadRequest, "DELETE on a collection requires Depth: infinity")
 	}
-	kind, _ := c.bookAround(c.name) // what cannot be read can be deleted
+	kind, _ := c.bookAround(c.name) // unreadable properties must not prevent deletion
 	release, err := c.hold(append(c.uidTargets(kind, c.name), c.own(true), c.members(c.name))...)
 	if err != nil {
 		return err
 	}
 	defer release()
-	was, err := c.t.lstat(c.name) // a link that leads nowhere can be deleted
+	was, err := c.t.lstat(c.name) // lstat, so that a dangling symlink can be deleted
 	if err != nil {
 		return err
 	}
@@ -93,7 +94,7 @@ func (c *call) isCollection() bool {
 	return info != nil && info.IsDir()
 }
 
-// discard takes something away in one step.
+// discard atomically removes a file or directory from the share and updates quota usage.
 func (c *call) discard(name string, was fs.FileInfo) error {
 	weight, err := c.weight(name, was)
 	if err != nil {
@@ -110,7 +111,7 @@ func (c *call) discard(name string, was fs.FileInfo) error {
 	}, change{name: name, less: weight})
 }
 
-// discardTree gives a directory a name that no client sees. charged empties it then.
+// discardTree renames a directory to a hidden temporary name. withQuota removes its contents afterwards.
 func (c *call) discardTree(name string) error {
 	gone := join(dirOf(name), tempName(tempPrefix))
 	if err := c.t.rename(name, gone); err != nil {
@@ -120,14 +121,15 @@ func (c *call) discardTree(name string) error {
 	return nil
 }
 
-// leftover is something that no client sees any more, and that takes room still.
+// trashItem is a deleted file or directory that is hidden from clients but still occupies disk space.
 type leftover struct {
 	*tree
 	name string
 }
 
-// empty removes what no client sees any more. That can take long: where the client does not wait for it, or the node stops, the
-// request ends, and Count goes on. What is left then is for Sweep.
+// purge removes a hidden file or directory tree, which can take a long time. If the request is canceled first, because
+// the client disconnects or the node shuts down, RunMaintenance continues the work. Sweep removes whatever is left
+// after that.
 func (c *call) empty(gone string) {
 	l := leftover{c.t, gone}
 	if c.s.empty(c.r.Context(), l) {
@@ -139,19 +141,19 @@ func (c *call) empty(gone string) {
 	}
 }
 
-// empty is false if ctx ended first.
+// purge removes a trash item. It returns false if ctx was canceled first.
 func (s *Server) empty(ctx context.Context, l leftover) bool {
 	err := l.removeAll(ctx, l.name)
 	if err != nil && ctx.Err() != nil {
 		return false
 	}
 	if err != nil {
-		s.deps.Log.Warn("what was deleted takes room until it is removed by hand", "dir", l.dir, "name", l.name, "err", err)
+		s.deps.Log.Warn("failed to remove deleted files; remove them manually to free disk space", "dir", l.dir, "name", l.name, "err", err)
 	}
 	return true
 }
 
-// emptyLeft removes what requests have left.
+// purgeQueued removes the trash items that canceled requests left behind, until ctx is canceled.
 func (s *Server) emptyLeft(ctx context.Context) {
 	for {
 		select {

@@ -17,19 +17,19 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// Clients of ownCloud and Nextcloud, and rclone, say in OC-Checksum what an upload must add up to, as SHA1:HEX, and ask for the
-// property checksums later, to compare files without fetching them. Nothing is added up that no client has asked for: what is
-// told is what was said when the file came.
+// This file implements ownCloud's checksum extension. ownCloud and Nextcloud clients and rclone send the expected
+// checksum of an upload in the OC-Checksum header, such as SHA1:HEX. They later read the checksums property to compare
+// files without downloading them. Checksums are computed only during an upload that has the header.
 
 const (
 	sumHeader = "OC-Checksum"
-	sumAttr   = "user.cohort.sum" // of a file: the entity tag that it had then, and its checksums
+	sumAttr   = "user.cohort.sum" // xattr with the file's ETag at upload time and its checksums
 )
 
 var nameChecksums = davxml.Name{Space: "http://owncloud.org/ns", Local: "checksums"}
 
-// sumKinds are ownCloud's, but for those that Go does not have. The first two are kept of each file that came with any: rclone
-// sends the one and asks for the other.
+// checksumAlgorithms lists the ownCloud algorithms that Go supports. SHA1 and MD5 are stored for every upload that has
+// a checksum, because rclone sends one and later requests the other.
 var sumKinds = []struct {
 	name   string
 	always bool
@@ -41,18 +41,18 @@ var sumKinds = []struct {
 	{"ADLER32", false, func() hash.Hash { return adler32.New() }},
 }
 
-// checksum is one of a body.
+// checksum is one running hash of a request body.
 type checksum struct {
 	hash.Hash
 	kind string
-	want string // empty: the client does not say
+	want string // expected value; empty if the client sent none
 }
 
 func (c checksum) String() string { return fmt.Sprintf("%s:%x", c.kind, c.Sum(nil)) }
 
 type checksums []checksum
 
-// checksumsWanted are those for the body of the request. One of an unknown kind is not looked at.
+// requestedChecksums returns the hashes to compute for the request body. Unknown algorithms are ignored.
 func checksumsWanted(r *http.Request) (all checksums) {
 	said := map[string]string{}
 	for word := range strings.FieldsSeq(strings.Join(r.Header.Values(sumHeader), " ")) {
@@ -73,7 +73,7 @@ func checksumsWanted(r *http.Request) (all checksums) {
 	return all
 }
 
-// Write never fails.
+// Write adds p to every hash. It never fails.
 func (all checksums) Write(p []byte) (int, error) {
 	for _, sum := range all {
 		sum.Write(p)
@@ -81,27 +81,28 @@ func (all checksums) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// check gives the checksums of the body, if it is the one that was sent.
+// check verifies the body against the expected checksums and returns all computed checksums, separated by spaces.
 func (all checksums) check() (text string, err error) {
 	var words []string
 	for _, sum := range all {
 		is := sum.String()
 		if sum.want != "" && is != sum.want {
-			return "", failText(http.StatusBadRequest, "the checksum of what came is "+is)
+			return "", failText(http.StatusBadRequest, "checksum mismatch: the received body has "+is)
 		}
 		words = append(words, is)
 	}
 	return strings.Join(words, " "), nil
 }
 
-// keepSums has a file remember its checksums as long as it stays as it is. Where it cannot, nobody is told them.
+// saveChecksums stores checksums in an extended attribute, where they stay valid until the file's ETag changes. Errors
+// are ignored: the file then has no checksums.
 func (d dead) keepSums(f *os.File, sums string) {
 	if info, err := f.Stat(); err == nil && sums != "" && d.usesAttr() {
 		_ = unix.Fsetxattr(int(f.Fd()), sumAttr, []byte(entityTag(info)+" "+sums), 0)
 	}
 }
 
-// keptSums are the checksums of a file; empty: nobody knows them.
+// loadChecksums returns the stored checksums of a file, or "" if they are missing or stale.
 func keptSums(f *os.File, info fs.FileInfo) string {
 	tag, sums, _ := strings.Cut(string(attribute(f, sumAttr)), " ")
 	if sums == "" || tag != entityTag(info) {
@@ -110,7 +111,8 @@ func keptSums(f *os.File, info fs.FileInfo) string {
 	return sums
 }
 
-// tellSums puts the first of them into the head of the answer: ownCloud's client reads no more there.
+// setChecksumHeader sets the OC-Checksum response header to the first stored checksum. ownCloud's client accepts only
+// one.
 func (c *call) tellSums(f *os.File, info fs.FileInfo) {
 	if first, _, _ := strings.Cut(keptSums(f, info), " "); first != "" {
 		c.w.Header().Set(sumHeader, first)

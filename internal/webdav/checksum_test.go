@@ -12,7 +12,7 @@ const (
 	bothOfABC = sha1OfABC + " " + md5OfABC
 )
 
-// sums is the property checksums of a file; empty: it has none.
+// checksumsOf returns the checksums property of a file, or "" if it has none.
 func (s *share) sums(path string) string {
 	s.t.Helper()
 	body := s.want(http.StatusMultiStatus, "PROPFIND "+path+"\nDepth: 0\n\n"+`<propfind xmlns="DAV:" xmlns:oc="http://owncloud.org/ns"><prop><oc:checksums/></prop></propfind>`).Body.String()
@@ -30,7 +30,7 @@ func TestChecksums(t *testing.T) {
 		w := s.ask("PUT /dav/f\nOC-Checksum: " + head + "\n\nabc")
 		first, _, _ := strings.Cut(want, " ")
 		if got := w.Header().Get(sumHeader); w.Code/100 != 2 || got != first || s.sums("/dav/f") != want || s.want(200, "GET /dav/f").Header().Get(sumHeader) != first {
-			t.Errorf("%q: status %d, answered %q, property %q, want %q", head, w.Code, got, s.sums("/dav/f"), want)
+			t.Errorf("%q: status %d, header %q, property %q, want %q", head, w.Code, got, s.sums("/dav/f"), want)
 		}
 	}
 	for _, wrong := range []string{"SHA1:", "SHA1", md5OfABC + " " + strings.Replace(sha1OfABC, "a", "b", 1)} {
@@ -38,11 +38,11 @@ func TestChecksums(t *testing.T) {
 		s.want(400, "PUT /dav/new\nOC-Checksum: "+wrong+"\n\nabc")
 	}
 	if files := s.files(); len(files) != 1 || files["f"] != "abc" {
-		t.Errorf("left are %q", files)
+		t.Errorf("remaining files: %q", files)
 	}
 }
 
-// A checksum goes along with its file, and is gone when that is changed.
+// Checksums follow a file through COPY and MOVE, and are dropped when its content changes.
 func TestChecksumsStayTrue(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "PUT /dav/f\nOC-Checksum: "+sha1OfABC+"\n\nabc")
@@ -54,11 +54,11 @@ func TestChecksumsStayTrue(t *testing.T) {
 			t.Errorf("%s: %q, want %q", path, got, bothOfABC)
 		}
 	}
-	s.put("copy", "abd") // past the server
+	s.put("copy", "abd") // bypasses the server
 	s.want(204, "PUT /dav/moved\n\nabd")
 	for _, path := range []string{"/dav/copy", "/dav/moved"} {
 		if got := s.sums(path); got != "" {
-			t.Errorf("%s has %q from before", path, got)
+			t.Errorf("%s has stale checksums %q", path, got)
 		}
 	}
 }

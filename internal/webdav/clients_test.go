@@ -29,7 +29,7 @@ func serveShare(t *testing.T, cfg Config) (url, dir string) {
 	return server.URL, dir
 }
 
-// litmus has five suites with 104 tests. None may fail, be left out, or draw a warning.
+// litmus runs 104 tests in five suites. None may fail, be skipped or cause a warning.
 func TestLitmus(t *testing.T) {
 	program := testenv.Program(t, "litmus")
 	for _, props := range []string{propsAuto, propsSidecar} {
@@ -43,7 +43,7 @@ func TestLitmus(t *testing.T) {
 			}
 			passed := 0
 			for _, m := range regexp.MustCompile(`summary for .*: of (\d+) tests run: (\d+) passed, (\d+) failed`).FindAllStringSubmatch(string(said), -1) {
-				n, _ := strconv.Atoi(m[2]) // digits
+				n, _ := strconv.Atoi(m[2]) // the pattern matches only digits
 				passed += n
 			}
 			if passed != 104 || strings.Contains(string(said), "WARNING") || strings.Contains(string(said), "FAIL") {
@@ -53,7 +53,7 @@ func TestLitmus(t *testing.T) {
 	}
 }
 
-// cadaver does what people do by hand, each of which it says it did.
+// Runs a typical interactive cadaver session and checks that no command fails.
 func TestCadaver(t *testing.T) {
 	program := testenv.Program(t, "cadaver")
 	url, dir := serveShare(t, Config{Sync: syncNone})
@@ -114,7 +114,7 @@ func TestCurl(t *testing.T) {
 	curl("-X", "DELETE", url+"/dav/%C3%A9%20%26")
 }
 
-// rclone brings a tree here, compares it byte by byte, and renames in it.
+// rclone uploads a tree, compares it byte for byte, and renames files in it.
 func TestRclone(t *testing.T) {
 	program := testenv.Program(t, "rclone")
 	url, dir := serveShare(t, Config{Sync: syncNone})
@@ -140,7 +140,7 @@ func TestRclone(t *testing.T) {
 	}
 	rclone("sync", filepath.Join(work, "tree"), ":webdav:to")
 	rclone("check", "--download", filepath.Join(work, "tree"), ":webdav:to")
-	// With ownCloud's checksums nothing has to be fetched to be compared.
+	// With ownCloud checksums, rclone compares files without downloading them.
 	rclone("sync", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums")
 	if said := rclone("check", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums"); strings.Contains(said, "could not be checked") || !strings.Contains(said, "4 matching files") {
 		t.Errorf("rclone check: %s", said)

@@ -13,8 +13,8 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// entityTag is strong: an upload is a new file, and has a time of its own, down to the nanosecond. Collections
-// have none.
+// entityTag returns the strong ETag of a file, or "" for a collection. The tag can be strong because every upload
+// creates a new inode with its own modification time in nanoseconds.
 func entityTag(info fs.FileInfo) string {
 	return string(appendTag(nil, info))
 }
@@ -34,7 +34,7 @@ func appendTag(b []byte, info fs.FileInfo) []byte {
 	return append(b, '"')
 }
 
-// look is stat where nothing being there is no error but nil.
+// statIfExists is like stat, but returns nil and no error if the file does not exist.
 func (c *call) look(name string) (fs.FileInfo, error) {
 	info, err := c.t.stat(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
@@ -43,8 +43,8 @@ func (c *call) look(name string) (fs.FileInfo, error) {
 	return info, err
 }
 
-// conditions says whether what the client demands of the resource before it is changed holds; info is nil where
-// there is none.
+// checkPreconditions evaluates the If header and the HTTP conditional headers, and returns a 412 error if they fail.
+// info is nil if the resource does not exist.
 func (c *call) conditions(info fs.FileInfo) error {
 	if err := c.ifLists(info); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (c *call) conditions(info fs.FileInfo) error {
 	return nil
 }
 
-// ifLists says whether the If header holds.
+// checkIfHeader evaluates the WebDAV If header and returns a 412 error if it is false.
 func (c *call) ifLists(info fs.FileInfo) error {
 	ok, err := c.lists.holds(func(list ifList) ([]string, string, error) { return c.state(list, info) })
 	if err == nil && !ok {
@@ -64,7 +64,8 @@ func (c *call) ifLists(info fs.FileInfo) error {
 	return err
 }
 
-// state is what the conditions of a list are compared with. What is of another server has no state.
+// resourceState returns the lock tokens and ETag against which a list of the If header is evaluated. A resource outside
+// the share has neither.
 func (c *call) state(list ifList, own fs.FileInfo) (tokens []string, tag string, err error) {
 	name, info := c.name, own
 	if list.tagged {
@@ -93,7 +94,8 @@ func (c *call) state(list ifList, own fs.FileInfo) (tokens []string, tag string,
 	return tokens, entityTag(info), nil
 }
 
-// matches looks at If-Match and its kin, in the order of RFC 9110, 13.2.2.
+// httpPreconditionsPass evaluates If-Match, If-Unmodified-Since and If-None-Match in the order of RFC 9110, section
+// 13.2.2.
 func (c *call) matches(info fs.FileInfo) bool {
 	head := c.r.Header
 	if list := head.Values("If-Match"); len(list) > 0 {
@@ -109,7 +111,8 @@ func (c *call) matches(info fs.FileInfo) bool {
 	return len(list) == 0 || info == nil || !tagIn(list, entityTag(info), false)
 }
 
-// tagIn says whether a list of entity tags has the tag. A weak one is not equal in a strong comparison.
+// etagListContains reports whether a header's list of entity tags matches tag. In a strong comparison, weak tags never
+// match.
 func tagIn(lines []string, tag string, strong bool) bool {
 	for item := range strings.SplitSeq(strings.Join(lines, ","), ",") {
 		item = strings.TrimSpace(item)
@@ -121,11 +124,11 @@ func tagIn(lines []string, tag string, strong bool) bool {
 	return false
 }
 
-// patience is how long a writer waits for others, in all.
+// writeWaitTimeout limits how long a request waits for a write lease or for a quota usage file.
 const patience = 20 * time.Second
 
-// hold has the targets for this request alone, until release. conditions are looked at by the caller, once it
-// holds them; where a lock is in the way they come first.
+// acquire takes a write lease on the targets until release is called. The caller must then check the request's
+// preconditions. If a lock blocks the request, acquire checks them itself, because 412 takes precedence over 423.
 func (c *call) hold(targets ...lock.Target) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(c.r.Context(), patience)
 	defer cancel()
@@ -149,7 +152,8 @@ func (c *call) hold(targets ...lock.Target) (release func(), err error) {
 	return nil, failCondition(http.StatusLocked, "lock-token-submitted", hrefs...)
 }
 
-// held is hold, with the resource as it is then, for which the conditions hold.
+// acquireAndCheck takes a write lease, checks the request's preconditions under it, and returns the current file info
+// of the resource.
 func (c *call) held(targets ...lock.Target) (release func(), info fs.FileInfo, err error) {
 	if release, err = c.hold(targets...); err != nil {
 		return nil, nil, err
@@ -164,11 +168,12 @@ func (c *call) held(targets ...lock.Target) (release func(), info fs.FileInfo, e
 	return release, info, nil
 }
 
-// own is the target of the request's resource, and members that of the collection around a name.
+// selfTarget returns the lease target for modifying the requested resource.
 func (c *call) own(deep bool) lock.Target {
 	return lock.Target{Path: c.key(c.name), Deep: deep, Need: lock.NeedWrite}
 }
 
+// parentTarget returns the lease target for adding name to its parent collection or removing it.
 func (c *call) members(name string) lock.Target {
 	return lock.Target{Path: c.key(dirOf(name)), Deep: false, Need: lock.NeedMembers}
 }

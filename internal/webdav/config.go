@@ -15,93 +15,94 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// Config is what the ini says of the shares. Sizes and times of zero mean the default.
+// Config holds the webdav-* options. A zero size or duration selects the default.
 type Config struct {
 	Mounts   []Mount
-	ReadOnly []Line // prefixes of mounts that nobody changes
+	ReadOnly []Line // prefixes of read-only mounts
 
-	Symlinks    string        // what links do: "inside" (default) the share they work, "deny" nowhere, "follow" everywhere
-	Dotfiles    string        // "hide" (default) them from listings for people, "allow", or "deny" them for everybody
-	Deny        []Line        // patterns of names that are not there, as ._*
-	Sync        string        // before an upload is answered its data is on disk ("data", default), that and its times ("full"), or maybe not ("none")
-	Props       string        // where dead properties are: "auto" (default), "xattr", "sidecar" files, or "off"
-	Infinity    int           // most entries of an answer to PROPFIND with Depth infinity; 0: refused
-	LockTimeout time.Duration // most time a lock lasts until it is refreshed; default 1 h
-	Quotas      []Quota       // of shares
-	HomeQuotas  []Quota       // of what is below PrincipalBase and the name of a user
-	LockCheck   string        // in a cluster, who writes asks the "leader" (default) what is locked, or looks in the "local" table
+	Symlinks    string        // which symlinks are followed: "inside" the share (default), "deny" for none, "follow" for all
+	Dotfiles    string        // "hide" from HTML listings (default), "allow", or "deny" all access
+	Deny        []Line        // glob patterns of names treated as nonexistent, such as ._*
+	Sync        string        // flush before an upload is acknowledged: "data" (fdatasync, default), "full" (fsync) or "none"
+	Props       string        // dead property storage: "auto" (default), "xattr", "sidecar" or "off"
+	Infinity    int           // maximum entries in a PROPFIND response with Depth: infinity; 0 rejects such requests
+	LockTimeout time.Duration // maximum lock timeout; default 1 h
+	Quotas      []Quota       // per share
+	HomeQuotas  []Quota       // per user home under PrincipalBase
+	LockCheck   string        // where writers in a cluster check for locks: on the "leader" (default) or in the "local" replica
 
-	CSS, Javascript []string // addresses that the listing for people names
-	Div             string   // id of the div around that listing
-	DirectoryClass  string   // class of directories in it; default "directory"
-	PrincipalBase   string   // before the name of a user: the path of its principal; where a letter or digit is last, a slash is meant behind it
-	Homes           string   // what is below these is for the user alone ("private", default) or for all ("shared")
-	Options         []string // tokens for the DAV line of OPTIONS
+	CSS, Javascript []string // URLs included in HTML listings
+	Div             string   // id of the div around an HTML listing
+	DirectoryClass  string   // CSS class of directories in a listing; default "directory"
+	PrincipalBase   string   // URL path prefix of user principals; a slash is appended after a final letter or digit
+	Homes           string   // "private" (default): only its user can access a home; or "shared"
+	Options         []string // extra tokens for the DAV header of OPTIONS
 	Constants       []Constant
-	Types           []Type   // more elements of resourcetype
-	SkipProps       []string // NAMESPACE|NAME or NAME: dead properties that nobody sees
+	Types           []Type   // extra elements of DAV:resourcetype
+	SkipProps       []string // dead properties hidden from clients, as NAMESPACE|NAME or NAME
 }
 
-// Mount gives the paths under a prefix to a directory.
+// Mount maps a URL path prefix to a directory. Each mount is one share.
 type Mount struct {
-	Prefix string // such as /docs; "/" is everything
+	Prefix string // such as /docs; "/" matches every path
 	Dir    string
 	Where  string // file:line
 }
 
-// Line is one of the values of an option.
+// OptionValue is one value of a repeatable option, with its position in the configuration.
 type Line struct {
 	Text  string
 	Where string // file:line
 }
 
-// Scope says which resources something is about.
+// Scope selects the resources to which a configured property applies.
 type Scope uint8
 
-// The scopes.
+// A property applies to all resources, only to collections, or only to files.
 const (
 	All Scope = iota
 	Collections
 	Objects
 )
 
-// Constant is a property with the same value everywhere.
+// ConstantProp is a configured property that has the same value on every resource in its scope.
 type Constant struct {
 	Scope       Scope
 	Space, Name string
-	Kind        string // "text", "href", or "comp": a list of names, separated by commas
+	Kind        string // "text", "href", or "comp" for a comma-separated list of component names
 	Value       string
 }
 
-// Type is one more element of resourcetype.
+// ResourceType is a configured extra element of DAV:resourcetype.
 type Type struct {
 	Scope       Scope
 	Space, Name string
 }
 
-// Check says what is wrong with c.
+// Check returns an error if the name of c is invalid or reserved.
 func (c Constant) Check() error { return checkName(c.Space, c.Name) }
 
-// Check says what is wrong with t.
+// Check returns an error if the name of t is invalid or reserved.
 func (t Type) Check() error { return checkName(t.Space, t.Name) }
 
 func checkName(space, name string) error {
 	switch {
 	case !isLocalName(name):
-		return fmt.Errorf("%q is no name of an XML element", name)
+		return fmt.Errorf("%q is not a valid XML element name", name)
 	case space == davxml.Namespace && slices.Contains(computed, name):
-		return fmt.Errorf("the server tells %s itself", name)
+		return fmt.Errorf("property %s is computed by the server and cannot be configured", name)
 	}
 	return nil
 }
 
-// computed are the properties of DAV: that depend on the resource.
+// computedProps lists the DAV: properties whose values depend on the resource, and which therefore cannot be
+// configured.
 var computed = []string{
 	"resourcetype", "getlastmodified", "creationdate", "getetag", "getcontentlength", "getcontenttype", "supportedlock", "lockdiscovery",
 	"quota-available-bytes", "quota-used-bytes",
 }
 
-// Check reports every mistake in c.
+// Check validates c and returns all configuration errors, joined.
 func (c Config) Check() error {
 	var mistakes []error
 	for _, choice := range []struct {
@@ -116,19 +117,19 @@ func (c Config) Check() error {
 		{"webdav-lock-check", c.LockCheck, []string{"", checkLeader, checkLocal}},
 	} {
 		if !slices.Contains(choice.of, choice.value) {
-			mistakes = append(mistakes, fmt.Errorf("%s: %q is none of %s", choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
+			mistakes = append(mistakes, fmt.Errorf("%s: invalid value %q (want one of %s)", choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
 		}
 	}
 	for _, pattern := range c.Deny {
 		if _, err := path.Match(pattern.Text, ""); err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-deny: %q is no pattern: a [ lacks its ]", pattern.Where, pattern.Text))
+			mistakes = append(mistakes, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
 		}
 	}
 	if c.LockTimeout < 0 || c.LockTimeout > mostLockTimeout {
-		mistakes = append(mistakes, fmt.Errorf("webdav-lock-timeout: %v is not between 0 and a week", c.LockTimeout))
+		mistakes = append(mistakes, fmt.Errorf("webdav-lock-timeout: %v must be between 0 and one week", c.LockTimeout))
 	}
 	if len(c.HomeQuotas) > 0 && c.PrincipalBase == "" {
-		mistakes = append(mistakes, errors.New("webdav-home-quota: without webdav-principal-base users have no homes"))
+		mistakes = append(mistakes, errors.New("webdav-home-quota requires webdav-principal-base"))
 	}
 	if err := c.checkBase(); err != nil {
 		mistakes = append(mistakes, err)
@@ -136,25 +137,27 @@ func (c Config) Check() error {
 	return errors.Join(append(mistakes, c.checkMounts()...)...)
 }
 
-// checkBase wants homes where clients can come: elsewhere none would be private.
+// checkPrincipalBase verifies that PrincipalBase is a clean path that clients can reach. Otherwise it would match no
+// request, and no home would be private.
 func (c Config) checkBase() error {
 	base := c.principalBase()
 	if base == "" || len(c.Mounts) == 0 {
 		return nil
 	}
 	if cleaned := path.Clean(base); base != cleaned && base != cleaned+"/" || base[0] != '/' {
-		return fmt.Errorf("webdav-principal-base: %q is no path from the root on, such as /users/, without . and .. and with single slashes", c.PrincipalBase)
+		return fmt.Errorf("webdav-principal-base: %q must be an absolute path such as /users/, without . or .. segments or repeated slashes", c.PrincipalBase)
 	}
 	if !slices.ContainsFunc(c.Mounts, func(m Mount) bool {
 		top := m.prefix() + "/"
-		return strings.HasPrefix(base, top) || strings.HasPrefix(top, base) // a share can be the home of one user
+		return strings.HasPrefix(base, top) || strings.HasPrefix(top, base) // a share may be a single user's home
 	}) {
-		return fmt.Errorf("webdav-principal-base: %q is in no webdav-mount", c.PrincipalBase)
+		return fmt.Errorf("webdav-principal-base: %q is not inside any webdav-mount", c.PrincipalBase)
 	}
 	return nil
 }
 
-// principalBase is the path before the name of a user. Who writes /users means /users/NAME, and who writes /home- means /home-NAME.
+// principalBase returns the URL path that precedes a user name. The setting /users gives /users/NAME, and /home- gives
+// /home-NAME.
 func (c Config) principalBase() string {
 	last, _ := utf8.DecodeLastRuneInString(c.PrincipalBase)
 	if unicode.IsLetter(last) || unicode.IsDigit(last) {
@@ -169,33 +172,33 @@ func (c Config) checkMounts() (mistakes []error) {
 		prefix := m.prefix()
 		switch first, twice := prefixes[prefix]; {
 		case !strings.HasPrefix(m.Prefix, "/") || m.Dir == "":
-			mistakes = append(mistakes, fmt.Errorf("%s: a webdav-mount is /PREFIX=DIRECTORY, or DIRECTORY alone", m.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Where))
 		case twice:
-			mistakes = append(mistakes, fmt.Errorf("%s: %s has a directory since %s", m.Where, m.Prefix, first))
+			mistakes = append(mistakes, fmt.Errorf("%s: %s is already mounted at %s", m.Where, m.Prefix, first))
 		case !isAbsent(m.Dir) && !isDirectory(m.Dir):
-			mistakes = append(mistakes, fmt.Errorf("%s: %s is no directory", m.Where, m.Dir))
+			mistakes = append(mistakes, fmt.Errorf("%s: %s is not a directory", m.Where, m.Dir))
 		}
 		prefixes[prefix] = m.Where
 	}
 	for _, quota := range c.Quotas {
 		if _, ok := prefixes[Mount{Prefix: quota.Of}.prefix()]; !ok && quota.Of != "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-quota: %q is the prefix of no webdav-mount", quota.Where, quota.Of))
+			mistakes = append(mistakes, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Of))
 		}
 	}
 	for _, readOnly := range c.ReadOnly {
 		if _, ok := prefixes[Mount{Prefix: readOnly.Text}.prefix()]; !ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-readonly: %q is the prefix of no webdav-mount", readOnly.Where, readOnly.Text))
+			mistakes = append(mistakes, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
 		}
 	}
 	return mistakes
 }
 
-// prefix is what paths of the mount begin with, before a slash.
+// prefix returns the cleaned URL prefix without a trailing slash.
 func (m Mount) prefix() string { return strings.TrimRight(path.Clean("/"+m.Prefix), "/") }
 
 func isAbsent(name string) bool {
 	_, err := os.Stat(name)
-	return errors.Is(err, os.ErrNotExist) // it may come later
+	return errors.Is(err, os.ErrNotExist) // allowed: it may be created later
 }
 
 func isDirectory(name string) bool {
@@ -232,11 +235,12 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// LocksHere says whether who writes looks for locks in this node's own table alone.
+// LocalLockCheck reports whether writers check only this node's replica of the lock table.
 func (c Config) LocksHere() bool { return c.LockCheck == checkLocal }
 
-// top names a directory by shares: the one that is around all others that it is in, with the way from there. Two slashes
-// stand between, as in no path of a client.
+// clusterKey returns the lock key of a share's directory in a form that is the same on every node. The key is the
+// prefix of the outermost share that contains dir, followed by the path from there. Two slashes separate the parts,
+// which cannot occur in a cleaned request path.
 func (c Config) top(dir string) string {
 	dir = clean(dir)
 	around, way := Mount{}, ""
@@ -249,7 +253,7 @@ func (c Config) top(dir string) string {
 	return around.prefix() + "/" + way
 }
 
-// clean makes a path that a later change of directory does not change the meaning of.
+// absPath makes dir absolute, so that a later change of the working directory does not affect it.
 func clean(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		return abs

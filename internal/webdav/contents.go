@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// mostContents is how many entries a book can have.
+// maxObjects is the maximum number of objects that can be listed in one address book or calendar.
 const mostContents = 100_000
 
-// listed is an entry of a book at one moment.
+// objectVersion identifies one version of an address book or calendar object by its file name and ETag.
 type listed struct {
 	base string
 	tag  string
-	info fs.FileInfo // nil in a state that was kept, and of what is gone
+	info fs.FileInfo // nil for a deleted object and in a saved sync state
 }
 
 func byBase(a, b listed) int { return strings.Compare(a.base, b.base) }
 
-// contents are the entries of a book, by name.
+// listObjects returns the objects of an address book or calendar, sorted by name.
 func (c *call) contents(dir string) (all []listed, err error) {
 	err = c.t.entries(dir, func(base string, info fs.FileInfo) error {
 		if c.denied(base) || !info.Mode().IsRegular() {
@@ -38,15 +38,17 @@ func (c *call) contents(dir string) (all []listed, err error) {
 	return all, err
 }
 
-// tick is longer than the time in which two changes of a file can have the same time.
+// mtimeGranularity is an upper bound on the interval within which two writes to a file can get the same modification
+// time.
 const tick = 12 * time.Millisecond
 
-// unsettled is the tag of an entry that may change once more without another time. It is equal to no tag, not even to
-// itself: the entry is told again.
+// unstableTag replaces the ETag of a file that is so recent that another write might not change its modification time.
+// It is treated as different from every tag, including itself, so the next sync reports the object again.
 const unsettled = "?"
 
-// settled are the contents, where the tag of an entry that is changed later differs from the one here. Other programs
-// can write a file twice within a tick of the kernel's clock: what was changed a moment ago is looked at again.
+// listStableObjects is like listObjects, but guarantees that any later change to an object results in a different tag.
+// Other programs can write a file twice within one kernel clock tick, so recently modified files are checked again
+// after a delay, and get unstableTag if they keep changing.
 func (c *call) settled(dir string) ([]listed, error) {
 	looked := time.Now()
 	all, err := c.contents(dir)
@@ -83,7 +85,7 @@ func (c *call) settled(dir string) ([]listed, error) {
 	return slices.DeleteFunc(all, func(e listed) bool { return e.info == nil }), nil
 }
 
-// entry is the file of an entry, or nil.
+// statObject returns the file info of an object, or nil if it is missing, inaccessible or not a regular file.
 func (c *call) entry(name string) (fs.FileInfo, error) {
 	info, err := c.look(name)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ELOOP) || info != nil && !info.Mode().IsRegular() {
@@ -92,9 +94,9 @@ func (c *call) entry(name string) (fs.FileInfo, error) {
 	return info, err
 }
 
-// difference is what became of the entries of an old state: those that are new or others, and those that are gone, by
-// name. now has what was missed in it: a directory that is read while files are replaced may not show them, so
-// nothing is called gone before it was looked for by its name.
+// diffObjects compares a saved sync state with a current listing. changed lists the added, modified and deleted objects
+// by name. complete is the listing plus any objects that it missed: reading a directory can skip files that are being
+// replaced, so an object counts as deleted only after a stat by name.
 func (c *call) difference(dir string, old, now []listed) (changed, complete []listed, err error) {
 	complete = now
 	for _, was := range old {

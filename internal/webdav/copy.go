@@ -15,15 +15,15 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// transfer is a COPY or MOVE that was looked at and may begin.
+// copyMoveOp holds the state of one COPY or MOVE request.
 type transfer struct {
 	*call
-	source fs.FileInfo // a link is one
+	source fs.FileInfo // from lstat: a symlink is not followed
 	to     string
-	there  fs.FileInfo // what is at the destination; nil: nothing
+	there  fs.FileInfo // existing destination, or nil
 	deep   bool
-	way    *arrival // of a copy
-	uid    string   // of an entry for a book
+	way    *arrival // quota reservation of a copy
+	uid    string   // set if the destination is in an address book or calendar
 }
 
 func (c *call) serveCopy() error {
@@ -33,7 +33,7 @@ func (c *call) serveCopy() error {
 	case "0":
 		deep = false
 	default:
-		return failText(http.StatusBadRequest, "COPY has Depth 0 or infinity")
+		return failText(http.StatusBadRequest, "COPY requires Depth: 0 or infinity")
 	}
 	t := &transfer{call: c, deep: deep}
 	return t.run(t.copy, lock.Target{Path: c.key(c.name), Deep: true, Need: lock.NeedNothing})
@@ -41,20 +41,20 @@ func (c *call) serveCopy() error {
 
 func (c *call) serveMove() error {
 	if depth := c.depth(); depth != "" && depth != "infinity" && c.isCollection() {
-		return failText(http.StatusBadRequest, "a collection is moved with Depth infinity")
+		return failText(http.StatusBadRequest, "MOVE on a collection requires Depth: infinity")
 	}
 	if c.name == root {
-		return failText(http.StatusForbidden, "the top of a share stays")
+		return failText(http.StatusForbidden, "the root of a share cannot be moved")
 	}
 	t := &transfer{call: c, deep: true}
 	return t.run(t.move, c.own(true), c.members(c.name))
 }
 
-// run looks at everything, then acts, and answers.
+// run takes the write lease, validates the whole operation, calls act and writes the response.
 func (t *transfer) run(act func() error, targets ...lock.Target) error {
 	overwrite := strings.ToUpper(t.r.Header.Get("Overwrite"))
 	if overwrite != "" && overwrite != "T" && overwrite != "F" {
-		return failText(http.StatusBadRequest, "Overwrite is T or F")
+		return failText(http.StatusBadRequest, "Overwrite header must be T or F")
 	}
 	if err := t.destination(); err != nil {
 		return err
@@ -79,7 +79,7 @@ func (t *transfer) run(act func() error, targets ...lock.Target) error {
 		return err
 	}
 	t.indexUID(t.to, t.uid, false)
-	// A lock of the destination stays, and is one of what is there now (RFC 4918, 7.6).
+	// A lock rooted at the destination remains and now covers the new resource (RFC 4918, section 7.6).
 	if err := t.s.deps.Locks.Drop(t.r.Context(), t.key(t.to), false); err != nil {
 		return err
 	}
@@ -95,11 +95,11 @@ func (t *transfer) run(act func() error, targets ...lock.Target) error {
 	return nil
 }
 
-// destination reads the header of that name.
+// parseDestination parses and validates the Destination header.
 func (t *transfer) destination() error {
 	header := t.r.Header.Get("Destination")
 	if header == "" {
-		return failText(http.StatusBadRequest, "the header Destination is missing")
+		return failText(http.StatusBadRequest, "missing Destination header")
 	}
 	m, to, _, err := t.located(header)
 	switch {
@@ -108,9 +108,9 @@ func (t *transfer) destination() error {
 	case m != t.m:
 		return failText(http.StatusBadGateway, "the destination is not in this share")
 	case t.hidden(to) || t.hasHomes(to):
-		return failText(http.StatusForbidden, "this share has no such names")
+		return failText(http.StatusForbidden, "this name is not allowed in the share")
 	case t.s.limitsHome(t.m, to):
-		return failText(http.StatusForbidden, "a home with a quota is not replaced")
+		return failText(http.StatusForbidden, "a home collection with a quota cannot be replaced")
 	case to == root || t.name == to || inside(to, t.name) || inside(t.name, to):
 		return errOne()
 	}
@@ -118,7 +118,7 @@ func (t *transfer) destination() error {
 	return nil
 }
 
-// check is everything that can be known before anything is touched.
+// check performs all validation that is possible before the file system is modified.
 func (t *transfer) check(overwrite bool) error {
 	info, err := t.look(t.name)
 	if err != nil {
@@ -151,7 +151,7 @@ func (t *transfer) check(overwrite bool) error {
 	case err != nil:
 		return err
 	case itself && t.r.Method == "MOVE" && path.Base(t.name) != path.Base(t.to):
-		return nil // it gets another spelling
+		return nil // a rename that changes only the case
 	case itself:
 		return errOne()
 	case !overwrite:
@@ -161,7 +161,7 @@ func (t *transfer) check(overwrite bool) error {
 	return nil
 }
 
-// move renames. Where the file system cannot, it copies and deletes.
+// move renames the source. Across file systems it copies and then deletes.
 func (t *transfer) move() error {
 	p, err := t.ownProperties()
 	if err != nil {
@@ -182,7 +182,7 @@ func (t *transfer) move() error {
 	if err != nil {
 		return err
 	}
-	if t.there != nil && os.SameFile(t.source, t.there) { // rename(2) leaves two names of one file as they are
+	if t.there != nil && os.SameFile(t.source, t.there) { // rename(2) does nothing for two hard links to one file
 		if err := t.t.remove(t.name); err != nil {
 			return err
 		}
@@ -196,7 +196,8 @@ func (t *transfer) move() error {
 	return t.t.sync(dirOf(t.name), t.s.cfg.Sync)
 }
 
-// changes are what moving means for quotas. What stays in the same areas is not measured.
+// quotaChanges returns the effect of a move on quota usage. The source is not measured if it stays under the same
+// quotas.
 func (t *transfer) changes() ([]change, error) {
 	there, err := t.weight(t.to, t.there)
 	if err != nil {
@@ -209,7 +210,8 @@ func (t *transfer) changes() ([]change, error) {
 	return []change{{name: t.name, less: own}, {name: t.to, more: own, less: there}}, err
 }
 
-// ownProperties are those of a file; a directory has its own in itself.
+// sourceProperties returns the dead properties of the source if it is a file. A directory contains its own properties,
+// so they move with it.
 func (t *transfer) ownProperties() (properties, error) {
 	if t.dead.how == propsOff || !t.source.Mode().IsRegular() {
 		return nil, nil
@@ -217,7 +219,7 @@ func (t *transfer) ownProperties() (properties, error) {
 	return t.dead.load(t.name, t.source)
 }
 
-// takeAlong puts the sidecar where the file is now.
+// moveSidecar transfers the sidecar of a moved file to the file's new name.
 func (t *transfer) takeAlong(p properties) error {
 	if t.dead.how == propsOff || !t.source.Mode().IsRegular() {
 		return nil
@@ -231,8 +233,8 @@ func (t *transfer) takeAlong(p properties) error {
 	return t.dead.update(t.to, t.source, p)
 }
 
-// put gives what has the name from that of the destination. A directory on either side cannot be replaced in one step: what
-// is in the way is set aside first, and put back by Sweep if this process ends before the new one is in its place.
+// replaceDestination renames from to the destination. If either is a directory, rename cannot replace it atomically, so
+// the old destination is moved aside first. Sweep restores it if the process dies before the second rename.
 func (t *transfer) put(from string) error {
 	if t.there == nil || !t.there.IsDir() && !t.source.IsDir() {
 		return t.t.rename(from, t.to)
@@ -260,7 +262,7 @@ func (t *transfer) put(from string) error {
 	return nil
 }
 
-// copy makes the whole copy under a name that no client sees, and puts it in its place.
+// copy builds the complete copy under a hidden temporary name and then renames it to the destination.
 func (t *transfer) copy() error {
 	there, err := t.weight(t.to, t.there)
 	if err != nil {
@@ -295,12 +297,12 @@ func (t *transfer) copy() error {
 	return t.dead.update(t.to, t.source, p)
 }
 
-// copyOne copies a file, a link as a link, or a directory with what is in it. Pipes and the like are left out.
+// copyOne copies a file, a symlink (as a link) or a directory tree. Special files such as FIFOs are skipped.
 func (t *transfer) copyOne(from, to string, info fs.FileInfo) error {
 	if err := t.r.Context().Err(); err != nil {
 		return err
 	}
-	if strings.Count(to, "/") > deepest { // by moves, one copy into the other would deepen a tree without end
+	if strings.Count(to, "/") > deepest { // repeated MOVE and COPY could otherwise nest a tree without limit
 		return fail(http.StatusRequestURITooLong)
 	}
 	if err := t.way.add(taken(info)); err != nil {
@@ -337,7 +339,7 @@ func (t *transfer) copyDirectory(from, to string, info fs.FileInfo) error {
 			}
 			inner, err := e.Info()
 			if err != nil {
-				continue // it went meanwhile
+				continue // deleted concurrently
 			}
 			if err := t.copyOne(join(from, e.Name()), join(to, e.Name()), inner); err != nil {
 				return err
@@ -352,8 +354,8 @@ func (t *transfer) copyDirectory(from, to string, info fs.FileInfo) error {
 	}
 }
 
-// goesAlong says whether a member of a directory is copied with it: with Depth 0 only the properties of the
-// directory are.
+// shouldCopy reports whether a directory entry is part of the copy. With Depth: 0, only the directory's own properties
+// are.
 func (t *transfer) goesAlong(base, dir string) bool {
 	if base == stateDir || free(base) {
 		return false
@@ -387,10 +389,10 @@ func (t *transfer) copyFile(from, to string, info fs.FileInfo) error {
 
 const copyPiece = 64 << 20
 
-// copyContent looks at ctx now and then: a large file must not keep a node from stopping.
+// copyContent copies a file in chunks and checks ctx between them, so that a large file does not delay shutdown.
 func copyContent(ctx context.Context, out, in *os.File) error {
 	for ctx.Err() == nil {
-		_, err := io.CopyN(out, in, copyPiece) // in the kernel, where it can
+		_, err := io.CopyN(out, in, copyPiece) // copies inside the kernel where possible
 		if errors.Is(err, io.EOF) {
 			return nil
 		}

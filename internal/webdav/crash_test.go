@@ -21,18 +21,18 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// crashEnv tells this test's own binary to send one request to a share, for the test that kills it meanwhile.
+// crashEnv makes the test binary send a single request to a share, as the child process that the test kills.
 const crashEnv = "COHORT_TEST_CRASH"
 
-// steps are the system calls that change a directory or a file's attributes. Between two of them nothing happens that a
-// client could see: what is written, is written to a file without a name of its own.
+// mutatingSyscalls lists the system calls that change a directory or a file's attributes. Nothing visible to clients
+// happens between two of them, because data is written only to temporary files.
 const steps = "?renameat,renameat2,?linkat,?unlinkat,?mkdirat,?symlinkat,?fsetxattr,?fdatasync,?fsync,?utimensat,?fchmod"
 
-// A process that is killed at any step of a change leaves what was there before, or what is to be there after it, once the
-// share is swept; and never a third.
+// If the process is killed at any system call of a request, then after Sweep the share is in the state before the
+// request or the state after it.
 func TestKilledAtEachStep(t *testing.T) {
 	if dir, request, ok := strings.Cut(os.Getenv(crashEnv), "\n"); ok {
-		runtime.LockOSThread() // strace counts the calls of each thread
+		runtime.LockOSThread() // strace counts calls per thread
 		askOnce(t, dir, request)
 		return
 	}
@@ -42,7 +42,7 @@ func TestKilledAtEachStep(t *testing.T) {
 		"PUT /dav/file\n\nnew",
 		"PROPPATCH /dav/file\n\n" + setBody("p", "new"),
 		"PROPPATCH /dav/dir\n\n" + setBody("p", "new"),
-		"PROPPATCH /dav/file\n\n" + setBody("p", "of "+noise(8<<10)), // more than an attribute takes
+		"PROPPATCH /dav/file\n\n" + setBody("p", "of "+noise(8<<10)), // too large for an extended attribute
 		"MKCOL /dav/new",
 		"DELETE /dav/file",
 		"DELETE /dav/dir",
@@ -85,16 +85,16 @@ func killedAtEachStep(t *testing.T, strace, request string, before, after map[st
 	}
 	onDisk(t, string(text))
 	calls := regexp.MustCompile(`(?m)^\d+ +(\w+)\(`).FindAllStringSubmatch(string(text), -1)
-	if len(calls) < 3 { // two are of the start
-		t.Fatalf("no steps in\n%s", text)
+	if len(calls) < 3 { // two calls belong to startup
+		t.Fatalf("no mutating system calls in\n%s", text)
 	}
-	nth := map[string]int{} // strace counts each call for itself
+	nth := map[string]int{} // strace counts each system call separately
 	for _, call := range calls {
 		nth[call[1]]++
 		step := fmt.Sprintf("%s %d", call[1], nth[call[1]])
 		s, err := traced(t, request, strace, "-f", "-o", os.DevNull, "-e", fmt.Sprintf("inject=%s:signal=KILL:when=%d", call[1], nth[call[1]]))
 		if err == nil {
-			t.Fatalf("%s: it was not killed", step)
+			t.Fatalf("%s: process was not killed", step)
 		}
 		if state := s.state(); !maps.Equal(state, before) && !maps.Equal(state, after) {
 			t.Errorf("killed at %s: %q, which is neither %q nor %q", step, state, before, after)
@@ -103,31 +103,31 @@ func killedAtEachStep(t *testing.T, strace, request string, before, after map[st
 	}
 }
 
-// changes are steps that succeeded, and that a loss of power would take back.
+// undurableCall matches successful system calls whose effect is lost on power failure unless an fsync follows.
 var changes = regexp.MustCompile(`(?m)^\d+ +(?:fsetxattr|renameat2?|linkat|unlinkat|mkdirat|symlinkat)\(.* = 0$`)
 
-// onDisk wants something to be brought to disk after the last change, before the answer.
+// wantFinalFsync checks that an fsync follows the last change, before the response is sent.
 func onDisk(t *testing.T, trace string) {
 	t.Helper()
 	all := changes.FindAllStringIndex(trace, -1)
 	if last := all[len(all)-1]; !strings.Contains(trace[last[1]:], "fsync") {
-		t.Errorf("it is answered before this is on disk: %s", trace[last[0]:last[1]])
+		t.Errorf("no fsync before the response, after: %s", trace[last[0]:last[1]])
 	}
 }
 
-// uidsHold wants the book to know the UIDs of its entries.
+// wantUIDsEnforced checks that the address book rejects exactly the UIDs that it contains.
 func (s *share) uidsHold(step string) {
 	s.t.Helper()
 	book := s.files()
 	for _, uid := range []string{"card", "new"} {
 		there := strings.Contains(book["book/card"]+book["book/new"], "UID:"+uid+"\r\n")
 		if w := s.ask("PUT /dav/book/another" + uid + "\n\n" + vcard(uid)); (w.Code == http.StatusConflict) != there {
-			s.t.Errorf("killed at %s: status %d for another entry with the UID %s, which is there: %v", step, w.Code, uid, there)
+			s.t.Errorf("killed at %s: status %d for a second object with UID %s (UID exists: %v)", step, w.Code, uid, there)
 		}
 	}
 }
 
-// traced has another process send a request to a share, under strace, and sweeps after it.
+// runTraced sends a request to a new share from a child process under strace, and then runs Sweep.
 func traced(t *testing.T, request string, strace ...string) (*share, error) {
 	s := crashShare(t)
 	c := exec.Command(strace[0], append(strace[1:], os.Args[0], "-test.run=^TestKilledAtEachStep$")...)
@@ -141,7 +141,7 @@ func traced(t *testing.T, request string, strace ...string) (*share, error) {
 	return s, err
 }
 
-// crashShare has files and directories with properties.
+// crashShare returns a share that contains files and directories with dead properties.
 func crashShare(t *testing.T) *share {
 	s := newShare(t, Config{Sync: syncFull})
 	s.put("file", "file")
@@ -157,7 +157,7 @@ func crashShare(t *testing.T) *share {
 	return s
 }
 
-// state is what clients see: names, contents and properties.
+// state returns the names, contents and properties that are visible to clients.
 func (s *share) state() map[string]string {
 	s.t.Helper()
 	all := s.files()
@@ -170,14 +170,14 @@ func (s *share) state() map[string]string {
 	return all
 }
 
-// noise is a text that takes its whole length however it is packed, and always the same.
+// noise returns deterministic pseudo-random text that compresses poorly.
 func noise(length int) string {
 	b := make([]byte, length/2)
 	rand.NewChaCha8([32]byte{}).Read(b)
 	return hex.EncodeToString(b)
 }
 
-// askOnce sends one request to a share of a directory that is there.
+// sendOnce sends one request to a share of an existing directory.
 func askOnce(t *testing.T, dir, request string) {
 	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}}, Deps{})
 	if err != nil {

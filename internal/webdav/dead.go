@@ -16,25 +16,26 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// Attributes of files.
+// Names of extended attributes.
 const (
-	recordAttr = "user.cohort.dav"    // packed properties, or that they are in a sidecar
-	uwsgiAttr  = "user.uwsgi.webdav." // and NAMESPACE|NAME, or NAME: a property of uWSGI's plugin webdav
+	recordAttr = "user.cohort.dav"    // encoded dead properties, or sidecarMarker
+	uwsgiAttr  = "user.uwsgi.webdav." // followed by NAMESPACE|NAME or NAME: a property written by uWSGI's webdav plugin
 )
 
-// mostAttr is what is tried to put into an attribute. ext4 has about 4 KiB for all attributes of a file.
+// maxXattrBytes is the largest value stored in an extended attribute. ext4 has about 4 KiB for all attributes of a
+// file.
 const mostAttr = 3 << 10
 
-// inSidecar is the attribute of a resource whose properties are in a sidecar.
+// sidecarMarker is the attribute value of a resource whose properties are stored in a sidecar file.
 var inSidecar = []byte{recordVersion, packedSidecar}
 
-// dead keeps dead properties: in one attribute of the resource, so that a change is whole or is not, or, where
-// there are no attributes or too little room, in a sidecar: a file .cohort-dav/HASH in the same directory, which for
-// a directory itself is .cohort-dav/self in it.
+// deadPropStore stores dead properties. All properties of a resource are in one extended attribute, so that updates are
+// atomic. If attributes are unsupported or too small, they are in a sidecar file instead: .cohort-dav/HASH next to a
+// file, or .cohort-dav/self inside a directory.
 type dead struct {
 	*tree
-	how  string // propsAuto and its kin
-	disk string // syncNone and its kin: whether they are on disk when a change returns
+	how  string // Config.Props
+	disk string // Config.Sync
 }
 
 func (d dead) usesAttr() bool {
@@ -49,7 +50,7 @@ func sidecarOf(name string, directory bool) string {
 	return join(join(dirOf(name), sidecarDir), hex.EncodeToString(sum[:16]))
 }
 
-// load reads the properties of a resource. What uWSGI has left there counts where nothing newer is.
+// load returns the dead properties of a resource. If cohort has stored none, it returns those written by uWSGI.
 func (d dead) load(name string, info fs.FileInfo) (properties, error) {
 	switch {
 	case d.how == propsOff:
@@ -60,7 +61,7 @@ func (d dead) load(name string, info fs.FileInfo) (properties, error) {
 	f, err := d.open(name)
 	if err != nil {
 		if errors.Is(err, fs.ErrPermission) {
-			return nil, nil // who may not read it has no attributes of it, either
+			return nil, nil // attributes of an unreadable file are unreadable too
 		}
 		return nil, err
 	}
@@ -91,8 +92,8 @@ func (d dead) loadSidecar(name string) (properties, error) {
 	return unpack(packed)
 }
 
-// save has a resource have these properties and no others. f is the resource, open, which may have another name
-// as yet; name is the one that it will have.
+// save replaces all dead properties of the open resource f. name is the final name of the resource; f may still have a
+// temporary one.
 func (d dead) save(f *os.File, name string, directory bool, p properties) error {
 	packed, err := p.pack()
 	if err != nil || d.how == propsOff {
@@ -119,7 +120,7 @@ func (d dead) save(f *os.File, name string, directory bool, p properties) error 
 	return nil
 }
 
-// setAttr sets the attribute, which only a whole fsync brings to disk.
+// setAttr writes the property attribute and flushes it. fdatasync does not cover attributes, so it uses fsync.
 func (d dead) setAttr(f *os.File, packed []byte) error {
 	err := unix.Fsetxattr(int(f.Fd()), recordAttr, packed, 0)
 	if err != nil || d.disk == syncNone {
@@ -128,8 +129,8 @@ func (d dead) setAttr(f *os.File, packed []byte) error {
 	return f.Sync()
 }
 
-// errNoRoom says that the attribute cannot take the properties.
-var errNoRoom = errors.New("the attributes of the file have no room for its properties")
+// errXattrFull is returned when the properties do not fit in an extended attribute.
+var errNoRoom = errors.New("properties do not fit in the file's extended attributes")
 
 func (d dead) saveAttr(f *os.File, packed []byte, none bool) error {
 	if none && attribute(f, recordAttr) == nil && !hasImports(f) {
@@ -168,20 +169,20 @@ func (d dead) saveSidecar(side string, packed []byte) error {
 		err = d.rename(temp, side)
 	}
 	if err != nil {
-		d.remove(temp) // or Sweep does
+		d.remove(temp) // if this fails, Sweep removes it
 		return err
 	}
 	return d.sync(dir, d.disk)
 }
 
-// dropSidecar takes a sidecar away, and its directory with the last one.
+// dropSidecar removes a sidecar file, and its directory if that becomes empty.
 func (d dead) dropSidecar(side string) error {
 	dir := path.Dir(side)
 	err := d.remove(side)
 	switch {
 	case err == nil && d.remove(dir) == nil:
 		return d.sync(dirOf(dir), d.disk)
-	case err == nil: // there are others
+	case err == nil: // other sidecars remain
 		return d.sync(dir, d.disk)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
 		return nil
@@ -189,15 +190,15 @@ func (d dead) dropSidecar(side string) error {
 	return err
 }
 
-// forget takes away what is left of the properties of a resource that is gone.
+// deleteProps removes the sidecar of a deleted resource.
 func (d dead) forget(name string, was fs.FileInfo) error {
-	if d.how == propsOff || was.IsDir() { // a directory takes its sidecar along
+	if d.how == propsOff || was.IsDir() { // a directory contains its own sidecar
 		return nil
 	}
 	return d.dropSidecar(sidecarOf(name, false))
 }
 
-// update has a resource that is where its name says have these properties.
+// update replaces all dead properties of the named resource.
 func (d dead) update(name string, info fs.FileInfo, p properties) error {
 	f, err := d.open(name)
 	if err != nil {
@@ -207,7 +208,7 @@ func (d dead) update(name string, info fs.FileInfo, p properties) error {
 	return d.save(f, name, info.IsDir(), p)
 }
 
-// attribute is the value of one attribute, or nil.
+// getXattr returns the value of an extended attribute, or nil.
 func attribute(f *os.File, name string) []byte {
 	var few [1 << 10]byte
 	n, err := unix.Fgetxattr(int(f.Fd()), name, few[:])
@@ -224,7 +225,7 @@ func attribute(f *os.File, name string) []byte {
 	return value[:n]
 }
 
-// attributeNames are the names of all attributes.
+// listXattrs returns the names of all extended attributes of f.
 func attributeNames(f *os.File) []string {
 	n, err := unix.Flistxattr(int(f.Fd()), nil)
 	if err != nil || n == 0 {
@@ -239,7 +240,7 @@ func attributeNames(f *os.File) []string {
 
 func hasImports(f *os.File) bool { return len(imported(f)) > 0 }
 
-// imported are the properties that uWSGI's plugin has left. Their values are text.
+// uwsgiProperties returns the properties that uWSGI's webdav plugin stored on f. Their values are plain text.
 func imported(f *os.File) (p properties) {
 	for _, name := range attributeNames(f) {
 		rest, ok := strings.CutPrefix(name, uwsgiAttr)
@@ -258,8 +259,8 @@ func imported(f *os.File) (p properties) {
 	return p
 }
 
-// isLocalName says whether a text can be the name of an element. Names that only XML's larger alphabets allow are
-// taken as they are.
+// isLocalName reports whether text is a valid XML element name without a prefix. Non-ASCII characters are accepted
+// without further checks.
 func isLocalName(text string) bool {
 	if text == "" || text[0] == '-' || text[0] == '.' || text[0] >= '0' && text[0] <= '9' {
 		return false
@@ -267,7 +268,8 @@ func isLocalName(text string) bool {
 	return !strings.ContainsAny(text, " \t\r\n<>&\"'/=:;|!#$%()*+,?@[\\]^`{}~\x00")
 }
 
-// copyAttribute gives out the attribute of in, as it is. A sidecar that it speaks of is copied with the directory.
+// copyAttribute copies the property attribute from in to out. If it refers to a sidecar, that file is copied along with
+// its directory.
 func (d dead) copyAttribute(in, out *os.File) error {
 	if !d.usesAttr() {
 		return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// script runs lines of a shell, each of which must succeed, in an environment of its own.
+// runScript runs a shell script in a temporary home directory. Every command must succeed.
 func script(t *testing.T, lines string, run ...string) string {
 	t.Helper()
 	home := t.TempDir()
@@ -28,9 +28,9 @@ func script(t *testing.T, lines string, run ...string) string {
 	return string(said)
 }
 
-// davfs2 has a share be a file system: it locks what it writes, and renames with the lock in its hands. The mount is in a
-// namespace of its own, so that nothing of it stays behind. No directory is listed: with Linux 6.18 davfs2 1.6.1 cannot do that,
-// whatever the server.
+// davfs2 mounts a share as a file system. It locks the files that it writes and renames them while they are locked. The
+// mount is in its own namespace, so nothing is left behind. The test lists no directory, because davfs2 1.6.1 cannot do
+// that on Linux 6.18 with any server.
 func TestDavfs2(t *testing.T) {
 	program, unshare := testenv.Program(t, "mount.davfs"), testenv.Program(t, "unshare")
 	if os.Geteuid() != 0 {
@@ -63,7 +63,7 @@ umount at`, program, conf, url), unshare, "--mount")
 	wantFiles(t, dir, map[string]string{"d/": "", "é & é": "one\ntwo\n"})
 }
 
-// gvfs is what file managers of GNOME and its kin open shares with.
+// GNOME and related file managers access shares through gvfs.
 func TestGio(t *testing.T) {
 	program, session := testenv.Program(t, "gio"), testenv.Program(t, "dbus-run-session")
 	if _, err := os.Stat("/usr/libexec/gvfsd-dav"); err != nil {

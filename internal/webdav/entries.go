@@ -10,7 +10,8 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// uidTargets is what writers of one book hold one after the other, so that a UID is in it once. No client can lock it.
+// uidTargets returns the lease target that serializes writers of one address book or calendar, so that UIDs stay
+// unique. It is a reserved name, which clients cannot lock.
 func (c *call) uidTargets(k *bookKind, name string) []lock.Target {
 	if k == nil {
 		return nil
@@ -18,7 +19,8 @@ func (c *call) uidTargets(k *bookKind, name string) []lock.Target {
 	return []lock.Target{{Path: c.key(join(dirOf(name), uidDir)), Deep: false, Need: lock.NeedNothing}}
 }
 
-// bound refuses a body that is longer than an entry can be, before it comes if it says so.
+// limitBody limits the request body to the maximum object size, and rejects the request early if Content-Length exceeds
+// it.
 func (k *bookKind) bound(c *call) error {
 	if k == nil {
 		return nil
@@ -29,7 +31,7 @@ func (k *bookKind) bound(c *call) error {
 	c.r.Body = struct {
 		io.Reader
 		io.Closer
-	}{io.LimitReader(c.r.Body, vobject.MostBytes+1), c.r.Body} // check sees the one byte more
+	}{io.LimitReader(c.r.Body, vobject.MostBytes+1), c.r.Body} // the extra byte lets validate detect an oversized body
 	return nil
 }
 
@@ -37,8 +39,8 @@ func (k *bookKind) tooLong() error {
 	return failEntry(http.StatusForbidden, k, "max-resource-size", nil)
 }
 
-// checkFile says whether a file can be an entry of the book around the request's name, and which UID it has. Without a
-// book anything can.
+// validateFile checks that an uploaded file is a valid object for the collection, and returns its UID. A nil collection
+// type accepts any file.
 func (k *bookKind) checkFile(c *call, f *os.File) (uid string, err error) {
 	if k == nil {
 		return "", nil
@@ -50,7 +52,7 @@ func (k *bookKind) checkFile(c *call, f *os.File) (uid string, err error) {
 	return k.check(c, dirOf(c.name), data)
 }
 
-// check says whether a text can be an entry of a book, and which UID it has.
+// validate checks that data is a valid object for the collection dir, and returns its UID.
 func (k *bookKind) check(c *call, dir string, data []byte) (uid string, err error) {
 	if len(data) > vobject.MostBytes {
 		return "", k.tooLong()
@@ -67,12 +69,13 @@ func (k *bookKind) check(c *call, dir string, data []byte) (uid string, err erro
 	return uid, err
 }
 
-// failEntry is a precondition of the books' own namespaces.
+// objectError returns an error that reports a failed CardDAV or CalDAV precondition.
 func failEntry(status int, k *bookKind, condition string, err error, hrefs ...string) error {
 	return &failure{status: status, space: k.element.Space, condition: condition, hrefs: hrefs, err: err}
 }
 
-// fits says whether what is copied or moved can be at its destination: a book takes entries, and no collections.
+// validateObject checks that the source may be copied or moved into an address book or calendar: it must be a valid
+// object with a unique UID, and not a collection.
 func (t *transfer) fits(k *bookKind) error {
 	if k == nil {
 		return nil

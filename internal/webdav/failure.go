@@ -15,14 +15,14 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// failure is why a request was not carried out: its status, and what the answer says of it.
+// statusError is an error that determines the status and body of the HTTP response.
 type failure struct {
 	status    int
-	text      string   // for people; empty: the name of the status
-	condition string   // the precondition code of RFC 4918, 16, if there is one
-	space     string   // its namespace; empty: DAV:
-	hrefs     []string // that it is about
-	err       error    // for the log
+	text      string   // plain-text body; defaults to the status text
+	condition string   // optional precondition code (RFC 4918, section 16)
+	space     string   // namespace of condition; defaults to DAV:
+	hrefs     []string // resources to which the condition refers
+	err       error    // cause, for the log
 }
 
 func (f *failure) Error() string {
@@ -40,7 +40,7 @@ func failCondition(status int, condition string, hrefs ...string) error {
 	return &failure{status: status, condition: condition, hrefs: hrefs}
 }
 
-// failureOf is the one place that turns errors into statuses.
+// toStatusError maps any error to an HTTP response. All such mapping happens here.
 func failureOf(err error) *failure {
 	var f *failure
 	var path *fs.PathError
@@ -67,19 +67,19 @@ func failureOf(err error) *failure {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, lock.ErrTooManyLocks), errors.Is(err, lock.ErrNoQuorum):
 		status = http.StatusServiceUnavailable
 	case errors.As(err, &path) && !errors.As(err, &errno):
-		status = http.StatusForbidden // an os.Root: the name leads out of the directory
+		status = http.StatusForbidden // from os.Root: the path escapes the share
 	}
 	return &failure{status: status, err: err}
 }
 
-// retryAfter is what a client is told that should try again.
+// retryAfter is the value of the Retry-After header in 503 responses.
 const retryAfter = 2 * time.Second
 
-// failed answers with an error. When the answer has begun it is broken off, so that nobody takes half of it for
-// the whole.
+// writeError writes the response for err. If the response has already started, it aborts the connection so that the
+// client cannot mistake a partial body for a complete one.
 func (c *call) failed(err error) {
 	if errors.Is(err, errBegun) {
-		c.log("answer broken off", http.StatusInternalServerError, err)
+		c.log("WebDAV response aborted", http.StatusInternalServerError, err)
 		panic(http.ErrAbortHandler)
 	}
 	f := failureOf(err)
@@ -89,7 +89,7 @@ func (c *call) failed(err error) {
 		head.Set("Retry-After", strconv.Itoa(int(retryAfter.Seconds())))
 	}
 	if f.status == http.StatusNotFound && (c.r.Method == http.MethodGet || c.r.Method == http.MethodHead) {
-		head.Set("Connection", "close") // as every page that the gateway does not find
+		head.Set("Connection", "close") // consistent with the gateway's other 404 responses
 	}
 	if f.condition != "" {
 		c.send(f.status, kindXML, conditionBody(f))
@@ -102,7 +102,8 @@ func (c *call) failed(err error) {
 	c.send(f.status, "text/plain", []byte(text))
 }
 
-// log tells an operator what clients are not to blame for, once a second at most: they must not fill the disk.
+// log records a failed request. Server errors are logged as warnings at most once per second, so that clients cannot
+// fill the disk. Everything else is logged at debug level.
 func (c *call) log(message string, status int, err error) {
 	level, now := slog.LevelDebug, time.Now().Unix()
 	if last := c.s.warned.Load(); status >= http.StatusInternalServerError && c.r.Context().Err() == nil && last != now && c.s.warned.CompareAndSwap(last, now) {
@@ -111,8 +112,8 @@ func (c *call) log(message string, status int, err error) {
 	c.s.deps.Log.Log(c.r.Context(), level, message, "method", c.r.Method, "path", c.r.URL.Path, "status", status, "err", err)
 }
 
-// errBegun marks an error behind the head of an answer.
-var errBegun = errors.New("the answer has begun")
+// errResponseStarted marks an error that occurred after the response headers were sent.
+var errBegun = errors.New("response already started")
 
 const kindXML = `application/xml; charset="utf-8"`
 
@@ -126,18 +127,18 @@ func conditionBody(f *failure) []byte {
 	return append(b, "</D:error>"...)
 }
 
-// send answers with a whole body.
+// send writes a response with a complete body.
 func (c *call) send(status int, kind string, body []byte) {
 	head := c.w.Header()
 	head.Set("Content-Type", kind)
 	head.Set("Content-Length", strconv.Itoa(len(body)))
 	c.w.WriteHeader(status)
 	if c.r.Method != http.MethodHead {
-		c.w.Write(body) // the client is gone; there is nobody to tell
+		c.w.Write(body) // an error means that the client disconnected
 	}
 }
 
-// done answers without a body.
+// writeStatus writes a response without a body.
 func (c *call) done(status int) {
 	if status != http.StatusNoContent {
 		c.w.Header().Set("Content-Length", "0")

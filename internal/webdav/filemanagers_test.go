@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// What file managers send that do not run here, as their makers and those who serve them describe it. Each step must be
-// answered as the client needs it to go on.
+// These tests replay the requests of file managers that cannot run on Linux, as documented by their vendors and by
+// other server authors. Each step must get the response that the client needs in order to continue.
 
-// Windows makes a file empty, locks it, sets its times, fills it, sets its times again, and gives the lock back (MS-WDV,
-// MS-WDVME). One refused property and it tells the user that the file may be lost.
+// Windows creates an empty file, locks it, sets its times, writes it, sets its times again and unlocks it (MS-WDV,
+// MS-WDVME). If any property is rejected, it warns the user that the file may be lost.
 func TestAsWindowsDoes(t *testing.T) {
 	s := newShare(t, Config{})
 	for _, path := range []string{"/dav", "/dav/"} {
@@ -41,7 +41,7 @@ func TestAsWindowsDoes(t *testing.T) {
 			s.want(204, "PUT /dav/new%20one.txt"+held+"\n\n"+content)
 		}
 		if body := s.want(207, times).Body.String(); strings.Count(body, "HTTP/1.1 ") != strings.Count(body, "HTTP/1.1 200") {
-			t.Errorf("a property was refused: %s", body)
+			t.Errorf("a property was rejected: %s", body)
 		}
 	}
 	if w := s.ask("PUT /dav/new%20one.txt\nTranslate: f\n\nother"); w.Code != http.StatusLocked {
@@ -54,12 +54,12 @@ func TestAsWindowsDoes(t *testing.T) {
 		t.Errorf("the file is %v, %v, want 5 bytes of 3 August", info, err)
 	}
 	if body := s.want(207, "PROPFIND /dav/b%C3%BCro.txt\nDepth: 0").Body.String(); !strings.Contains(body, "00000020") {
-		t.Errorf("the attributes are not there any more: %s", body)
+		t.Errorf("Win32FileAttributes was lost: %s", body)
 	}
 }
 
-// The Finder asks for the room that is left, locks before it writes, sends bodies in chunks with their length beside, and has a
-// second file for what the share cannot keep.
+// The macOS Finder queries free space, locks before writing, sends chunked bodies with X-Expected-Entity-Length, and
+// stores metadata in a second file with the prefix "._".
 func TestAsFinderDoes(t *testing.T) {
 	s := newShare(t, Config{})
 	if w := s.want(200, "OPTIONS /dav/"); !strings.Contains(w.Header().Get("Dav"), "2") {
@@ -68,7 +68,7 @@ func TestAsFinderDoes(t *testing.T) {
 	room := s.want(207, "PROPFIND /dav/\nDepth: 0\n\n"+`<?xml version="1.0" encoding="utf-8"?>
 <D:propfind xmlns:D="DAV:"><D:prop><D:quota-available-bytes/><D:quota-used-bytes/><D:quota/><D:quotaused/></D:prop></D:propfind>`).Body.String()
 	if !strings.Contains(room, "quota-available-bytes>") {
-		t.Errorf("no room is told: %s", room)
+		t.Errorf("quota-available-bytes is missing: %s", room)
 	}
 	s.want(404, "PROPFIND /dav/._f\nDepth: 0")
 	for _, name := range []string{"f", "._f"} {
@@ -77,7 +77,7 @@ func TestAsFinderDoes(t *testing.T) {
 <D:lockinfo xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype><D:owner><D:href>http://www.apple.com/webdav_fs/</D:href></D:owner></D:lockinfo>`)
 		held := "\nIf: (" + w.Header().Get("Lock-Token") + ")"
 		s.want(204, "PUT /dav/"+name+held+"\nTransfer-Encoding: chunked\nX-Expected-Entity-Length: 5\n\nhello")
-		s.want(200, "LOCK /dav/"+name+held+"\nTimeout: Second-600") // once more, as long as the file is open
+		s.want(200, "LOCK /dav/"+name+held+"\nTimeout: Second-600") // refreshed while the file is open
 		s.want(204, "UNLOCK /dav/"+name+"\nLock-Token: "+w.Header().Get("Lock-Token"))
 	}
 	s.want(201, "MOVE /dav/f\nDestination: http://example.com/dav/g\nOverwrite: T")

@@ -9,10 +9,10 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// mostFilters bounds how much each entry of a book is compared with.
+// maxFilters limits the number of elements in a filter, and thus the comparisons per object.
 const mostFilters = 200
 
-// filterReader reads the filter of a query.
+// filterParser parses the filter of an addressbook-query or calendar-query report.
 type filterReader struct {
 	kind  *bookKind
 	count int
@@ -20,7 +20,7 @@ type filterReader struct {
 
 func upper(name string) string { return strings.ToUpper(strings.TrimSpace(name)) }
 
-// filterOf is the filter element in the body of a query, or nil.
+// filterOf returns the filter element of a query, or nil.
 func (k *bookKind) filterOf(body *davxml.Element) *davxml.Element {
 	for _, e := range body.Children() {
 		if e.Name == (davxml.Name{Space: k.element.Space, Local: "filter"}) {
@@ -30,12 +30,13 @@ func (k *bookKind) filterOf(body *davxml.Element) *davxml.Element {
 	return nil
 }
 
-// unsupported says that a filter has something in it that is not understood: it must not be left out.
+// unsupported returns the error for a filter that is not understood. Ignoring part of a filter would give wrong
+// results.
 func (r *filterReader) unsupported() error {
 	return failEntry(http.StatusForbidden, r.kind, "supported-filter", nil)
 }
 
-// parts gives the local names of elements that belong to filters.
+// children returns the child elements of e. It rejects elements from other namespaces and enforces maxFilters.
 func (r *filterReader) parts(e *davxml.Element) (parts []*davxml.Element, err error) {
 	for _, p := range e.Children() {
 		if p.Name.Space != r.kind.element.Space {
@@ -49,10 +50,10 @@ func (r *filterReader) parts(e *davxml.Element) (parts []*davxml.Element, err er
 	return parts, nil
 }
 
-// anyOf reads the attribute test (RFC 6352, 10.5).
+// anyOf reports whether the test attribute of e is anyof, which is the default (RFC 6352, section 10.5).
 func anyOf(e *davxml.Element) bool { return e.Attr("test") != "allof" }
 
-// cardFilter reads the filter of an addressbook-query.
+// cardFilter parses the filter of an addressbook-query report.
 func cardFilter(k *bookKind, _ *call, body *davxml.Element) (func(*vobject.Component) bool, error) {
 	filter := vobject.Filter{Name: "VCARD"}
 	if e := k.filterOf(body); e != nil {

@@ -10,12 +10,12 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// serveFreeBusy tells when the owner of a calendar is busy, and not with what.
+// serveFreeBusy handles the free-busy-query report, which returns the busy periods of a calendar without event details.
 func (c *call) serveFreeBusy(kind *bookKind, body *davxml.Element) error {
 	r := &filterReader{kind: kind}
 	parts, err := r.parts(body)
 	if err != nil || len(parts) != 1 || parts[0].Name.Local != "time-range" {
-		return failText(http.StatusBadRequest, "a free-busy-query has one time-range")
+		return failText(http.StatusBadRequest, "free-busy-query must contain exactly one time-range")
 	}
 	times, floating, err := c.span(kind, body, parts[0])
 	if err != nil {

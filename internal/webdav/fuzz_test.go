@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// What cannot be read is refused: without it the rest may hold where the whole does not.
+// A malformed If header is rejected as a whole. Skipping the bad part could turn a false header into a true one.
 func TestMalformedIf(t *testing.T) {
 	for _, text := range []string{`(<a b> ["e"])`, `<a> <b> (<c>)`, `(<a>`, `(<a>) x`, `<a b> (<c>)`} {
 		if header, err := parseIf([]string{text}); err == nil {
@@ -17,7 +17,7 @@ func TestMalformedIf(t *testing.T) {
 	}
 }
 
-// A header that is taken has lists that are not empty, and does not depend on spaces around it.
+// An accepted header has no empty lists, and surrounding spaces do not change it.
 func FuzzIf(f *testing.F) {
 	for _, seed := range []string{
 		`(<urn:x>)`, `(Not <DAV:no-lock> ["a"])`, `<http://h/a> (<t>)(["e"]) </b> (Not [W/"e"])`, `(`, `()`, `<a>`, `<a> <b> (<c>)`, `(<a>) <b> (<c>)`,
@@ -69,7 +69,7 @@ func FuzzPacked(f *testing.F) {
 	})
 }
 
-// No path leads out of a share, whatever a client sends.
+// No request path yields a name outside the share.
 func FuzzName(f *testing.F) {
 	for _, seed := range []string{"/a/b", "/../x", "//a//", "/a/./b", "/\x00", "/.cohort-put-x", "/é"} {
 		f.Add(seed)

@@ -2,7 +2,8 @@ package webdav
 
 import "net/http"
 
-// serveGet answers GET and HEAD: a file with its ranges and conditions (RFC 9110), or a listing for people.
+// serveGet handles GET and HEAD. Files support range and conditional requests (RFC 9110); collections get an HTML
+// listing.
 func (c *call) serveGet() error {
 	info, err := c.t.stat(c.name)
 	if err != nil {
@@ -25,7 +26,7 @@ func (c *call) serveGet() error {
 		return err
 	}
 	defer f.Close()
-	if info, err = f.Stat(); err != nil { // of this file, whatever the name leads to by now
+	if info, err = f.Stat(); err != nil { // stat the open file: the name may have been replaced
 		return err
 	}
 	if !info.Mode().IsRegular() {

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// share is a server for one directory at /dav.
+// testShare is a Server with one temporary directory mounted at /dav.
 type share struct {
 	*Server
 	dir string
@@ -32,17 +32,17 @@ func newShare(t testing.TB, cfg Config) *share {
 	return &share{s, dir, t}
 }
 
-// ask sends a request: METHOD PATH, lines of its head, and behind an empty one its body.
+// do sends an anonymous request, written as "METHOD PATH", header lines, an empty line and the body.
 func (s *share) ask(request string) *httptest.ResponseRecorder { return s.as("", request) }
 
-// as is ask for a user.
+// doAs is like do, but authenticated as user.
 func (s *share) as(user, request string) *httptest.ResponseRecorder {
 	s.t.Helper()
 	head, body, _ := strings.Cut(request, "\n\n")
 	lines := strings.Split(head, "\n")
 	method, path, ok := strings.Cut(lines[0], " ")
 	if !ok {
-		s.t.Fatalf("%q is no request", lines[0])
+		s.t.Fatalf("malformed request line %q", lines[0])
 	}
 	r := httptest.NewRequest(method, "http://example.com"+path, strings.NewReader(body))
 	r.RequestURI = path
@@ -55,7 +55,7 @@ func (s *share) as(user, request string) *httptest.ResponseRecorder {
 	return w
 }
 
-// want is ask for an answer of a status.
+// want is like do, but fails the test unless the response has the given status.
 func (s *share) want(status int, request string) *httptest.ResponseRecorder {
 	s.t.Helper()
 	w := s.ask(request)
@@ -65,7 +65,7 @@ func (s *share) want(status int, request string) *httptest.ResponseRecorder {
 	return w
 }
 
-// lock locks a path and gives the token.
+// lock locks a path and returns the Lock-Token header.
 func (s *share) lock(path, scope, depth string) string {
 	s.t.Helper()
 	w := s.ask("LOCK " + path + "\nDepth: " + depth + "\n\n" + lockBody(scope))
@@ -87,7 +87,7 @@ func propBody(name string) string {
 	return `<D:propfind xmlns:D="DAV:"><D:prop><` + name + ` xmlns="urn:x"/></D:prop></D:propfind>`
 }
 
-// put writes a file past the server.
+// writeFile writes a file directly, bypassing the server.
 func (s *share) put(name, content string) {
 	s.t.Helper()
 	path := filepath.Join(s.dir, name)
@@ -99,7 +99,7 @@ func (s *share) put(name, content string) {
 	}
 }
 
-// files are the names below the share, directories with a slash, with what is in them.
+// files returns the content of every file in the share by name. Directory names end with a slash.
 func (s *share) files() map[string]string {
 	s.t.Helper()
 	all := map[string]string{}
@@ -129,6 +129,6 @@ func (s *share) files() map[string]string {
 func wantFiles(t *testing.T, dir string, want map[string]string) {
 	t.Helper()
 	if got := (&share{dir: dir, t: t}).files(); fmt.Sprint(got) != fmt.Sprint(want) {
-		t.Errorf("in the share are %q, want %q", got, want)
+		t.Errorf("share contains %q, want %q", got, want)
 	}
 }

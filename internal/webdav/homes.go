@@ -9,11 +9,13 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// Clients find books in steps: /.well-known/carddav (RFC 6764) leads to a share; there current-user-principal (RFC 5397)
-// names the user's principal, and that its home, a collection of books. Here principal and home are one directory:
-// webdav-principal-base and the user's name, or the top of the share.
+// CardDAV and CalDAV clients discover collections in steps. /.well-known/carddav (RFC 6764) redirects to a share.
+// There, current-user-principal (RFC 5397) gives the user's principal, whose home set is the collection that contains
+// the user's address books and calendars. In cohort, the principal and the home are the same directory:
+// webdav-principal-base followed by the user name, or else the root of the share.
 
-// wellKnown answers where books are. It is asked for at the top of the server, and not below any share.
+// serveWellKnown redirects /.well-known/carddav and /.well-known/caldav to a share, and reports whether it handled the
+// request. These paths are relative to the server root, not to a share.
 func (c *call) wellKnown(path string) bool {
 	service, ok := strings.CutPrefix(strings.TrimRight(path, "/"), "/.well-known/")
 	if !ok || service != "carddav" && service != "caldav" || len(c.s.cfg.Mounts) == 0 {
@@ -28,8 +30,8 @@ func (c *call) wellKnown(path string) bool {
 	return true
 }
 
-// principal is the path of the user's principal; empty: nobody was asked who it is, or the name has a slash in it and
-// could lead into the home of another.
+// principal returns the URL path of the user's principal. It returns "" if the user is anonymous, or if the user name
+// contains a slash and could therefore point into another user's home.
 func (c *call) principal() string {
 	switch {
 	case c.s.cfg.PrincipalBase == "":
@@ -40,7 +42,7 @@ func (c *call) principal() string {
 	return c.s.cfg.PrincipalBase + c.user
 }
 
-// home is the path of the collection that the user's books are in.
+// home returns the URL path of the collection that contains the user's address books and calendars.
 func (c *call) home() string {
 	if p := c.principal(); p != "" {
 		return strings.TrimRight(p, "/") + "/"
@@ -48,13 +50,13 @@ func (c *call) home() string {
 	return strings.TrimRight(c.s.cfg.PrincipalBase, "/") + "/"
 }
 
-// isPrincipal says so of the user's own one.
+// isPrincipal reports whether name is the current user's principal.
 func (c *call) isPrincipal(name string) bool {
 	p := c.principal()
 	return p != "" && c.m.collection(name) == strings.TrimRight(p, "/")+"/"
 }
 
-// makeHome makes the directory of a user who looks for it the first time.
+// makeHome creates the user's home directory the first time that the user requests it.
 func (c *call) makeHome() error {
 	if c.s.cfg.PrincipalBase == "" || c.m.readOnly || !c.isPrincipal(c.name) || c.name == root || c.deniedName(c.name) {
 		return nil
@@ -73,10 +75,10 @@ func (c *call) makeHome() error {
 	return nil
 }
 
-// hidden says whether a name is none that the user can ask for.
+// hidden reports whether the user must not access name, because it is denied or belongs to another user.
 func (c *call) hidden(name string) bool { return c.deniedName(name) || c.foreign(name) }
 
-// foreign says whether a name is the home of another user, or in it.
+// inOtherHome reports whether name is, or is inside, the private home of another user.
 func (c *call) foreign(name string) bool {
 	base := c.s.cfg.PrincipalBase
 	if base == "" || c.s.cfg.Homes != homesPrivate {
@@ -90,20 +92,22 @@ func (c *call) foreign(name string) bool {
 	return c.principal() == "" || !strings.HasPrefix(path, base+c.user+"/")
 }
 
-// hasHomes says whether the homes of users are below a name: nobody takes all of them away, or along.
+// containsHomes reports whether name is an ancestor of the private homes. Such a collection must not be deleted, moved,
+// copied or locked.
 func (c *call) hasHomes(name string) bool {
 	return c.s.cfg.Homes == homesPrivate && strings.HasPrefix(c.folded(c.s.cfg.PrincipalBase), c.folded(c.m.collection(name)))
 }
 
-// mayBeFile refuses a file where homes belong: it would lock their users out, or be in no bill.
+// checkFileAllowed rejects creating a file in place of a home or its ancestors. The file would lock users out or escape
+// quota accounting.
 func (c *call) mayBeFile() error {
 	if c.hasHomes(c.name) || c.s.limitsHome(c.m, c.name) {
-		return failText(http.StatusForbidden, "a home is a collection, and so is what homes are in")
+		return failText(http.StatusForbidden, "a file cannot replace a home collection or its parent")
 	}
 	return nil
 }
 
-// folded makes paths equal that are one to the file system, or may be.
+// foldPath normalizes the case of a path, unless the file system is known to be case-sensitive.
 func (c *call) folded(path string) string {
 	if c.t.probed && !c.t.fold {
 		return path
@@ -111,7 +115,7 @@ func (c *call) folded(path string) string {
 	return vobject.Fold(path)
 }
 
-// collection is the path of a name, with a slash at its end.
+// collectionPath returns the URL path of name with a trailing slash.
 func (m *mount) collection(name string) string {
 	if name == root {
 		return m.prefix + "/"

@@ -14,13 +14,13 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// What uWSGI's plugin has left in attributes is there, and becomes ours with the first change.
+// Properties that uWSGI's plugin stored in extended attributes are readable, and are converted on the first change.
 func TestImport(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("f", "F")
 	path := filepath.Join(s.dir, "f")
 	if err := syscall.Setxattr(path, uwsgiAttr+"urn:x|p", []byte("a<b"), 0); err != nil {
-		testenv.Missing(t, "the file system has no attributes: "+err.Error())
+		testenv.Missing(t, "the file system does not support extended attributes: "+err.Error())
 	}
 	if err := syscall.Setxattr(path, uwsgiAttr+"plain", []byte("v"), 0); err != nil {
 		t.Fatal(err)
@@ -38,11 +38,11 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// Where a share has two file systems, a MOVE from one to the other is a copy, properties and all.
+// A MOVE between two file systems in one share falls back to a copy that preserves properties.
 func TestMoveToAnotherFileSystem(t *testing.T) {
 	other, err := os.MkdirTemp("/dev/shm", "webdav-")
 	if err != nil {
-		testenv.Missing(t, "there is no other file system: "+err.Error())
+		testenv.Missing(t, "no second file system is available: "+err.Error())
 	}
 	defer os.RemoveAll(other)
 	s := newShare(t, Config{Symlinks: linksFollow, Props: propsSidecar})
@@ -53,7 +53,7 @@ func TestMoveToAnotherFileSystem(t *testing.T) {
 	}
 	here, _ := os.Stat(s.dir)
 	if there, _ := os.Stat(other); here.Sys().(*syscall.Stat_t).Dev == there.Sys().(*syscall.Stat_t).Dev {
-		testenv.Missing(t, "there is no other file system")
+		testenv.Missing(t, "no second file system is available")
 	}
 	for _, path := range []string{"/dav/d", "/dav/d/f", "/dav/g"} {
 		s.want(207, "PROPPATCH "+path+"\n\n"+setBody("p", "of "+path))

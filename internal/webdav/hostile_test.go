@@ -17,7 +17,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// No name leads out of the share, or to what the share keeps for itself.
+// No path gives access to files outside the share or to the server's reserved files.
 func TestHostileNames(t *testing.T) {
 	for _, links := range []string{linksInside, linksDeny} {
 		s := newShare(t, Config{Symlinks: links})
@@ -55,15 +55,15 @@ func TestHostileNames(t *testing.T) {
 			}
 		}
 		if data, err := os.ReadFile(secret); err != nil || string(data) != "secret" {
-			t.Errorf("links %s: what is outside of the share was changed: %q, %v", links, data, err)
+			t.Errorf("links %s: a file outside the share was changed: %q, %v", links, data, err)
 		}
 		if body := s.want(207, "PROPFIND /dav/\nDepth: 1").Body.String(); strings.Contains(body, "abs") || strings.Contains(body, "pipe") {
-			t.Errorf("links %s: what nobody may open is listed: %s", links, body)
+			t.Errorf("links %s: inaccessible entries are listed: %s", links, body)
 		}
 	}
 }
 
-// A link goes and what it leads to stays, whatever links do.
+// Each symlink policy allows the expected access, and deleting a symlink never deletes its target.
 func TestLinks(t *testing.T) {
 	for links, want := range map[string]struct{ inside, outside int }{linksInside: {200, 403}, linksDeny: {403, 403}, linksFollow: {200, 200}} {
 		s := newShare(t, Config{Symlinks: links})
@@ -108,27 +108,27 @@ func TestHostileBodies(t *testing.T) {
 		body string
 		want int
 	}{
-		"entities":            {`<!DOCTYPE x [<!ENTITY a "b">]><propfind xmlns="DAV:"><prop><a/></prop></propfind>`, 400},
-		"an entity":           {`<propfind xmlns="DAV:"><prop>&a;</prop></propfind>`, 400},
-		"too deep":            {`<propfind xmlns="DAV:"><prop>` + nested + `</prop></propfind>`, 400},
-		"too long":            {strings.Repeat(" ", davxml.MaxBytes+1), 413},
-		"too many elements":   {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", davxml.MaxElements) + `</prop></propfind>`, 400},
-		"too many names":      {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", mostNames+1) + `</prop></propfind>`, 400},
-		"an unknown prefix":   {`<D:propfind/>`, 400},
-		"an empty prefix":     {`<D:propfind xmlns:D="DAV:" xmlns:e=""/>`, 400},
-		"torn":                {`<propfind xmlns="DAV:">`, 400},
-		"two roots":           {`<propfind xmlns="DAV:"><allprop/></propfind><a/>`, 400},
-		"crossed":             {`<propfind xmlns="DAV:"><prop></propfind></prop>`, 400},
-		"two questions":       {`<propfind xmlns="DAV:"><allprop/><propname/></propfind>`, 400},
-		"no question":         {`<propfind xmlns="DAV:"/>`, 400},
-		"another body":        {`<propertyupdate xmlns="DAV:"/>`, 400},
-		"an encoding":         {`<?xml version="1.0" encoding="utf-7"?><propfind xmlns="DAV:"><allprop/></propfind>`, 400},
-		"long namespaces":     {`<propfind xmlns="DAV:" xmlns:a="` + strings.Repeat("\n", 10_000) + `"><prop>` + strings.Repeat("<a:a/>", mostNames) + `</prop></propfind>`, 400},
-		"many prefixes":       {`<propfind xmlns="DAV:"` + declarations(davxml.MaxBindings) + `><allprop/></propfind>`, 400},
-		"a prefix for each":   {`<propfind xmlns="DAV:"><prop>` + strings.Repeat(`<a:a xmlns:a="x"/>`, mostNames) + `</prop></propfind>`, 207},
-		"colons":              {`<propfind xmlns="DAV:"><prop><a:b:c xmlns:a="x"/></prop></propfind>`, 400},
-		"a byte order mark":   {"\ufeff" + `<propfind xmlns="DAV:"><allprop/></propfind>`, 207},
-		"an unknown question": {`<propfind xmlns="DAV:"><allprop/><other/></propfind>`, 207},
+		"entities":             {`<!DOCTYPE x [<!ENTITY a "b">]><propfind xmlns="DAV:"><prop><a/></prop></propfind>`, 400},
+		"an entity":            {`<propfind xmlns="DAV:"><prop>&a;</prop></propfind>`, 400},
+		"too deep":             {`<propfind xmlns="DAV:"><prop>` + nested + `</prop></propfind>`, 400},
+		"too long":             {strings.Repeat(" ", davxml.MaxBytes+1), 413},
+		"too many elements":    {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", davxml.MaxElements) + `</prop></propfind>`, 400},
+		"too many names":       {`<propfind xmlns="DAV:"><prop>` + strings.Repeat("<a/>", mostNames+1) + `</prop></propfind>`, 400},
+		"an unknown prefix":    {`<D:propfind/>`, 400},
+		"an empty prefix":      {`<D:propfind xmlns:D="DAV:" xmlns:e=""/>`, 400},
+		"truncated":            {`<propfind xmlns="DAV:">`, 400},
+		"two roots":            {`<propfind xmlns="DAV:"><allprop/></propfind><a/>`, 400},
+		"mismatched tags":      {`<propfind xmlns="DAV:"><prop></propfind></prop>`, 400},
+		"allprop and propname": {`<propfind xmlns="DAV:"><allprop/><propname/></propfind>`, 400},
+		"empty propfind":       {`<propfind xmlns="DAV:"/>`, 400},
+		"another body":         {`<propertyupdate xmlns="DAV:"/>`, 400},
+		"an encoding":          {`<?xml version="1.0" encoding="utf-7"?><propfind xmlns="DAV:"><allprop/></propfind>`, 400},
+		"long namespaces":      {`<propfind xmlns="DAV:" xmlns:a="` + strings.Repeat("\n", 10_000) + `"><prop>` + strings.Repeat("<a:a/>", mostNames) + `</prop></propfind>`, 400},
+		"many prefixes":        {`<propfind xmlns="DAV:"` + declarations(davxml.MaxBindings) + `><allprop/></propfind>`, 400},
+		"a prefix for each":    {`<propfind xmlns="DAV:"><prop>` + strings.Repeat(`<a:a xmlns:a="x"/>`, mostNames) + `</prop></propfind>`, 207},
+		"colons":               {`<propfind xmlns="DAV:"><prop><a:b:c xmlns:a="x"/></prop></propfind>`, 400},
+		"a byte order mark":    {"\ufeff" + `<propfind xmlns="DAV:"><allprop/></propfind>`, 207},
+		"unknown element":      {`<propfind xmlns="DAV:"><allprop/><other/></propfind>`, 207},
 	} {
 		if w := s.ask("PROPFIND /dav/f\nDepth: 0\n\n" + tt.body); w.Code != tt.want {
 			t.Errorf("%s: status %d, want %d: %.300s", what, w.Code, tt.want, w.Body)
@@ -136,7 +136,7 @@ func TestHostileBodies(t *testing.T) {
 	}
 	equal := `<propfind xmlns="DAV:"><prop>` + strings.Repeat("<getetag/><a/>", mostNames/2) + `</prop></propfind>`
 	if body := s.want(207, "PROPFIND /dav/f\nDepth: 0\n\n"+equal).Body.String(); strings.Count(body, "<D:getetag>") != 1 || strings.Count(body, "<D:a/>") != 1 {
-		t.Errorf("names that are there again and again are not answered once: %.300s", body)
+		t.Errorf("duplicate property names must appear once in the response: %.300s", body)
 	}
 	s.want(413, "LOCK /dav/f\n\n"+strings.Replace(lockBody("shared"), "me", strings.Repeat("m", mostOwner+1), 1))
 	s.want(400, "LOCK /dav/f\n\n"+lockBody("other"))
@@ -151,8 +151,8 @@ func declarations(count int) string {
 	return all.String()
 }
 
-// A body that has much in it is read once, however much there is to compare it with. What is done again and again shows in the
-// memory that it takes, on slow machines, too.
+// A large REPORT body is processed once, not once per comparison. The test measures allocations rather than time, so
+// that it is reliable on slow machines.
 func TestHostileReports(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -174,7 +174,8 @@ func TestHostileReports(t *testing.T) {
 	}
 }
 
-// Nobody builds a tree by copies that takes for ever to go through. Names in requests are shorter.
+// COPY cannot create an arbitrarily deep tree. The test calls copyOne directly, because request paths have a lower
+// limit.
 func TestDeepCopy(t *testing.T) {
 	deep := &transfer{call: &call{r: httptest.NewRequest("COPY", "/", nil)}}
 	err := deep.copyOne("f", strings.Repeat("d/", deepest+1)+"f", nil)
@@ -183,7 +184,7 @@ func TestDeepCopy(t *testing.T) {
 	}
 }
 
-// Properties that could not be read again are not taken, however small they are when packed.
+// Properties that are too large to decode again are rejected, even if they compress well.
 func TestHostileProperties(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("f", "F")
@@ -193,7 +194,7 @@ func TestHostileProperties(t *testing.T) {
 	s.wantProp("/dav/f", "p", "kept")
 }
 
-// An upload that breaks off leaves the old file, and nothing else.
+// An interrupted upload leaves the old file and no temporary file.
 func TestTornUpload(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("f", "old")
@@ -205,9 +206,9 @@ func TestTornUpload(t *testing.T) {
 		return w.Code
 	}
 	for what, change := range map[string]func(r *http.Request){
-		"an error":              func(r *http.Request) { r.Body = readCloser{iotest.TimeoutReader(iotest.OneByteReader(r.Body))} },
-		"shorter than it says":  func(r *http.Request) { r.ContentLength = 100 },
-		"shorter than Finder's": func(r *http.Request) { r.ContentLength = -1; r.Header.Set("X-Expected-Entity-Length", "100") },
+		"an error":                              func(r *http.Request) { r.Body = readCloser{iotest.TimeoutReader(iotest.OneByteReader(r.Body))} },
+		"shorter than Content-Length":           func(r *http.Request) { r.ContentLength = 100 },
+		"shorter than X-Expected-Entity-Length": func(r *http.Request) { r.ContentLength = -1; r.Header.Set("X-Expected-Entity-Length", "100") },
 	} {
 		if status := torn(change); status != 400 {
 			t.Errorf("%s: status %d, want 400", what, status)
@@ -241,15 +242,15 @@ func TestDenied(t *testing.T) {
 	}
 }
 
-// Where a file has more than one spelling, each of them is denied.
+// On a case-insensitive file system, every spelling of a denied name is denied.
 func TestDeniedInAnySpelling(t *testing.T) {
 	if !kept(".co\u00adhort-Quota") {
-		t.Error("the share's own files have spellings that clients can ask for")
+		t.Error("an alternative spelling of a reserved name is not recognized")
 	}
 	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []Line{{Text: "secret*"}}})
 	for _, tt := range []struct {
 		name            string
-		exact, anyCased bool // whether it is denied where case counts, and where it does not
+		exact, anyCased bool // denied on a case-sensitive and on a case-insensitive file system
 	}{
 		{"secret.txt", true, true},
 		{"SECRET.txt", false, true},

@@ -6,25 +6,25 @@ import (
 	"strings"
 )
 
-// ifHeader is the header If (RFC 4918, 10.4): lists, of which one must hold.
+// ifHeader is a parsed If header (RFC 4918, section 10.4). It is true if any of its lists is true.
 type ifHeader []ifList
 
-// ifList holds when all of its conditions do.
+// ifList is one parenthesized list of an If header. It is true if all its conditions are true.
 type ifList struct {
 	tagged     bool
-	resource   string // reference of the resource it is about, if tagged; else that of the request
+	resource   string // URL from the resource tag; if untagged, the list applies to the request URL
 	conditions []ifCondition
 }
 
-// ifCondition is a state token or an entity tag, one of them empty.
+// ifCondition is one condition of an If header. Exactly one of token (a state token) and tag (an entity tag) is set.
 type ifCondition struct {
 	not        bool
 	token, tag string
 }
 
-var errIf = errors.New("the If header is not as RFC 4918, 10.4, has it")
+var errIf = errors.New("malformed If header (see RFC 4918, section 10.4)")
 
-// mostConditions bounds what one request can have looked up.
+// maxConditions limits the number of lookups that one If header can cause.
 const mostConditions = 1000
 
 func parseIf(lines []string) (ifHeader, error) {
@@ -38,7 +38,7 @@ func parseIf(lines []string) (ifHeader, error) {
 	}
 	var header ifHeader
 	tagged, resource := p.rest[0] == '<', ""
-	listed := false // since the last tag
+	listed := false // whether a list followed the last resource tag
 	count := 0
 	for p.rest != "" {
 		switch {
@@ -68,7 +68,8 @@ type ifParser struct{ rest string }
 
 func (p *ifParser) space() { p.rest = strings.TrimLeft(p.rest, " \t") }
 
-// between takes what stands between two bytes; empty: they are not there, or it is.
+// between consumes and returns the text between two delimiters. It returns "" if a delimiter is missing or the text is
+// empty.
 func (p *ifParser) between(open, end byte) string {
 	if p.rest == "" || p.rest[0] != open {
 		return ""
@@ -111,13 +112,13 @@ func (p *ifParser) list() (conditions []ifCondition, ok bool) {
 	}
 }
 
-// isTag says whether a text is an entity tag.
+// isTag reports whether text is a syntactically valid entity tag.
 func isTag(text string) bool {
 	text = strings.TrimPrefix(text, "W/")
 	return len(text) >= 2 && text[0] == '"' && strings.IndexByte(text[1:], '"') == len(text)-2
 }
 
-// tokens are the locks that the client says it knows of.
+// tokens returns the lock tokens that the client submitted.
 func (h ifHeader) tokens() (tokens []string) {
 	for _, list := range h {
 		for _, c := range list.conditions {
@@ -129,7 +130,8 @@ func (h ifHeader) tokens() (tokens []string) {
 	return tokens
 }
 
-// holds says whether one of the lists holds. state looks up the tokens and the entity tag of a resource.
+// eval reports whether any list of the header is true. state returns the lock tokens and ETag of the resource to which
+// a list applies.
 func (h ifHeader) holds(state func(list ifList) (tokens []string, tag string, err error)) (bool, error) {
 	if len(h) == 0 {
 		return true, nil

@@ -15,27 +15,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// quotaFile is at the top of each area, and says how much is in it. All who write there lock it (flock) while they change a
-// number in it and a name in the area, whichever process and machine they are: so two uploads cannot both take the last room,
-// and the number is there after a restart, whatever ended the process. What other programs do, a loss of power has taken
-// back, or a share did without a bill (files in .cohort-dav and .cohort-sync), the next count sees.
+// quotaFile is the name of the file, in each quota root, that records how many bytes are in use. Every writer, in any
+// process on any machine, holds an flock on it while updating the usage and changing a directory entry. Two uploads
+// therefore cannot both take the last free space, and the usage survives a crash. A periodic recount corrects for other
+// programs, for writes lost in a power failure, and for files that are not charged when written (those in .cohort-dav
+// and .cohort-sync).
 const quotaFile = reserved + "quota"
 
-// ledger is that file, locked until f is closed.
+// usageFile is an open quotaFile. It stays locked until f is closed.
 type ledger struct {
 	f       *os.File
-	used    int64     // bytes that are in the area
-	stirred int64     // bytes that ever came, went, or were moved
-	counted time.Time // when all was counted last
-	before  int64     // used, before charge
+	used    int64     // bytes in use
+	stirred int64     // cumulative bytes added, removed or moved
+	counted time.Time // time of the last full scan
+	before  int64     // value of used before charge
 }
 
-// ledgerLine is the whole content. It has the same length always, and is written at once.
+// usageFormat is the format of a quotaFile. Its length is fixed, so one write replaces the whole content.
 const ledgerLine = "%019d %019d %019d\n"
 
-// open waits for the ledger, until ctx ends. The first who opens it counts what is there, while the others wait.
+// open locks and reads the usage file, waiting until ctx is done. If the file is new or corrupt, open scans the
+// directory while other writers wait.
 func (a area) open(ctx context.Context) (*ledger, error) {
-	f, err := a.tree.openFile(join(a.name, quotaFile), os.O_RDWR|os.O_CREATE, 0o660) // who can open it can keep it locked
+	f, err := a.tree.openFile(join(a.name, quotaFile), os.O_RDWR|os.O_CREATE, 0o660) // not world-readable: any reader could hold the lock
 	if err != nil {
 		return nil, err
 	}
@@ -45,12 +47,12 @@ func (a area) open(ctx context.Context) (*ledger, error) {
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("what is used of the quota of %s: %w", a.path, err)
+		return nil, fmt.Errorf("read quota usage of %s: %w", a.path, err)
 	}
 	return l, nil
 }
 
-// lockFile asks again and again, as a lock that is waited for cannot be given up.
+// lockFile takes an exclusive flock. It polls, because a blocking flock cannot be canceled.
 func lockFile(ctx context.Context, f *os.File) error {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
@@ -89,7 +91,8 @@ func (l *ledger) write() error {
 	return err
 }
 
-// charge writes down what is about to happen, if there is room for it. What makes an area that is too full less so is fine.
+// charge records a change before it is made, or fails if it would exceed the quota. A change that does not increase
+// usage is allowed even above the quota.
 func (l *ledger) charge(b bill) error {
 	l.before = l.used
 	if b.more > b.less && l.used+b.more-b.less > b.limit {
@@ -103,21 +106,22 @@ func (l *ledger) charge(b bill) error {
 	return l.write()
 }
 
-// restore takes a charge back. Where that fails the next count does it.
+// restore undoes charge. If the write fails, the next recount corrects the usage.
 func (l *ledger) restore() {
 	l.used = l.before
 	_ = l.write()
 }
 
-// recount corrects the ledger by what is there, if nobody has done so for a while. The share goes on meanwhile: what clients
-// change is in the count or is not, so a number that differs by no more than that stays as it is.
+// recount scans the quota root and corrects the recorded usage, unless the last scan is more recent than after. Writers
+// continue during the scan, which may or may not see their changes, so a difference no larger than those changes is
+// left uncorrected.
 func (a area) recount(ctx context.Context, after time.Duration) error {
 	was, err := a.open(ctx)
 	if err != nil {
 		return err
 	}
 	was.f.Close()
-	if time.Since(was.counted).Abs() < after { // a clock may have been wrong
+	if time.Since(was.counted).Abs() < after { // Abs, in case a clock was wrong
 		return nil
 	}
 	found, err := a.tree.measure(ctx, a.name)
@@ -134,14 +138,15 @@ func (a area) recount(ctx context.Context, after time.Duration) error {
 	return now.write()
 }
 
-// corrected is what is used where a count has found something else, and unsure is how much was changed while it was made.
+// correctedUsage clamps the recorded usage to the range that a scan allows: found plus or minus the bytes that changed
+// during the scan.
 func corrected(used, found, unsure int64) int64 {
 	return min(max(used, found-unsure), found+unsure)
 }
 
-// Count keeps right what is known of how full the shares and homes with a quota are, until ctx ends. It looks at every file of
-// them when it begins, and then again and again, in a fiftieth of the time. Meanwhile it removes what was deleted by requests
-// that could not wait for it.
+// RunMaintenance does the background work of the shares until ctx is canceled. It recounts the usage of every share and
+// home with a quota, at startup and then periodically, using at most about 2% of the time. It also finishes deletions
+// that canceled requests left behind.
 func (s *Server) Count(ctx context.Context) {
 	var emptying sync.WaitGroup
 	defer emptying.Wait()
@@ -150,7 +155,7 @@ func (s *Server) Count(ctx context.Context) {
 		began := time.Now()
 		for _, a := range s.allAreas() {
 			if err := a.recount(ctx, after); err != nil && ctx.Err() == nil {
-				s.deps.Log.Warn("quota not counted", "dir", a.path, "err", err)
+				s.deps.Log.Warn("failed to recount quota usage", "dir", a.path, "err", err)
 			}
 		}
 		after = max(10*time.Minute, 50*time.Since(began))
@@ -162,12 +167,12 @@ func (s *Server) Count(ctx context.Context) {
 	<-ctx.Done()
 }
 
-// allAreas are the shares and homes that have a quota.
+// allQuotaRoots returns every share and home that has a quota.
 func (s *Server) allAreas() (all []area) {
 	for _, m := range s.mounts {
 		t, err := m.open()
 		if err != nil {
-			continue // it may come later
+			continue // the directory may be created later
 		}
 		if m.quota > 0 {
 			all = append(all, newArea(t, root, m.quota))
@@ -177,7 +182,7 @@ func (s *Server) allAreas() (all []area) {
 	return all
 }
 
-// homesIn are the homes in a share that have a quota.
+// homesIn returns the homes in a share that have a quota.
 func (s *Server) homesIn(m *mount, t *tree) (all []area) {
 	if len(s.cfg.HomeQuotas) == 0 {
 		return nil
@@ -188,13 +193,13 @@ func (s *Server) homesIn(m *mount, t *tree) (all []area) {
 			all = append(all, newArea(t, home, limit))
 		}
 	}
-	add("-") // the share is a home itself, or in one
+	add("-") // the share may itself be a home, or be inside one
 	around, ok := strings.CutPrefix(s.cfg.PrincipalBase, m.prefix+"/")
 	if !ok {
 		return all
 	}
 	around = path.Dir(around + "-")
-	_ = t.entries(around, func(base string, info fs.FileInfo) error { // without the directory nobody has one yet
+	_ = t.entries(around, func(base string, info fs.FileInfo) error { // a missing directory means that there are no homes yet
 		if info.IsDir() && !kept(base) {
 			add(join(join(around, base), "-"))
 		}

@@ -12,26 +12,26 @@ import (
 	"strings"
 )
 
-// errOne is the answer where a COPY or MOVE would destroy what it is about.
+// errOverlap returns the error for a COPY or MOVE that would destroy its own source.
 func errOne() error {
-	return failText(http.StatusForbidden, "source and destination are one, or one is in the other")
+	return failText(http.StatusForbidden, "source and destination are the same, or one contains the other")
 }
 
-// apart refuses what the names do not show: a link leads from one to the other.
+// checkNoOverlap rejects a source and destination that overlap once symlinks are resolved.
 func (t *transfer) apart() error {
 	from, err := t.t.followed(t.name, true)
 	if err != nil {
 		return err
 	}
 	to, err := t.t.followed(t.to, false)
-	if err == nil && (from == to || inside(from, to) || t.source.IsDir() && inside(to, from)) { // a link can be in what it leads to
+	if err == nil && (from == to || inside(from, to) || t.source.IsDir() && inside(to, from)) { // a symlink may be inside its own target
 		err = errOne()
 	}
 	return err
 }
 
-// isSource says whether what is at the destination is the source itself, and not another name of the same file: the directory
-// heeds no case, or is there twice.
+// isSource reports whether the existing destination is the same directory entry as the source, as opposed to a hard
+// link to it. That happens if the directory is case-insensitive or reachable by two paths.
 func (t *transfer) isSource(there fs.FileInfo) (bool, error) {
 	if !os.SameFile(t.source, there) || there.IsDir() {
 		return os.SameFile(t.source, there), nil
@@ -53,8 +53,8 @@ func (t *transfer) isSource(there fs.FileInfo) (bool, error) {
 	return path.Base(t.name) == path.Base(t.to) || !slices.Contains(names, path.Base(t.name)) || !slices.Contains(names, path.Base(t.to)), err
 }
 
-// keepsLinks refuses to take relative links to where they would lead elsewhere. Nothing but that keeps a client in a share whose
-// links work wherever they lead.
+// checkRelativeLinks rejects copying or moving relative symlinks to a place where they would have a different target.
+// When all symlinks are followed, this check is the only thing that confines a client to the share.
 func (t *transfer) keepsLinks() error {
 	if t.t.links != linksFollow || !t.deep && t.source.IsDir() {
 		return nil
@@ -69,13 +69,13 @@ func (t *transfer) keepsLinks() error {
 	}
 	stray, err := t.t.hasStray(t.r.Context(), t.name, t.source, -1)
 	if stray {
-		return failText(http.StatusForbidden, "a relative link would lead elsewhere from there")
+		return failText(http.StatusForbidden, "a relative symlink would point to a different target at the destination")
 	}
 	return err
 }
 
-// hasStray says whether a name is a link that leads out of what is moved or has one in it. The name is so many directories deep in
-// that; it is that itself with -1.
+// hasEscapingLink reports whether name is, or contains, a relative symlink that points outside the tree being moved.
+// depth is the number of directories between the tree's root and name, or -1 for the root itself.
 func (t *tree) hasStray(ctx context.Context, name string, info fs.FileInfo, depth int) (bool, error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
@@ -104,7 +104,7 @@ func (t *tree) hasStray(ctx context.Context, name string, info fs.FileInfo, dept
 			}
 			inner, err := e.Info()
 			if err != nil {
-				continue // it went meanwhile
+				continue // deleted concurrently
 			}
 			if stray, err := t.hasStray(ctx, join(name, e.Name()), inner, depth+1); stray || err != nil {
 				return stray, err
@@ -119,7 +119,8 @@ func (t *tree) hasStray(ctx context.Context, name string, info fs.FileInfo, dept
 	}
 }
 
-// leadsOut says whether a link, so many directories deep in a tree, may lead out of it by a way that depends on where the tree is.
+// linkEscapes reports whether a symlink, depth directories inside a tree, may point outside the tree by a relative
+// path.
 func leadsOut(target string, depth int) bool {
 	if path.IsAbs(target) {
 		return false
@@ -130,7 +131,7 @@ func leadsOut(target string, depth int) bool {
 		case "..":
 			depth--
 		default:
-			depth = min(depth, 0) // it may be a link itself: what is above it is anywhere
+			depth = min(depth, 0) // this segment may be a symlink, whose parent could be anywhere
 		}
 	}
 	return depth < 0

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// link makes a link past the server.
+// symlink creates a symlink directly, bypassing the server.
 func (s *share) link(target, name string) {
 	s.t.Helper()
 	if err := os.Symlink(target, filepath.Join(s.dir, name)); err != nil {
@@ -15,7 +15,7 @@ func (s *share) link(target, name string) {
 	}
 }
 
-// Where a link leads from the source to the destination there is one of what seems to be two, and it stays.
+// COPY and MOVE are rejected, and change nothing, if a symlink makes the source and destination overlap.
 func TestNothingReplacesItself(t *testing.T) {
 	for _, links := range []string{linksInside, linksFollow} {
 		s := newShare(t, Config{Symlinks: links})
@@ -36,12 +36,12 @@ func TestNothingReplacesItself(t *testing.T) {
 		}
 		s.want(204, "MOVE /dav/2024/report\nDestination: /dav/last")
 		if files := s.files(); files["last"] != "R" {
-			t.Errorf("links %s: a file in the place of a link to it: %q", links, files)
+			t.Errorf("links %s: after moving a file over a symlink to it: %q", links, files)
 		}
 	}
 }
 
-// Two names of one file are two to a client: a copy changes nothing, and of a move one stays.
+// Hard links are separate resources to a client: COPY keeps both names and MOVE removes the source.
 func TestNamesOfOneFile(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("a", "A")
@@ -58,7 +58,7 @@ func TestNamesOfOneFile(t *testing.T) {
 	wantFiles(t, s.dir, map[string]string{"b": "A"})
 }
 
-// Where links work wherever they lead, no client has one lead elsewhere by taking it to another directory.
+// When all symlinks are followed, a client cannot retarget a relative symlink by moving it to another directory.
 func TestRelativeLinksStayWhereTheyAre(t *testing.T) {
 	s := newShare(t, Config{Symlinks: linksFollow})
 	s.put("a/b/f", "F")
@@ -102,7 +102,7 @@ func TestLeadsOut(t *testing.T) {
 		{"../../t/f", 1, true},
 	} {
 		if got := leadsOut(tt.target, tt.depth); got != tt.want {
-			t.Errorf("leadsOut(%q, %d) = %v, want %v", tt.target, tt.depth, got, tt.want)
+			t.Errorf("linkEscapes(%q, %d) = %v, want %v", tt.target, tt.depth, got, tt.want)
 		}
 	}
 }

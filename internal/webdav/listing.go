@@ -10,19 +10,19 @@ import (
 	"strings"
 )
 
-// page is the listing of a collection for people, with the hooks of uWSGI's plugin: style sheets, scripts, the
-// id of the div and the class of directories.
+// listingStyle holds the appearance settings of HTML directory listings. They match those of uWSGI's plugin: style
+// sheets, scripts, the id of the div and the class of directories.
 type page struct {
 	CSS, Javascript []string
 	Div, Class      string
 	policy          string // Content-Security-Policy
 }
 
-// shown is what the template sees.
+// listingData is the input of pageTemplate.
 type shown struct {
 	*page
 	Title   string
-	Parent  string // href; empty at the top
+	Parent  string // href; empty at the root of the share
 	Entries []shownEntry
 }
 
@@ -56,7 +56,7 @@ func newPage(cfg Config) *page {
 	return p
 }
 
-// sources are where a browser may load something from.
+// cspDirective returns a Content-Security-Policy directive that allows loading the given URLs.
 func sources(directive string, addresses []string) string {
 	var from []string
 	for _, address := range addresses {
@@ -75,7 +75,7 @@ func sources(directive string, addresses []string) string {
 	return "; " + directive + " " + strings.Join(from, " ")
 }
 
-// list answers with the page of a collection.
+// serveListing writes the HTML listing of a collection.
 func (c *call) list() error {
 	s := shown{page: c.s.page, Title: c.m.prefix + "/"}
 	if c.name != root {
@@ -103,7 +103,7 @@ func (c *call) list() error {
 	return nil
 }
 
-// compareVersions orders names as people do: file9 is before file10.
+// compareVersions compares names in natural order, in which file9 sorts before file10.
 func compareVersions(a, b string) int {
 	x, y := a, b
 	for x != "" && y != "" {
@@ -127,12 +127,12 @@ func compareVersions(a, b string) int {
 	if len(x) != len(y) {
 		return len(x) - len(y)
 	}
-	return strings.Compare(a, b) // they differ by zeroes before a number
+	return strings.Compare(a, b) // equal except for leading zeros
 }
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// number takes the digits at the beginning, without zeroes before them.
+// cutDigits splits text after its leading digits, and strips leading zeros from them.
 func number(text string) (digits, rest string) {
 	end := 0
 	for end < len(text) && isDigit(text[end]) {

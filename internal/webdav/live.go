@@ -16,17 +16,17 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// liveProperty is a property that the server computes. add appends its content, which is XML, and says whether
-// the resource has it.
+// liveProperty is a property that the server computes. add appends its XML content and reports whether the resource has
+// the property.
 type liveProperty struct {
 	name  davxml.Name
-	quiet bool // told only when it is asked for by name (RFC 4331, 2)
+	quiet bool // omitted from allprop responses (as in RFC 4331, section 2)
 	add   func(b []byte, e *entry) (content []byte, has bool)
 
-	opening, closing string // its tags
+	opening, closing string // precomputed start and end tags
 }
 
-// entry is one resource that an answer tells of.
+// propResource is the resource whose properties are being written to a multistatus response.
 type entry struct {
 	*teller
 	name string
@@ -39,8 +39,8 @@ func (scope Scope) has(collection bool) bool {
 	return scope == All || collection == (scope == Collections)
 }
 
-// prepareLive fills in what properties there are: those of RFC 4918, 15, RFC 4331 and RFC 5397, and those of the
-// configuration.
+// initLiveProperties registers the configured properties and the built-in ones (RFC 4918, section 15; RFC 4331; RFC
+// 5397).
 func (s *Server) prepareLive() {
 	s.live = map[davxml.Name]*liveProperty{}
 	for _, c := range s.cfg.Constants {
@@ -51,7 +51,7 @@ func (s *Server) prepareLive() {
 	}
 }
 
-// addLive adds a property. Of two with one name the resource has the first that fits it.
+// addLive registers a property. If several have the same name, the first one that applies to a resource is used.
 func (s *Server) addLive(p *liveProperty) {
 	if first := s.live[p.name]; first != nil {
 		one := first.add
@@ -128,7 +128,8 @@ func (s *Server) currentPrincipal(b []byte, e *entry) ([]byte, bool) {
 	return appendHrefElement(b, e.principal()), true
 }
 
-// displayName is the name, for programs that show nothing else. One that was set takes its place.
+// displayName appends the base name of the resource, for clients that show only this property. A value set by a client
+// overrides it.
 func displayName(b []byte, e *entry) ([]byte, bool) {
 	base := e.name[strings.LastIndexByte(e.name, '/')+1:]
 	if e.name == root {
@@ -137,7 +138,7 @@ func displayName(b []byte, e *entry) ([]byte, bool) {
 	return davxml.AppendText(b, base), true
 }
 
-// creationDate is the oldest time that a file has. Not all file systems keep the one of its birth.
+// creationDate appends the earlier of the file's mtime and ctime. Not every file system records a birth time.
 func creationDate(b []byte, e *entry) ([]byte, bool) {
 	oldest := e.info.ModTime()
 	if stat, ok := e.info.Sys().(*syscall.Stat_t); ok {
@@ -165,7 +166,8 @@ func lockDiscovery(b []byte, e *entry) ([]byte, bool) {
 	return b, true
 }
 
-// appendLock tells of a lock. Others than its owner do not learn its token: it would let them write.
+// appendLock appends a DAV:activelock element. The token is included only for the lock's owner, because it grants write
+// access.
 func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 	scope, depth := "exclusive", "0"
 	if l.Shared {
@@ -192,7 +194,7 @@ func appendLock(b []byte, l lock.Lock, owns bool) []byte {
 	return append(b, "</D:href></D:lockroot></D:activelock>"...)
 }
 
-// quota is the room that is left in a collection, or that is taken (RFC 4331).
+// quota appends quota-available-bytes or quota-used-bytes of a collection (RFC 4331).
 func (e *entry) quota(b []byte, available bool) ([]byte, bool) {
 	if !e.collection() {
 		return b, false
@@ -207,14 +209,15 @@ func (e *entry) quota(b []byte, available bool) ([]byte, bool) {
 	return strconv.AppendInt(b, e.room.used, 10), e.room.known
 }
 
-// room is what there is for what is in certain areas.
+// spaceUsage is the available and used space, in bytes, under a set of quota roots.
 type room struct {
 	of              []area
 	available, used int64
 	known           bool
 }
 
-// measureRoom asks the file system, and the ledgers of the areas: the fullest says what is available, the innermost what is used.
+// measureSpace reads the space usage from the file system and the usage files. Available space is the minimum over all
+// of them; used space is that of the innermost quota root.
 func (t *teller) measureRoom(areas []area) *room {
 	r := &room{of: areas}
 	f, err := t.t.open(t.name)
@@ -233,7 +236,7 @@ func (t *teller) measureRoom(areas []area) *room {
 	for _, a := range areas {
 		l, err := a.open(ctx)
 		if err != nil {
-			t.log("quota not known", http.StatusInternalServerError, err)
+			t.log("failed to read quota usage", http.StatusInternalServerError, err)
 			return r
 		}
 		l.f.Close()
@@ -243,7 +246,7 @@ func (t *teller) measureRoom(areas []area) *room {
 	return r
 }
 
-// constantProperty is the property of a webdav-add-prop line.
+// constantProperty returns the live property for a webdav-add-prop option.
 func constantProperty(c Constant) *liveProperty {
 	var content []byte
 	switch c.Kind {

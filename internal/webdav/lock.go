@@ -16,10 +16,10 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// mostOwner is how many bytes of XML the owner of a lock may have.
+// maxOwnerBytes limits the size of the DAV:owner XML of a lock.
 const mostOwner = 4 << 10
 
-// serveLock grants a lock, or has one last longer (RFC 4918, 9.10).
+// serveLock handles LOCK, which creates or refreshes a lock (RFC 4918, section 9.10).
 func (c *call) serveLock() error {
 	l, refresh, err := c.lockWanted()
 	if err != nil {
@@ -56,7 +56,7 @@ func (c *call) serveLock() error {
 	return nil
 }
 
-// lockWanted reads the request. Without a body it is one to refresh.
+// parseLockRequest parses a LOCK request. A request without a body is a refresh.
 func (c *call) lockWanted() (l lock.Lock, refresh bool, err error) {
 	l = lock.Lock{Path: c.key(c.name), Deep: true, Principal: c.user, TTL: c.lockTime()}
 	body, err := davxml.Parse(c.r.Body)
@@ -71,24 +71,24 @@ func (c *call) lockWanted() (l lock.Lock, refresh bool, err error) {
 	case "0":
 		l.Deep = false
 	default:
-		return l, false, failText(http.StatusBadRequest, "LOCK has Depth 0 or infinity")
+		return l, false, failText(http.StatusBadRequest, "LOCK requires Depth: 0 or infinity")
 	}
 	scope, kind := body.Child("lockscope"), body.Child("locktype")
 	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil || (scope.Child("shared") == nil) == (scope.Child("exclusive") == nil) {
-		return l, false, failText(http.StatusBadRequest, "the body of LOCK is a lockinfo with lockscope and locktype; locks are exclusive or shared, and for writing")
+		return l, false, failText(http.StatusBadRequest, "LOCK body must be a lockinfo element with lockscope exclusive or shared and locktype write")
 	}
 	l.Shared = scope.Child("shared") != nil
 	if owner := body.Child("owner"); owner != nil {
 		l.Owner = owner.InnerXML()
 	}
 	if len(l.Owner) > mostOwner {
-		return l, false, failText(http.StatusRequestEntityTooLarge, "the owner of a lock is told in 4 KiB")
+		return l, false, failText(http.StatusRequestEntityTooLarge, "lock owner is larger than 4 KiB")
 	}
 	l.Token = newToken()
 	return l, false, nil
 }
 
-// newToken is a version 4 UUID in the URI scheme of RFC 4918, appendix C.
+// newToken returns a random lock token: a version 4 UUID in the opaquelocktoken scheme (RFC 4918, appendix C).
 func newToken() string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails
@@ -96,7 +96,7 @@ func newToken() string {
 	return fmt.Sprintf("opaquelocktoken:%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// lockTime is the first time of the Timeout header that can be read, within the limit.
+// lockTimeout returns the first valid value of the Timeout header, capped at the configured maximum.
 func (c *call) lockTime() time.Duration {
 	most := c.s.cfg.LockTimeout
 	for wish := range strings.SplitSeq(c.r.Header.Get("Timeout"), ",") {
@@ -113,7 +113,8 @@ func (c *call) lockTime() time.Duration {
 	return most
 }
 
-// prepareLock holds the path. created says that there is nothing yet: an empty file is to be made.
+// prepareLock takes the write lease for a new lock. created reports that the resource does not exist, so the caller
+// must create an empty file.
 func (c *call) prepareLock(deep bool) (release func(), created bool, err error) {
 	for {
 		info, err := c.look(c.name)
@@ -131,26 +132,26 @@ func (c *call) prepareLock(deep bool) (release func(), created bool, err error) 
 		if err != nil {
 			return nil, false, err
 		}
-		if info != nil && now == nil { // it went meanwhile
+		if info != nil && now == nil { // deleted concurrently
 			release()
 			continue
 		}
 		if now == nil && c.slash {
 			release()
-			return nil, false, failText(http.StatusConflict, "a file's path does not end in a slash")
+			return nil, false, failText(http.StatusConflict, "a file path must not end with a slash")
 		}
 		return release, now == nil, nil
 	}
 }
 
-// emptyFile is what an unmapped URL becomes by a lock (RFC 4918, 7.3).
+// createEmptyFile creates the empty resource that results from locking an unmapped URL (RFC 4918, section 7.3).
 func (c *call) emptyFile() error {
 	if err := c.mayBeFile(); err != nil {
 		return err
 	}
 	kind, err := c.bookAround(c.name)
 	if err == nil && kind != nil {
-		_, err = kind.check(c, dirOf(c.name), nil) // an empty file is no entry
+		_, err = kind.check(c, dirOf(c.name), nil) // fails: an empty file is not a valid object
 	}
 	if err != nil {
 		return err
@@ -171,8 +172,8 @@ func (c *call) emptyFile() error {
 	return c.t.sync(dirOf(c.name), c.s.cfg.Sync)
 }
 
-// conflicting tells of the locks in the way: in one status where they cover the resource, else member by member
-// (RFC 4918, 9.10.9).
+// reportConflicts responds to a LOCK that conflicts with existing locks: with 423 if one of them covers the resource,
+// and otherwise with a multistatus that lists the locked members (RFC 4918, section 9.10.9).
 func (c *call) conflicting(with []lock.Lock) error {
 	own := c.key(c.name)
 	var hrefs []string
@@ -199,11 +200,11 @@ func appendResponse(b []byte, href string, status int) []byte {
 	return append(b, "</D:href><D:status>"+statusLine(status)+"</D:status></D:response>"...)
 }
 
-// refresh has the one lock that the If header names last longer.
+// refresh extends the lock whose token is in the If header.
 func (c *call) refresh(ttl time.Duration) error {
 	tokens := c.lists.tokens()
 	if len(tokens) != 1 {
-		return failText(http.StatusBadRequest, "a LOCK without a body names one lock in its If header")
+		return failText(http.StatusBadRequest, "a lock refresh requires exactly one lock token in the If header")
 	}
 	info, err := c.look(c.name)
 	if err == nil && info == nil {
@@ -223,20 +224,20 @@ func (c *call) refresh(ttl time.Duration) error {
 	return nil
 }
 
-// granted answers with the lock.
+// writeLockResponse writes the lockdiscovery body of a successful LOCK.
 func (c *call) granted(status int, l lock.Lock) {
 	b := append([]byte(davxml.Header), `<D:prop xmlns:D="DAV:"><D:lockdiscovery>`...)
 	b = appendLock(b, l, true)
 	c.send(status, kindXML, append(b, "</D:lockdiscovery></D:prop>"...))
 }
 
-// serveUnlock ends a lock (RFC 4918, 9.11).
+// serveUnlock handles UNLOCK (RFC 4918, section 9.11).
 func (c *call) serveUnlock() error {
 	header := strings.TrimSpace(c.r.Header.Get("Lock-Token"))
 	token, ok := strings.CutPrefix(header, "<")
 	token, closed := strings.CutSuffix(token, ">")
 	if !ok || !closed || token == "" {
-		return failText(http.StatusBadRequest, "the header Lock-Token is <TOKEN>")
+		return failText(http.StatusBadRequest, "Lock-Token header must have the form <TOKEN>")
 	}
 	info, err := c.look(c.name)
 	if err == nil {
@@ -253,7 +254,7 @@ func (c *call) serveUnlock() error {
 	return nil
 }
 
-// lockRefused is the answer to a token that is none, or another user's.
+// lockTokenError maps an unknown token to the given status, and another user's token to 403.
 func (c *call) lockRefused(err error, status int) error {
 	switch {
 	case errors.Is(err, lock.ErrNoLock):

@@ -13,15 +13,15 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// lockSystem is the locks of a share for the Handler of golang.org/x/net/webdav, of whose requests it knows nothing.
+// lockSystem adapts a lock.Manager to the LockSystem interface of golang.org/x/net/webdav.
 type lockSystem struct{ *call }
 
-// LockSystem lets a Handler of golang.org/x/net/webdav, whose files are those of the share with this prefix, use the same
-// locks. Its clients are one user, without a name.
+// LockSystem returns the locks of the share with the given prefix, for use by a golang.org/x/net/webdav Handler that
+// serves the same files. All clients of that Handler count as the anonymous user.
 func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
 	m, _ := s.mountOf(Mount{Prefix: prefix}.prefix())
 	if m == nil {
-		return nil, fmt.Errorf("%q is the prefix of no share", prefix)
+		return nil, fmt.Errorf("no WebDAV share has the prefix %q", prefix)
 	}
 	t, err := m.open()
 	if err != nil {
@@ -30,14 +30,15 @@ func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
 	return lockSystem{&call{s: s, m: m, t: t}}, nil
 }
 
-// claim waits for others as a request does. Such a Handler gives no context.
+// acquire takes a write lease, with the same timeout as a request to a share. The LockSystem interface provides no
+// context.
 func (s lockSystem) claim(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	return s.s.deps.Locks.Hold(ctx, c)
 }
 
-// Confirm implements webdav.LockSystem: each name must be covered by a lock of the conditions.
+// Confirm implements webdav.LockSystem. Each name must be covered by a lock whose token is in conditions.
 func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webdav.Condition) (release func(), err error) {
 	var c lock.Claim
 	for _, condition := range conditions {
@@ -71,7 +72,8 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 	return release, nil
 }
 
-// Create implements webdav.LockSystem. The Handler also locks for the time of one change, without an end.
+// Create implements webdav.LockSystem. The Handler also calls it, with an infinite duration, to lock a resource during
+// a single write.
 func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err error) {
 	name, _, err := cleanName(d.Root)
 	if err != nil {
@@ -91,7 +93,7 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	return l.Token, err
 }
 
-// lasting is a time for a lock; less than zero is for ever.
+// lockTTL converts a requested lock duration to a finite one. A negative duration means infinite.
 func lasting(d time.Duration) time.Duration {
 	if d < 0 {
 		return defaultLockTimeout
@@ -99,7 +101,7 @@ func lasting(d time.Duration) time.Duration {
 	return min(d, mostLockTimeout)
 }
 
-// find finds the lock of a token, wherever it is.
+// find returns the lock with the given token, at any path.
 func (s lockSystem) find(token string) (l lock.Lock, err error) {
 	if err := s.s.deps.Locks.Sync(context.Background()); err != nil {
 		return l, err
@@ -131,7 +133,7 @@ func (s lockSystem) Unlock(_ time.Time, token string) error {
 	return theirs(err)
 }
 
-// theirs is an error in the words of golang.org/x/net/webdav.
+// toXNetError converts an error of package lock to its equivalent in golang.org/x/net/webdav.
 func theirs(err error) error {
 	switch {
 	case errors.Is(err, lock.ErrNoLock):

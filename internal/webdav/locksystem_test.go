@@ -10,7 +10,7 @@ import (
 	"golang.org/x/net/webdav"
 )
 
-// A Handler of golang.org/x/net/webdav and a share that have the same files have the same locks.
+// A golang.org/x/net/webdav Handler and a share that serve the same files see each other's locks.
 func TestLockSystem(t *testing.T) {
 	s := newShare(t, Config{})
 	locks, err := s.LockSystem("/dav/")
@@ -66,9 +66,9 @@ func TestLockSystem(t *testing.T) {
 		return err == nil
 	})
 	if won != 1 {
-		t.Errorf("%d locks of one file", won)
+		t.Errorf("%d exclusive locks granted on one file, want 1", won)
 	}
 	if _, err := s.LockSystem("/other"); err == nil {
-		t.Error("a prefix of no share has locks")
+		t.Error("LockSystem succeeded for an unknown prefix")
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Each case is a share with a file a and a directory d with a file b, requests in their order, and what is there
-// afterwards.
+// Each case starts with a file a and a directory d that contains b, sends its requests in order, and checks the
+// resulting files.
 func TestMethods(t *testing.T) {
 	type step struct {
 		want    int
@@ -36,76 +36,76 @@ func TestMethods(t *testing.T) {
 		steps []step
 		files map[string]string
 	}{
-		"GET a file":                             {[]step{{200, "GET /dav/a"}}, start},
-		"GET nothing":                            {[]step{{404, "GET /dav/x"}}, start},
-		"GET a file as a directory":              {[]step{{404, "GET /dav/a/"}}, start},
-		"GET below a file":                       {[]step{{404, "GET /dav/a/x"}}, start},
-		"GET part of a file":                     {[]step{{206, "GET /dav/a\nRange: bytes=0-0"}, {416, "GET /dav/a\nRange: bytes=7-"}}, start},
-		"GET outside of the share":               {[]step{{404, "GET /da"}, {404, "GET /davx/a"}}, start},
-		"PUT a new file":                         {[]step{{201, "PUT /dav/n\n\nnew"}}, with("n=new")},
-		"PUT over a file":                        {[]step{{204, "PUT /dav/a\n\nnew"}}, with("a=new")},
-		"PUT over a directory":                   {[]step{{405, "PUT /dav/d\n\nnew"}}, start},
-		"PUT into nothing":                       {[]step{{409, "PUT /dav/x/n\n\nnew"}}, start},
-		"PUT below a file":                       {[]step{{409, "PUT /dav/a/n\n\nnew"}}, start},
-		"PUT a path with a slash":                {[]step{{409, "PUT /dav/n/\n\nnew"}}, start},
-		"PUT a part":                             {[]step{{400, "PUT /dav/a\nContent-Range: bytes 0-2/9\n\nnew"}}, start},
-		"PUT the top":                            {[]step{{409, "PUT /dav/\n\nnew"}, {409, "PUT /dav\n\nnew"}}, start},
-		"PUT a new file only":                    {[]step{{412, "PUT /dav/a\nIf-None-Match: *\n\nnew"}, {201, "PUT /dav/n\nIf-None-Match: *\n\nnew"}}, with("n=new")},
-		"PUT over a file only":                   {[]step{{412, "PUT /dav/n\nIf-Match: *\n\nnew"}, {204, "PUT /dav/a\nIf-Match: *\n\nnew"}}, with("a=new")},
-		"PUT over another version":               {[]step{{412, "PUT /dav/a\nIf-Match: \"1\"\n\nnew"}}, start},
-		"PUT if not changed since":               {[]step{{412, "PUT /dav/a\nIf-Unmodified-Since: Mon, 01 Jan 2001 00:00:00 GMT\n\nnew"}}, start},
-		"PUT if a list holds":                    {[]step{{412, "PUT /dav/a\nIf: ([\"1\"])\n\nnew"}, {204, "PUT /dav/a\nIf: (Not [\"1\"])\n\nnew"}}, with("a=new")},
-		"PUT with half an If header":             {[]step{{400, "PUT /dav/a\nIf: (<x>\n\nnew"}}, start},
-		"MKCOL":                                  {[]step{{201, "MKCOL /dav/n/"}}, with("n/=")},
-		"MKCOL over something":                   {[]step{{405, "MKCOL /dav/a"}, {405, "MKCOL /dav/d"}}, start},
-		"MKCOL in nothing":                       {[]step{{409, "MKCOL /dav/x/n"}}, start},
-		"MKCOL with a body":                      {[]step{{415, "MKCOL /dav/n\n\nbody"}}, start},
-		"DELETE a file":                          {[]step{{204, "DELETE /dav/a"}, {404, "GET /dav/a"}}, with("-a")},
-		"DELETE a directory":                     {[]step{{204, "DELETE /dav/d/"}}, with("-d/", "-d/b")},
-		"DELETE half a directory":                {[]step{{400, "DELETE /dav/d/\nDepth: 0"}}, start},
-		"DELETE nothing":                         {[]step{{404, "DELETE /dav/x"}}, start},
-		"DELETE the top":                         {[]step{{403, "DELETE /dav/"}}, start},
-		"DELETE with a fragment":                 {[]step{{400, "DELETE /dav/d/#x"}}, start},
-		"COPY a file":                            {[]step{{201, "COPY /dav/a\nDestination: http://example.com/dav/c"}}, with("c=A")},
-		"COPY over a file":                       {[]step{{204, "COPY /dav/a\nDestination: /dav/d/b"}}, with("d/b=A")},
-		"COPY over a file, if allowed":           {[]step{{412, "COPY /dav/a\nOverwrite: F\nDestination: /dav/d/b"}}, start},
-		"COPY a directory":                       {[]step{{201, "COPY /dav/d\nDestination: /dav/c/"}}, with("c/=", "c/b=B")},
-		"COPY a directory alone":                 {[]step{{201, "COPY /dav/d\nDepth: 0\nDestination: /dav/c/"}}, with("c/=")},
-		"COPY a directory over a file":           {[]step{{204, "COPY /dav/d\nDestination: /dav/a"}}, with("-a", "a/=", "a/b=B")},
-		"COPY a file over a directory":           {[]step{{204, "COPY /dav/a\nDestination: /dav/d"}}, with("-d/", "-d/b", "d=A")},
-		"COPY into itself":                       {[]step{{403, "COPY /dav/d\nDestination: /dav/d/e"}}, start},
-		"COPY over what is around":               {[]step{{403, "COPY /dav/d/b\nDestination: /dav/d"}}, start},
-		"COPY onto itself":                       {[]step{{403, "COPY /dav/a\nDestination: /dav//a"}}, start},
-		"COPY to another server":                 {[]step{{502, "COPY /dav/a\nDestination: http://example.org/dav/c"}}, start},
-		"COPY out of the share":                  {[]step{{502, "COPY /dav/a\nDestination: /c"}}, start},
-		"COPY to nowhere":                        {[]step{{400, "COPY /dav/a"}, {409, "COPY /dav/a\nDestination: /dav/x/c"}}, start},
-		"COPY of nothing":                        {[]step{{404, "COPY /dav/x\nDestination: /dav/a"}}, start},
-		"MOVE a file":                            {[]step{{201, "MOVE /dav/a\nDestination: /dav/%63%20"}}, with("-a", "c =A")},
-		"MOVE over a file":                       {[]step{{204, "MOVE /dav/a\nDestination: /dav/d/b"}}, with("-a", "d/b=A")},
-		"MOVE over a file, if allowed":           {[]step{{412, "MOVE /dav/a\nOverwrite: F\nDestination: /dav/d/b"}}, start},
-		"MOVE a directory over a file":           {[]step{{204, "MOVE /dav/d\nDestination: /dav/a"}}, with("-d/", "-d/b", "-a", "a/=", "a/b=B")},
-		"MOVE a file over a directory":           {[]step{{204, "MOVE /dav/a\nDestination: /dav/d"}}, with("-a", "-d/", "-d/b", "d=A")},
-		"MOVE of nothing spares the destination": {[]step{{404, "MOVE /dav/x\nDestination: /dav/a"}}, start},
-		"MOVE over what is around spares both":   {[]step{{403, "MOVE /dav/d/b\nDestination: /dav/d"}}, start},
-		"MOVE into itself":                       {[]step{{403, "MOVE /dav/d\nDestination: /dav/d/e"}}, start},
-		"MOVE the top":                           {[]step{{403, "MOVE /dav/\nDestination: /dav/x"}}, start},
-		"MOVE to a traversal":                    {[]step{{400, "MOVE /dav/a\nDestination: /dav/d/%2e%2e/x"}, {400, "MOVE /dav/a\nDestination: /dav/d%2fx"}}, start},
-		"PROPFIND":                               {[]step{{207, "PROPFIND /dav/\nDepth: 1"}, {207, "PROPFIND /dav/a\nDepth: 0"}, {404, "PROPFIND /dav/x\nDepth: 0"}}, start},
-		"PROPFIND without an end":                {[]step{{403, "PROPFIND /dav/"}, {403, "PROPFIND /dav/\nDepth: infinity"}, {207, "PROPFIND /dav/a"}}, start},
-		"PROPFIND with Depth 2":                  {[]step{{400, "PROPFIND /dav/\nDepth: 2"}}, start},
-		"PROPPATCH nothing":                      {[]step{{404, "PROPPATCH /dav/x\n\n" + setBody("p", "v")}}, start},
-		"LOCK nothing makes a file":              {[]step{{201, "LOCK /dav/n\n\n" + lockBody("exclusive")}, {423, "PUT /dav/n\n\nnew"}}, with("n=")},
-		"LOCK in nothing":                        {[]step{{409, "LOCK /dav/x/n\n\n" + lockBody("exclusive")}}, start},
-		"LOCK with Depth 1":                      {[]step{{400, "LOCK /dav/d\nDepth: 1\n\n" + lockBody("exclusive")}}, start},
-		"LOCK twice":                             {[]step{{200, "LOCK /dav/a\n\n" + lockBody("exclusive")}, {423, "LOCK /dav/a\n\n" + lockBody("shared")}}, start},
-		"LOCK twice, shared":                     {[]step{{200, "LOCK /dav/a\n\n" + lockBody("shared")}, {200, "LOCK /dav/a\n\n" + lockBody("shared")}, {423, "LOCK /dav/a\n\n" + lockBody("exclusive")}}, start},
-		"LOCK over a locked member":              {[]step{{200, "LOCK /dav/d/b\n\n" + lockBody("exclusive")}, {207, "LOCK /dav/d\n\n" + lockBody("exclusive")}, {200, "LOCK /dav/d\nDepth: 0\n\n" + lockBody("exclusive")}}, start},
-		"LOCK refreshed without a lock":          {[]step{{400, "LOCK /dav/a"}, {412, "LOCK /dav/a\nIf: (<urn:x>)"}}, start},
-		"UNLOCK without a lock":                  {[]step{{400, "UNLOCK /dav/a"}, {409, "UNLOCK /dav/a\nLock-Token: <urn:x>"}}, start},
-		"a locked member keeps its collection":   {[]step{{200, "LOCK /dav/d/b\n\n" + lockBody("shared")}, {423, "DELETE /dav/d"}, {423, "MOVE /dav/d\nDestination: /dav/e"}, {423, "COPY /dav/a\nDestination: /dav/d"}}, start},
-		"a lock with Depth 0 keeps the members":  {[]step{{200, "LOCK /dav/d\nDepth: 0\n\n" + lockBody("exclusive")}, {204, "PUT /dav/d/b\n\nnew"}, {423, "PUT /dav/d/c\n\nnew"}, {423, "DELETE /dav/d/b"}, {423, "MOVE /dav/a\nDestination: /dav/d/c"}}, with("d/b=new")},
-		"a new file has no lock of an old one":   {[]step{{200, "LOCK /dav/a\n\n" + lockBody("exclusive")}, {423, "DELETE /dav/a"}}, start},
-		"a method that is none":                  {[]step{{405, "SEARCH /dav/a"}, {405, "POST /dav/a"}}, start},
+		"GET a file":                                   {[]step{{200, "GET /dav/a"}}, start},
+		"GET a missing file":                           {[]step{{404, "GET /dav/x"}}, start},
+		"GET a file as a directory":                    {[]step{{404, "GET /dav/a/"}}, start},
+		"GET below a file":                             {[]step{{404, "GET /dav/a/x"}}, start},
+		"GET part of a file":                           {[]step{{206, "GET /dav/a\nRange: bytes=0-0"}, {416, "GET /dav/a\nRange: bytes=7-"}}, start},
+		"GET outside of the share":                     {[]step{{404, "GET /da"}, {404, "GET /davx/a"}}, start},
+		"PUT a new file":                               {[]step{{201, "PUT /dav/n\n\nnew"}}, with("n=new")},
+		"PUT over a file":                              {[]step{{204, "PUT /dav/a\n\nnew"}}, with("a=new")},
+		"PUT over a directory":                         {[]step{{405, "PUT /dav/d\n\nnew"}}, start},
+		"PUT without a parent":                         {[]step{{409, "PUT /dav/x/n\n\nnew"}}, start},
+		"PUT below a file":                             {[]step{{409, "PUT /dav/a/n\n\nnew"}}, start},
+		"PUT a path with a slash":                      {[]step{{409, "PUT /dav/n/\n\nnew"}}, start},
+		"PUT with Content-Range":                       {[]step{{400, "PUT /dav/a\nContent-Range: bytes 0-2/9\n\nnew"}}, start},
+		"PUT the root":                                 {[]step{{409, "PUT /dav/\n\nnew"}, {409, "PUT /dav\n\nnew"}}, start},
+		"PUT a new file only":                          {[]step{{412, "PUT /dav/a\nIf-None-Match: *\n\nnew"}, {201, "PUT /dav/n\nIf-None-Match: *\n\nnew"}}, with("n=new")},
+		"PUT over a file only":                         {[]step{{412, "PUT /dav/n\nIf-Match: *\n\nnew"}, {204, "PUT /dav/a\nIf-Match: *\n\nnew"}}, with("a=new")},
+		"PUT over another version":                     {[]step{{412, "PUT /dav/a\nIf-Match: \"1\"\n\nnew"}}, start},
+		"PUT if not changed since":                     {[]step{{412, "PUT /dav/a\nIf-Unmodified-Since: Mon, 01 Jan 2001 00:00:00 GMT\n\nnew"}}, start},
+		"PUT with an If header":                        {[]step{{412, "PUT /dav/a\nIf: ([\"1\"])\n\nnew"}, {204, "PUT /dav/a\nIf: (Not [\"1\"])\n\nnew"}}, with("a=new")},
+		"PUT with a malformed If header":               {[]step{{400, "PUT /dav/a\nIf: (<x>\n\nnew"}}, start},
+		"MKCOL":                                        {[]step{{201, "MKCOL /dav/n/"}}, with("n/=")},
+		"MKCOL over an existing resource":              {[]step{{405, "MKCOL /dav/a"}, {405, "MKCOL /dav/d"}}, start},
+		"MKCOL without a parent":                       {[]step{{409, "MKCOL /dav/x/n"}}, start},
+		"MKCOL with a body":                            {[]step{{415, "MKCOL /dav/n\n\nbody"}}, start},
+		"DELETE a file":                                {[]step{{204, "DELETE /dav/a"}, {404, "GET /dav/a"}}, with("-a")},
+		"DELETE a directory":                           {[]step{{204, "DELETE /dav/d/"}}, with("-d/", "-d/b")},
+		"DELETE a directory with Depth 0":              {[]step{{400, "DELETE /dav/d/\nDepth: 0"}}, start},
+		"DELETE a missing file":                        {[]step{{404, "DELETE /dav/x"}}, start},
+		"DELETE the root":                              {[]step{{403, "DELETE /dav/"}}, start},
+		"DELETE with a fragment":                       {[]step{{400, "DELETE /dav/d/#x"}}, start},
+		"COPY a file":                                  {[]step{{201, "COPY /dav/a\nDestination: http://example.com/dav/c"}}, with("c=A")},
+		"COPY over a file":                             {[]step{{204, "COPY /dav/a\nDestination: /dav/d/b"}}, with("d/b=A")},
+		"COPY over a file with Overwrite F":            {[]step{{412, "COPY /dav/a\nOverwrite: F\nDestination: /dav/d/b"}}, start},
+		"COPY a directory":                             {[]step{{201, "COPY /dav/d\nDestination: /dav/c/"}}, with("c/=", "c/b=B")},
+		"COPY a directory with Depth 0":                {[]step{{201, "COPY /dav/d\nDepth: 0\nDestination: /dav/c/"}}, with("c/=")},
+		"COPY a directory over a file":                 {[]step{{204, "COPY /dav/d\nDestination: /dav/a"}}, with("-a", "a/=", "a/b=B")},
+		"COPY a file over a directory":                 {[]step{{204, "COPY /dav/a\nDestination: /dav/d"}}, with("-d/", "-d/b", "d=A")},
+		"COPY into itself":                             {[]step{{403, "COPY /dav/d\nDestination: /dav/d/e"}}, start},
+		"COPY over the parent":                         {[]step{{403, "COPY /dav/d/b\nDestination: /dav/d"}}, start},
+		"COPY onto itself":                             {[]step{{403, "COPY /dav/a\nDestination: /dav//a"}}, start},
+		"COPY to another server":                       {[]step{{502, "COPY /dav/a\nDestination: http://example.org/dav/c"}}, start},
+		"COPY out of the share":                        {[]step{{502, "COPY /dav/a\nDestination: /c"}}, start},
+		"COPY to a missing destination":                {[]step{{400, "COPY /dav/a"}, {409, "COPY /dav/a\nDestination: /dav/x/c"}}, start},
+		"COPY a missing file":                          {[]step{{404, "COPY /dav/x\nDestination: /dav/a"}}, start},
+		"MOVE a file":                                  {[]step{{201, "MOVE /dav/a\nDestination: /dav/%63%20"}}, with("-a", "c =A")},
+		"MOVE over a file":                             {[]step{{204, "MOVE /dav/a\nDestination: /dav/d/b"}}, with("-a", "d/b=A")},
+		"MOVE over a file with Overwrite F":            {[]step{{412, "MOVE /dav/a\nOverwrite: F\nDestination: /dav/d/b"}}, start},
+		"MOVE a directory over a file":                 {[]step{{204, "MOVE /dav/d\nDestination: /dav/a"}}, with("-d/", "-d/b", "-a", "a/=", "a/b=B")},
+		"MOVE a file over a directory":                 {[]step{{204, "MOVE /dav/a\nDestination: /dav/d"}}, with("-a", "-d/", "-d/b", "d=A")},
+		"MOVE of a missing file keeps the destination": {[]step{{404, "MOVE /dav/x\nDestination: /dav/a"}}, start},
+		"MOVE over the parent changes nothing":         {[]step{{403, "MOVE /dav/d/b\nDestination: /dav/d"}}, start},
+		"MOVE into itself":                             {[]step{{403, "MOVE /dav/d\nDestination: /dav/d/e"}}, start},
+		"MOVE the root":                                {[]step{{403, "MOVE /dav/\nDestination: /dav/x"}}, start},
+		"MOVE to a traversal":                          {[]step{{400, "MOVE /dav/a\nDestination: /dav/d/%2e%2e/x"}, {400, "MOVE /dav/a\nDestination: /dav/d%2fx"}}, start},
+		"PROPFIND":                                     {[]step{{207, "PROPFIND /dav/\nDepth: 1"}, {207, "PROPFIND /dav/a\nDepth: 0"}, {404, "PROPFIND /dav/x\nDepth: 0"}}, start},
+		"PROPFIND with Depth infinity":                 {[]step{{403, "PROPFIND /dav/"}, {403, "PROPFIND /dav/\nDepth: infinity"}, {207, "PROPFIND /dav/a"}}, start},
+		"PROPFIND with Depth 2":                        {[]step{{400, "PROPFIND /dav/\nDepth: 2"}}, start},
+		"PROPPATCH a missing file":                     {[]step{{404, "PROPPATCH /dav/x\n\n" + setBody("p", "v")}}, start},
+		"LOCK an unmapped URL creates a file":          {[]step{{201, "LOCK /dav/n\n\n" + lockBody("exclusive")}, {423, "PUT /dav/n\n\nnew"}}, with("n=")},
+		"LOCK without a parent":                        {[]step{{409, "LOCK /dav/x/n\n\n" + lockBody("exclusive")}}, start},
+		"LOCK with Depth 1":                            {[]step{{400, "LOCK /dav/d\nDepth: 1\n\n" + lockBody("exclusive")}}, start},
+		"LOCK twice":                                   {[]step{{200, "LOCK /dav/a\n\n" + lockBody("exclusive")}, {423, "LOCK /dav/a\n\n" + lockBody("shared")}}, start},
+		"LOCK twice, shared":                           {[]step{{200, "LOCK /dav/a\n\n" + lockBody("shared")}, {200, "LOCK /dav/a\n\n" + lockBody("shared")}, {423, "LOCK /dav/a\n\n" + lockBody("exclusive")}}, start},
+		"LOCK over a locked member":                    {[]step{{200, "LOCK /dav/d/b\n\n" + lockBody("exclusive")}, {207, "LOCK /dav/d\n\n" + lockBody("exclusive")}, {200, "LOCK /dav/d\nDepth: 0\n\n" + lockBody("exclusive")}}, start},
+		"LOCK refreshed without a lock":                {[]step{{400, "LOCK /dav/a"}, {412, "LOCK /dav/a\nIf: (<urn:x>)"}}, start},
+		"UNLOCK without a lock":                        {[]step{{400, "UNLOCK /dav/a"}, {409, "UNLOCK /dav/a\nLock-Token: <urn:x>"}}, start},
+		"a locked member protects its parent":          {[]step{{200, "LOCK /dav/d/b\n\n" + lockBody("shared")}, {423, "DELETE /dav/d"}, {423, "MOVE /dav/d\nDestination: /dav/e"}, {423, "COPY /dav/a\nDestination: /dav/d"}}, start},
+		"a lock with Depth 0 protects membership":      {[]step{{200, "LOCK /dav/d\nDepth: 0\n\n" + lockBody("exclusive")}, {204, "PUT /dav/d/b\n\nnew"}, {423, "PUT /dav/d/c\n\nnew"}, {423, "DELETE /dav/d/b"}, {423, "MOVE /dav/a\nDestination: /dav/d/c"}}, with("d/b=new")},
+		"a lock prevents DELETE":                       {[]step{{200, "LOCK /dav/a\n\n" + lockBody("exclusive")}, {423, "DELETE /dav/a"}}, start},
+		"unsupported method":                           {[]step{{405, "SEARCH /dav/a"}, {405, "POST /dav/a"}}, start},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShare(t, Config{})
@@ -132,7 +132,7 @@ func TestOptions(t *testing.T) {
 			t.Errorf("OPTIONS %s: DAV %q, want %q", path, got, want)
 		}
 		if w.Header().Get("MS-Author-Via") != "DAV" || w.Header().Get("Allow") == "" {
-			t.Errorf("OPTIONS %s: head %v", path, w.Header())
+			t.Errorf("OPTIONS %s: headers %v", path, w.Header())
 		}
 	}
 	s.want(404, "OPTIONS /other")
@@ -143,14 +143,14 @@ func TestOptions(t *testing.T) {
 	s.want(502, "MOVE /dav/a\nDestination: /ro/deep/a")
 }
 
-// An answer to PUT has the tag that GET, HEAD and PROPFIND have, and every upload another one.
+// PUT returns the same ETag as later GET and PROPFIND requests, and every upload gets a new one.
 func TestEntityTags(t *testing.T) {
 	s := newShare(t, Config{})
 	seen := map[string]bool{}
 	for range 20 {
 		tag := s.ask("PUT /dav/f\nX-OC-Mtime: 1000000000\n\nsame").Header().Get("ETag")
 		if seen[tag] || !strings.HasPrefix(tag, `"`) {
-			t.Fatalf("PUT: ETag %s again, or none", tag)
+			t.Fatalf("PUT: ETag %s is repeated or missing", tag)
 		}
 		seen[tag] = true
 		if got := s.want(200, "GET /dav/f").Header().Get("ETag"); got != tag {
@@ -190,7 +190,7 @@ func TestPutKeepsModeAndProperties(t *testing.T) {
 	}
 }
 
-// wantProp compares a dead property of urn:x; empty is none.
+// wantProp checks a dead property in the namespace urn:x. An empty value means that it must be absent.
 func (s *share) wantProp(path, name, value string) {
 	s.t.Helper()
 	body := s.want(207, "PROPFIND "+path+"\nDepth: 0\n\n"+propBody(name)).Body.String()
@@ -254,11 +254,12 @@ func TestLocksOfSeveralUsers(t *testing.T) {
 	token = s.as("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
 	bare := strings.Trim(token, "<>")
 	if strings.Contains(s.as("bob", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) || !strings.Contains(s.as("ann", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) {
-		t.Error("a token is told to others than its owner, or not to its owner")
+		t.Error("the lock token must be visible to its owner only")
 	}
 }
 
-// A lock goes with what it locks, and stays where something else comes in its place (RFC 4918, 7.6).
+// A lock is removed when its resource is moved or deleted, and remains when the resource is replaced (RFC 4918, section
+// 7.6).
 func TestLocksAndMoves(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("a", "A")
@@ -276,7 +277,7 @@ func TestLocksAndMoves(t *testing.T) {
 
 func TestPropertiesGoAlong(t *testing.T) {
 	big := strings.Repeat("<v xmlns=\"urn:x\">big \u00e9 &amp; </v>", 400)
-	random := make([]byte, 0, 8000) // that flate makes no smaller
+	random := make([]byte, 0, 8000) // meant to compress poorly
 	for i := 0; len(random) < 8000; i++ {
 		random = append(random, "abcdefghijklmnopqrstuvwxyz0123456789"[(i*i*7919+i*104729)%36])
 	}
@@ -342,7 +343,7 @@ func TestProppatchIsWhole(t *testing.T) {
 	}
 }
 
-// randomText does not become smaller by flate.
+// randomText returns deterministic text that compresses poorly.
 func randomText(length int) string {
 	text := make([]byte, length)
 	state := uint64(1)
@@ -378,7 +379,7 @@ func TestInfinity(t *testing.T) {
 	}
 	body = s.want(207, "PROPFIND /dav/").Body.String()
 	if n := strings.Count(body, "<D:propstat>"); n != 5 || !strings.Contains(body, "number-of-matches-within-limits") {
-		t.Errorf("%d responses, want 5 and that it is not all: %s", n, body)
+		t.Errorf("%d responses, want 5 and a truncation marker: %s", n, body)
 	}
 }
 
@@ -431,12 +432,12 @@ func TestConstants(t *testing.T) {
 		}
 	}
 	if strings.Contains(file, "secret") {
-		t.Errorf("a property that is to be skipped is told: %s", file)
+		t.Errorf("a property in SkipProps was returned: %s", file)
 	}
 	if got := s.as("ann", "PROPFIND /dav/users/ann\nDepth: 0").Body.String(); !strings.Contains(got, "<D:principal/>") {
-		t.Errorf("the principal has another type: %s", got)
+		t.Errorf("resourcetype lacks DAV:principal: %s", got)
 	}
 	if w := s.ask("PROPFIND /dav/f\nDepth: 0"); w.Code != http.StatusMultiStatus || !strings.Contains(w.Body.String(), "<D:unauthenticated/>") {
-		t.Errorf("nobody has a principal: %s", w.Body)
+		t.Errorf("want DAV:unauthenticated for an anonymous user: %s", w.Body)
 	}
 }

@@ -7,22 +7,22 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// newCollection reads what the body of a MKCOL wants the collection to be like (RFC 5689): the properties of its
-// record. Without a body there are none.
+// parseMkcol returns the initial properties in the body of an extended MKCOL request (RFC 5689), or nil if there is no
+// body.
 func (c *call) newCollection() (p properties, err error) {
 	body, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
-		return nil, &failure{status: http.StatusUnsupportedMediaType, text: "a collection is made without a body, or with a mkcol", err: err}
+		return nil, &failure{status: http.StatusUnsupportedMediaType, text: "MKCOL body must be empty or a mkcol element", err: err}
 	case body == nil:
 		return nil, nil
 	case !body.Is("mkcol"):
-		return nil, failText(http.StatusUnsupportedMediaType, "the body of MKCOL is a mkcol")
+		return nil, failText(http.StatusUnsupportedMediaType, "MKCOL body must be a mkcol element")
 	}
 	return c.initial(body, nil)
 }
 
-// initial reads the properties that a new collection is to have.
+// initialProperties returns the dead properties to store for a new collection, including its type.
 func (c *call) initial(body *davxml.Element, kind *bookKind) (p properties, err error) {
 	for _, set := range body.Children() {
 		if !set.Is("set") {
@@ -50,18 +50,18 @@ func (c *call) initial(body *davxml.Element, kind *bookKind) (p properties, err 
 		p = p.set(property{name: nameType, value: kind.element.Local})
 	}
 	if len(p) > mostNames {
-		return nil, failText(http.StatusBadRequest, "a collection has a thousand properties at most")
+		return nil, failText(http.StatusBadRequest, "too many properties (limit 1000)")
 	}
 	if len(p) > 0 && c.dead.how == propsOff {
-		return nil, failText(http.StatusForbidden, "this share keeps no properties")
+		return nil, failText(http.StatusForbidden, "dead properties are disabled for this share")
 	}
 	return p, nil
 }
 
-// setOnce are properties that a client can say when it makes a book, and not change later.
+// createOnlyProps lists the properties that a client can set when it creates a collection but cannot change later.
 var setOnce = []davxml.Name{nameComponents}
 
-// kindOf reads a resourcetype: a collection, or one that is a book.
+// parseResourceType parses a DAV:resourcetype element. It returns nil for a plain collection.
 func kindOf(e *davxml.Element) (kind *bookKind, err error) {
 	refused := failCondition(http.StatusForbidden, "valid-resourcetype")
 	collection := false
@@ -82,7 +82,7 @@ func kindOf(e *davxml.Element) (kind *bookKind, err error) {
 	return kind, nil
 }
 
-// mayHold refuses a collection in a book.
+// checkCollectionAllowed rejects creating a collection inside an address book or calendar.
 func (c *call) mayHold(name string) error {
 	around, err := c.bookAround(name)
 	if err == nil && around != nil {
@@ -91,7 +91,7 @@ func (c *call) mayHold(name string) error {
 	return err
 }
 
-// makeWith makes a collection that has its properties from the start on.
+// mkdirWithProps creates a collection and its properties atomically.
 func (c *call) makeWith(p properties) error {
 	if len(p) == 0 {
 		return c.t.mkdir(c.name, 0o777)

@@ -9,8 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// model is a tree in memory: what a share must be after the same requests. Names are without a slash at their
-// ends; collections have dir set.
+// treeModel is an in-memory model of a share, against which the real one is compared. Names have no trailing slash.
 type model map[string]modelNode
 
 type modelNode struct {
@@ -77,7 +76,7 @@ func (m model) patch(name, value string) int {
 	return 207
 }
 
-// transfer is COPY and MOVE.
+// transfer models COPY and MOVE.
 func (m model) transfer(from, to string, move, overwrite, deep bool) int {
 	switch {
 	case from == root && move, to == root, from == to, inside(to, from), inside(from, to):
@@ -107,7 +106,7 @@ func (m model) transfer(from, to string, move, overwrite, deep bool) int {
 	return status
 }
 
-// Whatever is asked in whatever order, the share is as the model has it, and nothing is left over.
+// After any sequence of requests, the share matches the model and has no temporary files.
 func TestRandomTrees(t *testing.T) {
 	for _, props := range []string{propsAuto, propsSidecar} {
 		t.Run(props, func(t *testing.T) {
@@ -126,7 +125,7 @@ func TestRandomTrees(t *testing.T) {
 	}
 }
 
-// step draws a request, and does the same to the model.
+// drawRequest generates a random request, applies it to the model and returns the expected status.
 func step(rt *rapid.T, m model, names *rapid.Generator[string]) (request string, want int) {
 	name, to := names.Draw(rt, "name"), names.Draw(rt, "to")
 	value := rapid.StringMatching(`[a-z]{0,3}`).Draw(rt, "value")

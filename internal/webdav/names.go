@@ -11,27 +11,27 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// Names that a share keeps for itself, in every directory. No client sees or touches them.
+// Names reserved for the server's own files in every directory. Clients can neither see nor modify them.
 const (
 	reserved   = ".cohort-"
-	tempPrefix = reserved + "put-" // what is being written or deleted
-	oldPrefix  = reserved + "old-" // a directory with what is being replaced, until that is done
-	sidecarDir = reserved + "dav"  // dead properties that are nowhere else
-	uidDir     = reserved + "uid"  // in a book: which entry has which UID
+	tempPrefix = reserved + "put-" // a file or directory that is being written or deleted
+	oldPrefix  = reserved + "old-" // holds a resource while it is being replaced
+	sidecarDir = reserved + "dav"  // sidecar files with dead properties
+	uidDir     = reserved + "uid"  // UID index of an address book or calendar
 )
 
-// root is the name of a share's top.
+// root is the name of a share's top-level directory.
 const root = "."
 
-// mostSegments bounds how deep a client can build at once.
+// maxSegments limits the number of segments in a request path.
 const mostSegments = 128
 
-// deepest bounds how deep a copy goes: every directory of a tree is opened from the top.
+// maxCopyDepth limits the depth of a copied tree, because each directory is opened by its full path from the root.
 const deepest = 8 * mostSegments
 
-// cleanName makes a name below a share of the rest of a decoded path. It says whether that ended in a slash.
-// Two slashes count as one. What could mean something else to a file system than to a rule that looked at the
-// path is refused.
+// cleanName converts the part of a decoded URL path after the mount prefix to a name relative to the share, and reports
+// whether it had a trailing slash. Repeated slashes are collapsed. It rejects paths that the file system might
+// interpret differently from a routing rule, such as those with dot segments.
 func cleanName(rest string) (name string, slash bool, err error) {
 	var segments []string
 	for segment := range strings.SplitSeq(rest, "/") {
@@ -39,9 +39,9 @@ func cleanName(rest string) (name string, slash bool, err error) {
 		case segment == "":
 			continue
 		case segment == "." || segment == "..":
-			return "", false, failText(http.StatusBadRequest, "a path may not have . or .. in it")
+			return "", false, failText(http.StatusBadRequest, "path must not contain . or .. segments")
 		case strings.ContainsRune(segment, 0) || !utf8.ValidString(segment):
-			return "", false, failText(http.StatusBadRequest, "a path is UTF-8 without zero bytes")
+			return "", false, failText(http.StatusBadRequest, "path must be valid UTF-8 without NUL bytes")
 		case len(segment) > 255:
 			return "", false, fail(http.StatusRequestURITooLong)
 		}
@@ -56,21 +56,22 @@ func cleanName(rest string) (name string, slash bool, err error) {
 	return strings.Join(segments, "/"), strings.HasSuffix(rest, "/"), nil
 }
 
-// encodedTrap says whether a path, as a client encodes it, has a slash, a zero byte or a fragment where
-// programs differ in what they see.
+// hasAmbiguousEncoding reports whether a raw URL path contains an encoded slash, an encoded NUL or a fragment. Servers
+// and proxies disagree on what these mean.
 func encodedTrap(raw string) bool {
 	lower := strings.ToLower(raw)
 	return strings.Contains(lower, "%2f") || strings.Contains(lower, "%00") || strings.Contains(lower, "#")
 }
 
-// kept says whether the last segment of a name is the share's own.
+// isReserved reports whether a base name is reserved for the server's own files.
 func kept(base string) bool {
 	base = vobject.Visible(base)
 	return len(base) >= len(reserved) && strings.EqualFold(base[:len(reserved)], reserved)
 }
 
-// denied says whether a segment is one that the configuration keeps from clients. Case counts where nobody knows better, as in
-// a share that is never written to: there [A-Z]* must not deny everything.
+// denied reports whether a path segment is reserved or denied by the configuration. Matching is case-sensitive unless
+// the file system is known to ignore case. A read-only share is never probed, and there a pattern such as [A-Z]* must
+// not deny everything.
 func (c *call) denied(segment string) bool {
 	s, spelt := c.s, func(text string) string { return text }
 	if c.t.fold {
@@ -79,12 +80,12 @@ func (c *call) denied(segment string) bool {
 	segment = spelt(segment)
 	return kept(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||
 		slices.ContainsFunc(s.cfg.Deny, func(pattern Line) bool {
-			ok, _ := path.Match(spelt(pattern.Text), segment) // Check looked at the pattern
+			ok, _ := path.Match(spelt(pattern.Text), segment) // Config.Check validated the pattern
 			return ok
 		})
 }
 
-// deniedName is denied for any of a name's segments.
+// deniedName reports whether any segment of name is denied.
 func (c *call) deniedName(name string) bool {
 	if name == root {
 		return false
@@ -97,10 +98,10 @@ func (c *call) deniedName(name string) bool {
 	return false
 }
 
-// dirOf is the name of the directory around.
+// dirOf returns the name of the parent directory.
 func dirOf(name string) string { return path.Dir(name) }
 
-// join is a name in a directory.
+// join returns the name of base inside dir.
 func join(dir, base string) string {
 	if dir == root {
 		return base
@@ -108,12 +109,12 @@ func join(dir, base string) string {
 	return dir + "/" + base
 }
 
-// inside says whether a name lies below another one.
+// inside reports whether name is a descendant of dir.
 func inside(name, dir string) bool {
 	return dir == root && name != root || strings.HasPrefix(name, dir+"/")
 }
 
-// appendHref adds the path of a name, encoded, with a slash behind collections.
+// appendHref appends the percent-encoded URL path of name, with a trailing slash for a collection.
 func (m *mount) appendHref(b []byte, name string, collection bool) []byte {
 	b = append(append(b, m.escaped...), '/')
 	if name != root {
@@ -129,7 +130,8 @@ func (m *mount) href(name string, collection bool) string {
 	return string(m.appendHref(nil, name, collection))
 }
 
-// appendEscaped percent-encodes a path (RFC 3986, 3.3). The result needs no escaping in XML and HTML, either.
+// appendEscaped appends a percent-encoded path (RFC 3986, section 3.3). The result needs no further escaping in XML or
+// HTML.
 func appendEscaped(b []byte, text string) []byte {
 	const hexDigits = "0123456789ABCDEF"
 	for i := range len(text) {
@@ -144,15 +146,15 @@ func appendEscaped(b []byte, text string) []byte {
 	return b
 }
 
-// located finds what a URL or absolute path in a header means: its mount and name. The mount is nil where it
-// is none of this server.
+// resolveURL resolves a URL or absolute path from a header or body to a mount and a name. The mount is nil if the URL
+// is not in any share of this server.
 func (c *call) located(reference string) (m *mount, name string, slash bool, err error) {
 	if strings.HasPrefix(reference, "//") {
 		return nil, "", false, fail(http.StatusBadRequest)
 	}
 	u, err := url.Parse(reference)
 	if err != nil || u.Fragment != "" || encodedTrap(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
-		return nil, "", false, failText(http.StatusBadRequest, "a reference to a resource is a URL, or a path from the root on")
+		return nil, "", false, failText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
 	}
 	if u.Host != "" && bareHost(u.Host) != bareHost(c.r.Host) {
 		return nil, "", false, nil
@@ -165,7 +167,8 @@ func (c *call) located(reference string) (m *mount, name string, slash bool, err
 	return m, name, slash, err
 }
 
-// bareHost is a host without a port that is the default of its scheme: a server in front may have ended TLS.
+// bareHost lowercases a host and strips port 80 or 443. Both are ignored, because a reverse proxy may have terminated
+// TLS.
 func bareHost(host string) string {
 	host = strings.ToLower(host)
 	return strings.TrimSuffix(strings.TrimSuffix(host, ":80"), ":443")

@@ -11,14 +11,14 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// property is a dead property: its name, language, and the XML in it, which means the same wherever it is put.
+// property is a dead property. Its value is self-contained XML that declares every namespace it uses.
 type property struct {
 	name  davxml.Name
 	lang  string
 	value string
 }
 
-// properties are the dead properties of one resource, in the order in which they were first set.
+// properties holds the dead properties of one resource, in the order in which they were first set.
 type properties []property
 
 func (p properties) find(name davxml.Name) *property {
@@ -30,7 +30,7 @@ func (p properties) find(name davxml.Name) *property {
 	return nil
 }
 
-// set gives a copy with the property added, or in place of one with its name.
+// set returns a copy of p with a property added or replaced.
 func (p properties) set(one property) properties {
 	p = slices.Clone(p)
 	if old := p.find(one.name); old != nil {
@@ -40,31 +40,32 @@ func (p properties) set(one property) properties {
 	return append(p, one)
 }
 
-// without gives a copy that lacks the property.
+// without returns a copy of p without the named property.
 func (p properties) without(name davxml.Name) properties {
 	return slices.DeleteFunc(slices.Clone(p), func(o property) bool { return o.name == name })
 }
 
-// The packed form of properties: a version byte; one that says whether flate is around the rest; then how many
-// there are, and for each its namespace, name, language and value. A number is an unsigned varint, a text its
-// length and its bytes.
+// Storage format of dead properties: a version byte, an encoding byte, the number of properties, and then the
+// namespace, name, language and value of each. Numbers are unsigned varints, and strings are prefixed with their
+// length. With packedFlate, everything after the first two bytes is compressed.
 const (
 	recordVersion = 1
 
 	packedPlain   = 0
 	packedFlate   = 1
-	packedSidecar = 2 // the rest is in the sidecar
+	packedSidecar = 2 // the properties are in a sidecar file
 
 	worthFlate   = 512
 	mostUnpacked = 1 << 20
 	mostPacked   = 64 << 10
 )
 
-// errPacked says that properties cannot be read: they were damaged, or written by a later version.
-var errPacked = errors.New("the properties of the resource cannot be read")
+// errCorruptProps is returned when stored properties are damaged or were written by a newer version.
+var errPacked = errors.New("stored properties are corrupt or have an unsupported version")
 
-// errTooLarge says that the properties of a resource have more than mostPacked bytes, or mostUnpacked before they are packed.
-var errTooLarge = errors.New("the properties of the resource are too large")
+// errPropsTooLarge is returned when the properties of a resource exceed maxPackedBytes, or maxUnpackedBytes before
+// compression.
+var errTooLarge = errors.New("resource properties are too large")
 
 func (p properties) pack() ([]byte, error) {
 	b := binary.AppendUvarint([]byte{recordVersion, packedPlain}, uint64(len(p)))
@@ -73,7 +74,7 @@ func (p properties) pack() ([]byte, error) {
 			b = binary.AppendUvarint(b, uint64(len(text)))
 			b = append(b, text...)
 		}
-		if len(b) > mostUnpacked { // unpack would refuse them
+		if len(b) > mostUnpacked { // unpack would reject them
 			return nil, errTooLarge
 		}
 	}
@@ -86,7 +87,7 @@ func (p properties) pack() ([]byte, error) {
 	return b, nil
 }
 
-// deflated is b in fewer bytes, or b.
+// compress returns the compressed form of an encoded record, or b if that is not smaller.
 func deflated(b []byte) []byte {
 	out := bytes.NewBuffer([]byte{recordVersion, packedFlate})
 	w, err := flate.NewWriter(out, flate.BestSpeed)

@@ -11,19 +11,19 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// mostNames is how many properties one request may name.
+// maxPropNames limits the number of properties in one request.
 const mostNames = 1000
 
-// wanted is what a PROPFIND asks for.
+// propRequest describes the properties that a PROPFIND or REPORT requests.
 type wanted struct {
-	all       bool // allprop; names are what is included
+	all       bool // allprop; names then holds the include list
 	namesOnly bool // propname
 	names     []davxml.Name
-	object    object // of a report
+	object    object // only for REPORT
 }
 
-// servePropfind answers with properties (RFC 4918, 9.1). The answer goes out while the directory is read, so that
-// it takes the same memory for any number of files.
+// servePropfind handles PROPFIND (RFC 4918, section 9.1). The response is streamed while the directory is read, so
+// memory use does not depend on the number of files.
 func (c *call) servePropfind() error {
 	what, err := c.wanted()
 	if err != nil {
@@ -47,7 +47,7 @@ func (c *call) servePropfind() error {
 			return failCondition(http.StatusForbidden, "propfind-finite-depth")
 		}
 	default:
-		return failText(http.StatusBadRequest, "Depth is 0, 1 or infinity")
+		return failText(http.StatusBadRequest, "Depth header must be 0, 1 or infinity")
 	}
 	t := newTeller(c, what)
 	err = t.tell(c.name, info)
@@ -65,7 +65,7 @@ func (c *call) wanted() (wanted, error) {
 	case root == nil:
 		return wanted{all: true}, nil
 	case !root.Is("propfind"):
-		return wanted{}, failText(http.StatusBadRequest, "the body of PROPFIND is a propfind")
+		return wanted{}, failText(http.StatusBadRequest, "PROPFIND body must be a propfind element")
 	}
 	var w wanted
 	kinds := 0
@@ -89,12 +89,12 @@ func (c *call) wanted() (wanted, error) {
 		}
 	}
 	if kinds != 1 || len(w.names) > mostNames {
-		return wanted{}, failText(http.StatusBadRequest, "a propfind has one of prop, allprop and propname, and a thousand names at most")
+		return wanted{}, failText(http.StatusBadRequest, "propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
 	}
 	return w, nil
 }
 
-// badXML is the answer to a body that cannot be read.
+// badXML converts an XML parse error to a 400 error. Size errors pass through and become 413.
 func badXML(err error) error {
 	var long *http.MaxBytesError
 	if errors.Is(err, davxml.ErrTooLarge) || errors.As(err, &long) {
@@ -103,18 +103,18 @@ func badXML(err error) error {
 	return &failure{status: http.StatusBadRequest, text: err.Error(), err: err}
 }
 
-// teller writes the answer to a PROPFIND, resource by resource.
+// multistatusWriter streams the 207 Multi-Status response of a PROPFIND or REPORT, one resource at a time.
 type teller struct {
 	*call
 	what    wanted
-	dead    bool // dead properties are wanted, too
+	dead    bool // dead properties must be loaded
 	buf     []byte
 	begun   bool
-	told    int // resources
+	told    int // resources written so far
 	entry   entry
 	missing []davxml.Name
 
-	room *room // that quota told last
+	room *room // cached result of measureSpace
 }
 
 func newTeller(c *call, what wanted) *teller {
@@ -123,13 +123,13 @@ func newTeller(c *call, what wanted) *teller {
 	t.buf = append(t.buf, davxml.Header+`<D:multistatus xmlns:D="DAV:">`...)
 	t.dead = what.all || what.namesOnly
 	for _, name := range what.names {
-		// these are live, and what a client has said of them counts
+		// displayname and createOnlyProps are live, but a stored value overrides them
 		t.dead = t.dead || c.s.live[name] == nil || name == nameDisplay || slices.Contains(setOnce, name)
 	}
 	return t
 }
 
-// once leaves out names that were there before.
+// uniqueNames removes duplicate names, preserving order.
 func once(names []davxml.Name) []davxml.Name {
 	seen := map[davxml.Name]bool{}
 	return slices.DeleteFunc(names, func(name davxml.Name) bool {
@@ -143,7 +143,7 @@ var nameDisplay = davxml.Name{Space: davxml.Namespace, Local: "displayname"}
 
 const flushAt = 32 << 10
 
-// flush sends what was gathered.
+// flush sends the buffered part of the response, preceded by the headers on the first call.
 func (t *teller) flush() error {
 	if !t.begun {
 		t.begun = true
@@ -170,8 +170,8 @@ func (t *teller) end(err error) error {
 	return errors.Join(t.flush(), t.r.Context().Err())
 }
 
-// errEnough ends an answer with Depth infinity that has become too long.
-var errEnough = errors.New("enough entries")
+// errEntryLimit stops a Depth: infinity traversal that has reached Config.Infinity.
+var errEnough = errors.New("entry limit reached")
 
 func (t *teller) tellMembers(dir string, deep bool) error {
 	err := t.t.entries(dir, func(base string, info fs.FileInfo) error {
@@ -200,18 +200,18 @@ func (t *teller) tellMembers(dir string, deep bool) error {
 		return nil
 	}
 	if dir != t.name && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)) {
-		return nil // it went meanwhile, or is a file now
+		return nil // deleted or replaced by a file concurrently
 	}
 	return err
 }
 
-// isLink says so of a link to a directory, which is not gone into: it could lead back.
+// isLink reports whether name is a symlink. Traversal does not descend into symlinks, because they can form cycles.
 func (t *teller) isLink(name string) bool {
 	info, err := t.t.lstat(name)
 	return err != nil || info.Mode()&fs.ModeSymlink != 0
 }
 
-// tell adds the response of one resource.
+// writeResponse adds the DAV:response element for one resource.
 func (t *teller) tell(name string, info fs.FileInfo) error {
 	t.told++
 	t.entry = entry{t, name, info}
@@ -220,7 +220,7 @@ func (t *teller) tell(name string, info fs.FileInfo) error {
 	if t.dead {
 		var err error
 		if dead, err = t.call.dead.load(name, info); err != nil {
-			t.s.deps.Log.Debug("webdav properties not read", "name", name, "err", err)
+			t.s.deps.Log.Debug("failed to read WebDAV properties", "name", name, "err", err)
 		}
 		dead = slices.DeleteFunc(dead, func(p property) bool { return t.s.skips(p.name) })
 	}
@@ -251,7 +251,7 @@ func (t *teller) tell(name string, info fs.FileInfo) error {
 	return nil
 }
 
-// skips says whether a dead property is one that nobody sees.
+// hidesProperty reports whether a dead property is hidden from clients.
 func (s *Server) skips(name davxml.Name) bool {
 	if name == nameType || len(s.cfg.SkipProps) == 0 {
 		return name == nameType
@@ -311,7 +311,7 @@ func (t *teller) addNamed(b []byte, e *entry, names []davxml.Name, dead properti
 	return b
 }
 
-// append adds the property with its tags, if the resource has it.
+// append appends the property with its start and end tags, and reports whether the resource has it.
 func (p *liveProperty) append(b []byte, e *entry) ([]byte, bool) {
 	mark := len(b)
 	b = append(b, p.opening...)
@@ -334,7 +334,7 @@ func appendDead(b []byte, p property) []byte {
 	return davxml.AppendClose(b, p.name)
 }
 
-// statusLine is how a multistatus spells a status.
+// statusLine formats a status for a DAV:status element.
 func statusLine(status int) string {
 	return fmt.Sprintf("HTTP/1.1 %d %s", status, http.StatusText(status))
 }

@@ -7,13 +7,13 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// patch is one step of a PROPPATCH.
+// propPatch is one set or remove instruction of a PROPPATCH request.
 type patch struct {
 	remove bool
 	property
 }
 
-// serveProppatch changes dead properties, all or none (RFC 4918, 9.2).
+// serveProppatch handles PROPPATCH, which changes dead properties atomically (RFC 4918, section 9.2).
 func (c *call) serveProppatch() error {
 	patches, err := c.patches()
 	if err != nil {
@@ -52,7 +52,7 @@ func (c *call) serveProppatch() error {
 		return err
 	}
 	if timed {
-		// The fraction of now keeps entity tags of different contents apart.
+		// Add the current nanoseconds, so that different contents with the same time get different ETags.
 		if err := c.t.setTime(c.name, modified.Add(time.Duration(time.Now().Nanosecond()))); err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (c *call) serveProppatch() error {
 	return nil
 }
 
-// microsoftSpace has the properties with which Windows keeps what it knows of files.
+// microsoftSpace is the namespace of the properties in which Windows stores file times and attributes.
 const microsoftSpace = "urn:schemas-microsoft-com:"
 
 func (c *call) patches() (patches []patch, err error) {
@@ -70,7 +70,7 @@ func (c *call) patches() (patches []patch, err error) {
 	case err != nil:
 		return nil, badXML(err)
 	case root == nil || !root.Is("propertyupdate"):
-		return nil, failText(http.StatusBadRequest, "the body of PROPPATCH is a propertyupdate")
+		return nil, failText(http.StatusBadRequest, "PROPPATCH body must be a propertyupdate element")
 	}
 	for _, step := range root.Children() {
 		if !step.Is("set") && !step.Is("remove") {
@@ -90,12 +90,13 @@ func (c *call) patches() (patches []patch, err error) {
 		}
 	}
 	if len(patches) == 0 || len(patches) > mostNames {
-		return nil, failText(http.StatusBadRequest, "a propertyupdate has between one property and a thousand")
+		return nil, failText(http.StatusBadRequest, "propertyupdate must contain between 1 and 1000 properties")
 	}
 	return patches, nil
 }
 
-// refused are the properties that cannot be changed: the server computes them.
+// protectedProps returns the patched properties that cannot be changed: live properties, or all of them if dead
+// properties are disabled.
 func (c *call) refused(patches []patch) map[davxml.Name]bool {
 	refused := map[davxml.Name]bool{}
 	for _, p := range patches {
@@ -106,7 +107,7 @@ func (c *call) refused(patches []patch) map[davxml.Name]bool {
 	return refused
 }
 
-// patched answers: for each property what became of it.
+// writePatchResponse writes the multistatus response with the result for each property.
 func (c *call) patched(collection bool, patches []patch, refused map[davxml.Name]bool) {
 	done := http.StatusOK
 	if len(refused) > 0 {

@@ -15,9 +15,9 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// servePut stores a file. The body becomes a file of its own first, without holding anything; when it is complete,
-// and on disk, conditions and locks are looked at again and it takes the place of what was there. Whoever reads
-// meanwhile has the old content, or the new one.
+// servePut handles PUT. It first receives the body into a temporary file, without holding a write lease. Once the file
+// is complete and flushed, it takes the lease, checks preconditions and locks, and renames the file into place.
+// Concurrent readers see either the old or the new content.
 func (c *call) servePut() error {
 	if err := c.mayPut(); err != nil {
 		return err
@@ -46,7 +46,7 @@ func (c *call) servePut() error {
 	defer func() {
 		f.Close()
 		if !stored {
-			c.t.remove(temp) // or Sweep does
+			c.t.remove(temp) // if this fails, Sweep removes it
 		}
 	}()
 	if err := c.receive(f, temp, old, way); err != nil {
@@ -77,7 +77,7 @@ func (c *call) servePut() error {
 	return nil
 }
 
-// uploadFile makes the file that a body is at first.
+// uploadFile creates the temporary file that receives the request body.
 func (c *call) uploadFile(kind *bookKind) (f *os.File, temp string, err error) {
 	dir := dirOf(c.name)
 	if kind != nil {
@@ -88,7 +88,7 @@ func (c *call) uploadFile(kind *bookKind) (f *os.File, temp string, err error) {
 	return c.t.temp(dir)
 }
 
-// tellStored answers for a file that has its name.
+// writePutResponse writes the response to a successful PUT.
 func (c *call) tellStored(f *os.File, info fs.FileInfo, created bool) {
 	c.w.Header().Set("ETag", entityTag(info))
 	if c.r.Header.Get(sumHeader) != "" {
@@ -101,10 +101,12 @@ func (c *call) tellStored(f *os.File, info fs.FileInfo, created bool) {
 	}
 }
 
-// smallBody is what costs less to receive in vain than to ask the nodes who has locked what.
+// smallBody is the size up to which receiving a body that may be rejected is cheaper than an extra lock check on the
+// leader.
 const smallBody = 256 << 10
 
-// early refuses what would be refused once the body has come, if that is worth it or the client waits for a word.
+// precheckPut checks locks and preconditions before the body is read, if the body may be large or the client sent an
+// Expect header. It returns the file info of the existing resource, if any.
 func (c *call) early() (old fs.FileInfo, err error) {
 	if n := c.expected(); 0 <= n && n <= smallBody && c.r.Header.Get("Expect") == "" {
 		if err := c.parentIsThere(c.name); err != nil {
@@ -119,30 +121,31 @@ func (c *call) early() (old fs.FileInfo, err error) {
 	return old, err
 }
 
-// mayPut refuses what cannot become a file.
+// validatePut rejects a PUT that cannot result in a file.
 func (c *call) mayPut() error {
 	if len(c.r.Header["Content-Range"]) > 0 {
-		return failText(http.StatusBadRequest, "a part of a file cannot be put") // RFC 9110, 14.5
+		return failText(http.StatusBadRequest, "partial PUT with Content-Range is not supported") // RFC 9110, 14.5
 	}
 	if c.slash {
-		return failText(http.StatusConflict, "a file's path does not end in a slash")
+		return failText(http.StatusConflict, "a file path must not end with a slash")
 	}
 	return c.mayBeFile()
 }
 
-// parentIsThere wants a collection around a name that something is put under.
+// requireParent returns a 409 error unless the parent collection of name exists.
 func (c *call) parentIsThere(name string) error {
 	info, err := c.look(dirOf(name))
 	if err != nil {
 		return err
 	}
 	if info == nil || !info.IsDir() {
-		return failText(http.StatusConflict, "there is no collection around it")
+		return failText(http.StatusConflict, "parent collection does not exist")
 	}
 	return nil
 }
 
-// heldPut holds the name, the membership of the collection around if a file is new in it, and more.
+// acquireForPut takes a write lease on the resource, on the extra targets and, for a new file, on the membership of its
+// parent. It then checks the request's preconditions.
 func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
 	for {
 		before, err := c.look(c.name)
@@ -157,7 +160,7 @@ func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, er
 		switch {
 		case err != nil:
 			return nil, nil, err
-		case old == nil && before != nil: // it went meanwhile: this is a new one
+		case old == nil && before != nil: // deleted concurrently: retry as a new file
 			release()
 			continue
 		case old != nil && !old.Mode().IsRegular():
@@ -172,7 +175,7 @@ func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, er
 	}
 }
 
-// receive has the body in f, with all that belongs to the file but its name.
+// receive writes the request body to f, verifies its length and checksums, sets the file's metadata and flushes it.
 func (c *call) receive(f *os.File, temp string, old fs.FileInfo, way *arrival) error {
 	body, sums := io.Reader(measured{c.r.Body, way}), checksumsWanted(c.r)
 	if len(sums) > 0 {
@@ -186,10 +189,10 @@ func (c *call) receive(f *os.File, temp string, old fs.FileInfo, way *arrival) e
 		if errors.As(err, &path) || errors.As(err, &long) || errors.As(err, &full) {
 			return err
 		}
-		return &failure{status: http.StatusBadRequest, text: "the body broke off", err: err}
+		return &failure{status: http.StatusBadRequest, text: "failed to read the request body", err: err}
 	}
 	if want := c.expected(); want >= 0 && want != n {
-		return failText(http.StatusBadRequest, fmt.Sprintf("%d bytes came of %d", n, want))
+		return failText(http.StatusBadRequest, fmt.Sprintf("received %d bytes, expected %d", n, want))
 	}
 	known, err := sums.check()
 	if err != nil {
@@ -207,7 +210,8 @@ func (c *call) receive(f *os.File, temp string, old fs.FileInfo, way *arrival) e
 	return syncFile(f, c.s.cfg.Sync)
 }
 
-// expected is how long the body has to be; below 0: nobody said. Finder says it beside chunks.
+// expectedLength returns the declared length of the body, or a negative number if it is unknown. macOS Finder uses
+// chunked encoding and sends the length in X-Expected-Entity-Length.
 func (c *call) expected() int64 {
 	if c.r.ContentLength >= 0 {
 		return c.r.ContentLength
@@ -219,8 +223,8 @@ func (c *call) expected() int64 {
 	return n
 }
 
-// modified is the time of the file: now, or what X-OC-Mtime says in seconds. A fraction of now is put behind these, so
-// that entity tags differ.
+// uploadModTime returns the modification time for an upload: the X-OC-Mtime header, in Unix seconds, or else the
+// current time. The current nanoseconds are added to the header's value so that ETags still differ.
 func (c *call) modified() time.Time {
 	now := time.Now()
 	seconds, err := strconv.ParseFloat(c.r.Header.Get("X-OC-Mtime"), 64)
@@ -231,7 +235,7 @@ func (c *call) modified() time.Time {
 	return time.Unix(int64(seconds), int64(now.Nanosecond()))
 }
 
-// replace gives the received file its name, with the properties of the one that was there.
+// replace renames the received file into place, preserving the dead properties of the file that it replaces.
 func (c *call) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, error) {
 	if old != nil {
 		p, err := c.dead.load(c.name, old)
@@ -257,8 +261,9 @@ func (c *call) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, e
 	return info, c.charged(func() error { return c.t.rename(temp, c.name) }, change{name: c.name, more: taken(info), less: was})
 }
 
-// forgetStray takes away the sidecar of a file that somebody removed by other means: the next one of its name has
-// no properties. Where the properties are attributes a sidecar without one means nothing.
+// dropStaleSidecar removes a sidecar whose file was deleted by another program, so that a new file with that name does
+// not inherit its properties. This is unnecessary with extended attributes, where a sidecar is ignored unless an
+// attribute refers to it.
 func (c *call) forgetStray(name string) error {
 	if c.dead.usesAttr() || c.dead.how == propsOff {
 		return nil
@@ -266,10 +271,10 @@ func (c *call) forgetStray(name string) error {
 	return c.dead.dropSidecar(sidecarOf(name, false))
 }
 
-// pieces are what bodies are copied through.
+// copyBuffers pools the buffers used to receive request bodies.
 var pieces = sync.Pool{New: func() any { b := make([]byte, 128<<10); return &b }}
 
-// measured is a body that ends with an error where there is no room for more.
+// quotaReader counts a request body against a quota reservation, and fails once the quota is exceeded.
 type measured struct {
 	io.Reader
 	way *arrival
@@ -283,7 +288,7 @@ func (m measured) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// copyAll copies a body into a file.
+// copyBody copies a request body to f through a pooled buffer.
 func copyAll(f *os.File, from io.Reader) (int64, error) {
 	piece := pieces.Get().(*[]byte)
 	defer pieces.Put(piece)

@@ -17,18 +17,18 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// Quota is how many bytes the files of a share, or of a user's home, can have (RFC 4331).
+// Quota limits the disk usage of a share or of a user's home, in bytes (RFC 4331).
 type Quota struct {
-	Of    string // prefix of the mount, or name of the user; empty: all that have none of their own
+	Of    string // mount prefix or user name; empty sets the default
 	Bytes int64
 	Where string // file:line
 }
 
-// quotaStep is what room is counted in: the piece that most file systems give out. The smallest file takes one, and so does a
-// directory, so that nobody fills a disk with empty ones.
+// quotaBlock is the unit of quota accounting, equal to the block size of most file systems. Every file and directory
+// counts as at least one block, so that empty files cannot fill the disk.
 const quotaStep = 4 << 10
 
-// quotaFor is the limit of a mount or user; 0: none.
+// quotaFor returns the limit of the quota that is selected by match, else the default limit, else 0 for unlimited.
 func quotaFor(all []Quota, is func(of string) bool) (bytes int64) {
 	for _, q := range all {
 		if is(q.Of) {
@@ -41,11 +41,11 @@ func quotaFor(all []Quota, is func(of string) bool) (bytes int64) {
 	return bytes
 }
 
-// area is a directory with a limit for all that is below it.
+// quotaRoot is a directory whose contents are limited by a quota: a share or a user's home.
 type area struct {
 	tree  *tree
-	name  string // in the tree
-	path  string // on this machine
+	name  string // relative to tree
+	path  string // absolute path on this machine
 	limit int64
 }
 
@@ -53,7 +53,8 @@ func newArea(t *tree, name string, limit int64) area {
 	return area{t, name, path.Join(t.dir, name), limit}
 }
 
-// areas are those that a name is in, the outermost first. One share can have the files of another in it.
+// quotaRoots returns the quota roots that contain name, outermost first. There can be several, because shares may be
+// nested and may contain homes.
 func (c *call) areas(name string) (all []area) {
 	if !c.s.limited {
 		return nil
@@ -75,10 +76,10 @@ func (c *call) areas(name string) (all []area) {
 	slices.SortFunc(all, func(a, b area) int {
 		return cmp.Or(strings.Compare(a.path, b.path), cmp.Compare(a.limit, b.limit))
 	})
-	return slices.CompactFunc(all, func(a, b area) bool { return a.path == b.path }) // the lowest limit counts
+	return slices.CompactFunc(all, func(a, b area) bool { return a.path == b.path }) // the lowest limit wins
 }
 
-// homeOf is the home that a name is in, and whose it is; empty: none.
+// homeOf returns the home directory that contains name and its user, or empty strings if there is none.
 func (s *Server) homeOf(m *mount, name string) (home, user string) {
 	base := s.cfg.PrincipalBase
 	rest, ok := strings.CutPrefix(m.collection(name), base)
@@ -88,15 +89,15 @@ func (s *Server) homeOf(m *mount, name string) (home, user string) {
 		return "", ""
 	case at == m.prefix:
 		return root, user
-	case !strings.HasPrefix(at, m.prefix+"/"): // the share is a directory of its own within the home
+	case !strings.HasPrefix(at, m.prefix+"/"): // the share is a separate directory mounted inside the home
 		return "", ""
 	default:
 		return at[len(m.prefix)+1:], user
 	}
 }
 
-// limitsHome says whether a name is that of a home with a quota, which nothing takes the place of: what came with it would be
-// in no bill.
+// isQuotaHome reports whether name is a home with a quota. Such a home must not be replaced, because the new content
+// would not be charged to it.
 func (s *Server) limitsHome(m *mount, name string) bool {
 	home, user := s.homeOf(m, join(name, "-"))
 	return home != "" && home == name && s.homeQuota(user) > 0
@@ -106,7 +107,7 @@ func (s *Server) homeQuota(user string) int64 {
 	return quotaFor(s.cfg.HomeQuotas, func(of string) bool { return of == user })
 }
 
-// taken is the room that one file or directory takes, without what is in it.
+// chargedSize returns the quota usage of one file or directory, excluding a directory's contents.
 func taken(info fs.FileInfo) int64 {
 	switch {
 	case info == nil:
@@ -117,7 +118,8 @@ func taken(info fs.FileInfo) int64 {
 	return max((info.Size()+quotaStep-1)/quotaStep, 1) * quotaStep
 }
 
-// present is what has a name, for weight; nil: nothing.
+// lstatForQuota returns the file info of name for chargedTreeSize. It returns nil if name does not exist or no quota is
+// configured.
 func (c *call) present(name string) fs.FileInfo {
 	if !c.s.limited {
 		return nil
@@ -129,7 +131,8 @@ func (c *call) present(name string) fs.FileInfo {
 	return info
 }
 
-// weight is the room that something takes with all that is in it. Where nothing has a limit nobody looks.
+// chargedTreeSize returns the quota usage of a file or directory tree. It returns 0 without scanning if no quota
+// applies.
 func (c *call) weight(name string, info fs.FileInfo) (int64, error) {
 	if info == nil || !c.s.limited || len(c.areas(name)) == 0 {
 		return 0, nil
@@ -141,11 +144,11 @@ func (c *call) weight(name string, info fs.FileInfo) (int64, error) {
 	return taken(info) + below, err
 }
 
-// measure is the room that everything below a directory takes, but for what is just being written or deleted.
+// measure returns the quota usage of everything below dir, excluding files that are being written or deleted.
 func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
 	f, err := t.open(dir)
 	if errors.Is(err, syscall.ENOTDIR) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		return 0, nil // it went meanwhile, or no client can write there
+		return 0, nil // deleted concurrently, or not writable by clients
 	}
 	if err != nil {
 		return 0, err
@@ -171,7 +174,7 @@ func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
 		switch {
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
-		case errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist): // it went just now
+		case errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist): // deleted concurrently
 			return sum, nil
 		case err != nil:
 			return 0, err
@@ -179,19 +182,19 @@ func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
 	}
 }
 
-// free says whether a name costs nobody anything.
+// quotaExempt reports whether a base name is an internal file that does not count toward quotas.
 func free(base string) bool {
 	return base == quotaFile || base == uidDir || strings.HasPrefix(base, tempPrefix) || strings.HasPrefix(base, oldPrefix)
 }
 
-// change is what a writer does to the areas that a name is in.
+// usageChange is the effect of a write on the usage of the quota roots that contain name.
 type change struct {
 	name       string
-	more, less int64 // bytes that come, and that go
-	moved      bool  // more is at another place than before, nobody looked how much
+	more, less int64 // bytes added and removed
+	moved      bool  // an unmeasured amount of data was moved within the quota root
 }
 
-// bill is what changes mean for one area.
+// quotaCharge is the sum of a request's usage changes for one quota root.
 type bill struct {
 	area
 	change
@@ -210,12 +213,13 @@ func (c *call) bills(changes []change) (all []bill) {
 			all[i].moved = all[i].moved || one.moved
 		}
 	}
-	slices.SortFunc(all, func(a, b bill) int { return strings.Compare(a.path, b.path) }) // nobody waits in a circle
+	slices.SortFunc(all, func(a, b bill) int { return strings.Compare(a.path, b.path) }) // a fixed lock order prevents deadlock
 	return all
 }
 
-// charged makes changes by act, if there is room for them. All who write to the same area, on whatever node, wait meanwhile, so
-// act is about names alone; what it threw away is emptied afterwards.
+// withQuota charges the changes to their quotas and, if they fit, calls act. Other writers under the same quota roots,
+// on every node, are blocked meanwhile, so act should only change directory entries. Directories that act discards are
+// purged afterwards.
 func (c *call) charged(act func() error, changes ...change) error {
 	err := c.settle(c.bills(changes), act)
 	for _, gone := range c.trash {
@@ -244,34 +248,35 @@ func (c *call) settle(bills []bill, act func() error) (err error) {
 			err = l.charge(b)
 		}
 		if full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT); err != nil && !(full && b.more <= b.less) {
-			return err // on a full disk things can be deleted; the next count sees that
+			return err // deletion is allowed on a full disk; the next recount fixes the usage
 		}
 	}
-	if c.lost.Load() { // while it waited
+	if c.lost.Load() { // the write lease was lost while waiting
 		return lock.ErrNoQuorum
 	}
 	return act()
 }
 
-// overQuota is the answer where there is no room (RFC 4331, 6).
+// errOverQuota returns the 507 error for an exceeded quota (RFC 4331, section 6).
 func overQuota() error { return failCondition(http.StatusInsufficientStorage, "quota-not-exceeded") }
 
-// arrivals are the bytes on their way into each area. They have the room of the area once more, and no more than that, so that
-// nobody fills the disk with uploads that do not end.
+// inFlightUsage tracks the bytes of unfinished uploads and copies per quota root. Together they may use at most the
+// size of the quota again, so that uploads that never finish cannot fill the disk.
 type arrivals struct {
 	mu    sync.Mutex
 	bytes map[string]int64
 }
 
-// arrival is one upload or copy that is under way. A nil one has no bounds.
+// quotaReservation tracks the space used by one unfinished upload or copy. A nil reservation is unlimited.
 type arrival struct {
 	all   *arrivals
 	areas []area
-	room  int64 // that it can take
-	size  int64 // that it has taken
+	room  int64 // maximum size in bytes
+	size  int64 // bytes used so far
 }
 
-// arrive begins an upload or copy of so many bytes, as far as that is known, which takes the place of what has less.
+// reserveQuota starts an upload or copy to name that will free less bytes by replacing a resource. expected is its
+// size, or negative if unknown. The reservation is nil if no quota applies.
 func (c *call) arrive(name string, less, expected int64) (*arrival, error) {
 	a := &arrival{all: &c.s.arrivals, areas: c.areas(name), room: math.MaxInt64}
 	if len(a.areas) == 0 {
@@ -293,7 +298,7 @@ func (c *call) arrive(name string, less, expected int64) (*arrival, error) {
 	return a, nil
 }
 
-// add says that n more bytes come.
+// add accounts for n more bytes, or fails if they exceed the quota.
 func (a *arrival) add(n int64) error {
 	if a == nil {
 		return nil
@@ -315,7 +320,7 @@ func (a *arrival) add(n int64) error {
 	return nil
 }
 
-// taken is how much room it has taken so far.
+// reserved returns the number of bytes accounted for so far.
 func (a *arrival) taken() int64 {
 	if a == nil {
 		return 0
@@ -323,7 +328,7 @@ func (a *arrival) taken() int64 {
 	return a.size
 }
 
-// end says that nothing is under way any more.
+// release ends the reservation.
 func (a *arrival) end() {
 	if a == nil {
 		return

@@ -20,7 +20,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// roomOf is what a PROPFIND tells of the quota of a collection.
+// spaceOf returns the quota properties of a collection.
 func (s *share) roomOf(path string) (available, used int64) {
 	s.t.Helper()
 	body := s.want(http.StatusMultiStatus, "PROPFIND "+path+"\nDepth: 0\n\n"+`<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>`).Body.String()
@@ -28,32 +28,32 @@ func (s *share) roomOf(path string) (available, used int64) {
 	if found == nil {
 		s.t.Fatalf("no quota of %s: %s", path, body)
 	}
-	available, _ = strconv.ParseInt(found[1], 10, 64) // digits
+	available, _ = strconv.ParseInt(found[1], 10, 64) // the pattern matches only digits
 	used, _ = strconv.ParseInt(found[2], 10, 64)
 	return available, used
 }
 
 func quotaOf(steps int64) Config { return Config{Quotas: []Quota{{Bytes: steps * quotaStep}}} }
 
-// Each request is sent to the same share, which has room for six pieces.
+// The requests go to one share in order. Its quota is six blocks.
 func TestQuotaIsKept(t *testing.T) {
 	s := newShare(t, quotaOf(6))
 	three, five := strings.Repeat("3", 3*quotaStep), strings.Repeat("5", 5*quotaStep)
 	for _, step := range []struct {
 		request string
 		status  int
-		used    int64 // pieces, afterwards
+		used    int64 // blocks in use afterwards
 	}{
 		{"PUT /dav/f\n\n" + three, 201, 3},
 		{"PUT /dav/g\n\n" + three + "x", 507, 3},
-		{"PUT /dav/f\n\n" + five, 204, 5}, // the old one makes room
+		{"PUT /dav/f\n\n" + five, 204, 5}, // replacing frees the old file's blocks
 		{"MKCOL /dav/d", 201, 6},
 		{"MKCOL /dav/e", 507, 6},
 		{"PUT /dav/empty\n\n", 507, 6},
 		{"LOCK /dav/empty\n\n" + lockBody("exclusive"), 507, 6},
 		{"COPY /dav/d\nDestination: /dav/e", 507, 6},
 		{"COPY /dav/f\nDestination: /dav/e", 507, 6},
-		{"MOVE /dav/f\nDestination: /dav/d/f", 201, 6}, // it takes nothing
+		{"MOVE /dav/f\nDestination: /dav/d/f", 201, 6}, // needs no extra space
 		{"PUT /dav/d/f\n\n" + three, 204, 4},
 		{"COPY /dav/d/f\nDestination: /dav/f", 507, 4},
 		{"PUT /dav/d/f\n\nx", 204, 2},
@@ -75,7 +75,7 @@ func TestQuotaIsKept(t *testing.T) {
 	}
 }
 
-// A body that nobody knows the length of ends where the room does, and the file stays as it was.
+// An upload of unknown length is aborted when it exceeds the quota, and the old file is kept.
 func TestQuotaCutsStreams(t *testing.T) {
 	s := newShare(t, quotaOf(10))
 	s.want(201, "PUT /dav/f\n\nold")
@@ -87,8 +87,8 @@ func TestQuotaCutsStreams(t *testing.T) {
 	if w.Code != 507 || body.read > 1<<20 {
 		t.Errorf("status %d after %d bytes, want 507 and no more than a buffer beyond the quota", w.Code, body.read)
 	}
-	if files := s.files(); files["f"] != "old" || len(files) != 2 { // and the ledger
-		t.Errorf("left are %q", files)
+	if files := s.files(); files["f"] != "old" || len(files) != 2 { // f and the usage file
+		t.Errorf("remaining files: %q", files)
 	}
 }
 
@@ -99,7 +99,7 @@ func (e *endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Uploads that are under way have the room of the quota once more, all together.
+// Unfinished uploads together may use at most the size of the quota.
 func TestQuotaOfArrivals(t *testing.T) {
 	s := newShare(t, quotaOf(10))
 	s.want(201, "PUT /dav/f\n\nold")
@@ -113,7 +113,7 @@ func TestQuotaOfArrivals(t *testing.T) {
 	}()
 	<-begun
 	if w := s.ask("PUT /dav/g\n\n" + strings.Repeat("x", 8*quotaStep)); w.Code != 507 {
-		t.Errorf("status %d while another upload has most of the room", w.Code)
+		t.Errorf("status %d while another upload has most of the quota", w.Code)
 	}
 	close(goOn)
 	if status := <-first; status != 201 {
@@ -123,7 +123,7 @@ func TestQuotaOfArrivals(t *testing.T) {
 	s.want(201, "PUT /dav/g\n\n"+strings.Repeat("x", 8*quotaStep))
 }
 
-// gate is the end of a body that waits.
+// blockingReader signals that it was reached, waits to be resumed and then returns EOF.
 type gate struct{ begun, goOn chan struct{} }
 
 func (g *gate) Read([]byte) (int, error) {
@@ -132,7 +132,7 @@ func (g *gate) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-// Of uploads to several nodes that serve one directory as many are taken as there is room for.
+// Of concurrent uploads to two nodes that serve one directory, exactly as many succeed as fit in the quota.
 func TestQuotaOfRacingNodes(t *testing.T) {
 	const writers, room = 24, 10
 	a := newShare(t, quotaOf(room))
@@ -140,13 +140,13 @@ func TestQuotaOfRacingNodes(t *testing.T) {
 	stored := together(writers, func(i int) bool {
 		return []*share{a, b}[i%2].ask(fmt.Sprintf("PUT /dav/%d\n\n%s", i, strings.Repeat("x", quotaStep))).Code == http.StatusCreated
 	})
-	files := len(a.files()) - 1 // and the ledger
+	files := len(a.files()) - 1 // excluding the usage file
 	if _, used := b.roomOf("/dav/"); stored != room || files != room || used != room*quotaStep {
-		t.Errorf("%d uploads were taken, %d files are there, %d bytes used; want %d", stored, files, used, room)
+		t.Errorf("%d uploads accepted, %d files stored, %d bytes used; want %d", stored, files, used, room)
 	}
 }
 
-// Each home has a quota, and the share around them another one.
+// Home quotas and the quota of the enclosing share both apply.
 func TestQuotaOfHomes(t *testing.T) {
 	s := newShare(t, Config{
 		PrincipalBase: "/dav/users/", Quotas: []Quota{{Of: "/dav", Bytes: 20 * quotaStep}},
@@ -154,29 +154,29 @@ func TestQuotaOfHomes(t *testing.T) {
 	})
 	five := strings.Repeat("x", 5*quotaStep)
 	for user, want := range map[string]int{"ann": 507, "bob": 201} {
-		s.as(user, "PROPFIND /dav/users/"+user+"/\nDepth: 0") // makes the home
+		s.as(user, "PROPFIND /dav/users/"+user+"/\nDepth: 0") // creates the home
 		if w := s.as(user, "PUT /dav/users/"+user+"/f\n\n"+five); w.Code != want {
 			t.Errorf("%s: status %d, want %d", user, w.Code, want)
 		}
 	}
 	s.want(201, "PUT /dav/f\n\n"+five)
 	if w := s.as("bob", "PUT /dav/users/bob/g\n\n"+strings.Repeat("x", 11*quotaStep)); w.Code != 507 {
-		t.Errorf("bob has more than the share: status %d", w.Code)
+		t.Errorf("bob exceeded the share's quota: status %d", w.Code)
 	}
 	if w := s.as("ann", "MOVE /dav/f\nDestination: /dav/users/ann/f"); w.Code != 507 {
-		t.Errorf("more was moved into a home than it may have: status %d", w.Code)
+		t.Errorf("MOVE exceeded the home's quota: status %d", w.Code)
 	}
 	if w := s.as("ann", "DELETE /dav/users/ann/"); w.Code != 204 {
 		t.Fatalf("ann's home cannot be deleted: status %d", w.Code)
 	}
 	for _, request := range []string{"PUT /dav/users/ann\n\n" + five, "LOCK /dav/users/ann\n\n" + lockBody("exclusive")} {
 		if w := s.as("ann", request); w.Code != 403 {
-			t.Errorf("a file takes the place of a home with a quota: %.20s: status %d", request, w.Code)
+			t.Errorf("a file replaced a home with a quota: %.20s: status %d", request, w.Code)
 		}
 	}
 }
 
-// Where the homes of users are to be nobody makes a file, which would lock all of them out.
+// A file cannot be created in place of the parent of the homes, because that would lock out every user.
 func TestNoFileInThePlaceOfHomes(t *testing.T) {
 	s := newShare(t, Config{PrincipalBase: "/dav/users/"})
 	s.want(403, "PUT /dav/users\n\nx")
@@ -185,7 +185,7 @@ func TestNoFileInThePlaceOfHomes(t *testing.T) {
 	}
 }
 
-// What other programs do is seen when files are counted; a restart forgets nothing.
+// A recount picks up changes by other programs, and the recorded usage survives a restart.
 func TestQuotaIsCounted(t *testing.T) {
 	s := newShare(t, quotaOf(100))
 	s.put("before/f", "x")
@@ -196,40 +196,40 @@ func TestQuotaIsCounted(t *testing.T) {
 	s = s.second(quotaOf(100))
 	s.want(201, "PUT /dav/f\n\nx")
 	if _, used := s.roomOf("/dav/"); used != 3*quotaStep {
-		t.Errorf("%d used before the count, want %d", used, 3*quotaStep)
+		t.Errorf("%d used before the recount, want %d", used, 3*quotaStep)
 	}
 	for _, count := range []struct {
 		after time.Duration
 		used  int64
-	}{{time.Hour, 3}, {0, 7}} { // another node may have counted in the last hour
+	}{{time.Hour, 3}, {0, 7}} { // a recount is skipped if any node did one recently
 		for _, a := range s.allAreas() {
 			if err := a.recount(t.Context(), count.after); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if _, used := s.roomOf("/dav/"); used != count.used*quotaStep {
-			t.Errorf("%d used after a count, if none was for %v; want %d", used, count.after, count.used*quotaStep)
+			t.Errorf("%d used after recount(%v); want %d", used, count.after, count.used*quotaStep)
 		}
 	}
 	if err := os.WriteFile(filepath.Join(s.dir, quotaFile), []byte("torn"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, used := s.roomOf("/dav/"); used != 7*quotaStep {
-		t.Errorf("%d used after the ledger was damaged, want %d", used, 7*quotaStep)
+		t.Errorf("%d used after the usage file was corrupted, want %d", used, 7*quotaStep)
 	}
 }
 
-// Whoever may open the ledger can lock it, and have all writers wait: those are not all users of the machine. And a time of the
-// future, from a clock that was wrong, does not end all counts.
+// The usage file is not world-readable, because any reader could lock it and block all writers. A scan time in the
+// future, from a wrong clock, does not stop recounts.
 func TestLedgerOfOthers(t *testing.T) {
 	s := newShare(t, quotaOf(100))
 	defer syscall.Umask(syscall.Umask(0))
 	s.want(201, "PUT /dav/f\n\nx")
 	file := filepath.Join(s.dir, quotaFile)
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm()&0o007 != 0 {
-		t.Errorf("others can open the ledger: %v, %v", info.Mode(), err)
+		t.Errorf("usage file is accessible to other users: %v, %v", info.Mode(), err)
 	}
-	s.put("g", "past the server")
+	s.put("g", "written directly")
 	if err := os.WriteFile(file, fmt.Appendf(nil, ledgerLine, quotaStep, 0, time.Now().AddDate(50, 0, 0).Unix()), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -237,25 +237,25 @@ func TestLedgerOfOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, used := s.roomOf("/dav/"); used != 2*quotaStep {
-		t.Errorf("%d used after a count that seems to come before the last one, want %d", used, 2*quotaStep)
+		t.Errorf("%d used after a recount with a last scan time in the future, want %d", used, 2*quotaStep)
 	}
 }
 
-// A node counts when it starts, and again and again.
+// RunMaintenance recounts at startup and then periodically.
 func TestQuotaIsCountedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShare(t, quotaOf(100))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		s.want(201, "PUT /dav/f\n\nx")
-		s.put("g", "past the server")
+		s.put("g", "written directly")
 		go s.Count(ctx)
 		for _, want := range []int64{2, 3} {
 			synctest.Wait()
 			if _, used := s.roomOf("/dav/"); used != want*quotaStep {
 				t.Errorf("%d used, want %d", used, want*quotaStep)
 			}
-			s.put("h", "past the server")
+			s.put("h", "written directly")
 			time.Sleep(11 * time.Minute)
 		}
 	})
@@ -263,17 +263,17 @@ func TestQuotaIsCountedAgain(t *testing.T) {
 
 func TestQuotaIsCorrected(t *testing.T) {
 	for _, tt := range []struct{ used, found, unsure, want int64 }{
-		{5, 5, 0, 5}, {5, 7, 0, 7}, {5, 3, 0, 3}, // nobody wrote: the count is right
-		{5, 7, 2, 5}, {5, 3, 2, 5}, // the count may have missed what was written
-		{5, 9, 2, 7}, {9, 3, 2, 5}, // but not all of the difference
+		{5, 5, 0, 5}, {5, 7, 0, 7}, {5, 3, 0, 3}, // no concurrent writes: the scan is exact
+		{5, 7, 2, 5}, {5, 3, 2, 5}, // concurrent writes explain the difference
+		{5, 9, 2, 7}, {9, 3, 2, 5}, // concurrent writes explain only part of it
 	} {
 		if got := corrected(tt.used, tt.found, tt.unsure); got != tt.want {
-			t.Errorf("corrected(%d, %d, %d) = %d, want %d", tt.used, tt.found, tt.unsure, got, tt.want)
+			t.Errorf("correctedUsage(%d, %d, %d) = %d, want %d", tt.used, tt.found, tt.unsure, got, tt.want)
 		}
 	}
 }
 
-// A count that goes on while clients change things does not spoil a ledger that was right.
+// A recount that runs concurrently with writes does not corrupt a correct usage file.
 func TestQuotaIsCountedMeanwhile(t *testing.T) {
 	s := newShare(t, quotaOf(1000))
 	s.want(201, "MKCOL /dav/a")
@@ -297,11 +297,11 @@ func TestQuotaIsCountedMeanwhile(t *testing.T) {
 	})
 	_, used := s.roomOf("/dav/")
 	if there, err := area.tree.measure(t.Context(), root); err != nil || there != used {
-		t.Errorf("%d used, %d there, %v", used, there, err)
+		t.Errorf("%d recorded, %d on disk, %v", used, there, err)
 	}
 }
 
-// Whatever is asked in whatever order, the ledgers of a share and of the homes in it say what a count would.
+// After any sequence of requests, the usage files of a share and its homes agree with a scan.
 func TestQuotaOfRandomTrees(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s, m := newShare(t, Config{
@@ -320,7 +320,7 @@ func TestQuotaOfRandomTrees(t *testing.T) {
 				}
 				l.f.Close()
 				if there, err := a.tree.measure(t.Context(), a.name); err != nil || there != l.used || there > a.limit {
-					rt.Fatalf("%q: %s has %d, its ledger says %d, its limit is %d, %v", request, a.path, there, l.used, a.limit, err)
+					rt.Fatalf("%q: %s has %d, its usage file records %d, its limit is %d, %v", request, a.path, there, l.used, a.limit, err)
 				}
 			}
 		}

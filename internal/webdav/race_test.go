@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// together runs n at once and counts those that say yes.
+// countConcurrent calls fn from n goroutines at once and returns how many calls returned true.
 func together(n int, fn func(i int) bool) int {
 	var yes atomic.Int64
 	var wg sync.WaitGroup
@@ -27,7 +27,7 @@ func together(n int, fn func(i int) bool) int {
 	return int(yes.Load())
 }
 
-// Of writers that demand the same version one wins.
+// Of concurrent writers with the same precondition, exactly one succeeds.
 func TestOneWriterWins(t *testing.T) {
 	s := newShare(t, Config{})
 	tag := s.want(201, "PUT /dav/f\n\n0").Header().Get("ETag")
@@ -42,18 +42,18 @@ func TestOneWriterWins(t *testing.T) {
 		tag = next
 		name := fmt.Sprintf("/dav/new%d", round)
 		if won := together(8, func(int) bool { return s.ask("PUT "+name+"\nIf-None-Match: *\n\nx").Code == http.StatusCreated }); won != 1 {
-			t.Fatalf("%d writers made one new file", won)
+			t.Fatalf("%d writers created the same file, want 1", won)
 		}
 		if won := together(8, func(int) bool { return s.ask("LOCK "+name+"\n\n"+lockBody("exclusive")).Code == http.StatusOK }); won != 1 {
-			t.Fatalf("%d exclusive locks of one file", won)
+			t.Fatalf("%d exclusive locks granted on one file, want 1", won)
 		}
 		if won := together(8, func(int) bool { return s.ask("MKCOL "+name+".d").Code == http.StatusCreated }); won != 1 {
-			t.Fatalf("%d clients made one directory", won)
+			t.Fatalf("%d clients created the same directory, want 1", won)
 		}
 	}
 }
 
-// A file that was stored is where it was put, or where its directory was moved to.
+// A PUT that races with a MOVE of its directory either fails or ends up in the moved directory.
 func TestMoveWhilePut(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/a")
@@ -70,7 +70,7 @@ func TestMoveWhilePut(t *testing.T) {
 		for i, ok := range stored {
 			_, there := files[fmt.Sprintf("b/%d.%d", round, i)]
 			if ok != there {
-				t.Fatalf("round %d: stored %v, there %v: %q", round, ok, there, files)
+				t.Fatalf("round %d: stored %v, exists %v: %q", round, ok, there, files)
 			}
 		}
 		s.want(201, "MOVE /dav/b\nDestination: /dav/a")
@@ -84,7 +84,7 @@ func TestMoveWhilePut(t *testing.T) {
 
 func (s *share) want2(request string, status int) bool { return s.ask(request).Code == status }
 
-// Everything at once, for the race detector; what is left is a tree that can be listed.
+// Runs all methods concurrently for the race detector. The resulting tree must still be listable.
 func TestEverythingAtOnce(t *testing.T) {
 	s := newShare(t, Config{Infinity: 1000})
 	together(16, func(i int) bool {

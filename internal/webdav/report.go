@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/vobject"
 )
 
-// serveReport answers the questions about books: which entries fit a filter, these entries, and what was changed.
+// serveReport handles REPORT on an address book or calendar: query, multiget, sync-collection and free-busy-query.
 func (c *call) serveReport() error {
 	info, err := c.t.stat(c.name)
 	if err != nil {
@@ -18,12 +18,12 @@ func (c *call) serveReport() error {
 	if err := c.ifLists(info); err != nil {
 		return err
 	}
-	body, err := davxml.ParseLarge(c.r.Body, 4) // vdirsyncer names all entries of a book at once
+	body, err := davxml.ParseLarge(c.r.Body, 4) // vdirsyncer lists every object in one multiget
 	if err != nil {
 		return badXML(err)
 	}
 	if body == nil {
-		return failText(http.StatusBadRequest, "a REPORT has a body")
+		return failText(http.StatusBadRequest, "REPORT requires a body")
 	}
 	kind, err := c.bookAt(c.name)
 	if err != nil {
@@ -39,7 +39,7 @@ func (c *call) serveReport() error {
 	return failCondition(http.StatusForbidden, "supported-report")
 }
 
-// report is a question that books of a kind answer.
+// reportHandler associates the root element of a REPORT body with its handler.
 type report struct {
 	name  davxml.Name
 	serve func(*call, *bookKind, *davxml.Element) error
@@ -57,7 +57,7 @@ func (k *bookKind) reports() []report {
 	return all
 }
 
-// reporter begins the answer to a report, which tells of the properties that its body names.
+// newReportWriter returns a multistatusWriter for the properties that a REPORT body requests.
 func (c *call) reporter(kind *bookKind, body *davxml.Element) (*teller, error) {
 	var what wanted
 	what.object.kind = kind
@@ -81,21 +81,21 @@ func (c *call) reporter(kind *bookKind, body *davxml.Element) (*teller, error) {
 		}
 	}
 	if len(what.names) > mostNames {
-		return nil, failText(http.StatusBadRequest, "a report has a thousand properties at most")
+		return nil, failText(http.StatusBadRequest, "too many properties (limit 1000)")
 	}
 	return newTeller(c, what), nil
 }
 
-// object is the text of the entry that a report tells of.
+// objectData describes how a report returns address-data or calendar-data, and holds the content of the current object.
 type object struct {
 	kind  *bookKind
 	asked bool
-	part  map[string]bool    // properties that are wanted, and whether with their values; nil: all
-	times *vobject.Expansion // instances are wanted by themselves; nil: the entry is
+	part  map[string]bool    // vCard properties to return, and whether with values; nil means all
+	times *vobject.Expansion // expands recurring events; nil returns the object unchanged
 	text  []byte
 }
 
-// selected reads which part of a vCard a client wants.
+// selectedCardProps returns the vCard properties that an address-data element requests, or nil for all.
 func selected(data *davxml.Element) map[string]bool {
 	var part map[string]bool
 	for _, e := range data.Children() {
@@ -110,7 +110,7 @@ func selected(data *davxml.Element) map[string]bool {
 	return part
 }
 
-// appendObject is the property with an entry's text. Only reports have it.
+// appendObject appends the address-data or calendar-data property, which exists only in REPORT responses.
 func appendObject(b []byte, e *entry, kind *bookKind) ([]byte, bool) {
 	o := &e.what.object
 	if o.kind != kind || o.text == nil {
@@ -125,7 +125,7 @@ func appendObject(b []byte, e *entry, kind *bookKind) ([]byte, bool) {
 	return davxml.AppendText(b, string(o.text)), true
 }
 
-// tellEntry tells of an entry, or that it is gone.
+// writeObject adds the response for an object, or a 404 response if it does not exist.
 func (t *teller) tellEntry(name string, info fs.FileInfo) error {
 	if info != nil && t.what.object.asked {
 		text, now, err := t.readEntry(name)
@@ -133,7 +133,7 @@ func (t *teller) tellEntry(name string, info fs.FileInfo) error {
 			return err
 		}
 		if len(text) > vobject.MostBytes {
-			text = nil // it was written past the server, and is no entry
+			text = nil // written by another program and too large to be valid
 		}
 		t.what.object.text, info = text, now
 	}
@@ -152,13 +152,13 @@ func (t *teller) tellGone(href string) error {
 	return t.r.Context().Err()
 }
 
-// tellMore says that the answer has not everything in it.
+// writeTruncated adds the 507 response that marks a result as truncated.
 func (t *teller) tellMore() {
 	t.buf = t.m.appendHref(append(t.buf, "<D:response><D:href>"...), t.name, true)
 	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
 }
 
-// serveMultiget tells of the entries that the body names.
+// serveMultiget handles addressbook-multiget and calendar-multiget, which return the objects listed in the body.
 func (c *call) serveMultiget(kind *bookKind, body *davxml.Element) error {
 	t, err := c.reporter(kind, body)
 	if err != nil {
@@ -181,7 +181,7 @@ func (c *call) serveMultiget(kind *bookKind, body *davxml.Element) error {
 	return t.end(err)
 }
 
-// serveQuery tells of the entries that a filter is about.
+// serveQuery handles addressbook-query and calendar-query, which return the objects that match a filter.
 func (c *call) serveQuery(kind *bookKind, body *davxml.Element) error {
 	matches, err := kind.filter(kind, c, body)
 	if err != nil {
@@ -213,7 +213,7 @@ func (c *call) serveQuery(kind *bookKind, body *davxml.Element) error {
 		}
 		entry, _, err := kind.read(text)
 		if err != nil || !matches(entry) {
-			continue // what is no entry fits no filter
+			continue // invalid objects never match
 		}
 		if told++; told > most {
 			t.tellMore()

@@ -1,12 +1,16 @@
-// Package webdav serves directories over WebDAV, RFC 4918 classes 1, 2 and 3.
+// Package webdav serves directories over WebDAV (RFC 4918, classes 1, 2 and 3), CardDAV (RFC 6352) and CalDAV (RFC
+// 4791). A served directory is called a share.
 //
-// A change is whole or is not: an upload is a file of its own until it is complete, COPY and MOVE look at everything
-// before they touch anything, and what they replace is moved aside first. Conditions (If, If-Match and their kin)
-// and locks are looked at while the writer holds the paths it changes, so two writers cannot both find them true.
-// Nothing outside of a share is read or written (os.Root), whatever links lead there.
+// Changes are atomic. An upload goes to a temporary file until it is complete. COPY and MOVE validate everything before
+// they change anything, and move the resource that they replace aside first. Preconditions (If, If-Match and so on) and
+// locks are checked while the request holds a write lease on the paths that it changes, so two conflicting writers
+// cannot both pass them. All file access goes through an os.Root, so symlinks cannot lead out of a share unless
+// Config.Symlinks allows it.
 //
-// A Server runs in the goroutines of its requests. Who clients are is for others to ask; all who may change a
-// share may change all of it.
+// A Server does its work in the goroutines of its requests. Authentication is left to the caller. Apart from private
+// homes, a client that may write to a share may write to all of it.
+//
+// Package lock implements locks and write leases, package davxml the XML, and package vobject vCard and iCalendar.
 package webdav
 
 import (
@@ -24,49 +28,49 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// Server serves the shares of a Config. It is an http.Handler.
+// Server is an http.Handler that serves the shares of a Config. It is safe for concurrent use.
 type Server struct {
 	cfg    Config
 	deps   Deps
-	mounts []*mount // the longest prefix first
+	mounts []*mount // sorted by prefix length, longest first
 	live   map[davxml.Name]*liveProperty
-	all    []*liveProperty // in the order in which they are told
-	davs   []string        // the DAV line, for shares that can be changed and for those that cannot
+	all    []*liveProperty // live properties in response order
+	davs   []string        // DAV header for writable and for read-only shares
 	page   *page
 
-	implied  *bookKind // of a directory in a home that no client made a book; nil: none
-	limited  bool      // something has a quota
+	implied  *bookKind // type of untyped directories in a home, or nil
+	limited  bool      // at least one quota is configured
 	arrivals arrivals
 	left     chan leftover
 	uids     uidMemory
-	warned   atomic.Int64 // when something was logged last, in Unix seconds
+	warned   atomic.Int64 // time of the last warning, in Unix seconds
 }
 
-// Deps is what a Server needs of others.
+// Deps holds the dependencies of a Server.
 type Deps struct {
-	Locks lock.Locks               // nil: a table of its own, which is not kept
-	Alike bool                     // other machines ask the same table: keys of locks name shares, not directories
-	Kind  func(name string) string // content type that belongs to a file's name; empty: unknown. nil: always unknown
-	Log   *slog.Logger             // nil: none
+	Locks lock.Locks               // nil: private in-memory locks
+	Alike bool                     // other nodes share Locks, so lock keys use share prefixes instead of directories
+	Kind  func(name string) string // returns the media type for a file name, or ""; may be nil
+	Log   *slog.Logger             // nil discards logs
 }
 
-// mount is a Mount, ready to serve.
+// mount is the runtime state of one share.
 type mount struct {
 	Mount
-	prefix   string // without a slash at its end; empty is everything
-	escaped  string // the same for hrefs
+	prefix   string // no trailing slash; empty matches every path
+	escaped  string // prefix, percent-encoded
 	readOnly bool
 	props    string
 	links    string
-	top      string // for keys of locks, equal on all machines
-	quota    int64  // bytes; 0: none
+	top      string // lock key of the share's root, the same on every node
+	quota    int64  // in bytes; 0 means unlimited
 
 	mu      sync.Mutex
 	tree    *tree
 	checked time.Time
 }
 
-// New makes a Server. It touches no directory before the first request.
+// New returns a Server, or an error if cfg is invalid. Directories are not opened until the first request.
 func New(cfg Config, deps Deps) (*Server, error) {
 	if err := cfg.Check(); err != nil {
 		return nil, err
@@ -103,11 +107,11 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	return s, nil
 }
 
-// recheck is how long it may take until it is seen that a share's directory is another one.
+// recheckInterval is how often a mount checks whether its directory has been replaced.
 const recheck = time.Second
 
-// open gives the directory as it is now, or was a moment ago. One that was replaced, as by a mount, is closed by the
-// garbage collector, once nobody uses it.
+// open returns the share's directory, reopening it if it was replaced, for example by mounting a file system over it.
+// The garbage collector closes the old one when no request uses it anymore.
 func (m *mount) open() (*tree, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -119,7 +123,7 @@ func (m *mount) open() (*tree, error) {
 	if m.tree != nil {
 		if info, err := os.Stat(m.Dir); err == nil && os.SameFile(info, m.tree.info) {
 			if !m.tree.probed && !m.readOnly {
-				again := *m.tree // others use it
+				again := *m.tree // copy: other requests are using it
 				again.probe()
 				m.tree = &again
 			}
@@ -138,7 +142,7 @@ func (m *mount) open() (*tree, error) {
 	return t, nil
 }
 
-// mountOf finds the share of a path, and what of the path is below its prefix.
+// mountOf returns the share that serves a URL path and the rest of the path after its prefix, or nil.
 func (s *Server) mountOf(path string) (m *mount, rest string) {
 	for _, m := range s.mounts {
 		if rest, ok := strings.CutPrefix(path, m.prefix); ok && (rest == "" || rest[0] == '/') {
@@ -148,32 +152,32 @@ func (s *Server) mountOf(path string) (m *mount, rest string) {
 	return nil, ""
 }
 
-// Serves says whether a share has the path.
+// Serves reports whether a URL path belongs to a share.
 func (s *Server) Serves(path string) bool {
 	m, _ := s.mountOf(path)
 	return m != nil
 }
 
-// Sweep removes what uploads and deletions of an earlier process have left in the shares. It takes as long as
-// looking at every directory, and ends early with ctx.
+// Sweep removes temporary files that interrupted uploads and deletions left in the shares. It walks every directory,
+// and returns early if ctx is canceled.
 func (s *Server) Sweep(ctx context.Context) {
-	const old = 24 * time.Hour // other nodes may be writing
+	const old = 24 * time.Hour // newer files may belong to other nodes
 	for _, m := range s.mounts {
 		t, err := m.open()
 		if err == nil && !m.readOnly {
 			err = t.sweep(ctx, root, time.Now().Add(-old))
 		}
 		if err != nil && ctx.Err() == nil {
-			s.deps.Log.Warn("share not swept", "dir", m.Dir, "err", err)
+			s.deps.Log.Warn("failed to clean up temporary files in WebDAV share", "dir", m.Dir, "err", err)
 		}
 	}
 }
 
-// ServeHTTP answers for the path of the URL and a client that nobody has asked who it is.
+// ServeHTTP serves a request for r.URL.Path as the anonymous user.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.Serve(w, r, r.URL.Path, "") }
 
-// Serve answers a request for a decoded path, which is also what hrefs in the answer begin with. The user is whom
-// locks belong to.
+// Serve serves a request for the decoded URL path, which is also the base of the hrefs in the response. user is the
+// authenticated user name, or empty; it determines lock ownership and the home collection.
 func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string) {
 	c := &call{s: s, w: w, r: r, user: user}
 	if c.wellKnown(path) {
@@ -192,7 +196,7 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string
 	}
 }
 
-// call is one request.
+// davRequest holds the state of one request.
 type call struct {
 	s     *Server
 	w     http.ResponseWriter
@@ -200,28 +204,29 @@ type call struct {
 	m     *mount
 	t     *tree
 	dead  dead
-	name  string // of the resource, below the share
-	slash bool   // the path ended in one
+	name  string // resource name, relative to the share
+	slash bool   // the URL path has a trailing slash
 	user  string
 	lists ifHeader
 
-	trash   []string    // directories that no client sees any more, to be emptied
-	indexed bool        // the book that is written to has a complete index of UIDs
-	synced  bool        // the table of locks here has what was granted before
-	lost    atomic.Bool // others may write what this request holds
+	trash   []string    // discarded directories that remain to be purged
+	indexed bool        // the UID index of the target collection is complete
+	synced  bool        // the local lock table is up to date for this request
+	lost    atomic.Bool // the request's write lease was lost
 
-	lastBook struct { // what bookAt said last
+	lastBook struct { // cached result of collectionTypeAt
 		asked bool
 		dir   string
 		kind  *bookKind
 	}
 }
 
-// find finds the share and the resource. Without a share there is no error.
+// resolve determines the share and resource of a path and parses the If header. If no share matches, it leaves c.m nil
+// and returns no error.
 func (c *call) find(path string) error {
 	raw, _, _ := strings.Cut(c.r.RequestURI, "?")
 	if encodedTrap(raw) {
-		return failText(http.StatusBadRequest, "a path may not have an encoded slash, a zero byte or a # in it")
+		return failText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
 	}
 	var rest string
 	if c.m, rest = c.s.mountOf(path); c.m == nil {
@@ -241,7 +246,8 @@ func (c *call) find(path string) error {
 	return nil
 }
 
-// nowhere answers for a path of no share. Windows asks for the OPTIONS of everything above one.
+// serveOutsideShares handles a path that belongs to no share. It accepts OPTIONS for the ancestors of a share, because
+// Windows sends those requests.
 func (c *call) nowhere(path string) {
 	above := slices.ContainsFunc(c.s.mounts, func(m *mount) bool {
 		return strings.HasPrefix(m.prefix+"/", strings.TrimRight(path, "/")+"/")
@@ -253,11 +259,11 @@ func (c *call) nowhere(path string) {
 	c.failed(fail(http.StatusNotFound))
 }
 
-// methods are what a share answers to.
+// methods maps the supported HTTP methods to their handlers.
 var methods = map[string]struct {
 	run     func(*call) error
 	changes bool
-	whole   bool // it is about all that is below, too
+	whole   bool // the method also affects descendants
 }{
 	"OPTIONS":    {(*call).serveOptions, false, false},
 	"GET":        {(*call).serveGet, false, false},
@@ -282,22 +288,22 @@ func (c *call) run() error {
 		c.w.Header().Set("Allow", allowed(c.resource(), c.m.readOnly))
 		return fail(http.StatusMethodNotAllowed)
 	case method.changes && c.m.readOnly:
-		return failText(http.StatusForbidden, "nobody changes this share")
+		return failText(http.StatusForbidden, "this share is read-only")
 	case c.hidden(c.name):
 		if method.changes {
-			return failText(http.StatusForbidden, "this share has no such names")
+			return failText(http.StatusForbidden, "this name is not allowed in the share")
 		}
 		return fail(http.StatusNotFound)
 	case method.whole && c.hasHomes(c.name):
-		return failText(http.StatusForbidden, "the homes of users are in it")
+		return failText(http.StatusForbidden, "this collection contains the home collections of users")
 	}
 	if c.r.Method == "PROPFIND" {
-		_ = c.s.deps.Locks.Sync(c.r.Context()) // it tells what is known now
+		_ = c.s.deps.Locks.Sync(c.r.Context()) // best effort: on failure, report possibly stale locks
 	}
 	return method.run(c)
 }
 
-// resource is what the request is about, or nil.
+// resource returns the file info of the requested resource, or nil.
 func (c *call) resource() os.FileInfo {
 	info, err := c.t.stat(c.name)
 	if err != nil {
@@ -306,10 +312,10 @@ func (c *call) resource() os.FileInfo {
 	return info
 }
 
-// depth is the Depth header; empty: there is none.
+// depth returns the Depth header in lower case, or "" if it is absent.
 func (c *call) depth() string { return strings.ToLower(c.r.Header.Get("Depth")) }
 
-// allowed is the Allow line for a resource; nil: there is none.
+// allowHeader returns the Allow header for a resource. info is nil if the resource does not exist.
 func allowed(info os.FileInfo, readOnly bool) string {
 	switch {
 	case readOnly:
@@ -322,7 +328,8 @@ func allowed(info os.FileInfo, readOnly bool) string {
 	return "OPTIONS, GET, HEAD, PROPFIND, PROPPATCH, COPY, MOVE, DELETE, PUT, LOCK, UNLOCK"
 }
 
-// davLine is the DAV line of OPTIONS, with what the configuration adds.
+// davHeader returns the DAV header for OPTIONS: the given compliance classes, the supported extensions and the
+// configured tokens.
 func (s *Server) davLine(classes ...string) string {
 	for _, option := range append([]string{"extended-mkcol", "addressbook", "calendar-access"}, s.cfg.Options...) {
 		if !slices.Contains(classes, option) {
@@ -350,7 +357,7 @@ func (c *call) options(dav, allow string) {
 	c.w.WriteHeader(http.StatusOK)
 }
 
-// key is what locks call a name.
+// lockKey returns the path under which the lock manager knows a resource.
 func (c *call) key(name string) string {
 	top := c.t.dir
 	if c.s.deps.Alike {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// A share's directory may come late, and be exchanged.
+// A share's directory may be created after startup and replaced later.
 func TestDirectoryIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "later")
@@ -37,8 +37,8 @@ func TestDirectoryIsReplaced(t *testing.T) {
 	})
 }
 
-// What a crash has left is removed when nobody can be writing it any more. That is not seen from the time that a client gives
-// a file, and the kernel's cannot be set: here it is the sweep that comes later.
+// Temporary files are removed only when they are too old to be in use. Their age is based on ctime, not on the
+// client-controlled mtime. ctime cannot be set, so the test moves the cutoff into the future instead.
 func TestSweep(t *testing.T) {
 	s := newShare(t, Config{})
 	s.put("d/"+tempPrefix+"put", "")
@@ -54,7 +54,7 @@ func TestSweep(t *testing.T) {
 	want := map[string]string{"d/": "", "d/f": "", "d/dir/": "", "d/dir/g": "was being replaced"}
 	s.Sweep(t.Context())
 	if _, err := os.Stat(filepath.Join(s.dir, "d", tempPrefix+"put")); err != nil {
-		t.Errorf("an upload of a file from yesterday is swept away under who writes it: %v", err)
+		t.Errorf("Sweep removed an active upload with an old mtime: %v", err)
 	}
 	tree, err := s.mounts[0].open()
 	if err != nil {
@@ -84,7 +84,7 @@ func TestLongestPrefix(t *testing.T) {
 	}
 }
 
-// The same directory under two prefixes has the same locks.
+// A directory mounted under two prefixes has one set of locks.
 func TestOneDirectoryTwice(t *testing.T) {
 	dir := t.TempDir()
 	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Where: "test"}, {Prefix: "/two", Dir: dir, Where: "test"}}})
@@ -92,7 +92,7 @@ func TestOneDirectoryTwice(t *testing.T) {
 	s.want(423, "PUT /two/f\n\nx")
 }
 
-// A large file and a large directory do not keep a node from stopping. What was deleted is removed later.
+// Copying a large file or deleting a large tree does not delay shutdown. The deleted files are removed later.
 func TestLongRequestsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShare(t, Config{})
@@ -114,19 +114,19 @@ func TestLongRequestsEnd(t *testing.T) {
 			}
 		}
 		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 3 {
-			t.Errorf("left are %v, %v; want what is to be removed later, too", left, err)
+			t.Errorf("entries = %v, %v; want the file and two pending deletions", left, err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go s.Count(ctx)
 		synctest.Wait()
 		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 1 {
-			t.Errorf("left are %v, %v; want one file", left, err)
+			t.Errorf("entries = %v, %v; want one file", left, err)
 		}
 	})
 }
 
-// stopping is the context of a node that stops when the first bytes of a copy are in a directory.
+// cancelOnCopyContext is a context that reports cancellation once a temporary file in dir has content.
 type stopping struct {
 	context.Context
 	dir string
@@ -142,12 +142,12 @@ func (s stopping) Err() error {
 	return nil
 }
 
-// Locks name shares, and where one is in another they are the same.
+// In a cluster, lock keys are based on share prefixes, and nested shares use the same key for the same file.
 func TestSharesAreNamedAlike(t *testing.T) {
 	c := Config{Mounts: []Mount{{Prefix: "/", Dir: "/www"}, {Prefix: "/c", Dir: "/srv/docs"}, {Prefix: "/b/", Dir: "/srv/docs/"}, {Prefix: "/all", Dir: "/srv"}, {Prefix: "/z", Dir: "/x"}, {Prefix: "/y", Dir: "/x"}, {Prefix: "/w", Dir: "/ww"}}}
 	for dir, want := range map[string]string{"/www": "/", "/srv": "/all/", "/srv/docs": "/all//docs", "/x": "/y/", "/ww": "/w/"} {
 		if got := c.top(dir); got != want {
-			t.Errorf("top(%s) = %q, want %q", dir, got, want)
+			t.Errorf("clusterKey(%s) = %q, want %q", dir, got, want)
 		}
 	}
 	dir := t.TempDir()

@@ -14,34 +14,34 @@ import (
 	"time"
 )
 
-// A sync token names a state: the names and entity tags of all entries of a book. The state is a file in the book,
-// named by the hash of what is in it, and never changes; what a client has missed is the difference between
-// it and the book as it is. So nothing is missed whoever writes to the directory, on this node, on another
-// one, or past all of them, and nodes that serve the same directory take each other's tokens. There is no log that
-// writers would have to agree on.
+// A sync token identifies a sync state: the names and ETags of all objects in an address book or calendar. Each state
+// is an immutable file in the collection, named after the hash of its content. The changes that a client has missed are
+// the difference between that state and the current directory. This detects every write, whether it comes from this
+// node, another node or another program. Nodes that serve the same directory accept each other's tokens, without a
+// replicated change log.
 const (
-	stateDir    = reserved + "sync" // in a book
+	stateDir    = reserved + "sync" // inside the collection
 	statePrefix = "urn:x-cohort:sync:"
 
 	mostStates      = 1000
-	mostStatesBytes = 16 << 20 // of one book
-	mostState       = 64 << 20 // unpacked
+	mostStatesBytes = 16 << 20 // total per collection
+	mostState       = 64 << 20 // per state, uncompressed
 )
 
-// errState says that there is no such state: it was too long ago, or is that of another book.
+// errInvalidSyncToken is returned for a token whose state has been pruned or belongs to another collection.
 var errState = failCondition(http.StatusForbidden, "valid-sync-token")
 
-// packState gives the text of a state, and its token.
+// packState encodes a sync state and returns its token.
 func packState(entries []listed) (text []byte, token string) {
 	for _, e := range entries {
-		text = append(append(text, e.base...), 0) // neither a name nor a tag has a zero byte
+		text = append(append(text, e.base...), 0) // names and ETags never contain NUL
 		text = append(append(text, e.tag...), 0)
 	}
 	sum := sha256.Sum256(text)
 	return text, statePrefix + hex.EncodeToString(sum[:16])
 }
 
-// unpackState reads the text of a state that has the token.
+// unpackState decodes a sync state and verifies that it matches the token.
 func unpackState(text []byte, token string) ([]listed, error) {
 	fields := strings.Split(string(text), "\x00")
 	if len(fields)%2 != 1 {
@@ -57,7 +57,8 @@ func unpackState(text []byte, token string) ([]listed, error) {
 	return entries, nil
 }
 
-// stateFile is where the state of a token is kept. No token leads elsewhere.
+// stateFile returns the name of the file that stores a token's state. It validates the token, which therefore cannot
+// name any other file.
 func stateFile(dir, token string) (string, error) {
 	hash, ok := strings.CutPrefix(token, statePrefix)
 	if raw, err := hex.DecodeString(hash); !ok || err != nil || len(raw) != 16 || hash != strings.ToLower(hash) {
@@ -66,7 +67,7 @@ func stateFile(dir, token string) (string, error) {
 	return join(join(dir, stateDir), hash), nil
 }
 
-// loadState gives the state of a token. It is kept longer for that.
+// loadState reads the sync state of a token and marks it as recently used.
 func (c *call) loadState(dir, token string) ([]listed, error) {
 	name, err := stateFile(dir, token)
 	if err != nil {
@@ -82,16 +83,16 @@ func (c *call) loadState(dir, token string) ([]listed, error) {
 	defer f.Close()
 	text, err := io.ReadAll(io.LimitReader(flate.NewReader(f), mostState))
 	if err != nil {
-		return nil, errState // damaged: the client begins anew
+		return nil, errState // corrupt: the client must do a full sync
 	}
 	c.touch(name)
 	return unpackState(text, token)
 }
 
-// touch has a state count as used now. One that cannot be touched is forgotten earlier.
+// touch marks a sync state as recently used. If that fails, the state is merely pruned sooner.
 func (c *call) touch(name string) { _ = c.t.setTime(name, time.Now()) }
 
-// keepState has the state of a book in a file, and gives its token.
+// saveState stores the sync state of a collection and returns its token.
 func (c *call) keepState(dir string, entries []listed) (token string, err error) {
 	text, token := packState(entries)
 	name, err := stateFile(dir, token)
@@ -114,14 +115,14 @@ func (c *call) keepState(dir string, entries []listed) (token string, err error)
 		return "", err
 	}
 	passing := c.dead
-	passing.disk = syncNone // without its state a client begins anew
+	passing.disk = syncNone // losing a state only forces a full sync
 	if err := passing.saveSidecar(name, packed.Bytes()); err != nil {
 		return "", err
 	}
 	return token, c.forgetStates(join(dir, stateDir))
 }
 
-// forgetStates removes those that were not used for longest, where there are too many.
+// pruneStates removes the least recently used sync states until the limits on count and size are met.
 func (c *call) forgetStates(dir string) error {
 	var all []fs.FileInfo
 	var size int64
@@ -136,7 +137,7 @@ func (c *call) forgetStates(dir string) error {
 	slices.SortFunc(all, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
 	for len(all) > 1 && (len(all) > mostStates || size > mostStatesBytes) {
 		if err := c.t.remove(join(dir, all[0].Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err // another node may have been faster
+			return err // ErrNotExist is fine: another node may have removed it
 		}
 		size -= all[0].Size()
 		all = all[1:]

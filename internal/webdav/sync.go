@@ -9,15 +9,15 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 )
 
-// serveSync tells what was changed in a book since a client looked last (RFC 6578). The token of the answer is for the
-// state that the answer is of, even where that is only a part of the way to the present one.
+// serveSync handles the sync-collection report, which returns the changes since a sync token (RFC 6578). If the result
+// is truncated, the new token identifies the intermediate state that the client has reached.
 func (c *call) serveSync(kind *bookKind, body *davxml.Element) error {
 	token, most, err := syncWanted(body)
 	if err != nil {
 		return err
 	}
 	if c.m.readOnly {
-		return failCondition(http.StatusForbidden, "supported-report") // there is no place for states
+		return failCondition(http.StatusForbidden, "supported-report") // sync states cannot be stored
 	}
 	var old []listed
 	if token != "" {
@@ -57,7 +57,7 @@ func (c *call) serveSync(kind *bookKind, body *davxml.Element) error {
 	return t.end(err)
 }
 
-// advanced is the old state with some changes.
+// applyChanges returns the sync state that results from applying changes to old.
 func advanced(old, changes []listed) []listed {
 	state := slices.DeleteFunc(slices.Clone(old), func(e listed) bool {
 		_, found := slices.BinarySearchFunc(changes, e, byBase)
@@ -72,19 +72,19 @@ func advanced(old, changes []listed) []listed {
 	return state
 }
 
-// syncWanted reads what a sync-collection says beside its properties.
+// parseSyncRequest returns the sync token and result limit of a sync-collection report.
 func syncWanted(body *davxml.Element) (token string, most int, err error) {
 	if e := body.Child("sync-token"); e != nil {
 		token = strings.TrimSpace(e.Text())
 	}
 	if e := body.Child("sync-level"); e != nil && strings.TrimSpace(e.Text()) != "1" {
-		return "", 0, failCondition(http.StatusForbidden, "sync-traversal-supported") // a book has no collections in it
+		return "", 0, failCondition(http.StatusForbidden, "sync-traversal-supported") // there are no subcollections
 	}
 	most, err = limitOf(body, davxml.Namespace)
 	return token, most, err
 }
 
-// limitOf is how many entries a client wants at most.
+// parseLimit returns the result limit (nresults) of a report, or maxObjects if it has none.
 func limitOf(body *davxml.Element, space string) (int, error) {
 	for _, e := range body.Children() {
 		if e.Name != (davxml.Name{Space: space, Local: "limit"}) {
@@ -94,7 +94,7 @@ func limitOf(body *davxml.Element, space string) (int, error) {
 			if n.Name == (davxml.Name{Space: space, Local: "nresults"}) {
 				most, err := strconv.ParseUint(strings.TrimSpace(n.Text()), 10, 31)
 				if err != nil || most == 0 {
-					return 0, failText(http.StatusBadRequest, "nresults is a number above 0")
+					return 0, failText(http.StatusBadRequest, "nresults must be a positive integer")
 				}
 				return int(most), nil
 			}

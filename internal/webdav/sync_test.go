@@ -16,7 +16,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// second is another node that serves the same directory, with locks of its own.
+// secondServer returns another server for the same directory, with its own locks.
 func (s *share) second(cfg Config) *share {
 	s.t.Helper()
 	cfg.Mounts, cfg.Sync = []Mount{{Prefix: "/dav", Dir: s.dir, Where: "test"}}, syncNone
@@ -27,13 +27,13 @@ func (s *share) second(cfg Config) *share {
 	return &share{other, s.dir, s.t}
 }
 
-// replica is what a client has of a book.
+// syncClient is a client's copy of an address book.
 type replica struct {
 	token   string
 	entries map[string]string
 }
 
-// follow asks one of the nodes what is new, and fetches it.
+// follow runs one sync-collection report against s and fetches the changed objects.
 func (r *replica) follow(s *share, most int) (more bool) {
 	changes, token, more := s.sync("/dav/b", r.token, most)
 	r.token = token
@@ -62,9 +62,9 @@ func (s *share) entries() map[string]string {
 	return all
 }
 
-// Two nodes change a book, and so does a program that knows of neither and writes files of the same length in place,
-// as fast as they can. A client that asks meanwhile, in parts, now this node and now that one, has in the end
-// what is there.
+// Two servers change an address book as fast as they can, while another program overwrites files in place with content
+// of the same length. A client that syncs meanwhile, in pages and alternating between the servers, must end up with the
+// final contents.
 func TestSyncMissesNothing(t *testing.T) {
 	a := newShare(t, Config{})
 	a.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -103,12 +103,12 @@ func TestSyncMissesNothing(t *testing.T) {
 		for client.follow(a, 3) {
 		}
 		if want := a.entries(); !maps.Equal(client.entries, want) {
-			t.Fatalf("the client has %q, there is %q", client.entries, want)
+			t.Fatalf("the client has %q, want %q", client.entries, want)
 		}
 	}
 }
 
-// Whatever is done in whatever order, each token that a book ever gave leads to what is there now.
+// After any sequence of requests, syncing from any earlier token yields the current contents.
 func TestEveryTokenLeadsHere(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := newShare(t, Config{})
@@ -134,13 +134,14 @@ func TestEveryTokenLeadsHere(t *testing.T) {
 			for c.follow(s, 0) {
 			}
 			if !maps.Equal(c.entries, want) {
-				rt.Fatalf("the client of step %d has %q, there is %q", i, c.entries, want)
+				rt.Fatalf("the client of step %d has %q, want %q", i, c.entries, want)
 			}
 		}
 	})
 }
 
-// A book keeps a bounded number of states; a client with one that is gone is told to begin anew.
+// The stored sync states are bounded. A token whose state was pruned or corrupted is rejected, which forces a full
+// sync.
 func TestStatesAreForgotten(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -160,7 +161,7 @@ func TestStatesAreForgotten(t *testing.T) {
 	_, second, _ := s.sync("/dav/b", "", 0)
 	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+spaces+"><D:sync-token>"+first+"</D:sync-token><D:prop/></D:sync-collection>")
 	if changes, _, _ := s.sync("/dav/b", second, 0); len(changes) > 0 {
-		t.Errorf("the newest state was forgotten: %q", changes)
+		t.Errorf("the newest sync state was pruned: %q", changes)
 	}
 	damaged := filepath.Join(dir, strings.TrimPrefix(second, statePrefix))
 	if err := os.WriteFile(damaged, []byte("x"), 0o666); err != nil {

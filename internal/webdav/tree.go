@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tree is the directory of a share, and nothing outside of it: all names go through an os.Root. With
-// linksFollow links count first, wherever they lead, and the root is that of the machine.
+// shareFS gives access to the directory of a share. Every operation goes through an os.Root and cannot escape it. With
+// linksFollow, symlinks are resolved first, wherever they point, and the os.Root is the file system root.
 type tree struct {
 	root  *os.Root
-	dir   string // path without links
+	dir   string // path with symlinks resolved
 	links string
-	fold  bool // names that differ by case alone are one
-	xattr bool // files can have attributes
+	fold  bool // the file system is case-insensitive
+	xattr bool // the file system supports extended attributes
 	info  fs.FileInfo
 
-	probed bool // fold and xattr are known for sure
+	probed bool // caseInsensitive and xattr have been verified
 }
 
 func openTree(dir, links string) (*tree, error) {
@@ -50,7 +50,8 @@ func openTree(dir, links string) (*tree, error) {
 	return &tree{root: root, dir: real, links: links, info: info, xattr: !errors.Is(err, unix.ENOTSUP)}, nil
 }
 
-// probe finds out what the file system can do. It knows nothing new where no file can be made just now, as on a full disk.
+// probe creates a temporary file to detect case insensitivity and support for extended attributes. It changes nothing
+// if the file cannot be created, for example on a full disk.
 func (t *tree) probe() {
 	f, name, err := t.temp(root)
 	if err != nil {
@@ -62,13 +63,14 @@ func (t *tree) probe() {
 	_, err = t.lstat(strings.ToUpper(name))
 	t.fold = err == nil
 	f.Close()
-	t.remove(name) // or Sweep does
+	t.remove(name) // if this fails, Sweep removes it
 }
 
-// errLink says that a name leads over a link where links do nothing.
-var errLink = &fs.PathError{Op: "open", Path: "a link", Err: syscall.EACCES}
+// errSymlinkDenied is returned for a path that contains a symlink when symlinks are denied.
+var errLink = &fs.PathError{Op: "open", Path: "symlink", Err: syscall.EACCES}
 
-// at is where a name is, for the os.Root. last says whether a link at its end is followed.
+// resolve applies the symlink policy and returns the path of name relative to the os.Root. last selects whether a
+// symlink in the final segment is followed.
 func (t *tree) at(name string, last bool) (string, error) {
 	switch t.links {
 	case linksDeny:
@@ -112,7 +114,7 @@ func fromRoot(path string) string {
 	return root
 }
 
-// stat follows links.
+// stat returns the file info of name, following symlinks.
 func (t *tree) stat(name string) (fs.FileInfo, error) {
 	at, err := t.at(name, true)
 	if err != nil {
@@ -121,7 +123,7 @@ func (t *tree) stat(name string) (fs.FileInfo, error) {
 	return t.root.Stat(at)
 }
 
-// lstat does not.
+// lstat is like stat, but does not follow a symlink in the final segment.
 func (t *tree) lstat(name string) (fs.FileInfo, error) {
 	at, err := t.at(name, false)
 	if err != nil {
@@ -130,7 +132,7 @@ func (t *tree) lstat(name string) (fs.FileInfo, error) {
 	return t.root.Lstat(at)
 }
 
-// open opens for reading. It does not wait for a pipe.
+// open opens name for reading. It does not block on a FIFO.
 func (t *tree) open(name string) (*os.File, error) {
 	return t.openFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 }
@@ -159,7 +161,7 @@ func (t *tree) remove(name string) error {
 	return t.root.Remove(at)
 }
 
-// removeAll never follows a link. It ends early with ctx.
+// removeAll removes name and its descendants without following symlinks. It returns early if ctx is canceled.
 func (t *tree) removeAll(ctx context.Context, name string) error {
 	at, err := t.at(name, false)
 	if err != nil {
@@ -173,10 +175,10 @@ func (t *tree) removeAll(ctx context.Context, name string) error {
 	if err := thin(ctx, dir, path.Base(name)); err != nil {
 		return err
 	}
-	return t.root.RemoveAll(at) // what was passed over, or says why it stays
+	return t.root.RemoveAll(at) // remove what was skipped, or report why that fails
 }
 
-// thin removes what it can of a name in a directory and of all below it. The only error is that of ctx.
+// removeBestEffort removes base from dir recursively, ignoring failures. It returns an error only if ctx is canceled.
 func thin(ctx context.Context, dir *os.File, base string) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -216,7 +218,7 @@ func (t *tree) rename(from, to string) error {
 	return t.root.Rename(fromAt, toAt)
 }
 
-// link makes a copy of a link.
+// copyLink creates a symlink with the same target as from.
 func (t *tree) link(from, to string) error {
 	fromAt, err := t.at(from, false)
 	if err != nil {
@@ -241,7 +243,7 @@ func (t *tree) setTime(name string, modified time.Time) error {
 	return t.root.Chtimes(at, time.Time{}, modified)
 }
 
-// temp creates a file in a directory under a name that no client sees.
+// createTemp creates a file in dir with a reserved name that is hidden from clients.
 func (t *tree) temp(dir string) (*os.File, string, error) {
 	name := join(dir, tempName(tempPrefix))
 	f, err := t.openFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
@@ -250,7 +252,7 @@ func (t *tree) temp(dir string) (*os.File, string, error) {
 
 func tempName(prefix string) string { return prefix + strings.ToLower(rand.Text()) }
 
-// sync has a directory on disk with the names in it.
+// sync flushes a directory's entries to disk, unless the sync mode is syncNone.
 func (t *tree) sync(dir, how string) error {
 	if how == syncNone {
 		return nil
@@ -263,7 +265,7 @@ func (t *tree) sync(dir, how string) error {
 	return f.Sync()
 }
 
-// syncFile has a file on disk.
+// syncFile flushes a file to disk according to the sync mode.
 func syncFile(f *os.File, how string) error {
 	switch how {
 	case syncFull:
@@ -274,10 +276,10 @@ func syncFile(f *os.File, how string) error {
 	return nil
 }
 
-// entries calls fn for each entry of a directory that is a file, a directory or a link to one of them, with
-// what a link leads to. It holds a bounded number of them at once.
+// forEachEntry calls fn for each regular file and directory in dir, following symlinks. It reads the directory in
+// batches, so memory use is bounded.
 func (t *tree) entries(dir string, fn func(base string, info fs.FileInfo) error) error {
-	const batch = 64 // few, as ReadDir looks at each of them before it gives the first
+	const batch = 64 // small, because ReadDir stats the whole batch before it returns
 	f, err := t.open(dir)
 	if err != nil {
 		return err
@@ -303,11 +305,12 @@ func (t *tree) entries(dir string, fn func(base string, info fs.FileInfo) error)
 	}
 }
 
-// entry is nil for what clients do not see: pipes, and links that lead nowhere.
+// entryInfo returns the file info of a directory entry, or nil for entries hidden from clients, such as FIFOs and
+// dangling symlinks.
 func (t *tree) entry(dir string, e fs.DirEntry) fs.FileInfo {
 	info, err := e.Info()
 	if err != nil {
-		return nil // it went meanwhile
+		return nil // deleted concurrently
 	}
 	if info.Mode()&fs.ModeSymlink != 0 {
 		if t.links == linksDeny {
@@ -323,7 +326,8 @@ func (t *tree) entry(dir string, e fs.DirEntry) fs.FileInfo {
 	return info
 }
 
-// sweep removes what was being written or deleted when an earlier process ended, and puts back what was being replaced.
+// sweep recursively removes temporary files last changed before the given time, and restores resources whose
+// replacement was interrupted.
 func (t *tree) sweep(ctx context.Context, dir string, before time.Time) error {
 	f, err := t.open(dir)
 	if err != nil {
@@ -361,13 +365,13 @@ func (t *tree) sweep(ctx context.Context, dir string, before time.Time) error {
 	}
 }
 
-// changed is when something was last done to a file. Its time of modification is what a client wants it to be.
+// ctime returns the inode change time of a file. Unlike the modification time, clients cannot set it.
 func changed(info fs.FileInfo) time.Time {
 	return time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix())
 }
 
-// putBack gives what was set aside its name again, if nothing has taken its place. Whoever is just about to put something
-// there fails then, and has changed nothing.
+// restoreAside moves a resource that was set aside back to its name, unless it has been replaced. A request that is
+// about to replace it then fails without having changed anything.
 func (t *tree) putBack(dir, aside string) error {
 	f, err := t.open(aside)
 	if err != nil {

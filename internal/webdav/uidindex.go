@@ -14,17 +14,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// uidIndex is the directory .cohort-uid of a book. It has a link for each UID, named by its hash, which leads to the name of the
-// entry that has it, so that who stores an entry need not look at all others. It is there after a restart, and for every node.
+// uidIndex is the .cohort-uid directory of an address book or calendar. It holds one symlink per UID, named after the
+// UID's hash and pointing to the object's file name, so that a writer can check uniqueness without reading every
+// object. The index survives restarts and is shared by all nodes.
 //
-// The link "complete" says for which state of the book this is so: the time of its directory, which changes with each name in it.
-// Writers set that time to one with nanoseconds of its own, where the kernel puts that of its last tick: so any later change by
-// another program gives a different one. What changes no name, as an editor that writes into a file, is seen after lookAgain.
-// All who write to a book through a share hold uidTargets.
+// The symlink "complete" records the modification time of the collection's directory for which the index is valid.
+// Writers set that time with nanosecond precision, whereas the kernel uses the time of its last tick, so any later
+// change to the directory by another program invalidates the index. In-place edits leave the directory unchanged and
+// are noticed after rescanInterval. Every request that writes to the collection holds a lease on uidTargets.
 type uidIndex struct {
 	f        *os.File
 	complete bool
-	looked   int64 // when all entries were looked at last, in Unix seconds
+	looked   int64 // time of the last full scan, in Unix seconds
 }
 
 const (
@@ -32,8 +33,8 @@ const (
 	lookAgain    = 10 * time.Minute
 )
 
-// indexDir makes the directory of the index where it is missing. Uploads begin their way there, too, as a file that comes into the
-// directory of the book changes its time.
+// indexDir creates the index directory if necessary and returns its name. Uploads keep their temporary files there too,
+// because creating them in the collection would change its modification time.
 func (c *call) indexDir(dir string) (string, error) {
 	name := join(dir, uidDir)
 	if err := c.t.mkdir(name, 0o777); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -60,9 +61,9 @@ func (c *call) openIndex(dir string) (*uidIndex, error) {
 	return x, nil
 }
 
-// read is where a link leads; empty: there is none.
+// read returns the target of a symlink in the index, or "" if it does not exist.
 func (x *uidIndex) read(link string) string {
-	var to [256]byte // names have 255 at most
+	var to [256]byte // NAME_MAX is 255
 	n, err := unix.Readlinkat(int(x.f.Fd()), link, to[:])
 	if err != nil {
 		return ""
@@ -70,7 +71,8 @@ func (x *uidIndex) read(link string) string {
 	return string(to[:n])
 }
 
-// write has a link lead somewhere else. Without it for a moment the index is not complete, or a UID free that nobody asks for.
+// write replaces a symlink in the index. The link is briefly missing, which is harmless: the index then counts as
+// incomplete, and no other writer can check a UID during the write lease.
 func (x *uidIndex) write(link, to string) error {
 	if x.read(link) == to {
 		return nil
@@ -79,21 +81,22 @@ func (x *uidIndex) write(link, to string) error {
 	return unix.Symlinkat(to, int(x.f.Fd()), link)
 }
 
-func (x *uidIndex) remove(link string) { _ = unix.Unlinkat(int(x.f.Fd()), link, 0) } // it is not there, or write fails
+func (x *uidIndex) remove(link string) { _ = unix.Unlinkat(int(x.f.Fd()), link, 0) } // if this fails for an existing link, so does write
 
 func uidLink(uid string) string {
 	sum := sha256.Sum256([]byte(uid))
 	return hex.EncodeToString(sum[:16])
 }
 
-// mark gives the directory of a book a time that it gets from nobody else, and says which.
+// stampDir sets the modification time of a collection's directory to a practically unique value, and returns it in Unix
+// nanoseconds.
 func (c *call) mark(dir string) (modified int64, err error) {
 	now := time.Now()
 	return now.UnixNano(), c.t.setTime(dir, now)
 }
 
-// finish says that the index is complete, if the book has not changed since it was marked. Where times have no nanoseconds, or
-// the directory is another user's, it never is.
+// markComplete marks the index as complete if the directory has not changed since stampDir. That never happens on a
+// file system without nanosecond timestamps, or if the directory belongs to another user.
 func (x *uidIndex) finish(c *call, dir string, modified int64) error {
 	if info, err := c.t.stat(dir); err != nil || info.ModTime().UnixNano() != modified {
 		return err
@@ -101,8 +104,8 @@ func (x *uidIndex) finish(c *call, dir string, modified int64) error {
 	return x.write(completeLink, fmt.Sprintf("%d %d", modified, x.looked))
 }
 
-// rebuild looks at all entries. What did not change since this process did so last is not read again. Where two have the same UID
-// the index stays incomplete, as it can name but one.
+// rebuildIndex scans all objects and rewrites the index. Files that are unchanged since this process last scanned them
+// are not read again. If two objects have the same UID, the index stays incomplete, because it can name only one.
 func (c *call) rebuild(x *uidIndex, k *bookKind, dir string) (map[string]taggedUID, error) {
 	modified, markErr := c.mark(dir)
 	x.looked = time.Now().Unix()
@@ -125,11 +128,11 @@ func (c *call) rebuild(x *uidIndex, k *bookKind, dir string) (map[string]taggedU
 	}
 	names, err := x.f.Readdirnames(-1)
 	if err != nil {
-		return uids, nil // the next one tries again
+		return uids, nil // the next writer retries
 	}
 	for _, name := range names {
 		if links[name] == "" && len(name) == len(uidLink("")) {
-			x.remove(name) // of an entry that went
+			x.remove(name) // its object was deleted
 		}
 	}
 	for link, base := range links {
@@ -141,18 +144,19 @@ func (c *call) rebuild(x *uidIndex, k *bookKind, dir string) (map[string]taggedU
 	return uids, nil
 }
 
-// uidOf is the UID of one entry; empty: it has none, or is not there.
+// uidOf returns the UID of an object, or "" if the object is missing or invalid.
 func (c *call) uidOf(k *bookKind, name string) string {
 	data, _, err := c.readEntry(name)
 	if err != nil {
 		return ""
 	}
-	_, uid, _ := k.read(data) // what is no entry has no UID
+	_, uid, _ := k.read(data) // an invalid object has no UID
 	return uid
 }
 
-// unique wants that no other entry of the book has the UID, and that one that is replaced has the same. The caller
-// holds uidTargets, and says stored afterwards. moved is an entry that is about to lose its name; empty: there is none.
+// checkUniqueUID verifies that no other object in the collection has the UID, and that an object being replaced has the
+// same UID. The caller must hold a lease on uidTargets and call indexUID after the write. moved is the source of a
+// MOVE, which does not count as a conflict, or "".
 func (c *call) unique(k *bookKind, name, uid, moved string) error {
 	if k == nil {
 		return nil
@@ -193,7 +197,8 @@ func (c *call) unique(k *bookKind, name, uid, moved string) error {
 	return nil
 }
 
-// leaving is the UID of an entry that is about to go, if the index of its book has to follow.
+// uidBeforeDelete returns the UID of the object about to be deleted, if the collection has a complete index that must
+// be updated.
 func (c *call) leaving(k *bookKind) (uid string) {
 	if k == nil {
 		return ""
@@ -209,8 +214,8 @@ func (c *call) leaving(k *bookKind) (uid string) {
 	return uid
 }
 
-// indexUID has the index of a book follow a change by this request: the entry has the UID now, or, where it is gone, nobody. What
-// fails here has the next writer look at all entries.
+// indexUID updates the UID index after this request stored an object or, if gone is true, deleted it. On failure the
+// index is incomplete, and the next writer rebuilds it.
 func (c *call) indexUID(name, uid string, gone bool) {
 	if !c.indexed {
 		return

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// indexed says whether the next writer of the book b need not look at all entries.
+// indexed reports whether the UID index of address book b is complete.
 func (s *share) indexed() bool {
 	s.t.Helper()
 	t, err := s.mounts[0].open()
@@ -28,7 +28,8 @@ func (s *share) indexed() bool {
 	return x.complete
 }
 
-// The index is good after each change by a node, on others, and after a restart; not after one by another program.
+// The index stays complete after each request, including for other nodes and after a restart. A change by another
+// program invalidates it.
 func TestUIDIndexStaysComplete(t *testing.T) {
 	for _, links := range []string{linksInside, linksDeny, linksFollow} {
 		t.Run(links, func(t *testing.T) { staysComplete(t, Config{Symlinks: links}) })
@@ -53,20 +54,20 @@ func staysComplete(t *testing.T, cfg Config) {
 	} {
 		s.want(step.status, step.request)
 		if s = s.second(cfg); !s.indexed() {
-			t.Fatalf("after %.20q the next writer looks at all entries", step.request)
+			t.Fatalf("index is incomplete after %.20q", step.request)
 		}
 	}
 	s.put("b/5", vcard("5"))
 	if s.indexed() {
-		t.Fatal("an entry that was added past the server is not noticed")
+		t.Fatal("index is still complete after a file was added directly")
 	}
 	s.want(409, "PUT /dav/b/6\n\n"+vcard("5"))
 	if !s.indexed() {
-		t.Error("the index was not made anew")
+		t.Error("index was not rebuilt")
 	}
 }
 
-// What writes into a file changes no name, and is seen after a while.
+// An in-place edit does not change the directory, and is noticed after rescanInterval.
 func TestUIDIndexLooksAgain(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
@@ -88,7 +89,8 @@ func TestUIDIndexLooksAgain(t *testing.T) {
 	s.want(201, "PUT /dav/b/2\n\n"+vcard("1"))
 }
 
-// Whoever changes a book in whatever order, two nodes and another program, a UID is refused if and only if another entry has it.
+// Under any sequence of changes by two nodes and another program, a UID is rejected if and only if another object has
+// it.
 func TestUIDsOfRandomBooks(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a := newShare(t, Config{})
@@ -110,7 +112,7 @@ func TestUIDsOfRandomBooks(t *testing.T) {
 			case 0, 1, 2:
 				fits := free(base, wanted, "")
 				if w := s.ask("PUT /dav/b/" + base + "\n\n" + vcard(wanted)); (w.Code/100 == 2) != fits || !fits && w.Code != http.StatusConflict {
-					rt.Fatalf("PUT %s with the UID %s: status %d, while there are %v", base, wanted, w.Code, has)
+					rt.Fatalf("PUT %s with the UID %s: status %d, existing UIDs %v", base, wanted, w.Code, has)
 				}
 				if fits {
 					has[base] = wanted
@@ -121,13 +123,13 @@ func TestUIDsOfRandomBooks(t *testing.T) {
 			case 4:
 				fits := has[base] != "" && base != to && free(to, has[base], base)
 				if w := s.ask("MOVE /dav/b/" + base + "\nDestination: /dav/b/" + to); (w.Code/100 == 2) != fits {
-					rt.Fatalf("MOVE %s to %s: status %d, while there are %v", base, to, w.Code, has)
+					rt.Fatalf("MOVE %s to %s: status %d, existing UIDs %v", base, to, w.Code, has)
 				}
 				if fits {
 					has[to] = has[base]
 					delete(has, base)
 				}
-			default: // past the server
+			default: // bypass the server
 				if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 					rt.Fatal(err)
 				}

@@ -7,17 +7,17 @@ import (
 	"time"
 )
 
-// mostUIDs bounds what is remembered of all books.
+// maxCachedUIDs limits the size of the uidCache across all collections.
 const mostUIDs = 200_000
 
-// uidMemory remembers the UIDs of entries as long as their files stay the same.
+// uidCache caches the UIDs of address book and calendar objects for as long as their ETags are unchanged.
 type uidMemory struct {
 	mu    sync.Mutex
-	books map[string]map[string]taggedUID // by the key of a book and the name in it
+	books map[string]map[string]taggedUID // by the collection's lock key, then by file name
 	count int
 }
 
-// taggedUID is the UID of an entry with one tag; empty: it has none.
+// taggedUID is the UID of an object at a given ETag. uid is empty for an invalid object.
 type taggedUID struct{ tag, uid string }
 
 func (m *uidMemory) of(key string) map[string]taggedUID {
@@ -36,7 +36,8 @@ func (m *uidMemory) keep(key string, uids map[string]taggedUID) {
 	m.books[key] = uids
 }
 
-// uids gives the UID of each entry as it is now, whoever wrote it. Only files that changed are read.
+// scanUIDs returns the current UID of every object in a collection, including those written by other nodes or programs.
+// It reads only the files that have changed.
 func (c *call) uids(k *bookKind, dir string) (map[string]taggedUID, error) {
 	entries, err := c.contents(dir)
 	if err != nil {
@@ -51,15 +52,15 @@ func (c *call) uids(k *bookKind, dir string) (map[string]taggedUID, error) {
 		began := time.Now()
 		data, info, err := c.readEntry(join(dir, e.base))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // it went meanwhile
+			continue // deleted concurrently
 		}
 		if err != nil {
 			return nil, err
 		}
-		_, uid, _ := k.read(data) // what is no entry has no UID
+		_, uid, _ := k.read(data) // an invalid object has no UID
 		tag := entityTag(info)
 		if at := info.ModTime(); at.After(began.Add(-tick)) && time.Until(at) < tick {
-			tag = unsettled // it is read again
+			tag = unsettled // too recent to cache: read it again next time
 		}
 		now[e.base] = taggedUID{tag, uid}
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// What was read is written as XML that reads the same.
+// A parsed document must serialize to XML that parses to an equivalent document.
 func FuzzXML(f *testing.F) {
 	for _, seed := range []string{
 		`<D:propfind xmlns:D="DAV:"><D:prop><x:a xmlns:x="urn:x"/></D:prop></D:propfind>`, `<a xmlns="u"><b xmlns=""><c xml:lang="de" d="&amp;">t</c></b></a>`,
@@ -22,10 +22,10 @@ func FuzzXML(f *testing.F) {
 		text := root.OuterXML()
 		again, err := Parse(strings.NewReader(text))
 		if err != nil {
-			t.Fatalf("%q becomes %q, which cannot be read: %v", body, text, err)
+			t.Fatalf("%q becomes %q, which does not parse: %v", body, text, err)
 		}
 		if !same(root, again) {
-			t.Fatalf("%q becomes %q, which is something else", body, text)
+			t.Fatalf("%q becomes %q, which is not equivalent", body, text)
 		}
 		if once := again.OuterXML(); once != text {
 			t.Fatalf("%q is not stable: %q", text, once)
@@ -33,7 +33,7 @@ func FuzzXML(f *testing.F) {
 	})
 }
 
-// same compares what RFC 4918, 4.3, wants kept.
+// equalElements compares the parts of two elements that RFC 4918, section 4.3, requires a server to preserve.
 func same(a, b *Element) bool {
 	if a.Name != b.Name || a.Lang != b.Lang || len(a.attrs) != len(b.attrs) || plain(a.Text()) != plain(b.Text()) || len(a.Children()) != len(b.Children()) {
 		return false
@@ -51,7 +51,7 @@ func same(a, b *Element) bool {
 	return true
 }
 
-// plain is a text as XML can say it.
+// sanitize replaces characters that XML cannot represent with U+FFFD.
 func plain(text string) string {
 	return strings.Map(func(r rune) rune {
 		if escapeRune(r, 3) == "\ufffd" {

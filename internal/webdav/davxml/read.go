@@ -1,3 +1,8 @@
+// Package davxml parses the XML bodies of WebDAV requests and builds the XML of responses.
+//
+// The parser is meant for untrusted input: it limits size, depth and namespace use, and rejects document type
+// declarations. Unlike xml.Unmarshal it retains namespace prefixes, so that dead properties can be returned as they were
+// sent. The Append functions write into a byte slice without reflection.
 package davxml
 
 import (
@@ -10,30 +15,32 @@ import (
 	"strings"
 )
 
-// Limits of a body of XML that a client sends.
+// Limits on an XML request body.
 const (
 	MaxBytes    = 1 << 20
 	mostDepth   = 64
 	MaxElements = 10_000
-	MaxBindings = 1000 // declarations of namespaces that count for one element
+	MaxBindings = 1000 // namespace declarations in scope at one time
 )
 
+// Namespace is the XML namespace of WebDAV.
 const Namespace = "DAV:"
 
-// Name is the name of an element: its namespace, empty for none, and its local part.
+// Name is an XML name with its namespace URI. Space is empty if the name has no namespace.
 type Name struct{ Space, Local string }
 
-// Element is an element of a body. Its names keep their prefixes, which RFC 4918, 4.3, wants in values of properties.
+// Element is a parsed XML element. It retains namespace prefixes, which RFC 4918, section 4.3, asks servers to preserve
+// in property values.
 type Element struct {
 	Name     Name
 	prefix   string
-	Lang     string // xml:lang, inherited
+	Lang     string // xml:lang, inherited from ancestors
 	declared []binding
 	attrs    []xmlAttribute
 	content  []content
 }
 
-// binding is a declaration of a namespace: xmlns:prefix, or xmlns where the prefix is empty.
+// nsBinding is a namespace declaration: xmlns:prefix, or xmlns if prefix is empty.
 type binding struct{ prefix, space string }
 
 type xmlAttribute struct {
@@ -42,13 +49,13 @@ type xmlAttribute struct {
 	value  string
 }
 
-// content is a text or an element.
+// childNode is a child of an element: either character data or an element.
 type content struct {
 	text    string
 	element *Element
 }
 
-// Children are the children that are elements.
+// Children returns the child elements in document order.
 func (e *Element) Children() (children []*Element) {
 	for _, c := range e.content {
 		if c.element != nil {
@@ -58,7 +65,7 @@ func (e *Element) Children() (children []*Element) {
 	return children
 }
 
-// Child is the first element in it of the namespace DAV: with the name, or nil.
+// Child returns the first child element with the given name in the DAV: namespace, or nil.
 func (e *Element) Child(local string) *Element {
 	for _, c := range e.content {
 		if c.element != nil && c.element.Is(local) {
@@ -68,9 +75,10 @@ func (e *Element) Child(local string) *Element {
 	return nil
 }
 
+// Is reports whether e has the given name in the DAV: namespace.
 func (e *Element) Is(local string) bool { return e.Name == Name{Namespace, local} }
 
-// Text is the text directly in it.
+// Text returns the character data directly inside e, excluding that of child elements.
 func (e *Element) Text() string {
 	var all strings.Builder
 	for _, c := range e.content {
@@ -79,14 +87,15 @@ func (e *Element) Text() string {
 	return all.String()
 }
 
-// ErrTooLarge says that a body has more bytes than anything in WebDAV needs.
-var ErrTooLarge = errors.New("the body has too many bytes for XML")
+// ErrTooLarge is returned when a body exceeds the size limit.
+var ErrTooLarge = errors.New("XML body is too large")
 
-// Parse reads a body. It is nil where there is none. A document type is refused, so there are no entities to
-// expand; so are prefixes that nothing declares.
+// Parse reads an XML request body and returns its root element, or nil if the body is empty. It returns ErrTooLarge for
+// more than MaxBytes. Document type declarations are rejected, so no entities are expanded. Undeclared namespace
+// prefixes are rejected too.
 func Parse(r io.Reader) (*Element, error) { return ParseLarge(r, 1) }
 
-// ParseLarge is Parse for a body that can be times as long.
+// ParseLarge is like Parse, but multiplies the limits on size and element count by factor.
 func ParseLarge(r io.Reader, times int) (*Element, error) {
 	data, err := io.ReadAll(io.LimitReader(r, int64(times)*MaxBytes+1))
 	switch {
@@ -108,14 +117,14 @@ type xmlParser struct {
 	in    *xml.Decoder
 	root  *Element
 	open  []*Element
-	raw   []xml.Name // of those that are open, as they are spelt
-	scope []binding  // the later counts
-	marks []int      // how long scope was before each open element
+	raw   []xml.Name // names of the open elements, with unresolved prefixes
+	scope []binding  // later bindings shadow earlier ones
+	marks []int      // len(scope) before each open element
 	count int
-	most  int // elements
+	most  int
 
-	// spaces is how many bytes of namespaces names can still have. An answer spells the namespace of each name, so a long one
-	// that a body declares once and uses often would take all memory.
+	// nsBudget is the remaining number of namespace bytes that names may refer to. A response repeats the namespace for
+	// every name, so a long namespace that is declared once and used often could exhaust memory.
 	spaces int
 }
 
@@ -126,7 +135,7 @@ func (p *xmlParser) document() (*Element, error) {
 		case err == io.EOF && p.root != nil && len(p.open) == 0:
 			return p.root, nil
 		case err == io.EOF:
-			return nil, errors.New("the XML ends too early")
+			return nil, errors.New("unexpected end of XML document")
 		case err != nil:
 			return nil, err
 		}
@@ -143,30 +152,30 @@ func (p *xmlParser) take(token xml.Token) error {
 	case xml.EndElement:
 		return p.end(t)
 	case xml.CharData:
-		if len(t) == 0 { // of <![CDATA[]]>
+		if len(t) == 0 { // an empty CDATA section
 			return nil
 		}
 		if len(p.open) > 0 {
 			top := p.open[len(p.open)-1]
 			top.content = append(top.content, content{text: string(t)})
 		} else if len(bytes.TrimSpace(t)) > 0 {
-			return errors.New("there is text outside of the XML's root")
+			return errors.New("text outside the XML root element")
 		}
 	case xml.Directive:
-		return errors.New("a document type is not taken")
+		return errors.New("XML document type declarations are not allowed")
 	}
 	return nil
 }
 
 func (p *xmlParser) start(t xml.StartElement) error {
 	if p.count++; p.count > p.most {
-		return fmt.Errorf("the XML has more than %d elements", p.most)
+		return fmt.Errorf("XML document has more than %d elements", p.most)
 	}
 	if len(p.open) >= mostDepth {
-		return fmt.Errorf("the XML is nested deeper than %d", mostDepth)
+		return fmt.Errorf("XML document is nested more than %d levels deep", mostDepth)
 	}
 	if len(p.open) == 0 && p.root != nil {
-		return errors.New("the XML has two roots")
+		return errors.New("XML document has more than one root element")
 	}
 	e := &Element{prefix: t.Name.Space}
 	if len(p.open) > 0 {
@@ -193,7 +202,7 @@ func (p *xmlParser) start(t xml.StartElement) error {
 	return nil
 }
 
-// declaration is the prefix that an attribute declares.
+// declaredPrefix reports whether a is a namespace declaration and returns the prefix that it declares.
 func declaration(a xml.Attr) (prefix string, ok bool) {
 	if a.Name.Space == "" && a.Name.Local == "xmlns" {
 		return "", true
@@ -208,12 +217,12 @@ func (p *xmlParser) declare(e *Element, attrs []xml.Attr) error {
 			continue
 		}
 		if prefix != "" && a.Value == "" || prefix == "xmlns" || prefix == "xml" || strings.Contains(prefix, ":") {
-			return fmt.Errorf("the prefix %q cannot be declared so", prefix)
+			return fmt.Errorf("invalid declaration of XML namespace prefix %q", prefix)
 		}
 		e.declared = append(e.declared, binding{prefix, a.Value})
 	}
 	if p.scope = append(p.scope, e.declared...); len(p.scope) > MaxBindings {
-		return fmt.Errorf("the XML has more than %d prefixes at a time", MaxBindings)
+		return fmt.Errorf("more than %d XML namespace declarations in scope", MaxBindings)
 	}
 	return nil
 }
@@ -237,11 +246,11 @@ func (p *xmlParser) attributes(e *Element, attrs []xml.Attr) error {
 
 const xmlSpace = "http://www.w3.org/XML/1998/namespace"
 
-// resolve finds the namespace of a name. Attributes without a prefix have none.
+// resolve replaces the prefix of a name with its namespace. An attribute without a prefix has no namespace.
 func (p *xmlParser) resolve(n xml.Name, isElement bool) (Name, error) {
 	switch {
 	case strings.Contains(n.Local, ":"):
-		return Name{}, fmt.Errorf("%q is no name", n.Local)
+		return Name{}, fmt.Errorf("invalid XML name %q", n.Local)
 	case n.Space == "xml":
 		return Name{xmlSpace, n.Local}, nil
 	case n.Space == "" && !isElement:
@@ -250,13 +259,13 @@ func (p *xmlParser) resolve(n xml.Name, isElement bool) (Name, error) {
 	for _, b := range slices.Backward(p.scope) {
 		if b.prefix == n.Space {
 			if p.spaces -= len(b.space); p.spaces < 0 {
-				return Name{}, errors.New("the namespaces in the XML are too long for so many names")
+				return Name{}, errors.New("XML document is too large after namespace expansion")
 			}
 			return Name{b.space, n.Local}, nil
 		}
 	}
 	if n.Space != "" {
-		return Name{}, fmt.Errorf("nothing declares the prefix %q", n.Space)
+		return Name{}, fmt.Errorf("undeclared XML namespace prefix %q", n.Space)
 	}
 	return Name{"", n.Local}, nil
 }
@@ -264,14 +273,14 @@ func (p *xmlParser) resolve(n xml.Name, isElement bool) (Name, error) {
 func (p *xmlParser) end(t xml.EndElement) error {
 	last := len(p.open) - 1
 	if last < 0 || p.raw[last] != t.Name {
-		return fmt.Errorf("</%s> ends nothing", t.Name.Local)
+		return fmt.Errorf("unexpected XML end tag </%s>", t.Name.Local)
 	}
 	p.scope = p.scope[:p.marks[last]]
 	p.open, p.raw, p.marks = p.open[:last], p.raw[:last], p.marks[:last]
 	return nil
 }
 
-// Attr is the value of an attribute without a namespace.
+// Attr returns the value of the unqualified attribute with the given name, or "" if it is absent.
 func (e *Element) Attr(local string) string {
 	i := slices.IndexFunc(e.attrs, func(a xmlAttribute) bool { return a.name == Name{"", local} })
 	if i < 0 {

@@ -6,10 +6,12 @@ import (
 	"unicode/utf8"
 )
 
-// Header begins every body of XML. Windows understands DAV: only with a prefix.
+// Header is the XML declaration that starts every response body. The root element that follows must bind DAV: to the
+// prefix D, because Windows does not accept it as the default namespace.
 const Header = `<?xml version="1.0" encoding="utf-8"?>` + "\n"
 
-// AppendText adds text, or the value of an attribute. What XML cannot say becomes U+FFFD.
+// AppendText appends text to b, escaped for use as character data or as an attribute value. Characters that XML cannot
+// represent become U+FFFD.
 func AppendText(b []byte, text string) []byte {
 	plain := 0
 	for i := 0; i < len(text); {
@@ -27,7 +29,7 @@ func AppendText(b []byte, text string) []byte {
 	return append(b, text[plain:]...)
 }
 
-// escapeRune is what stands for a character of n bytes; empty: itself.
+// escapeRune returns the escaped form of c, whose encoding is n bytes long, or "" if c needs no escaping.
 func escapeRune(c rune, n int) string {
 	switch {
 	case c == '&':
@@ -50,7 +52,8 @@ func escapeRune(c rune, n int) string {
 	return ""
 }
 
-// AppendOpen begins an element: <D:local> for those of DAV:, with a declaration of their own for others.
+// AppendOpen appends a start tag without its closing ">". Names in the DAV: namespace get the prefix D; any other
+// namespace is declared on the element itself.
 func AppendOpen(b []byte, n Name) []byte {
 	b = append(b, '<')
 	b = appendQName(b, n)
@@ -75,7 +78,7 @@ func appendQName(b []byte, n Name) []byte {
 	return append(b, n.Local...)
 }
 
-// AppendElement adds an element with its content, which is XML.
+// AppendElement appends a complete element. inner must be well-formed XML and is not escaped.
 func AppendElement(b []byte, n Name, inner string) []byte {
 	b = AppendOpen(b, n)
 	if inner == "" {
@@ -85,13 +88,15 @@ func AppendElement(b []byte, n Name, inner string) []byte {
 	return AppendClose(b, n)
 }
 
+// AppendClose appends the end tag that matches AppendOpen.
 func AppendClose(b []byte, n Name) []byte {
 	b = append(b, "</"...)
 	b = appendQName(b, n)
 	return append(b, '>')
 }
 
-// InnerXML is what is in the element, as XML that means the same wherever it is put.
+// InnerXML serializes the content of e. The result declares every namespace that it uses, so it can be embedded in any
+// document.
 func (e *Element) InnerXML() string {
 	var b []byte
 	for _, c := range e.content {
@@ -100,12 +105,13 @@ func (e *Element) InnerXML() string {
 	return string(b)
 }
 
-// OuterXML is the element itself, as inner.
+// OuterXML is like InnerXML but includes the element's own tags.
 func (e *Element) OuterXML() string {
 	return string(appendContent(nil, content{element: e}, nil))
 }
 
-// appendContent adds what a client sent. The scope has what is declared around it, as far as it was written.
+// appendContent serializes a parsed node and adds any missing namespace declarations. scope holds the declarations
+// already written by its ancestors.
 func appendContent(b []byte, c content, scope []binding) []byte {
 	e := c.element
 	if e == nil {
@@ -158,6 +164,7 @@ func qualified(prefix, local string) string {
 	return prefix + ":" + local
 }
 
+// AppendAttr appends an attribute to a start tag begun with AppendOpen, escaping its value.
 func AppendAttr(b []byte, name, value string) []byte {
 	b = append(append(append(b, ' '), name...), `="`...)
 	return append(AppendText(b, value), '"')

@@ -15,93 +15,98 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Agreed is the log in which all nodes agree on locks. *cachefsm.Group is one.
+// RaftGroup is the raft group that replicates the locks. *cachefsm.Group implements it.
 type Agreed interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
 	Read(ctx context.Context, op []byte, fresh bool) (op.Result, error)
-	Applied() <-chan struct{} // closed after the next entry
+	Applied() <-chan struct{} // closed when the next entry has been applied
 	Leader() string
 	Leading() (term uint64, ok bool)
 	Members() (voters, others []string)
 }
 
-// ClusterDeps is what a Cluster needs of others.
+// ClusterDeps holds the dependencies of a Cluster.
 type ClusterDeps struct {
 	Group Agreed
-	Table *davlock.Table // of that group, on this node
-	// Call asks another node, or this one, and brings what its Answer says. The error is ErrOutdated if the node knows no such
-	// questions.
+	Table *davlock.Table // this node's replica of the group's lock table
+	// Call sends an RPC to a node, which may be this one, and returns the reply of that node's HandleRPC. It returns
+	// ErrPeerOutdated if the node does not support lock RPCs.
 	Call  func(ctx context.Context, to string, question []byte) ([]byte, error)
 	Clock clock.Clock
 	Log   *slog.Logger
 }
 
-// Cluster is the table of locks of all nodes of a cluster.
+// Cluster is a Manager whose locks apply on every node of a cluster.
 //
-// What is locked stands in the log. What writers hold for a moment is known to the leader alone, and to themselves: a hold is
-// given out by the leader, once a majority has confirmed that it is one, and is good for keepFor from when it was asked for. It
-// is asked for again as long as the writer needs it. A new leader asks everybody what they hold, and grants nothing before it
-// has heard of all, or what it has not heard of is good no more. See office for the leader's side.
+// Locks are replicated through the raft log. Write leases are not: only the leader and the lease holder know about
+// them. The leader grants a lease after a quorum has confirmed its leadership. The lease is valid for leaseTTL from the
+// time it was requested, and the holder renews it for as long as the write lasts. A new leader queries every node for
+// its leases and grants none until all nodes have replied or the unreported leases have expired. leaseManager
+// implements the leader's side.
 type Cluster struct {
 	ClusterDeps
-	look bool   // in this node's own table, before something is written
-	here *holds // of this node's requests
+	look bool   // writers check only the local replica for locks
+	here *holds // serializes this node's requests by path
 
-	work sync.WaitGroup // what ends before Run does
+	work sync.WaitGroup // goroutines that Run waits for
 	life context.Context
 
 	asked, lost atomic.Uint64
 
 	mu     sync.Mutex
 	runs   bool
-	office *office // nil: this node does not lead
-	reign  uint64  // term of the last leader that asked what is held here
+	office *office // nil unless this node is the leader
+	reign  uint64  // highest term of a leader that queried this node's leases
 	grants map[uint64]*grant
 }
 
-// grant is a hold of this node.
+// writeLease is a lease that the leader has granted to this node.
 type grant struct {
 	id      uint64
 	targets []Target
 	lost    func()
-	stray   bool // the last question for it got no answer, and may still come to the leader
+	stray   bool // the last acquire RPC got no reply and may still reach the leader
 
-	// Guarded by the Cluster's mutex.
-	fence uint64        // what the leader said last, see davlock
-	asked time.Duration // when it was last asked for with success
-	dead  bool          // others may have it
-	open  bool          // an op about it may still come: the leader is not told that it is free, and finds out with a new fence
+	// The fields below are guarded by Cluster.mu.
+	fence uint64        // latest fencing token received from the leader; see package davlock
+	asked time.Duration // when the last successful acquire or renew RPC was sent
+	dead  bool          // the lease may have been reassigned
+	open  bool          // a fenced command may still commit: let the lease expire, so that the leader advances the token
 }
 
 const (
-	keepFor    = 5 * time.Second        // a hold is good so long
-	keepEvery  = time.Second            // and is asked for again after this
-	lookEvery  = 250 * time.Millisecond // for what is to be done
-	firstPause = 20 * time.Millisecond  // before the leader is asked again
-	askWithin  = 3 * time.Second        // an answer comes, or the leader is asked again
-	leaderless = 5 * time.Second        // nobody waits longer for a leader
-	afterwards = 10 * time.Second       // what has begun is brought to its end, with or without the client
+	keepFor    = 5 * time.Second        // validity of a write lease
+	keepEvery  = time.Second            // age at which a lease is renewed
+	lookEvery  = 250 * time.Millisecond // period of the background loops
+	firstPause = 20 * time.Millisecond  // initial delay before an RPC is retried
+	askWithin  = 3 * time.Second        // time to wait for the leader's reply
+	leaderless = 5 * time.Second        // time to wait for a reachable leader
+	afterwards = 10 * time.Second       // time allowed for a fenced command, even if the client disconnects
 )
 
 var (
-	// ErrNoQuorum says that nobody can say what is locked, or have it changed. Asking again later may help.
-	ErrNoQuorum = errors.New("webdav: the other nodes cannot say what is locked")
-	// ErrOutdated says that a node does not know of these locks yet.
-	ErrOutdated = errors.New("webdav: a node runs an earlier version")
+	// ErrNoQuorum is returned when locks cannot be read or changed because no leader with a quorum is reachable. The
+	// operation may succeed if it is retried later.
+	ErrNoQuorum = errors.New("webdav: locks unavailable: no leader or no quorum")
+	// ErrPeerOutdated is returned while a node runs a version that does not support cluster-wide locks.
+	ErrOutdated = errors.New("webdav: a node runs a version without cluster-wide locks")
 )
 
-var errLost = errors.New("the path is not held here any more")
+var errLost = errors.New("write lease lost")
 
-// NewCluster makes a table for Deps.Locks. With local, who writes looks for locks in this node's table alone: that spares a
-// question to the leader, and misses locks of the last moment.
+// NewCluster returns a cluster-wide lock manager. Call SetDeps and start Run before using it.
+//
+// If localCheck is true, writers check only this node's replica of the lock table. That saves an RPC to the leader, but
+// can miss a lock that was just granted.
 func NewCluster(local bool) *Cluster {
 	return &Cluster{look: local, here: newHolds(), grants: map[uint64]*grant{}}
 }
 
-// Join says who the others are, before anybody uses the table.
+// SetDeps sets the dependencies of c. It must be called before any other method.
 func (c *Cluster) Join(d ClusterDeps) { c.ClusterDeps = d }
 
-// Run keeps what is held here, and does the leader's work where this node leads.
+// Run renews this node's write leases and, while the node is the leader, manages the leases of the cluster. It calls
+// ready once it has started and returns nil after ctx is canceled and its goroutines have exited.
 func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.mu.Lock()
 	c.life, c.runs = ctx, true
@@ -129,7 +134,7 @@ func (c *Cluster) every(ctx context.Context, do func()) {
 	}
 }
 
-// spawn starts what Run waits for; once Run ends nothing is started.
+// spawn runs do in a goroutine that Run waits for. It does nothing unless Run is active.
 func (c *Cluster) spawn(do func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,10 +143,11 @@ func (c *Cluster) spawn(do func()) {
 	}
 }
 
-// now is asked for without the mutex: a node may stand still right there.
+// now reads the boot clock. Call it without holding c.mu, because the node may be paused inside the call.
 func (c *Cluster) now() time.Duration { return c.Clock.Now().Boot }
 
-// Hold implements Locks. Of this node's requests for a path one at a time asks the leader.
+// Acquire implements Manager. Local requests for the same path are serialized first, so that only one of them at a time
+// contacts the leader.
 func (c *Cluster) Hold(ctx context.Context, claim Claim) (release func(), blocked []Lock, err error) {
 	if c.look && claim.writes() {
 		return c.here.hold(ctx, claim.Targets, func() ([]Lock, error) { return claim.blocked(c.Table), nil })
@@ -161,7 +167,8 @@ func (c *Cluster) Hold(ctx context.Context, claim Claim) (release func(), blocke
 	}, nil, nil
 }
 
-// grant asks until the leader gives what is claimed, or says what is in the way.
+// acquireLease requests a write lease from the leader. It retries until the lease is granted, the leader reports
+// blocking locks, ctx is done, or no leader has replied for leaderTimeout.
 func (c *Cluster) grant(ctx context.Context, claim Claim) (*grant, []Lock, error) {
 	c.asked.Add(1)
 	g := &grant{id: rand.Uint64(), targets: claim.Targets, lost: claim.Lost}
@@ -190,7 +197,7 @@ func (c *Cluster) grant(ctx context.Context, claim Claim) (*grant, []Lock, error
 			pause = min(2*pause, lookEvery)
 			continue
 		}
-		c.spawn(func() { c.free(g.id) }) // what came too late may have been granted
+		c.spawn(func() { c.free(g.id) }) // a request that timed out may have been granted
 		if ctx.Err() != nil {
 			return nil, nil, ctx.Err()
 		}
@@ -198,8 +205,9 @@ func (c *Cluster) grant(ctx context.Context, claim Claim) (*grant, []Lock, error
 	}
 }
 
-// request asks the leader for a hold. Where the last question got no answer its id is given back first, and not used again: that
-// question may come late, and then the leader takes away what the id has.
+// sendAcquire sends one acquire RPC to the leader. If the previous RPC got no reply, sendAcquire first releases its
+// lease ID and picks a new one. The old RPC may still arrive, and the leader would then revoke the lease held under
+// that ID.
 func (c *Cluster) request(ctx context.Context, g *grant, claim Claim) (a answer, err error) {
 	if g.stray {
 		if a, err = c.ask(ctx, askFree(g.id)); err != nil || a.status == elsewhere {
@@ -212,7 +220,7 @@ func (c *Cluster) request(ctx context.Context, g *grant, claim Claim) (a answer,
 	return a, err
 }
 
-// noQuorum says that there is none, and why.
+// noQuorum returns ErrNoQuorum, wrapping err as the cause if there is one.
 func noQuorum(err error) error {
 	if err == nil || errors.Is(err, ErrNoQuorum) {
 		return ErrNoQuorum
@@ -220,7 +228,7 @@ func noQuorum(err error) error {
 	return fmt.Errorf("%w: %w", ErrNoQuorum, err)
 }
 
-// writes says whether something is to be changed. Else a lock is wanted.
+// writes reports whether the claim modifies a resource. Otherwise it is made in order to create a lock.
 func (c Claim) writes() bool {
 	for _, t := range c.Targets {
 		if t.Need == NeedWrite {
@@ -237,7 +245,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// ask asks the leader.
+// callLeader sends an RPC to the current leader and decodes the reply.
 func (c *Cluster) ask(ctx context.Context, question []byte) (a answer, err error) {
 	leader := c.Group.Leader()
 	if leader == "" {
@@ -252,7 +260,8 @@ func (c *Cluster) ask(ctx context.Context, question []byte) (a answer, err error
 	return parseAnswer(b)
 }
 
-// accept notes a hold, unless its time is over or a newer leader has asked what is held here: it knows nothing of this one.
+// accept records a granted lease and reports whether it is usable. It is not if it has already expired, or if a newer
+// leader has queried this node's leases in the meantime and therefore does not know about it.
 func (c *Cluster) accept(g *grant, a answer, asked time.Duration) bool {
 	now := c.now()
 	c.mu.Lock()
@@ -265,7 +274,7 @@ func (c *Cluster) accept(g *grant, a answer, asked time.Duration) bool {
 	return true
 }
 
-// await waits until this node's table has what was changed by then.
+// waitApplied blocks until the local lock table has applied the change with the given log index.
 func (c *Cluster) await(ctx context.Context, changed uint64) error {
 	for {
 		applied := c.Group.Applied()
@@ -290,7 +299,8 @@ func (c *Cluster) release(g *grant) {
 	}
 }
 
-// free tells the leader that others may have what was held. If it does not come to know it finds out by itself.
+// sendRelease notifies the leader that a lease is released. This is best effort: if it fails, the lease expires on the
+// leader.
 func (c *Cluster) free(id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.life), keepFor)
 	defer cancel()
@@ -303,8 +313,8 @@ func (c *Cluster) free(id uint64) {
 	}
 }
 
-// keep asks for all that is held here for longer. It waits for the answer only as long as all of that is good: others may have
-// it soon after.
+// renewDue renews the leases that are older than renewInterval and marks expired ones as lost. It waits for the reply
+// only until the first of them expires, because the leader may reassign that lease soon afterwards.
 func (c *Cluster) keep(ctx context.Context) {
 	var ids []uint64
 	now, left := c.now(), keepFor
@@ -329,7 +339,7 @@ func (c *Cluster) keep(ctx context.Context) {
 
 func (c *Cluster) renew(ctx context.Context, ids []uint64) {
 	asked := c.now()
-	ctx, cancel := context.WithTimeout(ctx, waitsFor) // there may be another leader by then
+	ctx, cancel := context.WithTimeout(ctx, waitsFor) // short, because the leader may change
 	defer cancel()
 	a, err := c.ask(ctx, askKeep(ids))
 	now := c.now()
@@ -348,17 +358,18 @@ func (c *Cluster) renew(ctx context.Context, ids []uint64) {
 	}
 }
 
-// lose is for who has the mutex.
+// markLost records that a lease may have been reassigned and notifies its holder. The caller must hold c.mu.
 func (c *Cluster) lose(g *grant) {
 	g.dead = true
 	c.lost.Add(1)
 	if g.lost != nil {
 		g.lost()
 	}
-	c.Log.Warn("others may write where a change is not at its end: this node stood still, or does not reach the leader", "path", g.targets[0].Path)
+	c.Log.Warn("write lease lost before the write finished (node paused or leader unreachable)", "path", g.targets[0].Path)
 }
 
-// tell answers a new leader, which gives to others at once what it is not told of.
+// reportLeases returns the encoded list of this node's valid leases for the new leader of the given term. That leader
+// may immediately reassign any path that is not in the list.
 func (c *Cluster) tell(term uint64) []byte {
 	now := c.now()
 	c.mu.Lock()
@@ -377,7 +388,7 @@ func (c *Cluster) tell(term uint64) []byte {
 	return appendHeld(held)
 }
 
-// List implements Locks.
+// List implements Manager.
 func (c *Cluster) List(path string, below bool) []Lock {
 	locks, now := list(c.Table, path, below), c.Table.Now()
 	for i := range locks {
@@ -386,7 +397,7 @@ func (c *Cluster) List(path string, below bool) []Lock {
 	return locks
 }
 
-// Sync implements Locks. Without a leader it fails at once, or within a second.
+// Sync implements Manager. If no leader is reachable, it returns ErrNoQuorum within one second.
 func (c *Cluster) Sync(ctx context.Context) error {
 	if c.look {
 		return nil
@@ -406,7 +417,7 @@ func (c *Cluster) Sync(ctx context.Context) error {
 	return nil
 }
 
-// Create implements Locks.
+// Create implements Manager.
 func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 	for {
 		r, err := c.fenced(ctx, l.Path, l.Deep, func(fence uint64) []byte { return davlock.Create(fence, l) })
@@ -418,7 +429,7 @@ func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 			if with := c.Table.Conflicts(l); len(with) > 0 || ctx.Err() != nil {
 				return Lock{}, &Conflict{with}
 			}
-			continue // they have ended meanwhile
+			continue // the conflicting locks have been removed since; retry
 		case r.Code != op.OK:
 			return Lock{}, fmt.Errorf("%w: %v", ErrTooManyLocks, r.Code)
 		}
@@ -427,7 +438,7 @@ func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 	}
 }
 
-// takeBack ends a lock whose client was told that it has none.
+// rollBack removes a lock whose creation was reported to the client as failed but may have been committed.
 func (c *Cluster) takeBack(l Lock) {
 	ctx, cancel := context.WithTimeout(c.life, time.Minute)
 	defer cancel()
@@ -439,16 +450,17 @@ func (c *Cluster) takeBack(l Lock) {
 	}
 }
 
-// Drop implements Locks.
+// Drop implements Manager.
 func (c *Cluster) Drop(ctx context.Context, path string, self bool) error {
-	if len(c.Table.Under(path, self)) == 0 { // nor can there be any, while this node holds the path
+	if len(c.Table.Under(path, self)) == 0 { // none can be created while this node holds the write lease
 		return nil
 	}
 	_, err := c.fenced(ctx, path, true, func(fence uint64) []byte { return davlock.Drop(fence, path, self) })
 	return err
 }
 
-// fenced has an op agreed on that does nothing once this node does not hold the path any more.
+// applyFenced commits a command that carries the fencing token of this node's write lease on path. The command has no
+// effect if the lease has been lost.
 func (c *Cluster) fenced(ctx context.Context, path string, deep bool, make func(fence uint64) []byte) (op.Result, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), afterwards)
 	defer cancel()
@@ -468,11 +480,12 @@ func (c *Cluster) fenced(ctx context.Context, path string, deep bool, make func(
 			return r, c.await(ctx, uint64(r.Num))
 		}
 		sleep(ctx, firstPause)
-		c.renew(ctx, []uint64{g.id}) // there is another leader, or somebody else has lost what he held
+		c.renew(ctx, []uint64{g.id}) // get the new token: the leader changed or another lease expired
 	}
 }
 
-// holder is what holds the path here, and the number for ops about it. Where a part of it was lost it is nil.
+// leaseFor returns this node's write lease on path and its fencing token. The lease is nil if no lease covers the path
+// or if one that does has been lost.
 func (c *Cluster) holder(path string, deep bool) (holder *grant, fence uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -491,31 +504,31 @@ func (c *Cluster) holder(path string, deep bool) (holder *grant, fence uint64) {
 	switch {
 	case holder != nil:
 		return holder, holder.fence
-	case c.look: // it is held in this node's own way
+	case c.look: // the path is reserved only locally, without a lease
 		return &grant{}, c.Table.Fence()
 	}
 	return nil, 0
 }
 
-// Refresh implements Locks.
+// Refresh implements Manager.
 func (c *Cluster) Refresh(ctx context.Context, token, path, principal string, ttl time.Duration) (l Lock, err error) {
 	if err := c.named(ctx, davlock.Refresh(token, path, principal, ttl)); err != nil {
 		return l, err
 	}
 	l, ok := c.Table.Find(token, path)
 	if !ok {
-		return l, ErrNoLock // any more
+		return l, ErrNoLock // removed right after the refresh
 	}
 	l.Expires = time.Now().Add(ttl)
 	return l, nil
 }
 
-// Unlock implements Locks.
+// Unlock implements Manager.
 func (c *Cluster) Unlock(ctx context.Context, token, path, principal string) error {
 	return c.named(ctx, davlock.Unlock(token, path, principal))
 }
 
-// named has an op agreed on that names a lock.
+// applyByToken commits a Refresh or Unlock command and converts its result code to an error.
 func (c *Cluster) named(ctx context.Context, o []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, leaderless)
 	defer cancel()
@@ -531,14 +544,14 @@ func (c *Cluster) named(ctx context.Context, o []byte) error {
 	return c.await(ctx, uint64(r.Num))
 }
 
-// ClusterStats are what an operator may ask about.
+// ClusterStats holds the counters of a Cluster.
 type ClusterStats struct {
-	Locks uint64 // that there are now
-	Asked uint64 // times that the leader was asked by this node's writers
-	Lost  uint64 // changes during which others might have written
+	Locks uint64 // locks that currently exist in the cluster
+	Asked uint64 // write leases that this node requested from the leader
+	Lost  uint64 // write leases lost before the write finished
 }
 
-// Stats are the counters now.
+// Stats returns the current counters. It is safe for concurrent use.
 func (c *Cluster) Stats() ClusterStats {
 	return ClusterStats{uint64(c.Table.Len()), c.asked.Load(), c.lost.Load()}
 }

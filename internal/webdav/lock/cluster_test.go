@@ -18,13 +18,14 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// oneLog is an Agreed without other machines: what two nodes ask n1, which leads. Clusters that can break are in package node.
+// fakeGroup is an in-memory RaftGroup of two nodes, in which n1 is always the leader. Tests with real clusters and
+// injected faults are in package node.
 type oneLog struct {
 	mu      sync.Mutex
 	index   uint64
 	table   *davlock.Table
 	applied chan struct{}
-	before  func() // if not nil, what happens while the next op is on its way
+	before  func() // if set, runs once before the next command is applied
 }
 
 func (l *oneLog) Do(_ context.Context, o []byte) (op.Result, error) {
@@ -65,7 +66,8 @@ func (bubbleClock) Now() clock.Reading {
 	return clock.Reading{Boot: time.Duration(time.Now().UnixNano())}
 }
 
-// leading tests the table of a node that leads; tell is what the other one answers.
+// withLeader runs test in a synctest bubble against the Cluster of the leader, n1. peerReply supplies the reply of n2
+// when the leader queries its leases.
 func leading(t *testing.T, tell func() ([]byte, error), test func(t *testing.T, c *Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
@@ -86,7 +88,8 @@ func leading(t *testing.T, tell func() ([]byte, error), test func(t *testing.T, 
 	})
 }
 
-// While a node runs an earlier version, which writes whatever is locked, nobody else does; and who tries is told at once.
+// A node with an older version ignores locks. While one is in the cluster, no write lease is granted and writers fail
+// immediately.
 func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
 	var upgraded atomic.Bool
 	tell := func() ([]byte, error) {
@@ -98,7 +101,7 @@ func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
 	leading(t, tell, func(t *testing.T, c *Cluster) {
 		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
 		if _, _, err := c.Hold(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrOutdated) || time.Since(began) > time.Second {
-			t.Errorf("Hold: %v after %v", err, time.Since(began))
+			t.Errorf("Acquire: %v after %v", err, time.Since(began))
 		}
 		upgraded.Store(true)
 		time.Sleep(time.Second)
@@ -110,7 +113,7 @@ func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
 	})
 }
 
-// Who wants a path no more says so, and that may be heard before the question for it: then nobody must get it.
+// A release RPC can overtake the acquire RPC for the same lease. The leader must then not grant the lease.
 func TestAHoldThatWasGivenBackBefore(t *testing.T) {
 	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
 		claim := Claim{Targets: []Target{{"/s", false, NeedWrite}}}
@@ -126,24 +129,24 @@ func TestAHoldThatWasGivenBackBefore(t *testing.T) {
 		}
 		release()
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("the path is free after %v", took)
+			t.Errorf("path became available only after %v", took)
 		}
 	})
 }
 
-// holdsNothing is what the other node tells a new leader.
+// noLeases is the reply of a node without leases to a new leader's query.
 func holdsNothing() ([]byte, error) { return appendHeld(nil), nil }
 
-// wantHeld asks for more time, as another node does.
+// wantLeaseValid renews a lease on behalf of n2 and fails the test if the leader refuses.
 func wantHeld(t *testing.T, c *Cluster, id uint64) {
 	t.Helper()
 	if a, err := c.Answer(t.Context(), "n2", askKeep([]uint64{id})); err != nil || !bytes.Equal(a, answer{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
-		t.Errorf("hold %d is not good any more: %q, %v", id, a, err)
+		t.Errorf("lease %d was not renewed: %q, %v", id, a, err)
 	}
 }
 
-// A question without an answer may have been heard, and may as well come to the leader when the path was given under the next
-// one. It must neither keep its own node waiting nor take the path away.
+// An acquire RPC whose reply was lost may have been processed, or may reach the leader after its retry was granted. It
+// must neither block the retry nor revoke the retry's lease.
 func TestAQuestionWithoutAnAnswer(t *testing.T) {
 	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
 		synctest.Wait()
@@ -152,14 +155,14 @@ func TestAQuestionWithoutAnAnswer(t *testing.T) {
 			a, err := call(ctx, to, question)
 			if first == nil {
 				first = question
-				return nil, errors.New("the connection is lost")
+				return nil, errors.New("connection lost")
 			}
 			return a, err
 		}
 		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
 		release, _, err := c.Hold(t.Context(), claim)
 		if took := time.Since(began); err != nil || took > time.Second {
-			t.Fatalf("held after %v: %v", took, err)
+			t.Fatalf("Acquire returned after %v: %v", took, err)
 		}
 		defer release()
 		over, end := context.WithCancel(t.Context())
@@ -168,17 +171,17 @@ func TestAQuestionWithoutAnAnswer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, err := c.Answer(t.Context(), "n2", askHold(9, claim)); err != nil || b[0] != later {
-			t.Errorf("another node is answered %q, %v while the path is held", b, err)
+			t.Errorf("reply to a competing node = %q, %v; want statusRetry", b, err)
 		}
 	})
 }
 
-// What an id holds anew is not taken away with what it held before.
+// A lease that is granted again under the same ID must survive the revocation of the expired one.
 func TestAHoldBesideALateOne(t *testing.T) {
 	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
 		hold := func() {
 			if b, err := c.Answer(t.Context(), "n2", askHold(7, Claim{Targets: []Target{{"/s", false, NeedWrite}}})); err != nil || b[0] != granted {
-				t.Errorf("the leader answers %q, %v", b, err)
+				t.Errorf("leader replied %q, %v; want statusOK", b, err)
 			}
 		}
 		hold()
@@ -189,16 +192,16 @@ func TestAHoldBesideALateOne(t *testing.T) {
 		time.Sleep(lapseAfter + time.Second)
 		synctest.Wait()
 		if !again {
-			t.Fatal("no fence was made for the late hold")
+			t.Fatal("fencing token was not advanced for the expired lease")
 		}
 		wantHeld(t, c, 7)
 	})
 }
 
-// A writer knows that its time is over before anybody else can have the path: a new leader that asks gives it away at once, the
-// old one a second later.
+// A writer must learn that its lease has expired before the path can be reassigned. A new leader that has queried the
+// node reassigns it immediately, the old leader one second later.
 func TestAHoldThatRanOutIsLost(t *testing.T) {
-	for name, hangs := range map[string]bool{"a new leader asks": false, "no answer comes": true} {
+	for name, hangs := range map[string]bool{"new leader queries": false, "renewal hangs": true} {
 		t.Run(name, func(t *testing.T) {
 			leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
 				synctest.Wait()
@@ -211,9 +214,9 @@ func TestAHoldThatRanOutIsLost(t *testing.T) {
 					if hangs {
 						<-ctx.Done()
 					}
-					return nil, errors.New("the network is cut")
+					return nil, errors.New("network partition")
 				}
-				time.Sleep(100 * time.Millisecond) // so that it runs out between two looks
+				time.Sleep(100 * time.Millisecond) // so that the lease expires between two ticks
 				release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", false, NeedWrite}}, Lost: func() { lost.Store(true) }})
 				if err != nil {
 					t.Fatal(err)
@@ -222,23 +225,23 @@ func TestAHoldThatRanOutIsLost(t *testing.T) {
 				cut.Store(true)
 				time.Sleep(keepFor - 50*time.Millisecond)
 				if lost.Load() {
-					t.Error("it was lost early")
+					t.Error("lease was lost before it expired")
 				}
 				time.Sleep(100 * time.Millisecond)
 				if !hangs {
 					if b, err := c.Answer(t.Context(), "n2", askTell(8)); err != nil || !bytes.Equal(b, appendHeld(nil)) {
-						t.Errorf("the new leader is told %q, %v", b, err)
+						t.Errorf("leases reported to the new leader = %q, %v; want none", b, err)
 					}
 				}
 				if !lost.Load() {
-					t.Error("the writer does not know that others may have the path")
+					t.Error("writer was not notified that its lease expired")
 				}
 			})
 		})
 	}
 }
 
-// Whatever another node sends is refused, or means the same when it is written again.
+// Any message from another node is either rejected or survives a round trip through the encoder.
 func FuzzQuestion(f *testing.F) {
 	f.Add(askHold(7, Claim{Principal: "ann", Tokens: []string{"t"}, Targets: []Target{{"/s/a", true, NeedMembers}}}))
 	f.Add(answer{status: blockedBy, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
@@ -248,27 +251,27 @@ func FuzzQuestion(f *testing.F) {
 		if a, err := parseAnswer(b); err == nil {
 			again, err := parseAnswer(a.encode())
 			if a.locks = a.locks[:min(len(a.locks), mostTold)]; err != nil || !reflect.DeepEqual(a, again) {
-				t.Errorf("%+v is read again as %+v, %v", a, again, err)
+				t.Errorf("%+v round-trips to %+v, %v", a, again, err)
 			}
 		}
 		if held, err := readHeld(b); err == nil {
 			for id, targets := range held {
 				again, err := readHeld(appendHeld([]*grant{{id: id, targets: targets}}))
 				if err != nil || !reflect.DeepEqual(again[id], targets) {
-					t.Errorf("%+v is read again as %+v, %v", targets, again, err)
+					t.Errorf("%+v round-trips to %+v, %v", targets, again, err)
 				}
 			}
 		}
 		r := op.Read(b)
 		id, c := readClaim(&r)
 		if again := askHold(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
-			t.Errorf("%x is written again as %x", b, again)
+			t.Errorf("%x is re-encoded as %x", b, again)
 		}
 	})
 }
 
-// All that a node asks comes over one connection, which keeps so many workers busy at a time: the renewals of its leases must
-// not wait until its writers have what they want.
+// All RPCs of a node share one connection with a limited number of workers. Blocked acquire RPCs must not use up the
+// workers and delay lease renewals.
 func TestWritersDoNotCrowdOut(t *testing.T) {
 	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
 		release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", true, NeedWrite}}})
@@ -294,8 +297,8 @@ func TestWritersDoNotCrowdOut(t *testing.T) {
 		ask(askKeep(nil))
 		ask(askHold(2000, Claim{Targets: []Target{{"/other", false, NeedWrite}}}))
 		if took := time.Since(began); took > 100*time.Millisecond {
-			t.Errorf("a node with many writers was answered after %v", took)
+			t.Errorf("RPCs of a node with many blocked writers took %v", took)
 		}
-		wantHeld(t, c, 2000) // nobody else wants it
+		wantHeld(t, c, 2000) // uncontended, so it was granted
 	})
 }

@@ -9,34 +9,34 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
-// holds are the targets that somebody has for himself at the moment.
+// reservationTable provides in-memory mutual exclusion on paths. It is safe for concurrent use.
 type holds struct {
 	mu    sync.Mutex
 	all   map[*held]bool
-	freed chan struct{} // closed when one ends
+	freed chan struct{} // closed and replaced whenever a reservation is released
 }
 
 type held struct{ targets []Target }
 
 func newHolds() *holds { return &holds{all: map[*held]bool{}, freed: make(chan struct{})} }
 
-// hold is Locks.Hold, where look finds the locks in the way.
+// acquire implements Manager.Acquire on top of the table. findBlocking returns the locks that block the claim.
 func (h *holds) hold(ctx context.Context, targets []Target, look func() ([]Lock, error)) (release func(), blocked []Lock, err error) {
-	if blocked, err := look(); err != nil || len(blocked) > 0 { // nobody waits to be refused
+	if blocked, err := look(); err != nil || len(blocked) > 0 { // fail early instead of waiting first
 		return nil, blocked, err
 	}
 	mine, err := h.take(ctx, targets)
 	if err != nil {
 		return nil, nil, err
 	}
-	if blocked, err := look(); err != nil || len(blocked) > 0 { // by who held them before
+	if blocked, err := look(); err != nil || len(blocked) > 0 { // the previous holder may have created a lock
 		h.end(mine)
 		return nil, blocked, err
 	}
 	return func() { h.end(mine) }, nil, nil
 }
 
-// take waits until nobody else holds the targets.
+// reserve blocks until no other reservation overlaps targets, and then reserves them.
 func (h *holds) take(ctx context.Context, targets []Target) (*held, error) {
 	for {
 		h.mu.Lock()
@@ -54,14 +54,14 @@ func (h *holds) take(ctx context.Context, targets []Target) (*held, error) {
 	}
 }
 
-// put is for who has the mutex, and knows that nobody else holds the targets.
+// add records a reservation without checking for overlaps. The caller must hold h.mu.
 func (h *holds) put(targets []Target) *held {
 	mine := &held{targets}
 	h.all[mine] = true
 	return mine
 }
 
-// end lets others have what was held.
+// release removes a reservation and wakes up the waiting requests.
 func (h *holds) end(mine *held) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -72,7 +72,7 @@ func (h *holds) end(mine *held) {
 	}
 }
 
-// busy says whether somebody holds one of the targets.
+// busy reports whether an existing reservation overlaps any of the targets. The caller must hold h.mu.
 func (h *holds) busy(targets []Target) bool {
 	for others := range h.all {
 		for _, o := range others.targets {
@@ -86,13 +86,13 @@ func (h *holds) busy(targets []Target) bool {
 
 func (t Target) collides(o Target) bool {
 	if t.Need == NeedMembers || o.Need == NeedMembers {
-		// Many add members at once, but not while the collection is being locked.
+		// Requests may add members to a collection concurrently, but not while the collection is being locked.
 		return t.Path == o.Path && (t.Need == NeedNothing || o.Need == NeedNothing)
 	}
 	return t.Path == o.Path || t.Deep && davlock.IsBelow(t.Path, o.Path) || o.Deep && davlock.IsBelow(o.Path, t.Path)
 }
 
-// lookup finds locks by path.
+// lockIndex looks up locks by path.
 type lookup interface {
 	Covering(path string) []Lock
 	Below(path string) []Lock
@@ -106,7 +106,7 @@ func list(locks lookup, path string, below bool) []Lock {
 	return found
 }
 
-// blocked are the locks whose tokens the claim lacks.
+// blockingLocks returns the locks that apply to the claim's targets and for which the claim has no token.
 func (c Claim) blocked(locks lookup) (blocked []Lock) {
 	for _, t := range c.Targets {
 		if t.Need == NeedNothing {
@@ -127,7 +127,8 @@ func (c Claim) blocked(locks lookup) (blocked []Lock) {
 	return slices.CompactFunc(blocked, func(a, b Lock) bool { return a.Token == b.Token })
 }
 
-// missing are the locks of the path, unless the claim knows one of them: of shared locks any one will do.
+// unsatisfiedLocks returns the locks that cover path, or nil if the claim has the token of one of them. Among shared
+// locks, any one token is sufficient.
 func (c Claim) missing(locks lookup, path string) []Lock {
 	covering := locks.Covering(path)
 	known := func(l Lock) bool { return l.Principal == c.Principal && slices.Contains(c.Tokens, l.Token) }

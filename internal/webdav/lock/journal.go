@@ -18,21 +18,22 @@ import (
 	"time"
 )
 
-// journal is the file of a Local table: a line of JSON for each change. The last line may be torn; what is
-// behind a torn line is history of nobody.
+// journal is the append-only file in which Local persists its locks, with one line of JSON per change. The last line
+// may be incomplete after a crash; reading stops at the first line that does not parse.
 type journal struct {
-	name  string // empty: nothing is kept
+	name  string // file path; empty disables persistence
 	file  *os.File
 	lines int
 }
 
-// record is one line: a lock that was granted or refreshed, or the token of one that is gone.
+// journalRecord is one line of the journal: either a lock that was granted or refreshed, or the token of a removed
+// lock.
 type record struct {
 	Lock *Lock  `json:"Lock,omitempty"`
 	Gone string `json:"Gone,omitempty"`
 }
 
-// open reads the locks that have not expired.
+// open loads the unexpired locks and compacts the file.
 func (j *journal) open() ([]*Lock, error) {
 	if j.name == "" {
 		return nil, nil
@@ -61,7 +62,7 @@ func readJournal(r io.Reader, now time.Time) []*Lock {
 	return slices.SortedFunc(maps.Values(alive), func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
 }
 
-// rewrite exchanges the file for one that has these locks and nothing else.
+// rewrite atomically replaces the file with one that contains only the given locks.
 func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	f, err := os.CreateTemp(filepath.Dir(j.name), filepath.Base(j.name)+".new-*")
 	if err != nil {
@@ -86,7 +87,8 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	return nil
 }
 
-// add writes one line, or, where history has become longer than twice what is alive, the file anew.
+// add appends a record. If the file has grown to more than about twice the number of live locks, add rewrites it from
+// locks instead.
 func (j *journal) add(r record, alive int, locks iter.Seq[*Lock]) error {
 	const slack = 1000
 	if j.name == "" {
@@ -100,8 +102,8 @@ func (j *journal) add(r record, alive int, locks iter.Seq[*Lock]) error {
 		return err
 	}
 	if _, err := j.file.Write(append(line, '\n')); err != nil {
-		j.lines = math.MaxInt // a part of the line may be there, and what came behind it would be lost
-		return fmt.Errorf("keep the locks: %w", err)
+		j.lines = math.MaxInt // force a rewrite: a partial line would hide all later records
+		return fmt.Errorf("append to lock journal: %w", err)
 	}
 	j.lines++
 	return nil

@@ -9,8 +9,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
-// Local is the table of locks of one process. With a file it is kept over restarts; a machine that loses power
-// may lose the last second of it. It starts no goroutine.
+// Local is a Manager for a single process. It can persist its locks across restarts in a journal file; the most recent
+// changes may be lost on power failure. It starts no goroutines.
 type Local struct {
 	mu      sync.Mutex
 	journal journal
@@ -19,20 +19,20 @@ type Local struct {
 	holds   *holds
 }
 
-// NewLocal makes a table that is kept in a file; without a name it is not kept. The file is read when the table
-// is first used.
+// NewLocal returns a Local that persists its locks in file, or only in memory if file is empty. The file is read on
+// first use.
 func NewLocal(file string) *Local {
 	return &Local{journal: journal{name: file}, locks: davlock.NewSet(), holds: newHolds()}
 }
 
-// lock takes the mutex, and makes the table one of this moment.
+// lock acquires s.mu, loads the journal on first use and removes expired locks. On error, s.mu is not held.
 func (s *Local) lock() (now time.Time, err error) {
 	s.mu.Lock()
 	if !s.opened {
 		locks, err := s.journal.open()
 		if err != nil {
 			s.mu.Unlock()
-			return now, fmt.Errorf("read the locks of before: %w", err)
+			return now, fmt.Errorf("load lock journal: %w", err)
 		}
 		for _, l := range locks {
 			s.locks.Put(*l)
@@ -44,7 +44,7 @@ func (s *Local) lock() (now time.Time, err error) {
 	return now, nil
 }
 
-// Create implements Locks.
+// Create implements Manager.
 func (s *Local) Create(_ context.Context, l Lock) (Lock, error) {
 	now, err := s.lock()
 	if err != nil {
@@ -66,7 +66,7 @@ func (s *Local) Create(_ context.Context, l Lock) (Lock, error) {
 	return l, nil
 }
 
-// find is the lock of the token, if it covers the path and is the principal's.
+// find returns the lock with the given token, provided that it covers path and belongs to principal.
 func (s *Local) find(token, path, principal string) (Lock, error) {
 	l, ok := s.locks.Find(token, path)
 	switch {
@@ -78,7 +78,7 @@ func (s *Local) find(token, path, principal string) (Lock, error) {
 	return l, nil
 }
 
-// Refresh implements Locks.
+// Refresh implements Manager.
 func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl time.Duration) (Lock, error) {
 	now, err := s.lock()
 	if err != nil {
@@ -94,7 +94,7 @@ func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl ti
 	return l, s.keep(record{Lock: &l})
 }
 
-// Unlock implements Locks.
+// Unlock implements Manager.
 func (s *Local) Unlock(_ context.Context, token, path, principal string) error {
 	if _, err := s.lock(); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (s *Local) Unlock(_ context.Context, token, path, principal string) error {
 	return s.keep(record{Gone: token})
 }
 
-// Drop implements Locks.
+// Drop implements Manager.
 func (s *Local) Drop(_ context.Context, path string, self bool) error {
 	if _, err := s.lock(); err != nil {
 		return err
@@ -122,19 +122,19 @@ func (s *Local) Drop(_ context.Context, path string, self bool) error {
 	return nil
 }
 
-// List implements Locks.
+// List implements Manager.
 func (s *Local) List(path string, below bool) []Lock {
 	if _, err := s.lock(); err != nil {
-		return nil // who wants to change something is told
+		return nil // writers get the error from Acquire
 	}
 	defer s.mu.Unlock()
 	return list(s.locks, path, below)
 }
 
-// Sync implements Locks. There are no others.
+// Sync implements Manager. It does nothing, because a Local is always up to date.
 func (s *Local) Sync(context.Context) error { return nil }
 
-// Hold implements Locks.
+// Acquire implements Manager.
 func (s *Local) Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
 	return s.holds.hold(ctx, c.Targets, func() ([]Lock, error) {
 		if _, err := s.lock(); err != nil {
@@ -145,7 +145,7 @@ func (s *Local) Hold(ctx context.Context, c Claim) (release func(), blocked []Lo
 	})
 }
 
-// keep writes down what changed. It makes the file short again when most of it is history.
+// persist writes a change to the journal, compacting the file when most of its records are obsolete.
 func (s *Local) keep(r record) error {
 	return s.journal.add(r, s.locks.Len(), s.locks.All())
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
-// Locks outlive a restart; what has expired or was unlocked does not, nor does a torn line hurt.
+// Locks survive a restart, except for expired and removed ones. An incomplete last line in the journal is ignored.
 func TestLocksAreKept(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	ctx := t.Context()
@@ -43,7 +43,7 @@ func TestLocksAreKept(t *testing.T) {
 	}
 }
 
-// A line that the disk took half of takes no later lock with it.
+// A partially written journal line must not cause later locks to be lost.
 func TestLocksAfterAFullDisk(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	locks := NewLocal(file)
@@ -64,7 +64,7 @@ func TestLocksAfterAFullDisk(t *testing.T) {
 	}
 	locks.journal.file = full
 	if err := create("lost"); err == nil {
-		t.Error("a lock is granted that is not kept")
+		t.Error("Create succeeded although the lock was not persisted")
 	}
 	if locks.journal.file == full {
 		locks.journal.file = disk
@@ -73,11 +73,11 @@ func TestLocksAfterAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left := NewLocal(file).List("/s", true); len(left) != 2 {
-		t.Errorf("after a restart there are %+v, want the locks from before and after the disk was full", left)
+		t.Errorf("locks after a restart = %+v, want the locks from before and after the disk was full", left)
 	}
 }
 
-// The file does not grow without end.
+// The journal is compacted, so its size stays bounded.
 func TestJournalIsRewritten(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	locks := NewLocal(file)
@@ -90,18 +90,18 @@ func TestJournalIsRewritten(t *testing.T) {
 		}
 	}
 	if info, err := os.Stat(file); err != nil || info.Size() > 200<<10 {
-		t.Errorf("%v, %v", info.Size(), err)
+		t.Errorf("journal size = %v, %v", info.Size(), err)
 	}
 	if left := NewLocal(file).List("/s", true); len(left) > 1 {
-		t.Errorf("left: %+v", left)
+		t.Errorf("locks after a restart: %+v", left)
 	}
 }
 
-// A table that cannot be read lets nobody write: what it locks is not known.
+// If the journal cannot be read, the existing locks are unknown and all writes must be refused.
 func TestLocksThatCannotBeRead(t *testing.T) {
 	locks := NewLocal(t.TempDir()) // a directory
 	if _, _, err := locks.Hold(t.Context(), Claim{}); err == nil {
-		t.Error("Hold succeeds")
+		t.Error("Acquire succeeded, want an error")
 	}
 }
 
@@ -126,7 +126,7 @@ func TestHoldWaits(t *testing.T) {
 		for _, taken := range []Target{{"/s/a", false, NeedNothing}, {"/s/a/b/c", false, NeedWrite}, {"/s", true, NeedWrite}} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := claim(ctx, taken); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Hold(%+v): %v", taken, err)
+				t.Errorf("Acquire(%+v): %v", taken, err)
 			}
 			cancel()
 		}
@@ -162,6 +162,6 @@ func TestManyLocks(t *testing.T) {
 		}
 	}
 	if _, err := locks.Create(t.Context(), Lock{Token: "more", Path: "/s/more", TTL: 1e12}); err != ErrTooManyLocks {
-		t.Errorf("one lock too many: %v", err)
+		t.Errorf("Create above the limit = %v, want ErrTooManyLocks", err)
 	}
 }

@@ -1,3 +1,10 @@
+// Package lock manages WebDAV locks (RFC 4918, section 6) and write leases.
+//
+// A lock is created by a client with the LOCK method and lasts until it is removed or times out. A write lease is
+// internal to the server: it reserves the paths of one request, so that checking locks and preconditions and making the
+// change are atomic with respect to other requests.
+//
+// Local implements Manager for one process. Cluster implements it for all nodes of a cluster.
 package lock
 
 import (
@@ -8,68 +15,74 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
-// Lock is one write lock. Its Path is a key, see Locks.
+// Lock is a WebDAV write lock. Its Path is a lock key, as described at Manager.
 type Lock = davlock.Lock
 
-// Locks is the table of locks that writers ask. A path is a key: segments between slashes, where what is below
-// a collection begins with its path and a slash. Implementations are safe for use by many goroutines, and for
-// every server that serves the same files there is one table.
+// Manager stores WebDAV locks and grants write leases. Implementations are safe for concurrent use. All servers that
+// serve the same files must use the same set of locks.
+//
+// Every path is a lock key made of slash-separated segments. The key of a descendant starts with the key of its
+// collection and a slash.
 type Locks interface {
-	// Create grants a lock, or fails with a *Conflict that has the locks in its way. The caller holds the path,
-	// and all below if the lock is deep.
+	// Create grants l, or returns a *ConflictError that lists the conflicting locks. The caller must hold a write lease
+	// on l.Path, including its descendants if the lock is deep.
 	Create(ctx context.Context, l Lock) (Lock, error)
-	// Refresh has a lock that covers the path last for ttl from now on.
+	// Refresh makes the lock with the given token expire ttl from now. It returns ErrNotFound if no such lock covers
+	// path, and ErrNotOwner if the lock belongs to another principal.
 	Refresh(ctx context.Context, token, path, principal string, ttl time.Duration) (Lock, error)
-	// Unlock ends a lock that covers the path.
+	// Unlock removes the lock with the given token. It returns the same errors as Refresh.
 	Unlock(ctx context.Context, token, path, principal string) error
-	// Drop ends all locks below the path, and, if self is true, those of the path itself.
+	// Drop removes all locks rooted below path and, if self is true, those rooted at path. The caller must hold a deep
+	// write lease on path.
 	Drop(ctx context.Context, path string, self bool) error
-	// List has the locks that cover the path and, if below is true, those that begin below it. Between Hold and
-	// its release, and after Sync, it knows at least all that was granted before.
+	// List returns the locks that cover path and, if below is true, those rooted at its descendants. The result may be
+	// stale, but it includes every lock granted before the last Sync or before a write lease that the caller still
+	// holds.
 	List(path string, below bool) []Lock
-	// Sync has List know what other machines have answered.
+	// Sync waits until List reflects all changes that other nodes have acknowledged to their clients.
 	Sync(ctx context.Context) error
-	// Hold waits until nobody else holds what is claimed, and keeps it until release is called. It gives the
-	// locks whose tokens are missing instead, if there are any.
+	// Acquire waits until no other request holds an overlapping write lease, and takes a lease on the claim's targets
+	// until release is called. If the targets are protected by locks for which the claim has no token, Acquire takes no
+	// lease and returns those locks.
 	Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error)
 }
 
-// Claim is what a writer wants for itself for a moment, and the locks it knows of.
+// Claim is a request for a write lease: the paths to reserve, and the lock tokens that the client submitted.
 type Claim struct {
 	Principal string
 	Tokens    []string
 	Targets   []Target
-	Lost      func() // called if others may have the targets before they are released, and must not wait; may be nil
+	Lost      func() // optional; called if the lease is lost before its release; must not block
 }
 
-// Target is one path of a Claim. Of two claims with the same path, or where the one has a deep path above one of
-// the other, one waits.
+// Target is one path of a Claim. Two claims exclude each other if they have a path in common, or if one has a deep
+// target above a path of the other.
 type Target struct {
 	Path string
-	Deep bool // with everything below
+	Deep bool // include all descendants
 	Need Need
 }
 
-// Need says which locks a writer must know of.
+// Access is the kind of change that a writer makes at a Target. It determines which lock tokens the writer needs.
 type Need uint8
 
-// What a writer does at a Target.
+// The kinds of access.
 const (
-	NeedNothing Need = iota // no lock is in its way
-	NeedWrite               // it changes what is there: locks that cover it, and those below if it is deep
-	NeedMembers             // it adds or takes a member: locks that cover it. Many may do so at once
+	NeedNothing Need = iota // creates a lock; needs no tokens
+	NeedWrite               // modifies the resource; needs tokens for locks that cover it and, if deep, its descendants
+	NeedMembers             // adds or removes a member; needs tokens for locks that cover the collection; may run concurrently
 )
 
 var (
-	// ErrNoLock says that there is no such lock, or not for this path.
-	ErrNoLock = errors.New("webdav: no such lock here")
-	// ErrNotYours says that the lock is another user's.
+	// ErrNotFound is returned when no lock has the given token, or the lock does not cover the given path.
+	ErrNoLock = errors.New("webdav: lock not found for this path")
+	// ErrNotOwner is returned when a lock belongs to another principal.
 	ErrNotYours = errors.New("webdav: the lock belongs to another user")
-	// ErrTooManyLocks says that the table takes no more.
+	// ErrTooManyLocks is returned when a limit on the number or size of locks is reached.
 	ErrTooManyLocks = errors.New("webdav: too many locks")
 )
 
-// Conflict says that a lock cannot be granted because of others.
+// ConflictError is returned when a lock cannot be granted because of the existing locks in With.
 type Conflict struct{ With []Lock }
 
-func (*Conflict) Error() string { return "webdav: another lock is in the way" }
+func (*Conflict) Error() string { return "webdav: conflicting lock exists" }

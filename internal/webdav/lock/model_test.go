@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 )
 
-// The table of locks does what a naive one does.
+// Local must behave like a reference model that scans all locks.
 func TestRandomLocks(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		locks, naive := NewLocal(""), map[string]Lock{}
@@ -45,7 +45,7 @@ func TestRandomLocks(t *testing.T) {
 				want := naiveBlocked(naive, p, deep, token, covers)
 				release, blocked, err := locks.Hold(rt.Context(), Claim{Tokens: []string{token}, Targets: []Target{{p, deep, NeedWrite}}})
 				if err != nil || len(blocked) != want {
-					rt.Fatalf("Hold(%s, %v, %s): %v, %v, want %d of %v", p, deep, token, blocked, err, want, naive)
+					rt.Fatalf("Acquire(%s, %v, %s): %v, %v, want %d of %v", p, deep, token, blocked, err, want, naive)
 				}
 				if release != nil {
 					release()

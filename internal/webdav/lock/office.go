@@ -13,44 +13,45 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// office is what a node knows as long as it leads, in one term: who holds what.
+// leaseManager tracks the write leases of the whole cluster. It exists on the raft leader, for one term.
 //
-// The fence in the table of locks keeps order between holds and the log. There is a new one before anything is granted, and
-// before anybody gets what another one held without giving it back: what that one may still have on its way to the log is
-// then refused.
+// The fencing token in the lock table orders leases with respect to the raft log. The leader advances the token before
+// it grants its first lease, and before it reassigns a lease that was not released. Raft commands still in flight from
+// the previous holder carry the old token and are rejected.
 type office struct {
 	c     *Cluster
 	term  uint64
 	since time.Duration
-	ctx   context.Context // ends with the office
+	ctx   context.Context // canceled when the node stops being the leader of this term
 	leave context.CancelFunc
-	open  chan struct{} // closed when it is known who holds what
-	old   atomic.Bool   // somebody cannot say
+	open  chan struct{} // closed once existing leases are known and the token has been advanced
+	old   atomic.Bool   // a node does not support lock RPCs
 	holds *holds
 
 	mu      sync.Mutex
-	knows   bool // who is not among the tenants holds nothing
+	knows   bool // leases is complete: an ID that is missing holds nothing
 	tenants map[uint64]*tenant
-	gone    map[uint64]time.Duration // what was given back, which may overtake the question for it; until when that matters
-	waiting map[string]int           // questions of each node
+	gone    map[uint64]time.Duration // released IDs and when to forget them; a release can overtake its acquire
+	waiting map[string]int           // number of blocked acquire RPCs per node
 }
 
-// tenant is a hold, or somebody who waits for one.
+// leaseEntry is the leader's record of a granted or pending write lease.
 type tenant struct {
-	leave context.CancelFunc // ends the wait
-	held  *held              // nil: it waits
-	until time.Duration      // it is good no more then
-	late  bool               // and is being taken away
+	leave context.CancelFunc // aborts a pending acquire
+	held  *held              // nil while the lease is pending
+	until time.Duration      // expiry time on the leader's clock
+	late  bool               // expired and being revoked
 }
 
 const (
-	lapseAfter = keepFor + time.Second // for clocks that differ
-	waitsFor   = askWithin / 2         // so that who asked hears of it
+	lapseAfter = keepFor + time.Second // the extra second allows for clock drift
+	waitsFor   = askWithin / 2         // short enough for the reply to arrive before the caller times out
 
-	mostWaiting = 200 // questions of one node
+	mostWaiting = 200 // blocked acquire RPCs per node
 )
 
-// seat is this node's office, if it leads.
+// currentManager returns the lease manager of the current term, or nil if this node is not the leader. It starts and
+// stops the manager when leadership changes.
 func (c *Cluster) seat() *office {
 	term, leads := c.Group.Leading()
 	now := c.now()
@@ -69,7 +70,8 @@ func (c *Cluster) seat() *office {
 	return c.office
 }
 
-// Answer answers what another node's Call asks.
+// HandleRPC serves a lock RPC that the node from sent through ClusterDeps.Call, and returns the encoded reply. It
+// returns an error only if the request is malformed. It is safe for concurrent use.
 func (c *Cluster) Answer(ctx context.Context, from string, question []byte) ([]byte, error) {
 	r := op.Read(question)
 	kind := r.Byte()
@@ -109,20 +111,20 @@ func (c *Cluster) Answer(ctx context.Context, from string, question []byte) ([]b
 	return a.encode(), nil
 }
 
-// hold gives the targets to who asked, if no lock is in the way.
+// acquire grants a write lease on the claim's targets, unless locks block the claim.
 func (o *office) hold(ctx context.Context, from string, id uint64, claim Claim) answer {
 	if voters, others := o.c.Group.Members(); !slices.Contains(voters, from) && !slices.Contains(others, from) {
-		return answer{status: later} // the next leader would not ask it
+		return answer{status: later} // the next leader would not query a non-member for its leases
 	}
 	select {
 	case <-o.open:
-	default: // who waits here keeps other questions of its node waiting
+	default: // blocking here would delay the node's other RPCs
 		return answer{status: later}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	t := &tenant{leave: cancel}
-	o.free(id) // what an answer gave that came too late
+	o.free(id) // revoke an earlier grant whose reply arrived too late
 	if !o.admit(id, t) {
 		return answer{status: later}
 	}
@@ -145,8 +147,9 @@ func (o *office) hold(ctx context.Context, from string, id uint64, claim Claim) 
 	return answer{changed: o.c.Table.Changed(), fences: []uint64{o.c.Table.Fence()}}
 }
 
-// take waits until nobody else holds the targets. Where many questions of a node wait already it only looks: each keeps a worker
-// of the node's connection busy, and renewals of leases come over the same one.
+// reserve waits until the targets are free and reserves them. If too many RPCs of the node are already blocked, it
+// tries once without waiting. Each blocked RPC occupies a worker of the node's connection, which also carries lease
+// renewals.
 func (o *office) take(ctx context.Context, from string, targets []Target) (*held, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -157,7 +160,7 @@ func (o *office) take(ctx context.Context, from string, targets []Target) (*held
 	return o.holds.take(ctx, targets)
 }
 
-// wait counts the questions of a node that wait.
+// addWaiting adjusts the number of blocked acquire RPCs of a node and returns the new count.
 func (o *office) wait(from string, more int) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -165,7 +168,7 @@ func (o *office) wait(from string, more int) int {
 	return o.waiting[from]
 }
 
-// admit notes who waits for a hold, unless nobody wants it any more.
+// addPending registers a pending lease. It returns false if the ID has already been released.
 func (o *office) admit(id uint64, t *tenant) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -176,7 +179,8 @@ func (o *office) admit(id uint64, t *tenant) bool {
 	return true
 }
 
-// settle notes what a tenant holds now. If it has left meanwhile, nobody holds it.
+// activate turns a pending lease into a granted one. If the lease was released in the meantime, activate frees the
+// reservation and returns false.
 func (o *office) settle(id uint64, t *tenant, held *held) bool {
 	until := o.c.now() + lapseAfter
 	o.mu.Lock()
@@ -189,14 +193,16 @@ func (o *office) settle(id uint64, t *tenant, held *held) bool {
 	return true
 }
 
-// confirmed says that no newer leader can have granted anything before it was asked. Then this node's table has all locks.
+// verifyLeader confirms with a linearizable read that this node is still the leader. If so, no newer leader granted
+// anything before the call, and the local lock table is up to date.
 func (o *office) confirmed(ctx context.Context) bool {
 	_, err := o.c.Group.Read(ctx, davlock.Changed(), true)
 	return err == nil && o.c.seat() == o
 }
 
-// keep says which of the holds are good still, and has them last longer. What an earlier leader granted is kept as soon as
-// it is known, however long others are waited for.
+// renew extends the given leases and returns a fencing token for each, or noFence if the lease is no longer valid. A
+// lease from a previous term can be renewed as soon as its holder has reported it, even while other nodes have not
+// replied.
 func (o *office) keep(ctx context.Context, ids []uint64) answer {
 	until := o.c.now() + lapseAfter
 	if !o.confirmed(ctx) {
@@ -217,14 +223,14 @@ func (o *office) keep(ctx context.Context, ids []uint64) answer {
 	return a
 }
 
-// give takes back what somebody needs no more.
+// release handles a release RPC.
 func (o *office) give(id uint64) answer {
 	until := o.c.now() + lapseAfter
 	o.mu.Lock()
 	o.gone[id] = until
 	o.mu.Unlock()
 	if !o.free(id) && !o.knowsAll() {
-		return answer{status: later} // it is told of in a moment
+		return answer{status: later} // the holder's report to this leader may still be in flight
 	}
 	return answer{}
 }
@@ -235,7 +241,7 @@ func (o *office) knowsAll() bool {
 	return o.knows
 }
 
-// free lets others have what was held, or wanted, if anything was.
+// removeByID removes a granted or pending lease and reports whether it existed.
 func (o *office) free(id uint64) bool {
 	o.mu.Lock()
 	t := o.tenants[id]
@@ -259,7 +265,8 @@ func (o *office) end(id uint64, t *tenant) {
 	}
 }
 
-// run takes the office and sees to it that what nobody gives back comes free, too.
+// run recovers the leases of the previous term, advances the fencing token, and then revokes expired leases until the
+// term ends.
 func (o *office) run() {
 	defer o.leave()
 	o.gather()
@@ -270,7 +277,7 @@ func (o *office) run() {
 	o.c.every(o.ctx, o.lapse)
 }
 
-// fence makes a new one.
+// advanceFence commits a new fencing token, retrying on failure. It returns false if the term ends first.
 func (o *office) fence() bool {
 	for o.ctx.Err() == nil {
 		if r, err := o.c.Group.Do(o.ctx, davlock.Fence()); err == nil && r.Code == op.OK {
@@ -281,7 +288,8 @@ func (o *office) fence() bool {
 	return false
 }
 
-// gather asks everybody what they hold. Who does not answer holds nothing any more, once lapseAfter has passed.
+// recoverLeases queries every node for its write leases. It stops waiting for an unreachable node after revokeAfter,
+// when that node's leases have expired.
 func (o *office) gather() {
 	voters, others := o.c.Group.Members()
 	var asked sync.WaitGroup
@@ -308,9 +316,9 @@ func (o *office) hear(from string) {
 		case err == nil:
 			o.enter(held)
 			return
-		case errors.Is(err, ErrOutdated): // it writes whatever is locked
+		case errors.Is(err, ErrOutdated): // the node ignores locks, so keep waiting until it is upgraded
 			if !o.old.Swap(true) {
-				o.c.Log.Warn("shares cannot be changed until all nodes run this version", "node", from)
+				o.c.Log.Warn("WebDAV writes are disabled until all nodes are upgraded", "node", from)
 			}
 		case o.c.now()-o.since >= lapseAfter:
 			return
@@ -319,7 +327,7 @@ func (o *office) hear(from string) {
 	}
 }
 
-// enter notes what an earlier leader has granted.
+// adopt records leases that a previous leader granted.
 func (o *office) enter(all map[uint64][]Target) {
 	until := o.c.now() + lapseAfter
 	o.mu.Lock()
@@ -331,7 +339,8 @@ func (o *office) enter(all map[uint64][]Target) {
 	}
 }
 
-// lapse takes away what is good no more, but not what the same id gets while the fence is made.
+// revokeExpired advances the fencing token and then removes the expired leases. A lease granted again under the same ID
+// in the meantime is kept.
 func (o *office) lapse() {
 	late := map[uint64]*tenant{}
 	now := o.c.now()

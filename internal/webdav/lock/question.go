@@ -6,30 +6,30 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// What nodes ask each other about holds. Numbers are on the wire: never reused.
+// Kinds of write lease RPCs. The numbers are part of the wire format and must never be reused.
 const (
-	kindHold = 1 // of the leader: may I have this?
-	kindKeep = 2 // and may I have it for longer?
-	kindFree = 3 // others may have it now
-	kindTell = 4 // of everybody, by a new leader: what do you hold?
+	kindHold = 1 // to the leader: request a lease
+	kindKeep = 2 // to the leader: extend leases
+	kindFree = 3 // to the leader: give up a lease
+	kindTell = 4 // from a new leader to every node: list your leases
 )
 
-// Statuses of an answer.
+// Status codes of a leaseReply.
 const (
 	granted   = 0
-	blockedBy = 1 // by locks, which follow
-	later     = 2 // others hold it, or a new leader does not know yet who holds what
-	elsewhere = 3 // this node does not lead, as far as a majority knows
-	outdated  = 4 // some node runs an earlier version
+	blockedBy = 1 // locks block the claim; the reply lists them
+	later     = 2 // the path is busy, or the leader is still recovering leases
+	elsewhere = 3 // a quorum did not confirm this node as the leader
+	outdated  = 4 // a node does not support lock RPCs
 )
 
-// noFence says that something is not held any more.
+// noFence is returned instead of a fencing token for a lease that is no longer valid.
 const noFence = 0
 
-// mostTold is how many locks in the way are told.
+// maxReportedLocks is the maximum number of blocking locks in a reply.
 const mostTold = 100
 
-var errQuestion = errors.New("webdav: a question or an answer cannot be read")
+var errQuestion = errors.New("webdav: malformed lock RPC message")
 
 func askHold(id uint64, c Claim) []byte {
 	b := op.Bytes(op.Uvarint([]byte{kindHold}, id), c.Principal)
@@ -90,12 +90,12 @@ func readClaim(r *op.Reader) (id uint64, c Claim) {
 	return id, c
 }
 
-// answer is what a leader says.
+// leaseReply is the leader's reply to an acquire, renew or release RPC.
 type answer struct {
 	status  byte
 	term    uint64
-	changed uint64   // what the asking node's table must have, to be as far as the leader's
-	fences  []uint64 // for each that was asked for
+	changed uint64   // log index that the caller's lock table must reach to match the leader's
+	fences  []uint64 // one fencing token per requested lease
 	locks   []Lock
 }
 
@@ -104,7 +104,7 @@ func (a answer) encode() []byte {
 	b = appendNumbers(b, a.fences)
 	a.locks = a.locks[:min(len(a.locks), mostTold)]
 	b = op.Uvarint(b, uint64(len(a.locks)))
-	for _, l := range a.locks { // for the client to know: no token
+	for _, l := range a.locks { // these are shown to the client, so omit the tokens
 		b = op.Bytes(op.Bytes(b, l.Path), l.Href)
 	}
 	return b
@@ -122,7 +122,7 @@ func parseAnswer(b []byte) (a answer, err error) {
 	return a, nil
 }
 
-// appendHeld is the answer to a new leader.
+// encodeLeases encodes the reply to a new leader's query.
 func appendHeld(grants []*grant) []byte {
 	b := op.Uvarint(nil, uint64(len(grants)))
 	for _, g := range grants {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Busy gathers when the entries of a calendar say that somebody is busy (RFC 4791, 7.10). As with a Query, its work
-// is bounded.
+// FreeBusy collects the busy periods of calendar objects for a free-busy-query report (RFC 4791, section 7.10). Its
+// total work is bounded like that of a Query. It is not safe for concurrent use.
 type Busy struct {
 	times    Range
 	floating *Zone
@@ -15,18 +15,20 @@ type Busy struct {
 	periods  []period
 }
 
-// period is a time that is taken, for sure or not.
+// busyPeriod is a time interval with its FBTYPE, such as BUSY or BUSY-TENTATIVE.
 type period struct {
 	kind       string
 	start, end time.Time
 }
 
-// NewBusy is for a range with both ends. The zone is that of times without one.
+// NewFreeBusy returns a FreeBusy for a range that has both a start and an end. Floating times are interpreted in the
+// given zone.
 func NewBusy(times Range, floating *Zone) *Busy {
 	return &Busy{times: times, floating: floating, left: mostSteps}
 }
 
-// Add takes an entry into account. It is false where that would be too much: the answer would not be right.
+// Add adds the busy periods of a calendar object. It returns false if a work or size limit was exceeded, in which case
+// the result is incomplete and must not be used.
 func (b *Busy) Add(entry *Component) bool {
 	k := newClock(entry, b.floating, b.left)
 	before := k.left
@@ -78,7 +80,7 @@ func (b *Busy) addPeriods(p *Property, k *clock) {
 	}
 }
 
-// take keeps what of a period is in the range.
+// addClipped adds the part of a period that lies within the range.
 func (b *Busy) take(kind string, start, end time.Time) {
 	if start.Before(b.times.Start) {
 		start = b.times.Start
@@ -91,7 +93,7 @@ func (b *Busy) take(kind string, start, end time.Time) {
 	}
 }
 
-// Text is the answer: an iCalendar object of this moment.
+// Encode returns the result as an iCalendar object with one VFREEBUSY component, whose DTSTAMP is now.
 func (b *Busy) Text(now time.Time) []byte {
 	const stamp = "20060102T150405Z"
 	w := &writer{}
@@ -109,7 +111,7 @@ func (b *Busy) Text(now time.Time) []byte {
 	return w.text
 }
 
-// merged makes one period of those of a kind that touch, in the order of their starts.
+// mergePeriods merges overlapping and adjacent periods of the same type, and sorts the result by start time.
 func merged(periods []period) (out []period) {
 	slices.SortFunc(periods, func(a, b period) int {
 		if a.kind != b.kind {

@@ -6,24 +6,25 @@ import (
 	"slices"
 )
 
-// Components that an entry of a calendar can be.
+// Components lists the component types that a calendar object may contain, in addition to VTIMEZONE.
 var Components = []string{"VEVENT", "VTODO", "VJOURNAL", "VFREEBUSY"}
 
-// Calendar reads an iCalendar object as a calendar takes it (RFC 4791, 4.1): components of one kind with one UID,
-// which are an event with instances that are others, and their time zones.
+// ParseCalendar parses an iCalendar object and checks that it is a valid calendar object resource (RFC 4791, section
+// 4.1). Apart from time zones, all components must have the same type and UID, as a recurring event and its overrides
+// do. It returns ErrVersion unless VERSION is 2.0.
 func Calendar(data []byte) (calendar *Component, uid string, err error) {
 	calendar, err = parse(data)
 	switch {
 	case err != nil:
-		return nil, "", fmt.Errorf("this is no iCalendar object: %w", err)
+		return nil, "", fmt.Errorf("invalid iCalendar object: %w", err)
 	case calendar.Name != "VCALENDAR":
-		return nil, "", fmt.Errorf("this is a %.40s and no VCALENDAR", calendar.Name)
+		return nil, "", fmt.Errorf("expected VCALENDAR, found %.40s", calendar.Name)
 	}
 	if version := calendar.text("VERSION"); version != "2.0" {
 		return nil, "", ErrVersion
 	}
 	if calendar.find("METHOD") != nil {
-		return nil, "", errors.New("an object with a METHOD is a message, not an entry of a calendar")
+		return nil, "", errors.New("a stored calendar object must not have a METHOD property")
 	}
 	kind := ""
 	for _, c := range calendar.Parts {
@@ -31,24 +32,24 @@ func Calendar(data []byte) (calendar *Component, uid string, err error) {
 			continue
 		}
 		if !slices.Contains(Components, c.Name) {
-			return nil, "", fmt.Errorf("a calendar has no %.40s in it", c.Name)
+			return nil, "", fmt.Errorf("unsupported calendar component %.40s", c.Name)
 		}
 		is := c.text("UID")
 		if is == "" {
-			return nil, "", fmt.Errorf("the %s has no UID", c.Name)
+			return nil, "", fmt.Errorf("%s component has no UID", c.Name)
 		}
 		if kind != "" && (is != uid || c.Name != kind) {
-			return nil, "", errors.New("an entry has one UID, and components of one kind")
+			return nil, "", errors.New("all components of a calendar object must have the same UID and the same type")
 		}
 		kind, uid = c.Name, is
 	}
 	if kind == "" {
-		return nil, "", errors.New("there is nothing in the VCALENDAR")
+		return nil, "", errors.New("VCALENDAR is empty")
 	}
 	return calendar, uid, nil
 }
 
-// Kind is what an entry of a calendar is, one of Components.
+// Kind returns the component type of a calendar object, which is one of Components.
 func (c *Component) Kind() string {
 	for _, part := range c.Parts {
 		if part.Name != "VTIMEZONE" {

@@ -6,29 +6,29 @@ import (
 	"strings"
 )
 
-// ErrVersion says that a card is one, of a version that books do not take.
-var ErrVersion = errors.New("vCards have version 3.0 or 4.0 here")
+// ErrVersion is returned for a well-formed vCard or iCalendar object with an unsupported VERSION.
+var ErrVersion = errors.New("unsupported VERSION (want 3.0 or 4.0 for vCard, 2.0 for iCalendar)")
 
-// Card reads a vCard as an address book takes it: one card of a known version, with a UID.
+// ParseCard parses a single vCard and checks that it has a UID. It returns ErrVersion unless VERSION is 3.0 or 4.0.
 func Card(data []byte) (card *Component, uid string, err error) {
 	card, err = parse(data)
 	switch {
 	case err != nil:
-		return nil, "", fmt.Errorf("this is no vCard: %w", err)
+		return nil, "", fmt.Errorf("invalid vCard: %w", err)
 	case card.Name != "VCARD":
-		return nil, "", fmt.Errorf("this is a %.40s and no vCard", card.Name)
+		return nil, "", fmt.Errorf("expected VCARD, found %.40s", card.Name)
 	}
 	if version := card.text("VERSION"); version != "3.0" && version != "4.0" {
 		return nil, "", ErrVersion
 	}
 	if uid = card.text("UID"); uid == "" {
-		return nil, "", errors.New("the vCard has no UID")
+		return nil, "", errors.New("vCard has no UID")
 	}
 	return card, uid, nil
 }
 
-// Select gives of a vCard only the lines of these properties, as they are written, without the value where
-// values[name] is false. What makes it a vCard stays.
+// SelectProps returns a vCard that contains only the properties named in values, copied verbatim. A property for which
+// values[name] is false is written without its value. BEGIN, END and VERSION are always kept.
 func Select(data []byte, values map[string]bool) []byte {
 	var out []byte
 	keep := false
@@ -39,7 +39,7 @@ func Select(data []byte, values map[string]bool) []byte {
 			}
 			continue
 		}
-		p, err := parseLine(strings.TrimRight(line, "\r\n") + ":") // the colon may be on the next line
+		p, err := parseLine(strings.TrimRight(line, "\r\n") + ":") // in a folded line, the colon may follow later
 		full, asked := values[p.Name]
 		if !asked && p.Group != "" {
 			full, asked = values[p.Group+"."+p.Name]

@@ -7,7 +7,8 @@ import (
 	"github.com/teambition/rrule-go"
 )
 
-// set are the starts in one period, in their order. ok is false if the steps did not suffice.
+// occurrencesIn returns the sorted occurrences of the rule in one period of its frequency. ok is false if the work
+// budget ran out.
 func (r *rule) set(period time.Time, left *steps) (set []time.Time, ok bool) {
 	if r.Freq >= rrule.HOURLY {
 		set = r.inDay(period)
@@ -17,7 +18,7 @@ func (r *rule) set(period time.Time, left *steps) (set []time.Time, ok bool) {
 			if !left.take(1) {
 				return nil, false
 			}
-			if !r.inMonth(d) { // the first of the next one follows
+			if !r.inMonth(d) { // skip to the next month
 				d = time.Date(d.Year(), d.Month()+1, 0, 0, 0, 0, 0, time.UTC)
 				continue
 			}
@@ -45,14 +46,14 @@ func (r *rule) set(period time.Time, left *steps) (set []time.Time, ok bool) {
 	return picked, true
 }
 
-// forwardOne is the end of a period, whatever the interval.
+// periodEnd returns the end of a single period, ignoring INTERVAL.
 func (r *rule) forwardOne(period time.Time) time.Time {
 	one := *r
 	one.Interval = 1
 	return one.forward(period, 1)
 }
 
-// inDay are the starts in an hour, a minute or a second.
+// subDailyOccurrences returns the occurrences in one period of an hourly, minutely or secondly rule.
 func (r *rule) inDay(period time.Time) (set []time.Time) {
 	if !r.onDay(period) || !allows(r.Byhour, period.Hour()) || r.Freq > rrule.HOURLY && !allows(r.Byminute, period.Minute()) ||
 		r.Freq > rrule.MINUTELY && !allows(r.Bysecond, period.Second()) {
@@ -73,7 +74,7 @@ func (r *rule) inDay(period time.Time) (set []time.Time) {
 
 func (r *rule) inMonth(d time.Time) bool { return allows(r.Bymonth, int(d.Month())) }
 
-// onDay says whether the rule has starts on a day.
+// onDay reports whether the rule's BY parts allow occurrences on day d.
 func (r *rule) onDay(d time.Time) bool {
 	if !r.inMonth(d) {
 		return false
@@ -86,12 +87,13 @@ func daysIn(year int, month time.Month) int {
 	return time.Date(year, month+1, 0, 0, 0, 0, 0, time.UTC).Day()
 }
 
-// fromEitherEnd says whether a list has the nth of so many, where -1 is the last one.
+// matchesOrdinal reports whether list is empty or selects position nth of a sequence. Negative entries count from the
+// end, so -1 is the last position.
 func fromEitherEnd(list []int, nth, of int) bool {
 	return len(list) == 0 || has(list, nth) || has(list, nth-of-1)
 }
 
-// inWeek says whether a day is in one of the weeks. The first week of a year is the one with four days in it.
+// inWeek reports whether d matches BYWEEKNO. Week 1 is the first week that has at least four days in the year.
 func (r *rule) inWeek(d time.Time) bool {
 	if len(r.Byweekno) == 0 {
 		return true
@@ -106,7 +108,8 @@ func (r *rule) weekNumber(d time.Time) (nth, year int) {
 	return (middle.YearDay()-1)/7 + 1, middle.Year()
 }
 
-// onWeekday says whether a day is one of the weekdays, as each Monday or the last Friday of the month or year.
+// onWeekday reports whether d matches BYDAY, such as every Monday or the last Friday. month and year are the numbers of
+// days in the month and year of d.
 func (r *rule) onWeekday(d time.Time, month, year int) bool {
 	if len(r.Byweekday) == 0 {
 		return true

@@ -7,26 +7,27 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what becomes of one entry.
+// Limits on the result of expanding one calendar object.
 const (
 	mostInstances = 10_000
 	mostExpanded  = 4 * MostBytes
 )
 
-// Expansion tells of entries by their instances in a range (RFC 4791, 9.6.5). As with a Query, its work is bounded.
+// Expander expands recurring calendar objects into their instances within a time range (RFC 4791, section 9.6.5). Its
+// total work is bounded like that of a Query. It is not safe for concurrent use.
 type Expansion struct {
 	times    Range
 	floating *Zone
 	left     steps
 }
 
-// NewExpansion makes an expansion. The zone is that of times without one.
+// NewExpander returns an Expander for a time range. Floating times are interpreted in the given zone.
 func NewExpansion(times Range, floating *Zone) *Expansion {
 	return &Expansion{times, floating, mostSteps}
 }
 
-// Of gives an entry with each instance as a component of its own, in UTC and without rules. What cannot be told so, or is
-// too much, comes as it is. It is for one goroutine at a time.
+// Expand returns the calendar object with one component per instance, with times in UTC and without recurrence rules.
+// It returns data unchanged if the object cannot be expanded or a limit is exceeded.
 func (e *Expansion) Of(data []byte) []byte {
 	entry, _, err := Calendar(data)
 	if err != nil {
@@ -68,7 +69,7 @@ func (e *Expansion) Of(data []byte) []byte {
 	return w.text
 }
 
-// times are the lines that say when an instance is.
+// instanceLines returns the DTSTART, DTEND or DUE, and RECURRENCE-ID lines of one instance.
 func (k *clock) times(c *Component, i instance, start stamp) (lines []string) {
 	ends := "DTEND"
 	if c.Name == "VTODO" {
@@ -93,13 +94,13 @@ func (k *clock) times(c *Component, i instance, start stamp) (lines []string) {
 	return lines
 }
 
-// replaced are the properties for which an instance has its own times.
+// timeProps lists the properties that expansion removes or replaces with the instance's own times.
 var replaced = []string{"DTSTART", "DTEND", "DUE", "DURATION", "RRULE", "RDATE", "EXDATE", "EXRULE", "RECURRENCE-ID"}
 
-// writer writes content lines.
+// lineWriter builds iCalendar text from content lines.
 type writer struct{ text []byte }
 
-// component writes a component, with these lines for its times; nil: with its own.
+// component writes c. If times is not nil, those lines replace the component's timeProps.
 func (w *writer) component(c *Component, times []string) {
 	w.line("BEGIN:" + c.Name)
 	for _, p := range c.Props {
@@ -116,7 +117,7 @@ func (w *writer) component(c *Component, times []string) {
 	w.line("END:" + c.Name)
 }
 
-// line writes a line in pieces of 75 bytes (RFC 5545, 3.1).
+// line writes a content line, folded at 75 bytes (RFC 5545, section 3.1).
 func (w *writer) line(text string) {
 	text = strings.TrimRight(text, "\r\n")
 	for most := 75; len(text) > most; most = 74 {

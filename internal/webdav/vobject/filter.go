@@ -5,34 +5,34 @@ import (
 	"strings"
 )
 
-// Filter is what a component has to be like. A filter of CardDAV is one for VCARD.
+// Filter is a CalDAV comp-filter (RFC 4791, section 9.7.1). A CardDAV filter is represented as a Filter named VCARD.
 type Filter struct {
 	Name   string
-	Absent bool // there has to be none
-	Any    bool // one of Props is enough
+	Absent bool // is-not-defined: matches if no such component exists
+	Any    bool // anyof: one matching element of Props is sufficient
 	Props  []PropFilter
-	Parts  []Filter // of components in it
+	Parts  []Filter // filters on subcomponents
 	Range  *Range
 }
 
-// PropFilter is what a property has to be like.
+// PropFilter is a prop-filter: a condition on the properties with a given name.
 type PropFilter struct {
-	Name   string // GROUP.NAME is for those of a group
+	Name   string // NAME, or GROUP.NAME to match only within a vCard group
 	Absent bool
-	Any    bool // one of Texts and Params is enough
+	Any    bool // anyof: one matching element of Texts or Params is sufficient
 	Texts  []Text
 	Params []ParamFilter
 	Range  *Range
 }
 
-// ParamFilter is what a parameter has to be like.
+// ParamFilter is a param-filter: a condition on a property parameter.
 type ParamFilter struct {
 	Name   string
 	Absent bool
-	Text   *Text // nil: it has to be there
+	Text   *Text // nil: the parameter only has to exist
 }
 
-// propsMatch says whether the properties are as the filter has them.
+// propsMatch reports whether c satisfies the property filters of f.
 func (f *Filter) propsMatch(c *Component, times *clock) bool {
 	matches := func(p PropFilter) bool { return p.matches(c, times) }
 	if f.Any && len(f.Props) > 0 {
@@ -45,7 +45,7 @@ func all[T any](of []T, is func(T) bool) bool {
 	return !slices.ContainsFunc(of, func(one T) bool { return !is(one) })
 }
 
-// matches says whether one of the component's properties is as the filter has it.
+// matches reports whether any property of c satisfies f. It also returns true if the work budget runs out.
 func (f *PropFilter) matches(c *Component, times *clock) bool {
 	group, name, grouped := strings.Cut(f.Name, ".")
 	if !grouped {

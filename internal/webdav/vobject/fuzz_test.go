@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// What is taken as a card has a UID, and a part of it is made of its lines.
+// Every accepted vCard has a UID, and SelectProps returns only lines of its input.
 func FuzzCard(f *testing.F) {
 	for _, seed := range []string{
 		"BEGIN:VCARD\r\nVERSION:3.0\r\nUID:a\r\nitem1.TEL;TYPE=home,\"a;b\";PREF:+1\r\n 23\r\nNOTE:a\\nb\r\nEND:VCARD\r\n",
@@ -33,7 +33,7 @@ func FuzzCard(f *testing.F) {
 	})
 }
 
-// No entry of a calendar takes longer than its steps.
+// Evaluating a calendar object never exceeds its work budget.
 func FuzzCalendar(f *testing.F) {
 	for _, seed := range []string{
 		object("VEVENT\nDTSTART;TZID=Anywhere:20260105T100000\nDURATION:P1DT2H\nRRULE:FREQ=WEEKLY;BYDAY=MO\nEXDATE:20260105T100000Z"),
@@ -57,7 +57,7 @@ func FuzzCalendar(f *testing.F) {
 		q.Matches(entry)
 		expanded := NewExpansion(*part.Range, &Zone{}).Of(data)
 		if len(expanded) > MostBytes || bytes.Count(expanded, []byte("\n")) > mostLines {
-			return // more than is taken from anybody
+			return // too large to parse again
 		}
 		if again, err := parse(expanded); err != nil || again.Name != "VCALENDAR" {
 			t.Fatalf("expanded, %q = %q: %v", data, expanded, err)
@@ -68,7 +68,7 @@ func FuzzCalendar(f *testing.F) {
 	})
 }
 
-// A rule gives starts in their order, from its own start on, and ends after its steps.
+// A rule yields strictly increasing occurrences, none before its start, and stops when the work budget runs out.
 func FuzzRule(f *testing.F) {
 	for _, seed := range []string{
 		"FREQ=YEARLY;BYDAY=-1SU;BYMONTH=3", "FREQ=MONTHLY;BYSETPOS=-1;BYDAY=MO,TU", "FREQ=HOURLY;INTERVAL=7;BYHOUR=3", "FREQ=WEEKLY;WKST=SU;UNTIL=20300101",
@@ -85,7 +85,7 @@ func FuzzRule(f *testing.F) {
 		left, last := steps(20_000), time.Time{}
 		r.each(start, start.AddDate(50, 0, 0), &left, func(at time.Time) bool {
 			if at.Before(start) || !last.IsZero() && !at.After(last) {
-				t.Fatalf("%q from %v: %v behind %v", text, start, at, last)
+				t.Fatalf("%q from %v: %v follows %v", text, start, at, last)
 			}
 			last = at
 			return true

@@ -1,9 +1,9 @@
-// Package vobject reads what address books and calendars have in them, vCards (RFC 6350, RFC 2426) and iCalendar
-// objects (RFC 5545), and says which of them a filter of CardDAV (RFC 6352) or CalDAV (RFC 4791) is about.
+// Package vobject parses vCards (RFC 6350, RFC 2426) and iCalendar objects (RFC 5545), and evaluates CardDAV (RFC 6352)
+// and CalDAV (RFC 4791) filters against them.
 //
-// Everything in it is a function of its arguments, in time and memory that the length of the text bounds: texts and
-// filters are strangers'. The parsers of emersion/go-vcard and go-ical are not used for that reason: a parameter of
-// 128 KiB keeps go-ical busy for 15 seconds, and a line without a colon makes it panic.
+// Both objects and filters are untrusted input, so time and memory are bounded by the size of the input and by a work
+// budget. For that reason the package does not use the parsers of emersion/go-vcard and go-ical: go-ical takes 15
+// seconds for a parameter of 128 KiB, and panics on a line without a colon.
 package vobject
 
 import (
@@ -14,30 +14,30 @@ import (
 	"unicode/utf8"
 )
 
-// MostBytes is how long an entry can be. Photos are in cards.
+// MaxBytes is the maximum size of a vCard or calendar object. It leaves space for embedded photos.
 const MostBytes = 4 << 20
 
-// Bounds of an entry.
+// Limits on the structure of an object.
 const (
 	mostLines = 50_000
 	mostDepth = 8
 )
 
-// Component is what stands between BEGIN and END.
+// Component is a block delimited by BEGIN and END lines, such as a VCARD or a VEVENT.
 type Component struct {
-	Name  string // in capitals, as all names
+	Name  string // upper case, like all names
 	Props []Property
 	Parts []*Component
 }
 
-// Property is a line of a component.
+// Property is one content line of a component.
 type Property struct {
-	Group  string // before the name of a vCard's property
+	Group  string // vCard group prefix, if any
 	Name   string
 	Params []Param
-	Value  string // as it is written, escapes included
+	Value  string // raw value, not unescaped
 
-	line string // all of it
+	line string // the complete unfolded line
 }
 
 // Param is a parameter of a property.
@@ -46,7 +46,7 @@ type Param struct {
 	Values []string
 }
 
-// find is the first property of the name, or nil.
+// find returns the first property with the given name, or nil.
 func (c *Component) find(name string) *Property {
 	for i := range c.Props {
 		if c.Props[i].Name == name {
@@ -56,7 +56,7 @@ func (c *Component) find(name string) *Property {
 	return nil
 }
 
-// text is the value of the first property of the name.
+// text returns the unescaped value of the first property with the given name, or "".
 func (c *Component) text(name string) string {
 	if p := c.find(name); p != nil {
 		return strings.TrimSpace(unescape(p.Value))
@@ -64,7 +64,7 @@ func (c *Component) text(name string) string {
 	return ""
 }
 
-// param is the first value of a parameter.
+// param returns the first value of the named parameter, or "".
 func (p *Property) param(name string) string {
 	for _, one := range p.Params {
 		if one.Name == name && len(one.Values) > 0 {
@@ -74,14 +74,14 @@ func (p *Property) param(name string) string {
 	return ""
 }
 
-// parse reads one component with all that is in it.
+// parse parses a single top-level component and its subcomponents.
 func parse(data []byte) (*Component, error) {
 	if len(data) > MostBytes {
-		return nil, fmt.Errorf("it has more than %d bytes", MostBytes)
+		return nil, fmt.Errorf("object is larger than %d bytes", MostBytes)
 	}
 	text := string(unfolded(data))
 	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
-		return nil, errors.New("it is not UTF-8")
+		return nil, errors.New("object is not valid UTF-8 or contains a NUL byte")
 	}
 	var root *Component
 	var open []*Component
@@ -92,7 +92,7 @@ func parse(data []byte) (*Component, error) {
 			continue
 		}
 		if count++; count > mostLines {
-			return nil, fmt.Errorf("it has more than %d lines", mostLines)
+			return nil, fmt.Errorf("object has more than %d lines", mostLines)
 		}
 		p, err := parseLine(line)
 		if err != nil {
@@ -111,10 +111,10 @@ func parse(data []byte) (*Component, error) {
 				return nil, fmt.Errorf("line %d: components are nested deeper than %d", count, mostDepth)
 			}
 		case last < 0:
-			return nil, fmt.Errorf("line %d stands outside of the one BEGIN and END that an entry has", count)
+			return nil, fmt.Errorf("line %d: content outside the top-level BEGIN/END block", count)
 		case p.Name == "END":
 			if !strings.EqualFold(strings.TrimSpace(p.Value), open[last].Name) {
-				return nil, fmt.Errorf("line %d: END:%s ends BEGIN:%s", count, p.Value, open[last].Name)
+				return nil, fmt.Errorf("line %d: END:%s does not match BEGIN:%s", count, p.Value, open[last].Name)
 			}
 			open = open[:last]
 		default:
@@ -122,12 +122,12 @@ func parse(data []byte) (*Component, error) {
 		}
 	}
 	if root == nil || len(open) > 0 {
-		return nil, errors.New("it ends too early")
+		return nil, errors.New("unexpected end of input")
 	}
 	return root, nil
 }
 
-// unfolded joins lines that go on behind a break and a space (RFC 5545, 3.1). A break may stand within a character.
+// unfold joins folded lines (RFC 5545, section 3.1). It works on bytes, because a fold may split a UTF-8 sequence.
 func unfolded(data []byte) []byte {
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))
 	out := make([]byte, 0, len(data))
@@ -142,19 +142,19 @@ func unfolded(data []byte) []byte {
 	return out
 }
 
-// parseLine reads [GROUP.]NAME[;PARAM=VALUE,...]:VALUE.
+// parseLine parses a content line of the form [GROUP.]NAME[;PARAM=VALUE,...]:VALUE.
 func parseLine(line string) (p Property, err error) {
 	p.line = line
 	end := strings.IndexAny(line, ";:")
 	if end < 0 {
-		return p, errors.New("there is no colon")
+		return p, errors.New("missing colon")
 	}
 	p.Name = strings.ToUpper(line[:end])
 	if dot := strings.IndexByte(p.Name, '.'); dot >= 0 {
 		p.Group, p.Name = p.Name[:dot], p.Name[dot+1:]
 	}
 	if !isName(p.Name) || p.Group != "" && !isName(p.Group) {
-		return p, fmt.Errorf("%.40q is no name", line[:end])
+		return p, fmt.Errorf("invalid property name %.40q", line[:end])
 	}
 	for line = line[end:]; line[0] == ';'; {
 		var one Param
@@ -177,12 +177,12 @@ func isName(text string) bool {
 	return text != ""
 }
 
-// parseParam reads a parameter. The rest begins with the ; or : behind it. vCards of old have TEL;HOME for
-// TEL;TYPE=HOME.
+// parseParam parses one parameter. rest starts with the following ";" or ":". A parameter without a name, as in
+// TEL;HOME in old vCards, is read as TYPE=HOME.
 func parseParam(text string) (p Param, rest string, err error) {
 	end := strings.IndexAny(text, "=;:")
 	if end < 0 {
-		return p, "", errors.New("there is no colon behind the parameters")
+		return p, "", errors.New("missing colon after parameters")
 	}
 	if text[end] != '=' {
 		return Param{Name: "TYPE", Values: []string{text[:end]}}, text[end:], nil
@@ -194,14 +194,14 @@ func parseParam(text string) (p Param, rest string, err error) {
 		if quoted, ok := strings.CutPrefix(text, `"`); ok {
 			value, text, ok = strings.Cut(quoted, `"`)
 			if !ok {
-				return p, "", errors.New("a quotation mark lacks its other one")
+				return p, "", errors.New("unterminated quoted parameter value")
 			}
 		} else if end = strings.IndexAny(text, ",;:"); end >= 0 {
 			value, text = text[:end], text[end:]
 		}
 		p.Values = append(p.Values, unescapeParam.Replace(value))
 		if text == "" || strings.IndexByte(",;:", text[0]) < 0 {
-			return p, "", errors.New("there is no colon behind the parameters")
+			return p, "", errors.New("missing colon after parameters")
 		}
 	}
 	return p, text, nil

@@ -2,26 +2,27 @@ package vobject
 
 import "slices"
 
-// Query says which entries a filter is about. The work with what recurs is bounded in all: where it does not
-// suffice, as with a rule made to take long, the entry is one of them.
+// Query evaluates one filter against many objects. The total work spent on recurrence rules is bounded. An object that
+// cannot be decided within the budget, for example because of a malicious rule, is treated as a match. A Query is not
+// safe for concurrent use.
 type Query struct {
 	filter   Filter
 	floating *Zone
-	left     steps // of the whole query
+	left     steps // shared by all objects
 }
 
-// How much work may go into recurring entries.
+// Work budgets for one query and for one object.
 const (
-	mostSteps      = 5_000_000 // a second, about
+	mostSteps      = 5_000_000 // about one second
 	mostStepsEntry = 200_000
 )
 
-// NewQuery makes a query. The zone is that of times without one.
+// NewQuery returns a Query for filter. Floating times are interpreted in the given zone.
 func NewQuery(filter Filter, floating *Zone) *Query {
 	return &Query{filter, floating, mostSteps}
 }
 
-// Matches says whether the filter is about an entry. It is for one goroutine at a time.
+// Matches reports whether an object matches the filter.
 func (q *Query) Matches(entry *Component) bool {
 	if entry.Name != q.filter.Name || q.filter.Absent {
 		return false
@@ -33,7 +34,7 @@ func (q *Query) Matches(entry *Component) bool {
 	return matches
 }
 
-// fits says whether a component is as the filter has it.
+// matches reports whether c satisfies the time range, property filters and subcomponent filters of f.
 func (f *Filter) fits(c *Component, times *clock) bool {
 	if !times.left.take((len(f.Props)*len(c.Props) + len(f.Parts)*len(c.Parts)) / 16) {
 		return true
@@ -42,7 +43,7 @@ func (f *Filter) fits(c *Component, times *clock) bool {
 		all(f.Parts, func(part Filter) bool { return part.among(c.Parts, times) })
 }
 
-// among says whether one of the components is as the filter has it, or none is there where there has to be none.
+// matchesAny reports whether one of the components satisfies f or, if f.Absent is set, none has its name.
 func (f *Filter) among(parts []*Component, times *clock) bool {
 	there := slices.ContainsFunc(parts, func(c *Component) bool { return c.Name == f.Name })
 	if f.Absent {

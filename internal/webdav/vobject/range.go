@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Range is a time from Start on until before End. Without one of them it has no bound there.
+// Range is the half-open time interval [Start, End). A zero Start or End leaves that side unbounded.
 type Range struct{ Start, End time.Time }
 
-// clock knows when the times of one entry are.
+// evalContext holds the state for evaluating one calendar object: its time zones and its work budget.
 type clock struct {
 	calendar *Component
 	floating *Zone
@@ -16,12 +16,14 @@ type clock struct {
 	left     steps
 }
 
-// newClock makes the clock of an entry, with its part of the steps that are left for all.
+// newEvalContext returns the context for one object. Its budget is the per-object limit or what remains of the overall
+// budget, whichever is less.
 func newClock(entry *Component, floating *Zone, left steps) *clock {
 	return &clock{calendar: entry, floating: floating, zones: map[string]*Zone{}, left: min(mostStepsEntry, max(left, 0))}
 }
 
-// zone is that of a property: a VTIMEZONE of the entry, or one that the machine knows.
+// zone returns the time zone of a property. A TZID is looked up in the object's VTIMEZONE components and then in the
+// system's zone database; the fallback is the floating zone.
 func (k *clock) zone(p *Property) *Zone {
 	id := p.param("TZID")
 	if id == "" {
@@ -48,7 +50,7 @@ func (k *clock) zone(p *Property) *Zone {
 	return z
 }
 
-// moment is when a time of a property is.
+// absolute converts a date-time in zone z to an absolute time.
 func (k *clock) moment(s stamp, z *Zone) time.Time {
 	if s.utc {
 		return s.Time
@@ -56,7 +58,8 @@ func (k *clock) moment(s stamp, z *Zone) time.Time {
 	return z.utc(s.Time, &k.left)
 }
 
-// time is the moment of the first property of the name, and whether there is one that can be read.
+// time returns the first property with the given name as an absolute time and as written. ok is false if the property
+// is missing or invalid.
 func (k *clock) time(c *Component, name string) (at time.Time, s stamp, ok bool) {
 	p := c.find(name)
 	if p == nil {
@@ -69,7 +72,7 @@ func (k *clock) time(c *Component, name string) (at time.Time, s stamp, ok bool)
 	return k.moment(s, k.zone(p)), s, true
 }
 
-// overlaps says whether something from start until before end is in the range; what takes no time is at its start.
+// overlaps reports whether the interval [start, end) overlaps r. An empty interval overlaps r if r contains its start.
 func (r *Range) overlaps(start, end time.Time) bool {
 	if !r.End.IsZero() && !r.End.After(start) {
 		return false
@@ -77,7 +80,7 @@ func (r *Range) overlaps(start, end time.Time) bool {
 	return r.Start.IsZero() || r.Start.Before(end) || !end.After(start) && !r.Start.After(start)
 }
 
-// hasValue says whether a property has a time in the range.
+// hasValue reports whether the value of p is a time within r.
 func (r *Range) hasValue(p *Property, k *clock) bool {
 	s, err := parseStamp(p.Value)
 	if err != nil {
@@ -87,7 +90,7 @@ func (r *Range) hasValue(p *Property, k *clock) bool {
 	return r.overlaps(at, at)
 }
 
-// meets says whether a component, with all its instances, is in the range (RFC 4791, 9.9).
+// matchesComponent reports whether any instance of c overlaps r (RFC 4791, section 9.9).
 func (r *Range) meets(c *Component, k *clock) bool {
 	first, start, ok := k.time(c, "DTSTART")
 	switch {
@@ -98,7 +101,7 @@ func (r *Range) meets(c *Component, k *clock) bool {
 	case c.Name == "VFREEBUSY" && (!ok || c.find("DTEND") == nil):
 		return r.meetsPeriods(c, k)
 	case !ok:
-		return c.find("DTSTART") != nil // nobody can say when it is
+		return c.find("DTSTART") != nil // an invalid DTSTART is treated as a match
 	}
 	hit := false
 	complete := k.newSeries(c, first, start).each(r, func(instance) bool {
@@ -108,7 +111,7 @@ func (r *Range) meets(c *Component, k *clock) bool {
 	return hit || !complete
 }
 
-// meetsDue is about a task that has no start.
+// matchesTodo implements matchesComponent for a VTODO without DTSTART.
 func (r *Range) meetsDue(c *Component, k *clock) bool {
 	if due, _, ok := k.time(c, "DUE"); ok {
 		return (r.Start.IsZero() || r.Start.Before(due)) && (r.End.IsZero() || !r.End.Before(due))
@@ -126,7 +129,7 @@ func (r *Range) meetsDue(c *Component, k *clock) bool {
 	return true
 }
 
-// meetsPeriods is about times that are free or busy.
+// matchesFreeBusy reports whether any FREEBUSY period of c overlaps r.
 func (r *Range) meetsPeriods(c *Component, k *clock) bool {
 	for i := range c.Props {
 		if p := &c.Props[i]; p.Name == "FREEBUSY" && r.hasPeriod(p, k) {
@@ -145,7 +148,7 @@ func (r *Range) hasPeriod(p *Property, k *clock) bool {
 	return false
 }
 
-// period reads START/END or START/DURATION.
+// period parses a PERIOD value, START/END or START/DURATION.
 func (k *clock) period(text string, z *Zone) (start, end time.Time, ok bool) {
 	first, last, ok := strings.Cut(text, "/")
 	from, err := parseStamp(first)

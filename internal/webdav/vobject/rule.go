@@ -9,18 +9,18 @@ import (
 	"github.com/teambition/rrule-go"
 )
 
-// rule is an RRULE (RFC 5545, 3.3.10). Times in it are local ones, kept as if they were UTC.
+// recurrenceRule is a parsed RRULE (RFC 5545, section 3.3.10). Its times are local times, represented as UTC.
 //
-// rrule-go reads the text, and tests compare with what it finds. It cannot be left alone with rules of strangers: one
-// for each second on the 30th of February keeps it busy for hours, and nothing can stop it.
+// rrule-go parses the rule and serves as the reference in tests, but its iterator is not safe for untrusted input: a
+// rule for every second of February 30 runs for hours and cannot be interrupted.
 type rule struct {
 	rrule.ROption
-	until stamp // of no value: there is no end
+	until stamp // zero if the rule has no UNTIL
 	start time.Time
-	times []int // seconds of a day, once a day has needed them
+	times []int // cached result of daily
 }
 
-// parseRule reads a rule that begins at start.
+// parseRule parses an RRULE whose DTSTART is start.
 func parseRule(text string, start time.Time) (*rule, error) {
 	r := &rule{start: start}
 	var rest []string
@@ -39,21 +39,21 @@ func parseRule(text string, start time.Time) (*rule, error) {
 		return nil, err
 	}
 	checked := *option
-	checked.Freq = rrule.HOURLY                        // else it makes a list of all products of hours, minutes and seconds, however often each stands there
-	if _, err := rrule.NewRRule(checked); err != nil { // it looks whether numbers are in their bounds
+	checked.Freq = rrule.HOURLY                        // otherwise rrule-go builds the product of hours, minutes and seconds, with duplicates
+	if _, err := rrule.NewRRule(checked); err != nil { // only to validate the ranges of the values
 		return nil, err
 	}
 	r.ROption = *option
 	most := 10_000
 	if r.Freq > rrule.MONTHLY {
-		most = int(mostSpan / r.unit()) // a Duration has no room for more
+		most = int(mostSpan / r.unit()) // avoid overflowing time.Duration
 	}
 	r.Interval = min(max(r.Interval, 1), most)
 	r.complete()
 	return r, nil
 }
 
-// complete takes from the start what the rule does not say.
+// normalize fills in omitted BY parts from the start time, then sorts the lists and removes duplicates.
 func (r *rule) complete() {
 	if len(r.Byweekno)+len(r.Byyearday)+len(r.Bymonthday)+len(r.Byweekday) == 0 {
 		switch r.Freq {
@@ -85,7 +85,8 @@ func (r *rule) complete() {
 	r.Byweekday = slices.Compact(r.Byweekday)
 }
 
-// daily are the seconds of a day on which a rule has starts. ok is false if the steps did not suffice.
+// daily returns the times of day at which the rule fires, in seconds since midnight. ok is false if the work budget ran
+// out.
 func (r *rule) daily(left *steps) (times []int, ok bool) {
 	if !left.take(len(r.Byhour) * len(r.Byminute) * len(r.Bysecond)) {
 		return nil, false
@@ -98,7 +99,7 @@ func (r *rule) daily(left *steps) (times []int, ok bool) {
 
 var weekdays = []rrule.Weekday{rrule.SU, rrule.MO, rrule.TU, rrule.WE, rrule.TH, rrule.FR, rrule.SA}
 
-// timesOf are the seconds of a day with these hours, minutes and seconds.
+// timesOf returns every combination of the given hours, minutes and seconds, in seconds since midnight.
 func timesOf(hours, minutes, seconds []int) (times []int) {
 	for _, h := range hours {
 		for _, m := range minutes {
@@ -114,7 +115,8 @@ const day = 24 * time.Hour
 
 func midnight(t time.Time) time.Time { return t.Truncate(day) }
 
-// steps is how much work is left. One is about looking at one day.
+// workBudget is the number of steps that an evaluation may still take. One step is about the cost of testing one day
+// against a rule.
 type steps int
 
 func (s *steps) take(n int) bool {
@@ -122,8 +124,8 @@ func (s *steps) take(n int) bool {
 	return *s >= 0
 }
 
-// each calls found with the starts from about from on and up to to, in their order, until found says that it is
-// enough. It is false if the steps did not suffice.
+// each calls found for the occurrences up to to, in order, until found returns false. It may also yield some
+// occurrences before from. It returns false if the work budget ran out.
 func (r *rule) each(from, to time.Time, left *steps, found func(time.Time) bool) bool {
 	count := 0
 	for period, ok := r.first(from); ok && !period.After(to); period = r.next(period) {
@@ -143,7 +145,7 @@ func (r *rule) each(from, to time.Time, left *steps, found func(time.Time) bool)
 	return true
 }
 
-// first is the period to begin with. Where starts are counted it is the very first.
+// first returns the period at which to start iterating. A rule with COUNT must be iterated from its beginning.
 func (r *rule) first(from time.Time) (time.Time, bool) {
 	period := r.begin(r.start)
 	if r.Count > 0 || !from.After(r.start) {
@@ -161,7 +163,7 @@ func (r *rule) first(from time.Time) (time.Time, bool) {
 	return r.forward(period, units/r.Interval), true
 }
 
-// begin is the begin of the period around a time.
+// periodStart returns the start of the period that contains t.
 func (r *rule) begin(t time.Time) time.Time {
 	switch r.Freq {
 	case rrule.YEARLY:
@@ -174,13 +176,13 @@ func (r *rule) begin(t time.Time) time.Time {
 	return t.Truncate(r.unit())
 }
 
-// week is the first day of the week around a time.
+// week returns the first day of the week that contains t, according to WKST.
 func (r *rule) week(t time.Time) time.Time {
 	monday0 := (int(t.Weekday()) + 6) % 7
 	return midnight(t).AddDate(0, 0, -((monday0 - r.Wkst.Day() + 7) % 7))
 }
 
-// unit is how long a period is, but for months and years.
+// unit returns the length of one period. It is not valid for monthly and yearly rules.
 func (r *rule) unit() time.Duration {
 	switch r.Freq {
 	case rrule.WEEKLY:
@@ -195,7 +197,7 @@ func (r *rule) unit() time.Duration {
 	return time.Second
 }
 
-// forward is the period n intervals later.
+// forward returns the period n intervals after the given one.
 func (r *rule) forward(period time.Time, n int) time.Time {
 	switch n *= r.Interval; r.Freq {
 	case rrule.YEARLY:
@@ -210,13 +212,14 @@ func (r *rule) forward(period time.Time, n int) time.Time {
 	return period.Add(time.Duration(n) * r.unit())
 }
 
-// next is the next period that can have a start in it: a day on which there is none is left at once.
+// next returns the next period that can contain an occurrence. For sub-daily rules it skips excluded days, hours and
+// minutes in one step.
 func (r *rule) next(period time.Time) time.Time {
 	after := r.forward(period, 1)
 	if r.Freq < rrule.HOURLY {
 		return after
 	}
-	free := after // when the next day, hour or minute begins that the rule does not exclude
+	free := after // start of the next day, hour or minute that may be allowed
 	switch {
 	case !r.onDay(after):
 		free = midnight(after).Add(day)
@@ -231,7 +234,7 @@ func (r *rule) next(period time.Time) time.Time {
 
 func allows(list []int, n int) bool { return len(list) == 0 || has(list, n) }
 
-// has is for the lists of a rule, which are in order.
+// has reports whether the sorted list contains n.
 func has(list []int, n int) bool {
 	_, found := slices.BinarySearch(list, n)
 	return found

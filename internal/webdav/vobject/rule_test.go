@@ -12,13 +12,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Rules have the starts that rrule-go finds, whatever window is asked for.
+// A rule must yield the same occurrences as rrule-go, for any time window.
 func TestRulesAsTheLibrary(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		start := time.Date(2023, time.Month(rapid.IntRange(1, 12).Draw(rt, "month")), rapid.IntRange(1, 28).Draw(rt, "day"), rapid.IntRange(0, 23).Draw(rt, "hour"), 30, 0, 0, time.UTC)
 		text := drawRule(rt)
 		if strings.Contains(text, "WEEKLY") && strings.Contains(text, "BYSETPOS") {
-			// The library counts the positions of the first week from the start on, and RFC 5545 from the week's beginning.
+			// In the first week, rrule-go counts BYSETPOS from DTSTART, whereas RFC 5545 counts from the start of the
+			// week.
 			first := time.Monday
 			if strings.Contains(text, "WKST=SU") {
 				first = time.Sunday
@@ -57,7 +58,8 @@ func TestRulesAsTheLibrary(t *testing.T) {
 	})
 }
 
-// drawRule leaves out hourly rules: of every second hour at an odd one the library never comes back.
+// drawRule generates a random RRULE. It omits hourly rules, because rrule-go loops forever on one with INTERVAL=2 and
+// an unreachable BYHOUR.
 func drawRule(rt *rapid.T) string {
 	freq := rapid.SampledFrom([]string{"YEARLY", "MONTHLY", "WEEKLY", "DAILY"}).Draw(rt, "freq")
 	parts := []string{"FREQ=" + freq}
@@ -86,12 +88,12 @@ func drawRule(rt *rapid.T) string {
 	add("BYMINUTE", "0", "30")
 	add("WKST", "SU")
 	if len(parts) > 2 {
-		add("BYSETPOS", "1", "-1") // one that never is keeps the library busy until the year 9999
+		add("BYSETPOS", "1", "-1") // a position that never exists makes rrule-go iterate until the year 9999
 	}
 	return strings.Join(parts, ";")
 }
 
-// A rule that is made to take long ends after its steps, and does so soon.
+// A rule crafted to be expensive stops when its work budget runs out.
 func TestRulesEnd(t *testing.T) {
 	start := time.Date(1, 1, 1, 0, 0, 0, 0, time.UTC)
 	end := time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -109,17 +111,17 @@ func TestRulesEnd(t *testing.T) {
 		found := 0
 		r.each(start, end, &left, func(time.Time) bool { found++; return true })
 		if found > mostStepsEntry {
-			t.Errorf("%.60s: %d starts with %d steps", text, found, mostStepsEntry)
+			t.Errorf("%.60s: %d occurrences with a budget of %d steps", text, found, mostStepsEntry)
 		}
 	}
 }
 
-// What a rule says again costs nothing, and what it says once costs nothing before a day is looked at.
+// Parsing a rule allocates little: duplicate values are dropped, and the times of day are not computed until needed.
 func TestRulesAreSmall(t *testing.T) {
 	again := strings.Repeat("1,", 4999) + "1"
 	for what, text := range map[string]string{
-		"one second, said often": "FREQ=DAILY;BYHOUR=" + again + ";BYMINUTE=" + again + ";BYSECOND=" + again + ";BYDAY=MO" + strings.Repeat(",MO", 999),
-		"each second of a day":   "FREQ=DAILY;BYHOUR=" + numbers(24) + ";BYMINUTE=" + numbers(60) + ";BYSECOND=" + numbers(60),
+		"repeated values":      "FREQ=DAILY;BYHOUR=" + again + ";BYMINUTE=" + again + ";BYSECOND=" + again + ";BYDAY=MO" + strings.Repeat(",MO", 999),
+		"each second of a day": "FREQ=DAILY;BYHOUR=" + numbers(24) + ";BYMINUTE=" + numbers(60) + ";BYSECOND=" + numbers(60),
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -134,7 +136,7 @@ func TestRulesAreSmall(t *testing.T) {
 	}
 }
 
-// However many entries have rules that are made to take long, a query ends.
+// The budget of a query bounds its work regardless of how many objects have expensive rules.
 func TestQueryOfLongRules(t *testing.T) {
 	event := object("VEVENT\nDTSTART:20260101T010101Z\nRRULE:FREQ=DAILY;BYHOUR=" + numbers(24) + ";BYMINUTE=" + numbers(60) + ";BYSECOND=" + numbers(60))
 	entry, _, err := Calendar([]byte(event))
@@ -145,11 +147,11 @@ func TestQueryOfLongRules(t *testing.T) {
 	q := NewQuery(Filter{Name: "VCALENDAR", Parts: []Filter{{Name: "VEVENT", Range: &Range{year, year.AddDate(0, 0, 1)}}}}, &Zone{})
 	for range 10 * mostSteps / mostStepsEntry {
 		if !q.Matches(entry) {
-			t.Fatal("the entry has a start in each second, and none was found")
+			t.Fatal("an event that recurs every second does not match")
 		}
 	}
 	if q.left != 0 {
-		t.Errorf("%d steps are left: are the starts counted?", q.left)
+		t.Errorf("%d steps left, want 0: occurrences must be charged to the budget", q.left)
 	}
 }
 

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// series are the instances of a component that has a start: the first, those of RRULE and those of RDATE, without what
-// EXDATE takes away, and what components of their own tell.
+// recurrenceSet enumerates the instances of a component: DTSTART plus the RRULE and RDATE occurrences, minus those that
+// are excluded by EXDATE or overridden by a component with RECURRENCE-ID.
 type series struct {
 	*clock
 	c        *Component
@@ -14,16 +14,17 @@ type series struct {
 	zone     *Zone
 	first    time.Time
 	length   time.Duration
-	excluded map[int64]bool // in Unix seconds
+	excluded map[int64]bool // keyed by Unix time in seconds
 }
 
-// instance is one time of a component. Its local time is that of the zone in which the component begins.
+// eventInstance is one occurrence of a component. local is its start in the time zone of DTSTART.
 type instance struct{ start, end, local time.Time }
 
-// zoneSpan is more than local time is ever from UTC.
+// maxZoneOffset is an upper bound on the difference between local time and UTC.
 const zoneSpan = 26 * time.Hour
 
-// newSeries is for a component whose DTSTART is the moment first, written as start.
+// newRecurrenceSet returns the recurrence set of c. first is its DTSTART as an absolute time, and start is DTSTART as
+// written.
 func (k *clock) newSeries(c *Component, first time.Time, start stamp) *series {
 	s := &series{clock: k, c: c, start: start, zone: k.zone(c.find("DTSTART")), first: first, excluded: k.excluded(c)}
 	if start.date {
@@ -40,8 +41,8 @@ func (k *clock) newSeries(c *Component, first time.Time, start stamp) *series {
 	return s
 }
 
-// each calls found with the instances in the range, until it wants no more. It is false where there may be others: the
-// steps did not suffice, or a rule cannot be read.
+// each calls found for every instance that overlaps r, until found returns false. It returns false if instances may
+// have been missed, because the work budget ran out or a rule is invalid.
 func (s *series) each(r *Range, found func(instance) (more bool)) (complete bool) {
 	told, more := map[int64]bool{}, true
 	try := func(start, end, local time.Time) bool {
@@ -56,7 +57,7 @@ func (s *series) each(r *Range, found func(instance) (more bool)) (complete bool
 		return s.left >= 0
 	}
 	if moved := s.c.find("RECURRENCE-ID"); moved != nil {
-		// With RANGE=THISANDFUTURE it speaks of all later ones, too: they may be anywhere behind it.
+		// An override with RANGE=THISANDFUTURE also moves all later instances, which may then be at any later time.
 		return moved.param("RANGE") == "" || !r.End.IsZero() && !r.End.After(s.first)
 	}
 	for i := range s.c.Props {
@@ -78,7 +79,7 @@ func (s *series) each(r *Range, found func(instance) (more bool)) (complete bool
 	return s.left >= 0
 }
 
-// dates are the dates, times or periods of an RDATE.
+// eachRDate calls try for each date, date-time or period of an RDATE, and returns false as soon as try does.
 func (s *series) dates(p *Property, try func(start, end, local time.Time) bool) bool {
 	z := s.clock.zone(p)
 	for text := range strings.SplitSeq(p.Value, ",") {
@@ -99,7 +100,7 @@ func (s *series) dates(p *Property, try func(start, end, local time.Time) bool) 
 	return true
 }
 
-// starts are the instances of a rule. It is false if the steps did not suffice.
+// eachOccurrence calls try for the occurrences of a rule near r. It returns false if the work budget ran out.
 func (s *series) starts(rule *rule, r *Range, try func(start, end, local time.Time) bool) bool {
 	from, to := rule.start, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 	if !r.Start.IsZero() {
@@ -112,7 +113,7 @@ func (s *series) starts(rule *rule, r *Range, try func(start, end, local time.Ti
 		to = u.Add(zoneSpan)
 	}
 	return rule.each(from, to, &s.left, func(local time.Time) bool {
-		if local.Before(from) { // of those that are counted
+		if local.Before(from) { // a rule with COUNT is iterated from its beginning
 			return true
 		}
 		at := s.moment(stamp{local, s.start.date, s.start.utc}, s.zone)
@@ -120,7 +121,7 @@ func (s *series) starts(rule *rule, r *Range, try func(start, end, local time.Ti
 	})
 }
 
-// excluded are the moments at which a component has no instance of its own, in Unix seconds.
+// excluded returns the Unix times of the instances of c that are excluded by EXDATE or overridden by another component.
 func (k *clock) excluded(c *Component) map[int64]bool {
 	excluded := map[int64]bool{}
 	if c.find("RECURRENCE-ID") != nil || !k.left.take(len(k.calendar.Parts)) {
@@ -146,7 +147,7 @@ func (k *clock) excluded(c *Component) map[int64]bool {
 	return excluded
 }
 
-// ended says whether a start is behind UNTIL, which is a day, a local time or a moment.
+// pastUntil reports whether an occurrence is later than UNTIL, which may be a date, a local time or a UTC time.
 func (r *rule) ended(local, at time.Time) bool {
 	switch {
 	case r.until.IsZero():

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// stamp is a date or a time as iCalendar writes it: local, kept as if it were UTC, unless utc is set.
+// dateTime is an iCalendar DATE or DATE-TIME value. Unless utc is set, it is a local time represented as UTC.
 type stamp struct {
 	time.Time
 	date bool
@@ -28,12 +28,12 @@ func parseStamp(text string) (stamp, error) {
 	return stamp{t, false, false}, err
 }
 
-// mostSpan keeps sums of times in their bounds.
+// maxDuration caps durations so that time arithmetic does not overflow.
 const mostSpan = 200 * 366 * day
 
-// parseDuration reads as much as P1W, -PT15M and P1DT2H.
+// parseDuration parses an iCalendar DURATION value such as P1W, -PT15M or P1DT2H.
 func parseDuration(text string) (time.Duration, error) {
-	wrong := fmt.Errorf("%.40q is no duration", text)
+	wrong := fmt.Errorf("invalid duration %.40q", text)
 	text, negative := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(text)), "-")
 	text, ok := strings.CutPrefix(strings.TrimPrefix(text, "+"), "P")
 	if !ok {

@@ -7,18 +7,18 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Text is what a text has to be like.
+// TextMatch is a text-match condition of a CardDAV or CalDAV filter.
 type Text struct {
-	Value     string // as Collate makes it: it is compared with many
+	Value     string // must already be normalized with Collate
 	Collation string // one of Collations
 	Kind      string // equals, contains, starts-with or ends-with
 	Negate    bool
 }
 
-// Collations are the ways to compare texts.
+// Collations lists the supported collations (RFC 4790, RFC 5051).
 var Collations = []string{"i;ascii-casemap", "i;octet", "i;unicode-casemap"}
 
-// Kinds are the ways in which a text can match.
+// MatchTypes lists the supported values of the match-type attribute (RFC 6352, section 10.5.4).
 var Kinds = []string{"equals", "contains", "starts-with", "ends-with"}
 
 func (t *Text) matches(text string) bool {
@@ -37,7 +37,7 @@ func (t *Text) matches(text string) bool {
 	return ok != t.Negate
 }
 
-// Collate makes texts equal that a collation calls so.
+// Collate returns a normalized form of text, such that strings that are equal under the collation have the same form.
 func Collate(collation, text string) string {
 	switch collation {
 	case "i;octet":
@@ -53,12 +53,14 @@ func Collate(collation, text string) string {
 	return norm.NFKD.String(strings.Map(unicode.ToTitle, text)) // RFC 5051
 }
 
-// Fold makes texts equal that differ by case, in any alphabet, or by what nobody sees. It may make a few more equal.
+// Fold returns a normalized form of text that ignores case, in any script, and invisible characters. Some other
+// distinct strings also get the same form.
 func Fold(text string) string {
 	return strings.NewReplacer("ß", "SS", "ẞ", "SS").Replace(Collate("i;unicode-casemap", Visible(text)))
 }
 
-// Visible leaves out characters that nobody sees, such as a soft hyphen. File systems that ignore case can ignore them, too.
+// StripInvisible removes invisible characters such as the soft hyphen. Case-insensitive file systems may ignore them
+// when comparing names.
 func Visible(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r > unicode.MaxASCII && unicode.In(r, unicode.Cf, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector) {

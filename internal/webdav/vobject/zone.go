@@ -7,22 +7,24 @@ import (
 	"time"
 )
 
-// Zone is how far local time is from UTC at which time. Its zero value is UTC.
+// Zone is a time zone, defined by a VTIMEZONE component or by the system's zone database. The zero value is UTC. A Zone
+// caches results and is not safe for concurrent use.
 type Zone struct {
-	observances []observance // of a VTIMEZONE
+	observances []observance // from a VTIMEZONE
 	known       *time.Location
 }
 
-// observance is a part of a VTIMEZONE: standard time or the one of summer.
+// observance is a STANDARD or DAYLIGHT subcomponent of a VTIMEZONE.
 type observance struct {
-	onsets []time.Time // local, each with the offset of before
+	onsets []time.Time // in local time before the transition
 	rule   *rule
-	years  map[int][]time.Time // what the rule gives
-	from   time.Duration       // the offset before an onset
+	years  map[int][]time.Time // cached onsets of the rule, by year
+	from   time.Duration       // UTC offset before an onset
 	offset time.Duration
 }
 
-// ReadZone reads the time zone that a calendar says its local times are of.
+// ParseZone returns the first VTIMEZONE of an iCalendar object, such as the value of the calendar-timezone property. It
+// returns UTC if there is none or the object is invalid.
 func ReadZone(data []byte) *Zone {
 	calendar, err := parse(data)
 	if err != nil {
@@ -65,7 +67,7 @@ func newZone(c *Component) *Zone {
 	return z
 }
 
-// parseOffset reads +0100 or -053000.
+// parseOffset parses a UTC offset such as +0100 or -053000.
 func parseOffset(text string) (time.Duration, bool) {
 	if len(text) != 5 && len(text) != 7 {
 		return 0, false
@@ -84,7 +86,7 @@ func parseOffset(text string) (time.Duration, bool) {
 	return offset, true
 }
 
-// utc is the moment of a local time.
+// utc converts a local time in z to an absolute time.
 func (z *Zone) utc(local time.Time, left *steps) time.Time {
 	if z.known != nil {
 		return time.Date(local.Year(), local.Month(), local.Day(), local.Hour(), local.Minute(), local.Second(), 0, z.known)
@@ -109,7 +111,7 @@ func (z *Zone) utc(local time.Time, left *steps) time.Time {
 	return local.Add(-offset)
 }
 
-// before is the last onset that is not after a local time.
+// lastOnset returns the latest onset at or before a local time.
 func (o *observance) before(local time.Time, left *steps) (last time.Time, has bool) {
 	if !left.take(len(o.onsets)) {
 		return last, false
@@ -135,7 +137,8 @@ func (o *observance) before(local time.Time, left *steps) (last time.Time, has b
 	return last, has
 }
 
-// inYear are the onsets of the rule in a year. They are remembered: an entry has many times in few years.
+// inYear returns the onsets of the rule in a year. The result is cached, because an object typically has many times in
+// the same few years.
 func (o *observance) inYear(year int, left *steps) []time.Time {
 	if known, ok := o.years[year]; ok {
 		return known
