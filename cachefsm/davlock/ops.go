@@ -21,9 +21,9 @@ const (
 
 // Field limits. The state machine enforces them itself because it does not trust the proposing node.
 const (
-	maxToken = 128
-	maxText  = 16 << 10 // bytes in a path, href, owner or principal
-	maxTTL   = 7 * 24 * time.Hour
+	maxToken      = 128
+	maxFieldBytes = 16 << 10 // bytes in a path, href, owner or principal
+	maxTTL        = 7 * 24 * time.Hour
 )
 
 const (
@@ -45,13 +45,15 @@ func Create(fence uint64, l Lock) []byte {
 // Refresh returns a command that makes the lock with the given token expire ttl after the command is applied. Its
 // result code is op.NotFound if no such lock covers path, and op.Refused if the lock belongs to another principal.
 func Refresh(token, path, principal string, ttl time.Duration) []byte {
-	return op.Uvarint(named(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
+	return op.Uvarint(encodeByToken(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
 }
 
 // Unlock returns a command that removes the lock with the given token. Its result codes are those of Refresh.
-func Unlock(token, path, principal string) []byte { return named(kindUnlock, token, path, principal) }
+func Unlock(token, path, principal string) []byte {
+	return encodeByToken(kindUnlock, token, path, principal)
+}
 
-func named(kind byte, token, path, principal string) []byte {
+func encodeByToken(kind byte, token, path, principal string) []byte {
 	return op.Bytes(op.Bytes(op.Bytes([]byte{kind}, token), path), principal)
 }
 
@@ -84,25 +86,25 @@ func appendLock(b []byte, l *Lock) []byte {
 }
 
 // fieldReader is the part of a command or snapshot decoder that readLock needs.
-type reader interface {
+type fieldReader interface {
 	Byte() byte
 	Uvarint() uint64
 }
 
-func readLock(r reader, text func(limit int) string) (l Lock) {
+func readLock(r fieldReader, text func(limit int) string) (l Lock) {
 	flags := r.Byte()
 	l.Deep, l.Shared = flags&flagDeep != 0, flags&flagShared != 0
-	l.Token, l.Path, l.Href, l.Owner, l.Principal = text(maxToken), text(maxText), text(maxText), text(maxText), text(maxText)
+	l.Token, l.Path, l.Href, l.Owner, l.Principal = text(maxToken), text(maxFieldBytes), text(maxFieldBytes), text(maxFieldBytes), text(maxFieldBytes)
 	l.TTL = readTTL(r)
 	return l
 }
 
-func readTTL(r reader) time.Duration { return time.Duration(min(r.Uvarint(), uint64(maxTTL))) }
+func readTTL(r fieldReader) time.Duration { return time.Duration(min(r.Uvarint(), uint64(maxTTL))) }
 
 // toTime converts the replicated log time to a time.Time. The result is comparable only with other log times, not with
 // the wall clock: only the cluster's first leader knew the offset between the two.
-func moment(at time.Duration) time.Time { return time.Unix(0, int64(at)) }
+func toTime(at time.Duration) time.Time { return time.Unix(0, int64(at)) }
 
-func readMoment(r reader) time.Time {
-	return moment(time.Duration(min(r.Uvarint(), math.MaxInt64)))
+func readTime(r fieldReader) time.Time {
+	return toTime(time.Duration(min(r.Uvarint(), math.MaxInt64)))
 }

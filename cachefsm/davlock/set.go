@@ -25,12 +25,12 @@ type Lock struct {
 
 // Limits on the locks in a Set. They bound the memory used by clients that never unlock.
 const (
-	Most            = 100_000
-	MostOfPrincipal = 1000
-	mostText        = 256 << 20 // total size of the string fields of all locks
+	MaxLocks             = 100_000
+	MaxLocksPerPrincipal = 1000
+	maxTotalBytes        = 256 << 20 // total size of the string fields of all locks
 )
 
-func (l *Lock) text() int {
+func (l *Lock) size() int {
 	return len(l.Token) + len(l.Path) + len(l.Href) + len(l.Owner) + len(l.Principal)
 }
 
@@ -42,23 +42,23 @@ func (l *Lock) Covers(path string) bool { return l.Path == path || l.Deep && IsB
 //
 // A Set reads no clock: the caller removes expired locks with Expire. It is not safe for concurrent use.
 type Set struct {
-	byToken   map[string]*member
-	byPath    map[string][]*member // sorted by token
-	within    map[string]int       // number of locks rooted at or below each path
-	principal map[string]int
-	text      int
-	due       queue
+	byToken        map[string]*setEntry
+	byPath         map[string][]*setEntry // sorted by token
+	subtreeCount   map[string]int         // number of locks rooted at or below each path
+	principalCount map[string]int
+	totalBytes     int
+	expiry         expiryHeap
 }
 
 // setEntry is a lock stored in a Set. The Lock is immutable; a refresh replaces it.
-type member struct {
+type setEntry struct {
 	*Lock
-	at int // position in the expiry heap
+	heapIndex int // position in the expiry heap
 }
 
 // NewSet returns an empty Set.
 func NewSet() *Set {
-	return &Set{byToken: map[string]*member{}, byPath: map[string][]*member{}, within: map[string]int{}, principal: map[string]int{}}
+	return &Set{byToken: map[string]*setEntry{}, byPath: map[string][]*setEntry{}, subtreeCount: map[string]int{}, principalCount: map[string]int{}}
 }
 
 // Len returns the number of locks.
@@ -77,29 +77,29 @@ func (s *Set) All() iter.Seq[*Lock] {
 
 // Expire removes the locks that expire at or before now.
 func (s *Set) Expire(now time.Time) {
-	for len(s.due) > 0 && !now.Before(s.due[0].Expires) {
-		s.remove(s.due[0])
+	for len(s.expiry) > 0 && !now.Before(s.expiry[0].Expires) {
+		s.remove(s.expiry[0])
 	}
 }
 
 // HasCapacity reports whether l can be added without exceeding the limits on lock count and total size.
-func (s *Set) HasRoom(l Lock) bool {
-	return len(s.byToken) < Most && s.principal[l.Principal] < MostOfPrincipal && s.text+l.text() <= mostText
+func (s *Set) HasCapacity(l Lock) bool {
+	return len(s.byToken) < MaxLocks && s.principalCount[l.Principal] < MaxLocksPerPrincipal && s.totalBytes+l.size() <= maxTotalBytes
 }
 
 // Put adds l, replacing any lock with the same token.
 func (s *Set) Put(l Lock) {
 	s.Remove(l.Token)
-	m := &member{Lock: &l}
+	m := &setEntry{Lock: &l}
 	s.byToken[l.Token] = m
-	i, _ := slices.BinarySearchFunc(s.byPath[l.Path], l.Token, func(m *member, token string) int { return strings.Compare(m.Token, token) })
+	i, _ := slices.BinarySearchFunc(s.byPath[l.Path], l.Token, func(m *setEntry, token string) int { return strings.Compare(m.Token, token) })
 	s.byPath[l.Path] = slices.Insert(s.byPath[l.Path], i, m)
-	s.principal[l.Principal]++
-	s.text += l.text()
-	for path := range upwards(l.Path) {
-		s.within[path]++
+	s.principalCount[l.Principal]++
+	s.totalBytes += l.size()
+	for path := range selfAndAncestors(l.Path) {
+		s.subtreeCount[path]++
 	}
-	heap.Push(&s.due, m)
+	heap.Push(&s.expiry, m)
 }
 
 // Remove removes the lock with the given token, if it exists.
@@ -109,29 +109,29 @@ func (s *Set) Remove(token string) {
 	}
 }
 
-func (s *Set) remove(m *member) {
+func (s *Set) remove(m *setEntry) {
 	delete(s.byToken, m.Token)
-	if same := slices.DeleteFunc(s.byPath[m.Path], func(o *member) bool { return o == m }); len(same) > 0 {
+	if same := slices.DeleteFunc(s.byPath[m.Path], func(o *setEntry) bool { return o == m }); len(same) > 0 {
 		s.byPath[m.Path] = same
 	} else {
 		delete(s.byPath, m.Path)
 	}
-	decrease(s.principal, m.Principal)
-	s.text -= m.text()
-	for path := range upwards(m.Path) {
-		decrease(s.within, path)
+	decrement(s.principalCount, m.Principal)
+	s.totalBytes -= m.size()
+	for path := range selfAndAncestors(m.Path) {
+		decrement(s.subtreeCount, path)
 	}
-	heap.Remove(&s.due, m.at)
+	heap.Remove(&s.expiry, m.heapIndex)
 }
 
-func decrease(counts map[string]int, key string) {
+func decrement(counts map[string]int, key string) {
 	if counts[key]--; counts[key] == 0 {
 		delete(counts, key)
 	}
 }
 
 // selfAndAncestors iterates over path and then each of its ancestors, nearest first.
-func upwards(path string) iter.Seq[string] {
+func selfAndAncestors(path string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for yield(path) {
 			slash := strings.LastIndexByte(path, '/')
@@ -162,7 +162,7 @@ func (s *Set) Covering(path string) (found []Lock) {
 	if len(s.byToken) == 0 {
 		return nil
 	}
-	for up := range upwards(path) {
+	for up := range selfAndAncestors(path) {
 		for _, m := range s.byPath[up] {
 			if m.Deep || up == path {
 				found = append(found, *m.Lock)
@@ -174,7 +174,7 @@ func (s *Set) Covering(path string) (found []Lock) {
 
 // Below returns the locks rooted at descendants of path, sorted by path and then by token.
 func (s *Set) Below(path string) (found []Lock) {
-	if s.within[path] == len(s.byPath[path]) {
+	if s.subtreeCount[path] == len(s.byPath[path]) {
 		return nil
 	}
 	for _, m := range s.byToken {
@@ -210,24 +210,24 @@ func (s *Set) Conflicts(l Lock) []Lock {
 }
 
 // expiryHeap is a min-heap of locks ordered by expiry time.
-type queue []*member
+type expiryHeap []*setEntry
 
-func (q queue) Len() int           { return len(q) }
-func (q queue) Less(i, j int) bool { return q[i].Expires.Before(q[j].Expires) }
+func (q expiryHeap) Len() int           { return len(q) }
+func (q expiryHeap) Less(i, j int) bool { return q[i].Expires.Before(q[j].Expires) }
 
-func (q queue) Swap(i, j int) {
+func (q expiryHeap) Swap(i, j int) {
 	q[i], q[j] = q[j], q[i]
-	q[i].at, q[j].at = i, j
+	q[i].heapIndex, q[j].heapIndex = i, j
 }
 
 // Push implements heap.Interface.
-func (q *queue) Push(m any) {
-	m.(*member).at = len(*q)
-	*q = append(*q, m.(*member))
+func (q *expiryHeap) Push(m any) {
+	m.(*setEntry).heapIndex = len(*q)
+	*q = append(*q, m.(*setEntry))
 }
 
 // Pop implements heap.Interface.
-func (q *queue) Pop() any {
+func (q *expiryHeap) Pop() any {
 	last := len(*q) - 1
 	m := (*q)[last]
 	(*q)[last] = nil

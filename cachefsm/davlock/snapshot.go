@@ -24,7 +24,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	b := []byte{snapshotVersion}
-	for _, n := range []uint64{uint64(t.at), t.fence, t.changed, uint64(t.set.Len())} {
+	for _, n := range []uint64{uint64(t.logTime), t.fence, t.changed, uint64(t.set.Len())} {
 		b = op.Uvarint(b, n)
 	}
 	locks := slices.Collect(t.set.All())
@@ -45,14 +45,14 @@ func (t *Table) Snapshot() func(io.Writer) error {
 
 // Restore decodes a snapshot without changing the table, and returns a function that replaces the table's state with
 // it. An empty input yields an empty table: it comes from a version that did not replicate locks.
-func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
+func (t *Table) Restore(from io.Reader) (install func(), err error) {
 	s, ok := from.(*op.Stream)
 	if !ok {
 		s = op.NewStream(from)
 	}
-	fresh := New()
+	restored := New()
 	if s.More() {
-		fresh.read(s)
+		restored.read(s)
 	}
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read lock snapshot: %w", s.Err())
@@ -60,7 +60,7 @@ func (t *Table) Restore(from io.Reader) (adopt func(), err error) {
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.set, t.at, t.fence, t.changed = fresh.set, fresh.at, fresh.fence, fresh.changed
+		t.set, t.logTime, t.fence, t.changed = restored.set, restored.logTime, restored.fence, restored.changed
 	}, nil
 }
 
@@ -68,13 +68,13 @@ func (t *Table) read(s *op.Stream) {
 	if v := s.Byte(); v != snapshotVersion {
 		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}
-	t.at = time.Duration(readMoment(s).UnixNano())
+	t.logTime = time.Duration(readTime(s).UnixNano())
 	t.fence, t.changed = s.Uvarint(), s.Uvarint()
 	last := ""
-	for n := s.Count(Most); n > 0 && s.Err() == nil; n-- {
+	for n := s.Count(MaxLocks); n > 0 && s.Err() == nil; n-- {
 		l := readLock(s, s.String)
-		l.Expires = readMoment(s)
-		if l.Token <= last || !t.set.HasRoom(l) {
+		l.Expires = readTime(s)
+		if l.Token <= last || !t.set.HasCapacity(l) {
 			s.Fail(op.ErrCorrupt)
 			return
 		}

@@ -20,7 +20,7 @@ import (
 type Table struct {
 	mu      sync.RWMutex
 	set     *Set
-	at      time.Duration // log time of the last entry
+	logTime time.Duration // log time of the last entry
 	fence   uint64        // current fencing token: index of the last Fence command
 	changed uint64        // index of the last entry that changed a lock
 }
@@ -35,8 +35,8 @@ func (t *Table) Timed() bool { return t.Len() > 0 }
 func (t *Table) Advance(at time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.at = max(t.at, at)
-	t.set.Expire(moment(t.at))
+	t.logTime = max(t.logTime, at)
+	t.set.Expire(toTime(t.logTime))
 }
 
 // Apply executes the command in the log entry with the given index. Malformed commands and read-only queries return
@@ -71,25 +71,25 @@ func (t *Table) Apply(index uint64, _ time.Duration, o []byte) op.Result {
 }
 
 func (t *Table) create(r *op.Reader) op.Code {
-	fence, long := r.Uvarint(), false
+	fence, tooLong := r.Uvarint(), false
 	l := readLock(r, func(limit int) string {
 		b := r.Bytes()
-		long = long || len(b) > limit
+		tooLong = tooLong || len(b) > limit
 		return string(b)
 	})
 	switch {
 	case !r.Done() || l.Token == "" || t.set.byToken[l.Token] != nil:
 		return op.Invalid
-	case long:
+	case tooLong:
 		return op.TooBig
 	case fence != t.fence:
 		return op.Refused
 	case len(t.set.Conflicts(l)) > 0:
 		return op.Exists
-	case !t.set.HasRoom(l):
+	case !t.set.HasCapacity(l):
 		return op.Full
 	}
-	l.Expires = moment(t.at).Add(l.TTL)
+	l.Expires = toTime(t.logTime).Add(l.TTL)
 	t.set.Put(l)
 	return op.OK
 }
@@ -114,7 +114,7 @@ func (t *Table) refresh(r *op.Reader) op.Code {
 		return op.Invalid
 	}
 	if code == op.OK {
-		l.Expires = moment(t.at).Add(l.TTL)
+		l.Expires = toTime(t.logTime).Add(l.TTL)
 		t.set.Put(l)
 	}
 	return code
@@ -178,7 +178,7 @@ func (t *Table) Fence() uint64 {
 func (t *Table) Now() time.Time {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return moment(t.at)
+	return toTime(t.logTime)
 }
 
 // Find returns the lock with the given token, provided that it covers path.

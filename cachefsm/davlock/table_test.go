@@ -17,16 +17,16 @@ import (
 )
 
 // logEntry is a command with the log time at which it is applied.
-type step struct {
+type logEntry struct {
 	at time.Duration
 	op []byte
 }
 
 // applyAll applies entries to a table whose last applied index is lastIndex. The first entry of a log has index 1.
-func run(t *Table, before int, steps ...step) (results []op.Result) {
-	for i, s := range steps {
+func applyAll(t *Table, lastIndex int, entries ...logEntry) (results []op.Result) {
+	for i, s := range entries {
 		t.Advance(s.at)
-		results = append(results, t.Apply(uint64(before+i+1), s.at, s.op))
+		results = append(results, t.Apply(uint64(lastIndex+i+1), s.at, s.op))
 	}
 	return results
 }
@@ -35,17 +35,17 @@ var (
 	paths  = rapid.SampledFrom([]string{"/s", "/s/a", "/s/a/b", "/s/ab", "/s/a/b/c", "/t", ""})
 	tokens = rapid.SampledFrom([]string{"1", "2", "3", "4", "5", "6"})
 	users  = rapid.SampledFrom([]string{"", "ann"})
-	lives  = rapid.SampledFrom([]time.Duration{0, time.Second, time.Minute, 30 * 24 * time.Hour})
+	ttls   = rapid.SampledFrom([]time.Duration{0, time.Second, time.Minute, 30 * 24 * time.Hour})
 )
 
-func drawSteps(t *rapid.T) (steps []step) {
+func drawEntries(t *rapid.T) (steps []logEntry) {
 	at, fence := time.Hour, uint64(0)
 	for range rapid.IntRange(1, 60).Draw(t, "steps") {
 		at += rapid.SampledFrom([]time.Duration{0, 0, time.Millisecond, time.Second, 59 * time.Second, 7 * 24 * time.Hour}).Draw(t, "pause")
-		path, token, user, ttl := paths.Draw(t, "path"), tokens.Draw(t, "token"), users.Draw(t, "user"), lives.Draw(t, "ttl")
-		said := fence
+		path, token, user, ttl := paths.Draw(t, "path"), tokens.Draw(t, "token"), users.Draw(t, "user"), ttls.Draw(t, "ttl")
+		sentFence := fence
 		if rapid.IntRange(0, 9).Draw(t, "late") == 0 {
-			said--
+			sentFence--
 		}
 		var o []byte
 		switch rapid.IntRange(0, 9).Draw(t, "kind") {
@@ -57,25 +57,25 @@ func drawSteps(t *rapid.T) (steps []step) {
 		case 2:
 			o = Unlock(token, path, user)
 		case 3:
-			o = Drop(said, path, rapid.Bool().Draw(t, "self"))
+			o = Drop(sentFence, path, rapid.Bool().Draw(t, "self"))
 		default:
-			o = Create(said, Lock{
+			o = Create(sentFence, Lock{
 				Token: token, Path: path, Principal: user, TTL: ttl, Href: "/h", Owner: "<o/>",
 				Deep: rapid.Bool().Draw(t, "deep"), Shared: rapid.Bool().Draw(t, "shared"),
 			})
 		}
-		steps = append(steps, step{at, o})
+		steps = append(steps, logEntry{at, o})
 	}
 	return steps
 }
 
 // referenceTable is a model of Table that scans all locks for every command.
-type naive struct {
+type referenceTable struct {
 	locks map[string]Lock
 	fence uint64
 }
 
-func (n *naive) apply(index int, s step) op.Code {
+func (n *referenceTable) apply(index int, s logEntry) op.Code {
 	maps.DeleteFunc(n.locks, func(_ string, l Lock) bool { return l.Expires.UnixNano() <= int64(s.at) })
 	r := op.Read(s.op)
 	switch r.Byte() {
@@ -120,11 +120,11 @@ func (n *naive) apply(index int, s step) op.Code {
 	return op.OK
 }
 
-func TestRandomOps(t *testing.T) {
+func TestTableMatchesReferenceModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		table, model := New(), &naive{locks: map[string]Lock{}}
-		for i, s := range drawSteps(t) {
-			got, want := run(table, i, s)[0].Code, model.apply(i+1, s)
+		table, model := New(), &referenceTable{locks: map[string]Lock{}}
+		for i, s := range drawEntries(t) {
+			got, want := applyAll(table, i, s)[0].Code, model.apply(i+1, s)
 			if got != want {
 				t.Fatalf("step %d, %q: %v, want %v", i, s.op, got, want)
 			}
@@ -157,14 +157,14 @@ func snapshotOf(t testing.TB, table *Table) []byte {
 	return b.Bytes()
 }
 
-func TestSnapshotAndTailAreReplay(t *testing.T) {
+func TestSnapshotPlusLogTailEqualsFullReplay(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		steps := drawSteps(rt)
+		steps := drawEntries(rt)
 		cut := rapid.IntRange(0, len(steps)).Draw(rt, "cut")
 		whole, restored := New(), New()
-		run(whole, 0, steps[:cut]...)
+		applyAll(whole, 0, steps[:cut]...)
 		written := whole.Snapshot()
-		want := run(whole, cut, steps[cut:]...)
+		want := applyAll(whole, cut, steps[cut:]...)
 		var b bytes.Buffer
 		if err := written(&b); err != nil { // serialize after the table has changed
 			rt.Fatal(err)
@@ -172,7 +172,7 @@ func TestSnapshotAndTailAreReplay(t *testing.T) {
 		if err := restore(restored, &b); err != nil {
 			rt.Fatal(err)
 		}
-		if got := run(restored, cut, steps[cut:]...); !cmp.Equal(got, want) {
+		if got := applyAll(restored, cut, steps[cut:]...); !cmp.Equal(got, want) {
 			rt.Fatalf("after a restore: %v, want %v", got, want)
 		}
 		if !bytes.Equal(snapshotOf(t, whole), snapshotOf(t, restored)) {
@@ -181,9 +181,9 @@ func TestSnapshotAndTailAreReplay(t *testing.T) {
 	})
 }
 
-func TestFailedRestoreChangesNothing(t *testing.T) {
+func TestFailedRestoreLeavesTableUnchanged(t *testing.T) {
 	table := New()
-	run(table, 1, step{1, Create(0, Lock{Token: "t", Path: "/s", TTL: time.Hour})})
+	applyAll(table, 1, logEntry{1, Create(0, Lock{Token: "t", Path: "/s", TTL: time.Hour})})
 	whole := snapshotOf(t, table)
 	for i := 1; i < len(whole); i++ {
 		if err := restore(table, bytes.NewReader(whole[:i])); err == nil {
@@ -195,25 +195,25 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 	}
 }
 
-func TestBounds(t *testing.T) {
+func TestCreateEnforcesLimits(t *testing.T) {
 	table := New()
-	for i := range Most + 1 {
-		l := Lock{Token: fmt.Sprint(i), Path: fmt.Sprint("/s/", i), Principal: fmt.Sprint(i / MostOfPrincipal), TTL: time.Hour}
+	for i := range MaxLocks + 1 {
+		l := Lock{Token: fmt.Sprint(i), Path: fmt.Sprint("/s/", i), Principal: fmt.Sprint(i / MaxLocksPerPrincipal), TTL: time.Hour}
 		want := op.OK
-		if i == Most {
+		if i == MaxLocks {
 			want = op.Full
 		}
 		if got := table.Apply(1, 1, Create(0, l)).Code; got != want {
 			t.Fatalf("lock %d: %v, want %v", i, got, want)
 		}
 	}
-	run(table, 2, step{1, Unlock("1", "/s/1", "0")}, step{1, Unlock("99999", "/s/99999", "99")})
+	applyAll(table, 2, logEntry{1, Unlock("1", "/s/1", "0")}, logEntry{1, Unlock("99999", "/s/99999", "99")})
 	for user, want := range map[string]op.Code{"0": op.OK, "5": op.Full} {
 		if got := table.Apply(1, 1, Create(0, Lock{Token: "of " + user, Path: "/t/" + user, Principal: user, TTL: time.Hour})).Code; got != want {
 			t.Errorf("extra lock for user %s: %v, want %v", user, got, want)
 		}
 	}
-	long := strings.Repeat("x", maxText+1)
+	long := strings.Repeat("x", maxFieldBytes+1)
 	if got := New().Apply(1, 1, Create(0, Lock{Token: "t", Path: "/s", Owner: long})).Code; got != op.TooBig {
 		t.Errorf("owner of %d bytes: got %v, want TooBig", len(long), got)
 	}
@@ -228,7 +228,7 @@ func FuzzApply(f *testing.F) {
 		var tables [2]*Table
 		for i := range tables {
 			tables[i] = New()
-			run(tables[i], 1, step{1, Create(0, Lock{Token: "known", Path: "/k", Principal: "ann", TTL: time.Hour})}, step{2, slices.Clone(o)}, step{3, o})
+			applyAll(tables[i], 1, logEntry{1, Create(0, Lock{Token: "known", Path: "/k", Principal: "ann", TTL: time.Hour})}, logEntry{2, slices.Clone(o)}, logEntry{3, o})
 		}
 		if !bytes.Equal(snapshotOf(t, tables[0]), snapshotOf(t, tables[1])) {
 			t.Errorf("applying %x is not deterministic", o)
@@ -238,7 +238,7 @@ func FuzzApply(f *testing.F) {
 
 func FuzzRestore(f *testing.F) {
 	table := New()
-	run(table, 1, step{1, Create(0, Lock{Token: "t", Path: "/s/a", Deep: true, TTL: time.Hour})}, step{1, Fence()})
+	applyAll(table, 1, logEntry{1, Create(0, Lock{Token: "t", Path: "/s/a", Deep: true, TTL: time.Hour})}, logEntry{1, Fence()})
 	f.Add(snapshotOf(f, table))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		table := New()
@@ -254,8 +254,8 @@ func FuzzRestore(f *testing.F) {
 
 func BenchmarkApply(b *testing.B) {
 	table := New()
-	for i := range Most - 1 {
-		table.Apply(1, 1, Create(0, Lock{Token: fmt.Sprint(i), Path: fmt.Sprint("/s/", i), Principal: fmt.Sprint(i / MostOfPrincipal), TTL: time.Hour}))
+	for i := range MaxLocks - 1 {
+		table.Apply(1, 1, Create(0, Lock{Token: fmt.Sprint(i), Path: fmt.Sprint("/s/", i), Principal: fmt.Sprint(i / MaxLocksPerPrincipal), TTL: time.Hour}))
 	}
 	create, unlock := Create(0, Lock{Token: "t", Path: "/s/t/t", Principal: "u", TTL: time.Minute}), Unlock("t", "/s/t/t", "u")
 	for b.Loop() {
@@ -267,9 +267,9 @@ func BenchmarkApply(b *testing.B) {
 
 // restore decodes a snapshot and installs it in t.
 func restore(t *Table, r io.Reader) error {
-	adopt, err := t.Restore(r)
+	install, err := t.Restore(r)
 	if err == nil {
-		adopt()
+		install()
 	}
 	return err
 }

@@ -1,28 +1,28 @@
 package main
 
-const officeFile = "internal/webdav/lock/office.go"
+const officeFile = "internal/webdav/lock/leasemanager.go"
 
 // ofTheLocks are rules of the locks that hold on every node.
 func ofTheLocks() []mutant {
 	return []mutant{
 		{
 			"locks: who writes looks on his own node",
-			one("internal/webdav/lock/cluster.go", "	if c.look && claim.writes() {", "	if claim.writes() {"),
+			one("internal/webdav/lock/cluster.go", "	if c.localCheck && claim.writes() {", "	if claim.writes() {"),
 			nodeTest("TestALockIsKnownEverywhereAtOnce"),
 		},
 		{
 			"locks: a new leader does not wait for those who do not answer",
-			one(officeFile, "		case o.c.now()-o.since >= lapseAfter:", "		default:"),
+			one(officeFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
 			nodeTest("TestNobodyGetsWhatIsHeldElsewhere"),
 		},
 		{
 			"locks: a new leader does not ask who holds what",
-			one(officeFile, "	o.gather()\n", ""),
+			one(officeFile, "	o.recoverLeases()\n", ""),
 			nodeTest("TestHoldsOutliveTheirLeader"),
 		},
 		{
 			"locks: what nobody gave back is given to others without a fence",
-			one(officeFile, "len(late) > 0 && o.fence()", "len(late) > 0"),
+			one(officeFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
 			nodeTest("TestALateLockIsRefused"),
 		},
 		{
@@ -32,8 +32,8 @@ func ofTheLocks() []mutant {
 		},
 		{
 			"locks: they end by the clock of each node",
-			one("cachefsm/davlock/table.go", "	t.at = max(t.at, at)", "	t.at = time.Duration(time.Now().UnixNano())"),
-			suite{pkg: "./cachefsm/davlock", run: "TestRandomOps", flags: "-rapid.nofailfile"},
+			one("cachefsm/davlock/table.go", "	t.logTime = max(t.logTime, at)", "	t.logTime = time.Duration(time.Now().UnixNano())"),
+			suite{pkg: "./cachefsm/davlock", run: "TestTableMatchesReferenceModel", flags: "-rapid.nofailfile"},
 		},
 		{
 			"locks: they are in no snapshot",

@@ -25,26 +25,26 @@ func unescape(t *testing.T, path string) string {
 }
 
 // discardWriter is an http.ResponseWriter that counts the response body and discards it.
-type nobody struct {
-	head   http.Header
+type discardWriter struct {
+	header http.Header
 	status int
 	length int
 	first  time.Time
 }
 
-func (w *nobody) Header() http.Header { return w.head }
-func (w *nobody) WriteHeader(s int)   { w.status, w.first = s, time.Now() }
-func (w *nobody) Write(p []byte) (int, error) {
+func (w *discardWriter) Header() http.Header { return w.header }
+func (w *discardWriter) WriteHeader(s int)   { w.status, w.first = s, time.Now() }
+func (w *discardWriter) Write(p []byte) (int, error) {
 	w.length += len(p)
 	return len(p), nil
 }
 
-func (s *share) measure(method, path, body string, head ...string) *nobody {
+func (s *testShare) measure(method, path, body string, header ...string) *discardWriter {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
-	for i := 0; i < len(head); i += 2 {
-		r.Header.Set(head[i], head[i+1])
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
 	}
-	w := &nobody{head: http.Header{}}
+	w := &discardWriter{header: http.Header{}}
 	s.ServeHTTP(w, r)
 	return w
 }
@@ -55,10 +55,10 @@ func BenchmarkPropfind(b *testing.B) {
 	for _, n := range []int{10, 1000} {
 		s := newShare(b, Config{})
 		for i := range n {
-			s.put(fmt.Sprintf("file number %d.txt", i), "content")
+			s.writeFile(fmt.Sprintf("file number %d.txt", i), "content")
 		}
-		for what, body := range map[string]string{"4props": fourProps, "allprop": ""} {
-			b.Run(fmt.Sprintf("%s/%d", what, n), func(b *testing.B) {
+		for req, body := range map[string]string{"4props": fourProps, "allprop": ""} {
+			b.Run(fmt.Sprintf("%s/%d", req, n), func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
 					if w := s.measure("PROPFIND", "/dav/", body, "Depth", "1"); w.status != 207 {
@@ -74,7 +74,7 @@ func BenchmarkPropfind(b *testing.B) {
 func BenchmarkPropfindFirstByte(b *testing.B) {
 	s := newShare(b, Config{})
 	for i := range 20_000 {
-		s.put(fmt.Sprintf("file-%05d.txt", i), "x")
+		s.writeFile(fmt.Sprintf("file-%05d.txt", i), "x")
 	}
 	server := httptest.NewServer(s)
 	defer server.Close()
@@ -86,21 +86,21 @@ func BenchmarkPropfindFirstByte(b *testing.B) {
 			b.Fatal(err)
 		}
 		r.Header.Set("Depth", "1")
-		began := time.Now()
-		answer, err := http.DefaultClient.Do(r)
+		start := time.Now()
+		resp, err := http.DefaultClient.Do(r)
 		if err != nil {
 			b.Fatal(err)
 		}
-		first = min(first, time.Since(began))
-		io.Copy(io.Discard, answer.Body)
-		answer.Body.Close()
+		first = min(first, time.Since(start))
+		io.Copy(io.Discard, resp.Body)
+		resp.Body.Close()
 	}
 	b.ReportMetric(float64(first.Microseconds())/1000, "ms-to-first-byte")
 }
 
 func BenchmarkGet(b *testing.B) {
 	s := newShare(b, Config{})
-	s.put("f", strings.Repeat("x", 1024))
+	s.writeFile("f", strings.Repeat("x", 1024))
 	b.ReportAllocs()
 	for b.Loop() {
 		if w := s.measure("GET", "/dav/f", ""); w.length != 1024 {
@@ -134,7 +134,7 @@ func BenchmarkPutCard(b *testing.B) {
 			s := newShare(b, Config{})
 			s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 			for i := range n {
-				s.put(fmt.Sprintf("b/%d.vcf", i), vcard(strconv.Itoa(i)))
+				s.writeFile(fmt.Sprintf("b/%d.vcf", i), vcard(strconv.Itoa(i)))
 			}
 			s.want(201, "PUT /dav/b/first.vcf\n\n"+vcard("first")) // builds the UID index
 			for i := 0; b.Loop(); i++ {
@@ -145,7 +145,7 @@ func BenchmarkPutCard(b *testing.B) {
 }
 
 // A PROPFIND streams its response, so its memory use does not depend on the number of files.
-func TestPropfindStreams(t *testing.T) {
+func TestPropfindUsesBoundedMemory(t *testing.T) {
 	const files = 30_000
 	s := newShare(t, Config{})
 	for i := range files {
@@ -155,15 +155,15 @@ func TestPropfindStreams(t *testing.T) {
 		}
 		f.Close()
 	}
-	var most, before runtime.MemStats
+	var peak, before runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	w := &probing{nobody: nobody{head: http.Header{}}, look: func() {
+	w := &samplingWriter{discardWriter: discardWriter{header: http.Header{}}, sample: func() {
 		runtime.GC()
 		var now runtime.MemStats
 		runtime.ReadMemStats(&now)
-		if now.HeapAlloc > most.HeapAlloc {
-			most = now
+		if now.HeapAlloc > peak.HeapAlloc {
+			peak = now
 		}
 	}}
 	r := httptest.NewRequest("PROPFIND", "/dav/", strings.NewReader(fourProps))
@@ -172,36 +172,36 @@ func TestPropfindStreams(t *testing.T) {
 	if w.status != 207 || w.length < files*100 {
 		t.Fatalf("status %d, %d bytes", w.status, w.length)
 	}
-	if grown := int64(most.HeapAlloc) - int64(before.HeapAlloc); grown > 2<<20 {
+	if grown := int64(peak.HeapAlloc) - int64(before.HeapAlloc); grown > 2<<20 {
 		t.Errorf("the heap grew by %d bytes", grown)
 	}
 }
 
 // samplingWriter is a discardWriter that calls sample on every hundredth write.
-type probing struct {
-	nobody
+type samplingWriter struct {
+	discardWriter
 	writes int
-	look   func()
+	sample func()
 }
 
-func (w *probing) Write(p []byte) (int, error) {
+func (w *samplingWriter) Write(p []byte) (int, error) {
 	if w.writes++; w.writes%100 == 1 {
-		w.look()
+		w.sample()
 	}
-	return w.nobody.Write(p)
+	return w.discardWriter.Write(p)
 }
 
-var _ io.Writer = (*probing)(nil)
+var _ io.Writer = (*samplingWriter)(nil)
 
 // The memory use of a PUT does not depend on the size of the body.
-func TestPutStreams(t *testing.T) {
+func TestPutUsesBoundedMemory(t *testing.T) {
 	s := newShare(t, Config{})
 	zeros, err := os.Open("/dev/zero")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer zeros.Close()
-	takes := func(size int64) uint64 {
+	allocated := func(size int64) uint64 {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		r := httptest.NewRequest("PUT", "/dav/f", io.LimitReader(zeros, size))
@@ -214,7 +214,7 @@ func TestPutStreams(t *testing.T) {
 		}
 		return after.TotalAlloc - before.TotalAlloc
 	}
-	if few, many := takes(1<<20), takes(200<<20); many > few+1<<20 {
+	if few, many := allocated(1<<20), allocated(200<<20); many > few+1<<20 {
 		t.Errorf("allocated %d bytes for a 200 MiB upload and %d for a 1 MiB upload", many, few)
 	}
 }

@@ -22,15 +22,15 @@ import (
 // files without downloading them. Checksums are computed only during an upload that has the header.
 
 const (
-	sumHeader = "OC-Checksum"
-	sumAttr   = "user.cohort.sum" // xattr with the file's ETag at upload time and its checksums
+	checksumHeader = "OC-Checksum"
+	checksumAttr   = "user.cohort.sum" // xattr with the file's ETag at upload time and its checksums
 )
 
 var nameChecksums = davxml.Name{Space: "http://owncloud.org/ns", Local: "checksums"}
 
 // checksumAlgorithms lists the ownCloud algorithms that Go supports. SHA1 and MD5 are stored for every upload that has
 // a checksum, because rclone sends one and later requests the other.
-var sumKinds = []struct {
+var checksumAlgorithms = []struct {
 	name   string
 	always bool
 	make   func() hash.Hash
@@ -53,15 +53,15 @@ func (c checksum) String() string { return fmt.Sprintf("%s:%x", c.kind, c.Sum(ni
 type checksums []checksum
 
 // requestedChecksums returns the hashes to compute for the request body. Unknown algorithms are ignored.
-func checksumsWanted(r *http.Request) (all checksums) {
-	said := map[string]string{}
-	for word := range strings.FieldsSeq(strings.Join(r.Header.Values(sumHeader), " ")) {
+func requestedChecksums(r *http.Request) (all checksums) {
+	expected := map[string]string{}
+	for word := range strings.FieldsSeq(strings.Join(r.Header.Values(checksumHeader), " ")) {
 		kind, want, _ := strings.Cut(word, ":")
-		said[strings.ToUpper(kind)] = strings.ToUpper(kind) + ":" + strings.ToLower(want)
+		expected[strings.ToUpper(kind)] = strings.ToUpper(kind) + ":" + strings.ToLower(want)
 	}
 	known := false
-	for _, kind := range sumKinds {
-		want := said[kind.name]
+	for _, kind := range checksumAlgorithms {
+		want := expected[kind.name]
 		known = known || want != ""
 		if want != "" || kind.always {
 			all = append(all, checksum{kind.make(), kind.name, want})
@@ -85,26 +85,26 @@ func (all checksums) Write(p []byte) (int, error) {
 func (all checksums) check() (text string, err error) {
 	var words []string
 	for _, sum := range all {
-		is := sum.String()
-		if sum.want != "" && is != sum.want {
-			return "", failText(http.StatusBadRequest, "checksum mismatch: the received body has "+is)
+		got := sum.String()
+		if sum.want != "" && got != sum.want {
+			return "", errStatusText(http.StatusBadRequest, "checksum mismatch: the received body has "+got)
 		}
-		words = append(words, is)
+		words = append(words, got)
 	}
 	return strings.Join(words, " "), nil
 }
 
 // saveChecksums stores checksums in an extended attribute, where they stay valid until the file's ETag changes. Errors
 // are ignored: the file then has no checksums.
-func (d dead) keepSums(f *os.File, sums string) {
+func (d deadPropStore) saveChecksums(f *os.File, sums string) {
 	if info, err := f.Stat(); err == nil && sums != "" && d.usesAttr() {
-		_ = unix.Fsetxattr(int(f.Fd()), sumAttr, []byte(entityTag(info)+" "+sums), 0)
+		_ = unix.Fsetxattr(int(f.Fd()), checksumAttr, []byte(entityTag(info)+" "+sums), 0)
 	}
 }
 
 // loadChecksums returns the stored checksums of a file, or "" if they are missing or stale.
-func keptSums(f *os.File, info fs.FileInfo) string {
-	tag, sums, _ := strings.Cut(string(attribute(f, sumAttr)), " ")
+func loadChecksums(f *os.File, info fs.FileInfo) string {
+	tag, sums, _ := strings.Cut(string(getXattr(f, checksumAttr)), " ")
 	if sums == "" || tag != entityTag(info) {
 		return ""
 	}
@@ -113,14 +113,14 @@ func keptSums(f *os.File, info fs.FileInfo) string {
 
 // setChecksumHeader sets the OC-Checksum response header to the first stored checksum. ownCloud's client accepts only
 // one.
-func (c *call) tellSums(f *os.File, info fs.FileInfo) {
-	if first, _, _ := strings.Cut(keptSums(f, info), " "); first != "" {
-		c.w.Header().Set(sumHeader, first)
+func (c *davRequest) setChecksumHeader(f *os.File, info fs.FileInfo) {
+	if first, _, _ := strings.Cut(loadChecksums(f, info), " "); first != "" {
+		c.w.Header().Set(checksumHeader, first)
 	}
 }
 
-func checksumsProperty(b []byte, e *entry) ([]byte, bool) {
-	if e.collection() {
+func checksumsProperty(b []byte, e *propResource) ([]byte, bool) {
+	if e.isCollection() {
 		return b, false
 	}
 	f, err := e.t.open(e.name)
@@ -128,6 +128,6 @@ func checksumsProperty(b []byte, e *entry) ([]byte, bool) {
 		return b, false
 	}
 	defer f.Close()
-	sums := keptSums(f, e.info)
+	sums := loadChecksums(f, e.info)
 	return append(davxml.AppendText(append(b, "<x:checksum>"...), sums), "</x:checksum>"...), sums != ""
 }

@@ -13,7 +13,7 @@ const (
 )
 
 // checksumsOf returns the checksums property of a file, or "" if it has none.
-func (s *share) sums(path string) string {
+func (s *testShare) checksumsOf(path string) string {
 	s.t.Helper()
 	body := s.want(http.StatusMultiStatus, "PROPFIND "+path+"\nDepth: 0\n\n"+`<propfind xmlns="DAV:" xmlns:oc="http://owncloud.org/ns"><prop><oc:checksums/></prop></propfind>`).Body.String()
 	_, sums, _ := strings.Cut(body, `<x:checksums xmlns:x="http://owncloud.org/ns"><x:checksum>`)
@@ -21,21 +21,21 @@ func (s *share) sums(path string) string {
 	return sums
 }
 
-func TestChecksums(t *testing.T) {
+func TestPutVerifiesAndStoresChecksums(t *testing.T) {
 	s := newShare(t, Config{})
-	for head, want := range map[string]string{
+	for header, want := range map[string]string{
 		sha1OfABC: bothOfABC, strings.ToLower(md5OfABC): bothOfABC, "ADLER32:024D0127": bothOfABC + " ADLER32:024d0127", bothOfABC: bothOfABC,
 		"SHA3-256:00": "", "": "",
 	} {
-		w := s.ask("PUT /dav/f\nOC-Checksum: " + head + "\n\nabc")
+		w := s.do("PUT /dav/f\nOC-Checksum: " + header + "\n\nabc")
 		first, _, _ := strings.Cut(want, " ")
-		if got := w.Header().Get(sumHeader); w.Code/100 != 2 || got != first || s.sums("/dav/f") != want || s.want(200, "GET /dav/f").Header().Get(sumHeader) != first {
-			t.Errorf("%q: status %d, header %q, property %q, want %q", head, w.Code, got, s.sums("/dav/f"), want)
+		if got := w.Header().Get(checksumHeader); w.Code/100 != 2 || got != first || s.checksumsOf("/dav/f") != want || s.want(200, "GET /dav/f").Header().Get(checksumHeader) != first {
+			t.Errorf("%q: status %d, header %q, property %q, want %q", header, w.Code, got, s.checksumsOf("/dav/f"), want)
 		}
 	}
-	for _, wrong := range []string{"SHA1:", "SHA1", md5OfABC + " " + strings.Replace(sha1OfABC, "a", "b", 1)} {
-		s.want(400, "PUT /dav/f\nOC-Checksum: "+wrong+"\n\nabc")
-		s.want(400, "PUT /dav/new\nOC-Checksum: "+wrong+"\n\nabc")
+	for _, urlErr := range []string{"SHA1:", "SHA1", md5OfABC + " " + strings.Replace(sha1OfABC, "a", "b", 1)} {
+		s.want(400, "PUT /dav/f\nOC-Checksum: "+urlErr+"\n\nabc")
+		s.want(400, "PUT /dav/new\nOC-Checksum: "+urlErr+"\n\nabc")
 	}
 	if files := s.files(); len(files) != 1 || files["f"] != "abc" {
 		t.Errorf("remaining files: %q", files)
@@ -43,21 +43,21 @@ func TestChecksums(t *testing.T) {
 }
 
 // Checksums follow a file through COPY and MOVE, and are dropped when its content changes.
-func TestChecksumsStayTrue(t *testing.T) {
+func TestChecksumsFollowFileContent(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "PUT /dav/f\nOC-Checksum: "+sha1OfABC+"\n\nabc")
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "v"))
 	s.want(201, "COPY /dav/f\nDestination: /dav/copy")
 	s.want(201, "MOVE /dav/f\nDestination: /dav/moved")
 	for _, path := range []string{"/dav/copy", "/dav/moved"} {
-		if got := s.sums(path); got != bothOfABC {
+		if got := s.checksumsOf(path); got != bothOfABC {
 			t.Errorf("%s: %q, want %q", path, got, bothOfABC)
 		}
 	}
-	s.put("copy", "abd") // bypasses the server
+	s.writeFile("copy", "abd") // bypasses the server
 	s.want(204, "PUT /dav/moved\n\nabd")
 	for _, path := range []string{"/dav/copy", "/dav/moved"} {
-		if got := s.sums(path); got != "" {
+		if got := s.checksumsOf(path); got != "" {
 			t.Errorf("%s has stale checksums %q", path, got)
 		}
 	}

@@ -37,17 +37,17 @@ func TestLitmus(t *testing.T) {
 			url, _ := serveShare(t, Config{Sync: syncNone, Props: props})
 			cmd := exec.Command(program, url+"/dav/")
 			cmd.Dir = t.TempDir()
-			said, err := cmd.CombinedOutput()
+			out, err := cmd.CombinedOutput()
 			if err != nil {
 				t.Errorf("litmus: %v", err)
 			}
 			passed := 0
-			for _, m := range regexp.MustCompile(`summary for .*: of (\d+) tests run: (\d+) passed, (\d+) failed`).FindAllStringSubmatch(string(said), -1) {
+			for _, m := range regexp.MustCompile(`summary for .*: of (\d+) tests run: (\d+) passed, (\d+) failed`).FindAllStringSubmatch(string(out), -1) {
 				n, _ := strconv.Atoi(m[2]) // the pattern matches only digits
 				passed += n
 			}
-			if passed != 104 || strings.Contains(string(said), "WARNING") || strings.Contains(string(said), "FAIL") {
-				t.Errorf("litmus: %d of 104 passed:\n%s", passed, said)
+			if passed != 104 || strings.Contains(string(out), "WARNING") || strings.Contains(string(out), "FAIL") {
+				t.Errorf("litmus: %d of 104 passed:\n%s", passed, out)
 			}
 		})
 	}
@@ -66,9 +66,9 @@ func TestCadaver(t *testing.T) {
 	cmd.Env = append(os.Environ(), "HOME="+work)
 	cmd.Stdin = strings.NewReader("mkcol d\nput local d/f\nlock d/f\ndiscover d/f\nput local d/f\nunlock d/f\npropset d/f colour blue\npropget d/f colour\n" +
 		"copy d/f d/g\nmove d/g d/h\nls d\nget d/h fetched\ndelete d/f\nrmcol d\nquit\n")
-	said, err := cmd.CombinedOutput()
-	if err != nil || strings.Contains(string(said), "failed") || !strings.Contains(string(said), "Value of colour is: blue") {
-		t.Errorf("cadaver: %v\n%s", err, said)
+	out, err := cmd.CombinedOutput()
+	if err != nil || strings.Contains(string(out), "failed") || !strings.Contains(string(out), "Value of colour is: blue") {
+		t.Errorf("cadaver: %v\n%s", err, out)
 	}
 	if data, err := os.ReadFile(filepath.Join(work, "fetched")); err != nil || string(data) != "content" {
 		t.Errorf("cadaver fetched %q, %v", data, err)
@@ -90,11 +90,11 @@ func TestCurl(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(program, append([]string{"-sS", "--fail-with-body"}, args...)...)
 		cmd.Dir = work
-		said, err := cmd.CombinedOutput()
+		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Errorf("curl %q: %v: %s", args, err, said)
+			t.Errorf("curl %q: %v: %s", args, err, out)
 		}
-		return string(said)
+		return string(out)
 	}
 	curl("-T", "big", url+"/dav/plain")
 	curl("-T", "big", "-H", "Transfer-Encoding: chunked", url+"/dav/chunked")
@@ -132,18 +132,18 @@ func TestRclone(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(program, append(args, "--config", filepath.Join(work, "none"), "--webdav-url", url+"/dav", "--retries", "1")...)
 		cmd.Env = append(os.Environ(), "HOME="+work)
-		said, err := cmd.CombinedOutput()
+		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Errorf("rclone %q: %v: %s", args, err, said)
+			t.Errorf("rclone %q: %v: %s", args, err, out)
 		}
-		return string(said)
+		return string(out)
 	}
 	rclone("sync", filepath.Join(work, "tree"), ":webdav:to")
 	rclone("check", "--download", filepath.Join(work, "tree"), ":webdav:to")
 	// With ownCloud checksums, rclone compares files without downloading them.
 	rclone("sync", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums")
-	if said := rclone("check", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums"); strings.Contains(said, "could not be checked") || !strings.Contains(said, "4 matching files") {
-		t.Errorf("rclone check: %s", said)
+	if out := rclone("check", "--webdav-vendor", "owncloud", filepath.Join(work, "tree"), ":webdav:sums"); strings.Contains(out, "could not be checked") || !strings.Contains(out, "4 matching files") {
+		t.Errorf("rclone check: %s", out)
 	}
 	rclone("purge", ":webdav:sums")
 	rclone("moveto", ":webdav:to/a", ":webdav:to/moved")

@@ -89,7 +89,7 @@ func checkName(space, name string) error {
 	switch {
 	case !isLocalName(name):
 		return fmt.Errorf("%q is not a valid XML element name", name)
-	case space == davxml.Namespace && slices.Contains(computed, name):
+	case space == davxml.Namespace && slices.Contains(computedProps, name):
 		return fmt.Errorf("property %s is computed by the server and cannot be configured", name)
 	}
 	return nil
@@ -97,14 +97,14 @@ func checkName(space, name string) error {
 
 // computedProps lists the DAV: properties whose values depend on the resource, and which therefore cannot be
 // configured.
-var computed = []string{
+var computedProps = []string{
 	"resourcetype", "getlastmodified", "creationdate", "getetag", "getcontentlength", "getcontenttype", "supportedlock", "lockdiscovery",
 	"quota-available-bytes", "quota-used-bytes",
 }
 
 // Check validates c and returns all configuration errors, joined.
 func (c Config) Check() error {
-	var mistakes []error
+	var errs []error
 	for _, choice := range []struct {
 		option, value string
 		of            []string
@@ -117,29 +117,29 @@ func (c Config) Check() error {
 		{"webdav-lock-check", c.LockCheck, []string{"", checkLeader, checkLocal}},
 	} {
 		if !slices.Contains(choice.of, choice.value) {
-			mistakes = append(mistakes, fmt.Errorf("%s: invalid value %q (want one of %s)", choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
+			errs = append(errs, fmt.Errorf("%s: invalid value %q (want one of %s)", choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
 		}
 	}
 	for _, pattern := range c.Deny {
 		if _, err := path.Match(pattern.Text, ""); err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
 		}
 	}
-	if c.LockTimeout < 0 || c.LockTimeout > mostLockTimeout {
-		mistakes = append(mistakes, fmt.Errorf("webdav-lock-timeout: %v must be between 0 and one week", c.LockTimeout))
+	if c.LockTimeout < 0 || c.LockTimeout > maxLockTimeout {
+		errs = append(errs, fmt.Errorf("webdav-lock-timeout: %v must be between 0 and one week", c.LockTimeout))
 	}
 	if len(c.HomeQuotas) > 0 && c.PrincipalBase == "" {
-		mistakes = append(mistakes, errors.New("webdav-home-quota requires webdav-principal-base"))
+		errs = append(errs, errors.New("webdav-home-quota requires webdav-principal-base"))
 	}
-	if err := c.checkBase(); err != nil {
-		mistakes = append(mistakes, err)
+	if err := c.checkPrincipalBase(); err != nil {
+		errs = append(errs, err)
 	}
-	return errors.Join(append(mistakes, c.checkMounts()...)...)
+	return errors.Join(append(errs, c.checkMounts()...)...)
 }
 
 // checkPrincipalBase verifies that PrincipalBase is a clean path that clients can reach. Otherwise it would match no
 // request, and no home would be private.
-func (c Config) checkBase() error {
+func (c Config) checkPrincipalBase() error {
 	base := c.principalBase()
 	if base == "" || len(c.Mounts) == 0 {
 		return nil
@@ -166,31 +166,31 @@ func (c Config) principalBase() string {
 	return c.PrincipalBase
 }
 
-func (c Config) checkMounts() (mistakes []error) {
+func (c Config) checkMounts() (errs []error) {
 	prefixes := map[string]string{}
 	for _, m := range c.Mounts {
 		prefix := m.prefix()
-		switch first, twice := prefixes[prefix]; {
+		switch first, duplicate := prefixes[prefix]; {
 		case !strings.HasPrefix(m.Prefix, "/") || m.Dir == "":
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Where))
-		case twice:
-			mistakes = append(mistakes, fmt.Errorf("%s: %s is already mounted at %s", m.Where, m.Prefix, first))
+			errs = append(errs, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Where))
+		case duplicate:
+			errs = append(errs, fmt.Errorf("%s: %s is already mounted at %s", m.Where, m.Prefix, first))
 		case !isAbsent(m.Dir) && !isDirectory(m.Dir):
-			mistakes = append(mistakes, fmt.Errorf("%s: %s is not a directory", m.Where, m.Dir))
+			errs = append(errs, fmt.Errorf("%s: %s is not a directory", m.Where, m.Dir))
 		}
 		prefixes[prefix] = m.Where
 	}
 	for _, quota := range c.Quotas {
 		if _, ok := prefixes[Mount{Prefix: quota.Of}.prefix()]; !ok && quota.Of != "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Of))
+			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Of))
 		}
 	}
 	for _, readOnly := range c.ReadOnly {
 		if _, ok := prefixes[Mount{Prefix: readOnly.Text}.prefix()]; !ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
 		}
 	}
-	return mistakes
+	return errs
 }
 
 // prefix returns the cleaned URL prefix without a trailing slash.
@@ -213,7 +213,7 @@ const (
 	homesPrivate, homesShared                     = "private", "shared"
 	propsAuto, propsXattr, propsSidecar, propsOff = "auto", "xattr", "sidecar", "off"
 	checkLeader, checkLocal                       = "leader", "local"
-	defaultLockTimeout, mostLockTimeout           = time.Hour, 7 * 24 * time.Hour
+	defaultLockTimeout, maxLockTimeout            = time.Hour, 7 * 24 * time.Hour
 	constantText, constantHref, constantComp      = "text", "href", "comp"
 )
 
@@ -241,20 +241,20 @@ func (c Config) LocksHere() bool { return c.LockCheck == checkLocal }
 // clusterKey returns the lock key of a share's directory in a form that is the same on every node. The key is the
 // prefix of the outermost share that contains dir, followed by the path from there. Two slashes separate the parts,
 // which cannot occur in a cleaned request path.
-func (c Config) top(dir string) string {
-	dir = clean(dir)
-	around, way := Mount{}, ""
+func (c Config) clusterKey(dir string) string {
+	dir = absPath(dir)
+	outer, rel := Mount{}, ""
 	for _, m := range c.Mounts {
-		rest, ok := strings.CutPrefix(dir, strings.TrimRight(clean(m.Dir), "/"))
-		if ok && (rest == "" || rest[0] == '/') && (around.Dir == "" || len(rest) > len(way) || len(rest) == len(way) && m.prefix() < around.prefix()) {
-			around, way = m, rest
+		rest, ok := strings.CutPrefix(dir, strings.TrimRight(absPath(m.Dir), "/"))
+		if ok && (rest == "" || rest[0] == '/') && (outer.Dir == "" || len(rest) > len(rel) || len(rest) == len(rel) && m.prefix() < outer.prefix()) {
+			outer, rel = m, rest
 		}
 	}
-	return around.prefix() + "/" + way
+	return outer.prefix() + "/" + rel
 }
 
 // absPath makes dir absolute, so that a later change of the working directory does not affect it.
-func clean(dir string) string {
+func absPath(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		return abs
 	}

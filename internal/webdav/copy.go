@@ -16,55 +16,55 @@ import (
 )
 
 // copyMoveOp holds the state of one COPY or MOVE request.
-type transfer struct {
-	*call
-	source fs.FileInfo // from lstat: a symlink is not followed
-	to     string
-	there  fs.FileInfo // existing destination, or nil
-	deep   bool
-	way    *arrival // quota reservation of a copy
-	uid    string   // set if the destination is in an address book or calendar
+type copyMoveOp struct {
+	*davRequest
+	source      fs.FileInfo // from lstat: a symlink is not followed
+	to          string
+	existing    fs.FileInfo // existing destination, or nil
+	deep        bool
+	reservation *quotaReservation // quota reservation of a copy
+	uid         string            // set if the destination is in an address book or calendar
 }
 
-func (c *call) serveCopy() error {
+func (c *davRequest) serveCopy() error {
 	deep := true
 	switch c.depth() {
 	case "", "infinity":
 	case "0":
 		deep = false
 	default:
-		return failText(http.StatusBadRequest, "COPY requires Depth: 0 or infinity")
+		return errStatusText(http.StatusBadRequest, "COPY requires Depth: 0 or infinity")
 	}
-	t := &transfer{call: c, deep: deep}
-	return t.run(t.copy, lock.Target{Path: c.key(c.name), Deep: true, Need: lock.NeedNothing})
+	t := &copyMoveOp{davRequest: c, deep: deep}
+	return t.run(t.copy, lock.Target{Path: c.lockKey(c.name), Deep: true, Need: lock.AccessLock})
 }
 
-func (c *call) serveMove() error {
+func (c *davRequest) serveMove() error {
 	if depth := c.depth(); depth != "" && depth != "infinity" && c.isCollection() {
-		return failText(http.StatusBadRequest, "MOVE on a collection requires Depth: infinity")
+		return errStatusText(http.StatusBadRequest, "MOVE on a collection requires Depth: infinity")
 	}
 	if c.name == root {
-		return failText(http.StatusForbidden, "the root of a share cannot be moved")
+		return errStatusText(http.StatusForbidden, "the root of a share cannot be moved")
 	}
-	t := &transfer{call: c, deep: true}
-	return t.run(t.move, c.own(true), c.members(c.name))
+	t := &copyMoveOp{davRequest: c, deep: true}
+	return t.run(t.move, c.selfTarget(true), c.parentTarget(c.name))
 }
 
 // run takes the write lease, validates the whole operation, calls act and writes the response.
-func (t *transfer) run(act func() error, targets ...lock.Target) error {
+func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	overwrite := strings.ToUpper(t.r.Header.Get("Overwrite"))
 	if overwrite != "" && overwrite != "T" && overwrite != "F" {
-		return failText(http.StatusBadRequest, "Overwrite header must be T or F")
+		return errStatusText(http.StatusBadRequest, "Overwrite header must be T or F")
 	}
-	if err := t.destination(); err != nil {
+	if err := t.parseDestination(); err != nil {
 		return err
 	}
-	kind, err := t.bookAround(t.to)
+	kind, err := t.parentCollectionType(t.to)
 	if err != nil {
 		return err
 	}
-	targets = append(append(targets, lock.Target{Path: t.key(t.to), Deep: true, Need: lock.NeedWrite}, t.members(t.to)), t.uidTargets(kind, t.to)...)
-	release, err := t.hold(targets...)
+	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Need: lock.NeedWrite}, t.parentTarget(t.to)), t.uidTargets(kind, t.to)...)
+	release, err := t.acquire(targets...)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (t *transfer) run(act func() error, targets ...lock.Target) error {
 	if err := t.check(overwrite != "F"); err != nil {
 		return err
 	}
-	if err := t.fits(kind); err != nil {
+	if err := t.validateObject(kind); err != nil {
 		return err
 	}
 	if err := act(); err != nil {
@@ -80,114 +80,114 @@ func (t *transfer) run(act func() error, targets ...lock.Target) error {
 	}
 	t.indexUID(t.to, t.uid, false)
 	// A lock rooted at the destination remains and now covers the new resource (RFC 4918, section 7.6).
-	if err := t.s.deps.Locks.Drop(t.r.Context(), t.key(t.to), false); err != nil {
+	if err := t.s.deps.Locks.Drop(t.r.Context(), t.lockKey(t.to), false); err != nil {
 		return err
 	}
 	if err := t.t.sync(dirOf(t.to), t.s.cfg.Sync); err != nil {
 		return err
 	}
-	if t.there != nil {
-		t.done(http.StatusNoContent)
+	if t.existing != nil {
+		t.writeStatus(http.StatusNoContent)
 		return nil
 	}
 	t.w.Header().Set("Location", t.m.href(t.to, t.source.IsDir()))
-	t.done(http.StatusCreated)
+	t.writeStatus(http.StatusCreated)
 	return nil
 }
 
 // parseDestination parses and validates the Destination header.
-func (t *transfer) destination() error {
+func (t *copyMoveOp) parseDestination() error {
 	header := t.r.Header.Get("Destination")
 	if header == "" {
-		return failText(http.StatusBadRequest, "missing Destination header")
+		return errStatusText(http.StatusBadRequest, "missing Destination header")
 	}
-	m, to, _, err := t.located(header)
+	m, to, _, err := t.resolveURL(header)
 	switch {
 	case err != nil:
 		return err
 	case m != t.m:
-		return failText(http.StatusBadGateway, "the destination is not in this share")
-	case t.hidden(to) || t.hasHomes(to):
-		return failText(http.StatusForbidden, "this name is not allowed in the share")
-	case t.s.limitsHome(t.m, to):
-		return failText(http.StatusForbidden, "a home collection with a quota cannot be replaced")
+		return errStatusText(http.StatusBadGateway, "the destination is not in this share")
+	case t.hidden(to) || t.containsHomes(to):
+		return errStatusText(http.StatusForbidden, "this name is not allowed in the share")
+	case t.s.isQuotaHome(t.m, to):
+		return errStatusText(http.StatusForbidden, "a home collection with a quota cannot be replaced")
 	case to == root || t.name == to || inside(to, t.name) || inside(t.name, to):
-		return errOne()
+		return errOverlap()
 	}
 	t.to = to
 	return nil
 }
 
 // check performs all validation that is possible before the file system is modified.
-func (t *transfer) check(overwrite bool) error {
-	info, err := t.look(t.name)
+func (t *copyMoveOp) check(overwrite bool) error {
+	info, err := t.statIfExists(t.name)
 	if err != nil {
 		return err
 	}
-	if err := t.conditions(info); err != nil {
+	if err := t.checkPreconditions(info); err != nil {
 		return err
 	}
 	if t.source, err = t.t.lstat(t.name); err != nil {
 		return err
 	}
-	if err := t.parentIsThere(t.to); err != nil {
+	if err := t.requireParent(t.to); err != nil {
 		return err
 	}
-	if err := t.apart(); err != nil {
+	if err := t.checkNoOverlap(); err != nil {
 		return err
 	}
-	if err := t.keepsLinks(); err != nil {
+	if err := t.checkRelativeLinks(); err != nil {
 		return err
 	}
-	there, err := t.t.lstat(t.to)
+	existing, err := t.t.lstat(t.to)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	itself, err := t.isSource(there)
+	itself, err := t.isSource(existing)
 	switch {
 	case err != nil:
 		return err
 	case itself && t.r.Method == "MOVE" && path.Base(t.name) != path.Base(t.to):
 		return nil // a rename that changes only the case
 	case itself:
-		return errOne()
+		return errOverlap()
 	case !overwrite:
-		return fail(http.StatusPreconditionFailed)
+		return errStatus(http.StatusPreconditionFailed)
 	}
-	t.there = there
+	t.existing = existing
 	return nil
 }
 
 // move renames the source. Across file systems it copies and then deletes.
-func (t *transfer) move() error {
-	p, err := t.ownProperties()
+func (t *copyMoveOp) move() error {
+	p, err := t.sourceProperties()
 	if err != nil {
 		return err
 	}
-	changes, err := t.changes()
+	changes, err := t.quotaChanges()
 	if err != nil {
 		return err
 	}
-	switch err = t.charged(func() error { return t.put(t.name) }, changes...); {
+	switch err = t.withQuota(func() error { return t.replaceDestination(t.name) }, changes...); {
 	case errors.Is(err, syscall.EXDEV):
 		if err = t.copy(); err == nil {
 			err = t.discard(t.name, t.source)
 		}
 	case err == nil && !t.source.IsDir():
-		err = t.takeAlong(p)
+		err = t.moveSidecar(p)
 	}
 	if err != nil {
 		return err
 	}
-	if t.there != nil && os.SameFile(t.source, t.there) { // rename(2) does nothing for two hard links to one file
+	if t.existing != nil && os.SameFile(t.source, t.existing) { // rename(2) does nothing for two hard links to one file
 		if err := t.t.remove(t.name); err != nil {
 			return err
 		}
 	}
-	if err := t.s.deps.Locks.Drop(t.r.Context(), t.key(t.name), true); err != nil {
+	if err := t.s.deps.Locks.Drop(t.r.Context(), t.lockKey(t.name), true); err != nil {
 		return err
 	}
 	if dirOf(t.name) == dirOf(t.to) {
@@ -198,45 +198,45 @@ func (t *transfer) move() error {
 
 // quotaChanges returns the effect of a move on quota usage. The source is not measured if it stays under the same
 // quotas.
-func (t *transfer) changes() ([]change, error) {
-	there, err := t.weight(t.to, t.there)
+func (t *copyMoveOp) quotaChanges() ([]usageChange, error) {
+	existing, err := t.chargedTreeSize(t.to, t.existing)
 	if err != nil {
 		return nil, err
 	}
-	if slices.Equal(t.areas(t.name), t.areas(t.to)) {
-		return []change{{name: t.to, less: there, moved: true}}, nil
+	if slices.Equal(t.quotaRoots(t.name), t.quotaRoots(t.to)) {
+		return []usageChange{{name: t.to, removed: existing, moved: true}}, nil
 	}
-	own, err := t.weight(t.name, t.source)
-	return []change{{name: t.name, less: own}, {name: t.to, more: own, less: there}}, err
+	own, err := t.chargedTreeSize(t.name, t.source)
+	return []usageChange{{name: t.name, removed: own}, {name: t.to, added: own, removed: existing}}, err
 }
 
 // sourceProperties returns the dead properties of the source if it is a file. A directory contains its own properties,
 // so they move with it.
-func (t *transfer) ownProperties() (properties, error) {
-	if t.dead.how == propsOff || !t.source.Mode().IsRegular() {
+func (t *copyMoveOp) sourceProperties() (properties, error) {
+	if t.props.mode == propsOff || !t.source.Mode().IsRegular() {
 		return nil, nil
 	}
-	return t.dead.load(t.name, t.source)
+	return t.props.load(t.name, t.source)
 }
 
 // moveSidecar transfers the sidecar of a moved file to the file's new name.
-func (t *transfer) takeAlong(p properties) error {
-	if t.dead.how == propsOff || !t.source.Mode().IsRegular() {
+func (t *copyMoveOp) moveSidecar(p properties) error {
+	if t.props.mode == propsOff || !t.source.Mode().IsRegular() {
 		return nil
 	}
-	if err := t.dead.dropSidecar(sidecarOf(t.name, false)); err != nil {
+	if err := t.props.dropSidecar(sidecarOf(t.name, false)); err != nil {
 		return err
 	}
 	if len(p) == 0 {
-		return t.dead.dropSidecar(sidecarOf(t.to, false))
+		return t.props.dropSidecar(sidecarOf(t.to, false))
 	}
-	return t.dead.update(t.to, t.source, p)
+	return t.props.update(t.to, t.source, p)
 }
 
 // replaceDestination renames from to the destination. If either is a directory, rename cannot replace it atomically, so
 // the old destination is moved aside first. Sweep restores it if the process dies before the second rename.
-func (t *transfer) put(from string) error {
-	if t.there == nil || !t.there.IsDir() && !t.source.IsDir() {
+func (t *copyMoveOp) replaceDestination(from string) error {
+	if t.existing == nil || !t.existing.IsDir() && !t.source.IsDir() {
 		return t.t.rename(from, t.to)
 	}
 	aside := join(dirOf(t.to), tempName(oldPrefix))
@@ -256,70 +256,70 @@ func (t *transfer) put(from string) error {
 	if err := t.discardTree(aside); err != nil {
 		return err
 	}
-	if !t.there.IsDir() {
-		return t.dead.forget(t.to, t.there)
+	if !t.existing.IsDir() {
+		return t.props.deleteProps(t.to, t.existing)
 	}
 	return nil
 }
 
 // copy builds the complete copy under a hidden temporary name and then renames it to the destination.
-func (t *transfer) copy() error {
-	there, err := t.weight(t.to, t.there)
+func (t *copyMoveOp) copy() error {
+	existing, err := t.chargedTreeSize(t.to, t.existing)
 	if err != nil {
 		return err
 	}
-	if t.way, err = t.arrive(t.to, there, -1); err != nil {
+	if t.reservation, err = t.reserveQuota(t.to, existing, -1); err != nil {
 		return err
 	}
-	defer t.way.end()
+	defer t.reservation.release()
 	temp := join(dirOf(t.to), tempName(tempPrefix))
 	err = t.copyOne(t.name, temp, t.source)
-	if err == nil && t.lost.Load() {
+	if err == nil && t.leaseLost.Load() {
 		err = lock.ErrNoQuorum
 	}
 	if err == nil {
-		err = t.charged(func() error { return t.put(temp) }, change{name: t.to, more: t.way.taken(), less: there})
+		err = t.withQuota(func() error { return t.replaceDestination(temp) }, usageChange{name: t.to, added: t.reservation.reserved(), removed: existing})
 	}
 	if err != nil {
-		t.empty(temp)
+		t.purge(temp)
 		return err
 	}
 	if !t.source.Mode().IsRegular() {
 		return nil
 	}
-	p, err := t.ownProperties()
+	p, err := t.sourceProperties()
 	if err != nil {
 		return err
 	}
-	if len(p) == 0 && t.there == nil {
-		return t.forgetStray(t.to)
+	if len(p) == 0 && t.existing == nil {
+		return t.dropStaleSidecar(t.to)
 	}
-	return t.dead.update(t.to, t.source, p)
+	return t.props.update(t.to, t.source, p)
 }
 
 // copyOne copies a file, a symlink (as a link) or a directory tree. Special files such as FIFOs are skipped.
-func (t *transfer) copyOne(from, to string, info fs.FileInfo) error {
+func (t *copyMoveOp) copyOne(from, to string, info fs.FileInfo) error {
 	if err := t.r.Context().Err(); err != nil {
 		return err
 	}
-	if strings.Count(to, "/") > deepest { // repeated MOVE and COPY could otherwise nest a tree without limit
-		return fail(http.StatusRequestURITooLong)
+	if strings.Count(to, "/") > maxCopyDepth { // repeated MOVE and COPY could otherwise nest a tree without limit
+		return errStatus(http.StatusRequestURITooLong)
 	}
-	if err := t.way.add(taken(info)); err != nil {
+	if err := t.reservation.add(chargedSize(info)); err != nil {
 		return err
 	}
 	switch {
 	case info.IsDir():
 		return t.copyDirectory(from, to, info)
 	case info.Mode()&fs.ModeSymlink != 0 && t.t.links != linksDeny:
-		return t.t.link(from, to)
+		return t.t.copyLink(from, to)
 	case info.Mode().IsRegular():
 		return t.copyFile(from, to, info)
 	}
 	return nil
 }
 
-func (t *transfer) copyDirectory(from, to string, info fs.FileInfo) error {
+func (t *copyMoveOp) copyDirectory(from, to string, info fs.FileInfo) error {
 	if err := t.t.mkdir(to, info.Mode().Perm()|0o700); err != nil {
 		return err
 	}
@@ -332,9 +332,9 @@ func (t *transfer) copyDirectory(from, to string, info fs.FileInfo) error {
 	}
 	defer f.Close()
 	for {
-		some, err := f.ReadDir(256)
-		for _, e := range some {
-			if !t.goesAlong(e.Name(), from) {
+		entries, err := f.ReadDir(256)
+		for _, e := range entries {
+			if !t.shouldCopy(e.Name(), from) {
 				continue
 			}
 			inner, err := e.Info()
@@ -356,14 +356,14 @@ func (t *transfer) copyDirectory(from, to string, info fs.FileInfo) error {
 
 // shouldCopy reports whether a directory entry is part of the copy. With Depth: 0, only the directory's own properties
 // are.
-func (t *transfer) goesAlong(base, dir string) bool {
-	if base == stateDir || free(base) {
+func (t *copyMoveOp) shouldCopy(base, dir string) bool {
+	if base == stateDir || quotaExempt(base) {
 		return false
 	}
 	return t.deep || base == sidecarDir || strings.HasSuffix(dir, "/"+sidecarDir) && base == "self" || dir == sidecarDir && base == "self"
 }
 
-func (t *transfer) copyFile(from, to string, info fs.FileInfo) error {
+func (t *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {
 	in, err := t.t.open(from)
 	if err != nil {
 		return err
@@ -377,22 +377,22 @@ func (t *transfer) copyFile(from, to string, info fs.FileInfo) error {
 	if err := copyContent(t.r.Context(), out, in); err != nil {
 		return err
 	}
-	if err := t.dead.copyAttribute(in, out); err != nil {
+	if err := t.props.copyAttribute(in, out); err != nil {
 		return err
 	}
 	if info, err = in.Stat(); err != nil {
 		return err
 	}
-	t.dead.keepSums(out, keptSums(in, info))
+	t.props.saveChecksums(out, loadChecksums(in, info))
 	return syncFile(out, t.s.cfg.Sync)
 }
 
-const copyPiece = 64 << 20
+const copyChunkSize = 64 << 20
 
 // copyContent copies a file in chunks and checks ctx between them, so that a large file does not delay shutdown.
 func copyContent(ctx context.Context, out, in *os.File) error {
 	for ctx.Err() == nil {
-		_, err := io.CopyN(out, in, copyPiece) // copies inside the kernel where possible
+		_, err := io.CopyN(out, in, copyChunkSize) // copies inside the kernel where possible
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -403,7 +403,7 @@ func copyContent(ctx context.Context, out, in *os.File) error {
 	return ctx.Err()
 }
 
-func (t *transfer) copyAttribute(from, to string) error {
+func (t *copyMoveOp) copyAttribute(from, to string) error {
 	in, err := t.t.open(from)
 	if err != nil {
 		return err
@@ -414,5 +414,5 @@ func (t *transfer) copyAttribute(from, to string) error {
 		return err
 	}
 	defer out.Close()
-	return t.dead.copyAttribute(in, out)
+	return t.props.copyAttribute(in, out)
 }

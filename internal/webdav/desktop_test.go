@@ -15,17 +15,17 @@ import (
 )
 
 // runScript runs a shell script in a temporary home directory. Every command must succeed.
-func script(t *testing.T, lines string, run ...string) string {
+func runScript(t *testing.T, lines string, run ...string) string {
 	t.Helper()
 	home := t.TempDir()
 	cmd := exec.Command(run[0], append(run[1:], "sh", "-exc", lines)...)
 	cmd.Env = append(os.Environ(), "HOME="+home, "XDG_RUNTIME_DIR="+home, "LC_ALL=C.UTF-8")
 	cmd.Dir = home
-	said, err := cmd.CombinedOutput()
+	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s: %v:\n%s", run[0], err, said)
+		t.Fatalf("%s: %v:\n%s", run[0], err, out)
 	}
-	return string(said)
+	return string(out)
 }
 
 // davfs2 mounts a share as a file system. It locks the files that it writes and renames them while they are locked. The
@@ -46,7 +46,7 @@ func TestDavfs2(t *testing.T) {
 	if err := os.WriteFile(conf, []byte("ask_auth 0\ndelay_upload 0\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	said := script(t, fmt.Sprintf(`mount -t tmpfs -o mode=775,gid=davfs2 none /var/cache/davfs2
+	out := runScript(t, fmt.Sprintf(`mount -t tmpfs -o mode=775,gid=davfs2 none /var/cache/davfs2
 mkdir at
 %s -o conf=%s %s/dav/ at
 mkdir at/d
@@ -57,8 +57,8 @@ cp at/d/g "at/é & é"
 rm at/d/g
 cat "at/é & é"
 umount at`, program, conf, url), unshare, "--mount")
-	if !strings.HasSuffix(strings.Split(said, "+ umount")[0], "one\ntwo\n") {
-		t.Errorf("read back:\n%s", said)
+	if !strings.HasSuffix(strings.Split(out, "+ umount")[0], "one\ntwo\n") {
+		t.Errorf("read back:\n%s", out)
 	}
 	wantFiles(t, dir, map[string]string{"d/": "", "é & é": "one\ntwo\n"})
 }
@@ -74,7 +74,7 @@ func TestGio(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said := script(t, strings.ReplaceAll(fmt.Sprintf(`at=dav://127.0.0.1:%s/dav
+	out := runScript(t, strings.ReplaceAll(fmt.Sprintf(`at=dav://127.0.0.1:%s/dav
 echo one > f
 GIO mount $at/
 GIO mkdir $at/d
@@ -87,8 +87,8 @@ GIO info -a standard::size "$at/é & é"
 GIO list $at/
 GIO cat "$at/é & é"
 GIO mount -u $at/`, port), "GIO", program), session, "--")
-	if !strings.Contains(said, "standard::size: 4") || !strings.Contains(said, "\none\n") {
-		t.Errorf("read back:\n%s", said)
+	if !strings.Contains(out, "standard::size: 4") || !strings.Contains(out, "\none\n") {
+		t.Errorf("read back:\n%s", out)
 	}
 	wantFiles(t, dir, map[string]string{"d/": "", "é & é": "one\n"})
 }

@@ -14,7 +14,7 @@ import (
 
 // Windows creates an empty file, locks it, sets its times, writes it, sets its times again and unlocks it (MS-WDV,
 // MS-WDVME). If any property is rejected, it warns the user that the file may be lost.
-func TestAsWindowsDoes(t *testing.T) {
+func TestWindowsClientSequenceSucceeds(t *testing.T) {
 	s := newShare(t, Config{})
 	for _, path := range []string{"/dav", "/dav/"} {
 		w := s.want(200, "OPTIONS "+path+"\nTranslate: f")
@@ -44,7 +44,7 @@ func TestAsWindowsDoes(t *testing.T) {
 			t.Errorf("a property was rejected: %s", body)
 		}
 	}
-	if w := s.ask("PUT /dav/new%20one.txt\nTranslate: f\n\nother"); w.Code != http.StatusLocked {
+	if w := s.do("PUT /dav/new%20one.txt\nTranslate: f\n\nother"); w.Code != http.StatusLocked {
 		t.Errorf("without the lock: %d, want 423", w.Code)
 	}
 	s.want(204, "UNLOCK /dav/new%20one.txt\nTranslate: f\nLock-Token: "+token)
@@ -60,15 +60,15 @@ func TestAsWindowsDoes(t *testing.T) {
 
 // The macOS Finder queries free space, locks before writing, sends chunked bodies with X-Expected-Entity-Length, and
 // stores metadata in a second file with the prefix "._".
-func TestAsFinderDoes(t *testing.T) {
+func TestFinderClientSequenceSucceeds(t *testing.T) {
 	s := newShare(t, Config{})
 	if w := s.want(200, "OPTIONS /dav/"); !strings.Contains(w.Header().Get("Dav"), "2") {
 		t.Errorf("OPTIONS: %v; without class 2 it mounts read-only", w.Header())
 	}
-	room := s.want(207, "PROPFIND /dav/\nDepth: 0\n\n"+`<?xml version="1.0" encoding="utf-8"?>
+	body := s.want(207, "PROPFIND /dav/\nDepth: 0\n\n"+`<?xml version="1.0" encoding="utf-8"?>
 <D:propfind xmlns:D="DAV:"><D:prop><D:quota-available-bytes/><D:quota-used-bytes/><D:quota/><D:quotaused/></D:prop></D:propfind>`).Body.String()
-	if !strings.Contains(room, "quota-available-bytes>") {
-		t.Errorf("quota-available-bytes is missing: %s", room)
+	if !strings.Contains(body, "quota-available-bytes>") {
+		t.Errorf("quota-available-bytes is missing: %s", body)
 	}
 	s.want(404, "PROPFIND /dav/._f\nDepth: 0")
 	for _, name := range []string{"f", "._f"} {

@@ -10,18 +10,18 @@ import (
 )
 
 // maxFilters limits the number of elements in a filter, and thus the comparisons per object.
-const mostFilters = 200
+const maxFilters = 200
 
 // filterParser parses the filter of an addressbook-query or calendar-query report.
-type filterReader struct {
-	kind  *bookKind
+type filterParser struct {
+	kind  *collectionType
 	count int
 }
 
 func upper(name string) string { return strings.ToUpper(strings.TrimSpace(name)) }
 
 // filterOf returns the filter element of a query, or nil.
-func (k *bookKind) filterOf(body *davxml.Element) *davxml.Element {
+func (k *collectionType) filterOf(body *davxml.Element) *davxml.Element {
 	for _, e := range body.Children() {
 		if e.Name == (davxml.Name{Space: k.element.Space, Local: "filter"}) {
 			return e
@@ -32,17 +32,17 @@ func (k *bookKind) filterOf(body *davxml.Element) *davxml.Element {
 
 // unsupported returns the error for a filter that is not understood. Ignoring part of a filter would give wrong
 // results.
-func (r *filterReader) unsupported() error {
-	return failEntry(http.StatusForbidden, r.kind, "supported-filter", nil)
+func (r *filterParser) unsupported() error {
+	return objectError(http.StatusForbidden, r.kind, "supported-filter", nil)
 }
 
 // children returns the child elements of e. It rejects elements from other namespaces and enforces maxFilters.
-func (r *filterReader) parts(e *davxml.Element) (parts []*davxml.Element, err error) {
+func (r *filterParser) children(e *davxml.Element) (parts []*davxml.Element, err error) {
 	for _, p := range e.Children() {
 		if p.Name.Space != r.kind.element.Space {
 			return nil, r.unsupported()
 		}
-		if r.count++; r.count > mostFilters {
+		if r.count++; r.count > maxFilters {
 			return nil, r.unsupported()
 		}
 		parts = append(parts, p)
@@ -54,12 +54,12 @@ func (r *filterReader) parts(e *davxml.Element) (parts []*davxml.Element, err er
 func anyOf(e *davxml.Element) bool { return e.Attr("test") != "allof" }
 
 // cardFilter parses the filter of an addressbook-query report.
-func cardFilter(k *bookKind, _ *call, body *davxml.Element) (func(*vobject.Component) bool, error) {
+func cardFilter(k *collectionType, _ *davRequest, body *davxml.Element) (func(*vobject.Component) bool, error) {
 	filter := vobject.Filter{Name: "VCARD"}
 	if e := k.filterOf(body); e != nil {
-		r := &filterReader{kind: k}
+		r := &filterParser{kind: k}
 		filter.Any = anyOf(e)
-		parts, err := r.parts(e)
+		parts, err := r.children(e)
 		if err != nil {
 			return nil, err
 		}
@@ -75,11 +75,11 @@ func cardFilter(k *bookKind, _ *call, body *davxml.Element) (func(*vobject.Compo
 	return vobject.NewQuery(filter, &vobject.Zone{}).Matches, nil
 }
 
-func (r *filterReader) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
+func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
 	if p.Name = upper(e.Attr("name")); e.Name.Local != "prop-filter" || p.Name == "" {
 		return p, r.unsupported()
 	}
-	parts, err := r.parts(e)
+	parts, err := r.children(e)
 	if err != nil {
 		return p, err
 	}
@@ -110,11 +110,11 @@ func (r *filterReader) prop(e *davxml.Element) (p vobject.PropFilter, err error)
 	return p, nil
 }
 
-func (r *filterReader) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
+func (r *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
 	if p.Name = upper(e.Attr("name")); p.Name == "" {
 		return p, r.unsupported()
 	}
-	parts, err := r.parts(e)
+	parts, err := r.children(e)
 	if err != nil {
 		return p, err
 	}
@@ -135,18 +135,18 @@ func (r *filterReader) param(e *davxml.Element) (p vobject.ParamFilter, err erro
 	return p, nil
 }
 
-func (r *filterReader) text(e *davxml.Element) (t vobject.Text, err error) {
-	t = vobject.Text{Collation: e.Attr("collation"), Kind: e.Attr("match-type"), Negate: e.Attr("negate-condition") == "yes"}
+func (r *filterParser) text(e *davxml.Element) (t vobject.TextMatch, err error) {
+	t = vobject.TextMatch{Collation: e.Attr("collation"), MatchType: e.Attr("match-type"), Negate: e.Attr("negate-condition") == "yes"}
 	if t.Collation == "" || t.Collation == "default" {
 		t.Collation = r.kind.collation
 	}
-	if t.Kind == "" {
-		t.Kind = "contains"
+	if t.MatchType == "" {
+		t.MatchType = "contains"
 	}
 	if !slices.Contains(vobject.Collations, t.Collation) {
-		return t, failEntry(http.StatusForbidden, r.kind, "supported-collation", nil)
+		return t, objectError(http.StatusForbidden, r.kind, "supported-collation", nil)
 	}
-	if !slices.Contains(vobject.Kinds, t.Kind) {
+	if !slices.Contains(vobject.MatchTypes, t.MatchType) {
 		return t, r.unsupported()
 	}
 	t.Value = vobject.Collate(t.Collation, e.Text())

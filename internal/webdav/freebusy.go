@@ -11,23 +11,23 @@ import (
 )
 
 // serveFreeBusy handles the free-busy-query report, which returns the busy periods of a calendar without event details.
-func (c *call) serveFreeBusy(kind *bookKind, body *davxml.Element) error {
-	r := &filterReader{kind: kind}
-	parts, err := r.parts(body)
+func (c *davRequest) serveFreeBusy(kind *collectionType, body *davxml.Element) error {
+	r := &filterParser{kind: kind}
+	parts, err := r.children(body)
 	if err != nil || len(parts) != 1 || parts[0].Name.Local != "time-range" {
-		return failText(http.StatusBadRequest, "free-busy-query must contain exactly one time-range")
+		return errStatusText(http.StatusBadRequest, "free-busy-query must contain exactly one time-range")
 	}
-	times, floating, err := c.span(kind, body, parts[0])
+	times, floating, err := c.boundedRange(kind, body, parts[0])
 	if err != nil {
 		return err
 	}
-	all, err := c.contents(c.name)
+	all, err := c.listObjects(c.name)
 	if err != nil {
 		return err
 	}
-	busy := vobject.NewBusy(*times, floating)
+	busy := vobject.NewFreeBusy(*times, floating)
 	for _, e := range all {
-		text, _, err := c.readEntry(join(c.name, e.base))
+		text, _, err := c.readObject(join(c.name, e.base))
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			continue
 		}
@@ -37,10 +37,10 @@ func (c *call) serveFreeBusy(kind *bookKind, body *davxml.Element) error {
 		if err := c.r.Context().Err(); err != nil {
 			return err
 		}
-		if entry, _, err := kind.read(text); err == nil && !busy.Add(entry) {
-			return failCondition(http.StatusInsufficientStorage, "number-of-matches-within-limits")
+		if entry, _, err := kind.parse(text); err == nil && !busy.Add(entry) {
+			return errPrecondition(http.StatusInsufficientStorage, "number-of-matches-within-limits")
 		}
 	}
-	c.send(http.StatusOK, "text/calendar; charset=utf-8", busy.Text(time.Now()))
+	c.send(http.StatusOK, "text/calendar; charset=utf-8", busy.Encode(time.Now()))
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // A malformed If header is rejected as a whole. Skipping the bad part could turn a false header into a true one.
-func TestMalformedIf(t *testing.T) {
+func TestParseIfRejectsMalformedHeader(t *testing.T) {
 	for _, text := range []string{`(<a b> ["e"])`, `<a> <b> (<c>)`, `(<a>`, `(<a>) x`, `<a b> (<c>)`} {
 		if header, err := parseIf([]string{text}); err == nil {
 			t.Errorf("parseIf(%q) = %+v, want an error", text, header)
@@ -18,7 +18,7 @@ func TestMalformedIf(t *testing.T) {
 }
 
 // An accepted header has no empty lists, and surrounding spaces do not change it.
-func FuzzIf(f *testing.F) {
+func FuzzParseIf(f *testing.F) {
 	for _, seed := range []string{
 		`(<urn:x>)`, `(Not <DAV:no-lock> ["a"])`, `<http://h/a> (<t>)(["e"]) </b> (Not [W/"e"])`, `(`, `()`, `<a>`, `<a> <b> (<c>)`, `(<a>) <b> (<c>)`,
 	} {
@@ -48,7 +48,7 @@ func FuzzIf(f *testing.F) {
 	})
 }
 
-func FuzzPacked(f *testing.F) {
+func FuzzUnpackProperties(f *testing.F) {
 	small, _ := properties{{davxml.Name{Space: "urn:x", Local: "a"}, "de", "<b/>"}, {davxml.Name{Space: "", Local: "c"}, "", ""}}.pack()
 	large, _ := properties{{davxml.Name{Space: "urn:x", Local: "a"}, "", strings.Repeat("long ", 1000)}}.pack()
 	f.Add(small)
@@ -70,7 +70,7 @@ func FuzzPacked(f *testing.F) {
 }
 
 // No request path yields a name outside the share.
-func FuzzName(f *testing.F) {
+func FuzzCleanName(f *testing.F) {
 	for _, seed := range []string{"/a/b", "/../x", "//a//", "/a/./b", "/\x00", "/.cohort-put-x", "/é"} {
 		f.Add(seed)
 	}

@@ -4,22 +4,22 @@ import "net/http"
 
 // serveGet handles GET and HEAD. Files support range and conditional requests (RFC 9110); collections get an HTML
 // listing.
-func (c *call) serveGet() error {
+func (c *davRequest) serveGet() error {
 	info, err := c.t.stat(c.name)
 	if err != nil {
 		return err
 	}
-	if err := c.ifLists(info); err != nil {
+	if err := c.checkIfHeader(info); err != nil {
 		return err
 	}
 	if info.IsDir() {
-		return c.list()
+		return c.serveListing()
 	}
-	if c.slash {
-		return fail(http.StatusNotFound)
+	if c.trailingSlash {
+		return errStatus(http.StatusNotFound)
 	}
 	if !info.Mode().IsRegular() {
-		return fail(http.StatusForbidden)
+		return errStatus(http.StatusForbidden)
 	}
 	f, err := c.t.open(c.name)
 	if err != nil {
@@ -30,17 +30,17 @@ func (c *call) serveGet() error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return fail(http.StatusForbidden)
+		return errStatus(http.StatusForbidden)
 	}
-	head := c.w.Header()
-	kind := c.media(c.name)
+	header := c.w.Header()
+	kind := c.contentType(c.name)
 	if kind == "" {
 		kind = "application/octet-stream"
 	}
-	head.Set("Content-Type", kind)
-	head.Set("ETag", entityTag(info))
-	head.Set("X-Content-Type-Options", "nosniff")
-	c.tellSums(f, info)
+	header.Set("Content-Type", kind)
+	header.Set("ETag", entityTag(info))
+	header.Set("X-Content-Type-Options", "nosniff")
+	c.setChecksumHeader(f, info)
 	http.ServeContent(c.w, c.r, "", info.ModTime(), f)
 	return nil
 }

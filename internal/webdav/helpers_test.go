@@ -12,13 +12,13 @@ import (
 )
 
 // testShare is a Server with one temporary directory mounted at /dav.
-type share struct {
+type testShare struct {
 	*Server
 	dir string
 	t   testing.TB
 }
 
-func newShare(t testing.TB, cfg Config) *share {
+func newShare(t testing.TB, cfg Config) *testShare {
 	t.Helper()
 	dir := t.TempDir()
 	cfg.Mounts = append([]Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, cfg.Mounts...)
@@ -29,17 +29,17 @@ func newShare(t testing.TB, cfg Config) *share {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &share{s, dir, t}
+	return &testShare{s, dir, t}
 }
 
 // do sends an anonymous request, written as "METHOD PATH", header lines, an empty line and the body.
-func (s *share) ask(request string) *httptest.ResponseRecorder { return s.as("", request) }
+func (s *testShare) do(request string) *httptest.ResponseRecorder { return s.doAs("", request) }
 
 // doAs is like do, but authenticated as user.
-func (s *share) as(user, request string) *httptest.ResponseRecorder {
+func (s *testShare) doAs(user, request string) *httptest.ResponseRecorder {
 	s.t.Helper()
-	head, body, _ := strings.Cut(request, "\n\n")
-	lines := strings.Split(head, "\n")
+	header, body, _ := strings.Cut(request, "\n\n")
+	lines := strings.Split(header, "\n")
 	method, path, ok := strings.Cut(lines[0], " ")
 	if !ok {
 		s.t.Fatalf("malformed request line %q", lines[0])
@@ -56,9 +56,9 @@ func (s *share) as(user, request string) *httptest.ResponseRecorder {
 }
 
 // want is like do, but fails the test unless the response has the given status.
-func (s *share) want(status int, request string) *httptest.ResponseRecorder {
+func (s *testShare) want(status int, request string) *httptest.ResponseRecorder {
 	s.t.Helper()
-	w := s.ask(request)
+	w := s.do(request)
 	if w.Code != status {
 		s.t.Fatalf("%s: status %d, want %d\n%s", strings.ReplaceAll(request, "\n", " | "), w.Code, status, w.Body)
 	}
@@ -66,9 +66,9 @@ func (s *share) want(status int, request string) *httptest.ResponseRecorder {
 }
 
 // lock locks a path and returns the Lock-Token header.
-func (s *share) lock(path, scope, depth string) string {
+func (s *testShare) lock(path, scope, depth string) string {
 	s.t.Helper()
-	w := s.ask("LOCK " + path + "\nDepth: " + depth + "\n\n" + lockBody(scope))
+	w := s.do("LOCK " + path + "\nDepth: " + depth + "\n\n" + lockBody(scope))
 	if w.Code != http.StatusOK && w.Code != http.StatusCreated {
 		s.t.Fatalf("LOCK %s: %d %s", path, w.Code, w.Body)
 	}
@@ -88,7 +88,7 @@ func propBody(name string) string {
 }
 
 // writeFile writes a file directly, bypassing the server.
-func (s *share) put(name, content string) {
+func (s *testShare) writeFile(name, content string) {
 	s.t.Helper()
 	path := filepath.Join(s.dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -100,7 +100,7 @@ func (s *share) put(name, content string) {
 }
 
 // files returns the content of every file in the share by name. Directory names end with a slash.
-func (s *share) files() map[string]string {
+func (s *testShare) files() map[string]string {
 	s.t.Helper()
 	all := map[string]string{}
 	err := filepath.WalkDir(s.dir, func(path string, d fs.DirEntry, err error) error {
@@ -128,7 +128,7 @@ func (s *share) files() map[string]string {
 
 func wantFiles(t *testing.T, dir string, want map[string]string) {
 	t.Helper()
-	if got := (&share{dir: dir, t: t}).files(); fmt.Sprint(got) != fmt.Sprint(want) {
+	if got := (&testShare{dir: dir, t: t}).files(); fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("share contains %q, want %q", got, want)
 	}
 }

@@ -22,17 +22,17 @@ type ifCondition struct {
 	token, tag string
 }
 
-var errIf = errors.New("malformed If header (see RFC 4918, section 10.4)")
+var errMalformedIf = errors.New("malformed If header (see RFC 4918, section 10.4)")
 
 // maxConditions limits the number of lookups that one If header can cause.
-const mostConditions = 1000
+const maxConditions = 1000
 
 func parseIf(lines []string) (ifHeader, error) {
 	p := ifParser{rest: strings.Join(lines, " ")}
-	p.space()
+	p.skipSpace()
 	if p.rest == "" {
 		if len(lines) > 0 {
-			return nil, errIf
+			return nil, errMalformedIf
 		}
 		return nil, nil
 	}
@@ -44,29 +44,29 @@ func parseIf(lines []string) (ifHeader, error) {
 		switch {
 		case p.rest[0] == '<' && tagged && (listed || resource == ""):
 			if resource = p.between('<', '>'); resource == "" {
-				return nil, errIf
+				return nil, errMalformedIf
 			}
 			listed = false
 		case p.rest[0] == '(':
 			list, ok := p.list()
-			if count += len(list); !ok || count > mostConditions {
-				return nil, errIf
+			if count += len(list); !ok || count > maxConditions {
+				return nil, errMalformedIf
 			}
 			header, listed = append(header, ifList{tagged, resource, list}), true
 		default:
-			return nil, errIf
+			return nil, errMalformedIf
 		}
-		p.space()
+		p.skipSpace()
 	}
 	if !listed {
-		return nil, errIf
+		return nil, errMalformedIf
 	}
 	return header, nil
 }
 
 type ifParser struct{ rest string }
 
-func (p *ifParser) space() { p.rest = strings.TrimLeft(p.rest, " \t") }
+func (p *ifParser) skipSpace() { p.rest = strings.TrimLeft(p.rest, " \t") }
 
 // between consumes and returns the text between two delimiters. It returns "" if a delimiter is missing or the text is
 // empty.
@@ -89,7 +89,7 @@ func (p *ifParser) between(open, end byte) string {
 func (p *ifParser) list() (conditions []ifCondition, ok bool) {
 	p.rest = p.rest[1:]
 	for {
-		p.space()
+		p.skipSpace()
 		if strings.HasPrefix(p.rest, ")") {
 			p.rest = p.rest[1:]
 			return conditions, len(conditions) > 0
@@ -98,7 +98,7 @@ func (p *ifParser) list() (conditions []ifCondition, ok bool) {
 		if len(p.rest) >= 3 && strings.EqualFold(p.rest[:3], "not") {
 			c.not = true
 			p.rest = p.rest[3:]
-			p.space()
+			p.skipSpace()
 		}
 		if strings.HasPrefix(p.rest, "<") {
 			c.token = p.between('<', '>')
@@ -132,7 +132,7 @@ func (h ifHeader) tokens() (tokens []string) {
 
 // eval reports whether any list of the header is true. state returns the lock tokens and ETag of the resource to which
 // a list applies.
-func (h ifHeader) holds(state func(list ifList) (tokens []string, tag string, err error)) (bool, error) {
+func (h ifHeader) eval(state func(list ifList) (tokens []string, tag string, err error)) (bool, error) {
 	if len(h) == 0 {
 		return true, nil
 	}

@@ -12,21 +12,21 @@ import (
 
 // listingStyle holds the appearance settings of HTML directory listings. They match those of uWSGI's plugin: style
 // sheets, scripts, the id of the div and the class of directories.
-type page struct {
+type listingStyle struct {
 	CSS, Javascript []string
 	Div, Class      string
 	policy          string // Content-Security-Policy
 }
 
 // listingData is the input of pageTemplate.
-type shown struct {
-	*page
+type listingData struct {
+	*listingStyle
 	Title   string
 	Parent  string // href; empty at the root of the share
-	Entries []shownEntry
+	Entries []listingEntry
 }
 
-type shownEntry struct {
+type listingEntry struct {
 	Name, Href string
 	Directory  bool
 }
@@ -50,14 +50,14 @@ var pageTemplate = template.Must(template.New("").Parse(`<!DOCTYPE html>
 </html>
 `))
 
-func newPage(cfg Config) *page {
-	p := &page{CSS: cfg.CSS, Javascript: cfg.Javascript, Div: cfg.Div, Class: cfg.DirectoryClass}
-	p.policy = "default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + sources("style-src", p.CSS) + sources("script-src", p.Javascript)
+func newListingStyle(cfg Config) *listingStyle {
+	p := &listingStyle{CSS: cfg.CSS, Javascript: cfg.Javascript, Div: cfg.Div, Class: cfg.DirectoryClass}
+	p.policy = "default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + cspDirective("style-src", p.CSS) + cspDirective("script-src", p.Javascript)
 	return p
 }
 
 // cspDirective returns a Content-Security-Policy directive that allows loading the given URLs.
-func sources(directive string, addresses []string) string {
+func cspDirective(directive string, addresses []string) string {
 	var from []string
 	for _, address := range addresses {
 		source := "'self'"
@@ -76,29 +76,29 @@ func sources(directive string, addresses []string) string {
 }
 
 // serveListing writes the HTML listing of a collection.
-func (c *call) list() error {
-	s := shown{page: c.s.page, Title: c.m.prefix + "/"}
+func (c *davRequest) serveListing() error {
+	s := listingData{listingStyle: c.s.listing, Title: c.m.prefix + "/"}
 	if c.name != root {
 		s.Title += c.name
 		s.Parent = c.m.href(dirOf(c.name), true)
 	}
-	err := c.t.entries(c.name, func(base string, info fs.FileInfo) error {
-		if !c.denied(base) && !c.foreign(join(c.name, base)) && (c.s.cfg.Dotfiles == dotAllow || base[0] != '.') {
-			s.Entries = append(s.Entries, shownEntry{base, c.m.href(join(c.name, base), info.IsDir()), info.IsDir()})
+	err := c.t.forEachEntry(c.name, func(base string, info fs.FileInfo) error {
+		if !c.denied(base) && !c.inOtherHome(join(c.name, base)) && (c.s.cfg.Dotfiles == dotAllow || base[0] != '.') {
+			s.Entries = append(s.Entries, listingEntry{base, c.m.href(join(c.name, base), info.IsDir()), info.IsDir()})
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(s.Entries, func(a, b shownEntry) int { return compareVersions(a.Name, b.Name) })
+	slices.SortFunc(s.Entries, func(a, b listingEntry) int { return compareVersions(a.Name, b.Name) })
 	var body bytes.Buffer
 	if err := pageTemplate.Execute(&body, s); err != nil {
 		return err
 	}
-	head := c.w.Header()
-	head.Set("Content-Security-Policy", c.s.page.policy)
-	head.Set("X-Content-Type-Options", "nosniff")
+	header := c.w.Header()
+	header.Set("Content-Security-Policy", c.s.listing.policy)
+	header.Set("X-Content-Type-Options", "nosniff")
 	c.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
 	return nil
 }
@@ -109,8 +109,8 @@ func compareVersions(a, b string) int {
 	for x != "" && y != "" {
 		if isDigit(x[0]) && isDigit(y[0]) {
 			var m, n string
-			m, x = number(x)
-			n, y = number(y)
+			m, x = cutDigits(x)
+			n, y = cutDigits(y)
 			if len(m) != len(n) {
 				return len(m) - len(n)
 			}
@@ -133,7 +133,7 @@ func compareVersions(a, b string) int {
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 // cutDigits splits text after its leading digits, and strips leading zeros from them.
-func number(text string) (digits, rest string) {
+func cutDigits(text string) (digits, rest string) {
 	end := 0
 	for end < len(text) && isDigit(text[end]) {
 		end++

@@ -14,7 +14,7 @@ import (
 )
 
 // lockSystem adapts a lock.Manager to the LockSystem interface of golang.org/x/net/webdav.
-type lockSystem struct{ *call }
+type lockSystem struct{ *davRequest }
 
 // LockSystem returns the locks of the share with the given prefix, for use by a golang.org/x/net/webdav Handler that
 // serves the same files. All clients of that Handler count as the anonymous user.
@@ -27,13 +27,13 @@ func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
 	if err != nil {
 		return nil, err
 	}
-	return lockSystem{&call{s: s, m: m, t: t}}, nil
+	return lockSystem{&davRequest{s: s, m: m, t: t}}, nil
 }
 
 // acquire takes a write lease, with the same timeout as a request to a share. The LockSystem interface provides no
 // context.
-func (s lockSystem) claim(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func (s lockSystem) acquire(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), writeWaitTimeout)
 	defer cancel()
 	return s.s.deps.Locks.Hold(ctx, c)
 }
@@ -54,9 +54,9 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		if err != nil {
 			return nil, err
 		}
-		c.Targets = append(c.Targets, lock.Target{Path: s.key(own), Deep: false, Need: lock.NeedWrite})
+		c.Targets = append(c.Targets, lock.Target{Path: s.lockKey(own), Deep: false, Need: lock.NeedWrite})
 	}
-	release, blocked, err := s.claim(c)
+	release, blocked, err := s.acquire(c)
 	if err != nil {
 		return nil, err
 	}
@@ -79,14 +79,14 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	if err != nil {
 		return "", err
 	}
-	l := lock.Lock{Token: newToken(), Path: s.key(name), Href: s.m.href(name, false), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lasting(d.Duration)}
-	release, _, err := s.claim(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Need: lock.NeedNothing}}})
+	l := lock.Lock{Token: newToken(), Path: s.lockKey(name), Href: s.m.href(name, false), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lockTTL(d.Duration)}
+	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Need: lock.AccessLock}}})
 	if err != nil {
 		return "", err
 	}
 	defer release()
 	_, err = s.s.deps.Locks.Create(context.Background(), l)
-	var conflict *lock.Conflict
+	var conflict *lock.ConflictError
 	if errors.As(err, &conflict) {
 		return "", webdav.ErrLocked
 	}
@@ -94,11 +94,11 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 }
 
 // lockTTL converts a requested lock duration to a finite one. A negative duration means infinite.
-func lasting(d time.Duration) time.Duration {
+func lockTTL(d time.Duration) time.Duration {
 	if d < 0 {
 		return defaultLockTimeout
 	}
-	return min(d, mostLockTimeout)
+	return min(d, maxLockTimeout)
 }
 
 // find returns the lock with the given token, at any path.
@@ -106,7 +106,7 @@ func (s lockSystem) find(token string) (l lock.Lock, err error) {
 	if err := s.s.deps.Locks.Sync(context.Background()); err != nil {
 		return l, err
 	}
-	all := s.s.deps.Locks.List(s.key(root), true)
+	all := s.s.deps.Locks.List(s.lockKey(root), true)
 	i := slices.IndexFunc(all, func(l lock.Lock) bool { return l.Token == token })
 	if i < 0 {
 		return l, webdav.ErrNoSuchLock
@@ -118,10 +118,10 @@ func (s lockSystem) find(token string) (l lock.Lock, err error) {
 func (s lockSystem) Refresh(_ time.Time, token string, d time.Duration) (details webdav.LockDetails, err error) {
 	l, err := s.find(token)
 	if err == nil {
-		l, err = s.s.deps.Locks.Refresh(context.Background(), token, l.Path, "", lasting(d))
+		l, err = s.s.deps.Locks.Refresh(context.Background(), token, l.Path, "", lockTTL(d))
 	}
-	name := "/" + strings.TrimPrefix(strings.TrimPrefix(l.Path, s.key(root)), "/")
-	return webdav.LockDetails{Root: name, Duration: l.TTL, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, theirs(err)
+	name := "/" + strings.TrimPrefix(strings.TrimPrefix(l.Path, s.lockKey(root)), "/")
+	return webdav.LockDetails{Root: name, Duration: l.TTL, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, toXNetError(err)
 }
 
 // Unlock implements webdav.LockSystem.
@@ -130,15 +130,15 @@ func (s lockSystem) Unlock(_ time.Time, token string) error {
 	if err == nil {
 		err = s.s.deps.Locks.Unlock(context.Background(), token, l.Path, "")
 	}
-	return theirs(err)
+	return toXNetError(err)
 }
 
 // toXNetError converts an error of package lock to its equivalent in golang.org/x/net/webdav.
-func theirs(err error) error {
+func toXNetError(err error) error {
 	switch {
-	case errors.Is(err, lock.ErrNoLock):
+	case errors.Is(err, lock.ErrNotFound):
 		return webdav.ErrNoSuchLock
-	case errors.Is(err, lock.ErrNotYours):
+	case errors.Is(err, lock.ErrNotOwner):
 		return webdav.ErrForbidden
 	}
 	return err

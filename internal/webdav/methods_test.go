@@ -14,7 +14,7 @@ import (
 
 // Each case starts with a file a and a directory d that contains b, sends its requests in order, and checks the
 // resulting files.
-func TestMethods(t *testing.T) {
+func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 	type step struct {
 		want    int
 		request string
@@ -109,8 +109,8 @@ func TestMethods(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShare(t, Config{})
-			s.put("a", "A")
-			s.put("d/b", "B")
+			s.writeFile("a", "A")
+			s.writeFile("d/b", "B")
 			for _, step := range tt.steps {
 				s.want(step.want, step.request)
 			}
@@ -121,7 +121,7 @@ func TestMethods(t *testing.T) {
 	}
 }
 
-func TestOptions(t *testing.T) {
+func TestOptionsAdvertisesCapabilities(t *testing.T) {
 	s := newShare(t, Config{Options: []string{"x-more"}, Mounts: []Mount{{Prefix: "/ro/deep", Dir: t.TempDir(), Where: "test"}}, ReadOnly: []Line{{Text: "/ro/deep/"}}})
 	for path, want := range map[string]string{
 		"/dav/": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/dav/new": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/ro/deep": "1, 3, extended-mkcol, addressbook, calendar-access, x-more",
@@ -144,11 +144,11 @@ func TestOptions(t *testing.T) {
 }
 
 // PUT returns the same ETag as later GET and PROPFIND requests, and every upload gets a new one.
-func TestEntityTags(t *testing.T) {
+func TestEveryUploadGetsNewETag(t *testing.T) {
 	s := newShare(t, Config{})
 	seen := map[string]bool{}
 	for range 20 {
-		tag := s.ask("PUT /dav/f\nX-OC-Mtime: 1000000000\n\nsame").Header().Get("ETag")
+		tag := s.do("PUT /dav/f\nX-OC-Mtime: 1000000000\n\nsame").Header().Get("ETag")
 		if seen[tag] || !strings.HasPrefix(tag, `"`) {
 			t.Fatalf("PUT: ETag %s is repeated or missing", tag)
 		}
@@ -171,7 +171,7 @@ func TestEntityTags(t *testing.T) {
 func TestPutKeepsModeAndProperties(t *testing.T) {
 	for _, props := range []string{propsXattr, propsSidecar} {
 		s := newShare(t, Config{Props: props})
-		s.put("f", "old")
+		s.writeFile("f", "old")
 		if err := os.Chmod(filepath.Join(s.dir, "f"), 0o640); err != nil {
 			t.Fatal(err)
 		}
@@ -191,7 +191,7 @@ func TestPutKeepsModeAndProperties(t *testing.T) {
 }
 
 // wantProp checks a dead property in the namespace urn:x. An empty value means that it must be absent.
-func (s *share) wantProp(path, name, value string) {
+func (s *testShare) wantProp(path, name, value string) {
 	s.t.Helper()
 	body := s.want(207, "PROPFIND "+path+"\nDepth: 0\n\n"+propBody(name)).Body.String()
 	want := `<x:` + name + ` xmlns:x="urn:x">` + value + `</x:` + name + `>`
@@ -203,10 +203,10 @@ func (s *share) wantProp(path, name, value string) {
 	}
 }
 
-func TestLocks(t *testing.T) {
+func TestLockBlocksWritesUntilExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShare(t, Config{LockTimeout: time.Minute})
-		s.put("d/b", "B")
+		s.writeFile("d/b", "B")
 		token := s.lock("/dav/d", "exclusive", "infinity")
 		s.want(423, "PUT /dav/d/b\n\nx")
 		s.want(423, "PUT /dav/d/n\n\nx")
@@ -232,10 +232,10 @@ func TestLocks(t *testing.T) {
 	})
 }
 
-func TestLocksOfSeveralUsers(t *testing.T) {
+func TestLockTokenWorksOnlyForOwner(t *testing.T) {
 	s := newShare(t, Config{})
-	s.put("a", "A")
-	token := s.as("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
+	s.writeFile("a", "A")
+	token := s.doAs("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
 	for _, tt := range []struct {
 		user, request string
 		want          int
@@ -247,23 +247,23 @@ func TestLocksOfSeveralUsers(t *testing.T) {
 		{"ann", "UNLOCK /dav/a\nLock-Token: " + token, 204},
 		{"bob", "PUT /dav/a\n\nx", 204},
 	} {
-		if w := s.as(tt.user, tt.request); w.Code != tt.want {
+		if w := s.doAs(tt.user, tt.request); w.Code != tt.want {
 			t.Errorf("%s: %s: status %d, want %d", tt.user, tt.request, w.Code, tt.want)
 		}
 	}
-	token = s.as("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
+	token = s.doAs("ann", "LOCK /dav/a\n\n"+lockBody("exclusive")).Header().Get("Lock-Token")
 	bare := strings.Trim(token, "<>")
-	if strings.Contains(s.as("bob", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) || !strings.Contains(s.as("ann", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) {
+	if strings.Contains(s.doAs("bob", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) || !strings.Contains(s.doAs("ann", "PROPFIND /dav/a\nDepth: 0").Body.String(), bare) {
 		t.Error("the lock token must be visible to its owner only")
 	}
 }
 
 // A lock is removed when its resource is moved or deleted, and remains when the resource is replaced (RFC 4918, section
 // 7.6).
-func TestLocksAndMoves(t *testing.T) {
+func TestMoveDropsSourceLockAndKeepsDestinationLock(t *testing.T) {
 	s := newShare(t, Config{})
-	s.put("a", "A")
-	s.put("b", "B")
+	s.writeFile("a", "A")
+	s.writeFile("b", "B")
 	a, b := s.lock("/dav/a", "exclusive", "0"), s.lock("/dav/b", "exclusive", "0")
 	s.want(423, "MOVE /dav/a\nDestination: /dav/b\nIf: ("+a+")")
 	s.want(204, "MOVE /dav/a\nDestination: /dav/b\nIf: </dav/a> ("+a+") </dav/b> ("+b+")")
@@ -275,20 +275,20 @@ func TestLocksAndMoves(t *testing.T) {
 	s.want(201, "PUT /dav/c\n\nnew")
 }
 
-func TestPropertiesGoAlong(t *testing.T) {
+func TestPropertiesFollowCopyAndMove(t *testing.T) {
 	big := strings.Repeat("<v xmlns=\"urn:x\">big \u00e9 &amp; </v>", 400)
 	random := make([]byte, 0, 8000) // meant to compress poorly
 	for i := 0; len(random) < 8000; i++ {
 		random = append(random, "abcdefghijklmnopqrstuvwxyz0123456789"[(i*i*7919+i*104729)%36])
 	}
 	for _, props := range []string{propsAuto, propsXattr, propsSidecar} {
-		for what, value := range map[string]string{"small": "v", "compressed": big, "random": string(random)} {
-			if props == propsXattr && what == "random" {
+		for req, value := range map[string]string{"small": "v", "compressed": big, "random": string(random)} {
+			if props == propsXattr && req == "random" {
 				continue
 			}
-			t.Run(props+" "+what, func(t *testing.T) {
+			t.Run(props+" "+req, func(t *testing.T) {
 				s := newShare(t, Config{Props: props})
-				s.put("d/f", "F")
+				s.writeFile("d/f", "F")
 				s.want(207, "PROPPATCH /dav/d/f\n\n"+setBody("p", value))
 				s.want(207, "PROPPATCH /dav/d\n\n"+setBody("p", "of the directory"))
 				s.want(201, "COPY /dav/d/f\nDestination: /dav/g")
@@ -318,9 +318,9 @@ func TestPropertiesGoAlong(t *testing.T) {
 	}
 }
 
-func TestProppatchIsWhole(t *testing.T) {
+func TestProppatchIsAtomic(t *testing.T) {
 	s := newShare(t, Config{})
-	s.put("f", "F")
+	s.writeFile("f", "F")
 	body := s.want(207, `PROPPATCH /dav/f
 
 <D:propertyupdate xmlns:D="DAV:" xmlns:x="urn:x"><D:set><D:prop><x:p>v</x:p><D:getetag>v</D:getetag></D:prop></D:set></D:propertyupdate>`).Body.String()
@@ -354,7 +354,7 @@ func randomText(length int) string {
 	return string(text)
 }
 
-func TestQuota(t *testing.T) {
+func TestQuotaPropertiesAreReturnedOnlyByName(t *testing.T) {
 	s := newShare(t, Config{})
 	body := s.want(207, "PROPFIND /dav/\nDepth: 0\n\n<propfind xmlns=\"DAV:\"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>").Body.String()
 	if strings.Contains(body, "HTTP/1.1 404") || !strings.Contains(body, "<D:quota-used-bytes>") {
@@ -365,10 +365,10 @@ func TestQuota(t *testing.T) {
 	}
 }
 
-func TestInfinity(t *testing.T) {
+func TestPropfindDepthInfinityIsLimited(t *testing.T) {
 	s := newShare(t, Config{Infinity: 5})
 	for _, name := range []string{"a/b/c/f", "a/b/g", "h"} {
-		s.put(name, "")
+		s.writeFile(name, "")
 	}
 	if err := os.Symlink("..", filepath.Join(s.dir, "a/up")); err != nil {
 		t.Fatal(err)
@@ -383,10 +383,10 @@ func TestInfinity(t *testing.T) {
 	}
 }
 
-func TestListing(t *testing.T) {
+func TestHTMLListingIsEscapedAndSorted(t *testing.T) {
 	s := newShare(t, Config{CSS: []string{"/s.css"}, Javascript: []string{"https://cdn.example/j.js"}, Div: "files", DirectoryClass: "dir"})
 	for _, name := range []string{"f10", "f9", "<script>alert(1)</script>/x", ".hidden", tempPrefix + "x", "a&b\"'"} {
-		s.put(name, "")
+		s.writeFile(name, "")
 	}
 	w := s.want(200, "GET /dav/")
 	body := w.Body.String()
@@ -408,7 +408,7 @@ func TestListing(t *testing.T) {
 	}
 }
 
-func TestConstants(t *testing.T) {
+func TestConfiguredPropertiesAreReturned(t *testing.T) {
 	s := newShare(t, Config{
 		Constants: []Constant{
 			{All, "urn:x", "text", "text", "a & b"},
@@ -417,10 +417,10 @@ func TestConstants(t *testing.T) {
 		},
 		Types: []Type{{Collections, "urn:c", "calendar"}}, PrincipalBase: "/dav/users/", SkipProps: []string{"urn:x|secret"},
 	})
-	s.put("f", "")
-	s.put("users/ann", "")
+	s.writeFile("f", "")
+	s.writeFile("users/ann", "")
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("secret", "v"))
-	file, dir := s.as("ann", "PROPFIND /dav/f\nDepth: 0").Body.String(), s.as("ann", "PROPFIND /dav/\nDepth: 0").Body.String()
+	file, dir := s.doAs("ann", "PROPFIND /dav/f\nDepth: 0").Body.String(), s.doAs("ann", "PROPFIND /dav/\nDepth: 0").Body.String()
 	for _, want := range []string{`<x:text xmlns:x="urn:x">a &amp; b</x:text>`, `<x:set xmlns:x="urn:c"><x:comp xmlns:x="urn:c" name="VEVENT"/><x:comp xmlns:x="urn:c" name="VTODO"/></x:set>`, "<D:current-user-principal><D:href>/dav/users/ann</D:href>"} {
 		if !strings.Contains(file, want) {
 			t.Errorf("the file lacks %s: %s", want, file)
@@ -434,10 +434,10 @@ func TestConstants(t *testing.T) {
 	if strings.Contains(file, "secret") {
 		t.Errorf("a property in SkipProps was returned: %s", file)
 	}
-	if got := s.as("ann", "PROPFIND /dav/users/ann\nDepth: 0").Body.String(); !strings.Contains(got, "<D:principal/>") {
+	if got := s.doAs("ann", "PROPFIND /dav/users/ann\nDepth: 0").Body.String(); !strings.Contains(got, "<D:principal/>") {
 		t.Errorf("resourcetype lacks DAV:principal: %s", got)
 	}
-	if w := s.ask("PROPFIND /dav/f\nDepth: 0"); w.Code != http.StatusMultiStatus || !strings.Contains(w.Body.String(), "<D:unauthenticated/>") {
+	if w := s.do("PROPFIND /dav/f\nDepth: 0"); w.Code != http.StatusMultiStatus || !strings.Contains(w.Body.String(), "<D:unauthenticated/>") {
 		t.Errorf("want DAV:unauthenticated for an anonymous user: %s", w.Body)
 	}
 }

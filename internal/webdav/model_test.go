@@ -10,7 +10,7 @@ import (
 )
 
 // treeModel is an in-memory model of a share, against which the real one is compared. Names have no trailing slash.
-type model map[string]modelNode
+type treeModel map[string]modelNode
 
 type modelNode struct {
 	dir     bool
@@ -18,18 +18,18 @@ type modelNode struct {
 	prop    string
 }
 
-func (m model) isDir(name string) bool { return name == root || m[name].dir }
+func (m treeModel) isDir(name string) bool { return name == root || m[name].dir }
 
-func (m model) has(name string) bool {
+func (m treeModel) has(name string) bool {
 	_, ok := m[name]
 	return ok || name == root
 }
 
-func (m model) remove(name string) {
+func (m treeModel) remove(name string) {
 	maps.DeleteFunc(m, func(n string, _ modelNode) bool { return n == name || inside(n, name) })
 }
 
-func (m model) put(name, content string) int {
+func (m treeModel) put(name, content string) int {
 	switch node, ok := m[name]; {
 	case name == root, !m.isDir(dirOf(name)):
 		return 409
@@ -43,7 +43,7 @@ func (m model) put(name, content string) int {
 	return 201
 }
 
-func (m model) mkcol(name string) int {
+func (m treeModel) mkcol(name string) int {
 	switch {
 	case m.has(name):
 		return 405
@@ -54,7 +54,7 @@ func (m model) mkcol(name string) int {
 	return 201
 }
 
-func (m model) delete(name string) int {
+func (m treeModel) delete(name string) int {
 	switch {
 	case name == root:
 		return 403
@@ -65,7 +65,7 @@ func (m model) delete(name string) int {
 	return 204
 }
 
-func (m model) patch(name, value string) int {
+func (m treeModel) patch(name, value string) int {
 	if !m.has(name) {
 		return 404
 	}
@@ -77,7 +77,7 @@ func (m model) patch(name, value string) int {
 }
 
 // transfer models COPY and MOVE.
-func (m model) transfer(from, to string, move, overwrite, deep bool) int {
+func (m treeModel) transfer(from, to string, move, overwrite, deep bool) int {
 	switch {
 	case from == root && move, to == root, from == to, inside(to, from), inside(from, to):
 		return 403
@@ -93,7 +93,7 @@ func (m model) transfer(from, to string, move, overwrite, deep bool) int {
 		status = 204
 		m.remove(to)
 	}
-	moved := model{}
+	moved := treeModel{}
 	for name, node := range m {
 		if name == from || deep && inside(name, from) {
 			moved[to+name[len(from):]] = node
@@ -107,15 +107,15 @@ func (m model) transfer(from, to string, move, overwrite, deep bool) int {
 }
 
 // After any sequence of requests, the share matches the model and has no temporary files.
-func TestRandomTrees(t *testing.T) {
+func TestRandomRequestsMatchModel(t *testing.T) {
 	for _, props := range []string{propsAuto, propsSidecar} {
 		t.Run(props, func(t *testing.T) {
 			rapid.Check(t, func(rt *rapid.T) {
-				s, m := newShare(t, Config{Props: props}), model{}
+				s, m := newShare(t, Config{Props: props}), treeModel{}
 				name := rapid.SampledFrom([]string{root, "a", "b", "a/a", "a/b", "b/a", "a/a/a", "a/b/a"})
 				for range rapid.IntRange(1, 40).Draw(rt, "requests") {
-					request, want := step(rt, m, name)
-					if w := s.ask(request); w.Code != want {
+					request, want := drawRequest(rt, m, name)
+					if w := s.do(request); w.Code != want {
 						rt.Fatalf("%q: status %d, want %d: %s", request, w.Code, want, w.Body)
 					}
 				}
@@ -126,40 +126,40 @@ func TestRandomTrees(t *testing.T) {
 }
 
 // drawRequest generates a random request, applies it to the model and returns the expected status.
-func step(rt *rapid.T, m model, names *rapid.Generator[string]) (request string, want int) {
+func drawRequest(rt *rapid.T, m treeModel, names *rapid.Generator[string]) (request string, want int) {
 	name, to := names.Draw(rt, "name"), names.Draw(rt, "to")
 	value := rapid.StringMatching(`[a-z]{0,3}`).Draw(rt, "value")
 	switch kind := rapid.IntRange(0, 6).Draw(rt, "kind"); kind {
 	case 0, 1:
-		return "PUT /dav/" + name2(name) + "\n\n" + value, m.put(name, value)
+		return "PUT /dav/" + urlName(name) + "\n\n" + value, m.put(name, value)
 	case 2:
-		return "MKCOL /dav/" + name2(name), m.mkcol(name)
+		return "MKCOL /dav/" + urlName(name), m.mkcol(name)
 	case 3:
-		return "DELETE /dav/" + name2(name), m.delete(name)
+		return "DELETE /dav/" + urlName(name), m.delete(name)
 	case 4:
 		if value == "" {
 			value = "v"
 		}
-		return "PROPPATCH /dav/" + name2(name) + "\n\n" + setBody("p", value), m.patch(name, value)
+		return "PROPPATCH /dav/" + urlName(name) + "\n\n" + setBody("p", value), m.patch(name, value)
 	default:
 		overwrite, deep := rapid.Bool().Draw(rt, "overwrite"), rapid.Bool().Draw(rt, "deep")
-		head := "\nDestination: /dav/" + name2(to)
+		header := "\nDestination: /dav/" + urlName(to)
 		if !overwrite {
-			head += "\nOverwrite: F"
+			header += "\nOverwrite: F"
 		}
 		if kind == 5 {
-			return "MOVE /dav/" + name2(name) + head, m.transfer(name, to, true, overwrite, true)
+			return "MOVE /dav/" + urlName(name) + header, m.transfer(name, to, true, overwrite, true)
 		}
 		if !deep {
-			head += "\nDepth: 0"
+			header += "\nDepth: 0"
 		}
-		return "COPY /dav/" + name2(name) + head, m.transfer(name, to, false, overwrite, deep)
+		return "COPY /dav/" + urlName(name) + header, m.transfer(name, to, false, overwrite, deep)
 	}
 }
 
-func name2(name string) string { return strings.TrimPrefix(name, root) }
+func urlName(name string) string { return strings.TrimPrefix(name, root) }
 
-func (m model) compare(rt *rapid.T, s *share) {
+func (m treeModel) compare(rt *rapid.T, s *testShare) {
 	want := map[string]string{}
 	for name, node := range m {
 		if node.dir {
@@ -167,7 +167,7 @@ func (m model) compare(rt *rapid.T, s *share) {
 		} else {
 			want[name] = node.content
 		}
-		body := s.ask("PROPFIND /dav/" + name + "\nDepth: 0\n\n" + propBody("p")).Body.String()
+		body := s.do("PROPFIND /dav/" + name + "\nDepth: 0\n\n" + propBody("p")).Body.String()
 		if has := strings.Contains(body, ">"+node.prop+"</x:p>"); node.prop != "" && !has || node.prop == "" && !strings.Contains(body, "HTTP/1.1 404") {
 			rt.Fatalf("%s: property %q: %s", name, node.prop, body)
 		}

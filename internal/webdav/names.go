@@ -13,21 +13,21 @@ import (
 
 // Names reserved for the server's own files in every directory. Clients can neither see nor modify them.
 const (
-	reserved   = ".cohort-"
-	tempPrefix = reserved + "put-" // a file or directory that is being written or deleted
-	oldPrefix  = reserved + "old-" // holds a resource while it is being replaced
-	sidecarDir = reserved + "dav"  // sidecar files with dead properties
-	uidDir     = reserved + "uid"  // UID index of an address book or calendar
+	reservedPrefix = ".cohort-"
+	tempPrefix     = reservedPrefix + "put-" // a file or directory that is being written or deleted
+	oldPrefix      = reservedPrefix + "old-" // holds a resource while it is being replaced
+	sidecarDir     = reservedPrefix + "dav"  // sidecar files with dead properties
+	uidDir         = reservedPrefix + "uid"  // UID index of an address book or calendar
 )
 
 // root is the name of a share's top-level directory.
 const root = "."
 
 // maxSegments limits the number of segments in a request path.
-const mostSegments = 128
+const maxSegments = 128
 
 // maxCopyDepth limits the depth of a copied tree, because each directory is opened by its full path from the root.
-const deepest = 8 * mostSegments
+const maxCopyDepth = 8 * maxSegments
 
 // cleanName converts the part of a decoded URL path after the mount prefix to a name relative to the share, and reports
 // whether it had a trailing slash. Repeated slashes are collapsed. It rejects paths that the file system might
@@ -39,54 +39,54 @@ func cleanName(rest string) (name string, slash bool, err error) {
 		case segment == "":
 			continue
 		case segment == "." || segment == "..":
-			return "", false, failText(http.StatusBadRequest, "path must not contain . or .. segments")
+			return "", false, errStatusText(http.StatusBadRequest, "path must not contain . or .. segments")
 		case strings.ContainsRune(segment, 0) || !utf8.ValidString(segment):
-			return "", false, failText(http.StatusBadRequest, "path must be valid UTF-8 without NUL bytes")
+			return "", false, errStatusText(http.StatusBadRequest, "path must be valid UTF-8 without NUL bytes")
 		case len(segment) > 255:
-			return "", false, fail(http.StatusRequestURITooLong)
+			return "", false, errStatus(http.StatusRequestURITooLong)
 		}
 		segments = append(segments, segment)
 	}
 	if len(segments) == 0 {
 		return root, true, nil
 	}
-	if len(segments) > mostSegments {
-		return "", false, fail(http.StatusRequestURITooLong)
+	if len(segments) > maxSegments {
+		return "", false, errStatus(http.StatusRequestURITooLong)
 	}
 	return strings.Join(segments, "/"), strings.HasSuffix(rest, "/"), nil
 }
 
 // hasAmbiguousEncoding reports whether a raw URL path contains an encoded slash, an encoded NUL or a fragment. Servers
 // and proxies disagree on what these mean.
-func encodedTrap(raw string) bool {
+func hasAmbiguousEncoding(raw string) bool {
 	lower := strings.ToLower(raw)
 	return strings.Contains(lower, "%2f") || strings.Contains(lower, "%00") || strings.Contains(lower, "#")
 }
 
 // isReserved reports whether a base name is reserved for the server's own files.
-func kept(base string) bool {
-	base = vobject.Visible(base)
-	return len(base) >= len(reserved) && strings.EqualFold(base[:len(reserved)], reserved)
+func isReserved(base string) bool {
+	base = vobject.StripInvisible(base)
+	return len(base) >= len(reservedPrefix) && strings.EqualFold(base[:len(reservedPrefix)], reservedPrefix)
 }
 
 // denied reports whether a path segment is reserved or denied by the configuration. Matching is case-sensitive unless
 // the file system is known to ignore case. A read-only share is never probed, and there a pattern such as [A-Z]* must
 // not deny everything.
-func (c *call) denied(segment string) bool {
-	s, spelt := c.s, func(text string) string { return text }
-	if c.t.fold {
-		spelt = vobject.Fold
+func (c *davRequest) denied(segment string) bool {
+	s, normalize := c.s, func(text string) string { return text }
+	if c.t.caseInsensitive {
+		normalize = vobject.Fold
 	}
-	segment = spelt(segment)
-	return kept(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||
+	segment = normalize(segment)
+	return isReserved(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||
 		slices.ContainsFunc(s.cfg.Deny, func(pattern Line) bool {
-			ok, _ := path.Match(spelt(pattern.Text), segment) // Config.Check validated the pattern
+			ok, _ := path.Match(normalize(pattern.Text), segment) // Config.Check validated the pattern
 			return ok
 		})
 }
 
 // deniedName reports whether any segment of name is denied.
-func (c *call) deniedName(name string) bool {
+func (c *davRequest) deniedName(name string) bool {
 	if name == root {
 		return false
 	}
@@ -148,13 +148,13 @@ func appendEscaped(b []byte, text string) []byte {
 
 // resolveURL resolves a URL or absolute path from a header or body to a mount and a name. The mount is nil if the URL
 // is not in any share of this server.
-func (c *call) located(reference string) (m *mount, name string, slash bool, err error) {
+func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash bool, err error) {
 	if strings.HasPrefix(reference, "//") {
-		return nil, "", false, fail(http.StatusBadRequest)
+		return nil, "", false, errStatus(http.StatusBadRequest)
 	}
 	u, err := url.Parse(reference)
-	if err != nil || u.Fragment != "" || encodedTrap(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
-		return nil, "", false, failText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
+	if err != nil || u.Fragment != "" || hasAmbiguousEncoding(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
+		return nil, "", false, errStatusText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
 	}
 	if u.Host != "" && bareHost(u.Host) != bareHost(c.r.Host) {
 		return nil, "", false, nil

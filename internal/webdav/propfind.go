@@ -12,20 +12,20 @@ import (
 )
 
 // maxPropNames limits the number of properties in one request.
-const mostNames = 1000
+const maxPropNames = 1000
 
 // propRequest describes the properties that a PROPFIND or REPORT requests.
-type wanted struct {
+type propRequest struct {
 	all       bool // allprop; names then holds the include list
 	namesOnly bool // propname
 	names     []davxml.Name
-	object    object // only for REPORT
+	object    objectData // only for REPORT
 }
 
 // servePropfind handles PROPFIND (RFC 4918, section 9.1). The response is streamed while the directory is read, so
 // memory use does not depend on the number of files.
-func (c *call) servePropfind() error {
-	what, err := c.wanted()
+func (c *davRequest) servePropfind() error {
+	req, err := c.parsePropfind()
 	if err != nil {
 		return err
 	}
@@ -36,7 +36,7 @@ func (c *call) servePropfind() error {
 	if err != nil {
 		return err
 	}
-	if err := c.ifLists(info); err != nil {
+	if err := c.checkIfHeader(info); err != nil {
 		return err
 	}
 	depth := c.depth()
@@ -44,30 +44,30 @@ func (c *call) servePropfind() error {
 	case "0", "1":
 	case "", "infinity":
 		if info.IsDir() && c.s.cfg.Infinity == 0 {
-			return failCondition(http.StatusForbidden, "propfind-finite-depth")
+			return errPrecondition(http.StatusForbidden, "propfind-finite-depth")
 		}
 	default:
-		return failText(http.StatusBadRequest, "Depth header must be 0, 1 or infinity")
+		return errStatusText(http.StatusBadRequest, "Depth header must be 0, 1 or infinity")
 	}
-	t := newTeller(c, what)
-	err = t.tell(c.name, info)
+	t := newMultistatusWriter(c, req)
+	err = t.writeResponse(c.name, info)
 	if err == nil && info.IsDir() && depth != "0" {
-		err = t.tellMembers(c.name, depth != "1")
+		err = t.writeMembers(c.name, depth != "1")
 	}
-	return t.end(err)
+	return t.finish(err)
 }
 
-func (c *call) wanted() (wanted, error) {
+func (c *davRequest) parsePropfind() (propRequest, error) {
 	root, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
-		return wanted{}, badXML(err)
+		return propRequest{}, badXML(err)
 	case root == nil:
-		return wanted{all: true}, nil
+		return propRequest{all: true}, nil
 	case !root.Is("propfind"):
-		return wanted{}, failText(http.StatusBadRequest, "PROPFIND body must be a propfind element")
+		return propRequest{}, errStatusText(http.StatusBadRequest, "PROPFIND body must be a propfind element")
 	}
-	var w wanted
+	var w propRequest
 	kinds := 0
 	for _, e := range root.Children() {
 		switch {
@@ -88,49 +88,49 @@ func (c *call) wanted() (wanted, error) {
 			}
 		}
 	}
-	if kinds != 1 || len(w.names) > mostNames {
-		return wanted{}, failText(http.StatusBadRequest, "propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
+	if kinds != 1 || len(w.names) > maxPropNames {
+		return propRequest{}, errStatusText(http.StatusBadRequest, "propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
 	}
 	return w, nil
 }
 
 // badXML converts an XML parse error to a 400 error. Size errors pass through and become 413.
 func badXML(err error) error {
-	var long *http.MaxBytesError
-	if errors.Is(err, davxml.ErrTooLarge) || errors.As(err, &long) {
+	var tooLarge *http.MaxBytesError
+	if errors.Is(err, davxml.ErrTooLarge) || errors.As(err, &tooLarge) {
 		return err
 	}
-	return &failure{status: http.StatusBadRequest, text: err.Error(), err: err}
+	return &statusError{status: http.StatusBadRequest, text: err.Error(), err: err}
 }
 
 // multistatusWriter streams the 207 Multi-Status response of a PROPFIND or REPORT, one resource at a time.
-type teller struct {
-	*call
-	what    wanted
-	dead    bool // dead properties must be loaded
-	buf     []byte
-	begun   bool
-	told    int // resources written so far
-	entry   entry
-	missing []davxml.Name
+type multistatusWriter struct {
+	*davRequest
+	req           propRequest
+	needDeadProps bool // dead properties must be loaded
+	buf           []byte
+	started       bool
+	written       int // resources written so far
+	entry         propResource
+	missing       []davxml.Name
 
-	room *room // cached result of measureSpace
+	space *spaceUsage // cached result of measureSpace
 }
 
-func newTeller(c *call, what wanted) *teller {
-	what.names = once(what.names)
-	t := &teller{call: c, what: what, buf: make([]byte, 0, 4<<10)}
+func newMultistatusWriter(c *davRequest, req propRequest) *multistatusWriter {
+	req.names = uniqueNames(req.names)
+	t := &multistatusWriter{davRequest: c, req: req, buf: make([]byte, 0, 4<<10)}
 	t.buf = append(t.buf, davxml.Header+`<D:multistatus xmlns:D="DAV:">`...)
-	t.dead = what.all || what.namesOnly
-	for _, name := range what.names {
+	t.needDeadProps = req.all || req.namesOnly
+	for _, name := range req.names {
 		// displayname and createOnlyProps are live, but a stored value overrides them
-		t.dead = t.dead || c.s.live[name] == nil || name == nameDisplay || slices.Contains(setOnce, name)
+		t.needDeadProps = t.needDeadProps || c.s.live[name] == nil || name == nameDisplay || slices.Contains(createOnlyProps, name)
 	}
 	return t
 }
 
 // uniqueNames removes duplicate names, preserving order.
-func once(names []davxml.Name) []davxml.Name {
+func uniqueNames(names []davxml.Name) []davxml.Name {
 	seen := map[davxml.Name]bool{}
 	return slices.DeleteFunc(names, func(name davxml.Name) bool {
 		again := seen[name]
@@ -141,13 +141,13 @@ func once(names []davxml.Name) []davxml.Name {
 
 var nameDisplay = davxml.Name{Space: davxml.Namespace, Local: "displayname"}
 
-const flushAt = 32 << 10
+const flushThreshold = 32 << 10
 
 // flush sends the buffered part of the response, preceded by the headers on the first call.
-func (t *teller) flush() error {
-	if !t.begun {
-		t.begun = true
-		t.w.Header().Set("Content-Type", kindXML)
+func (t *multistatusWriter) flush() error {
+	if !t.started {
+		t.started = true
+		t.w.Header().Set("Content-Type", contentTypeXML)
 		t.w.WriteHeader(http.StatusMultiStatus)
 	}
 	_, err := t.w.Write(t.buf)
@@ -155,45 +155,45 @@ func (t *teller) flush() error {
 	return err
 }
 
-func (t *teller) end(err error) error {
+func (t *multistatusWriter) finish(err error) error {
 	if err != nil {
-		if t.begun {
-			return errors.Join(errBegun, err)
+		if t.started {
+			return errors.Join(errResponseStarted, err)
 		}
 		return err
 	}
 	t.buf = append(t.buf, "</D:multistatus>"...)
-	if !t.begun {
-		t.send(http.StatusMultiStatus, kindXML, t.buf)
+	if !t.started {
+		t.send(http.StatusMultiStatus, contentTypeXML, t.buf)
 		return nil
 	}
 	return errors.Join(t.flush(), t.r.Context().Err())
 }
 
 // errEntryLimit stops a Depth: infinity traversal that has reached Config.Infinity.
-var errEnough = errors.New("entry limit reached")
+var errEntryLimit = errors.New("entry limit reached")
 
-func (t *teller) tellMembers(dir string, deep bool) error {
-	err := t.t.entries(dir, func(base string, info fs.FileInfo) error {
-		if t.denied(base) || t.foreign(join(dir, base)) {
+func (t *multistatusWriter) writeMembers(dir string, deep bool) error {
+	err := t.t.forEachEntry(dir, func(base string, info fs.FileInfo) error {
+		if t.denied(base) || t.inOtherHome(join(dir, base)) {
 			return nil
 		}
 		if err := t.r.Context().Err(); err != nil {
 			return err
 		}
-		if deep && t.told >= t.s.cfg.Infinity {
-			return errEnough
+		if deep && t.written >= t.s.cfg.Infinity {
+			return errEntryLimit
 		}
 		name := join(dir, base)
-		if err := t.tell(name, info); err != nil {
+		if err := t.writeResponse(name, info); err != nil {
 			return err
 		}
 		if deep && info.IsDir() && !t.isLink(name) {
-			return t.tellMembers(name, true)
+			return t.writeMembers(name, true)
 		}
 		return nil
 	})
-	if dir == t.name && errors.Is(err, errEnough) {
+	if dir == t.name && errors.Is(err, errEntryLimit) {
 		t.buf = append(t.buf, "<D:response><D:href>"...)
 		t.buf = t.m.appendHref(t.buf, t.name, true)
 		t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
@@ -206,35 +206,35 @@ func (t *teller) tellMembers(dir string, deep bool) error {
 }
 
 // isLink reports whether name is a symlink. Traversal does not descend into symlinks, because they can form cycles.
-func (t *teller) isLink(name string) bool {
+func (t *multistatusWriter) isLink(name string) bool {
 	info, err := t.t.lstat(name)
 	return err != nil || info.Mode()&fs.ModeSymlink != 0
 }
 
 // writeResponse adds the DAV:response element for one resource.
-func (t *teller) tell(name string, info fs.FileInfo) error {
-	t.told++
-	t.entry = entry{t, name, info}
+func (t *multistatusWriter) writeResponse(name string, info fs.FileInfo) error {
+	t.written++
+	t.entry = propResource{t, name, info}
 	e := &t.entry
 	var dead properties
-	if t.dead {
+	if t.needDeadProps {
 		var err error
-		if dead, err = t.call.dead.load(name, info); err != nil {
+		if dead, err = t.davRequest.props.load(name, info); err != nil {
 			t.s.deps.Log.Debug("failed to read WebDAV properties", "name", name, "err", err)
 		}
-		dead = slices.DeleteFunc(dead, func(p property) bool { return t.s.skips(p.name) })
+		dead = slices.DeleteFunc(dead, func(p property) bool { return t.s.hidesProperty(p.name) })
 	}
 	b := append(t.buf, "<D:response><D:href>"...)
 	b = t.m.appendHref(b, name, info.IsDir())
 	b = append(b, "</D:href><D:propstat><D:prop>"...)
 	t.missing = t.missing[:0]
 	switch {
-	case t.what.namesOnly:
-		b = t.nameAll(b, e, dead)
-	case t.what.all:
-		b = t.addAll(b, e, dead)
+	case t.req.namesOnly:
+		b = t.appendPropNames(b, e, dead)
+	case t.req.all:
+		b = t.appendAllProps(b, e, dead)
 	default:
-		b = t.addNamed(b, e, t.what.names, dead)
+		b = t.appendNamedProps(b, e, t.req.names, dead)
 	}
 	b = append(b, "</D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat>"...)
 	if len(t.missing) > 0 {
@@ -245,14 +245,14 @@ func (t *teller) tell(name string, info fs.FileInfo) error {
 		b = append(b, "</D:prop><D:status>HTTP/1.1 404 Not Found</D:status></D:propstat>"...)
 	}
 	t.buf = append(b, "</D:response>"...)
-	if len(t.buf) >= flushAt {
+	if len(t.buf) >= flushThreshold {
 		return t.flush()
 	}
 	return nil
 }
 
 // hidesProperty reports whether a dead property is hidden from clients.
-func (s *Server) skips(name davxml.Name) bool {
+func (s *Server) hidesProperty(name davxml.Name) bool {
 	if name == nameType || len(s.cfg.SkipProps) == 0 {
 		return name == nameType
 	}
@@ -263,8 +263,8 @@ func (s *Server) skips(name davxml.Name) bool {
 	return slices.Contains(s.cfg.SkipProps, full)
 }
 
-func (t *teller) nameAll(b []byte, e *entry, dead properties) []byte {
-	for _, live := range t.s.all {
+func (t *multistatusWriter) appendPropNames(b []byte, e *propResource, dead properties) []byte {
+	for _, live := range t.s.liveOrder {
 		mark := len(b)
 		if content, has := live.add(b, e); has && dead.find(live.name) == nil {
 			b = append(davxml.AppendOpen(content[:mark], live.name), "/>"...)
@@ -276,9 +276,9 @@ func (t *teller) nameAll(b []byte, e *entry, dead properties) []byte {
 	return b
 }
 
-func (t *teller) addAll(b []byte, e *entry, dead properties) []byte {
-	for _, live := range t.s.all {
-		if !live.quiet && dead.find(live.name) == nil {
+func (t *multistatusWriter) appendAllProps(b []byte, e *propResource, dead properties) []byte {
+	for _, live := range t.s.liveOrder {
+		if !live.byNameOnly && dead.find(live.name) == nil {
 			b, _ = live.append(b, e)
 		}
 	}
@@ -286,15 +286,15 @@ func (t *teller) addAll(b []byte, e *entry, dead properties) []byte {
 		b = appendDead(b, p)
 	}
 	var rest []davxml.Name
-	for _, name := range t.what.names {
-		if live := t.s.live[name]; dead.find(name) == nil && (live == nil || live.quiet) {
+	for _, name := range t.req.names {
+		if live := t.s.live[name]; dead.find(name) == nil && (live == nil || live.byNameOnly) {
 			rest = append(rest, name)
 		}
 	}
-	return t.addNamed(b, e, rest, dead)
+	return t.appendNamedProps(b, e, rest, dead)
 }
 
-func (t *teller) addNamed(b []byte, e *entry, names []davxml.Name, dead properties) []byte {
+func (t *multistatusWriter) appendNamedProps(b []byte, e *propResource, names []davxml.Name, dead properties) []byte {
 	for _, name := range names {
 		if p := dead.find(name); p != nil {
 			b = appendDead(b, *p)
@@ -312,7 +312,7 @@ func (t *teller) addNamed(b []byte, e *entry, names []davxml.Name, dead properti
 }
 
 // append appends the property with its start and end tags, and reports whether the resource has it.
-func (p *liveProperty) append(b []byte, e *entry) ([]byte, bool) {
+func (p *liveProperty) append(b []byte, e *propResource) ([]byte, bool) {
 	mark := len(b)
 	b = append(b, p.opening...)
 	b, has := p.add(b, e)

@@ -8,30 +8,30 @@ import (
 )
 
 // propPatch is one set or remove instruction of a PROPPATCH request.
-type patch struct {
+type propPatch struct {
 	remove bool
 	property
 }
 
 // serveProppatch handles PROPPATCH, which changes dead properties atomically (RFC 4918, section 9.2).
-func (c *call) serveProppatch() error {
-	patches, err := c.patches()
+func (c *davRequest) serveProppatch() error {
+	patches, err := c.parseProppatch()
 	if err != nil {
 		return err
 	}
-	release, info, err := c.held(c.own(false))
+	release, info, err := c.acquireAndCheck(c.selfTarget(false))
 	if err != nil {
 		return err
 	}
 	defer release()
 	if info == nil {
-		return fail(http.StatusNotFound)
+		return errStatus(http.StatusNotFound)
 	}
-	if refused := c.refused(patches); len(refused) > 0 {
-		c.patched(info.IsDir(), patches, refused)
+	if refused := c.protectedProps(patches); len(refused) > 0 {
+		c.writePatchResponse(info.IsDir(), patches, refused)
 		return nil
 	}
-	p, err := c.dead.load(c.name, info)
+	p, err := c.props.load(c.name, info)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (c *call) serveProppatch() error {
 			}
 		}
 	}
-	if err := c.dead.update(c.name, info, p); err != nil {
+	if err := c.props.update(c.name, info, p); err != nil {
 		return err
 	}
 	if timed {
@@ -57,20 +57,20 @@ func (c *call) serveProppatch() error {
 			return err
 		}
 	}
-	c.patched(info.IsDir(), patches, nil)
+	c.writePatchResponse(info.IsDir(), patches, nil)
 	return nil
 }
 
 // microsoftSpace is the namespace of the properties in which Windows stores file times and attributes.
 const microsoftSpace = "urn:schemas-microsoft-com:"
 
-func (c *call) patches() (patches []patch, err error) {
+func (c *davRequest) parseProppatch() (patches []propPatch, err error) {
 	root, err := davxml.Parse(c.r.Body)
 	switch {
 	case err != nil:
 		return nil, badXML(err)
 	case root == nil || !root.Is("propertyupdate"):
-		return nil, failText(http.StatusBadRequest, "PROPPATCH body must be a propertyupdate element")
+		return nil, errStatusText(http.StatusBadRequest, "PROPPATCH body must be a propertyupdate element")
 	}
 	for _, step := range root.Children() {
 		if !step.Is("set") && !step.Is("remove") {
@@ -81,7 +81,7 @@ func (c *call) patches() (patches []patch, err error) {
 				continue
 			}
 			for _, e := range prop.Children() {
-				p := patch{remove: step.Is("remove"), property: property{name: e.Name}}
+				p := propPatch{remove: step.Is("remove"), property: property{name: e.Name}}
 				if !p.remove {
 					p.lang, p.value = e.Lang, e.InnerXML()
 				}
@@ -89,18 +89,18 @@ func (c *call) patches() (patches []patch, err error) {
 			}
 		}
 	}
-	if len(patches) == 0 || len(patches) > mostNames {
-		return nil, failText(http.StatusBadRequest, "propertyupdate must contain between 1 and 1000 properties")
+	if len(patches) == 0 || len(patches) > maxPropNames {
+		return nil, errStatusText(http.StatusBadRequest, "propertyupdate must contain between 1 and 1000 properties")
 	}
 	return patches, nil
 }
 
 // protectedProps returns the patched properties that cannot be changed: live properties, or all of them if dead
 // properties are disabled.
-func (c *call) refused(patches []patch) map[davxml.Name]bool {
+func (c *davRequest) protectedProps(patches []propPatch) map[davxml.Name]bool {
 	refused := map[davxml.Name]bool{}
 	for _, p := range patches {
-		if c.s.live[p.name] != nil && p.name != nameDisplay || c.dead.how == propsOff {
+		if c.s.live[p.name] != nil && p.name != nameDisplay || c.props.mode == propsOff {
 			refused[p.name] = true
 		}
 	}
@@ -108,7 +108,7 @@ func (c *call) refused(patches []patch) map[davxml.Name]bool {
 }
 
 // writePatchResponse writes the multistatus response with the result for each property.
-func (c *call) patched(collection bool, patches []patch, refused map[davxml.Name]bool) {
+func (c *davRequest) writePatchResponse(collection bool, patches []propPatch, refused map[davxml.Name]bool) {
 	done := http.StatusOK
 	if len(refused) > 0 {
 		done = http.StatusFailedDependency
@@ -116,16 +116,16 @@ func (c *call) patched(collection bool, patches []patch, refused map[davxml.Name
 	b := append([]byte(davxml.Header), `<D:multistatus xmlns:D="DAV:"><D:response><D:href>`...)
 	b = c.m.appendHref(b, c.name, collection)
 	b = append(b, "</D:href>"...)
-	told := map[davxml.Name]bool{}
+	seen := map[davxml.Name]bool{}
 	for _, refusal := range []bool{true, false} {
-		status, why := done, ""
+		status, errorXML := done, ""
 		if refusal {
-			status, why = http.StatusForbidden, "<D:error><D:cannot-modify-protected-property/></D:error>"
+			status, errorXML = http.StatusForbidden, "<D:error><D:cannot-modify-protected-property/></D:error>"
 		}
 		var names []byte
 		for _, p := range patches {
-			if refused[p.name] == refusal && !told[p.name] {
-				told[p.name] = true
+			if refused[p.name] == refusal && !seen[p.name] {
+				seen[p.name] = true
 				names = append(davxml.AppendOpen(names, p.name), "/>"...)
 			}
 		}
@@ -133,8 +133,8 @@ func (c *call) patched(collection bool, patches []patch, refused map[davxml.Name
 			continue
 		}
 		b = append(append(append(b, "<D:propstat><D:prop>"...), names...), "</D:prop><D:status>"...)
-		b = append(b, statusLine(status)+"</D:status>"+why+"</D:propstat>"...)
+		b = append(b, statusLine(status)+"</D:status>"+errorXML+"</D:propstat>"...)
 	}
 	b = append(b, "</D:response></D:multistatus>"...)
-	c.send(http.StatusMultiStatus, kindXML, b)
+	c.send(http.StatusMultiStatus, contentTypeXML, b)
 }

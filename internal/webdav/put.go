@@ -18,26 +18,26 @@ import (
 // servePut handles PUT. It first receives the body into a temporary file, without holding a write lease. Once the file
 // is complete and flushed, it takes the lease, checks preconditions and locks, and renames the file into place.
 // Concurrent readers see either the old or the new content.
-func (c *call) servePut() error {
-	if err := c.mayPut(); err != nil {
+func (c *davRequest) servePut() error {
+	if err := c.validatePut(); err != nil {
 		return err
 	}
-	kind, err := c.bookAround(c.name)
+	kind, err := c.parentCollectionType(c.name)
 	if err != nil {
 		return err
 	}
-	old, err := c.early()
+	old, err := c.precheckPut()
 	if err != nil {
 		return err
 	}
-	if err := kind.bound(c); err != nil {
+	if err := kind.limitBody(c); err != nil {
 		return err
 	}
-	way, err := c.arrive(c.name, taken(old), c.expected())
+	reservation, err := c.reserveQuota(c.name, chargedSize(old), c.expectedLength())
 	if err != nil {
 		return err
 	}
-	defer way.end()
+	defer reservation.release()
 	f, temp, err := c.uploadFile(kind)
 	if err != nil {
 		return err
@@ -49,19 +49,19 @@ func (c *call) servePut() error {
 			c.t.remove(temp) // if this fails, Sweep removes it
 		}
 	}()
-	if err := c.receive(f, temp, old, way); err != nil {
+	if err := c.receive(f, temp, old, reservation); err != nil {
 		return err
 	}
-	uid, err := kind.checkFile(c, f)
+	uid, err := kind.validateFile(c, f)
 	if err != nil {
 		return err
 	}
-	release, old, err := c.heldPut(c.uidTargets(kind, c.name)...)
+	release, old, err := c.acquireForPut(c.uidTargets(kind, c.name)...)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if err := c.unique(kind, c.name, uid, ""); err != nil {
+	if err := c.checkUniqueUID(kind, c.name, uid, ""); err != nil {
 		return err
 	}
 	info, err := c.replace(f, temp, old)
@@ -73,31 +73,31 @@ func (c *call) servePut() error {
 	if err := c.t.sync(dirOf(c.name), c.s.cfg.Sync); err != nil {
 		return err
 	}
-	c.tellStored(f, info, old == nil)
+	c.writePutResponse(f, info, old == nil)
 	return nil
 }
 
 // uploadFile creates the temporary file that receives the request body.
-func (c *call) uploadFile(kind *bookKind) (f *os.File, temp string, err error) {
+func (c *davRequest) uploadFile(kind *collectionType) (f *os.File, temp string, err error) {
 	dir := dirOf(c.name)
 	if kind != nil {
 		if dir, err = c.indexDir(dir); err != nil {
 			return nil, "", err
 		}
 	}
-	return c.t.temp(dir)
+	return c.t.createTemp(dir)
 }
 
 // writePutResponse writes the response to a successful PUT.
-func (c *call) tellStored(f *os.File, info fs.FileInfo, created bool) {
+func (c *davRequest) writePutResponse(f *os.File, info fs.FileInfo, created bool) {
 	c.w.Header().Set("ETag", entityTag(info))
-	if c.r.Header.Get(sumHeader) != "" {
-		c.tellSums(f, info)
+	if c.r.Header.Get(checksumHeader) != "" {
+		c.setChecksumHeader(f, info)
 	}
 	if created {
-		c.done(http.StatusCreated)
+		c.writeStatus(http.StatusCreated)
 	} else {
-		c.done(http.StatusNoContent)
+		c.writeStatus(http.StatusNoContent)
 	}
 }
 
@@ -107,14 +107,14 @@ const smallBody = 256 << 10
 
 // precheckPut checks locks and preconditions before the body is read, if the body may be large or the client sent an
 // Expect header. It returns the file info of the existing resource, if any.
-func (c *call) early() (old fs.FileInfo, err error) {
-	if n := c.expected(); 0 <= n && n <= smallBody && c.r.Header.Get("Expect") == "" {
-		if err := c.parentIsThere(c.name); err != nil {
+func (c *davRequest) precheckPut() (old fs.FileInfo, err error) {
+	if n := c.expectedLength(); 0 <= n && n <= smallBody && c.r.Header.Get("Expect") == "" {
+		if err := c.requireParent(c.name); err != nil {
 			return nil, err
 		}
-		return c.look(c.name)
+		return c.statIfExists(c.name)
 	}
-	release, old, err := c.heldPut()
+	release, old, err := c.acquireForPut()
 	if err == nil {
 		release()
 	}
@@ -122,41 +122,41 @@ func (c *call) early() (old fs.FileInfo, err error) {
 }
 
 // validatePut rejects a PUT that cannot result in a file.
-func (c *call) mayPut() error {
+func (c *davRequest) validatePut() error {
 	if len(c.r.Header["Content-Range"]) > 0 {
-		return failText(http.StatusBadRequest, "partial PUT with Content-Range is not supported") // RFC 9110, 14.5
+		return errStatusText(http.StatusBadRequest, "partial PUT with Content-Range is not supported") // RFC 9110, 14.5
 	}
-	if c.slash {
-		return failText(http.StatusConflict, "a file path must not end with a slash")
+	if c.trailingSlash {
+		return errStatusText(http.StatusConflict, "a file path must not end with a slash")
 	}
-	return c.mayBeFile()
+	return c.checkFileAllowed()
 }
 
 // requireParent returns a 409 error unless the parent collection of name exists.
-func (c *call) parentIsThere(name string) error {
-	info, err := c.look(dirOf(name))
+func (c *davRequest) requireParent(name string) error {
+	info, err := c.statIfExists(dirOf(name))
 	if err != nil {
 		return err
 	}
 	if info == nil || !info.IsDir() {
-		return failText(http.StatusConflict, "parent collection does not exist")
+		return errStatusText(http.StatusConflict, "parent collection does not exist")
 	}
 	return nil
 }
 
 // acquireForPut takes a write lease on the resource, on the extra targets and, for a new file, on the membership of its
 // parent. It then checks the request's preconditions.
-func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
+func (c *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.FileInfo, err error) {
 	for {
-		before, err := c.look(c.name)
+		before, err := c.statIfExists(c.name)
 		if err != nil {
 			return nil, nil, err
 		}
-		targets := append([]lock.Target{c.own(false)}, more...)
+		targets := append([]lock.Target{c.selfTarget(false)}, more...)
 		if before == nil {
-			targets = append(targets, c.members(c.name))
+			targets = append(targets, c.parentTarget(c.name))
 		}
-		release, old, err = c.held(targets...)
+		release, old, err = c.acquireAndCheck(targets...)
 		switch {
 		case err != nil:
 			return nil, nil, err
@@ -165,9 +165,9 @@ func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, er
 			continue
 		case old != nil && !old.Mode().IsRegular():
 			release()
-			return nil, nil, fail(http.StatusMethodNotAllowed)
+			return nil, nil, errStatus(http.StatusMethodNotAllowed)
 		}
-		if err := c.parentIsThere(c.name); err != nil {
+		if err := c.requireParent(c.name); err != nil {
 			release()
 			return nil, nil, err
 		}
@@ -176,23 +176,23 @@ func (c *call) heldPut(more ...lock.Target) (release func(), old fs.FileInfo, er
 }
 
 // receive writes the request body to f, verifies its length and checksums, sets the file's metadata and flushes it.
-func (c *call) receive(f *os.File, temp string, old fs.FileInfo, way *arrival) error {
-	body, sums := io.Reader(measured{c.r.Body, way}), checksumsWanted(c.r)
+func (c *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservation *quotaReservation) error {
+	body, sums := io.Reader(quotaReader{c.r.Body, reservation}), requestedChecksums(c.r)
 	if len(sums) > 0 {
 		body = io.TeeReader(body, sums)
 	}
-	n, err := copyAll(f, body)
+	n, err := copyBody(f, body)
 	if err != nil {
 		var path *fs.PathError
-		var long *http.MaxBytesError
-		var full *failure
-		if errors.As(err, &path) || errors.As(err, &long) || errors.As(err, &full) {
+		var tooLarge *http.MaxBytesError
+		var full *statusError
+		if errors.As(err, &path) || errors.As(err, &tooLarge) || errors.As(err, &full) {
 			return err
 		}
-		return &failure{status: http.StatusBadRequest, text: "failed to read the request body", err: err}
+		return &statusError{status: http.StatusBadRequest, text: "failed to read the request body", err: err}
 	}
-	if want := c.expected(); want >= 0 && want != n {
-		return failText(http.StatusBadRequest, fmt.Sprintf("received %d bytes, expected %d", n, want))
+	if want := c.expectedLength(); want >= 0 && want != n {
+		return errStatusText(http.StatusBadRequest, fmt.Sprintf("received %d bytes, expected %d", n, want))
 	}
 	known, err := sums.check()
 	if err != nil {
@@ -203,16 +203,16 @@ func (c *call) receive(f *os.File, temp string, old fs.FileInfo, way *arrival) e
 			return err
 		}
 	}
-	if err := c.t.setTime(temp, c.modified()); err != nil {
+	if err := c.t.setTime(temp, c.uploadModTime()); err != nil {
 		return err
 	}
-	c.dead.keepSums(f, known)
+	c.props.saveChecksums(f, known)
 	return syncFile(f, c.s.cfg.Sync)
 }
 
 // expectedLength returns the declared length of the body, or a negative number if it is unknown. macOS Finder uses
 // chunked encoding and sends the length in X-Expected-Entity-Length.
-func (c *call) expected() int64 {
+func (c *davRequest) expectedLength() int64 {
 	if c.r.ContentLength >= 0 {
 		return c.r.ContentLength
 	}
@@ -225,7 +225,7 @@ func (c *call) expected() int64 {
 
 // uploadModTime returns the modification time for an upload: the X-OC-Mtime header, in Unix seconds, or else the
 // current time. The current nanoseconds are added to the header's value so that ETags still differ.
-func (c *call) modified() time.Time {
+func (c *davRequest) uploadModTime() time.Time {
 	now := time.Now()
 	seconds, err := strconv.ParseFloat(c.r.Header.Get("X-OC-Mtime"), 64)
 	if err != nil || math.IsNaN(seconds) || seconds < 0 || seconds > 1<<40 {
@@ -236,61 +236,61 @@ func (c *call) modified() time.Time {
 }
 
 // replace renames the received file into place, preserving the dead properties of the file that it replaces.
-func (c *call) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, error) {
+func (c *davRequest) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileInfo, error) {
 	if old != nil {
-		p, err := c.dead.load(c.name, old)
+		p, err := c.props.load(c.name, old)
 		if err != nil {
 			return nil, err
 		}
 		if len(p) > 0 {
-			if err := c.dead.save(f, c.name, false, p); err != nil {
+			if err := c.props.save(f, c.name, false, p); err != nil {
 				return nil, err
 			}
 		}
-	} else if err := c.forgetStray(c.name); err != nil {
+	} else if err := c.dropStaleSidecar(c.name); err != nil {
 		return nil, err
 	}
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	was, err := c.weight(c.name, c.present(c.name))
+	prev, err := c.chargedTreeSize(c.name, c.lstatForQuota(c.name))
 	if err != nil {
 		return nil, err
 	}
-	return info, c.charged(func() error { return c.t.rename(temp, c.name) }, change{name: c.name, more: taken(info), less: was})
+	return info, c.withQuota(func() error { return c.t.rename(temp, c.name) }, usageChange{name: c.name, added: chargedSize(info), removed: prev})
 }
 
 // dropStaleSidecar removes a sidecar whose file was deleted by another program, so that a new file with that name does
 // not inherit its properties. This is unnecessary with extended attributes, where a sidecar is ignored unless an
 // attribute refers to it.
-func (c *call) forgetStray(name string) error {
-	if c.dead.usesAttr() || c.dead.how == propsOff {
+func (c *davRequest) dropStaleSidecar(name string) error {
+	if c.props.usesAttr() || c.props.mode == propsOff {
 		return nil
 	}
-	return c.dead.dropSidecar(sidecarOf(name, false))
+	return c.props.dropSidecar(sidecarOf(name, false))
 }
 
 // copyBuffers pools the buffers used to receive request bodies.
-var pieces = sync.Pool{New: func() any { b := make([]byte, 128<<10); return &b }}
+var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 128<<10); return &b }}
 
 // quotaReader counts a request body against a quota reservation, and fails once the quota is exceeded.
-type measured struct {
+type quotaReader struct {
 	io.Reader
-	way *arrival
+	reservation *quotaReservation
 }
 
-func (m measured) Read(p []byte) (int, error) {
+func (m quotaReader) Read(p []byte) (int, error) {
 	n, err := m.Reader.Read(p)
-	if full := m.way.add(int64(n)); full != nil {
+	if full := m.reservation.add(int64(n)); full != nil {
 		return 0, full
 	}
 	return n, err
 }
 
 // copyBody copies a request body to f through a pooled buffer.
-func copyAll(f *os.File, from io.Reader) (int64, error) {
-	piece := pieces.Get().(*[]byte)
-	defer pieces.Put(piece)
+func copyBody(f *os.File, from io.Reader) (int64, error) {
+	piece := copyBuffers.Get().(*[]byte)
+	defer copyBuffers.Put(piece)
 	return io.CopyBuffer(struct{ io.Writer }{f}, from, *piece)
 }

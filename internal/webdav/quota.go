@@ -26,12 +26,12 @@ type Quota struct {
 
 // quotaBlock is the unit of quota accounting, equal to the block size of most file systems. Every file and directory
 // counts as at least one block, so that empty files cannot fill the disk.
-const quotaStep = 4 << 10
+const quotaBlock = 4 << 10
 
 // quotaFor returns the limit of the quota that is selected by match, else the default limit, else 0 for unlimited.
-func quotaFor(all []Quota, is func(of string) bool) (bytes int64) {
+func quotaFor(all []Quota, match func(of string) bool) (bytes int64) {
 	for _, q := range all {
-		if is(q.Of) {
+		if match(q.Of) {
 			return q.Bytes
 		}
 		if q.Of == "" {
@@ -42,21 +42,21 @@ func quotaFor(all []Quota, is func(of string) bool) (bytes int64) {
 }
 
 // quotaRoot is a directory whose contents are limited by a quota: a share or a user's home.
-type area struct {
-	tree  *tree
+type quotaRoot struct {
+	tree  *shareFS
 	name  string // relative to tree
 	path  string // absolute path on this machine
 	limit int64
 }
 
-func newArea(t *tree, name string, limit int64) area {
-	return area{t, name, path.Join(t.dir, name), limit}
+func newQuotaRoot(t *shareFS, name string, limit int64) quotaRoot {
+	return quotaRoot{t, name, path.Join(t.dir, name), limit}
 }
 
 // quotaRoots returns the quota roots that contain name, outermost first. There can be several, because shares may be
 // nested and may contain homes.
-func (c *call) areas(name string) (all []area) {
-	if !c.s.limited {
+func (c *davRequest) quotaRoots(name string) (all []quotaRoot) {
+	if !c.s.hasQuotas {
 		return nil
 	}
 	at := path.Join(c.t.dir, name)
@@ -65,24 +65,24 @@ func (c *call) areas(name string) (all []area) {
 			continue
 		}
 		if t, err := m.open(); err == nil && inside(at, strings.TrimSuffix(t.dir, "/")) {
-			all = append(all, newArea(t, root, m.quota))
+			all = append(all, newQuotaRoot(t, root, m.quota))
 		}
 	}
 	if home, user := c.s.homeOf(c.m, name); home != "" {
 		if limit := c.s.homeQuota(user); limit > 0 {
-			all = append(all, newArea(c.t, home, limit))
+			all = append(all, newQuotaRoot(c.t, home, limit))
 		}
 	}
-	slices.SortFunc(all, func(a, b area) int {
+	slices.SortFunc(all, func(a, b quotaRoot) int {
 		return cmp.Or(strings.Compare(a.path, b.path), cmp.Compare(a.limit, b.limit))
 	})
-	return slices.CompactFunc(all, func(a, b area) bool { return a.path == b.path }) // the lowest limit wins
+	return slices.CompactFunc(all, func(a, b quotaRoot) bool { return a.path == b.path }) // the lowest limit wins
 }
 
 // homeOf returns the home directory that contains name and its user, or empty strings if there is none.
 func (s *Server) homeOf(m *mount, name string) (home, user string) {
 	base := s.cfg.PrincipalBase
-	rest, ok := strings.CutPrefix(m.collection(name), base)
+	rest, ok := strings.CutPrefix(m.collectionPath(name), base)
 	user, below, _ := strings.Cut(rest, "/")
 	switch at := base + user; {
 	case !ok || base == "" || user == "" || below == "":
@@ -98,7 +98,7 @@ func (s *Server) homeOf(m *mount, name string) (home, user string) {
 
 // isQuotaHome reports whether name is a home with a quota. Such a home must not be replaced, because the new content
 // would not be charged to it.
-func (s *Server) limitsHome(m *mount, name string) bool {
+func (s *Server) isQuotaHome(m *mount, name string) bool {
 	home, user := s.homeOf(m, join(name, "-"))
 	return home != "" && home == name && s.homeQuota(user) > 0
 }
@@ -108,20 +108,20 @@ func (s *Server) homeQuota(user string) int64 {
 }
 
 // chargedSize returns the quota usage of one file or directory, excluding a directory's contents.
-func taken(info fs.FileInfo) int64 {
+func chargedSize(info fs.FileInfo) int64 {
 	switch {
 	case info == nil:
 		return 0
 	case !info.Mode().IsRegular():
-		return quotaStep
+		return quotaBlock
 	}
-	return max((info.Size()+quotaStep-1)/quotaStep, 1) * quotaStep
+	return max((info.Size()+quotaBlock-1)/quotaBlock, 1) * quotaBlock
 }
 
 // lstatForQuota returns the file info of name for chargedTreeSize. It returns nil if name does not exist or no quota is
 // configured.
-func (c *call) present(name string) fs.FileInfo {
-	if !c.s.limited {
+func (c *davRequest) lstatForQuota(name string) fs.FileInfo {
+	if !c.s.hasQuotas {
 		return nil
 	}
 	info, err := c.t.lstat(name)
@@ -133,19 +133,19 @@ func (c *call) present(name string) fs.FileInfo {
 
 // chargedTreeSize returns the quota usage of a file or directory tree. It returns 0 without scanning if no quota
 // applies.
-func (c *call) weight(name string, info fs.FileInfo) (int64, error) {
-	if info == nil || !c.s.limited || len(c.areas(name)) == 0 {
+func (c *davRequest) chargedTreeSize(name string, info fs.FileInfo) (int64, error) {
+	if info == nil || !c.s.hasQuotas || len(c.quotaRoots(name)) == 0 {
 		return 0, nil
 	}
 	if !info.IsDir() {
-		return taken(info), nil
+		return chargedSize(info), nil
 	}
 	below, err := c.t.measure(c.r.Context(), name)
-	return taken(info) + below, err
+	return chargedSize(info) + below, err
 }
 
 // measure returns the quota usage of everything below dir, excluding files that are being written or deleted.
-func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
+func (t *shareFS) measure(ctx context.Context, dir string) (sum int64, err error) {
 	f, err := t.open(dir)
 	if errors.Is(err, syscall.ENOTDIR) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return 0, nil // deleted concurrently, or not writable by clients
@@ -155,13 +155,13 @@ func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
 	}
 	defer f.Close()
 	for {
-		some, err := f.ReadDir(1024)
-		for _, e := range some {
+		entries, err := f.ReadDir(1024)
+		for _, e := range entries {
 			info, err := e.Info()
-			if err != nil || free(e.Name()) {
+			if err != nil || quotaExempt(e.Name()) {
 				continue
 			}
-			sum += taken(info)
+			sum += chargedSize(info)
 			if !e.IsDir() {
 				continue
 			}
@@ -183,56 +183,56 @@ func (t *tree) measure(ctx context.Context, dir string) (sum int64, err error) {
 }
 
 // quotaExempt reports whether a base name is an internal file that does not count toward quotas.
-func free(base string) bool {
+func quotaExempt(base string) bool {
 	return base == quotaFile || base == uidDir || strings.HasPrefix(base, tempPrefix) || strings.HasPrefix(base, oldPrefix)
 }
 
 // usageChange is the effect of a write on the usage of the quota roots that contain name.
-type change struct {
-	name       string
-	more, less int64 // bytes added and removed
-	moved      bool  // an unmeasured amount of data was moved within the quota root
+type usageChange struct {
+	name           string
+	added, removed int64 // bytes added and removed
+	moved          bool  // an unmeasured amount of data was moved within the quota root
 }
 
 // quotaCharge is the sum of a request's usage changes for one quota root.
-type bill struct {
-	area
-	change
+type quotaCharge struct {
+	quotaRoot
+	usageChange
 }
 
-func (c *call) bills(changes []change) (all []bill) {
+func (c *davRequest) chargesFor(changes []usageChange) (all []quotaCharge) {
 	for _, one := range changes {
-		for _, a := range c.areas(one.name) {
-			i := slices.IndexFunc(all, func(b bill) bool { return b.path == a.path })
+		for _, a := range c.quotaRoots(one.name) {
+			i := slices.IndexFunc(all, func(b quotaCharge) bool { return b.path == a.path })
 			if i < 0 {
 				i = len(all)
-				all = append(all, bill{area: a})
+				all = append(all, quotaCharge{quotaRoot: a})
 			}
-			all[i].more += one.more
-			all[i].less += one.less
+			all[i].added += one.added
+			all[i].removed += one.removed
 			all[i].moved = all[i].moved || one.moved
 		}
 	}
-	slices.SortFunc(all, func(a, b bill) int { return strings.Compare(a.path, b.path) }) // a fixed lock order prevents deadlock
+	slices.SortFunc(all, func(a, b quotaCharge) int { return strings.Compare(a.path, b.path) }) // a fixed lock order prevents deadlock
 	return all
 }
 
 // withQuota charges the changes to their quotas and, if they fit, calls act. Other writers under the same quota roots,
 // on every node, are blocked meanwhile, so act should only change directory entries. Directories that act discards are
 // purged afterwards.
-func (c *call) charged(act func() error, changes ...change) error {
-	err := c.settle(c.bills(changes), act)
+func (c *davRequest) withQuota(act func() error, changes ...usageChange) error {
+	err := c.applyCharges(c.chargesFor(changes), act)
 	for _, gone := range c.trash {
-		c.empty(gone)
+		c.purge(gone)
 	}
 	c.trash = nil
 	return err
 }
 
-func (c *call) settle(bills []bill, act func() error) (err error) {
-	ctx, cancel := context.WithTimeout(c.r.Context(), patience)
+func (c *davRequest) applyCharges(charges []quotaCharge, act func() error) (err error) {
+	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
 	defer cancel()
-	var open []*ledger
+	var open []*usageFile
 	defer func() {
 		for _, l := range open {
 			if err != nil {
@@ -241,87 +241,89 @@ func (c *call) settle(bills []bill, act func() error) (err error) {
 			l.f.Close()
 		}
 	}()
-	for _, b := range bills {
+	for _, b := range charges {
 		l, err := b.open(ctx)
 		if err == nil {
 			open = append(open, l)
 			err = l.charge(b)
 		}
-		if full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT); err != nil && !(full && b.more <= b.less) {
+		if full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT); err != nil && !(full && b.added <= b.removed) {
 			return err // deletion is allowed on a full disk; the next recount fixes the usage
 		}
 	}
-	if c.lost.Load() { // the write lease was lost while waiting
+	if c.leaseLost.Load() { // the write lease was lost while waiting
 		return lock.ErrNoQuorum
 	}
 	return act()
 }
 
 // errOverQuota returns the 507 error for an exceeded quota (RFC 4331, section 6).
-func overQuota() error { return failCondition(http.StatusInsufficientStorage, "quota-not-exceeded") }
+func errOverQuota() error {
+	return errPrecondition(http.StatusInsufficientStorage, "quota-not-exceeded")
+}
 
 // inFlightUsage tracks the bytes of unfinished uploads and copies per quota root. Together they may use at most the
 // size of the quota again, so that uploads that never finish cannot fill the disk.
-type arrivals struct {
+type inFlightUsage struct {
 	mu    sync.Mutex
 	bytes map[string]int64
 }
 
 // quotaReservation tracks the space used by one unfinished upload or copy. A nil reservation is unlimited.
-type arrival struct {
-	all   *arrivals
-	areas []area
-	room  int64 // maximum size in bytes
-	size  int64 // bytes used so far
+type quotaReservation struct {
+	inFlight *inFlightUsage
+	roots    []quotaRoot
+	capacity int64 // maximum size in bytes
+	size     int64 // bytes used so far
 }
 
 // reserveQuota starts an upload or copy to name that will free less bytes by replacing a resource. expected is its
 // size, or negative if unknown. The reservation is nil if no quota applies.
-func (c *call) arrive(name string, less, expected int64) (*arrival, error) {
-	a := &arrival{all: &c.s.arrivals, areas: c.areas(name), room: math.MaxInt64}
-	if len(a.areas) == 0 {
+func (c *davRequest) reserveQuota(name string, less, expected int64) (*quotaReservation, error) {
+	a := &quotaReservation{inFlight: &c.s.inFlight, roots: c.quotaRoots(name), capacity: math.MaxInt64}
+	if len(a.roots) == 0 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
 	defer cancel()
-	for _, in := range a.areas {
+	for _, in := range a.roots {
 		l, err := in.open(ctx)
 		if err != nil {
 			return nil, err
 		}
 		l.f.Close()
-		a.room = min(a.room, (max(in.limit-l.used, 0)+less)/quotaStep*quotaStep)
+		a.capacity = min(a.capacity, (max(in.limit-l.used, 0)+less)/quotaBlock*quotaBlock)
 	}
-	if expected > a.room {
-		return nil, overQuota()
+	if expected > a.capacity {
+		return nil, errOverQuota()
 	}
 	return a, nil
 }
 
 // add accounts for n more bytes, or fails if they exceed the quota.
-func (a *arrival) add(n int64) error {
+func (a *quotaReservation) add(n int64) error {
 	if a == nil {
 		return nil
 	}
-	if n > a.room-a.size {
-		return overQuota()
+	if n > a.capacity-a.size {
+		return errOverQuota()
 	}
-	a.all.mu.Lock()
-	defer a.all.mu.Unlock()
-	for _, in := range a.areas {
-		if a.all.bytes[in.path]+n > max(in.limit, a.room) {
-			return overQuota()
+	a.inFlight.mu.Lock()
+	defer a.inFlight.mu.Unlock()
+	for _, in := range a.roots {
+		if a.inFlight.bytes[in.path]+n > max(in.limit, a.capacity) {
+			return errOverQuota()
 		}
 	}
 	a.size += n
-	for _, in := range a.areas {
-		a.all.bytes[in.path] += n
+	for _, in := range a.roots {
+		a.inFlight.bytes[in.path] += n
 	}
 	return nil
 }
 
 // reserved returns the number of bytes accounted for so far.
-func (a *arrival) taken() int64 {
+func (a *quotaReservation) reserved() int64 {
 	if a == nil {
 		return 0
 	}
@@ -329,15 +331,15 @@ func (a *arrival) taken() int64 {
 }
 
 // release ends the reservation.
-func (a *arrival) end() {
+func (a *quotaReservation) release() {
 	if a == nil {
 		return
 	}
-	a.all.mu.Lock()
-	defer a.all.mu.Unlock()
-	for _, in := range a.areas {
-		if a.all.bytes[in.path] -= a.size; a.all.bytes[in.path] == 0 {
-			delete(a.all.bytes, in.path)
+	a.inFlight.mu.Lock()
+	defer a.inFlight.mu.Unlock()
+	for _, in := range a.roots {
+		if a.inFlight.bytes[in.path] -= a.size; a.inFlight.bytes[in.path] == 0 {
+			delete(a.inFlight.bytes, in.path)
 		}
 	}
 }

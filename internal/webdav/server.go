@@ -30,25 +30,25 @@ import (
 
 // Server is an http.Handler that serves the shares of a Config. It is safe for concurrent use.
 type Server struct {
-	cfg    Config
-	deps   Deps
-	mounts []*mount // sorted by prefix length, longest first
-	live   map[davxml.Name]*liveProperty
-	all    []*liveProperty // live properties in response order
-	davs   []string        // DAV header for writable and for read-only shares
-	page   *page
+	cfg        Config
+	deps       Deps
+	mounts     []*mount // sorted by prefix length, longest first
+	live       map[davxml.Name]*liveProperty
+	liveOrder  []*liveProperty // live properties in response order
+	davHeaders []string        // DAV header for writable and for read-only shares
+	listing    *listingStyle
 
-	implied  *bookKind // type of untyped directories in a home, or nil
-	limited  bool      // at least one quota is configured
-	arrivals arrivals
-	left     chan leftover
-	uids     uidMemory
-	warned   atomic.Int64 // time of the last warning, in Unix seconds
+	defaultType *collectionType // type of untyped directories in a home, or nil
+	hasQuotas   bool            // at least one quota is configured
+	inFlight    inFlightUsage
+	trashQueue  chan trashItem
+	uids        uidCache
+	lastWarning atomic.Int64 // time of the last warning, in Unix seconds
 }
 
 // Deps holds the dependencies of a Server.
 type Deps struct {
-	Locks lock.Locks               // nil: private in-memory locks
+	Locks lock.Manager             // nil: private in-memory locks
 	Alike bool                     // other nodes share Locks, so lock keys use share prefixes instead of directories
 	Kind  func(name string) string // returns the media type for a file name, or ""; may be nil
 	Log   *slog.Logger             // nil discards logs
@@ -57,16 +57,16 @@ type Deps struct {
 // mount is the runtime state of one share.
 type mount struct {
 	Mount
-	prefix   string // no trailing slash; empty matches every path
-	escaped  string // prefix, percent-encoded
-	readOnly bool
-	props    string
-	links    string
-	top      string // lock key of the share's root, the same on every node
-	quota    int64  // in bytes; 0 means unlimited
+	prefix     string // no trailing slash; empty matches every path
+	escaped    string // prefix, percent-encoded
+	readOnly   bool
+	props      string
+	links      string
+	clusterKey string // lock key of the share's root, the same on every node
+	quota      int64  // in bytes; 0 means unlimited
 
 	mu      sync.Mutex
-	tree    *tree
+	tree    *shareFS
 	checked time.Time
 }
 
@@ -84,39 +84,39 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg.withDefaults(), deps: deps, arrivals: arrivals{bytes: map[string]int64{}}, left: make(chan leftover, 1000)}
+	s := &Server{cfg: cfg.withDefaults(), deps: deps, inFlight: inFlightUsage{bytes: map[string]int64{}}, trashQueue: make(chan trashItem, 1000)}
 	for _, m := range s.cfg.Mounts {
-		m.Dir = clean(m.Dir)
+		m.Dir = absPath(m.Dir)
 		prefix := m.prefix()
 		readOnly := slices.ContainsFunc(s.cfg.ReadOnly, func(l Line) bool { return Mount{Prefix: l.Text}.prefix() == prefix })
 		quota := quotaFor(s.cfg.Quotas, func(of string) bool { return of != "" && Mount{Prefix: of}.prefix() == prefix })
 		if readOnly {
 			quota = 0
 		}
-		s.limited = s.limited || quota > 0 || len(s.cfg.HomeQuotas) > 0
+		s.hasQuotas = s.hasQuotas || quota > 0 || len(s.cfg.HomeQuotas) > 0
 		s.mounts = append(s.mounts, &mount{
 			Mount: m, prefix: prefix, escaped: string(appendEscaped(nil, prefix)), readOnly: readOnly,
-			props: s.cfg.Props, links: s.cfg.Symlinks, top: s.cfg.top(m.Dir), quota: quota,
+			props: s.cfg.Props, links: s.cfg.Symlinks, clusterKey: s.cfg.clusterKey(m.Dir), quota: quota,
 		})
 	}
 	slices.SortStableFunc(s.mounts, func(a, b *mount) int { return len(b.prefix) - len(a.prefix) })
-	s.takeTypes()
-	s.prepareLive()
-	s.davs = []string{s.davLine("1", "2", "3"), s.davLine("1", "3")}
-	s.page = newPage(s.cfg)
+	s.extractImpliedType()
+	s.initLiveProperties()
+	s.davHeaders = []string{s.davHeader("1", "2", "3"), s.davHeader("1", "3")}
+	s.listing = newListingStyle(s.cfg)
 	return s, nil
 }
 
 // recheckInterval is how often a mount checks whether its directory has been replaced.
-const recheck = time.Second
+const recheckInterval = time.Second
 
 // open returns the share's directory, reopening it if it was replaced, for example by mounting a file system over it.
 // The garbage collector closes the old one when no request uses it anymore.
-func (m *mount) open() (*tree, error) {
+func (m *mount) open() (*shareFS, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.tree != nil && now.Sub(m.checked) < recheck {
+	if m.tree != nil && now.Sub(m.checked) < recheckInterval {
 		return m.tree, nil
 	}
 	m.checked = now
@@ -131,7 +131,7 @@ func (m *mount) open() (*tree, error) {
 		}
 	}
 	m.tree = nil
-	t, err := openTree(m.Dir, m.links)
+	t, err := openShareFS(m.Dir, m.links)
 	if err != nil {
 		return nil, err
 	}
@@ -179,123 +179,123 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.Serve(w, 
 // Serve serves a request for the decoded URL path, which is also the base of the hrefs in the response. user is the
 // authenticated user name, or empty; it determines lock ownership and the home collection.
 func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string) {
-	c := &call{s: s, w: w, r: r, user: user}
-	if c.wellKnown(path) {
+	c := &davRequest{s: s, w: w, r: r, user: user}
+	if c.serveWellKnown(path) {
 		return
 	}
-	if err := c.find(path); err != nil {
-		c.failed(err)
+	if err := c.resolve(path); err != nil {
+		c.writeError(err)
 		return
 	}
 	if c.m == nil {
-		c.nowhere(path)
+		c.serveOutsideShares(path)
 		return
 	}
 	if err := c.run(); err != nil {
-		c.failed(err)
+		c.writeError(err)
 	}
 }
 
 // davRequest holds the state of one request.
-type call struct {
-	s     *Server
-	w     http.ResponseWriter
-	r     *http.Request
-	m     *mount
-	t     *tree
-	dead  dead
-	name  string // resource name, relative to the share
-	slash bool   // the URL path has a trailing slash
-	user  string
-	lists ifHeader
+type davRequest struct {
+	s             *Server
+	w             http.ResponseWriter
+	r             *http.Request
+	m             *mount
+	t             *shareFS
+	props         deadPropStore
+	name          string // resource name, relative to the share
+	trailingSlash bool   // the URL path has a trailing slash
+	user          string
+	ifHeader      ifHeader
 
-	trash   []string    // discarded directories that remain to be purged
-	indexed bool        // the UID index of the target collection is complete
-	synced  bool        // the local lock table is up to date for this request
-	lost    atomic.Bool // the request's write lease was lost
+	trash     []string    // discarded directories that remain to be purged
+	indexed   bool        // the UID index of the target collection is complete
+	synced    bool        // the local lock table is up to date for this request
+	leaseLost atomic.Bool // the request's write lease was lost
 
-	lastBook struct { // cached result of collectionTypeAt
-		asked bool
+	lastType struct { // cached result of collectionTypeAt
+		valid bool
 		dir   string
-		kind  *bookKind
+		kind  *collectionType
 	}
 }
 
 // resolve determines the share and resource of a path and parses the If header. If no share matches, it leaves c.m nil
 // and returns no error.
-func (c *call) find(path string) error {
+func (c *davRequest) resolve(path string) error {
 	raw, _, _ := strings.Cut(c.r.RequestURI, "?")
-	if encodedTrap(raw) {
-		return failText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
+	if hasAmbiguousEncoding(raw) {
+		return errStatusText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
 	}
 	var rest string
 	if c.m, rest = c.s.mountOf(path); c.m == nil {
 		return nil
 	}
 	var err error
-	if c.name, c.slash, err = cleanName(rest); err != nil {
+	if c.name, c.trailingSlash, err = cleanName(rest); err != nil {
 		return err
 	}
 	if c.t, err = c.m.open(); err != nil {
-		return &failure{status: http.StatusServiceUnavailable, err: err}
+		return &statusError{status: http.StatusServiceUnavailable, err: err}
 	}
-	c.dead = dead{c.t, c.m.props, c.s.cfg.Sync}
-	if c.lists, err = parseIf(c.r.Header.Values("If")); err != nil {
-		return &failure{status: http.StatusBadRequest, err: err, text: err.Error()}
+	c.props = deadPropStore{c.t, c.m.props, c.s.cfg.Sync}
+	if c.ifHeader, err = parseIf(c.r.Header.Values("If")); err != nil {
+		return &statusError{status: http.StatusBadRequest, err: err, text: err.Error()}
 	}
 	return nil
 }
 
 // serveOutsideShares handles a path that belongs to no share. It accepts OPTIONS for the ancestors of a share, because
 // Windows sends those requests.
-func (c *call) nowhere(path string) {
+func (c *davRequest) serveOutsideShares(path string) {
 	above := slices.ContainsFunc(c.s.mounts, func(m *mount) bool {
 		return strings.HasPrefix(m.prefix+"/", strings.TrimRight(path, "/")+"/")
 	})
 	if c.r.Method == http.MethodOptions && (above || path == "*") {
-		c.options(c.s.davs[0], allowed(nil, false))
+		c.options(c.s.davHeaders[0], allowHeader(nil, false))
 		return
 	}
-	c.failed(fail(http.StatusNotFound))
+	c.writeError(errStatus(http.StatusNotFound))
 }
 
 // methods maps the supported HTTP methods to their handlers.
 var methods = map[string]struct {
-	run     func(*call) error
-	changes bool
-	whole   bool // the method also affects descendants
+	run       func(*davRequest) error
+	writes    bool
+	recursive bool // the method also affects descendants
 }{
-	"OPTIONS":    {(*call).serveOptions, false, false},
-	"GET":        {(*call).serveGet, false, false},
-	"HEAD":       {(*call).serveGet, false, false},
-	"PROPFIND":   {(*call).servePropfind, false, false},
-	"REPORT":     {(*call).serveReport, false, false},
-	"PUT":        {(*call).servePut, true, false},
-	"DELETE":     {(*call).serveDelete, true, true},
-	"MKCOL":      {(*call).serveMkcol, true, false},
-	"MKCALENDAR": {(*call).serveMkcalendar, true, false},
-	"COPY":       {(*call).serveCopy, true, true},
-	"MOVE":       {(*call).serveMove, true, true},
-	"PROPPATCH":  {(*call).serveProppatch, true, false},
-	"LOCK":       {(*call).serveLock, true, true},
-	"UNLOCK":     {(*call).serveUnlock, true, false},
+	"OPTIONS":    {(*davRequest).serveOptions, false, false},
+	"GET":        {(*davRequest).serveGet, false, false},
+	"HEAD":       {(*davRequest).serveGet, false, false},
+	"PROPFIND":   {(*davRequest).servePropfind, false, false},
+	"REPORT":     {(*davRequest).serveReport, false, false},
+	"PUT":        {(*davRequest).servePut, true, false},
+	"DELETE":     {(*davRequest).serveDelete, true, true},
+	"MKCOL":      {(*davRequest).serveMkcol, true, false},
+	"MKCALENDAR": {(*davRequest).serveMkcalendar, true, false},
+	"COPY":       {(*davRequest).serveCopy, true, true},
+	"MOVE":       {(*davRequest).serveMove, true, true},
+	"PROPPATCH":  {(*davRequest).serveProppatch, true, false},
+	"LOCK":       {(*davRequest).serveLock, true, true},
+	"UNLOCK":     {(*davRequest).serveUnlock, true, false},
 }
 
-func (c *call) run() error {
+func (c *davRequest) run() error {
 	method, ok := methods[c.r.Method]
 	switch {
 	case !ok:
-		c.w.Header().Set("Allow", allowed(c.resource(), c.m.readOnly))
-		return fail(http.StatusMethodNotAllowed)
-	case method.changes && c.m.readOnly:
-		return failText(http.StatusForbidden, "this share is read-only")
+		c.w.Header().Set("Allow", allowHeader(c.resource(), c.m.readOnly))
+		return errStatus(http.StatusMethodNotAllowed)
+	case method.writes && c.m.readOnly:
+		return errStatusText(http.StatusForbidden, "this share is read-only")
 	case c.hidden(c.name):
-		if method.changes {
-			return failText(http.StatusForbidden, "this name is not allowed in the share")
+		if method.writes {
+			return errStatusText(http.StatusForbidden, "this name is not allowed in the share")
 		}
-		return fail(http.StatusNotFound)
-	case method.whole && c.hasHomes(c.name):
-		return failText(http.StatusForbidden, "this collection contains the home collections of users")
+		return errStatus(http.StatusNotFound)
+	case method.recursive && c.containsHomes(c.name):
+		return errStatusText(http.StatusForbidden, "this collection contains the home collections of users")
 	}
 	if c.r.Method == "PROPFIND" {
 		_ = c.s.deps.Locks.Sync(c.r.Context()) // best effort: on failure, report possibly stale locks
@@ -304,7 +304,7 @@ func (c *call) run() error {
 }
 
 // resource returns the file info of the requested resource, or nil.
-func (c *call) resource() os.FileInfo {
+func (c *davRequest) resource() os.FileInfo {
 	info, err := c.t.stat(c.name)
 	if err != nil {
 		return nil
@@ -313,10 +313,10 @@ func (c *call) resource() os.FileInfo {
 }
 
 // depth returns the Depth header in lower case, or "" if it is absent.
-func (c *call) depth() string { return strings.ToLower(c.r.Header.Get("Depth")) }
+func (c *davRequest) depth() string { return strings.ToLower(c.r.Header.Get("Depth")) }
 
 // allowHeader returns the Allow header for a resource. info is nil if the resource does not exist.
-func allowed(info os.FileInfo, readOnly bool) string {
+func allowHeader(info os.FileInfo, readOnly bool) string {
 	switch {
 	case readOnly:
 		return "OPTIONS, GET, HEAD, PROPFIND, REPORT"
@@ -330,7 +330,7 @@ func allowed(info os.FileInfo, readOnly bool) string {
 
 // davHeader returns the DAV header for OPTIONS: the given compliance classes, the supported extensions and the
 // configured tokens.
-func (s *Server) davLine(classes ...string) string {
+func (s *Server) davHeader(classes ...string) string {
 	for _, option := range append([]string{"extended-mkcol", "addressbook", "calendar-access"}, s.cfg.Options...) {
 		if !slices.Contains(classes, option) {
 			classes = append(classes, option)
@@ -339,34 +339,34 @@ func (s *Server) davLine(classes ...string) string {
 	return strings.Join(classes, ", ")
 }
 
-func (c *call) serveOptions() error {
-	dav := c.s.davs[0]
+func (c *davRequest) serveOptions() error {
+	dav := c.s.davHeaders[0]
 	if c.m.readOnly {
-		dav = c.s.davs[1]
+		dav = c.s.davHeaders[1]
 	}
-	c.options(dav, allowed(c.resource(), c.m.readOnly))
+	c.options(dav, allowHeader(c.resource(), c.m.readOnly))
 	return nil
 }
 
-func (c *call) options(dav, allow string) {
-	head := c.w.Header()
-	head.Set("DAV", dav)
-	head.Set("Allow", allow)
-	head.Set("MS-Author-Via", "DAV")
-	head.Set("Content-Length", "0")
+func (c *davRequest) options(dav, allow string) {
+	header := c.w.Header()
+	header.Set("DAV", dav)
+	header.Set("Allow", allow)
+	header.Set("MS-Author-Via", "DAV")
+	header.Set("Content-Length", "0")
 	c.w.WriteHeader(http.StatusOK)
 }
 
 // lockKey returns the path under which the lock manager knows a resource.
-func (c *call) key(name string) string {
+func (c *davRequest) lockKey(name string) string {
 	top := c.t.dir
 	if c.s.deps.Alike {
-		top = c.m.top
+		top = c.m.clusterKey
 	}
 	if name == root {
 		return top
 	}
-	if c.t.fold {
+	if c.t.caseInsensitive {
 		name = strings.ToLower(name)
 	}
 	return top + "/" + name

@@ -17,9 +17,9 @@ import (
 
 // A node that starts while no file can be created, as on a full disk, still reads properties from extended attributes
 // and later stores new ones there.
-func TestStartWhereNoFileCanBeMade(t *testing.T) {
+func TestFailedProbeKeepsXattrProperties(t *testing.T) {
 	s := newShare(t, Config{})
-	s.put("f", "F")
+	s.writeFile("f", "F")
 	if err := unix.Setxattr(filepath.Join(s.dir, "f"), "user.test", nil, 0); err != nil {
 		testenv.Missing(t, "the file system does not support extended attributes: "+err.Error())
 	}

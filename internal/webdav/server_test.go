@@ -13,24 +13,24 @@ import (
 )
 
 // A share's directory may be created after startup and replaced later.
-func TestDirectoryIsReplaced(t *testing.T) {
+func TestReplacedDirectoryIsReopened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "later")
 		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, Sync: syncNone}, Deps{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &share{server, dir, t}
+		s := &testShare{server, dir, t}
 		if w := s.want(503, "GET /dav/f"); w.Header().Get("Retry-After") == "" {
 			t.Error("no Retry-After")
 		}
-		s.put("f", "first")
+		s.writeFile("f", "first")
 		s.want(200, "GET /dav/f")
 		if err := os.Rename(dir, dir+".old"); err != nil {
 			t.Fatal(err)
 		}
-		s.put("f", "second")
-		time.Sleep(2 * recheck)
+		s.writeFile("f", "second")
+		time.Sleep(2 * recheckInterval)
 		if got := s.want(200, "GET /dav/f").Body.String(); got != "second" {
 			t.Errorf("GET: %q", got)
 		}
@@ -39,12 +39,12 @@ func TestDirectoryIsReplaced(t *testing.T) {
 
 // Temporary files are removed only when they are too old to be in use. Their age is based on ctime, not on the
 // client-controlled mtime. ctime cannot be set, so the test moves the cutoff into the future instead.
-func TestSweep(t *testing.T) {
+func TestSweepRemovesOnlyOldTemporaryFiles(t *testing.T) {
 	s := newShare(t, Config{})
-	s.put("d/"+tempPrefix+"put", "")
-	s.put("d/"+oldPrefix+"gone/f", "")
-	s.put("d/"+oldPrefix+"kept/dir/g", "was being replaced")
-	s.put("d/f", "")
+	s.writeFile("d/"+tempPrefix+"put", "")
+	s.writeFile("d/"+oldPrefix+"gone/f", "")
+	s.writeFile("d/"+oldPrefix+"kept/dir/g", "was being replaced")
+	s.writeFile("d/f", "")
 	yesterday := time.Now().Add(-25 * time.Hour)
 	for _, name := range []string{tempPrefix + "put", "f"} {
 		if err := os.Chtimes(filepath.Join(s.dir, "d", name), yesterday, yesterday); err != nil {
@@ -68,7 +68,7 @@ func TestSweep(t *testing.T) {
 	}
 }
 
-func TestLongestPrefix(t *testing.T) {
+func TestLongestMountPrefixWins(t *testing.T) {
 	inner := t.TempDir()
 	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Where: "test"}, {Prefix: "/dav/inner/", Dir: inner, Where: "test"}}})
 	s.want(201, "PUT /dav/inner/f\n\nx")
@@ -85,7 +85,7 @@ func TestLongestPrefix(t *testing.T) {
 }
 
 // A directory mounted under two prefixes has one set of locks.
-func TestOneDirectoryTwice(t *testing.T) {
+func TestMountsOfOneDirectoryShareLocks(t *testing.T) {
 	dir := t.TempDir()
 	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Where: "test"}, {Prefix: "/two", Dir: dir, Where: "test"}}})
 	s.lock("/one/f", "exclusive", "0")
@@ -93,19 +93,19 @@ func TestOneDirectoryTwice(t *testing.T) {
 }
 
 // Copying a large file or deleting a large tree does not delay shutdown. The deleted files are removed later.
-func TestLongRequestsEnd(t *testing.T) {
+func TestCanceledCopyAndDeleteReturnEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShare(t, Config{})
-		s.put("d/e/f", "F")
-		s.put("large", "")
-		if err := os.Truncate(filepath.Join(s.dir, "large"), copyPiece+1); err != nil {
+		s.writeFile("d/e/f", "F")
+		s.writeFile("large", "")
+		if err := os.Truncate(filepath.Join(s.dir, "large"), copyChunkSize+1); err != nil {
 			t.Fatal(err)
 		}
 		for _, request := range []struct {
 			method, path string
 			want         int
 		}{{"COPY", "/dav/large", 503}, {"DELETE", "/dav/d", 204}} {
-			r := httptest.NewRequest(request.method, request.path, nil).WithContext(stopping{t.Context(), s.dir})
+			r := httptest.NewRequest(request.method, request.path, nil).WithContext(cancelOnCopyContext{t.Context(), s.dir})
 			r.Header.Set("Destination", "/dav/copy")
 			w := httptest.NewRecorder()
 			s.Serve(w, r, request.path, "")
@@ -127,12 +127,12 @@ func TestLongRequestsEnd(t *testing.T) {
 }
 
 // cancelOnCopyContext is a context that reports cancellation once a temporary file in dir has content.
-type stopping struct {
+type cancelOnCopyContext struct {
 	context.Context
 	dir string
 }
 
-func (s stopping) Err() error {
+func (s cancelOnCopyContext) Err() error {
 	copies, _ := filepath.Glob(filepath.Join(s.dir, tempPrefix+"*"))
 	for _, name := range copies {
 		if info, err := os.Stat(name); err == nil && info.Size() > 0 {
@@ -143,10 +143,10 @@ func (s stopping) Err() error {
 }
 
 // In a cluster, lock keys are based on share prefixes, and nested shares use the same key for the same file.
-func TestSharesAreNamedAlike(t *testing.T) {
+func TestNestedSharesUseSameClusterLockKeys(t *testing.T) {
 	c := Config{Mounts: []Mount{{Prefix: "/", Dir: "/www"}, {Prefix: "/c", Dir: "/srv/docs"}, {Prefix: "/b/", Dir: "/srv/docs/"}, {Prefix: "/all", Dir: "/srv"}, {Prefix: "/z", Dir: "/x"}, {Prefix: "/y", Dir: "/x"}, {Prefix: "/w", Dir: "/ww"}}}
 	for dir, want := range map[string]string{"/www": "/", "/srv": "/all/", "/srv/docs": "/all//docs", "/x": "/y/", "/ww": "/w/"} {
-		if got := c.top(dir); got != want {
+		if got := c.clusterKey(dir); got != want {
 			t.Errorf("clusterKey(%s) = %q, want %q", dir, got, want)
 		}
 	}
@@ -155,7 +155,7 @@ func TestSharesAreNamedAlike(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	both := &share{s, dir, t}
+	both := &testShare{s, dir, t}
 	both.want(201, "MKCOL /all/d")
 	both.want(201, "PUT /all/d/f\n\nx")
 	token := both.lock("/all/d", "exclusive", "infinity")

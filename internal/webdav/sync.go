@@ -11,55 +11,55 @@ import (
 
 // serveSync handles the sync-collection report, which returns the changes since a sync token (RFC 6578). If the result
 // is truncated, the new token identifies the intermediate state that the client has reached.
-func (c *call) serveSync(kind *bookKind, body *davxml.Element) error {
-	token, most, err := syncWanted(body)
+func (c *davRequest) serveSync(kind *collectionType, body *davxml.Element) error {
+	token, limit, err := parseSyncRequest(body)
 	if err != nil {
 		return err
 	}
 	if c.m.readOnly {
-		return failCondition(http.StatusForbidden, "supported-report") // sync states cannot be stored
+		return errPrecondition(http.StatusForbidden, "supported-report") // sync states cannot be stored
 	}
-	var old []listed
+	var old []objectVersion
 	if token != "" {
 		if old, err = c.loadState(c.name, token); err != nil {
 			return err
 		}
 	}
-	now, err := c.settled(c.name)
+	now, err := c.listStableObjects(c.name)
 	if err != nil {
 		return err
 	}
-	changed, now, err := c.difference(c.name, old, now)
+	changed, now, err := c.diffObjects(c.name, old, now)
 	if err != nil {
 		return err
 	}
-	more := len(changed) > most
+	more := len(changed) > limit
 	if more {
-		changed = changed[:most]
-		now = advanced(old, changed)
+		changed = changed[:limit]
+		now = applyChanges(old, changed)
 	}
-	if token, err = c.keepState(c.name, now); err != nil {
+	if token, err = c.saveState(c.name, now); err != nil {
 		return err
 	}
-	t, err := c.reporter(kind, body)
+	t, err := c.newReportWriter(kind, body)
 	if err != nil {
 		return err
 	}
 	for _, e := range changed {
 		if err == nil {
-			err = t.tellEntry(join(c.name, e.base), e.info)
+			err = t.writeObject(join(c.name, e.base), e.info)
 		}
 	}
 	if more {
-		t.tellMore()
+		t.writeTruncated()
 	}
 	t.buf = append(davxml.AppendText(append(t.buf, "<D:sync-token>"...), token), "</D:sync-token>"...)
-	return t.end(err)
+	return t.finish(err)
 }
 
 // applyChanges returns the sync state that results from applying changes to old.
-func advanced(old, changes []listed) []listed {
-	state := slices.DeleteFunc(slices.Clone(old), func(e listed) bool {
+func applyChanges(old, changes []objectVersion) []objectVersion {
+	state := slices.DeleteFunc(slices.Clone(old), func(e objectVersion) bool {
 		_, found := slices.BinarySearchFunc(changes, e, byBase)
 		return found
 	})
@@ -73,32 +73,32 @@ func advanced(old, changes []listed) []listed {
 }
 
 // parseSyncRequest returns the sync token and result limit of a sync-collection report.
-func syncWanted(body *davxml.Element) (token string, most int, err error) {
+func parseSyncRequest(body *davxml.Element) (token string, limit int, err error) {
 	if e := body.Child("sync-token"); e != nil {
 		token = strings.TrimSpace(e.Text())
 	}
 	if e := body.Child("sync-level"); e != nil && strings.TrimSpace(e.Text()) != "1" {
-		return "", 0, failCondition(http.StatusForbidden, "sync-traversal-supported") // there are no subcollections
+		return "", 0, errPrecondition(http.StatusForbidden, "sync-traversal-supported") // there are no subcollections
 	}
-	most, err = limitOf(body, davxml.Namespace)
-	return token, most, err
+	limit, err = parseLimit(body, davxml.Namespace)
+	return token, limit, err
 }
 
 // parseLimit returns the result limit (nresults) of a report, or maxObjects if it has none.
-func limitOf(body *davxml.Element, space string) (int, error) {
+func parseLimit(body *davxml.Element, space string) (int, error) {
 	for _, e := range body.Children() {
 		if e.Name != (davxml.Name{Space: space, Local: "limit"}) {
 			continue
 		}
 		for _, n := range e.Children() {
 			if n.Name == (davxml.Name{Space: space, Local: "nresults"}) {
-				most, err := strconv.ParseUint(strings.TrimSpace(n.Text()), 10, 31)
-				if err != nil || most == 0 {
-					return 0, failText(http.StatusBadRequest, "nresults must be a positive integer")
+				limit, err := strconv.ParseUint(strings.TrimSpace(n.Text()), 10, 31)
+				if err != nil || limit == 0 {
+					return 0, errStatusText(http.StatusBadRequest, "nresults must be a positive integer")
 				}
-				return int(most), nil
+				return int(limit), nil
 			}
 		}
 	}
-	return mostContents, nil
+	return maxObjects, nil
 }

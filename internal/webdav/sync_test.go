@@ -17,25 +17,25 @@ import (
 )
 
 // secondServer returns another server for the same directory, with its own locks.
-func (s *share) second(cfg Config) *share {
+func (s *testShare) secondServer(cfg Config) *testShare {
 	s.t.Helper()
 	cfg.Mounts, cfg.Sync = []Mount{{Prefix: "/dav", Dir: s.dir, Where: "test"}}, syncNone
 	other, err := New(cfg, Deps{})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return &share{other, s.dir, s.t}
+	return &testShare{other, s.dir, s.t}
 }
 
 // syncClient is a client's copy of an address book.
-type replica struct {
+type syncClient struct {
 	token   string
 	entries map[string]string
 }
 
 // follow runs one sync-collection report against s and fetches the changed objects.
-func (r *replica) follow(s *share, most int) (more bool) {
-	changes, token, more := s.sync("/dav/b", r.token, most)
+func (r *syncClient) follow(s *testShare, limit int) (more bool) {
+	changes, token, more := s.sync("/dav/b", r.token, limit)
 	r.token = token
 	for _, name := range changes {
 		if gone, ok := strings.CutPrefix(name, "-"); ok {
@@ -52,10 +52,10 @@ func (r *replica) follow(s *share, most int) (more bool) {
 	return more
 }
 
-func (s *share) entries() map[string]string {
+func (s *testShare) entries() map[string]string {
 	all := map[string]string{}
 	for name, content := range s.files() {
-		if base, ok := strings.CutPrefix(name, "b/"); ok && base != "" && !strings.Contains(base, reserved) {
+		if base, ok := strings.CutPrefix(name, "b/"); ok && base != "" && !strings.Contains(base, reservedPrefix) {
 			all[base] = content
 		}
 	}
@@ -65,15 +65,15 @@ func (s *share) entries() map[string]string {
 // Two servers change an address book as fast as they can, while another program overwrites files in place with content
 // of the same length. A client that syncs meanwhile, in pages and alternating between the servers, must end up with the
 // final contents.
-func TestSyncMissesNothing(t *testing.T) {
+func TestSyncMissesNoConcurrentChange(t *testing.T) {
 	a := newShare(t, Config{})
 	a.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
-	b := a.second(Config{})
-	client := replica{entries: map[string]string{}}
+	b := a.secondServer(Config{})
+	client := syncClient{entries: map[string]string{}}
 	for range 5 {
 		var writers sync.WaitGroup
 		stop := make(chan struct{})
-		for i, s := range []*share{a, b, nil} {
+		for i, s := range []*testShare{a, b, nil} {
 			writers.Go(func() {
 				for n := 0; ; n++ {
 					select {
@@ -88,15 +88,15 @@ func TestSyncMissesNothing(t *testing.T) {
 							t.Error(err)
 						}
 					case rand.IntN(3) == 0:
-						s.ask("DELETE /dav/b/" + name)
+						s.do("DELETE /dav/b/" + name)
 					default:
-						s.ask("PUT /dav/b/" + name + "\n\n" + vcard(name, fmt.Sprintf("NOTE:%d.%08d", i, n)))
+						s.do("PUT /dav/b/" + name + "\n\n" + vcard(name, fmt.Sprintf("NOTE:%d.%08d", i, n)))
 					}
 				}
 			})
 		}
 		for i := range 10 {
-			client.follow([]*share{a, b}[i%2], 1+rand.IntN(12))
+			client.follow([]*testShare{a, b}[i%2], 1+rand.IntN(12))
 		}
 		close(stop)
 		writers.Wait()
@@ -109,23 +109,23 @@ func TestSyncMissesNothing(t *testing.T) {
 }
 
 // After any sequence of requests, syncing from any earlier token yields the current contents.
-func TestEveryTokenLeadsHere(t *testing.T) {
+func TestSyncFromAnyTokenConverges(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := newShare(t, Config{})
 		s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
-		clients := []replica{{entries: map[string]string{}}}
+		clients := []syncClient{{entries: map[string]string{}}}
 		for n := range rapid.IntRange(1, 6).Draw(rt, "steps") {
 			name := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "name")
 			switch rapid.IntRange(0, 3).Draw(rt, "kind") {
 			case 0:
-				s.ask("DELETE /dav/b/" + name)
+				s.do("DELETE /dav/b/" + name)
 			case 1:
-				s.ask("MOVE /dav/b/" + name + "\nDestination: /dav/b/" + rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "to"))
+				s.do("MOVE /dav/b/" + name + "\nDestination: /dav/b/" + rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "to"))
 			default:
-				s.ask("PUT /dav/b/" + name + "\n\n" + vcard(name, fmt.Sprint("NOTE:", n)))
+				s.do("PUT /dav/b/" + name + "\n\n" + vcard(name, fmt.Sprint("NOTE:", n)))
 			}
 			last := clients[len(clients)-1]
-			next := replica{last.token, maps.Clone(last.entries)}
+			next := syncClient{last.token, maps.Clone(last.entries)}
 			next.follow(s, rapid.IntRange(0, 2).Draw(rt, "most"))
 			clients = append(clients, next)
 		}
@@ -142,7 +142,7 @@ func TestEveryTokenLeadsHere(t *testing.T) {
 
 // The stored sync states are bounded. A token whose state was pruned or corrupted is rejected, which forces a full
 // sync.
-func TestStatesAreForgotten(t *testing.T) {
+func TestPrunedSyncTokenIsRejected(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 	_, first, _ := s.sync("/dav/b", "", 0)
@@ -151,7 +151,7 @@ func TestStatesAreForgotten(t *testing.T) {
 	if err := os.Chtimes(filepath.Join(dir, strings.TrimPrefix(first, statePrefix)), old, old); err != nil {
 		t.Fatal(err)
 	}
-	big := strings.Repeat("x", mostStatesBytes/4)
+	big := strings.Repeat("x", maxTotalStateBytes/4)
 	for i := range 4 {
 		if err := os.WriteFile(filepath.Join(dir, fmt.Sprintf("%032x", i)), []byte(big), 0o666); err != nil {
 			t.Fatal(err)
@@ -159,7 +159,7 @@ func TestStatesAreForgotten(t *testing.T) {
 	}
 	s.want(201, "PUT /dav/b/a\n\n"+vcard("a"))
 	_, second, _ := s.sync("/dav/b", "", 0)
-	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+spaces+"><D:sync-token>"+first+"</D:sync-token><D:prop/></D:sync-collection>")
+	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+xmlnsAttrs+"><D:sync-token>"+first+"</D:sync-token><D:prop/></D:sync-collection>")
 	if changes, _, _ := s.sync("/dav/b", second, 0); len(changes) > 0 {
 		t.Errorf("the newest sync state was pruned: %q", changes)
 	}
@@ -167,5 +167,5 @@ func TestStatesAreForgotten(t *testing.T) {
 	if err := os.WriteFile(damaged, []byte("x"), 0o666); err != nil {
 		t.Fatal(err)
 	}
-	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+spaces+"><D:sync-token>"+second+"</D:sync-token><D:prop/></D:sync-collection>")
+	s.want(403, "REPORT /dav/b\n\n<D:sync-collection "+xmlnsAttrs+"><D:sync-token>"+second+"</D:sync-token><D:prop/></D:sync-collection>")
 }

@@ -23,19 +23,19 @@ import (
 // change to the directory by another program invalidates the index. In-place edits leave the directory unchanged and
 // are noticed after rescanInterval. Every request that writes to the collection holds a lease on uidTargets.
 type uidIndex struct {
-	f        *os.File
-	complete bool
-	looked   int64 // time of the last full scan, in Unix seconds
+	f         *os.File
+	complete  bool
+	scannedAt int64 // time of the last full scan, in Unix seconds
 }
 
 const (
-	completeLink = "complete"
-	lookAgain    = 10 * time.Minute
+	completeLink   = "complete"
+	rescanInterval = 10 * time.Minute
 )
 
 // indexDir creates the index directory if necessary and returns its name. Uploads keep their temporary files there too,
 // because creating them in the collection would change its modification time.
-func (c *call) indexDir(dir string) (string, error) {
+func (c *davRequest) indexDir(dir string) (string, error) {
 	name := join(dir, uidDir)
 	if err := c.t.mkdir(name, 0o777); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", err
@@ -43,7 +43,7 @@ func (c *call) indexDir(dir string) (string, error) {
 	return name, nil
 }
 
-func (c *call) openIndex(dir string) (*uidIndex, error) {
+func (c *davRequest) openIndex(dir string) (*uidIndex, error) {
 	name, err := c.indexDir(dir)
 	if err != nil {
 		return nil, err
@@ -54,9 +54,9 @@ func (c *call) openIndex(dir string) (*uidIndex, error) {
 	}
 	x := &uidIndex{f: f}
 	var modified int64
-	if _, err := fmt.Sscanf(x.read(completeLink), "%d %d", &modified, &x.looked); err == nil {
+	if _, err := fmt.Sscanf(x.read(completeLink), "%d %d", &modified, &x.scannedAt); err == nil {
 		info, err := c.t.stat(dir)
-		x.complete = err == nil && info.ModTime().UnixNano() == modified && time.Since(time.Unix(x.looked, 0)).Abs() < lookAgain
+		x.complete = err == nil && info.ModTime().UnixNano() == modified && time.Since(time.Unix(x.scannedAt, 0)).Abs() < rescanInterval
 	}
 	return x, nil
 }
@@ -90,40 +90,40 @@ func uidLink(uid string) string {
 
 // stampDir sets the modification time of a collection's directory to a practically unique value, and returns it in Unix
 // nanoseconds.
-func (c *call) mark(dir string) (modified int64, err error) {
+func (c *davRequest) stampDir(dir string) (modified int64, err error) {
 	now := time.Now()
 	return now.UnixNano(), c.t.setTime(dir, now)
 }
 
 // markComplete marks the index as complete if the directory has not changed since stampDir. That never happens on a
 // file system without nanosecond timestamps, or if the directory belongs to another user.
-func (x *uidIndex) finish(c *call, dir string, modified int64) error {
+func (x *uidIndex) markComplete(c *davRequest, dir string, modified int64) error {
 	if info, err := c.t.stat(dir); err != nil || info.ModTime().UnixNano() != modified {
 		return err
 	}
-	return x.write(completeLink, fmt.Sprintf("%d %d", modified, x.looked))
+	return x.write(completeLink, fmt.Sprintf("%d %d", modified, x.scannedAt))
 }
 
 // rebuildIndex scans all objects and rewrites the index. Files that are unchanged since this process last scanned them
 // are not read again. If two objects have the same UID, the index stays incomplete, because it can name only one.
-func (c *call) rebuild(x *uidIndex, k *bookKind, dir string) (map[string]taggedUID, error) {
-	modified, markErr := c.mark(dir)
-	x.looked = time.Now().Unix()
-	uids, err := c.uids(k, dir)
+func (c *davRequest) rebuildIndex(x *uidIndex, k *collectionType, dir string) (map[string]taggedUID, error) {
+	modified, markErr := c.stampDir(dir)
+	x.scannedAt = time.Now().Unix()
+	uids, err := c.scanUIDs(k, dir)
 	if err != nil || markErr != nil {
 		return uids, err
 	}
 	links := make(map[string]string, len(uids))
-	twice := false
+	duplicate := false
 	for base, has := range uids {
 		if has.uid == "" {
 			continue
 		}
 		link := uidLink(has.uid)
-		twice = twice || links[link] != ""
+		duplicate = duplicate || links[link] != ""
 		links[link] = base
 	}
-	if twice {
+	if duplicate {
 		return uids, nil
 	}
 	names, err := x.f.Readdirnames(-1)
@@ -140,24 +140,24 @@ func (c *call) rebuild(x *uidIndex, k *bookKind, dir string) (map[string]taggedU
 			return uids, nil
 		}
 	}
-	x.complete = x.finish(c, dir, modified) == nil
+	x.complete = x.markComplete(c, dir, modified) == nil
 	return uids, nil
 }
 
 // uidOf returns the UID of an object, or "" if the object is missing or invalid.
-func (c *call) uidOf(k *bookKind, name string) string {
-	data, _, err := c.readEntry(name)
+func (c *davRequest) uidOf(k *collectionType, name string) string {
+	data, _, err := c.readObject(name)
 	if err != nil {
 		return ""
 	}
-	_, uid, _ := k.read(data) // an invalid object has no UID
+	_, uid, _ := k.parse(data) // an invalid object has no UID
 	return uid
 }
 
 // checkUniqueUID verifies that no other object in the collection has the UID, and that an object being replaced has the
 // same UID. The caller must hold a lease on uidTargets and call indexUID after the write. moved is the source of a
 // MOVE, which does not count as a conflict, or "".
-func (c *call) unique(k *bookKind, name, uid, moved string) error {
+func (c *davRequest) checkUniqueUID(k *collectionType, name, uid, moved string) error {
 	if k == nil {
 		return nil
 	}
@@ -168,10 +168,10 @@ func (c *call) unique(k *bookKind, name, uid, moved string) error {
 	}
 	defer x.f.Close()
 	conflict := func(with string) error {
-		return failEntry(http.StatusConflict, k, "no-uid-conflict", nil, c.m.href(join(dir, with), false))
+		return objectError(http.StatusConflict, k, "no-uid-conflict", nil, c.m.href(join(dir, with), false))
 	}
 	if x.complete {
-		if was := c.uidOf(k, name); was != "" && was != uid {
+		if prev := c.uidOf(k, name); prev != "" && prev != uid {
 			return conflict(base)
 		}
 		other := x.read(uidLink(uid))
@@ -181,11 +181,11 @@ func (c *call) unique(k *bookKind, name, uid, moved string) error {
 		c.indexed = true
 		return nil
 	}
-	uids, err := c.rebuild(x, k, dir)
+	uids, err := c.rebuildIndex(x, k, dir)
 	if err != nil {
 		return err
 	}
-	if was := uids[base].uid; was != "" && was != uid {
+	if prev := uids[base].uid; prev != "" && prev != uid {
 		return conflict(base)
 	}
 	for other, has := range uids {
@@ -199,7 +199,7 @@ func (c *call) unique(k *bookKind, name, uid, moved string) error {
 
 // uidBeforeDelete returns the UID of the object about to be deleted, if the collection has a complete index that must
 // be updated.
-func (c *call) leaving(k *bookKind) (uid string) {
+func (c *davRequest) uidBeforeDelete(k *collectionType) (uid string) {
 	if k == nil {
 		return ""
 	}
@@ -216,7 +216,7 @@ func (c *call) leaving(k *bookKind) (uid string) {
 
 // indexUID updates the UID index after this request stored an object or, if gone is true, deleted it. On failure the
 // index is incomplete, and the next writer rebuilds it.
-func (c *call) indexUID(name, uid string, gone bool) {
+func (c *davRequest) indexUID(name, uid string, gone bool) {
 	if !c.indexed {
 		return
 	}
@@ -226,13 +226,13 @@ func (c *call) indexUID(name, uid string, gone bool) {
 		return
 	}
 	defer x.f.Close()
-	modified, err := c.mark(dir)
+	modified, err := c.stampDir(dir)
 	if link := uidLink(uid); gone && x.read(link) == path.Base(name) {
 		x.remove(link)
 	} else if !gone && err == nil {
 		err = x.write(link, path.Base(name))
 	}
 	if err == nil {
-		_ = x.finish(c, dir, modified)
+		_ = x.markComplete(c, dir, modified)
 	}
 }

@@ -14,13 +14,13 @@ import (
 )
 
 // indexed reports whether the UID index of address book b is complete.
-func (s *share) indexed() bool {
+func (s *testShare) indexed() bool {
 	s.t.Helper()
 	t, err := s.mounts[0].open()
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	x, err := (&call{s: s.Server, t: t}).openIndex("b")
+	x, err := (&davRequest{s: s.Server, t: t}).openIndex("b")
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -32,11 +32,11 @@ func (s *share) indexed() bool {
 // program invalidates it.
 func TestUIDIndexStaysComplete(t *testing.T) {
 	for _, links := range []string{linksInside, linksDeny, linksFollow} {
-		t.Run(links, func(t *testing.T) { staysComplete(t, Config{Symlinks: links}) })
+		t.Run(links, func(t *testing.T) { testIndexStaysComplete(t, Config{Symlinks: links}) })
 	}
 }
 
-func staysComplete(t *testing.T, cfg Config) {
+func testIndexStaysComplete(t *testing.T, cfg Config) {
 	s := newShare(t, cfg)
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 	for _, step := range []struct {
@@ -53,11 +53,11 @@ func staysComplete(t *testing.T, cfg Config) {
 		{"PUT /dav/b/4\n\n" + vcard("1"), 201},
 	} {
 		s.want(step.status, step.request)
-		if s = s.second(cfg); !s.indexed() {
+		if s = s.secondServer(cfg); !s.indexed() {
 			t.Fatalf("index is incomplete after %.20q", step.request)
 		}
 	}
-	s.put("b/5", vcard("5"))
+	s.writeFile("b/5", vcard("5"))
 	if s.indexed() {
 		t.Fatal("index is still complete after a file was added directly")
 	}
@@ -68,21 +68,21 @@ func staysComplete(t *testing.T, cfg Config) {
 }
 
 // An in-place edit does not change the directory, and is noticed after rescanInterval.
-func TestUIDIndexLooksAgain(t *testing.T) {
+func TestUIDIndexIsRescannedPeriodically(t *testing.T) {
 	s := newShare(t, Config{})
 	s.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
 	s.want(201, "PUT /dav/b/1\n\n"+vcard("1"))
-	s.put("b/1", vcard("other"))
+	s.writeFile("b/1", vcard("other"))
 	complete := filepath.Join(s.dir, "b", uidDir, completeLink)
 	text, err := os.Readlink(complete)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var modified, looked int64
-	if _, err := fmt.Sscanf(text, "%d %d", &modified, &looked); err != nil {
+	var modified, listedAt int64
+	if _, err := fmt.Sscanf(text, "%d %d", &modified, &listedAt); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.Remove(complete), os.Symlink(fmt.Sprint(modified, looked-int64(lookAgain/time.Second)), complete)); err != nil {
+	if err := errors.Join(os.Remove(complete), os.Symlink(fmt.Sprint(modified, listedAt-int64(rescanInterval/time.Second)), complete)); err != nil {
 		t.Fatal(err)
 	}
 	s.want(409, "PUT /dav/b/2\n\n"+vcard("other"))
@@ -91,11 +91,11 @@ func TestUIDIndexLooksAgain(t *testing.T) {
 
 // Under any sequence of changes by two nodes and another program, a UID is rejected if and only if another object has
 // it.
-func TestUIDsOfRandomBooks(t *testing.T) {
+func TestUIDsStayUniqueUnderRandomChanges(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a := newShare(t, Config{})
 		a.want(201, "MKCOL /dav/b\n\n"+addressbookBody)
-		nodes, has := []*share{a, a.second(Config{})}, map[string]string{}
+		nodes, has := []*testShare{a, a.secondServer(Config{})}, map[string]string{}
 		name, uid := rapid.SampledFrom([]string{"1", "2", "3", "4"}), rapid.SampledFrom([]string{"x", "y", "z"})
 		free := func(base, wanted, moved string) bool {
 			for other, its := range has {
@@ -111,18 +111,18 @@ func TestUIDsOfRandomBooks(t *testing.T) {
 			switch rapid.IntRange(0, 5).Draw(rt, "kind") {
 			case 0, 1, 2:
 				fits := free(base, wanted, "")
-				if w := s.ask("PUT /dav/b/" + base + "\n\n" + vcard(wanted)); (w.Code/100 == 2) != fits || !fits && w.Code != http.StatusConflict {
+				if w := s.do("PUT /dav/b/" + base + "\n\n" + vcard(wanted)); (w.Code/100 == 2) != fits || !fits && w.Code != http.StatusConflict {
 					rt.Fatalf("PUT %s with the UID %s: status %d, existing UIDs %v", base, wanted, w.Code, has)
 				}
 				if fits {
 					has[base] = wanted
 				}
 			case 3:
-				s.ask("DELETE /dav/b/" + base)
+				s.do("DELETE /dav/b/" + base)
 				delete(has, base)
 			case 4:
 				fits := has[base] != "" && base != to && free(to, has[base], base)
-				if w := s.ask("MOVE /dav/b/" + base + "\nDestination: /dav/b/" + to); (w.Code/100 == 2) != fits {
+				if w := s.do("MOVE /dav/b/" + base + "\nDestination: /dav/b/" + to); (w.Code/100 == 2) != fits {
 					rt.Fatalf("MOVE %s to %s: status %d, existing UIDs %v", base, to, w.Code, has)
 				}
 				if fits {
@@ -133,7 +133,7 @@ func TestUIDsOfRandomBooks(t *testing.T) {
 				if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 					rt.Fatal(err)
 				}
-				a.put("b/"+base, vcard(wanted))
+				a.writeFile("b/"+base, vcard(wanted))
 				has[base] = wanted
 			}
 		}

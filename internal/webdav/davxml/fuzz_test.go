@@ -7,7 +7,7 @@ import (
 )
 
 // A parsed document must serialize to XML that parses to an equivalent document.
-func FuzzXML(f *testing.F) {
+func FuzzParseRoundTrip(f *testing.F) {
 	for _, seed := range []string{
 		`<D:propfind xmlns:D="DAV:"><D:prop><x:a xmlns:x="urn:x"/></D:prop></D:propfind>`, `<a xmlns="u"><b xmlns=""><c xml:lang="de" d="&amp;">t</c></b></a>`,
 		`<a xmlns:p="1"><p:b xmlns:p="2" p:c=""/><p:d/></a>`, `<!DOCTYPE a><a/>`, `<a><![CDATA[<]]></a>`, `<a><![CDATA[]]></a>`, `<a b="&#10;">&#13;</a>`,
@@ -24,7 +24,7 @@ func FuzzXML(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%q becomes %q, which does not parse: %v", body, text, err)
 		}
-		if !same(root, again) {
+		if !equalElements(root, again) {
 			t.Fatalf("%q becomes %q, which is not equivalent", body, text)
 		}
 		if once := again.OuterXML(); once != text {
@@ -34,17 +34,17 @@ func FuzzXML(f *testing.F) {
 }
 
 // equalElements compares the parts of two elements that RFC 4918, section 4.3, requires a server to preserve.
-func same(a, b *Element) bool {
-	if a.Name != b.Name || a.Lang != b.Lang || len(a.attrs) != len(b.attrs) || plain(a.Text()) != plain(b.Text()) || len(a.Children()) != len(b.Children()) {
+func equalElements(a, b *Element) bool {
+	if a.Name != b.Name || a.Lang != b.Lang || len(a.attrs) != len(b.attrs) || sanitize(a.Text()) != sanitize(b.Text()) || len(a.Children()) != len(b.Children()) {
 		return false
 	}
 	for i := range a.attrs {
-		if a.attrs[i].name != b.attrs[i].name || plain(a.attrs[i].value) != plain(b.attrs[i].value) {
+		if a.attrs[i].name != b.attrs[i].name || sanitize(a.attrs[i].value) != sanitize(b.attrs[i].value) {
 			return false
 		}
 	}
 	for i, child := range a.Children() {
-		if !same(child, b.Children()[i]) {
+		if !equalElements(child, b.Children()[i]) {
 			return false
 		}
 	}
@@ -52,7 +52,7 @@ func same(a, b *Element) bool {
 }
 
 // sanitize replaces characters that XML cannot represent with U+FFFD.
-func plain(text string) string {
+func sanitize(text string) string {
 	return strings.Map(func(r rune) rune {
 		if escapeRune(r, 3) == "\ufffd" {
 			return '\ufffd'

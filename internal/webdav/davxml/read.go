@@ -18,7 +18,7 @@ import (
 // Limits on an XML request body.
 const (
 	MaxBytes    = 1 << 20
-	mostDepth   = 64
+	maxDepth    = 64
 	MaxElements = 10_000
 	MaxBindings = 1000 // namespace declarations in scope at one time
 )
@@ -35,22 +35,22 @@ type Element struct {
 	Name     Name
 	prefix   string
 	Lang     string // xml:lang, inherited from ancestors
-	declared []binding
-	attrs    []xmlAttribute
-	content  []content
+	declared []nsBinding
+	attrs    []attribute
+	content  []childNode
 }
 
 // nsBinding is a namespace declaration: xmlns:prefix, or xmlns if prefix is empty.
-type binding struct{ prefix, space string }
+type nsBinding struct{ prefix, space string }
 
-type xmlAttribute struct {
+type attribute struct {
 	name   Name
 	prefix string
 	value  string
 }
 
 // childNode is a child of an element: either character data or an element.
-type content struct {
+type childNode struct {
 	text    string
 	element *Element
 }
@@ -96,39 +96,39 @@ var ErrTooLarge = errors.New("XML body is too large")
 func Parse(r io.Reader) (*Element, error) { return ParseLarge(r, 1) }
 
 // ParseLarge is like Parse, but multiplies the limits on size and element count by factor.
-func ParseLarge(r io.Reader, times int) (*Element, error) {
-	data, err := io.ReadAll(io.LimitReader(r, int64(times)*MaxBytes+1))
+func ParseLarge(r io.Reader, factor int) (*Element, error) {
+	data, err := io.ReadAll(io.LimitReader(r, int64(factor)*MaxBytes+1))
 	switch {
 	case err != nil:
 		return nil, err
-	case len(data) > times*MaxBytes:
+	case len(data) > factor*MaxBytes:
 		return nil, ErrTooLarge
 	case len(data) == 0:
 		return nil, nil
 	}
-	p := xmlParser{
-		in:   xml.NewDecoder(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff")))),
-		most: times * MaxElements, spaces: times * MaxBytes,
+	p := parser{
+		in:          xml.NewDecoder(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff")))),
+		maxElements: factor * MaxElements, nsBudget: factor * MaxBytes,
 	}
 	return p.document()
 }
 
-type xmlParser struct {
-	in    *xml.Decoder
-	root  *Element
-	open  []*Element
-	raw   []xml.Name // names of the open elements, with unresolved prefixes
-	scope []binding  // later bindings shadow earlier ones
-	marks []int      // len(scope) before each open element
-	count int
-	most  int
+type parser struct {
+	in          *xml.Decoder
+	root        *Element
+	open        []*Element
+	raw         []xml.Name  // names of the open elements, with unresolved prefixes
+	scope       []nsBinding // later bindings shadow earlier ones
+	marks       []int       // len(scope) before each open element
+	count       int
+	maxElements int
 
 	// nsBudget is the remaining number of namespace bytes that names may refer to. A response repeats the namespace for
 	// every name, so a long namespace that is declared once and used often could exhaust memory.
-	spaces int
+	nsBudget int
 }
 
-func (p *xmlParser) document() (*Element, error) {
+func (p *parser) document() (*Element, error) {
 	for {
 		token, err := p.in.RawToken()
 		switch {
@@ -139,13 +139,13 @@ func (p *xmlParser) document() (*Element, error) {
 		case err != nil:
 			return nil, err
 		}
-		if err := p.take(token); err != nil {
+		if err := p.handleToken(token); err != nil {
 			return nil, err
 		}
 	}
 }
 
-func (p *xmlParser) take(token xml.Token) error {
+func (p *parser) handleToken(token xml.Token) error {
 	switch t := token.(type) {
 	case xml.StartElement:
 		return p.start(t)
@@ -157,7 +157,7 @@ func (p *xmlParser) take(token xml.Token) error {
 		}
 		if len(p.open) > 0 {
 			top := p.open[len(p.open)-1]
-			top.content = append(top.content, content{text: string(t)})
+			top.content = append(top.content, childNode{text: string(t)})
 		} else if len(bytes.TrimSpace(t)) > 0 {
 			return errors.New("text outside the XML root element")
 		}
@@ -167,12 +167,12 @@ func (p *xmlParser) take(token xml.Token) error {
 	return nil
 }
 
-func (p *xmlParser) start(t xml.StartElement) error {
-	if p.count++; p.count > p.most {
-		return fmt.Errorf("XML document has more than %d elements", p.most)
+func (p *parser) start(t xml.StartElement) error {
+	if p.count++; p.count > p.maxElements {
+		return fmt.Errorf("XML document has more than %d elements", p.maxElements)
 	}
-	if len(p.open) >= mostDepth {
-		return fmt.Errorf("XML document is nested more than %d levels deep", mostDepth)
+	if len(p.open) >= maxDepth {
+		return fmt.Errorf("XML document is nested more than %d levels deep", maxDepth)
 	}
 	if len(p.open) == 0 && p.root != nil {
 		return errors.New("XML document has more than one root element")
@@ -196,30 +196,30 @@ func (p *xmlParser) start(t xml.StartElement) error {
 		p.root = e
 	} else {
 		top := p.open[len(p.open)-1]
-		top.content = append(top.content, content{element: e})
+		top.content = append(top.content, childNode{element: e})
 	}
 	p.open, p.raw = append(p.open, e), append(p.raw, t.Name)
 	return nil
 }
 
 // declaredPrefix reports whether a is a namespace declaration and returns the prefix that it declares.
-func declaration(a xml.Attr) (prefix string, ok bool) {
+func declaredPrefix(a xml.Attr) (prefix string, ok bool) {
 	if a.Name.Space == "" && a.Name.Local == "xmlns" {
 		return "", true
 	}
 	return a.Name.Local, a.Name.Space == "xmlns"
 }
 
-func (p *xmlParser) declare(e *Element, attrs []xml.Attr) error {
+func (p *parser) declare(e *Element, attrs []xml.Attr) error {
 	for _, a := range attrs {
-		prefix, ok := declaration(a)
+		prefix, ok := declaredPrefix(a)
 		if !ok {
 			continue
 		}
 		if prefix != "" && a.Value == "" || prefix == "xmlns" || prefix == "xml" || strings.Contains(prefix, ":") {
 			return fmt.Errorf("invalid declaration of XML namespace prefix %q", prefix)
 		}
-		e.declared = append(e.declared, binding{prefix, a.Value})
+		e.declared = append(e.declared, nsBinding{prefix, a.Value})
 	}
 	if p.scope = append(p.scope, e.declared...); len(p.scope) > MaxBindings {
 		return fmt.Errorf("more than %d XML namespace declarations in scope", MaxBindings)
@@ -227,9 +227,9 @@ func (p *xmlParser) declare(e *Element, attrs []xml.Attr) error {
 	return nil
 }
 
-func (p *xmlParser) attributes(e *Element, attrs []xml.Attr) error {
+func (p *parser) attributes(e *Element, attrs []xml.Attr) error {
 	for _, a := range attrs {
-		if _, ok := declaration(a); ok {
+		if _, ok := declaredPrefix(a); ok {
 			continue
 		}
 		name, err := p.resolve(a.Name, false)
@@ -239,26 +239,26 @@ func (p *xmlParser) attributes(e *Element, attrs []xml.Attr) error {
 		if a.Name.Space == "xml" && a.Name.Local == "lang" {
 			e.Lang = a.Value
 		}
-		e.attrs = append(e.attrs, xmlAttribute{name, a.Name.Space, a.Value})
+		e.attrs = append(e.attrs, attribute{name, a.Name.Space, a.Value})
 	}
 	return nil
 }
 
-const xmlSpace = "http://www.w3.org/XML/1998/namespace"
+const xmlNamespace = "http://www.w3.org/XML/1998/namespace"
 
 // resolve replaces the prefix of a name with its namespace. An attribute without a prefix has no namespace.
-func (p *xmlParser) resolve(n xml.Name, isElement bool) (Name, error) {
+func (p *parser) resolve(n xml.Name, isElement bool) (Name, error) {
 	switch {
 	case strings.Contains(n.Local, ":"):
 		return Name{}, fmt.Errorf("invalid XML name %q", n.Local)
 	case n.Space == "xml":
-		return Name{xmlSpace, n.Local}, nil
+		return Name{xmlNamespace, n.Local}, nil
 	case n.Space == "" && !isElement:
 		return Name{"", n.Local}, nil
 	}
 	for _, b := range slices.Backward(p.scope) {
 		if b.prefix == n.Space {
-			if p.spaces -= len(b.space); p.spaces < 0 {
+			if p.nsBudget -= len(b.space); p.nsBudget < 0 {
 				return Name{}, errors.New("XML document is too large after namespace expansion")
 			}
 			return Name{b.space, n.Local}, nil
@@ -270,7 +270,7 @@ func (p *xmlParser) resolve(n xml.Name, isElement bool) (Name, error) {
 	return Name{"", n.Local}, nil
 }
 
-func (p *xmlParser) end(t xml.EndElement) error {
+func (p *parser) end(t xml.EndElement) error {
 	last := len(p.open) - 1
 	if last < 0 || p.raw[last] != t.Name {
 		return fmt.Errorf("unexpected XML end tag </%s>", t.Name.Local)
@@ -282,7 +282,7 @@ func (p *xmlParser) end(t xml.EndElement) error {
 
 // Attr returns the value of the unqualified attribute with the given name, or "" if it is absent.
 func (e *Element) Attr(local string) string {
-	i := slices.IndexFunc(e.attrs, func(a xmlAttribute) bool { return a.name == Name{"", local} })
+	i := slices.IndexFunc(e.attrs, func(a attribute) bool { return a.name == Name{"", local} })
 	if i < 0 {
 		return ""
 	}

@@ -107,19 +107,19 @@ func (e *Element) InnerXML() string {
 
 // OuterXML is like InnerXML but includes the element's own tags.
 func (e *Element) OuterXML() string {
-	return string(appendContent(nil, content{element: e}, nil))
+	return string(appendContent(nil, childNode{element: e}, nil))
 }
 
 // appendContent serializes a parsed node and adds any missing namespace declarations. scope holds the declarations
 // already written by its ancestors.
-func appendContent(b []byte, c content, scope []binding) []byte {
+func appendContent(b []byte, c childNode, scope []nsBinding) []byte {
 	e := c.element
 	if e == nil {
 		return AppendText(b, c.text)
 	}
 	declared := slices.Clone(e.declared)
 	need := func(prefix, space string) {
-		if prefix == "xml" || slices.ContainsFunc(declared, func(d binding) bool { return d.prefix == prefix }) {
+		if prefix == "xml" || slices.ContainsFunc(declared, func(d nsBinding) bool { return d.prefix == prefix }) {
 			return
 		}
 		for _, d := range slices.Backward(scope) {
@@ -130,7 +130,7 @@ func appendContent(b []byte, c content, scope []binding) []byte {
 				return
 			}
 		}
-		declared = append(declared, binding{prefix, space})
+		declared = append(declared, nsBinding{prefix, space})
 	}
 	need(e.prefix, e.Name.Space)
 	for _, a := range e.attrs {

@@ -16,7 +16,7 @@ import (
 )
 
 // RaftGroup is the raft group that replicates the locks. *cachefsm.Group implements it.
-type Agreed interface {
+type RaftGroup interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
 	Read(ctx context.Context, op []byte, fresh bool) (op.Result, error)
 	Applied() <-chan struct{} // closed when the next entry has been applied
@@ -27,11 +27,11 @@ type Agreed interface {
 
 // ClusterDeps holds the dependencies of a Cluster.
 type ClusterDeps struct {
-	Group Agreed
+	Group RaftGroup
 	Table *davlock.Table // this node's replica of the group's lock table
 	// Call sends an RPC to a node, which may be this one, and returns the reply of that node's HandleRPC. It returns
 	// ErrPeerOutdated if the node does not support lock RPCs.
-	Call  func(ctx context.Context, to string, question []byte) ([]byte, error)
+	Call  func(ctx context.Context, to string, request []byte) ([]byte, error)
 	Clock clock.Clock
 	Log   *slog.Logger
 }
@@ -45,43 +45,43 @@ type ClusterDeps struct {
 // implements the leader's side.
 type Cluster struct {
 	ClusterDeps
-	look bool   // writers check only the local replica for locks
-	here *holds // serializes this node's requests by path
+	localCheck   bool              // writers check only the local replica for locks
+	reservations *reservationTable // serializes this node's requests by path
 
-	work sync.WaitGroup // goroutines that Run waits for
-	life context.Context
+	wg     sync.WaitGroup // goroutines that Run waits for
+	runCtx context.Context
 
-	asked, lost atomic.Uint64
+	leasesRequested, leasesLost atomic.Uint64
 
-	mu     sync.Mutex
-	runs   bool
-	office *office // nil unless this node is the leader
-	reign  uint64  // highest term of a leader that queried this node's leases
-	grants map[uint64]*grant
+	mu         sync.Mutex
+	running    bool
+	manager    *leaseManager // nil unless this node is the leader
+	leaderTerm uint64        // highest term of a leader that queried this node's leases
+	leases     map[uint64]*writeLease
 }
 
 // writeLease is a lease that the leader has granted to this node.
-type grant struct {
+type writeLease struct {
 	id      uint64
 	targets []Target
-	lost    func()
-	stray   bool // the last acquire RPC got no reply and may still reach the leader
+	onLost  func()
+	unacked bool // the last acquire RPC got no reply and may still reach the leader
 
 	// The fields below are guarded by Cluster.mu.
-	fence uint64        // latest fencing token received from the leader; see package davlock
-	asked time.Duration // when the last successful acquire or renew RPC was sent
-	dead  bool          // the lease may have been reassigned
-	open  bool          // a fenced command may still commit: let the lease expire, so that the leader advances the token
+	fence           uint64        // latest fencing token received from the leader; see package davlock
+	requestedAt     time.Duration // when the last successful acquire or renew RPC was sent
+	lost            bool          // the lease may have been reassigned
+	commandInFlight bool          // a fenced command may still commit: let the lease expire, so that the leader advances the token
 }
 
 const (
-	keepFor    = 5 * time.Second        // validity of a write lease
-	keepEvery  = time.Second            // age at which a lease is renewed
-	lookEvery  = 250 * time.Millisecond // period of the background loops
-	firstPause = 20 * time.Millisecond  // initial delay before an RPC is retried
-	askWithin  = 3 * time.Second        // time to wait for the leader's reply
-	leaderless = 5 * time.Second        // time to wait for a reachable leader
-	afterwards = 10 * time.Second       // time allowed for a fenced command, even if the client disconnects
+	leaseTTL       = 5 * time.Second        // validity of a write lease
+	renewInterval  = time.Second            // age at which a lease is renewed
+	tickInterval   = 250 * time.Millisecond // period of the background loops
+	initialBackoff = 20 * time.Millisecond  // initial delay before an RPC is retried
+	rpcTimeout     = 3 * time.Second        // time to wait for the leader's reply
+	leaderTimeout  = 5 * time.Second        // time to wait for a reachable leader
+	commitTimeout  = 10 * time.Second       // time allowed for a fenced command, even if the client disconnects
 )
 
 var (
@@ -92,14 +92,14 @@ var (
 	ErrOutdated = errors.New("webdav: a node runs a version without cluster-wide locks")
 )
 
-var errLost = errors.New("write lease lost")
+var errLeaseLost = errors.New("write lease lost")
 
 // NewCluster returns a cluster-wide lock manager. Call SetDeps and start Run before using it.
 //
 // If localCheck is true, writers check only this node's replica of the lock table. That saves an RPC to the leader, but
 // can miss a lock that was just granted.
-func NewCluster(local bool) *Cluster {
-	return &Cluster{look: local, here: newHolds(), grants: map[uint64]*grant{}}
+func NewCluster(localCheck bool) *Cluster {
+	return &Cluster{localCheck: localCheck, reservations: newReservationTable(), leases: map[uint64]*writeLease{}}
 }
 
 // SetDeps sets the dependencies of c. It must be called before any other method.
@@ -109,20 +109,20 @@ func (c *Cluster) Join(d ClusterDeps) { c.ClusterDeps = d }
 // ready once it has started and returns nil after ctx is canceled and its goroutines have exited.
 func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.mu.Lock()
-	c.life, c.runs = ctx, true
+	c.runCtx, c.running = ctx, true
 	c.mu.Unlock()
 	ready()
-	c.spawn(func() { c.every(ctx, func() { c.seat() }) })
-	c.every(ctx, func() { c.keep(ctx) })
+	c.spawn(func() { c.every(ctx, func() { c.currentManager() }) })
+	c.every(ctx, func() { c.renewDue(ctx) })
 	c.mu.Lock()
-	c.runs = false
+	c.running = false
 	c.mu.Unlock()
-	c.work.Wait()
+	c.wg.Wait()
 	return nil
 }
 
 func (c *Cluster) every(ctx context.Context, do func()) {
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -138,8 +138,8 @@ func (c *Cluster) every(ctx context.Context, do func()) {
 func (c *Cluster) spawn(do func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.runs {
-		c.work.Go(do)
+	if c.running {
+		c.wg.Go(do)
 	}
 }
 
@@ -149,55 +149,55 @@ func (c *Cluster) now() time.Duration { return c.Clock.Now().Boot }
 // Acquire implements Manager. Local requests for the same path are serialized first, so that only one of them at a time
 // contacts the leader.
 func (c *Cluster) Hold(ctx context.Context, claim Claim) (release func(), blocked []Lock, err error) {
-	if c.look && claim.writes() {
-		return c.here.hold(ctx, claim.Targets, func() ([]Lock, error) { return claim.blocked(c.Table), nil })
+	if c.localCheck && claim.writes() {
+		return c.reservations.acquire(ctx, claim.Targets, func() ([]Lock, error) { return claim.blockingLocks(c.Table), nil })
 	}
-	mine, err := c.here.take(ctx, claim.Targets)
+	res, err := c.reservations.reserve(ctx, claim.Targets)
 	if err != nil {
 		return nil, nil, err
 	}
-	g, blocked, err := c.grant(ctx, claim)
-	if g == nil {
-		c.here.end(mine)
+	lease, blocked, err := c.acquireLease(ctx, claim)
+	if lease == nil {
+		c.reservations.release(res)
 		return nil, blocked, err
 	}
 	return func() {
-		c.release(g)
-		c.here.end(mine)
+		c.release(lease)
+		c.reservations.release(res)
 	}, nil, nil
 }
 
 // acquireLease requests a write lease from the leader. It retries until the lease is granted, the leader reports
 // blocking locks, ctx is done, or no leader has replied for leaderTimeout.
-func (c *Cluster) grant(ctx context.Context, claim Claim) (*grant, []Lock, error) {
-	c.asked.Add(1)
-	g := &grant{id: rand.Uint64(), targets: claim.Targets, lost: claim.Lost}
-	pause, heard := firstPause, c.now()
+func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, []Lock, error) {
+	c.leasesRequested.Add(1)
+	lease := &writeLease{id: rand.Uint64(), targets: claim.Targets, onLost: claim.Lost}
+	backoff, lastContact := initialBackoff, c.now()
 	for {
-		asked := c.now()
-		a, err := c.request(ctx, g, claim)
+		sentAt := c.now()
+		a, err := c.sendAcquire(ctx, lease, claim)
 		switch {
-		case err == nil && a.status == granted && len(a.fences) == 1:
-			if c.accept(g, a, asked) {
-				if err := c.await(ctx, a.changed); err != nil {
-					c.release(g)
+		case err == nil && a.status == statusOK && len(a.fences) == 1:
+			if c.accept(lease, a, sentAt) {
+				if err := c.waitApplied(ctx, a.changed); err != nil {
+					c.release(lease)
 					return nil, nil, err
 				}
-				return g, nil, nil
+				return lease, nil, nil
 			}
-		case err == nil && a.status == blockedBy:
+		case err == nil && a.status == statusBlocked:
 			return nil, a.locks, nil
-		case err == nil && a.status == later:
-			heard = c.now()
-		case err == nil && a.status == outdated:
+		case err == nil && a.status == statusRetry:
+			lastContact = c.now()
+		case err == nil && a.status == statusOutdated:
 			err = ErrOutdated
 		}
-		if ctx.Err() == nil && c.now()-heard < leaderless && !errors.Is(err, ErrOutdated) {
-			sleep(ctx, pause)
-			pause = min(2*pause, lookEvery)
+		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout && !errors.Is(err, ErrOutdated) {
+			sleep(ctx, backoff)
+			backoff = min(2*backoff, tickInterval)
 			continue
 		}
-		c.spawn(func() { c.free(g.id) }) // a request that timed out may have been granted
+		c.spawn(func() { c.sendRelease(lease.id) }) // a request that timed out may have been granted
 		if ctx.Err() != nil {
 			return nil, nil, ctx.Err()
 		}
@@ -208,15 +208,15 @@ func (c *Cluster) grant(ctx context.Context, claim Claim) (*grant, []Lock, error
 // sendAcquire sends one acquire RPC to the leader. If the previous RPC got no reply, sendAcquire first releases its
 // lease ID and picks a new one. The old RPC may still arrive, and the leader would then revoke the lease held under
 // that ID.
-func (c *Cluster) request(ctx context.Context, g *grant, claim Claim) (a answer, err error) {
-	if g.stray {
-		if a, err = c.ask(ctx, askFree(g.id)); err != nil || a.status == elsewhere {
+func (c *Cluster) sendAcquire(ctx context.Context, lease *writeLease, claim Claim) (a leaseReply, err error) {
+	if lease.unacked {
+		if a, err = c.callLeader(ctx, encodeRelease(lease.id)); err != nil || a.status == statusNotLeader {
 			return a, err
 		}
-		g.id = rand.Uint64()
+		lease.id = rand.Uint64()
 	}
-	a, err = c.ask(ctx, askHold(g.id, claim))
-	g.stray = err != nil
+	a, err = c.callLeader(ctx, encodeAcquire(lease.id, claim))
+	lease.unacked = err != nil
 	return a, err
 }
 
@@ -246,36 +246,36 @@ func sleep(ctx context.Context, d time.Duration) {
 }
 
 // callLeader sends an RPC to the current leader and decodes the reply.
-func (c *Cluster) ask(ctx context.Context, question []byte) (a answer, err error) {
+func (c *Cluster) callLeader(ctx context.Context, request []byte) (a leaseReply, err error) {
 	leader := c.Group.Leader()
 	if leader == "" {
 		return a, ErrNoQuorum
 	}
-	ctx, cancel := context.WithTimeout(ctx, askWithin)
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	b, err := c.Call(ctx, leader, question)
+	b, err := c.Call(ctx, leader, request)
 	if err != nil {
 		return a, err
 	}
-	return parseAnswer(b)
+	return decodeReply(b)
 }
 
 // accept records a granted lease and reports whether it is usable. It is not if it has already expired, or if a newer
 // leader has queried this node's leases in the meantime and therefore does not know about it.
-func (c *Cluster) accept(g *grant, a answer, asked time.Duration) bool {
+func (c *Cluster) accept(lease *writeLease, a leaseReply, sentAt time.Duration) bool {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if a.term < c.reign || now-asked >= keepFor {
+	if a.term < c.leaderTerm || now-sentAt >= leaseTTL {
 		return false
 	}
-	g.fence, g.asked = a.fences[0], asked
-	c.grants[g.id] = g
+	lease.fence, lease.requestedAt = a.fences[0], sentAt
+	c.leases[lease.id] = lease
 	return true
 }
 
 // waitApplied blocks until the local lock table has applied the change with the given log index.
-func (c *Cluster) await(ctx context.Context, changed uint64) error {
+func (c *Cluster) waitApplied(ctx context.Context, changed uint64) error {
 	for {
 		applied := c.Group.Applied()
 		if c.Table.Changed() >= changed {
@@ -289,103 +289,103 @@ func (c *Cluster) await(ctx context.Context, changed uint64) error {
 	}
 }
 
-func (c *Cluster) release(g *grant) {
+func (c *Cluster) release(lease *writeLease) {
 	c.mu.Lock()
-	tell := c.grants[g.id] == g && !g.open
-	delete(c.grants, g.id)
+	notify := c.leases[lease.id] == lease && !lease.commandInFlight
+	delete(c.leases, lease.id)
 	c.mu.Unlock()
-	if tell {
-		c.spawn(func() { c.free(g.id) })
+	if notify {
+		c.spawn(func() { c.sendRelease(lease.id) })
 	}
 }
 
 // sendRelease notifies the leader that a lease is released. This is best effort: if it fails, the lease expires on the
 // leader.
-func (c *Cluster) free(id uint64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.life), keepFor)
+func (c *Cluster) sendRelease(id uint64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.runCtx), leaseTTL)
 	defer cancel()
 	for {
-		a, err := c.ask(ctx, askFree(id))
-		if err == nil && a.status == granted || ctx.Err() != nil || c.life.Err() != nil {
+		a, err := c.callLeader(ctx, encodeRelease(id))
+		if err == nil && a.status == statusOK || ctx.Err() != nil || c.runCtx.Err() != nil {
 			return
 		}
-		sleep(ctx, firstPause)
+		sleep(ctx, initialBackoff)
 	}
 }
 
 // renewDue renews the leases that are older than renewInterval and marks expired ones as lost. It waits for the reply
 // only until the first of them expires, because the leader may reassign that lease soon afterwards.
-func (c *Cluster) keep(ctx context.Context) {
+func (c *Cluster) renewDue(ctx context.Context) {
 	var ids []uint64
-	now, left := c.now(), keepFor
+	now, remaining := c.now(), leaseTTL
 	c.mu.Lock()
-	for id, g := range c.grants {
-		switch age := now - g.asked; {
-		case g.dead || age < keepEvery:
-		case age >= keepFor:
-			c.lose(g)
+	for id, lease := range c.leases {
+		switch age := now - lease.requestedAt; {
+		case lease.lost || age < renewInterval:
+		case age >= leaseTTL:
+			c.markLost(lease)
 		default:
 			ids = append(ids, id)
-			left = min(left, keepFor-age)
+			remaining = min(remaining, leaseTTL-age)
 		}
 	}
 	c.mu.Unlock()
 	if len(ids) > 0 {
-		ctx, cancel := context.WithTimeout(ctx, left)
+		ctx, cancel := context.WithTimeout(ctx, remaining)
 		defer cancel()
 		c.renew(ctx, ids)
 	}
 }
 
 func (c *Cluster) renew(ctx context.Context, ids []uint64) {
-	asked := c.now()
-	ctx, cancel := context.WithTimeout(ctx, waitsFor) // short, because the leader may change
+	sentAt := c.now()
+	ctx, cancel := context.WithTimeout(ctx, handlerTimeout) // short, because the leader may change
 	defer cancel()
-	a, err := c.ask(ctx, askKeep(ids))
+	a, err := c.callLeader(ctx, encodeRenew(ids))
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	answered := err == nil && a.status == granted && len(a.fences) == len(ids) && a.term >= c.reign
+	replied := err == nil && a.status == statusOK && len(a.fences) == len(ids) && a.term >= c.leaderTerm
 	for i, id := range ids {
-		g := c.grants[id]
+		lease := c.leases[id]
 		switch {
-		case g == nil || g.dead:
-		case answered && a.fences[i] != noFence && now-asked < keepFor:
-			g.fence, g.asked = a.fences[i], asked
-		case answered || now-g.asked >= keepFor:
-			c.lose(g)
+		case lease == nil || lease.lost:
+		case replied && a.fences[i] != noFence && now-sentAt < leaseTTL:
+			lease.fence, lease.requestedAt = a.fences[i], sentAt
+		case replied || now-lease.requestedAt >= leaseTTL:
+			c.markLost(lease)
 		}
 	}
 }
 
 // markLost records that a lease may have been reassigned and notifies its holder. The caller must hold c.mu.
-func (c *Cluster) lose(g *grant) {
-	g.dead = true
-	c.lost.Add(1)
-	if g.lost != nil {
-		g.lost()
+func (c *Cluster) markLost(lease *writeLease) {
+	lease.lost = true
+	c.leasesLost.Add(1)
+	if lease.onLost != nil {
+		lease.onLost()
 	}
-	c.Log.Warn("write lease lost before the write finished (node paused or leader unreachable)", "path", g.targets[0].Path)
+	c.Log.Warn("write lease lost before the write finished (node paused or leader unreachable)", "path", lease.targets[0].Path)
 }
 
 // reportLeases returns the encoded list of this node's valid leases for the new leader of the given term. That leader
 // may immediately reassign any path that is not in the list.
-func (c *Cluster) tell(term uint64) []byte {
+func (c *Cluster) reportLeases(term uint64) []byte {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reign = max(c.reign, term)
-	var held []*grant
-	for _, g := range c.grants {
+	c.leaderTerm = max(c.leaderTerm, term)
+	var held []*writeLease
+	for _, lease := range c.leases {
 		switch {
-		case g.dead:
-		case now-g.asked >= keepFor:
-			c.lose(g)
+		case lease.lost:
+		case now-lease.requestedAt >= leaseTTL:
+			c.markLost(lease)
 		default:
-			held = append(held, g)
+			held = append(held, lease)
 		}
 	}
-	return appendHeld(held)
+	return encodeLeases(held)
 }
 
 // List implements Manager.
@@ -399,7 +399,7 @@ func (c *Cluster) List(path string, below bool) []Lock {
 
 // Sync implements Manager. If no leader is reachable, it returns ErrNoQuorum within one second.
 func (c *Cluster) Sync(ctx context.Context) error {
-	if c.look {
+	if c.localCheck {
 		return nil
 	}
 	if c.Group.Leader() == "" {
@@ -409,7 +409,7 @@ func (c *Cluster) Sync(ctx context.Context) error {
 	defer cancel()
 	r, err := c.Group.Read(ctx, davlock.Changed(), true)
 	if err == nil {
-		err = c.await(ctx, uint64(r.Num))
+		err = c.waitApplied(ctx, uint64(r.Num))
 	}
 	if err != nil {
 		return noQuorum(err)
@@ -420,14 +420,14 @@ func (c *Cluster) Sync(ctx context.Context) error {
 // Create implements Manager.
 func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 	for {
-		r, err := c.fenced(ctx, l.Path, l.Deep, func(fence uint64) []byte { return davlock.Create(fence, l) })
+		r, err := c.applyFenced(ctx, l.Path, l.Deep, func(fence uint64) []byte { return davlock.Create(fence, l) })
 		switch {
 		case err != nil:
-			c.spawn(func() { c.takeBack(l) })
+			c.spawn(func() { c.rollBack(l) })
 			return Lock{}, err
 		case r.Code == op.Exists:
 			if with := c.Table.Conflicts(l); len(with) > 0 || ctx.Err() != nil {
-				return Lock{}, &Conflict{with}
+				return Lock{}, &ConflictError{with}
 			}
 			continue // the conflicting locks have been removed since; retry
 		case r.Code != op.OK:
@@ -439,14 +439,14 @@ func (c *Cluster) Create(ctx context.Context, l Lock) (Lock, error) {
 }
 
 // rollBack removes a lock whose creation was reported to the client as failed but may have been committed.
-func (c *Cluster) takeBack(l Lock) {
-	ctx, cancel := context.WithTimeout(c.life, time.Minute)
+func (c *Cluster) rollBack(l Lock) {
+	ctx, cancel := context.WithTimeout(c.runCtx, time.Minute)
 	defer cancel()
 	for ctx.Err() == nil {
 		if _, err := c.Group.Do(ctx, davlock.Unlock(l.Token, l.Path, l.Principal)); err == nil {
 			return
 		}
-		sleep(ctx, lookEvery)
+		sleep(ctx, tickInterval)
 	}
 }
 
@@ -455,69 +455,69 @@ func (c *Cluster) Drop(ctx context.Context, path string, self bool) error {
 	if len(c.Table.Under(path, self)) == 0 { // none can be created while this node holds the write lease
 		return nil
 	}
-	_, err := c.fenced(ctx, path, true, func(fence uint64) []byte { return davlock.Drop(fence, path, self) })
+	_, err := c.applyFenced(ctx, path, true, func(fence uint64) []byte { return davlock.Drop(fence, path, self) })
 	return err
 }
 
 // applyFenced commits a command that carries the fencing token of this node's write lease on path. The command has no
 // effect if the lease has been lost.
-func (c *Cluster) fenced(ctx context.Context, path string, deep bool, make func(fence uint64) []byte) (op.Result, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), afterwards)
+func (c *Cluster) applyFenced(ctx context.Context, path string, deep bool, command func(fence uint64) []byte) (op.Result, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
 	for {
-		g, fence := c.holder(path, deep)
-		if g == nil {
-			return op.Result{}, noQuorum(errLost)
+		lease, fence := c.leaseFor(path, deep)
+		if lease == nil {
+			return op.Result{}, noQuorum(errLeaseLost)
 		}
-		r, err := c.Group.Do(ctx, make(fence))
+		r, err := c.Group.Do(ctx, command(fence))
 		switch {
 		case err != nil:
 			c.mu.Lock()
-			g.open = true
+			lease.commandInFlight = true
 			c.mu.Unlock()
 			return r, noQuorum(err)
 		case r.Code != op.Refused:
-			return r, c.await(ctx, uint64(r.Num))
+			return r, c.waitApplied(ctx, uint64(r.Num))
 		}
-		sleep(ctx, firstPause)
-		c.renew(ctx, []uint64{g.id}) // get the new token: the leader changed or another lease expired
+		sleep(ctx, initialBackoff)
+		c.renew(ctx, []uint64{lease.id}) // get the new token: the leader changed or another lease expired
 	}
 }
 
 // leaseFor returns this node's write lease on path and its fencing token. The lease is nil if no lease covers the path
 // or if one that does has been lost.
-func (c *Cluster) holder(path string, deep bool) (holder *grant, fence uint64) {
+func (c *Cluster) leaseFor(path string, deep bool) (holder *writeLease, fence uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, g := range c.grants {
-		for _, t := range g.targets {
+	for _, lease := range c.leases {
+		for _, t := range lease.targets {
 			covers := t.Path == path && (t.Deep || !deep) || t.Deep && davlock.IsBelow(t.Path, path)
-			if !covers || t.Need == NeedMembers {
+			if !covers || t.Need == AccessMembers {
 				continue
 			}
-			if g.dead {
+			if lease.lost {
 				return nil, 0
 			}
-			holder = g
+			holder = lease
 		}
 	}
 	switch {
 	case holder != nil:
 		return holder, holder.fence
-	case c.look: // the path is reserved only locally, without a lease
-		return &grant{}, c.Table.Fence()
+	case c.localCheck: // the path is reserved only locally, without a lease
+		return &writeLease{}, c.Table.Fence()
 	}
 	return nil, 0
 }
 
 // Refresh implements Manager.
 func (c *Cluster) Refresh(ctx context.Context, token, path, principal string, ttl time.Duration) (l Lock, err error) {
-	if err := c.named(ctx, davlock.Refresh(token, path, principal, ttl)); err != nil {
+	if err := c.applyByToken(ctx, davlock.Refresh(token, path, principal, ttl)); err != nil {
 		return l, err
 	}
 	l, ok := c.Table.Find(token, path)
 	if !ok {
-		return l, ErrNoLock // removed right after the refresh
+		return l, ErrNotFound // removed right after the refresh
 	}
 	l.Expires = time.Now().Add(ttl)
 	return l, nil
@@ -525,23 +525,23 @@ func (c *Cluster) Refresh(ctx context.Context, token, path, principal string, tt
 
 // Unlock implements Manager.
 func (c *Cluster) Unlock(ctx context.Context, token, path, principal string) error {
-	return c.named(ctx, davlock.Unlock(token, path, principal))
+	return c.applyByToken(ctx, davlock.Unlock(token, path, principal))
 }
 
 // applyByToken commits a Refresh or Unlock command and converts its result code to an error.
-func (c *Cluster) named(ctx context.Context, o []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, leaderless)
+func (c *Cluster) applyByToken(ctx context.Context, o []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	r, err := c.Group.Do(ctx, o)
 	switch {
 	case err != nil:
 		return noQuorum(err)
 	case r.Code == op.NotFound:
-		return ErrNoLock
+		return ErrNotFound
 	case r.Code == op.Refused:
-		return ErrNotYours
+		return ErrNotOwner
 	}
-	return c.await(ctx, uint64(r.Num))
+	return c.waitApplied(ctx, uint64(r.Num))
 }
 
 // ClusterStats holds the counters of a Cluster.
@@ -553,5 +553,5 @@ type ClusterStats struct {
 
 // Stats returns the current counters. It is safe for concurrent use.
 func (c *Cluster) Stats() ClusterStats {
-	return ClusterStats{uint64(c.Table.Len()), c.asked.Load(), c.lost.Load()}
+	return ClusterStats{uint64(c.Table.Len()), c.leasesRequested.Load(), c.leasesLost.Load()}
 }

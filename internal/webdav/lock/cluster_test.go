@@ -20,18 +20,18 @@ import (
 
 // fakeGroup is an in-memory RaftGroup of two nodes, in which n1 is always the leader. Tests with real clusters and
 // injected faults are in package node.
-type oneLog struct {
-	mu      sync.Mutex
-	index   uint64
-	table   *davlock.Table
-	applied chan struct{}
-	before  func() // if set, runs once before the next command is applied
+type fakeGroup struct {
+	mu          sync.Mutex
+	index       uint64
+	table       *davlock.Table
+	applied     chan struct{}
+	beforeApply func() // if set, runs once before the next command is applied
 }
 
-func (l *oneLog) Do(_ context.Context, o []byte) (op.Result, error) {
+func (l *fakeGroup) Do(_ context.Context, o []byte) (op.Result, error) {
 	l.mu.Lock()
-	before := l.before
-	l.before = nil
+	before := l.beforeApply
+	l.beforeApply = nil
 	l.mu.Unlock()
 	if before != nil {
 		before()
@@ -46,38 +46,38 @@ func (l *oneLog) Do(_ context.Context, o []byte) (op.Result, error) {
 	return l.table.Apply(l.index, at, o), nil
 }
 
-func (l *oneLog) Read(ctx context.Context, o []byte, _ bool) (op.Result, error) {
+func (l *fakeGroup) Read(ctx context.Context, o []byte, _ bool) (op.Result, error) {
 	return l.table.Read(o), ctx.Err()
 }
 
-func (l *oneLog) Applied() <-chan struct{} {
+func (l *fakeGroup) Applied() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.applied
 }
 
-func (*oneLog) Leader() string                     { return "n1" }
-func (*oneLog) Leading() (uint64, bool)            { return 7, true }
-func (*oneLog) Members() (voters, others []string) { return []string{"n1", "n2"}, nil }
+func (*fakeGroup) Leader() string                     { return "n1" }
+func (*fakeGroup) Leading() (uint64, bool)            { return 7, true }
+func (*fakeGroup) Members() (voters, others []string) { return []string{"n1", "n2"}, nil }
 
-type bubbleClock struct{}
+type synctestClock struct{}
 
-func (bubbleClock) Now() clock.Reading {
+func (synctestClock) Now() clock.Reading {
 	return clock.Reading{Boot: time.Duration(time.Now().UnixNano())}
 }
 
 // withLeader runs test in a synctest bubble against the Cluster of the leader, n1. peerReply supplies the reply of n2
 // when the leader queries its leases.
-func leading(t *testing.T, tell func() ([]byte, error), test func(t *testing.T, c *Cluster)) {
+func withLeader(t *testing.T, peerReply func() ([]byte, error), test func(t *testing.T, c *Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
-		log := &oneLog{table: davlock.New(), applied: make(chan struct{})}
+		log := &fakeGroup{table: davlock.New(), applied: make(chan struct{})}
 		c := NewCluster(false)
-		c.Join(ClusterDeps{Group: log, Table: log.table, Clock: bubbleClock{}, Log: slog.New(slog.DiscardHandler), Call: func(ctx context.Context, to string, question []byte) ([]byte, error) {
+		c.Join(ClusterDeps{Group: log, Table: log.table, Clock: synctestClock{}, Log: slog.New(slog.DiscardHandler), Call: func(ctx context.Context, to string, request []byte) ([]byte, error) {
 			if to == "n1" {
-				return c.Answer(ctx, "n1", question)
+				return c.Answer(ctx, "n1", request)
 			}
-			return tell()
+			return peerReply()
 		}})
 		var running sync.WaitGroup
 		running.Go(func() { _ = c.Run(ctx, func() {}) })
@@ -90,18 +90,18 @@ func leading(t *testing.T, tell func() ([]byte, error), test func(t *testing.T, 
 
 // A node with an older version ignores locks. While one is in the cluster, no write lease is granted and writers fail
 // immediately.
-func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
+func TestAcquireFailsWhilePeerIsOutdated(t *testing.T) {
 	var upgraded atomic.Bool
-	tell := func() ([]byte, error) {
+	peerReply := func() ([]byte, error) {
 		if !upgraded.Load() {
 			return nil, ErrOutdated
 		}
-		return appendHeld(nil), nil
+		return encodeLeases(nil), nil
 	}
-	leading(t, tell, func(t *testing.T, c *Cluster) {
-		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
-		if _, _, err := c.Hold(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrOutdated) || time.Since(began) > time.Second {
-			t.Errorf("Acquire: %v after %v", err, time.Since(began))
+	withLeader(t, peerReply, func(t *testing.T, c *Cluster) {
+		claim, start := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
+		if _, _, err := c.Hold(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrOutdated) || time.Since(start) > time.Second {
+			t.Errorf("Acquire: %v after %v", err, time.Since(start))
 		}
 		upgraded.Store(true)
 		time.Sleep(time.Second)
@@ -114,54 +114,54 @@ func TestNothingIsHeldBesideAnEarlierVersion(t *testing.T) {
 }
 
 // A release RPC can overtake the acquire RPC for the same lease. The leader must then not grant the lease.
-func TestAHoldThatWasGivenBackBefore(t *testing.T) {
-	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+func TestReleaseBeforeAcquireGrantsNoLease(t *testing.T) {
+	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 		claim := Claim{Targets: []Target{{"/s", false, NeedWrite}}}
-		for _, question := range [][]byte{askFree(7), askHold(7, claim)} {
-			if _, err := c.Answer(t.Context(), "n2", question); err != nil {
+		for _, request := range [][]byte{encodeRelease(7), encodeAcquire(7, claim)} {
+			if _, err := c.Answer(t.Context(), "n2", request); err != nil {
 				t.Fatal(err)
 			}
 		}
-		began := time.Now()
+		start := time.Now()
 		release, _, err := c.Hold(t.Context(), claim)
 		if err != nil {
 			t.Fatal(err)
 		}
 		release()
-		if took := time.Since(began); took > time.Second {
+		if took := time.Since(start); took > time.Second {
 			t.Errorf("path became available only after %v", took)
 		}
 	})
 }
 
 // noLeases is the reply of a node without leases to a new leader's query.
-func holdsNothing() ([]byte, error) { return appendHeld(nil), nil }
+func noLeases() ([]byte, error) { return encodeLeases(nil), nil }
 
 // wantLeaseValid renews a lease on behalf of n2 and fails the test if the leader refuses.
-func wantHeld(t *testing.T, c *Cluster, id uint64) {
+func wantLeaseValid(t *testing.T, c *Cluster, id uint64) {
 	t.Helper()
-	if a, err := c.Answer(t.Context(), "n2", askKeep([]uint64{id})); err != nil || !bytes.Equal(a, answer{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
+	if a, err := c.Answer(t.Context(), "n2", encodeRenew([]uint64{id})); err != nil || !bytes.Equal(a, leaseReply{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
 		t.Errorf("lease %d was not renewed: %q, %v", id, a, err)
 	}
 }
 
 // An acquire RPC whose reply was lost may have been processed, or may reach the leader after its retry was granted. It
 // must neither block the retry nor revoke the retry's lease.
-func TestAQuestionWithoutAnAnswer(t *testing.T) {
-	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+func TestAcquireRetriesSafelyAfterLostReply(t *testing.T) {
+	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 		synctest.Wait()
 		call, first := c.Call, []byte(nil)
-		c.Call = func(ctx context.Context, to string, question []byte) ([]byte, error) {
-			a, err := call(ctx, to, question)
+		c.Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+			a, err := call(ctx, to, request)
 			if first == nil {
-				first = question
+				first = request
 				return nil, errors.New("connection lost")
 			}
 			return a, err
 		}
-		claim, began := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
+		claim, start := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
 		release, _, err := c.Hold(t.Context(), claim)
-		if took := time.Since(began); err != nil || took > time.Second {
+		if took := time.Since(start); err != nil || took > time.Second {
 			t.Fatalf("Acquire returned after %v: %v", took, err)
 		}
 		defer release()
@@ -170,46 +170,46 @@ func TestAQuestionWithoutAnAnswer(t *testing.T) {
 		if _, err := c.Answer(over, "n1", first); err != nil {
 			t.Fatal(err)
 		}
-		if b, err := c.Answer(t.Context(), "n2", askHold(9, claim)); err != nil || b[0] != later {
+		if b, err := c.Answer(t.Context(), "n2", encodeAcquire(9, claim)); err != nil || b[0] != statusRetry {
 			t.Errorf("reply to a competing node = %q, %v; want statusRetry", b, err)
 		}
 	})
 }
 
 // A lease that is granted again under the same ID must survive the revocation of the expired one.
-func TestAHoldBesideALateOne(t *testing.T) {
-	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+func TestRegrantedLeaseSurvivesRevocation(t *testing.T) {
+	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 		hold := func() {
-			if b, err := c.Answer(t.Context(), "n2", askHold(7, Claim{Targets: []Target{{"/s", false, NeedWrite}}})); err != nil || b[0] != granted {
+			if b, err := c.Answer(t.Context(), "n2", encodeAcquire(7, Claim{Targets: []Target{{"/s", false, NeedWrite}}})); err != nil || b[0] != statusOK {
 				t.Errorf("leader replied %q, %v; want statusOK", b, err)
 			}
 		}
 		hold()
-		again, log := false, c.Group.(*oneLog)
+		again, log := false, c.Group.(*fakeGroup)
 		log.mu.Lock()
-		log.before = func() { hold(); again = true }
+		log.beforeApply = func() { hold(); again = true }
 		log.mu.Unlock()
-		time.Sleep(lapseAfter + time.Second)
+		time.Sleep(revokeAfter + time.Second)
 		synctest.Wait()
 		if !again {
 			t.Fatal("fencing token was not advanced for the expired lease")
 		}
-		wantHeld(t, c, 7)
+		wantLeaseValid(t, c, 7)
 	})
 }
 
 // A writer must learn that its lease has expired before the path can be reassigned. A new leader that has queried the
 // node reassigns it immediately, the old leader one second later.
-func TestAHoldThatRanOutIsLost(t *testing.T) {
+func TestExpiredLeaseNotifiesWriter(t *testing.T) {
 	for name, hangs := range map[string]bool{"new leader queries": false, "renewal hangs": true} {
 		t.Run(name, func(t *testing.T) {
-			leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+			withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 				synctest.Wait()
-				var cut, lost atomic.Bool
+				var partitioned, lost atomic.Bool
 				call := c.Call
-				c.Call = func(ctx context.Context, to string, question []byte) ([]byte, error) {
-					if !cut.Load() {
-						return call(ctx, to, question)
+				c.Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+					if !partitioned.Load() {
+						return call(ctx, to, request)
 					}
 					if hangs {
 						<-ctx.Done()
@@ -222,14 +222,14 @@ func TestAHoldThatRanOutIsLost(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer release()
-				cut.Store(true)
-				time.Sleep(keepFor - 50*time.Millisecond)
+				partitioned.Store(true)
+				time.Sleep(leaseTTL - 50*time.Millisecond)
 				if lost.Load() {
 					t.Error("lease was lost before it expired")
 				}
 				time.Sleep(100 * time.Millisecond)
 				if !hangs {
-					if b, err := c.Answer(t.Context(), "n2", askTell(8)); err != nil || !bytes.Equal(b, appendHeld(nil)) {
+					if b, err := c.Answer(t.Context(), "n2", encodeQuery(8)); err != nil || !bytes.Equal(b, encodeLeases(nil)) {
 						t.Errorf("leases reported to the new leader = %q, %v; want none", b, err)
 					}
 				}
@@ -242,21 +242,21 @@ func TestAHoldThatRanOutIsLost(t *testing.T) {
 }
 
 // Any message from another node is either rejected or survives a round trip through the encoder.
-func FuzzQuestion(f *testing.F) {
-	f.Add(askHold(7, Claim{Principal: "ann", Tokens: []string{"t"}, Targets: []Target{{"/s/a", true, NeedMembers}}}))
-	f.Add(answer{status: blockedBy, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
-	f.Add(appendHeld([]*grant{{id: 5, targets: []Target{{"/s", false, NeedWrite}}}}))
-	f.Add(askKeep([]uint64{1, 2}))
+func FuzzRPCRoundTrip(f *testing.F) {
+	f.Add(encodeAcquire(7, Claim{Principal: "ann", Tokens: []string{"t"}, Targets: []Target{{"/s/a", true, AccessMembers}}}))
+	f.Add(leaseReply{status: statusBlocked, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
+	f.Add(encodeLeases([]*writeLease{{id: 5, targets: []Target{{"/s", false, NeedWrite}}}}))
+	f.Add(encodeRenew([]uint64{1, 2}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if a, err := parseAnswer(b); err == nil {
-			again, err := parseAnswer(a.encode())
-			if a.locks = a.locks[:min(len(a.locks), mostTold)]; err != nil || !reflect.DeepEqual(a, again) {
+		if a, err := decodeReply(b); err == nil {
+			again, err := decodeReply(a.encode())
+			if a.locks = a.locks[:min(len(a.locks), maxReportedLocks)]; err != nil || !reflect.DeepEqual(a, again) {
 				t.Errorf("%+v round-trips to %+v, %v", a, again, err)
 			}
 		}
-		if held, err := readHeld(b); err == nil {
+		if held, err := decodeLeases(b); err == nil {
 			for id, targets := range held {
-				again, err := readHeld(appendHeld([]*grant{{id: id, targets: targets}}))
+				again, err := decodeLeases(encodeLeases([]*writeLease{{id: id, targets: targets}}))
 				if err != nil || !reflect.DeepEqual(again[id], targets) {
 					t.Errorf("%+v round-trips to %+v, %v", targets, again, err)
 				}
@@ -264,7 +264,7 @@ func FuzzQuestion(f *testing.F) {
 		}
 		r := op.Read(b)
 		id, c := readClaim(&r)
-		if again := askHold(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
+		if again := encodeAcquire(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
 			t.Errorf("%x is re-encoded as %x", b, again)
 		}
 	})
@@ -272,33 +272,35 @@ func FuzzQuestion(f *testing.F) {
 
 // All RPCs of a node share one connection with a limited number of workers. Blocked acquire RPCs must not use up the
 // workers and delay lease renewals.
-func TestWritersDoNotCrowdOut(t *testing.T) {
-	leading(t, holdsNothing, func(t *testing.T, c *Cluster) {
+func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
+	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 		release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", true, NeedWrite}}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer release()
 		workers := make(chan bool, 1024)
-		ask := func(question []byte) {
+		send := func(request []byte) {
 			workers <- true
 			defer func() { <-workers }()
-			if _, err := c.Answer(t.Context(), "n2", question); err != nil {
+			if _, err := c.Answer(t.Context(), "n2", request); err != nil {
 				t.Error(err)
 			}
 		}
 		var writers sync.WaitGroup
 		defer writers.Wait()
 		for i := range uint64(1100) {
-			writers.Go(func() { ask(askHold(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, NeedWrite}}})) })
+			writers.Go(func() {
+				send(encodeAcquire(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, NeedWrite}}}))
+			})
 		}
 		synctest.Wait()
-		began := time.Now()
-		ask(askKeep(nil))
-		ask(askHold(2000, Claim{Targets: []Target{{"/other", false, NeedWrite}}}))
-		if took := time.Since(began); took > 100*time.Millisecond {
+		start := time.Now()
+		send(encodeRenew(nil))
+		send(encodeAcquire(2000, Claim{Targets: []Target{{"/other", false, NeedWrite}}}))
+		if took := time.Since(start); took > 100*time.Millisecond {
 			t.Errorf("RPCs of a node with many blocked writers took %v", took)
 		}
-		wantHeld(t, c, 2000) // uncontended, so it was granted
+		wantLeaseValid(t, c, 2000) // uncontended, so it was granted
 	})
 }

@@ -28,9 +28,9 @@ type journal struct {
 
 // journalRecord is one line of the journal: either a lock that was granted or refreshed, or the token of a removed
 // lock.
-type record struct {
-	Lock *Lock  `json:"Lock,omitempty"`
-	Gone string `json:"Gone,omitempty"`
+type journalRecord struct {
+	Lock    *Lock  `json:"Lock,omitempty"`
+	Removed string `json:"Gone,omitempty"`
 }
 
 // open loads the unexpired locks and compacts the file.
@@ -49,14 +49,14 @@ func (j *journal) open() ([]*Lock, error) {
 func readJournal(r io.Reader, now time.Time) []*Lock {
 	alive := map[string]*Lock{}
 	for lines := json.NewDecoder(r); ; {
-		var line record
+		var line journalRecord
 		if lines.Decode(&line) != nil {
 			break
 		}
 		if line.Lock != nil {
 			alive[line.Lock.Token] = line.Lock
 		}
-		delete(alive, line.Gone)
+		delete(alive, line.Removed)
 	}
 	maps.DeleteFunc(alive, func(_ string, l *Lock) bool { return !now.Before(l.Expires) })
 	return slices.SortedFunc(maps.Values(alive), func(a, b *Lock) int { return strings.Compare(a.Token, b.Token) })
@@ -71,7 +71,7 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	out, lines := bufio.NewWriter(f), 0
 	encoder := json.NewEncoder(out)
 	for l := range locks {
-		err = errors.Join(err, encoder.Encode(record{Lock: l}))
+		err = errors.Join(err, encoder.Encode(journalRecord{Lock: l}))
 		lines++
 	}
 	if err = errors.Join(err, out.Flush(), f.Sync()); err == nil {
@@ -89,7 +89,7 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 
 // add appends a record. If the file has grown to more than about twice the number of live locks, add rewrites it from
 // locks instead.
-func (j *journal) add(r record, alive int, locks iter.Seq[*Lock]) error {
+func (j *journal) add(r journalRecord, alive int, locks iter.Seq[*Lock]) error {
 	const slack = 1000
 	if j.name == "" {
 		return nil

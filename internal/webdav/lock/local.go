@@ -12,17 +12,17 @@ import (
 // Local is a Manager for a single process. It can persist its locks across restarts in a journal file; the most recent
 // changes may be lost on power failure. It starts no goroutines.
 type Local struct {
-	mu      sync.Mutex
-	journal journal
-	opened  bool
-	locks   *davlock.Set
-	holds   *holds
+	mu           sync.Mutex
+	journal      journal
+	opened       bool
+	locks        *davlock.Set
+	reservations *reservationTable
 }
 
 // NewLocal returns a Local that persists its locks in file, or only in memory if file is empty. The file is read on
 // first use.
 func NewLocal(file string) *Local {
-	return &Local{journal: journal{name: file}, locks: davlock.NewSet(), holds: newHolds()}
+	return &Local{journal: journal{name: file}, locks: davlock.NewSet(), reservations: newReservationTable()}
 }
 
 // lock acquires s.mu, loads the journal on first use and removes expired locks. On error, s.mu is not held.
@@ -52,14 +52,14 @@ func (s *Local) Create(_ context.Context, l Lock) (Lock, error) {
 	}
 	defer s.mu.Unlock()
 	if with := s.locks.Conflicts(l); len(with) > 0 {
-		return Lock{}, &Conflict{with}
+		return Lock{}, &ConflictError{with}
 	}
-	if !s.locks.HasRoom(l) {
+	if !s.locks.HasCapacity(l) {
 		return Lock{}, ErrTooManyLocks
 	}
 	l.Expires = now.Add(l.TTL)
 	s.locks.Put(l)
-	if err := s.keep(record{Lock: &l}); err != nil {
+	if err := s.persist(journalRecord{Lock: &l}); err != nil {
 		s.locks.Remove(l.Token)
 		return Lock{}, err
 	}
@@ -71,9 +71,9 @@ func (s *Local) find(token, path, principal string) (Lock, error) {
 	l, ok := s.locks.Find(token, path)
 	switch {
 	case !ok:
-		return l, ErrNoLock
+		return l, ErrNotFound
 	case l.Principal != principal:
-		return l, ErrNotYours
+		return l, ErrNotOwner
 	}
 	return l, nil
 }
@@ -91,7 +91,7 @@ func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl ti
 	}
 	l.TTL, l.Expires = ttl, now.Add(ttl)
 	s.locks.Put(l)
-	return l, s.keep(record{Lock: &l})
+	return l, s.persist(journalRecord{Lock: &l})
 }
 
 // Unlock implements Manager.
@@ -104,7 +104,7 @@ func (s *Local) Unlock(_ context.Context, token, path, principal string) error {
 		return err
 	}
 	s.locks.Remove(token)
-	return s.keep(record{Gone: token})
+	return s.persist(journalRecord{Removed: token})
 }
 
 // Drop implements Manager.
@@ -115,7 +115,7 @@ func (s *Local) Drop(_ context.Context, path string, self bool) error {
 	defer s.mu.Unlock()
 	for _, l := range s.locks.Under(path, self) {
 		s.locks.Remove(l.Token)
-		if err := s.keep(record{Gone: l.Token}); err != nil {
+		if err := s.persist(journalRecord{Removed: l.Token}); err != nil {
 			return err
 		}
 	}
@@ -136,16 +136,16 @@ func (s *Local) Sync(context.Context) error { return nil }
 
 // Acquire implements Manager.
 func (s *Local) Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
-	return s.holds.hold(ctx, c.Targets, func() ([]Lock, error) {
+	return s.reservations.acquire(ctx, c.Targets, func() ([]Lock, error) {
 		if _, err := s.lock(); err != nil {
 			return nil, err
 		}
 		defer s.mu.Unlock()
-		return c.blocked(s.locks), nil
+		return c.blockingLocks(s.locks), nil
 	})
 }
 
 // persist writes a change to the journal, compacting the file when most of its records are obsolete.
-func (s *Local) keep(r record) error {
+func (s *Local) persist(r journalRecord) error {
 	return s.journal.add(r, s.locks.Len(), s.locks.All())
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // Locks survive a restart, except for expired and removed ones. An incomplete last line in the journal is ignored.
-func TestLocksAreKept(t *testing.T) {
+func TestLocalLocksSurviveRestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	ctx := t.Context()
 	before := NewLocal(file)
@@ -44,7 +44,7 @@ func TestLocksAreKept(t *testing.T) {
 }
 
 // A partially written journal line must not cause later locks to be lost.
-func TestLocksAfterAFullDisk(t *testing.T) {
+func TestJournalRecoversFromPartialWrite(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	locks := NewLocal(file)
 	create := func(token string) error {
@@ -78,7 +78,7 @@ func TestLocksAfterAFullDisk(t *testing.T) {
 }
 
 // The journal is compacted, so its size stays bounded.
-func TestJournalIsRewritten(t *testing.T) {
+func TestJournalIsCompacted(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "locks")
 	locks := NewLocal(file)
 	for range 3000 {
@@ -98,14 +98,14 @@ func TestJournalIsRewritten(t *testing.T) {
 }
 
 // If the journal cannot be read, the existing locks are unknown and all writes must be refused.
-func TestLocksThatCannotBeRead(t *testing.T) {
+func TestAcquireFailsWhenJournalIsUnreadable(t *testing.T) {
 	locks := NewLocal(t.TempDir()) // a directory
 	if _, _, err := locks.Hold(t.Context(), Claim{}); err == nil {
 		t.Error("Acquire succeeded, want an error")
 	}
 }
 
-func TestHoldWaits(t *testing.T) {
+func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		locks := NewLocal("")
 		claim := func(ctx context.Context, targets ...Target) (func(), error) {
@@ -116,26 +116,26 @@ func TestHoldWaits(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, free := range []Target{{"/s/ab", true, NeedWrite}, {"/s", false, NeedWrite}, {"/s/a", false, NeedMembers}} {
+		for _, free := range []Target{{"/s/ab", true, NeedWrite}, {"/s", false, NeedWrite}, {"/s/a", false, AccessMembers}} {
 			release, err := claim(t.Context(), free)
 			if err != nil {
 				t.Fatal(err)
 			}
 			release()
 		}
-		for _, taken := range []Target{{"/s/a", false, NeedNothing}, {"/s/a/b/c", false, NeedWrite}, {"/s", true, NeedWrite}} {
+		for _, taken := range []Target{{"/s/a", false, AccessLock}, {"/s/a/b/c", false, NeedWrite}, {"/s", true, NeedWrite}} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := claim(ctx, taken); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("Acquire(%+v): %v", taken, err)
 			}
 			cancel()
 		}
-		lock, err := claim(t.Context(), Target{"/s/c", false, NeedNothing})
+		lock, err := claim(t.Context(), Target{"/s/c", false, AccessLock})
 		if err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		if _, err := claim(ctx, Target{"/s/c", false, NeedMembers}); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := claim(ctx, Target{"/s/c", false, AccessMembers}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a member is added while the collection is being locked: %v", err)
 		}
 		cancel()
@@ -154,9 +154,9 @@ func TestHoldWaits(t *testing.T) {
 	})
 }
 
-func TestManyLocks(t *testing.T) {
+func TestCreateEnforcesPerPrincipalLimit(t *testing.T) {
 	locks := NewLocal("")
-	for i := range davlock.MostOfPrincipal {
+	for i := range davlock.MaxLocksPerPrincipal {
 		if _, err := locks.Create(t.Context(), Lock{Token: fmt.Sprint(i), Path: fmt.Sprintf("/s/%d", i), TTL: 1e12}); err != nil {
 			t.Fatal(err)
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // Local must behave like a reference model that scans all locks.
-func TestRandomLocks(t *testing.T) {
+func TestLocalMatchesReferenceModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		locks, naive := NewLocal(""), map[string]Lock{}
 		path := rapid.SampledFrom([]string{"/s", "/s/a", "/s/a/b", "/s/ab", "/s/a/b/c", "/t"})
@@ -42,7 +42,7 @@ func TestRandomLocks(t *testing.T) {
 				maps.DeleteFunc(naive, func(_ string, l Lock) bool { return davlock.IsBelow(p, l.Path) || self && l.Path == p })
 			case 3:
 				deep, token := rapid.Bool().Draw(rt, "deep"), fmt.Sprint(rapid.IntRange(0, 30).Draw(rt, "token"))
-				want := naiveBlocked(naive, p, deep, token, covers)
+				want := countBlockingLocks(naive, p, deep, token, covers)
 				release, blocked, err := locks.Hold(rt.Context(), Claim{Tokens: []string{token}, Targets: []Target{{p, deep, NeedWrite}}})
 				if err != nil || len(blocked) != want {
 					rt.Fatalf("Acquire(%s, %v, %s): %v, %v, want %d of %v", p, deep, token, blocked, err, want, naive)
@@ -55,9 +55,9 @@ func TestRandomLocks(t *testing.T) {
 	})
 }
 
-func naiveBlocked(naive map[string]Lock, p string, deep bool, token string, covers func(Lock, string) bool) int {
+func countBlockingLocks(naive map[string]Lock, p string, deep bool, token string, covers func(Lock, string) bool) int {
 	blocked := map[string]bool{}
-	look := func(at string) {
+	check := func(at string) {
 		known, ok := naive[token]
 		if ok && covers(known, at) {
 			return
@@ -68,10 +68,10 @@ func naiveBlocked(naive map[string]Lock, p string, deep bool, token string, cove
 			}
 		}
 	}
-	look(p)
+	check(p)
 	for _, l := range naive {
 		if deep && davlock.IsBelow(p, l.Path) {
-			look(l.Path)
+			check(l.Path)
 		}
 	}
 	return len(blocked)

@@ -12,7 +12,7 @@ var Components = []string{"VEVENT", "VTODO", "VJOURNAL", "VFREEBUSY"}
 // ParseCalendar parses an iCalendar object and checks that it is a valid calendar object resource (RFC 4791, section
 // 4.1). Apart from time zones, all components must have the same type and UID, as a recurring event and its overrides
 // do. It returns ErrVersion unless VERSION is 2.0.
-func Calendar(data []byte) (calendar *Component, uid string, err error) {
+func ParseCalendar(data []byte) (calendar *Component, uid string, err error) {
 	calendar, err = parse(data)
 	switch {
 	case err != nil:
@@ -27,21 +27,21 @@ func Calendar(data []byte) (calendar *Component, uid string, err error) {
 		return nil, "", errors.New("a stored calendar object must not have a METHOD property")
 	}
 	kind := ""
-	for _, c := range calendar.Parts {
+	for _, c := range calendar.Children {
 		if c.Name == "VTIMEZONE" {
 			continue
 		}
 		if !slices.Contains(Components, c.Name) {
 			return nil, "", fmt.Errorf("unsupported calendar component %.40s", c.Name)
 		}
-		is := c.text("UID")
-		if is == "" {
+		partUID := c.text("UID")
+		if partUID == "" {
 			return nil, "", fmt.Errorf("%s component has no UID", c.Name)
 		}
-		if kind != "" && (is != uid || c.Name != kind) {
+		if kind != "" && (partUID != uid || c.Name != kind) {
 			return nil, "", errors.New("all components of a calendar object must have the same UID and the same type")
 		}
-		kind, uid = c.Name, is
+		kind, uid = c.Name, partUID
 	}
 	if kind == "" {
 		return nil, "", errors.New("VCALENDAR is empty")
@@ -51,7 +51,7 @@ func Calendar(data []byte) (calendar *Component, uid string, err error) {
 
 // Kind returns the component type of a calendar object, which is one of Components.
 func (c *Component) Kind() string {
-	for _, part := range c.Parts {
+	for _, part := range c.Children {
 		if part.Name != "VTIMEZONE" {
 			return part.Name
 		}

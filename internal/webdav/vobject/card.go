@@ -10,7 +10,7 @@ import (
 var ErrVersion = errors.New("unsupported VERSION (want 3.0 or 4.0 for vCard, 2.0 for iCalendar)")
 
 // ParseCard parses a single vCard and checks that it has a UID. It returns ErrVersion unless VERSION is 3.0 or 4.0.
-func Card(data []byte) (card *Component, uid string, err error) {
+func ParseCard(data []byte) (card *Component, uid string, err error) {
 	card, err = parse(data)
 	switch {
 	case err != nil:
@@ -29,7 +29,7 @@ func Card(data []byte) (card *Component, uid string, err error) {
 
 // SelectProps returns a vCard that contains only the properties named in values, copied verbatim. A property for which
 // values[name] is false is written without its value. BEGIN, END and VERSION are always kept.
-func Select(data []byte, values map[string]bool) []byte {
+func SelectProps(data []byte, values map[string]bool) []byte {
 	var out []byte
 	keep := false
 	for line := range strings.Lines(string(data)) {
@@ -40,15 +40,15 @@ func Select(data []byte, values map[string]bool) []byte {
 			continue
 		}
 		p, err := parseLine(strings.TrimRight(line, "\r\n") + ":") // in a folded line, the colon may follow later
-		full, asked := values[p.Name]
-		if !asked && p.Group != "" {
-			full, asked = values[p.Group+"."+p.Name]
+		full, requested := values[p.Name]
+		if !requested && p.Group != "" {
+			full, requested = values[p.Group+"."+p.Name]
 		}
 		frame := p.Name == "BEGIN" || p.Name == "END" || p.Name == "VERSION"
-		switch keep = err == nil && (frame || asked && full); {
+		switch keep = err == nil && (frame || requested && full); {
 		case keep:
 			out = append(out, line...)
-		case asked && err == nil:
+		case requested && err == nil:
 			out = append(out, p.Name+":\r\n"...)
 		}
 	}

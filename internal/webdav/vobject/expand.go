@@ -9,58 +9,58 @@ import (
 
 // Limits on the result of expanding one calendar object.
 const (
-	mostInstances = 10_000
-	mostExpanded  = 4 * MostBytes
+	maxInstances     = 10_000
+	maxExpandedBytes = 4 * MaxBytes
 )
 
 // Expander expands recurring calendar objects into their instances within a time range (RFC 4791, section 9.6.5). Its
 // total work is bounded like that of a Query. It is not safe for concurrent use.
-type Expansion struct {
+type Expander struct {
 	times    Range
 	floating *Zone
-	left     steps
+	budget   workBudget
 }
 
 // NewExpander returns an Expander for a time range. Floating times are interpreted in the given zone.
-func NewExpansion(times Range, floating *Zone) *Expansion {
-	return &Expansion{times, floating, mostSteps}
+func NewExpander(times Range, floating *Zone) *Expander {
+	return &Expander{times, floating, maxQuerySteps}
 }
 
 // Expand returns the calendar object with one component per instance, with times in UTC and without recurrence rules.
 // It returns data unchanged if the object cannot be expanded or a limit is exceeded.
-func (e *Expansion) Of(data []byte) []byte {
-	entry, _, err := Calendar(data)
+func (e *Expander) Expand(data []byte) []byte {
+	entry, _, err := ParseCalendar(data)
 	if err != nil {
 		return data
 	}
-	k := newClock(entry, e.floating, e.left)
-	before := k.left
-	defer func() { e.left -= before - max(k.left, 0) }()
-	w := &writer{}
+	ec := newEvalContext(entry, e.floating, e.budget)
+	before := ec.budget
+	defer func() { e.budget -= before - max(ec.budget, 0) }()
+	w := &lineWriter{}
 	w.line("BEGIN:VCALENDAR")
 	for _, p := range entry.Props {
 		w.line(p.line)
 	}
-	for _, c := range entry.Parts {
+	for _, c := range entry.Children {
 		if c.Name == "VTIMEZONE" {
 			continue
 		}
-		first, start, ok := k.time(c, "DTSTART")
+		first, start, ok := ec.time(c, "DTSTART")
 		if !ok {
 			w.component(c, nil)
 			continue
 		}
-		var all []instance
-		complete := k.newSeries(c, first, start).each(&e.times, func(i instance) bool {
+		var all []eventInstance
+		complete := ec.newRecurrenceSet(c, first, start).each(&e.times, func(i eventInstance) bool {
 			all = append(all, i)
-			return len(all) < mostInstances
+			return len(all) < maxInstances
 		})
-		if !complete || len(all) >= mostInstances {
+		if !complete || len(all) >= maxInstances {
 			return data
 		}
-		slices.SortFunc(all, func(a, b instance) int { return a.start.Compare(b.start) })
+		slices.SortFunc(all, func(a, b eventInstance) int { return a.start.Compare(b.start) })
 		for _, i := range all {
-			if w.component(c, k.times(c, i, start)); len(w.text) > mostExpanded {
+			if w.component(c, ec.instanceLines(c, i, start)); len(w.text) > maxExpandedBytes {
 				return data
 			}
 		}
@@ -70,7 +70,7 @@ func (e *Expansion) Of(data []byte) []byte {
 }
 
 // instanceLines returns the DTSTART, DTEND or DUE, and RECURRENCE-ID lines of one instance.
-func (k *clock) times(c *Component, i instance, start stamp) (lines []string) {
+func (ec *evalContext) instanceLines(c *Component, i eventInstance, start dateTime) (lines []string) {
 	ends := "DTEND"
 	if c.Name == "VTODO" {
 		ends = "DUE"
@@ -86,7 +86,7 @@ func (k *clock) times(c *Component, i instance, start stamp) (lines []string) {
 	if c.find(ends) != nil || c.find("DURATION") != nil {
 		at(ends, i.end, i.local.Add(i.end.Sub(i.start)))
 	}
-	if own, stamp, ok := k.time(c, "RECURRENCE-ID"); ok {
+	if own, stamp, ok := ec.time(c, "RECURRENCE-ID"); ok {
 		at("RECURRENCE-ID", own, stamp.Time)
 	} else if c.find("RRULE") != nil || c.find("RDATE") != nil {
 		at("RECURRENCE-ID", i.start, i.local)
@@ -95,34 +95,34 @@ func (k *clock) times(c *Component, i instance, start stamp) (lines []string) {
 }
 
 // timeProps lists the properties that expansion removes or replaces with the instance's own times.
-var replaced = []string{"DTSTART", "DTEND", "DUE", "DURATION", "RRULE", "RDATE", "EXDATE", "EXRULE", "RECURRENCE-ID"}
+var timeProps = []string{"DTSTART", "DTEND", "DUE", "DURATION", "RRULE", "RDATE", "EXDATE", "EXRULE", "RECURRENCE-ID"}
 
 // lineWriter builds iCalendar text from content lines.
-type writer struct{ text []byte }
+type lineWriter struct{ text []byte }
 
 // component writes c. If times is not nil, those lines replace the component's timeProps.
-func (w *writer) component(c *Component, times []string) {
+func (w *lineWriter) component(c *Component, times []string) {
 	w.line("BEGIN:" + c.Name)
 	for _, p := range c.Props {
-		if times == nil || !slices.Contains(replaced, p.Name) {
+		if times == nil || !slices.Contains(timeProps, p.Name) {
 			w.line(p.line)
 		}
 	}
 	for _, line := range times {
 		w.line(line)
 	}
-	for _, part := range c.Parts {
+	for _, part := range c.Children {
 		w.component(part, nil)
 	}
 	w.line("END:" + c.Name)
 }
 
 // line writes a content line, folded at 75 bytes (RFC 5545, section 3.1).
-func (w *writer) line(text string) {
+func (w *lineWriter) line(text string) {
 	text = strings.TrimRight(text, "\r\n")
-	for most := 75; len(text) > most; most = 74 {
-		end := most
-		for end > most-utf8.UTFMax && !utf8.RuneStart(text[end]) {
+	for limit := 75; len(text) > limit; limit = 74 {
+		end := limit
+		for end > limit-utf8.UTFMax && !utf8.RuneStart(text[end]) {
 			end--
 		}
 		w.text = append(append(w.text, text[:end]...), "\r\n "...)

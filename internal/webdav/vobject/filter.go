@@ -7,12 +7,12 @@ import (
 
 // Filter is a CalDAV comp-filter (RFC 4791, section 9.7.1). A CardDAV filter is represented as a Filter named VCARD.
 type Filter struct {
-	Name   string
-	Absent bool // is-not-defined: matches if no such component exists
-	Any    bool // anyof: one matching element of Props is sufficient
-	Props  []PropFilter
-	Parts  []Filter // filters on subcomponents
-	Range  *Range
+	Name     string
+	Absent   bool // is-not-defined: matches if no such component exists
+	Any      bool // anyof: one matching element of Props is sufficient
+	Props    []PropFilter
+	Children []Filter // filters on subcomponents
+	Range    *Range
 }
 
 // PropFilter is a prop-filter: a condition on the properties with a given name.
@@ -20,7 +20,7 @@ type PropFilter struct {
 	Name   string // NAME, or GROUP.NAME to match only within a vCard group
 	Absent bool
 	Any    bool // anyof: one matching element of Texts or Params is sufficient
-	Texts  []Text
+	Texts  []TextMatch
 	Params []ParamFilter
 	Range  *Range
 }
@@ -29,11 +29,11 @@ type PropFilter struct {
 type ParamFilter struct {
 	Name   string
 	Absent bool
-	Text   *Text // nil: the parameter only has to exist
+	Text   *TextMatch // nil: the parameter only has to exist
 }
 
 // propsMatch reports whether c satisfies the property filters of f.
-func (f *Filter) propsMatch(c *Component, times *clock) bool {
+func (f *Filter) propsMatch(c *Component, times *evalContext) bool {
 	matches := func(p PropFilter) bool { return p.matches(c, times) }
 	if f.Any && len(f.Props) > 0 {
 		return slices.ContainsFunc(f.Props, matches)
@@ -46,31 +46,31 @@ func all[T any](of []T, is func(T) bool) bool {
 }
 
 // matches reports whether any property of c satisfies f. It also returns true if the work budget runs out.
-func (f *PropFilter) matches(c *Component, times *clock) bool {
+func (f *PropFilter) matches(c *Component, times *evalContext) bool {
 	group, name, grouped := strings.Cut(f.Name, ".")
 	if !grouped {
 		name = f.Name
 	}
-	there := false
+	present := false
 	for i := range c.Props {
 		p := &c.Props[i]
 		if p.Name != name || grouped && p.Group != group {
 			continue
 		}
-		there = true
-		if !f.Absent && (!times.left.take(1+(1+len(p.line)/64)*(len(f.Texts)+len(f.Params))) || f.matchesOne(p, times)) {
+		present = true
+		if !f.Absent && (!times.budget.spend(1+(1+len(p.line)/64)*(len(f.Texts)+len(f.Params))) || f.matchesOne(p, times)) {
 			return true
 		}
 	}
-	return f.Absent && !there
+	return f.Absent && !present
 }
 
-func (f *PropFilter) matchesOne(p *Property, times *clock) bool {
+func (f *PropFilter) matchesOne(p *Property, times *evalContext) bool {
 	if f.Range != nil && !f.Range.hasValue(p, times) {
 		return false
 	}
 	value := unescape(p.Value)
-	text := func(t Text) bool { return t.matches(value) }
+	text := func(t TextMatch) bool { return t.matches(value) }
 	param := func(one ParamFilter) bool { return one.matches(p) }
 	if f.Any && len(f.Texts)+len(f.Params) > 0 {
 		return slices.ContainsFunc(f.Texts, text) || slices.ContainsFunc(f.Params, param)
@@ -79,15 +79,15 @@ func (f *PropFilter) matchesOne(p *Property, times *clock) bool {
 }
 
 func (f *ParamFilter) matches(p *Property) bool {
-	there := false
+	present := false
 	for _, one := range p.Params {
 		if one.Name != f.Name {
 			continue
 		}
-		there = true
+		present = true
 		if !f.Absent && (f.Text == nil || slices.ContainsFunc(one.Values, f.Text.matches)) {
 			return true
 		}
 	}
-	return f.Absent && !there
+	return f.Absent && !present
 }

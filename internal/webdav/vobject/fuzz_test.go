@@ -14,9 +14,9 @@ func FuzzCard(f *testing.F) {
 	} {
 		f.Add([]byte(seed))
 	}
-	filter := Filter{Name: "VCARD", Any: true, Props: []PropFilter{{Name: "G.TEL", Texts: []Text{{Value: "ß", Collation: "i;unicode-casemap"}}}, {Name: "NOTE", Params: []ParamFilter{{Name: "TYPE", Absent: true}}}}}
+	filter := Filter{Name: "VCARD", Any: true, Props: []PropFilter{{Name: "G.TEL", Texts: []TextMatch{{Value: "ß", Collation: "i;unicode-casemap"}}}, {Name: "NOTE", Params: []ParamFilter{{Name: "TYPE", Absent: true}}}}}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		card, uid, err := Card(data)
+		card, uid, err := ParseCard(data)
 		if err != nil {
 			return
 		}
@@ -24,7 +24,7 @@ func FuzzCard(f *testing.F) {
 			t.Fatalf("Card(%q) = %+v, UID %q", data, card, uid)
 		}
 		NewQuery(filter, &Zone{}).Matches(card)
-		part := Select(data, map[string]bool{"UID": true, "TEL": true})
+		part := SelectProps(data, map[string]bool{"UID": true, "TEL": true})
 		for line := range bytes.Lines(part) {
 			if !bytes.Contains(data, line) {
 				t.Fatalf("Select(%q) has the line %q", data, line)
@@ -36,15 +36,15 @@ func FuzzCard(f *testing.F) {
 // Evaluating a calendar object never exceeds its work budget.
 func FuzzCalendar(f *testing.F) {
 	for _, seed := range []string{
-		object("VEVENT\nDTSTART;TZID=Anywhere:20260105T100000\nDURATION:P1DT2H\nRRULE:FREQ=WEEKLY;BYDAY=MO\nEXDATE:20260105T100000Z"),
-		object("VTODO\nDTSTART;VALUE=DATE:20260105\nDUE:20260106\nRDATE;VALUE=PERIOD:20260105T100000Z/PT1H"),
-		object("VFREEBUSY\nFREEBUSY:20260105T100000Z/P1W"), object("VJOURNAL"),
-		object("VEVENT\nDTSTART:00010101T000000\nRRULE:FREQ=SECONDLY;BYMONTH=2;BYMONTHDAY=30;COUNT=1;BYSETPOS=1"),
+		calendarText("VEVENT\nDTSTART;TZID=Anywhere:20260105T100000\nDURATION:P1DT2H\nRRULE:FREQ=WEEKLY;BYDAY=MO\nEXDATE:20260105T100000Z"),
+		calendarText("VTODO\nDTSTART;VALUE=DATE:20260105\nDUE:20260106\nRDATE;VALUE=PERIOD:20260105T100000Z/PT1H"),
+		calendarText("VFREEBUSY\nFREEBUSY:20260105T100000Z/P1W"), calendarText("VJOURNAL"),
+		calendarText("VEVENT\nDTSTART:00010101T000000\nRRULE:FREQ=SECONDLY;BYMONTH=2;BYMONTHDAY=30;COUNT=1;BYSETPOS=1"),
 	} {
 		f.Add([]byte(seed), int64(1767607200), int64(3600))
 	}
 	f.Fuzz(func(t *testing.T, data []byte, start, length int64) {
-		entry, uid, err := Calendar(data)
+		entry, uid, err := ParseCalendar(data)
 		if err != nil {
 			return
 		}
@@ -53,16 +53,16 @@ func FuzzCalendar(f *testing.F) {
 		}
 		from := time.Unix(start%(1<<40), 0).UTC()
 		part := Filter{Name: entry.Kind(), Range: &Range{from, from.Add(time.Duration(length%(1<<30)) * time.Second)}}
-		q := NewQuery(Filter{Name: "VCALENDAR", Parts: []Filter{part}}, &Zone{})
+		q := NewQuery(Filter{Name: "VCALENDAR", Children: []Filter{part}}, &Zone{})
 		q.Matches(entry)
-		expanded := NewExpansion(*part.Range, &Zone{}).Of(data)
-		if len(expanded) > MostBytes || bytes.Count(expanded, []byte("\n")) > mostLines {
+		expanded := NewExpander(*part.Range, &Zone{}).Expand(data)
+		if len(expanded) > MaxBytes || bytes.Count(expanded, []byte("\n")) > maxLines {
 			return // too large to parse again
 		}
 		if again, err := parse(expanded); err != nil || again.Name != "VCALENDAR" {
 			t.Fatalf("expanded, %q = %q: %v", data, expanded, err)
 		}
-		if spent := mostSteps - q.left; spent > mostStepsEntry {
+		if spent := maxQuerySteps - q.budget; spent > maxObjectSteps {
 			t.Fatalf("%q takes %d steps", data, spent)
 		}
 	})
@@ -82,8 +82,8 @@ func FuzzRule(f *testing.F) {
 		if err != nil {
 			return
 		}
-		left, last := steps(20_000), time.Time{}
-		r.each(start, start.AddDate(50, 0, 0), &left, func(at time.Time) bool {
+		budget, last := workBudget(20_000), time.Time{}
+		r.each(start, start.AddDate(50, 0, 0), &budget, func(at time.Time) bool {
 			if at.Before(start) || !last.IsZero() && !at.After(last) {
 				t.Fatalf("%q from %v: %v follows %v", text, start, at, last)
 			}

@@ -8,18 +8,18 @@ import "slices"
 type Query struct {
 	filter   Filter
 	floating *Zone
-	left     steps // shared by all objects
+	budget   workBudget // shared by all objects
 }
 
 // Work budgets for one query and for one object.
 const (
-	mostSteps      = 5_000_000 // about one second
-	mostStepsEntry = 200_000
+	maxQuerySteps  = 5_000_000 // about one second
+	maxObjectSteps = 200_000
 )
 
 // NewQuery returns a Query for filter. Floating times are interpreted in the given zone.
 func NewQuery(filter Filter, floating *Zone) *Query {
-	return &Query{filter, floating, mostSteps}
+	return &Query{filter, floating, maxQuerySteps}
 }
 
 // Matches reports whether an object matches the filter.
@@ -27,27 +27,27 @@ func (q *Query) Matches(entry *Component) bool {
 	if entry.Name != q.filter.Name || q.filter.Absent {
 		return false
 	}
-	times := newClock(entry, q.floating, q.left)
-	before := times.left
-	matches := q.filter.fits(entry, times)
-	q.left -= before - max(times.left, 0)
+	times := newEvalContext(entry, q.floating, q.budget)
+	before := times.budget
+	matches := q.filter.matches(entry, times)
+	q.budget -= before - max(times.budget, 0)
 	return matches
 }
 
 // matches reports whether c satisfies the time range, property filters and subcomponent filters of f.
-func (f *Filter) fits(c *Component, times *clock) bool {
-	if !times.left.take((len(f.Props)*len(c.Props) + len(f.Parts)*len(c.Parts)) / 16) {
+func (f *Filter) matches(c *Component, times *evalContext) bool {
+	if !times.budget.spend((len(f.Props)*len(c.Props) + len(f.Children)*len(c.Children)) / 16) {
 		return true
 	}
-	return (f.Range == nil || f.Range.meets(c, times)) && f.propsMatch(c, times) &&
-		all(f.Parts, func(part Filter) bool { return part.among(c.Parts, times) })
+	return (f.Range == nil || f.Range.matchesComponent(c, times)) && f.propsMatch(c, times) &&
+		all(f.Children, func(part Filter) bool { return part.matchesAny(c.Children, times) })
 }
 
 // matchesAny reports whether one of the components satisfies f or, if f.Absent is set, none has its name.
-func (f *Filter) among(parts []*Component, times *clock) bool {
-	there := slices.ContainsFunc(parts, func(c *Component) bool { return c.Name == f.Name })
+func (f *Filter) matchesAny(parts []*Component, times *evalContext) bool {
+	present := slices.ContainsFunc(parts, func(c *Component) bool { return c.Name == f.Name })
 	if f.Absent {
-		return !there
+		return !present
 	}
-	return slices.ContainsFunc(parts, func(c *Component) bool { return c.Name == f.Name && f.fits(c, times) })
+	return slices.ContainsFunc(parts, func(c *Component) bool { return c.Name == f.Name && f.matches(c, times) })
 }

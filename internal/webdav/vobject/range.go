@@ -9,67 +9,67 @@ import (
 type Range struct{ Start, End time.Time }
 
 // evalContext holds the state for evaluating one calendar object: its time zones and its work budget.
-type clock struct {
+type evalContext struct {
 	calendar *Component
 	floating *Zone
 	zones    map[string]*Zone // by TZID
-	left     steps
+	budget   workBudget
 }
 
 // newEvalContext returns the context for one object. Its budget is the per-object limit or what remains of the overall
 // budget, whichever is less.
-func newClock(entry *Component, floating *Zone, left steps) *clock {
-	return &clock{calendar: entry, floating: floating, zones: map[string]*Zone{}, left: min(mostStepsEntry, max(left, 0))}
+func newEvalContext(entry *Component, floating *Zone, budget workBudget) *evalContext {
+	return &evalContext{calendar: entry, floating: floating, zones: map[string]*Zone{}, budget: min(maxObjectSteps, max(budget, 0))}
 }
 
 // zone returns the time zone of a property. A TZID is looked up in the object's VTIMEZONE components and then in the
 // system's zone database; the fallback is the floating zone.
-func (k *clock) zone(p *Property) *Zone {
+func (ec *evalContext) zone(p *Property) *Zone {
 	id := p.param("TZID")
 	if id == "" {
-		return k.floating
+		return ec.floating
 	}
-	if z := k.zones[id]; z != nil {
+	if z := ec.zones[id]; z != nil {
 		return z
 	}
-	z := k.floating
-	if !k.left.take(100 + len(k.calendar.Parts)) {
+	z := ec.floating
+	if !ec.budget.spend(100 + len(ec.calendar.Children)) {
 		return z
 	}
-	for _, c := range k.calendar.Parts {
+	for _, c := range ec.calendar.Children {
 		if c.Name == "VTIMEZONE" && c.text("TZID") == id {
 			z = newZone(c)
 		}
 	}
-	if z == k.floating {
+	if z == ec.floating {
 		if known, err := time.LoadLocation(id); err == nil {
-			z = &Zone{known: known}
+			z = &Zone{location: known}
 		}
 	}
-	k.zones[id] = z
+	ec.zones[id] = z
 	return z
 }
 
 // absolute converts a date-time in zone z to an absolute time.
-func (k *clock) moment(s stamp, z *Zone) time.Time {
+func (ec *evalContext) absolute(s dateTime, z *Zone) time.Time {
 	if s.utc {
 		return s.Time
 	}
-	return z.utc(s.Time, &k.left)
+	return z.utc(s.Time, &ec.budget)
 }
 
 // time returns the first property with the given name as an absolute time and as written. ok is false if the property
 // is missing or invalid.
-func (k *clock) time(c *Component, name string) (at time.Time, s stamp, ok bool) {
+func (ec *evalContext) time(c *Component, name string) (at time.Time, s dateTime, ok bool) {
 	p := c.find(name)
 	if p == nil {
 		return at, s, false
 	}
-	s, err := parseStamp(p.Value)
+	s, err := parseDateTime(p.Value)
 	if err != nil {
 		return at, s, false
 	}
-	return k.moment(s, k.zone(p)), s, true
+	return ec.absolute(s, ec.zone(p)), s, true
 }
 
 // overlaps reports whether the interval [start, end) overlaps r. An empty interval overlaps r if r contains its start.
@@ -81,30 +81,30 @@ func (r *Range) overlaps(start, end time.Time) bool {
 }
 
 // hasValue reports whether the value of p is a time within r.
-func (r *Range) hasValue(p *Property, k *clock) bool {
-	s, err := parseStamp(p.Value)
+func (r *Range) hasValue(p *Property, ec *evalContext) bool {
+	s, err := parseDateTime(p.Value)
 	if err != nil {
 		return false
 	}
-	at := k.moment(s, k.zone(p))
+	at := ec.absolute(s, ec.zone(p))
 	return r.overlaps(at, at)
 }
 
 // matchesComponent reports whether any instance of c overlaps r (RFC 4791, section 9.9).
-func (r *Range) meets(c *Component, k *clock) bool {
-	first, start, ok := k.time(c, "DTSTART")
+func (r *Range) matchesComponent(c *Component, ec *evalContext) bool {
+	first, start, ok := ec.time(c, "DTSTART")
 	switch {
-	case k.left < 0:
+	case ec.budget < 0:
 		return true
 	case c.Name == "VTODO" && !ok:
-		return r.meetsDue(c, k)
+		return r.matchesTodo(c, ec)
 	case c.Name == "VFREEBUSY" && (!ok || c.find("DTEND") == nil):
-		return r.meetsPeriods(c, k)
+		return r.matchesFreeBusy(c, ec)
 	case !ok:
 		return c.find("DTSTART") != nil // an invalid DTSTART is treated as a match
 	}
 	hit := false
-	complete := k.newSeries(c, first, start).each(r, func(instance) bool {
+	complete := ec.newRecurrenceSet(c, first, start).each(r, func(eventInstance) bool {
 		hit = true
 		return false
 	})
@@ -112,12 +112,12 @@ func (r *Range) meets(c *Component, k *clock) bool {
 }
 
 // matchesTodo implements matchesComponent for a VTODO without DTSTART.
-func (r *Range) meetsDue(c *Component, k *clock) bool {
-	if due, _, ok := k.time(c, "DUE"); ok {
+func (r *Range) matchesTodo(c *Component, ec *evalContext) bool {
+	if due, _, ok := ec.time(c, "DUE"); ok {
 		return (r.Start.IsZero() || r.Start.Before(due)) && (r.End.IsZero() || !r.End.Before(due))
 	}
-	created, _, hasCreated := k.time(c, "CREATED")
-	completed, _, hasCompleted := k.time(c, "COMPLETED")
+	created, _, hasCreated := ec.time(c, "CREATED")
+	completed, _, hasCompleted := ec.time(c, "COMPLETED")
 	switch {
 	case hasCreated && hasCompleted:
 		return !(created.Before(r.Start) && completed.Before(r.Start)) && (r.End.IsZero() || !r.End.Before(created) || !r.End.Before(completed))
@@ -130,18 +130,18 @@ func (r *Range) meetsDue(c *Component, k *clock) bool {
 }
 
 // matchesFreeBusy reports whether any FREEBUSY period of c overlaps r.
-func (r *Range) meetsPeriods(c *Component, k *clock) bool {
+func (r *Range) matchesFreeBusy(c *Component, ec *evalContext) bool {
 	for i := range c.Props {
-		if p := &c.Props[i]; p.Name == "FREEBUSY" && r.hasPeriod(p, k) {
+		if p := &c.Props[i]; p.Name == "FREEBUSY" && r.hasPeriod(p, ec) {
 			return true
 		}
 	}
 	return false
 }
 
-func (r *Range) hasPeriod(p *Property, k *clock) bool {
+func (r *Range) hasPeriod(p *Property, ec *evalContext) bool {
 	for text := range strings.SplitSeq(p.Value, ",") {
-		if start, end, ok := k.period(text, k.zone(p)); ok && r.overlaps(start, end) {
+		if start, end, ok := ec.period(text, ec.zone(p)); ok && r.overlaps(start, end) {
 			return true
 		}
 	}
@@ -149,16 +149,16 @@ func (r *Range) hasPeriod(p *Property, k *clock) bool {
 }
 
 // period parses a PERIOD value, START/END or START/DURATION.
-func (k *clock) period(text string, z *Zone) (start, end time.Time, ok bool) {
+func (ec *evalContext) period(text string, z *Zone) (start, end time.Time, ok bool) {
 	first, last, ok := strings.Cut(text, "/")
-	from, err := parseStamp(first)
+	from, err := parseDateTime(first)
 	if !ok || err != nil {
 		return start, end, false
 	}
-	start = k.moment(from, z)
+	start = ec.absolute(from, z)
 	if d, err := parseDuration(last); err == nil {
 		return start, start.Add(d), true
 	}
-	to, err := parseStamp(last)
-	return start, k.moment(to, z), err == nil
+	to, err := parseDateTime(last)
+	return start, ec.absolute(to, z), err == nil
 }

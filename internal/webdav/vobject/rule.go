@@ -13,21 +13,21 @@ import (
 //
 // rrule-go parses the rule and serves as the reference in tests, but its iterator is not safe for untrusted input: a
 // rule for every second of February 30 runs for hours and cannot be interrupted.
-type rule struct {
+type recurrenceRule struct {
 	rrule.ROption
-	until stamp // zero if the rule has no UNTIL
+	until dateTime // zero if the rule has no UNTIL
 	start time.Time
 	times []int // cached result of daily
 }
 
 // parseRule parses an RRULE whose DTSTART is start.
-func parseRule(text string, start time.Time) (*rule, error) {
-	r := &rule{start: start}
+func parseRule(text string, start time.Time) (*recurrenceRule, error) {
+	r := &recurrenceRule{start: start}
 	var rest []string
 	for part := range strings.SplitSeq(strings.ToUpper(strings.TrimSpace(text)), ";") {
 		if until, ok := strings.CutPrefix(part, "UNTIL="); ok {
 			var err error
-			if r.until, err = parseStamp(until); err != nil {
+			if r.until, err = parseDateTime(until); err != nil {
 				return nil, err
 			}
 		} else if part != "" {
@@ -44,17 +44,17 @@ func parseRule(text string, start time.Time) (*rule, error) {
 		return nil, err
 	}
 	r.ROption = *option
-	most := 10_000
+	limit := 10_000
 	if r.Freq > rrule.MONTHLY {
-		most = int(mostSpan / r.unit()) // avoid overflowing time.Duration
+		limit = int(maxDuration / r.unit()) // avoid overflowing time.Duration
 	}
-	r.Interval = min(max(r.Interval, 1), most)
-	r.complete()
+	r.Interval = min(max(r.Interval, 1), limit)
+	r.normalize()
 	return r, nil
 }
 
 // normalize fills in omitted BY parts from the start time, then sorts the lists and removes duplicates.
-func (r *rule) complete() {
+func (r *recurrenceRule) normalize() {
 	if len(r.Byweekno)+len(r.Byyearday)+len(r.Bymonthday)+len(r.Byweekday) == 0 {
 		switch r.Freq {
 		case rrule.YEARLY:
@@ -87,8 +87,8 @@ func (r *rule) complete() {
 
 // daily returns the times of day at which the rule fires, in seconds since midnight. ok is false if the work budget ran
 // out.
-func (r *rule) daily(left *steps) (times []int, ok bool) {
-	if !left.take(len(r.Byhour) * len(r.Byminute) * len(r.Bysecond)) {
+func (r *recurrenceRule) daily(budget *workBudget) (times []int, ok bool) {
+	if !budget.spend(len(r.Byhour) * len(r.Byminute) * len(r.Bysecond)) {
 		return nil, false
 	}
 	if r.times == nil {
@@ -117,20 +117,20 @@ func midnight(t time.Time) time.Time { return t.Truncate(day) }
 
 // workBudget is the number of steps that an evaluation may still take. One step is about the cost of testing one day
 // against a rule.
-type steps int
+type workBudget int
 
-func (s *steps) take(n int) bool {
-	*s -= steps(n)
+func (s *workBudget) spend(n int) bool {
+	*s -= workBudget(n)
 	return *s >= 0
 }
 
 // each calls found for the occurrences up to to, in order, until found returns false. It may also yield some
 // occurrences before from. It returns false if the work budget ran out.
-func (r *rule) each(from, to time.Time, left *steps, found func(time.Time) bool) bool {
+func (r *recurrenceRule) each(from, to time.Time, budget *workBudget, found func(time.Time) bool) bool {
 	count := 0
 	for period, ok := r.first(from); ok && !period.After(to); period = r.next(period) {
-		set, ok := r.set(period, left)
-		if !ok || !left.take(1+len(set)) {
+		set, ok := r.occurrencesIn(period, budget)
+		if !ok || !budget.spend(1+len(set)) {
 			return false
 		}
 		for _, t := range set {
@@ -146,8 +146,8 @@ func (r *rule) each(from, to time.Time, left *steps, found func(time.Time) bool)
 }
 
 // first returns the period at which to start iterating. A rule with COUNT must be iterated from its beginning.
-func (r *rule) first(from time.Time) (time.Time, bool) {
-	period := r.begin(r.start)
+func (r *recurrenceRule) first(from time.Time) (time.Time, bool) {
+	period := r.periodStart(r.start)
 	if r.Count > 0 || !from.After(r.start) {
 		return period, true
 	}
@@ -164,7 +164,7 @@ func (r *rule) first(from time.Time) (time.Time, bool) {
 }
 
 // periodStart returns the start of the period that contains t.
-func (r *rule) begin(t time.Time) time.Time {
+func (r *recurrenceRule) periodStart(t time.Time) time.Time {
 	switch r.Freq {
 	case rrule.YEARLY:
 		return time.Date(t.Year(), 1, 1, 0, 0, 0, 0, time.UTC)
@@ -177,13 +177,13 @@ func (r *rule) begin(t time.Time) time.Time {
 }
 
 // week returns the first day of the week that contains t, according to WKST.
-func (r *rule) week(t time.Time) time.Time {
+func (r *recurrenceRule) week(t time.Time) time.Time {
 	monday0 := (int(t.Weekday()) + 6) % 7
 	return midnight(t).AddDate(0, 0, -((monday0 - r.Wkst.Day() + 7) % 7))
 }
 
 // unit returns the length of one period. It is not valid for monthly and yearly rules.
-func (r *rule) unit() time.Duration {
+func (r *recurrenceRule) unit() time.Duration {
 	switch r.Freq {
 	case rrule.WEEKLY:
 		return 7 * day
@@ -198,7 +198,7 @@ func (r *rule) unit() time.Duration {
 }
 
 // forward returns the period n intervals after the given one.
-func (r *rule) forward(period time.Time, n int) time.Time {
+func (r *recurrenceRule) forward(period time.Time, n int) time.Time {
 	switch n *= r.Interval; r.Freq {
 	case rrule.YEARLY:
 		return period.AddDate(n, 0, 0)
@@ -214,22 +214,22 @@ func (r *rule) forward(period time.Time, n int) time.Time {
 
 // next returns the next period that can contain an occurrence. For sub-daily rules it skips excluded days, hours and
 // minutes in one step.
-func (r *rule) next(period time.Time) time.Time {
+func (r *recurrenceRule) next(period time.Time) time.Time {
 	after := r.forward(period, 1)
 	if r.Freq < rrule.HOURLY {
 		return after
 	}
-	free := after // start of the next day, hour or minute that may be allowed
+	earliest := after // start of the next day, hour or minute that may be allowed
 	switch {
 	case !r.onDay(after):
-		free = midnight(after).Add(day)
+		earliest = midnight(after).Add(day)
 	case r.Freq > rrule.HOURLY && !allows(r.Byhour, after.Hour()):
-		free = after.Truncate(time.Hour).Add(time.Hour)
+		earliest = after.Truncate(time.Hour).Add(time.Hour)
 	case r.Freq > rrule.MINUTELY && !allows(r.Byminute, after.Minute()):
-		free = after.Truncate(time.Minute).Add(time.Minute)
+		earliest = after.Truncate(time.Minute).Add(time.Minute)
 	}
 	step := time.Duration(r.Interval) * r.unit()
-	return after.Add((free.Sub(after) + step - 1) / step * step)
+	return after.Add((earliest.Sub(after) + step - 1) / step * step)
 }
 
 func allows(list []int, n int) bool { return len(list) == 0 || has(list, n) }

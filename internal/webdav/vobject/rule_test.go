@@ -13,7 +13,7 @@ import (
 )
 
 // A rule must yield the same occurrences as rrule-go, for any time window.
-func TestRulesAsTheLibrary(t *testing.T) {
+func TestRuleMatchesRRuleGo(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		start := time.Date(2023, time.Month(rapid.IntRange(1, 12).Draw(rt, "month")), rapid.IntRange(1, 28).Draw(rt, "day"), rapid.IntRange(0, 23).Draw(rt, "hour"), 30, 0, 0, time.UTC)
 		text := drawRule(rt)
@@ -43,8 +43,8 @@ func TestRulesAsTheLibrary(t *testing.T) {
 			rt.Fatal(err)
 		}
 		var got []time.Time
-		left := steps(100_000_000)
-		if !ours.each(from, to, &left, func(at time.Time) bool {
+		budget := workBudget(100_000_000)
+		if !ours.each(from, to, &budget, func(at time.Time) bool {
 			if !at.Before(from) {
 				got = append(got, at)
 			}
@@ -94,7 +94,7 @@ func drawRule(rt *rapid.T) string {
 }
 
 // A rule crafted to be expensive stops when its work budget runs out.
-func TestRulesEnd(t *testing.T) {
+func TestExpensiveRuleStopsAtBudget(t *testing.T) {
 	start := time.Date(1, 1, 1, 0, 0, 0, 0, time.UTC)
 	end := time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, text := range []string{
@@ -107,17 +107,17 @@ func TestRulesEnd(t *testing.T) {
 			t.Errorf("%.60s: %v", text, err)
 			continue
 		}
-		left := steps(mostStepsEntry)
+		budget := workBudget(maxObjectSteps)
 		found := 0
-		r.each(start, end, &left, func(time.Time) bool { found++; return true })
-		if found > mostStepsEntry {
-			t.Errorf("%.60s: %d occurrences with a budget of %d steps", text, found, mostStepsEntry)
+		r.each(start, end, &budget, func(time.Time) bool { found++; return true })
+		if found > maxObjectSteps {
+			t.Errorf("%.60s: %d occurrences with a budget of %d steps", text, found, maxObjectSteps)
 		}
 	}
 }
 
 // Parsing a rule allocates little: duplicate values are dropped, and the times of day are not computed until needed.
-func TestRulesAreSmall(t *testing.T) {
+func TestParseRuleAllocatesLittle(t *testing.T) {
 	again := strings.Repeat("1,", 4999) + "1"
 	for what, text := range map[string]string{
 		"repeated values":      "FREQ=DAILY;BYHOUR=" + again + ";BYMINUTE=" + again + ";BYSECOND=" + again + ";BYDAY=MO" + strings.Repeat(",MO", 999),
@@ -137,21 +137,21 @@ func TestRulesAreSmall(t *testing.T) {
 }
 
 // The budget of a query bounds its work regardless of how many objects have expensive rules.
-func TestQueryOfLongRules(t *testing.T) {
-	event := object("VEVENT\nDTSTART:20260101T010101Z\nRRULE:FREQ=DAILY;BYHOUR=" + numbers(24) + ";BYMINUTE=" + numbers(60) + ";BYSECOND=" + numbers(60))
-	entry, _, err := Calendar([]byte(event))
+func TestQueryBudgetIsSharedByObjects(t *testing.T) {
+	event := calendarText("VEVENT\nDTSTART:20260101T010101Z\nRRULE:FREQ=DAILY;BYHOUR=" + numbers(24) + ";BYMINUTE=" + numbers(60) + ";BYSECOND=" + numbers(60))
+	entry, _, err := ParseCalendar([]byte(event))
 	if err != nil {
 		t.Fatal(err)
 	}
 	year := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	q := NewQuery(Filter{Name: "VCALENDAR", Parts: []Filter{{Name: "VEVENT", Range: &Range{year, year.AddDate(0, 0, 1)}}}}, &Zone{})
-	for range 10 * mostSteps / mostStepsEntry {
+	q := NewQuery(Filter{Name: "VCALENDAR", Children: []Filter{{Name: "VEVENT", Range: &Range{year, year.AddDate(0, 0, 1)}}}}, &Zone{})
+	for range 10 * maxQuerySteps / maxObjectSteps {
 		if !q.Matches(entry) {
 			t.Fatal("an event that recurs every second does not match")
 		}
 	}
-	if q.left != 0 {
-		t.Errorf("%d steps left, want 0: occurrences must be charged to the budget", q.left)
+	if q.budget != 0 {
+		t.Errorf("%d steps left, want 0: occurrences must be charged to the budget", q.budget)
 	}
 }
 

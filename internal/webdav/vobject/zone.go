@@ -11,13 +11,13 @@ import (
 // caches results and is not safe for concurrent use.
 type Zone struct {
 	observances []observance // from a VTIMEZONE
-	known       *time.Location
+	location    *time.Location
 }
 
 // observance is a STANDARD or DAYLIGHT subcomponent of a VTIMEZONE.
 type observance struct {
 	onsets []time.Time // in local time before the transition
-	rule   *rule
+	rule   *recurrenceRule
 	years  map[int][]time.Time // cached onsets of the rule, by year
 	from   time.Duration       // UTC offset before an onset
 	offset time.Duration
@@ -25,12 +25,12 @@ type observance struct {
 
 // ParseZone returns the first VTIMEZONE of an iCalendar object, such as the value of the calendar-timezone property. It
 // returns UTC if there is none or the object is invalid.
-func ReadZone(data []byte) *Zone {
+func ParseZone(data []byte) *Zone {
 	calendar, err := parse(data)
 	if err != nil {
 		return &Zone{}
 	}
-	for _, c := range calendar.Parts {
+	for _, c := range calendar.Children {
 		if c.Name == "VTIMEZONE" {
 			return newZone(c)
 		}
@@ -40,8 +40,8 @@ func ReadZone(data []byte) *Zone {
 
 func newZone(c *Component) *Zone {
 	z := &Zone{}
-	for _, part := range c.Parts {
-		start, err := parseStamp(part.text("DTSTART"))
+	for _, part := range c.Children {
+		start, err := parseDateTime(part.text("DTSTART"))
 		offset, ok := parseOffset(part.text("TZOFFSETTO"))
 		if err != nil || !ok {
 			continue
@@ -56,7 +56,7 @@ func newZone(c *Component) *Zone {
 				}
 			case "RDATE":
 				for text := range strings.SplitSeq(p.Value, ",") {
-					if at, err := parseStamp(text); err == nil {
+					if at, err := parseDateTime(text); err == nil {
 						o.onsets = append(o.onsets, at.Time)
 					}
 				}
@@ -87,21 +87,21 @@ func parseOffset(text string) (time.Duration, bool) {
 }
 
 // utc converts a local time in z to an absolute time.
-func (z *Zone) utc(local time.Time, left *steps) time.Time {
-	if z.known != nil {
-		return time.Date(local.Year(), local.Month(), local.Day(), local.Hour(), local.Minute(), local.Second(), 0, z.known)
+func (z *Zone) utc(local time.Time, budget *workBudget) time.Time {
+	if z.location != nil {
+		return time.Date(local.Year(), local.Month(), local.Day(), local.Hour(), local.Minute(), local.Second(), 0, z.location)
 	}
 	var latest, first time.Time
 	var offset, before time.Duration
 	for i := range z.observances {
 		o := &z.observances[i]
-		if !left.take(1) {
+		if !budget.spend(1) {
 			break
 		}
 		if first.IsZero() || o.onsets[0].Before(first) {
 			first, before = o.onsets[0], o.from
 		}
-		if onset, has := o.before(local, left); has && (latest.IsZero() || onset.After(latest)) {
+		if onset, has := o.lastOnset(local, budget); has && (latest.IsZero() || onset.After(latest)) {
 			latest, offset = onset, o.offset
 		}
 	}
@@ -112,8 +112,8 @@ func (z *Zone) utc(local time.Time, left *steps) time.Time {
 }
 
 // lastOnset returns the latest onset at or before a local time.
-func (o *observance) before(local time.Time, left *steps) (last time.Time, has bool) {
-	if !left.take(len(o.onsets)) {
+func (o *observance) lastOnset(local time.Time, budget *workBudget) (last time.Time, has bool) {
+	if !budget.spend(len(o.onsets)) {
 		return last, false
 	}
 	take := func(t time.Time) {
@@ -131,7 +131,7 @@ func (o *observance) before(local time.Time, left *steps) (last time.Time, has b
 	if until := o.rule.until; !until.IsZero() {
 		year = min(year, until.Year())
 	}
-	for _, t := range append(o.inYear(year-1, left), o.inYear(year, left)...) {
+	for _, t := range append(o.inYear(year-1, budget), o.inYear(year, budget)...) {
 		take(t)
 	}
 	return last, has
@@ -139,17 +139,17 @@ func (o *observance) before(local time.Time, left *steps) (last time.Time, has b
 
 // inYear returns the onsets of the rule in a year. The result is cached, because an object typically has many times in
 // the same few years.
-func (o *observance) inYear(year int, left *steps) []time.Time {
+func (o *observance) inYear(year int, budget *workBudget) []time.Time {
 	if known, ok := o.years[year]; ok {
 		return known
 	}
 	var onsets []time.Time
 	first := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
-	o.rule.each(first, first.AddDate(1, 0, 0).Add(-1), left, func(t time.Time) bool {
-		if !t.Before(first) && !o.rule.ended(t, t.Add(-o.from)) {
+	o.rule.each(first, first.AddDate(1, 0, 0).Add(-1), budget, func(t time.Time) bool {
+		if !t.Before(first) && !o.rule.pastUntil(t, t.Add(-o.from)) {
 			onsets = append(onsets, t)
 		}
-		return left.take(1)
+		return budget.spend(1)
 	})
 	if o.years == nil {
 		o.years = map[int][]time.Time{}

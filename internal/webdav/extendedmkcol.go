@@ -1,0 +1,114 @@
+package webdav
+
+import (
+	"net/http"
+	"slices"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+)
+
+// parseMkcol returns the initial properties in the body of an extended MKCOL request (RFC 5689), or nil if there is no
+// body.
+func (c *davRequest) parseMkcol() (p properties, err error) {
+	body, err := davxml.Parse(c.r.Body)
+	switch {
+	case err != nil:
+		return nil, &statusError{status: http.StatusUnsupportedMediaType, text: "MKCOL body must be empty or a mkcol element", err: err}
+	case body == nil:
+		return nil, nil
+	case !body.Is("mkcol"):
+		return nil, errStatusText(http.StatusUnsupportedMediaType, "MKCOL body must be a mkcol element")
+	}
+	return c.initialProperties(body, nil)
+}
+
+// initialProperties returns the dead properties to store for a new collection, including its type.
+func (c *davRequest) initialProperties(body *davxml.Element, kind *collectionType) (p properties, err error) {
+	for _, set := range body.Children() {
+		if !set.Is("set") {
+			continue
+		}
+		for _, prop := range set.Children() {
+			if !prop.Is("prop") {
+				continue
+			}
+			for _, e := range prop.Children() {
+				switch {
+				case e.Name == nameType:
+					if kind, err = parseResourceType(e); err != nil {
+						return nil, err
+					}
+				case c.s.live[e.Name] != nil && e.Name != nameDisplay && !slices.Contains(createOnlyProps, e.Name):
+					return nil, errPrecondition(http.StatusForbidden, "cannot-modify-protected-property")
+				default:
+					p = p.set(property{name: e.Name, lang: e.Lang, value: e.InnerXML()})
+				}
+			}
+		}
+	}
+	if kind != nil {
+		p = p.set(property{name: nameType, value: kind.element.Local})
+	}
+	if len(p) > maxPropNames {
+		return nil, errStatusText(http.StatusBadRequest, "too many properties (limit 1000)")
+	}
+	if len(p) > 0 && c.props.mode == propsOff {
+		return nil, errStatusText(http.StatusForbidden, "dead properties are disabled for this share")
+	}
+	return p, nil
+}
+
+// createOnlyProps lists the properties that a client can set when it creates a collection but cannot change later.
+var createOnlyProps = []davxml.Name{nameComponents}
+
+// parseResourceType parses a DAV:resourcetype element. It returns nil for a plain collection.
+func parseResourceType(e *davxml.Element) (kind *collectionType, err error) {
+	refused := errPrecondition(http.StatusForbidden, "valid-resourcetype")
+	collection := false
+	for _, t := range e.Children() {
+		i := slices.IndexFunc(collectionTypes, func(k *collectionType) bool { return k.element == t.Name })
+		switch {
+		case t.Is("collection"):
+			collection = true
+		case i < 0 || kind != nil:
+			return nil, refused
+		default:
+			kind = collectionTypes[i]
+		}
+	}
+	if !collection {
+		return nil, refused
+	}
+	return kind, nil
+}
+
+// checkCollectionAllowed rejects creating a collection inside an address book or calendar.
+func (c *davRequest) checkCollectionAllowed(name string) error {
+	parent, err := c.parentCollectionType(name)
+	if err == nil && parent != nil {
+		return objectError(http.StatusForbidden, parent, parent.locationCondition, nil)
+	}
+	return err
+}
+
+// mkdirWithProps creates a collection and its properties atomically.
+func (c *davRequest) mkdirWithProps(p properties) error {
+	if len(p) == 0 {
+		return c.t.mkdir(c.name, 0o777)
+	}
+	temp := join(dirOf(c.name), tempName(tempPrefix))
+	if err := c.t.mkdir(temp, 0o777); err != nil {
+		return err
+	}
+	info, err := c.t.stat(temp)
+	if err == nil {
+		err = c.props.update(temp, info, p)
+	}
+	if err == nil {
+		err = c.t.rename(temp, c.name)
+	}
+	if err != nil {
+		c.purge(temp)
+	}
+	return err
+}

@@ -1,0 +1,266 @@
+package webdav
+
+import (
+	"context"
+	"io/fs"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/webdav/davxml"
+	"github.com/cohortd/cohort/internal/webdav/lock"
+)
+
+// liveProperty is a property that the server computes. add appends its XML content and reports whether the resource has
+// the property.
+type liveProperty struct {
+	name       davxml.Name
+	byNameOnly bool // omitted from allprop responses (as in RFC 4331, section 2)
+	add        func(b []byte, e *propResource) (content []byte, has bool)
+
+	opening, closing string // precomputed start and end tags
+}
+
+// propResource is the resource whose properties are being written to a multistatus response.
+type propResource struct {
+	*multistatusWriter
+	name string
+	info fs.FileInfo
+}
+
+func (e *propResource) isCollection() bool { return e.info.IsDir() }
+
+func (scope Scope) has(collection bool) bool {
+	return scope == All || collection == (scope == Collections)
+}
+
+// initLiveProperties registers the configured properties and the built-in ones (RFC 4918, section 15; RFC 4331; RFC
+// 5397).
+func (s *Server) initLiveProperties() {
+	s.live = map[davxml.Name]*liveProperty{}
+	for _, c := range s.cfg.Constants {
+		s.addLive(constantProperty(c))
+	}
+	for _, p := range s.davProperties() {
+		s.addLive(p)
+	}
+}
+
+// addLive registers a property. If several have the same name, the first one that applies to a resource is used.
+func (s *Server) addLive(p *liveProperty) {
+	if first := s.live[p.name]; first != nil {
+		one := first.add
+		first.add = func(b []byte, e *propResource) ([]byte, bool) {
+			if b, has := one(b, e); has {
+				return b, true
+			}
+			return p.add(b, e)
+		}
+		return
+	}
+	p.opening = string(append(davxml.AppendOpen(nil, p.name), '>'))
+	p.closing = string(davxml.AppendClose(nil, p.name))
+	s.live[p.name] = p
+	s.liveOrder = append(s.liveOrder, p)
+}
+
+func (s *Server) davProperties() []*liveProperty {
+	dav := func(local string, add func([]byte, *propResource) ([]byte, bool)) *liveProperty {
+		return &liveProperty{name: davxml.Name{Space: davxml.Namespace, Local: local}, add: add}
+	}
+	byNameOnly := func(p *liveProperty) *liveProperty {
+		p.byNameOnly = true
+		return p
+	}
+	all := []*liveProperty{
+		dav("resourcetype", s.resourceType),
+		dav("displayname", displayName),
+		dav("getlastmodified", func(b []byte, e *propResource) ([]byte, bool) {
+			return e.info.ModTime().UTC().AppendFormat(b, http.TimeFormat), true
+		}),
+		dav("creationdate", creationDate),
+		dav("getetag", func(b []byte, e *propResource) ([]byte, bool) { return appendTag(b, e.info), !e.isCollection() }),
+		dav("getcontentlength", func(b []byte, e *propResource) ([]byte, bool) {
+			return strconv.AppendInt(b, e.info.Size(), 10), !e.isCollection()
+		}),
+		dav("getcontenttype", func(b []byte, e *propResource) ([]byte, bool) {
+			kind := e.contentType(e.name)
+			return davxml.AppendText(b, kind), kind != "" && !e.isCollection()
+		}),
+		dav("supportedlock", supportedLock),
+		dav("lockdiscovery", lockDiscovery),
+		byNameOnly(dav("quota-available-bytes", func(b []byte, e *propResource) ([]byte, bool) { return e.quota(b, true) })),
+		byNameOnly(dav("quota-used-bytes", func(b []byte, e *propResource) ([]byte, bool) { return e.quota(b, false) })),
+	}
+	all = append(all, &liveProperty{name: nameChecksums, byNameOnly: true, add: checksumsProperty})
+	current := dav("current-user-principal", s.currentPrincipal)
+	current.byNameOnly = s.cfg.PrincipalBase == ""
+	return append(append(all, current), s.collectionProperties()...)
+}
+
+func (s *Server) resourceType(b []byte, e *propResource) ([]byte, bool) {
+	if e.isCollection() {
+		b = append(b, "<D:collection/>"...)
+	}
+	for _, t := range s.cfg.Types {
+		if t.Scope.has(e.isCollection()) {
+			b = append(davxml.AppendOpen(b, davxml.Name{Space: t.Space, Local: t.Name}), "/>"...)
+		}
+	}
+	if kind := e.collectionType(); kind != nil {
+		b = append(davxml.AppendOpen(b, kind.element), "/>"...)
+	}
+	if s.cfg.PrincipalBase != "" && e.isPrincipal(e.name) {
+		b = append(b, "<D:principal/>"...)
+	}
+	return b, true
+}
+
+func (s *Server) currentPrincipal(b []byte, e *propResource) ([]byte, bool) {
+	if e.principal() == "" {
+		return append(b, "<D:unauthenticated/>"...), true
+	}
+	return appendHrefElement(b, e.principal()), true
+}
+
+// displayName appends the base name of the resource, for clients that show only this property. A value set by a client
+// overrides it.
+func displayName(b []byte, e *propResource) ([]byte, bool) {
+	base := e.name[strings.LastIndexByte(e.name, '/')+1:]
+	if e.name == root {
+		base = e.m.prefix[strings.LastIndexByte(e.m.prefix, '/')+1:]
+	}
+	return davxml.AppendText(b, base), true
+}
+
+// creationDate appends the earlier of the file's mtime and ctime. Not every file system records a birth time.
+func creationDate(b []byte, e *propResource) ([]byte, bool) {
+	oldest := e.info.ModTime()
+	if stat, ok := e.info.Sys().(*syscall.Stat_t); ok {
+		if changed := time.Unix(stat.Ctim.Unix()); changed.Before(oldest) {
+			oldest = changed
+		}
+	}
+	return oldest.UTC().AppendFormat(b, "2006-01-02T15:04:05Z"), true
+}
+
+const lockKinds = `<D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>` +
+	`<D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>`
+
+func supportedLock(b []byte, e *propResource) ([]byte, bool) {
+	if e.m.readOnly {
+		return b, true
+	}
+	return append(b, lockKinds...), true
+}
+
+func lockDiscovery(b []byte, e *propResource) ([]byte, bool) {
+	for _, l := range e.s.deps.Locks.List(e.lockKey(e.name), false) {
+		b = appendLock(b, l, l.Principal == e.user)
+	}
+	return b, true
+}
+
+// appendLock appends a DAV:activelock element. The token is included only for the lock's owner, because it grants write
+// access.
+func appendLock(b []byte, l lock.Lock, owns bool) []byte {
+	scope, depth := "exclusive", "0"
+	if l.Shared {
+		scope = "shared"
+	}
+	if l.Deep {
+		depth = "infinity"
+	}
+	b = append(b, "<D:activelock><D:locktype><D:write/></D:locktype><D:lockscope><D:"+scope+"/></D:lockscope><D:depth>"+depth+"</D:depth>"...)
+	if l.Owner != "" {
+		b = append(b, "<D:owner>"+l.Owner+"</D:owner>"...)
+	}
+	left := max(time.Until(l.Expires).Round(time.Second), 0)
+	b = append(b, "<D:timeout>Second-"...)
+	b = strconv.AppendInt(b, int64(left.Seconds()), 10)
+	b = append(b, "</D:timeout>"...)
+	if owns {
+		b = append(b, "<D:locktoken><D:href>"...)
+		b = davxml.AppendText(b, l.Token)
+		b = append(b, "</D:href></D:locktoken>"...)
+	}
+	b = append(b, "<D:lockroot><D:href>"...)
+	b = davxml.AppendText(b, l.Href)
+	return append(b, "</D:href></D:lockroot></D:activelock>"...)
+}
+
+// quota appends quota-available-bytes or quota-used-bytes of a collection (RFC 4331).
+func (e *propResource) quota(b []byte, available bool) ([]byte, bool) {
+	if !e.isCollection() {
+		return b, false
+	}
+	roots := e.quotaRoots(join(e.name, "-"))
+	if e.space == nil || !slices.Equal(e.space.roots, roots) {
+		e.space = e.measureSpace(roots)
+	}
+	if available {
+		return strconv.AppendInt(b, e.space.available, 10), e.space.known
+	}
+	return strconv.AppendInt(b, e.space.used, 10), e.space.known
+}
+
+// spaceUsage is the available and used space, in bytes, under a set of quota roots.
+type spaceUsage struct {
+	roots           []quotaRoot
+	available, used int64
+	known           bool
+}
+
+// measureSpace reads the space usage from the file system and the usage files. Available space is the minimum over all
+// of them; used space is that of the innermost quota root.
+func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
+	r := &spaceUsage{roots: roots}
+	f, err := t.t.open(t.name)
+	if err != nil {
+		return r
+	}
+	defer f.Close()
+	var disk unix.Statfs_t
+	if unix.Fstatfs(int(f.Fd()), &disk) != nil {
+		return r
+	}
+	block := uint64(disk.Bsize)
+	r.available, r.used = int64(disk.Bavail*block), int64((disk.Blocks-disk.Bfree)*block)
+	ctx, cancel := context.WithTimeout(t.r.Context(), writeWaitTimeout)
+	defer cancel()
+	for _, a := range roots {
+		l, err := a.open(ctx)
+		if err != nil {
+			t.log("failed to read quota usage", http.StatusInternalServerError, err)
+			return r
+		}
+		l.f.Close()
+		r.available, r.used = min(r.available, max(a.limit-l.used, 0)), l.used
+	}
+	r.known = true
+	return r
+}
+
+// constantProperty returns the live property for a webdav-add-prop option.
+func constantProperty(c Constant) *liveProperty {
+	var content []byte
+	switch c.Kind {
+	case constantHref:
+		content = append(davxml.AppendText([]byte("<D:href>"), c.Value), "</D:href>"...)
+	case constantComp:
+		for name := range strings.SplitSeq(c.Value, ",") {
+			comp := davxml.Name{Space: c.Space, Local: "comp"}
+			content = append(davxml.AppendAttr(davxml.AppendOpen(content, comp), "name", strings.TrimSpace(name)), "/>"...)
+		}
+	default:
+		content = davxml.AppendText(nil, c.Value)
+	}
+	return &liveProperty{name: davxml.Name{Space: c.Space, Local: c.Name}, add: func(b []byte, e *propResource) ([]byte, bool) {
+		return append(b, content...), c.Scope.has(e.isCollection())
+	}}
+}

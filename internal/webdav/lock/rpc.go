@@ -1,0 +1,145 @@
+package lock
+
+import (
+	"errors"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// Kinds of write lease RPCs. The numbers are part of the wire format and must never be reused.
+const (
+	kindAcquire = 1 // to the leader: request a lease
+	kindRenew   = 2 // to the leader: extend leases
+	kindRelease = 3 // to the leader: give up a lease
+	kindQuery   = 4 // from a new leader to every node: list your leases
+)
+
+// Status codes of a leaseReply.
+const (
+	statusOK        = 0
+	statusBlocked   = 1 // locks block the claim; the reply lists them
+	statusRetry     = 2 // the path is busy, or the leader is still recovering leases
+	statusNotLeader = 3 // a quorum did not confirm this node as the leader
+	statusOutdated  = 4 // a node does not support lock RPCs
+)
+
+// noFence is returned instead of a fencing token for a lease that is no longer valid.
+const noFence = 0
+
+// maxReportedLocks is the maximum number of blocking locks in a reply.
+const maxReportedLocks = 100
+
+var errMalformed = errors.New("webdav: malformed lock RPC message")
+
+func encodeAcquire(id uint64, c Claim) []byte {
+	b := op.Bytes(op.Uvarint([]byte{kindAcquire}, id), c.Principal)
+	b = op.Uvarint(b, uint64(len(c.Tokens)))
+	for _, token := range c.Tokens {
+		b = op.Bytes(b, token)
+	}
+	return appendTargets(b, c.Targets)
+}
+
+func encodeRenew(ids []uint64) []byte { return appendUvarints([]byte{kindRenew}, ids) }
+
+func encodeRelease(id uint64) []byte { return op.Uvarint([]byte{kindRelease}, id) }
+
+func encodeQuery(term uint64) []byte { return op.Uvarint([]byte{kindQuery}, term) }
+
+func appendUvarints(b []byte, numbers []uint64) []byte {
+	b = op.Uvarint(b, uint64(len(numbers)))
+	for _, n := range numbers {
+		b = op.Uvarint(b, n)
+	}
+	return b
+}
+
+func readUvarints(r *op.Reader) (numbers []uint64) {
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		numbers = append(numbers, r.Uvarint())
+	}
+	return numbers
+}
+
+func appendTargets(b []byte, targets []Target) []byte {
+	b = op.Uvarint(b, uint64(len(targets)))
+	for _, t := range targets {
+		flags := byte(t.Need) << 1
+		if t.Deep {
+			flags |= 1
+		}
+		b = append(op.Bytes(b, t.Path), flags)
+	}
+	return b
+}
+
+func readTargets(r *op.Reader) (targets []Target) {
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		path, flags := string(r.Bytes()), r.Byte()
+		targets = append(targets, Target{path, flags&1 != 0, Access(flags >> 1)})
+	}
+	return targets
+}
+
+func readClaim(r *op.Reader) (id uint64, c Claim) {
+	id, c.Principal = r.Uvarint(), string(r.Bytes())
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		c.Tokens = append(c.Tokens, string(r.Bytes()))
+	}
+	c.Targets = readTargets(r)
+	return id, c
+}
+
+// leaseReply is the leader's reply to an acquire, renew or release RPC.
+type leaseReply struct {
+	status  byte
+	term    uint64
+	changed uint64   // log index that the caller's lock table must reach to match the leader's
+	fences  []uint64 // one fencing token per requested lease
+	locks   []Lock
+}
+
+func (a leaseReply) encode() []byte {
+	b := op.Uvarint(op.Uvarint([]byte{a.status}, a.term), a.changed)
+	b = appendUvarints(b, a.fences)
+	a.locks = a.locks[:min(len(a.locks), maxReportedLocks)]
+	b = op.Uvarint(b, uint64(len(a.locks)))
+	for _, l := range a.locks { // these are shown to the client, so omit the tokens
+		b = op.Bytes(op.Bytes(b, l.Path), l.Href)
+	}
+	return b
+}
+
+func decodeReply(b []byte) (a leaseReply, err error) {
+	r := op.Read(b)
+	a = leaseReply{status: r.Byte(), term: r.Uvarint(), changed: r.Uvarint(), fences: readUvarints(&r)}
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		a.locks = append(a.locks, Lock{Path: string(r.Bytes()), Href: string(r.Bytes())})
+	}
+	if !r.Done() || a.status == statusBlocked && len(a.locks) == 0 {
+		return a, errMalformed
+	}
+	return a, nil
+}
+
+// encodeLeases encodes the reply to a new leader's query.
+func encodeLeases(leases []*writeLease) []byte {
+	b := op.Uvarint(nil, uint64(len(leases)))
+	for _, lease := range leases {
+		b = appendTargets(op.Uvarint(b, lease.id), lease.targets)
+	}
+	return b
+}
+
+func decodeLeases(b []byte) (held map[uint64][]Target, err error) {
+	r := op.Read(b)
+	held = map[uint64][]Target{}
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		id := r.Uvarint()
+		held[id] = readTargets(&r)
+	}
+	if !r.Done() {
+		return nil, errMalformed
+	}
+	return held, nil
+}

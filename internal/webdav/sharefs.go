@@ -1,0 +1,389 @@
+package webdav
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// shareFS gives access to the directory of a share. Every operation goes through an os.Root and cannot escape it. With
+// linksFollow, symlinks are resolved first, wherever they point, and the os.Root is the file system root.
+type shareFS struct {
+	root            *os.Root
+	dir             string // path with symlinks resolved
+	links           string
+	caseInsensitive bool // the file system is case-insensitive
+	xattr           bool // the file system supports extended attributes
+	info            fs.FileInfo
+
+	probed bool // caseInsensitive and xattr have been verified
+}
+
+func openShareFS(dir, links string) (*shareFS, error) {
+	real, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.Stat(real)
+	if err != nil {
+		return nil, err
+	}
+	at := real
+	if links == linksFollow {
+		at = "/"
+	}
+	root, err := os.OpenRoot(at)
+	if err != nil {
+		return nil, err
+	}
+	_, err = unix.Getxattr(real, recordAttr, nil)
+	return &shareFS{root: root, dir: real, links: links, info: info, xattr: !errors.Is(err, unix.ENOTSUP)}, nil
+}
+
+// probe creates a temporary file to detect case insensitivity and support for extended attributes. It changes nothing
+// if the file cannot be created, for example on a full disk.
+func (t *shareFS) probe() {
+	f, name, err := t.createTemp(root)
+	if err != nil {
+		return
+	}
+	err = unix.Fsetxattr(int(f.Fd()), recordAttr, []byte{recordVersion, 0, 0}, 0)
+	t.xattr = t.xattr && !errors.Is(err, unix.ENOTSUP)
+	t.probed = err == nil || !t.xattr
+	_, err = t.lstat(strings.ToUpper(name))
+	t.caseInsensitive = err == nil
+	f.Close()
+	t.remove(name) // if this fails, Sweep removes it
+}
+
+// errSymlinkDenied is returned for a path that contains a symlink when symlinks are denied.
+var errSymlinkDenied = &fs.PathError{Op: "open", Path: "symlink", Err: syscall.EACCES}
+
+// resolve applies the symlink policy and returns the path of name relative to the os.Root. last selects whether a
+// symlink in the final segment is followed.
+func (t *shareFS) resolve(name string, last bool) (string, error) {
+	switch t.links {
+	case linksDeny:
+		return name, t.rejectSymlinks(name)
+	case linksFollow:
+		return t.evalSymlinks(name, last)
+	}
+	return name, nil
+}
+
+func (t *shareFS) rejectSymlinks(name string) error {
+	for end := 0; end < len(name); end++ {
+		if name[end] != '/' && end != len(name)-1 {
+			continue
+		}
+		if info, err := t.root.Lstat(strings.TrimSuffix(name[:end+1], "/")); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			return errSymlinkDenied
+		}
+	}
+	return nil
+}
+
+func (t *shareFS) evalSymlinks(name string, last bool) (string, error) {
+	path := filepath.Join(t.dir, name)
+	if last {
+		if real, err := filepath.EvalSymlinks(path); err == nil || !errors.Is(err, fs.ErrNotExist) {
+			return fromRoot(real), err
+		}
+	}
+	if name == root {
+		return fromRoot(path), nil
+	}
+	dir, err := filepath.EvalSymlinks(filepath.Dir(path))
+	return fromRoot(filepath.Join(dir, filepath.Base(path))), err
+}
+
+func fromRoot(path string) string {
+	if path = strings.TrimPrefix(path, "/"); path != "" {
+		return path
+	}
+	return root
+}
+
+// stat returns the file info of name, following symlinks.
+func (t *shareFS) stat(name string) (fs.FileInfo, error) {
+	at, err := t.resolve(name, true)
+	if err != nil {
+		return nil, err
+	}
+	return t.root.Stat(at)
+}
+
+// lstat is like stat, but does not follow a symlink in the final segment.
+func (t *shareFS) lstat(name string) (fs.FileInfo, error) {
+	at, err := t.resolve(name, false)
+	if err != nil {
+		return nil, err
+	}
+	return t.root.Lstat(at)
+}
+
+// open opens name for reading. It does not block on a FIFO.
+func (t *shareFS) open(name string) (*os.File, error) {
+	return t.openFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+}
+
+func (t *shareFS) openFile(name string, flag int, mode fs.FileMode) (*os.File, error) {
+	at, err := t.resolve(name, true)
+	if err != nil {
+		return nil, err
+	}
+	return t.root.OpenFile(at, flag, mode)
+}
+
+func (t *shareFS) mkdir(name string, mode fs.FileMode) error {
+	at, err := t.resolve(name, false)
+	if err != nil {
+		return err
+	}
+	return t.root.Mkdir(at, mode)
+}
+
+func (t *shareFS) remove(name string) error {
+	at, err := t.resolve(name, false)
+	if err != nil {
+		return err
+	}
+	return t.root.Remove(at)
+}
+
+// removeAll removes name and its descendants without following symlinks. It returns early if ctx is canceled.
+func (t *shareFS) removeAll(ctx context.Context, name string) error {
+	at, err := t.resolve(name, false)
+	if err != nil {
+		return err
+	}
+	dir, err := t.open(dirOf(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := removeBestEffort(ctx, dir, path.Base(name)); err != nil {
+		return err
+	}
+	return t.root.RemoveAll(at) // remove what was skipped, or report why that fails
+}
+
+// removeBestEffort removes base from dir recursively, ignoring failures. It returns an error only if ctx is canceled.
+func removeBestEffort(ctx context.Context, dir *os.File, base string) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if unix.Unlinkat(int(dir.Fd()), base, 0) != unix.EISDIR {
+		return nil
+	}
+	fd, err := unix.Openat(int(dir.Fd()), base, unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	inner := os.NewFile(uintptr(fd), base)
+	defer inner.Close()
+	for {
+		names, end := inner.Readdirnames(1024)
+		for _, name := range names {
+			if err := removeBestEffort(ctx, inner, name); err != nil {
+				return err
+			}
+		}
+		if end != nil {
+			_ = unix.Unlinkat(int(dir.Fd()), base, unix.AT_REMOVEDIR)
+			return nil
+		}
+	}
+}
+
+func (t *shareFS) rename(from, to string) error {
+	fromAt, err := t.resolve(from, false)
+	if err != nil {
+		return err
+	}
+	toAt, err := t.resolve(to, false)
+	if err != nil {
+		return err
+	}
+	return t.root.Rename(fromAt, toAt)
+}
+
+// copyLink creates a symlink with the same target as from.
+func (t *shareFS) copyLink(from, to string) error {
+	fromAt, err := t.resolve(from, false)
+	if err != nil {
+		return err
+	}
+	target, err := t.root.Readlink(fromAt)
+	if err != nil {
+		return err
+	}
+	toAt, err := t.resolve(to, false)
+	if err != nil {
+		return err
+	}
+	return t.root.Symlink(target, toAt)
+}
+
+func (t *shareFS) setTime(name string, modified time.Time) error {
+	at, err := t.resolve(name, true)
+	if err != nil {
+		return err
+	}
+	return t.root.Chtimes(at, time.Time{}, modified)
+}
+
+// createTemp creates a file in dir with a reserved name that is hidden from clients.
+func (t *shareFS) createTemp(dir string) (*os.File, string, error) {
+	name := join(dir, tempName(tempPrefix))
+	f, err := t.openFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
+	return f, name, err
+}
+
+func tempName(prefix string) string { return prefix + strings.ToLower(rand.Text()) }
+
+// sync flushes a directory's entries to disk, unless the sync mode is syncNone.
+func (t *shareFS) sync(dir, how string) error {
+	if how == syncNone {
+		return nil
+	}
+	f, err := t.open(dir)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
+}
+
+// syncFile flushes a file to disk according to the sync mode.
+func syncFile(f *os.File, how string) error {
+	switch how {
+	case syncFull:
+		return f.Sync()
+	case syncData:
+		return unix.Fdatasync(int(f.Fd()))
+	}
+	return nil
+}
+
+// forEachEntry calls fn for each regular file and directory in dir, following symlinks. It reads the directory in
+// batches, so memory use is bounded.
+func (t *shareFS) forEachEntry(dir string, fn func(base string, info fs.FileInfo) error) error {
+	const batch = 64 // small, because ReadDir stats the whole batch before it returns
+	f, err := t.open(dir)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for {
+		entries, err := f.ReadDir(batch)
+		for _, e := range entries {
+			info := t.entryInfo(dir, e)
+			if info == nil {
+				continue
+			}
+			if err := fn(e.Name(), info); err != nil {
+				return err
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// entryInfo returns the file info of a directory entry, or nil for entries hidden from clients, such as FIFOs and
+// dangling symlinks.
+func (t *shareFS) entryInfo(dir string, e fs.DirEntry) fs.FileInfo {
+	info, err := e.Info()
+	if err != nil {
+		return nil // deleted concurrently
+	}
+	if info.Mode()&fs.ModeSymlink != 0 {
+		if t.links == linksDeny {
+			return nil
+		}
+		if info, err = t.stat(join(dir, e.Name())); err != nil {
+			return nil
+		}
+	}
+	if !info.IsDir() && !info.Mode().IsRegular() {
+		return nil
+	}
+	return info
+}
+
+// sweep recursively removes temporary files last changed before the given time, and restores resources whose
+// replacement was interrupted.
+func (t *shareFS) sweep(ctx context.Context, dir string, before time.Time) error {
+	f, err := t.open(dir)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var failed error
+	for {
+		entries, err := f.ReadDir(1024)
+		for _, e := range entries {
+			if ctx.Err() != nil {
+				return failed
+			}
+			name := join(dir, e.Name())
+			old := strings.HasPrefix(e.Name(), oldPrefix)
+			left := old || strings.HasPrefix(e.Name(), tempPrefix)
+			if old {
+				failed = errors.Join(failed, t.restoreAside(dir, name))
+			}
+			info, statErr := e.Info()
+			switch {
+			case statErr != nil:
+			case left && ctime(info).Before(before):
+				failed = errors.Join(failed, t.removeAll(ctx, name))
+			case !left && e.IsDir():
+				failed = errors.Join(failed, t.sweep(ctx, name, before))
+			}
+		}
+		if len(entries) == 0 && errors.Is(err, io.EOF) {
+			return failed
+		}
+		if err != nil {
+			return errors.Join(failed, err)
+		}
+	}
+}
+
+// ctime returns the inode change time of a file. Unlike the modification time, clients cannot set it.
+func ctime(info fs.FileInfo) time.Time {
+	return time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix())
+}
+
+// restoreAside moves a resource that was set aside back to its name, unless it has been replaced. A request that is
+// about to replace it then fails without having changed anything.
+func (t *shareFS) restoreAside(dir, aside string) error {
+	f, err := t.open(aside)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	names, _ := f.Readdirnames(1)
+	if len(names) == 0 {
+		return t.remove(aside)
+	}
+	if _, err = t.lstat(join(dir, names[0])); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return errors.Join(t.rename(join(aside, names[0]), join(dir, names[0])), t.remove(aside))
+}
