@@ -67,7 +67,7 @@ func Drop(fence uint64, path string, self bool) []byte {
 	return append(op.Bytes(op.Uvarint([]byte{kindDrop}, fence), path), flags)
 }
 
-// Changed returns a query for Table.Read. The result's Num is the index of the last log entry that changed a lock.
+// Changed returns a query for StateMachine.Read. The result's Num is the index of the last log entry that changed a lock.
 func Changed() []byte { return []byte{kindChanged} }
 
 func appendLock(b []byte, l *Lock) []byte {

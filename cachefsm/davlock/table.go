@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Table is the replicated table of all WebDAV locks in a cluster. Create one with New. Calls to Apply must be
+// StateMachine is the replicated table of all WebDAV locks in a cluster. Create one with New. Calls to Apply must be
 // serialized; all other methods are safe for concurrent use.
 type Table struct {
 	mu      sync.RWMutex

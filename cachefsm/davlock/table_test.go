@@ -69,7 +69,7 @@ func drawEntries(t *rapid.T) (steps []logEntry) {
 	return steps
 }
 
-// referenceTable is a model of Table that scans all locks for every command.
+// referenceTable is a model of StateMachine that scans all locks for every command.
 type referenceTable struct {
 	locks map[string]Lock
 	fence uint64

@@ -76,7 +76,7 @@ func toStatusError(err error) *statusError {
 const retryAfter = 2 * time.Second
 
 // writeError writes the response for err. If the response has already started, it aborts the connection so that the
-// client cannot mistake a partial body for a complete one.
+// client does not accept a partial body as complete.
 func (c *davRequest) writeError(err error) {
 	if errors.Is(err, errResponseStarted) {
 		c.log("WebDAV response aborted", http.StatusInternalServerError, err)
