@@ -39,7 +39,7 @@ func TestNumbersOfServers(t *testing.T) {
 			`cohort_http_received_bytes_total{listener="[^"]*/http"} 5`,
 			`cohort_upstream_latency_seconds_count{upstream="` + good + `"} 1`,
 			`cohort_upstream_latency_seconds_count{upstream="` + dead + `"} 0`,
-			`cohort_upstream_retries_total{reason="unreached"} 1`,
+			`cohort_upstream_retries_total{reason="connect_error"} 1`,
 		} {
 			if !regexp.MustCompile("(?m)^" + strings.ReplaceAll(want, "{", `\{`) + "$").Match(text) {
 				t.Errorf("there is no %s in\n%s", want, text)

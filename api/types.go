@@ -53,20 +53,20 @@ type Status struct {
 	Version  string        `json:"version"`
 	Boot     uint32        `json:"boot"` // how often this node was started
 	Uptime   time.Duration `json:"uptime_ns"`
-	Cluster  string        `json:"cluster"`           // id of the cluster, empty before there is one
-	Waiting  string        `json:"waiting,omitempty"` // why there is no cluster yet; empty when there is one
-	Unjoined []Unjoined    `json:"unjoined,omitempty"`
+	Cluster  string        `json:"cluster"`                    // id of the cluster, empty before there is one
+	Waiting  string        `json:"bootstrap_status,omitempty"` // why there is no cluster yet; empty when there is one
+	Unjoined []Unjoined    `json:"join_failures,omitempty"`
 	Address  string        `json:"address,omitempty"` // where the other nodes reach it
-	HTTP     []string      `json:"http"`              // where it answers HTTP
+	HTTP     []string      `json:"http_addresses"`    // where it answers HTTP
 	Draining bool          `json:"draining"`
 	Upgrade  *Upgrade      `json:"upgrade,omitempty"` // the last one of this boot
 	Members  []Member      `json:"members"`
-	Groups   []Group       `json:"groups"`
+	Groups   []Group       `json:"raft_groups"`
 	Legions  []Legion      `json:"legions"`
 	Daemons  []Daemon      `json:"daemons"`
 	Crons    []Cron        `json:"crons"`
 	Caches   []Cache       `json:"caches"`
-	Servers  []Subscribed  `json:"subscribed,omitempty"`
+	Servers  []Subscribed  `json:"subscriptions,omitempty"`
 	Auth     []Auth        `json:"auth"`
 	Alarms   []Alarm       `json:"alarms"`
 	Counters []Counter     `json:"counters"`
@@ -82,7 +82,7 @@ type Subscribed struct {
 // Unjoined is an address that this node looks for others at, and could not join when it tried last.
 type Unjoined struct {
 	Address string `json:"address"`
-	Why     string `json:"why"`
+	Why     string `json:"error"`
 }
 
 // Member is one node as this node sees it.
@@ -101,11 +101,11 @@ type Group struct {
 	Name    string   `json:"name"`   // control agrees on lords, cache on caches
 	Leader  string   `json:"leader"` // node name
 	Term    uint64   `json:"term"`
-	Applied uint64   `json:"applied"` // index of the last entry applied here
-	Voters  []string `json:"voters"`  // node names
-	Others  []string `json:"others"`  // node names: they follow and do not vote
-	Ops     uint64   `json:"ops"`     // asked for through this node since its start
-	Batches uint64   `json:"batches"` // that carried them to the leader
+	Applied uint64   `json:"applied_index"` // index of the last entry applied here
+	Voters  []string `json:"voters"`        // node names
+	Others  []string `json:"non_voters"`    // node names: they follow and do not vote
+	Ops     uint64   `json:"ops"`           // asked for through this node since its start
+	Batches uint64   `json:"batches"`       // that carried them to the leader
 }
 
 // Legion is one legion as this node sees it.
@@ -144,22 +144,22 @@ type Daemon struct {
 	Isolated bool      `json:"isolated,omitempty"` // in a pid namespace, which dies with its guardian
 	Since    time.Time `json:"since"`              // when it came into this state
 	Restarts int       `json:"restarts"`
-	Exit     string    `json:"exit,omitempty"`  // how it ended last: "exit status 1", "signal: killed"
-	Lines    []string  `json:"lines,omitempty"` // the last it said
+	Exit     string    `json:"last_exit,omitempty"` // how it ended last: "exit status 1", "signal: killed"
+	Lines    []string  `json:"output,omitempty"`    // the last it said
 }
 
 // Cron is one job that runs by the clock.
 type Cron struct {
 	Name     string    `json:"name"`
-	Schedule string    `json:"schedule"` // as the ini has it
-	Zone     string    `json:"zone"`     // whose clocks it goes by; Local is the machine's
-	Fields   []int     `json:"fields"`   // minute, hour, day, month, weekday as uWSGI writes them: -1 is any, -N every N, and -1 what cannot be said so
+	Schedule string    `json:"schedule"`  // as the ini has it
+	Zone     string    `json:"time_zone"` // whose clocks it goes by; Local is the machine's
+	Fields   []int     `json:"fields"`    // minute, hour, day, month, weekday as uWSGI writes them: -1 is any, -N every N, and -1 what cannot be said so
 	Command  string    `json:"command"`
 	Legion   string    `json:"legion,omitempty"` // runs where its lord is, once in the whole cluster
 	Unique   bool      `json:"unique"`           // does not begin while it runs
-	Next     time.Time `json:"next,omitzero"`
-	Going    int       `json:"going"`          // runs on this node, now
-	Last     *CronRun  `json:"last,omitempty"` // of this node
+	Next     time.Time `json:"next_run,omitzero"`
+	Going    int       `json:"running"`            // runs on this node, now
+	Last     *CronRun  `json:"last_run,omitempty"` // of this node
 }
 
 // CronRun is one run of a job.
@@ -180,7 +180,7 @@ type Cache struct {
 	Name  string `json:"name"`
 	Scope string `json:"scope"` // cluster or node
 	Items int    `json:"items"`
-	Limit int    `json:"limit"`
+	Limit int    `json:"max_items"`
 }
 
 // Auth is what rules that ask who clients are have answered since the node's start. Those with the same action and
@@ -197,13 +197,13 @@ type Auth struct {
 	Continued   uint64 `json:"continued"`   // the client is asked for more: 401 with a token
 	Throttled   uint64 `json:"throttled"`   // too many failed logins: 429
 
-	Remembered uint64        `json:"remembered"` // of these, answered from memory
-	Stale      uint64        `json:"stale"`      // of these, since nobody could tell
-	Asked      uint64        `json:"asked"`      // calls of the back end
-	Busy       uint64        `json:"busy"`       // calls that were not made: too many were under way
-	Panics     uint64        `json:"panics"`     // calls that ended in one: the log has it
-	UnderWay   int64         `json:"under_way"`  // calls now, those that wait for a turn too
-	Took       time.Duration `json:"took_ns"`    // all calls together
+	Remembered uint64        `json:"cache_hits"`         // of these, answered from memory
+	Stale      uint64        `json:"stale_hits"`         // of these, since nobody could tell
+	Asked      uint64        `json:"backend_calls"`      // calls of the back end
+	Busy       uint64        `json:"backend_calls_shed"` // calls that were not made: too many were under way
+	Panics     uint64        `json:"panics"`             // calls that ended in one: the log has it
+	UnderWay   int64         `json:"in_flight"`          // calls now, those that wait for a turn too
+	Took       time.Duration `json:"backend_time_ns"`    // all calls together
 
 	Servers []AuthServer `json:"servers,omitempty"` // that are asked
 }
@@ -211,16 +211,16 @@ type Auth struct {
 // AuthServer is a server that knows users, as far as logins have shown.
 type AuthServer struct {
 	Address string    `json:"address"`
-	Down    string    `json:"down,omitempty"` // why it cannot be asked; empty: it can
-	Since   time.Time `json:"since,omitzero"` // when that changed last
+	Down    string    `json:"error,omitempty"` // why it cannot be asked; empty: it can
+	Since   time.Time `json:"since,omitzero"`  // when that changed last
 }
 
 // Alarm is one way to tell people, and what became of its events since the node's start.
 type Alarm struct {
 	Name   string   `json:"name"`
 	Action string   `json:"action"`
-	To     string   `json:"to,omitempty"` // the machine that is told
-	On     []string `json:"on"`           // kinds of events that raise it
+	To     string   `json:"destination,omitempty"` // the machine that is told
+	On     []string `json:"events"`                // kinds of events that raise it
 
 	Raised    uint64 `json:"raised"`
 	Delivered uint64 `json:"delivered"` // messages; one may stand for many events
@@ -304,7 +304,7 @@ type AuthTest struct {
 
 // AuthTested is what came of it.
 type AuthTested struct {
-	LetIn  bool       `json:"let_in"`
+	LetIn  bool       `json:"allowed"`
 	Status int        `json:"status,omitempty"` // what a client would be answered; 0 and not let in: it goes on as nobody
 	Rules  []AuthRule `json:"rules"`            // in the order in which they were asked
 }
@@ -318,7 +318,7 @@ type AuthRule struct {
 	User      string        `json:"user,omitempty"`
 	Groups    []string      `json:"groups,omitempty"`
 	Reason    string        `json:"reason,omitempty"`
-	Took      time.Duration `json:"took_ns"`
+	Took      time.Duration `json:"duration_ns"`
 }
 
 // Upgrade is how the last change of programs went.

@@ -32,8 +32,8 @@ type upgraded struct {
 	To      string
 	PID     int
 	Gap     time.Duration `json:"gap_ns"`
-	Legions []string
-	Daemons int
+	Legions []string      `json:"kept_legions"`
+	Daemons int           `json:"kept_daemons"`
 	Lost    []string
 	Changed []string
 }

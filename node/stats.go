@@ -336,9 +336,9 @@ func (ss *statsService) legionTold(l *legion.Legion) stats.Legion {
 		Name: l.Name(), Address: n.addrOf(), ID: v.Self, View: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, Rules: l.IsLord(), Since: l.Since(), Term: v.Epoch, Elections: s.LordChanges,
 		Packets: []stats.Packets{
 			{Way: "out", Result: "sent", Count: s.Announced},
-			{Way: "in", Result: "taken", Count: s.Heard},
-			{Way: "in", Result: "known", Count: s.Refused.OldNews},
-			{Way: "in", Result: "refused", Count: s.Refused.Foreign + s.Refused.Malformed + s.Refused.BadSeal + s.Refused.OldBoot},
+			{Way: "in", Result: "accepted", Count: s.Heard},
+			{Way: "in", Result: "duplicate", Count: s.Refused.OldNews},
+			{Way: "in", Result: "rejected", Count: s.Refused.Foreign + s.Refused.Malformed + s.Refused.BadSeal + s.Refused.OldBoot},
 		},
 	}
 	if lord, ok := v.Member(v.Lord); ok {

@@ -217,7 +217,7 @@ func TestWhatANodeTells(t *testing.T) {
 		lords, leaders := "", ""
 		for _, b := range all {
 			lords += metric(b, "cohort_legion_is_lord")
-			leaders += metric(b, `cohort_raft_leader{group="control"}`)
+			leaders += metric(b, `cohort_raft_is_leader{group="control"}`)
 		}
 		if strings.Count(lords, "} 1") != 1 || strings.Count(leaders, "} 1") != 1 {
 			w.t.Errorf("want one lord and one leader:\n%s\n%s", lords, leaders)
@@ -301,7 +301,7 @@ func TestNumbersMove(t *testing.T) {
 			w.t.Error(err)
 		}
 		lost.Add(1) // as logfile does
-		const agreed = "cohort_raft_commit_seconds_count"
+		const agreed = "cohort_raft_commit_duration_seconds_count"
 		before := metric(b, agreed)
 		w.mustInc(b, "x")
 		if after := metric(b, agreed); after == before {
@@ -313,8 +313,8 @@ func TestNumbersMove(t *testing.T) {
 cohort_route_requests_total{code="503",route="shop"} 2`,
 			"cohort_route_request_duration_seconds_count": `cohort_route_request_duration_seconds_count{route="other"} 0
 cohort_route_request_duration_seconds_count{route="shop"} 3`,
-			`cohort_cron_runs_total{job="job0",result="good"}`: `cohort_cron_runs_total{job="job0",result="good"} 3`,
-			"cohort_cron_duration_seconds":                     `cohort_cron_duration_seconds{job="job0"} 2`,
+			`cohort_cron_runs_total{cron="job0",result="success"}`: `cohort_cron_runs_total{cron="job0",result="success"} 3`,
+			"cohort_cron_last_duration_seconds":                     `cohort_cron_last_duration_seconds{cron="job0"} 2`,
 			"cohort_log_dropped_total":                         "cohort_log_dropped_total 1",
 			held:                                               held + `{cache="c",scope="cluster"} 9`, // x, and a number
 			"cohort_alarm_raised_total":                        `cohort_alarm_raised_total{alarm="ops"} 1`,

@@ -52,9 +52,9 @@ func apart(err error) []string {
 // report is what check found.
 type report struct {
 	OK       bool     `json:"ok"`
-	Mistakes []string `json:"mistakes"` // "file:line: text"
-	Notices  []string `json:"notices"`  // the same form: accepted, and has no effect or is risky
-	Summary  []string `json:"summary"`  // what a node would do; empty when it would not start
+	Mistakes []string `json:"errors"`  // "file:line: text"
+	Notices  []string `json:"notices"` // the same form: accepted, and has no effect or is risky
+	Summary  []string `json:"summary"` // what a node would do; empty when it would not start
 
 	upgrade.ConfigProbe // an upgrade must leave the node where it is
 }

@@ -22,11 +22,11 @@ type upgraded struct {
 	From    string        `json:"from"` // versions
 	To      string        `json:"to"`
 	PID     int           `json:"pid"`
-	Gap     time.Duration `json:"gap_ns"`  // from when the old program began to stop until the new one had started all
-	Legions []string      `json:"legions"` // that this node still rules, in the same epoch
-	Daemons int           `json:"daemons"` // that still run
-	Changed []string      `json:"changed"` // what has ended since the ini says so
-	Lost    []string      `json:"lost"`    // what else did not go on, and why
+	Gap     time.Duration `json:"gap_ns"`       // from when the old program began to stop until the new one had started all
+	Legions []string      `json:"kept_legions"` // that this node still rules, in the same epoch
+	Daemons int           `json:"kept_daemons"` // that still run
+	Changed []string      `json:"changed"`      // what has ended since the ini says so
+	Lost    []string      `json:"lost"`         // what else did not go on, and why
 }
 
 func (c *client) upgradeCommand() *cobra.Command {

@@ -28,29 +28,29 @@ func (exposition) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (e exposition) Collect(to chan<- prometheus.Metric) {
 	n, f := e.now(), families{to, map[string]bool{}}
-	f.gauge("cohort_build_info", "Version of the program; always 1.", 1, "version", n.Version, "go", runtime.Version())
+	f.gauge("cohort_build_info", "Version of the program; always 1.", 1, "version", n.Version, "goversion", runtime.Version())
 	f.gauge("cohort_node_ready", "Whether clients may come: it has started, is not drained and not stopping.", truth(n.Ready))
 	f.http(n)
 	for _, u := range n.Upstreams {
 		f.gauge("cohort_upstream_up", "Whether a server was not out of reach a moment ago.", truth(u.Up), "upstream", u.Address)
 		const help = "Requests passed on to a server; failed: it did not answer."
-		f.counter("cohort_upstream_requests_total", help, u.Answered, "upstream", u.Address, "result", "answered")
+		f.counter("cohort_upstream_requests_total", help, u.Answered, "upstream", u.Address, "result", "success")
 		f.counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
 		if u.Took != nil {
 			f.histogram("cohort_upstream_latency_seconds", "Time from the connection to a server to the head of its answer.", *u.Took, "upstream", u.Address)
 		}
 	}
-	for reason, count := range map[string]uint64{"unreached": n.Retried.Unreached, "late": n.Retried.Late, "broken": n.Retried.Broken} {
+	for reason, count := range map[string]uint64{"connect_error": n.Retried.Unreached, "timeout": n.Retried.Late, "bad_response": n.Retried.Broken} {
 		f.counter("cohort_upstream_retries_total", "Times that another server was asked, since one did not answer.", count, "reason", reason)
 	}
 	f.legions(n.Legions)
 	for _, g := range n.Groups {
-		f.gauge("cohort_raft_leader", "Whether this node leads the group.", truth(g.Leads), "group", g.Name)
+		f.gauge("cohort_raft_is_leader", "Whether this node leads the group.", truth(g.Leads), "group", g.Name)
 		f.gauge("cohort_raft_has_leader", "Whether anybody leads the group, as this node sees it; without a leader nothing is agreed on.", truth(g.Led), "group", g.Name)
 		f.gauge("cohort_raft_applied_index", "The last entry of the log that this node has applied.", float64(g.Applied), "group", g.Name)
 		f.gauge("cohort_raft_peers", "Nodes in the group, this one included.", float64(g.Peers), "group", g.Name)
 		if g.Agreed != nil {
-			f.histogram("cohort_raft_commit_seconds", "Time until changes by this node were agreed on.", *g.Agreed, "group", g.Name)
+			f.histogram("cohort_raft_commit_duration_seconds", "Time until changes by this node were agreed on.", *g.Agreed, "group", g.Name)
 		}
 	}
 	f.caches(n.Caches)
@@ -72,10 +72,10 @@ func (e exposition) Collect(to chan<- prometheus.Metric) {
 func (f families) http(n Node) {
 	f.gauge("cohort_http_in_flight", "Requests that are being answered.", float64(n.Load.Running))
 	f.gauge("cohort_http_connections", "Connections of clients.", float64(n.Open))
-	f.counter("cohort_http_refused_total", "Requests answered with 400, 413 or 431 before any rule saw them.", n.Refused)
+	f.counter("cohort_http_rejected_total", "Requests answered with 400, 413 or 431 before any rule saw them.", n.Refused)
 	const late = "Requests whose time was over: while they waited for an answer, or in the middle of it."
-	f.counter("cohort_http_deadline_exceeded_total", late, n.Overdue-min(n.Overdue, n.CutShort), "phase", "waiting")
-	f.counter("cohort_http_deadline_exceeded_total", late, n.CutShort, "phase", "answering")
+	f.counter("cohort_http_deadline_exceeded_total", late, n.Overdue-min(n.Overdue, n.CutShort), "phase", "before_response")
+	f.counter("cohort_http_deadline_exceeded_total", late, n.CutShort, "phase", "during_response")
 	for _, s := range n.Sockets {
 		f.counter("cohort_http_received_bytes_total", "Bytes of the bodies of requests, as far as they were read.", s.Received, "listener", s.Name)
 	}
@@ -97,17 +97,17 @@ func (f families) http(n Node) {
 func (f families) legions(all []Legion) {
 	for _, l := range all {
 		f.gauge("cohort_legion_is_lord", "Whether this node rules the legion; over all nodes the sum is 1 at most.", truth(l.Rules), "legion", l.Name)
-		f.gauge("cohort_legion_term", "Epoch of the last lordship that this node knows; it only grows.", float64(l.Term), "legion", l.Name)
-		f.counter("cohort_legion_elections_total", "Changes of lord that this node saw.", l.Elections, "legion", l.Name)
+		f.gauge("cohort_legion_epoch", "Epoch of the last lordship that this node knows; it only grows.", float64(l.Term), "legion", l.Name)
+		f.counter("cohort_legion_lord_changes_total", "Changes of lord that this node saw.", l.Elections, "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
 			live += number(m.Live)
 		}
 		const help = "Members that this node knows, itself included; silent: not heard of lately."
-		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "live")
-		f.gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "silent")
+		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
+		f.gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "unreachable")
 		for _, p := range l.Packets {
-			f.counter("cohort_legion_packets_total", "Announcements, by their way and what came of them.", p.Count, "legion", l.Name, "dir", p.Way, "result", p.Result)
+			f.counter("cohort_legion_packets_total", "Announcements, by their way and what came of them.", p.Count, "legion", l.Name, "direction", p.Way, "result", p.Result)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (f families) logins(all []Login) {
 		sums[Login{Method: l.Method, Result: l.Result}] += l.Count
 	}
 	for l, count := range sums {
-		f.counter("cohort_auth_total", "What rules have answered to logins.", count, "method", l.Method, "result", l.Result)
+		f.counter("cohort_auth_attempts_total", "What rules have answered to logins.", count, "method", l.Method, "result", l.Result)
 	}
 }
 
@@ -134,18 +134,18 @@ func (f families) caches(all []Cache) {
 		f.counter("cohort_cache_full_total", "Items of this node that the cache had no room for.", c.Full, labels...)
 		const help = "What this node has done in the cache."
 		f.counter("cohort_cache_ops_total", help, c.Hits+c.Misses, append(labels[:4:4], "op", "read")...)
-		f.counter("cohort_cache_ops_total", help, c.Changes, append(labels[:4:4], "op", "change")...)
+		f.counter("cohort_cache_ops_total", help, c.Changes, append(labels[:4:4], "op", "write")...)
 	}
 }
 
 func (f families) crons(all []Cron) {
 	for _, c := range all {
 		const help = "Runs of a job on this node: good, failed, and missed, which is a time that it did not begin for."
-		f.counter("cohort_cron_runs_total", help, c.Good, "job", c.Name, "result", "good")
-		f.counter("cohort_cron_runs_total", help, c.Failed, "job", c.Name, "result", "failed")
-		f.counter("cohort_cron_runs_total", help, c.Missed, "job", c.Name, "result", "missed")
-		f.gauge("cohort_cron_duration_seconds", "Time that the last run of a job took on this node.", c.Took.Seconds(), "job", c.Name)
-		f.gauge("cohort_cron_running", "Whether the job runs on this node.", truth(c.Running), "job", c.Name)
+		f.counter("cohort_cron_runs_total", help, c.Good, "cron", c.Name, "result", "success")
+		f.counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
+		f.counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
+		f.gauge("cohort_cron_last_duration_seconds", "Time that the last run of a job took on this node.", c.Took.Seconds(), "cron", c.Name)
+		f.gauge("cohort_cron_running", "Whether the job runs on this node.", truth(c.Running), "cron", c.Name)
 	}
 }
 
@@ -186,7 +186,7 @@ func (f families) daemons(all []Daemon) {
 		f.gauge("cohort_daemon_backoff_seconds", "Time since the program has ended, while it waits to be started again.", s.Rested.Seconds(), labels...)
 		f.counter("cohort_daemon_starts_total", "Times that the program was started by its present guardian.", uint64(starts[k]), labels...)
 		f.counter("cohort_daemon_restarts_total", "Times that it was started again since it had ended by itself.", uint64(s.Restarts), labels...)
-		for reason, count := range map[string]uint64{"good": s.Good, "failed": s.Failed, "killed": s.Killed} {
+		for reason, count := range map[string]uint64{"success": s.Good, "failed": s.Failed, "killed": s.Killed} {
 			f.counter("cohort_daemon_exits_total", "Times that it has ended: with exit status 0, with another one, by a signal.", count, append(labels[:4:4], "reason", reason)...)
 		}
 		f.gauge("cohort_daemon_rss_bytes", "Memory of the program and of all that it has started.", float64(s.Resident), labels...)
