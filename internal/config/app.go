@@ -19,46 +19,46 @@ type App struct {
 	Sockets map[string]string // where each process listens, by the name of its daemon
 }
 
-// app is an App as the ini has it: daemons with a socket each, and the mount that leads there.
-type app struct {
+// appSpec is an App as the ini has it: daemons with a socket each, and the mount that leads there.
+type appSpec struct {
 	entry
 	name, command, proto, prefix, ready, touch string
 
 	instances int
 }
 
-// mostInstances is how many processes an application may have. Each has a guardian, of some 3 MB.
-const mostInstances = 100
+// maxInstances is how many processes an application may have. Each has a guardian, of some 3 MB.
+const maxInstances = 100
 
 // setApp keeps the app until the data directory is known, where its sockets are.
-func (r *daemonParser) setApp(e entry) error {
+func (p *daemonParser) setApp(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return fmt.Errorf("%w; a comma of the command itself needs a backslash before it", err)
 	}
-	a := app{entry: e, proto: "http", prefix: "/"}
+	a := appSpec{entry: e, proto: "http", prefix: "/"}
 	instances := "1"
 	keys := map[string]*string{
 		"name": &a.name, "cmd": &a.command, "proto": &a.proto, "mount": &a.prefix, "ready": &a.ready, "touch": &a.touch, "instances": &instances,
 	}
-	for _, p := range pairs {
-		field, ok := keys[p.key]
+	for _, kv := range pairs {
+		field, ok := keys[kv.key]
 		if !ok {
-			return fmt.Errorf("%q is none of name, cmd, proto, mount, ready, instances and touch", p.key)
+			return fmt.Errorf("%q is none of name, cmd, proto, mount, ready, instances and touch", kv.key)
 		}
-		*field = p.value
+		*field = kv.value
 	}
-	if a.instances, err = parseCount(instances, 1, mostInstances); err != nil {
+	if a.instances, err = parseIntInRange(instances, 1, maxInstances); err != nil {
 		return fmt.Errorf("instances: %w", err)
 	}
 	if err := a.check(); err != nil {
 		return err
 	}
-	r.apps = append(r.apps, a)
+	p.apps = append(p.apps, a)
 	return nil
 }
 
-func (a app) check() error {
+func (a appSpec) check() error {
 	switch {
 	case !syntax.IsName(a.name):
 		return errors.New("it needs name=NAME, of letters, digits, and . - _")
@@ -74,23 +74,23 @@ func (a app) check() error {
 	return nil
 }
 
-// mostSocket is how long the path of a unix socket may be (unix(7)).
-const mostSocket = 107
+// maxSocketPath is how long the path of a unix socket may be (unix(7)).
+const maxSocketPath = 107
 
-func (r *daemonParser) finishApps() {
-	for _, a := range r.apps {
-		if err := r.finishApp(a); err != nil {
-			r.fail(a.place, fmt.Errorf("%s: %w", a.key, err))
+func (p *daemonParser) finishApps() {
+	for _, a := range p.apps {
+		if err := p.finishApp(a); err != nil {
+			p.fail(a.position, fmt.Errorf("%s: %w", a.key, err))
 		}
 	}
 }
 
-func (r *daemonParser) finishApp(a app) error {
+func (p *daemonParser) finishApp(a appSpec) error {
 	all := App{Name: a.name, Touch: a.touch, Sockets: map[string]string{}}
-	m := gateway.Mount{Prefix: a.prefix, Where: a.place.String(), Own: &proxy.ManagedApp{Ready: a.ready}}
+	m := gateway.Mount{Prefix: a.prefix, Where: a.position.String(), Own: &proxy.ManagedApp{Ready: a.ready}}
 	for i := range a.instances {
-		name := instance(a.name, i)
-		socket, err := r.addInstance(a, name)
+		name := instanceName(a.name, i)
+		socket, err := p.addInstance(a, name)
 		if err != nil {
 			return err
 		}
@@ -101,27 +101,27 @@ func (r *daemonParser) finishApp(a app) error {
 			m.Own.More = append(m.Own.More, socket)
 		}
 	}
-	r.config.Gateway.Mounts = append(r.config.Gateway.Mounts, m)
-	r.config.Apps = append(r.config.Apps, all)
+	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, m)
+	p.config.Apps = append(p.config.Apps, all)
 	return nil
 }
 
-// instance names the processes of a program: the first has its name.
-func instance(name string, i int) string {
+// instanceName names the processes of a program: the first has its name.
+func instanceName(name string, i int) string {
 	if i == 0 {
 		return name
 	}
 	return fmt.Sprintf("%s-%d", name, i+1)
 }
 
-// socket is the path of a socket in the data directory, as it may stand in a command.
-func (r *daemonParser) socket(name string) (string, error) {
-	path, err := filepath.Abs(filepath.Join(r.config.Data, name))
+// socketPath is the path of a socket in the data directory, as it may stand in a command.
+func (p *daemonParser) socketPath(name string) (string, error) {
+	path, err := filepath.Abs(filepath.Join(p.config.Data, name))
 	switch {
 	case err != nil:
 		return "", err
-	case len(path) > mostSocket:
-		return "", fmt.Errorf("the path of its socket has %d characters and may have %d: %s: choose a shorter directory with data", len(path), mostSocket, path)
+	case len(path) > maxSocketPath:
+		return "", fmt.Errorf("the path of its socket has %d characters and may have %d: %s: choose a shorter directory with data", len(path), maxSocketPath, path)
 	case strings.ContainsAny(path, " \t,:;&|<>()$`\\\"'*?[]#~{}!"):
 		return "", fmt.Errorf("its socket is %s, which a shell would not take for one name: choose another directory with data", path)
 	}
@@ -129,20 +129,20 @@ func (r *daemonParser) socket(name string) (string, error) {
 }
 
 // addInstance adds the daemon of one process of an application, and says where that listens.
-func (r *daemonParser) addInstance(a app, name string) (string, error) {
-	if r.hasDaemon(name) {
+func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
+	if p.hasDaemon(name) {
 		return "", fmt.Errorf("there is a daemon %q already: give this one another name", name)
 	}
-	socket, err := r.socket("app-" + name)
+	socket, err := p.socketPath("app-" + name)
 	if err != nil {
 		return "", err
 	}
 	// A socket that a killed program has left would keep the next one from listening.
 	command := "export COHORT_SOCKET=" + socket + "; rm -f " + socket + "; " + strings.ReplaceAll(a.command, "%(sock)", socket)
-	if err := r.addDaemon(a.entry, "", command); err != nil {
+	if err := p.addDaemon(a.entry, "", command); err != nil {
 		return "", err
 	}
-	d := r.lastDaemon()
+	d := p.lastDaemon()
 	d.Name, d.Group = name, a.name
 	return socket, nil
 }

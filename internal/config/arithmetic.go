@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// arithmetic computes what stands in %( ) when it has a blank: words and + - * / from left to right, without
+// evalArithmetic computes what stands in %( ) when it has a blank: words and + - * / from left to right, without
 // precedence; ++ and -- count what is there up or down, and two values side by side become one text. A name
 // that nothing defines is nothing. core/config.c has the same, and its table of results is in testdata.
-func arithmetic(expr string, value func(name string) (string, bool)) (result string, some bool) {
+func evalArithmetic(expr string, value func(name string) (string, bool)) (result string, ok bool) {
 	operator := ""
 	for word := range strings.SplitSeq(expr, " ") {
 		switch word {
@@ -19,8 +19,8 @@ func arithmetic(expr string, value func(name string) (string, bool)) (result str
 			operator = word
 			continue
 		case "++", "--":
-			if some {
-				result = compute(number(result), word[:1], 1)
+			if ok {
+				result = applyOperator(leadingInt(result), word[:1], 1)
 			}
 			operator = ""
 			continue
@@ -32,15 +32,15 @@ func arithmetic(expr string, value func(name string) (string, bool)) (result str
 		if operator == "" {
 			result += operand
 		} else {
-			result = compute(number(result), operator, number(operand))
+			result = applyOperator(leadingInt(result), operator, leadingInt(operand))
 		}
-		operator, some = "", true
+		operator, ok = "", true
 	}
-	return result, some
+	return result, ok
 }
 
-// compute wraps around at 64 bits; what is divided by 0 is 0.
-func compute(a int64, operator string, b int64) string {
+// applyOperator wraps around at 64 bits; what is divided by 0 is 0.
+func applyOperator(a int64, operator string, b int64) string {
 	switch operator {
 	case "+":
 		a += b
@@ -58,8 +58,8 @@ func compute(a int64, operator string, b int64) string {
 	return strconv.FormatInt(a, 10)
 }
 
-// number reads the digits that a text begins with, as C's strtoll does: none are 0, too many the end of the numbers.
-func number(s string) int64 {
+// leadingInt reads the digits that a text begins with, as C's strtoll does: none are 0, too many the end of the numbers.
+func leadingInt(s string) int64 {
 	s = strings.TrimLeft(s, " \t\n\v\f\r")
 	end := 0
 	for i, c := range []byte(s) {

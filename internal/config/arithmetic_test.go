@@ -10,17 +10,17 @@ import (
 	"pgregory.net/rapid"
 )
 
-// numbers are what the names in testdata/arithmetic.txt stand for.
-var numbers = map[string]string{
+// arithmeticVariables are what the names in testdata/arithmetic.txt stand for.
+var arithmeticVariables = map[string]string{
 	"a": "7", "b": "3", "zero": "0", "neg": "-12", "plus": "+5", "text": "abc", "mixed": "12abc", "point": "1.9", "empty": "", "hex": "0x10",
 	"big": "9223372036854775807", "small": "-9223372036854775808", "over": "99999999999999999999", "blank": "4 2",
 }
 
 const arithmeticTable = "testdata/arithmetic.txt"
 
-// TestArithmetic computes every line "EXPRESSION = RESULT" of a table that was recorded from the real uwsgi, and is
+// TestArithmeticMatchesUWSGI computes every line "EXPRESSION = RESULT" of a table that was recorded from the real uwsgi, and is
 // compared with it again where it is installed.
-func TestArithmetic(t *testing.T) {
+func TestArithmeticMatchesUWSGI(t *testing.T) {
 	if *update {
 		recordArithmetic(t)
 	}
@@ -37,15 +37,15 @@ func TestArithmetic(t *testing.T) {
 		t.Fatalf("%s has %d lines only", arithmeticTable, len(exprs))
 	}
 	for i, expr := range exprs {
-		got, some := arithmetic(expr, named)
-		if !some {
+		got, ok := evalArithmetic(expr, lookupArithmeticVariable)
+		if !ok {
 			got = "%(" + expr + ")"
 		}
 		if got != wants[i] {
 			t.Errorf("arithmetic(%q) = %q, want %q", expr, got, wants[i])
 		}
 	}
-	if real := askArithmetic(t, exprs); real != nil && !*update {
+	if real := evalWithUWSGI(t, exprs); real != nil && !*update {
 		for i, got := range real {
 			if got != wants[i] {
 				t.Errorf("uwsgi: %q = %q, recorded was %q", exprs[i], got, wants[i])
@@ -54,8 +54,8 @@ func TestArithmetic(t *testing.T) {
 	}
 }
 
-func named(name string) (string, bool) {
-	value, found := numbers[name]
+func lookupArithmeticVariable(name string) (string, bool) {
+	value, found := arithmeticVariables[name]
 	return value, found
 }
 
@@ -76,7 +76,7 @@ func recordArithmetic(t *testing.T) {
 		exprs = append(exprs, strings.TrimSuffix(expr, " "))
 	}
 	var table strings.Builder
-	for i, result := range askArithmetic(t, exprs) {
+	for i, result := range evalWithUWSGI(t, exprs) {
 		fmt.Fprintf(&table, "%s = %s\n", exprs[i], result)
 	}
 	if err := os.WriteFile(arithmeticTable, []byte(table.String()), 0o644); err != nil {
@@ -84,11 +84,11 @@ func recordArithmetic(t *testing.T) {
 	}
 }
 
-// askArithmetic has the real uwsgi compute.
-func askArithmetic(t *testing.T, exprs []string) (results []string) {
+// evalWithUWSGI has the real uwsgi compute.
+func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 	var ini strings.Builder
 	ini.WriteString("[uwsgi]\n")
-	for name, value := range numbers {
+	for name, value := range arithmeticVariables {
 		fmt.Fprintf(&ini, "%s = %s\n", name, value)
 	}
 	for i, expr := range exprs {
@@ -98,7 +98,7 @@ func askArithmetic(t *testing.T, exprs []string) (results []string) {
 	if err := os.WriteFile(file, []byte(ini.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	shown, found := askUWSGI(t, file, nil, nil)
+	shown, found := uwsgiShowConfig(t, file, nil, nil)
 	if !found {
 		return nil
 	}
@@ -137,12 +137,12 @@ func TestArithmeticProperties(t *testing.T) {
 				sum /= operand
 			}
 		}
-		got, some := arithmetic(expr, func(name string) (string, bool) { v, found := values[name]; return v, found })
-		if !some || got != fmt.Sprint(sum) {
+		got, ok := evalArithmetic(expr, func(name string) (string, bool) { v, found := values[name]; return v, found })
+		if !ok || got != fmt.Sprint(sum) {
 			t.Fatalf("arithmetic(%q) with %v = %q, want %d", expr, values, got, sum)
 		}
 	})
 	rapid.Check(t, func(t *rapid.T) {
-		arithmetic(rapid.String().Draw(t, "expr"), func(string) (string, bool) { return rapid.String().Draw(t, "value"), true })
+		evalArithmetic(rapid.String().Draw(t, "expr"), func(string) (string, bool) { return rapid.String().Draw(t, "value"), true })
 	})
 }

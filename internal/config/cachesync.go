@@ -17,14 +17,14 @@ type CacheSync struct {
 	Spec  cache.Spec
 }
 
-func (r *cacheParser) setCacheSync(e entry) error {
+func (p *cacheParser) setCacheSync(e entry) error {
 	addr, name, named := strings.Cut(e.value, ",")
 	if _, port, err := net.SplitHostPort(addr); err != nil || port == "" {
 		return fmt.Errorf("%q is not HOST:PORT: it is an address of socket in the ini of uWSGI", addr)
 	}
-	for _, s := range r.config.Caches {
+	for _, s := range p.config.Caches {
 		if s.Name == name || !named {
-			r.config.CacheSync = append(r.config.CacheSync, CacheSync{Addr: addr, There: name, Cache: s.Name, Spec: s})
+			p.config.CacheSync = append(p.config.CacheSync, CacheSync{Addr: addr, There: name, Cache: s.Name, Spec: s})
 			return nil
 		}
 	}

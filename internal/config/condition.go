@@ -14,19 +14,19 @@ type condition struct {
 	name    string
 	aliases []string // also as if-ALIAS and so on
 	help    string
-	test    func(r *preprocessor, value string) (holds bool, item *string, err error)
+	test    func(pp *preprocessor, value string) (matched bool, item *string, err error)
 }
 
 var conditions = []condition{
-	{name: "env", help: "NAME[=VALUE]: there is an environment variable NAME", test: func(r *preprocessor, value string) (bool, *string, error) {
-		return given(value, r.env)
+	{name: "env", help: "NAME[=VALUE]: there is an environment variable NAME", test: func(pp *preprocessor, value string) (bool, *string, error) {
+		return testDefined(value, pp.env)
 	}},
-	{name: "opt", help: "NAME[=VALUE]: an option or placeholder NAME stands above, or on the command line", test: func(r *preprocessor, value string) (bool, *string, error) {
-		return given(value, r.soFar)
+	{name: "opt", help: "NAME[=VALUE]: an option or placeholder NAME stands above, or on the command line", test: func(pp *preprocessor, value string) (bool, *string, error) {
+		return testDefined(value, pp.lookupRaw)
 	}},
-	{name: "exists", help: "PATH: there is such a file or directory", test: onPath(func(p string) bool { return exists(p) })},
-	{name: "file", help: "PATH: there is such a file", test: onPath(isFile)},
-	{name: "dir", aliases: []string{"directory"}, help: "PATH: there is such a directory", test: onPath(isDir)},
+	{name: "exists", help: "PATH: there is such a file or directory", test: pathTest(func(p string) bool { return exists(p) })},
+	{name: "file", help: "PATH: there is such a file", test: pathTest(isFile)},
+	{name: "dir", aliases: []string{"directory"}, help: "PATH: there is such a directory", test: pathTest(isDir)},
 	{name: "plugin", help: "NAME: the work of uWSGI's plugin NAME is built in", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		return slices.Contains(strings.Fields(pluginNames), value), &value, nil
 	}},
@@ -42,13 +42,13 @@ var conditions = []condition{
 		host, err := os.Hostname()
 		return re.MatchString(host), &value, err
 	}},
-	{name: "reload", help: "the options are read again by a running node; at its start they are not", test: func(r *preprocessor, _ string) (bool, *string, error) {
-		return r.again, nil, nil
+	{name: "reload", help: "the options are read again by a running node; at its start they are not", test: func(pp *preprocessor, _ string) (bool, *string, error) {
+		return pp.reloading, nil, nil
 	}},
 }
 
-// given asks for NAME, or for NAME=VALUE. What NAME is becomes %(_), whatever it is.
-func given(value string, lookup func(string) (string, bool)) (bool, *string, error) {
+// testDefined asks for NAME, or for NAME=VALUE. What NAME is becomes %(_), whatever it is.
+func testDefined(value string, lookup func(string) (string, bool)) (bool, *string, error) {
 	name, want, equal := strings.Cut(value, "=")
 	if name == "" {
 		return false, nil, errors.New("wants NAME or NAME=VALUE")
@@ -60,7 +60,7 @@ func given(value string, lookup func(string) (string, bool)) (bool, *string, err
 	return !equal || got == want, &got, nil
 }
 
-func onPath(test func(string) bool) func(*preprocessor, string) (bool, *string, error) {
+func pathTest(test func(string) bool) func(*preprocessor, string) (bool, *string, error) {
 	return func(_ *preprocessor, value string) (bool, *string, error) {
 		if value == "" {
 			return false, nil, errors.New("wants PATH")
@@ -79,29 +79,29 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// soFar is the first value of an option as it is written, on the command line or above.
-func (r *preprocessor) soFar(name string) (string, bool) {
-	r.used[name] = true
-	if value, found := r.ahead[name]; found {
+// lookupRaw is the first value of an option as it is written, on the command line or above.
+func (pp *preprocessor) lookupRaw(name string) (string, bool) {
+	pp.used[name] = true
+	if value, found := pp.commandLineValues[name]; found {
 		return value, true
 	}
-	value, found := r.raw[name]
+	value, found := pp.rawValues[name]
 	return value, found
 }
 
-// when begins the block of an if.
-func (r *preprocessor) when(c condition, not bool) func(*source, entry) {
-	return func(s *source, e entry) {
-		holds, item, err := c.test(r, e.value)
+// conditionDirective begins the block of an if.
+func (pp *preprocessor) conditionDirective(c condition, not bool) func(*sourceFile, entry) {
+	return func(s *sourceFile, e entry) {
+		matched, item, err := c.test(pp, e.value)
 		if err != nil {
-			r.fail(e.place, fmt.Errorf("%s: %w", e.key, err))
+			pp.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
 		}
-		s.block = &block{opener: e, holds: err == nil && holds != not, item: item}
+		s.block = &controlBlock{opener: e, active: err == nil && matched != not, item: item}
 	}
 }
 
-// argument takes the help apart, as option.splitHelp does.
-func (c condition) argument() (argument, what string) {
+// splitHelp takes the help apart, as option.splitHelp does.
+func (c condition) splitHelp() (argument, what string) {
 	before, after, found := strings.Cut(c.help, ": ")
 	if !found {
 		return "", c.help

@@ -80,19 +80,19 @@ func Load(path string, args []string, env func(string) (string, bool)) (*Config,
 // LoadAgain is Load for who has read some of the files before: texts has what they held, as Config.Texts of that time. It is what a node
 // does that runs already; texts is not nil then, though it may be empty.
 func LoadAgain(path string, args []string, env func(string) (string, bool), texts map[string][]byte) (*Config, error) {
-	r := newReader(env)
-	r.again = texts != nil
+	ld := newLoader(env)
+	ld.reloading = texts != nil
 	for file, text := range texts {
-		r.texts[file] = string(text)
+		ld.texts[file] = string(text)
 	}
-	words := r.arguments(args)
+	words := ld.parseArgs(args)
 	if path != "" {
-		r.include(nil, entry{}, path, syntax.Auto)
-		if r.first == nil {
-			return r.result()
+		ld.include(nil, entry{}, path, syntax.Auto)
+		if ld.mainSource == nil {
+			return ld.result()
 		}
 	}
-	r.commandLine(words)
-	r.run()
-	return r.result()
+	ld.processArgs(words)
+	ld.run()
+	return ld.result()
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 )
 
-// TestConvert converts the file of each script and compares text and remarks with what is wanted.
-func TestConvert(t *testing.T) {
+// TestConvertScripts converts the file of each script and compares text and remarks with what is wanted.
+func TestConvertScripts(t *testing.T) {
 	eachScript(t, "testdata/convert/*.txtar", func(t *testing.T, s script) {
-		archive, part := s.Archive, s.part
+		archive, part := s.Archive, s.files
 		c, err := Convert(archive.Files[0].Name+strings.TrimSpace(part["section"]), func(string) (string, bool) { return "", false })
 		if err != nil {
 			t.Fatal(err)
 		}
 		var remarks strings.Builder
 		for _, r := range c.Remarks {
-			remarks.WriteString(place{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.What + ": " + r.Why + "\n")
+			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.What + ": " + r.Why + "\n")
 		}
 		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "mistakes", Data: []byte(joinLines(c.Mistakes))}}
 		if !c.Same && len(c.Mistakes) == 0 && part["differs"] == "" {
@@ -44,7 +44,7 @@ func TestConvert(t *testing.T) {
 }
 
 // What was converted on one machine, and by itself, is right on others and where another file includes it.
-func TestConvertForElsewhere(t *testing.T) {
+func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 	for name, tt := range map[string]struct{ old, main string }{
 		"a name made of a variable":         {"[uwsgi]\nport-prod = 80\nport-dev = 8080\nhttp-socket = :%(port-$(STAGE))\n", ""},
 		"a file that others include":        {"[uwsgi]\nbase = /srv\n", "[uwsgi]\ninclude = common.ini\ndata = %(base)/x\n"},
@@ -58,14 +58,14 @@ func TestConvertForElsewhere(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			there := func(name string) (string, bool) { return "prod", name == "STAGE" || name == "PROD" }
+			lookupEnv := func(name string) (string, bool) { return "prod", name == "STAGE" || name == "PROD" }
 			file := "common.ini"
 			write(file, tt.old)
 			if tt.main != "" {
 				file = "main.ini"
 				write(file, tt.main)
 			}
-			was, err := Load(file, nil, there)
+			was, err := Load(file, nil, lookupEnv)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -74,7 +74,7 @@ func TestConvertForElsewhere(t *testing.T) {
 				t.Fatalf("Convert = %+v, %v", c, err)
 			}
 			write("common.ini", c.Text)
-			now, err := Load(file, nil, there)
+			now, err := Load(file, nil, lookupEnv)
 			if err != nil || !slices.EqualFunc(was.Options, now.Options, func(a, b Setting) bool { return a.Name == b.Name && a.value == b.value }) {
 				t.Errorf("%s\nbecomes\n%s\nwhich comes to %v, not %v (%v)", tt.old, c.Text, now.Options, was.Options, err)
 			}
@@ -83,7 +83,7 @@ func TestConvertForElsewhere(t *testing.T) {
 }
 
 // A text that cannot be read does not pass for an empty one.
-func TestConvertNonsense(t *testing.T) {
+func TestConvertReportsSyntaxErrors(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("a.yaml", []byte("uwsgi:\n  node: [\n"), 0o600); err != nil {
 		t.Fatal(err)

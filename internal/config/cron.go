@@ -15,29 +15,29 @@ type cronParser struct {
 	*parserState
 	legions *legionParser
 
-	cronLimit time.Duration // of jobs that have none of their own
+	defaultTimeout time.Duration // of jobs that have none of their own
 }
 
 // options makes the rows of what runs by the clock.
-func (r *cronParser) options() []option {
+func (p *cronParser) options() []option {
 	return []option{
-		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: a command that runs on every node when the clock shows this. -1 is any, -N every N; crontab's 0 3 * * mon-fri, @daily and @every 90s work too", group: groupDaemons, kind: list, set: r.setCron(false, false)},
-		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: list, set: r.setCron(false, true)},
-		{name: "legion-cron", aliases: []string{"cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, where the legion's lord is, once in the whole cluster", group: groupDaemons, kind: list, set: r.setCron(true, false)},
-		{name: "unique-legion-cron", aliases: []string{"unique-cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: list, set: r.setCron(true, true)},
-		{name: "cron2", help: "KEY=VALUE,... COMMAND: the same with keys, which may all be left out: minute, hour, day, month, week, every, tz, legion, unique, harakiri, name, jitter, missed=skip|run-once", group: groupDaemons, kind: list, set: r.setCron2},
-		{name: "cron-harakiri", help: "TIME: most time a command of cron may take, if it has no harakiri of its own", group: groupDaemons, set: positive(&r.cronLimit)},
+		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: a command that runs on every node when the clock shows this. -1 is any, -N every N; crontab's 0 3 * * mon-fri, @daily and @every 90s work too", group: groupDaemons, kind: kindList, set: p.setCron(false, false)},
+		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: kindList, set: p.setCron(false, true)},
+		{name: "legion-cron", aliases: []string{"cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, where the legion's lord is, once in the whole cluster", group: groupDaemons, kind: kindList, set: p.setCron(true, false)},
+		{name: "unique-legion-cron", aliases: []string{"unique-cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: kindList, set: p.setCron(true, true)},
+		{name: "cron2", help: "KEY=VALUE,... COMMAND: the same with keys, which may all be left out: minute, hour, day, month, week, every, tz, legion, unique, harakiri, name, jitter, missed=skip|run-once", group: groupDaemons, kind: kindList, set: p.setCron2},
+		{name: "cron-harakiri", help: "TIME: most time a command of cron may take, if it has no harakiri of its own", group: groupDaemons, set: setPositiveDuration(&p.defaultTimeout)},
 	}
 }
 
 // unlimited marks a job until all is read: cron-harakiri is not for it.
 const unlimited = -1
 
-func (r *cronParser) setCron(ofLegion, unique bool) func(entry) error {
+func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 	return func(e entry) error {
 		job, line := cron.Job{Unique: unique}, e.value
 		if ofLegion {
-			l, rest, err := r.legions.legionOf(e.value)
+			l, rest, err := p.legions.cutLegion(e.value)
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,7 @@ func (r *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 		if job.Schedule, job.Command, err = cron.ParseLine(line); err != nil {
 			return err
 		}
-		return r.addCron(e, job)
+		return p.addCron(e, job)
 	}
 }
 
@@ -55,7 +55,7 @@ func (r *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 var cronKeys = []string{"minute", "hour", "day", "month", "week", "every", "tz", "legion", "unique", "harakiri", "name", "jitter", "missed"}
 
 // setCron2 reads KEY=VALUE,... COMMAND. Without a = in the first word all of it is the command, as in uWSGI.
-func (r *cronParser) setCron2(e entry) error {
+func (p *cronParser) setCron2(e entry) error {
 	keys, command := cutWord(e.value)
 	if !strings.Contains(keys, "=") {
 		keys, command = "", e.value
@@ -69,14 +69,14 @@ func (r *cronParser) setCron2(e entry) error {
 	}
 	job, fields, every := cron.Job{Command: command}, [5]string{"*", "*", "*", "*", "*"}, ""
 	var errs []error
-	for _, p := range pairs {
-		switch i := slices.Index(cronKeys, p.key); {
+	for _, kv := range pairs {
+		switch i := slices.Index(cronKeys, kv.key); {
 		case i >= 0 && i < len(fields):
-			fields[i] = p.value
-		case p.key == "every":
-			every = p.value
+			fields[i] = kv.value
+		case kv.key == "every":
+			every = kv.value
 		default:
-			if err := r.setCronKey(&job, p); err != nil {
+			if err := p.setCronKey(&job, kv); err != nil {
 				errs = append(errs, err)
 			}
 		}
@@ -92,49 +92,49 @@ func (r *cronParser) setCron2(e entry) error {
 	if err := errors.Join(append(errs, err)...); err != nil {
 		return err
 	}
-	return r.addCron(e, job)
+	return p.addCron(e, job)
 }
 
-func (r *cronParser) setCronKey(job *cron.Job, p pair) (err error) {
-	switch p.key {
+func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
+	switch kv.key {
 	case "tz":
-		if job.Zone, err = time.LoadLocation(p.value); err != nil || p.value == "" {
-			err = fmt.Errorf("%q is no time zone: write a name such as Europe/Berlin or UTC", p.value)
+		if job.Zone, err = time.LoadLocation(kv.value); err != nil || kv.value == "" {
+			err = fmt.Errorf("%q is no time zone: write a name such as Europe/Berlin or UTC", kv.value)
 		}
 	case "legion":
-		_, err = r.legions.legion(p.value)
-		job.Legion = p.value
+		_, err = p.legions.find(kv.value)
+		job.Legion = kv.value
 	case "unique":
-		job.Unique = parseFlag(p.value)
+		job.Unique = parseBool(kv.value)
 	case "harakiri":
-		if job.Limit, err = parseTime(p.value); job.Limit == 0 {
+		if job.Limit, err = parseDuration(kv.value); job.Limit == 0 {
 			job.Limit = unlimited
 		}
 	case "name":
-		err = word(&job.Name)(entry{value: p.value})
+		err = setName(&job.Name)(entry{value: kv.value})
 		job.Named = true
 	case "jitter":
-		job.Jitter, err = parseTime(p.value)
+		job.Jitter, err = parseDuration(kv.value)
 	case "missed":
-		err = choice(&job.RunOnce, "skip", "run-once")(entry{value: p.value})
+		err = setChoice(&job.RunOnce, "skip", "run-once")(entry{value: kv.value})
 	default:
-		if near, found := nearest(p.key, cronKeys); found {
-			return fmt.Errorf("%s is no key of cron2: did you mean %s?", quoteName(p.key), near)
+		if suggestion, found := suggestName(kv.key, cronKeys); found {
+			return fmt.Errorf("%s is no key of cron2: did you mean %s?", quoteName(kv.key), suggestion)
 		}
-		return fmt.Errorf("%s is no key of cron2: there are %s", quoteName(p.key), strings.Join(cronKeys, ", "))
+		return fmt.Errorf("%s is no key of cron2: there are %s", quoteName(kv.key), strings.Join(cronKeys, ", "))
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", p.key, err)
+		return fmt.Errorf("%s: %w", kv.key, err)
 	}
 	return nil
 }
 
-func (r *cronParser) addCron(e entry, job cron.Job) error {
+func (p *cronParser) addCron(e entry, job cron.Job) error {
 	if job.Zone == nil {
 		job.Zone = time.Local
 	}
-	job.Where = e.place.String()
-	jobs := &r.config.Crons
+	job.Where = e.position.String()
+	jobs := &p.config.Crons
 	named := func(name string) int {
 		return slices.IndexFunc(*jobs, func(j cron.Job) bool { return j.Name == name })
 	}
@@ -143,7 +143,7 @@ func (r *cronParser) addCron(e entry, job cron.Job) error {
 			return fmt.Errorf("the job of %s is called %s already", (*jobs)[i].Where, job.Name)
 		}
 	} else {
-		job.Name = numbered(programOf(job.Command, "job"), func(name string) bool { return named(name) >= 0 })
+		job.Name = uniqueName(programName(job.Command, "job"), func(name string) bool { return named(name) >= 0 })
 	}
 	if i := slices.IndexFunc(*jobs, func(j cron.Job) bool { return j.Key() == job.Key() }); i >= 0 {
 		return fmt.Errorf("this is the same job as that of %s: give it another name= in cron2 if it is to run twice", (*jobs)[i].Where)
@@ -152,12 +152,12 @@ func (r *cronParser) addCron(e entry, job cron.Job) error {
 	return job.Check()
 }
 
-// finishCrons gives the common limit to those that have none of their own.
-func (r *cronParser) finishCrons() {
-	for i := range r.config.Crons {
-		switch j := &r.config.Crons[i]; j.Limit {
+// finish gives the common limit to those that have none of their own.
+func (p *cronParser) finish() {
+	for i := range p.config.Crons {
+		switch j := &p.config.Crons[i]; j.Limit {
 		case 0:
-			j.Limit = r.cronLimit
+			j.Limit = p.defaultTimeout
 		case unlimited:
 			j.Limit = 0
 		}

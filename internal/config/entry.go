@@ -4,7 +4,7 @@ import "github.com/cohortd/cohort/internal/config/syntax"
 
 // entry is one option as it was written.
 type entry struct {
-	place
+	position
 	key, value  string
 	section     string // empty on the command line
 	placeholder bool   // set-placeholder made it: it is never an option
@@ -18,7 +18,7 @@ func (e entry) fromCommandLine() bool { return e.file == commandLine }
 func entriesOf(doc syntax.Document) []entry {
 	entries := make([]entry, len(doc.Entries))
 	for i, e := range doc.Entries {
-		entries[i] = entry{place: place{line: e.Line}, section: e.Section, key: e.Key, value: e.Value, comment: e.Comment}
+		entries[i] = entry{position: position{line: e.Line}, section: e.Section, key: e.Key, value: e.Value, comment: e.Comment}
 	}
 	return entries
 }

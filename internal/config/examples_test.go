@@ -9,12 +9,12 @@ import (
 	"testing"
 )
 
-// newcomers are the examples that run as they stand.
-var newcomers = []string{"../../examples/limiter.ini", "../../examples/legion.ini"}
+// starterExamples are the examples that run as they stand.
+var starterExamples = []string{"../../examples/limiter.ini", "../../examples/legion.ini"}
 
 // Every example is right as it stands, says nothing odd, and forms a cluster of one.
-func TestExamplesAlone(t *testing.T) {
-	for _, file := range newcomers {
+func TestExamplesFormSingleNodeCluster(t *testing.T) {
+	for _, file := range starterExamples {
 		c, err := Load(file, nil, func(string) (string, bool) { return "", false })
 		if err != nil || len(c.Notices) > 0 {
 			t.Errorf("Load(%s) = %v, notices %q", file, err, c.Notices)
@@ -26,7 +26,7 @@ func TestExamplesAlone(t *testing.T) {
 }
 
 // The ini that everybody copies first.
-func TestReadmeIni(t *testing.T) {
+func TestReadmeINILoads(t *testing.T) {
 	text, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestReadmeIni(t *testing.T) {
 
 // The command lines that stand in an example's comments make three nodes of it.
 func TestExamplesAsThreeNodes(t *testing.T) {
-	for _, file := range newcomers {
+	for _, file := range starterExamples {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -77,8 +77,8 @@ func TestExamplesAsThreeNodes(t *testing.T) {
 }
 
 // The lines in comments that begin with an option are right too, when they are taken into use.
-func TestExamplesComments(t *testing.T) {
-	for _, file := range newcomers {
+func TestExamplesCommentedOptionsExist(t *testing.T) {
+	for _, file := range starterExamples {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -89,8 +89,8 @@ func TestExamplesComments(t *testing.T) {
 				continue
 			}
 			name, _, _ := strings.Cut(option, " =")
-			r := newReader(nil)
-			if _, ours := r.options[name]; !ours && known(name).class == unknown {
+			ld := newLoader(nil)
+			if _, isOption := ld.options[name]; !isOption && lookupUWSGIOption(name).class == classUnknown {
 				t.Errorf("%s: %s is no option", file, option)
 			}
 		}

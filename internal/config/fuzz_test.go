@@ -36,7 +36,7 @@ func seeds(f testing.TB) []string {
 			}
 		}
 	}
-	for _, e := range newcomers {
+	for _, e := range starterExamples {
 		text, err := os.ReadFile(e)
 		if err != nil {
 			f.Fatal(err)
@@ -53,8 +53,8 @@ func FuzzMagicVariables(f *testing.F) {
 	}
 	f.Add("[x\n=\n%\n[]\r\n a = %(b) %%( $(")
 	f.Fuzz(func(_ *testing.T, text string) {
-		m := newReader(nil).magic(&source{file: "node.ini", path: "/a/node.ini", format: syntax.INI})
-		m.text(text)
+		m := newLoader(nil).magicFor(&sourceFile{file: "node.ini", path: "/a/node.ini", format: syntax.INI})
+		m.expandText(text)
 	})
 }
 
@@ -100,8 +100,8 @@ func FuzzConvert(f *testing.F) {
 			t.Fatal(err)
 		}
 		lost := slices.ContainsFunc(c.Remarks, func(r Remark) bool { return r.What == "lost" })
-		made := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a name that is made may be strange: a mistake in [cohort]
-		if !lost && (!c.Same || len(c.Mistakes) > 0 && !made) {
+		derived := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a name that is made may be strange: a mistake in [cohort]
+		if !lost && (!c.Same || len(c.Mistakes) > 0 && !derived) {
 			t.Fatalf("%s\nbecomes\n%s\nwhich is not the same: %q", text, c.Text, c.Mistakes)
 		}
 	})
@@ -134,12 +134,12 @@ func FuzzLoad(f *testing.F) {
 	}
 	f.Add("", "--set a=%(a) --strict --legion l --x -- --legion-timing l")
 	f.Fuzz(func(t *testing.T, text, args string) {
-		r := newReader(func(name string) (string, bool) { return "%(" + name + ")", len(name) == 1 })
-		words := r.arguments(strings.Fields(args))
-		r.give("node.ini", "", syntax.Auto, text)
-		r.commandLine(words)
-		r.run()
-		c := checkPlaces(t, r, strings.Count(text, "\n")+1)
+		ld := newLoader(func(name string) (string, bool) { return "%(" + name + ")", len(name) == 1 })
+		words := ld.parseArgs(strings.Fields(args))
+		ld.loadText("node.ini", "", syntax.Auto, text)
+		ld.processArgs(words)
+		ld.run()
+		c := checkPositions(t, ld, strings.Count(text, "\n")+1)
 		for _, k := range c.Caches {
 			if k.Name == "" || k.Items < 1 || k.BlockSize < 1 || k.KeySize < 1 {
 				t.Fatalf("cache %+v", k)
@@ -155,17 +155,17 @@ func FuzzLoad(f *testing.F) {
 				t.Fatalf("daemon %+v", d)
 			}
 		}
-		if c.Node == "" || c.Data == "" || c.Cluster.Name == "" || c.Raft.ControlTimeout <= 0 && len(r.mistakes) == 0 {
+		if c.Node == "" || c.Data == "" || c.Cluster.Name == "" || c.Raft.ControlTimeout <= 0 && len(ld.errs) == 0 {
 			t.Fatalf("config %+v", c)
 		}
 		c.Summary()
 	})
 }
 
-// checkPlaces looks that every mistake and notice stands in the file or on the command line.
-func checkPlaces(t *testing.T, r *reader, lines int) *Config {
-	c, err := r.result()
-	for _, err := range flatten(err) {
+// checkPositions looks that every mistake and notice stands in the file or on the command line.
+func checkPositions(t *testing.T, ld *loader, lines int) *Config {
+	c, err := ld.result()
+	for _, err := range flattenErrors(err) {
 		var e *Error
 		switch {
 		case !errors.As(err, &e):

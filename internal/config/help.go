@@ -19,7 +19,7 @@ func (o option) argument() string {
 // splitHelp takes "ARGUMENT: what it does" apart. An argument has no blank before its colon unless it is in
 // capitals, as in NAME VOTES.
 func (o option) splitHelp() (argument, what string, found bool) {
-	if o.kind == yesNo || o.kind == mark {
+	if o.kind == kindBool || o.kind == kindBare {
 		return "", o.help, false
 	}
 	return strings.Cut(o.help, ": ")
@@ -69,7 +69,7 @@ func Markdown(w io.Writer) {
 	}
 	fmt.Fprint(w, "\n## Options of uWSGI that cohort has not\n\n")
 	for _, g := range uwsgiGroups {
-		fmt.Fprintf(w, "### %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.verdict())
+		fmt.Fprintf(w, "### %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.description())
 		width := lineWidth
 		for _, name := range slices.Sorted(strings.FieldsSeq(g.names)) {
 			blank := " "

@@ -16,7 +16,7 @@ import (
 )
 
 // The forms of https come to the same; what is on the command line replaces what the file says.
-func TestHTTPS(t *testing.T) {
+func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	public, secret, err := ed25519.GenerateKey(rand.Reader)

@@ -10,43 +10,43 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// give has a text read as if it stood in a file.
-func (r *reader) give(file, section string, f syntax.Format, text string) {
+// loadText has a text read as if it stood in a file.
+func (ld *loader) loadText(file, section string, f syntax.Format, text string) {
 	path, err := filepath.Abs(file)
 	if err != nil {
 		path = file
 	}
-	s := &source{file: file, path: path, section: section, format: f.Resolve(file)}
-	r.opened(s, place{})
-	r.read(s, text)
+	s := &sourceFile{file: file, path: path, section: section, format: f.Resolve(file)}
+	ld.registerSource(s, position{})
+	ld.processSource(s, text)
 }
 
-// read gives the entries that count as "key=value", after all steps.
-func read(t testing.TB, file, section, text string, env map[string]string) (entries []string, r *reader) {
+// preprocess gives the entries that count as "key=value", after all steps.
+func preprocess(t testing.TB, file, section, text string, env map[string]string) (entries []string, ld *loader) {
 	t.Helper()
-	r = newReader(func(name string) (string, bool) {
+	ld = newLoader(func(name string) (string, bool) {
 		value, found := env[name]
 		return value, found
 	})
-	r.give(file, section, syntax.Auto, text)
-	list := r.entries
-	for _, step := range r.steps() {
+	ld.loadText(file, section, syntax.Auto, text)
+	list := ld.entries
+	for _, step := range ld.steps() {
 		list = step(list)
 	}
 	for _, e := range list {
 		entries = append(entries, e.key+"="+e.value)
 	}
-	return entries, r
+	return entries, ld
 }
 
 // What uWSGI 2.0.21 does with the same lines was watched, but for the rows that say otherwise.
-func TestGrammar(t *testing.T) {
+func TestINIGrammarAndExpansion(t *testing.T) {
 	env := map[string]string{"SET": "from environment", "EMPTY": "", "NESTED": "%(c)", "LOOP": "$(LOOP)"}
 	for name, tt := range map[string]struct {
 		text    string
 		section string
 		want    []string
-		wrong   string // part of the error
+		wantErr string // part of the error
 	}{
 		"comments":                          {text: "; a\n# b\n  ; c\n\t# d\n\n \t\nk = v", want: []string{"k=v"}},
 		"blanks around key and value":       {text: "  k   =   a  b \t\n\tl\t=\tc", want: []string{"k=a  b", "l=c"}},
@@ -60,8 +60,8 @@ func TestGrammar(t *testing.T) {
 		"uwsgi and cohort in one file":      {text: "k = a\n[cohort]\nl = b", want: []string{"k=a", "l=b"}},
 		"a section by name":                 {text: "k = a\n[mine]\nk = b", section: "mine", want: []string{"k=b"}},
 		"blanks in a section's name":        {text: "[ x ]\nk = a\n[ uwsgi ]\nk = b", want: []string{"k=b"}},
-		"text behind a section (uWSGI: ok)": {text: "[x] trailing\nk = a", wrong: "alone on its line"},
-		"section without end (uWSGI: ok)":   {text: "[x\nk = a", wrong: "closing bracket"},
+		"text behind a section (uWSGI: ok)": {text: "[x] trailing\nk = a", wantErr: "alone on its line"},
+		"section without end (uWSGI: ok)":   {text: "[x\nk = a", wantErr: "closing bracket"},
 
 		"magic of the path":             {text: "k = s=%s n=%n e=%e d=%d p=%p c=%c", want: []string{"k=s=my.conf.ini n=my.conf e=ini d=/a/conf/ p=/a/conf/my.conf.ini c=conf"}},
 		"magic of the first file":       {text: "k = %S %N %E %D %P %C", want: []string{"k=my.conf.ini my.conf ini /a/conf/ /a/conf/my.conf.ini conf"}},
@@ -81,9 +81,9 @@ func TestGrammar(t *testing.T) {
 		"placeholder of a placeholder":  {text: "k = %(a)\na = %(b)\nb = 1", want: []string{"k=1", "a=1", "b=1"}},
 		"placeholder in a placeholder":  {text: "k = %(%(a))\na = b\nb = 1", want: []string{"k=1", "a=b", "b=1"}},
 		"empty placeholder":             {text: "k = [%(a)]\na =", want: []string{"k=[]", "a="}},
-		"endless (uWSGI: stays)":        {text: "a = %(b)\nb = %(a)", wrong: "leads back to itself"},
-		"two that meet again":           {text: "a = %(b)%(b)\nb = %(c)%(c)\nc = x%(b)", wrong: "leads back to itself"},
-		"exploding":                     {text: "a = %(b)%(b)%(b)%(b)\nb = %(c)%(c)%(c)%(c)\nc = " + strings.Repeat("x", 9000), wrong: "too long"},
+		"endless (uWSGI: stays)":        {text: "a = %(b)\nb = %(a)", wantErr: "leads back to itself"},
+		"two that meet again":           {text: "a = %(b)%(b)\nb = %(c)%(c)\nc = x%(b)", wantErr: "leads back to itself"},
+		"exploding":                     {text: "a = %(b)%(b)%(b)%(b)\nb = %(c)%(c)%(c)%(c)\nc = " + strings.Repeat("x", 9000), wantErr: "too long"},
 		"put together from two parts":   {text: "a = %(b\nb = 1\nk = [%(a))]", want: []string{"a=%(b", "b=1", "k=[1]"}},
 		"arithmetic":                    {text: "a = 1\nk = %(a + 1)", want: []string{"a=1", "k=2"}},
 		"environment":                   {text: "k = [$(SET)]", want: []string{"k=[from environment]"}},
@@ -92,32 +92,32 @@ func TestGrammar(t *testing.T) {
 		"environment in a placeholder":  {text: "a = $(SET)\nk = %(a)", want: []string{"a=from environment", "k=from environment"}},
 		"placeholder from environment":  {text: "c = 1\nk = $(NESTED)", want: []string{"c=1", "k=1"}},
 		"no environment by placeholder": {text: "a = SET\nk = $(%(a))", want: []string{"a=SET", "k=$(SET)"}},
-		"endless environment":           {text: "k = $(LOOP)", want: []string{"k=$(LOOP)"}, wrong: "leads back to itself"},
-		"a file that is not there":      {text: "k = @(/nowhere)", want: []string{"k=@(/nowhere)"}, wrong: "/nowhere cannot be read: no such file"},
-		"a file from elsewhere":         {text: "k = @(http://x/y)", want: []string{"k=@(http://x/y)"}, wrong: "http://x/y is no file"},
+		"endless environment":           {text: "k = $(LOOP)", want: []string{"k=$(LOOP)"}, wantErr: "leads back to itself"},
+		"a file that is not there":      {text: "k = @(/nowhere)", want: []string{"k=@(/nowhere)"}, wantErr: "/nowhere cannot be read: no such file"},
+		"a file from elsewhere":         {text: "k = @(http://x/y)", want: []string{"k=@(http://x/y)"}, wantErr: "http://x/y is no file"},
 
 		"set":                  {text: "set = a=1\nk = %(a)", want: []string{"a=1", "k=1"}},
 		"set an option":        {text: "set = route-run=last:", want: []string{"route-run=last:"}},
 		"set-placeholder":      {text: "set-placeholder = a=1\nset-ph = b=x=y\nk = %(a)%(b)", want: []string{"a=1", "b=x=y", "k=1x=y"}},
-		"set-ph of an option":  {text: "set-ph = http-socket=:1", wrong: `name of the option "http-socket"`},
-		"set-ph of uWSGI's":    {text: "set-ph = buffer-size=5", wrong: `name of the option "buffer-size"`},
-		"set without a value":  {text: "set = a", wrong: "NAME=VALUE"},
+		"set-ph of an option":  {text: "set-ph = http-socket=:1", wantErr: `name of the option "http-socket"`},
+		"set-ph of uWSGI's":    {text: "set-ph = buffer-size=5", wantErr: `name of the option "buffer-size"`},
+		"set without a value":  {text: "set = a", wantErr: "NAME=VALUE"},
 		"a long value is kept": {text: "k = " + strings.Repeat("x", 3000), want: []string{"k=" + strings.Repeat("x", 3000)}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, r := read(t, "/a/conf/my.conf.ini", tt.section, "[uwsgi]\n"+tt.text, env)
-			if (tt.wrong == "" || tt.want != nil) && !slices.Equal(got, tt.want) {
+			got, ld := preprocess(t, "/a/conf/my.conf.ini", tt.section, "[uwsgi]\n"+tt.text, env)
+			if (tt.wantErr == "" || tt.want != nil) && !slices.Equal(got, tt.want) {
 				t.Errorf("entries = %q, want %q", got, tt.want)
 			}
-			_, err := r.result()
-			if tt.wrong == "" && err != nil || tt.wrong != "" && (err == nil || !strings.Contains(err.Error(), tt.wrong)) {
-				t.Errorf("error = %v, want one with %q", err, tt.wrong)
+			_, err := ld.result()
+			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
+				t.Errorf("error = %v, want one with %q", err, tt.wantErr)
 			}
 		})
 	}
 }
 
-func TestMagicOfTheMachine(t *testing.T) {
+func TestSystemMagicVariablesExpand(t *testing.T) {
 	dir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func TestMagicOfTheMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, _ := read(t, "x.ini", "", "[uwsgi]\na = %v\nb = %h\nc = %o\nd = %d\ne = %t%T%k%u%U%g%G%b", nil)
+	got, _ := preprocess(t, "x.ini", "", "[uwsgi]\na = %v\nb = %h\nc = %o\nd = %d\ne = %t%T%k%u%U%g%G%b", nil)
 	want := []string{"a=" + dir, "b=" + host, "c=x.ini", "d=" + dir + "/"}
 	if !slices.Equal(got[:4], want) || strings.Contains(got[4], "%") {
 		t.Errorf("entries = %q, want %q and no %% in the last", got, want)
@@ -134,13 +134,13 @@ func TestMagicOfTheMachine(t *testing.T) {
 }
 
 // The hash is the one that uWSGI 2.0.21 showed for this path.
-func TestPathHash(t *testing.T) {
+func TestPathHashMatchesUWSGI(t *testing.T) {
 	if got := pathHash("/srv/web.ini"); got != "6269FE50" {
 		t.Errorf("pathHash = %s, want 6269FE50", got)
 	}
 }
 
-func TestSectionInThePath(t *testing.T) {
+func TestSplitSectionPrefersExistingFile(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, name := range []string{"a.ini", "b:c.ini"} {
 		if err := os.WriteFile(name, nil, 0o600); err != nil {
@@ -159,7 +159,7 @@ func TestSectionInThePath(t *testing.T) {
 		filepath.Join("d:e", "f.ini"):  {filepath.Join("d:e", "f.ini"), ""},
 		filepath.Join("d:e", "f.ini:"): {filepath.Join("d:e", "f.ini"), ""},
 	} {
-		if file, section := splitPath(path); file != want[0] || section != want[1] {
+		if file, section := splitSection(path); file != want[0] || section != want[1] {
 			t.Errorf("splitPath(%q) = %q, %q, want %q", path, file, section, want)
 		}
 	}

@@ -7,35 +7,35 @@ import (
 
 // Option tells of an option, of cohort's or of uWSGI's.
 type Option struct {
-	Name     string   `json:"name"`
-	Aliases  []string `json:"aliases,omitempty"`
-	Group    string   `json:"group,omitempty"`
-	Argument string   `json:"argument,omitempty"` // none: it is a yes or no, or stands alone
-	Help     string   `json:"help"`
-	Default  string   `json:"default,omitempty"`
-	Repeat   string   `json:"repeat,omitempty"` // what it means that it stands there twice
-	Fate     string   `json:"fate"`             // works, idle, no effect, cannot be
+	Name        string   `json:"name"`
+	Aliases     []string `json:"aliases,omitempty"`
+	Group       string   `json:"group,omitempty"`
+	Argument    string   `json:"argument,omitempty"` // none: it is a yes or no, or stands alone
+	Help        string   `json:"help"`
+	Default     string   `json:"default,omitempty"`
+	Repeat      string   `json:"repeat,omitempty"` // what it means that it stands there twice
+	Disposition string   `json:"fate"`             // works, idle, no effect, cannot be
 }
 
 // Options are all options of cohort in the order of the help, then those of uWSGI that it has not, in the order of
 // their names.
 func Options() []Option {
-	r := newReader(nil)
+	ld := newLoader(nil)
 	var all []Option
-	for _, o := range r.rows {
+	for _, o := range ld.optionTable {
 		argument, what, _ := o.splitHelp()
-		f := works
-		if o.idle {
-			f = idle
+		f := dispositionSupported
+		if o.noOp {
+			f = dispositionNoOp
 		}
 		all = append(all, Option{
 			Name: o.name, Aliases: o.aliases, Group: o.group, Argument: argument, Help: what,
-			Default: o.value, Repeat: o.kind.String(), Fate: f.String(),
+			Default: o.defaultText, Repeat: o.kind.String(), Disposition: f.String(),
 		})
 	}
-	for _, name := range knownNames() {
-		f, why := r.fate(name)
-		all = append(all, Option{Name: name, Help: why.Error(), Fate: f.String()})
+	for _, name := range uwsgiOptionNames() {
+		f, reason := ld.classify(name)
+		all = append(all, Option{Name: name, Help: reason.Error(), Disposition: f.String()})
 	}
 	return all
 }

@@ -28,8 +28,8 @@ func TestScripts(t *testing.T) {
 // script is a file of files: those that a test reads, and what must come of them.
 type script struct {
 	*txtar.Archive
-	path string
-	part map[string]string // by name of the file
+	path  string
+	files map[string]string // by name of the file
 }
 
 // eachScript calls do for each script, in a directory that has its files.
@@ -42,11 +42,11 @@ func eachScript(t *testing.T, pattern string, do func(t *testing.T, s script)) {
 		if path, err = filepath.Abs(path); err != nil {
 			t.Fatal(err)
 		}
-		t.Run(strings.TrimSuffix(filepath.Base(path), ".txtar"), func(t *testing.T) { do(t, unpack(t, path)) })
+		t.Run(strings.TrimSuffix(filepath.Base(path), ".txtar"), func(t *testing.T) { do(t, extractScript(t, path)) })
 	}
 }
 
-func unpack(t *testing.T, path string) script {
+func extractScript(t *testing.T, path string) script {
 	archive, err := txtar.ParseFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func unpack(t *testing.T, path string) script {
 	t.Chdir(t.TempDir())
 	s := script{archive, path, map[string]string{}}
 	for _, f := range archive.Files {
-		s.part[f.Name] = string(f.Data)
+		s.files[f.Name] = string(f.Data)
 		if err := os.MkdirAll(filepath.Dir(f.Name), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +66,7 @@ func unpack(t *testing.T, path string) script {
 }
 
 func runScript(t *testing.T, s script) {
-	archive, path, part := s.Archive, s.path, s.part
+	archive, path, part := s.Archive, s.path, s.files
 	env := func(name string) (string, bool) {
 		for line := range strings.Lines(part["env"]) {
 			if n, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "="); n == name {
@@ -153,8 +153,8 @@ func TestLoadWithoutAFile(t *testing.T) {
 
 func TestLoadMissingFile(t *testing.T) {
 	_, err := Load("nowhere.ini", nil, os.LookupEnv)
-	var mistake *Error
-	if !errors.As(err, &mistake) || mistake.File != "nowhere.ini" || mistake.Line != 0 || !errors.Is(err, os.ErrNotExist) {
+	var configErr *Error
+	if !errors.As(err, &configErr) || configErr.File != "nowhere.ini" || configErr.Line != 0 || !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("Load(nowhere.ini) = %v, want an *Error of the whole file that is os.ErrNotExist", err)
 	}
 }
@@ -166,12 +166,12 @@ func TestSecretFile(t *testing.T) {
 		mode    os.FileMode
 		want    string
 		notice  bool
-		wrong   string
+		wantErr string
 	}{
 		"the line break is no part of it": {content: good + "\n", mode: 0o600, want: good},
 		"others may read it":              {content: good, mode: 0o644, want: good, notice: true},
-		"empty":                           {content: "\n", mode: 0o600, wrong: "must hold one line"},
-		"too long":                        {content: strings.Repeat("x", 5000), mode: 0o600, wrong: "must hold one line"},
+		"empty":                           {content: "\n", mode: 0o600, wantErr: "must hold one line"},
+		"too long":                        {content: strings.Repeat("x", 5000), mode: 0o600, wantErr: "must hold one line"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "secret")
@@ -179,8 +179,8 @@ func TestSecretFile(t *testing.T) {
 				t.Fatal(err)
 			}
 			c, err := Load("", []string{"--cluster", "10.0.0.1:7400", "--cluster-expect", "1", "--cluster-secret-file", file}, os.LookupEnv)
-			if tt.wrong == "" && err != nil || tt.wrong != "" && (err == nil || !strings.Contains(err.Error(), tt.wrong)) {
-				t.Errorf("Load = %v, want an error with %q", err, tt.wrong)
+			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
+				t.Errorf("Load = %v, want an error with %q", err, tt.wantErr)
 			}
 			if c.Cluster.Secret != tt.want || len(c.Notices) > 0 != tt.notice {
 				t.Errorf("Load = secret %q, notices %q, want %q, notice %v", c.Cluster.Secret, c.Notices, tt.want, tt.notice)
@@ -195,7 +195,7 @@ func TestSecretFile(t *testing.T) {
 }
 
 // No secret may be seen in an error or a notice, however wrong the line is that it stands in.
-func TestNoSecretIsTold(t *testing.T) {
+func TestDiagnosticsNeverContainSecrets(t *testing.T) {
 	const secret = "hush-9f8e7d"
 	for _, line := range []string{
 		"legion = l1 " + secret,
@@ -216,12 +216,12 @@ func TestNoSecretIsTold(t *testing.T) {
 		"attach-daemon = PGPASSWORD=" + secret + " app",
 		"cron = -1 -1 -1 -1 -1 app --pass " + secret,
 	} {
-		r := newReader(func(string) (string, bool) { return "", false })
-		r.give("node.ini", "", syntax.Auto, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
-		r.run()
-		c, err := r.result()
-		if told := fmt.Sprint(err, c.Notices, c.Summary()); strings.Contains(told, secret) {
-			t.Errorf("%s is answered with %s", line, told)
+		ld := newLoader(func(string) (string, bool) { return "", false })
+		ld.loadText("node.ini", "", syntax.Auto, "[cohort]\ncluster-join = 10.0.0.1:7400\n"+line+"\n")
+		ld.run()
+		c, err := ld.result()
+		if reported := fmt.Sprint(err, c.Notices, c.Summary()); strings.Contains(reported, secret) {
+			t.Errorf("%s is answered with %s", line, reported)
 		}
 	}
 }
@@ -252,7 +252,7 @@ func ExampleHelp() {
 }
 
 // What was checked is what is read, whoever writes the file meanwhile.
-func TestFilesAsTheyWere(t *testing.T) {
+func TestReloadUsesCachedFileContents(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.ini")
 	write := func(text string) {
 		t.Helper()

@@ -30,30 +30,30 @@ type Logs struct {
 }
 
 // options makes the rows of the files of logs.
-func (r *logParser) options() []option {
-	l := &r.config.Logs
+func (p *logParser) options() []option {
+	l := &p.config.Logs
 	rows := []option{
-		{name: "logto", help: "FILE: log there, and not on the standard error; opened before the node becomes uid. HOST:PORT is logger = socket:HOST:PORT", set: r.logTo(&l.File)},
-		{name: "logto2", help: "FILE: the same, opened as uid: so the node can open it anew", set: r.logTo(&l.Second)},
-		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: log there, and nowhere else. With a NAME only what log-route sends there", kind: list, first: true, set: addLogger(&l.Lines)},
-		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: the same for the lines of requests", kind: list, first: true, set: addLogger(&l.Requests)},
-		{name: "log-syslog", help: "[IDENT]: as logger = syslog:IDENT", first: true, set: addLoggerOf(&l.Lines, "syslog:")},
-		{name: "log-socket", help: "HOST:PORT: as logger = socket:HOST:PORT", first: true, set: addLoggerOf(&l.Lines, "socket:")},
-		{name: "log-route", help: "NAME REGEXP: lines of the log that match go to the logger of that name, and not to those without one", kind: list, set: r.addRoute(&l.Lines)},
-		{name: "log-req-route", help: "NAME REGEXP: the same for the lines of requests", kind: list, set: r.addRoute(&l.Requests)},
-		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: change each line on its way to all loggers, or to that of the name. The text of json and format has ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros}, ${strftime:FORMAT} in it", kind: list, set: r.addEncoder(&l.Lines)},
-		{name: "log-prefix", help: "TEXT: before each line of the log, with - behind it", set: func(e entry) error { return r.addEncoder(&l.Lines)(entry{value: "prefix " + e.value + " - "}) }},
-		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: the same for the lines of requests", kind: list, set: r.addEncoder(&l.Requests)},
-		{name: "log-drain", help: "REGEXP: leave lines of the log out that match", kind: list, set: addPattern(&l.Lines.Drop)},
-		{name: "log-filter", help: "REGEXP: leave all others out", kind: list, set: addPattern(&l.Lines.Only)},
-		{name: "log-json", help: "log a JSON object for each line", kind: yesNo, set: yes(&r.config.LogJSON)},
-		{name: "log-debug", help: "log why things happen too, not only what", kind: yesNo, set: yes(&r.config.LogDebug)},
-		{name: "log-maxsize", help: "SIZE: put a log aside that gets larger, and begin a new one", value: "none", set: size(&l.Files.MaxSize, math.MaxInt)},
-		{name: "log-backupname", help: "FILE: where log-maxsize puts logto, instead of the one that is there", value: "NAME.SECONDS", set: text(&l.Files.Backup)},
-		{name: "logfile-chmod", help: "MODE: rights of the files of logs, such as 640", value: "640 for new ones", set: setLogMode(&l.Files.Mode)},
-		{name: "touch-logreopen", help: "FILE: when it is touched all logs are opened anew, as by SIGUSR2", kind: list, set: add(&l.Touch)},
-		{name: "touch-logrotate", help: "FILE: when it is touched, files of logs are put aside, as by log-maxsize, and new ones begun", kind: list, set: add(&l.Rotate)},
-		{name: "log-reopen", help: "accepted; a reload opens logs anew", kind: yesNo, idle: true, set: ignore},
+		{name: "logto", help: "FILE: log there, and not on the standard error; opened before the node becomes uid. HOST:PORT is logger = socket:HOST:PORT", set: p.logTo(&l.File)},
+		{name: "logto2", help: "FILE: the same, opened as uid: so the node can open it anew", set: p.logTo(&l.Second)},
+		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: log there, and nowhere else. With a NAME only what log-route sends there", kind: kindList, priority: true, set: addLogger(&l.Lines)},
+		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: the same for the lines of requests", kind: kindList, priority: true, set: addLogger(&l.Requests)},
+		{name: "log-syslog", help: "[IDENT]: as logger = syslog:IDENT", priority: true, set: addLoggerOf(&l.Lines, "syslog:")},
+		{name: "log-socket", help: "HOST:PORT: as logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Lines, "socket:")},
+		{name: "log-route", help: "NAME REGEXP: lines of the log that match go to the logger of that name, and not to those without one", kind: kindList, set: p.addRoute(&l.Lines)},
+		{name: "log-req-route", help: "NAME REGEXP: the same for the lines of requests", kind: kindList, set: p.addRoute(&l.Requests)},
+		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: change each line on its way to all loggers, or to that of the name. The text of json and format has ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros}, ${strftime:FORMAT} in it", kind: kindList, set: p.addEncoder(&l.Lines)},
+		{name: "log-prefix", help: "TEXT: before each line of the log, with - behind it", set: func(e entry) error { return p.addEncoder(&l.Lines)(entry{value: "prefix " + e.value + " - "}) }},
+		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: the same for the lines of requests", kind: kindList, set: p.addEncoder(&l.Requests)},
+		{name: "log-drain", help: "REGEXP: leave lines of the log out that match", kind: kindList, set: addPattern(&l.Lines.Drop)},
+		{name: "log-filter", help: "REGEXP: leave all others out", kind: kindList, set: addPattern(&l.Lines.Only)},
+		{name: "log-json", help: "log a JSON object for each line", kind: kindBool, set: setBool(&p.config.LogJSON)},
+		{name: "log-debug", help: "log why things happen too, not only what", kind: kindBool, set: setBool(&p.config.LogDebug)},
+		{name: "log-maxsize", help: "SIZE: put a log aside that gets larger, and begin a new one", defaultText: "none", set: setSize(&l.Files.MaxSize, math.MaxInt)},
+		{name: "log-backupname", help: "FILE: where log-maxsize puts logto, instead of the one that is there", defaultText: "NAME.SECONDS", set: setString(&l.Files.Backup)},
+		{name: "logfile-chmod", help: "MODE: rights of the files of logs, such as 640", defaultText: "640 for new ones", set: setLogMode(&l.Files.Mode)},
+		{name: "touch-logreopen", help: "FILE: when it is touched all logs are opened anew, as by SIGUSR2", kind: kindList, set: appendString(&l.Touch)},
+		{name: "touch-logrotate", help: "FILE: when it is touched, files of logs are put aside, as by log-maxsize, and new ones begun", kind: kindList, set: appendString(&l.Rotate)},
+		{name: "log-reopen", help: "accepted; a reload opens logs anew", kind: kindBool, noOp: true, set: ignore},
 	}
 	for i := range rows {
 		rows[i].group = groupLogs
@@ -62,10 +62,10 @@ func (r *logParser) options() []option {
 }
 
 // logTo takes an address, too, as uWSGI does.
-func (r *logParser) logTo(file *string) func(entry) error {
+func (p *logParser) logTo(file *string) func(entry) error {
 	return func(e entry) error {
 		if strings.Contains(e.value, ":") && !strings.Contains(e.value, "/") {
-			return addLoggerOf(&r.config.Logs.Lines, "socket:")(e)
+			return addLoggerOf(&p.config.Logs.Lines, "socket:")(e)
 		}
 		*file = e.value
 		return nil
@@ -89,44 +89,44 @@ func addLoggerOf(p *logger.Plan, kind string) func(entry) error {
 	}
 }
 
-func (r *logParser) addRoute(p *logger.Plan) func(entry) error {
+func (p *logParser) addRoute(plan *logger.Plan) func(entry) error {
 	return func(e entry) error {
 		name, pattern := cutWord(e.value)
 		if pattern == "" {
 			return errors.New("it needs the name of a logger and a regular expression")
 		}
-		if err := r.findLogger(p, name); err != nil {
+		if err := p.findLogger(plan, name); err != nil {
 			return err
 		}
 		is, err := router.Matcher(pattern)
-		p.Routes = append(p.Routes, logger.Route{Name: name, Is: is})
+		plan.Routes = append(plan.Routes, logger.Route{Name: name, Is: is})
 		return err
 	}
 }
 
-func (r *logParser) addEncoder(p *logger.Plan) func(entry) error {
+func (p *logParser) addEncoder(plan *logger.Plan) func(entry) error {
 	return func(e entry) error {
 		encoder, err := logger.ParseEncoder(e.value)
 		if err == nil && encoder.For != "" {
-			err = r.findLogger(p, encoder.For)
+			err = p.findLogger(plan, encoder.For)
 		}
-		p.Encoders = append(p.Encoders, encoder)
+		plan.Encoders = append(plan.Encoders, encoder)
 		return err
 	}
 }
 
 // findLogger sees to it that a plan has a logger of that name. Lines of requests may go to any; uWSGI knows only those of
 // its own lines there.
-func (r *logParser) findLogger(p *logger.Plan, name string) error {
-	if p.Named(name) {
+func (p *logParser) findLogger(plan *logger.Plan, name string) error {
+	if plan.Named(name) {
 		return nil
 	}
-	all := r.config.Logs.Lines.Loggers
+	all := p.config.Logs.Lines.Loggers
 	i := slices.IndexFunc(all, func(l logger.Logger) bool { return l.Name == name })
 	if i < 0 {
 		return fmt.Errorf("there is no logger %q: add logger = %s KIND:ARGS", name, name)
 	}
-	p.Loggers = append(p.Loggers, all[i])
+	plan.Loggers = append(plan.Loggers, all[i])
 	return nil
 }
 

@@ -11,23 +11,23 @@ import (
 
 // macro is an option that declare-option made: other options, with $1 to stand for the first word of the value.
 type macro struct {
-	parts []entry
-	early bool
+	entries []entry
+	early   bool
 }
 
-// declare reads NAME=OPTION=VALUE;OPTION=VALUE. Options of declare-option take effect before all that are not
+// declareMacro reads NAME=OPTION=VALUE;OPTION=VALUE. Options of declare-option take effect before all that are not
 // of its kind, wherever they stand, which matters to the order of rules; those of declare-option2 do not.
 // uWSGI reads $( ), @( ) and %( ) in the latter only; here they are read in both.
-func (r *preprocessor) declare(_ *source, e entry) {
+func (pp *preprocessor) declareMacro(_ *sourceFile, e entry) {
 	name, text, found := strings.Cut(e.value, "=")
 	name = strings.TrimSpace(name)
-	_, again := r.macros[name]
+	_, again := pp.macros[name]
 	switch {
 	case !found || !syntax.IsName(name):
-		r.fail(e.place, fmt.Errorf("%s wants NAME=OPTION=VALUE[;OPTION=VALUE...]", e.key))
+		pp.fail(e.position, fmt.Errorf("%s wants NAME=OPTION=VALUE[;OPTION=VALUE...]", e.key))
 		return
-	case again, r.options[name].name != "", known(name).class != unknown:
-		r.fail(e.place, fmt.Errorf("%s: there is an option %q already", e.key, name))
+	case again, pp.options[name].name != "", lookupUWSGIOption(name).class != classUnknown:
+		pp.fail(e.position, fmt.Errorf("%s: there is an option %q already", e.key, name))
 		return
 	}
 	m := macro{early: e.key == "declare-option"}
@@ -37,24 +37,24 @@ func (r *preprocessor) declare(_ *source, e entry) {
 		}
 		key, value, found := strings.Cut(part, "=")
 		if !found {
-			r.fail(e.place, fmt.Errorf("%s: each part of %q is OPTION=VALUE, with ; between them", e.key, name))
+			pp.fail(e.position, fmt.Errorf("%s: each part of %q is OPTION=VALUE, with ; between them", e.key, name))
 			continue
 		}
-		m.parts = append(m.parts, entry{key: key, value: value})
+		m.entries = append(m.entries, entry{key: key, value: value})
 	}
-	r.macros[name] = m
+	pp.macros[name] = m
 }
 
 // expandMacro puts the parts of a macro in the place of its entry. A $N without a word N stays.
-func (r *preprocessor) expandMacro(s *source, m macro, e entry) {
-	if slices.Contains(r.expanding, e.key) {
-		r.failOnce("macro "+e.key, e.place, fmt.Errorf("%s is declared by itself", e.key))
+func (pp *preprocessor) expandMacro(s *sourceFile, m macro, e entry) {
+	if slices.Contains(pp.expanding, e.key) {
+		pp.failOnce("macro "+e.key, e.position, fmt.Errorf("%s is declared by itself", e.key))
 		return
 	}
-	r.expanding = append(r.expanding, e.key)
-	defer func() { r.expanding = r.expanding[:len(r.expanding)-1] }()
+	pp.expanding = append(pp.expanding, e.key)
+	defer func() { pp.expanding = pp.expanding[:len(pp.expanding)-1] }()
 
-	args, _ := words(e.value)
+	args, _ := splitWords(e.value)
 	if e.value == "" {
 		args = []string{""}
 	}
@@ -63,18 +63,18 @@ func (r *preprocessor) expandMacro(s *source, m macro, e entry) {
 		pairs = append(pairs, "$"+strconv.Itoa(i+1), arg)
 	}
 	fill := strings.NewReplacer(pairs...)
-	for _, part := range m.parts {
-		if r.full {
+	for _, part := range m.entries {
+		if pp.aborted {
 			return
 		}
-		made := e
-		made.key, made.value, made.early = fill.Replace(part.key), fill.Replace(part.value), e.early || m.early
-		r.add(s, made)
+		derived := e
+		derived.key, derived.value, derived.early = fill.Replace(part.key), fill.Replace(part.value), e.early || m.early
+		pp.dispatch(s, derived)
 	}
 }
 
-// earliest puts what declare-option made before the rest.
-func (r *preprocessor) earliest(entries []entry) []entry {
+// hoistEarlyEntries puts what declare-option made before the rest.
+func (pp *preprocessor) hoistEarlyEntries(entries []entry) []entry {
 	sorted := slices.Clone(entries)
 	slices.SortStableFunc(sorted, func(a, b entry) int {
 		switch {

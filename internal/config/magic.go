@@ -17,83 +17,83 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// magic gives the values of %x: facts of the file that is being read, of the first one, and of the machine.
-type magic struct {
-	file, first *source
-	start       time.Time
-	marked      bool // a letter with a value stays, behind a mark: another format is read, and written as an ini
+// magicExpander gives the values of %x: facts of the file that is being read, of the first one, and of the machine.
+type magicExpander struct {
+	file, mainFile *sourceFile
+	start          time.Time
+	keepVariables  bool // a letter with a value stays, behind a mark: another format is read, and written as an ini
 }
 
-// letterMark stands for the percent sign of a letter that stays. All formats have it in a text as it is.
-const letterMark = "\ue000"
+// magicMarker stands for the percent sign of a letter that stays. All formats have it in a text as it is.
+const magicMarker = "\ue000"
 
-func (r *preprocessor) magic(file *source) magic {
-	return magic{file: file, first: cmp.Or(r.first, file), start: r.start}
+func (pp *preprocessor) magicFor(file *sourceFile) magicExpander {
+	return magicExpander{file: file, mainFile: cmp.Or(pp.mainSource, file), start: pp.start}
 }
 
-// said is a remark on a line.
-type said struct {
+// lineWarning is a remark on a line.
+type lineWarning struct {
 	line int
 	text string
 }
 
-// text replaces each %x of a text. uWSGI does so in comments too, and knows no lines; here every line stays
+// expandText replaces each %x of a text. uWSGI does so in comments too, and knows no lines; here every line stays
 // what it is, so that all keep their places.
-func (m magic) text(text string) (out string, vanished []said) {
+func (m magicExpander) expandText(text string) (out string, warnings []lineWarning) {
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {
 		if first := strings.TrimLeft(line, " \t\r"); first == "" || first[0] == '#' || first[0] == ';' {
 			continue
 		}
 		var gone []string
-		lines[i], gone = m.line(line)
+		lines[i], gone = m.expandLine(line)
 		for _, g := range gone {
-			vanished = append(vanished, said{i + 1, g})
+			warnings = append(warnings, lineWarning{i + 1, g})
 		}
 	}
-	return strings.Join(lines, "\n"), vanished
+	return strings.Join(lines, "\n"), warnings
 }
 
-// line replaces each %x of a line. %% is a percent sign and "%(" is left for the placeholders. Any other
+// expandLine replaces each %x of a line. %% is a percent sign and "%(" is left for the placeholders. Any other
 // pair vanishes, as in uWSGI; vanished says so for each, since it is rarely what was meant.
-func (m magic) line(line string) (out string, vanished []string) {
+func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 	var b strings.Builder
 	for {
 		before, after, found := strings.Cut(line, "%")
 		b.WriteString(before)
 		if !found {
-			return b.String(), vanished
+			return b.String(), warnings
 		}
-		if m.atEnd(after) {
+		if m.isTrailingPercent(after) {
 			b.WriteString("%")
-			vanished = append(vanished, "% at the end of a line is kept here; write %% for a percent sign")
+			warnings = append(warnings, "% at the end of a line is kept here; write %% for a percent sign")
 			line = after
 			continue
 		}
 		value, known := m.value(after[0])
 		if !known {
-			vanished = append(vanished, fmt.Sprintf("%q is no magic variable and vanishes; write %%%% for a percent sign", "%"+after[:1]))
+			warnings = append(warnings, fmt.Sprintf("%q is no magic variable and vanishes; write %%%% for a percent sign", "%"+after[:1]))
 		}
-		if m.marked && known && after[0] != '%' && after[0] != '(' {
-			value = letterMark + after[:1]
+		if m.keepVariables && known && after[0] != '%' && after[0] != '(' {
+			value = magicMarker + after[:1]
 		}
 		b.WriteString(strings.ReplaceAll(value, "\n", " ")) // a directory may have any name, but only a line of text is one line
 		line = after[1:]
 	}
 }
 
-// atEnd tells of a percent sign that uWSGI would take the end of the line with it, or the quote that ends a text.
-func (m magic) atEnd(after string) bool {
+// isTrailingPercent tells of a percent sign that uWSGI would take the end of the line with it, or the quote that ends a text.
+func (m magicExpander) isTrailingPercent(after string) bool {
 	return after == "" || after == "\r" || m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\'')
 }
 
 // value gives the value of one magic letter. The letters in upper case tell of the first file that was opened.
-func (m magic) value(letter byte) (value string, known bool) {
+func (m magicExpander) value(letter byte) (value string, known bool) {
 	switch letter {
 	case 'O', 'P', 'S', 'D', 'E', 'N', 'C', 'X', 'I', 'J':
-		return ofFile(m.first, letter+'a'-'A')
+		return fileVariable(m.mainFile, letter+'a'-'A')
 	case 'o', 'p', 's', 'd', 'e', 'n', 'c', 'x', 'i', 'j':
-		return ofFile(m.file, letter)
+		return fileVariable(m.file, letter)
 	case '%':
 		return "%", true
 	case '(':
@@ -108,11 +108,11 @@ func (m magic) value(letter byte) (value string, known bool) {
 		}
 		return "", true
 	}
-	return m.machine(letter)
+	return m.systemVariable(letter)
 }
 
-// ofFile gives the letters that tell of one file.
-func ofFile(s *source, letter byte) (value string, known bool) {
+// fileVariable gives the letters that tell of one file.
+func fileVariable(s *sourceFile, letter byte) (value string, known bool) {
 	base := filepath.Base(s.path)
 	switch letter {
 	case 'o':
@@ -156,8 +156,8 @@ func pathHash(path string) string {
 	return fmt.Sprintf("%X", binary.LittleEndian.AppendUint32(nil, hash))
 }
 
-// machine gives the letters that tell of the machine and of this process.
-func (m magic) machine(letter byte) (value string, known bool) {
+// systemVariable gives the letters that tell of the machine and of this process.
+func (m magicExpander) systemVariable(letter byte) (value string, known bool) {
 	switch letter {
 	case 'v':
 		value, _ = os.Getwd()

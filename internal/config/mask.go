@@ -8,23 +8,23 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// hidden stands in the place of a secret.
-const hidden = "***"
+// redacted stands in the place of a secret.
+const redacted = "***"
 
-// shownValue is a value as it may be shown.
-func (o option) shownValue(value string) string {
+// maskedValue is a value as it may be shown.
+func (o option) maskedValue(value string) string {
 	if o.mask != nil {
 		return o.mask(value)
 	}
 	return maskPasswords(value)
 }
 
-func maskAll(string) string { return hidden }
+func maskAll(string) string { return redacted }
 
-// maskRest shows the first word only.
-func maskRest(value string) string {
+// maskAfterFirstWord shows the first word only.
+func maskAfterFirstWord(value string) string {
 	name, _ := cutWord(value)
-	return name + " " + hidden
+	return name + " " + redacted
 }
 
 // maskCipher hides the secret of NAME [ADDRESS] VALOR CIPHER:SECRET [IV], and all but the name where the form is another.
@@ -32,11 +32,11 @@ func maskCipher(value string) string {
 	fields := strings.Fields(value)
 	for i, f := range fields {
 		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && syntax.IsName(cipher) {
-			fields[i] = cipher + ":" + hidden
+			fields[i] = cipher + ":" + redacted
 			return strings.Join(fields[:i+1], " ") // a secret with blanks has them in what is taken for an IV
 		}
 	}
-	return maskRest(value)
+	return maskAfterFirstWord(value)
 }
 
 var (
@@ -53,10 +53,10 @@ func MaskCommand(command string) string { return maskPasswords(command) }
 
 // maskPasswords hides what looks like a password in a rule or a command.
 func maskPasswords(value string) string {
-	value = radiusSecret.ReplaceAllString(value, "${1}"+hidden)
-	value = ldapPassword.ReplaceAllString(value, "${1}"+hidden)
-	value = headerLine.ReplaceAllString(value, "${1}"+hidden)
-	value = alarm.Mask(value, hidden)
-	value = userInURL.ReplaceAllString(value, "${1}"+hidden+"@")
-	return basicauth.ReplaceAllString(value, "${1}"+hidden)
+	value = radiusSecret.ReplaceAllString(value, "${1}"+redacted)
+	value = ldapPassword.ReplaceAllString(value, "${1}"+redacted)
+	value = headerLine.ReplaceAllString(value, "${1}"+redacted)
+	value = alarm.Mask(value, redacted)
+	value = userInURL.ReplaceAllString(value, "${1}"+redacted+"@")
+	return basicauth.ReplaceAllString(value, "${1}"+redacted)
 }

@@ -19,35 +19,35 @@ type Mule struct {
 	Where  string // file:line, for messages
 }
 
-// mule is a Mule as the ini has it.
-type mule struct {
+// muleSpec is a Mule as the ini has it.
+type muleSpec struct {
 	entry
 	name, command    string
 	instances, queue int
 }
 
 // setMule keeps the mule until the data directory is known, where its socket is.
-func (r *daemonParser) setMule(e entry) error {
+func (p *daemonParser) setMule(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return fmt.Errorf("%w. No code runs inside of cohort: cmd=COMMAND is a program that fetches messages", err)
 	}
-	m := mule{entry: e, instances: 1, queue: MostMessages}
-	for _, p := range pairs {
-		switch p.key {
+	m := muleSpec{entry: e, instances: 1, queue: MostMessages}
+	for _, kv := range pairs {
+		switch kv.key {
 		case "name":
-			m.name = p.value
+			m.name = kv.value
 		case "cmd":
-			m.command = p.value
+			m.command = kv.value
 		case "instances":
-			m.instances, err = parseCount(p.value, 1, mostInstances)
+			m.instances, err = parseIntInRange(kv.value, 1, maxInstances)
 		case "queue":
-			m.queue, err = parseCount(p.value, 1, 1000)
+			m.queue, err = parseIntInRange(kv.value, 1, 1000)
 		default:
 			err = errors.New("it is none of name, cmd, instances and queue")
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", p.key, err)
+			return fmt.Errorf("%s: %w", kv.key, err)
 		}
 	}
 	switch {
@@ -56,35 +56,35 @@ func (r *daemonParser) setMule(e entry) error {
 	case m.command == "":
 		return errors.New("it needs cmd=COMMAND")
 	}
-	r.mules = append(r.mules, m)
+	p.mules = append(p.mules, m)
 	return nil
 }
 
-func (r *daemonParser) finishMules() {
-	for _, m := range r.mules {
-		if err := r.finishMule(m); err != nil {
-			r.fail(m.place, fmt.Errorf("%s: %w", m.key, err))
+func (p *daemonParser) finishMules() {
+	for _, m := range p.mules {
+		if err := p.finishMule(m); err != nil {
+			p.fail(m.position, fmt.Errorf("%s: %w", m.key, err))
 		}
 	}
 }
 
-func (r *daemonParser) finishMule(m mule) error {
-	socket, err := r.socket("mule-" + m.name)
+func (p *daemonParser) finishMule(m muleSpec) error {
+	socket, err := p.socketPath("mule-" + m.name)
 	if err != nil {
 		return err
 	}
 	command := "export COHORT_SOCKET=" + socket + "; " + strings.ReplaceAll(m.command, "%(sock)", socket)
 	for i := range m.instances {
-		name := instance(m.name, i)
-		if r.hasDaemon(name) {
+		name := instanceName(m.name, i)
+		if p.hasDaemon(name) {
 			return fmt.Errorf("there is a daemon %q already: give this one another name", name)
 		}
-		if err := r.addDaemon(m.entry, "", command); err != nil {
+		if err := p.addDaemon(m.entry, "", command); err != nil {
 			return err
 		}
-		d := r.lastDaemon()
-		d.Name, d.Group, d.Touch = name, m.name, r.muleTouch
+		d := p.lastDaemon()
+		d.Name, d.Group, d.Touch = name, m.name, p.muleTouch
 	}
-	r.config.Mules = append(r.config.Mules, Mule{m.name, m.queue, socket, m.place.String()})
+	p.config.Mules = append(p.config.Mules, Mule{m.name, m.queue, socket, m.position.String()})
 	return nil
 }

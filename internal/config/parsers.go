@@ -5,13 +5,13 @@ import "github.com/cohortd/cohort/internal/gateway"
 // parserState is the state that all option parsers share.
 type parserState struct {
 	*diagnostics
-	config        *Config           // the result under construction
-	optionsByName map[string]option // by name and by alias
-	seen          map[string]place  // where each option or slot was last set
+	config        *Config             // the result under construction
+	optionsByName map[string]option   // by name and by alias
+	seen          map[string]position // where each option or slot was last set
 }
 
-// parsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
-type parsers struct {
+// featureParsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
+type featureParsers struct {
 	process *processParser
 	cluster *clusterParser
 	caches  *cacheParser
@@ -28,10 +28,10 @@ type parsers struct {
 	alarms  *alarmParser
 }
 
-func newParsers(s *parserState) *parsers {
-	alarms := &alarmParser{parserState: s, own: map[string]bool{}}
-	legions := &legionParser{parserState: s, alarms: alarms, legionPlaces: map[string]place{}, own: map[string]bool{}}
-	return &parsers{
+func newFeatureParsers(s *parserState) *featureParsers {
+	alarms := &alarmParser{parserState: s, hasAlarmOn: map[string]bool{}}
+	legions := &legionParser{parserState: s, alarms: alarms, definedAt: map[string]position{}, overridden: map[string]bool{}}
+	return &featureParsers{
 		process: &processParser{parserState: s},
 		cluster: &clusterParser{parserState: s},
 		caches:  &cacheParser{parserState: s},
@@ -51,12 +51,12 @@ func newParsers(s *parserState) *parsers {
 
 // finish runs the steps that depend on more than one option, after all options are set. The order matters: apps and
 // mules add daemons, and legions are checked against the final list of daemons.
-func (p *parsers) finish() {
-	p.alarms.finishAlarms()
+func (p *featureParsers) finish() {
+	p.alarms.finish()
 	p.daemons.finishApps()
 	p.daemons.finishMules()
 	p.daemons.finishDaemons()
-	p.cron.finishCrons()
-	p.legions.finishLegions(p.daemons.stopGrace)
-	p.cluster.judgeCluster()
+	p.cron.finish()
+	p.legions.finish(p.daemons.stopGrace)
+	p.cluster.checkConsistency()
 }

@@ -39,18 +39,18 @@ func setPlugins(e entry) error {
 		if name == "" || slices.Contains(names, name) {
 			continue
 		}
-		errs = append(errs, strangePlugin(name, names, interpreters))
+		errs = append(errs, unknownPluginError(name, names, interpreters))
 	}
 	return errors.Join(errs...)
 }
 
-func strangePlugin(name string, names, interpreters []string) error {
-	near, found := nearest(name, names)
+func unknownPluginError(name string, names, interpreters []string) error {
+	suggestion, found := suggestName(name, names)
 	switch {
 	case slices.Contains(interpreters, strings.TrimRight(name, "0123456789.")):
-		return fmt.Errorf("%q %s", name, known("module").why)
+		return fmt.Errorf("%q %s", name, lookupUWSGIOption("module").reason)
 	case found:
-		return fmt.Errorf("there is no plugin %q: did you mean %s?", name, near)
+		return fmt.Errorf("there is no plugin %q: did you mean %s?", name, suggestion)
 	case !syntax.IsName(name):
 		return errors.New("plugins are named without path and ending, with commas between")
 	}

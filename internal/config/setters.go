@@ -13,23 +13,23 @@ import (
 
 func ignore(entry) error { return nil }
 
-func text(p *string) func(entry) error {
+func setString(p *string) func(entry) error {
 	return func(e entry) error {
 		*p = e.value
 		return nil
 	}
 }
 
-// add appends to a list.
-func add(p *[]string) func(entry) error {
+// appendString appends to a list.
+func appendString(p *[]string) func(entry) error {
 	return func(e entry) error {
 		*p = append(*p, e.value)
 		return nil
 	}
 }
 
-// word takes what may become part of a path, a certificate and a line of a table.
-func word(p *string) func(entry) error {
+// setName takes what may become part of a path, a certificate and a line of a table.
+func setName(p *string) func(entry) error {
 	return func(e entry) error {
 		if !syntax.IsName(e.value) || strings.Trim(e.value, ".") == "" {
 			return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", e.value)
@@ -39,8 +39,8 @@ func word(p *string) func(entry) error {
 	}
 }
 
-// secret never repeats what it was given.
-func secret(p *string) func(entry) error {
+// setSecret never repeats what it was given.
+func setSecret(p *string) func(entry) error {
 	return func(e entry) error {
 		if err := checkSecret(e.value); err != nil {
 			return err
@@ -51,13 +51,13 @@ func secret(p *string) func(entry) error {
 }
 
 func checkSecret(value string) error {
-	if reference, found := unresolved(value); found {
+	if reference, found := firstUnresolved(value); found {
 		return fmt.Errorf("nothing defines %s, and it is no secret itself", reference)
 	}
 	return nil
 }
 
-func address(p *string, emptyHost bool) func(entry) error {
+func setAddress(p *string, emptyHost bool) func(entry) error {
 	return func(e entry) error {
 		if err := checkHostPort(e.value, emptyHost); err != nil {
 			return err
@@ -67,16 +67,16 @@ func address(p *string, emptyHost bool) func(entry) error {
 	}
 }
 
-func count(p *int, least, most int) func(entry) error {
+func setInt(p *int, minValue, maxValue int) func(entry) error {
 	return func(e entry) (err error) {
-		*p, err = parseCount(e.value, least, most)
+		*p, err = parseIntInRange(e.value, minValue, maxValue)
 		return err
 	}
 }
 
-func positive(p *time.Duration) func(entry) error {
+func setPositiveDuration(p *time.Duration) func(entry) error {
 	return func(e entry) error {
-		d, err := parseTime(e.value)
+		d, err := parseDuration(e.value)
 		if err == nil && d == 0 {
 			err = errors.New("a time of 0 makes no sense here")
 		}
@@ -85,31 +85,31 @@ func positive(p *time.Duration) func(entry) error {
 	}
 }
 
-// timeOrNone takes 0 for any time.
-func timeOrNone(p *time.Duration) func(entry) error {
+// setDuration takes 0 for any time.
+func setDuration(p *time.Duration) func(entry) error {
 	return func(e entry) (err error) {
-		*p, err = parseTime(e.value)
+		*p, err = parseDuration(e.value)
 		return err
 	}
 }
 
-func yes(p *bool) func(entry) error {
+func setBool(p *bool) func(entry) error {
 	return func(e entry) error {
-		*p = parseFlag(e.value)
+		*p = parseBool(e.value)
 		return nil
 	}
 }
 
-func size[T int | int64](p *T, most int) func(entry) error {
+func setSize[T int | int64](p *T, maxValue int) func(entry) error {
 	return func(e entry) error {
-		n, err := parseSize(e.value, most)
+		n, err := parseSize(e.value, maxValue)
 		*p = T(n)
 		return err
 	}
 }
 
-// choice takes one of two words and tells whether it was the second.
-func choice(p *bool, no, yes string) func(entry) error {
+// setChoice takes one of two words and tells whether it was the second.
+func setChoice(p *bool, no, yes string) func(entry) error {
 	return func(e entry) error {
 		if e.value != no && e.value != yes {
 			return fmt.Errorf("%q is neither %s nor %s", e.value, no, yes)

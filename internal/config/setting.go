@@ -17,15 +17,15 @@ type Setting struct {
 	value string // with its secrets
 }
 
-// effective notes what is left when all steps are done.
-func (r *reader) effective(entries []entry) {
+// recordSettings notes what is left when all steps are done.
+func (ld *loader) recordSettings(entries []entry) {
 	for _, e := range entries {
-		o, ours := r.options[e.key]
-		if e.placeholder || !ours || o.idle {
+		o, isOption := ld.options[e.key]
+		if e.placeholder || !isOption || o.noOp {
 			continue
 		}
-		r.config.Options = append(r.config.Options, Setting{
-			Name: o.name, Value: o.shownValue(e.value), File: e.file, Line: e.line, From: r.from(e.file),
+		ld.config.Options = append(ld.config.Options, Setting{
+			Name: o.name, Value: o.maskedValue(e.value), File: e.file, Line: e.line, From: ld.includeChain(e.file),
 			value: e.value,
 		})
 	}
@@ -37,7 +37,7 @@ func (c *Config) WriteOptions(w io.Writer, secrets bool) {
 	fmt.Fprintln(w, "[cohort]")
 	last := ""
 	for _, s := range c.Options {
-		at := place{s.File, s.Line}.String()
+		at := position{s.File, s.Line}.String()
 		if len(s.From) > 0 {
 			at += ", included by " + strings.Join(s.From, ", by ")
 		}

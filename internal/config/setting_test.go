@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-func TestMask(t *testing.T) {
-	r := newReader(nil)
+func TestMaskedValueRedactsSecrets(t *testing.T) {
+	ld := newLoader(nil)
 	for _, tt := range []struct{ option, value, want string }{
 		{"cluster-secret", "abc", "***"},
 		{"cluster-old-secret", "abc def", "***"},
@@ -43,15 +43,15 @@ func TestMask(t *testing.T) {
 		{"alarm", "a airbrake:http://h:3000/notifier_api/v2/notices;apikey=hush;env=e", "a airbrake:http://h:3000/***;apikey=***;env=e"},
 		{"alarm", "a sentry:https://hush@h/42;env=e", "a sentry:https://***@h/***;env=e"},
 	} {
-		if got := r.options[tt.option].shownValue(tt.value); got != tt.want {
+		if got := ld.options[tt.option].maskedValue(tt.value); got != tt.want {
 			t.Errorf("%s = %s is shown as %s, want %s", tt.option, tt.value, got, tt.want)
 		}
 	}
 }
 
 // What a file comes to, written line by line, comes to the same again.
-func TestWriteOptions(t *testing.T) {
-	eachStart(t, func(t *testing.T, c *Config) {
+func TestWriteOptionsRoundTrips(t *testing.T) {
+	eachValidConfig(t, func(t *testing.T, c *Config) {
 		var flat bytes.Buffer
 		c.WriteOptions(&flat, true)
 		if err := os.WriteFile("flat.ini", flat.Bytes(), 0o600); err != nil {
@@ -68,7 +68,7 @@ func sameOption(a, b Setting) bool { return a.Name == b.Name && a.value == b.val
 
 // Every file of the corpus that would start is converted to one that comes to the same.
 func TestConvertCorpus(t *testing.T) {
-	eachStart(t, func(t *testing.T, before *Config) {
+	eachValidConfig(t, func(t *testing.T, before *Config) {
 		c, err := Convert("node.ini", os.LookupEnv)
 		if err != nil || !c.Same || len(c.Mistakes) > 0 {
 			t.Fatalf("Convert = %+v, %v", c, err)
@@ -77,14 +77,14 @@ func TestConvertCorpus(t *testing.T) {
 			t.Fatal(err)
 		}
 		after, err := Load("node.ini", nil, os.LookupEnv)
-		if err != nil || !slices.Equal(withoutPlaces(before), withoutPlaces(after)) {
-			t.Errorf("the result comes to\n%s\nwant\n%s\n%v", strings.Join(withoutPlaces(after), "\n"), strings.Join(withoutPlaces(before), "\n"), err)
+		if err != nil || !slices.Equal(withoutPositions(before), withoutPositions(after)) {
+			t.Errorf("the result comes to\n%s\nwant\n%s\n%v", strings.Join(withoutPositions(after), "\n"), strings.Join(withoutPositions(before), "\n"), err)
 		}
 	})
 }
 
-// eachStart calls do with what each file of the corpus comes to that would start; it is node.ini then.
-func eachStart(t *testing.T, do func(t *testing.T, c *Config)) {
+// eachValidConfig calls do with what each file of the corpus comes to that would start; it is node.ini then.
+func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 	t.Setenv("CASE_ENV", "from-environment")
 	texts := corpus(t)
 	t.Chdir(t.TempDir())
@@ -104,8 +104,8 @@ func eachStart(t *testing.T, do func(t *testing.T, c *Config)) {
 	}
 }
 
-// withoutPlaces is all of a Config but where it was written, and what was said about it.
-func withoutPlaces(c *Config) (lines []string) {
+// withoutPositions is all of a Config but where it was written, and what was said about it.
+func withoutPositions(c *Config) (lines []string) {
 	for _, line := range dump(c) {
 		name, _, _ := strings.Cut(line, " = ")
 		if !strings.HasSuffix(name, "Where") && !strings.HasPrefix(name, "Notices") && !strings.HasPrefix(name, "Options") && !strings.HasPrefix(name, "Texts") {

@@ -21,7 +21,7 @@ func loadLines(t *testing.T, lines string) (*Config, error) {
 	return Load(path, nil, func(string) (string, bool) { return "", false })
 }
 
-func TestSocket(t *testing.T) {
+func TestSocketOptions(t *testing.T) {
 	ini := "socket = 127.0.0.1:3031\nuwsgi-socket = app.sock\nhttp = /run/h\nhttp-socket = :80\n"
 	for more, want := range map[string]gateway.Config{
 		"chmod-socket = 660\nchown-socket = root:0\n": {SocketMode: 0o660, SocketOwner: &gateway.Owner{}, Listen: []gateway.Listen{
@@ -47,15 +47,15 @@ func TestSocket(t *testing.T) {
 	if c, err := loadLines(t, ini+"allowed-modifiers = 0, 9,35\n"); err != nil || !slices.Equal(c.Gateway.Allowed, []uint8{0, 9, 35}) {
 		t.Errorf("allowed-modifiers = %v, %v", c.Gateway.Allowed, err)
 	}
-	for _, wrong := range []string{"allowed-modifiers = 0,256", "allowed-modifiers = ", "sni-dir = /nowhere", "chmod-socket = 999", "chmod-socket = 0", "chown-socket = no one", "protocol = fcgi", "socket = 3031"} {
-		if _, err := loadLines(t, wrong+"\n"); err == nil {
-			t.Errorf("%s is taken", wrong)
+	for _, bad := range []string{"allowed-modifiers = 0,256", "allowed-modifiers = ", "sni-dir = /nowhere", "chmod-socket = 999", "chmod-socket = 0", "chown-socket = no one", "protocol = fcgi", "socket = 3031"} {
+		if _, err := loadLines(t, bad+"\n"); err == nil {
+			t.Errorf("%s is taken", bad)
 		}
 	}
 }
 
 // Who is believed must not be anybody.
-func TestSocketForAll(t *testing.T) {
+func TestRemotelyReachableSocketProducesNotice(t *testing.T) {
 	for lines, want := range map[string]int{
 		"socket = :3031\n": 1, "socket = 192.0.2.1:3031\n": 1, "socket = 127.0.0.1:3031\n": 0, "socket = [::1]:3031\n": 0, "socket = localhost:3031\n": 0, "socket = /run/s\n": 0,
 		"socket = :3031\nprotocol = http\n": 0,
@@ -67,7 +67,7 @@ func TestSocketForAll(t *testing.T) {
 }
 
 // Old files name both sizes; the one that was too small must not count.
-func TestHeaderSizes(t *testing.T) {
+func TestLargerHeaderBufferSizeWins(t *testing.T) {
 	for lines, want := range map[string]int{"buffer-size = 8192\nhttp-buffer-size = 32768\n": 32768, "http-buffer-size = 8192\nbuffer-size = 32768\n": 32768, "http-buffer-size = 8K\n": 8192} {
 		if c, err := loadLines(t, lines); err != nil || c.Gateway.MaxHeader != want {
 			t.Errorf("%q: %d, %v, want %d", lines, c.Gateway.MaxHeader, err, want)

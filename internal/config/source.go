@@ -13,49 +13,49 @@ import (
 
 // Bounds of what one start may read. No file of options comes near them; what does is a mistake or a trap.
 const (
-	mostFile    = 4 << 20 // bytes of one file
-	mostFiles   = 1000    // files opened, one that is included twice counts twice
-	mostNesting = 32      // files that include each other in a chain
-	mostEntries = 20_000  // options, after all loops
-	mostBytes   = 16 << 20
+	maxFileSize     = 4 << 20 // bytes of one file
+	maxFiles        = 1000    // files opened, one that is included twice counts twice
+	maxIncludeDepth = 32      // files that include each other in a chain
+	maxEntries      = 20_000  // options, after all loops
+	maxTotalBytes   = 16 << 20
 )
 
-// source is one file on its way into entries, or the command line.
-type source struct {
+// sourceFile is one file on its way into entries, or the command line.
+type sourceFile struct {
 	file    string // as it was given
 	path    string // the same, absolute
 	section string // the one that counts; empty: uwsgi and cohort
 	format  syntax.Format
-	strict  bool    // what stands in a section of another name is judged as in [cohort]
-	by      *source // the source that includes it
-	block   *block  // the if or for whose lines are being read
+	strict  bool          // what stands in a section of another name is judged as in [cohort]
+	parent  *sourceFile   // the source that includes it
+	block   *controlBlock // the if or for whose lines are being read
 }
 
-// nesting counts the files that led to this one.
-func (s *source) nesting() (n int) {
-	for ; s != nil; s = s.by {
+// depth counts the files that led to this one.
+func (s *sourceFile) depth() (n int) {
+	for ; s != nil; s = s.parent {
 		n++
 	}
 	return n
 }
 
-// counts tells whether the options of a section are read.
-func (s *source) counts(section string) bool {
+// selects tells whether the options of a section are read.
+func (s *sourceFile) selects(section string) bool {
 	if s.section != "" {
 		return section == s.section
 	}
 	return section == "uwsgi" || section == "cohort"
 }
 
-func (s *source) wanted() string {
+func (s *sourceFile) selectedSections() string {
 	if s.section != "" {
 		return "[" + s.section + "]"
 	}
 	return "[uwsgi] or [cohort]"
 }
 
-// splitPath takes FILE:SECTION apart, unless a file has just that name. :SECTION has no file.
-func splitPath(path string) (file, section string) {
+// splitSection takes FILE:SECTION apart, unless a file has just that name. :SECTION has no file.
+func splitSection(path string) (file, section string) {
 	if _, err := os.Stat(path); err == nil {
 		return path, ""
 	}
@@ -67,38 +67,38 @@ func splitPath(path string) (file, section string) {
 }
 
 // include reads a file where by stands. at is the option that asks for it; the file of the command line has none.
-func (r *preprocessor) include(by *source, at entry, name string, f syntax.Format) {
-	s := locate(by, at, name, f)
-	if s.path == r.converted {
+func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syntax.Format) {
+	s := resolveSource(parent, at, name, f)
+	if s.path == pp.converted {
 		s.format = syntax.INI
 	}
-	err := s.allowed()
+	err := s.checkIncludable()
 	if err == nil {
-		if r.files++; r.files > mostFiles || s.nesting() > mostNesting {
-			r.stop(at.place, fmt.Errorf("%s: too many files: at most %d, and %d within each other", syntax.Label(at.key), mostFiles, mostNesting))
+		if pp.files++; pp.files > maxFiles || s.depth() > maxIncludeDepth {
+			pp.abort(at.position, fmt.Errorf("%s: too many files: at most %d, and %d within each other", syntax.Label(at.key), maxFiles, maxIncludeDepth))
 			return
 		}
 		var text string
-		if text, err = r.text(s); err == nil {
-			r.opened(s, at.place)
-			r.read(s, text)
+		if text, err = pp.readSource(s); err == nil {
+			pp.registerSource(s, at.position)
+			pp.processSource(s, text)
 			return
 		}
-		err = fmt.Errorf("%w%s", err, hint(name, by))
+		err = fmt.Errorf("%w%s", err, includeHint(name, parent))
 	}
 	if at.key == "" {
-		r.fail(place{file: s.file}, err)
+		pp.fail(position{file: s.file}, err)
 		return
 	}
-	r.fail(at.place, fmt.Errorf("%s: %s %w", at.key, shown(s.file), err))
+	pp.fail(at.position, fmt.Errorf("%s: %s %w", at.key, truncate(s.file), err))
 }
 
-// locate says which file a name means where by stands.
-func locate(by *source, at entry, name string, f syntax.Format) *source {
-	s := &source{by: by, strict: at.section == "cohort"}
-	s.file, s.section = splitPath(name)
-	if s.file == "" && by != nil {
-		s.file, f = by.file, by.format
+// resolveSource says which file a name means where by stands.
+func resolveSource(parent *sourceFile, at entry, name string, f syntax.Format) *sourceFile {
+	s := &sourceFile{parent: parent, strict: at.section == "cohort"}
+	s.file, s.section = splitSection(name)
+	if s.file == "" && parent != nil {
+		s.file, f = parent.file, parent.format
 	}
 	s.format = f.Resolve(s.file)
 	s.path = s.file
@@ -108,16 +108,16 @@ func locate(by *source, at entry, name string, f syntax.Format) *source {
 	return s
 }
 
-// allowed refuses what is no file, and a file that is being read already.
-func (s *source) allowed() error {
+// checkIncludable refuses what is no file, and a file that is being read already.
+func (s *sourceFile) checkIncludable() error {
 	switch {
 	case s.file == "" || s.file == commandLine:
 		return errors.New("a section alone can only be read from within a file: write FILE:SECTION")
 	case strings.Contains(s.file, "://"):
 		return errURL
 	}
-	for p := s.by; p != nil; p = p.by {
-		if p.path == s.path && (p.section == s.section || p.counts(s.section) || s.counts(p.section)) {
+	for p := s.parent; p != nil; p = p.parent {
+		if p.path == s.path && (p.section == s.section || p.selects(s.section) || s.selects(p.section)) {
 			return errors.New("leads back to itself")
 		}
 	}
@@ -126,99 +126,99 @@ func (s *source) allowed() error {
 
 var errURL = errors.New("is no file: cohort reads none from elsewhere, since a start must not hang on another machine. Fetch it first")
 
-// text gives what a file holds. A file is read once.
-func (r *preprocessor) text(s *source) (string, error) {
-	if text, found := r.texts[s.path]; found {
+// readSource gives what a file holds. A file is read once.
+func (pp *preprocessor) readSource(s *sourceFile) (string, error) {
+	if text, found := pp.texts[s.path]; found {
 		return text, nil
 	}
-	text, err := readText(s.file, mostFile)
+	text, err := readLimited(s.file, maxFileSize)
 	if err == nil {
-		r.texts[s.path] = text
+		pp.texts[s.path] = text
 	}
 	return text, err
 }
 
-// readText reads a file of at most most bytes. It may be a pipe.
-func readText(file string, most int64) (string, error) {
+// readLimited reads a file of at most most bytes. It may be a pipe.
+func readLimited(file string, maxValue int64) (string, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return "", readError(err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, most+1))
+	data, err := io.ReadAll(io.LimitReader(f, maxValue+1))
 	switch {
 	case err != nil:
 		return "", readError(err)
-	case int64(len(data)) > most:
-		return "", fmt.Errorf("has more than %d KiB", most>>10)
+	case int64(len(data)) > maxValue:
+		return "", fmt.Errorf("has more than %d KiB", maxValue>>10)
 	}
 	return string(data), nil
 }
 
-// opened notes where a file came in, for the places of mistakes and for the letters of the first file.
-func (r *preprocessor) opened(s *source, at place) {
-	if r.first == nil {
-		r.first, r.file = s, place{file: s.file}
+// registerSource notes where a file came in, for the places of mistakes and for the letters of the first file.
+func (pp *preprocessor) registerSource(s *sourceFile, at position) {
+	if pp.mainSource == nil {
+		pp.mainSource, pp.mainFile = s, position{file: s.file}
 	}
-	if _, again := r.rank[s.file]; !again {
-		r.sources[s.file] = s
-		r.rank[s.file] = len(r.rank)
+	if _, again := pp.fileOrder[s.file]; !again {
+		pp.sources[s.file] = s
+		pp.fileOrder[s.file] = len(pp.fileOrder)
 		if at.file != "" && at.file != s.file {
-			r.includedAt[s.file] = at
+			pp.includedAt[s.file] = at
 		}
 	}
 }
 
-// read sends all entries of a file that count on their way.
-func (r *preprocessor) read(s *source, text string) {
-	m := r.magic(s)
-	text, vanished := m.text(text)
-	for _, v := range vanished {
-		r.notice(place{s.file, v.line}, "%s", v.text)
+// processSource sends all entries of a file that count on their way.
+func (pp *preprocessor) processSource(s *sourceFile, text string) {
+	m := pp.magicFor(s)
+	text, warnings := m.expandText(text)
+	for _, v := range warnings {
+		pp.notice(position{s.file, v.line}, "%s", v.text)
 	}
 	doc := s.format.Parse(text)
 	counted := false
 	for _, w := range doc.Errors {
-		if w.Section == "" || s.counts(w.Section) {
+		if w.Section == "" || s.selects(w.Section) {
 			counted = true // would, if it could be read
-			r.fail(place{s.file, w.Line}, w.Err)
+			pp.fail(position{s.file, w.Line}, w.Err)
 		}
 	}
 	for _, section := range doc.Sections {
-		counted = counted || s.counts(section)
+		counted = counted || s.selects(section)
 	}
 	for _, e := range entriesOf(doc) {
 		e.file = s.file
 		switch {
-		case s.counts(e.section):
-			r.taken[s.path+":"+e.section] = true
+		case s.selects(e.section):
+			pp.sectionsRead[s.path+":"+e.section] = true
 			if s.strict && e.section != "uwsgi" {
 				e.section = "cohort"
 			}
-			r.feed(s, e)
+			pp.processEntry(s, e)
 		case e.section == "":
-			r.noticeOnce("no section "+s.file, e.place, "stands before the first section and does not count: write %s above it", s.wanted())
+			pp.noticeOnce("no section "+s.file, e.position, "stands before the first section and does not count: write %s above it", s.selectedSections())
 		}
 	}
-	r.endOf(s)
-	switch nothing := fmt.Sprintf("has no section %s: nothing in it counts", s.wanted()); {
+	pp.checkBlockClosed(s)
+	switch nothing := fmt.Sprintf("has no section %s: nothing in it counts", s.selectedSections()); {
 	case counted:
-	case s == r.first, s.by != nil && s.by.file == commandLine && len(doc.Sections) > 0: // a node that runs by nothing would close its ports and end its daemons on a reload
-		r.fail(place{file: s.file}, errors.New(nothing))
+	case s == pp.mainSource, s.parent != nil && s.parent.file == commandLine && len(doc.Sections) > 0: // a node that runs by nothing would close its ports and end its daemons on a reload
+		pp.fail(position{file: s.file}, errors.New(nothing))
 	default:
-		r.notice(place{file: s.file}, "%s", nothing)
+		pp.notice(position{file: s.file}, "%s", nothing)
 	}
 }
 
-// hint says what may have gone wrong with the name of a file.
-func hint(name string, by *source) string {
+// includeHint says what may have gone wrong with the name of a file.
+func includeHint(name string, parent *sourceFile) string {
 	switch {
 	case strings.Contains(name, "%(") || strings.Contains(name, "$(") || strings.Contains(name, "@("):
 		return ". It is read before %(), $() and @() are known: inherit reads a file behind them"
-	case by == nil || by.path == "" || filepath.IsAbs(name):
+	case parent == nil || parent.path == "" || filepath.IsAbs(name):
 		return ""
 	}
-	if file, _ := splitPath(filepath.Join(filepath.Dir(by.path), name)); exists(file) {
+	if file, _ := splitSection(filepath.Join(filepath.Dir(parent.path), name)); exists(file) {
 		return ". A path starts at the working directory: %d" + name + " is the file beside this one"
 	}
 	return ""
@@ -229,8 +229,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// shown is a path as it may stand in a message.
-func shown(path string) string {
+// truncate is a path as it may stand in a message.
+func truncate(path string) string {
 	if len(path) > 256 {
 		return path[:256] + "..."
 	}

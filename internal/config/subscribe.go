@@ -13,25 +13,25 @@ import (
 
 const subscriptionServer = "http-subscription-server"
 
-func (r *gatewayParser) setSubscriptions(e entry) error {
+func (p *gatewayParser) setSubscriptions(e entry) error {
 	if err := checkHostPort(e.value, true); err != nil {
 		return err
 	}
-	s := &r.config.Gateway.Subscriptions
-	s.Addr, s.Where = e.value, e.place.String()
-	if s.Keys == nil && isOpen(e.value) {
-		r.notice(e.place, "%s = %s: whoever can send there gets requests, with what clients say in them: see that only your applications can, or say who may with subscriptions-sign-check", e.key, e.value)
+	s := &p.config.Gateway.Subscriptions
+	s.Addr, s.Where = e.value, e.position.String()
+	if s.Keys == nil && isRemotelyReachable(e.value) {
+		p.notice(e.position, "%s = %s: whoever can send there gets requests, with what clients say in them: see that only your applications can, or say who may with subscriptions-sign-check", e.key, e.value)
 	}
 	return nil
 }
 
-func (r *gatewayParser) setSubscriptionKeys(e entry) (err error) {
-	r.config.Gateway.Subscriptions.Keys, err = subscription.ParseKeys(e.value)
+func (p *gatewayParser) setSubscriptionKeys(e entry) (err error) {
+	p.config.Gateway.Subscriptions.Keys, err = subscription.ParseKeys(e.value)
 	return err
 }
 
 // setSubscribe reads HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]], where NAME may have a port of its own.
-func (r *gatewayParser) setSubscribe(e entry) (err error) {
+func (p *gatewayParser) setSubscribe(e entry) (err error) {
 	fields := strings.SplitN(e.value, ",", 3)
 	host, rest, _ := strings.Cut(fields[0], ":")
 	port, name, _ := strings.Cut(rest, ":")
@@ -46,39 +46,39 @@ func (r *gatewayParser) setSubscribe(e entry) (err error) {
 			return err
 		}
 	}
-	return r.subscribe(e, s)
+	return p.subscribe(e, s)
 }
 
-func (r *gatewayParser) setSubscribe2(e entry) error {
+func (p *gatewayParser) setSubscribe2(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
 		return err
 	}
 	var s gateway.Subscribe
-	for _, p := range pairs {
-		switch p.key {
+	for _, kv := range pairs {
+		switch kv.key {
 		case "server":
-			s.Router = p.value
+			s.Router = kv.value
 		case "key":
-			s.Server.Host = p.value
+			s.Server.Host = kv.value
 		case "addr":
-			s.Server.Address = p.value
+			s.Server.Address = kv.value
 		case "weight":
-			s.Server.Weight, err = parseCount(p.value, 1, 1000)
+			s.Server.Weight, err = parseIntInRange(kv.value, 1, 1000)
 		case "modifier1":
-			s.Server.Modifier1, err = parseByte(p.value)
+			s.Server.Modifier1, err = parseByte(kv.value)
 		case "modifier2":
-			s.Server.Modifier2, err = parseByte(p.value)
+			s.Server.Modifier2, err = parseByte(kv.value)
 		case "sign":
-			s.Key, err = subscription.ReadKey(p.value)
+			s.Key, err = subscription.ReadKey(kv.value)
 		default:
-			err = fmt.Errorf("%s is no key of subscribe2: there are server, key, addr, weight, modifier1, modifier2 and sign", quoteName(p.key))
+			err = fmt.Errorf("%s is no key of subscribe2: there are server, key, addr, weight, modifier1, modifier2 and sign", quoteName(kv.key))
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return r.subscribe(e, s)
+	return p.subscribe(e, s)
 }
 
 func parseByte(text string) (uint8, error) {
@@ -89,14 +89,14 @@ func parseByte(text string) (uint8, error) {
 	return uint8(n), nil
 }
 
-func (r *gatewayParser) subscribe(e entry, s gateway.Subscribe) error {
+func (p *gatewayParser) subscribe(e entry, s gateway.Subscribe) error {
 	if err := checkHostPort(s.Router, false); err != nil {
 		return fmt.Errorf("which router? %w", err)
 	}
 	if s.Server.Host == "" {
 		return errors.New("for which host? Its name comes behind the address of the router")
 	}
-	s.Where = e.place.String()
-	r.config.Gateway.Subscribe = append(r.config.Gateway.Subscribe, s)
+	s.Where = e.position.String()
+	p.config.Gateway.Subscribe = append(p.config.Gateway.Subscribe, s)
 	return nil
 }

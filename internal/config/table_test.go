@@ -9,52 +9,52 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-func TestTable(t *testing.T) {
-	rows := table(newReader(nil))
+func TestOptionTableIsWellFormed(t *testing.T) {
+	rows := buildOptionTable(newLoader(nil))
 	names := map[string]bool{}
 	for _, o := range rows {
 		for _, name := range append(slices.Clone(o.aliases), o.name) {
 			if names[name] {
 				t.Errorf("option %s has two rows", name)
 			}
-			if k := known(name); k.class != unknown {
+			if k := lookupUWSGIOption(name); k.class != classUnknown {
 				t.Errorf("option %s is in the table and among uWSGI's that are not", name)
 			}
 			names[name] = true
 		}
-		if !slices.Contains(Groups(), o.group) || (o.set == nil) == (o.now == nil) {
-			t.Errorf("option %s is in group %q, set %v, now %v", o.name, o.group, o.set != nil, o.now != nil)
+		if !slices.Contains(Groups(), o.group) || (o.set == nil) == (o.directive == nil) {
+			t.Errorf("option %s is in group %q, set %v, now %v", o.name, o.group, o.set != nil, o.directive != nil)
 		}
-		if argument, what, found := o.splitHelp(); o.kind != yesNo && o.kind != mark && !found || what == "" || strings.Contains(what, "\n") {
+		if argument, what, found := o.splitHelp(); o.kind != kindBool && o.kind != kindBare && !found || what == "" || strings.Contains(what, "\n") {
 			t.Errorf("option %s has the help %q %q", o.name, argument, what)
 		}
 	}
 }
 
 // Options that many files have must be known by what becomes of them.
-func TestKnown(t *testing.T) {
-	for name, want := range map[string]class{
-		"touch-signal": refused, "spooler": refused, "pam": refused, "tuntap-router": refused, "snmp": accepted,
-		"processes": accepted, "threads": accepted, "cheaper": accepted, "gevent": accepted, "legion-freq": accepted,
-		"wsgi-file": refused, "module": refused, "php-docroot": refused, "emperor": refused, "zerg": refused, "namespace": refused, "symcall": refused,
-		"offload-threads": silent, "cluster-join": unknown, "": unknown,
+func TestUWSGIOptionsAreClassified(t *testing.T) {
+	for name, want := range map[string]uwsgiClass{
+		"touch-signal": classUnsupported, "spooler": classUnsupported, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
+		"processes": classIgnored, "threads": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "legion-freq": classIgnored,
+		"wsgi-file": classUnsupported, "module": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
+		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {
-		if got := known(name); got.class != want {
+		if got := lookupUWSGIOption(name); got.class != want {
 			t.Errorf("known(%q) = class %d, want %d", name, got.class, want)
 		}
 	}
 	for name, o := range uwsgiOptions() {
-		if o.class == unknown || !syntax.IsName(name) || (o.class == accepted || o.class == refused) && o.why == "" {
+		if o.class == classUnknown || !syntax.IsName(name) || (o.class == classIgnored || o.class == classUnsupported) && o.reason == "" {
 			t.Errorf("known(%q) = %+v", name, o)
 		}
 	}
 }
 
-func TestHelpAndMarkdown(t *testing.T) {
+func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 	var help, markdown bytes.Buffer
 	Help(&help, Search())
 	Markdown(&markdown)
-	for _, o := range table(newReader(nil)) {
+	for _, o := range buildOptionTable(newLoader(nil)) {
 		if !strings.Contains(help.String(), "--"+o.name+"\n") && !strings.Contains(help.String(), "--"+o.name+" ") {
 			t.Errorf("Help does not have %s", o.name)
 		}
@@ -87,7 +87,7 @@ func TestSearch(t *testing.T) {
 	} {
 		var got []string
 		for _, o := range Search(strings.Fields(words)...) {
-			got = append(got, o.Name+" "+o.Fate)
+			got = append(got, o.Name+" "+o.Disposition)
 		}
 		if strings.Join(got, ",") != want {
 			t.Errorf("Search(%s) = %q, want %s", words, got, want)

@@ -11,8 +11,8 @@ import (
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
-// parseFlag reads a yes or no as uWSGI does: anything but these words is a yes, nothing at all too.
-func parseFlag(s string) bool {
+// parseBool reads a yes or no as uWSGI does: anything but these words is a yes, nothing at all too.
+func parseBool(s string) bool {
 	switch strings.ToLower(s) {
 	case "false", "off", "no", "0":
 		return false
@@ -20,31 +20,31 @@ func parseFlag(s string) bool {
 	return true
 }
 
-func parseCount(s string, least, most int) (int, error) {
+func parseIntInRange(s string, minValue, maxValue int) (int, error) {
 	n, err := strconv.Atoi(s)
-	if err != nil || n < least || n > most {
-		return 0, fmt.Errorf("%q is not a number from %d to %d", s, least, most)
+	if err != nil || n < minValue || n > maxValue {
+		return 0, fmt.Errorf("%q is not a number from %d to %d", s, minValue, maxValue)
 	}
 	return n, nil
 }
 
-// longestTime keeps sums of times far away from the end of the numbers.
-const longestTime = 10 * 365 * 24 * time.Hour
+// maxDuration keeps sums of times far away from the end of the numbers.
+const maxDuration = 10 * 365 * 24 * time.Hour
 
-// parseTime reads seconds as uWSGI writes them, 5 or 0.5, or a time with its unit, 500ms or 1m30s.
-func parseTime(s string) (time.Duration, error) {
+// parseDuration reads seconds as uWSGI writes them, 5 or 0.5, or a time with its unit, 500ms or 1m30s.
+func parseDuration(s string) (time.Duration, error) {
 	if seconds, err := strconv.ParseFloat(s, 64); err == nil {
-		if seconds >= 0 && seconds <= longestTime.Seconds() {
+		if seconds >= 0 && seconds <= maxDuration.Seconds() {
 			return time.Duration(math.Round(seconds * float64(time.Second))), nil
 		}
-	} else if d, err := time.ParseDuration(s); err == nil && d >= 0 && d <= longestTime {
+	} else if d, err := time.ParseDuration(s); err == nil && d >= 0 && d <= maxDuration {
 		return d, nil
 	}
 	return 0, fmt.Errorf("%q is not a time: write seconds as 5, or 5s, 500ms, 1m", s)
 }
 
 // parseSize reads bytes, or KiB, MiB, GiB, TiB with the suffix K, M, G or T.
-func parseSize(s string, most int) (int, error) {
+func parseSize(s string, maxValue int) (int, error) {
 	digits, unit := s, 1
 	switch {
 	case strings.HasSuffix(s, "K"), strings.HasSuffix(s, "k"):
@@ -57,8 +57,8 @@ func parseSize(s string, most int) (int, error) {
 		digits, unit = s[:len(s)-1], 1<<40
 	}
 	n, err := strconv.Atoi(digits)
-	if err != nil || n < 1 || n > most/unit {
-		return 0, fmt.Errorf("%q is not a size from 1 to %d bytes: write 8, 64K or 1M", s, most)
+	if err != nil || n < 1 || n > maxValue/unit {
+		return 0, fmt.Errorf("%q is not a size from 1 to %d bytes: write 8, 64K or 1M", s, maxValue)
 	}
 	return n * unit, nil
 }
@@ -92,11 +92,11 @@ func checkHostPort(s string, emptyHost bool) error {
 	return nil
 }
 
-type pair struct{ key, value string }
+type keyValue struct{ key, value string }
 
 // parsePairs reads k=v,k=v: a backslash takes the next character as it is, only the first = splits.
-func parsePairs(s string) ([]pair, error) {
-	var pairs []pair
+func parsePairs(s string) ([]keyValue, error) {
+	var pairs []keyValue
 	for _, item := range splitCommas(s) {
 		key, value, found := strings.Cut(item, "=")
 		key = strings.TrimSpace(key)
@@ -106,7 +106,7 @@ func parsePairs(s string) ([]pair, error) {
 		case !found:
 			return nil, fmt.Errorf("%s has no value: write NAME=VALUE, with commas between", quoteName(key))
 		}
-		pairs = append(pairs, pair{key, strings.TrimSpace(value)})
+		pairs = append(pairs, keyValue{key, strings.TrimSpace(value)})
 	}
 	return pairs, nil
 }
@@ -139,9 +139,9 @@ func cutWord(s string) (word, rest string) {
 	return s[:i], strings.Trim(s[i:], " \t")
 }
 
-// nearest is the name that was probably meant, if word looks misspelt: two letters off at most, and not so short that
+// suggestName is the name that was probably meant, if word looks misspelt: two letters off at most, and not so short that
 // it is two letters off many.
-func nearest(word string, names []string) (name string, found bool) {
+func suggestName(word string, names []string) (name string, found bool) {
 	if len(word) < 6 || len(word) > 64 {
 		return "", false
 	}

@@ -6,27 +6,27 @@ import (
 	"time"
 )
 
-func TestParseFlag(t *testing.T) {
+func TestParseBool(t *testing.T) {
 	for value, want := range map[string]bool{
 		"": true, "true": true, "1": true, "disabled": true, "enabled": true, "2": true,
 		"false": false, "OFF": false, "No": false, "0": false,
 	} {
-		if got := parseFlag(value); got != want {
+		if got := parseBool(value); got != want {
 			t.Errorf("parseFlag(%q) = %v, want %v", value, got, want)
 		}
 	}
 }
 
-func TestParseTime(t *testing.T) {
-	const wrong = -1
+func TestParseDuration(t *testing.T) {
+	const bad = -1
 	for value, want := range map[string]time.Duration{
 		"5": 5 * time.Second, "5s": 5 * time.Second, "500ms": 500 * time.Millisecond, "0.5": 500 * time.Millisecond,
 		"1m30s": 90 * time.Second, "0": 0, "0s": 0,
-		"": wrong, "-1": wrong, "-1s": wrong, "5 s": wrong, "soon": wrong, "1e300": wrong, "nan": wrong, "inf": wrong, "999999h": wrong,
+		"": bad, "-1": bad, "-1s": bad, "5 s": bad, "soon": bad, "1e300": bad, "nan": bad, "inf": bad, "999999h": bad,
 	} {
-		got, err := parseTime(value)
+		got, err := parseDuration(value)
 		if err != nil {
-			got = wrong
+			got = bad
 		}
 		if got != want {
 			t.Errorf("parseTime(%q) = %v, %v, want %v", value, got, err, want)
@@ -58,7 +58,7 @@ func TestParseFraction(t *testing.T) {
 }
 
 func TestParsePairs(t *testing.T) {
-	for value, want := range map[string][]pair{
+	for value, want := range map[string][]keyValue{
 		"a=1,b=2":       {{"a", "1"}, {"b", "2"}},
 		"a=1\\,2,b=x=y": {{"a", "1,2"}, {"b", "x=y"}},
 		" a = 1 , b=":   {{"a", "1"}, {"b", ""}},
@@ -73,13 +73,13 @@ func TestParsePairs(t *testing.T) {
 	}
 }
 
-func TestNearest(t *testing.T) {
+func TestSuggestName(t *testing.T) {
 	names := []string{"cluster-join", "stats-server", "legion", "cache2"}
 	for word, want := range map[string]string{
 		"cluster-join": "cluster-join", "clustr-join": "cluster-join", "cluster-jion": "cluster-join", "cluster_join": "cluster-join",
 		"clustr-jn": "", "legins": "legion", "legio": "", "cache22": "cache2", "somewhere": "",
 	} {
-		if got, found := nearest(word, names); got != want || found != (want != "") {
+		if got, found := suggestName(word, names); got != want || found != (want != "") {
 			t.Errorf("nearest(%q) = %q, %v, want %q", word, got, found, want)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav"
 )
 
-func TestWebDAV(t *testing.T) {
+func TestWebDAVOptions(t *testing.T) {
 	dir := t.TempDir()
 	load := func(lines ...string) (*Config, error) {
 		file := filepath.Join(dir, "w.ini")

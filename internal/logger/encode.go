@@ -18,7 +18,7 @@ import (
 type Encoder struct {
 	For    string // the name of the logger; empty: all
 	binary bool   // what comes out has no lines
-	change func(line []byte, now time.Time) []byte
+	encode func(line []byte, now time.Time) []byte
 }
 
 // ParseEncoder reads KIND[:LOGGER] [ARGS], as uWSGI's log-encoder has it.
@@ -29,28 +29,28 @@ func ParseEncoder(text string) (Encoder, error) {
 	var err error
 	switch kind {
 	case "prefix":
-		e.change = func(line []byte, _ time.Time) []byte { return append([]byte(args), line...) }
+		e.encode = func(line []byte, _ time.Time) []byte { return append([]byte(args), line...) }
 	case "suffix":
-		e.change = func(line []byte, _ time.Time) []byte { return append(line, args...) }
+		e.encode = func(line []byte, _ time.Time) []byte { return append(line, args...) }
 	case "nl":
-		e.change = func(line []byte, _ time.Time) []byte { return append(line, '\n') }
+		e.encode = func(line []byte, _ time.Time) []byte { return append(line, '\n') }
 	case "format":
-		e.change, err = template(args, func(text []byte) []byte { return text })
+		e.encode, err = parseTemplate(args, func(text []byte) []byte { return text })
 	case "json":
-		e.change, err = template(args, escape)
+		e.encode, err = parseTemplate(args, escapeJSON)
 	case "gzip":
 		e.binary = true
-		e.change = squeeze(func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) })
+		e.encode = compressor(func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) })
 	case "compress":
 		e.binary = true
-		e.change = squeeze(func(w io.Writer) io.WriteCloser { return zlib.NewWriter(w) })
+		e.encode = compressor(func(w io.Writer) io.WriteCloser { return zlib.NewWriter(w) })
 	default:
 		err = fmt.Errorf("%q is no encoder: there are json, format, prefix, suffix, nl, gzip and compress", kind)
 	}
 	return e, err
 }
 
-func squeeze(writer func(io.Writer) io.WriteCloser) func([]byte, time.Time) []byte {
+func compressor(writer func(io.Writer) io.WriteCloser) func([]byte, time.Time) []byte {
 	return func(line []byte, _ time.Time) []byte {
 		var out bytes.Buffer
 		w := writer(&out)
@@ -60,8 +60,8 @@ func squeeze(writer func(io.Writer) io.WriteCloser) func([]byte, time.Time) []by
 	}
 }
 
-// escape writes text as it stands between the quotes of a string in JSON.
-func escape(text []byte) []byte {
+// escapeJSON writes text as it stands between the quotes of a string in JSON.
+func escapeJSON(text []byte) []byte {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
@@ -70,23 +70,23 @@ func escape(text []byte) []byte {
 	return quoted[1 : len(quoted)-1]
 }
 
-// chunk writes a part of a line.
-type chunk func(dst, line []byte, now time.Time) []byte
+// templatePart writes a part of a line.
+type templatePart func(dst, line []byte, now time.Time) []byte
 
-// template makes a line of text with ${VARIABLES}.
-func template(text string, write func([]byte) []byte) (func([]byte, time.Time) []byte, error) {
-	var chunks []chunk
+// parseTemplate makes a line of text with ${VARIABLES}.
+func parseTemplate(text string, write func([]byte) []byte) (func([]byte, time.Time) []byte, error) {
+	var chunks []templatePart
 	for text != "" {
-		plain, rest, found := strings.Cut(text, "${")
+		plain, fallback, found := strings.Cut(text, "${")
 		chunks = append(chunks, func(dst, _ []byte, _ time.Time) []byte { return append(dst, plain...) })
 		if !found {
 			break
 		}
-		name, after, closed := strings.Cut(rest, "}")
+		name, after, closed := strings.Cut(fallback, "}")
 		if !closed {
-			return nil, fmt.Errorf("${%s is not closed", rest)
+			return nil, fmt.Errorf("${%s is not closed", fallback)
 		}
-		c, err := variable(name, write)
+		c, err := templateVariable(name, write)
 		if err != nil {
 			return nil, err
 		}
@@ -101,8 +101,8 @@ func template(text string, write func([]byte) []byte) (func([]byte, time.Time) [
 	}, nil
 }
 
-func variable(name string, write func([]byte) []byte) (chunk, error) {
-	number := func(of func(time.Time) int64) (chunk, error) {
+func templateVariable(name string, write func([]byte) []byte) (templatePart, error) {
+	number := func(of func(time.Time) int64) (templatePart, error) {
 		return func(dst, _ []byte, now time.Time) []byte { return strconv.AppendInt(dst, of(now), 10) }, nil
 	}
 	if format, ok := strings.CutPrefix(name, "strftime:"); ok {

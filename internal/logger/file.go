@@ -26,38 +26,38 @@ type Config struct {
 // Owner is a user and a group; -1 leaves either as it is.
 type Owner struct{ UID, GID int }
 
-// file is a log that may be moved away while it is written.
-type file struct {
-	cfg    Config
-	path   string
-	output bool // it is the process's standard output and error, too
-	stays  bool // it is never put aside: a device, a pipe or the like
-	aside  bool // it was, and the new one could not be opened yet
+// logFile is a log that may be moved away while it is written.
+type logFile struct {
+	cfg           Config
+	path          string
+	redirectStdio bool // it is the process's standard output and error, too
+	noRotate      bool // it is never put aside: a device, a pipe or the like
+	renamed       bool // it was, and the new one could not be opened yet
 }
 
 // Open opens a log in a file, or makes it. With output the standard output and error of this process go there too, so that
 // it has what the runtime says of a crash, and what a program finds that takes the place of this one.
-func Open(path string, cfg Config, output bool) (*Log, error) {
+func Open(path string, cfg Config, redirectStdio bool) (*Log, error) {
 	path, err := filepath.Abs(path) // the process may go elsewhere
 	if err != nil {
 		return nil, err
 	}
-	l := newLog(&file{cfg: cfg, path: path, output: output}, cfg.Lost)
-	if err := l.patiently(firstOpen, l.locked(l.reopen)); err != nil {
+	l := newLog(&logFile{cfg: cfg, path: path, redirectStdio: redirectStdio}, cfg.Lost)
+	if err := l.withTimeout(firstOpenTimeout, l.locked(l.reopen)); err != nil {
 		l.Close()
 		return nil, err
 	}
 	return l, nil
 }
 
-func (f *file) name() string { return f.path }
+func (f *logFile) name() string { return f.path }
 
 // open opens the file that has the log's name now, and makes it if there is none.
-func (f *file) open() (output, int64, error) {
-	const how = os.O_WRONLY | os.O_APPEND | os.O_CREATE | unix.O_NONBLOCK // a fifo without a reader would hold us up
-	out, err := os.OpenFile(f.path, how|os.O_EXCL, 0o640)
+func (f *logFile) open() (lineWriter, int64, error) {
+	const flags = os.O_WRONLY | os.O_APPEND | os.O_CREATE | unix.O_NONBLOCK // a fifo without a reader would hold us up
+	out, err := os.OpenFile(f.path, flags|os.O_EXCL, 0o640)
 	if errors.Is(err, fs.ErrExist) {
-		out, err = os.OpenFile(f.path, how, 0o640)
+		out, err = os.OpenFile(f.path, flags, 0o640)
 	} else if err == nil && f.cfg.Owner != nil { // what was there may be a link to anything, and is given to nobody
 		err = out.Chown(f.cfg.Owner.UID, f.cfg.Owner.GID)
 	}
@@ -69,20 +69,20 @@ func (f *file) open() (output, int64, error) {
 	if err == nil && f.cfg.Mode != 0 && info.Mode().IsRegular() && info.Mode().Perm() != f.cfg.Mode {
 		err = out.Chmod(f.cfg.Mode)
 	}
-	if err == nil && f.output {
-		err = makeOutput(out)
+	if err == nil && f.redirectStdio {
+		err = redirectStdio(out)
 	}
 	if err != nil {
 		out.Close()
 		return nil, 0, err
 	}
-	f.aside = false
-	f.stays = !info.Mode().IsRegular() || filepath.Dir(f.path) == "/dev" // /dev/stdout may lead to a file, and others need it
+	f.renamed = false
+	f.noRotate = !info.Mode().IsRegular() || filepath.Dir(f.path) == "/dev" // /dev/stdout may lead to a file, and others need it
 	return out, info.Size(), nil
 }
 
-// makeOutput makes a file the standard output and error of this process.
-func makeOutput(file *os.File) error {
+// redirectStdio makes a file the standard output and error of this process.
+func redirectStdio(file *os.File) error {
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return err
@@ -95,13 +95,13 @@ func makeOutput(file *os.File) error {
 }
 
 // isFull says whether a file of that size has no room for n more bytes.
-func (f *file) isFull(size int64, n int) bool {
-	return !f.stays && f.cfg.MaxSize > 0 && size > 0 && size+int64(n) > f.cfg.MaxSize
+func (f *logFile) isFull(size int64, n int) bool {
+	return !f.noRotate && f.cfg.MaxSize > 0 && size > 0 && size+int64(n) > f.cfg.MaxSize
 }
 
-// putAside gives the file another name, unless it has one since the last time: what has its name now is not the log.
-func (f *file) putAside() error {
-	if f.aside {
+// renameToBackup gives the file another name, unless it has one since the last time: what has its name now is not the log.
+func (f *logFile) renameToBackup() error {
+	if f.renamed {
 		return nil
 	}
 	backup := f.cfg.Backup
@@ -112,7 +112,7 @@ func (f *file) putAside() error {
 		}
 	}
 	err := os.Rename(f.path, backup)
-	f.aside = err == nil
+	f.renamed = err == nil
 	return err
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // A new file is given away, and nothing that was there.
-func TestOwner(t *testing.T) {
+func TestOwnerAppliesOnlyToNewFiles(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "only root gives files away")
 	}

@@ -41,7 +41,7 @@ func read(t *testing.T, path string, logs ...*Log) string {
 }
 
 // A log goes on where it was until it is opened anew, whatever becomes of its name.
-func TestReopen(t *testing.T) {
+func TestReopenSwitchesToNewFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	f := open(t, path, Config{Mode: 0o604})
@@ -81,7 +81,7 @@ func TestReopen(t *testing.T) {
 	}
 }
 
-func TestRotate(t *testing.T) {
+func TestRotateRenamesFileToBackup(t *testing.T) {
 	dir := t.TempDir()
 	path, backup := filepath.Join(dir, "log"), filepath.Join(dir, "old")
 	f := open(t, path, Config{Backup: backup})
@@ -103,7 +103,7 @@ func TestRotate(t *testing.T) {
 }
 
 // When a file was put aside and the new one could not be opened, the next time makes up for it, and leaves the backup alone.
-func TestRotateHalfWay(t *testing.T) {
+func TestRotateResumesAfterFailedReopen(t *testing.T) {
 	dir := t.TempDir()
 	link, moved := filepath.Join(dir, "link"), filepath.Join(dir, "moved")
 	if err := os.Symlink(t.TempDir(), link); err != nil {
@@ -129,14 +129,14 @@ func TestRotateHalfWay(t *testing.T) {
 	if old, now := read(t, moved, f), read(t, path); old != "one\ntwo\ntwo\n" || now != "three\n" {
 		t.Errorf("put aside was %q, and the log has %q", old, now)
 	}
-	f.to.(*file).cfg.Backup = moved
+	f.dest.(*logFile).cfg.Backup = moved
 	if err := f.Rotate(); err != nil || read(t, moved) != "three\n" {
 		t.Errorf("afterwards it is not put aside: %v", err)
 	}
 }
 
 // What the log's name stands for may be a device, which nobody else must find under another name.
-func TestDeviceIsNotPutAside(t *testing.T) {
+func TestDeviceIsNotRotated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	if err := os.Symlink("/dev/null", path); err != nil {
 		t.Fatal(err)
@@ -155,7 +155,7 @@ func TestDeviceIsNotPutAside(t *testing.T) {
 }
 
 // Many write at once; no line is lost or cut, and no file is longer than it may be.
-func TestMaxSize(t *testing.T) {
+func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	f := open(t, path, Config{MaxSize: 1000})
@@ -195,7 +195,7 @@ func TestMaxSize(t *testing.T) {
 	}
 }
 
-func TestBackupName(t *testing.T) {
+func TestMaxSizeRotatesToBackupName(t *testing.T) {
 	dir := t.TempDir()
 	path, backup := filepath.Join(dir, "log"), filepath.Join(dir, "old")
 	f := open(t, path, Config{MaxSize: 4, Backup: backup})
@@ -207,17 +207,17 @@ func TestBackupName(t *testing.T) {
 	}
 
 	// What cannot be put aside goes on, and is told.
-	var told []string
-	f.Tell = func(text string, _ ...any) { told = append(told, text) }
-	f.to.(*file).cfg.Backup = filepath.Join(dir, "nowhere", "old")
+	var warnings []string
+	f.Tell = func(text string, _ ...any) { warnings = append(warnings, text) }
+	f.dest.(*logFile).cfg.Backup = filepath.Join(dir, "nowhere", "old")
 	fmt.Fprintln(f, "ten")
-	if got := read(t, path, f); got != "six\nten\n" || len(told) != 1 || told[0] != "log not put aside" {
-		t.Errorf("the log has %q, and was told %q", got, told)
+	if got := read(t, path, f); got != "six\nten\n" || len(warnings) != 1 || warnings[0] != "log not put aside" {
+		t.Errorf("the log has %q, and was told %q", got, warnings)
 	}
 }
 
 // A full disk takes nothing, and nobody who logs is told. Afterwards the log says what is missing.
-func TestFullDisk(t *testing.T) {
+func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	if err := os.Symlink("/dev/full", path); err != nil {
@@ -225,9 +225,9 @@ func TestFullDisk(t *testing.T) {
 	}
 	var lost atomic.Uint64
 	f := open(t, path, Config{Mode: fs.FileMode(0o600), Lost: &lost})
-	var told []string
+	var warnings []string
 	f.Tell = func(text string, args ...any) {
-		told = append(told, fmt.Sprint(append([]any{text}, args...)...))
+		warnings = append(warnings, fmt.Sprint(append([]any{text}, args...)...))
 		fmt.Fprintln(f, "some are missing")
 	}
 	for range 3 {
@@ -243,16 +243,16 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintln(f, "again")
-	if got := read(t, path, f); got != "again\nsome are missing\n" || len(told) != 1 || !strings.Contains(told[0], "no space left") || !strings.Contains(told[0], "lines3") {
-		t.Errorf("the log has %q, and was told %q", got, told)
+	if got := read(t, path, f); got != "again\nsome are missing\n" || len(warnings) != 1 || !strings.Contains(warnings[0], "no space left") || !strings.Contains(warnings[0], "lines3") {
+		t.Errorf("the log has %q, and was told %q", got, warnings)
 	}
 	if lost.Load() != 3 {
 		t.Errorf("%d lines are counted, want the 3 that were lost", lost.Load())
 	}
 }
 
-// pipe is a log that somebody reads, who has not begun.
-func pipe(t *testing.T) (f *Log, reader *os.File) {
+// openFIFOLog is a log that somebody reads, who has not begun.
+func openFIFOLog(t *testing.T) (f *Log, reader *os.File) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
@@ -269,20 +269,20 @@ func pipe(t *testing.T) (f *Log, reader *os.File) {
 
 // Who reads a log and stops doing so holds nobody up that logs. When it reads again it gets what had room, in its order, and is
 // told what is missing.
-func TestReaderThatStops(t *testing.T) {
-	f, reader := pipe(t)
+func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
+	f, reader := openFIFOLog(t)
 	f.Tell = func(text string, args ...any) { fmt.Fprintln(f, text, args) }
-	const lines = 3 * mostLines
-	began := time.Now()
+	const lines = 3 * maxQueuedLines
+	start := time.Now()
 	for i := range lines {
 		fmt.Fprintln(f, "line", i, strings.Repeat("x", 100))
 	}
-	if took := time.Since(began); took > 10*time.Second {
+	if took := time.Since(start); took > 10*time.Second {
 		t.Errorf("who logs waits for the reader: %v for %d lines", took, lines)
 	}
-	lost := f.all.Load()
-	if lost < lines-mostLines-10_000 || lost > lines-mostLines {
-		t.Errorf("%d of %d lines are counted as lost, and %d can wait", lost, lines, mostLines)
+	lost := f.totalDropped.Load()
+	if lost < lines-maxQueuedLines-10_000 || lost > lines-maxQueuedLines {
+		t.Errorf("%d of %d lines are counted as lost, and %d can wait", lost, lines, maxQueuedLines)
 	}
 	all, got, next := bufio.NewScanner(reader), 0, 0
 	for ; all.Scan(); got++ {
@@ -304,8 +304,8 @@ func TestReaderThatStops(t *testing.T) {
 }
 
 // While a line is written, however long that takes, nobody waits who logs another one; nor for long who opens the log anew.
-func TestSlowReader(t *testing.T) {
-	f, _ := pipe(t)
+func TestSlowReaderDoesNotBlockWriteOrReopen(t *testing.T) {
+	f, _ := openFIFOLog(t)
 	f.mu.Lock() // as who writes does
 	for range 100 {
 		fmt.Fprintln(f, strings.Repeat("x", 10_000))
@@ -314,13 +314,13 @@ func TestSlowReader(t *testing.T) {
 	if err := f.Reopen(); err != nil {
 		t.Error(err)
 	}
-	if lost := f.all.Load(); lost > 0 {
+	if lost := f.totalDropped.Load(); lost > 0 {
 		t.Errorf("%d lines are lost, and there was room for all", lost)
 	}
 }
 
 // Trouble is told by the log that has it, while others log: nobody waits for anybody.
-func TestTroubleOfALog(t *testing.T) {
+func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	f := open(t, path, Config{MaxSize: 10, Backup: filepath.Join(dir, "nowhere", "old")}) // each line is too long

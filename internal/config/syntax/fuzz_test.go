@@ -10,8 +10,8 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 )
 
-// FuzzIni reads any text as an ini, and looks that each entry stands where its place says.
-func FuzzIni(f *testing.F) {
+// FuzzINI reads any text as an ini, and looks that each entry stands where its place says.
+func FuzzINI(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.ini") {
 		f.Add(text)
 	}

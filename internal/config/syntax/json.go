@@ -13,7 +13,7 @@ import (
 func parseJSON(text string) (doc Document) {
 	j := &jsonReader{text: text, decoder: json.NewDecoder(strings.NewReader(text)), line: 1, doc: &doc}
 	j.decoder.UseNumber()
-	err := j.sections()
+	err := j.readSections()
 	var syntaxErr *json.SyntaxError
 	switch {
 	case err == nil:
@@ -31,7 +31,7 @@ type jsonReader struct {
 	decoder *json.Decoder
 	text    string
 	line    int // Resolve the last token
-	counted int // bytes of text up to it
+	offset  int // bytes of text up to it
 	doc     *Document
 }
 
@@ -39,15 +39,15 @@ type jsonReader struct {
 func (j *jsonReader) next() (json.Token, error) {
 	t, err := j.decoder.Token()
 	if end := int(j.decoder.InputOffset()); err == nil {
-		j.line += strings.Count(j.text[j.counted:end], "\n")
-		j.counted = end
+		j.line += strings.Count(j.text[j.offset:end], "\n")
+		j.offset = end
 	}
 	return t, err
 }
 
 var errJSONSections = errors.New(`options stand in a section: write {"cohort": {"NAME": "VALUE"}}`)
 
-func (j *jsonReader) sections() error {
+func (j *jsonReader) readSections() error {
 	if t, err := j.next(); err != nil || t != json.Delim('{') {
 		if err == nil {
 			err = errJSONSections
@@ -66,7 +66,7 @@ func (j *jsonReader) sections() error {
 			return err
 		case t == json.Delim('{'):
 			j.doc.Sections = append(j.doc.Sections, section)
-			err = j.options(section)
+			err = j.readOptions(section)
 		case t == json.Delim('['):
 			j.doc.failIn(section, j.line, errJSONSections)
 			err = j.skip()
@@ -86,7 +86,7 @@ func (j *jsonReader) sections() error {
 	return nil
 }
 
-func (j *jsonReader) options(section string) error {
+func (j *jsonReader) readOptions(section string) error {
 	for j.decoder.More() {
 		t, err := j.next()
 		if err != nil {
@@ -99,14 +99,14 @@ func (j *jsonReader) options(section string) error {
 		if t == json.Delim('[') {
 			for j.decoder.More() && err == nil {
 				if t, err = j.next(); err == nil {
-					err = j.value(section, key, t)
+					err = j.readValue(section, key, t)
 				}
 			}
 			if err == nil {
 				_, err = j.next()
 			}
 		} else {
-			err = j.value(section, key, t)
+			err = j.readValue(section, key, t)
 		}
 		if err != nil {
 			return err
@@ -116,7 +116,7 @@ func (j *jsonReader) options(section string) error {
 	return err
 }
 
-func (j *jsonReader) value(section, key string, t json.Token) error {
+func (j *jsonReader) readValue(section, key string, t json.Token) error {
 	e := Entry{Line: j.line, Section: section, Key: strings.TrimSpace(key)}
 	switch v := t.(type) {
 	case string:

@@ -32,7 +32,7 @@ func parseXML(text string) (doc Document) {
 			name := t.Name.Local
 			switch {
 			case inside:
-				doc.xmlOption(decoder, section, name)
+				doc.addXMLOption(decoder, section, name)
 			case name == "uwsgi" || name == "cohort":
 				section, inside = name, true
 				for _, a := range t.Attr {
@@ -43,12 +43,12 @@ func parseXML(text string) (doc Document) {
 				doc.Sections = append(doc.Sections, section)
 			}
 		case xml.EndElement:
-			inside = false // Resolve options xmlOption takes the end, and outside nothing is inside
+			inside = false // Resolve options addXMLOption takes the end, and outside nothing is inside
 		}
 	}
 }
 
-func (d *Document) xmlOption(decoder *xml.Decoder, section, name string) {
+func (d *Document) addXMLOption(decoder *xml.Decoder, section, name string) {
 	line, _ := decoder.InputPos()
 	var body struct {
 		Text  string     `xml:",chardata"`

@@ -13,7 +13,7 @@ import (
 // the order of different options counts, a section may be a list of mappings too. Scalars are taken as they are
 // written, whatever YAML takes them for.
 func parseYAML(text string) (doc Document) {
-	defer doc.clamp(1 + strings.Count(text, "\n"))
+	defer doc.clampLines(1 + strings.Count(text, "\n"))
 	decoder := yaml.NewDecoder(strings.NewReader(text))
 	for {
 		var root yaml.Node
@@ -25,12 +25,12 @@ func parseYAML(text string) (doc Document) {
 			return doc
 		}
 		for _, top := range root.Content {
-			doc.yamlSections(top)
+			doc.addYAMLSections(top)
 		}
 	}
 }
 
-func (d *Document) yamlSections(top *yaml.Node) {
+func (d *Document) addYAMLSections(top *yaml.Node) {
 	if top.Kind != yaml.MappingNode {
 		if top.Value != "" || len(top.Content) > 0 {
 			d.fail(top.Line, errors.New("options stand in a section: write cohort: and indent them below it"))
@@ -42,14 +42,14 @@ func (d *Document) yamlSections(top *yaml.Node) {
 		d.Sections = append(d.Sections, name)
 		switch body.Kind {
 		case yaml.MappingNode:
-			d.yamlOptions(name, body)
+			d.addYAMLOptions(name, body)
 		case yaml.SequenceNode:
 			for _, item := range body.Content {
 				if item.Kind != yaml.MappingNode {
 					d.failIn(name, item.Line, errors.New("an option is written as NAME: VALUE"))
 					continue
 				}
-				d.yamlOptions(name, item)
+				d.addYAMLOptions(name, item)
 			}
 		default:
 			if body.Value != "" {
@@ -59,7 +59,7 @@ func (d *Document) yamlSections(top *yaml.Node) {
 	}
 }
 
-func (d *Document) yamlOptions(section string, options *yaml.Node) {
+func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 	for i := 0; i+1 < len(options.Content); i += 2 {
 		key, value := options.Content[i], options.Content[i+1]
 		values, comment := []*yaml.Node{value}, key.HeadComment
@@ -87,8 +87,8 @@ func (d *Document) yamlOptions(section string, options *yaml.Node) {
 	}
 }
 
-// clamp keeps places in the file: to YAML there are more line breaks than to everybody else.
-func (d *Document) clamp(lines int) {
+// clampLines keeps places in the file: to YAML there are more line breaks than to everybody else.
+func (d *Document) clampLines(lines int) {
 	for i := range d.Entries {
 		d.Entries[i].Line = min(d.Entries[i].Line, lines)
 	}
@@ -98,10 +98,10 @@ func (d *Document) clamp(lines int) {
 }
 
 // yamlError takes the place off an error of the library.
-func yamlError(err error) (line int, wrong error) {
-	var where *yaml.LoadError
-	if errors.As(err, &where) {
-		return where.Mark.Line, fmt.Errorf("this is no YAML: %s", where.Message)
+func yamlError(err error) (line int, cause error) {
+	var loadErr *yaml.LoadError
+	if errors.As(err, &loadErr) {
+		return loadErr.Mark.Line, fmt.Errorf("this is no YAML: %s", loadErr.Message)
 	}
 	return 0, fmt.Errorf("this is no YAML: %w", err)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // What would take all memory or all time is a mistake that says so, and comes soon.
-func TestBounds(t *testing.T) {
+func TestLoadEnforcesInputLimits(t *testing.T) {
 	many := func(n int, line func(i int) string) string {
 		var text strings.Builder
 		text.WriteString("[uwsgi]\n")
@@ -21,16 +21,16 @@ func TestBounds(t *testing.T) {
 		return func(i int) string { return fmt.Sprintf("%s%d = %%(%s%d)%%(%s%d)", name, i, name, i+1, name, i+1) }
 	}
 	for name, tt := range map[string]struct {
-		files map[string]string
-		wrong string
+		files   map[string]string
+		wantErr string
 	}{
-		"a giant file":                {map[string]string{"node.ini": strings.Repeat("; x\n", mostFile/4+1)}, "node.ini: has more than 4096 KiB"},
-		"too many options":            {map[string]string{"node.ini": many(mostEntries+1, func(i int) string { return fmt.Sprintf("x%d = 1", i) })}, "more than 20000 options"},
+		"a giant file":                {map[string]string{"node.ini": strings.Repeat("; x\n", maxFileSize/4+1)}, "node.ini: has more than 4096 KiB"},
+		"too many options":            {map[string]string{"node.ini": many(maxEntries+1, func(i int) string { return fmt.Sprintf("x%d = 1", i) })}, "more than 20000 options"},
 		"a loop of many":              {map[string]string{"node.ini": "[uwsgi]\nfor-times = 20000\nx = %(_)\ny = %(_)\nendfor\n"}, "more than 20000 options"},
 		"a loop without end":          {map[string]string{"node.ini": "[uwsgi]\nfor-times = 99999999999\nx = %(_)\nendfor\n"}, "not a number from 0 to 20000"},
 		"long items in a loop":        {map[string]string{"node.ini": "[uwsgi]\nfor-readline = lines\nx = " + strings.Repeat("%(_)", 100) + "\nendfor\n", "lines": strings.Repeat(strings.Repeat("x", 9999)+"\n", 40)}, "more than 16 MiB"},
-		"a chain of files":            {chain(mostNesting + 5), "too many files"},
-		"files that double":           {doubling(20), "too many files"},
+		"a chain of files":            {includeChainFiles(maxIncludeDepth + 5), "too many files"},
+		"files that double":           {doublingIncludeFiles(20), "too many files"},
 		"macros that double":          {map[string]string{"node.ini": many(30, func(i int) string { return fmt.Sprintf("declare-option = m%d=m%d=1;m%d=1", i, i+1, i+1) }) + "m0 = x\n"}, "more than 20000 options"},
 		"a macro of itself":           {map[string]string{"node.ini": "[uwsgi]\ndeclare-option = a=b=$1\ndeclare-option = b=a=$1\na = x\n"}, "a is declared by itself"},
 		"placeholders that double":    {map[string]string{"node.ini": many(99, double("p")) + "p99 = x\n"}, "makes it too long"},
@@ -39,10 +39,10 @@ func TestBounds(t *testing.T) {
 		"a placeholder within itself": {map[string]string{"node.ini": "[uwsgi]\na = x%(a)\n"}, "%(a) leads back to itself"},
 		"arithmetic within itself":    {map[string]string{"node.ini": "[uwsgi]\na = %(a + 1)\n"}, "leads back to itself"},
 		"a file within itself":        {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": "@(val)@(val)"}, "@(val) leads back to itself"},
-		"a giant content":             {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": strings.Repeat("x", longestValue+1)}, "val has more than 64 KiB"},
+		"a giant content":             {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": strings.Repeat("x", maxValueSize+1)}, "val has more than 64 KiB"},
 		"an endless content":          {map[string]string{"node.ini": "[uwsgi]\na = @(/dev/zero)\n"}, "/dev/zero has more than 64 KiB"},
 		"an endless file":             {map[string]string{"node.ini": "[uwsgi]\ninclude = /dev/zero\n"}, "/dev/zero has more than 4096 KiB"},
-		"many strange names":          {map[string]string{"node.ini": "[cohort]\n" + strings.Repeat("stranger-thing = 1\n", mostEntries-1)}, "there is no option"},
+		"many strange names":          {map[string]string{"node.ini": "[cohort]\n" + strings.Repeat("stranger-thing = 1\n", maxEntries-1)}, "there is no option"},
 		"a deep document":             {map[string]string{"node.yaml": "uwsgi: " + strings.Repeat("[", 100000)}, "this is no YAML"},
 		"a deep JSON":                 {map[string]string{"node.json": `{"uwsgi": {"a": ` + strings.Repeat("[", 100000)}, "this is no JSON"},
 		"aliases that double":         {map[string]string{"node.yaml": "a: &a [x,x]\nb: &b [*a,*a]\nc: &c [*b,*b]\nuwsgi: {x: *c}\n"}, "x is neither a text nor a list of texts"},
@@ -59,16 +59,16 @@ func TestBounds(t *testing.T) {
 				}
 			}
 			_, err := Load(main, nil, os.LookupEnv)
-			if err == nil || !strings.Contains(err.Error(), tt.wrong) {
+			if err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 				text := fmt.Sprint(err)
-				t.Errorf("error %s, want one with %q", text[:min(len(text), 500)], tt.wrong)
+				t.Errorf("error %s, want one with %q", text[:min(len(text), 500)], tt.wantErr)
 			}
 		})
 	}
 }
 
-// chain are files of which each includes the next.
-func chain(n int) map[string]string {
+// includeChainFiles are files of which each includes the next.
+func includeChainFiles(n int) map[string]string {
 	files := map[string]string{"node.ini": "[uwsgi]\ninclude = f0.ini\n"}
 	for i := range n {
 		files[fmt.Sprintf("f%d.ini", i)] = fmt.Sprintf("[uwsgi]\ninclude = f%d.ini\n", i+1)
@@ -76,9 +76,9 @@ func chain(n int) map[string]string {
 	return files
 }
 
-// doubling are files of which each includes the next twice.
-func doubling(n int) map[string]string {
-	files := chain(n)
+// doublingIncludeFiles are files of which each includes the next twice.
+func doublingIncludeFiles(n int) map[string]string {
+	files := includeChainFiles(n)
 	for name, text := range files {
 		files[name] = text + strings.TrimPrefix(text, "[uwsgi]\n")
 	}

@@ -3,18 +3,18 @@ package suggest
 
 // Nearest is the name that is most like word, if no more than most letters differ. Of names that are equally
 // near the first one counts.
-func Nearest(word string, names []string, most int) (name string, found bool) {
-	best := most + 1
+func Nearest(word string, names []string, maxDistance int) (name string, found bool) {
+	best := maxDistance + 1
 	for _, n := range names {
-		if d := distance(word, n, best); d < best {
+		if d := editDistance(word, n, best); d < best {
 			name, best = n, d
 		}
 	}
-	return name, best <= most
+	return name, best <= maxDistance
 }
 
-// distance counts the letters to insert, drop or replace between a and b; limit or more is limit.
-func distance(a, b string, limit int) int {
+// editDistance counts the letters to insert, drop or replace between a and b; limit or more is limit.
+func editDistance(a, b string, limit int) int {
 	if d := len(a) - len(b); d >= limit || -d >= limit {
 		return limit
 	}

@@ -7,20 +7,20 @@ import (
 	"sync"
 )
 
-// class says what becomes of an option of uWSGI that is not in the table.
-type class int
+// uwsgiClass says what becomes of an option of uWSGI that is not in the table.
+type uwsgiClass int
 
 const (
-	unknown  class = iota
-	silent         // nothing to do and nothing lost
-	accepted       // no effect: one notice that says why
-	refused        // cannot be: a mistake that says what to do instead
+	classUnknown     uwsgiClass = iota
+	classNoOp                   // nothing to do and nothing lost
+	classIgnored                // no effect: one notice that says why
+	classUnsupported            // cannot be: a mistake that says what to do instead
 )
 
 // uwsgiOption is what is known of an option of uWSGI that is not in the table.
 type uwsgiOption struct {
-	class class
-	why   string // reads on from "option NAME has no effect:" or "option NAME"
+	class  uwsgiClass
+	reason string // reads on from "option NAME has no effect:" or "option NAME"
 }
 
 // uwsgiGroup are options of which the same is to be said.
@@ -33,73 +33,73 @@ type uwsgiGroup struct {
 // uwsgiGroups hold the options of uWSGI 2.0.21 and its plugins, and what its documentation names beside. An option
 // that gets built moves from here to the table.
 var uwsgiGroups = []uwsgiGroup{
-	{"nothing to do", silentNames, uwsgiOption{silent, "plugins are built in, files are sent by the kernel, and HTTP is spoken in full"}},
-	{"sockets", socketNames, uwsgiOption{silent, "clients wait in the longest queue that the kernel allows (net.core.somaxconn), connections are kept alive and send without delay, and long bodies take no memory"}},
-	{"ways of logs", logNames, uwsgiOption{silent, "each line has its time, nobody who logs waits for who reads, and files belong to uid"}},
-	{"patience with clients", patienceNames, uwsgiOption{accepted, "socket-timeout bounds each wait for a client, both ways"}},
-	{"encryption", sslNames, uwsgiOption{accepted, "https speaks TLS 1.2 and later with what is safe, whatever is asked for beside"}},
-	{"workers", workersNames, uwsgiOption{accepted, "cohort answers each request in a goroutine of one process, so there are no workers to set up"}},
-	{"datagrams of legions", datagramsNames, uwsgiOption{accepted, "it is for uWSGI's datagrams; legion-announce and legion-timing are for ours"}},
-	{"asked of the program", verbNames, uwsgiOption{accepted, "it is asked of the program itself: cohort --help lists its verbs"}},
-	{"background", daemonizeNames, uwsgiOption{accepted, "a node stays in the foreground, for systemd or whatever else starts it"}},
-	{"answers for another server", "cgi-mode", uwsgiOption{accepted, "it would leave the status line out of answers, which no client of HTTP understands"}},
-	{"replication of caches", replicationNames, uwsgiOption{accepted, replicationKey}},
-	{"expiry of items", expiryNames, uwsgiOption{accepted, expiryKey}},
-	{"interpreters", interpreterNames, uwsgiOption{refused, "needs an embedded interpreter, which cohort does not have. Run the app as a daemon and pass requests on to it: attach-daemon = COMMAND, http-to = ADDRESS"}},
-	{"mules by number", "farm mules", uwsgiOption{refused, "is for code inside of uWSGI. A program gets messages with mule = name=NAME,cmd=COMMAND, and with instances=N it is a farm: N processes with one queue"}},
-	{"URLs by the clock", curlCronNames, uwsgiOption{refused, "asks for a URL with libcurl, which cohort does not have. Run the program: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
-	{"PHP", phpNames, uwsgiOption{refused, "needs an embedded PHP, which cohort does not have. Run php-fpm and pass requests on to it: http-to = fcgi:ADDRESS"}},
-	{"the first cache", oldCacheNames, uwsgiOption{refused, "is of uWSGI's first cache. Write cache2 = name=default,items=N,blocksize=SIZE"}},
-	{"options from elsewhere", otherFileNames, uwsgiOption{refused, "reads options from what is no file of them. include reads ini, YAML, JSON and XML"}},
-	{"name servers", resolveNames, uwsgiOption{refused, "asks a name server while options are read. Write the name itself: addresses may have names"}},
-	{"emperors", emperorNames, uwsgiOption{refused, "starts further instances, which cohort does not. Run a node for each ini, such as a systemd unit for each"}},
-	{"jails", jailNames, uwsgiOption{refused, "builds a jail, which cohort does not. Run the node in a container or in a systemd unit that gives it one"}},
-	{"C code", nativeNames, uwsgiOption{refused, "reaches into uWSGI's own process, which is not there. Run a program of its own: attach-daemon = COMMAND"}},
-	{"text put into files", injectNames, uwsgiOption{refused, "would put text into a file while it is read, which cohort does not: include reads a file in its place"}},
-	{"connections as they are", rawNames, uwsgiOption{refused, "passes connections on without reading them, which cohort does not. HAProxy does, or the stream module of nginx"}},
-	{"terminals and tunnels", terminalNames, uwsgiOption{refused, "opens a terminal or a tunnel, which cohort does not. ssh and WireGuard do"}},
-	{"file systems of others", diskNames, uwsgiOption{refused, "serves files of a store that cohort does not speak to. Mount it, and serve it with static-map"}},
-	{"other protocols", wireNames, uwsgiOption{refused, "listens for a protocol that cohort does not speak. There are http-socket, https, socket, scgi-socket and fastcgi-socket"}},
-	{"introductions by stud", "http-stud-prefix", uwsgiOption{refused, "is for stud, which nobody keeps up. Have the server in front speak the PROXY protocol: enable-proxy-protocol"}},
-	{"servers by the host", hostNames, uwsgiOption{refused, "chooses a server by the host. Rules do that: route-host = ^NAME$ uwsgi:ADDRESS"}},
-	{"announcements handed on", "fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe", uwsgiOption{refused, "hands announcements on, which cohort does not. Applications can announce themselves to several routers: subscribe-to may stand more than once"}},
-	{"announcements by unix sockets", "subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials", uwsgiOption{refused, "is for announcements by a unix socket. Here they come by UDP, and subscriptions-sign-check says who may"}},
-	{"announcements", subscribedNames, uwsgiOption{accepted, "servers take turns by their weights, for the host as clients name it, and a reload leaves all announced"}},
-	{"modifiers of announcements", "subscribe-with-modifier1", uwsgiOption{refused, "chooses for all. Say it of each: subscribe-to = HOST:PORT:NAME,MODIFIER1"}},
-	{"code inside of uWSGI", insideNames, uwsgiOption{refused, "is for code inside of uWSGI. Give it to the uWSGI that runs the app, which may be a daemon: attach-daemon = uwsgi --ini FILE"}},
-	{"logins by PAM", "pam pam-user", uwsgiOption{refused, "asks PAM for logins, which cohort does not. The rules basicauth, ldapauth, radius and spnego ask others"}},
-	{"places of clients", "geoip-city geoip-country geoip-use-disk", uwsgiOption{refused, "reads databases in a format that is no longer made. A server in front can say it in a header"}},
-	{"includes", "ssi", uwsgiOption{refused, "has HTML filled in by the server, which cohort does not. The rule template: puts variables into a text"}},
-	{"other kinds of logs", loggerNames, uwsgiOption{refused, "logs to what cohort does not speak to. logger = socket:HOST:PORT and syslog: take lines, with log-encoder as JSON"}},
-	{"other ways to write alarms", "airbrake-arg alarm-curl", uwsgiOption{refused, "is not how alarms are written: alarm = NAME KIND:ARGS"}},
-	{"other ways to write shares", "carddav-mount", uwsgiOption{refused, "is not how shares are written: webdav-mount = /PREFIX=DIRECTORY, which has address books, too"}},
-	{"files that are written", "file-write", uwsgiOption{refused, "writes a file at the start. So does hook-asap = write:FILE TEXT"}},
-	{"details of proxies", proxyNames, uwsgiOption{accepted, "a server that does not answer rests for a moment, each failure is in the log, and bodies pass without being kept"}},
-	{"compression by the application", "http-auto-gzip", uwsgiOption{accepted, "a rule compresses answers: response-route-run = gzip:"}},
-	{"users of proxies", ownerNames, uwsgiOption{accepted, "uid and gid are those of the whole node"}},
-	{"other ways to numbers", numberNames, uwsgiOption{accepted, "stats, stats-http and /metrics have all numbers of the node"}},
-	{"limits of the process", limitNames, uwsgiOption{accepted, "it is for who starts the node: a systemd unit has LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities, and a shell has ulimit"}},
-	{"workers that are killed", deadlineNames, uwsgiOption{accepted, "harakiri ends the one request that takes too long, and logs it"}},
-	{"lines of requests", lineNames, uwsgiOption{accepted, "log-format says what is told of a request, such as %(micros), and all have a line"}},
-	{"logs that exist", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{accepted, "a log goes on where it was, and long lines stay whole"}},
-	{"details of mules", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{accepted, "a mule is a program of its own, which daemons-stop-grace ends"}},
-	{"bodies and websockets", streamNames, uwsgiOption{accepted, "it passes as it comes, without being kept; limit-post bounds bodies, and buffer-size heads"}},
-	{"which options may stand where", "blacklist end-blacklist end-whitelist", uwsgiOption{accepted, "each option may stand anywhere"}},
-	{"file systems that are gone", diskCheckNames, uwsgiOption{accepted, "what is gone costs the requests that need it, and not the node"}},
-	{"another ini when this one fails", "exit-on-reload fallback-config", uwsgiOption{accepted, "a node whose ini has a mistake says so and does not start, and a reload of such an ini changes nothing"}},
-	{"details of shares", "webdav-principal-collection-set webdav-use-xattr", uwsgiOption{accepted, "webdav-principal-base says where people have their books, and webdav-props where properties are kept"}},
-	{"what daemons read", "binsh daemons-honour-stdin", uwsgiOption{accepted, "daemons and commands read from /dev/null, and are run by /bin/sh"}},
+	{"nothing to do", noOpNames, uwsgiOption{classNoOp, "plugins are built in, files are sent by the kernel, and HTTP is spoken in full"}},
+	{"sockets", socketNames, uwsgiOption{classNoOp, "clients wait in the longest queue that the kernel allows (net.core.somaxconn), connections are kept alive and send without delay, and long bodies take no memory"}},
+	{"ways of logs", logNames, uwsgiOption{classNoOp, "each line has its time, nobody who logs waits for who reads, and files belong to uid"}},
+	{"patience with clients", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout bounds each wait for a client, both ways"}},
+	{"encryption", sslNames, uwsgiOption{classIgnored, "https speaks TLS 1.2 and later with what is safe, whatever is asked for beside"}},
+	{"workers", workersNames, uwsgiOption{classIgnored, "cohort answers each request in a goroutine of one process, so there are no workers to set up"}},
+	{"datagrams of legions", legionUDPNames, uwsgiOption{classIgnored, "it is for uWSGI's datagrams; legion-announce and legion-timing are for ours"}},
+	{"asked of the program", subcommandNames, uwsgiOption{classIgnored, "it is asked of the program itself: cohort --help lists its verbs"}},
+	{"background", daemonizeNames, uwsgiOption{classIgnored, "a node stays in the foreground, for systemd or whatever else starts it"}},
+	{"answers for another server", "cgi-mode", uwsgiOption{classIgnored, "it would leave the status line out of answers, which no client of HTTP understands"}},
+	{"replication of caches", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
+	{"expiry of items", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
+	{"interpreters", interpreterNames, uwsgiOption{classUnsupported, "needs an embedded interpreter, which cohort does not have. Run the app as a daemon and pass requests on to it: attach-daemon = COMMAND, http-to = ADDRESS"}},
+	{"mules by number", "farm mules", uwsgiOption{classUnsupported, "is for code inside of uWSGI. A program gets messages with mule = name=NAME,cmd=COMMAND, and with instances=N it is a farm: N processes with one queue"}},
+	{"URLs by the clock", curlCronNames, uwsgiOption{classUnsupported, "asks for a URL with libcurl, which cohort does not have. Run the program: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
+	{"PHP", phpNames, uwsgiOption{classUnsupported, "needs an embedded PHP, which cohort does not have. Run php-fpm and pass requests on to it: http-to = fcgi:ADDRESS"}},
+	{"the first cache", oldCacheNames, uwsgiOption{classUnsupported, "is of uWSGI's first cache. Write cache2 = name=default,items=N,blocksize=SIZE"}},
+	{"options from elsewhere", configSourceNames, uwsgiOption{classUnsupported, "reads options from what is no file of them. include reads ini, YAML, JSON and XML"}},
+	{"name servers", resolveNames, uwsgiOption{classUnsupported, "asks a name server while options are read. Write the name itself: addresses may have names"}},
+	{"emperors", emperorNames, uwsgiOption{classUnsupported, "starts further instances, which cohort does not. Run a node for each ini, such as a systemd unit for each"}},
+	{"jails", jailNames, uwsgiOption{classUnsupported, "builds a jail, which cohort does not. Run the node in a container or in a systemd unit that gives it one"}},
+	{"C code", nativeNames, uwsgiOption{classUnsupported, "reaches into uWSGI's own process, which is not there. Run a program of its own: attach-daemon = COMMAND"}},
+	{"text put into files", injectNames, uwsgiOption{classUnsupported, "would put text into a file while it is read, which cohort does not: include reads a file in its place"}},
+	{"connections as they are", rawRouterNames, uwsgiOption{classUnsupported, "passes connections on without reading them, which cohort does not. HAProxy does, or the stream module of nginx"}},
+	{"terminals and tunnels", terminalNames, uwsgiOption{classUnsupported, "opens a terminal or a tunnel, which cohort does not. ssh and WireGuard do"}},
+	{"file systems of others", networkStorageNames, uwsgiOption{classUnsupported, "serves files of a store that cohort does not speak to. Mount it, and serve it with static-map"}},
+	{"other protocols", protocolNames, uwsgiOption{classUnsupported, "listens for a protocol that cohort does not speak. There are http-socket, https, socket, scgi-socket and fastcgi-socket"}},
+	{"introductions by stud", "http-stud-prefix", uwsgiOption{classUnsupported, "is for stud, which nobody keeps up. Have the server in front speak the PROXY protocol: enable-proxy-protocol"}},
+	{"servers by the host", hostRoutingNames, uwsgiOption{classUnsupported, "chooses a server by the host. Rules do that: route-host = ^NAME$ uwsgi:ADDRESS"}},
+	{"announcements handed on", "fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe", uwsgiOption{classUnsupported, "hands announcements on, which cohort does not. Applications can announce themselves to several routers: subscribe-to may stand more than once"}},
+	{"announcements by unix sockets", "subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials", uwsgiOption{classUnsupported, "is for announcements by a unix socket. Here they come by UDP, and subscriptions-sign-check says who may"}},
+	{"announcements", subscriptionNames, uwsgiOption{classIgnored, "servers take turns by their weights, for the host as clients name it, and a reload leaves all announced"}},
+	{"modifiers of announcements", "subscribe-with-modifier1", uwsgiOption{classUnsupported, "chooses for all. Say it of each: subscribe-to = HOST:PORT:NAME,MODIFIER1"}},
+	{"code inside of uWSGI", uwsgiAPINames, uwsgiOption{classUnsupported, "is for code inside of uWSGI. Give it to the uWSGI that runs the app, which may be a daemon: attach-daemon = uwsgi --ini FILE"}},
+	{"logins by PAM", "pam pam-user", uwsgiOption{classUnsupported, "asks PAM for logins, which cohort does not. The rules basicauth, ldapauth, radius and spnego ask others"}},
+	{"places of clients", "geoip-city geoip-country geoip-use-disk", uwsgiOption{classUnsupported, "reads databases in a format that is no longer made. A server in front can say it in a header"}},
+	{"includes", "ssi", uwsgiOption{classUnsupported, "has HTML filled in by the server, which cohort does not. The rule template: puts variables into a text"}},
+	{"other kinds of logs", loggerNames, uwsgiOption{classUnsupported, "logs to what cohort does not speak to. logger = socket:HOST:PORT and syslog: take lines, with log-encoder as JSON"}},
+	{"other ways to write alarms", "airbrake-arg alarm-curl", uwsgiOption{classUnsupported, "is not how alarms are written: alarm = NAME KIND:ARGS"}},
+	{"other ways to write shares", "carddav-mount", uwsgiOption{classUnsupported, "is not how shares are written: webdav-mount = /PREFIX=DIRECTORY, which has address books, too"}},
+	{"files that are written", "file-write", uwsgiOption{classUnsupported, "writes a file at the start. So does hook-asap = write:FILE TEXT"}},
+	{"details of proxies", proxyNames, uwsgiOption{classIgnored, "a server that does not answer rests for a moment, each failure is in the log, and bodies pass without being kept"}},
+	{"compression by the application", "http-auto-gzip", uwsgiOption{classIgnored, "a rule compresses answers: response-route-run = gzip:"}},
+	{"users of proxies", ownerNames, uwsgiOption{classIgnored, "uid and gid are those of the whole node"}},
+	{"other ways to numbers", metricNames, uwsgiOption{classIgnored, "stats, stats-http and /metrics have all numbers of the node"}},
+	{"limits of the process", limitNames, uwsgiOption{classIgnored, "it is for who starts the node: a systemd unit has LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities, and a shell has ulimit"}},
+	{"workers that are killed", harakiriNames, uwsgiOption{classIgnored, "harakiri ends the one request that takes too long, and logs it"}},
+	{"lines of requests", requestLogNames, uwsgiOption{classIgnored, "log-format says what is told of a request, such as %(micros), and all have a line"}},
+	{"logs that exist", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{classIgnored, "a log goes on where it was, and long lines stay whole"}},
+	{"details of mules", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{classIgnored, "a mule is a program of its own, which daemons-stop-grace ends"}},
+	{"bodies and websockets", streamNames, uwsgiOption{classIgnored, "it passes as it comes, without being kept; limit-post bounds bodies, and buffer-size heads"}},
+	{"which options may stand where", "blacklist end-blacklist end-whitelist", uwsgiOption{classIgnored, "each option may stand anywhere"}},
+	{"file systems that are gone", mountCheckNames, uwsgiOption{classIgnored, "what is gone costs the requests that need it, and not the node"}},
+	{"another ini when this one fails", "exit-on-reload fallback-config", uwsgiOption{classIgnored, "a node whose ini has a mistake says so and does not start, and a reload of such an ini changes nothing"}},
+	{"details of shares", "webdav-principal-collection-set webdav-use-xattr", uwsgiOption{classIgnored, "webdav-principal-base says where people have their books, and webdav-props where properties are kept"}},
+	{"what daemons read", "binsh daemons-honour-stdin", uwsgiOption{classIgnored, "daemons and commands read from /dev/null, and are run by /bin/sh"}},
 }
 
-// verdict says of all options of a group what fate says of one.
-func (g uwsgiGroup) verdict() string {
+// description says of all options of a group what fate says of one.
+func (g uwsgiGroup) description() string {
 	switch g.class {
-	case silent:
-		return "Accepted: " + g.why
-	case accepted:
-		return "Accepted with a notice, and without effect: " + g.why
+	case classNoOp:
+		return "Accepted: " + g.reason
+	case classIgnored:
+		return "Accepted with a notice, and without effect: " + g.reason
 	}
-	return "A mistake: such an option " + g.why
+	return "A mistake: such an option " + g.reason
 }
 
 var uwsgiOptions = sync.OnceValue(func() map[string]uwsgiOption {
@@ -112,14 +112,14 @@ var uwsgiOptions = sync.OnceValue(func() map[string]uwsgiOption {
 	return options
 })
 
-func known(name string) uwsgiOption { return uwsgiOptions()[name] }
+func lookupUWSGIOption(name string) uwsgiOption { return uwsgiOptions()[name] }
 
-// knownNames are sorted, so that the nearest of them is always the same one.
-var knownNames = sync.OnceValue(func() []string { return slices.Sorted(maps.Keys(uwsgiOptions())) })
+// uwsgiOptionNames are sorted, so that the nearest of them is always the same one.
+var uwsgiOptionNames = sync.OnceValue(func() []string { return slices.Sorted(maps.Keys(uwsgiOptions())) })
 
-// silentNames have nothing to switch here: plugins are built in, files are always sent by the kernel and looked up in
+// noOpNames have nothing to switch here: plugins are built in, files are always sent by the kernel and looked up in
 // memory, connections are kept and bodies framed as HTTP/1.1 has it.
-const silentNames = `
+const noOpNames = `
 autoload cgi-buffer-size cgi-close-stdin-on-eof cgi-path-info http-auto-chunked http-chunked-input http-keepalive http-manage-expect http-raw-body
 http-websockets notify offload-thread offload-threads plugin-dir plugins-dir skip-zero static-cache-paths static-cache-paths-name`
 
@@ -133,8 +133,8 @@ const logNames = `
 log-date log-format-strftime log-master log-master-bufsize log-master-req-stream log-master-stream logdate logfile-chown logformat-strftime
 threaded-logger`
 
-// patienceNames are deadlines of sockets.
-const patienceNames = `
+// sendTimeoutNames are deadlines of sockets.
+const sendTimeoutNames = `
 so-send-timeout so-write-timeout socket-send-timeout socket-write-timeout`
 
 // sslNames are about OpenSSL.
@@ -160,8 +160,8 @@ shared-socket single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-
 thread-stack-size thread-stacksize threads threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket
 use-abort vhost vhost-host worker-exec worker-exec2 worker-reload-mercy workers write-errors-exception-only write-errors-tolerance`
 
-// datagramsNames are about the packets of uWSGI's legions.
-const datagramsNames = `
+// legionUDPNames are about the packets of uWSGI's legions.
+const legionUDPNames = `
 legion-freq legion-scroll-list-max-size legion-scroll-max-size legion-skew-tolerance legion-tolerance multicast multicast-loop multicast-ttl`
 
 // interpreterNames are about applications inside the server.
@@ -208,8 +208,8 @@ after-request-call binary-append-data binary-path build-plugin call-as-root call
 cflags cgi-loadlib dlopen dot-h erlang erlang-cookie extract ksm print-sym print-symbol profiler rrdtool-lib snapshot snapshots symcall
 symcall-post-fork symcall-register-rpc symcall-use-next`
 
-// verbNames ask the program for something, and serve nobody.
-const verbNames = `
+// subcommandNames ask the program for something, and serve nobody.
+const subcommandNames = `
 alarm-list alarms-list clock-list clocks-list command-mode connect-and-read dump-options exit get help iprint logger-list loggers-list nagios pause
 ping ping-timeout plugin-list plugins-list print reload resume show-config signal stop suspend usage version`
 
@@ -229,8 +229,8 @@ cache-udp-node cache-udp-server`
 const expiryNames = `
 cache-expire-freq cache-no-expire cache-report-freed-items cache-use-last-modified`
 
-// otherFileNames read options from elsewhere.
-const otherFileNames = `
+// configSourceNames read options from elsewhere.
+const configSourceNames = `
 config config-py ldap ldap-schema ldap-schema-ldif mongo sqlite sqlite3`
 
 // resolveNames ask name servers.
@@ -250,8 +250,8 @@ php-fallback php-fallback-qs php-fallback2 php-index php-ini php-ini-append php-
 const injectNames = `
 inject-after inject-before`
 
-// rawNames pass connections on without reading them.
-const rawNames = `
+// rawRouterNames pass connections on without reading them.
+const rawRouterNames = `
 rawrouter rawrouter-buffer-size rawrouter-fallback rawrouter-gracetime rawrouter-harakiri rawrouter-max-retries rawrouter-quiet rawrouter-ss
 rawrouter-stats rawrouter-stats-server rawrouter-subscription-server rawrouter-subscription-slot rawrouter-timeout rawrouter-to rawrouter-use-base
 rawrouter-use-cache rawrouter-use-code-string rawrouter-use-pattern rawrouter-use-socket rawrouter-xclient sslrouter sslrouter-buffer-size
@@ -267,26 +267,26 @@ forkptyrouter-stats forkptyrouter-stats-server forkptyrouter-timeout forkptyrout
 pty-no-isig pty-socket pty-uconnect tuntap-device tuntap-device-rule tuntap-router tuntap-router-firewall-in tuntap-router-firewall-out
 tuntap-router-route tuntap-router-stats tuntap-use-credentials`
 
-// diskNames serve files of a store in the network.
-const diskNames = `
+// networkStorageNames serve files of a store in the network.
+const networkStorageNames = `
 glusterfs-mount glusterfs-timeout gridfs-debug gridfs-mount rados-mount rados-timeout`
 
-// wireNames listen for what no server in front speaks.
-const wireNames = `
+// protocolNames listen for what no server in front speaks.
+const protocolNames = `
 fastcgi-nph-socket puwsgi-socket raw-modifier1 raw-modifier2 raw-socket scgi-nph-socket ssl-socket suwsgi-socket udp`
 
-// hostNames choose a server by the name of the host.
-const hostNames = `
+// hostRoutingNames choose a server by the name of the host.
+const hostRoutingNames = `
 fastrouter-use-base fastrouter-use-cache fastrouter-use-code-string fastrouter-use-pattern fastrouter-use-socket http-use-base http-use-cache
 http-use-code-string http-use-pattern http-use-socket`
 
-// subscribedNames are about who is announced.
-const subscribedNames = `
+// subscriptionNames are about who is announced.
+const subscriptionNames = `
 auto-weight fastrouter-fallback-on-no-key fastrouter-subscription-slot subscription-algo subscription-dotsplit subscription-notify-socket
 unsubscribe-on-graceful-reload`
 
-// insideNames call code inside of uWSGI, or keep something for it.
-const insideNames = `
+// uwsgiAPINames call code inside of uWSGI, or keep something for it.
+const uwsgiAPINames = `
 after-request-hook exception-handler fs-signal hook-as-mule queue queue-blocksize queue-store queue-store-sync rpc-max sharedarea signal-bufsize
 signal-rbtimer signal-timer signals-bufsize spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-max-tasks
 spooler-ordered spooler-processes spooler-quiet timer touch-signal touch-spoolers-reload`
@@ -304,8 +304,8 @@ http-quiet`
 const ownerNames = `
 fastrouter-gid fastrouter-uid http-gid http-uid`
 
-// numberNames tell numbers.
-const numberNames = `
+// metricNames tell numbers.
+const metricNames = `
 fastrouter-ss fastrouter-stats fastrouter-stats-server http-ss http-stats http-stats-server metric-dir metric-dir-restore metrics metrics-dir
 metrics-dir-restore metrics-no-cores rrdtool rrdtool-freq snmp snmp-community upload-progress`
 
@@ -313,13 +313,13 @@ metrics-dir-restore metrics-no-cores rrdtool rrdtool-freq snmp snmp-community up
 const limitNames = `
 cap limit-as limit-nproc max-fd memory-limit prio`
 
-// deadlineNames are about workers that are killed.
-const deadlineNames = `
+// harakiriNames are about workers that are killed.
+const harakiriNames = `
 harakiri-graceful-signal harakiri-graceful-timeout harakiri-no-arh harakiri-queue-threshold harakiri-verbose no-harakiri-after-req-hook
 no-harakiri-arh`
 
-// lineNames are about lines of requests.
-const lineNames = `
+// requestLogNames are about lines of requests.
+const requestLogNames = `
 log-ioerror log-micros log-sendfile notfound-log`
 
 // streamNames bound parts of what streams.
@@ -327,6 +327,6 @@ const streamNames = `
 body-read-warning chunked-input-limit chunked-input-timeout response-headers-limit websocket-max-size websocket-ping-freq websocket-pong-tolerance
 websockets-max-size websockets-ping-freq`
 
-// diskCheckNames end the server when a file system is gone.
-const diskCheckNames = `
+// mountCheckNames end the server when a file system is gone.
+const mountCheckNames = `
 check-mount check-mountpoint mount-check mountpoint-check`

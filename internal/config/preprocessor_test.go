@@ -16,16 +16,16 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// TestLanguage reads node.ini of each script, or the file that its first line names, and compares the options
+// TestPreprocessorMatchesUWSGI reads node.ini of each script, or the file that its first line names, and compares the options
 // that come out with those that the real uwsgi shows for the same files: "want" was recorded from it, and is
 // compared with it again where it is installed, but for those "alone", which it does not survive. Where cohort does something else on purpose, "ours" says what,
 // and the script's text why. $DIR stands for the directory of the files.
-func TestLanguage(t *testing.T) {
-	eachScript(t, "testdata/language/*.txtar", speak)
+func TestPreprocessorMatchesUWSGI(t *testing.T) {
+	eachScript(t, "testdata/language/*.txtar", runLanguageScript)
 }
 
-func speak(t *testing.T, s script) {
-	archive, part := s.Archive, s.part
+func runLanguageScript(t *testing.T, s script) {
+	archive, part := s.Archive, s.files
 	dir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -45,12 +45,12 @@ func speak(t *testing.T, s script) {
 		return "", false
 	}
 
-	r := newReader(lookup)
-	words := r.arguments(args)
-	r.include(nil, entry{}, name, syntax.Auto)
-	r.commandLine(words)
-	entries := r.entries
-	for _, step := range []func([]entry) []entry{r.inherit, r.earliest, r.expanded} {
+	ld := newLoader(lookup)
+	words := ld.parseArgs(args)
+	ld.include(nil, entry{}, name, syntax.Auto)
+	ld.processArgs(words)
+	entries := ld.entries
+	for _, step := range []func([]entry) []entry{ld.includeInherited, ld.hoistEarlyEntries, ld.expandReferences} {
 		entries = step(entries)
 	}
 	var got strings.Builder
@@ -62,7 +62,7 @@ func speak(t *testing.T, s script) {
 	_, alone := part["alone"]
 	real, found := "", false
 	if !alone {
-		real, found = askUWSGI(t, name, args, env)
+		real, found = uwsgiShowConfig(t, name, args, env)
 	}
 	if found {
 		real = strings.ReplaceAll(real, dir, "$DIR")
@@ -83,21 +83,21 @@ func speak(t *testing.T, s script) {
 	if got.String() != want {
 		t.Errorf("%s gives\n%swant\n%s", name, got.String(), want)
 	}
-	var wrong strings.Builder
-	for _, e := range r.mistakes {
-		wrong.WriteString(e.Error() + "\n")
+	var bad strings.Builder
+	for _, e := range ld.errs {
+		bad.WriteString(e.Error() + "\n")
 	}
-	if wrong.String() != part["errors"] {
-		t.Errorf("%s has the mistakes\n%swant\n%s", name, &wrong, part["errors"])
+	if bad.String() != part["errors"] {
+		t.Errorf("%s has the mistakes\n%swant\n%s", name, &bad, part["errors"])
 	}
 }
 
-// longestLook is for a uwsgi that reads its options and goes; it takes some 50 ms. Some files have it go round in circles:
+// uwsgiTimeout is for a uwsgi that reads its options and goes; it takes some 50 ms. Some files have it go round in circles:
 // those are "alone".
-const longestLook = 20 * time.Second
+const uwsgiTimeout = 20 * time.Second
 
-// askUWSGI gives the options of --show-config, without the words of the language, which act and are gone here.
-func askUWSGI(t *testing.T, name string, args, env []string) (options string, found bool) {
+// uwsgiShowConfig gives the options of --show-config, without the words of the language, which act and are gone here.
+func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options string, found bool) {
 	bin, err := exec.LookPath("uwsgi")
 	if err != nil {
 		if os.Getenv("CI") != "" {
@@ -110,7 +110,7 @@ func askUWSGI(t *testing.T, name string, args, env []string) (options string, fo
 	if f := syntax.Auto.Resolve(name); f != syntax.INI {
 		kind = map[syntax.Format]string{syntax.YAML: "--yaml", syntax.JSON: "--json", syntax.XML: "--xml"}[f]
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), longestLook)
+	ctx, cancel := context.WithTimeout(t.Context(), uwsgiTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, bin, append([]string{kind, name, "--show-config", "--no-server"}, args...)...)
 	cmd.Env = env
@@ -126,14 +126,14 @@ func askUWSGI(t *testing.T, name string, args, env []string) (options string, fo
 	cmd.WaitDelay = time.Second // for what it may have left behind, with its output open
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
-		t.Fatalf("uwsgi %s does not end within %s. It said\n%.2000s\nand was in\n%s", name, longestLook, out, waits)
+		t.Fatalf("uwsgi %s does not end within %s. It said\n%.2000s\nand was in\n%s", name, uwsgiTimeout, out, waits)
 	}
 	if err != nil {
 		return "refused: " + lastLine(out) + "\n", true
 	}
 	_, shown, _ := strings.Cut(string(out), "\n[uwsgi]\n")
 	shown, _, _ = strings.Cut(shown, ";end of configuration")
-	words := newReader(nil).options
+	words := newLoader(nil).options
 	var kept strings.Builder
 	for line := range strings.Lines(shown) {
 		key, _, _ := strings.Cut(line, " = ")

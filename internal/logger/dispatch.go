@@ -34,11 +34,11 @@ type Route struct {
 
 // Logger is one place for lines. Those for a logger with a name are chosen by routes.
 type Logger struct {
-	Name string
-	file string // one of these, or neither: where lines went before
-	peer *Peer
-	size int64  // instead of Config.MaxSize
-	old  string // instead of Config.Backup
+	Name    string
+	file    string // one of these, or neither: where lines went before
+	socket  *SocketTarget
+	maxSize int64  // instead of Config.MaxSize
+	backup  string // instead of Config.Backup
 }
 
 // IsEmpty says that the plan changes nothing.
@@ -54,8 +54,8 @@ func (p Plan) Named(name string) bool {
 // ParseLogger reads [NAME ]KIND[:ARGS].
 func ParseLogger(text string) (Logger, error) {
 	var l Logger
-	if name, rest, ok := strings.Cut(text, " "); ok && !strings.Contains(name, ":") {
-		l.Name, text = name, strings.TrimSpace(rest)
+	if name, fallback, ok := strings.Cut(text, " "); ok && !strings.Contains(name, ":") {
+		l.Name, text = name, strings.TrimSpace(fallback)
 	}
 	kind, args, _ := strings.Cut(text, ":")
 	var err error
@@ -65,19 +65,19 @@ func ParseLogger(text string) (Logger, error) {
 	case "stdio":
 	case "syslog":
 		ident, facility, _ := strings.Cut(args, ",")
-		l.peer = &Peer{Network: "unixgram", Addr: "/dev/log", Syslog: true, Ident: ident}
-		l.peer.Facility, err = parseFacility(facility)
+		l.socket = &SocketTarget{Network: "unixgram", Addr: "/dev/log", Syslog: true, Ident: ident}
+		l.socket.Facility, err = parseFacility(facility)
 	case "rsyslog":
 		addr, ident, _ := strings.Cut(args, ",")
 		if !strings.Contains(addr, ":") {
 			addr += ":514"
 		}
-		l.peer = &Peer{Network: "udp", Addr: addr, Syslog: true, Ident: ident, Facility: 3}
+		l.socket = &SocketTarget{Network: "udp", Addr: addr, Syslog: true, Ident: ident, Facility: 3}
 		err = checkAddr(addr)
 	case "socket", "udp":
-		l.peer = &Peer{Network: "udp", Addr: args}
+		l.socket = &SocketTarget{Network: "udp", Addr: args}
 		if strings.Contains(args, "/") {
-			l.peer.Network = "unixgram"
+			l.socket.Network = "unixgram"
 		} else {
 			err = checkAddr(args)
 		}
@@ -97,13 +97,13 @@ func (l *Logger) setFile(args string) error {
 			case "logfile":
 				l.file = value
 			case "backupname":
-				l.old = value
+				l.backup = value
 			case "maxsize":
 				n, err := strconv.ParseInt(value, 10, 64)
 				if err != nil || n <= 0 {
 					return fmt.Errorf("maxsize=%s is no number of bytes", value)
 				}
-				l.size = n
+				l.maxSize = n
 			default:
 				return fmt.Errorf("%q is no key of a file: there are logfile, maxsize and backupname", key)
 			}
@@ -119,7 +119,7 @@ func parseFacility(name string) (int, error) {
 	if name == "" {
 		name = "daemon"
 	}
-	if i := slices.Index(facilities, name); i >= 0 {
+	if i := slices.Index(syslogFacilities, name); i >= 0 {
 		return i, nil
 	}
 	return 0, fmt.Errorf("%q is no facility of syslog: there are daemon, user, local0 to local7 and more", name)
@@ -135,15 +135,15 @@ func checkAddr(addr string) error {
 
 // Lines brings each line to the loggers that it is for.
 type Lines struct {
-	plan Plan
-	outs []out
-	rest out // for lines that no logger is for
+	plan     Plan
+	sinks    []sink
+	fallback sink // for lines that no logger is for
 
 	Logs []*Log  // that were opened, without those that were open before
 	Away []error // why some of them are not reached yet
 }
 
-type out struct {
+type sink struct {
 	name     string
 	w        io.Writer
 	encoders []Encoder
@@ -151,69 +151,69 @@ type out struct {
 
 // Open opens what a plan names. rest is where lines went before, and others are logs that are open already: a file that one of
 // them has is shared with it, and stays its own to close.
-func (p Plan) Open(cfg Config, rest io.Writer, others []*Log) (*Lines, error) {
-	l := &Lines{plan: p, rest: p.out("", rest)}
-	for _, one := range p.Loggers {
-		if log := one.among(slices.Concat(others, l.Logs)); log != nil {
-			l.outs = append(l.outs, p.out(one.Name, log))
+func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Lines, error) {
+	l := &Lines{plan: p, fallback: p.newSink("", fallback)}
+	for _, spec := range p.Loggers {
+		if log := spec.findOpenLog(slices.Concat(others, l.Logs)); log != nil {
+			l.sinks = append(l.sinks, p.newSink(spec.Name, log))
 			continue
 		}
-		w, err := l.open(one, cfg, rest)
+		w, err := l.open(spec, cfg, fallback)
 		if err != nil {
 			for _, opened := range l.Logs {
 				opened.Close()
 			}
 			return nil, err
 		}
-		l.outs = append(l.outs, p.out(one.Name, w))
+		l.sinks = append(l.sinks, p.newSink(spec.Name, w))
 	}
 	return l, nil
 }
 
-// among finds the log that has the file of a logger: two logs would put it aside under each other. What the logger says of
+// findOpenLog finds the log that has the file of a logger: two logs would put it aside under each other. What the logger says of
 // the file counts from now on.
-func (l Logger) among(logs []*Log) *Log {
+func (l Logger) findOpenLog(logs []*Log) *Log {
 	path, err := filepath.Abs(l.file)
 	if l.file == "" || err != nil {
 		return nil
 	}
 	for _, log := range logs {
-		if f, ok := log.to.(*file); ok && f.path == path {
+		if f, ok := log.dest.(*logFile); ok && f.path == path {
 			log.mu.Lock()
 			defer log.mu.Unlock()
-			f.cfg.MaxSize = cmp.Or(l.size, f.cfg.MaxSize)
-			f.cfg.Backup = cmp.Or(l.old, f.cfg.Backup)
+			f.cfg.MaxSize = cmp.Or(l.maxSize, f.cfg.MaxSize)
+			f.cfg.Backup = cmp.Or(l.backup, f.cfg.Backup)
 			return log
 		}
 	}
 	return nil
 }
 
-func (l *Lines) open(one Logger, cfg Config, rest io.Writer) (io.Writer, error) {
+func (l *Lines) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, error) {
 	var log *Log
 	var err error
 	switch {
-	case one.peer != nil:
-		if log, err = Dial(*one.peer, cfg); err != nil {
+	case spec.socket != nil:
+		if log, err = Dial(*spec.socket, cfg); err != nil {
 			l.Away = append(l.Away, err)
 		}
-	case one.file != "":
-		cfg.Backup = one.old // Config's is that of another file
-		if one.size > 0 {
-			cfg.MaxSize = one.size
+	case spec.file != "":
+		cfg.Backup = spec.backup // Config's is that of another file
+		if spec.maxSize > 0 {
+			cfg.MaxSize = spec.maxSize
 		}
-		if log, err = Open(one.file, cfg, false); err != nil {
+		if log, err = Open(spec.file, cfg, false); err != nil {
 			return nil, err
 		}
 	default:
-		return rest, nil
+		return fallback, nil
 	}
 	l.Logs = append(l.Logs, log)
 	return log, nil
 }
 
-func (p Plan) out(name string, w io.Writer) out {
-	o := out{name: name, w: w}
+func (p Plan) newSink(name string, w io.Writer) sink {
+	o := sink{name: name, w: w}
 	for _, e := range p.Encoders {
 		if e.For == "" || e.For == name {
 			o.encoders = append(o.encoders, e)
@@ -230,7 +230,7 @@ func (l *Lines) Write(line []byte) (int, error) {
 		return len(line), nil
 	}
 	taken := false
-	for _, o := range l.outs {
+	for _, o := range l.sinks {
 		if o.name != "" && slices.ContainsFunc(l.plan.Routes, func(r Route) bool { return r.Name == o.name && r.Is(text) }) {
 			o.write(line)
 			taken = true
@@ -239,25 +239,25 @@ func (l *Lines) Write(line []byte) (int, error) {
 	if taken {
 		return len(line), nil
 	}
-	for _, o := range l.outs {
+	for _, o := range l.sinks {
 		if o.name == "" {
 			o.write(line)
 			taken = true
 		}
 	}
 	if !taken {
-		l.rest.write(line)
+		l.fallback.write(line)
 	}
 	return len(line), nil
 }
 
 // write adds the end of a line where an encoder has left it out: uWSGI writes all into one line then.
-func (o out) write(line []byte) {
+func (o sink) write(line []byte) {
 	if len(o.encoders) > 0 {
 		now, binary := time.Now(), false
 		line = slices.Clone(line)
 		for _, e := range o.encoders {
-			line = e.change(line, now)
+			line = e.encode(line, now)
 			binary = binary || e.binary
 		}
 		if !binary && !strings.HasSuffix(string(line), "\n") {

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-func plan(t *testing.T, loggers, encoders []string) Plan {
+func mustPlan(t *testing.T, loggers, encoders []string) Plan {
 	t.Helper()
 	var p Plan
 	for _, text := range loggers {
@@ -38,11 +38,11 @@ func plan(t *testing.T, loggers, encoders []string) Plan {
 	return p
 }
 
-func has(pattern string) Pattern { return regexp.MustCompile(pattern).MatchString }
+func matching(pattern string) Pattern { return regexp.MustCompile(pattern).MatchString }
 
-func openLines(t *testing.T, p Plan, rest io.Writer, others ...*Log) *Lines {
+func openLines(t *testing.T, p Plan, fallback io.Writer, others ...*Log) *Lines {
 	t.Helper()
-	l, err := p.Open(Config{}, rest, others)
+	l, err := p.Open(Config{}, fallback, others)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,14 +55,14 @@ func openLines(t *testing.T, p Plan, rest io.Writer, others ...*Log) *Lines {
 }
 
 // A line goes to the loggers whose routes match, else to those without a name, else to where it went before.
-func TestRoutes(t *testing.T) {
+func TestRoutesSelectLoggers(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
-	p := plan(t, []string{"errors file:" + at("errors"), "both file:" + at("both"), "file:" + at("all"), "stdio"}, nil)
-	p.Routes = []Route{{"errors", has("ERROR")}, {"errors", has("RR")}, {"both", has("disk")}}
-	p.Drop, p.Only = []Pattern{has("noise")}, []Pattern{has("ERROR"), has("[a-z]")}
-	var rest bytes.Buffer
-	l := openLines(t, p, &rest)
+	p := mustPlan(t, []string{"errors file:" + at("errors"), "both file:" + at("both"), "file:" + at("all"), "stdio"}, nil)
+	p.Routes = []Route{{"errors", matching("ERROR")}, {"errors", matching("RR")}, {"both", matching("disk")}}
+	p.Drop, p.Only = []Pattern{matching("noise")}, []Pattern{matching("ERROR"), matching("[a-z]")}
+	var fallback bytes.Buffer
+	l := openLines(t, p, &fallback)
 	for _, line := range []string{"one", "ERROR", "ERROR disk", "disk", "ERROR noise", "ONE"} {
 		fmt.Fprintln(l, line)
 	}
@@ -71,22 +71,22 @@ func TestRoutes(t *testing.T) {
 			t.Errorf("%s has %q, want %q", name, got, want)
 		}
 	}
-	if rest.String() != "one\n" {
-		t.Errorf("the standard error has %q", rest.String())
+	if fallback.String() != "one\n" {
+		t.Errorf("the standard error has %q", fallback.String())
 	}
 
-	rest.Reset()
-	p = plan(t, []string{"errors file:" + at("again")}, nil)
-	p.Routes = []Route{{"errors", has("ERROR")}}
-	l = openLines(t, p, &rest)
+	fallback.Reset()
+	p = mustPlan(t, []string{"errors file:" + at("again")}, nil)
+	p.Routes = []Route{{"errors", matching("ERROR")}}
+	l = openLines(t, p, &fallback)
 	fmt.Fprintln(l, "ERROR")
 	fmt.Fprintln(l, "one")
-	if rest.String() != "one\n" {
-		t.Errorf("without a logger for all the standard error has %q", rest.String())
+	if fallback.String() != "one\n" {
+		t.Errorf("without a logger for all the standard error has %q", fallback.String())
 	}
 }
 
-func TestEncoders(t *testing.T) {
+func TestEncodersTransformLines(t *testing.T) {
 	for name, tt := range map[string]struct {
 		encoders []string
 		want     string // a regular expression
@@ -100,8 +100,8 @@ func TestEncoders(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "log")
-			p := plan(t, []string{"one file:" + path, "other stdio"}, tt.encoders)
-			p.Routes = []Route{{"one", has("")}}
+			p := mustPlan(t, []string{"one file:" + path, "other stdio"}, tt.encoders)
+			p.Routes = []Route{{"one", matching("")}}
 			l := openLines(t, p, io.Discard)
 			fmt.Fprintln(l, `say "hi"`)
 			if got := read(t, path, l.Logs...); !regexp.MustCompile(tt.want).MatchString(got) {
@@ -112,9 +112,9 @@ func TestEncoders(t *testing.T) {
 }
 
 // What is squeezed has no lines, and nothing is put behind it.
-func TestSqueezedLines(t *testing.T) {
+func TestGzipEncoderAddsNoNewline(t *testing.T) {
 	var out bytes.Buffer
-	l := openLines(t, plan(t, nil, []string{"gzip"}), &out)
+	l := openLines(t, mustPlan(t, nil, []string{"gzip"}), &out)
 	fmt.Fprintln(l, "one")
 	fmt.Fprintln(l, "two")
 	r, err := gzip.NewReader(&out)
@@ -126,7 +126,7 @@ func TestSqueezedLines(t *testing.T) {
 	}
 }
 
-func TestMistakesOfLoggers(t *testing.T) {
+func TestParseRejectsInvalidLoggersAndEncoders(t *testing.T) {
 	for text, want := range map[string]string{
 		"file:": "which file", "mongodblog:x": "no logger", "file:logfile=/x,maxsize=1M": "no number of bytes",
 		"file:logfile=/x,size=1": "no key", "syslog:me,local9": "no facility", "rsyslog:host:x": "HOST:PORT", "socket:host": "HOST:PORT",
@@ -144,9 +144,9 @@ func TestMistakesOfLoggers(t *testing.T) {
 	}
 }
 
-func TestFileWithKeys(t *testing.T) {
+func TestFileLoggerAcceptsKeyValueForm(t *testing.T) {
 	dir := t.TempDir()
-	l := openLines(t, plan(t, []string{fmt.Sprintf("file:logfile=%s/log,maxsize=5,backupname=%s/old", dir, dir)}, nil), io.Discard)
+	l := openLines(t, mustPlan(t, []string{fmt.Sprintf("file:logfile=%s/log,maxsize=5,backupname=%s/old", dir, dir)}, nil), io.Discard)
 	fmt.Fprintln(l, "one")
 	fmt.Fprintln(l, "two")
 	if old, now := read(t, dir+"/old", l.Logs...), read(t, dir+"/log"); old != "one\n" || now != "two\n" {
@@ -155,14 +155,14 @@ func TestFileWithKeys(t *testing.T) {
 }
 
 // However many loggers have a file, of the log and of requests, it is put aside once, and all go on in the new one.
-func TestSharedFile(t *testing.T) {
+func TestSharedFileIsRotatedOnce(t *testing.T) {
 	dir := t.TempDir()
 	path, backup := filepath.Join(dir, "log"), filepath.Join(dir, "old")
 	logto := open(t, path, Config{Backup: filepath.Join(dir, "older")})
-	ops := plan(t, []string{"ops file:" + path, "file:logfile=" + path + ",backupname=" + backup}, nil)
-	ops.Routes = []Route{{"ops", has("ERROR")}}
+	ops := mustPlan(t, []string{"ops file:" + path, "file:logfile=" + path + ",backupname=" + backup}, nil)
+	ops.Routes = []Route{{"ops", matching("ERROR")}}
 	lines := openLines(t, ops, logto, logto)
-	requests := openLines(t, plan(t, []string{"file:" + dir + "/./log", "file:" + dir + "/requests"}, nil), logto, logto)
+	requests := openLines(t, mustPlan(t, []string{"file:" + dir + "/./log", "file:" + dir + "/requests"}, nil), logto, logto)
 	logs := append(append([]*Log{logto}, lines.Logs...), requests.Logs...)
 	fmt.Fprintln(lines, "before")
 	for _, log := range logs {
@@ -182,7 +182,7 @@ func TestSharedFile(t *testing.T) {
 	}
 }
 
-func packet(t *testing.T, conn net.PacketConn) string {
+func readPacket(t *testing.T, conn net.PacketConn) string {
 	t.Helper()
 	buffer := make([]byte, 1<<16)
 	conn.SetReadDeadline(time.Now().Add(time.Minute)) //nolint:errcheck // then it fails below
@@ -193,37 +193,37 @@ func packet(t *testing.T, conn net.PacketConn) string {
 	return string(buffer[:n])
 }
 
-func TestDatagrams(t *testing.T) {
+func TestSocketLoggerSendsOneDatagramPerLine(t *testing.T) {
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer server.Close()
 	addr := server.LocalAddr().String()
-	l := openLines(t, plan(t, []string{"socket:" + addr}, nil), io.Discard)
+	l := openLines(t, mustPlan(t, []string{"socket:" + addr}, nil), io.Discard)
 	fmt.Fprintln(l, "hello")
-	if got := packet(t, server); got != "hello" {
+	if got := readPacket(t, server); got != "hello" {
 		t.Errorf("the server got %q", got)
 	}
 	fmt.Fprintln(l, strings.Repeat("x", 1<<17))
-	if got := packet(t, server); len(got) != mostDatagram {
+	if got := readPacket(t, server); len(got) != maxDatagramSize {
 		t.Errorf("of a long line %d bytes came", len(got))
 	}
 
-	l = openLines(t, plan(t, []string{"rsyslog:" + addr + ",me"}, nil), io.Discard)
+	l = openLines(t, mustPlan(t, []string{"rsyslog:" + addr + ",me"}, nil), io.Discard)
 	for line, number := range map[string]int{
 		`time=x level=ERROR msg=a`: 27, `{"time":"x","level":"WARN","msg":"a"}`: 28, `level=DEBUG msg=a`: 31, "GET /level=ERROR": 30,
 	} {
 		fmt.Fprintln(l, line)
 		want := fmt.Sprintf(`^<%d>[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d (\S+ )?me\[\d+\]: %s$`, number, regexp.QuoteMeta(line))
-		if got := packet(t, server); !regexp.MustCompile(want).MatchString(got) {
+		if got := readPacket(t, server); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("the server got %q, want %s", got, want)
 		}
 	}
 }
 
 // A log server may get another address, and UDP does not tell.
-func TestServerThatMoves(t *testing.T) {
+func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 	var servers [2]net.PacketConn
 	for i := range servers {
 		var err error
@@ -232,7 +232,7 @@ func TestServerThatMoves(t *testing.T) {
 		}
 		defer servers[i].Close()
 	}
-	to := Peer{Network: "udp", Addr: servers[0].LocalAddr().String()}
+	to := SocketTarget{Network: "udp", Addr: servers[0].LocalAddr().String()}
 	log, err := Dial(to, Config{})
 	if err != nil {
 		t.Fatal(err)
@@ -244,31 +244,31 @@ func TestServerThatMoves(t *testing.T) {
 		log.mu.Lock()
 		defer log.mu.Unlock()
 		to.Addr = addr
-		log.to, log.tried = to, time.Now().Add(-time.Minute)
+		log.dest, log.lastOpen = to, time.Now().Add(-time.Minute)
 	}
 	move(servers[1].LocalAddr().String())
 	fmt.Fprintln(log, "one")
-	if got := packet(t, servers[1]); got != "one" {
+	if got := readPacket(t, servers[1]); got != "one" {
 		t.Errorf("where it is now it got %q", got)
 	}
 	move("nowhere")
 	fmt.Fprintln(log, "two")
-	if got := packet(t, servers[1]); got != "two" {
+	if got := readPacket(t, servers[1]); got != "two" {
 		t.Errorf("while its name is not found it got %q", got)
 	}
 }
 
 // Syslog may start later than the node, and start again. Nobody who logs waits for it, and what is missing is told.
-func TestSyslogThatGoes(t *testing.T) {
+func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	var lost atomic.Uint64
-	log, err := Dial(Peer{Network: "unixgram", Addr: path, Syslog: true, Ident: "me", Facility: 3}, Config{Lost: &lost})
+	log, err := Dial(SocketTarget{Network: "unixgram", Addr: path, Syslog: true, Ident: "me", Facility: 3}, Config{Lost: &lost})
 	if err == nil {
 		t.Error("nobody is there, and nobody is told")
 	}
 	t.Cleanup(func() { log.Close() })
-	told := make(chan string, 10)
-	log.Tell = func(text string, args ...any) { told <- fmt.Sprint(append([]any{text}, args...)...) }
+	warnings := make(chan string, 10)
+	log.Tell = func(text string, args ...any) { warnings <- fmt.Sprint(append([]any{text}, args...)...) }
 	fmt.Fprintln(log, "lost")
 	log.Flush()
 
@@ -278,17 +278,17 @@ func TestSyslogThatGoes(t *testing.T) {
 			t.Fatal(err)
 		}
 		log.mu.Lock()
-		log.tried = time.Time{} // a second has passed
+		log.lastOpen = time.Time{} // a second has passed
 		log.mu.Unlock()
 		fmt.Fprintln(log, "lost, and has somebody look")
 		log.Flush()
 		log.opening.Wait()
-		log.told = time.Time{} // nor was anything told within it; nobody writes now
+		log.lastReport = time.Time{} // nor was anything told within it; nobody writes now
 		fmt.Fprintln(log, "hello")
-		if got := packet(t, server); !strings.HasSuffix(got, "]: hello") || !strings.HasPrefix(got, "<30>") {
+		if got := readPacket(t, server); !strings.HasSuffix(got, "]: hello") || !strings.HasPrefix(got, "<30>") {
 			t.Errorf("round %d: syslog got %q", round, got)
 		}
-		if text := <-told; !strings.Contains(text, "lines of the log were lost") || !strings.Contains(text, "lines2") {
+		if text := <-warnings; !strings.Contains(text, "lines of the log were lost") || !strings.Contains(text, "lines2") {
 			t.Errorf("round %d: the log was told %q", round, text)
 		}
 		server.Close()
@@ -303,31 +303,31 @@ func TestSyslogThatGoes(t *testing.T) {
 	}
 }
 
-// slowPlace is a log server whose name takes a while to find.
-type slowPlace struct{ found chan output }
+// slowDestination is a log server whose name takes a while to find.
+type slowDestination struct{ found chan lineWriter }
 
-func (slowPlace) name() string { return "slow" }
+func (slowDestination) name() string { return "slow" }
 
-func (p slowPlace) open() (output, int64, error) { return <-p.found, 0, nil }
+func (p slowDestination) open() (lineWriter, int64, error) { return <-p.found, 0, nil }
 
 // Who wants a log opened anew does not wait for a disk that hangs.
-func TestReopenOnHungDisk(t *testing.T) {
+func TestReopenTimesOutOnStalledDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		found := make(chan output)
-		log := newLog(slowPlace{found}, nil)
+		found := make(chan lineWriter)
+		log := newLog(slowDestination{found}, nil)
 		defer log.Close()
 		defer close(found)
-		if err := log.unlessItHangs(log.reopen); err == nil || !strings.Contains(err.Error(), "slow") {
+		if err := log.flushThen(log.reopen); err == nil || !strings.Contains(err.Error(), "slow") {
 			t.Errorf("opened anew: %v, want an error that names the log", err)
 		}
 	})
 }
 
 // A name server that does not answer holds nobody up: neither the start, nor who logs, nor who wants logs opened anew.
-func TestSlowNames(t *testing.T) {
-	to := slowPlace{make(chan output)}
+func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
+	to := slowDestination{make(chan lineWriter)}
 	log := newLog(to, nil)
-	if err := log.begin(); !errors.Is(err, errLate) {
+	if err := log.connect(); !errors.Is(err, errDialPending) {
 		t.Errorf("the start is told %v, want that it takes long", err)
 	}
 	fmt.Fprintln(log, "lost")
@@ -347,7 +347,7 @@ func TestSlowNames(t *testing.T) {
 		close(opened)
 	}()
 	for waits := true; waits; { // for the start, for Reopen, and for lines that took their time
-		out, _, err := Peer{Network: "udp", Addr: server.LocalAddr().String()}.open()
+		out, _, err := SocketTarget{Network: "udp", Addr: server.LocalAddr().String()}.open()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -359,7 +359,7 @@ func TestSlowNames(t *testing.T) {
 		}
 	}
 	fmt.Fprintln(log, "hello")
-	if got := packet(t, server); got != "hello" {
+	if got := readPacket(t, server); got != "hello" {
 		t.Errorf("the server got %q", got)
 	}
 	log.Close()
@@ -372,13 +372,13 @@ func FuzzEncoder(f *testing.F) {
 	f.Add("prefix:a b", "\n")
 	f.Fuzz(func(t *testing.T, encoder, line string) {
 		if e, err := ParseEncoder(encoder); err == nil {
-			e.change([]byte(line), time.Now())
+			e.encode([]byte(line), time.Now())
 		}
 		e, err := ParseEncoder(`json {"msg":"${msgnl}"}`)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if out := e.change([]byte(line), time.Now()); !json.Valid(out) || bytes.ContainsRune(out, '\n') {
+		if out := e.encode([]byte(line), time.Now()); !json.Valid(out) || bytes.ContainsRune(out, '\n') {
 			t.Errorf("%q becomes %q", line, out)
 		}
 	})

@@ -1,0 +1,227 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/config/syntax"
+)
+
+// preprocessor implements uWSGI's configuration language: includes, conditions, loops, macros, magic variables and
+// placeholders. It turns files and command-line arguments into a flat list of entries and does not parse option values.
+type preprocessor struct {
+	*diagnostics
+	options   map[string]option // by name and by alias
+	env       func(string) (string, bool)
+	start     time.Time // the value of %t and %T
+	reloading bool      // a running node is reloading its configuration
+
+	entries           []entry
+	rawValues         map[string]string // the first value of each name, before expansion
+	commandLineValues map[string]string // like raw, for the command line, which is processed after the file
+	used              map[string]bool   // names referenced by a %(name) or an if-opt
+	macros            map[string]macro
+	expanding         []string // stack of the macros being expanded
+	added             int      // number of entries, including directives
+	size              int      // total bytes of those entries
+	aborted           bool     // a limit was exceeded; ignore further input
+
+	mainSource   *sourceFile            // the main file
+	sources      map[string]*sourceFile // by file name as given
+	texts        map[string]string      // file contents by absolute path
+	converted    string                 // path of a file that is parsed as INI regardless of its extension; see Convert
+	sectionsRead map[string]bool        // "path:section" of each section that was read
+	files        int                    // number of files opened
+}
+
+func newPreprocessor(d *diagnostics, options map[string]option, env func(string) (string, bool)) *preprocessor {
+	return &preprocessor{
+		diagnostics:       d,
+		options:           options,
+		env:               env,
+		start:             time.Now(),
+		rawValues:         map[string]string{},
+		commandLineValues: map[string]string{},
+		used:              map[string]bool{},
+		macros:            map[string]macro{},
+		sources:           map[string]*sourceFile{},
+		texts:             map[string]string{},
+		sectionsRead:      map[string]bool{},
+	}
+}
+
+// processEntry takes one entry that counts. What stands in an if or a for goes through it; the rest goes on at once.
+func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
+	b := s.block
+	switch {
+	case pp.aborted:
+	case b == nil:
+		pp.dispatch(s, e)
+	case b.nested > 0 && isBlockEnd(e.key):
+		b.nested--
+	case isBlockEnd(e.key):
+		s.block = nil
+	case pp.opensBlock(e.key):
+		b.nested++
+		pp.fail(e.position, fmt.Errorf("%s stands within %s of %s: they cannot be nested. Close the first one before", e.key, b.opener.key, b.opener.position))
+	case e.key == "else" && b.nested == 0:
+		pp.enterElse(b, e)
+	case b.nested == 0:
+		lines := b.expand(e)
+		if len(lines) == 0 {
+			pp.markReferences(e)
+		}
+		for _, derived := range lines {
+			pp.dispatch(s, derived)
+		}
+	}
+}
+
+// markReferences notes what a line asks for that does not count today, or else what it asks for would be strange here and
+// not elsewhere.
+func (pp *preprocessor) markReferences(e entry) {
+	for i, rest := range strings.Split(e.value, "%(") {
+		if name, _, closed := strings.Cut(rest, ")"); closed && i > 0 {
+			for name := range strings.FieldsSeq(name) {
+				pp.used[name] = true
+			}
+		}
+	}
+	if strings.HasPrefix(e.key, "declare-option") {
+		name, _, _ := strings.Cut(e.value, "=")
+		pp.used[strings.TrimSpace(name)] = true
+	}
+}
+
+// dispatch lets an option act that acts at once, and keeps all others.
+func (pp *preprocessor) dispatch(s *sourceFile, e entry) {
+	if pp.aborted {
+		return
+	}
+	if pp.added++; pp.added > maxEntries {
+		pp.abort(e.position, fmt.Errorf("there are more than %d options", maxEntries))
+		return
+	}
+	if pp.size += len(e.key) + len(e.value); pp.size > maxTotalBytes {
+		pp.abort(e.position, fmt.Errorf("all options together have more than %d MiB", maxTotalBytes>>20))
+		return
+	}
+	if m, found := pp.macros[e.key]; found {
+		pp.expandMacro(s, m, e)
+		return
+	}
+	if o, isOption := pp.options[e.key]; isOption && o.directive != nil {
+		o.directive(s, e)
+		return
+	}
+	pp.appendEntry(e)
+}
+
+func (pp *preprocessor) appendEntry(e entry) {
+	if _, given := pp.rawValues[e.key]; !given {
+		pp.rawValues[e.key] = e.value
+	}
+	pp.entries = append(pp.entries, e)
+}
+
+// abort ends the reading of everything, where to go on makes no sense.
+func (pp *preprocessor) abort(at position, err error) {
+	if !pp.aborted {
+		pp.aborted = true
+		pp.fail(at, err)
+	}
+}
+
+// checkBlockClosed looks that nothing is left open at the end of a source.
+func (pp *preprocessor) checkBlockClosed(s *sourceFile) {
+	if s.block == nil {
+		return
+	}
+	end := "endif"
+	if s.block.loop != nil {
+		end = "endfor"
+	}
+	pp.fail(s.block.opener.position, fmt.Errorf("%s is not closed: write %s behind the lines that belong to it", s.block.opener.key, end))
+	s.block = nil
+}
+
+// setDirective reads NAME=VALUE, which stands for the line NAME = VALUE. set-placeholder takes no name of an option.
+func (pp *preprocessor) setDirective(s *sourceFile, e entry) {
+	derived, err := pp.parseAssignment(e)
+	if err != nil {
+		pp.fail(e.position, err)
+		return
+	}
+	if derived.placeholder {
+		pp.appendEntry(derived)
+		return
+	}
+	pp.dispatch(s, derived)
+}
+
+func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
+	derived := e
+	name, value, found := strings.Cut(e.value, "=")
+	derived.key, derived.value, derived.placeholder = strings.TrimSpace(name), strings.TrimSpace(value), e.key != "set"
+	if !found || derived.key == "" {
+		return e, fmt.Errorf("%s wants NAME=VALUE", e.key)
+	}
+	if derived.placeholder && (pp.options[derived.key].name != "" || lookupUWSGIOption(derived.key).class != classUnknown) {
+		return e, fmt.Errorf("%s cannot take the name of the option %q: call the placeholder something else", e.key, derived.key)
+	}
+	return derived, nil
+}
+
+// includeDirective makes the function of an option that reads a file in its place.
+func (pp *preprocessor) includeDirective(f syntax.Format) func(*sourceFile, entry) {
+	return func(s *sourceFile, e entry) {
+		if e.value == "" {
+			pp.fail(e.position, fmt.Errorf("%s: no value: it wants FILE[:SECTION]", e.key))
+			return
+		}
+		pp.include(s, e, e.value, f)
+	}
+}
+
+// includeInherited reads the files of inherit when all others are read: only then can %() be known that their names
+// hold. Their options come behind those of the other files, and before those of the command line.
+func (pp *preprocessor) includeInherited(entries []entry) []entry {
+	for i := 0; i < len(entries); i++ {
+		e := entries[i]
+		if e.key != "inherit" || e.placeholder {
+			continue
+		}
+		entries = append(entries[:i:i], entries[i+1:]...)
+		i--
+		for _, pass := range pp.expanders(entries) {
+			e.value = pass.expand(e, e.value)
+		}
+		if e.value == "" {
+			pp.fail(e.position, errors.New("inherit: no value: it wants FILE[:SECTION]"))
+			continue
+		}
+		pp.entries = nil
+		parent := pp.sources[e.file]
+		if parent == nil {
+			parent = &sourceFile{file: commandLine}
+		}
+		pp.include(parent, e, e.value, syntax.Auto)
+		entries = insertBeforeCommandLine(entries, pp.entries)
+	}
+	pp.entries = entries
+	return entries
+}
+
+// insertBeforeCommandLine puts what a file said before what the command line says.
+func insertBeforeCommandLine(entries, file []entry) []entry {
+	at := len(entries)
+	for i, e := range entries {
+		if e.fromCommandLine() {
+			at = i
+			break
+		}
+	}
+	return append(entries[:at:at], append(file, entries[at:]...)...)
+}
