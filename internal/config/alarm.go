@@ -17,9 +17,9 @@ import (
 // alarmParser parses the options for alarms.
 type alarmParser struct {
 	*parserState
-	hasAlarmOn map[string]bool // "alarm-on NAME": it was given
-	alarmKinds [][2]string     // alarms, and what raises them whatever alarm-on says
-	thresholds []entry         // alarm-metric
+	hasAlarmOn map[string]bool // keyed by "alarm-on NAME": the alarm has an explicit event list
+	alarmKinds [][2]string     // (alarm name, event kind) pairs to add regardless of alarm-on
+	thresholds []entry         // the alarm-metric entries, parallel to Config.Alarm.Thresholds
 }
 
 const (
@@ -27,22 +27,22 @@ const (
 	maxBacktrace = 1000
 )
 
-// options makes the rows of who is to hear of what.
+// options returns the option definitions for alarms.
 func (p *alarmParser) options() []option {
 	a := &p.config.Alarm
 	rows := []option{
-		{name: "alarm", help: "NAME ACTION:ARGS: a way to tell people: log, cmd:COMMAND, https://URL, curl:URL, smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN", kind: kindList, priority: true, mask: maskAlarm, set: p.setAlarm},
-		{name: "alarm-on", help: "NAME EVENT,...: what raises an alarm: " + strings.Join(alarm.Kinds(), ", ") + "; or errors, all, none", defaultText: "errors for airbrake and sentry", kind: kindList, set: p.setAlarmOn},
-		{name: "alarm-panic", aliases: []string{"alarm-segfault", "segfault-alarm"}, help: "NAME: raise it when a bug of cohort ends a request", kind: kindList, set: p.addEventKind(alarm.Panic)},
-		{name: "log-alarm", aliases: []string{"alarm-log"}, help: "NAME,... REGEXP: raise alarms when a line of the log matches", kind: kindList, set: p.logAlarm(false)},
-		{name: "not-log-alarm", aliases: []string{"not-alarm-log"}, help: "NAME,... REGEXP: lines that match do not raise them by the log-alarm options after this one", kind: kindList, set: p.logAlarm(true)},
-		{name: "alarm-backlog", aliases: []string{"backlog-alarm", "alarm-lq", "lq-alarm", "alarm-listen-queue", "listen-queue-alarm"}, help: "NAME: raise it when so many clients wait that further ones are turned away", kind: kindList, set: p.addEventKind(alarm.Backlog)},
-		{name: "alarm-metric", aliases: []string{"metric-alarm", "metric-threshold"}, help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a number comes to N or above, and again each TIME as long as it stays there", kind: kindList, set: p.setThreshold},
-		{name: "alarm-fd", help: "NAME FD[:BYTES] MESSAGE: raise it when there are BYTES to read in a file that the node was started with, such as an eventfd", kind: kindList, set: p.setAlarmFD},
-		{name: "alarm-freq", help: "TIME: how long an event is only counted that was told; then its number is told, after twice that time again, and so on", defaultText: "3s", set: setPositiveDuration(&a.Freq)},
-		{name: "alarm-msg-size", help: "SIZE: longer messages are cut", defaultText: "8K", set: setSize(&a.Size, maxAlarmSize)},
-		{name: "alarm-cheap", help: "accepted; alarms have no threads", kind: kindBool, noOp: true, set: ignore},
-		{name: "backtrace-depth", help: "N: lines of the stack that the log and alarms show of a bug; 0: the message only", defaultText: fmt.Sprint(router.DefaultBacktrace), set: setInt(&p.config.Router.Backtrace, 0, maxBacktrace)},
+		{name: "alarm", help: "NAME ACTION:ARGS: define an alarm and its notification channel: log, cmd:COMMAND, https://URL, curl:URL, smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN", kind: kindList, priority: true, mask: maskAlarm, set: p.setAlarm},
+		{name: "alarm-on", help: "NAME EVENT,...: events that raise the alarm: " + strings.Join(alarm.Kinds(), ", ") + "; or errors, all, none", defaultText: "errors for airbrake and sentry", kind: kindList, set: p.setAlarmOn},
+		{name: "alarm-panic", aliases: []string{"alarm-segfault", "segfault-alarm"}, help: "NAME: raise the alarm when a request fails because of a panic in cohort", kind: kindList, set: p.addEventKind(alarm.Panic)},
+		{name: "log-alarm", aliases: []string{"alarm-log"}, help: "NAME,... REGEXP: raise the alarms when a log line matches", kind: kindList, set: p.logAlarm(false)},
+		{name: "not-log-alarm", aliases: []string{"not-alarm-log"}, help: "NAME,... REGEXP: exclude matching lines from later log-alarm options for these alarms", kind: kindList, set: p.logAlarm(true)},
+		{name: "alarm-backlog", aliases: []string{"backlog-alarm", "alarm-lq", "lq-alarm", "alarm-listen-queue", "listen-queue-alarm"}, help: "NAME: raise the alarm when the listen queue is full and new clients are rejected", kind: kindList, set: p.addEventKind(alarm.Backlog)},
+		{name: "alarm-metric", aliases: []string{"metric-alarm", "metric-threshold"}, help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a metric reaches N, and again every TIME while it stays at or above N", kind: kindList, set: p.setThreshold},
+		{name: "alarm-fd", help: "NAME FD[:BYTES] MESSAGE: raise the alarm when BYTES can be read from an inherited file descriptor, such as an eventfd", kind: kindList, set: p.setAlarmFD},
+		{name: "alarm-freq", help: "TIME: how long repeats of an event are suppressed. Their count is then sent, and the interval doubles each time", defaultText: "3s", set: setPositiveDuration(&a.Freq)},
+		{name: "alarm-msg-size", help: "SIZE: truncate longer alarm messages", defaultText: "8K", set: setSize(&a.Size, maxAlarmSize)},
+		{name: "alarm-cheap", help: "accepted; alarms do not use a dedicated thread", kind: kindBool, noOp: true, set: ignore},
+		{name: "backtrace-depth", help: "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message", defaultText: fmt.Sprint(router.DefaultBacktrace), set: setInt(&p.config.Router.Backtrace, 0, maxBacktrace)},
 	}
 	for i := range rows {
 		rows[i].group = groupAlarms
@@ -56,13 +56,13 @@ func (p *alarmParser) setAlarm(e entry) error {
 		return err
 	}
 	if !syntax.IsName(spec.Name) {
-		return errors.New("the name comes first, of letters, digits, and . - _ between them")
+		return errors.New("the value must start with an alarm name (letters, digits, '.', '-' and '_')")
 	}
 	if _, err := p.find(spec.Name); err == nil {
-		return fmt.Errorf("there is an alarm %q already", spec.Name)
+		return fmt.Errorf("alarm %q is already defined", spec.Name)
 	}
 	if reason := alarm.Mute(spec.Action); reason != "" {
-		p.notice(e.position, "%s: %s tells nobody: %s", e.key, spec.Name, reason)
+		p.notice(e.position, "%s: %s will not be delivered: %s", e.key, spec.Name, reason)
 	}
 	p.config.Alarm.Alarms = append(p.config.Alarm.Alarms, spec)
 	return nil
@@ -73,10 +73,11 @@ func (p *alarmParser) find(name string) (*alarm.Spec, error) {
 	if i := slices.IndexFunc(all, func(s alarm.Spec) bool { return s.Name == name }); i >= 0 {
 		return &all[i], nil
 	}
-	return nil, fmt.Errorf("there is no alarm %q: add alarm = %s ACTION:ARGS", name, name)
+	return nil, fmt.Errorf("unknown alarm %q; define it with alarm = %s ACTION:ARGS", name, name)
 }
 
-// setAlarmOn replaces what an alarm listens to by itself; a second line for it adds to the first.
+// setAlarmOn parses NAME EVENT,... The first line for an alarm replaces its default events; later lines add to the
+// list.
 func (p *alarmParser) setAlarmOn(e entry) error {
 	name, list := cutWord(e.value)
 	a, err := p.find(name)
@@ -95,7 +96,7 @@ func (p *alarmParser) setAlarmOn(e entry) error {
 	return nil
 }
 
-// addEventKind adds one kind of event to an alarm, whatever alarm-on says of it.
+// addEventKind returns a setter that subscribes the named alarm to one kind of event, regardless of alarm-on.
 func (p *alarmParser) addEventKind(kind string) func(entry) error {
 	return func(e entry) error {
 		a, err := p.find(e.value)
@@ -106,7 +107,8 @@ func (p *alarmParser) addEventKind(kind string) func(entry) error {
 	}
 }
 
-// setThreshold leaves it to the start to find the number: uWSGI has many that no option makes.
+// setThreshold parses alarm-metric. Whether the metric exists is checked later, because many of uWSGI's metrics are
+// built in and not defined by an option.
 func (p *alarmParser) setThreshold(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
@@ -130,14 +132,14 @@ func (p *alarmParser) setThreshold(e entry) error {
 			h.Reset = new(int64)
 			*h.Reset, err = strconv.ParseInt(kv.value, 10, 64)
 		default:
-			err = fmt.Errorf("%s is no key of alarm-metric: there are key, value, alarm, rate, reset and msg", quoteName(kv.key))
+			err = fmt.Errorf("unknown key %s; valid keys are key, value, alarm, rate, reset and msg", quoteName(kv.key))
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if !given["key"] || !given["value"] || !given["alarm"] {
-		return errors.New("it needs key=METRIC, value=N and alarm=NAME")
+		return errors.New("key=METRIC, value=N and alarm=NAME are required")
 	}
 	if _, err = p.find(h.Alarm); err == nil {
 		p.config.Alarm.Thresholds = append(p.config.Alarm.Thresholds, h)
@@ -146,12 +148,12 @@ func (p *alarmParser) setThreshold(e entry) error {
 	return err
 }
 
-// setAlarmFD reads NAME FD[:BYTES] MESSAGE.
+// setAlarmFD parses NAME FD[:BYTES] MESSAGE.
 func (p *alarmParser) setAlarmFD(e entry) error {
 	name, rest := cutWord(e.value)
 	file, text := cutWord(rest)
 	if text == "" {
-		return errors.New("it needs the name of an alarm, the number of a file and a message")
+		return errors.New("expected an alarm name, a file descriptor and a message")
 	}
 	fd, size, sized := strings.Cut(file, ":")
 	f := alarm.File{Alarm: name, Bytes: 8, Text: text, Where: e.position.String()}
@@ -166,18 +168,18 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 		return err
 	}
 	if i := slices.IndexFunc(p.config.Alarm.Files, func(other alarm.File) bool { return other.FD == f.FD }); i >= 0 {
-		return fmt.Errorf("file %d has an alarm already, from %s", f.FD, p.config.Alarm.Files[i].Where)
+		return fmt.Errorf("file descriptor %d already has an alarm, defined at %s", f.FD, p.config.Alarm.Files[i].Where)
 	}
 	p.config.Alarm.Files = append(p.config.Alarm.Files, f)
 	return nil
 }
 
-// logAlarm reads NAME,... REGEXP.
+// logAlarm returns the setter of log-alarm or not-log-alarm, which parses NAME,... REGEXP.
 func (p *alarmParser) logAlarm(not bool) func(entry) error {
 	return func(e entry) error {
 		names, pattern := cutWord(e.value)
 		if pattern == "" {
-			return errors.New("it needs the name of an alarm and a regular expression")
+			return errors.New("expected an alarm name and a regular expression")
 		}
 		line := alarm.Line{Not: not}
 		for name := range strings.SplitSeq(names, ",") {
@@ -188,14 +190,14 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 		}
 		var err error
 		if line.Pattern, err = regexp.Compile(pattern); err != nil {
-			return fmt.Errorf("%w (what looks ahead or behind is not known here: not-log-alarm leaves lines out)", err)
+			return fmt.Errorf("%w (lookahead and lookbehind are not supported; use not-log-alarm to exclude lines)", err)
 		}
 		p.config.Alarm.Lines = append(p.config.Alarm.Lines, line)
 		return nil
 	}
 }
 
-// finish does what must not depend on the order of the options.
+// finish applies and checks the alarm settings that must not depend on the order of the options.
 func (p *alarmParser) finish() {
 	for _, k := range p.alarmKinds {
 		if a, err := p.find(k[0]); err == nil && !slices.Contains(a.On, k[1]) {
@@ -204,7 +206,7 @@ func (p *alarmParser) finish() {
 	}
 	for i, e := range p.thresholds {
 		if metric := p.config.Alarm.Thresholds[i].Metric; !p.isMetric(metric) {
-			p.fail(e.position, fmt.Errorf("%s: there is no metric %q: define it with metric = name=%s, or take one of uWSGI's statistics", e.key, metric, metric))
+			p.fail(e.position, fmt.Errorf("%s: unknown metric %q; define it with metric = name=%s, or use one of uWSGI's built-in metrics", e.key, metric, metric))
 		}
 	}
 	if _, given := p.seen["backtrace-depth"]; !given {
@@ -212,18 +214,18 @@ func (p *alarmParser) finish() {
 	}
 }
 
-// isMetric says whether a name is one of a metric of the ini, or has the form of those of uWSGI.
+// isMetric reports whether name is a configured metric or has the form of a built-in uWSGI metric.
 func (p *alarmParser) isMetric(name string) bool {
 	return slices.ContainsFunc(p.config.Router.Metrics, func(m router.MetricSpec) bool { return m.Name == name }) || stats.IsNumber(name)
 }
 
 var (
-	alarmKey  = regexp.MustCompile(`://[^/@\s;]*@`) // the key of a DSN stands there alone
+	alarmKey  = regexp.MustCompile(`://[^/@\s;]*@`) // user info; in a Sentry DSN it is the key
 	alarmPass = regexp.MustCompile(`(;\s*(?:auth_pass|apikey)\s*=)[^;]*`)
-	alarmPath = regexp.MustCompile(`(://[^/?;\s]+[/?])[^;\s]+`) // of web hooks it is the password
+	alarmPath = regexp.MustCompile(`(://[^/?;\s]+[/?])[^;\s]+`) // the path of a webhook URL is a credential
 )
 
-// maskAlarm hides the accounts and keys of an alarm, and where on a machine it sends to.
+// maskAlarm redacts the credentials, API keys and URL paths in the value of an alarm option.
 func maskAlarm(value string) string {
 	name, action := cutWord(value)
 	if strings.HasPrefix(action, "cmd:") {

@@ -12,14 +12,15 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 )
 
-// App is a program that is kept running beside the node, and gets the requests below a prefix.
+// App is an application that the node keeps running as daemons. The gateway proxies the requests under a path prefix to
+// it.
 type App struct {
 	Name    string
-	Touch   string            // a file: when it is touched, new processes take the place of the old ones; empty: none
-	Sockets map[string]string // where each process listens, by the name of its daemon
+	Touch   string            // touching this file triggers a rolling restart; empty for none
+	Sockets map[string]string // socket path of each process, by daemon name
 }
 
-// appSpec is an App as the ini has it: daemons with a socket each, and the mount that leads there.
+// appSpec is a parsed app option. finishApp turns it into one daemon and socket per instance, and a gateway mount.
 type appSpec struct {
 	entry
 	name, command, proto, prefix, ready, touch string
@@ -27,14 +28,14 @@ type appSpec struct {
 	instances int
 }
 
-// maxInstances is how many processes an application may have. Each has a guardian, of some 3 MB.
+// maxInstances limits the processes of one app or mule. Each needs its own guardian process, which uses about 3 MB.
 const maxInstances = 100
 
-// setApp keeps the app until the data directory is known, where its sockets are.
+// setApp parses an app option. Its daemons are created later, because their socket paths depend on the data directory.
 func (p *daemonParser) setApp(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
-		return fmt.Errorf("%w; a comma of the command itself needs a backslash before it", err)
+		return fmt.Errorf("%w; escape commas in the command with a backslash", err)
 	}
 	a := appSpec{entry: e, proto: "http", prefix: "/"}
 	instances := "1"
@@ -44,7 +45,7 @@ func (p *daemonParser) setApp(e entry) error {
 	for _, kv := range pairs {
 		field, ok := keys[kv.key]
 		if !ok {
-			return fmt.Errorf("%q is none of name, cmd, proto, mount, ready, instances and touch", kv.key)
+			return fmt.Errorf("unknown key %q; valid keys are name, cmd, proto, mount, ready, instances and touch", kv.key)
 		}
 		*field = kv.value
 	}
@@ -61,20 +62,20 @@ func (p *daemonParser) setApp(e entry) error {
 func (a appSpec) check() error {
 	switch {
 	case !syntax.IsName(a.name):
-		return errors.New("it needs name=NAME, of letters, digits, and . - _")
+		return errors.New("name=NAME is required (letters, digits, '.', '-' and '_')")
 	case a.command == "":
-		return errors.New("it needs cmd=COMMAND")
+		return errors.New("cmd=COMMAND is required")
 	case !slices.Contains([]string{"http", "uwsgi", "fastcgi", "scgi"}, a.proto):
-		return fmt.Errorf("proto %q is none of http, uwsgi, fastcgi and scgi", a.proto)
+		return fmt.Errorf("proto %q must be one of http, uwsgi, fastcgi or scgi", a.proto)
 	case a.ready != "" && a.proto != "http":
-		return fmt.Errorf("ready is for proto=http: who speaks %s gets requests once it listens", a.proto)
+		return fmt.Errorf("ready requires proto=http; a %s app receives requests as soon as it listens", a.proto)
 	case a.ready != "" && (a.ready[0] != '/' || strings.ContainsFunc(a.ready, func(c rune) bool { return c <= ' ' || c == 0x7f })):
-		return fmt.Errorf("ready=%s is no path of a URL: write /PATH", a.ready)
+		return fmt.Errorf("ready=%s is not a URL path; use /PATH", a.ready)
 	}
 	return nil
 }
 
-// maxSocketPath is how long the path of a unix socket may be (unix(7)).
+// maxSocketPath is the maximum length of a Unix socket path in bytes; see unix(7).
 const maxSocketPath = 107
 
 func (p *daemonParser) finishApps() {
@@ -106,7 +107,7 @@ func (p *daemonParser) finishApp(a appSpec) error {
 	return nil
 }
 
-// instanceName names the processes of a program: the first has its name.
+// instanceName returns the daemon name of process i of an app or mule: name, name-2, name-3 and so on.
 func instanceName(name string, i int) string {
 	if i == 0 {
 		return name
@@ -114,30 +115,31 @@ func instanceName(name string, i int) string {
 	return fmt.Sprintf("%s-%d", name, i+1)
 }
 
-// socketPath is the path of a socket in the data directory, as it may stand in a command.
+// socketPath returns the absolute path of a socket in the data directory. It fails if the path is too long or cannot be
+// used unquoted in a shell command.
 func (p *daemonParser) socketPath(name string) (string, error) {
 	path, err := filepath.Abs(filepath.Join(p.config.Data, name))
 	switch {
 	case err != nil:
 		return "", err
 	case len(path) > maxSocketPath:
-		return "", fmt.Errorf("the path of its socket has %d characters and may have %d: %s: choose a shorter directory with data", len(path), maxSocketPath, path)
+		return "", fmt.Errorf("socket path is %d bytes long, the limit is %d: %s; set data to a shorter directory", len(path), maxSocketPath, path)
 	case strings.ContainsAny(path, " \t,:;&|<>()$`\\\"'*?[]#~{}!"):
-		return "", fmt.Errorf("its socket is %s, which a shell would not take for one name: choose another directory with data", path)
+		return "", fmt.Errorf("socket path %s contains spaces or shell metacharacters; set data to another directory", path)
 	}
 	return path, nil
 }
 
-// addInstance adds the daemon of one process of an application, and says where that listens.
+// addInstance adds the daemon for one process of an app and returns its socket path.
 func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 	if p.hasDaemon(name) {
-		return "", fmt.Errorf("there is a daemon %q already: give this one another name", name)
+		return "", fmt.Errorf("daemon %q is already defined; choose another name", name)
 	}
 	socket, err := p.socketPath("app-" + name)
 	if err != nil {
 		return "", err
 	}
-	// A socket that a killed program has left would keep the next one from listening.
+	// Remove a stale socket left by a killed process, or the new process could not listen.
 	command := "export COHORT_SOCKET=" + socket + "; rm -f " + socket + "; " + strings.ReplaceAll(a.command, "%(sock)", socket)
 	if err := p.addDaemon(a.entry, "", command); err != nil {
 		return "", err

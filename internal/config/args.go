@@ -9,14 +9,14 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// commandLineArg is an option of the command line, or a file.
+// commandLineArg is an option or a configuration file name given on the command line.
 type commandLineArg struct {
 	entry
 	file string
 }
 
-// parseArgs reads the options that stand after the file on the command line. What they say is known to every
-// if-opt of the files, as far as no if or for of their own stands before it.
+// parseArgs parses the command-line arguments that follow the main file. It also records their values for if-opt
+// conditions in the files, up to the first if or for directive on the command line.
 func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 	for i := 0; i < len(args); i++ {
 		word, at := args[i], position{commandLine, i + 1}
@@ -26,7 +26,7 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 			list = append(list, commandLineArg{entry: entry{position: at}, file: word})
 			continue
 		case !dashes || name == "":
-			pp.fail(at, fmt.Errorf("%s is no option: write --name value or --name=value", quoteName(word)))
+			pp.fail(at, fmt.Errorf("%s is not an option; use --name value or --name=value", quoteName(word)))
 			continue
 		}
 		key, value, given := strings.Cut(name, "=")
@@ -55,13 +55,13 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 	return list
 }
 
-// isFileName tells a file from a word that should have been an option.
+// isFileName reports whether a command-line argument has the extension of a configuration file.
 func isFileName(word string) bool {
 	file, _ := splitSection(word)
 	return slices.Contains([]string{".ini", ".yaml", ".yml", ".json", ".xml"}, filepath.Ext(file))
 }
 
-// processArgs sends the words of the command line on their way, in their order.
+// processArgs preprocesses the parsed command-line arguments in order.
 func (pp *preprocessor) processArgs(list []commandLineArg) {
 	s := &sourceFile{file: commandLine}
 	for _, a := range list {
@@ -74,14 +74,15 @@ func (pp *preprocessor) processArgs(list []commandLineArg) {
 	pp.checkBlockClosed(s)
 }
 
-// takesValue tells whether the next word belongs to an option. Of an option that is not ours nobody knows,
-// and a word that is no option itself is taken for its value.
+// takesValue reports whether the option key consumes the next command-line argument. Unknown options are assumed to do
+// so.
 func (pp *preprocessor) takesValue(key string) bool {
 	o, isOption := pp.options[key]
 	return !isOption || o.kind != kindBool && o.kind != kindBare
 }
 
-// NamesFile tells whether the words behind a verb name a file of options, by itself or as --ini FILE.
+// NamesFile reports whether the arguments of a subcommand name a configuration file, either directly or with an option
+// such as --ini FILE.
 func NamesFile(args []string) bool {
 	ld := newLoader(nil)
 	for _, word := range args {

@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// evalArithmetic computes what stands in %( ) when it has a blank: words and + - * / from left to right, without
-// precedence; ++ and -- count what is there up or down, and two values side by side become one text. A name
-// that nothing defines is nothing. core/config.c has the same, and its table of results is in testdata.
+// evalArithmetic evaluates the contents of a %(...) placeholder that contains a space. The operators + - * / apply from
+// left to right without precedence, ++ and -- increment and decrement the result so far, and adjacent operands are
+// concatenated. An undefined name is the empty string. ok is false if there is no operand. This follows uWSGI's
+// core/config.c; testdata/arithmetic.txt holds results recorded from uWSGI.
 func evalArithmetic(expr string, value func(name string) (string, bool)) (result string, ok bool) {
 	operator := ""
 	for word := range strings.SplitSeq(expr, " ") {
@@ -39,7 +40,7 @@ func evalArithmetic(expr string, value func(name string) (string, bool)) (result
 	return result, ok
 }
 
-// applyOperator wraps around at 64 bits; what is divided by 0 is 0.
+// applyOperator returns "a operator b" in decimal. Overflow wraps at 64 bits, and division by zero yields 0.
 func applyOperator(a int64, operator string, b int64) string {
 	switch operator {
 	case "+":
@@ -58,7 +59,8 @@ func applyOperator(a int64, operator string, b int64) string {
 	return strconv.FormatInt(a, 10)
 }
 
-// leadingInt reads the digits that a text begins with, as C's strtoll does: none are 0, too many the end of the numbers.
+// leadingInt parses the integer at the start of s like C's strtoll: it returns 0 if there is none, and saturates on
+// overflow.
 func leadingInt(s string) int64 {
 	s = strings.TrimLeft(s, " \t\n\v\f\r")
 	end := 0

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// arithmeticVariables are what the names in testdata/arithmetic.txt stand for.
+// arithmeticVariables defines the names used in testdata/arithmetic.txt.
 var arithmeticVariables = map[string]string{
 	"a": "7", "b": "3", "zero": "0", "neg": "-12", "plus": "+5", "text": "abc", "mixed": "12abc", "point": "1.9", "empty": "", "hex": "0x10",
 	"big": "9223372036854775807", "small": "-9223372036854775808", "over": "99999999999999999999", "blank": "4 2",
@@ -18,8 +18,8 @@ var arithmeticVariables = map[string]string{
 
 const arithmeticTable = "testdata/arithmetic.txt"
 
-// TestArithmeticMatchesUWSGI computes every line "EXPRESSION = RESULT" of a table that was recorded from the real uwsgi, and is
-// compared with it again where it is installed.
+// TestArithmeticMatchesUWSGI evaluates every "EXPRESSION = RESULT" line of a table recorded from uwsgi. If uwsgi is
+// installed, the table is also checked against it.
 func TestArithmeticMatchesUWSGI(t *testing.T) {
 	if *update {
 		recordArithmetic(t)
@@ -34,7 +34,7 @@ func TestArithmeticMatchesUWSGI(t *testing.T) {
 		exprs, wants = append(exprs, expr), append(wants, want)
 	}
 	if len(exprs) < 300 {
-		t.Fatalf("%s has %d lines only", arithmeticTable, len(exprs))
+		t.Fatalf("%s has only %d lines", arithmeticTable, len(exprs))
 	}
 	for i, expr := range exprs {
 		got, ok := evalArithmetic(expr, lookupArithmeticVariable)
@@ -42,7 +42,7 @@ func TestArithmeticMatchesUWSGI(t *testing.T) {
 			got = "%(" + expr + ")"
 		}
 		if got != wants[i] {
-			t.Errorf("arithmetic(%q) = %q, want %q", expr, got, wants[i])
+			t.Errorf("evalArithmetic(%q) = %q, want %q", expr, got, wants[i])
 		}
 	}
 	if real := evalWithUWSGI(t, exprs); real != nil && !*update {
@@ -59,7 +59,7 @@ func lookupArithmeticVariable(name string) (string, bool) {
 	return value, found
 }
 
-// recordArithmetic writes the table: what people write, what they should not, and 300 lines of chance.
+// recordArithmetic regenerates the table from typical, malformed and 300 random expressions.
 func recordArithmetic(t *testing.T) {
 	exprs := []string{
 		"a + b", "a - b", "a * b", "a / b", "a + b * 2", "a ++", "a --", "a b", "a + 10", "a / 0", "a b + 1", "+ a", "a +", "++", " a ", "a  +  b",
@@ -84,7 +84,7 @@ func recordArithmetic(t *testing.T) {
 	}
 }
 
-// evalWithUWSGI has the real uwsgi compute.
+// evalWithUWSGI evaluates exprs with uwsgi. It returns nil if uwsgi is not installed.
 func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 	var ini strings.Builder
 	ini.WriteString("[uwsgi]\n")
@@ -113,7 +113,7 @@ func evalWithUWSGI(t *testing.T, exprs []string) (results []string) {
 	return results
 }
 
-// However it is written, it is computed from left to right, and never stops the node.
+// Evaluation is left to right for any spacing, and no input causes a panic.
 func TestArithmeticProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sum := rapid.Int64().Draw(t, "first")
@@ -139,7 +139,7 @@ func TestArithmeticProperties(t *testing.T) {
 		}
 		got, ok := evalArithmetic(expr, func(name string) (string, bool) { v, found := values[name]; return v, found })
 		if !ok || got != fmt.Sprint(sum) {
-			t.Fatalf("arithmetic(%q) with %v = %q, want %d", expr, values, got, sum)
+			t.Fatalf("evalArithmetic(%q) with %v = %q, want %d", expr, values, got, sum)
 		}
 	})
 	rapid.Check(t, func(t *rapid.T) {

@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// controlBlock is an if or a for whose lines are being read. As in uWSGI, each line goes through it on its own: of
-// two lines in a loop the first is repeated, then the second.
+// controlBlock is an open if or for block. As in uWSGI, it applies to each line separately: a loop over two lines emits
+// all repetitions of the first line, then all repetitions of the second.
 type controlBlock struct {
 	opener entry
-	active bool     // of an if
-	loop   []string // of a for: what %(_) is in each round; nil: it is an if
-	item   *string  // of an if: what %(_) is, if anything
-	nested int      // blocks within it, which are mistakes
+	active bool     // if: the condition is true
+	loop   []string // for: the value of %(_) in each iteration; nil for an if
+	item   *string  // if: the value of %(_), or nil
+	nested int      // depth of nested blocks, which are errors
 }
 
-// expand are what a line of the block becomes.
+// expand returns the entries that one line inside the block produces.
 func (b *controlBlock) expand(e entry) []entry {
 	switch {
 	case b.loop != nil:
@@ -43,31 +43,31 @@ func isBlockEnd(key string) bool {
 	return slices.Contains([]string{"end", "endif", "end-if", "endfor", "end-for"}, key)
 }
 
-// opensBlock tells whether an option begins a block.
+// opensBlock reports whether key is an if or for directive.
 func (pp *preprocessor) opensBlock(key string) bool {
 	o, isOption := pp.options[key]
 	return isOption && o.opensBlock
 }
 
-// strayEnd is an end without a beginning, which uWSGI passes over.
+// strayEnd reports an end directive outside a block. uWSGI ignores it, so it is only a notice.
 func (pp *preprocessor) strayEnd(_ *sourceFile, e entry) {
-	pp.notice(e.position, "%s closes nothing: no if or for is open", e.key)
+	pp.notice(e.position, "%s has no matching if or for", e.key)
 }
 
 func (pp *preprocessor) strayElse(_ *sourceFile, e entry) {
-	pp.fail(e.position, fmt.Errorf("%s stands outside of an if", e.key))
+	pp.fail(e.position, fmt.Errorf("%s has no matching if", e.key))
 }
 
-// enterElse turns an if around at its else.
+// enterElse handles an else directive by inverting the condition of the open if block.
 func (pp *preprocessor) enterElse(b *controlBlock, e entry) {
 	if b.loop != nil {
-		pp.fail(e.position, fmt.Errorf("else stands in %s of %s: only an if has one", b.opener.key, b.opener.position))
+		pp.fail(e.position, fmt.Errorf("else is not allowed inside %s (opened at %s), only inside an if", b.opener.key, b.opener.position))
 		return
 	}
 	b.active, b.item = !b.active, nil
 }
 
-// open begins a loop.
+// loopDirective returns the handler of a for directive that iterates over the result of items.
 func (pp *preprocessor) loopDirective(items func(value string) ([]string, error)) func(*sourceFile, entry) {
 	return func(s *sourceFile, e entry) {
 		list, err := items(e.value)
@@ -75,7 +75,7 @@ func (pp *preprocessor) loopDirective(items func(value string) ([]string, error)
 			pp.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
 		}
 		if len(list) == 0 && err == nil && e.key == "for-glob" {
-			pp.notice(e.position, "for-glob: no file is called %s: the lines behind it do nothing", truncate(e.value))
+			pp.notice(e.position, "for-glob: no file matches %s; the loop body is skipped", truncate(e.value))
 		}
 		s.block = &controlBlock{opener: e, loop: slices.Concat([]string{}, list)}
 	}
@@ -85,11 +85,11 @@ func splitWords(value string) ([]string, error) {
 	return strings.FieldsFunc(value, func(c rune) bool { return c == ' ' }), nil
 }
 
-// globItems gives the files of a pattern, a slash behind directories.
+// globItems returns the paths that match pattern. Directories get a trailing slash.
 func globItems(pattern string) ([]string, error) {
 	files, err := filepath.Glob(strings.ReplaceAll(pattern, "[!", "[^"))
 	if err != nil {
-		return nil, fmt.Errorf("%s is no pattern: a [ is not closed", truncate(pattern))
+		return nil, fmt.Errorf("invalid pattern %s: missing ]", truncate(pattern))
 	}
 	for i, f := range files {
 		if isDir(f) {
@@ -111,7 +111,7 @@ func countItems(value string) ([]string, error) {
 	return list, nil
 }
 
-// fileLines gives the lines of a file.
+// fileLines returns the lines of a file without their line endings.
 func fileLines(file string) ([]string, error) {
 	if strings.Contains(file, "://") {
 		return nil, fmt.Errorf("%s %w", truncate(file), errURL)
@@ -127,7 +127,7 @@ func fileLines(file string) ([]string, error) {
 	return list, nil
 }
 
-// isBlockStart tells whether a word of the language begins a block.
+// isBlockStart reports whether the directive name starts an if or for block.
 func isBlockStart(name string) bool {
 	return name == "for" || strings.HasPrefix(name, "for-") || strings.HasPrefix(name, "if-")
 }

@@ -20,16 +20,16 @@ type cacheParser struct {
 // options returns the option definitions for caches.
 func (p *cacheParser) options() []option {
 	return []option{
-		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]: a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
-		{name: "cache-sync", help: "HOST:PORT[,NAME]: take over the cache of that name from a uWSGI that still runs, once; without NAME the first one there goes into the first one here", group: groupCaches, kind: kindList, set: p.setCacheSync},
-		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: an item that is in the cache from the start, unless its key is there", group: groupCaches, kind: kindList, set: p.setCacheItem},
-		{name: "load-file-in-cache", help: "[CACHE ]FILE: what is in the file is an item from the start, under its path, unless that is there", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
-		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: the same, compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},
-		{name: "check-cache", help: "answer GET with the item whose key is the request's URI, after the rules: yes for the first cache, or the name of one", group: groupCaches, kind: kindBool, set: p.setCheckCache},
+		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]: define a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
+		{name: "cache-sync", help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, import its first cache into the first local cache", group: groupCaches, kind: kindList, set: p.setCacheSync},
+		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheItem},
+		{name: "load-file-in-cache", help: "[CACHE ]FILE: add the file's contents to the cache at startup, with its path as the key, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
+		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},
+		{name: "check-cache", help: "after routing, serve GET requests from the cache item whose key is the request URI. The value is a cache name, or yes for the first cache", group: groupCaches, kind: kindBool, set: p.setCheckCache},
 	}
 }
 
-// cacheKeys is what cache2 takes. A text says why a key of uWSGI's has no effect here.
+// cacheKeys lists the keys that cache2 accepts. For a uWSGI key that has no effect in cohort, ignored gives the reason.
 var cacheKeys = []struct{ name, ignored string }{
 	{name: "name"},
 	{name: "items"},
@@ -45,8 +45,8 @@ var cacheKeys = []struct{ name, ignored string }{
 	{name: "hash", ignored: reasonSharedMemory},
 	{name: "hashsize", ignored: reasonSharedMemory},
 	{name: "hash_size", ignored: reasonSharedMemory},
-	{name: "lastmod", ignored: "cohort keeps no time of the last change"},
-	{name: "store", ignored: "every cache is kept in the data directory, but for scope=node"},
+	{name: "lastmod", ignored: "cohort does not track modification times"},
+	{name: "store", ignored: "caches are always persisted in the data directory, except with scope=node"},
 	{name: "storesync", ignored: reasonAlwaysSynced},
 	{name: "store_sync", ignored: reasonAlwaysSynced},
 	{name: "store_delete", ignored: reasonNoStoreFile},
@@ -59,7 +59,7 @@ var cacheKeys = []struct{ name, ignored string }{
 	{name: "udp_servers", ignored: reasonReplicated},
 	{name: "udpserver", ignored: reasonReplicated},
 	{name: "udpservers", ignored: reasonReplicated},
-	{name: "math_initial", ignored: "numbers start from 0"},
+	{name: "math_initial", ignored: "counters always start at 0"},
 	{name: "ignore_full", ignored: reasonCacheFull},
 	{name: "purge_lru", ignored: reasonCacheFull},
 	{name: "lru", ignored: reasonCacheFull},
@@ -71,12 +71,12 @@ var cacheKeys = []struct{ name, ignored string }{
 }
 
 const (
-	reasonSharedMemory = "it lays out shared memory, which cohort does not use"
-	reasonAlwaysSynced = "every change is on disk before it is answered"
-	reasonNoStoreFile  = "a file of uWSGI's is neither read nor deleted"
-	reasonReplicated   = "caches are replicated over the cluster by themselves"
-	reasonCacheFull    = "a full cache refuses new items"
-	reasonExpiry       = "an item is gone when its time is over, and never seen again"
+	reasonSharedMemory = "cohort does not use shared memory"
+	reasonAlwaysSynced = "every write is synced to disk before it is acknowledged"
+	reasonNoStoreFile  = "uWSGI's store files are neither read nor deleted"
+	reasonReplicated   = "caches are replicated across the cluster automatically"
+	reasonCacheFull    = "a full cache rejects new items"
+	reasonExpiry       = "an item is never returned after it expires"
 )
 
 func (p *cacheParser) setCache(e entry) error {
@@ -94,11 +94,11 @@ func (p *cacheParser) setCache(e entry) error {
 	}
 	switch {
 	case spec.Name == "":
-		return errors.New("name= is missing: write name=NAME,items=N")
+		return errors.New("name= is required: use name=NAME,items=N")
 	case spec.Items == 0:
-		return errors.New("items= is missing: write name=NAME,items=N")
+		return errors.New("items= is required: use name=NAME,items=N")
 	case slices.ContainsFunc(p.config.Caches, func(c cache.Spec) bool { return c.Name == spec.Name }):
-		return fmt.Errorf("there is a cache %q already", spec.Name)
+		return fmt.Errorf("cache %q is already defined", spec.Name)
 	}
 	if err := p.applyBitmap(&spec, e, pairs); err != nil {
 		return err
@@ -121,7 +121,7 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 		err = setChoice(&spec.Node, "cluster", "node")(entry{value: kv.value})
 	case "unavailable":
 		err = setChoice(&spec.Open, "closed", "open")(entry{value: kv.value})
-	case "blocks", "bitmap": // applyBitmap
+	case "blocks", "bitmap": // handled by applyBitmap
 	default:
 		return p.otherCacheKey(e, kv.key)
 	}
@@ -131,8 +131,8 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 	return nil
 }
 
-// applyBitmap lets a value be as long as all blocks together where there is a bitmap of them. As in uWSGI (core/cache.c) the
-// key alone asks for that, whatever its value.
+// applyBitmap emulates uWSGI's bitmap mode, in which one value may span all blocks, by raising the block size. As in
+// uWSGI's core/cache.c, any non-empty value of the bitmap key enables it.
 func (p *cacheParser) applyBitmap(spec *cache.Spec, e entry, pairs []keyValue) (err error) {
 	given := map[string]string{}
 	for _, kv := range pairs {
@@ -149,12 +149,12 @@ func (p *cacheParser) applyBitmap(spec *cache.Spec, e entry, pairs []keyValue) (
 			return fmt.Errorf("blocks: %w", err)
 		}
 	}
-	all, reason := spec.BlockSize*blocks, "all its blocks together"
+	all, reason := spec.BlockSize*blocks, "the total size of its blocks"
 	if all > cache.MaxBlockSize {
-		all, reason = cache.MaxBlockSize, "the most that a cache has here"
+		all, reason = cache.MaxBlockSize, "the maximum that cohort supports"
 	}
 	spec.BlockSize = all
-	p.notice(e.position, "cache2: with bitmap a value of %s may have up to %d bytes, %s", quoteName(spec.Name), all, reason)
+	p.notice(e.position, "cache2: with bitmap, a value in cache %s can be up to %d bytes, %s", quoteName(spec.Name), all, reason)
 	return nil
 }
 
@@ -168,12 +168,12 @@ func (p *cacheParser) otherCacheKey(e entry, key string) error {
 		names = append(names, k.name)
 	}
 	if suggestion, found := suggestName(key, names); found {
-		return fmt.Errorf("%s is no key of a cache: did you mean %s?", quoteName(key), suggestion)
+		return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(key), suggestion)
 	}
-	return fmt.Errorf("%s is no key of a cache: there are name, items, blocksize, keysize, scope and unavailable", quoteName(key))
+	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope and unavailable", quoteName(key))
 }
 
-// setCacheFile reads [CACHE ]FILE.
+// setCacheFile returns a setter that parses [CACHE ]FILE and preloads the file into the cache.
 func (p *cacheParser) setCacheFile(zipped bool) func(entry) error {
 	return func(e entry) error {
 		preset := routercache.Preset{Key: e.value, Where: e.position.String()}
@@ -193,11 +193,11 @@ func (p *cacheParser) setCacheFile(zipped bool) func(entry) error {
 	}
 }
 
-// setCacheItem reads [CACHE ]KEY=VALUE: as in uWSGI a blank before the = ends the name of the cache.
+// setCacheItem parses [CACHE ]KEY=VALUE. As in uWSGI, a space before the = separates the cache name from the key.
 func (p *cacheParser) setCacheItem(e entry) error {
 	key, value, ok := strings.Cut(e.value, "=")
 	if !ok {
-		return errors.New("it needs [CACHE ]KEY=VALUE")
+		return errors.New("expected [CACHE ]KEY=VALUE")
 	}
 	preset := routercache.Preset{Key: key, Value: value, Where: e.position.String()}
 	if cache, rest, named := strings.Cut(key, " "); named {

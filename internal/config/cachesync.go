@@ -9,18 +9,18 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 )
 
-// CacheSync is a cache of a uWSGI that is to be taken over.
+// CacheSync describes a cache to import from a running uWSGI server.
 type CacheSync struct {
 	Addr  string
-	There string // its name there; empty: the first one
-	Cache string // its name here
+	There string // cache name in uWSGI; empty for its first cache
+	Cache string // name of the local cache
 	Spec  cache.Spec
 }
 
 func (p *cacheParser) setCacheSync(e entry) error {
 	addr, name, named := strings.Cut(e.value, ",")
 	if _, port, err := net.SplitHostPort(addr); err != nil || port == "" {
-		return fmt.Errorf("%q is not HOST:PORT: it is an address of socket in the ini of uWSGI", addr)
+		return fmt.Errorf("%q is not HOST:PORT; use the address of a socket option in the uWSGI configuration", addr)
 	}
 	for _, s := range p.config.Caches {
 		if s.Name == name || !named {
@@ -29,7 +29,7 @@ func (p *cacheParser) setCacheSync(e entry) error {
 		}
 	}
 	if !named {
-		return errors.New("there is no cache to put it into: add cache2 = name=NAME,items=N")
+		return errors.New("no cache to import into; add cache2 = name=NAME,items=N")
 	}
-	return fmt.Errorf("there is no cache %q to put it into: add cache2 = name=%s,items=N", name, name)
+	return fmt.Errorf("unknown cache %q; add cache2 = name=%s,items=N", name, name)
 }

@@ -16,23 +16,23 @@ type clusterParser struct {
 func (p *clusterParser) options() []option {
 	c := p.config
 	return []option{
-		{name: "cluster", help: "IP:PORT: the one port of all traffic between nodes, TCP and UDP; a cluster of one without it", group: groupCluster, set: setAddress(&c.Cluster.Bind, true)},
-		{name: "cluster-advertise", help: "IP:PORT: address the other nodes reach this one at", group: groupCluster, defaultText: "that of cluster", set: setAddress(&c.Cluster.Advertise, false)},
-		{name: "cluster-join", help: "HOST:PORT,...: where to look for other nodes; the same line may stand on every node", group: groupCluster, kind: kindAddressList, set: p.setJoin},
-		{name: "cluster-expect", help: "N: how many nodes there are: a new cluster begins once so many have found each other, and a legion wants the votes of most of them", group: groupCluster, set: setInt(&c.Cluster.Expect, 1, 1000)},
-		{name: "cluster-secret", help: "TEXT: what all nodes know and no stranger does, 32 characters or more; needed off loopback. `cohort secret` makes one", group: groupCluster, slot: "secret", mask: maskAll, set: setSecret(&c.Cluster.Secret)},
-		{name: "cluster-secret-file", help: "FILE: the same, read from a file that only its owner may read", group: groupCluster, slot: "secret", set: p.setSecretFile},
-		{name: "cluster-old-secret", help: "TEXT: a second secret that is accepted, while the nodes get a new one (docs/running.md)", group: groupCluster, mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
-		{name: "cluster-name", help: "NAME: name of the cluster, part of its keys", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
-		{name: "cluster-role", help: "voter|client: a client never votes and keeps no log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
-		{name: "cluster-reap", help: "TIME: how long a node that is lost keeps its vote; `cohort forget` ends that at once", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.Reap)},
-		{name: "control-timeout", help: "TIME: heartbeat, election and lease of the group that agrees on lords", group: groupCluster, defaultText: "500ms", set: setPositiveDuration(&c.Raft.ControlTimeout)},
-		{name: "cache-timeout", help: "TIME: the same for the group that agrees on caches", group: groupCluster, defaultText: "1s", set: setPositiveDuration(&c.Raft.CacheTimeout)},
-		{name: "raft-log", help: "bolt|wal: what the logs are kept in", group: groupCluster, defaultText: "bolt", set: setChoice(&c.Raft.WAL, "bolt", "wal")},
+		{name: "cluster", help: "IP:PORT: TCP and UDP address for all traffic between nodes; without it, the node forms a single-node cluster", group: groupCluster, set: setAddress(&c.Cluster.Bind, true)},
+		{name: "cluster-advertise", help: "IP:PORT: address at which other nodes reach this node", group: groupCluster, defaultText: "the value of cluster", set: setAddress(&c.Cluster.Advertise, false)},
+		{name: "cluster-join", help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list", group: groupCluster, kind: kindAddressList, set: p.setJoin},
+		{name: "cluster-expect", help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, and a legion needs a majority of them by default", group: groupCluster, set: setInt(&c.Cluster.Expect, 1, 1000)},
+		{name: "cluster-secret", help: "TEXT: shared secret that authenticates nodes, at least 32 characters; required unless the cluster address is loopback. `cohort secret` generates one", group: groupCluster, slot: "secret", mask: maskAll, set: setSecret(&c.Cluster.Secret)},
+		{name: "cluster-secret-file", help: "FILE: read cluster-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "secret", set: p.setSecretFile},
+		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
+		{name: "cluster-name", help: "NAME: name of the cluster; it is an input to key derivation", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
+		{name: "cluster-role", help: "voter|client: a client does not vote and stores no Raft log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
+		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.Reap)},
+		{name: "control-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords", group: groupCluster, defaultText: "500ms", set: setPositiveDuration(&c.Raft.ControlTimeout)},
+		{name: "cache-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches", group: groupCluster, defaultText: "1s", set: setPositiveDuration(&c.Raft.CacheTimeout)},
+		{name: "raft-log", help: "bolt|wal: storage backend of the Raft logs", group: groupCluster, defaultText: "bolt", set: setChoice(&c.Raft.WAL, "bolt", "wal")},
 	}
 }
 
-// maxSecretFileSize bounds what is read of a secret file.
+// maxSecretFileSize is the maximum size of a cluster secret file in bytes.
 const maxSecretFileSize = 4096
 
 func (p *clusterParser) setJoin(e entry) error {
@@ -48,16 +48,16 @@ func (p *clusterParser) setJoin(e entry) error {
 	return nil
 }
 
-// setSecretFile reads the secret from a file. The last line break is not part of it.
+// setSecretFile reads the cluster secret from a file, ignoring trailing newlines.
 func (p *clusterParser) setSecretFile(e entry) error {
-	info, err := os.Stat(e.value) // before it is opened: to open a pipe would wait for its writer
+	info, err := os.Stat(e.value) // stat first: opening a FIFO would block until it has a writer
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("%s is not there: copy it from another node, or make the first one with `cohort secret`", e.value)
+		return fmt.Errorf("%s does not exist; copy it from another node, or generate a new secret with `cohort secret`", e.value)
 	case err != nil:
 		return fmt.Errorf("%s %w", e.value, readError(err))
 	case !info.Mode().IsRegular():
-		return fmt.Errorf("%s is not a file", e.value)
+		return fmt.Errorf("%s is not a regular file", e.value)
 	case info.Size() > maxSecretFileSize:
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
@@ -70,36 +70,36 @@ func (p *clusterParser) setSecretFile(e entry) error {
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
 	if info.Mode()&0o044 != 0 {
-		p.notice(e.position, "cluster-secret-file: others than its owner may read %s: chmod 600 keeps the secret a secret", e.value)
+		p.notice(e.position, "cluster-secret-file: %s is readable by other users; run chmod 600 on it", e.value)
 	}
 	p.config.Cluster.Secret = value
 	return nil
 }
 
-var errSecretFile = errors.New("must hold one line with the secret, and nothing else")
+var errSecretFile = errors.New("must contain exactly one line, the secret")
 
-// checkConsistency tells what does not go together.
+// checkConsistency adds notices for combinations of cluster options that are ineffective or risky.
 func (p *clusterParser) checkConsistency() {
 	c := p.config.Cluster
 	if _, bad := p.seen["cluster"]; bad && c.Bind == "" {
-		return // which is told already
+		return // the invalid address was already reported
 	}
 	if c.Bind == "" {
 		for _, name := range []string{"cluster-advertise", "cluster-join", "cluster-expect", "cluster-role"} {
 			if at, given := p.seen[name]; given {
-				p.notice(at, "%s does nothing without cluster = IP:PORT: this is a cluster of one", name)
+				p.notice(at, "%s has no effect without cluster = IP:PORT; this is a single-node cluster", name)
 			}
 		}
 		return
 	}
 	if c.Expect == 0 && !c.Client {
-		p.notice(p.seen["cluster"], "without cluster-expect this node waits for a cluster that others have begun")
+		p.notice(p.seen["cluster"], "without cluster-expect, this node can only join a cluster that other nodes have bootstrapped")
 	}
 	if c.MaySplit() {
-		p.notice(p.seen["cluster-expect"], "cluster-expect = %d, and cluster-join has %d addresses: this node begins no new cluster, for the others could begin theirs, each with a lord. "+
-			"Write how many nodes there are, the same on each of them", c.Expect, len(c.Join))
+		p.notice(p.seen["cluster-expect"], "cluster-expect = %d but cluster-join has %d addresses; this node will not bootstrap a cluster, because the other nodes could bootstrap a second one with its own lord. "+
+			"Set cluster-expect to the total number of nodes on every node", c.Expect, len(c.Join))
 	}
 	if c.Expect == 2 {
-		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: when either node is lost, so are the lord and all writes; a third node, even one of valor 0, cures that")
+		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: if either node fails, there is no lord and no write can commit; add a third node, which may have valor 0")
 	}
 }

@@ -9,49 +9,50 @@ import (
 	"strings"
 )
 
-// condition is what an if can ask. It answers whether that holds, and what %(_) is in the lines behind it.
+// condition is a test that an if directive can perform. test returns the result and the value of %(_) inside the block.
 type condition struct {
 	name    string
-	aliases []string // also as if-ALIAS and so on
+	aliases []string // alternative names, used as if-ALIAS and so on
 	help    string
 	test    func(pp *preprocessor, value string) (matched bool, item *string, err error)
 }
 
 var conditions = []condition{
-	{name: "env", help: "NAME[=VALUE]: there is an environment variable NAME", test: func(pp *preprocessor, value string) (bool, *string, error) {
+	{name: "env", help: "NAME[=VALUE]: the environment variable NAME is set (to VALUE)", test: func(pp *preprocessor, value string) (bool, *string, error) {
 		return testDefined(value, pp.env)
 	}},
-	{name: "opt", help: "NAME[=VALUE]: an option or placeholder NAME stands above, or on the command line", test: func(pp *preprocessor, value string) (bool, *string, error) {
+	{name: "opt", help: "NAME[=VALUE]: the option or placeholder NAME is set (to VALUE) earlier or on the command line", test: func(pp *preprocessor, value string) (bool, *string, error) {
 		return testDefined(value, pp.lookupRaw)
 	}},
-	{name: "exists", help: "PATH: there is such a file or directory", test: pathTest(func(p string) bool { return exists(p) })},
-	{name: "file", help: "PATH: there is such a file", test: pathTest(isFile)},
-	{name: "dir", aliases: []string{"directory"}, help: "PATH: there is such a directory", test: pathTest(isDir)},
-	{name: "plugin", help: "NAME: the work of uWSGI's plugin NAME is built in", test: func(_ *preprocessor, value string) (bool, *string, error) {
+	{name: "exists", help: "PATH: PATH exists", test: pathTest(func(p string) bool { return exists(p) })},
+	{name: "file", help: "PATH: PATH is a regular file", test: pathTest(isFile)},
+	{name: "dir", aliases: []string{"directory"}, help: "PATH: PATH is a directory", test: pathTest(isDir)},
+	{name: "plugin", help: "NAME: the features of the uWSGI plugin NAME are built in", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		return slices.Contains(strings.Fields(pluginNames), value), &value, nil
 	}},
-	{name: "hostname", help: "NAME: the host is called NAME", test: func(_ *preprocessor, value string) (bool, *string, error) {
+	{name: "hostname", help: "NAME: the host name is NAME", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		host, err := os.Hostname()
 		return host == value, &value, err
 	}},
-	{name: "hostname-match", help: "REGEX: the host's name matches", test: func(_ *preprocessor, value string) (bool, *string, error) {
+	{name: "hostname-match", help: "REGEX: the host name matches REGEX", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		re, err := regexp.Compile(value)
 		if err != nil {
-			return false, nil, errors.New("this is no regular expression")
+			return false, nil, errors.New("invalid regular expression")
 		}
 		host, err := os.Hostname()
 		return re.MatchString(host), &value, err
 	}},
-	{name: "reload", help: "the options are read again by a running node; at its start they are not", test: func(pp *preprocessor, _ string) (bool, *string, error) {
+	{name: "reload", help: "a running node is reloading its configuration, rather than starting", test: func(pp *preprocessor, _ string) (bool, *string, error) {
 		return pp.reloading, nil, nil
 	}},
 }
 
-// testDefined asks for NAME, or for NAME=VALUE. What NAME is becomes %(_), whatever it is.
+// testDefined tests NAME (is it defined?) or NAME=VALUE (does it have this value?). If NAME is defined, its value
+// becomes %(_), even if the test fails.
 func testDefined(value string, lookup func(string) (string, bool)) (bool, *string, error) {
 	name, want, equal := strings.Cut(value, "=")
 	if name == "" {
-		return false, nil, errors.New("wants NAME or NAME=VALUE")
+		return false, nil, errors.New("expected NAME or NAME=VALUE")
 	}
 	got, found := lookup(name)
 	if !found {
@@ -63,7 +64,7 @@ func testDefined(value string, lookup func(string) (string, bool)) (bool, *strin
 func pathTest(test func(string) bool) func(*preprocessor, string) (bool, *string, error) {
 	return func(_ *preprocessor, value string) (bool, *string, error) {
 		if value == "" {
-			return false, nil, errors.New("wants PATH")
+			return false, nil, errors.New("expected PATH")
 		}
 		return test(value), &value, nil
 	}
@@ -79,7 +80,8 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// lookupRaw is the first value of an option as it is written, on the command line or above.
+// lookupRaw returns the first unexpanded value of name from the command line or, failing that, from the lines read so
+// far.
 func (pp *preprocessor) lookupRaw(name string) (string, bool) {
 	pp.used[name] = true
 	if value, found := pp.commandLineValues[name]; found {
@@ -89,7 +91,7 @@ func (pp *preprocessor) lookupRaw(name string) (string, bool) {
 	return value, found
 }
 
-// conditionDirective begins the block of an if.
+// conditionDirective returns the handler of an if directive that tests c, or its negation if not is set.
 func (pp *preprocessor) conditionDirective(c condition, not bool) func(*sourceFile, entry) {
 	return func(s *sourceFile, e entry) {
 		matched, item, err := c.test(pp, e.value)
@@ -100,7 +102,7 @@ func (pp *preprocessor) conditionDirective(c condition, not bool) func(*sourceFi
 	}
 }
 
-// splitHelp takes the help apart, as option.splitHelp does.
+// splitHelp splits the help text into the "ARGUMENT: " prefix, if any, and the description.
 func (c condition) splitHelp() (argument, what string) {
 	before, after, found := strings.Cut(c.help, ": ")
 	if !found {

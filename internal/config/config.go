@@ -1,13 +1,19 @@
-// Package config turns ini text into what each part is asked to do. Every mistake has its place, and all
-// are told at once.
+// Package config loads a node's configuration from files and command-line arguments. It reports all errors at once,
+// each with its file and line.
 //
-// It is one pipeline. A file of any format becomes a document of entries; reader.feed takes them one by one, has
-// those act that act while they are read (include, set, if, for) and keeps the rest; each step of reader.steps
-// makes that list a little simpler ($(ENV), @(FILE), %(name)) until only options are left, which one table sets in
-// a Config. A new word of the language is a row of languageTable, a new option a row of table.
-// The reader runs in its caller, starts nothing and keeps nothing.
+// Loading is a pipeline:
 //
-// The grammar is uWSGI's, core/ini.c and core/config.c. Where uWSGI is silent about a mistake, we are not.
+//  1. Package syntax parses an INI, YAML, JSON or XML file into key-value entries.
+//  2. The preprocessor executes directives (include, set, if, for, macros) and
+//     expands $(ENV), @(FILE) and %(name) references.
+//  3. The loader passes each remaining entry to the parser of its feature, such as
+//     legionParser or gatewayParser, which writes it to the Config.
+//  4. Each component validates its part of the Config.
+//
+// To add an option, add a definition to the options method of its feature's parser. To add a directive, add one to
+// preprocessor.directives. Loading starts no goroutines and keeps no state between calls.
+//
+// The grammar follows uWSGI's core/ini.c and core/config.c, but cohort reports errors that uWSGI ignores.
 package config
 
 import (
@@ -31,23 +37,23 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Config is what was asked of one node.
+// Config is the complete configuration of one node.
 type Config struct {
-	Node      string // name of the node; the host's when not given
-	Data      string // directory of everything that must outlive a restart
-	LogDebug  bool   // log why things happen too, not only what
-	LogJSON   bool   // a JSON object for each line of the log
+	Node      string // node name; defaults to the host name
+	Data      string // directory for persistent state
+	LogDebug  bool   // enable debug logging
+	LogJSON   bool   // log one JSON object per line
 	Process   Process
 	Logs      Logs
 	Cluster   cluster.Config
 	Raft      cachefsm.Config
-	Caches    []cache.Spec // the first one is the default
+	Caches    []cache.Spec // the first is the default cache
 	Legions   []legion.Config
 	Daemons   []daemons.Daemon
-	Apps      []App // each has daemons and a mount of its own
+	Apps      []App // each also has entries in Daemons and Gateway.Mounts
 	Mules     []Mule
 	Crons     []cron.Job
-	StopGrace time.Duration // from SIGTERM to SIGKILL of commands that run once
+	StopGrace time.Duration // time between SIGTERM and SIGKILL for one-shot commands
 	Touch     touch.Config
 	Phases    hooks.Plan
 	Gateway   gateway.Config
@@ -55,30 +61,31 @@ type Config struct {
 	Rules     []router.Rule
 	Router    router.Config
 	Alarm     alarm.Config
-	Throttle  auth.Throttle      // failed logins that are borne
-	Pages     routercache.Config // what is in caches from the start, and check-cache
+	Throttle  auth.Throttle      // limits on failed logins
+	Pages     routercache.Config // preloaded cache items and check-cache
 	Stats     stats.Config
-	Notices   []string // "file:line: text": what is accepted and has no effect, and why
+	Notices   []string // non-fatal warnings, as "file:line: text"
 
-	CacheSync []CacheSync // caches of uWSGI servers, to take over
+	CacheSync []CacheSync // uWSGI caches to import
 
-	Options []Setting         // what was given, option by option, when all is expanded
-	Texts   map[string][]byte // of the files that were read, by absolute path
+	Options []Setting         // the effective options after expansion
+	Texts   map[string][]byte // contents of the files that were read, by absolute path
 }
 
-// Load reads the file at path, then args, which are options as "--name value" or "--name=value" and win over the
-// file, and further files by their names. FILE:SECTION reads another section than [uwsgi] and [cohort]; an empty
-// path reads no file. A file that ends in .yaml, .json or .xml is one, any other is an ini. env looks up the
-// variables of $(NAME), as os.LookupEnv does.
+// Load reads the file at path and then args. An argument is an option ("--name value" or "--name=value"), which
+// overrides the file, or the name of another file. A path of the form FILE:SECTION selects that section instead of
+// [uwsgi] and [cohort]; an empty path reads no file. Files with a YAML, JSON or XML extension are parsed as such, and
+// all others as INI. env resolves $(NAME) references, like os.LookupEnv.
 //
-// The error joins an *Error for each mistake, in the order of the files. The Config comes with it for its
-// Notices and Options; it is complete only when there is no error.
+// The returned error joins one *Error per configuration error, in file order. The Config is never nil, so that its
+// Notices and Options can be shown, but it is complete only if the error is nil. Load is safe for concurrent use.
 func Load(path string, args []string, env func(string) (string, bool)) (*Config, error) {
 	return LoadAgain(path, args, env, nil)
 }
 
-// LoadAgain is Load for who has read some of the files before: texts has what they held, as Config.Texts of that time. It is what a node
-// does that runs already; texts is not nil then, though it may be empty.
+// Reload is like Load, but uses the contents in texts, the Config.Texts of an earlier load, instead of reading those
+// files again. A non-nil texts, even an empty one, marks the load as a reload by a running node, which makes if-reload
+// true.
 func LoadAgain(path string, args []string, env func(string) (string, bool), texts map[string][]byte) (*Config, error) {
 	ld := newLoader(env)
 	ld.reloading = texts != nil

@@ -11,25 +11,27 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// Conversion is a file of uWSGI's options as an ini of cohort's.
+// Conversion is the result of converting a uWSGI configuration file to a cohort INI file.
 type Conversion struct {
 	Text     string   `json:"text"`
-	Remarks  []Remark `json:"remarks"`  // in the order of the file
-	Mistakes []string `json:"mistakes"` // what is still wrong with the result, and in which line
-	Same     bool     `json:"same"`     // the result was read, and gives the same options
+	Remarks  []Remark `json:"remarks"` // in input order
+	Mistakes []string `json:"errors"`  // configuration errors that remain in Text, with line numbers
+	Same     bool     `json:"same"`    // loading Text gives the same options as loading the input
 }
 
-// Remark says what became of a line that is not simply taken over.
+// Remark describes an input line that Convert changed or that needs manual review.
 type Remark struct {
-	Line   int    `json:"line"` // of the file that was read
+	Line   int    `json:"line"` // line number in the input
 	Option string `json:"option"`
-	What   string `json:"what"` // dropped, kept, lost, or look
+	What   string `json:"what"` // "dropped", "kept", "lost" or "review"
 	Why    string `json:"why"`
 }
 
-// Convert reads a file as Load does, and writes what it says as an ini with one section [cohort]: placeholders,
-// conditions, includes and comments stay, what has no meaning here becomes a comment that says why. FILE:SECTION
-// keeps the names of the sections. Files that it includes are not converted.
+// Convert reads a file like Load and rewrites it as an INI file with a [cohort] section. It preserves placeholders,
+// conditions, includes and comments, and comments out options that do not apply to cohort, with the reason. If path has
+// the form FILE:SECTION, section names are preserved. Included files are not converted.
+//
+// Convert returns an error only if the file cannot be read; other problems are listed in the Conversion.
 func Convert(path string, env func(string) (string, bool)) (*Conversion, error) {
 	ld := newLoader(env)
 	ld.include(nil, entry{}, path, syntax.Auto)
@@ -43,7 +45,7 @@ func Convert(path string, env func(string) (string, bool)) (*Conversion, error) 
 	for _, s := range ld.sources {
 		w.scanReferences(s)
 	}
-	for again := true; again; { // what only dropped lines ask for can be dropped too
+	for again := true; again; { // dropping a line can leave further placeholders unused
 		w.write(path)
 		again = w.verify(env)
 	}
@@ -70,19 +72,19 @@ type converter struct {
 	file         *sourceFile
 	text         string
 	out          strings.Builder
-	referenced   *loader         // its used are the names that some line asks for in so many words, whether it holds here or not
-	unreferenced map[string]bool // names that nothing in the result asks for
+	referenced   *loader         // its used map holds the names that any line references, even in an inactive block
+	unreferenced map[string]bool // names that nothing in the output references
 }
 
 func (w *converter) writeHeader(path string) {
-	fmt.Fprintf(&w.out, "; Converted from %s. Lines that begin with ;- have no meaning to cohort, for the reason above them.\n\n", filepath.Base(path))
+	fmt.Fprintf(&w.out, "; Converted from %s. Lines that start with ;- do not apply to cohort; the comment above each gives the reason.\n\n", filepath.Base(path))
 }
 
 func (w *converter) addRemark(line int, option, what, reason string) {
 	w.Remarks = append(w.Remarks, Remark{Line: line, Option: option, What: what, Why: reason})
 }
 
-// sectionName names a section. What cohort reads by itself becomes its own.
+// sectionName returns the output name of a section: [uwsgi] becomes [cohort] unless a section was selected explicitly.
 func (w *converter) sectionName(name string) string {
 	if w.file.section == "" && name == "uwsgi" {
 		return "cohort"
@@ -90,7 +92,7 @@ func (w *converter) sectionName(name string) string {
 	return name
 }
 
-// convertINI goes through the lines of an ini, and leaves all as they are that can stay.
+// convertINI converts an INI file line by line and preserves every line that needs no change.
 func (w *converter) convertINI() {
 	text, _ := w.magicFor(w.file).expandText(w.text)
 	doc := syntax.INI.Parse(text)
@@ -99,7 +101,7 @@ func (w *converter) convertINI() {
 		entries[e.line] = e
 	}
 	for i, line := range strings.Split(strings.TrimSuffix(w.text, "\n"), "\n") {
-		if !strings.Contains(line, "%") { // which may take a blank with it
+		if !strings.Contains(line, "%") { // a % may consume a trailing space, so keep such lines intact
 			line = strings.TrimRight(line, " \t\r")
 		}
 		e, isOption := entries[i+1]
@@ -116,7 +118,7 @@ func (w *converter) convertINI() {
 	}
 }
 
-// convertDocument writes the options of another format, section by section.
+// convertDocument converts a YAML, JSON or XML file section by section.
 func (w *converter) convertDocument() {
 	text, _ := w.magicFor(w.file).expandText(w.text)
 	doc := w.file.format.Parse(text)
@@ -140,21 +142,21 @@ func (w *converter) convertDocument() {
 			fmt.Fprintf(&w.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
 		}
 		if lines[i] == "" {
-			w.addRemark(e.line, e.key, "lost", "an ini has no line for this: it has a line break, blanks at an end or a sign that means something else")
+			w.addRemark(e.line, e.key, "lost", "cannot be written as an INI line: it contains a newline, leading or trailing spaces, or a special character")
 			fmt.Fprintf(&w.out, ";- %s\n", strings.ReplaceAll(escapedINILine(e), "\n", " "))
 			continue
 		}
 		w.writeOption(e, lines[i])
 	}
 	for _, name := range doc.Sections {
-		if !begun[name] { // it is empty, and may be the one that counts
+		if !begun[name] { // keep empty sections: one may be the selected section
 			begin(name)
 		}
 	}
 }
 
-// iniLines gives the line of an ini that says the same as each entry of another format; empty where there is none. Letters such
-// as %d stay what they are where that comes to the same.
+// iniLines returns an equivalent INI line for each entry of a non-INI file, or "" if there is none. Magic variables
+// such as %d stay unexpanded where that gives the same value.
 func (w *converter) iniLines(entries []entry) []string {
 	m := w.magicFor(w.file)
 	m.keepVariables = true
@@ -177,24 +179,25 @@ func (w *converter) iniLines(entries []entry) []string {
 	return lines
 }
 
-// escapedINILine writes an entry with each percent sign twice, but for those of placeholders and letters.
+// escapedINILine formats e as an INI line. It doubles every percent sign except those of placeholders and magic
+// variables.
 func escapedINILine(e entry) string {
 	line := strings.TrimRight(e.key+" = "+e.value, " ")
 	return strings.NewReplacer("%(", "%(", "%", "%%", magicMarker, "%").Replace(line)
 }
 
-// parsesTo says whether an ini gives this entry and no other.
+// parsesTo reports whether the INI text parses to exactly the entry want.
 func parsesTo(ini string, want entry) bool {
 	got := entriesOf(syntax.INI.Parse(ini))
 	return len(got) == 1 && got[0].section == want.section && got[0].key == want.key && got[0].value == want.value
 }
 
-// writeOption takes a line over, or leaves it as a comment.
+// writeOption copies a line to the output, rewrites it as a placeholder, or comments it out.
 func (w *converter) writeOption(e entry, line string) {
 	disp, reason := dispositionSupported, error(nil)
 	for e.key == "set" {
 		derived, err := w.parseAssignment(e)
-		if err != nil || strings.Contains(derived.key, "%(_)") { // in a loop it may be any name
+		if err != nil || strings.Contains(derived.key, "%(_)") { // in a loop, the name is not known here
 			break
 		}
 		e = derived
@@ -203,7 +206,7 @@ func (w *converter) writeOption(e entry, line string) {
 		disp, reason = w.classify(e.key)
 	}
 	if o := w.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
-		if err := o.set(e); err != nil { // a plugin that is not built in
+		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err
 		}
 	}
@@ -215,22 +218,22 @@ func (w *converter) writeOption(e entry, line string) {
 		w.writePlaceholder(e, line, reason != nil)
 	default:
 		if reason == nil {
-			reason = fmt.Errorf("there is no option %q, and nothing that is left uses it as a placeholder", e.key)
+			reason = fmt.Errorf("unknown option %q, and no remaining line uses it as a placeholder", e.key)
 		}
 		text := strings.ReplaceAll(reason.Error(), "\n", "; ")
 		w.addRemark(e.line, e.key, "dropped", text)
 		fmt.Fprintf(&w.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
 	}
 	if slices.Contains(includeDirectives, w.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
-		w.addRemark(e.line, e.key, "kept", "the file it names is still read, and is to be converted too")
+		w.addRemark(e.line, e.key, "kept", "the referenced file is still read and must be converted separately")
 	}
 }
 
-// writePlaceholder writes NAME = VALUE, or set = NAME=VALUE, so that it is never taken for an option: another file may ask for it,
-// or this one on another machine.
+// writePlaceholder rewrites "NAME = VALUE" or "set = NAME=VALUE" as set-ph, so that it is never treated as an option.
+// It is kept even if unused, because another file, or this file on another machine, may reference it.
 func (w *converter) writePlaceholder(e entry, line string, unused bool) {
 	if unused {
-		reason := fmt.Sprintf("there is no option %q: it stays as a placeholder, for whoever asks for %%(%s)", e.key, e.key)
+		reason := fmt.Sprintf("unknown option %q; kept as a placeholder in case another file uses %%(%s)", e.key, e.key)
 		w.addRemark(e.line, e.key, "kept", reason)
 		fmt.Fprintf(&w.out, "; %s\n", reason)
 	}
@@ -238,16 +241,16 @@ func (w *converter) writePlaceholder(e entry, line string, unused bool) {
 	for strings.TrimSpace(name) == "set" {
 		name, value, _ = strings.Cut(value, "=")
 	}
-	if strings.Contains(name, "%") { // which may have taken the first = with it
+	if strings.Contains(name, "%") { // the % may have consumed the first =
 		name, value, _ = strings.Cut(escapedINILine(e), "=")
 	}
 	fmt.Fprintf(&w.out, "set-ph = %s=%s\n", strings.TrimLeft(name, " \t"), value)
 }
 
-// includeDirectives are the words that read another file.
+// includeDirectives lists the directives that read another file.
 var includeDirectives = []string{"include", "ini", "yaml", "json", "xml", "inherit"}
 
-// scanReferences takes note of the names and sections that the lines of a file ask for, also of those lines that do not hold here.
+// scanReferences records the placeholders and sections that a file references, including from lines in inactive blocks.
 func (w *converter) scanReferences(s *sourceFile) {
 	text, _ := w.magicFor(s).expandText(w.texts[s.path])
 	for _, e := range entriesOf(s.format.Parse(text)) {
@@ -259,22 +262,23 @@ func (w *converter) scanReferences(s *sourceFile) {
 	}
 }
 
-// wasRead tells whether the options of a section count, by themselves or since another section reads it.
+// wasRead reports whether a section of the input is selected or is included by another section.
 func (w *converter) wasRead(section string) bool { return w.sectionsRead[w.file.path+":"+section] }
 
-// remarkOnPathVariables remarks on letters that stand for the name of the file itself.
+// remarkOnPathVariables adds a remark for each line with a magic variable that depends on the path of the input file.
 func (w *converter) remarkOnPathVariables() {
 	for i, line := range strings.Split(w.text, "\n") {
 		for _, letter := range "opsendc0123456789OPSENDC" {
 			if strings.Contains(strings.ReplaceAll(line, "%%", ""), "%"+string(letter)) {
-				w.addRemark(i+1, "%"+string(letter), "look", "this stands for the name or the directory of the file: keep both, or write what is meant")
+				w.addRemark(i+1, "%"+string(letter), "review", "expands to the name or directory of this file; keep both unchanged, or write the value explicitly")
 				break
 			}
 		}
 	}
 }
 
-// verify reads the result in the place of the file. It is to be written again when it has names that nobody asks for.
+// verify loads the output in place of the input and compares the resulting options. It returns true if it found new
+// unreferenced names, in which case the output must be generated again.
 func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld := newLoader(env)
 	ld.texts[w.file.path], ld.converted, ld.start = w.Text, w.file.path, w.start
@@ -292,7 +296,7 @@ func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 	_, err := ld.result()
 	for _, e := range flattenErrors(err) {
 		if bad, ok := errors.AsType[*Error](e); ok && bad.File == w.file.file {
-			e = fmt.Errorf("line %d of the result: %w", bad.Line, bad.Err)
+			e = fmt.Errorf("line %d of the output: %w", bad.Line, bad.Err)
 		}
 		w.Mistakes = append(w.Mistakes, e.Error())
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 )
 
-// TestConvertScripts converts the file of each script and compares text and remarks with what is wanted.
+// TestConvertScripts converts the first file of each script and compares the output, remarks and errors with the
+// expected ones.
 func TestConvertScripts(t *testing.T) {
 	eachScript(t, "testdata/convert/*.txtar", func(t *testing.T, s script) {
 		archive, part := s.Archive, s.files
@@ -23,7 +24,7 @@ func TestConvertScripts(t *testing.T) {
 		}
 		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "mistakes", Data: []byte(joinLines(c.Mistakes))}}
 		if !c.Same && len(c.Mistakes) == 0 && part["differs"] == "" {
-			t.Errorf("the result means something else:\n%s", c.Text)
+			t.Errorf("the output is not equivalent to the input:\n%s", c.Text)
 		}
 		if *update {
 			archive.Files = slices.DeleteFunc(archive.Files, func(f txtar.File) bool {
@@ -43,13 +44,13 @@ func TestConvertScripts(t *testing.T) {
 	})
 }
 
-// What was converted on one machine, and by itself, is right on others and where another file includes it.
+// A file converted alone in one environment keeps its meaning in another environment and when another file includes it.
 func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 	for name, tt := range map[string]struct{ old, main string }{
-		"a name made of a variable":         {"[uwsgi]\nport-prod = 80\nport-dev = 8080\nhttp-socket = :%(port-$(STAGE))\n", ""},
-		"a file that others include":        {"[uwsgi]\nbase = /srv\n", "[uwsgi]\ninclude = common.ini\ndata = %(base)/x\n"},
-		"a section for one of them":         {"[uwsgi]\nif-env = PROD\nini = :prod\nendif =\n[prod]\njunk = 1\ndata = %(dat)/x\ndat = /srv\n", ""},
-		"the same, by the name of the file": {"[cohort]\nif-env = PROD\nini = common.ini:prod\nendif =\n[prod]\nprocesses = 4\nnode = n1\n", ""},
+		"placeholder name from a variable":   {"[uwsgi]\nport-prod = 80\nport-dev = 8080\nhttp-socket = :%(port-$(STAGE))\n", ""},
+		"included file":                      {"[uwsgi]\nbase = /srv\n", "[uwsgi]\ninclude = common.ini\ndata = %(base)/x\n"},
+		"conditional section":                {"[uwsgi]\nif-env = PROD\nini = :prod\nendif =\n[prod]\njunk = 1\ndata = %(dat)/x\ndat = /srv\n", ""},
+		"conditional section with file name": {"[cohort]\nif-env = PROD\nini = common.ini:prod\nendif =\n[prod]\nprocesses = 4\nnode = n1\n", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
@@ -76,13 +77,13 @@ func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 			write("common.ini", c.Text)
 			now, err := Load(file, nil, lookupEnv)
 			if err != nil || !slices.EqualFunc(was.Options, now.Options, func(a, b Setting) bool { return a.Name == b.Name && a.value == b.value }) {
-				t.Errorf("%s\nbecomes\n%s\nwhich comes to %v, not %v (%v)", tt.old, c.Text, now.Options, was.Options, err)
+				t.Errorf("%s\nconverts to\n%s\nwhich loads as %v, want %v (%v)", tt.old, c.Text, now.Options, was.Options, err)
 			}
 		})
 	}
 }
 
-// A text that cannot be read does not pass for an empty one.
+// A file with a syntax error must not be converted as if it were empty.
 func TestConvertReportsSyntaxErrors(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("a.yaml", []byte("uwsgi:\n  node: [\n"), 0o600); err != nil {

@@ -15,22 +15,22 @@ type cronParser struct {
 	*parserState
 	legions *legionParser
 
-	defaultTimeout time.Duration // of jobs that have none of their own
+	defaultTimeout time.Duration // cron-harakiri: timeout of jobs that do not set their own
 }
 
-// options makes the rows of what runs by the clock.
+// options returns the option definitions for scheduled jobs.
 func (p *cronParser) options() []option {
 	return []option{
-		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: a command that runs on every node when the clock shows this. -1 is any, -N every N; crontab's 0 3 * * mon-fri, @daily and @every 90s work too", group: groupDaemons, kind: kindList, set: p.setCron(false, false)},
-		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: kindList, set: p.setCron(false, true)},
-		{name: "legion-cron", aliases: []string{"cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, where the legion's lord is, once in the whole cluster", group: groupDaemons, kind: kindList, set: p.setCron(true, false)},
-		{name: "unique-legion-cron", aliases: []string{"unique-cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: the same, and it does not begin while it still runs", group: groupDaemons, kind: kindList, set: p.setCron(true, true)},
-		{name: "cron2", help: "KEY=VALUE,... COMMAND: the same with keys, which may all be left out: minute, hour, day, month, week, every, tz, legion, unique, harakiri, name, jitter, missed=skip|run-once", group: groupDaemons, kind: kindList, set: p.setCron2},
-		{name: "cron-harakiri", help: "TIME: most time a command of cron may take, if it has no harakiri of its own", group: groupDaemons, set: setPositiveDuration(&p.defaultTimeout)},
+		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on every node on a schedule. -1 means any value and -N means every N; crontab syntax such as 0 3 * * mon-fri, @daily and @every 90s also works", group: groupDaemons, kind: kindList, set: p.setCron(false, false)},
+		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but skip a run while the previous one is still running", group: groupDaemons, kind: kindList, set: p.setCron(false, true)},
+		{name: "legion-cron", aliases: []string{"cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but run the command only on the legion's lord, once for the whole cluster", group: groupDaemons, kind: kindList, set: p.setCron(true, false)},
+		{name: "unique-legion-cron", aliases: []string{"unique-cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like legion-cron, but skip a run while the previous one is still running", group: groupDaemons, kind: kindList, set: p.setCron(true, true)},
+		{name: "cron2", help: "KEY=VALUE,... COMMAND: like cron, with optional keys: minute, hour, day, month, week, every, tz, legion, unique, harakiri, name, jitter, missed=skip|run-once", group: groupDaemons, kind: kindList, set: p.setCron2},
+		{name: "cron-harakiri", help: "TIME: timeout for cron jobs that do not set their own harakiri", group: groupDaemons, set: setPositiveDuration(&p.defaultTimeout)},
 	}
 }
 
-// unlimited marks a job until all is read: cron-harakiri is not for it.
+// unlimited is the temporary timeout of a job with harakiri=0. It keeps finish from applying cron-harakiri to that job.
 const unlimited = -1
 
 func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
@@ -51,17 +51,17 @@ func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 	}
 }
 
-// cronKeys are the keys of cron2, those of the schedule first.
+// cronKeys lists the keys of cron2. The five schedule fields come first, in crontab order.
 var cronKeys = []string{"minute", "hour", "day", "month", "week", "every", "tz", "legion", "unique", "harakiri", "name", "jitter", "missed"}
 
-// setCron2 reads KEY=VALUE,... COMMAND. Without a = in the first word all of it is the command, as in uWSGI.
+// setCron2 parses KEY=VALUE,... COMMAND. As in uWSGI, the whole value is the command if its first word contains no =.
 func (p *cronParser) setCron2(e entry) error {
 	keys, command := cutWord(e.value)
 	if !strings.Contains(keys, "=") {
 		keys, command = "", e.value
 	}
 	if command == "" {
-		return errors.New("the command is missing: write KEY=VALUE,... COMMAND")
+		return errors.New("missing command: use KEY=VALUE,... COMMAND")
 	}
 	pairs, err := parsePairs(keys)
 	if err != nil {
@@ -84,7 +84,7 @@ func (p *cronParser) setCron2(e entry) error {
 	job.Schedule, err = cron.Parse(fields)
 	if every != "" && err == nil {
 		if fields != [5]string{"*", "*", "*", "*", "*"} {
-			err = errors.New("every does not go with minute, hour, day, month and week")
+			err = errors.New("every cannot be combined with minute, hour, day, month or week")
 		} else {
 			job.Schedule, err = cron.Every(every)
 		}
@@ -99,7 +99,7 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 	switch kv.key {
 	case "tz":
 		if job.Zone, err = time.LoadLocation(kv.value); err != nil || kv.value == "" {
-			err = fmt.Errorf("%q is no time zone: write a name such as Europe/Berlin or UTC", kv.value)
+			err = fmt.Errorf("unknown time zone %q; use a name such as Europe/Berlin or UTC", kv.value)
 		}
 	case "legion":
 		_, err = p.legions.find(kv.value)
@@ -119,9 +119,9 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 		err = setChoice(&job.RunOnce, "skip", "run-once")(entry{value: kv.value})
 	default:
 		if suggestion, found := suggestName(kv.key, cronKeys); found {
-			return fmt.Errorf("%s is no key of cron2: did you mean %s?", quoteName(kv.key), suggestion)
+			return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(kv.key), suggestion)
 		}
-		return fmt.Errorf("%s is no key of cron2: there are %s", quoteName(kv.key), strings.Join(cronKeys, ", "))
+		return fmt.Errorf("unknown key %s; valid keys are %s", quoteName(kv.key), strings.Join(cronKeys, ", "))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", kv.key, err)
@@ -140,19 +140,19 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 	}
 	if job.Named {
 		if i := named(job.Name); i >= 0 {
-			return fmt.Errorf("the job of %s is called %s already", (*jobs)[i].Where, job.Name)
+			return fmt.Errorf("the job at %s is already named %s", (*jobs)[i].Where, job.Name)
 		}
 	} else {
 		job.Name = uniqueName(programName(job.Command, "job"), func(name string) bool { return named(name) >= 0 })
 	}
 	if i := slices.IndexFunc(*jobs, func(j cron.Job) bool { return j.Key() == job.Key() }); i >= 0 {
-		return fmt.Errorf("this is the same job as that of %s: give it another name= in cron2 if it is to run twice", (*jobs)[i].Where)
+		return fmt.Errorf("duplicate of the job at %s; to run it twice, use cron2 with a different name=", (*jobs)[i].Where)
 	}
 	*jobs = append(*jobs, job)
 	return job.Check()
 }
 
-// finish gives the common limit to those that have none of their own.
+// finish applies cron-harakiri to the jobs that have no timeout of their own.
 func (p *cronParser) finish() {
 	for i := range p.config.Crons {
 		switch j := &p.config.Crons[i]; j.Limit {

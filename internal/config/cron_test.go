@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// The example of jobs is right as it stands, and with the lines that make it a cluster.
+// The cron example loads without notices, both unchanged and with its cluster options uncommented.
 func TestExampleCron(t *testing.T) {
 	text, err := os.ReadFile("../../examples/cron.ini")
 	if err != nil {

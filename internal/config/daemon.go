@@ -18,7 +18,7 @@ type daemonParser struct {
 	*parserState
 	legions *legionParser
 
-	stopGrace time.Duration // of all daemons; 0: each its own
+	stopGrace time.Duration // daemons-stop-grace; 0 keeps each daemon's default
 	apps      []appSpec
 	mules     []muleSpec
 	isolate   daemons.Isolation
@@ -28,24 +28,24 @@ type daemonParser struct {
 // options returns the option definitions for daemons, apps and mules.
 func (p *daemonParser) options() []option {
 	return append([]option{
-		{name: "attach-daemon", help: "COMMAND: a program that is kept running on every node", group: groupDaemons, kind: kindList, set: p.setDaemon},
-		{name: "legion-attach-daemon", help: "NAME COMMAND: a program that runs only where the legion's lord is", group: groupDaemons, kind: kindList, set: p.legionDaemon(false)},
-		{name: "smart-attach-daemon", help: "PIDFILE[,TRIES] COMMAND: the same for a program that goes to the background and writes PIDFILE", group: groupDaemons, kind: kindList, set: p.setSmartDaemon},
-		{name: "legion-smart-attach-daemon", help: "NAME PIDFILE[,TRIES] COMMAND: the same, only where the legion's lord is", group: groupDaemons, kind: kindList, set: p.legionDaemon(true)},
-		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: an application: a program that is kept running, and gets the requests below PREFIX. It listens on the unix socket that is %(sock) in COMMAND, and COHORT_SOCKET in its environment. With ready it gets none before it answers PATH well. instances: that many processes; they are exchanged one after the other when FILE is touched, and when this line has changed", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
-		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: a program that is kept running and gets the messages of the action mule:NAME, each of which goes to one of its processes: whoever connects to the unix socket that is %(sock) in COMMAND, and COHORT_SOCKET in its environment, reads one message. queue: so many may wait", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
-		{name: "touch-mules-reload", help: "FILE: when it is touched new processes take the place of those of all mules, one after the other", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
-		{name: "daemons-stop-grace", help: "TIME: from SIGTERM to SIGKILL of every daemon, and of commands that run once; a daemon of a legion has at most the stop-grace of legion-timing", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
-		{name: pidNamespace, help: "auto|off|on: have the kernel kill daemons together with their guardian, those in the background too; needs CAP_SYS_ADMIN. Inside they have other pids: a pidfile that a daemon writes is of no use outside. auto: only daemons of legions, but for smart ones and those that share a legion with one. on: all daemons, and no start where it is not possible. Hooks are outside", group: groupDaemons, defaultText: "auto", set: p.setIsolation},
+		{name: "attach-daemon", help: "COMMAND: run a program on every node and restart it when it exits", group: groupDaemons, kind: kindList, set: p.setDaemon},
+		{name: "legion-attach-daemon", help: "NAME COMMAND: like attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(false)},
+		{name: "smart-attach-daemon", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that daemonizes itself and writes PIDFILE", group: groupDaemons, kind: kindList, set: p.setSmartDaemon},
+		{name: "legion-smart-attach-daemon", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(true)},
+		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
+		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. queue is the maximum number of waiting messages", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
+		{name: "touch-mules-reload", help: "FILE: restart all mule processes, one at a time, when this file is touched", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
+		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands; for a legion's daemons, the stop-grace of legion-timing is the upper limit", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
+		{name: pidNamespace, help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, and startup fails if namespaces are unavailable. Hooks always run outside the namespace", group: groupDaemons, defaultText: "auto", set: p.setIsolation},
 	}, p.extendedOptions()...)
 }
 
-// defaultStopGrace is how long uWSGI waits for a daemon before it kills it (core/daemons.c).
+// defaultStopGrace is the default time between SIGTERM and SIGKILL for a daemon. It matches uWSGI's core/daemons.c.
 const defaultStopGrace = 3 * time.Second
 
 const pidNamespace = "daemon-pid-namespace"
 
-var errSmartDaemonSyntax = errors.New("the command is missing: write PIDFILE[,TRIES] COMMAND")
+var errSmartDaemonSyntax = errors.New("missing command: use PIDFILE[,TRIES] COMMAND")
 
 func (p *daemonParser) setDaemon(e entry) error { return p.addDaemon(e, "", e.value) }
 
@@ -90,7 +90,7 @@ func (p *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 
 func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 	if command == "" {
-		return errors.New("the command is missing")
+		return errors.New("missing command")
 	}
 	p.config.Daemons = append(p.config.Daemons, daemons.Daemon{
 		Name:       p.daemonName(command),
@@ -103,12 +103,12 @@ func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 	return nil
 }
 
-// daemonName is the name of the program, with a number from the second one on.
+// daemonName derives a unique daemon name from the executable in command.
 func (p *daemonParser) daemonName(command string) string {
 	return uniqueName(programName(command, "daemon"), p.hasDaemon)
 }
 
-// programName is the name of a command's program, or another word where it has none.
+// programName returns the base name of the executable in a shell command, or fallback if that is not a valid name.
 func programName(command, fallback string) string {
 	for rest := command; rest != ""; {
 		var w string
@@ -124,7 +124,7 @@ func programName(command, fallback string) string {
 	return fallback
 }
 
-// uniqueName is a name that is not taken yet.
+// uniqueName returns name, or if that is taken, the first free one of name-2, name-3 and so on.
 func uniqueName(name string, taken func(string) bool) string {
 	free := name
 	for n := 2; taken(free); n++ {
@@ -149,7 +149,7 @@ func (p *daemonParser) setIsolation(e entry) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%q is none of auto, off and on", e.value)
+	return fmt.Errorf("%q must be one of auto, off or on", e.value)
 }
 
 func (p *daemonParser) finishDaemons() {
@@ -161,12 +161,12 @@ func (p *daemonParser) finishDaemons() {
 		switch {
 		case d.Isolate == daemons.IsolateOff:
 		case d.Legion == "" && p.isolate == daemons.IsolateAuto:
-			d.Isolate = daemons.IsolateOff // it may write a pidfile of which we do not know
+			d.Isolate = daemons.IsolateOff // it may write a pidfile that cohort does not know about
 		default:
 			d.Isolate = p.isolate
 		}
 		if p.isolate == daemons.IsolateOn && outside {
-			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on does not go with the pidfile of %s (%s): pids inside are others. Write auto", pidNamespace, d.Name, d.Where))
+			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Where))
 		}
 	}
 }

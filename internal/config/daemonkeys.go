@@ -14,14 +14,14 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// extendedOptions makes the rows of daemons of which more is to be said than their command.
+// extendedOptions returns the definitions of the daemon options that set more than a command, such as attach-daemon2.
 func (p *daemonParser) extendedOptions() []option {
 	rows := []option{
-		{name: "attach-control-daemon", help: "COMMAND: as attach-daemon, and the node stops when it ends", set: p.setControlDaemon},
-		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]: as attach-daemon. touch: a new process takes the place of the old one when a file is touched. control: the node stops when it ends. pidfile: it goes to the background and writes FILE; with daemonize it does not, and the node writes FILE", set: p.setKeyedDaemon},
-		{name: "legion-attach-daemon2", help: "NAME cmd=COMMAND[,...]: the same, only where the legion's lord is", set: p.setKeyedLegionDaemon},
-		{name: "smart-attach-daemon2", help: "PIDFILE[,TRIES] COMMAND: a program that stays in the foreground, for which the node writes PIDFILE", set: func(e entry) error { return p.addForegroundDaemon(e, "", e.value) }},
-		{name: "legion-smart-attach-daemon2", help: "NAME PIDFILE[,TRIES] COMMAND: the same, only where the legion's lord is", set: p.setForegroundLegionDaemon},
+		{name: "attach-control-daemon", help: "COMMAND: like attach-daemon, but shut the node down when the program exits", set: p.setControlDaemon},
+		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]: like attach-daemon, with more settings. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE", set: p.setKeyedDaemon},
+		{name: "legion-attach-daemon2", help: "NAME cmd=COMMAND[,...]: like attach-daemon2, but run the program only on the legion's lord", set: p.setKeyedLegionDaemon},
+		{name: "smart-attach-daemon2", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a foreground program whose PIDFILE the node writes", set: func(e entry) error { return p.addForegroundDaemon(e, "", e.value) }},
+		{name: "legion-smart-attach-daemon2", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon2, but run the program only on the legion's lord", set: p.setForegroundLegionDaemon},
 	}
 	for i := range rows {
 		rows[i].group, rows[i].kind = groupDaemons, kindList
@@ -49,7 +49,8 @@ func (p *daemonParser) setForegroundLegionDaemon(e entry) error {
 	return p.addForegroundDaemon(e, l.Name, rest)
 }
 
-// addForegroundDaemon adds one whose pidfile the node writes. Nobody looks at the file then, so TRIES have no meaning.
+// addForegroundDaemon adds a daemon that stays in the foreground and whose pidfile the node writes. TRIES is ignored,
+// because the pidfile is never polled.
 func (p *daemonParser) addForegroundDaemon(e entry, legion, rest string) error {
 	file, command := cutWord(rest)
 	file, _, _ = strings.Cut(file, ",")
@@ -63,7 +64,8 @@ func (p *daemonParser) addForegroundDaemon(e entry, legion, rest string) error {
 	return nil
 }
 
-// wrapWithPidfile has a daemon's shell write its number, which must be the one that others know it by.
+// wrapWithPidfile changes the command of d so that its shell writes its PID to file. It disables the PID namespace, so
+// that the PID is valid on the host.
 func wrapWithPidfile(d *daemons.Daemon, file string) {
 	d.Command = "echo $$ >" + daemons.Quote(file) + "; exec /bin/sh -c " + daemons.Quote(d.Command)
 	d.Isolate = daemons.IsolateOff
@@ -79,21 +81,21 @@ func (p *daemonParser) setKeyedLegionDaemon(e entry) error {
 
 func (p *daemonParser) setKeyedDaemon(e entry) error { return p.addKeyedDaemon(e, "", e.value) }
 
-// daemonKeys is a daemon as its keys have it.
+// daemonKeys holds the unparsed key values of an attach-daemon2 option.
 type daemonKeys struct {
 	command, name, legion, pidfile, freq, uid, gid, dir, env, signal, touch string
 
 	control, foreground bool
 }
 
-// ignoredDaemonKeys are those of uWSGI that change nothing here: a daemon that is in the ini as before goes on when that is read
-// again, whoever fails waits longer each time, reads from /dev/null, and all processes of a daemon are stopped.
+// ignoredDaemonKeys are uWSGI's attach-daemon2 keys that have no effect. In cohort, an unchanged daemon keeps running
+// across a reload, restarts always back off, stdin is /dev/null, and stopping a daemon stops all its processes.
 var ignoredDaemonKeys = map[string]bool{"reloadsignal": true, "reload_signal": true, "max_throttle": true, "stdin": true, "notifypid": true, "ns_pid": true}
 
 func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	pairs, err := parsePairs(value)
 	if err != nil {
-		return fmt.Errorf("%w; a comma of the command itself needs a backslash before it", err)
+		return fmt.Errorf("%w; escape commas in the command with a backslash", err)
 	}
 	k := daemonKeys{legion: legion}
 	texts := map[string]*string{
@@ -108,9 +110,9 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		case flags[kv.key] != nil:
 			*flags[kv.key] = parseBool(kv.value)
 		case ignoredDaemonKeys[kv.key]:
-			p.notice(e.position, "%s: %s has no effect: see attach-daemon2 in parity.md", e.key, kv.key)
+			p.notice(e.position, "%s: %s has no effect; see attach-daemon2 in docs/parity.md", e.key, kv.key)
 		default:
-			return fmt.Errorf("%q is none of cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, pidfile, freq and daemonize", kv.key)
+			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, pidfile, freq and daemonize", kv.key)
 		}
 	}
 	if err := p.addDaemon(e, k.legion, k.command); err != nil {
@@ -123,15 +125,15 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	return err
 }
 
-// applyKeys gives a new daemon what its keys say.
+// applyKeys validates the attach-daemon2 keys k and applies them to the new daemon d.
 func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 	switch {
 	case k.legion != "" && k.control:
-		return errors.New("control is for daemons of no legion: a node that is not lord runs none of its daemons")
+		return errors.New("control cannot be combined with legion, because a legion's daemons run only on its lord")
 	case k.legion != "" && k.touch != "":
-		return errors.New("touch is for daemons of no legion: legion-touch-exec = NAME FILE COMMAND runs what makes this one read its files again")
+		return errors.New("touch cannot be combined with legion; use legion-touch-exec = NAME FILE COMMAND with a command that reloads the daemon")
 	case k.foreground && k.pidfile == "":
-		return errors.New("daemonize needs pidfile=FILE")
+		return errors.New("daemonize requires pidfile=FILE")
 	}
 	if k.legion != "" {
 		if _, err := p.legions.find(k.legion); err != nil {
@@ -173,15 +175,15 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 func (p *daemonParser) rename(d *daemons.Daemon, name string) error {
 	switch old := d.Name; {
 	case !syntax.IsName(name):
-		return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", name)
+		return fmt.Errorf("invalid name %q: use letters, digits, '.', '-' and '_'", name)
 	case old != name && p.hasDaemon(name):
-		return fmt.Errorf("there is a daemon %q already: give this one another name", name)
+		return fmt.Errorf("daemon %q is already defined; choose another name", name)
 	}
 	d.Name = name
 	return nil
 }
 
-// parseSignal takes a number or a name, with SIG or without.
+// parseSignal parses a signal number or a signal name, with or without the SIG prefix.
 func parseSignal(text string) (syscall.Signal, error) {
 	name := "SIG" + strings.TrimPrefix(strings.ToUpper(text), "SIG")
 	if n, err := strconv.Atoi(text); err == nil && n > 0 && n <= 64 {
@@ -189,7 +191,7 @@ func parseSignal(text string) (syscall.Signal, error) {
 	} else if s := unix.SignalNum(name); s != 0 {
 		return s, nil
 	}
-	return 0, fmt.Errorf("%q is no signal: write its name, such as INT, or its number", text)
+	return 0, fmt.Errorf("unknown signal %q; use a name such as INT, or a number", text)
 }
 
 func parseEnvList(text string) ([]string, error) {
@@ -205,13 +207,14 @@ func parseEnvList(text string) ([]string, error) {
 	return all, nil
 }
 
-// lookupCredential is a user with its groups, or with the group alone that is given.
+// lookupCredential resolves a user and an optional group, by name or numeric ID. Without a group, it uses the user's
+// primary and supplementary groups. It returns nil if both are empty.
 func lookupCredential(name, group string) (*syscall.Credential, error) {
 	if name == "" && group == "" {
 		return nil, nil
 	}
 	if name == "" {
-		return nil, errors.New("gid needs uid=USER")
+		return nil, errors.New("gid requires uid=USER")
 	}
 	u, err := user.Lookup(name)
 	if err != nil {
@@ -220,15 +223,15 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	switch {
 	case err == nil:
 	case group == "" || !isNumericID(name):
-		return nil, fmt.Errorf("there is no user %q", name)
+		return nil, fmt.Errorf("unknown user %q", name)
 	default:
-		u = &user.User{Uid: name} // a number that has no name here
+		u = &user.User{Uid: name} // a numeric UID without a passwd entry
 	}
 	var all []string
 	if group == "" {
 		group = u.Gid
 		if all, err = u.GroupIds(); err != nil {
-			return nil, fmt.Errorf("the groups of %s: %w", name, err)
+			return nil, fmt.Errorf("look up groups of user %s: %w", name, err)
 		}
 	} else if g, err := user.LookupGroup(group); err == nil {
 		group = g.Gid
@@ -237,7 +240,7 @@ func lookupCredential(name, group string) (*syscall.Credential, error) {
 	for _, text := range append([]string{u.Uid, group}, all...) {
 		id, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
-			return nil, fmt.Errorf("there is no group %q", text)
+			return nil, fmt.Errorf("unknown group %q", text)
 		}
 		ids = append(ids, uint32(id))
 	}

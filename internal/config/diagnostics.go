@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// commandLine stands where a file name would, for options given after the file.
+// commandLine is used as the file name of options given on the command line.
 const commandLine = "command line"
 
-// Error is a mistake in a file of options, at the place where it was made.
+// Error is a configuration error with the position at which it occurred.
 type Error struct {
-	File string   // as it was given, or "command line"
-	Line int      // from 1, on the command line the word behind the file; 0 is the whole file
-	From []string // "file:line" of what included the file, the nearest first; none for that of the command line
+	File string   // file name as given, or "command line"
+	Line int      // 1-based line or argument number; 0 for the whole file
+	From []string // include chain as "file:line", innermost first; empty for the main file
 	Err  error
 }
 
@@ -30,7 +30,7 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// position is where something was written.
+// position is a file name and line number in the configuration.
 type position struct {
 	file string
 	line int
@@ -43,13 +43,14 @@ func (p position) String() string {
 	return fmt.Sprintf("%s:%d", p.file, p.line)
 }
 
-// pendingNotice is a notice that is still to be put in order.
+// pendingNotice is a warning that has not yet been sorted into Config.Notices.
 type pendingNotice struct {
 	position
 	text string
 }
 
-// diagnostics collects the errors and notices of one Load, and the order of the files, by which they are sorted.
+// diagnostics collects the errors and notices of one Load. It also records the order in which files were opened, to
+// sort them.
 type diagnostics struct {
 	errs     []*Error
 	notices  []pendingNotice
@@ -73,7 +74,7 @@ func (d *diagnostics) fail(at position, err error) {
 	d.errs = append(d.errs, &Error{File: at.file, Line: at.line, Err: err})
 }
 
-// failOnce tells of each topic only where it was met first.
+// failOnce records an error unless the same topic was already reported.
 func (d *diagnostics) failOnce(topic string, at position, err error) {
 	if !d.reported[topic] {
 		d.reported[topic] = true
@@ -85,7 +86,7 @@ func (d *diagnostics) notice(at position, format string, args ...any) {
 	d.notices = append(d.notices, pendingNotice{at, fmt.Sprintf(format, args...)})
 }
 
-// noticeOnce tells of each topic only where it was met first.
+// noticeOnce records a notice unless the same topic was already reported.
 func (d *diagnostics) noticeOnce(topic string, at position, format string, args ...any) {
 	if d.reported[topic] {
 		return
@@ -94,7 +95,7 @@ func (d *diagnostics) noticeOnce(topic string, at position, format string, args 
 	d.notice(at, format, args...)
 }
 
-// includeChain are the places that led to a file, the nearest first.
+// includeChain returns the positions of the include directives that led to file, innermost first.
 func (d *diagnostics) includeChain(file string) (chain []string) {
 	for range maxIncludeDepth {
 		at, found := d.includedAt[file]
@@ -122,7 +123,7 @@ func (d *diagnostics) fileRank(file string) int {
 	return rank
 }
 
-// readError drops the path from a file error: the place before it names the file already.
+// readError wraps a file error and removes its path, because the caller's message already names the file.
 func readError(err error) error {
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {

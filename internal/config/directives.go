@@ -2,27 +2,28 @@ package config
 
 import "github.com/cohortd/cohort/internal/config/syntax"
 
-// directives makes the rows of the words that act at once, while the lines behind them are still to be read.
+// directives returns the definitions of the preprocessor directives. Unlike options, they take effect while the file is
+// being read.
 func (pp *preprocessor) directives() []option {
 	row := func(name, help string, now func(*sourceFile, entry), aliases ...string) option {
 		return option{name: name, help: help, group: groupLanguage, kind: kindList, directive: now, aliases: aliases}
 	}
 	rows := []option{
-		row("set", "NAME=VALUE: the same as the line NAME = VALUE", pp.setDirective),
-		row("set-placeholder", "NAME=VALUE: a value for %(NAME), and never an option", pp.setDirective, "set-ph"),
-		row("include", "FILE[:SECTION]: read the file here; its name tells whether it is ini, yaml, json or xml", pp.includeDirective(syntax.Auto)),
-		row("ini", "[FILE]:SECTION or FILE: read an ini file here, or another section of this one", pp.includeDirective(syntax.INI)),
-		row("yaml", "FILE[:SECTION]: read a YAML file here", pp.includeDirective(syntax.YAML), "yml"),
-		row("json", "FILE[:SECTION]: read a JSON file here", pp.includeDirective(syntax.JSON), "js"),
-		row("xml", "FILE[:ID]: read an XML file here", pp.includeDirective(syntax.XML), "xmlconfig"),
-		{name: "inherit", help: "FILE[:SECTION]: read the file behind all others; its name may have %(), $() and @()", group: groupLanguage, kind: kindList, set: ignore},
-		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: a new option that stands for others, with $1 for the first word of its value; they come before all that are not made so", pp.declareMacro),
-		row("declare-option2", "NAME=OPTION=VALUE[;OPTION=VALUE...]: the same, and they stay where they are", pp.declareMacro),
-		row("for", "WORD WORD...: the lines behind it once for each word, which is %(_) there", pp.loopDirective(splitWords)),
-		row("for-glob", "PATTERN: once for each file of that name", pp.loopDirective(globItems)),
-		row("for-readline", "FILE: once for each line of the file", pp.loopDirective(fileLines)),
-		row("for-times", "N: once for each number from 1 to N", pp.loopDirective(countItems)),
-		row("endfor", "ends a for", pp.strayEnd, "end-for"),
+		row("set", "NAME=VALUE: same as the line NAME = VALUE", pp.setDirective),
+		row("set-placeholder", "NAME=VALUE: define %(NAME) without setting an option", pp.setDirective, "set-ph"),
+		row("include", "FILE[:SECTION]: include a file here; its extension selects INI, YAML, JSON or XML", pp.includeDirective(syntax.Auto)),
+		row("ini", "[FILE]:SECTION or FILE: include an INI file, or another section of this file", pp.includeDirective(syntax.INI)),
+		row("yaml", "FILE[:SECTION]: include a YAML file", pp.includeDirective(syntax.YAML), "yml"),
+		row("json", "FILE[:SECTION]: include a JSON file", pp.includeDirective(syntax.JSON), "js"),
+		row("xml", "FILE[:ID]: include an XML file", pp.includeDirective(syntax.XML), "xmlconfig"),
+		{name: "inherit", help: "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()", group: groupLanguage, kind: kindList, set: ignore},
+		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a macro option that expands to other options, with $1 for the first word of its value; they are applied before all other options", pp.declareMacro),
+		row("declare-option2", "NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options stay in place", pp.declareMacro),
+		row("for", "WORD WORD...: repeat the following lines for each word, which is available as %(_)", pp.loopDirective(splitWords)),
+		row("for-glob", "PATTERN: like for, over the paths that match PATTERN", pp.loopDirective(globItems)),
+		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(fileLines)),
+		row("for-times", "N: like for, over the numbers 1 to N", pp.loopDirective(countItems)),
+		row("endfor", "end a for block", pp.strayEnd, "end-for"),
 	}
 	for _, c := range conditions {
 		var names, notNames []string
@@ -32,12 +33,12 @@ func (pp *preprocessor) directives() []option {
 		}
 		argument, what := c.splitHelp()
 		rows = append(rows,
-			row("if-"+c.name, argument+"the lines behind it count if "+what, pp.conditionDirective(c, false), append(names, "if"+c.name)...),
-			row("if-not-"+c.name, argument+"the lines behind it count unless "+what, pp.conditionDirective(c, true), append(notNames, "ifnot"+c.name)...))
+			row("if-"+c.name, argument+"apply the following lines if "+what, pp.conditionDirective(c, false), append(names, "if"+c.name)...),
+			row("if-not-"+c.name, argument+"apply the following lines unless "+what, pp.conditionDirective(c, true), append(notNames, "ifnot"+c.name)...))
 	}
 	rows = append(rows,
-		row("else", "the lines behind it count if those before did not", pp.strayElse),
-		row("endif", "ends an if; the word end ends both", pp.strayEnd, "end-if", "end"))
+		row("else", "apply the following lines if the condition of the open if is false", pp.strayElse),
+		row("endif", "end an if block; end closes either kind of block", pp.strayEnd, "end-if", "end"))
 	for i, o := range rows {
 		_, _, takes := o.splitHelp()
 		if !takes {

@@ -8,27 +8,28 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// disposition is what becomes of an option.
+// disposition is how cohort treats a configuration key.
 type disposition int
 
 const (
 	dispositionSupported   disposition = iota
-	dispositionPlaceholder             // no option, but some %(name) or if-opt asks for it
-	dispositionNoOp                    // accepted, and there is nothing to do
-	dispositionIgnored                 // accepted, and told
+	dispositionPlaceholder             // not an option, but referenced by a %(name) or an if-opt
+	dispositionNoOp                    // accepted silently; cohort needs no such setting
+	dispositionIgnored                 // accepted with a notice; has no effect
 	dispositionUnsupported
-	dispositionUnknown // nobody knows it
+	dispositionUnknown // neither a cohort nor a uWSGI option
 )
 
 func (f disposition) String() string {
-	return [...]string{"works", "placeholder", "idle", "no effect", "cannot be", "unknown"}[f]
+	return [...]string{"supported", "placeholder", "no-op", "ignored", "unsupported", "unknown"}[f]
 }
 
-// classify judges the name of an option. The error says more, where there is more to say.
+// classify returns the disposition of a configuration key. Unless the key is supported or a placeholder, the error
+// explains why.
 func (ld *loader) classify(key string) (disposition, error) {
 	if o, isOption := ld.options[key]; isOption && o.noOp && !ld.used[key] {
 		_, what, _ := o.splitHelp()
-		return dispositionNoOp, fmt.Errorf("option %q has nothing to do here: %s", key, strings.TrimPrefix(what, "accepted; "))
+		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, strings.TrimPrefix(what, "accepted; "))
 	} else if isOption {
 		return dispositionSupported, nil
 	}
@@ -43,23 +44,23 @@ func (ld *loader) classify(key string) (disposition, error) {
 	case classIgnored:
 		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, k.reason)
 	case classNoOp:
-		return dispositionNoOp, fmt.Errorf("option %q has nothing to do here: %s", key, k.reason)
+		return dispositionNoOp, fmt.Errorf("option %q is not needed: %s", key, k.reason)
 	case classUnsupported:
 		return dispositionUnsupported, fmt.Errorf("option %q %s", key, k.reason)
 	}
 	suggestion, misspelt := ld.suggestOption(key)
 	switch {
 	case !syntax.IsName(key):
-		return dispositionUnknown, errors.New("this is no option: write NAME = VALUE, with letters, digits and - in the name")
+		return dispositionUnknown, errors.New("invalid option name: use NAME = VALUE, with letters, digits and '-' in the name")
 	case misspelt:
 		return dispositionUnknown, misspellingError{key, suggestion}
 	}
-	return dispositionUnknown, fmt.Errorf("there is no option %q, and no %%(%s) uses it as a placeholder", key, key)
+	return dispositionUnknown, fmt.Errorf("unknown option %q, and no %%(%s) uses it as a placeholder", key, key)
 }
 
-// misspellingError is the name of an option with some letters wrong.
+// misspellingError reports an unknown option whose name is close to that of a known option.
 type misspellingError struct{ key, suggestion string }
 
 func (m misspellingError) Error() string {
-	return fmt.Sprintf("there is no option %q: did you mean %s?", m.key, m.suggestion)
+	return fmt.Sprintf("unknown option %q; did you mean %s?", m.key, m.suggestion)
 }

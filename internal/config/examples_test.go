@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-// starterExamples are the examples that run as they stand.
+// starterExamples are the example files that run without modification.
 var starterExamples = []string{"../../examples/limiter.ini", "../../examples/legion.ini"}
 
-// Every example is right as it stands, says nothing odd, and forms a cluster of one.
+// Each starter example loads without notices and forms a single-node cluster.
 func TestExamplesFormSingleNodeCluster(t *testing.T) {
 	for _, file := range starterExamples {
 		c, err := Load(file, nil, func(string) (string, bool) { return "", false })
@@ -20,12 +20,12 @@ func TestExamplesFormSingleNodeCluster(t *testing.T) {
 			t.Errorf("Load(%s) = %v, notices %q", file, err, c.Notices)
 		}
 		if c.Cluster.Expect != 1 || c.Cluster.Bind != "127.0.0.1:7400" || !slices.Equal(c.Cluster.Join, []string{"127.0.0.1:7400"}) {
-			t.Errorf("Load(%s) = cluster %+v, want one that begins alone", file, c.Cluster)
+			t.Errorf("Load(%s) = cluster %+v, want a single-node cluster", file, c.Cluster)
 		}
 	}
 }
 
-// The ini that everybody copies first.
+// The first INI example in the README loads without notices.
 func TestReadmeINILoads(t *testing.T) {
 	text, err := os.ReadFile("../../README.md")
 	if err != nil {
@@ -35,18 +35,18 @@ func TestReadmeINILoads(t *testing.T) {
 	ini, _, found := strings.Cut(ini, "```")
 	file := filepath.Join(t.TempDir(), "node.ini")
 	if err := os.WriteFile(file, []byte(ini), 0o600); err != nil || !found {
-		t.Fatalf("no ini in the README, or %v", err)
+		t.Fatalf("README has no INI example, or writing it failed: %v", err)
 	}
 	c, err := Load(file, []string{"--cluster-secret", strings.Repeat("s", 32)}, os.LookupEnv)
 	if err != nil || len(c.Notices) > 0 {
 		t.Fatalf("Load = %v, notices %q", err, c.Notices)
 	}
 	if len(c.Cluster.Join) != c.Cluster.Expect || len(c.Legions) != 1 || c.Legions[0].Secret != "a-secret-of-this-legion" {
-		t.Errorf("Load = %+v, want as many nodes as are expected, and the secret as it is meant", c)
+		t.Errorf("Load = %+v, want one join address per expected node, and the documented legion secret", c)
 	}
 }
 
-// The command lines that stand in an example's comments make three nodes of it.
+// The command lines in the comments of each starter example form a three-node cluster.
 func TestExamplesAsThreeNodes(t *testing.T) {
 	for _, file := range starterExamples {
 		text, err := os.ReadFile(file)
@@ -76,7 +76,7 @@ func TestExamplesAsThreeNodes(t *testing.T) {
 	}
 }
 
-// The lines in comments that begin with an option are right too, when they are taken into use.
+// Each commented-out option in the starter examples is a known option.
 func TestExamplesCommentedOptionsExist(t *testing.T) {
 	for _, file := range starterExamples {
 		text, err := os.ReadFile(file)
@@ -91,13 +91,13 @@ func TestExamplesCommentedOptionsExist(t *testing.T) {
 			name, _, _ := strings.Cut(option, " =")
 			ld := newLoader(nil)
 			if _, isOption := ld.options[name]; !isOption && lookupUWSGIOption(name).class == classUnknown {
-				t.Errorf("%s: %s is no option", file, option)
+				t.Errorf("%s: %s is not an option", file, option)
 			}
 		}
 	}
 }
 
-// The file of docker-compose.yml gets its legion, and the test its secret, behind the file.
+// The Docker Compose example loads when the legion and the secret are given on the command line.
 func TestExampleCompose(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("0123456789abcdef0123456789abcdef\n"), 0o600); err != nil {
@@ -109,7 +109,7 @@ func TestExampleCompose(t *testing.T) {
 	}
 }
 
-// The file for those who come from uWSGI says nothing odd either.
+// The nginx example loads without notices.
 func TestExampleBehindNginx(t *testing.T) {
 	c, err := Load("../../examples/behind-nginx.ini", nil, os.LookupEnv)
 	if err != nil || len(c.Notices) > 0 || len(c.Gateway.Listen) != 1 || c.Gateway.Listen[0].Front != "uwsgi" || len(c.Gateway.To) != len(c.Daemons) {
@@ -117,7 +117,7 @@ func TestExampleBehindNginx(t *testing.T) {
 	}
 }
 
-// The example of error trackers says nothing odd, whichever of the trackers it shows is taken into use.
+// The error tracker example loads without notices for each tracker that it shows.
 func TestExampleAirbrake(t *testing.T) {
 	text, err := os.ReadFile("../../examples/airbrake.ini")
 	if err != nil {
@@ -148,7 +148,7 @@ func TestExampleAirbrake(t *testing.T) {
 	}
 }
 
-// The example of uWSGI 1.9.9's touch-exec says nothing odd.
+// The touch-exec example, taken from uWSGI 1.9.9, loads without notices.
 func TestExampleTouchExec(t *testing.T) {
 	c, err := Load("../../examples/touch-exec.ini", nil, os.LookupEnv)
 	if err != nil || len(c.Notices) > 0 || len(c.Touch.Files) != 2 || c.Touch.Timeout == 0 {
@@ -156,7 +156,7 @@ func TestExampleTouchExec(t *testing.T) {
 	}
 }
 
-// The example of address books is right as it stands, and with the lines of uWSGI that it shows in comments.
+// The CardDAV example loads without notices, both unchanged and with its uWSGI options uncommented.
 func TestExampleCardDAV(t *testing.T) {
 	text, err := os.ReadFile("../../examples/carddav.ini")
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// expandReferences sends all values through the three passes, one after the other: $(NAME), @(FILE), %(name). What one
-// puts in, the next may find something in.
+// expandReferences expands $(NAME), then @(FILE), then %(name) in all values. Each pass also expands references
+// inserted by earlier passes.
 func (pp *preprocessor) expandReferences(entries []entry) []entry {
 	for _, pass := range pp.expanders(entries) {
 		for i, e := range entries {
@@ -19,25 +19,27 @@ func (pp *preprocessor) expandReferences(entries []entry) []entry {
 	return entries
 }
 
-// expanders are made one by one, since the last one looks at what the others left.
+// expanders yields the three expansion passes. They are created lazily, because the placeholder pass must see the
+// values that the first two produce.
 func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpander] {
 	return func(yield func(int, *referenceExpander) bool) {
 		_ = yield(0, pp.envExpander()) && yield(1, pp.fileExpander()) && yield(2, pp.placeholderExpander(entries))
 	}
 }
 
-// envExpander replaces $(NAME) by the environment variable. One that is not set stays as it is written.
+// envExpander returns the pass that replaces $(NAME) with an environment variable. References to unset variables are
+// left unchanged.
 func (pp *preprocessor) envExpander() *referenceExpander {
 	return pp.newExpander("$(", func(e entry, name string) (string, bool) {
 		value, found := pp.env(name)
 		if !found && pp.warnIfUndefined(e, name) {
-			pp.noticeOnce("$("+name, e.position, "the environment variable %s is not set: $(%s) stays as it is written", name, name)
+			pp.noticeOnce("$("+name, e.position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)
 		}
 		return value, found
 	})
 }
 
-// fileExpander replaces @(FILE) by what stands in the file, without the last line break.
+// fileExpander returns the pass that replaces @(FILE) with the contents of the file, without the final newline.
 func (pp *preprocessor) fileExpander() *referenceExpander {
 	return pp.newExpander("@(", func(e entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
@@ -54,9 +56,8 @@ func (pp *preprocessor) fileExpander() *referenceExpander {
 	})
 }
 
-// placeholderExpander replaces %(name) by the first value that any option or unknown key of that name was given,
-// wherever it stands; the command line comes before the file. A name that nobody defines stays as it is
-// written.
+// placeholderExpander returns the pass that replaces %(name) with the first value of the key name, wherever it appears.
+// Command-line values take precedence over files. References to undefined names are left unchanged.
 func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander {
 	first := make(map[string]string, len(entries))
 	for _, fromCommandLine := range []bool{true, false} {
@@ -77,7 +78,7 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 			return evalArithmetic(name, func(operand string) (string, bool) {
 				if _, found := lookup(operand); !found {
 					if pp.warnIfUndefined(e, operand) {
-						pp.noticeOnce("%("+operand, e.position, "nothing defines %s, so it counts for nothing in %%(%s)", operand, truncate(name))
+						pp.noticeOnce("%("+operand, e.position, "placeholder %s is not defined and is treated as empty in %%(%s)", operand, truncate(name))
 					}
 					return "", false
 				}
@@ -86,38 +87,38 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 		}
 		value, found := lookup(name)
 		if !found && pp.warnIfUndefined(e, name) {
-			pp.noticeOnce("%("+name, e.position, "nothing defines %s: %%(%s) stays as it is written", name, name)
+			pp.noticeOnce("%("+name, e.position, "placeholder %s is not defined; %%(%s) is left unexpanded", name, name)
 		}
 		return value, found
 	}
 	return names
 }
 
-// warnIfUndefined tells whether a name that nothing defines is worth a word: log-format is full of %(name) that stand for
-// something else.
+// warnIfUndefined reports whether an undefined reference to name in e deserves a notice. It does not in template
+// options such as log-format, whose %(name) variables are expanded later.
 func (pp *preprocessor) warnIfUndefined(e entry, name string) bool {
 	o, isOption := pp.options[e.key]
 	return syntax.IsName(name) && isOption && !o.template && !e.placeholder
 }
 
-// referenceExpander holds the values that one kind of reference can have. Each is expanded once.
+// referenceExpander expands one kind of reference: $(NAME), @(FILE) or %(name). It caches values and detects cycles.
 type referenceExpander struct {
 	*preprocessor
-	prefix        string // what a reference begins with; ")" ends it
+	prefix        string // "$(", "@(" or "%("
 	lookup        func(e entry, name string) (string, bool)
 	cache         map[string]string
-	inProgress    map[string]bool // names that are just being expanded
-	insertedBytes int             // bytes put in
+	inProgress    map[string]bool // names being expanded, for cycle detection
+	insertedBytes int             // total size of all substitutions
 }
 
 func (pp *preprocessor) newExpander(open string, raw func(e entry, name string) (string, bool)) *referenceExpander {
 	return &referenceExpander{preprocessor: pp, prefix: open, lookup: raw, cache: map[string]string{}, inProgress: map[string]bool{}}
 }
 
-// expand replaces every reference in a value, the innermost first. e is the entry that wants to know.
+// expand replaces every reference in value, innermost first. Errors are reported at the position of e.
 func (s *referenceExpander) expand(e entry, value string) string {
-	// What begins before settled stays, and what was put in before from is expanded already: only its end
-	// may still be the beginning of another reference.
+	// References that start before settled are left unchanged. Text before from is already expanded, but its end may
+	// still be the start of another reference.
 	for settled, from, replaced := 0, 0, 0; replaced < maxSubstitutions && len(value) < maxValueSize; {
 		end := strings.IndexByte(value[from:], ')')
 		if end < 0 {
@@ -136,25 +137,25 @@ func (s *referenceExpander) expand(e entry, value string) string {
 			continue
 		}
 		if s.insertedBytes += len(replacement); s.insertedBytes > maxTotalBytes {
-			s.failOnce("too much", e.position, fmt.Errorf("%s: all that is put in for %s...) has more than %d MiB", syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
+			s.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total", syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
 			return value
 		}
 		value = value[:start] + replacement + value[end+1:]
 		from = start + len(replacement)
 		replaced++
 	}
-	s.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: what it names makes it too long", syntax.Label(e.key)))
+	s.failOnce("too long "+e.position.String(), e.position, fmt.Errorf("%s: value is too long after expansion", syntax.Label(e.key)))
 	return value[:min(len(value), maxValueSize)]
 }
 
 const (
-	maxSubstitutions  = 1000    // in one value
-	maxValueSize      = 1 << 16 // in bytes; placeholders that double each other get there soon
-	maxReferenceDepth = 100     // placeholders that name each other in a chain
+	maxSubstitutions  = 1000    // per value
+	maxValueSize      = 1 << 16 // bytes; stops exponential expansion
+	maxReferenceDepth = 100     // length of a chain of references
 )
 
-// closingParen finds the parenthesis that closes a reference whose name begins at start; the first one in it is at end.
-// A name may have parentheses itself, as paths do.
+// closingParen returns the index of the parenthesis that closes the reference whose name begins at start. Names, such
+// as file paths, may contain balanced parentheses. If there is no match, it returns end, the index of the first ")".
 func closingParen(value string, start, end int) int {
 	depth := 0
 	for i := start; i < len(value); i++ {
@@ -171,17 +172,17 @@ func closingParen(value string, start, end int) int {
 	return end
 }
 
-// resolve gives the expanded value of a name.
+// resolve returns the fully expanded value of name, and whether name is defined.
 func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
 	if value, found := s.cache[name]; found {
 		return value, true
 	}
 	if s.inProgress[name] {
-		s.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) leads back to itself", syntax.Label(e.key), s.prefix, truncate(name)))
+		s.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), s.prefix, truncate(name)))
 		return "", false
 	}
 	if len(s.inProgress) > maxReferenceDepth {
-		s.failOnce("deep "+s.prefix, e.position, fmt.Errorf("%s: %s%s) is too deep: %d names lead to it", syntax.Label(e.key), s.prefix, truncate(name), maxReferenceDepth))
+		s.failOnce("deep "+s.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep", syntax.Label(e.key), s.prefix, truncate(name), maxReferenceDepth))
 		return "", false
 	}
 	s.inProgress[name] = true
@@ -195,7 +196,7 @@ func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
 	return value, true
 }
 
-// firstUnresolved gives the first $(NAME) or %(name) that nothing defined.
+// firstUnresolved returns the first $(NAME) or %(name) reference that remains in an expanded value.
 func firstUnresolved(value string) (reference string, found bool) {
 	for _, open := range []string{"$(", "%("} {
 		if _, rest, ok := strings.Cut(value, open); ok {
@@ -211,5 +212,5 @@ func quoteName(s string) string {
 	if syntax.IsName(strings.TrimLeft(s, "-")) {
 		return `"` + s + `"`
 	}
-	return "this"
+	return "(not shown)"
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// seeds are the inis of all scripts and examples.
+// seeds returns the INI files of all test scripts and starter examples.
 func seeds(f testing.TB) []string {
 	var texts []string
 	scripts, err := filepath.Glob("testdata/*.txtar")
@@ -58,7 +58,7 @@ func FuzzMagicVariables(f *testing.F) {
 	})
 }
 
-// FuzzConvert converts any file. What it makes is read as the same options, unless it says what was lost.
+// FuzzConvert checks that a converted file loads to the same options, unless the conversion reports a lost line.
 func FuzzConvert(f *testing.F) {
 	for _, text := range seeds(f) {
 		f.Add(text, byte(syntax.INI))
@@ -69,7 +69,7 @@ func FuzzConvert(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.json") {
 		f.Add(text, byte(syntax.JSON))
 	}
-	for _, lines := range []string{ // each once became something else
+	for _, lines := range []string{ // regression cases
 		"for = node\nset = %(_)=n1\nendfor", "[%]uwsgi]\nnode = n1", "[uwsgi% ]\nnode = n1", "[uwsgi%]]\nnode = n1",
 		"a b = 1", "base", "a% = 1\ndata = %(a)", "ini = :x\n[x]\nbase = 1", "set = set = base = /srv%% ",
 		"node% = n1", "data = /srv% ", "data = /srv/%T", "home = /srv/app\nmax-fd = %(home)", "x = http\nplugins = %(x),%(x)", "set = set=x=1", "=\nset=%(_)=", "%=n", "set = a%= b",
@@ -100,14 +100,14 @@ func FuzzConvert(f *testing.F) {
 			t.Fatal(err)
 		}
 		lost := slices.ContainsFunc(c.Remarks, func(r Remark) bool { return r.What == "lost" })
-		derived := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a name that is made may be strange: a mistake in [cohort]
+		derived := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a generated name may be unknown, which is an error in [cohort]
 		if !lost && (!c.Same || len(c.Mistakes) > 0 && !derived) {
-			t.Fatalf("%s\nbecomes\n%s\nwhich is not the same: %q", text, c.Text, c.Mistakes)
+			t.Fatalf("%s\nconverts to\n%s\nwhich is not equivalent: %q", text, c.Text, c.Mistakes)
 		}
 	})
 }
 
-// formatSeeds are the files of one name in the scripts of the language.
+// formatSeeds returns the contents of all files with the given name in the preprocessor test scripts.
 func formatSeeds(f *testing.F, name string) (texts []string) {
 	scripts, err := filepath.Glob("testdata/language/*.txtar")
 	if err != nil || len(scripts) == 0 {
@@ -127,7 +127,7 @@ func formatSeeds(f *testing.F, name string) (texts []string) {
 	return texts
 }
 
-// FuzzLoad sends any text and any words through everything.
+// FuzzLoad runs arbitrary file contents and arguments through the whole loader and checks invariants of the result.
 func FuzzLoad(f *testing.F) {
 	for _, text := range seeds(f) {
 		f.Add(text, "--node n1 --cluster=127.0.0.1:7400")
@@ -162,24 +162,24 @@ func FuzzLoad(f *testing.F) {
 	})
 }
 
-// checkPositions looks that every mistake and notice stands in the file or on the command line.
+// checkPositions checks that every error and notice has a position in the file or on the command line.
 func checkPositions(t *testing.T, ld *loader, lines int) *Config {
 	c, err := ld.result()
 	for _, err := range flattenErrors(err) {
 		var e *Error
 		switch {
 		case !errors.As(err, &e):
-			t.Fatalf("%v has no place", err)
+			t.Fatalf("%v has no position", err)
 		case e.File == commandLine && e.Line >= 0:
 		case e.File == "node.ini" && e.Line >= 0 && e.Line <= lines:
-		case isFileName(e.File) && e.Line == 0: // a word of the command line names it, and it is not there
+		case isFileName(e.File) && e.Line == 0: // a missing file named on the command line
 		default:
-			t.Fatalf("%v stands at %q:%d of %d lines", err, e.File, e.Line, lines)
+			t.Fatalf("%v has position %q:%d in a file of %d lines", err, e.File, e.Line, lines)
 		}
 	}
 	for _, n := range c.Notices {
 		if !strings.HasPrefix(n, "node.ini:") && !strings.HasPrefix(n, commandLine+": ") {
-			t.Fatalf("notice without a place: %s", n)
+			t.Fatalf("notice without a position: %s", n)
 		}
 	}
 	return c

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// argument is what stands behind the option's name.
+// argument returns the syntax of the option's value, for error messages.
 func (o option) argument() string {
 	if arg, _, found := o.splitHelp(); found {
 		return arg
@@ -16,8 +16,7 @@ func (o option) argument() string {
 	return "yes or no"
 }
 
-// splitHelp takes "ARGUMENT: what it does" apart. An argument has no blank before its colon unless it is in
-// capitals, as in NAME VOTES.
+// splitHelp splits the help text "ARGUMENT: description" at the first ": ". Boolean and bare options have no argument.
 func (o option) splitHelp() (argument, what string, found bool) {
 	if o.kind == kindBool || o.kind == kindBare {
 		return "", o.help, false
@@ -25,7 +24,7 @@ func (o option) splitHelp() (argument, what string, found bool) {
 	return strings.Cut(o.help, ": ")
 }
 
-// Help writes options, group by group.
+// Help writes the help text for options to w, with a heading for each group.
 func Help(w io.Writer, options []Option) {
 	for i, o := range options {
 		if group := cmp.Or(o.Group, "uwsgi"); i == 0 || group != cmp.Or(options[i-1].Group, "uwsgi") {
@@ -47,8 +46,8 @@ func Help(w io.Writer, options []Option) {
 
 const lineWidth = 120
 
-// Markdown writes all options as tables, one for each group, for docs/options.md. What cohort has not is listed by
-// what is said of it.
+// Markdown writes the option reference (docs/options.md) to w: one table per group, followed by the uWSGI options that
+// cohort does not implement, grouped by reason.
 func Markdown(w io.Writer) {
 	cell := strings.NewReplacer("|", `\|`)
 	group := ""
@@ -58,7 +57,7 @@ func Markdown(w io.Writer) {
 		}
 		if o.Group != group {
 			group = o.Group
-			fmt.Fprintf(w, "## %s%s\n\n| option | value | default | more than once | what it does |\n| --- | --- | --- | --- | --- |\n",
+			fmt.Fprintf(w, "## %s%s\n\n| option | value | default | if repeated | description |\n| --- | --- | --- | --- | --- |\n",
 				strings.ToUpper(group[:1]), group[1:])
 		}
 		name := "`" + strings.Join(append([]string{o.Name}, o.Aliases...), "`, `") + "`"
@@ -67,7 +66,7 @@ func Markdown(w io.Writer) {
 		}
 		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", name, cell.Replace(o.Argument), cell.Replace(o.Default), o.Repeat, cell.Replace(o.Help))
 	}
-	fmt.Fprint(w, "\n## Options of uWSGI that cohort has not\n\n")
+	fmt.Fprint(w, "\n## uWSGI options that cohort does not implement\n\n")
 	for _, g := range uwsgiGroups {
 		fmt.Fprintf(w, "### %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.description())
 		width := lineWidth

@@ -16,54 +16,54 @@ type hookParser struct {
 	alarms *alarmParser
 }
 
-// defaultExitTimeout is how long a command at the exit may take where the ini says nothing.
+// defaultExitTimeout is the default of exit-timeout, the time limit for each shutdown hook.
 const defaultExitTimeout = 5 * time.Second
 
-// options makes the rows of what is done at points of a node's life: a command for each, and a hook for more.
+// options returns the option definitions for lifecycle hooks. Each phase has an exec- option and a hook- option.
 func (p *hookParser) options() []option {
 	plan := &p.config.Phases
 	plan.ExitLimit = defaultExitTimeout
 	rows := []option{
-		{name: "skip-atexit", help: "do nothing at the end", group: groupDaemons, kind: kindBool, set: setBool(&plan.SkipExit)},
-		{name: "hook-touch", help: "FILE HANDLER:ARGS: do something when the file is touched", group: groupDaemons, kind: kindList, set: p.setTouchHook},
-		{name: "wait-for-timeout", aliases: []string{"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout", "wait-iface-timeout", "wait-interface-timeout"}, help: "TIME: most time that wait-for-file and its kin wait; then the node does not start", group: groupDaemons, defaultText: "60s", set: setPositiveDuration(&plan.Patience)},
-		{name: "exit-timeout", help: "TIME: most time for each command of exec-as-user-atexit and hook-as-user-atexit", group: groupDaemons, defaultText: "5s", set: setPositiveDuration(&plan.ExitLimit)},
+		{name: "skip-atexit", help: "do not run the shutdown hooks", group: groupDaemons, kind: kindBool, set: setBool(&plan.SkipExit)},
+		{name: "hook-touch", help: "FILE HANDLER:ARGS: run a hook when the file is touched", group: groupDaemons, kind: kindList, set: p.setTouchHook},
+		{name: "wait-for-timeout", aliases: []string{"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout", "wait-iface-timeout", "wait-interface-timeout"}, help: "TIME: timeout for the wait-for options; startup fails when it expires", group: groupDaemons, defaultText: "60s", set: setPositiveDuration(&plan.Patience)},
+		{name: "exit-timeout", help: "TIME: timeout for each exec-as-user-atexit and hook-as-user-atexit command", group: groupDaemons, defaultText: "5s", set: setPositiveDuration(&plan.ExitLimit)},
 	}
 	for _, point := range []struct {
 		name, when string
 		steps      *[]hooks.Step
 	}{
-		{"asap", "at the start, before anything else", &plan.Asap},
-		{"as-root", "at the start, before root becomes another user; passed over when the node is not started by root", &plan.AsRoot},
-		{"as-user", "at the start, after that", &plan.AsUser},
-		{"pre-app", "at the start, before any daemon", &plan.PreApp},
-		{"post-app", "at the start, when the daemons of every node have been started and before clients are let in", &plan.PostApp},
-		{"as-user-atexit", "at the end, when the last request is answered and all daemons are gone", &plan.Exit},
+		{"asap", "at startup, before anything else", &plan.Asap},
+		{"as-root", "at startup, before dropping root privileges (skipped if the node is not started as root)", &plan.AsRoot},
+		{"as-user", "at startup, after dropping privileges", &plan.AsUser},
+		{"pre-app", "at startup, before any daemon starts", &plan.PreApp},
+		{"post-app", "at startup, after the non-legion daemons have started and before clients are accepted", &plan.PostApp},
+		{"as-user-atexit", "at shutdown, after the last request has completed and all daemons have exited", &plan.Exit},
 	} {
 		rows = append(rows,
 			option{name: "exec-" + point.name, help: "COMMAND: run a command " + point.when, group: groupDaemons, kind: kindList, set: p.setExec(point.steps)},
-			option{name: "hook-" + point.name, help: "HANDLER:ARGS: do something " + point.when + "; see commands.md", group: groupDaemons, kind: kindList, set: p.setPhaseHook(point.steps)},
+			option{name: "hook-" + point.name, help: "HANDLER:ARGS: run a hook " + point.when + "; see commands.md", group: groupDaemons, kind: kindList, set: p.setPhaseHook(point.steps)},
 		)
 	}
 	rows = append(rows, option{
 		name: "hook-accepting", aliases: []string{"hook-accepting-once", "hook-accepting1", "hook-accepting1-once", "hook-master-start", "hook-post-fork", "hook-as-gateway"},
-		help: "HANDLER:ARGS: do something when clients are let in", group: groupDaemons, kind: kindList, set: p.setPhaseHook(&plan.Serving),
+		help: "HANDLER:ARGS: run a hook when the node starts accepting clients", group: groupDaemons, kind: kindList, set: p.setPhaseHook(&plan.Serving),
 	})
 	return append(rows, p.waitOptions()...)
 }
 
-// waitOptions makes the rows of what the start waits for. Each is a hook of the first moment.
+// waitOptions returns the definitions of the wait-for options, which delay startup. Each adds a hook to the asap phase.
 func (p *hookParser) waitOptions() (rows []option) {
 	for _, w := range []struct {
 		thing, help string
 		aliases     []string
 	}{
-		{"fs", "PATH: start when there is such a file, directory or whatever", nil},
-		{"file", "FILE: start when there is this file", nil},
-		{"dir", "DIRECTORY: start when there is this directory", nil},
-		{"mountpoint", "DIRECTORY: start when something is mounted there", nil},
-		{"socket", "HOST:PORT|PATH: start when somebody takes connections there", nil},
-		{"interface", "NAME: start when this network interface is up", []string{"wait-for-iface", "wait-interface", "wait-iface"}},
+		{"fs", "PATH: delay startup until PATH exists", nil},
+		{"file", "FILE: delay startup until this file exists", nil},
+		{"dir", "DIRECTORY: delay startup until this directory exists", nil},
+		{"mountpoint", "DIRECTORY: delay startup until a file system is mounted there", nil},
+		{"socket", "HOST:PORT|PATH: delay startup until this address accepts connections", nil},
+		{"interface", "NAME: delay startup until this network interface is up", []string{"wait-for-iface", "wait-interface", "wait-iface"}},
 	} {
 		rows = append(rows, option{name: "wait-for-" + w.thing, aliases: w.aliases, help: w.help, group: groupDaemons, kind: kindList, set: func(e entry) error {
 			return p.addStep(&p.config.Phases.Asap, e, "wait_for_"+w.thing+":"+e.value)
@@ -79,7 +79,8 @@ func (p *hookParser) setExec(steps *[]hooks.Step) func(entry) error {
 	}
 }
 
-// setPhaseHook reads HANDLER:ARGS. As in uWSGI hooks come before the commands of the same point.
+// setPhaseHook returns a setter that parses HANDLER:ARGS. As in uWSGI, hook- options run before the exec- options of
+// the same phase.
 func (p *hookParser) setPhaseHook(steps *[]hooks.Step) func(entry) error {
 	return func(e entry) error { return p.addStep(steps, e, e.value) }
 }
@@ -100,7 +101,7 @@ func (p *hookParser) addStep(steps *[]hooks.Step, e entry, action string) error 
 func (p *hookParser) parseStep(e entry, action string) (hooks.Step, error) {
 	do, args, found := strings.Cut(action, ":")
 	if !found && do != "exit" {
-		return hooks.Step{}, errors.New("it wants HANDLER:ARGS, such as print:hello")
+		return hooks.Step{}, errors.New("expected HANDLER:ARGS, such as print:hello")
 	}
 	s := hooks.Step{Option: e.key, Where: e.position.String(), Do: do, Args: args}
 	if err := s.Check(); err != nil {
@@ -115,7 +116,7 @@ func (p *hookParser) parseStep(e entry, action string) (hooks.Step, error) {
 	return s, nil
 }
 
-// setTouchHook reads FILE HANDLER:ARGS.
+// setTouchHook parses FILE HANDLER:ARGS.
 func (p *hookParser) setTouchHook(e entry) error {
 	file, action := cutWord(e.value)
 	s, err := p.parseStep(e, action)

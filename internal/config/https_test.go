@@ -15,7 +15,8 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
-// The forms of https come to the same; what is on the command line replaces what the file says.
+// All forms of the https option give equivalent listeners, and a listener on the command line replaces those in the
+// file.
 func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// loadText has a text read as if it stood in a file.
+// loadText preprocesses text as if it were the contents of file.
 func (ld *loader) loadText(file, section string, f syntax.Format, text string) {
 	path, err := filepath.Abs(file)
 	if err != nil {
@@ -21,7 +21,7 @@ func (ld *loader) loadText(file, section string, f syntax.Format, text string) {
 	ld.processSource(s, text)
 }
 
-// preprocess gives the entries that count as "key=value", after all steps.
+// preprocess runs all preprocessing steps on text and returns the resulting entries as "key=value".
 func preprocess(t testing.TB, file, section, text string, env map[string]string) (entries []string, ld *loader) {
 	t.Helper()
 	ld = newLoader(func(name string) (string, bool) {
@@ -39,70 +39,70 @@ func preprocess(t testing.TB, file, section, text string, env map[string]string)
 	return entries, ld
 }
 
-// What uWSGI 2.0.21 does with the same lines was watched, but for the rows that say otherwise.
+// The expected results were observed with uWSGI 2.0.21, except where the case name notes a difference.
 func TestINIGrammarAndExpansion(t *testing.T) {
 	env := map[string]string{"SET": "from environment", "EMPTY": "", "NESTED": "%(c)", "LOOP": "$(LOOP)"}
 	for name, tt := range map[string]struct {
 		text    string
 		section string
 		want    []string
-		wantErr string // part of the error
+		wantErr string // substring of the expected error
 	}{
-		"comments":                          {text: "; a\n# b\n  ; c\n\t# d\n\n \t\nk = v", want: []string{"k=v"}},
-		"blanks around key and value":       {text: "  k   =   a  b \t\n\tl\t=\tc", want: []string{"k=a  b", "l=c"}},
-		"no comment behind a value":         {text: "k = a ; b # c", want: []string{"k=a ; b # c"}},
-		"quotes are part of the value":      {text: `k = "a" 'b'`, want: []string{`k="a" 'b'`}},
-		"only the first = splits":           {text: "k = a=b=c", want: []string{"k=a=b=c"}},
-		"no = is an empty value":            {text: "k", want: []string{"k="}},
-		"CRLF":                              {text: "k = a\r\nl = b\r\n", want: []string{"k=a", "l=b"}},
-		"keys repeat in order":              {text: "k = a\nl = b\nk = c", want: []string{"k=a", "l=b", "k=c"}},
-		"other sections do not count":       {text: "k = a\n[x]\nk = b\n[uwsgi]\nk = c\n[]\nk = d", want: []string{"k=a", "k=c"}},
-		"uwsgi and cohort in one file":      {text: "k = a\n[cohort]\nl = b", want: []string{"k=a", "l=b"}},
-		"a section by name":                 {text: "k = a\n[mine]\nk = b", section: "mine", want: []string{"k=b"}},
-		"blanks in a section's name":        {text: "[ x ]\nk = a\n[ uwsgi ]\nk = b", want: []string{"k=b"}},
-		"text behind a section (uWSGI: ok)": {text: "[x] trailing\nk = a", wantErr: "alone on its line"},
-		"section without end (uWSGI: ok)":   {text: "[x\nk = a", wantErr: "closing bracket"},
+		"comments":                            {text: "; a\n# b\n  ; c\n\t# d\n\n \t\nk = v", want: []string{"k=v"}},
+		"spaces around key and value":         {text: "  k   =   a  b \t\n\tl\t=\tc", want: []string{"k=a  b", "l=c"}},
+		"no inline comments":                  {text: "k = a ; b # c", want: []string{"k=a ; b # c"}},
+		"quotes are part of the value":        {text: `k = "a" 'b'`, want: []string{`k="a" 'b'`}},
+		"only the first = splits":             {text: "k = a=b=c", want: []string{"k=a=b=c"}},
+		"no = is an empty value":              {text: "k", want: []string{"k="}},
+		"CRLF":                                {text: "k = a\r\nl = b\r\n", want: []string{"k=a", "l=b"}},
+		"keys repeat in order":                {text: "k = a\nl = b\nk = c", want: []string{"k=a", "l=b", "k=c"}},
+		"other sections are ignored":          {text: "k = a\n[x]\nk = b\n[uwsgi]\nk = c\n[]\nk = d", want: []string{"k=a", "k=c"}},
+		"uwsgi and cohort in one file":        {text: "k = a\n[cohort]\nl = b", want: []string{"k=a", "l=b"}},
+		"a section by name":                   {text: "k = a\n[mine]\nk = b", section: "mine", want: []string{"k=b"}},
+		"spaces in a section name":            {text: "[ x ]\nk = a\n[ uwsgi ]\nk = b", want: []string{"k=b"}},
+		"text after a section (uWSGI: ok)":    {text: "[x] trailing\nk = a", wantErr: "alone on its line"},
+		"unclosed section header (uWSGI: ok)": {text: "[x\nk = a", wantErr: "closing bracket"},
 
-		"magic of the path":             {text: "k = s=%s n=%n e=%e d=%d p=%p c=%c", want: []string{"k=s=my.conf.ini n=my.conf e=ini d=/a/conf/ p=/a/conf/my.conf.ini c=conf"}},
-		"magic of the first file":       {text: "k = %S %N %E %D %P %C", want: []string{"k=my.conf.ini my.conf ini /a/conf/ /a/conf/my.conf.ini conf"}},
-		"magic of path components":      {text: "k = %0|%1|%2|%3", want: []string{"k=a|conf|my.conf.ini|"}},
-		"magic percent":                 {text: "k = 100%% %%n", want: []string{"k=100% %n"}},
-		"magic escape":                  {text: "k = %[0m", want: []string{"k=\x1b0m"}},
-		"magic section":                 {text: "[mine]\nk = %x", section: "mine", want: []string{"k=mine"}},
-		"magic in a key":                {text: "%n = v", want: []string{"my.conf=v"}},
-		"other pairs vanish":            {text: "k = [100%]x", want: []string{"k=[100x"}},
-		"% at the end (uWSGI: joins)":   {text: "k = 100%\nl = b", want: []string{"k=100%", "l=b"}},
-		"%% makes a placeholder":        {text: "a = 1\nk = %%(a)", want: []string{"a=1", "k=1"}},
-		"placeholder":                   {text: "k = x%(a)y\na = 1", want: []string{"k=x1y", "a=1"}},
-		"the first value of a name":     {text: "a = 1\na = 2\nk = %(a)", want: []string{"a=1", "a=2", "k=1"}},
-		"options are placeholders too":  {text: "http-socket = :8080\nk = %(http-socket)", want: []string{"http-socket=:8080", "k=:8080"}},
-		"from another section's part":   {text: "k = %(a)\n[cohort]\na = 1", want: []string{"k=1", "a=1"}},
-		"unknown placeholder":           {text: "k = %(none) %(none", want: []string{"k=%(none) %(none"}},
-		"placeholder of a placeholder":  {text: "k = %(a)\na = %(b)\nb = 1", want: []string{"k=1", "a=1", "b=1"}},
-		"placeholder in a placeholder":  {text: "k = %(%(a))\na = b\nb = 1", want: []string{"k=1", "a=b", "b=1"}},
-		"empty placeholder":             {text: "k = [%(a)]\na =", want: []string{"k=[]", "a="}},
-		"endless (uWSGI: stays)":        {text: "a = %(b)\nb = %(a)", wantErr: "leads back to itself"},
-		"two that meet again":           {text: "a = %(b)%(b)\nb = %(c)%(c)\nc = x%(b)", wantErr: "leads back to itself"},
-		"exploding":                     {text: "a = %(b)%(b)%(b)%(b)\nb = %(c)%(c)%(c)%(c)\nc = " + strings.Repeat("x", 9000), wantErr: "too long"},
-		"put together from two parts":   {text: "a = %(b\nb = 1\nk = [%(a))]", want: []string{"a=%(b", "b=1", "k=[1]"}},
-		"arithmetic":                    {text: "a = 1\nk = %(a + 1)", want: []string{"a=1", "k=2"}},
-		"environment":                   {text: "k = [$(SET)]", want: []string{"k=[from environment]"}},
-		"empty environment":             {text: "k = [$(EMPTY)]", want: []string{"k=[]"}},
-		"unset environment":             {text: "k = $(UNSET)", want: []string{"k=$(UNSET)"}},
-		"environment in a placeholder":  {text: "a = $(SET)\nk = %(a)", want: []string{"a=from environment", "k=from environment"}},
-		"placeholder from environment":  {text: "c = 1\nk = $(NESTED)", want: []string{"c=1", "k=1"}},
-		"no environment by placeholder": {text: "a = SET\nk = $(%(a))", want: []string{"a=SET", "k=$(SET)"}},
-		"endless environment":           {text: "k = $(LOOP)", want: []string{"k=$(LOOP)"}, wantErr: "leads back to itself"},
-		"a file that is not there":      {text: "k = @(/nowhere)", want: []string{"k=@(/nowhere)"}, wantErr: "/nowhere cannot be read: no such file"},
-		"a file from elsewhere":         {text: "k = @(http://x/y)", want: []string{"k=@(http://x/y)"}, wantErr: "http://x/y is no file"},
+		"path variables":                   {text: "k = s=%s n=%n e=%e d=%d p=%p c=%c", want: []string{"k=s=my.conf.ini n=my.conf e=ini d=/a/conf/ p=/a/conf/my.conf.ini c=conf"}},
+		"main file variables":              {text: "k = %S %N %E %D %P %C", want: []string{"k=my.conf.ini my.conf ini /a/conf/ /a/conf/my.conf.ini conf"}},
+		"path component variables":         {text: "k = %0|%1|%2|%3", want: []string{"k=a|conf|my.conf.ini|"}},
+		"magic percent":                    {text: "k = 100%% %%n", want: []string{"k=100% %n"}},
+		"magic escape":                     {text: "k = %[0m", want: []string{"k=\x1b0m"}},
+		"magic section":                    {text: "[mine]\nk = %x", section: "mine", want: []string{"k=mine"}},
+		"magic in a key":                   {text: "%n = v", want: []string{"my.conf=v"}},
+		"unknown variables are removed":    {text: "k = [100%]x", want: []string{"k=[100x"}},
+		"% at the end (uWSGI: joins)":      {text: "k = 100%\nl = b", want: []string{"k=100%", "l=b"}},
+		"%% makes a placeholder":           {text: "a = 1\nk = %%(a)", want: []string{"a=1", "k=1"}},
+		"placeholder":                      {text: "k = x%(a)y\na = 1", want: []string{"k=x1y", "a=1"}},
+		"the first value of a name":        {text: "a = 1\na = 2\nk = %(a)", want: []string{"a=1", "a=2", "k=1"}},
+		"options are placeholders too":     {text: "http-socket = :8080\nk = %(http-socket)", want: []string{"http-socket=:8080", "k=:8080"}},
+		"placeholder from another section": {text: "k = %(a)\n[cohort]\na = 1", want: []string{"k=1", "a=1"}},
+		"unknown placeholder":              {text: "k = %(none) %(none", want: []string{"k=%(none) %(none"}},
+		"placeholder of a placeholder":     {text: "k = %(a)\na = %(b)\nb = 1", want: []string{"k=1", "a=1", "b=1"}},
+		"placeholder in a placeholder":     {text: "k = %(%(a))\na = b\nb = 1", want: []string{"k=1", "a=b", "b=1"}},
+		"empty placeholder":                {text: "k = [%(a)]\na =", want: []string{"k=[]", "a="}},
+		"cycle (uWSGI: left unexpanded)":   {text: "a = %(b)\nb = %(a)", wantErr: "refers to itself"},
+		"branching cycle":                  {text: "a = %(b)%(b)\nb = %(c)%(c)\nc = x%(b)", wantErr: "refers to itself"},
+		"exponential growth":               {text: "a = %(b)%(b)%(b)%(b)\nb = %(c)%(c)%(c)%(c)\nc = " + strings.Repeat("x", 9000), wantErr: "too long"},
+		"reference formed by expansion":    {text: "a = %(b\nb = 1\nk = [%(a))]", want: []string{"a=%(b", "b=1", "k=[1]"}},
+		"arithmetic":                       {text: "a = 1\nk = %(a + 1)", want: []string{"a=1", "k=2"}},
+		"environment":                      {text: "k = [$(SET)]", want: []string{"k=[from environment]"}},
+		"empty environment":                {text: "k = [$(EMPTY)]", want: []string{"k=[]"}},
+		"unset environment":                {text: "k = $(UNSET)", want: []string{"k=$(UNSET)"}},
+		"environment in a placeholder":     {text: "a = $(SET)\nk = %(a)", want: []string{"a=from environment", "k=from environment"}},
+		"placeholder from environment":     {text: "c = 1\nk = $(NESTED)", want: []string{"c=1", "k=1"}},
+		"no environment by placeholder":    {text: "a = SET\nk = $(%(a))", want: []string{"a=SET", "k=$(SET)"}},
+		"recursive environment variable":   {text: "k = $(LOOP)", want: []string{"k=$(LOOP)"}, wantErr: "refers to itself"},
+		"missing file":                     {text: "k = @(/nowhere)", want: []string{"k=@(/nowhere)"}, wantErr: "/nowhere cannot be read: no such file"},
+		"URL instead of a file":            {text: "k = @(http://x/y)", want: []string{"k=@(http://x/y)"}, wantErr: "http://x/y is not a local file"},
 
-		"set":                  {text: "set = a=1\nk = %(a)", want: []string{"a=1", "k=1"}},
-		"set an option":        {text: "set = route-run=last:", want: []string{"route-run=last:"}},
-		"set-placeholder":      {text: "set-placeholder = a=1\nset-ph = b=x=y\nk = %(a)%(b)", want: []string{"a=1", "b=x=y", "k=1x=y"}},
-		"set-ph of an option":  {text: "set-ph = http-socket=:1", wantErr: `name of the option "http-socket"`},
-		"set-ph of uWSGI's":    {text: "set-ph = buffer-size=5", wantErr: `name of the option "buffer-size"`},
-		"set without a value":  {text: "set = a", wantErr: "NAME=VALUE"},
-		"a long value is kept": {text: "k = " + strings.Repeat("x", 3000), want: []string{"k=" + strings.Repeat("x", 3000)}},
+		"set":                      {text: "set = a=1\nk = %(a)", want: []string{"a=1", "k=1"}},
+		"set an option":            {text: "set = route-run=last:", want: []string{"route-run=last:"}},
+		"set-placeholder":          {text: "set-placeholder = a=1\nset-ph = b=x=y\nk = %(a)%(b)", want: []string{"a=1", "b=x=y", "k=1x=y"}},
+		"set-ph of an option":      {text: "set-ph = http-socket=:1", wantErr: `name of the option "http-socket"`},
+		"set-ph of a uWSGI option": {text: "set-ph = buffer-size=5", wantErr: `name of the option "buffer-size"`},
+		"set without a value":      {text: "set = a", wantErr: "NAME=VALUE"},
+		"a long value is kept":     {text: "k = " + strings.Repeat("x", 3000), want: []string{"k=" + strings.Repeat("x", 3000)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, ld := preprocess(t, "/a/conf/my.conf.ini", tt.section, "[uwsgi]\n"+tt.text, env)
@@ -133,7 +133,7 @@ func TestSystemMagicVariablesExpand(t *testing.T) {
 	}
 }
 
-// The hash is the one that uWSGI 2.0.21 showed for this path.
+// The expected hash was recorded from uWSGI 2.0.21.
 func TestPathHashMatchesUWSGI(t *testing.T) {
 	if got := pathHash("/srv/web.ini"); got != "6269FE50" {
 		t.Errorf("pathHash = %s, want 6269FE50", got)
@@ -160,7 +160,7 @@ func TestSplitSectionPrefersExistingFile(t *testing.T) {
 		filepath.Join("d:e", "f.ini:"): {filepath.Join("d:e", "f.ini"), ""},
 	} {
 		if file, section := splitSection(path); file != want[0] || section != want[1] {
-			t.Errorf("splitPath(%q) = %q, %q, want %q", path, file, section, want)
+			t.Errorf("splitSection(%q) = %q, %q, want %q", path, file, section, want)
 		}
 	}
 }

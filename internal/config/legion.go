@@ -20,42 +20,42 @@ type legionParser struct {
 	alarms *alarmParser
 
 	definedAt  map[string]position
-	overridden map[string]bool // "option legion": a legion was given this for itself
+	overridden map[string]bool // keyed by "OPTION LEGION": the option was set for that legion by name
 }
 
 // options returns the option definitions for legions.
 func (p *legionParser) options() []option {
 	return []option{
-		{name: "legion", help: "NAME VALOR CIPHER:SECRET: be a member of a legion; the member of the highest valor is its lord, valor 0 only votes", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
-		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: as legion; the address is for uWSGI's datagrams", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
-		{name: "legion-node", help: "NAME IP:PORT: a uWSGI node that announcements are sent to", group: groupLegions, kind: kindList, set: p.setLegionNode},
-		{name: "legion-old-secret", help: "NAME SECRET: a second secret that is accepted, while the nodes get a new one (docs/running.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
-		{name: "legion-quorum", help: "NAME VOTES: votes a legion needs before it names a lord; fewer where a legion lives on some nodes only", group: groupLegions, defaultText: "majority of cluster-expect", kind: kindList, set: p.setQuorum},
-		{name: "legion-scroll", help: "NAME TEXT: a text that this node shows to the others", group: groupLegions, kind: kindList, set: p.setScroll},
-		{name: "legion-lord", help: "NAME cmd:COMMAND: runs when this node becomes lord", group: groupLegions, kind: kindList, set: p.addHook(hookLord)},
-		{name: "legion-unlord", help: "NAME cmd:COMMAND: runs when this node is lord no more, and undoes what legion-lord did on this machine; after a crash at the next start, when another node may be lord", group: groupLegions, kind: kindList, set: p.addHook(hookUnlord)},
-		{name: "legion-setup", help: "NAME cmd:COMMAND: runs at the start of the node. Nothing that it starts outlives it, as with the hooks below: attach-daemon is for that", group: groupLegions, kind: kindList, set: p.addHook(hookSetup)},
-		{name: "legion-death", help: "NAME cmd:COMMAND: runs at the end of the node", group: groupLegions, kind: kindList, set: p.addHook(hookDeath)},
-		{name: "legion-join", help: "NAME cmd:COMMAND: runs when the legion first has its quorum", group: groupLegions, kind: kindList, set: p.addHook(hookJoin)},
-		{name: "legion-node-joined", help: "NAME cmd:COMMAND: runs when a member came", group: groupLegions, kind: kindList, set: p.addHook(hookNodeJoined)},
-		{name: "legion-node-left", help: "NAME cmd:COMMAND: runs when a member went", group: groupLegions, kind: kindList, set: p.addHook(hookNodeLeft)},
-		{name: "legion-hook-timeout", help: "[NAME] TIME: most time each hook may take", group: groupLegions, defaultText: "30s", kind: kindList, set: p.setLegionDuration(hookTimeout, false)},
-		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node stands back whose legion-lord failed", group: groupLegions, defaultText: "3s", kind: kindList, set: p.setLegionDuration(lordErrorBackoff, true)},
-		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a stronger member must be well before it takes over", group: groupLegions, defaultText: "10s", kind: kindList, set: p.setLegionDuration(preemptDelay, true)},
-		{name: "legion-preempt", help: "[NAME] yes|no: no: a lord stays lord as long as it is well", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setPreempt},
-		{name: "legion-announce", help: "[NAME] TIME: how often a member says that it is there", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
-		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: times of the lease, each may be left out", group: groupLegions, kind: kindList, set: p.setTiming},
+		{name: "legion", help: "NAME VALOR CIPHER:SECRET: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
+		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: like legion; the address is for uWSGI's UDP legion protocol, which is not implemented", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
+		{name: "legion-node", help: "NAME IP:PORT: address of a uWSGI member of the legion; has no effect, because uWSGI's UDP legion protocol is not implemented", group: groupLegions, kind: kindList, set: p.setLegionNode},
+		{name: "legion-old-secret", help: "NAME SECRET: a second accepted secret, for rotating the legion secret (see running.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
+		{name: "legion-quorum", help: "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion", group: groupLegions, defaultText: "majority of cluster-expect", kind: kindList, set: p.setQuorum},
+		{name: "legion-scroll", help: "NAME TEXT: text that this node publishes to the other members", group: groupLegions, kind: kindList, set: p.setScroll},
+		{name: "legion-lord", help: "NAME cmd:COMMAND: run the command when this node becomes lord", group: groupLegions, kind: kindList, set: p.addHook(hookLord)},
+		{name: "legion-unlord", help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. After a crash it runs at the next start, when another node may already be lord", group: groupLegions, kind: kindList, set: p.addHook(hookUnlord)},
+		{name: "legion-setup", help: "NAME cmd:COMMAND: run the command when the node starts. As with all legion hooks, processes that it starts are killed when it exits; use attach-daemon for long-running processes", group: groupLegions, kind: kindList, set: p.addHook(hookSetup)},
+		{name: "legion-death", help: "NAME cmd:COMMAND: run the command when the node shuts down", group: groupLegions, kind: kindList, set: p.addHook(hookDeath)},
+		{name: "legion-join", help: "NAME cmd:COMMAND: run the command when the legion first reaches its quorum", group: groupLegions, kind: kindList, set: p.addHook(hookJoin)},
+		{name: "legion-node-joined", help: "NAME cmd:COMMAND: run the command when a member joins", group: groupLegions, kind: kindList, set: p.addHook(hookNodeJoined)},
+		{name: "legion-node-left", help: "NAME cmd:COMMAND: run the command when a member leaves", group: groupLegions, kind: kindList, set: p.addHook(hookNodeLeft)},
+		{name: "legion-hook-timeout", help: "[NAME] TIME: timeout for each legion hook", group: groupLegions, defaultText: "30s", kind: kindList, set: p.setLegionDuration(hookTimeout, false)},
+		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails", group: groupLegions, defaultText: "3s", kind: kindList, set: p.setLegionDuration(lordErrorBackoff, true)},
+		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord", group: groupLegions, defaultText: "10s", kind: kindList, set: p.setLegionDuration(preemptDelay, true)},
+		{name: "legion-preempt", help: "[NAME] yes|no: whether a member with higher valor replaces a healthy lord", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setPreempt},
+		{name: "legion-announce", help: "[NAME] TIME: interval between a member's announcements (heartbeats)", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
+		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional", group: groupLegions, kind: kindList, set: p.setTiming},
 	}
 }
 
-// errLegionSyntax repeats nothing of the line: the secret may stand anywhere in a line of the wrong form.
-var errLegionSyntax = errors.New("wants NAME VALOR CIPHER:SECRET, such as legion1 100 bf-cbc:abc")
+// errLegionSyntax does not quote the input, because the secret could be anywhere in a malformed line.
+var errLegionSyntax = errors.New("expected NAME VALOR CIPHER:SECRET, such as legion1 100 bf-cbc:abc")
 
-// maxValor is the greatest valor that fits a uWSGI node too.
+// maxValor is the highest valor (election priority) that uWSGI nodes also support.
 const maxValor = 65535
 
-// setLegion reads NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. The form without an address came with uWSGI
-// 1.9.9's example of legion daemons; what stands second is a number then.
+// setLegion parses NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. The address is absent if the second word is a number; that
+// form comes from the legion daemon example of uWSGI 1.9.9.
 func (p *legionParser) setLegion(e entry) error {
 	name, rest := cutWord(e.value)
 	second, rest := cutWord(rest)
@@ -66,7 +66,7 @@ func (p *legionParser) setLegion(e entry) error {
 	}
 	secret, iv := cutWord(rest)
 	if iv != "" {
-		p.notice(e.position, "what stands behind the secret is an IV, and has no effect: a secret is one word")
+		p.notice(e.position, "the text after the secret is treated as an IV and ignored; a secret cannot contain spaces")
 	}
 	cipher, secret, found := strings.Cut(secret, ":")
 	n, err := strconv.ParseInt(valor, 10, 64)
@@ -74,17 +74,17 @@ func (p *legionParser) setLegion(e entry) error {
 		return errLegionSyntax
 	}
 	if n < 0 || n > maxValor {
-		return fmt.Errorf("valor %d is not from 0 to %d", n, maxValor)
+		return fmt.Errorf("valor %d is out of range (0 to %d)", n, maxValor)
 	}
 	if err := checkSecret(secret); err != nil {
 		return err
 	}
 	if other, err := p.find(name); err == nil {
-		return fmt.Errorf("there is a legion %q already, of %s", name, other.Where)
+		return fmt.Errorf("legion %q is already defined at %s", name, other.Where)
 	}
 	p.definedAt[name] = e.position
 	l := legion.Default()
-	l.Quorum = 0 // until all is read: defaultQuorum
+	l.Quorum = 0 // unset; finish applies defaultQuorum
 	l.Name, l.Addr, l.Valor, l.Cipher, l.Secret, l.IV = name, addr, n, cipher, secret, iv
 	l.Where = e.position.String()
 	p.config.Legions = append(p.config.Legions, l)
@@ -97,7 +97,7 @@ func (p *legionParser) setLegionMcast(e entry) error {
 	}
 	l := &p.config.Legions[len(p.config.Legions)-1]
 	if l.Addr == "" {
-		return errors.New("the address is missing: legion needs none, legion-mcast does")
+		return errors.New("missing address: legion-mcast requires one, legion does not")
 	}
 	l.Nodes = append(l.Nodes, l.Addr)
 	return nil
@@ -115,14 +115,15 @@ func (p *legionParser) find(name string) (*legion.Config, error) {
 	}
 	switch {
 	case !syntax.IsName(name):
-		return nil, errors.New("the name of a legion comes first")
+		return nil, errors.New("the value must start with a legion name")
 	case len(names) == 0:
-		return nil, fmt.Errorf("there is no legion %q: add legion = %s VALOR CIPHER:SECRET", name, name)
+		return nil, fmt.Errorf("unknown legion %q; define it with legion = %s VALOR CIPHER:SECRET", name, name)
 	}
-	return nil, fmt.Errorf("there is no legion %q, but %s", name, strings.Join(names, ", "))
+	return nil, fmt.Errorf("unknown legion %q; defined legions: %s", name, strings.Join(names, ", "))
 }
 
-// cutLegion takes the name of a legion off a value.
+// cutLegion looks up the legion named by the first word of value. It returns the legion and the rest of value, which
+// must not be empty.
 func (p *legionParser) cutLegion(value string) (*legion.Config, string, error) {
 	name, rest := cutWord(value)
 	l, err := p.find(name)
@@ -130,7 +131,7 @@ func (p *legionParser) cutLegion(value string) (*legion.Config, string, error) {
 		return nil, "", err
 	}
 	if rest == "" {
-		return nil, "", fmt.Errorf("nothing stands behind the legion %q", name)
+		return nil, "", fmt.Errorf("missing value after legion name %q", name)
 	}
 	return l, rest, nil
 }
@@ -185,7 +186,8 @@ func hookJoin(l *legion.Config) *[]string       { return &l.Join }
 func hookNodeJoined(l *legion.Config) *[]string { return &l.NodeJoined }
 func hookNodeLeft(l *legion.Config) *[]string   { return &l.NodeLeft }
 
-// addHook reads NAME ACTION:ARGS. Of uWSGI's actions those that run a command or raise an alarm are built.
+// addHook returns a setter that parses a legion hook, NAME ACTION:ARGS. The supported uWSGI actions are cmd, exec,
+// alarm and log.
 func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry) error {
 	return func(e entry) error {
 		l, action, err := p.cutLegion(e.value)
@@ -197,7 +199,7 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 		switch kind {
 		case "cmd", "exec":
 			if command == "" {
-				return fmt.Errorf("the command behind %s: is missing", kind)
+				return fmt.Errorf("missing command after %s:", kind)
 			}
 			hooks := field(l)
 			*hooks = append(*hooks, command)
@@ -209,10 +211,10 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 			p.config.Alarm.Hooks = append(p.config.Alarm.Hooks, h)
 			return nil
 		case "signal", "legion-cache-fetch":
-			p.notice(e.position, "%s: %s: is for code inside of uWSGI, so this hook does nothing; cmd:COMMAND runs a command", e.key, kind)
+			p.notice(e.position, "%s: the %s: action targets code embedded in uWSGI, so this hook has no effect; use cmd:COMMAND to run a command", e.key, kind)
 			return nil
 		}
-		return errors.New("there is no such action: write cmd:COMMAND, log:TEXT or alarm:NAME MESSAGE")
+		return errors.New("unknown action; use cmd:COMMAND, log:TEXT or alarm:NAME MESSAGE")
 	}
 }
 
@@ -221,7 +223,7 @@ func lordErrorBackoff(l *legion.Config) *time.Duration { return &l.LordError }
 func preemptDelay(l *legion.Config) *time.Duration     { return &l.PreemptDelay }
 func announceInterval(l *legion.Config) *time.Duration { return &l.Announce }
 
-// setLegionDuration reads [NAME] TIME.
+// setLegionDuration returns a setter that parses [NAME] TIME. A duration of 0 is valid only if zero is set.
 func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Duration, zero bool) func(entry) error {
 	return func(e entry) error {
 		name, value := cutOptionalName(e.value)
@@ -230,7 +232,7 @@ func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Durati
 		case err != nil:
 			return err
 		case d == 0 && !zero:
-			return errors.New("a time of 0 makes no sense here")
+			return errors.New("duration must be greater than 0")
 		}
 		return p.eachLegion(e, name, func(l *legion.Config) { *field(l) = d })
 	}
@@ -248,7 +250,8 @@ func cutOptionalName(s string) (name, value string) {
 	return "", s
 }
 
-// eachLegion sets something of one legion, or of all that were not given their own.
+// eachLegion calls set for the named legion or, if name is empty, for every legion that has no value of its own for
+// this option.
 func (p *legionParser) eachLegion(e entry, name string, set func(*legion.Config)) error {
 	if name != "" {
 		l, err := p.find(name)
@@ -267,7 +270,8 @@ func (p *legionParser) eachLegion(e entry, name string, set func(*legion.Config)
 	return nil
 }
 
-// setTiming reads NAME key=time,...: the times of a lease, which the holder and its guardian get with it.
+// setTiming parses NAME KEY=TIME,... and sets the lease timing, which is passed with the lease to the lord and its
+// guardian.
 func (p *legionParser) setTiming(e entry) error {
 	l, rest, err := p.cutLegion(e.value)
 	if err != nil {
@@ -291,7 +295,7 @@ func (p *legionParser) setTiming(e entry) error {
 		case field != nil:
 			*field, err = parseDuration(kv.value)
 		default:
-			return fmt.Errorf("%s is no time of a lease: there are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, offer and rho", quoteName(kv.key))
+			return fmt.Errorf("unknown key %s; valid keys are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, offer and rho", quoteName(kv.key))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
@@ -300,22 +304,22 @@ func (p *legionParser) setTiming(e entry) error {
 	return nil
 }
 
-// finish judges what depends on the cluster: uWSGI's datagrams are not spoken, so a legion with an
-// address has nobody to talk to unless our own port is there.
+// finish applies legion defaults and runs the checks that depend on the cluster and daemon options. uWSGI's UDP legion
+// protocol is not implemented, so a legion with an address can reach other nodes only through the cluster port.
 func (p *legionParser) finish(stopGrace time.Duration) {
 	for i := range p.config.Legions {
 		l := &p.config.Legions[i]
 		if l.Quorum == 0 {
 			l.Quorum = p.defaultQuorum()
 		}
-		*l = l.WithDefaults() // an ini may say 0 for "as ever"
+		*l = l.WithDefaults() // a configured 0 selects the default
 		at := p.definedAt[l.Name]
 		if l.Addr != "" || len(l.Nodes) > 0 {
 			p.checkUDPOptions(l, at)
 		}
 		p.checkStopGrace(l, stopGrace)
 		if expect := p.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
-			p.notice(at, "legion %q wants %d votes and cluster-expect is %d: there is no lord until more nodes come", l.Name, l.Quorum, expect)
+			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join", l.Name, l.Quorum, expect)
 		}
 	}
 }
@@ -323,26 +327,27 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 func (p *legionParser) checkUDPOptions(l *legion.Config, at position) {
 	switch {
 	case p.config.Cluster.Bind != "":
-		p.notice(at, "legion %q: uWSGI's datagrams are not spoken yet, so uWSGI nodes take no part; the nodes of this cluster do, over the cluster's port", l.Name)
+		p.notice(at, "legion %q: uWSGI's UDP legion protocol is not implemented, so uWSGI nodes cannot take part; cohort nodes use the cluster port", l.Name)
 	case l.Addr != "":
-		p.fail(at, fmt.Errorf("legion %q: the address is for uWSGI's datagrams, which are not spoken yet. Leave it out (legion = %s %d CIPHER:SECRET) "+
-			"and let the nodes find each other with cluster = IP:PORT and cluster-join", l.Name, l.Name, l.Valor))
+		p.fail(at, fmt.Errorf("legion %q: the address is for uWSGI's UDP legion protocol, which is not implemented. Remove it (legion = %s %d CIPHER:SECRET) "+
+			"and connect the nodes with cluster = IP:PORT and cluster-join", l.Name, l.Name, l.Valor))
 	default:
-		p.notice(at, "legion %q: legion-node has no effect, since uWSGI's datagrams are not spoken yet; cluster-join is where nodes look for each other", l.Name)
+		p.notice(at, "legion %q: legion-node has no effect, because uWSGI's UDP legion protocol is not implemented; use cluster-join to connect nodes", l.Name)
 	}
 }
 
-// checkStopGrace tells of daemons that were given more time to stop than their legion has.
+// checkStopGrace adds a notice if daemons-stop-grace exceeds the stop-grace of a legion that has daemons, because the
+// legion's limit applies.
 func (p *legionParser) checkStopGrace(l *legion.Config, stopGrace time.Duration) {
 	maxValue := l.Numbers.StopGrace
 	if stopGrace > maxValue && slices.ContainsFunc(p.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
-		p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: the daemons of legion %q have %gs to stop and not %gs, since the legion has no more: add legion-timing = %s stop-grace=%gs",
+		p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop instead of %gs, because the legion's stop-grace limits it; add legion-timing = %s stop-grace=%gs",
 			l.Name, maxValue.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())
 	}
 }
 
-// defaultQuorum is a majority of the nodes the cluster starts with: then nobody rules on its own word alone, such as
-// a node that has another legion secret, or hears no announcements. Alone, one vote is a majority.
+// defaultQuorum returns a majority of cluster-expect, or 1 for a single-node cluster. A majority keeps an isolated
+// member from electing itself, for example one that has a different legion secret or receives no announcements.
 func (p *legionParser) defaultQuorum() int {
 	if p.config.Cluster.Bind == "" {
 		return 1
@@ -350,7 +355,7 @@ func (p *legionParser) defaultQuorum() int {
 	return p.config.Cluster.Expect/2 + 1
 }
 
-// hookAlarm takes alarm:NAME MESSAGE of a legion's hook.
+// hookAlarm parses the arguments of a legion hook of the form alarm:NAME MESSAGE.
 func (p *legionParser) hookAlarm(e entry, legion, args string) error {
 	h, err := alarm.ParseHook(args)
 	if err != nil {
@@ -364,7 +369,7 @@ func (p *legionParser) hookAlarm(e entry, legion, args string) error {
 	return nil
 }
 
-// hookKind is the hook of a legion that an option is for.
+// hookKind returns the legion event that a hook option refers to, such as "lord" for legion-lord.
 func (p *legionParser) hookKind(e entry) string {
 	return strings.TrimPrefix(p.optionsByName[e.key].name, "legion-")
 }

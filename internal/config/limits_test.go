@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What would take all memory or all time is a mistake that says so, and comes soon.
+// Input that would exhaust memory or time fails quickly, with an error that names the limit.
 func TestLoadEnforcesInputLimits(t *testing.T) {
 	many := func(n int, line func(i int) string) string {
 		var text strings.Builder
@@ -17,35 +17,35 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 		}
 		return text.String()
 	}
-	double := func(name string) func(int) string { // each is twice the one behind it
+	double := func(name string) func(int) string { // each placeholder is twice as long as the next
 		return func(i int) string { return fmt.Sprintf("%s%d = %%(%s%d)%%(%s%d)", name, i, name, i+1, name, i+1) }
 	}
 	for name, tt := range map[string]struct {
 		files   map[string]string
 		wantErr string
 	}{
-		"a giant file":                {map[string]string{"node.ini": strings.Repeat("; x\n", maxFileSize/4+1)}, "node.ini: has more than 4096 KiB"},
-		"too many options":            {map[string]string{"node.ini": many(maxEntries+1, func(i int) string { return fmt.Sprintf("x%d = 1", i) })}, "more than 20000 options"},
-		"a loop of many":              {map[string]string{"node.ini": "[uwsgi]\nfor-times = 20000\nx = %(_)\ny = %(_)\nendfor\n"}, "more than 20000 options"},
-		"a loop without end":          {map[string]string{"node.ini": "[uwsgi]\nfor-times = 99999999999\nx = %(_)\nendfor\n"}, "not a number from 0 to 20000"},
-		"long items in a loop":        {map[string]string{"node.ini": "[uwsgi]\nfor-readline = lines\nx = " + strings.Repeat("%(_)", 100) + "\nendfor\n", "lines": strings.Repeat(strings.Repeat("x", 9999)+"\n", 40)}, "more than 16 MiB"},
-		"a chain of files":            {includeChainFiles(maxIncludeDepth + 5), "too many files"},
-		"files that double":           {doublingIncludeFiles(20), "too many files"},
-		"macros that double":          {map[string]string{"node.ini": many(30, func(i int) string { return fmt.Sprintf("declare-option = m%d=m%d=1;m%d=1", i, i+1, i+1) }) + "m0 = x\n"}, "more than 20000 options"},
-		"a macro of itself":           {map[string]string{"node.ini": "[uwsgi]\ndeclare-option = a=b=$1\ndeclare-option = b=a=$1\na = x\n"}, "a is declared by itself"},
-		"placeholders that double":    {map[string]string{"node.ini": many(99, double("p")) + "p99 = x\n"}, "makes it too long"},
-		"a deep chain":                {map[string]string{"node.ini": many(500, func(i int) string { return fmt.Sprintf("p%d = %%(p%d)", i, i+1) })}, "is too deep: 100 names lead to it"},
-		"long values of many":         {map[string]string{"node.ini": "[uwsgi]\nlong = " + strings.Repeat("x", 60000) + "\n" + strings.TrimPrefix(many(1000, func(i int) string { return fmt.Sprintf("x%d = %%(long)", i) }), "[uwsgi]\n")}, "more than 16 MiB"},
-		"a placeholder within itself": {map[string]string{"node.ini": "[uwsgi]\na = x%(a)\n"}, "%(a) leads back to itself"},
-		"arithmetic within itself":    {map[string]string{"node.ini": "[uwsgi]\na = %(a + 1)\n"}, "leads back to itself"},
-		"a file within itself":        {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": "@(val)@(val)"}, "@(val) leads back to itself"},
-		"a giant content":             {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": strings.Repeat("x", maxValueSize+1)}, "val has more than 64 KiB"},
-		"an endless content":          {map[string]string{"node.ini": "[uwsgi]\na = @(/dev/zero)\n"}, "/dev/zero has more than 64 KiB"},
-		"an endless file":             {map[string]string{"node.ini": "[uwsgi]\ninclude = /dev/zero\n"}, "/dev/zero has more than 4096 KiB"},
-		"many strange names":          {map[string]string{"node.ini": "[cohort]\n" + strings.Repeat("stranger-thing = 1\n", maxEntries-1)}, "there is no option"},
-		"a deep document":             {map[string]string{"node.yaml": "uwsgi: " + strings.Repeat("[", 100000)}, "this is no YAML"},
-		"a deep JSON":                 {map[string]string{"node.json": `{"uwsgi": {"a": ` + strings.Repeat("[", 100000)}, "this is no JSON"},
-		"aliases that double":         {map[string]string{"node.yaml": "a: &a [x,x]\nb: &b [*a,*a]\nc: &c [*b,*b]\nuwsgi: {x: *c}\n"}, "x is neither a text nor a list of texts"},
+		"oversized file":             {map[string]string{"node.ini": strings.Repeat("; x\n", maxFileSize/4+1)}, "node.ini: is larger than 4096 KiB"},
+		"too many options":           {map[string]string{"node.ini": many(maxEntries+1, func(i int) string { return fmt.Sprintf("x%d = 1", i) })}, "more than 20000 options"},
+		"loop with too many entries": {map[string]string{"node.ini": "[uwsgi]\nfor-times = 20000\nx = %(_)\ny = %(_)\nendfor\n"}, "more than 20000 options"},
+		"loop count too high":        {map[string]string{"node.ini": "[uwsgi]\nfor-times = 99999999999\nx = %(_)\nendfor\n"}, "not a number from 0 to 20000"},
+		"long items in a loop":       {map[string]string{"node.ini": "[uwsgi]\nfor-readline = lines\nx = " + strings.Repeat("%(_)", 100) + "\nendfor\n", "lines": strings.Repeat(strings.Repeat("x", 9999)+"\n", 40)}, "16 MiB in total"},
+		"deep include chain":         {includeChainFiles(maxIncludeDepth + 5), "too many files"},
+		"exponential includes":       {doublingIncludeFiles(20), "too many files"},
+		"exponential macros":         {map[string]string{"node.ini": many(30, func(i int) string { return fmt.Sprintf("declare-option = m%d=m%d=1;m%d=1", i, i+1, i+1) }) + "m0 = x\n"}, "more than 20000 options"},
+		"recursive macro":            {map[string]string{"node.ini": "[uwsgi]\ndeclare-option = a=b=$1\ndeclare-option = b=a=$1\na = x\n"}, "macro a refers to itself"},
+		"exponential placeholders":   {map[string]string{"node.ini": many(99, double("p")) + "p99 = x\n"}, "too long after expansion"},
+		"deep placeholder chain":     {map[string]string{"node.ini": many(500, func(i int) string { return fmt.Sprintf("p%d = %%(p%d)", i, i+1) })}, "is nested more than 100 references deep"},
+		"many long expansions":       {map[string]string{"node.ini": "[uwsgi]\nlong = " + strings.Repeat("x", 60000) + "\n" + strings.TrimPrefix(many(1000, func(i int) string { return fmt.Sprintf("x%d = %%(long)", i) }), "[uwsgi]\n")}, "16 MiB in total"},
+		"recursive placeholder":      {map[string]string{"node.ini": "[uwsgi]\na = x%(a)\n"}, "%(a) refers to itself"},
+		"recursive arithmetic":       {map[string]string{"node.ini": "[uwsgi]\na = %(a + 1)\n"}, "refers to itself"},
+		"recursive file reference":   {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": "@(val)@(val)"}, "@(val) refers to itself"},
+		"oversized file reference":   {map[string]string{"node.ini": "[uwsgi]\na = @(val)\n", "val": strings.Repeat("x", maxValueSize+1)}, "val is larger than 64 KiB"},
+		"infinite file reference":    {map[string]string{"node.ini": "[uwsgi]\na = @(/dev/zero)\n"}, "/dev/zero is larger than 64 KiB"},
+		"infinite include":           {map[string]string{"node.ini": "[uwsgi]\ninclude = /dev/zero\n"}, "/dev/zero is larger than 4096 KiB"},
+		"many unknown names":         {map[string]string{"node.ini": "[cohort]\n" + strings.Repeat("unrecognized-x = 1\n", maxEntries-1)}, "unknown option"},
+		"deeply nested YAML":         {map[string]string{"node.yaml": "uwsgi: " + strings.Repeat("[", 100000)}, "invalid YAML"},
+		"deeply nested JSON":         {map[string]string{"node.json": `{"uwsgi": {"a": ` + strings.Repeat("[", 100000)}, "invalid JSON"},
+		"exponential YAML aliases":   {map[string]string{"node.yaml": "a: &a [x,x]\nb: &b [*a,*a]\nc: &c [*b,*b]\nuwsgi: {x: *c}\n"}, "x must be a scalar or a list of scalars"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
@@ -67,7 +67,7 @@ func TestLoadEnforcesInputLimits(t *testing.T) {
 	}
 }
 
-// includeChainFiles are files of which each includes the next.
+// includeChainFiles returns n files in which each includes the next.
 func includeChainFiles(n int) map[string]string {
 	files := map[string]string{"node.ini": "[uwsgi]\ninclude = f0.ini\n"}
 	for i := range n {
@@ -76,7 +76,7 @@ func includeChainFiles(n int) map[string]string {
 	return files
 }
 
-// doublingIncludeFiles are files of which each includes the next twice.
+// doublingIncludeFiles returns n files in which each includes the next twice.
 func doublingIncludeFiles(n int) map[string]string {
 	files := includeChainFiles(n)
 	for name, text := range files {

@@ -5,20 +5,20 @@ import (
 	"strings"
 )
 
-// Option tells of an option, of cohort's or of uWSGI's.
+// Option describes a cohort or uWSGI option for help output.
 type Option struct {
 	Name        string   `json:"name"`
 	Aliases     []string `json:"aliases,omitempty"`
 	Group       string   `json:"group,omitempty"`
-	Argument    string   `json:"argument,omitempty"` // none: it is a yes or no, or stands alone
+	Argument    string   `json:"argument,omitempty"` // empty for boolean and bare options
 	Help        string   `json:"help"`
 	Default     string   `json:"default,omitempty"`
-	Repeat      string   `json:"repeat,omitempty"` // what it means that it stands there twice
-	Disposition string   `json:"fate"`             // works, idle, no effect, cannot be
+	Repeat      string   `json:"repeat,omitempty"` // the effect of giving the option more than once
+	Disposition string   `json:"disposition"`      // "supported", "no-op", "ignored" or "unsupported"
 }
 
-// Options are all options of cohort in the order of the help, then those of uWSGI that it has not, in the order of
-// their names.
+// Options returns all cohort options in help order, followed by the uWSGI options that cohort does not implement,
+// sorted by name.
 func Options() []Option {
 	ld := newLoader(nil)
 	var all []Option
@@ -40,8 +40,9 @@ func Options() []Option {
 	return all
 }
 
-// Search gives the options that every word is found in: in their names, or in what is said of them. The one word may
-// be the name of an option, which comes alone then, or of a group. Without a word all options of cohort come.
+// Search returns the options whose names or description contain all of words, ignoring case. A single word that is a
+// group name selects that group, and one that is an option name selects only that option. With no words, Search returns
+// all cohort options.
 func Search(words ...string) []Option {
 	all := Options()
 	if len(words) == 0 {
@@ -58,7 +59,7 @@ func Search(words ...string) []Option {
 	}
 	return slices.DeleteFunc(all, func(o Option) bool {
 		text := strings.ToLower(o.Name + " " + strings.Join(o.Aliases, " "))
-		if o.Group != "" { // what is said of uWSGI's options is the same for hundreds
+		if o.Group != "" { // unimplemented uWSGI options share descriptions, so match only their names
 			text += " " + o.Group + " " + strings.ToLower(o.Help)
 		}
 		return slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(text, strings.ToLower(w)) })

@@ -16,23 +16,23 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-var update = flag.Bool("update", false, "write what came into the scripts")
+var update = flag.Bool("update", false, "update the expected output in the test scripts")
 
-// TestScripts loads node.ini of each script, with the words of args and the NAME=VALUE lines of env, and
-// compares errors and notices with all that came. Each line of config must be found in the Config, and each
-// line that begins with "!" must not begin one there. Further files lie beside node.ini.
+// TestScripts loads node.ini of each script with the arguments in "args" and the NAME=VALUE lines in "env", and
+// compares all errors and notices. Each line of "config" must appear in the dump of the Config; a line that starts with
+// "!" is a prefix that must not appear. Other files are extracted next to node.ini.
 func TestScripts(t *testing.T) {
 	eachScript(t, "testdata/*.txtar", runScript)
 }
 
-// script is a file of files: those that a test reads, and what must come of them.
+// script is a txtar archive that holds the input files and the expected output of a test.
 type script struct {
 	*txtar.Archive
 	path  string
-	files map[string]string // by name of the file
+	files map[string]string // contents by file name
 }
 
-// eachScript calls do for each script, in a directory that has its files.
+// eachScript runs do as a subtest for each script, in a temporary directory that contains the script's files.
 func eachScript(t *testing.T, pattern string, do func(t *testing.T, s script)) {
 	paths, err := filepath.Glob(pattern)
 	if err != nil || len(paths) == 0 {
@@ -119,7 +119,7 @@ func updateScript(t *testing.T, path string, archive *txtar.Archive, got map[str
 	}
 }
 
-// dump writes a Config as lines of "Field.Field = value", without what is zero.
+// dump formats the non-zero fields of a Config as "Field.Field = value" lines.
 func dump(c *Config) []string {
 	var lines []string
 	var walk func(name string, v reflect.Value)
@@ -168,10 +168,10 @@ func TestSecretFile(t *testing.T) {
 		notice  bool
 		wantErr string
 	}{
-		"the line break is no part of it": {content: good + "\n", mode: 0o600, want: good},
-		"others may read it":              {content: good, mode: 0o644, want: good, notice: true},
-		"empty":                           {content: "\n", mode: 0o600, wantErr: "must hold one line"},
-		"too long":                        {content: strings.Repeat("x", 5000), mode: 0o600, wantErr: "must hold one line"},
+		"trailing newline is removed": {content: good + "\n", mode: 0o600, want: good},
+		"readable by other users":     {content: good, mode: 0o644, want: good, notice: true},
+		"empty":                       {content: "\n", mode: 0o600, wantErr: "must contain exactly one line"},
+		"too long":                    {content: strings.Repeat("x", 5000), mode: 0o600, wantErr: "must contain exactly one line"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "secret")
@@ -194,7 +194,7 @@ func TestSecretFile(t *testing.T) {
 	}
 }
 
-// No secret may be seen in an error or a notice, however wrong the line is that it stands in.
+// Errors, notices and the summary never contain a secret, even if its line is malformed.
 func TestDiagnosticsNeverContainSecrets(t *testing.T) {
 	const secret = "hush-9f8e7d"
 	for _, line := range []string{
@@ -221,7 +221,7 @@ func TestDiagnosticsNeverContainSecrets(t *testing.T) {
 		ld.run()
 		c, err := ld.result()
 		if reported := fmt.Sprint(err, c.Notices, c.Summary()); strings.Contains(reported, secret) {
-			t.Errorf("%s is answered with %s", line, reported)
+			t.Errorf("output for %s leaks the secret: %s", line, reported)
 		}
 	}
 }
@@ -248,10 +248,10 @@ func ExampleHelp() {
 	// Output:
 	// cluster:
 	//   --cluster-role voter|client
-	//       a client never votes and keeps no log (default voter)
+	//       a client does not vote and stores no Raft log (default voter)
 }
 
-// What was checked is what is read, whoever writes the file meanwhile.
+// A reload uses the file contents that were validated, even if the file has changed since.
 func TestReloadUsesCachedFileContents(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.ini")
 	write := func(text string) {
@@ -268,6 +268,6 @@ func TestReloadUsesCachedFileContents(t *testing.T) {
 	write("[coh")
 	again, err := LoadAgain(path, nil, os.LookupEnv, checked.Texts)
 	if err != nil || again.Node != "before" {
-		t.Errorf("LoadAgain = %q, %v; want the node of before", again.Node, err)
+		t.Errorf("LoadAgain = %q, %v; want the node name from the validated contents", again.Node, err)
 	}
 }

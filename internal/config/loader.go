@@ -24,7 +24,7 @@ type loader struct {
 	config      *Config
 	optionTable []option
 	seen        map[string]position // shared with the parsers
-	suggestions int                 // at what was meant by a name
+	suggestions int                 // number of did-you-mean lookups so far
 }
 
 func newLoader(env func(string) (string, bool)) *loader {
@@ -51,7 +51,7 @@ func newLoader(env func(string) (string, bool)) *loader {
 	return r
 }
 
-// run sends the entries through all steps and sets what is left.
+// run preprocesses the collected entries, applies them to the Config, reports unknown keys and validates the result.
 func (ld *loader) run() {
 	entries := ld.entries
 	for _, step := range ld.steps() {
@@ -77,7 +77,7 @@ func (ld *loader) run() {
 	ld.finish()
 }
 
-// steps are what the entries go through, in this order, until only options are left.
+// steps returns the transformations that run in order on the complete list of entries before options are applied.
 func (ld *loader) steps() []func([]entry) []entry {
 	return []func([]entry) []entry{
 		ld.includeInherited,
@@ -87,11 +87,11 @@ func (ld *loader) steps() []func([]entry) []entry {
 	}
 }
 
-// dropOverridden drops what another entry stands in the place of: of single options all but the last, of places what the
-// files say when the command line says something. What the command line says itself wins over files, also over
-// those that it names.
+// dropOverridden removes entries that a later entry overrides. For a single-valued option, only the last entry is kept.
+// For an address list, entries from files are dropped if the command line has any. Command-line options override all
+// files, including files named later on the command line.
 func (ld *loader) dropOverridden(entries []entry) []entry {
-	last := map[string]int{} // by slot
+	last := map[string]int{} // index of the winning entry, by slot
 	for i, e := range entries {
 		if o, isOption := ld.options[e.key]; isOption && !e.placeholder {
 			if before, found := last[o.slot]; !found || e.fromCommandLine() || !entries[before].fromCommandLine() {
@@ -117,19 +117,20 @@ func (ld *loader) dropOverridden(entries []entry) []entry {
 func (ld *loader) apply(o option, e entry) {
 	ld.seen[o.name], ld.seen[o.slot] = e.position, e.position
 	if e.value == "" && o.kind != kindBool && o.kind != kindBare {
-		ld.fail(e.position, fmt.Errorf("%s: no value: it wants %s", e.key, o.argument()))
+		ld.fail(e.position, fmt.Errorf("%s: missing value: expected %s", e.key, o.argument()))
 		return
 	}
 	hint := ""
 	if strings.Contains(e.value, " ;") || strings.Contains(e.value, " #") {
-		hint = "; a comment needs a line of its own, or it belongs to the value"
+		hint = "; inline comments are part of the value, so put the comment on its own line"
 	}
 	for _, err := range flattenErrors(o.set(e)) {
 		ld.fail(e.position, fmt.Errorf("%s: %w%s", e.key, err, hint))
 	}
 }
 
-// defaultDataDir is where a node's data is when the ini does not say: where it has been, else in $COHORT_DATA if there is one.
+// defaultDataDir returns the data directory to use if the data option is not set: ./cohort-data/NODE if it exists,
+// otherwise $COHORT_DATA if set, otherwise ./cohort-data/NODE.
 func (ld *loader) defaultDataDir() string {
 	dir := "." + string(filepath.Separator) + filepath.Join("cohort-data", ld.config.Node)
 	envDir, given := ld.env("COHORT_DATA")
@@ -139,7 +140,7 @@ func (ld *loader) defaultDataDir() string {
 	return dir
 }
 
-// finish fills in what was not asked for, and checks what only the whole can show.
+// finish fills in defaults and runs the checks that need the complete configuration.
 func (ld *loader) finish() {
 	c := ld.config
 	if c.Node == "" {
@@ -160,13 +161,13 @@ func (ld *loader) finish() {
 	}
 	c.Router.LogFormat = cmp.Or(c.Router.LogFormat, router.DefaultLogFormat)
 	if _, given := ld.seen["auth-throttle"]; !given {
-		c.Throttle, _ = auth.ParseThrottle(auth.DefaultThrottle) // it is well formed
+		c.Throttle, _ = auth.ParseThrottle(auth.DefaultThrottle) // the default always parses
 	}
 	ld.parsers.finish()
 	ld.validate()
 }
 
-// defaultNodeName is the name of the machine, as far as it may be the name of a node.
+// defaultNodeName returns the host name, or "node" if that is not a valid node name.
 func defaultNodeName() string {
 	name, err := os.Hostname()
 	if err != nil || setName(&name)(entry{value: name}) != nil {
@@ -175,16 +176,17 @@ func defaultNodeName() string {
 	return name
 }
 
-// warnOverriddenSubscriptionServer tells of an address for announcements whose place another one takes: each router of uWSGI has its own.
+// warnOverriddenSubscriptionServer adds a notice if e is a subscription server address that winner overrides. uWSGI has
+// one such address per router, but cohort has only one.
 func (ld *loader) warnOverriddenSubscriptionServer(e, winner entry) {
 	if ld.options[e.key].name == subscriptionServer && e.value != winner.value && e.fromCommandLine() == winner.fromCommandLine() {
-		ld.notice(e.position, "%s = %s: nobody listens there, since %s = %s (%s) takes its place: there is one address for all, so let every application announce itself at that one",
+		ld.notice(e.position, "%s = %s is overridden by %s = %s (%s); cohort has only one subscription server, so subscribe every application to that address",
 			e.key, e.value, winner.key, winner.value, winner.position)
 	}
 }
 
-// result puts mistakes and notices in the order in which they stand in the files, file by file as they were opened,
-// what was given on the command line last. A file that was read twice says the same twice, which is told once.
+// result returns the Config and the joined errors. Errors and notices are sorted by file, in the order opened, and then
+// by line; the command line comes last. Duplicates from a file that was read twice are removed.
 func (ld *loader) result() (*Config, error) {
 	slices.SortStableFunc(ld.errs, func(a, b *Error) int {
 		return ld.comparePositions(position{a.File, a.Line}, position{b.File, b.Line})

@@ -18,42 +18,42 @@ type logParser struct {
 	*parserState
 }
 
-// Logs is where a node's log goes, and that of requests.
+// Logs configures the destinations of the node log and the request log.
 type Logs struct {
-	File     string        // opened as who has started the node; empty: the standard error
-	Second   string        // the same, opened as who the node has become
-	Lines    logger.Plan   // of the log
-	Requests logger.Plan   // of the lines of log-format; an empty one: they are in the log
-	Files    logger.Config // of all of them
-	Touch    []string      // files; when one is touched all logs are opened anew
-	Rotate   []string      // files; when one is touched files of logs are put aside
+	File     string        // logto: opened before dropping privileges; empty for stderr
+	Second   string        // logto2: opened after dropping privileges
+	Lines    logger.Plan   // loggers, routes and encoders of the node log
+	Requests logger.Plan   // the same for the request log; if empty, requests go to the node log
+	Files    logger.Config // settings shared by all log files
+	Touch    []string      // touching one of these files reopens all logs
+	Rotate   []string      // touching one of these files rotates all log files
 }
 
-// options makes the rows of the files of logs.
+// options returns the option definitions for logging.
 func (p *logParser) options() []option {
 	l := &p.config.Logs
 	rows := []option{
-		{name: "logto", help: "FILE: log there, and not on the standard error; opened before the node becomes uid. HOST:PORT is logger = socket:HOST:PORT", set: p.logTo(&l.File)},
-		{name: "logto2", help: "FILE: the same, opened as uid: so the node can open it anew", set: p.logTo(&l.Second)},
-		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: log there, and nowhere else. With a NAME only what log-route sends there", kind: kindList, priority: true, set: addLogger(&l.Lines)},
-		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: the same for the lines of requests", kind: kindList, priority: true, set: addLogger(&l.Requests)},
-		{name: "log-syslog", help: "[IDENT]: as logger = syslog:IDENT", priority: true, set: addLoggerOf(&l.Lines, "syslog:")},
-		{name: "log-socket", help: "HOST:PORT: as logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Lines, "socket:")},
-		{name: "log-route", help: "NAME REGEXP: lines of the log that match go to the logger of that name, and not to those without one", kind: kindList, set: p.addRoute(&l.Lines)},
-		{name: "log-req-route", help: "NAME REGEXP: the same for the lines of requests", kind: kindList, set: p.addRoute(&l.Requests)},
-		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: change each line on its way to all loggers, or to that of the name. The text of json and format has ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros}, ${strftime:FORMAT} in it", kind: kindList, set: p.addEncoder(&l.Lines)},
-		{name: "log-prefix", help: "TEXT: before each line of the log, with - behind it", set: func(e entry) error { return p.addEncoder(&l.Lines)(entry{value: "prefix " + e.value + " - "}) }},
-		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: the same for the lines of requests", kind: kindList, set: p.addEncoder(&l.Requests)},
-		{name: "log-drain", help: "REGEXP: leave lines of the log out that match", kind: kindList, set: addPattern(&l.Lines.Drop)},
-		{name: "log-filter", help: "REGEXP: leave all others out", kind: kindList, set: addPattern(&l.Lines.Only)},
-		{name: "log-json", help: "log a JSON object for each line", kind: kindBool, set: setBool(&p.config.LogJSON)},
-		{name: "log-debug", help: "log why things happen too, not only what", kind: kindBool, set: setBool(&p.config.LogDebug)},
-		{name: "log-maxsize", help: "SIZE: put a log aside that gets larger, and begin a new one", defaultText: "none", set: setSize(&l.Files.MaxSize, math.MaxInt)},
-		{name: "log-backupname", help: "FILE: where log-maxsize puts logto, instead of the one that is there", defaultText: "NAME.SECONDS", set: setString(&l.Files.Backup)},
-		{name: "logfile-chmod", help: "MODE: rights of the files of logs, such as 640", defaultText: "640 for new ones", set: setLogMode(&l.Files.Mode)},
-		{name: "touch-logreopen", help: "FILE: when it is touched all logs are opened anew, as by SIGUSR2", kind: kindList, set: appendString(&l.Touch)},
-		{name: "touch-logrotate", help: "FILE: when it is touched, files of logs are put aside, as by log-maxsize, and new ones begun", kind: kindList, set: appendString(&l.Rotate)},
-		{name: "log-reopen", help: "accepted; a reload opens logs anew", kind: kindBool, noOp: true, set: ignore},
+		{name: "logto", help: "FILE: write the log to this file instead of stderr; it is opened before dropping privileges. HOST:PORT is short for logger = socket:HOST:PORT", set: p.logTo(&l.File)},
+		{name: "logto2", help: "FILE: like logto, but opened after dropping privileges, so that the node can reopen it", set: p.logTo(&l.Second)},
+		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: send the log to this destination instead of the default one. A logger with a NAME receives only the lines that log-route sends to it", kind: kindList, priority: true, set: addLogger(&l.Lines)},
+		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: like logger, for the request log", kind: kindList, priority: true, set: addLogger(&l.Requests)},
+		{name: "log-syslog", help: "[IDENT]: short for logger = syslog:IDENT", priority: true, set: addLoggerOf(&l.Lines, "syslog:")},
+		{name: "log-socket", help: "HOST:PORT: short for logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Lines, "socket:")},
+		{name: "log-route", help: "NAME REGEXP: send matching log lines to the named logger instead of the unnamed loggers", kind: kindList, set: p.addRoute(&l.Lines)},
+		{name: "log-req-route", help: "NAME REGEXP: like log-route, for the request log", kind: kindList, set: p.addRoute(&l.Requests)},
+		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros} and ${strftime:FORMAT}", kind: kindList, set: p.addEncoder(&l.Lines)},
+		{name: "log-prefix", help: "TEXT: prefix each log line with TEXT and a dash", set: func(e entry) error { return p.addEncoder(&l.Lines)(entry{value: "prefix " + e.value + " - "}) }},
+		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: like log-encoder, for the request log", kind: kindList, set: p.addEncoder(&l.Requests)},
+		{name: "log-drain", help: "REGEXP: discard matching log lines", kind: kindList, set: addPattern(&l.Lines.Drop)},
+		{name: "log-filter", help: "REGEXP: keep only matching log lines", kind: kindList, set: addPattern(&l.Lines.Only)},
+		{name: "log-json", help: "write each log line as a JSON object", kind: kindBool, set: setBool(&p.config.LogJSON)},
+		{name: "log-debug", help: "enable debug logging", kind: kindBool, set: setBool(&p.config.LogDebug)},
+		{name: "log-maxsize", help: "SIZE: rotate a log file when it reaches this size", defaultText: "none", set: setSize(&l.Files.MaxSize, math.MaxInt)},
+		{name: "log-backupname", help: "FILE: name to which log-maxsize rotates the logto file; an existing file is overwritten", defaultText: "NAME.SECONDS", set: setString(&l.Files.Backup)},
+		{name: "logfile-chmod", help: "MODE: permissions of log files, such as 640", defaultText: "640 for new files", set: setLogMode(&l.Files.Mode)},
+		{name: "touch-logreopen", help: "FILE: reopen all logs, as on SIGUSR2, when this file is touched", kind: kindList, set: appendString(&l.Touch)},
+		{name: "touch-logrotate", help: "FILE: rotate all log files when this file is touched", kind: kindList, set: appendString(&l.Rotate)},
+		{name: "log-reopen", help: "accepted; a reload always reopens the logs", kind: kindBool, noOp: true, set: ignore},
 	}
 	for i := range rows {
 		rows[i].group = groupLogs
@@ -61,7 +61,7 @@ func (p *logParser) options() []option {
 	return rows
 }
 
-// logTo takes an address, too, as uWSGI does.
+// logTo returns the setter of logto or logto2. As in uWSGI, the value may also be a UDP address.
 func (p *logParser) logTo(file *string) func(entry) error {
 	return func(e entry) error {
 		if strings.Contains(e.value, ":") && !strings.Contains(e.value, "/") {
@@ -74,7 +74,7 @@ func (p *logParser) logTo(file *string) func(entry) error {
 
 func addLogger(p *logger.Plan) func(entry) error { return addLoggerOf(p, "") }
 
-// addLoggerOf puts the kind of the logger before what an option says.
+// addLoggerOf returns a setter that adds a logger. It prefixes the option's value with kind, such as "syslog:".
 func addLoggerOf(p *logger.Plan, kind string) func(entry) error {
 	return func(e entry) error {
 		l, err := logger.ParseLogger(kind + e.value)
@@ -82,7 +82,7 @@ func addLoggerOf(p *logger.Plan, kind string) func(entry) error {
 			return err
 		}
 		if l.Name != "" && p.Named(l.Name) {
-			return fmt.Errorf("there is a logger %q already", l.Name)
+			return fmt.Errorf("logger %q is already defined", l.Name)
 		}
 		p.Loggers = append(p.Loggers, l)
 		return nil
@@ -93,7 +93,7 @@ func (p *logParser) addRoute(plan *logger.Plan) func(entry) error {
 	return func(e entry) error {
 		name, pattern := cutWord(e.value)
 		if pattern == "" {
-			return errors.New("it needs the name of a logger and a regular expression")
+			return errors.New("expected a logger name and a regular expression")
 		}
 		if err := p.findLogger(plan, name); err != nil {
 			return err
@@ -115,8 +115,8 @@ func (p *logParser) addEncoder(plan *logger.Plan) func(entry) error {
 	}
 }
 
-// findLogger sees to it that a plan has a logger of that name. Lines of requests may go to any; uWSGI knows only those of
-// its own lines there.
+// findLogger ensures that plan has a logger with the given name, copying it from the node log if necessary. Unlike in
+// uWSGI, request log lines can therefore be routed to any logger.
 func (p *logParser) findLogger(plan *logger.Plan, name string) error {
 	if plan.Named(name) {
 		return nil
@@ -124,7 +124,7 @@ func (p *logParser) findLogger(plan *logger.Plan, name string) error {
 	all := p.config.Logs.Lines.Loggers
 	i := slices.IndexFunc(all, func(l logger.Logger) bool { return l.Name == name })
 	if i < 0 {
-		return fmt.Errorf("there is no logger %q: add logger = %s KIND:ARGS", name, name)
+		return fmt.Errorf("unknown logger %q; define it with logger = %s KIND:ARGS", name, name)
 	}
 	plan.Loggers = append(plan.Loggers, all[i])
 	return nil
@@ -142,7 +142,7 @@ func setLogMode(p *fs.FileMode) func(entry) error {
 	return func(e entry) error {
 		mode, err := strconv.ParseUint(e.value, 8, 32)
 		if err != nil || mode > 0o777 || mode&0o200 == 0 {
-			return fmt.Errorf("%q is no mode for a log: it has three digits from 0 to 7, such as 640, and lets the node write", e.value)
+			return fmt.Errorf("invalid log file mode %q: use three octal digits that let the owner write, such as 640", e.value)
 		}
 		*p = fs.FileMode(mode)
 		return nil

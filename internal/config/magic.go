@@ -17,28 +17,30 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// magicExpander gives the values of %x: facts of the file that is being read, of the first one, and of the machine.
+// magicExpander expands uWSGI's magic variables, such as %d and %h. They describe the current file, the main file or
+// the host.
 type magicExpander struct {
 	file, mainFile *sourceFile
 	start          time.Time
-	keepVariables  bool // a letter with a value stays, behind a mark: another format is read, and written as an ini
+	keepVariables  bool // replace the % of known variables with magicMarker instead of expanding them; used by Convert
 }
 
-// magicMarker stands for the percent sign of a letter that stays. All formats have it in a text as it is.
+// magicMarker replaces the percent sign of a magic variable that must stay unexpanded. It is a private-use character,
+// which all file formats pass through unchanged.
 const magicMarker = "\ue000"
 
 func (pp *preprocessor) magicFor(file *sourceFile) magicExpander {
 	return magicExpander{file: file, mainFile: cmp.Or(pp.mainSource, file), start: pp.start}
 }
 
-// lineWarning is a remark on a line.
+// lineWarning is a warning about one line of a file.
 type lineWarning struct {
 	line int
 	text string
 }
 
-// expandText replaces each %x of a text. uWSGI does so in comments too, and knows no lines; here every line stays
-// what it is, so that all keep their places.
+// expandText expands the magic variables in text. Unlike uWSGI, it skips comments and never joins lines, so line
+// numbers are preserved.
 func (m magicExpander) expandText(text string) (out string, warnings []lineWarning) {
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {
@@ -54,8 +56,8 @@ func (m magicExpander) expandText(text string) (out string, warnings []lineWarni
 	return strings.Join(lines, "\n"), warnings
 }
 
-// expandLine replaces each %x of a line. %% is a percent sign and "%(" is left for the placeholders. Any other
-// pair vanishes, as in uWSGI; vanished says so for each, since it is rarely what was meant.
+// expandLine expands the magic variables in one line. %% becomes a percent sign, and "%(" is left for placeholder
+// expansion. As in uWSGI, any other %x pair is removed; that is rarely intended, so each one produces a warning.
 func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 	var b strings.Builder
 	for {
@@ -66,28 +68,29 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 		}
 		if m.isTrailingPercent(after) {
 			b.WriteString("%")
-			warnings = append(warnings, "% at the end of a line is kept here; write %% for a percent sign")
+			warnings = append(warnings, "% at the end of a line is kept literally; use %% for a percent sign")
 			line = after
 			continue
 		}
 		value, known := m.value(after[0])
 		if !known {
-			warnings = append(warnings, fmt.Sprintf("%q is no magic variable and vanishes; write %%%% for a percent sign", "%"+after[:1]))
+			warnings = append(warnings, fmt.Sprintf("unknown magic variable %q is removed; use %%%% for a percent sign", "%"+after[:1]))
 		}
 		if m.keepVariables && known && after[0] != '%' && after[0] != '(' {
 			value = magicMarker + after[:1]
 		}
-		b.WriteString(strings.ReplaceAll(value, "\n", " ")) // a directory may have any name, but only a line of text is one line
+		b.WriteString(strings.ReplaceAll(value, "\n", " ")) // a path may contain a newline, which must not split the line
 		line = after[1:]
 	}
 }
 
-// isTrailingPercent tells of a percent sign that uWSGI would take the end of the line with it, or the quote that ends a text.
+// isTrailingPercent reports whether a percent sign followed by after ends the line or, in a non-INI file, a quoted
+// string. uWSGI would consume the newline or the quote.
 func (m magicExpander) isTrailingPercent(after string) bool {
 	return after == "" || after == "\r" || m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\'')
 }
 
-// value gives the value of one magic letter. The letters in upper case tell of the first file that was opened.
+// value returns the value of the magic variable %letter. Upper-case file variables refer to the main file.
 func (m magicExpander) value(letter byte) (value string, known bool) {
 	switch letter {
 	case 'O', 'P', 'S', 'D', 'E', 'N', 'C', 'X', 'I', 'J':
@@ -111,7 +114,7 @@ func (m magicExpander) value(letter byte) (value string, known bool) {
 	return m.systemVariable(letter)
 }
 
-// fileVariable gives the letters that tell of one file.
+// fileVariable returns the value of a magic variable that describes the file s.
 func fileVariable(s *sourceFile, letter byte) (value string, known bool) {
 	base := filepath.Base(s.path)
 	switch letter {
@@ -147,7 +150,7 @@ func inode(path string) string {
 	return strconv.FormatUint(stat.Ino, 10)
 }
 
-// pathHash is uWSGI's djb33x (core/hash.c), as its bytes lay in memory.
+// pathHash returns the value of %j: uWSGI's djb33x hash (core/hash.c) of path, as little-endian hex bytes.
 func pathHash(path string) string {
 	hash := uint32(5381)
 	for _, c := range []byte(path) {
@@ -156,7 +159,7 @@ func pathHash(path string) string {
 	return fmt.Sprintf("%X", binary.LittleEndian.AppendUint32(nil, hash))
 }
 
-// systemVariable gives the letters that tell of the machine and of this process.
+// systemVariable returns the value of a magic variable that describes the host or the process.
 func (m magicExpander) systemVariable(letter byte) (value string, known bool) {
 	switch letter {
 	case 'v':

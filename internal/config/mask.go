@@ -8,10 +8,10 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// redacted stands in the place of a secret.
+// redacted replaces a secret in output.
 const redacted = "***"
 
-// maskedValue is a value as it may be shown.
+// maskedValue returns value with its secrets redacted.
 func (o option) maskedValue(value string) string {
 	if o.mask != nil {
 		return o.mask(value)
@@ -21,26 +21,27 @@ func (o option) maskedValue(value string) string {
 
 func maskAll(string) string { return redacted }
 
-// maskAfterFirstWord shows the first word only.
+// maskAfterFirstWord redacts everything after the first word.
 func maskAfterFirstWord(value string) string {
 	name, _ := cutWord(value)
 	return name + " " + redacted
 }
 
-// maskCipher hides the secret of NAME [ADDRESS] VALOR CIPHER:SECRET [IV], and all but the name where the form is another.
+// maskCipher redacts the secret in NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. If the value is malformed, it redacts
+// everything after the name.
 func maskCipher(value string) string {
 	fields := strings.Fields(value)
 	for i, f := range fields {
 		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && syntax.IsName(cipher) {
 			fields[i] = cipher + ":" + redacted
-			return strings.Join(fields[:i+1], " ") // a secret with blanks has them in what is taken for an IV
+			return strings.Join(fields[:i+1], " ") // drop the IV too: it may be the rest of a secret with spaces
 		}
 	}
 	return maskAfterFirstWord(value)
 }
 
 var (
-	// Values of these may have blanks and what else ends one elsewhere; a backslash takes the next byte along.
+	// RADIUS and LDAP secrets may contain spaces and backslash-escaped separators.
 	radiusSecret = regexp.MustCompile(`(\bradius(?:-next)?:.*?\bsecret=)(?:\\.|[^,\\])*`)
 	ldapPassword = regexp.MustCompile(`(\bldapauth(?:-next)?:.*?\bbindpw=)(?:\\.|[^;\\])*`)
 	headerLine   = regexp.MustCompile(`(?i)((?:authorization|cookie):\s*)\S.*`)
@@ -48,10 +49,10 @@ var (
 	basicauth    = regexp.MustCompile(`(basicauth(?:-next)?:[^,]*,[^,/:\s][^,:]*:).+`)
 )
 
-// MaskCommand is a command as it may be shown.
+// MaskCommand returns a shell command with apparent passwords and tokens redacted. The detection is heuristic.
 func MaskCommand(command string) string { return maskPasswords(command) }
 
-// maskPasswords hides what looks like a password in a rule or a command.
+// maskPasswords redacts text that looks like a password in a routing rule or a command.
 func maskPasswords(value string) string {
 	value = radiusSecret.ReplaceAllString(value, "${1}"+redacted)
 	value = ldapPassword.ReplaceAllString(value, "${1}"+redacted)

@@ -8,29 +8,29 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// MostMessages is how many messages wait for a mule when the ini says nothing, each of up to 64 KiB.
+// DefaultMuleQueueLen is the default capacity of a mule's queue, in messages of up to 64 KiB each.
 const MostMessages = 100
 
-// Mule is a program that is kept running, in one process or more, and fetches messages.
+// Mule is a background worker: one or more daemon processes that read messages from a shared queue.
 type Mule struct {
 	Name   string
-	Queue  int    // messages that may wait, of up to 64 KiB each
-	Socket string // where they are fetched
-	Where  string // file:line, for messages
+	Queue  int    // queue capacity, in messages of up to 64 KiB each
+	Socket string // Unix socket from which the processes read messages
+	Where  string // "file:line" of the option, for error messages
 }
 
-// muleSpec is a Mule as the ini has it.
+// muleSpec is a parsed mule option. finishMule turns it into daemons and a Mule.
 type muleSpec struct {
 	entry
 	name, command    string
 	instances, queue int
 }
 
-// setMule keeps the mule until the data directory is known, where its socket is.
+// setMule parses a mule option. Its daemons are created later, because the socket path depends on the data directory.
 func (p *daemonParser) setMule(e entry) error {
 	pairs, err := parsePairs(e.value)
 	if err != nil {
-		return fmt.Errorf("%w. No code runs inside of cohort: cmd=COMMAND is a program that fetches messages", err)
+		return fmt.Errorf("%w. cohort does not embed code; use cmd=COMMAND to run a program that reads messages", err)
 	}
 	m := muleSpec{entry: e, instances: 1, queue: MostMessages}
 	for _, kv := range pairs {
@@ -44,7 +44,7 @@ func (p *daemonParser) setMule(e entry) error {
 		case "queue":
 			m.queue, err = parseIntInRange(kv.value, 1, 1000)
 		default:
-			err = errors.New("it is none of name, cmd, instances and queue")
+			err = errors.New("unknown key; valid keys are name, cmd, instances and queue")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
@@ -52,9 +52,9 @@ func (p *daemonParser) setMule(e entry) error {
 	}
 	switch {
 	case !syntax.IsName(m.name):
-		return errors.New("it needs name=NAME, of letters, digits, and . - _")
+		return errors.New("name=NAME is required (letters, digits, '.', '-' and '_')")
 	case m.command == "":
-		return errors.New("it needs cmd=COMMAND")
+		return errors.New("cmd=COMMAND is required")
 	}
 	p.mules = append(p.mules, m)
 	return nil
@@ -77,7 +77,7 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 	for i := range m.instances {
 		name := instanceName(m.name, i)
 		if p.hasDaemon(name) {
-			return fmt.Errorf("there is a daemon %q already: give this one another name", name)
+			return fmt.Errorf("daemon %q is already defined; choose another name", name)
 		}
 		if err := p.addDaemon(m.entry, "", command); err != nil {
 			return err

@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// pluginNames are the plugins of uWSGI whose work is built in or will be: to name one changes nothing.
+// pluginNames lists the uWSGI plugins that the plugin option accepts as a no-op, because their features are built in or
+// planned.
 const pluginNames = `
 airbrake alarm_curl alarm_speech alarm_xmpp cache carbon cgi cheaper_backlog2 cheaper_busyness clock_monotonic clock_realtime
 corerouter cron curl_cron echo exception_log fastrouter fiber forkptyrouter geoip gevent graylog2 greenlet http ldap
@@ -20,13 +21,14 @@ rsyslog signal spooler ssi sslrouter stats_pusher_file stats_pusher_socket stats
 transformation_chunked transformation_gzip transformation_offload transformation_template transformation_tofile
 transformation_toupper tuntap ugreen webdav xattr xslt zabbix zergpool`
 
-// interpreterPlugins hold an interpreter or C code of the application. Their names may end with a version.
+// interpreterPlugins lists the uWSGI plugins that embed an interpreter or application code. Their names may have a
+// version suffix.
 const interpreterPlugins = `
 asyncio coroae cplusplus erlang gccgo go jvm jwsgi lua mono php psgi pyerl pypy python rack rbthreads ring ruby servlet
 stackless symcall tornado v8`
 
-// setPlugins accepts the plugins whose work is built in. uWSGI 2.0 only logs a plugin that it cannot find;
-// here the node does not start, since rules and options would not mean what they say.
+// setPlugins checks that every named plugin is built in. uWSGI 2.0 only logs a missing plugin; cohort refuses to start,
+// because rules and options that need the plugin would not work as written.
 func setPlugins(e entry) error {
 	names := strings.Fields(pluginNames)
 	interpreters := strings.Fields(interpreterPlugins)
@@ -34,7 +36,7 @@ func setPlugins(e entry) error {
 	for name := range strings.SplitSeq(e.value, ",") {
 		name = strings.TrimSpace(name)
 		if _, after, found := strings.Cut(name, ":"); found {
-			name = after // uWSGI's MODIFIER:PLUGIN
+			name = after // uWSGI's MODIFIER:PLUGIN form
 		}
 		if name == "" || slices.Contains(names, name) {
 			continue
@@ -50,9 +52,9 @@ func unknownPluginError(name string, names, interpreters []string) error {
 	case slices.Contains(interpreters, strings.TrimRight(name, "0123456789.")):
 		return fmt.Errorf("%q %s", name, lookupUWSGIOption("module").reason)
 	case found:
-		return fmt.Errorf("there is no plugin %q: did you mean %s?", name, suggestion)
+		return fmt.Errorf("unknown plugin %q; did you mean %s?", name, suggestion)
 	case !syntax.IsName(name):
-		return errors.New("plugins are named without path and ending, with commas between")
+		return errors.New("expected comma-separated plugin names, without a path or file extension")
 	}
-	return fmt.Errorf("there is no plugin %q: all that cohort can do is built in, so leave it out", name)
+	return fmt.Errorf("unknown plugin %q; all cohort features are built in, so remove it", name)
 }

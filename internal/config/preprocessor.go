@@ -20,7 +20,7 @@ type preprocessor struct {
 
 	entries           []entry
 	rawValues         map[string]string // the first value of each name, before expansion
-	commandLineValues map[string]string // like raw, for the command line, which is processed after the file
+	commandLineValues map[string]string // like rawValues, for the command line, which is processed after the file
 	used              map[string]bool   // names referenced by a %(name) or an if-opt
 	macros            map[string]macro
 	expanding         []string // stack of the macros being expanded
@@ -52,7 +52,8 @@ func newPreprocessor(d *diagnostics, options map[string]option, env func(string)
 	}
 }
 
-// processEntry takes one entry that counts. What stands in an if or a for goes through it; the rest goes on at once.
+// processEntry passes one entry from a selected section through the open if or for block, if any, and dispatches the
+// resulting entries.
 func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 	b := s.block
 	switch {
@@ -65,7 +66,7 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 		s.block = nil
 	case pp.opensBlock(e.key):
 		b.nested++
-		pp.fail(e.position, fmt.Errorf("%s stands within %s of %s: they cannot be nested. Close the first one before", e.key, b.opener.key, b.opener.position))
+		pp.fail(e.position, fmt.Errorf("%s inside %s (opened at %s): blocks cannot be nested; close the outer block first", e.key, b.opener.key, b.opener.position))
 	case e.key == "else" && b.nested == 0:
 		pp.enterElse(b, e)
 	case b.nested == 0:
@@ -79,8 +80,8 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 	}
 }
 
-// markReferences notes what a line asks for that does not count today, or else what it asks for would be strange here and
-// not elsewhere.
+// markReferences marks the placeholders and macros that a line in an inactive block references as used. Otherwise their
+// definitions would be reported as unknown options only in some environments.
 func (pp *preprocessor) markReferences(e entry) {
 	for i, rest := range strings.Split(e.value, "%(") {
 		if name, _, closed := strings.Cut(rest, ")"); closed && i > 0 {
@@ -95,17 +96,18 @@ func (pp *preprocessor) markReferences(e entry) {
 	}
 }
 
-// dispatch lets an option act that acts at once, and keeps all others.
+// dispatch expands e if it is a macro, executes it if it is a directive, and otherwise appends it to the entries. It
+// enforces the input size limits.
 func (pp *preprocessor) dispatch(s *sourceFile, e entry) {
 	if pp.aborted {
 		return
 	}
 	if pp.added++; pp.added > maxEntries {
-		pp.abort(e.position, fmt.Errorf("there are more than %d options", maxEntries))
+		pp.abort(e.position, fmt.Errorf("configuration has more than %d options", maxEntries))
 		return
 	}
 	if pp.size += len(e.key) + len(e.value); pp.size > maxTotalBytes {
-		pp.abort(e.position, fmt.Errorf("all options together have more than %d MiB", maxTotalBytes>>20))
+		pp.abort(e.position, fmt.Errorf("configuration is larger than %d MiB in total", maxTotalBytes>>20))
 		return
 	}
 	if m, found := pp.macros[e.key]; found {
@@ -126,7 +128,7 @@ func (pp *preprocessor) appendEntry(e entry) {
 	pp.entries = append(pp.entries, e)
 }
 
-// abort ends the reading of everything, where to go on makes no sense.
+// abort records a fatal error and ignores all further input.
 func (pp *preprocessor) abort(at position, err error) {
 	if !pp.aborted {
 		pp.aborted = true
@@ -134,7 +136,7 @@ func (pp *preprocessor) abort(at position, err error) {
 	}
 }
 
-// checkBlockClosed looks that nothing is left open at the end of a source.
+// checkBlockClosed reports an if or for block that is still open at the end of a file.
 func (pp *preprocessor) checkBlockClosed(s *sourceFile) {
 	if s.block == nil {
 		return
@@ -143,11 +145,12 @@ func (pp *preprocessor) checkBlockClosed(s *sourceFile) {
 	if s.block.loop != nil {
 		end = "endfor"
 	}
-	pp.fail(s.block.opener.position, fmt.Errorf("%s is not closed: write %s behind the lines that belong to it", s.block.opener.key, end))
+	pp.fail(s.block.opener.position, fmt.Errorf("%s is not closed; add %s after its last line", s.block.opener.key, end))
 	s.block = nil
 }
 
-// setDirective reads NAME=VALUE, which stands for the line NAME = VALUE. set-placeholder takes no name of an option.
+// setDirective handles set and set-placeholder. "set = NAME=VALUE" is equivalent to "NAME = VALUE". set-placeholder
+// rejects the name of an option.
 func (pp *preprocessor) setDirective(s *sourceFile, e entry) {
 	derived, err := pp.parseAssignment(e)
 	if err != nil {
@@ -166,27 +169,28 @@ func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
 	name, value, found := strings.Cut(e.value, "=")
 	derived.key, derived.value, derived.placeholder = strings.TrimSpace(name), strings.TrimSpace(value), e.key != "set"
 	if !found || derived.key == "" {
-		return e, fmt.Errorf("%s wants NAME=VALUE", e.key)
+		return e, fmt.Errorf("%s: expected NAME=VALUE", e.key)
 	}
 	if derived.placeholder && (pp.options[derived.key].name != "" || lookupUWSGIOption(derived.key).class != classUnknown) {
-		return e, fmt.Errorf("%s cannot take the name of the option %q: call the placeholder something else", e.key, derived.key)
+		return e, fmt.Errorf("%s cannot use the name of the option %q; choose another placeholder name", e.key, derived.key)
 	}
 	return derived, nil
 }
 
-// includeDirective makes the function of an option that reads a file in its place.
+// includeDirective returns the handler of a directive that includes a file of format f.
 func (pp *preprocessor) includeDirective(f syntax.Format) func(*sourceFile, entry) {
 	return func(s *sourceFile, e entry) {
 		if e.value == "" {
-			pp.fail(e.position, fmt.Errorf("%s: no value: it wants FILE[:SECTION]", e.key))
+			pp.fail(e.position, fmt.Errorf("%s: missing value: expected FILE[:SECTION]", e.key))
 			return
 		}
 		pp.include(s, e, e.value, f)
 	}
 }
 
-// includeInherited reads the files of inherit when all others are read: only then can %() be known that their names
-// hold. Their options come behind those of the other files, and before those of the command line.
+// includeInherited includes the files named by inherit directives. It runs after all other files are read, so that
+// placeholders in the file names can be expanded. The inherited entries follow those of other files and precede those
+// of the command line.
 func (pp *preprocessor) includeInherited(entries []entry) []entry {
 	for i := 0; i < len(entries); i++ {
 		e := entries[i]
@@ -199,7 +203,7 @@ func (pp *preprocessor) includeInherited(entries []entry) []entry {
 			e.value = pass.expand(e, e.value)
 		}
 		if e.value == "" {
-			pp.fail(e.position, errors.New("inherit: no value: it wants FILE[:SECTION]"))
+			pp.fail(e.position, errors.New("inherit: missing value: expected FILE[:SECTION]"))
 			continue
 		}
 		pp.entries = nil
@@ -214,7 +218,7 @@ func (pp *preprocessor) includeInherited(entries []entry) []entry {
 	return entries
 }
 
-// insertBeforeCommandLine puts what a file said before what the command line says.
+// insertBeforeCommandLine inserts the entries of a file before the first command-line entry.
 func insertBeforeCommandLine(entries, file []entry) []entry {
 	at := len(entries)
 	for i, e := range entries {

@@ -16,10 +16,10 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// TestPreprocessorMatchesUWSGI reads node.ini of each script, or the file that its first line names, and compares the options
-// that come out with those that the real uwsgi shows for the same files: "want" was recorded from it, and is
-// compared with it again where it is installed, but for those "alone", which it does not survive. Where cohort does something else on purpose, "ours" says what,
-// and the script's text why. $DIR stands for the directory of the files.
+// TestPreprocessorMatchesUWSGI preprocesses node.ini of each script, or the file named in its first line, and compares
+// the entries with the output of uwsgi --show-config, recorded in "want". If uwsgi is installed, "want" is checked
+// against it, except in scripts with an "alone" file, on which uwsgi hangs or crashes. Where cohort differs on purpose,
+// "ours" holds its result and the script's comment gives the reason. $DIR is the directory of the files.
 func TestPreprocessorMatchesUWSGI(t *testing.T) {
 	eachScript(t, "testdata/language/*.txtar", runLanguageScript)
 }
@@ -73,7 +73,7 @@ func runLanguageScript(t *testing.T, s script) {
 				t.Fatal(err)
 			}
 		} else if real != part["want"] {
-			t.Errorf("uwsgi %s shows\n%snot what was recorded:\n%s", name, real, part["want"])
+			t.Errorf("uwsgi %s shows\n%swant the recorded output:\n%s", name, real, part["want"])
 		}
 	}
 	want, differs := part["ours"]
@@ -88,15 +88,16 @@ func runLanguageScript(t *testing.T, s script) {
 		bad.WriteString(e.Error() + "\n")
 	}
 	if bad.String() != part["errors"] {
-		t.Errorf("%s has the mistakes\n%swant\n%s", name, &bad, part["errors"])
+		t.Errorf("%s has errors\n%swant\n%s", name, &bad, part["errors"])
 	}
 }
 
-// uwsgiTimeout is for a uwsgi that reads its options and goes; it takes some 50 ms. Some files have it go round in circles:
-// those are "alone".
+// uwsgiTimeout limits one run of uwsgi --show-config, which normally takes about 50 ms. Scripts that make uwsgi loop
+// forever are marked "alone".
 const uwsgiTimeout = 20 * time.Second
 
-// uwsgiShowConfig gives the options of --show-config, without the words of the language, which act and are gone here.
+// uwsgiShowConfig returns the options printed by uwsgi --show-config, without the directives, which cohort's
+// preprocessor consumes.
 func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options string, found bool) {
 	bin, err := exec.LookPath("uwsgi")
 	if err != nil {
@@ -123,10 +124,10 @@ func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options str
 		}
 		return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	}
-	cmd.WaitDelay = time.Second // for what it may have left behind, with its output open
+	cmd.WaitDelay = time.Second // a child process may keep the output pipe open
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
-		t.Fatalf("uwsgi %s does not end within %s. It said\n%.2000s\nand was in\n%s", name, uwsgiTimeout, out, waits)
+		t.Fatalf("uwsgi %s did not exit within %s. Output:\n%.2000s\nProcess state:\n%s", name, uwsgiTimeout, out, waits)
 	}
 	if err != nil {
 		return "refused: " + lastLine(out) + "\n", true

@@ -14,7 +14,7 @@ import (
 // processParser parses the options for the node and its process.
 type processParser struct {
 	*parserState
-	strict *bool // nil: as the section has it
+	strict *bool // value of the strict option; nil if the section decides
 }
 
 // options returns the option definitions for the node and its process.
@@ -22,55 +22,55 @@ func (p *processParser) options() []option {
 	c := p.config
 	return append([]option{
 		{name: "node", help: "NAME: name of this node", group: groupNode, defaultText: "host name", set: setName(&c.Node)},
-		{name: "data", help: "DIR: where everything is kept that must outlive a restart", group: groupNode, defaultText: "./cohort-data/NODE if it is there, else $COHORT_DATA", set: setString(&c.Data)},
-		{name: "strict", help: "no: mistakes in names of options are only warned of; yes: they stop the node in [uwsgi] too", group: groupNode, kind: kindBool, priority: true, set: p.setStrict},
-		{name: "plugin", aliases: []string{"plugins", "need-plugin", "need-plugins"}, help: "NAME,...: accepted; all that cohort can do is built in", group: groupNode, kind: kindList, noOp: true, set: setPlugins},
-		{name: "master", help: "accepted; a node is always its own master", group: groupNode, kind: kindBool, noOp: true, set: ignore},
+		{name: "data", help: "DIR: directory for persistent state", group: groupNode, defaultText: "./cohort-data/NODE if it exists, else $COHORT_DATA", set: setString(&c.Data)},
+		{name: "strict", help: "yes makes unknown option names an error even in [uwsgi]; no makes them a notice everywhere", group: groupNode, kind: kindBool, priority: true, set: p.setStrict},
+		{name: "plugin", aliases: []string{"plugins", "need-plugin", "need-plugins"}, help: "NAME,...: accepted; all cohort features are built in", group: groupNode, kind: kindList, noOp: true, set: setPlugins},
+		{name: "master", help: "accepted; a node is always its own master process", group: groupNode, kind: kindBool, noOp: true, set: ignore},
 		{name: "die-on-term", help: "accepted; SIGTERM always stops a node", group: groupNode, kind: kindBool, noOp: true, set: ignore},
 	}, p.processOptions()...)
 }
 
-// Process is what a node makes of its process before anything else; see procsetup.Apply.
+// Process holds the process-wide settings that a node applies at startup; see procsetup.Apply.
 type Process struct {
-	Dir    string         // where relative names of files begin; empty: where it was started
-	Env    []string       // NAME=VALUE; NAME alone takes it away
-	Owner  *gateway.Owner // who it is from then on; nil: who has started it
-	Groups []int          // it is in these, too
-	Umask  int            // -1: that of who has started it
+	Dir    string         // working directory; empty leaves it unchanged
+	Env    []string       // NAME=VALUE sets a variable, and NAME alone unsets it
+	Owner  *gateway.Owner // user and group to switch to; nil leaves them unchanged
+	Groups []int          // additional group IDs
+	Umask  int            // -1 leaves it unchanged
 
-	PIDFile     string   // written by who has started the node
-	SecondPID   string   // written by who the node has become
-	FIFO        []string // pipes that letters are written to; the first one is read at the start
-	TouchReload []string // files; when one is touched the ini is read again
-	TouchStop   []string // files; when one is touched the node stops
+	PIDFile     string   // written before dropping privileges
+	SecondPID   string   // written after dropping privileges
+	FIFO        []string // master FIFOs for one-letter commands; the first is active at startup
+	TouchReload []string // touching one of these files reloads the configuration
+	TouchStop   []string // touching one of these files shuts the node down
 }
 
-// processOptions makes the rows of what a node makes of its process.
+// processOptions returns the option definitions for credentials, environment, pidfiles and process control.
 func (p *processParser) processOptions() []option {
 	proc := &p.config.Process
 	proc.Umask = -1
 	return []option{
-		{name: "uid", aliases: []string{"immediate-uid"}, help: "USER: become this user at the start, which takes root, when all addresses are bound. Its groups are those that it has, or gid", group: groupNode, set: p.setUser},
-		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: the same with the group", group: groupNode, set: p.setGroup},
-		{name: "add-gid", help: "GROUP: uid is in this group, too", group: groupNode, kind: kindList, set: p.addGroup},
-		{name: "umask", help: "MODE: take these rights from all files that are made, such as 027", group: groupNode, set: p.setUmask},
-		{name: "chdir", aliases: []string{"chdir2", "force-cwd"}, help: "DIRECTORY: go there at the start: relative names of files begin there, and so do daemons and hooks. Certificates and data are where the node was started", group: groupNode, set: p.setDir},
-		{name: "pidfile", aliases: []string{"safe-pidfile"}, help: "FILE: has the number of the node's process while it runs; written before the node becomes uid", group: groupNode, set: setString(&proc.PIDFile)},
-		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: the same, written as uid, which can take it away at the end", group: groupNode, set: setString(&proc.SecondPID)},
-		{name: "master-fifo", help: "FILE: a pipe that asks the node for something, a letter for each: r reload, q stop, s status; see running.md. Of several a digit chooses the one that is read", group: groupNode, kind: kindList, set: p.addFIFO},
-		{name: "vacuum", help: "accepted; a node always takes its sockets and pidfiles away", group: groupNode, kind: kindBool, noOp: true, set: ignore},
-		{name: "touch-gracefully-stop", help: "FILE: when it is touched the node stops, as by SIGTERM", group: groupNode, kind: kindList, set: appendString(&proc.TouchStop)},
-		{name: "touch-reload", aliases: []string{"touch-workers-reload", "touch-chain-reload", "fs-reload", "fs-brutal-reload"}, help: "FILE: when it is touched the ini is read again, as by `cohort reload`", group: groupNode, kind: kindList, set: appendString(&proc.TouchReload)},
-		{name: "env", help: "NAME=VALUE: a variable for daemons, hooks and CGI scripts", group: groupNode, kind: kindList, set: p.setEnv},
-		{name: "envdir", aliases: []string{"early-envdir"}, help: "DIRECTORY: each file in it is such a variable: its name, and its first line as the value", group: groupNode, kind: kindList, set: p.setEnvDir},
-		{name: "unenv", help: "NAME: take this variable from daemons and hooks", group: groupNode, kind: kindList, set: p.setUnenv},
+		{name: "uid", aliases: []string{"immediate-uid"}, help: "USER: switch to this user at startup, after binding all addresses; requires root. The user's groups apply unless gid is set", group: groupNode, set: p.setUser},
+		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: switch to this group at startup", group: groupNode, set: p.setGroup},
+		{name: "add-gid", help: "GROUP: add this supplementary group when switching to uid", group: groupNode, kind: kindList, set: p.addGroup},
+		{name: "umask", help: "MODE: umask for all files that the node creates, such as 027", group: groupNode, set: p.setUmask},
+		{name: "chdir", aliases: []string{"chdir2", "force-cwd"}, help: "DIRECTORY: working directory of the node, its daemons and its hooks. Certificate paths and data stay relative to the directory in which the node was started", group: groupNode, set: p.setDir},
+		{name: "pidfile", aliases: []string{"safe-pidfile"}, help: "FILE: write the node's PID to this file before dropping privileges", group: groupNode, set: setString(&proc.PIDFile)},
+		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit", group: groupNode, set: setString(&proc.SecondPID)},
+		{name: "master-fifo", help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see running.md. If there are several, writing a digit selects the active one", group: groupNode, kind: kindList, set: p.addFIFO},
+		{name: "vacuum", help: "accepted; a node always removes its sockets and pidfiles", group: groupNode, kind: kindBool, noOp: true, set: ignore},
+		{name: "touch-gracefully-stop", help: "FILE: shut the node down, as on SIGTERM, when this file is touched", group: groupNode, kind: kindList, set: appendString(&proc.TouchStop)},
+		{name: "touch-reload", aliases: []string{"touch-workers-reload", "touch-chain-reload", "fs-reload", "fs-brutal-reload"}, help: "FILE: reload the configuration, like `cohort reload`, when this file is touched", group: groupNode, kind: kindList, set: appendString(&proc.TouchReload)},
+		{name: "env", help: "NAME=VALUE: set an environment variable for daemons, hooks and CGI scripts", group: groupNode, kind: kindList, set: p.setEnv},
+		{name: "envdir", aliases: []string{"early-envdir"}, help: "DIRECTORY: set one environment variable per file in this directory: the file name is the name, and the first line is the value", group: groupNode, kind: kindList, set: p.setEnvDir},
+		{name: "unenv", help: "NAME: remove this environment variable for daemons and hooks", group: groupNode, kind: kindList, set: p.setUnenv},
 	}
 }
 
 func (p *processParser) addFIFO(e entry) error {
 	all := &p.config.Process.FIFO
 	if len(*all) == 10 {
-		return errors.New("there are ten of them already, which a digit can choose from")
+		return errors.New("at most 10 FIFOs are allowed, one per digit")
 	}
 	*all = append(*all, e.value)
 	return nil
@@ -108,7 +108,7 @@ func (p *processParser) setOwner(text string, take func(o, given *gateway.Owner)
 func (p *processParser) setUmask(e entry) error {
 	mode, err := strconv.ParseUint(e.value, 8, 32)
 	if err != nil || mode > 0o777 {
-		return fmt.Errorf("%q is no mode: it has three digits from 0 to 7, such as 027", e.value)
+		return fmt.Errorf("invalid umask %q: use three octal digits, such as 027", e.value)
 	}
 	p.config.Process.Umask = int(mode)
 	return nil
@@ -117,7 +117,7 @@ func (p *processParser) setUmask(e entry) error {
 func (p *processParser) setDir(e entry) error {
 	info, err := os.Stat(e.value)
 	if err == nil && !info.IsDir() {
-		err = fmt.Errorf("%s is no directory", e.value)
+		err = fmt.Errorf("%s is not a directory", e.value)
 	}
 	p.config.Process.Dir = e.value
 	return err
@@ -126,15 +126,15 @@ func (p *processParser) setDir(e entry) error {
 func (p *processParser) setEnv(e entry) error {
 	name, _, ok := strings.Cut(e.value, "=")
 	if !ok || name == "" {
-		return errors.New("it needs NAME=VALUE")
+		return errors.New("expected NAME=VALUE")
 	}
 	p.config.Process.Env = append(p.config.Process.Env, e.value)
 	p.config.Gateway.CGI.Env = append(p.config.Gateway.CGI.Env, e.value)
 	return nil
 }
 
-// setEnvDir reads the files of a directory as envdir of daemontools does: blanks at the end are not part of a value, a zero
-// byte is a new line in it, and an empty file takes the variable away.
+// setEnvDir reads environment variables from a directory like daemontools' envdir: each file's first line is the value,
+// trailing whitespace is removed, a NUL byte becomes a newline, and an empty file unsets the variable.
 func (p *processParser) setEnvDir(e entry) error {
 	files, err := os.ReadDir(e.value)
 	if err != nil {
@@ -152,7 +152,7 @@ func (p *processParser) setEnvDir(e entry) error {
 		variable := entry{value: f.Name() + "=" + strings.ReplaceAll(strings.TrimRight(line, " \t\r"), "\x00", "\n")}
 		if len(data) == 0 {
 			variable.value = f.Name()
-			p.setUnenv(variable) //nolint:errcheck // a name without a = is one
+			p.setUnenv(variable) //nolint:errcheck // cannot fail: the name contains no =
 			continue
 		}
 		if err := p.setEnv(variable); err != nil {
@@ -164,7 +164,7 @@ func (p *processParser) setEnvDir(e entry) error {
 
 func (p *processParser) setUnenv(e entry) error {
 	if strings.Contains(e.value, "=") {
-		return errors.New("it needs a NAME")
+		return errors.New("expected a variable name without a value")
 	}
 	p.config.Process.Env = append(p.config.Process.Env, e.value)
 	return nil

@@ -15,74 +15,75 @@ type ruleParser struct {
 	*parserState
 }
 
-// routeSubjects are what the regular expression of a rule can be held against, beside PATH_INFO.
+// routeSubjects lists the request attributes, other than PATH_INFO, that a rule's regular expression can match.
 var routeSubjects = []struct{ name, help string }{
-	{"host", "Host header, with its port"},
+	{"host", "Host header, including its port"},
 	{"uri", "REQUEST_URI"},
 	{"qs", "query string"},
-	{"remote-addr", "address of the client"},
+	{"remote-addr", "client address"},
 	{"user-agent", "User-Agent header"},
 	{"remote-user", "REMOTE_USER"},
 	{"referer", "Referer header"},
 }
 
-// options makes the rows of the four tables of rules.
+// options returns the option definitions for the four rule chains, followed by responseOptions.
 func (p *ruleParser) options() []option {
 	var rows []option
 	for _, t := range []struct{ name, when string }{
 		{"route", "after the request is read"},
-		{"error-route", "when the status is known"},
-		{"response-route", "before the headers are sent"},
-		{"final-route", "after the response was sent"},
+		{"error-route", "when the response status is known"},
+		{"response-route", "before the response headers are sent"},
+		{"final-route", "after the response is sent"},
 	} {
 		add := func(suffix, help string, set func(entry) error) {
 			rows = append(rows, option{name: t.name + suffix, help: help, group: groupRules, kind: kindList, set: set})
 		}
-		add("", fmt.Sprintf("REGEX ACTION:ARGS: %s, if the path matches", t.when), p.matchRule(t.name, ""))
+		add("", fmt.Sprintf("REGEX ACTION:ARGS: run the action %s, if the path matches", t.when), p.matchRule(t.name, ""))
 		for _, s := range routeSubjects {
-			add("-"+s.name, fmt.Sprintf("REGEX ACTION:ARGS: the same with the %s", s.help), p.matchRule(t.name, s.name))
+			add("-"+s.name, fmt.Sprintf("REGEX ACTION:ARGS: like %s, but match the %s", t.name, s.help), p.matchRule(t.name, s.name))
 		}
-		add("-if", "CONDITION:ARGS ACTION:ARGS: the same if the condition holds", p.conditionRule(t.name, router.If))
-		add("-if-not", "CONDITION:ARGS ACTION:ARGS: the same if it does not hold", p.conditionRule(t.name, router.IfNot))
+		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is true", p.conditionRule(t.name, router.If))
+		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is false", p.conditionRule(t.name, router.IfNot))
 		if t.name != "route" {
-			add("-status", "NNN ACTION:ARGS: the same if the status is NNN", p.statusRule(t.name))
+			add("-status", "NNN ACTION:ARGS: like "+t.name+", if the response status is NNN", p.statusRule(t.name))
 		}
-		add("-run", "ACTION:ARGS: the same always", p.runRule(t.name))
-		add("-label", "NAME: a place that goto:NAME goes on from", p.labelRule(t.name))
+		add("-run", "ACTION:ARGS: like "+t.name+", unconditionally", p.runRule(t.name))
+		add("-label", "NAME: define a target for goto:NAME in the "+t.name+" chain", p.labelRule(t.name))
 	}
 	return append(rows, p.responseOptions()...)
 }
 
-// responseOptions makes the rows of what belongs to rules and is none: heads, log lines, metrics, cached answers.
+// responseOptions returns the definitions of the router options that are not rules: response headers, request logging,
+// login throttling, error pages and metrics.
 func (p *ruleParser) responseOptions() []option {
 	c := p.config
 	return []option{
-		{name: "add-header", help: "NAME:VALUE: send this header with every answer, after all others", group: groupRules, kind: kindList, set: p.setAddHeader},
-		{name: "rem-header", aliases: []string{"del-header"}, help: "NAME: leave this header out of every answer, but where addheader: or add-header sets it", group: groupRules, kind: kindList, set: p.headerOption(router.DropHeader)},
-		{name: "collect-header", aliases: []string{"response-header-collect"}, help: "HEADER VARIABLE: put this header of the answer into a variable before the response-route rules run", group: groupRules, kind: kindList, set: p.headerOption(router.CollectHeader)},
-		{name: "pull-header", help: "HEADER VARIABLE: the same, and leave it out of the answer", group: groupRules, kind: kindList, set: p.headerOption(router.PullHeader)},
-		{name: "log-format", aliases: []string{"logformat"}, help: "TEXT: log a line for each request, with %(method), %(uri), %(status), %(addr), %(msecs) and so on; %(NAME) is what logvar:NAME=VALUE set", group: groupRules, defaultText: "as uWSGI has it", template: true, set: p.setLogFormat},
-		{name: "disable-logging", help: "log no lines for requests, but those that log-4xx and its sisters ask for", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Quiet)},
-		{name: "log-4xx", help: "log those that are refused all the same", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Refused)},
-		{name: "log-5xx", help: "log those that fail all the same", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Failed)},
-		{name: "log-slow", help: "MILLISECONDS: log those that take so long all the same", group: groupRules, set: p.setLogSlow},
-		{name: "log-zero", help: "log those whose answer has no body all the same", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Empty)},
-		{name: "log-big", help: "SIZE: log those whose answer has so many bytes all the same", group: groupRules, set: setSize(&c.Router.LogOnly.Big, maxBodySize)},
-		{name: "log-x-forwarded-for", help: "log the address that X-Forwarded-For says, which is the client's word unless a server in front sets it", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Forwarded)},
-		{name: "http-path-info-no-decode-slashes", help: "leave %2f in PATH_INFO as it is, for applications that tell it from a slash; beside a login tests see a slash", group: groupRules, kind: kindBool, set: setBool(&c.Router.KeepSlashes)},
-		{name: "auth-throttle", help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: how many failed logins are borne from one address, of one user, and of one user from one address; see auth.md", group: groupRules, defaultText: auth.DefaultThrottle, set: p.setThrottle},
-		{name: "error-page-403", help: "FILE: HTML for refusals that neither a rule nor a server behind has made; the first FILE that is there counts", group: groupRules, kind: kindList, set: p.setErrorPage(403)},
-		{name: "error-page-404", help: "FILE: the same for what is not found", group: groupRules, kind: kindList, set: p.setErrorPage(404)},
-		{name: "error-page-500", help: "FILE: the same for failures, which have 500 and all statuses above", group: groupRules, kind: kindList, set: p.setErrorPage(500)},
-		{name: "metric", help: "name=NAME[,initial_value=N][,scope=cluster]: a number for metricinc: and its sisters, and ${metric[NAME]}; with scope=cluster all nodes have the same", group: groupRules, kind: kindList, set: p.setMetric},
-		{name: "router-list", aliases: []string{"routers-list"}, help: "log what rules can name, at the start", group: groupRules, kind: kindBool, set: setBool(&c.Router.List)},
+		{name: "add-header", help: "NAME:VALUE: add this header to every response, after all other headers", group: groupRules, kind: kindList, set: p.setAddHeader},
+		{name: "rem-header", aliases: []string{"del-header"}, help: "NAME: remove this header from every response, unless addheader: or add-header sets it", group: groupRules, kind: kindList, set: p.headerOption(router.DropHeader)},
+		{name: "collect-header", aliases: []string{"response-header-collect"}, help: "HEADER VARIABLE: copy this response header to a variable before the response-route rules run", group: groupRules, kind: kindList, set: p.headerOption(router.CollectHeader)},
+		{name: "pull-header", help: "HEADER VARIABLE: like collect-header, and remove the header from the response", group: groupRules, kind: kindList, set: p.headerOption(router.PullHeader)},
+		{name: "log-format", aliases: []string{"logformat"}, help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); %(NAME) is the value set by logvar:NAME=VALUE", group: groupRules, defaultText: "uWSGI's format", template: true, set: p.setLogFormat},
+		{name: "disable-logging", help: "do not log requests, except those selected by log-4xx, log-5xx, log-slow, log-zero and log-big", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Quiet)},
+		{name: "log-4xx", help: "log requests with a 4xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Refused)},
+		{name: "log-5xx", help: "log requests with a 5xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Failed)},
+		{name: "log-slow", help: "MILLISECONDS: log requests that take at least this long despite disable-logging", group: groupRules, set: p.setLogSlow},
+		{name: "log-zero", help: "log requests with an empty response body despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Empty)},
+		{name: "log-big", help: "SIZE: log requests with a response of at least this size despite disable-logging", group: groupRules, set: setSize(&c.Router.LogOnly.Big, maxBodySize)},
+		{name: "log-x-forwarded-for", help: "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Forwarded)},
+		{name: "http-path-info-no-decode-slashes", help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; where authentication is configured, rule conditions still see a slash", group: groupRules, kind: kindBool, set: setBool(&c.Router.KeepSlashes)},
+		{name: "auth-throttle", help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: limits on failed logins per client address, per user, and per pair of user and address; see auth.md", group: groupRules, defaultText: auth.DefaultThrottle, set: p.setThrottle},
+		{name: "error-page-403", help: "FILE: HTML page for 403 responses that cohort generates itself, not a rule or an upstream; the first FILE that exists is used", group: groupRules, kind: kindList, set: p.setErrorPage(403)},
+		{name: "error-page-404", help: "FILE: like error-page-403, for 404 responses", group: groupRules, kind: kindList, set: p.setErrorPage(404)},
+		{name: "error-page-500", help: "FILE: like error-page-403, for responses with status 500 and above", group: groupRules, kind: kindList, set: p.setErrorPage(500)},
+		{name: "metric", help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric for metricinc: and related actions and for ${metric[NAME]}; with scope=cluster, all nodes share its value", group: groupRules, kind: kindList, set: p.setMetric},
+		{name: "router-list", aliases: []string{"routers-list"}, help: "log the available routing actions, conditions and variables at startup", group: groupRules, kind: kindBool, set: setBool(&c.Router.List)},
 	}
 }
 
 func (p *ruleParser) setAddHeader(e entry) error {
 	name, value, ok := strings.Cut(e.value, ":")
 	if !ok {
-		return errors.New("it needs NAME: VALUE")
+		return errors.New("expected NAME: VALUE")
 	}
 	return p.addHeaderOption(e, router.HeadOption{Kind: router.AddHeader, Name: name, Value: strings.TrimSpace(value)})
 }
@@ -94,7 +95,7 @@ func (p *ruleParser) headerOption(kind router.HeadKind) func(entry) error {
 	}
 }
 
-// addHeaderOption leaves it to the router to judge names.
+// addHeaderOption adds a response header option. The router validates its names later.
 func (p *ruleParser) addHeaderOption(e entry, o router.HeadOption) error {
 	o.Where = e.position.String()
 	p.config.Router.Head = append(p.config.Router.Head, o)
@@ -124,9 +125,10 @@ func (p *ruleParser) setThrottle(e entry) (err error) {
 	return err
 }
 
-// setMetric takes what numbers of rules need. What uWSGI has beside that collects numbers of the server.
+// setMetric parses the definition of a metric that rules can update. uWSGI's other keys configure collectors of server
+// statistics, which are not supported.
 func (p *ruleParser) setMetric(e entry) error {
-	pairs := []keyValue{{"name", e.value}} // metric = NAME
+	pairs := []keyValue{{"name", e.value}} // short form: metric = NAME
 	if strings.ContainsAny(e.value, "=,") {
 		var err error
 		if pairs, err = parsePairs(e.value); err != nil {
@@ -147,21 +149,21 @@ func (p *ruleParser) setMetric(e entry) error {
 		case "type", "oid":
 			p.noticeOnce("metric "+kv.key, e.position, "metric: %s has no effect yet", kv.key)
 		default:
-			return fmt.Errorf("%s is no key of a metric: there are name, initial_value and scope", quoteName(kv.key))
+			return fmt.Errorf("unknown key %s; valid keys are name, initial_value and scope", quoteName(kv.key))
 		}
 	}
 	if spec.Name == "" {
-		return errors.New("name= is missing: write name=NAME")
+		return errors.New("name= is required: use name=NAME")
 	}
 	switch {
 	case spec.Shared && spec.Initial != 0:
-		return errors.New("initial_value does not go with scope=cluster: the number is there before this node is, and begins with 0")
+		return errors.New("initial_value cannot be combined with scope=cluster; a cluster-wide metric is independent of this node and starts at 0")
 	case spec.Shared && len(spec.Name) > router.LongestMetric:
-		return fmt.Errorf("the name of a metric of the cluster has %d bytes at most", router.LongestMetric)
+		return fmt.Errorf("the name of a cluster-wide metric is limited to %d bytes", router.LongestMetric)
 	}
 	for _, m := range p.config.Router.Metrics {
 		if m.Name == spec.Name {
-			return fmt.Errorf("there is a metric %q already, from %s", spec.Name, m.Where)
+			return fmt.Errorf("metric %q is already defined at %s", spec.Name, m.Where)
 		}
 	}
 	p.config.Router.Metrics = append(p.config.Router.Metrics, spec)
@@ -175,7 +177,7 @@ func (p *ruleParser) addRule(e entry, rule router.Rule) error {
 	return nil
 }
 
-var errNoAction = errors.New(`there is no action: a blank stands before it, and \s is a blank inside an expression`)
+var errNoAction = errors.New(`missing action: separate it from the pattern with a space, and use \s for a space inside the pattern`)
 
 func (p *ruleParser) matchRule(table, subject string) func(entry) error {
 	return func(e entry) error {

@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// What is here sets one value; options that need more have a method of reader in the file of their part.
+// This file has the generic setters, each of which parses one value into a field. More complex options are parsed by
+// methods of their feature's parser.
 
 func ignore(entry) error { return nil }
 
@@ -20,7 +21,7 @@ func setString(p *string) func(entry) error {
 	}
 }
 
-// appendString appends to a list.
+// appendString returns a setter that appends the value to a list.
 func appendString(p *[]string) func(entry) error {
 	return func(e entry) error {
 		*p = append(*p, e.value)
@@ -28,18 +29,18 @@ func appendString(p *[]string) func(entry) error {
 	}
 }
 
-// setName takes what may become part of a path, a certificate and a line of a table.
+// setName returns a setter for a name that is safe to use in paths, certificates and tabular output.
 func setName(p *string) func(entry) error {
 	return func(e entry) error {
 		if !syntax.IsName(e.value) || strings.Trim(e.value, ".") == "" {
-			return fmt.Errorf("%q is no name: use letters, digits, and . - _ between them", e.value)
+			return fmt.Errorf("invalid name %q: use letters, digits, '.', '-' and '_'", e.value)
 		}
 		*p = e.value
 		return nil
 	}
 }
 
-// setSecret never repeats what it was given.
+// setSecret returns a setter for a secret. Its errors never contain the secret.
 func setSecret(p *string) func(entry) error {
 	return func(e entry) error {
 		if err := checkSecret(e.value); err != nil {
@@ -52,7 +53,7 @@ func setSecret(p *string) func(entry) error {
 
 func checkSecret(value string) error {
 	if reference, found := firstUnresolved(value); found {
-		return fmt.Errorf("nothing defines %s, and it is no secret itself", reference)
+		return fmt.Errorf("%s is not defined, and an unexpanded reference cannot be used as a secret", reference)
 	}
 	return nil
 }
@@ -78,14 +79,14 @@ func setPositiveDuration(p *time.Duration) func(entry) error {
 	return func(e entry) error {
 		d, err := parseDuration(e.value)
 		if err == nil && d == 0 {
-			err = errors.New("a time of 0 makes no sense here")
+			err = errors.New("duration must be greater than 0")
 		}
 		*p = d
 		return err
 	}
 }
 
-// setDuration takes 0 for any time.
+// setDuration returns a setter for a duration that may be 0, which means no limit.
 func setDuration(p *time.Duration) func(entry) error {
 	return func(e entry) (err error) {
 		*p, err = parseDuration(e.value)
@@ -108,11 +109,11 @@ func setSize[T int | int64](p *T, maxValue int) func(entry) error {
 	}
 }
 
-// setChoice takes one of two words and tells whether it was the second.
+// setChoice returns a setter that accepts one of two words and stores whether it was the second.
 func setChoice(p *bool, no, yes string) func(entry) error {
 	return func(e entry) error {
 		if e.value != no && e.value != yes {
-			return fmt.Errorf("%q is neither %s nor %s", e.value, no, yes)
+			return fmt.Errorf("%q must be %s or %s", e.value, no, yes)
 		}
 		*p = e.value == yes
 		return nil

@@ -6,18 +6,19 @@ import (
 	"strings"
 )
 
-// Setting is one option that takes effect, and where it was written.
+// Setting is one effective option with its value and position.
 type Setting struct {
 	Name  string   `json:"name"`
-	Value string   `json:"value"` // when all is expanded; what is secret in it is hidden
+	Value string   `json:"value"` // expanded, with secrets redacted
 	File  string   `json:"file"`
-	Line  int      `json:"line"`           // from 1, on the command line the word behind the file
-	From  []string `json:"from,omitempty"` // "file:line" of what included the file, the nearest first
+	Line  int      `json:"line"`           // 1-based line or argument number
+	From  []string `json:"from,omitempty"` // include chain as "file:line", innermost first
 
-	value string // with its secrets
+	value string // Value without redaction
 }
 
-// recordSettings notes what is left when all steps are done.
+// recordSettings stores the effective options in Config.Options. Placeholders, unknown keys and no-op options are
+// omitted.
 func (ld *loader) recordSettings(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
@@ -31,8 +32,8 @@ func (ld *loader) recordSettings(entries []entry) {
 	}
 }
 
-// WriteOptions writes the options that take effect as an ini, each below the place where it was written. Without
-// secrets it is for people only; with them it can be loaded, and means the same.
+// WriteOptions writes the effective options to w as an INI file, with their positions as comments. If secrets is true,
+// the output loads to the same options; otherwise secrets are redacted and the output is only for display.
 func (c *Config) WriteOptions(w io.Writer, secrets bool) {
 	fmt.Fprintln(w, "[cohort]")
 	last := ""
@@ -53,7 +54,7 @@ func (c *Config) WriteOptions(w io.Writer, secrets bool) {
 	}
 }
 
-// iniLine writes an option as a line that is read as the same option.
+// iniLine formats an option as an INI line, escaping percent signs.
 func iniLine(name, value string) string {
 	value = strings.ReplaceAll(strings.ReplaceAll(value, "%", "%%"), "\n", " ")
 	return strings.TrimRight(name+" = "+value, " ")

@@ -49,7 +49,7 @@ func TestMaskedValueRedactsSecrets(t *testing.T) {
 	}
 }
 
-// What a file comes to, written line by line, comes to the same again.
+// The output of WriteOptions loads to the same options.
 func TestWriteOptionsRoundTrips(t *testing.T) {
 	eachValidConfig(t, func(t *testing.T, c *Config) {
 		var flat bytes.Buffer
@@ -59,14 +59,14 @@ func TestWriteOptionsRoundTrips(t *testing.T) {
 		}
 		again, err := Load("flat.ini", nil, os.LookupEnv)
 		if err != nil || !slices.EqualFunc(c.Options, again.Options, sameOption) {
-			t.Errorf("%s is not the same again: %v", &flat, err)
+			t.Errorf("%s loads to different options: %v", &flat, err)
 		}
 	})
 }
 
 func sameOption(a, b Setting) bool { return a.Name == b.Name && a.value == b.value }
 
-// Every file of the corpus that would start is converted to one that comes to the same.
+// Every valid file in the corpus converts to an equivalent file.
 func TestConvertCorpus(t *testing.T) {
 	eachValidConfig(t, func(t *testing.T, before *Config) {
 		c, err := Convert("node.ini", os.LookupEnv)
@@ -78,12 +78,12 @@ func TestConvertCorpus(t *testing.T) {
 		}
 		after, err := Load("node.ini", nil, os.LookupEnv)
 		if err != nil || !slices.Equal(withoutPositions(before), withoutPositions(after)) {
-			t.Errorf("the result comes to\n%s\nwant\n%s\n%v", strings.Join(withoutPositions(after), "\n"), strings.Join(withoutPositions(before), "\n"), err)
+			t.Errorf("the output loads as\n%s\nwant\n%s\n%v", strings.Join(withoutPositions(after), "\n"), strings.Join(withoutPositions(before), "\n"), err)
 		}
 	})
 }
 
-// eachValidConfig calls do with what each file of the corpus comes to that would start; it is node.ini then.
+// eachValidConfig writes each file of the corpus to node.ini and, if it loads without errors, calls do with its Config.
 func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 	t.Setenv("CASE_ENV", "from-environment")
 	texts := corpus(t)
@@ -98,13 +98,13 @@ func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 			t.Run(name, func(t *testing.T) { do(t, c) })
 		}
 	}
-	t.Logf("%d of %d files would start", starts, len(texts))
+	t.Logf("%d of %d files are valid", starts, len(texts))
 	if starts < len(texts)*3/4 {
-		t.Errorf("only %d of %d files would start", starts, len(texts))
+		t.Errorf("only %d of %d files are valid", starts, len(texts))
 	}
 }
 
-// withoutPositions is all of a Config but where it was written, and what was said about it.
+// withoutPositions returns the dump of a Config without source positions, notices and raw input.
 func withoutPositions(c *Config) (lines []string) {
 	for _, line := range dump(c) {
 		name, _, _ := strings.Cut(line, " = ")
@@ -115,7 +115,7 @@ func withoutPositions(c *Config) (lines []string) {
 	return lines
 }
 
-// corpus are the inis of the conformance cases, of the scripts here and of the examples.
+// corpus returns the INI files of the conformance cases, the test scripts and the examples.
 func corpus(t *testing.T) map[string]string {
 	t.Helper()
 	texts := map[string]string{}

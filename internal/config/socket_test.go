@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
-// loadLines reads a [uwsgi] section.
+// loadLines loads lines as the contents of a [uwsgi] section.
 func loadLines(t *testing.T, lines string) (*Config, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "app.ini")
@@ -49,12 +49,12 @@ func TestSocketOptions(t *testing.T) {
 	}
 	for _, bad := range []string{"allowed-modifiers = 0,256", "allowed-modifiers = ", "sni-dir = /nowhere", "chmod-socket = 999", "chmod-socket = 0", "chown-socket = no one", "protocol = fcgi", "socket = 3031"} {
 		if _, err := loadLines(t, bad+"\n"); err == nil {
-			t.Errorf("%s is taken", bad)
+			t.Errorf("%s was accepted, want an error", bad)
 		}
 	}
 }
 
-// Who is believed must not be anybody.
+// A uwsgi socket trusts its peers, so an address that other hosts can reach produces a notice.
 func TestRemotelyReachableSocketProducesNotice(t *testing.T) {
 	for lines, want := range map[string]int{
 		"socket = :3031\n": 1, "socket = 192.0.2.1:3031\n": 1, "socket = 127.0.0.1:3031\n": 0, "socket = [::1]:3031\n": 0, "socket = localhost:3031\n": 0, "socket = /run/s\n": 0,
@@ -66,7 +66,7 @@ func TestRemotelyReachableSocketProducesNotice(t *testing.T) {
 	}
 }
 
-// Old files name both sizes; the one that was too small must not count.
+// Existing uWSGI files often set both buffer sizes. The larger one applies.
 func TestLargerHeaderBufferSizeWins(t *testing.T) {
 	for lines, want := range map[string]int{"buffer-size = 8192\nhttp-buffer-size = 32768\n": 32768, "http-buffer-size = 8192\nbuffer-size = 32768\n": 32768, "http-buffer-size = 8K\n": 8192} {
 		if c, err := loadLines(t, lines); err != nil || c.Gateway.MaxHeader != want {

@@ -11,27 +11,28 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// Bounds of what one start may read. No file of options comes near them; what does is a mistake or a trap.
+// Limits on the input of one Load. They are far above any real configuration and only stop erroneous or malicious
+// input.
 const (
-	maxFileSize     = 4 << 20 // bytes of one file
-	maxFiles        = 1000    // files opened, one that is included twice counts twice
-	maxIncludeDepth = 32      // files that include each other in a chain
-	maxEntries      = 20_000  // options, after all loops
+	maxFileSize     = 4 << 20 // bytes per file
+	maxFiles        = 1000    // files opened, counting repeated includes
+	maxIncludeDepth = 32      // length of an include chain
+	maxEntries      = 20_000  // entries after expanding loops and macros
 	maxTotalBytes   = 16 << 20
 )
 
-// sourceFile is one file on its way into entries, or the command line.
+// sourceFile is a configuration file, or the command line, that is being preprocessed.
 type sourceFile struct {
-	file    string // as it was given
-	path    string // the same, absolute
-	section string // the one that counts; empty: uwsgi and cohort
+	file    string // file name as given
+	path    string // absolute path
+	section string // selected section; empty selects [uwsgi] and [cohort]
 	format  syntax.Format
-	strict  bool          // what stands in a section of another name is judged as in [cohort]
-	parent  *sourceFile   // the source that includes it
-	block   *controlBlock // the if or for whose lines are being read
+	strict  bool          // apply the strictness of [cohort] to custom sections
+	parent  *sourceFile   // the file that includes this one
+	block   *controlBlock // the open if or for block, or nil
 }
 
-// depth counts the files that led to this one.
+// depth returns the length of the include chain that ends with s.
 func (s *sourceFile) depth() (n int) {
 	for ; s != nil; s = s.parent {
 		n++
@@ -39,7 +40,7 @@ func (s *sourceFile) depth() (n int) {
 	return n
 }
 
-// selects tells whether the options of a section are read.
+// selects reports whether the given section of s is to be read.
 func (s *sourceFile) selects(section string) bool {
 	if s.section != "" {
 		return section == s.section
@@ -54,7 +55,7 @@ func (s *sourceFile) selectedSections() string {
 	return "[uwsgi] or [cohort]"
 }
 
-// splitSection takes FILE:SECTION apart, unless a file has just that name. :SECTION has no file.
+// splitSection splits FILE:SECTION, unless a file with that exact name exists. For ":SECTION", file is empty.
 func splitSection(path string) (file, section string) {
 	if _, err := os.Stat(path); err == nil {
 		return path, ""
@@ -66,7 +67,8 @@ func splitSection(path string) (file, section string) {
 	return path[:i], path[i+1:]
 }
 
-// include reads a file where by stands. at is the option that asks for it; the file of the command line has none.
+// include reads and preprocesses the file name, included from parent by the directive at. For a file named on the
+// command line, at is the zero entry.
 func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syntax.Format) {
 	s := resolveSource(parent, at, name, f)
 	if s.path == pp.converted {
@@ -75,7 +77,7 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 	err := s.checkIncludable()
 	if err == nil {
 		if pp.files++; pp.files > maxFiles || s.depth() > maxIncludeDepth {
-			pp.abort(at.position, fmt.Errorf("%s: too many files: at most %d, and %d within each other", syntax.Label(at.key), maxFiles, maxIncludeDepth))
+			pp.abort(at.position, fmt.Errorf("%s: too many files: the limit is %d in total and %d levels of includes", syntax.Label(at.key), maxFiles, maxIncludeDepth))
 			return
 		}
 		var text string
@@ -93,7 +95,8 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 	pp.fail(at.position, fmt.Errorf("%s: %s %w", at.key, truncate(s.file), err))
 }
 
-// resolveSource says which file a name means where by stands.
+// resolveSource returns the sourceFile for FILE[:SECTION] included from parent. A bare :SECTION refers to parent's
+// file.
 func resolveSource(parent *sourceFile, at entry, name string, f syntax.Format) *sourceFile {
 	s := &sourceFile{parent: parent, strict: at.section == "cohort"}
 	s.file, s.section = splitSection(name)
@@ -108,25 +111,25 @@ func resolveSource(parent *sourceFile, at entry, name string, f syntax.Format) *
 	return s
 }
 
-// checkIncludable refuses what is no file, and a file that is being read already.
+// checkIncludable rejects a missing file name, a URL and an include cycle.
 func (s *sourceFile) checkIncludable() error {
 	switch {
 	case s.file == "" || s.file == commandLine:
-		return errors.New("a section alone can only be read from within a file: write FILE:SECTION")
+		return errors.New("a bare :SECTION is only valid inside a file; use FILE:SECTION")
 	case strings.Contains(s.file, "://"):
 		return errURL
 	}
 	for p := s.parent; p != nil; p = p.parent {
 		if p.path == s.path && (p.section == s.section || p.selects(s.section) || s.selects(p.section)) {
-			return errors.New("leads back to itself")
+			return errors.New("includes itself")
 		}
 	}
 	return nil
 }
 
-var errURL = errors.New("is no file: cohort reads none from elsewhere, since a start must not hang on another machine. Fetch it first")
+var errURL = errors.New("is not a local file; URLs are not supported, so that startup never waits for another host. Download it first")
 
-// readSource gives what a file holds. A file is read once.
+// readSource returns the contents of s. Each file is read from disk only once.
 func (pp *preprocessor) readSource(s *sourceFile) (string, error) {
 	if text, found := pp.texts[s.path]; found {
 		return text, nil
@@ -138,24 +141,25 @@ func (pp *preprocessor) readSource(s *sourceFile) (string, error) {
 	return text, err
 }
 
-// readLimited reads a file of at most most bytes. It may be a pipe.
-func readLimited(file string, maxValue int64) (string, error) {
+// readLimited reads a file or pipe and fails if it has more than maxBytes bytes.
+func readLimited(file string, maxBytes int64) (string, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return "", readError(err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxValue+1))
+	data, err := io.ReadAll(io.LimitReader(f, maxBytes+1))
 	switch {
 	case err != nil:
 		return "", readError(err)
-	case int64(len(data)) > maxValue:
-		return "", fmt.Errorf("has more than %d KiB", maxValue>>10)
+	case int64(len(data)) > maxBytes:
+		return "", fmt.Errorf("is larger than %d KiB", maxBytes>>10)
 	}
 	return string(data), nil
 }
 
-// registerSource notes where a file came in, for the places of mistakes and for the letters of the first file.
+// registerSource records an opened file and where it was included, for diagnostics. The first file becomes the main
+// file.
 func (pp *preprocessor) registerSource(s *sourceFile, at position) {
 	if pp.mainSource == nil {
 		pp.mainSource, pp.mainFile = s, position{file: s.file}
@@ -169,7 +173,7 @@ func (pp *preprocessor) registerSource(s *sourceFile, at position) {
 	}
 }
 
-// processSource sends all entries of a file that count on their way.
+// processSource expands magic variables in text, parses it, and processes the entries of the selected sections.
 func (pp *preprocessor) processSource(s *sourceFile, text string) {
 	m := pp.magicFor(s)
 	text, warnings := m.expandText(text)
@@ -180,7 +184,7 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 	counted := false
 	for _, w := range doc.Errors {
 		if w.Section == "" || s.selects(w.Section) {
-			counted = true // would, if it could be read
+			counted = true // the unparsable part may be the selected section
 			pp.fail(position{s.file, w.Line}, w.Err)
 		}
 	}
@@ -197,29 +201,29 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 			}
 			pp.processEntry(s, e)
 		case e.section == "":
-			pp.noticeOnce("no section "+s.file, e.position, "stands before the first section and does not count: write %s above it", s.selectedSections())
+			pp.noticeOnce("no section "+s.file, e.position, "option before the first section is ignored; add %s above it", s.selectedSections())
 		}
 	}
 	pp.checkBlockClosed(s)
-	switch nothing := fmt.Sprintf("has no section %s: nothing in it counts", s.selectedSections()); {
+	switch nothing := fmt.Sprintf("has no %s section, so none of its options apply", s.selectedSections()); {
 	case counted:
-	case s == pp.mainSource, s.parent != nil && s.parent.file == commandLine && len(doc.Sections) > 0: // a node that runs by nothing would close its ports and end its daemons on a reload
+	case s == pp.mainSource, s.parent != nil && s.parent.file == commandLine && len(doc.Sections) > 0: // fatal: reloading an empty configuration would close all ports and stop all daemons
 		pp.fail(position{file: s.file}, errors.New(nothing))
 	default:
 		pp.notice(position{file: s.file}, "%s", nothing)
 	}
 }
 
-// includeHint says what may have gone wrong with the name of a file.
+// includeHint returns advice to append to the error for an unreadable include file, or "" if it has none.
 func includeHint(name string, parent *sourceFile) string {
 	switch {
 	case strings.Contains(name, "%(") || strings.Contains(name, "$(") || strings.Contains(name, "@("):
-		return ". It is read before %(), $() and @() are known: inherit reads a file behind them"
+		return ". Includes are read before %(), $() and @() are expanded; use inherit to read a file afterwards"
 	case parent == nil || parent.path == "" || filepath.IsAbs(name):
 		return ""
 	}
 	if file, _ := splitSection(filepath.Join(filepath.Dir(parent.path), name)); exists(file) {
-		return ". A path starts at the working directory: %d" + name + " is the file beside this one"
+		return ". Paths are relative to the working directory; use %d" + name + " for the file next to this one"
 	}
 	return ""
 }
@@ -229,7 +233,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// truncate is a path as it may stand in a message.
+// truncate shortens a path to at most 256 bytes for use in a message.
 func truncate(path string) string {
 	if len(path) > 256 {
 		return path[:256] + "..."

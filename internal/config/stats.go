@@ -17,18 +17,18 @@ type statsParser struct {
 	*parserState
 }
 
-// options makes the rows of what a node says of itself.
+// options returns the option definitions for the stats server and the metrics endpoint, followed by pushOptions.
 func (p *statsParser) options() []option {
 	s := &p.config.Stats
 	rows := []option{
-		{name: "stats", aliases: []string{"stats-server"}, help: "HOST:PORT|PATH|@NAME: give uWSGI's statistics here, as JSON, to uwsgitop and its like; :PORT is for this machine alone", set: p.statsAddress(&s.Addr, &s.Where)},
-		{name: "stats-http", help: "with a head of HTTP, for browsers", kind: kindBool, set: setBool(&s.HTTP)},
-		{name: "stats-minified", aliases: []string{"stats-min"}, help: "on one line", kind: kindBool, set: setBool(&s.Minified)},
-		{name: "stats-no-cores", help: "without the cores, which are the places where requests run", kind: kindBool, set: setBool(&s.NoCores)},
-		{name: "stats-no-metrics", help: "without the metrics", kind: kindBool, set: setBool(&s.NoMetrics)},
-		{name: "stats-vars", help: "with the variables of running requests, but for what may be secret", kind: kindBool, set: setBool(&s.Vars)},
-		{name: "http-metrics", help: "HOST:PORT|PATH: answer /metrics for Prometheus here, and /livez and /readyz; :PORT is for this machine alone", set: p.statsAddress(&s.Pages, &s.PagesWhere)},
-		{name: "enable-metrics", help: "accepted; there are always metrics", kind: kindBool, noOp: true, set: ignore},
+		{name: "stats", aliases: []string{"stats-server"}, help: "HOST:PORT|PATH|@NAME: serve uWSGI-compatible JSON statistics on this address, for tools such as uwsgitop; :PORT listens on loopback only", set: p.statsAddress(&s.Addr, &s.Where)},
+		{name: "stats-http", help: "serve the statistics over HTTP, for browsers", kind: kindBool, set: setBool(&s.HTTP)},
+		{name: "stats-minified", aliases: []string{"stats-min"}, help: "write the statistics on one line", kind: kindBool, set: setBool(&s.Minified)},
+		{name: "stats-no-cores", help: "omit the cores (request slots) from the statistics", kind: kindBool, set: setBool(&s.NoCores)},
+		{name: "stats-no-metrics", help: "omit the metrics from the statistics", kind: kindBool, set: setBool(&s.NoMetrics)},
+		{name: "stats-vars", help: "include the variables of in-flight requests, except those that may hold secrets", kind: kindBool, set: setBool(&s.Vars)},
+		{name: "http-metrics", help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; :PORT listens on loopback only", set: p.statsAddress(&s.Pages, &s.PagesWhere)},
+		{name: "enable-metrics", help: "accepted; metrics are always enabled", kind: kindBool, noOp: true, set: ignore},
 	}
 	rows = append(rows, p.pushOptions()...)
 	for i := range rows {
@@ -37,39 +37,39 @@ func (p *statsParser) options() []option {
 	return rows
 }
 
-// pushOptions makes the rows of servers that get numbers.
+// pushOptions returns the option definitions for pushing metrics to StatsD and Graphite.
 func (p *statsParser) pushOptions() []option {
 	s, c := &p.config.Stats, &p.config.Stats.Carbon
 	s.PushEvery, c.Every, c.Timeout, c.Root, c.Idle = 3*time.Second, time.Minute, 3*time.Second, "uwsgi", "last"
 	return []option{
-		{name: "stats-push", help: "statsd:HOST:PORT[,PREFIX]: send uWSGI's metrics to a server of StatsD", defaultText: "PREFIX is uwsgi", kind: kindList, set: p.setPush},
-		{name: "stats-pusher-default-freq", aliases: []string{"stats-pushers-default-freq"}, help: "TIME: how often", defaultText: "3s", set: setPositiveDuration(&s.PushEvery)},
-		{name: "carbon", help: "HOST:PORT: send uWSGI's numbers to a server of Graphite", kind: kindList, set: func(e entry) error {
+		{name: "stats-push", help: "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server", defaultText: "PREFIX is uwsgi", kind: kindList, set: p.setPush},
+		{name: "stats-pusher-default-freq", aliases: []string{"stats-pushers-default-freq"}, help: "TIME: interval between pushes to StatsD", defaultText: "3s", set: setPositiveDuration(&s.PushEvery)},
+		{name: "carbon", help: "HOST:PORT: push uWSGI's statistics to a Graphite (Carbon) server", kind: kindList, set: func(e entry) error {
 			c.Servers = append(c.Servers, e.value)
 			return checkHostPort(e.value, false)
 		}},
-		{name: "carbon-freq", help: "TIME: how often", defaultText: "60s", set: setPositiveDuration(&c.Every)},
-		{name: "carbon-timeout", help: "TIME: most time that sending takes", defaultText: "3s", set: setPositiveDuration(&c.Timeout)},
-		{name: "carbon-root", help: "NAME: begins all names, which are ROOT.HOST.ID.NAME", defaultText: "uwsgi", set: setString(&c.Root)},
-		{name: "carbon-id", help: "NAME: the third part of them", defaultText: "the first address of clients, with _ for dots", set: setString(&c.ID)},
-		{name: "carbon-hostname-dots", help: "TEXT: put this in the place of dots in HOST", defaultText: "they stay", set: setString(&c.Dots)},
-		{name: "carbon-idle-avg", help: "last|zero|none: what avg_rt is when nobody came", defaultText: "last", set: p.setCarbonIdleAvg},
-		{name: "carbon-no-workers", help: "without the numbers of the worker, which are those of the node", kind: kindBool, set: setBool(&c.NoWorkers)},
-		{name: "carbon-use-metrics", help: "with all metrics", kind: kindBool, set: setBool(&c.Metrics)},
-		{name: "carbon-name-resolve", aliases: []string{"carbon-resolve-names"}, help: "accepted; HOST may be a name", kind: kindBool, noOp: true, set: ignore},
-		{name: "carbon-max-retry", aliases: []string{"carbon-retry-delay"}, help: "N: accepted; a server that fails is asked again after carbon-freq", noOp: true, set: ignore},
+		{name: "carbon-freq", help: "TIME: interval between pushes to Graphite", defaultText: "60s", set: setPositiveDuration(&c.Every)},
+		{name: "carbon-timeout", help: "TIME: timeout for one push to Graphite", defaultText: "3s", set: setPositiveDuration(&c.Timeout)},
+		{name: "carbon-root", help: "NAME: first component of Graphite metric names, which have the form ROOT.HOST.ID.NAME", defaultText: "uwsgi", set: setString(&c.Root)},
+		{name: "carbon-id", help: "NAME: the ID component of Graphite metric names", defaultText: "the first listen address, with _ for dots", set: setString(&c.ID)},
+		{name: "carbon-hostname-dots", help: "TEXT: replace dots in the HOST component with this text", defaultText: "dots are kept", set: setString(&c.Dots)},
+		{name: "carbon-idle-avg", help: "last|zero|none: value of avg_rt for an interval without requests", defaultText: "last", set: p.setCarbonIdleAvg},
+		{name: "carbon-no-workers", help: "omit the per-worker statistics, which equal those of the node", kind: kindBool, set: setBool(&c.NoWorkers)},
+		{name: "carbon-use-metrics", help: "also push all metrics to Graphite", kind: kindBool, set: setBool(&c.Metrics)},
+		{name: "carbon-name-resolve", aliases: []string{"carbon-resolve-names"}, help: "accepted; host names are always resolved", kind: kindBool, noOp: true, set: ignore},
+		{name: "carbon-max-retry", aliases: []string{"carbon-retry-delay"}, help: "N: accepted; a failed server is retried after carbon-freq", noOp: true, set: ignore},
 	}
 }
 
-// setPush reads statsd:HOST:PORT[,PREFIX].
+// setPush parses statsd:HOST:PORT[,PREFIX].
 func (p *statsParser) setPush(e entry) error {
 	addr, isOption := strings.CutPrefix(e.value, "statsd:")
 	if !isOption {
-		return errors.New("write statsd:HOST:PORT[,PREFIX]: there is no other pusher. carbon = HOST:PORT is for Graphite, http-metrics for Prometheus")
+		return errors.New("only statsd:HOST:PORT[,PREFIX] is supported; use carbon = HOST:PORT for Graphite, or http-metrics for Prometheus")
 	}
 	addr, prefix, _ := strings.Cut(addr, ",")
 	if strings.ContainsAny(prefix, ":|@ \t") {
-		return fmt.Errorf("%q is no prefix of a name", prefix)
+		return fmt.Errorf("invalid metric prefix %q", prefix)
 	}
 	p.config.Stats.StatsD = append(p.config.Stats.StatsD, stats.StatsD{Addr: addr, Prefix: prefix})
 	return checkHostPort(addr, false)
@@ -77,33 +77,33 @@ func (p *statsParser) setPush(e entry) error {
 
 func (p *statsParser) setCarbonIdleAvg(e entry) error {
 	if e.value != "last" && e.value != "zero" && e.value != "none" {
-		return fmt.Errorf("%q is none of last, zero and none", e.value)
+		return fmt.Errorf("%q must be one of last, zero or none", e.value)
 	}
 	p.config.Stats.Carbon.Idle = e.value
 	return nil
 }
 
-// statsAddress takes an address for those who watch the node. In uWSGI :PORT is open to everybody, who then reads what runs
-// on the machine, and how: here that has to be said.
+// statsAddress returns a setter for a monitoring address. :PORT binds to loopback, not to all interfaces as in uWSGI,
+// because statistics reveal what runs on the host. Remote access needs an explicit host.
 func (p *statsParser) statsAddress(addr, where *string) func(entry) error {
 	return func(e entry) error {
 		*addr, *where = e.value, e.position.String()
 		if host, port, err := net.SplitHostPort(e.value); err == nil && host == "" {
 			*addr = "127.0.0.1:" + port
-			p.notice(e.position, "%s = %s is for this machine alone: write 0.0.0.0:%s where others are to read it", e.key, e.value, port)
+			p.notice(e.position, "%s = %s listens on loopback only; use 0.0.0.0:%s to allow remote access", e.key, e.value, port)
 		}
 		return nil
 	}
 }
 
-// Address is one that a node binds.
+// Address is an address that a node listens on.
 type Address struct {
 	Addr  string `json:"addr"`
-	Where string `json:"where"` // file:line
-	HTTP  bool   `json:"http"`  // of the gateway, which keeps it when another program takes over
+	Where string `json:"where"` // "file:line" of the option
+	HTTP  bool   `json:"http"`  // a gateway listener, which stays open across an in-place upgrade
 }
 
-// Addresses are all that clients and readers of statistics reach.
+// Addresses returns the listen addresses of the gateway, the stats server and the metrics endpoint.
 func (c *Config) Addresses() []Address {
 	all := []Address{}
 	for i, l := range c.allListeners().Listen {
@@ -112,7 +112,8 @@ func (c *Config) Addresses() []Address {
 	return all
 }
 
-// allListeners are all addresses that a node binds, so that no two are the same.
+// allListeners returns a copy of the gateway configuration with the stats and metrics addresses added as listeners, so
+// that the gateway's validation detects duplicates among them.
 func (c *Config) allListeners() gateway.Config {
 	g := c.Gateway
 	g.Listen = slices.Clone(g.Listen)

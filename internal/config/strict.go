@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 )
 
-// reportForeignKey judges an entry that is no option of ours.
+// reportForeignKey adds an error or a notice, as its disposition requires, for an entry that is not a cohort option.
 func (ld *loader) reportForeignKey(e entry) {
 	disp, reason := ld.classify(e.key)
 	switch disp {
@@ -17,7 +17,7 @@ func (ld *loader) reportForeignKey(e entry) {
 		ld.noticeOnce(e.key, e.position, "%v", reason)
 	case dispositionPlaceholder:
 		if lookupUWSGIOption(e.key).class == classUnsupported {
-			ld.noticeOnce(e.key, e.position, "option %q is a placeholder here, not uWSGI's option", e.key)
+			ld.noticeOnce(e.key, e.position, "%q is used as a placeholder here, not as the uWSGI option", e.key)
 		}
 	case dispositionUnsupported:
 		ld.fail(e.position, reason)
@@ -26,20 +26,22 @@ func (ld *loader) reportForeignKey(e entry) {
 	}
 }
 
-// warnPlaceholderClash tells of an option that a uWSGI file may mean as a placeholder only: uWSGI has none of that name.
+// warnPlaceholderClash adds a notice if a [uwsgi] section uses a cohort option name, such as node, as a placeholder.
+// uWSGI has no such option, so the author may not have meant to set it.
 func (ld *loader) warnPlaceholderClash(e entry) {
 	if e.section == "uwsgi" && ld.used[e.key] && slices.Contains([]string{"app", "cluster", "data", "node"}, e.key) {
-		ld.notice(e.position, "%s is an option here, and %%(%s) asks for it too: if it is meant as a placeholder only, give it another name, or else write it in [cohort]", e.key, e.key)
+		ld.notice(e.position, "%s is a cohort option and is also used as %%(%s); rename it if it is only a placeholder, or move it to [cohort]", e.key, e.key)
 	}
 }
 
-// reportUnknownKey judges a name that nobody knows and no placeholder asks for. Old uWSGI files carry such names,
-// so those are warned of; a misspelt option is a mistake everywhere, and so is any in [cohort].
+// reportUnknownKey reports a key that is neither an option nor a referenced placeholder. It is an error in [cohort], on
+// the command line, or if it looks like a misspelled option. Otherwise it is a notice, because old uWSGI files often
+// contain such keys. The strict option overrides this.
 func (ld *loader) reportUnknownKey(e entry, reason error) {
 	var misspelt misspellingError
 	errors.As(reason, &misspelt)
 	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" {
-		reason = fmt.Errorf("there is no option %q: --help lists them all", e.key)
+		reason = fmt.Errorf("unknown option %q; see --help for the list of options", e.key)
 	}
 	lenient := e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()
 	if ld.parsers.process.strict != nil {
@@ -52,7 +54,8 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 	ld.fail(e.position, reason)
 }
 
-// maxSuggestions bounds how often a misspelt name is compared with all there are: a file of other things has thousands.
+// maxSuggestions limits the did-you-mean lookups per Load. Each scans all option names, and a file that is not a
+// configuration may contain thousands of unknown keys.
 const maxSuggestions = 200
 
 func (ld *loader) suggestOption(key string) (string, bool) {
@@ -62,7 +65,7 @@ func (ld *loader) suggestOption(key string) (string, bool) {
 	return suggestName(key, ld.allOptionNames())
 }
 
-// allOptionNames are all names an option can have, ours first.
+// allOptionNames returns the names and aliases of cohort's options, then the macros, then uWSGI's other options.
 func (ld *loader) allOptionNames() []string {
 	var names []string
 	for _, o := range ld.optionTable {

@@ -20,7 +20,7 @@ func (p *gatewayParser) setSubscriptions(e entry) error {
 	s := &p.config.Gateway.Subscriptions
 	s.Addr, s.Where = e.value, e.position.String()
 	if s.Keys == nil && isRemotelyReachable(e.value) {
-		p.notice(e.position, "%s = %s: whoever can send there gets requests, with what clients say in them: see that only your applications can, or say who may with subscriptions-sign-check", e.key, e.value)
+		p.notice(e.position, "%s = %s: any host that can send to this address can subscribe and receive client requests; restrict access to your applications, or set subscriptions-sign-check", e.key, e.value)
 	}
 	return nil
 }
@@ -30,7 +30,7 @@ func (p *gatewayParser) setSubscriptionKeys(e entry) (err error) {
 	return err
 }
 
-// setSubscribe reads HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]], where NAME may have a port of its own.
+// setSubscribe parses HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]]. NAME may itself include a port.
 func (p *gatewayParser) setSubscribe(e entry) (err error) {
 	fields := strings.SplitN(e.value, ",", 3)
 	host, rest, _ := strings.Cut(fields[0], ":")
@@ -72,7 +72,7 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 		case "sign":
 			s.Key, err = subscription.ReadKey(kv.value)
 		default:
-			err = fmt.Errorf("%s is no key of subscribe2: there are server, key, addr, weight, modifier1, modifier2 and sign", quoteName(kv.key))
+			err = fmt.Errorf("unknown key %s; valid keys are server, key, addr, weight, modifier1, modifier2 and sign", quoteName(kv.key))
 		}
 		if err != nil {
 			return err
@@ -84,17 +84,17 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 func parseByte(text string) (uint8, error) {
 	n, err := strconv.ParseUint(text, 10, 8)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a number up to 255", text)
+		return 0, fmt.Errorf("%q is not a number from 0 to 255", text)
 	}
 	return uint8(n), nil
 }
 
 func (p *gatewayParser) subscribe(e entry, s gateway.Subscribe) error {
 	if err := checkHostPort(s.Router, false); err != nil {
-		return fmt.Errorf("which router? %w", err)
+		return fmt.Errorf("router address: %w", err)
 	}
 	if s.Server.Host == "" {
-		return errors.New("for which host? Its name comes behind the address of the router")
+		return errors.New("missing host name to subscribe to; it follows the router address")
 	}
 	s.Where = e.position.String()
 	p.config.Gateway.Subscribe = append(p.config.Gateway.Subscribe, s)

@@ -6,34 +6,34 @@ import (
 	"time"
 )
 
-// Summary tells in a few lines what the node would do. Nothing in it is secret.
+// Summary returns a short human-readable description of the configuration, with secrets redacted.
 func (c *Config) Summary() []string {
 	lines := []string{fmt.Sprintf("node %s, data in %s", c.Node, c.Data), c.clusterSummary()}
 	for _, k := range c.Caches {
 		scope := "replicated"
 		if k.Node {
-			scope = "of this node alone"
+			scope = "local to this node"
 		}
 		lines = append(lines, fmt.Sprintf("cache %s: %d items of %d bytes, %s", k.Name, k.Items, k.BlockSize, scope))
 	}
 	for _, l := range c.Legions {
 		role := fmt.Sprintf("valor %d", l.Valor)
 		if l.Valor == 0 {
-			role = "valor 0: votes and never rules"
+			role = "valor 0 (arbiter: votes but never becomes lord)"
 		}
 		lines = append(lines, fmt.Sprintf("legion %s: %s, quorum %d", l.Name, role, max(l.Quorum, 1)))
 	}
 	for _, d := range c.Daemons {
 		where := "on every node"
 		if d.Legion != "" {
-			where = "where the lord of " + d.Legion + " is"
+			where = "on the lord of " + d.Legion
 		}
 		lines = append(lines, fmt.Sprintf("daemon %s %s: %s", d.Name, where, MaskCommand(d.Command)))
 	}
 	for _, j := range c.Crons {
 		where := "on every node"
 		if j.Legion != "" {
-			where = "where the lord of " + j.Legion + " is"
+			where = "on the lord of " + j.Legion
 		}
 		next := j.Schedule.Next(time.Now(), j.Zone)
 		lines = append(lines, fmt.Sprintf("job %s %s, %s, next at %s: %s", j.Name, where, j.Schedule, next.Format(time.DateTime+" MST"), MaskCommand(j.Command)))
@@ -49,7 +49,7 @@ func (c *Config) Summary() []string {
 		lines = append(lines, kind+" on "+l.Addr)
 	}
 	if len(c.Gateway.Listen) == 0 {
-		lines = append(lines, "no http: http-socket = :8080 would open a port")
+		lines = append(lines, "no HTTP listener (add http-socket = :8080 to open one)")
 	}
 	if c.Stats.Addr != "" {
 		lines = append(lines, "stats on "+c.Stats.Addr)
@@ -62,7 +62,7 @@ func (c *Config) Summary() []string {
 
 func (c *Config) clusterSummary() string {
 	if c.Cluster.Bind == "" {
-		return "a cluster of one: no cluster = IP:PORT"
+		return "single-node cluster (cluster = IP:PORT is not set)"
 	}
 	s := "cluster " + c.Cluster.Name + " on " + c.Cluster.Bind
 	if c.Cluster.Advertise != "" {

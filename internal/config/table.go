@@ -2,42 +2,42 @@ package config
 
 import "slices"
 
-// optionKind says what it means that an option is given more than once.
+// optionKind is whether an option takes a value and what happens when it is repeated.
 type optionKind int
 
 const (
-	kindSingle      optionKind = iota // the last one counts
-	kindBool                          // yes or no, the last one counts
-	kindBare                          // it stands alone, without a value
-	kindList                          // all count, in their order
-	kindAddressList                   // as list, but those on the command line replace those of the file: where a node is
+	kindSingle      optionKind = iota // the last value wins
+	kindBool                          // boolean; the last value wins
+	kindBare                          // takes no value
+	kindList                          // all values apply, in order
+	kindAddressList                   // like kindList, but command-line values replace those from files
 )
 
 func (k optionKind) single() bool { return k == kindSingle || k == kindBool }
 
 func (k optionKind) String() string {
-	return [...]string{"last counts", "yes or no", "stands alone", "repeatable", "repeatable; the command line replaces the file"}[k]
+	return [...]string{"last value wins", "boolean; last value wins", "takes no value", "all values apply", "all values apply; the command line replaces the file"}[k]
 }
 
-// option is one row of the table.
+// option is the definition of a configuration option or a preprocessor directive.
 type option struct {
 	name        string
-	aliases     []string // other names of it
-	help        string   // "ARGUMENT: what it does", or "what it does" for a flag
+	aliases     []string // alternative names
+	help        string   // "ARGUMENT: description", or only the description if there is no argument
 	group       string
-	defaultText string // default, as it is shown
+	defaultText string // the default, as shown in the help
 	kind        optionKind
-	slot        string                    // options that say the same thing share one; empty: the name
-	priority    bool                      // set before the others, which name what it defines
-	set         func(entry) error         // when all is read
-	directive   func(*sourceFile, entry)  // while it is being read, instead: groupLanguage
-	opensBlock  bool                      // the lines behind it go through it
-	noOp        bool                      // accepted, and nothing to do
-	template    bool                      // a %(name) in it that nothing defines is meant for later
-	mask        func(value string) string // hides what is secret in a value; nil: what looks like a password
+	slot        string                    // options that share a slot override each other; defaults to name
+	priority    bool                      // applied first, because other options refer to what it defines
+	set         func(entry) error         // applies the option after preprocessing
+	directive   func(*sourceFile, entry)  // for directives, instead of set: runs while the file is read
+	opensBlock  bool                      // an if or for directive
+	noOp        bool                      // accepted for compatibility with uWSGI
+	template    bool                      // undefined %(name) references are expected and are expanded later
+	mask        func(value string) string // redacts secrets in the value; nil uses maskPasswords
 }
 
-// names of the groups, in the order of the help.
+// Option groups. Groups defines their order in the help.
 const (
 	groupNode    = "node"
 	groupLogs    = "logs"
@@ -54,7 +54,8 @@ const (
 	groupLanguage = "language"
 )
 
-// buildOptionTable is every option there is. --help, docs/options.md, and what an ini may say are this one list.
+// buildOptionTable returns the definitions of all options and directives, sorted by group. Parsing, --help and
+// docs/options.md all use this table.
 func buildOptionTable(ld *loader) []option {
 	p := ld.parsers
 	rows := slices.Concat(
@@ -66,7 +67,7 @@ func buildOptionTable(ld *loader) []option {
 	return rows
 }
 
-// Groups are the names of the groups of options, as Help takes them.
+// Groups returns the names of the option groups in help order.
 func Groups() []string {
 	return []string{groupNode, groupLogs, groupCluster, groupCaches, groupLegions, groupDaemons, groupGateway, groupWebDAV, groupRules, groupAlarms, groupStats, groupLanguage}
 }

@@ -15,15 +15,15 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 	for _, o := range rows {
 		for _, name := range append(slices.Clone(o.aliases), o.name) {
 			if names[name] {
-				t.Errorf("option %s has two rows", name)
+				t.Errorf("option %s is defined twice", name)
 			}
 			if k := lookupUWSGIOption(name); k.class != classUnknown {
-				t.Errorf("option %s is in the table and among uWSGI's that are not", name)
+				t.Errorf("option %s is both implemented and listed in uwsgiGroups", name)
 			}
 			names[name] = true
 		}
 		if !slices.Contains(Groups(), o.group) || (o.set == nil) == (o.directive == nil) {
-			t.Errorf("option %s is in group %q, set %v, now %v", o.name, o.group, o.set != nil, o.directive != nil)
+			t.Errorf("option %s has group %q, set %v, directive %v", o.name, o.group, o.set != nil, o.directive != nil)
 		}
 		if argument, what, found := o.splitHelp(); o.kind != kindBool && o.kind != kindBare && !found || what == "" || strings.Contains(what, "\n") {
 			t.Errorf("option %s has the help %q %q", o.name, argument, what)
@@ -31,7 +31,7 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 	}
 }
 
-// Options that many files have must be known by what becomes of them.
+// Common uWSGI options have the expected class, and every listed option has a valid name and a reason.
 func TestUWSGIOptionsAreClassified(t *testing.T) {
 	for name, want := range map[string]uwsgiClass{
 		"touch-signal": classUnsupported, "spooler": classUnsupported, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
@@ -40,12 +40,12 @@ func TestUWSGIOptionsAreClassified(t *testing.T) {
 		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {
 		if got := lookupUWSGIOption(name); got.class != want {
-			t.Errorf("known(%q) = class %d, want %d", name, got.class, want)
+			t.Errorf("lookupUWSGIOption(%q) = class %d, want %d", name, got.class, want)
 		}
 	}
 	for name, o := range uwsgiOptions() {
 		if o.class == classUnknown || !syntax.IsName(name) || (o.class == classIgnored || o.class == classUnsupported) && o.reason == "" {
-			t.Errorf("known(%q) = %+v", name, o)
+			t.Errorf("lookupUWSGIOption(%q) = %+v", name, o)
 		}
 	}
 }
@@ -76,13 +76,13 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 
 func TestSearch(t *testing.T) {
 	for words, want := range map[string]string{
-		"legion-quorum":  "legion-quorum works",
-		"set-ph":         "set-placeholder works",
-		"wsgi-file":      "wsgi-file cannot be",
-		"threads":        "threads no effect",
-		"quorum VOTES":   "legion-quorum works",
-		"old secret":     "cluster-old-secret works,legion-old-secret works",
-		"caches cache2":  "cache2 works",
+		"legion-quorum":  "legion-quorum supported",
+		"set-ph":         "set-placeholder supported",
+		"wsgi-file":      "wsgi-file unsupported",
+		"threads":        "threads ignored",
+		"quorum VOTES":   "legion-quorum supported",
+		"old secret":     "cluster-old-secret supported,legion-old-secret supported",
+		"caches cache2":  "cache2 supported",
 		"nothing at all": "",
 	} {
 		var got []string

@@ -7,99 +7,99 @@ import (
 	"sync"
 )
 
-// uwsgiClass says what becomes of an option of uWSGI that is not in the table.
+// uwsgiClass is how cohort treats a uWSGI option that it does not implement.
 type uwsgiClass int
 
 const (
 	classUnknown     uwsgiClass = iota
-	classNoOp                   // nothing to do and nothing lost
-	classIgnored                // no effect: one notice that says why
-	classUnsupported            // cannot be: a mistake that says what to do instead
+	classNoOp                   // accepted silently; cohort needs no such setting
+	classIgnored                // accepted with one notice that explains why it has no effect
+	classUnsupported            // rejected with an error that suggests an alternative
 )
 
-// uwsgiOption is what is known of an option of uWSGI that is not in the table.
+// uwsgiOption describes a uWSGI option that cohort does not implement.
 type uwsgiOption struct {
 	class  uwsgiClass
-	reason string // reads on from "option NAME has no effect:" or "option NAME"
+	reason string // completes "option NAME has no effect:" or, if unsupported, "option NAME"
 }
 
-// uwsgiGroup are options of which the same is to be said.
+// uwsgiGroup is a set of unimplemented uWSGI options that share a class and a reason.
 type uwsgiGroup struct {
 	title string
 	names string
 	uwsgiOption
 }
 
-// uwsgiGroups hold the options of uWSGI 2.0.21 and its plugins, and what its documentation names beside. An option
-// that gets built moves from here to the table.
+// uwsgiGroups lists the options of uWSGI 2.0.21, its plugins and its documentation that cohort does not implement.
+// Remove an option from this list when it is added to the option table.
 var uwsgiGroups = []uwsgiGroup{
-	{"nothing to do", noOpNames, uwsgiOption{classNoOp, "plugins are built in, files are sent by the kernel, and HTTP is spoken in full"}},
-	{"sockets", socketNames, uwsgiOption{classNoOp, "clients wait in the longest queue that the kernel allows (net.core.somaxconn), connections are kept alive and send without delay, and long bodies take no memory"}},
-	{"ways of logs", logNames, uwsgiOption{classNoOp, "each line has its time, nobody who logs waits for who reads, and files belong to uid"}},
-	{"patience with clients", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout bounds each wait for a client, both ways"}},
-	{"encryption", sslNames, uwsgiOption{classIgnored, "https speaks TLS 1.2 and later with what is safe, whatever is asked for beside"}},
-	{"workers", workersNames, uwsgiOption{classIgnored, "cohort answers each request in a goroutine of one process, so there are no workers to set up"}},
-	{"datagrams of legions", legionUDPNames, uwsgiOption{classIgnored, "it is for uWSGI's datagrams; legion-announce and legion-timing are for ours"}},
-	{"asked of the program", subcommandNames, uwsgiOption{classIgnored, "it is asked of the program itself: cohort --help lists its verbs"}},
-	{"background", daemonizeNames, uwsgiOption{classIgnored, "a node stays in the foreground, for systemd or whatever else starts it"}},
-	{"answers for another server", "cgi-mode", uwsgiOption{classIgnored, "it would leave the status line out of answers, which no client of HTTP understands"}},
-	{"replication of caches", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
-	{"expiry of items", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
-	{"interpreters", interpreterNames, uwsgiOption{classUnsupported, "needs an embedded interpreter, which cohort does not have. Run the app as a daemon and pass requests on to it: attach-daemon = COMMAND, http-to = ADDRESS"}},
-	{"mules by number", "farm mules", uwsgiOption{classUnsupported, "is for code inside of uWSGI. A program gets messages with mule = name=NAME,cmd=COMMAND, and with instances=N it is a farm: N processes with one queue"}},
-	{"URLs by the clock", curlCronNames, uwsgiOption{classUnsupported, "asks for a URL with libcurl, which cohort does not have. Run the program: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
-	{"PHP", phpNames, uwsgiOption{classUnsupported, "needs an embedded PHP, which cohort does not have. Run php-fpm and pass requests on to it: http-to = fcgi:ADDRESS"}},
-	{"the first cache", oldCacheNames, uwsgiOption{classUnsupported, "is of uWSGI's first cache. Write cache2 = name=default,items=N,blocksize=SIZE"}},
-	{"options from elsewhere", configSourceNames, uwsgiOption{classUnsupported, "reads options from what is no file of them. include reads ini, YAML, JSON and XML"}},
-	{"name servers", resolveNames, uwsgiOption{classUnsupported, "asks a name server while options are read. Write the name itself: addresses may have names"}},
-	{"emperors", emperorNames, uwsgiOption{classUnsupported, "starts further instances, which cohort does not. Run a node for each ini, such as a systemd unit for each"}},
-	{"jails", jailNames, uwsgiOption{classUnsupported, "builds a jail, which cohort does not. Run the node in a container or in a systemd unit that gives it one"}},
-	{"C code", nativeNames, uwsgiOption{classUnsupported, "reaches into uWSGI's own process, which is not there. Run a program of its own: attach-daemon = COMMAND"}},
-	{"text put into files", injectNames, uwsgiOption{classUnsupported, "would put text into a file while it is read, which cohort does not: include reads a file in its place"}},
-	{"connections as they are", rawRouterNames, uwsgiOption{classUnsupported, "passes connections on without reading them, which cohort does not. HAProxy does, or the stream module of nginx"}},
-	{"terminals and tunnels", terminalNames, uwsgiOption{classUnsupported, "opens a terminal or a tunnel, which cohort does not. ssh and WireGuard do"}},
-	{"file systems of others", networkStorageNames, uwsgiOption{classUnsupported, "serves files of a store that cohort does not speak to. Mount it, and serve it with static-map"}},
-	{"other protocols", protocolNames, uwsgiOption{classUnsupported, "listens for a protocol that cohort does not speak. There are http-socket, https, socket, scgi-socket and fastcgi-socket"}},
-	{"introductions by stud", "http-stud-prefix", uwsgiOption{classUnsupported, "is for stud, which nobody keeps up. Have the server in front speak the PROXY protocol: enable-proxy-protocol"}},
-	{"servers by the host", hostRoutingNames, uwsgiOption{classUnsupported, "chooses a server by the host. Rules do that: route-host = ^NAME$ uwsgi:ADDRESS"}},
-	{"announcements handed on", "fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe", uwsgiOption{classUnsupported, "hands announcements on, which cohort does not. Applications can announce themselves to several routers: subscribe-to may stand more than once"}},
-	{"announcements by unix sockets", "subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials", uwsgiOption{classUnsupported, "is for announcements by a unix socket. Here they come by UDP, and subscriptions-sign-check says who may"}},
-	{"announcements", subscriptionNames, uwsgiOption{classIgnored, "servers take turns by their weights, for the host as clients name it, and a reload leaves all announced"}},
-	{"modifiers of announcements", "subscribe-with-modifier1", uwsgiOption{classUnsupported, "chooses for all. Say it of each: subscribe-to = HOST:PORT:NAME,MODIFIER1"}},
-	{"code inside of uWSGI", uwsgiAPINames, uwsgiOption{classUnsupported, "is for code inside of uWSGI. Give it to the uWSGI that runs the app, which may be a daemon: attach-daemon = uwsgi --ini FILE"}},
-	{"logins by PAM", "pam pam-user", uwsgiOption{classUnsupported, "asks PAM for logins, which cohort does not. The rules basicauth, ldapauth, radius and spnego ask others"}},
-	{"places of clients", "geoip-city geoip-country geoip-use-disk", uwsgiOption{classUnsupported, "reads databases in a format that is no longer made. A server in front can say it in a header"}},
-	{"includes", "ssi", uwsgiOption{classUnsupported, "has HTML filled in by the server, which cohort does not. The rule template: puts variables into a text"}},
-	{"other kinds of logs", loggerNames, uwsgiOption{classUnsupported, "logs to what cohort does not speak to. logger = socket:HOST:PORT and syslog: take lines, with log-encoder as JSON"}},
-	{"other ways to write alarms", "airbrake-arg alarm-curl", uwsgiOption{classUnsupported, "is not how alarms are written: alarm = NAME KIND:ARGS"}},
-	{"other ways to write shares", "carddav-mount", uwsgiOption{classUnsupported, "is not how shares are written: webdav-mount = /PREFIX=DIRECTORY, which has address books, too"}},
-	{"files that are written", "file-write", uwsgiOption{classUnsupported, "writes a file at the start. So does hook-asap = write:FILE TEXT"}},
-	{"details of proxies", proxyNames, uwsgiOption{classIgnored, "a server that does not answer rests for a moment, each failure is in the log, and bodies pass without being kept"}},
-	{"compression by the application", "http-auto-gzip", uwsgiOption{classIgnored, "a rule compresses answers: response-route-run = gzip:"}},
-	{"users of proxies", ownerNames, uwsgiOption{classIgnored, "uid and gid are those of the whole node"}},
-	{"other ways to numbers", metricNames, uwsgiOption{classIgnored, "stats, stats-http and /metrics have all numbers of the node"}},
-	{"limits of the process", limitNames, uwsgiOption{classIgnored, "it is for who starts the node: a systemd unit has LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities, and a shell has ulimit"}},
-	{"workers that are killed", harakiriNames, uwsgiOption{classIgnored, "harakiri ends the one request that takes too long, and logs it"}},
-	{"lines of requests", requestLogNames, uwsgiOption{classIgnored, "log-format says what is told of a request, such as %(micros), and all have a line"}},
-	{"logs that exist", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{classIgnored, "a log goes on where it was, and long lines stay whole"}},
-	{"details of mules", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{classIgnored, "a mule is a program of its own, which daemons-stop-grace ends"}},
-	{"bodies and websockets", streamNames, uwsgiOption{classIgnored, "it passes as it comes, without being kept; limit-post bounds bodies, and buffer-size heads"}},
-	{"which options may stand where", "blacklist end-blacklist end-whitelist", uwsgiOption{classIgnored, "each option may stand anywhere"}},
-	{"file systems that are gone", mountCheckNames, uwsgiOption{classIgnored, "what is gone costs the requests that need it, and not the node"}},
-	{"another ini when this one fails", "exit-on-reload fallback-config", uwsgiOption{classIgnored, "a node whose ini has a mistake says so and does not start, and a reload of such an ini changes nothing"}},
-	{"details of shares", "webdav-principal-collection-set webdav-use-xattr", uwsgiOption{classIgnored, "webdav-principal-base says where people have their books, and webdav-props where properties are kept"}},
-	{"what daemons read", "binsh daemons-honour-stdin", uwsgiOption{classIgnored, "daemons and commands read from /dev/null, and are run by /bin/sh"}},
+	{"always enabled", noOpNames, uwsgiOption{classNoOp, "plugins are built in, static files use sendfile, and HTTP/1.1 is fully supported"}},
+	{"socket tuning", socketNames, uwsgiOption{classNoOp, "the listen queue has the kernel's maximum length (net.core.somaxconn), keep-alive and TCP_NODELAY are enabled, and large bodies are not held in memory"}},
+	{"log tuning", logNames, uwsgiOption{classNoOp, "every line has a timestamp, logging never blocks, and log files are owned by uid"}},
+	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
+	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
+	{"workers", workersNames, uwsgiOption{classIgnored, "cohort serves each request in a goroutine of a single process, so there are no workers to configure"}},
+	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "it configures uWSGI's UDP legion protocol; use legion-announce and legion-timing instead"}},
+	{"one-off commands", subcommandNames, uwsgiOption{classIgnored, "cohort uses subcommands for this; see cohort --help"}},
+	{"daemonizing", daemonizeNames, uwsgiOption{classIgnored, "a node always runs in the foreground, under systemd or another supervisor"}},
+	{"CGI mode", "cgi-mode", uwsgiOption{classIgnored, "it would omit the status line from responses, which HTTP clients require"}},
+	{"cache replication", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
+	{"cache expiry", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
+	{"embedded interpreters", interpreterNames, uwsgiOption{classUnsupported, "requires an embedded interpreter, which cohort does not have. Run the app as a daemon and proxy requests to it: attach-daemon = COMMAND, http-to = ADDRESS"}},
+	{"embedded mules and farms", "farm mules", uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Use mule = name=NAME,cmd=COMMAND to send messages to a program; with instances=N it is a farm of N processes that share one queue"}},
+	{"scheduled HTTP requests", curlCronNames, uwsgiOption{classUnsupported, "requires libcurl, which cohort does not include. Run curl instead: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
+	{"PHP", phpNames, uwsgiOption{classUnsupported, "requires embedded PHP, which cohort does not have. Run php-fpm and proxy requests to it: http-to = fcgi:ADDRESS"}},
+	{"legacy cache", oldCacheNames, uwsgiOption{classUnsupported, "configures uWSGI's legacy cache. Use cache2 = name=default,items=N,blocksize=SIZE"}},
+	{"other configuration sources", configSourceNames, uwsgiOption{classUnsupported, "loads options from an unsupported source. Use include with an INI, YAML, JSON or XML file"}},
+	{"DNS lookups", resolveNames, uwsgiOption{classUnsupported, "performs a DNS lookup while the configuration is loaded, which is not supported. Use the host name directly in addresses"}},
+	{"emperor and zerg", emperorNames, uwsgiOption{classUnsupported, "starts additional instances, which is not supported. Run one node per configuration file, for example as separate systemd units"}},
+	{"jails", jailNames, uwsgiOption{classUnsupported, "sets up a jail, which is not supported. Run the node in a container or a sandboxed systemd unit"}},
+	{"native code", nativeNames, uwsgiOption{classUnsupported, "accesses the internals of the uWSGI process, which is not supported. Run the code as a separate program: attach-daemon = COMMAND"}},
+	{"text injection", injectNames, uwsgiOption{classUnsupported, "inserts text into configuration files, which is not supported. Use include instead"}},
+	{"TCP and TLS proxies", rawRouterNames, uwsgiOption{classUnsupported, "proxies raw connections, which is not supported. Use HAProxy or the nginx stream module"}},
+	{"terminals and tunnels", terminalNames, uwsgiOption{classUnsupported, "opens a terminal or a tunnel, which is not supported. Use SSH or WireGuard"}},
+	{"network storage", networkStorageNames, uwsgiOption{classUnsupported, "serves files from an unsupported storage system. Mount it and serve it with static-map"}},
+	{"other protocols", protocolNames, uwsgiOption{classUnsupported, "listens for an unsupported protocol. Use http-socket, https, socket, scgi-socket or fastcgi-socket"}},
+	{"stud prefix", "http-stud-prefix", uwsgiOption{classUnsupported, "is for stud, which is unmaintained. Have the reverse proxy send the PROXY protocol and set enable-proxy-protocol"}},
+	{"upstream selection by host", hostRoutingNames, uwsgiOption{classUnsupported, "selects an upstream by host name. Use a routing rule instead: route-host = ^NAME$ uwsgi:ADDRESS"}},
+	{"subscription forwarding", "fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe", uwsgiOption{classUnsupported, "forwards subscriptions, which is not supported. Repeat subscribe-to in each application to subscribe to several routers"}},
+	{"subscriptions over Unix sockets", "subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials", uwsgiOption{classUnsupported, "applies to subscriptions over a Unix socket. cohort accepts them over UDP only; authenticate them with subscriptions-sign-check"}},
+	{"subscription tuning", subscriptionNames, uwsgiOption{classIgnored, "subscribers are selected by weighted round-robin for the exact requested host, and subscriptions survive a reload"}},
+	{"subscription modifiers", "subscribe-with-modifier1", uwsgiOption{classUnsupported, "sets the modifier of all subscriptions. Set it on each one instead: subscribe-to = HOST:PORT:NAME,MODIFIER1"}},
+	{"uWSGI API", uwsgiAPINames, uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Pass it to the uWSGI that runs the app, which can be a daemon: attach-daemon = uwsgi --ini FILE"}},
+	{"PAM", "pam pam-user", uwsgiOption{classUnsupported, "authenticates with PAM, which is not supported. Use the basicauth, ldapauth, radius or spnego action"}},
+	{"GeoIP", "geoip-city geoip-country geoip-use-disk", uwsgiOption{classUnsupported, "reads a discontinued GeoIP database format. Have a reverse proxy pass the location in a header"}},
+	{"server-side includes", "ssi", uwsgiOption{classUnsupported, "enables server-side includes, which are not supported. The template: action substitutes variables in text"}},
+	{"other log backends", loggerNames, uwsgiOption{classUnsupported, "selects an unsupported log backend. Use logger = socket:HOST:PORT or syslog:, with log-encoder for JSON"}},
+	{"other alarm syntax", "airbrake-arg alarm-curl", uwsgiOption{classUnsupported, "is not supported. Define alarms with alarm = NAME KIND:ARGS"}},
+	{"other share syntax", "carddav-mount", uwsgiOption{classUnsupported, "is not supported. Use webdav-mount = /PREFIX=DIRECTORY, which also serves address books"}},
+	{"writing files", "file-write", uwsgiOption{classUnsupported, "is not supported. To write a file at startup, use hook-asap = write:FILE TEXT"}},
+	{"proxy tuning", proxyNames, uwsgiOption{classIgnored, "an unresponsive upstream is skipped briefly, every failure is logged, and bodies are streamed"}},
+	{"automatic compression", "http-auto-gzip", uwsgiOption{classIgnored, "use a rule to compress responses: response-route-run = gzip:"}},
+	{"router credentials", ownerNames, uwsgiOption{classIgnored, "uid and gid apply to the whole node"}},
+	{"other statistics exporters", metricNames, uwsgiOption{classIgnored, "stats, stats-http and /metrics expose all statistics of the node"}},
+	{"process limits", limitNames, uwsgiOption{classIgnored, "set limits where the node is started, with LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities in a systemd unit, or with ulimit in a shell"}},
+	{"harakiri tuning", harakiriNames, uwsgiOption{classIgnored, "harakiri cancels and logs only the request that timed out"}},
+	{"request log tuning", requestLogNames, uwsgiOption{classIgnored, "every request is logged, and log-format selects the fields, such as %(micros)"}},
+	{"log truncation and splitting", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{classIgnored, "logs are always appended to, and long lines are not split"}},
+	{"mule tuning", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{classIgnored, "a mule is a separate program, and daemons-stop-grace controls its shutdown"}},
+	{"streaming and WebSocket limits", streamNames, uwsgiOption{classIgnored, "data is streamed without buffering; limit-post limits request bodies, and buffer-size limits headers"}},
+	{"option allowlists and blocklists", "blacklist end-blacklist end-whitelist", uwsgiOption{classIgnored, "every option is allowed in every file"}},
+	{"mount checks", mountCheckNames, uwsgiOption{classIgnored, "a missing file system fails only the requests that need it and does not stop the node"}},
+	{"fallback configuration", "exit-on-reload fallback-config", uwsgiOption{classIgnored, "with an invalid configuration, a node reports the errors and does not start, and a reload changes nothing"}},
+	{"WebDAV tuning", "webdav-principal-collection-set webdav-use-xattr", uwsgiOption{classIgnored, "webdav-principal-base sets the location of address books and calendars, and webdav-props sets how properties are stored"}},
+	{"daemon shell and stdin", "binsh daemons-honour-stdin", uwsgiOption{classIgnored, "daemons and commands always run with /bin/sh and read stdin from /dev/null"}},
 }
 
-// description says of all options of a group what fate says of one.
+// description returns the class and reason of the group as a sentence for docs/options.md.
 func (g uwsgiGroup) description() string {
 	switch g.class {
 	case classNoOp:
-		return "Accepted: " + g.reason
+		return "Accepted but not needed: " + g.reason
 	case classIgnored:
-		return "Accepted with a notice, and without effect: " + g.reason
+		return "Ignored with a notice: " + g.reason
 	}
-	return "A mistake: such an option " + g.reason
+	return "Rejected with an error. Each of these options " + g.reason
 }
 
 var uwsgiOptions = sync.OnceValue(func() map[string]uwsgiOption {
@@ -114,34 +114,35 @@ var uwsgiOptions = sync.OnceValue(func() map[string]uwsgiOption {
 
 func lookupUWSGIOption(name string) uwsgiOption { return uwsgiOptions()[name] }
 
-// uwsgiOptionNames are sorted, so that the nearest of them is always the same one.
+// uwsgiOptionNames returns the names of all unimplemented uWSGI options. They are sorted so that suggestions are
+// deterministic.
 var uwsgiOptionNames = sync.OnceValue(func() []string { return slices.Sorted(maps.Keys(uwsgiOptions())) })
 
-// noOpNames have nothing to switch here: plugins are built in, files are always sent by the kernel and looked up in
-// memory, connections are kept and bodies framed as HTTP/1.1 has it.
+// noOpNames enable features that are always on in cohort: plugins are built in, static files use sendfile and an
+// in-memory cache, and HTTP/1.1 keep-alive and chunked encoding are supported.
 const noOpNames = `
 autoload cgi-buffer-size cgi-close-stdin-on-eof cgi-path-info http-auto-chunked http-chunked-input http-keepalive http-manage-expect http-raw-body
 http-websockets notify offload-thread offload-threads plugin-dir plugins-dir skip-zero static-cache-paths static-cache-paths-name`
 
-// socketNames are settings of sockets that all have here.
+// socketNames are socket settings that cohort applies automatically.
 const socketNames = `
 listen post-buffering post-buffering-bufsize shutdown-sockets so-keepalive socket-rcvbuf socket-sndbuf tcp-fast-open tcp-fast-open-client tcp-fastopen
 tcp-fastopen-client tcp-nodelay`
 
-// logNames are about how lines get into logs.
+// logNames configure how log lines are written.
 const logNames = `
 log-date log-format-strftime log-master log-master-bufsize log-master-req-stream log-master-stream logdate logfile-chown logformat-strftime
 threaded-logger`
 
-// sendTimeoutNames are deadlines of sockets.
+// sendTimeoutNames set socket write timeouts.
 const sendTimeoutNames = `
 so-send-timeout so-write-timeout socket-send-timeout socket-write-timeout`
 
-// sslNames are about OpenSSL.
+// sslNames configure OpenSSL.
 const sslNames = `
 https-session-context ssl-enable-sslv3 ssl-enable-tlsv1 ssl-enable3 ssl-option ssl-tmp-dir ssl-verbose ssl-verify-depth`
 
-// workersNames are about processes, threads and coroutines.
+// workersNames configure worker processes, threads and coroutines.
 const workersNames = `
 async asyncio auto-procname brutal-reload-on-fd catch-exceptions cgi-async-max-attempts cgi-do-not-kill-on-error cgi-optimize cgi-optimized cheap
 cheaper cheaper-algo cheaper-algo-list cheaper-algos-list cheaper-busyness-backlog-alert cheaper-busyness-backlog-multiplier
@@ -160,11 +161,11 @@ shared-socket single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-
 thread-stack-size thread-stacksize threads threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket
 use-abort vhost vhost-host worker-exec worker-exec2 worker-reload-mercy workers write-errors-exception-only write-errors-tolerance`
 
-// legionUDPNames are about the packets of uWSGI's legions.
+// legionUDPNames configure uWSGI's UDP legion protocol.
 const legionUDPNames = `
 legion-freq legion-scroll-list-max-size legion-scroll-max-size legion-skew-tolerance legion-tolerance multicast multicast-loop multicast-ttl`
 
-// interpreterNames are about applications inside the server.
+// interpreterNames configure embedded interpreters and their applications.
 const interpreterNames = `
 asgi callable clojure-load early-perl early-perl-exec early-psgi eval file gccgo-load gemset go-load go-load-arg home import ini-paste
 ini-paste-logged jvm-class jvm-classpath jvm-main-class jvm-opt jwsgi lua lua-cache lua-gc-freq lua-gc-full lua-load lua-shell lua-shell-oneshot
@@ -181,7 +182,7 @@ shared-rb-require shared-ruby-require spooler-import spooler-py-import spooler-p
 v8-load v8-preemptive v8-protect-stack venv virtualenv web3 wsgi wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper wsgi-env-behavior
 wsgi-env-behaviour wsgi-file wsgi-lite wsgi-strict`
 
-// emperorNames are about servers that start servers.
+// emperorNames configure the Emperor, uWSGI's multi-instance supervisor, and zerg mode.
 const emperorNames = `
 broodlord call-as-emperor call-as-emperor1 call-as-emperor2 call-as-emperor4 call-as-vassal call-as-vassal1 call-as-vassal3 early-emperor emperor
 emperor-amqp emperor-broodlord emperor-cap emperor-curse-tolerance emperor-extra-ext emperor-extra-extension emperor-freq emperor-graceful-shutdown
@@ -193,7 +194,7 @@ hook-emperor-reload hook-emperor-start hook-emperor-stop http-zerg imperial-moni
 start-unsubscribed vassal-cap vassal-set vassal-sos vassal-sos-backlog vassals-cap vassals-include vassals-include-before vassals-inherit
 vassals-inherit-before vassals-set vassals-start-hook vassals-stop-hook zerg zerg-fallback zerg-pool zerg-server zergpool`
 
-// jailNames are about namespaces, mounts and control groups.
+// jailNames configure namespaces, mounts and cgroups.
 const jailNames = `
 call-in-jail call-post-jail call-pre-jail chroot cgroup cgroup-dir-mode cgroup-opt exec-in-jail exec-post-jail exec-pre-jail hook-in-jail hook-post-jail
 hook-pre-jail jailed mount-as-emperor mount-as-root mount-as-vassal mount-asap mount-in-jail mount-post-jail mount-pre-jail namespace
@@ -202,55 +203,55 @@ re-fork-post-jail refork refork-as-root refork-post-jail setns setns-preopen set
 umount-as-root umount-as-vassal umount-asap umount-in-jail umount-post-jail umount-pre-jail unprivileged-binary-patch unprivileged-binary-patch-arg
 unshare unshare2 worker-mount`
 
-// nativeNames are about C code and the memory of the server.
+// nativeNames load C code or access the memory of the uWSGI process.
 const nativeNames = `
 after-request-call binary-append-data binary-path build-plugin call-as-root call-as-user call-as-user-atexit call-asap call-post-app call-pre-app
 cflags cgi-loadlib dlopen dot-h erlang erlang-cookie extract ksm print-sym print-symbol profiler rrdtool-lib snapshot snapshots symcall
 symcall-post-fork symcall-register-rpc symcall-use-next`
 
-// subcommandNames ask the program for something, and serve nobody.
+// subcommandNames make uwsgi perform a one-off command instead of serving.
 const subcommandNames = `
 alarm-list alarms-list clock-list clocks-list command-mode connect-and-read dump-options exit get help iprint logger-list loggers-list nagios pause
 ping ping-timeout plugin-list plugins-list print reload resume show-config signal stop suspend usage version`
 
-// daemonizeNames put the server into the background.
+// daemonizeNames detach the server from the terminal.
 const daemonizeNames = `
 daemonize daemonize2`
 
-// oldCacheNames are of the one cache there was before cache2.
+// oldCacheNames configure the legacy cache that preceded cache2.
 const oldCacheNames = `
 cache cache-blocksize cache-store cache-store-sync`
 
-// replicationNames send changes of caches around.
+// replicationNames configure cache replication over UDP.
 const replicationNames = `
 cache-udp-node cache-udp-server`
 
-// expiryNames are about when items go.
+// expiryNames configure cache expiry.
 const expiryNames = `
 cache-expire-freq cache-no-expire cache-report-freed-items cache-use-last-modified`
 
-// configSourceNames read options from elsewhere.
+// configSourceNames load options from sources other than configuration files.
 const configSourceNames = `
 config config-py ldap ldap-schema ldap-schema-ldif mongo sqlite sqlite3`
 
-// resolveNames ask name servers.
+// resolveNames perform DNS lookups while the configuration is loaded.
 const resolveNames = `
 resolve`
 
-// curlCronNames are jobs without a command.
+// curlCronNames schedule HTTP requests with libcurl.
 const curlCronNames = `
 cron-curl cron-curl-legion curl-cron curl-cron-legion legion-cron-curl legion-curl-cron`
 
-// phpNames are about PHP, which has a server of its own.
+// phpNames configure the embedded PHP interpreter.
 const phpNames = `
 php-allowed-docroot php-allowed-ext php-allowed-script php-app php-app-bypass php-app-qs php-docroot php-dump-config php-exec-after php-exec-before
 php-fallback php-fallback-qs php-fallback2 php-index php-ini php-ini-append php-sapi-name php-server-software php-set php-var php-vars`
 
-// injectNames change the text of files.
+// injectNames insert text into configuration files before parsing.
 const injectNames = `
 inject-after inject-before`
 
-// rawRouterNames pass connections on without reading them.
+// rawRouterNames configure uWSGI's TCP and TLS proxies.
 const rawRouterNames = `
 rawrouter rawrouter-buffer-size rawrouter-fallback rawrouter-gracetime rawrouter-harakiri rawrouter-max-retries rawrouter-quiet rawrouter-ss
 rawrouter-stats rawrouter-stats-server rawrouter-subscription-server rawrouter-subscription-slot rawrouter-timeout rawrouter-to rawrouter-use-base
@@ -259,7 +260,7 @@ sslrouter-fallback sslrouter-gracetime sslrouter-harakiri sslrouter-max-retries 
 sslrouter-stats sslrouter-stats-server sslrouter-subscription-server sslrouter-timeout sslrouter-to sslrouter-use-base sslrouter-use-cache
 sslrouter-use-code-string sslrouter-use-pattern sslrouter-use-socket sslrouter2`
 
-// terminalNames open terminals and tunnels.
+// terminalNames configure pseudo-terminal servers and TUN/TAP tunnels.
 const terminalNames = `
 forkpty-router forkpty-router-cmd forkpty-router-command forkpty-urouter forkptyrouter forkptyrouter-cheap forkptyrouter-cmd forkptyrouter-cols
 forkptyrouter-command forkptyrouter-events forkptyrouter-fallback forkptyrouter-harakiri forkptyrouter-processes forkptyrouter-rows forkptyrouter-ss
@@ -267,66 +268,66 @@ forkptyrouter-stats forkptyrouter-stats-server forkptyrouter-timeout forkptyrout
 pty-no-isig pty-socket pty-uconnect tuntap-device tuntap-device-rule tuntap-router tuntap-router-firewall-in tuntap-router-firewall-out
 tuntap-router-route tuntap-router-stats tuntap-use-credentials`
 
-// networkStorageNames serve files of a store in the network.
+// networkStorageNames serve files from GlusterFS, GridFS or RADOS.
 const networkStorageNames = `
 glusterfs-mount glusterfs-timeout gridfs-debug gridfs-mount rados-mount rados-timeout`
 
-// protocolNames listen for what no server in front speaks.
+// protocolNames listen for protocols that cohort does not implement.
 const protocolNames = `
 fastcgi-nph-socket puwsgi-socket raw-modifier1 raw-modifier2 raw-socket scgi-nph-socket ssl-socket suwsgi-socket udp`
 
-// hostRoutingNames choose a server by the name of the host.
+// hostRoutingNames select an upstream by the request's host name.
 const hostRoutingNames = `
 fastrouter-use-base fastrouter-use-cache fastrouter-use-code-string fastrouter-use-pattern fastrouter-use-socket http-use-base http-use-cache
 http-use-code-string http-use-pattern http-use-socket`
 
-// subscriptionNames are about who is announced.
+// subscriptionNames tune uWSGI's subscription system.
 const subscriptionNames = `
 auto-weight fastrouter-fallback-on-no-key fastrouter-subscription-slot subscription-algo subscription-dotsplit subscription-notify-socket
 unsubscribe-on-graceful-reload`
 
-// uwsgiAPINames call code inside of uWSGI, or keep something for it.
+// uwsgiAPINames configure services for code embedded in uWSGI, such as signals, queues and the spooler.
 const uwsgiAPINames = `
 after-request-hook exception-handler fs-signal hook-as-mule queue queue-blocksize queue-store queue-store-sync rpc-max sharedarea signal-bufsize
 signal-rbtimer signal-timer signals-bufsize spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-max-tasks
 spooler-ordered spooler-processes spooler-quiet timer touch-signal touch-spoolers-reload`
 
-// loggerNames log to what few have.
+// loggerNames configure log backends that cohort does not implement.
 const loggerNames = `
 gelf graylog2 log-zeromq logcrypto`
 
-// proxyNames are about servers behind.
+// proxyNames tune how uWSGI's routers treat upstreams.
 const proxyNames = `
 fastrouter-gracetime fastrouter-post-buffering fastrouter-post-buffering-dir fastrouter-quiet http-gracetime http-manage-rtsp http-manage-source
 http-quiet`
 
-// ownerNames give a part of uWSGI another user.
+// ownerNames run one of uWSGI's routers as a different user or group.
 const ownerNames = `
 fastrouter-gid fastrouter-uid http-gid http-uid`
 
-// metricNames tell numbers.
+// metricNames configure other ways to export statistics.
 const metricNames = `
 fastrouter-ss fastrouter-stats fastrouter-stats-server http-ss http-stats http-stats-server metric-dir metric-dir-restore metrics metrics-dir
 metrics-dir-restore metrics-no-cores rrdtool rrdtool-freq snmp snmp-community upload-progress`
 
-// limitNames bound what the kernel gives to a process.
+// limitNames set resource limits, priority and capabilities of the process.
 const limitNames = `
 cap limit-as limit-nproc max-fd memory-limit prio`
 
-// harakiriNames are about workers that are killed.
+// harakiriNames configure how uWSGI kills workers that exceed the request timeout.
 const harakiriNames = `
 harakiri-graceful-signal harakiri-graceful-timeout harakiri-no-arh harakiri-queue-threshold harakiri-verbose no-harakiri-after-req-hook
 no-harakiri-arh`
 
-// requestLogNames are about lines of requests.
+// requestLogNames tune request logging.
 const requestLogNames = `
 log-ioerror log-micros log-sendfile notfound-log`
 
-// streamNames bound parts of what streams.
+// streamNames set limits on streamed bodies, response headers and WebSockets.
 const streamNames = `
 body-read-warning chunked-input-limit chunked-input-timeout response-headers-limit websocket-max-size websocket-ping-freq websocket-pong-tolerance
 websockets-max-size websockets-ping-freq`
 
-// mountCheckNames end the server when a file system is gone.
+// mountCheckNames stop the server when a file system is no longer mounted.
 const mountCheckNames = `
 check-mount check-mountpoint mount-check mountpoint-check`

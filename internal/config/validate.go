@@ -7,8 +7,8 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// validate asks each part what it thinks of its Config. The parts do not know where a value was written; it is
-// looked up by what their errors begin with.
+// validate runs each component's own check on its part of the Config. Components do not know source positions, so
+// locateError derives them from the error texts.
 func (ld *loader) validate() {
 	failedAt := map[position]bool{}
 	for _, e := range ld.errs {
@@ -33,8 +33,8 @@ func (ld *loader) validate() {
 	}
 }
 
-// reportAll gives each of joined mistakes its place. Where something was said while the entries were read, the
-// rest only follows from it.
+// reportAll records each of the joined errors in err at its position. It skips positions in failedAt, where a further
+// error would only be a consequence of the parse error.
 func (ld *loader) reportAll(err error, fallback position, failedAt map[position]bool) {
 	for _, err := range flattenErrors(err) {
 		if at, err := ld.locateError(err, fallback); !failedAt[at] {
@@ -43,14 +43,16 @@ func (ld *loader) reportAll(err error, fallback position, failedAt map[position]
 	}
 }
 
-// locateError finds the place that an error begins with, or the option that it begins with.
+// locateError returns the position of a validation error, based on the "file:line: " prefix or the option name that its
+// text starts with. It removes a position prefix from the returned error. If nothing matches, it uses fallback or the
+// main file.
 func (ld *loader) locateError(err error, fallback position) (position, error) {
 	text := err.Error()
 	for _, e := range ld.entries {
 		if rest, found := strings.CutPrefix(text, e.position.String()+": "); found {
 			at := e.position
 			if e.fromCommandLine() {
-				at.line = 0 // it may be any word
+				at.line = 0 // the prefix does not identify the argument
 			}
 			return at, errors.New(rest)
 		}
@@ -67,7 +69,7 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 	return at, err
 }
 
-// flattenErrors takes joined mistakes apart, at any depth.
+// flattenErrors returns the individual errors in a tree of joined errors.
 func flattenErrors(err error) []error {
 	joined, ok := err.(interface{ Unwrap() []error })
 	switch {

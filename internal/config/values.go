@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
-// parseBool reads a yes or no as uWSGI does: anything but these words is a yes, nothing at all too.
+// parseBool parses a boolean like uWSGI: false, off, no and 0 are false, and anything else, including "", is true.
 func parseBool(s string) bool {
 	switch strings.ToLower(s) {
 	case "false", "off", "no", "0":
@@ -28,10 +28,10 @@ func parseIntInRange(s string, minValue, maxValue int) (int, error) {
 	return n, nil
 }
 
-// maxDuration keeps sums of times far away from the end of the numbers.
+// maxDuration limits configured durations, so that sums of them cannot overflow.
 const maxDuration = 10 * 365 * 24 * time.Hour
 
-// parseDuration reads seconds as uWSGI writes them, 5 or 0.5, or a time with its unit, 500ms or 1m30s.
+// parseDuration parses a number of seconds as in uWSGI (5, 0.5) or a duration with a unit (500ms, 1m30s).
 func parseDuration(s string) (time.Duration, error) {
 	if seconds, err := strconv.ParseFloat(s, 64); err == nil {
 		if seconds >= 0 && seconds <= maxDuration.Seconds() {
@@ -40,10 +40,10 @@ func parseDuration(s string) (time.Duration, error) {
 	} else if d, err := time.ParseDuration(s); err == nil && d >= 0 && d <= maxDuration {
 		return d, nil
 	}
-	return 0, fmt.Errorf("%q is not a time: write seconds as 5, or 5s, 500ms, 1m", s)
+	return 0, fmt.Errorf("%q is not a duration; use seconds (5) or a unit (5s, 500ms, 1m)", s)
 }
 
-// parseSize reads bytes, or KiB, MiB, GiB, TiB with the suffix K, M, G or T.
+// parseSize parses a size in bytes, with an optional suffix K, M, G or T for KiB, MiB, GiB or TiB.
 func parseSize(s string, maxValue int) (int, error) {
 	digits, unit := s, 1
 	switch {
@@ -58,12 +58,12 @@ func parseSize(s string, maxValue int) (int, error) {
 	}
 	n, err := strconv.Atoi(digits)
 	if err != nil || n < 1 || n > maxValue/unit {
-		return 0, fmt.Errorf("%q is not a size from 1 to %d bytes: write 8, 64K or 1M", s, maxValue)
+		return 0, fmt.Errorf("%q is not a size from 1 to %d bytes; use a value such as 8, 64K or 1M", s, maxValue)
 	}
 	return n * unit, nil
 }
 
-// parseFraction reads 0.01 or 1%.
+// parseFraction parses a fraction in [0, 1), written as 0.01 or 1%.
 func parseFraction(s string) (float64, error) {
 	digits, unit := s, 1.0
 	if strings.HasSuffix(s, "%") {
@@ -71,12 +71,12 @@ func parseFraction(s string) (float64, error) {
 	}
 	f, err := strconv.ParseFloat(digits, 64)
 	if err != nil || !(f >= 0 && f/unit < 1) {
-		return 0, fmt.Errorf("%q is not a share: write 0.01 or 1%%", s)
+		return 0, fmt.Errorf("%q is not a fraction below 1; use a value such as 0.01 or 1%%", s)
 	}
 	return f / unit, nil
 }
 
-// checkHostPort refuses what is not HOST:PORT. An empty host is fine where emptyHost says so.
+// checkHostPort checks that s has the form HOST:PORT. The host may be empty only if emptyHost is set.
 func checkHostPort(s string, emptyHost bool) error {
 	host, port, err := net.SplitHostPort(s)
 	if err == nil {
@@ -87,14 +87,15 @@ func checkHostPort(s string, emptyHost bool) error {
 		if emptyHost {
 			want = "HOST:PORT or :PORT"
 		}
-		return fmt.Errorf("%q is no address: write %s", s, want)
+		return fmt.Errorf("invalid address %q: use %s", s, want)
 	}
 	return nil
 }
 
 type keyValue struct{ key, value string }
 
-// parsePairs reads k=v,k=v: a backslash takes the next character as it is, only the first = splits.
+// parsePairs parses a list of the form k=v,k=v. A backslash escapes the next character, and each pair is split at its
+// first =.
 func parsePairs(s string) ([]keyValue, error) {
 	var pairs []keyValue
 	for _, item := range splitCommas(s) {
@@ -102,9 +103,9 @@ func parsePairs(s string) ([]keyValue, error) {
 		key = strings.TrimSpace(key)
 		switch {
 		case key == "" && !found:
-			continue // a comma at the end
+			continue // empty item, such as after a trailing comma
 		case !found:
-			return nil, fmt.Errorf("%s has no value: write NAME=VALUE, with commas between", quoteName(key))
+			return nil, fmt.Errorf("key %s has no value; use comma-separated NAME=VALUE pairs", quoteName(key))
 		}
 		pairs = append(pairs, keyValue{key, strings.TrimSpace(value)})
 	}
@@ -129,7 +130,7 @@ func splitCommas(s string) []string {
 	return append(items, item.String())
 }
 
-// cutWord takes the first word off s.
+// cutWord splits s into its first word and the trimmed remainder.
 func cutWord(s string) (word, rest string) {
 	s = strings.Trim(s, " \t")
 	i := strings.IndexAny(s, " \t")
@@ -139,8 +140,8 @@ func cutWord(s string) (word, rest string) {
 	return s[:i], strings.Trim(s[i:], " \t")
 }
 
-// suggestName is the name that was probably meant, if word looks misspelt: two letters off at most, and not so short that
-// it is two letters off many.
+// suggestName returns the name that word is probably a misspelling of, within an edit distance of 2. Words shorter than
+// 6 bytes get no suggestion, because they are that close to many names.
 func suggestName(word string, names []string) (name string, found bool) {
 	if len(word) < 6 || len(word) > 64 {
 		return "", false

@@ -12,7 +12,7 @@ func TestParseBool(t *testing.T) {
 		"false": false, "OFF": false, "No": false, "0": false,
 	} {
 		if got := parseBool(value); got != want {
-			t.Errorf("parseFlag(%q) = %v, want %v", value, got, want)
+			t.Errorf("parseBool(%q) = %v, want %v", value, got, want)
 		}
 	}
 }
@@ -29,7 +29,7 @@ func TestParseDuration(t *testing.T) {
 			got = bad
 		}
 		if got != want {
-			t.Errorf("parseTime(%q) = %v, %v, want %v", value, got, err, want)
+			t.Errorf("parseDuration(%q) = %v, %v, want %v", value, got, err, want)
 		}
 	}
 }
@@ -80,7 +80,7 @@ func TestSuggestName(t *testing.T) {
 		"clustr-jn": "", "legins": "legion", "legio": "", "cache22": "cache2", "somewhere": "",
 	} {
 		if got, found := suggestName(word, names); got != want || found != (want != "") {
-			t.Errorf("nearest(%q) = %q, %v, want %q", word, got, found, want)
+			t.Errorf("suggestName(%q) = %q, %v, want %q", word, got, found, want)
 		}
 	}
 }

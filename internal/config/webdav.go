@@ -12,45 +12,46 @@ type webdavParser struct {
 	*parserState
 }
 
-// maxPropfindEntries bounds how long one answer to a client may become.
+// maxPropfindEntries is the highest value of webdav-infinity. It bounds the size of one PROPFIND response.
 const maxPropfindEntries = 1 << 20
 
-// options makes the rows of shares. The names are those of uWSGI's plugin, as far as it has them.
+// options returns the option definitions for WebDAV shares. The names follow uWSGI's webdav plugin where it has an
+// equivalent.
 func (p *webdavParser) options() []option {
 	w := &p.config.WebDAV
 	rows := []option{
-		{name: "webdav-mount", help: "[/PREFIX=]DIRECTORY: a share, the files of modifier1 35; without a prefix it has all paths", kind: kindList, set: p.setShare},
-		{name: "webdav-readonly", help: "/PREFIX: the share of this prefix is for reading only", kind: kindList, set: addLine(&w.ReadOnly)},
-		{name: "webdav-symlinks", help: "inside|deny|follow: links work where they lead to something in the share, nowhere, or wherever they lead", defaultText: "inside", set: setString(&w.Symlinks)},
-		{name: "webdav-dotfiles", help: "hide|allow|deny: names that begin with a dot are left out of pages for people, are like any other, or are not there", defaultText: "hide", set: setString(&w.Dotfiles)},
-		{name: "webdav-deny", help: "PATTERN: names that are not there and cannot be made, such as ._*", kind: kindList, set: addLine(&w.Deny)},
-		{name: "webdav-sync", help: "data|full|none: before a change is answered it is on disk, with all its times, or maybe not", defaultText: "data", set: setString(&w.Sync)},
-		{name: "webdav-props", help: "auto|xattr|sidecar|off: properties that clients set are attributes of the files, with files .cohort-dav/* where there is no room; attributes alone; such files alone; or refused", defaultText: "auto", set: setString(&w.Props)},
-		{name: "webdav-infinity", help: "N: answer PROPFIND with Depth infinity, with so many entries at most", defaultText: "refused", set: setInt(&w.Infinity, 1, maxPropfindEntries)},
-		{name: "webdav-quota", help: "[/PREFIX=]SIZE: the files in the share of this prefix, or in each, have so many bytes at most, in steps of 4K", kind: kindList, set: addQuota(&w.Quotas)},
-		{name: "webdav-home-quota", help: "[USER=]SIZE: the same for what is below webdav-principal-base and the name of this user, or of each", kind: kindList, set: addQuota(&w.HomeQuotas)},
-		{name: "webdav-lock-timeout", help: "TIME: most time that a lock lasts until it is refreshed, up to a week", defaultText: "1h", set: setPositiveDuration(&w.LockTimeout)},
-		{name: "webdav-lock-check", help: "leader|local: in a cluster, who writes asks the leader what is locked, or looks on this node alone, which is faster and may miss a lock of the last moment", defaultText: "leader", set: setString(&w.LockCheck)},
-		{name: "webdav-css", help: "URL: a style sheet of the pages for people", kind: kindList, set: appendString(&w.CSS)},
-		{name: "webdav-javascript", aliases: []string{"webdav-js"}, help: "URL: a script of the pages for people", kind: kindList, set: appendString(&w.Javascript)},
-		{name: "webdav-div", help: "ID: of the div around the list in them", set: setString(&w.Div)},
-		{name: "webdav-class-directory", help: "CLASS: of directories in the list", defaultText: "directory", set: setString(&w.DirectoryClass)},
-		{name: "webdav-principal-base", help: "/PATH/: before the name of a user: its current-user-principal, and the directory of its address books and calendars", set: setString(&w.PrincipalBase)},
-		{name: "webdav-homes", help: "private|shared: what is below webdav-principal-base and the name of a user is for this user alone, or for all", defaultText: "private", set: setString(&w.Homes)},
-		{name: "webdav-add-option", help: "TOKEN: one more of the line DAV of OPTIONS", kind: kindList, set: appendString(&w.Options)},
-		{name: "webdav-skip-prop", help: "[NAMESPACE|]NAME: a property set by clients that nobody is shown", kind: kindList, set: appendString(&w.SkipProps)},
+		{name: "webdav-mount", help: "[/PREFIX=]DIRECTORY: serve a directory as a WebDAV share (modifier1 35); without a prefix, it covers all paths", kind: kindList, set: p.setShare},
+		{name: "webdav-readonly", help: "/PREFIX: make the share with this prefix read-only", kind: kindList, set: addLine(&w.ReadOnly)},
+		{name: "webdav-symlinks", help: "inside|deny|follow: follow symlinks only if they stay inside the share, never, or always", defaultText: "inside", set: setString(&w.Symlinks)},
+		{name: "webdav-dotfiles", help: "hide|allow|deny: omit names that start with a dot from HTML listings, treat them normally, or deny access to them", defaultText: "hide", set: setString(&w.Dotfiles)},
+		{name: "webdav-deny", help: "PATTERN: hide matching names and forbid creating them, such as ._*", kind: kindList, set: addLine(&w.Deny)},
+		{name: "webdav-sync", help: "data|full|none: what is synced to disk before a write is acknowledged: the data, the data and its timestamps, or nothing", defaultText: "data", set: setString(&w.Sync)},
+		{name: "webdav-props", help: "auto|xattr|sidecar|off: where to store dead (client-defined) properties: in extended attributes with .cohort-dav/* files as the fallback, only in attributes, only in such files, or nowhere (they are rejected)", defaultText: "auto", set: setString(&w.Props)},
+		{name: "webdav-infinity", help: "N: allow PROPFIND with Depth: infinity, up to this many entries", defaultText: "rejected", set: setInt(&w.Infinity, 1, maxPropfindEntries)},
+		{name: "webdav-quota", help: "[/PREFIX=]SIZE: storage quota of the share with this prefix, or of each share; usage is counted in 4K blocks", kind: kindList, set: addQuota(&w.Quotas)},
+		{name: "webdav-home-quota", help: "[USER=]SIZE: storage quota of this user's home, or of each home, under webdav-principal-base", kind: kindList, set: addQuota(&w.HomeQuotas)},
+		{name: "webdav-lock-timeout", help: "TIME: maximum lifetime of a lock that is not refreshed, up to a week", defaultText: "1h", set: setPositiveDuration(&w.LockTimeout)},
+		{name: "webdav-lock-check", help: "leader|local: in a cluster, check locks before a write with the leader, or only locally, which is faster but may miss a very recent lock", defaultText: "leader", set: setString(&w.LockCheck)},
+		{name: "webdav-css", help: "URL: style sheet for HTML directory listings", kind: kindList, set: appendString(&w.CSS)},
+		{name: "webdav-javascript", aliases: []string{"webdav-js"}, help: "URL: script for HTML directory listings", kind: kindList, set: appendString(&w.Javascript)},
+		{name: "webdav-div", help: "ID: id of the div around an HTML directory listing", set: setString(&w.Div)},
+		{name: "webdav-class-directory", help: "CLASS: CSS class of directories in an HTML listing", defaultText: "directory", set: setString(&w.DirectoryClass)},
+		{name: "webdav-principal-base", help: "/PATH/: path to which a user name is appended to form the user's current-user-principal, which is also the home for address books and calendars", set: setString(&w.PrincipalBase)},
+		{name: "webdav-homes", help: "private|shared: whether a home under webdav-principal-base is accessible only to its user or to all users", defaultText: "private", set: setString(&w.Homes)},
+		{name: "webdav-add-option", help: "TOKEN: add a token to the DAV header of OPTIONS responses", kind: kindList, set: appendString(&w.Options)},
+		{name: "webdav-skip-prop", help: "[NAMESPACE|]NAME: hide this dead property from all clients", kind: kindList, set: appendString(&w.SkipProps)},
 		{name: "webdav-lock-cache", help: "NAME: accepted; uWSGI does not use it either", noOp: true, set: ignore},
 	}
 	for _, of := range []struct {
 		word, what string
 		scope      webdav.Scope
-	}{{"", "everything", webdav.All}, {"collection-", "directories", webdav.Collections}, {"object-", "files", webdav.Objects}} {
+	}{{"", "all resources", webdav.All}, {"collection-", "directories", webdav.Collections}, {"object-", "files", webdav.Objects}} {
 		name := "webdav-add-" + of.word + "prop"
 		rows = append(rows,
-			option{name: name, help: "NAMESPACE NAME [TEXT]: a property of " + of.what, kind: kindList, set: p.setConstantProp(of.scope, "text")},
-			option{name: name + "-href", help: "NAMESPACE NAME URL: the same, with a DAV:href", kind: kindList, set: p.setConstantProp(of.scope, "href")},
-			option{name: name + "-comp", help: "NAMESPACE NAME NAME,...: the same, with a list of comp", kind: kindList, set: p.setConstantProp(of.scope, "comp")},
-			option{name: "webdav-add-rtype-" + of.word + "prop", help: "NAMESPACE NAME: one more element of the resourcetype of " + of.what, kind: kindList, set: p.setResourceType(of.scope)})
+			option{name: name, help: "NAMESPACE NAME [TEXT]: add a constant property to " + of.what, kind: kindList, set: p.setConstantProp(of.scope, "text")},
+			option{name: name + "-href", help: "NAMESPACE NAME URL: like " + name + ", with a DAV:href as the value", kind: kindList, set: p.setConstantProp(of.scope, "href")},
+			option{name: name + "-comp", help: "NAMESPACE NAME NAME,...: like " + name + ", with a list of comp elements as the value", kind: kindList, set: p.setConstantProp(of.scope, "comp")},
+			option{name: "webdav-add-rtype-" + of.word + "prop", help: "NAMESPACE NAME: add an element to the resourcetype of " + of.what, kind: kindList, set: p.setResourceType(of.scope)})
 	}
 	for i := range rows {
 		rows[i].group = groupWebDAV
@@ -74,7 +75,7 @@ func addLine(p *[]webdav.Line) func(entry) error {
 	}
 }
 
-// maxQuota is the largest quota: 8 EiB are more than a number has.
+// maxQuota is the largest quota, 1 EiB. 8 EiB would overflow an int64.
 const maxQuota = 1 << 60
 
 func addQuota(p *[]webdav.Quota) func(entry) error {
@@ -93,7 +94,7 @@ func (p *webdavParser) setConstantProp(scope webdav.Scope, kind string) func(ent
 	return func(e entry) error {
 		words := strings.SplitN(e.value, " ", 3)
 		if len(words) < 2 || kind != "text" && len(words) < 3 {
-			return errors.New("it needs a namespace, a name and a value, with a space between")
+			return errors.New("expected a namespace, a name and a value, separated by spaces")
 		}
 		words = append(words, "")
 		c := webdav.Constant{Scope: scope, Space: words[0], Name: words[1], Kind: kind, Value: words[2]}
@@ -106,7 +107,7 @@ func (p *webdavParser) setResourceType(scope webdav.Scope) func(entry) error {
 	return func(e entry) error {
 		space, name, ok := strings.Cut(e.value, " ")
 		if !ok {
-			return errors.New("it needs a namespace and a name, with a space between")
+			return errors.New("expected a namespace and a name, separated by a space")
 		}
 		t := webdav.Type{Scope: scope, Space: space, Name: name}
 		p.config.WebDAV.Types = append(p.config.WebDAV.Types, t)

@@ -52,7 +52,7 @@ func TestWebDAVOptions(t *testing.T) {
 		"webdav-mount = /a=/b\nwebdav-principal-base = /users/":  "is not inside any webdav-mount",
 		"webdav-mount = /a=/b\nwebdav-principal-base = /a/../u/": "must be an absolute path",
 		"webdav-mount = /a=/b\nwebdav-principal-base = /a//":     "must be an absolute path",
-		// The mistake is in the first of several lines.
+		// The error is reported at the first of several lines.
 		"webdav-deny = [a\nwebdav-deny = a":                            "w.ini:3: webdav-deny",
 		"webdav-readonly = /x\nwebdav-readonly = /\nwebdav-mount = /b": "w.ini:3: webdav-readonly",
 		"webdav-quota = /x=1G\nwebdav-quota = 1G\nwebdav-quota = 2G":   "w.ini:3: webdav-quota",

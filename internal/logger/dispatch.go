@@ -13,45 +13,46 @@ import (
 	"time"
 )
 
-// Plan says which lines go where, and in what form, as uWSGI's options have it. Without a logger for all lines they go on to
-// where they went before.
+// Plan describes how log lines are filtered, routed and encoded, following uWSGI's logging options. Lines that match no
+// route go to the unnamed loggers or, if there are none, to the fallback writer.
 type Plan struct {
-	Drop     []Pattern // lines of which nobody hears
-	Only     []Pattern // if there are any, nobody hears of others
+	Drop     []Pattern // matching lines are discarded
+	Only     []Pattern // if not empty, only matching lines are kept
 	Loggers  []Logger
 	Routes   []Route
-	Encoders []Encoder // the output of one is the input of the next
+	Encoders []Encoder // applied in order
 }
 
-// Pattern says whether a line is meant.
+// Pattern reports whether a log line matches.
 type Pattern func(line string) bool
 
-// Route brings lines to one logger, and to no other that has not a route for them, too.
+// Route sends matching lines to a named logger instead of the unnamed loggers. A line may match several routes.
 type Route struct {
-	Name string // of a logger
+	Name string // logger name
 	Is   Pattern
 }
 
-// Logger is one place for lines. Those for a logger with a name are chosen by routes.
+// Logger is the parsed specification of one log destination. A named logger receives only the lines that are routed to
+// it.
 type Logger struct {
 	Name    string
-	file    string // one of these, or neither: where lines went before
+	file    string // at most one of file and socket is set; neither means the fallback writer
 	socket  *SocketTarget
-	maxSize int64  // instead of Config.MaxSize
-	backup  string // instead of Config.Backup
+	maxSize int64  // overrides Config.MaxSize
+	backup  string // overrides Config.Backup
 }
 
-// IsEmpty says that the plan changes nothing.
+// IsEmpty reports whether the plan has no filters, loggers, routes or encoders.
 func (p Plan) IsEmpty() bool {
 	return len(p.Drop)+len(p.Only)+len(p.Loggers)+len(p.Routes)+len(p.Encoders) == 0
 }
 
-// Named says whether there is a logger of that name.
+// Named reports whether the plan has a logger with the given name.
 func (p Plan) Named(name string) bool {
 	return slices.ContainsFunc(p.Loggers, func(l Logger) bool { return l.Name == name })
 }
 
-// ParseLogger reads [NAME ]KIND[:ARGS].
+// ParseLogger parses the value of uWSGI's logger option, [NAME ]KIND[:ARGS].
 func ParseLogger(text string) (Logger, error) {
 	var l Logger
 	if name, fallback, ok := strings.Cut(text, " "); ok && !strings.Contains(name, ":") {
@@ -82,12 +83,12 @@ func ParseLogger(text string) (Logger, error) {
 			err = checkAddr(args)
 		}
 	default:
-		err = fmt.Errorf("%q is no logger: write file:FILE, syslog[:IDENT[,FACILITY]], rsyslog:HOST[:PORT][,IDENT], socket:HOST:PORT or stdio", kind)
+		err = fmt.Errorf("unknown logger type %q; use file:FILE, syslog[:IDENT[,FACILITY]], rsyslog:HOST[:PORT][,IDENT], socket:HOST:PORT or stdio", kind)
 	}
 	return l, err
 }
 
-// setFile reads FILE, or uWSGI's logfile=FILE,maxsize=BYTES,backupname=FILE.
+// setFile parses FILE, or uWSGI's form logfile=FILE,maxsize=BYTES,backupname=FILE.
 func (l *Logger) setFile(args string) error {
 	l.file = args
 	if strings.HasPrefix(args, "logfile=") {
@@ -101,16 +102,16 @@ func (l *Logger) setFile(args string) error {
 			case "maxsize":
 				n, err := strconv.ParseInt(value, 10, 64)
 				if err != nil || n <= 0 {
-					return fmt.Errorf("maxsize=%s is no number of bytes", value)
+					return fmt.Errorf("maxsize=%s is not a positive number of bytes", value)
 				}
 				l.maxSize = n
 			default:
-				return fmt.Errorf("%q is no key of a file: there are logfile, maxsize and backupname", key)
+				return fmt.Errorf("unknown key %q; valid keys are logfile, maxsize and backupname", key)
 			}
 		}
 	}
 	if l.file == "" {
-		return errors.New("which file? Write file:FILE")
+		return errors.New("missing file name: use file:FILE")
 	}
 	return nil
 }
@@ -122,7 +123,7 @@ func parseFacility(name string) (int, error) {
 	if i := slices.Index(syslogFacilities, name); i >= 0 {
 		return i, nil
 	}
-	return 0, fmt.Errorf("%q is no facility of syslog: there are daemon, user, local0 to local7 and more", name)
+	return 0, fmt.Errorf("unknown syslog facility %q; use a name such as daemon, user or local0 to local7", name)
 }
 
 func checkAddr(addr string) error {
@@ -133,24 +134,27 @@ func checkAddr(addr string) error {
 	return nil
 }
 
-// Lines brings each line to the loggers that it is for.
+// Dispatcher is an io.Writer that filters, routes and encodes log lines according to a Plan. It is safe for concurrent
+// use if the fallback writer is.
 type Lines struct {
 	plan     Plan
 	sinks    []sink
-	fallback sink // for lines that no logger is for
+	fallback sink // receives the lines that no logger receives
 
-	Logs []*Log  // that were opened, without those that were open before
-	Away []error // why some of them are not reached yet
+	Logs []*Log  // the logs that Open opened, excluding shared ones; the caller closes them
+	Away []error // errors from sockets that are not connected yet
 }
 
+// sink is an opened logger together with the encoders that apply to it.
 type sink struct {
 	name     string
 	w        io.Writer
 	encoders []Encoder
 }
 
-// Open opens what a plan names. rest is where lines went before, and others are logs that are open already: a file that one of
-// them has is shared with it, and stays its own to close.
+// Open opens the plan's loggers and returns a Dispatcher for them. fallback receives the lines that no logger receives.
+// If one of others already writes to a logger's file, that Log is shared, and its owner remains responsible for closing
+// it. Open fails if a file cannot be opened; socket errors are only recorded in the result.
 func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Lines, error) {
 	l := &Lines{plan: p, fallback: p.newSink("", fallback)}
 	for _, spec := range p.Loggers {
@@ -170,8 +174,8 @@ func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Lines, error
 	return l, nil
 }
 
-// findOpenLog finds the log that has the file of a logger: two logs would put it aside under each other. What the logger says of
-// the file counts from now on.
+// findOpenLog returns the Log in logs that already writes to the logger's file, or nil. Two Logs on one file would
+// rotate it independently. The logger's size and backup settings are applied to the returned Log.
 func (l Logger) findOpenLog(logs []*Log) *Log {
 	path, err := filepath.Abs(l.file)
 	if l.file == "" || err != nil {
@@ -198,7 +202,7 @@ func (l *Lines) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, er
 			l.Away = append(l.Away, err)
 		}
 	case spec.file != "":
-		cfg.Backup = spec.backup // Config's is that of another file
+		cfg.Backup = spec.backup // Config.Backup belongs to the logto file
 		if spec.maxSize > 0 {
 			cfg.MaxSize = spec.maxSize
 		}
@@ -222,7 +226,7 @@ func (p Plan) newSink(name string, w io.Writer) sink {
 	return o
 }
 
-// Write writes a line. It never fails.
+// Write dispatches one line. It never returns an error.
 func (l *Lines) Write(line []byte) (int, error) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
@@ -251,7 +255,7 @@ func (l *Lines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// write adds the end of a line where an encoder has left it out: uWSGI writes all into one line then.
+// write encodes and writes one line. Unlike uWSGI, it adds a newline if a text encoder removed it.
 func (o sink) write(line []byte) {
 	if len(o.encoders) > 0 {
 		now, binary := time.Now(), false
@@ -264,5 +268,5 @@ func (o sink) write(line []byte) {
 			line = append(line, '\n')
 		}
 	}
-	o.w.Write(line) //nolint:errcheck // nobody who logs can do anything about it
+	o.w.Write(line) //nolint:errcheck // the caller cannot handle a logging error
 }

@@ -54,7 +54,7 @@ func openLines(t *testing.T, p Plan, fallback io.Writer, others ...*Log) *Lines 
 	return l
 }
 
-// A line goes to the loggers whose routes match, else to those without a name, else to where it went before.
+// A line goes to the loggers whose routes match, otherwise to the unnamed loggers, otherwise to the fallback writer.
 func TestRoutesSelectLoggers(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
@@ -72,7 +72,7 @@ func TestRoutesSelectLoggers(t *testing.T) {
 		}
 	}
 	if fallback.String() != "one\n" {
-		t.Errorf("the standard error has %q", fallback.String())
+		t.Errorf("fallback writer has %q", fallback.String())
 	}
 
 	fallback.Reset()
@@ -82,7 +82,7 @@ func TestRoutesSelectLoggers(t *testing.T) {
 	fmt.Fprintln(l, "ERROR")
 	fmt.Fprintln(l, "one")
 	if fallback.String() != "one\n" {
-		t.Errorf("without a logger for all the standard error has %q", fallback.String())
+		t.Errorf("without an unnamed logger, the fallback writer has %q", fallback.String())
 	}
 }
 
@@ -91,12 +91,12 @@ func TestEncodersTransformLines(t *testing.T) {
 		encoders []string
 		want     string // a regular expression
 	}{
-		"prefix":            {[]string{"prefix *** "}, `^\*\*\* say "hi"\n$`},
-		"suffix":            {[]string{"suffix  END"}, `^say "hi"\n END\n$`},
-		"in their order":    {[]string{"format <${msg}>", "prefix -", "nl"}, `^-<say "hi">\n$`},
-		"of another logger": {[]string{"prefix:other -", "prefix:one +"}, `^\+say "hi"\n$`},
-		"msgnl":             {[]string{"format ${msgnl}${msgnl}"}, `^say "hi"\nsay "hi"\n$`},
-		"json":              {[]string{`json {"at":"${strftime:%Y-%m-%dT%H:%M:%S}","unix":${unix},"ms":${millis},"us":${micros},"msg":"${msg}"}`}, `^{"at":"20\d\d-\d\d-\d\dT[0-9:]{8}","unix":\d{10},"ms":\d{13},"us":\d{16},"msg":"say \\"hi\\""}\n$`},
+		"prefix":                    {[]string{"prefix *** "}, `^\*\*\* say "hi"\n$`},
+		"suffix":                    {[]string{"suffix  END"}, `^say "hi"\n END\n$`},
+		"applied in order":          {[]string{"format <${msg}>", "prefix -", "nl"}, `^-<say "hi">\n$`},
+		"only for the named logger": {[]string{"prefix:other -", "prefix:one +"}, `^\+say "hi"\n$`},
+		"msgnl":                     {[]string{"format ${msgnl}${msgnl}"}, `^say "hi"\nsay "hi"\n$`},
+		"json":                      {[]string{`json {"at":"${strftime:%Y-%m-%dT%H:%M:%S}","unix":${unix},"ms":${millis},"us":${micros},"msg":"${msg}"}`}, `^{"at":"20\d\d-\d\d-\d\dT[0-9:]{8}","unix":\d{10},"ms":\d{13},"us":\d{16},"msg":"say \\"hi\\""}\n$`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "log")
@@ -111,7 +111,7 @@ func TestEncodersTransformLines(t *testing.T) {
 	}
 }
 
-// What is squeezed has no lines, and nothing is put behind it.
+// Compressed output is binary, so no newline is appended.
 func TestGzipEncoderAddsNoNewline(t *testing.T) {
 	var out bytes.Buffer
 	l := openLines(t, mustPlan(t, nil, []string{"gzip"}), &out)
@@ -122,21 +122,21 @@ func TestGzipEncoderAddsNoNewline(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text, err := io.ReadAll(r); string(text) != "one\ntwo\n" || err != nil {
-		t.Errorf("it says %q, %v", text, err)
+		t.Errorf("decompressed output = %q, %v", text, err)
 	}
 }
 
 func TestParseRejectsInvalidLoggersAndEncoders(t *testing.T) {
 	for text, want := range map[string]string{
-		"file:": "which file", "mongodblog:x": "no logger", "file:logfile=/x,maxsize=1M": "no number of bytes",
-		"file:logfile=/x,size=1": "no key", "syslog:me,local9": "no facility", "rsyslog:host:x": "HOST:PORT", "socket:host": "HOST:PORT",
+		"file:": "missing file name", "mongodblog:x": "unknown logger type", "file:logfile=/x,maxsize=1M": "not a positive number of bytes",
+		"file:logfile=/x,size=1": "unknown key", "syslog:me,local9": "unknown syslog facility", "rsyslog:host:x": "HOST:PORT", "socket:host": "HOST:PORT",
 	} {
 		if _, err := ParseLogger(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("ParseLogger(%q) = %v, want %q", text, err, want)
 		}
 	}
 	for text, want := range map[string]string{
-		"msgpack map:1": "no encoder", "json ${msgln}": "there is no ${msgln}", "format ${msg": "not closed",
+		"msgpack map:1": "unknown encoder", "json ${msgln}": "unknown variable ${msgln}", "format ${msg": "not closed",
 	} {
 		if _, err := ParseEncoder(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("ParseEncoder(%q) = %v, want %q", text, err, want)
@@ -154,7 +154,7 @@ func TestFileLoggerAcceptsKeyValueForm(t *testing.T) {
 	}
 }
 
-// However many loggers have a file, of the log and of requests, it is put aside once, and all go on in the new one.
+// A file shared by several loggers is rotated once, and all of them continue in the new file.
 func TestSharedFileIsRotatedOnce(t *testing.T) {
 	dir := t.TempDir()
 	path, backup := filepath.Join(dir, "log"), filepath.Join(dir, "old")
@@ -175,7 +175,7 @@ func TestSharedFileIsRotatedOnce(t *testing.T) {
 	fmt.Fprintln(lines, "line")
 	fmt.Fprintln(requests, "request")
 	if old, now := read(t, backup, logs...), read(t, path); old != "before\n" || now != "logto\nERROR\nline\nrequest\n" {
-		t.Errorf("put aside was %q, and the log has %q", old, now)
+		t.Errorf("the backup has %q and the log %q", old, now)
 	}
 	if len(logs) != 2 {
 		t.Errorf("%d logs for 2 files", len(logs))
@@ -185,7 +185,7 @@ func TestSharedFileIsRotatedOnce(t *testing.T) {
 func readPacket(t *testing.T, conn net.PacketConn) string {
 	t.Helper()
 	buffer := make([]byte, 1<<16)
-	conn.SetReadDeadline(time.Now().Add(time.Minute)) //nolint:errcheck // then it fails below
+	conn.SetReadDeadline(time.Now().Add(time.Minute)) //nolint:errcheck // the read below would fail too
 	n, _, err := conn.ReadFrom(buffer)
 	if err != nil {
 		t.Fatal(err)
@@ -207,7 +207,7 @@ func TestSocketLoggerSendsOneDatagramPerLine(t *testing.T) {
 	}
 	fmt.Fprintln(l, strings.Repeat("x", 1<<17))
 	if got := readPacket(t, server); len(got) != maxDatagramSize {
-		t.Errorf("of a long line %d bytes came", len(got))
+		t.Errorf("received %d bytes of a long line", len(got))
 	}
 
 	l = openLines(t, mustPlan(t, []string{"rsyslog:" + addr + ",me"}, nil), io.Discard)
@@ -222,7 +222,7 @@ func TestSocketLoggerSendsOneDatagramPerLine(t *testing.T) {
 	}
 }
 
-// A log server may get another address, and UDP does not tell.
+// UDP gives no error when a log server changes its address, so the Log resolves it periodically.
 func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 	var servers [2]net.PacketConn
 	for i := range servers {
@@ -249,22 +249,22 @@ func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 	move(servers[1].LocalAddr().String())
 	fmt.Fprintln(log, "one")
 	if got := readPacket(t, servers[1]); got != "one" {
-		t.Errorf("where it is now it got %q", got)
+		t.Errorf("the server at the new address got %q", got)
 	}
 	move("nowhere")
 	fmt.Fprintln(log, "two")
 	if got := readPacket(t, servers[1]); got != "two" {
-		t.Errorf("while its name is not found it got %q", got)
+		t.Errorf("after a failed lookup, the server got %q", got)
 	}
 }
 
-// Syslog may start later than the node, and start again. Nobody who logs waits for it, and what is missing is told.
+// Syslog may start after the node, or restart. Write never blocks, and dropped lines are reported.
 func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	var lost atomic.Uint64
 	log, err := Dial(SocketTarget{Network: "unixgram", Addr: path, Syslog: true, Ident: "me", Facility: 3}, Config{Lost: &lost})
 	if err == nil {
-		t.Error("nobody is there, and nobody is told")
+		t.Error("Dial succeeded without a server")
 	}
 	t.Cleanup(func() { log.Close() })
 	warnings := make(chan string, 10)
@@ -278,39 +278,39 @@ func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		log.mu.Lock()
-		log.lastOpen = time.Time{} // a second has passed
+		log.lastOpen = time.Time{} // skip the reconnect delay
 		log.mu.Unlock()
-		fmt.Fprintln(log, "lost, and has somebody look")
+		fmt.Fprintln(log, "dropped, and triggers a reconnect")
 		log.Flush()
 		log.opening.Wait()
-		log.lastReport = time.Time{} // nor was anything told within it; nobody writes now
+		log.lastReport = time.Time{} // skip the report rate limit; the writer goroutine is idle
 		fmt.Fprintln(log, "hello")
 		if got := readPacket(t, server); !strings.HasSuffix(got, "]: hello") || !strings.HasPrefix(got, "<30>") {
 			t.Errorf("round %d: syslog got %q", round, got)
 		}
-		if text := <-warnings; !strings.Contains(text, "lines of the log were lost") || !strings.Contains(text, "lines2") {
-			t.Errorf("round %d: the log was told %q", round, text)
+		if text := <-warnings; !strings.Contains(text, "log lines dropped") || !strings.Contains(text, "lines2") {
+			t.Errorf("round %d: warning = %q", round, text)
 		}
 		server.Close()
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		fmt.Fprintln(log, "lost, since it is gone")
+		fmt.Fprintln(log, "dropped, because the server is down")
 	}
 	log.Flush()
 	if lost.Load() != 5 {
-		t.Errorf("%d lines are counted, want the 5 that were lost", lost.Load())
+		t.Errorf("dropped count = %d, want 5", lost.Load())
 	}
 }
 
-// slowDestination is a log server whose name takes a while to find.
+// slowDestination simulates a slow DNS lookup: open blocks until the test sends an output.
 type slowDestination struct{ found chan lineWriter }
 
 func (slowDestination) name() string { return "slow" }
 
 func (p slowDestination) open() (lineWriter, int64, error) { return <-p.found, 0, nil }
 
-// Who wants a log opened anew does not wait for a disk that hangs.
+// Reopening returns an error instead of blocking on a stalled disk.
 func TestReopenTimesOutOnStalledDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		found := make(chan lineWriter)
@@ -318,17 +318,17 @@ func TestReopenTimesOutOnStalledDisk(t *testing.T) {
 		defer log.Close()
 		defer close(found)
 		if err := log.flushThen(log.reopen); err == nil || !strings.Contains(err.Error(), "slow") {
-			t.Errorf("opened anew: %v, want an error that names the log", err)
+			t.Errorf("reopen = %v, want an error that names the log", err)
 		}
 	})
 }
 
-// A name server that does not answer holds nobody up: neither the start, nor who logs, nor who wants logs opened anew.
+// An unresponsive DNS server blocks neither startup nor Write nor Reopen.
 func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 	to := slowDestination{make(chan lineWriter)}
 	log := newLog(to, nil)
 	if err := log.connect(); !errors.Is(err, errDialPending) {
-		t.Errorf("the start is told %v, want that it takes long", err)
+		t.Errorf("connect = %v, want errDialPending", err)
 	}
 	fmt.Fprintln(log, "lost")
 	if err := log.Reopen(); err != nil {
@@ -346,7 +346,7 @@ func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 		log.opening.Wait()
 		close(opened)
 	}()
-	for waits := true; waits; { // for the start, for Reopen, and for lines that took their time
+	for waits := true; waits; { // serve the opens from connect, Reopen and any write retries
 		out, _, err := SocketTarget{Network: "udp", Addr: server.LocalAddr().String()}.open()
 		if err != nil {
 			t.Fatal(err)
@@ -365,7 +365,7 @@ func TestSlowDNSDoesNotBlockCallers(t *testing.T) {
 	log.Close()
 }
 
-// Whatever a line has in it, JSON stays JSON, and a line a line.
+// For any input line, the json encoder produces valid JSON on a single line.
 func FuzzEncoder(f *testing.F) {
 	f.Add(`json {"msg":"${msg}"}`, "say \"hi\"\x00\xff\n")
 	f.Add("format ${", "")

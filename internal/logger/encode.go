@@ -14,14 +14,14 @@ import (
 	"github.com/ncruces/go-strftime"
 )
 
-// Encoder changes lines on their way to a logger.
+// Encoder transforms log lines before they are written to a logger.
 type Encoder struct {
-	For    string // the name of the logger; empty: all
-	binary bool   // what comes out has no lines
+	For    string // logger name; empty for all loggers
+	binary bool   // the output is not text, so no newline is added
 	encode func(line []byte, now time.Time) []byte
 }
 
-// ParseEncoder reads KIND[:LOGGER] [ARGS], as uWSGI's log-encoder has it.
+// ParseEncoder parses the value of uWSGI's log-encoder option, KIND[:LOGGER] [ARGS].
 func ParseEncoder(text string) (Encoder, error) {
 	kind, args, _ := strings.Cut(text, " ")
 	kind, to, _ := strings.Cut(kind, ":")
@@ -45,7 +45,7 @@ func ParseEncoder(text string) (Encoder, error) {
 		e.binary = true
 		e.encode = compressor(func(w io.Writer) io.WriteCloser { return zlib.NewWriter(w) })
 	default:
-		err = fmt.Errorf("%q is no encoder: there are json, format, prefix, suffix, nl, gzip and compress", kind)
+		err = fmt.Errorf("unknown encoder %q; valid encoders are json, format, prefix, suffix, nl, gzip and compress", kind)
 	}
 	return e, err
 }
@@ -54,26 +54,27 @@ func compressor(writer func(io.Writer) io.WriteCloser) func([]byte, time.Time) [
 	return func(line []byte, _ time.Time) []byte {
 		var out bytes.Buffer
 		w := writer(&out)
-		w.Write(line) //nolint:errcheck // memory takes everything
+		w.Write(line) //nolint:errcheck // writes to a bytes.Buffer cannot fail
 		w.Close()
 		return out.Bytes()
 	}
 }
 
-// escapeJSON writes text as it stands between the quotes of a string in JSON.
+// escapeJSON returns text escaped as the contents of a JSON string, without the quotes.
 func escapeJSON(text []byte) []byte {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
-	e.Encode(string(text)) //nolint:errcheck // a string can always be written
+	e.Encode(string(text)) //nolint:errcheck // encoding a string cannot fail
 	quoted := bytes.TrimSuffix(out.Bytes(), []byte("\n"))
 	return quoted[1 : len(quoted)-1]
 }
 
-// templatePart writes a part of a line.
+// templatePart appends one literal or variable of an encoder template to dst.
 type templatePart func(dst, line []byte, now time.Time) []byte
 
-// parseTemplate makes a line of text with ${VARIABLES}.
+// parseTemplate compiles a template with ${VARIABLE} references into an encoding function. write escapes the log
+// message.
 func parseTemplate(text string, write func([]byte) []byte) (func([]byte, time.Time) []byte, error) {
 	var chunks []templatePart
 	for text != "" {
@@ -122,5 +123,5 @@ func templateVariable(name string, write func([]byte) []byte) (templatePart, err
 	case "micros":
 		return number(time.Time.UnixMicro)
 	}
-	return nil, fmt.Errorf("there is no ${%s}: there are msg, msgnl, unix, millis, micros and strftime:FORMAT", name)
+	return nil, fmt.Errorf("unknown variable ${%s}; valid variables are msg, msgnl, unix, millis, micros and strftime:FORMAT", name)
 }

@@ -13,32 +13,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Config is what becomes of the files of all logs.
+// Config holds the settings shared by all log files.
 type Config struct {
-	MaxSize int64       // bytes after which a file is put aside and a new one begun; 0: none
-	Backup  string      // where it is put, instead of the one that is there; empty: NAME.SECONDS
-	Mode    fs.FileMode // rights of the files; 0: 0640 for new ones
-	Owner   *Owner      // of new files; nil: who makes them
+	MaxSize int64       // rotate a file before it exceeds this many bytes; 0 disables rotation by size
+	Backup  string      // name of the rotated file, which is overwritten; empty for NAME.UNIXTIME
+	Mode    fs.FileMode // file permissions; 0 creates new files with 0640
+	Owner   *Owner      // owner of new files; nil for the current user
 
-	Lost *atomic.Uint64 // counts lines that could not be written; nil: nobody asks
+	Lost *atomic.Uint64 // counts dropped lines; may be nil
 }
 
-// Owner is a user and a group; -1 leaves either as it is.
+// Owner is the user and group ID of a file. -1 leaves an ID unchanged.
 type Owner struct{ UID, GID int }
 
-// logFile is a log that may be moved away while it is written.
+// logFile is a destination that writes to a file, which may be renamed while it is open.
 type logFile struct {
 	cfg           Config
 	path          string
-	redirectStdio bool // it is the process's standard output and error, too
-	noRotate      bool // it is never put aside: a device, a pipe or the like
-	renamed       bool // it was, and the new one could not be opened yet
+	redirectStdio bool // also redirect the process's stdout and stderr to it
+	noRotate      bool // a device, pipe or other special file
+	renamed       bool // renamed for rotation, but the new file is not open yet
 }
 
-// Open opens a log in a file, or makes it. With output the standard output and error of this process go there too, so that
-// it has what the runtime says of a crash, and what a program finds that takes the place of this one.
+// Open returns a Log that appends to the file at path, creating it if necessary. If redirectStdio is set, the process's
+// standard output and error are redirected to the file. It then also receives runtime crash reports and the early
+// output of a new binary after an upgrade.
 func Open(path string, cfg Config, redirectStdio bool) (*Log, error) {
-	path, err := filepath.Abs(path) // the process may go elsewhere
+	path, err := filepath.Abs(path) // the working directory may change later
 	if err != nil {
 		return nil, err
 	}
@@ -52,17 +53,17 @@ func Open(path string, cfg Config, redirectStdio bool) (*Log, error) {
 
 func (f *logFile) name() string { return f.path }
 
-// open opens the file that has the log's name now, and makes it if there is none.
+// open opens the file at the log's path for appending, creating it if necessary, and returns its size.
 func (f *logFile) open() (lineWriter, int64, error) {
-	const flags = os.O_WRONLY | os.O_APPEND | os.O_CREATE | unix.O_NONBLOCK // a fifo without a reader would hold us up
+	const flags = os.O_WRONLY | os.O_APPEND | os.O_CREATE | unix.O_NONBLOCK // opening a FIFO without a reader would block
 	out, err := os.OpenFile(f.path, flags|os.O_EXCL, 0o640)
 	if errors.Is(err, fs.ErrExist) {
 		out, err = os.OpenFile(f.path, flags, 0o640)
-	} else if err == nil && f.cfg.Owner != nil { // what was there may be a link to anything, and is given to nobody
+	} else if err == nil && f.cfg.Owner != nil { // chown only new files: an existing path could be a link to any file
 		err = out.Chown(f.cfg.Owner.UID, f.cfg.Owner.GID)
 	}
 	if err != nil {
-		out.Close() //nolint:errcheck // there may be none
+		out.Close() //nolint:errcheck // out may be nil
 		return nil, 0, err
 	}
 	info, err := out.Stat()
@@ -77,11 +78,11 @@ func (f *logFile) open() (lineWriter, int64, error) {
 		return nil, 0, err
 	}
 	f.renamed = false
-	f.noRotate = !info.Mode().IsRegular() || filepath.Dir(f.path) == "/dev" // /dev/stdout may lead to a file, and others need it
+	f.noRotate = !info.Mode().IsRegular() || filepath.Dir(f.path) == "/dev" // /dev/stdout may resolve to a regular file, but must not be renamed
 	return out, info.Size(), nil
 }
 
-// redirectStdio makes a file the standard output and error of this process.
+// redirectStdio makes file the standard output and standard error of the process.
 func redirectStdio(file *os.File) error {
 	raw, err := file.SyscallConn()
 	if err != nil {
@@ -94,12 +95,13 @@ func redirectStdio(file *os.File) error {
 	return errors.Join(err, dupErr)
 }
 
-// isFull says whether a file of that size has no room for n more bytes.
+// isFull reports whether a file of the given size must be rotated before n more bytes are written.
 func (f *logFile) isFull(size int64, n int) bool {
 	return !f.noRotate && f.cfg.MaxSize > 0 && size > 0 && size+int64(n) > f.cfg.MaxSize
 }
 
-// renameToBackup gives the file another name, unless it has one since the last time: what has its name now is not the log.
+// renameToBackup renames the log file to its backup name. It does nothing if the file was already renamed and not
+// reopened, because the path then no longer refers to the log.
 func (f *logFile) renameToBackup() error {
 	if f.renamed {
 		return nil

@@ -12,10 +12,10 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A new file is given away, and nothing that was there.
+// Config.Owner applies to a newly created file, but not to an existing file or symlink.
 func TestOwnerAppliesOnlyToNewFiles(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "only root gives files away")
+		testenv.Missing(t, "chown requires root")
 	}
 	dir := t.TempDir()
 	old, link, path := filepath.Join(dir, "old"), filepath.Join(dir, "link"), filepath.Join(dir, "new")
@@ -25,7 +25,7 @@ func TestOwnerAppliesOnlyToNewFiles(t *testing.T) {
 	for name, want := range map[string]uint32{old: 0, link: 0, path: 65534} {
 		open(t, name, Config{Owner: &Owner{UID: 65534, GID: -1}})
 		if info, err := os.Stat(name); err != nil || info.Sys().(*syscall.Stat_t).Uid != want {
-			t.Errorf("%s belongs to %+v, %v; want %d", name, info.Sys(), err, want)
+			t.Errorf("owner of %s = %+v, %v; want %d", name, info.Sys(), err, want)
 		}
 	}
 }

@@ -26,12 +26,12 @@ func open(t *testing.T, path string, cfg Config) *Log {
 	return f
 }
 
-// read reads a file, once the logs that may write to it have written all.
+// read flushes logs and returns the contents of the file at path.
 func read(t *testing.T, path string, logs ...*Log) string {
 	t.Helper()
 	for _, l := range logs {
 		l.flush(t.Context())
-		l.flush(t.Context()) // what it tells of itself comes behind
+		l.flush(t.Context()) // again, for any warning that the first flush triggered
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -40,7 +40,7 @@ func read(t *testing.T, path string, logs ...*Log) string {
 	return string(b)
 }
 
-// A log goes on where it was until it is opened anew, whatever becomes of its name.
+// A Log keeps writing to a renamed file until Reopen succeeds.
 func TestReopenSwitchesToNewFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
@@ -58,7 +58,7 @@ func TestReopenSwitchesToNewFile(t *testing.T) {
 		t.Errorf("the old file has %q, the new one %q", old, now)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode() != 0o604 {
-		t.Errorf("its rights are %v, %v; want 0604", info.Mode(), err)
+		t.Errorf("file mode = %v, %v; want 0604", info.Mode(), err)
 	}
 	if err := os.Chmod(path, 0); err != nil {
 		t.Fatal(err)
@@ -77,7 +77,7 @@ func TestReopenSwitchesToNewFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := read(t, path+".2", f); got != "three\nfour\n" {
-		t.Errorf("after it could not be opened anew the log has %q", got)
+		t.Errorf("after a failed Reopen, the log has %q", got)
 	}
 }
 
@@ -91,18 +91,18 @@ func TestRotateRenamesFileToBackup(t *testing.T) {
 	}
 	fmt.Fprintln(f, "two")
 	if old, now := read(t, backup, f), read(t, path); old != "one\n" || now != "two\n" {
-		t.Errorf("put aside was %q, and the log has %q", old, now)
+		t.Errorf("the backup has %q and the log %q", old, now)
 	}
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.Rotate(); err == nil {
-		t.Error("a file that is not there was put aside")
+		t.Error("Rotate succeeded for a deleted file")
 	}
-	fmt.Fprintln(f, "three") // goes on where it was
+	fmt.Fprintln(f, "three") // still goes to the open file
 }
 
-// When a file was put aside and the new one could not be opened, the next time makes up for it, and leaves the backup alone.
+// If rotation renames the file but cannot open a new one, the next Rotate only retries the open and keeps the backup.
 func TestRotateResumesAfterFailedReopen(t *testing.T) {
 	dir := t.TempDir()
 	link, moved := filepath.Join(dir, "link"), filepath.Join(dir, "moved")
@@ -110,11 +110,11 @@ func TestRotateResumesAfterFailedReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(link, "log")
-	f := open(t, path, Config{Backup: link}) // which takes the place of the way to the log
+	f := open(t, path, Config{Backup: link}) // the backup replaces the log's parent directory
 	fmt.Fprintln(f, "one")
 	for range 2 {
 		if err := f.Rotate(); !errors.Is(err, syscall.ENOTDIR) {
-			t.Errorf("the new file was opened where there is no directory: %v", err)
+			t.Errorf("Rotate = %v, want ENOTDIR", err)
 		}
 		fmt.Fprintln(f, "two")
 	}
@@ -127,15 +127,15 @@ func TestRotateResumesAfterFailedReopen(t *testing.T) {
 	}
 	fmt.Fprintln(f, "three")
 	if old, now := read(t, moved, f), read(t, path); old != "one\ntwo\ntwo\n" || now != "three\n" {
-		t.Errorf("put aside was %q, and the log has %q", old, now)
+		t.Errorf("the backup has %q and the log %q", old, now)
 	}
 	f.dest.(*logFile).cfg.Backup = moved
 	if err := f.Rotate(); err != nil || read(t, moved) != "three\n" {
-		t.Errorf("afterwards it is not put aside: %v", err)
+		t.Errorf("rotation after recovery failed: %v", err)
 	}
 }
 
-// What the log's name stands for may be a device, which nobody else must find under another name.
+// A log path that resolves to a device must never be renamed.
 func TestDeviceIsNotRotated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	if err := os.Symlink("/dev/null", path); err != nil {
@@ -154,7 +154,7 @@ func TestDeviceIsNotRotated(t *testing.T) {
 	}
 }
 
-// Many write at once; no line is lost or cut, and no file is longer than it may be.
+// With concurrent writers, no line is lost or split, and no file exceeds MaxSize.
 func TestMaxSizeRotatesWithoutLosingLines(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
@@ -206,17 +206,17 @@ func TestMaxSizeRotatesToBackupName(t *testing.T) {
 		t.Errorf("the backup has %q and the log %q", old, now)
 	}
 
-	// What cannot be put aside goes on, and is told.
+	// If rotation fails, the Log keeps writing and warns.
 	var warnings []string
 	f.Tell = func(text string, _ ...any) { warnings = append(warnings, text) }
 	f.dest.(*logFile).cfg.Backup = filepath.Join(dir, "nowhere", "old")
 	fmt.Fprintln(f, "ten")
-	if got := read(t, path, f); got != "six\nten\n" || len(warnings) != 1 || warnings[0] != "log not put aside" {
-		t.Errorf("the log has %q, and was told %q", got, warnings)
+	if got := read(t, path, f); got != "six\nten\n" || len(warnings) != 1 || warnings[0] != "log rotation failed" {
+		t.Errorf("the log has %q; warnings: %q", got, warnings)
 	}
 }
 
-// A full disk takes nothing, and nobody who logs is told. Afterwards the log says what is missing.
+// Write does not fail on a full disk. After recovery, the Log reports the dropped lines.
 func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
@@ -232,7 +232,7 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	}
 	for range 3 {
 		if n, err := fmt.Fprintln(f, "lost"); n != 5 || err != nil {
-			t.Errorf("a full disk is told to who logs: %d, %v", n, err)
+			t.Errorf("Write on a full disk = %d, %v; want success", n, err)
 		}
 	}
 	f.Flush()
@@ -244,14 +244,14 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 	}
 	fmt.Fprintln(f, "again")
 	if got := read(t, path, f); got != "again\nsome are missing\n" || len(warnings) != 1 || !strings.Contains(warnings[0], "no space left") || !strings.Contains(warnings[0], "lines3") {
-		t.Errorf("the log has %q, and was told %q", got, warnings)
+		t.Errorf("the log has %q; warnings: %q", got, warnings)
 	}
 	if lost.Load() != 3 {
-		t.Errorf("%d lines are counted, want the 3 that were lost", lost.Load())
+		t.Errorf("dropped count = %d, want 3", lost.Load())
 	}
 }
 
-// openFIFOLog is a log that somebody reads, who has not begun.
+// openFIFOLog returns a Log that writes to a FIFO, and the read end of the FIFO.
 func openFIFOLog(t *testing.T) (f *Log, reader *os.File) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "log")
@@ -263,12 +263,12 @@ func openFIFOLog(t *testing.T) (f *Log, reader *os.File) {
 		t.Fatal(err)
 	}
 	f = open(t, path, Config{Lost: new(atomic.Uint64)})
-	t.Cleanup(func() { reader.Close() }) // first, so that nobody waits for it
+	t.Cleanup(func() { reader.Close() }) // runs first, so that Close does not wait for the reader
 	return f, reader
 }
 
-// Who reads a log and stops doing so holds nobody up that logs. When it reads again it gets what had room, in its order, and is
-// told what is missing.
+// A stalled reader does not block Write. When it resumes, it receives the queued lines in order and a report of the
+// dropped ones.
 func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 	f, reader := openFIFOLog(t)
 	f.Tell = func(text string, args ...any) { fmt.Fprintln(f, text, args) }
@@ -278,35 +278,35 @@ func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 		fmt.Fprintln(f, "line", i, strings.Repeat("x", 100))
 	}
 	if took := time.Since(start); took > 10*time.Second {
-		t.Errorf("who logs waits for the reader: %v for %d lines", took, lines)
+		t.Errorf("Write blocked on the reader: %v for %d lines", took, lines)
 	}
 	lost := f.totalDropped.Load()
 	if lost < lines-maxQueuedLines-10_000 || lost > lines-maxQueuedLines {
-		t.Errorf("%d of %d lines are counted as lost, and %d can wait", lost, lines, maxQueuedLines)
+		t.Errorf("%d of %d lines were dropped with a queue capacity of %d", lost, lines, maxQueuedLines)
 	}
 	all, got, next := bufio.NewScanner(reader), 0, 0
 	for ; all.Scan(); got++ {
-		if strings.HasPrefix(all.Text(), "lines of the log were lost") {
+		if strings.HasPrefix(all.Text(), "log lines dropped") {
 			if !strings.Contains(all.Text(), fmt.Sprint("lines ", lost)) {
-				t.Errorf("it is told %q, want %d lines", all.Text(), lost)
+				t.Errorf("warning = %q, want %d lines", all.Text(), lost)
 			}
 			break
 		}
 		var i int
 		if _, err := fmt.Sscanf(all.Text(), "line %d", &i); err != nil || i < next {
-			t.Fatalf("where line %d or a later one should be is %q", next, all.Text())
+			t.Fatalf("want line %d or later, got %q", next, all.Text())
 		}
 		next = i + 1
 	}
 	if uint64(got)+lost != lines {
-		t.Errorf("%d lines came, and %d were lost, of %d", got, lost, lines)
+		t.Errorf("received %d and dropped %d of %d lines", got, lost, lines)
 	}
 }
 
-// While a line is written, however long that takes, nobody waits who logs another one; nor for long who opens the log anew.
+// A slow write never blocks Write, and delays Reopen only briefly.
 func TestSlowReaderDoesNotBlockWriteOrReopen(t *testing.T) {
 	f, _ := openFIFOLog(t)
-	f.mu.Lock() // as who writes does
+	f.mu.Lock() // simulate a write in progress
 	for range 100 {
 		fmt.Fprintln(f, strings.Repeat("x", 10_000))
 	}
@@ -315,15 +315,15 @@ func TestSlowReaderDoesNotBlockWriteOrReopen(t *testing.T) {
 		t.Error(err)
 	}
 	if lost := f.totalDropped.Load(); lost > 0 {
-		t.Errorf("%d lines are lost, and there was room for all", lost)
+		t.Errorf("%d lines were dropped although the queue had capacity", lost)
 	}
 }
 
-// Trouble is told by the log that has it, while others log: nobody waits for anybody.
+// A Log can write its own warnings to itself, concurrently with other writers, without a deadlock.
 func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
-	f := open(t, path, Config{MaxSize: 10, Backup: filepath.Join(dir, "nowhere", "old")}) // each line is too long
+	f := open(t, path, Config{MaxSize: 10, Backup: filepath.Join(dir, "nowhere", "old")}) // every line triggers a rotation, which fails
 	f.Tell = func(text string, args ...any) { slog.New(slog.NewTextHandler(f, nil)).Warn(text, args...) }
 	log := slog.New(slog.NewTextHandler(f, nil))
 	var wg sync.WaitGroup
@@ -336,7 +336,7 @@ func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 	}
 	wg.Wait()
 	text := read(t, path, f)
-	if got := strings.Count(text, "a line"); got != 800 || !strings.Contains(text, "log not put aside") {
-		t.Errorf("%d lines, want 800, and that it was not put aside", got)
+	if got := strings.Count(text, "a line"); got != 800 || !strings.Contains(text, "log rotation failed") {
+		t.Errorf("got %d lines, want 800 and a rotation warning", got)
 	}
 }

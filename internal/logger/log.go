@@ -1,9 +1,9 @@
-// Package logger brings lines of logs to where they are kept: to files that can be moved away under them, to syslog, or to
-// whoever takes datagrams.
+// Package logger writes log lines to files, syslog and datagram sockets, with rotation, filtering, routing and
+// encoding.
 //
-// A Log is one such place, and Lines chooses between several. Whoever logs writes each line in one Write, and waits for nobody: each
-// Log has a goroutine of its own that writes the lines, in their order. What goes wrong behind it reaches none of them: lines that
-// cannot be written, or come much faster than they are taken, are counted, and told once others can be.
+// A Log is one destination, and a Dispatcher distributes lines among several. Callers pass exactly one line per Write.
+// Write never blocks or fails: each Log queues lines and writes them in order from its own goroutine. Lines that cannot
+// be written or that overflow the queue are dropped and counted, and the loss is reported once writing succeeds again.
 package logger
 
 import (
@@ -18,55 +18,56 @@ import (
 	"time"
 )
 
-// Log is one place where lines go.
+// Log is an asynchronous writer for one log destination. Its methods are safe for concurrent use.
 type Log struct {
 	dest         destination
-	totalDropped *atomic.Uint64 // of Config.Lost
+	totalDropped *atomic.Uint64 // shared counter from Config; may be nil
 
-	// Tell says what went wrong, when that can be written again. Set it before the first Write. It may Write.
+	// Warn reports dropped lines and rotation failures once the log is writable again. Set it before the first Write.
+	// It may call Write.
 	Tell func(text string, args ...any)
 
 	queue       chan queueItem
-	queuedBytes atomic.Int64 // of what waits, in bytes
-	overflowed  atomic.Int64 // lines that found no room there
+	queuedBytes atomic.Int64 // total size of the lines in queue
+	overflowed  atomic.Int64 // lines dropped because the queue was full
 	closing     chan struct{}
-	done        chan struct{} // closed when nobody writes any more
+	done        chan struct{} // closed when the writer goroutine exits
 
-	// Of the goroutine that writes.
-	dropped    int   // lines
-	dropErr    error // of the last of them
-	rotateErr  error // why the file could not be put aside
+	// Owned by the writer goroutine.
+	dropped    int   // lines dropped since the last report
+	dropErr    error // cause of the most recent drop
+	rotateErr  error // most recent rotation failure
 	lastReport time.Time
 
 	mu          sync.Mutex
-	out         lineWriter // nil: nobody is there
-	openErr     error      // why not
-	fileSize    int64      // bytes in the file
-	partialLine bool       // a part of the last line is there, and no more will come
+	out         lineWriter // nil while disconnected
+	openErr     error      // the reason out is nil
+	fileSize    int64      // current file size in bytes
+	partialLine bool       // the last write left an unterminated line
 
-	lastOpen time.Time // when it was last opened, or tried to be
+	lastOpen time.Time // time of the last attempt to open dest
 	opening  sync.WaitGroup
 }
 
-// queueItem is a line that is to be written, or somebody who wants to know when those before are.
+// queueItem is either a line to write or a flush marker, whose channel is closed when all earlier lines are processed.
 type queueItem struct {
 	line    []byte
 	flushed chan<- struct{}
 }
 
-// What waits in a log at most.
+// Capacity of a Log's queue.
 const (
 	maxQueuedLines = 8 << 10
 	maxQueuedBytes = 8 << 20
 )
 
-// destination is what a Log opens, again and again.
+// destination is a file, socket or stream that a Log can open repeatedly.
 type destination interface {
 	name() string
 	open() (out lineWriter, size int64, err error)
 }
 
-// lineWriter takes lines, each in one Write.
+// lineWriter is an open destination. Each Write carries one line.
 type lineWriter interface {
 	io.WriteCloser
 	SetWriteDeadline(time.Time) error
@@ -81,7 +82,8 @@ func newLog(to destination, lost *atomic.Uint64) *Log {
 	return l
 }
 
-// Standard is the standard error. It has no deadlines: who reads it and stops keeps the goroutine of the log.
+// Stderr returns a Log that writes to standard error and counts dropped lines in lost, which may be nil. Standard error
+// has no write deadline, so a stalled reader blocks the Log's goroutine.
 func Standard(lost *atomic.Uint64) *Log {
 	l := newLog(stderrDestination{}, lost)
 	l.out, _, _ = stderrDestination{}.open()
@@ -96,11 +98,12 @@ func (stderrDestination) open() (lineWriter, int64, error) {
 	return stderrDestination{os.Stderr}, 0, nil
 }
 
-// Close leaves it to the rest of the process.
+// Close does nothing, because the rest of the process still uses standard error.
 func (stderrDestination) Close() error { return nil }
 
-// Reopen opens the log anew: of a file the one that has its name now. If that fails the log stays where it is. Others than
-// files are opened in the background.
+// Reopen reopens the destination; for a file, it opens whichever file now has the log's path. If that fails, the Log
+// keeps its current output. Other destinations are reopened in the background. Reopen returns an error if the disk
+// stalls for 5 seconds.
 func (l *Log) Reopen() error {
 	return l.flushThen(func() error {
 		if _, ok := l.dest.(*logFile); !ok {
@@ -111,7 +114,7 @@ func (l *Log) Reopen() error {
 	})
 }
 
-// Rotate puts the file aside and begins a new one. Others than files stay as they are, and so do devices.
+// Rotate renames the log file to its backup name and opens a new file. It does nothing for sockets, devices and pipes.
 func (l *Log) Rotate() error {
 	return l.flushThen(func() error {
 		f, ok := l.dest.(*logFile)
@@ -126,12 +129,12 @@ func (l *Log) Rotate() error {
 }
 
 const (
-	reopenTimeout    = 5 * time.Second  // how long a disk may take to open a log anew
-	firstOpenTimeout = 30 * time.Second // and for the first time: it may have to wake up
+	reopenTimeout    = 5 * time.Second  // time limit for reopening, rotating or closing
+	firstOpenTimeout = 30 * time.Second // longer, because the disk may have to spin up
 )
 
-// flushThen does something between two lines, when those before are written. The caller does not wait for a disk that hangs:
-// that is done when it comes back.
+// flushThen flushes the queue and then runs do between two writes. If the disk stalls, it returns an error after
+// reopenTimeout, and do completes in the background.
 func (l *Log) flushThen(do func() error) error {
 	l.Flush()
 	return l.withTimeout(reopenTimeout, l.locked(do))
@@ -152,7 +155,7 @@ func (l *Log) withTimeout(limit time.Duration, do func() error) error {
 	case err := <-done:
 		return err
 	case <-time.After(limit):
-		return fmt.Errorf("%s: the disk does not answer", l.dest.name())
+		return fmt.Errorf("%s: timed out waiting for the disk", l.dest.name())
 	}
 }
 
@@ -171,7 +174,7 @@ func (l *Log) setOutput(out lineWriter, size int64) {
 	l.out, l.fileSize, l.partialLine = out, size, false
 }
 
-// Write has a line written. It never fails, and does not wait.
+// Write queues a copy of line, or drops it if the queue is full. It never blocks and never returns an error.
 func (l *Log) Write(line []byte) (int, error) {
 	if l.queuedBytes.Add(int64(len(line))) <= maxQueuedBytes {
 		select {
@@ -192,10 +195,10 @@ func (l *Log) countDropped() {
 	}
 }
 
-// flushTimeout is what those who read have for the last lines of a process.
+// flushTimeout limits how long Flush and Close wait for queued lines to be written.
 const flushTimeout = time.Second
 
-// Flush waits until all is written that was logged before, but not for long where nobody reads.
+// Flush waits until all previously queued lines are written, or for at most one second.
 func (l *Log) Flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
@@ -216,7 +219,7 @@ func (l *Log) flush(ctx context.Context) {
 	}
 }
 
-// run writes what waits, until the log is closed.
+// run is the writer goroutine. It writes queued lines until the Log is closed.
 func (l *Log) run() {
 	defer close(l.done)
 	for {
@@ -231,7 +234,7 @@ func (l *Log) run() {
 			if err != nil {
 				l.dropped, l.dropErr = l.dropped+1, err
 				l.countDropped()
-			} else if len(l.queue) <= maxQueuedLines/2 && l.queuedBytes.Load() <= maxQueuedBytes/2 { // else it would be one line more that is too many
+			} else if len(l.queue) <= maxQueuedLines/2 && l.queuedBytes.Load() <= maxQueuedBytes/2 { // otherwise the report could overflow the queue
 				l.reportProblems()
 			}
 		case <-l.closing:
@@ -240,10 +243,11 @@ func (l *Log) run() {
 	}
 }
 
-// errQueueFull says why lines were lost that nobody tried to write.
-var errQueueFull = errors.New("the lines before them were not taken in time")
+// errQueueFull is the reported cause of lines that were dropped without a write attempt.
+var errQueueFull = errors.New("log queue is full: the destination is too slow")
 
-// reportProblems tells of what was lost, at most once a second: it may come back here, and be lost again.
+// reportProblems reports dropped lines and rotation failures. It does so at most once a second, because the report may
+// be written to this Log and be dropped too.
 func (l *Log) reportProblems() {
 	if time.Since(l.lastReport) < time.Second {
 		return
@@ -257,17 +261,18 @@ func (l *Log) reportProblems() {
 		l.lastReport = time.Now()
 	}
 	if lost > 0 {
-		l.Tell("lines of the log were lost", "file", l.dest.name(), "lines", lost, "err", dropErr)
+		l.Tell("log lines dropped", "file", l.dest.name(), "lines", lost, "err", dropErr)
 	}
 	if rotateErr != nil {
-		l.Tell("log not put aside", "file", l.dest.name(), "err", rotateErr)
+		l.Tell("log rotation failed", "file", l.dest.name(), "err", rotateErr)
 	}
 }
 
-// writeTimeout is how long a line is tried to be written before somebody else may have the log, such as who opens it anew.
+// writeTimeout limits one write attempt, and so how long the writer holds Log.mu and delays a Reopen or Rotate.
 const writeTimeout = 100 * time.Millisecond
 
-// write writes a line. Who reads slowly has time for it until the log is closed; meanwhile others wait behind it.
+// write writes one line. If the reader is slow, it retries until the Log is closed, while later lines wait in the
+// queue.
 func (l *Log) write(line []byte) error {
 	l.refreshAddr()
 	for {
@@ -293,7 +298,7 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 			err = l.reopen()
 		}
 		if err != nil {
-			l.rotateErr, l.fileSize = err, 0 // the next try is that much later
+			l.rotateErr, l.fileSize = err, 0 // retry after another MaxSize bytes
 		}
 	}
 	if l.partialLine {
@@ -309,8 +314,8 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 	return n, err
 }
 
-// errDisconnected says that an output will never take anything again.
-var errDisconnected = errors.New("nobody is there any more")
+// errDisconnected means that an output has failed permanently and must be reopened.
+var errDisconnected = errors.New("log destination disconnected")
 
 func (l *Log) send(line []byte) (n int, err error) {
 	if l.out == nil {
@@ -319,7 +324,7 @@ func (l *Log) send(line []byte) (n int, err error) {
 		}
 		return 0, l.openErr
 	}
-	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // files have none, and nobody to wait for
+	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // regular files neither support nor need deadlines
 	if n, err = l.out.Write(line); errors.Is(err, errDisconnected) {
 		l.out.Close()
 		l.out, l.openErr = nil, err
@@ -327,7 +332,8 @@ func (l *Log) send(line []byte) (n int, err error) {
 	return n, err
 }
 
-// openAsync opens the log without holding anybody up: it may take a name server. The channel closes when that is over.
+// openAsync opens the destination in the background, because that may need a DNS lookup. The returned channel is closed
+// when the attempt finishes. The caller must hold l.mu.
 func (l *Log) openAsync() <-chan struct{} {
 	l.lastOpen = time.Now()
 	done := make(chan struct{})
@@ -345,19 +351,20 @@ func (l *Log) openAsync() <-chan struct{} {
 	return done
 }
 
-// Close closes the log, with all written that somebody takes. What is written later is lost.
+// Close flushes the queue for up to one second and closes the destination. Lines written afterwards are dropped. Close
+// must be called only once.
 func (l *Log) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	l.flush(ctx)
 	close(l.closing)
 	if _, isStderr := l.dest.(stderrDestination); isStderr && ctx.Err() != nil {
-		return nil // the end of the process ends the goroutine
+		return nil // the goroutine is blocked on stderr until the process exits
 	}
 	return l.withTimeout(reopenTimeout, func() error {
 		<-l.done
 		l.opening.Wait()
-		l.mu.Lock() // somebody may still open it anew
+		l.mu.Lock() // a Reopen may still be running
 		defer l.mu.Unlock()
 		if l.out == nil {
 			return nil

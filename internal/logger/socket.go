@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// SocketTarget takes datagrams, one for each line: a log server, or this machine's syslog.
+// SocketTarget is a log destination that receives one datagram per line: a remote log server or the local syslog.
 type SocketTarget struct {
 	Network, Addr string // "udp" and host:port, or "unixgram" and a path
 
-	Syslog   bool // lines have a head as RFC 3164 has it
+	Syslog   bool // prefix each line with an RFC 3164 header
 	Ident    string
 	Facility int // 0 to 23
 }
 
-var errDialPending = errors.New("it takes long to find out who is there")
+var errDialPending = errors.New("timed out resolving or connecting to the log server")
 
-// Dial begins a log that somebody takes. It does not wait for long, and an error is no reason to give up: the log tries again
-// as lines come.
+// Dial returns a Log that writes to a socket. It waits only briefly for the connection. The Log is usable even if Dial
+// returns an error: it keeps trying to connect as lines are written.
 func Dial(to SocketTarget, cfg Config) (*Log, error) {
 	l := newLog(to, cfg.Lost)
 	return l, l.connect()
@@ -45,15 +45,16 @@ func (l *Log) connect() error {
 	return l.openErr
 }
 
-// refreshAddr looks a log server up anew once a minute: with UDP nobody tells that it has moved, and lines vanish. It waits a moment, so
-// that the next line goes there already. While the name is not found they go where they went before.
+// refreshAddr resolves the address of a UDP log server again once a minute, because UDP gives no error when the server
+// moves. It waits briefly, so that the next line already uses the new address. If the lookup fails, the old address
+// stays in use.
 func (l *Log) refreshAddr() {
 	l.mu.Lock()
 	p, _ := l.dest.(SocketTarget)
 	stale := p.Network == "udp" && time.Since(l.lastOpen) >= time.Minute
 	l.mu.Unlock()
 	if stale {
-		l.connect() //nolint:errcheck // whoever writes next sees it
+		l.connect() //nolint:errcheck // the next write reports any error
 	}
 }
 
@@ -64,7 +65,7 @@ func (p SocketTarget) open() (lineWriter, int64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	host, _ := os.Hostname() // "" is left out
+	host, _ := os.Hostname() // an empty host name is omitted from the header
 	return &datagramWriter{Conn: conn, target: p, host: host}, 0, nil
 }
 
@@ -74,7 +75,7 @@ type datagramWriter struct {
 	host   string
 }
 
-// maxDatagramSize is how long a line may be with its head: what UDP carries.
+// maxDatagramSize is the maximum UDP payload in bytes. Longer lines, including their header, are truncated.
 const maxDatagramSize = 65507
 
 func (d *datagramWriter) Write(line []byte) (int, error) {
@@ -84,12 +85,13 @@ func (d *datagramWriter) Write(line []byte) (int, error) {
 		return len(line), nil
 	}
 	if d.target.Network == "unixgram" && !errors.Is(err, os.ErrDeadlineExceeded) {
-		err = fmt.Errorf("%w: %w", errDisconnected, err) // whoever takes its place has a new socket; with UDP it is the same one
+		err = fmt.Errorf("%w: %w", errDisconnected, err) // a restarted server has a new Unix socket; a UDP socket stays valid
 	}
 	return 0, err
 }
 
-// syslogHeader is what syslog wants before a line: how bad it is, when and where it was, and who says so.
+// syslogHeader returns the RFC 3164 header for line: priority, timestamp, host name and tag. It returns nil unless
+// Syslog is set.
 func (p SocketTarget) syslogHeader(line []byte, host string, now time.Time) []byte {
 	if !p.Syslog {
 		return nil
@@ -101,7 +103,8 @@ func (p SocketTarget) syslogHeader(line []byte, host string, now time.Time) []by
 	return fmt.Appendf(header, "%s[%d]: ", cmp.Or(p.Ident, "cohort"), os.Getpid())
 }
 
-// syslogSeverity is syslog's number for the level that package log/slog writes near the beginning of a line.
+// syslogSeverity returns the syslog severity for the log/slog level near the start of line. The default is
+// informational.
 func syslogSeverity(line []byte) int {
 	start := line[:min(len(line), 80)]
 	for level, number := range map[string]int{"ERROR": 3, "WARN": 4, "DEBUG": 7} {
@@ -112,7 +115,7 @@ func syslogSeverity(line []byte) int {
 	return 6
 }
 
-// syslogFacilities are syslog's, in the order of their numbers.
+// syslogFacilities lists the syslog facility names, indexed by facility code.
 var syslogFacilities = []string{
 	"kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp",
 	"", "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",

@@ -1,8 +1,8 @@
-// Package suggest guesses what somebody meant who wrote a name that is not known.
+// Package suggest finds the closest known name to a misspelled one, for "did you mean" messages.
 package suggest
 
-// Nearest is the name that is most like word, if no more than most letters differ. Of names that are equally
-// near the first one counts.
+// Nearest returns the name with the smallest edit distance to word, and whether that distance is at most maxDistance.
+// On a tie, the earlier name wins.
 func Nearest(word string, names []string, maxDistance int) (name string, found bool) {
 	best := maxDistance + 1
 	for _, n := range names {
@@ -13,7 +13,7 @@ func Nearest(word string, names []string, maxDistance int) (name string, found b
 	return name, best <= maxDistance
 }
 
-// editDistance counts the letters to insert, drop or replace between a and b; limit or more is limit.
+// editDistance returns the Levenshtein distance between the bytes of a and b, capped at limit.
 func editDistance(a, b string, limit int) int {
 	if d := len(a) - len(b); d >= limit || -d >= limit {
 		return limit

@@ -21,17 +21,17 @@ func TestNearestRespectsMaxDistance(t *testing.T) {
 	}
 }
 
-// distance is a distance: nothing between equal words, the same both ways, and at most one for each edit.
+// editDistance is zero only for equal words, is symmetric, respects its limit, and changes by at most one per edit.
 func TestEditDistanceProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		letters := rapid.StringMatching(`[ab-]{0,8}`)
 		a, b := letters.Draw(t, "a"), letters.Draw(t, "b")
 		d := editDistance(a, b, 100)
 		if d != editDistance(b, a, 100) || (d == 0) != (a == b) || editDistance(a, b, 3) != min(d, 3) {
-			t.Fatalf("distance(%q, %q) = %d, backwards %d, limited %d", a, b, d, editDistance(b, a, 100), editDistance(a, b, 3))
+			t.Fatalf("editDistance(%q, %q) = %d, reversed %d, limited %d", a, b, d, editDistance(b, a, 100), editDistance(a, b, 3))
 		}
 		if e := editDistance(a, b+"x", 100); e < d-1 || e > d+1 {
-			t.Fatalf("distance(%q, %q) = %d, with a letter more %d", a, b, d, e)
+			t.Fatalf("editDistance(%q, %q) = %d, but %d with one more letter", a, b, d, e)
 		}
 	})
 }

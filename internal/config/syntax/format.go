@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// Format is what a file is written in. All of them give the same list of options.
+// Format is a configuration file format.
 type Format int
 
 const (
-	Auto Format = iota // the end of the file's name tells
+	Auto Format = iota // chosen by the file extension
 	INI
 	YAML
 	JSON
 	XML
 )
 
-// Document is what a file holds.
+// Document is the parsed contents of a file.
 type Document struct {
 	Entries  []Entry  // in file order
 	Sections []string // in file order, including empty sections
@@ -47,7 +47,7 @@ func (d *Document) failIn(section string, line int, err error) {
 	d.Errors = append(d.Errors, Error{line, section, err})
 }
 
-// Resolve decides by the name of the file where the option that names it does not.
+// Resolve returns f or, if f is Auto, the format that the extension of file implies. The default is INI.
 func (f Format) Resolve(file string) Format {
 	if f != Auto {
 		return f
@@ -63,6 +63,8 @@ func (f Format) Resolve(file string) Format {
 	return INI
 }
 
+// Parse parses text in format f; Auto is treated as INI. Syntax errors are returned in Document.Errors, together with
+// the entries that could be parsed.
 func (f Format) Parse(text string) Document {
 	switch f {
 	case YAML:

@@ -10,7 +10,7 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 )
 
-// FuzzINI reads any text as an ini, and looks that each entry stands where its place says.
+// FuzzINI checks that each entry parsed from arbitrary text appears on the line that it reports.
 func FuzzINI(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.ini") {
 		f.Add(text)
@@ -26,7 +26,7 @@ func FuzzINI(f *testing.F) {
 	})
 }
 
-// FuzzYAML reads any text as YAML.
+// FuzzYAML checks that the YAML parser accepts arbitrary text and reports valid positions.
 func FuzzYAML(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.yaml") {
 		f.Add(text)
@@ -35,7 +35,7 @@ func FuzzYAML(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) { checkDocument(t, parseYAML(text), text) })
 }
 
-// FuzzJSON reads any text as JSON. Whoever else reads JSON finds the same options there.
+// FuzzJSON checks that the JSON parser reports valid positions and agrees with json.Unmarshal.
 func FuzzJSON(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.json") {
 		f.Add(text)
@@ -65,7 +65,7 @@ func FuzzJSON(f *testing.F) {
 	})
 }
 
-// FuzzXML reads any text as XML.
+// FuzzXML checks that the XML parser accepts arbitrary text and reports valid positions.
 func FuzzXML(f *testing.F) {
 	for _, text := range formatSeeds(f, "node.xml") {
 		f.Add(text)
@@ -74,26 +74,26 @@ func FuzzXML(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) { checkDocument(t, parseXML(text), text) })
 }
 
-// checkDocument looks that all places are lines of the text.
+// checkDocument checks that all line numbers and sections in doc are valid, and returns its entries.
 func checkDocument(t *testing.T, doc Document, text string) []Entry {
 	lines := strings.Count(text, "\n") + 1
 	for _, e := range doc.Entries {
 		if e.Line < 1 || e.Line > lines {
-			t.Fatalf("entry %q stands on line %d of %d", e.Key, e.Line, lines)
+			t.Fatalf("entry %q is on line %d of %d", e.Key, e.Line, lines)
 		}
 		if !slices.Contains(doc.Sections, e.Section) && e.Section != "" {
-			t.Fatalf("entry %q stands in section %q, and there are only %q", e.Key, e.Section, doc.Sections)
+			t.Fatalf("entry %q is in section %q, want one of %q", e.Key, e.Section, doc.Sections)
 		}
 	}
 	for _, w := range doc.Errors {
 		if w.Line < 0 || w.Line > lines || w.Err == nil {
-			t.Fatalf("%v stands on line %d of %d", w.Err, w.Line, lines)
+			t.Fatalf("error %v is on line %d of %d", w.Err, w.Line, lines)
 		}
 	}
 	return doc.Entries
 }
 
-// formatSeeds are the files of one name in the scripts of the language.
+// formatSeeds returns the contents of all files with the given name in the test scripts of package config.
 func formatSeeds(f *testing.F, name string) (texts []string) {
 	scripts, err := filepath.Glob("../testdata/language/*.txtar")
 	if err != nil || len(scripts) == 0 {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// parseINI reads lines of "key = value" in sections. Nothing is quoted, nothing is escaped, and a comment has
-// its line to itself.
+// parseINI parses sections of "key = value" lines. There is no quoting or escaping, and a comment must be on its own
+// line.
 func parseINI(text string) (doc Document) {
 	section := ""
 	for i, line := range strings.Split(text, "\n") {
@@ -25,9 +25,9 @@ func parseINI(text string) (doc Document) {
 		name, rest, closed := strings.Cut(line[1:], "]")
 		switch {
 		case !closed:
-			doc.fail(i+1, errors.New("a section is written as [name]: the closing bracket is missing"))
+			doc.fail(i+1, errors.New("invalid section header: missing closing bracket"))
 		case strings.TrimSpace(rest) != "":
-			doc.fail(i+1, errors.New("a section is written as [name], alone on its line"))
+			doc.fail(i+1, errors.New("invalid section header: [name] must be alone on its line"))
 		}
 		section = strings.TrimSpace(name)
 		doc.Sections = append(doc.Sections, section)

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// parseJSON reads an object of options for each section. What repeats is a list, or stands there again: the order
-// Resolve the file counts. As in uWSGI, true is 1, false and null are 0.
+// parseJSON parses a JSON object that maps section names to objects of options. An option is repeated with an array or
+// a duplicate key, and file order is preserved. As in uWSGI, true becomes 1, and false and null become 0.
 func parseJSON(text string) (doc Document) {
 	j := &jsonReader{text: text, decoder: json.NewDecoder(strings.NewReader(text)), line: 1, doc: &doc}
 	j.decoder.UseNumber()
@@ -18,24 +18,25 @@ func parseJSON(text string) (doc Document) {
 	switch {
 	case err == nil:
 	case errors.As(err, &syntaxErr):
-		doc.fail(1+strings.Count(text[:min(int(syntaxErr.Offset), len(text))], "\n"), fmt.Errorf("this is no JSON: %w", err))
+		doc.fail(1+strings.Count(text[:min(int(syntaxErr.Offset), len(text))], "\n"), fmt.Errorf("invalid JSON: %w", err))
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		doc.fail(1+strings.Count(strings.TrimRight(text, "\n"), "\n"), errors.New("this is no JSON: the end is missing"))
+		doc.fail(1+strings.Count(strings.TrimRight(text, "\n"), "\n"), errors.New("invalid JSON: unexpected end of input"))
 	default:
 		doc.fail(j.line, err)
 	}
 	return doc
 }
 
+// jsonReader parses JSON token by token, to preserve key order, duplicate keys and line numbers.
 type jsonReader struct {
 	decoder *json.Decoder
 	text    string
-	line    int // Resolve the last token
-	offset  int // bytes of text up to it
+	line    int // line of the last token
+	offset  int // byte offset of the end of the last token
 	doc     *Document
 }
 
-// next gives the next token; nil is the null of JSON.
+// next returns the next token and updates the line number. A JSON null is a nil token.
 func (j *jsonReader) next() (json.Token, error) {
 	t, err := j.decoder.Token()
 	if end := int(j.decoder.InputOffset()); err == nil {
@@ -45,7 +46,7 @@ func (j *jsonReader) next() (json.Token, error) {
 	return t, err
 }
 
-var errJSONSections = errors.New(`options stand in a section: write {"cohort": {"NAME": "VALUE"}}`)
+var errJSONSections = errors.New(`options must be inside a section, as in {"cohort": {"NAME": "VALUE"}}`)
 
 func (j *jsonReader) readSections() error {
 	if t, err := j.next(); err != nil || t != json.Delim('{') {
@@ -81,7 +82,7 @@ func (j *jsonReader) readSections() error {
 		return err
 	}
 	if _, err := j.next(); !errors.Is(err, io.EOF) {
-		return errors.New("this is no JSON: something stands behind the end")
+		return errors.New("invalid JSON: unexpected data after the top-level object")
 	}
 	return nil
 }
@@ -128,14 +129,14 @@ func (j *jsonReader) readValue(section, key string, t json.Token) error {
 	case nil:
 		e.Value = "0"
 	default:
-		j.doc.failIn(section, j.line, fmt.Errorf("%s is neither a text nor a list of texts", Label(key)))
+		j.doc.failIn(section, j.line, fmt.Errorf("%s must be a scalar or a list of scalars", Label(key)))
 		return j.skip()
 	}
 	j.doc.Entries = append(j.doc.Entries, e)
 	return nil
 }
 
-// skip passes over the rest of what has just been opened.
+// skip consumes the rest of the object or array whose opening token was just read.
 func (j *jsonReader) skip() error {
 	for depth := 1; depth > 0; {
 		t, err := j.next()

@@ -1,7 +1,7 @@
 package syntax
 
-// IsName tells whether s looks like the name of an option or a variable, so that it may be repeated in a
-// message: anything else could be a secret that slipped.
+// IsName reports whether s looks like an option or variable name: 1 to 64 letters, digits, '-', '_' or '.'. Only such
+// keys are quoted in messages, because other text could be a misplaced secret.
 func IsName(s string) bool {
 	if s == "" || len(s) > 64 {
 		return false
@@ -16,10 +16,10 @@ func IsName(s string) bool {
 	return true
 }
 
-// Label names an option at the head of a message.
+// Label returns key for use in a message, or a generic label if key is not a valid name.
 func Label(key string) string {
 	if IsName(key) {
 		return key
 	}
-	return "this"
+	return "(invalid name)"
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// parseXML reads the elements in <uwsgi> and <cohort>, at any depth: each is an option, an empty one is 1. An id makes
-// them a section of that name.
+// parseXML parses the <uwsgi> and <cohort> elements, at any depth, as sections. Each child element is an option, and an
+// empty one has the value 1. An id attribute overrides the section name.
 func parseXML(text string) (doc Document) {
 	decoder := xml.NewDecoder(strings.NewReader(text))
 	section, inside := "", false
@@ -21,10 +21,10 @@ func parseXML(text string) (doc Document) {
 		case errors.Is(err, io.EOF):
 			return doc
 		case errors.As(err, &syntaxErr):
-			doc.fail(syntaxErr.Line, fmt.Errorf("this is no XML: %s", syntaxErr.Msg))
+			doc.fail(syntaxErr.Line, fmt.Errorf("invalid XML: %s", syntaxErr.Msg))
 			return doc
 		case err != nil:
-			doc.fail(line, fmt.Errorf("this is no XML: %w", err))
+			doc.fail(line, fmt.Errorf("invalid XML: %w", err))
 			return doc
 		}
 		switch t := token.(type) {
@@ -43,7 +43,7 @@ func parseXML(text string) (doc Document) {
 				doc.Sections = append(doc.Sections, section)
 			}
 		case xml.EndElement:
-			inside = false // Resolve options addXMLOption takes the end, and outside nothing is inside
+			inside = false // ends a section, because addXMLOption consumes the end tags of options
 		}
 	}
 }
@@ -55,12 +55,12 @@ func (d *Document) addXMLOption(decoder *xml.Decoder, section, name string) {
 		Inner []struct{} `xml:",any"`
 	}
 	if err := decoder.DecodeElement(&body, &xml.StartElement{Name: xml.Name{Local: name}}); err != nil {
-		return // the next token tells of it
+		return // the next call to Token returns the error
 	}
 	value := strings.TrimSpace(body.Text)
 	switch {
 	case len(body.Inner) > 0:
-		d.failIn(section, line, fmt.Errorf("%s holds further elements, and no option does", Label(name)))
+		d.failIn(section, line, fmt.Errorf("option %s must not contain child elements", Label(name)))
 		return
 	case value == "":
 		value = "1"

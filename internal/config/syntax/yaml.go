@@ -9,9 +9,9 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// parseYAML reads mappings of options, one for each section. What repeats is a list, or stands there again; where
-// the order of different options counts, a section may be a list of mappings too. Scalars are taken as they are
-// written, whatever YAML takes them for.
+// parseYAML parses a YAML mapping of section names to mappings of options. An option is repeated with a list or a
+// duplicate key. A section may also be a list of mappings, to order different options. Scalars are taken verbatim,
+// without YAML type conversion.
 func parseYAML(text string) (doc Document) {
 	defer doc.clampLines(1 + strings.Count(text, "\n"))
 	decoder := yaml.NewDecoder(strings.NewReader(text))
@@ -33,7 +33,7 @@ func parseYAML(text string) (doc Document) {
 func (d *Document) addYAMLSections(top *yaml.Node) {
 	if top.Kind != yaml.MappingNode {
 		if top.Value != "" || len(top.Content) > 0 {
-			d.fail(top.Line, errors.New("options stand in a section: write cohort: and indent them below it"))
+			d.fail(top.Line, errors.New("options must be inside a section; add cohort: and indent them below it"))
 		}
 		return
 	}
@@ -46,14 +46,14 @@ func (d *Document) addYAMLSections(top *yaml.Node) {
 		case yaml.SequenceNode:
 			for _, item := range body.Content {
 				if item.Kind != yaml.MappingNode {
-					d.failIn(name, item.Line, errors.New("an option is written as NAME: VALUE"))
+					d.failIn(name, item.Line, errors.New("expected NAME: VALUE"))
 					continue
 				}
 				d.addYAMLOptions(name, item)
 			}
 		default:
 			if body.Value != "" {
-				d.failIn(name, body.Line, fmt.Errorf("section %s holds no options: write them as NAME: VALUE, indented below it", Label(name)))
+				d.failIn(name, body.Line, fmt.Errorf("section %s must contain options, written as NAME: VALUE and indented below it", Label(name)))
 			}
 		}
 	}
@@ -72,11 +72,11 @@ func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 				v = v.Alias
 			}
 			if key.Kind != yaml.ScalarNode || v.Kind != yaml.ScalarNode {
-				d.failIn(section, line, fmt.Errorf("%s is neither a text nor a list of texts", Label(key.Value)))
+				d.failIn(section, line, fmt.Errorf("%s must be a scalar or a list of scalars", Label(key.Value)))
 				continue
 			}
 			if v == value || v == value.Alias {
-				line = key.Line // a value may begin below its name
+				line = key.Line // the value may start on a later line than its key
 			}
 			d.Entries = append(d.Entries, Entry{
 				Line: line, Section: section,
@@ -87,7 +87,8 @@ func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 	}
 }
 
-// clampLines keeps places in the file: to YAML there are more line breaks than to everybody else.
+// clampLines limits line numbers to the number of lines in the file. YAML counts more characters than newline as line
+// breaks.
 func (d *Document) clampLines(lines int) {
 	for i := range d.Entries {
 		d.Entries[i].Line = min(d.Entries[i].Line, lines)
@@ -97,11 +98,11 @@ func (d *Document) clampLines(lines int) {
 	}
 }
 
-// yamlError takes the place off an error of the library.
+// yamlError splits an error from the YAML library into its line number and its message.
 func yamlError(err error) (line int, cause error) {
 	var loadErr *yaml.LoadError
 	if errors.As(err, &loadErr) {
-		return loadErr.Mark.Line, fmt.Errorf("this is no YAML: %s", loadErr.Message)
+		return loadErr.Mark.Line, fmt.Errorf("invalid YAML: %s", loadErr.Message)
 	}
-	return 0, fmt.Errorf("this is no YAML: %w", err)
+	return 0, fmt.Errorf("invalid YAML: %w", err)
 }
