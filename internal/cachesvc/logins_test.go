@@ -27,7 +27,7 @@ func TestTheCacheOfFailuresIsNobodys(t *testing.T) {
 	if err := os.WriteFile(file, []byte("[cohort]\ncache2 = name="+failuresCache.Name+",items=1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := config.Load(file, nil, os.LookupEnv); err == nil || !strings.Contains(err.Error(), "is no name") {
+	if _, err := config.Load(file, nil, os.LookupEnv); err == nil || !strings.Contains(err.Error(), "invalid name") {
 		t.Errorf("a cache named %s is loaded: %v", failuresCache.Name, err)
 	}
 	if err := failuresCache.Check(); err != nil {

@@ -22,7 +22,7 @@ func TestConvertScripts(t *testing.T) {
 		for _, r := range c.Remarks {
 			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.What + ": " + r.Why + "\n")
 		}
-		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "mistakes", Data: []byte(joinLines(c.Mistakes))}}
+		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "errors", Data: []byte(joinLines(c.Mistakes))}}
 		if !c.Same && len(c.Mistakes) == 0 && part["differs"] == "" {
 			t.Errorf("the output is not equivalent to the input:\n%s", c.Text)
 		}

@@ -26,7 +26,7 @@ func (p *statsParser) options() []option {
 		{name: "stats-minified", aliases: []string{"stats-min"}, help: "write the statistics on one line", kind: kindBool, set: setBool(&s.Minified)},
 		{name: "stats-no-cores", help: "omit the cores (request slots) from the statistics", kind: kindBool, set: setBool(&s.NoCores)},
 		{name: "stats-no-metrics", help: "omit the metrics from the statistics", kind: kindBool, set: setBool(&s.NoMetrics)},
-		{name: "stats-vars", help: "include the variables of in-flight requests, except those that may hold secrets", kind: kindBool, set: setBool(&s.Vars)},
+		{name: "stats-vars", help: "include the variables of in-flight requests, except those that may be sensitive", kind: kindBool, set: setBool(&s.Vars)},
 		{name: "http-metrics", help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; :PORT listens on loopback only", set: p.statsAddress(&s.Pages, &s.PagesWhere)},
 		{name: "enable-metrics", help: "accepted; metrics are always enabled", kind: kindBool, noOp: true, set: ignore},
 	}
