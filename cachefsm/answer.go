@@ -7,24 +7,24 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// ErrNoLeader says that nobody can agree on anything right now; asking again later may help.
+// ErrNoLeader is returned when the group has no known leader and cannot commit anything. A later retry may succeed.
 var ErrNoLeader = errors.New("cachefsm: no leader")
 
-// ErrUnknown says that the op was sent and nothing was heard: it may or may not have been applied.
+// ErrOutcomeUnknown is returned when an op was sent but no result came back. The op may or may not have been applied.
 var ErrUnknown = errors.New("cachefsm: outcome unknown")
 
-// ErrClosed says that the group has ended, or has not started.
+// ErrClosed is returned when the group has shut down or has not started.
 var ErrClosed = errors.New("cachefsm: group is not running")
 
-// Statuses of an answer to a forwarded chunk. They travel between nodes: numbers are never reused.
+// Status codes in the reply to a forwarded chunk. They are sent between nodes, so a number is never reused.
 const (
-	statusOK        = 0 // results follow
-	statusNotLeader = 1 // who is, as far as known, follows; nothing was applied
-	statusUnknown   = 2 // leadership went away meanwhile: send the same chunk again
-	statusBad       = 3 // the chunk cannot be read here
+	statusOK        = 0 // followed by the results
+	statusNotLeader = 1 // followed by the leader's ID, if known; nothing was applied
+	statusUnknown   = 2 // leadership was lost during the request; resend the same chunk
+	statusBad       = 3 // the receiver cannot decode the chunk
 )
 
-// answer is what a leader says to a chunk.
+// forwardReply is the reply to a chunk of ops that a node forwarded to the leader.
 type answer struct {
 	status  byte
 	leader  string
@@ -42,10 +42,11 @@ func (a answer) encode(limit int) []byte {
 	return []byte{a.status}
 }
 
-// parseAnswer reads an answer to a chunk of count ops. Results may be fewer: answers have a limit.
+// parseForwardReply decodes the reply to a chunk of count ops. The reply may hold fewer than count results, because its
+// size is limited.
 func parseAnswer(b []byte, count int) (a answer, err error) {
 	if len(b) == 0 {
-		return a, errors.New("empty answer")
+		return a, errors.New("empty reply")
 	}
 	a.status = b[0]
 	switch a.status {
@@ -53,16 +54,16 @@ func parseAnswer(b []byte, count int) (a answer, err error) {
 		var ok bool
 		a.results, ok = op.ParseResults(make([]op.Result, 0, min(count, len(b))), b[1:], count)
 		if !ok || len(a.results) == 0 && count > 0 {
-			return a, errors.New("answer cannot be read")
+			return a, errors.New("malformed reply")
 		}
 	case statusNotLeader:
 		r := op.Read(b[1:])
 		if a.leader = string(r.Bytes()); !r.Done() {
-			return a, errors.New("answer cannot be read")
+			return a, errors.New("malformed reply")
 		}
 	case statusUnknown:
 	default:
-		return a, fmt.Errorf("chunk refused with status %d", a.status)
+		return a, fmt.Errorf("forwarded ops rejected with status %d", a.status)
 	}
 	return a, nil
 }

@@ -10,23 +10,24 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Backup writes the group's state as it is on this node, which Restore reads, and returns its index. With fresh it has
-// everything that was answered anywhere before Backup was called, and needs a majority; otherwise it may be behind.
+// Backup writes this node's copy of the state to w, in the format that Restore reads, and returns the last log index.
+// If linearizable is set, the backup includes every write that any node acknowledged before the call, which requires a
+// quorum. Otherwise it may be stale.
 func (g *Group) Backup(ctx context.Context, w io.Writer, fresh bool) (index uint64, err error) {
 	if fresh {
 		if err := g.sync(ctx); err != nil {
 			return 0, fmt.Errorf("back up group %s: %w", g.o.Name, err)
 		}
 	}
-	// The index is for the order of epochs only, and may be too great.
+	// The returned index may be later than the snapshot. That is safe: it is only used to keep epochs increasing.
 	if err := g.machine.freeze().write(w); err != nil {
 		return 0, fmt.Errorf("back up group %s: %w", g.o.Name, err)
 	}
 	return g.raft.LastIndex(), nil
 }
 
-// sync has an op of its own agreed, which no table knows, and waits until that has come here: then everything before
-// has, too.
+// catchUpLocally commits a no-op and waits until this node has applied it. All earlier entries have then been applied
+// here too.
 func (g *Group) sync(ctx context.Context) error {
 	for {
 		seq := g.seq.Add(1)
@@ -46,7 +47,7 @@ func (g *Group) sync(ctx context.Context) error {
 	}
 }
 
-// appliedHere waits until an op of this node is in its own table.
+// waitApplied blocks until the local FSM has applied this node's op with sequence number seq.
 func (g *Group) appliedHere(ctx context.Context, seq uint64) error {
 	for {
 		applied := g.Applied()
@@ -61,7 +62,7 @@ func (g *Group) appliedHere(ctx context.Context, seq uint64) error {
 	}
 }
 
-// remembers says whether an op of a client was applied, however long ago.
+// hasApplied reports whether the client's op seq was applied, even if its result has left the deduplication window.
 func (m *machine) remembers(client string, seq uint64) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

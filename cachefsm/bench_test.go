@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// tcp is raft's streams over loopback, and frames over one connection a peer: what cluster does, without TLS.
+// tcpTransport carries raft streams and frames over loopback TCP, like the cluster package but without TLS.
 type tcp struct {
 	net.Listener
 	b  *tcpBook
@@ -40,7 +40,7 @@ func (t *tcp) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	return net.DialTimeout("tcp", addr, timeout)
 }
 
-// Call sends a frame over a real connection to the other node's echo and hands it over there.
+// Call sends a frame to the other node over a TCP connection and waits for the reply.
 func (t *tcp) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
 	l, err := t.b.link(t.id, to)
 	if err != nil {
@@ -49,7 +49,7 @@ func (t *tcp) Call(ctx context.Context, to string, kind uint8, payload []byte) (
 	return l.call(ctx, kind, payload)
 }
 
-// tcpLink is one connection from one node to another; calls are told apart by a number.
+// tcpLink is a connection from one node to another. Replies are matched to calls by ID.
 type tcpLink struct {
 	mu      sync.Mutex
 	c       net.Conn
@@ -157,7 +157,7 @@ func (l *tcpLink) call(ctx context.Context, kind uint8, payload []byte) ([]byte,
 	}
 }
 
-// diskCluster is three groups in this process, on files and TCP over loopback.
+// diskCluster starts three nodes in this process, with on-disk stores and loopback TCP.
 func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 	b.Helper()
 	book := &tcpBook{addrs: map[string]string{}, group: map[string]*Group{}, links: map[string]*tcpLink{}}
@@ -213,7 +213,7 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 	return leader, follower
 }
 
-// callers shares b.N ops among n goroutines.
+// runCallers spreads b.N ops over n goroutines.
 func callers(b *testing.B, n int, do func(i int) error) {
 	b.Helper()
 	b.ReportAllocs()
@@ -238,8 +238,8 @@ func callers(b *testing.B, n int, do func(i int) error) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
 }
 
-// BenchmarkWrites is the strict path: packed as Do does it, from the leader and from a follower, and beside it
-// one entry for each op.
+// BenchmarkWrites measures replicated writes: batched by Do on the leader and on a follower, and unbatched with one
+// entry per op.
 func BenchmarkWrites(b *testing.B) {
 	for _, wal := range []bool{false, true} {
 		name := map[bool]string{false: "bolt", true: "wal"}[wal]
@@ -268,7 +268,8 @@ func BenchmarkWrites(b *testing.B) {
 	}
 }
 
-// BenchmarkPackedOverSingle tells the ratio at 1024 callers, measured in turns.
+// BenchmarkPackedOverSingle reports the throughput ratio of batched to unbatched writes with 1024 callers, measured
+// alternately.
 func BenchmarkPackedOverSingle(b *testing.B) {
 	leader, _ := diskCluster(b, false)
 	o := inc("client-192.168.100.7")
@@ -330,7 +331,7 @@ func BenchmarkFreshReads(b *testing.B) {
 	})
 }
 
-// BenchmarkDo is what the batcher costs by itself: a cluster of one, in memory.
+// BenchmarkDo measures the overhead of the batcher in an in-memory single-node cluster.
 func BenchmarkDo(b *testing.B) {
 	g, err := Open(Options{Name: "cache", ID: "n1", Table: cache.New()})
 	if err != nil {
@@ -358,7 +359,7 @@ func BenchmarkDo(b *testing.B) {
 	}
 }
 
-// BenchmarkMachineApply is an entry of 512 ops, with sessions.
+// BenchmarkFSMApply applies entries of 512 ops, including session bookkeeping.
 func BenchmarkMachineApply(b *testing.B) {
 	m := newCacheMachine()
 	ops := make([][]byte, 512)

@@ -7,25 +7,27 @@ import (
 	"strings"
 )
 
-// Candidate is what a node that could start a cluster says of itself.
+// BootstrapCandidate is the gossiped state of a node that could take part in bootstrapping a cluster.
 type Candidate struct {
 	ID        string
-	Expect    int    // how many nodes the cluster starts with
-	Fresh     bool   // it has no state
-	ClusterID string // of the cluster it belongs to; empty: none
-	Client    bool   // it never votes
-	Sees      string // MemberSet of those it sees
+	Expect    int    // number of nodes required to bootstrap (cluster-expect)
+	Fresh     bool   // the node has no raft state
+	ClusterID string // cluster that the node belongs to; empty if none
+	Client    bool   // the node never becomes a voter
+	Sees      string // MemberDigest of the nodes that this node can see
 }
 
-// MemberSet names a set of nodes: two nodes that see the same nodes name them alike.
+// MemberDigest returns a short hash of a set of node IDs, regardless of their order. Nodes compare digests to check
+// that they see the same members.
 func MemberSet(ids []string) string {
 	sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(ids)), "\n")))
 	return hex.EncodeToString(sum[:8])
 }
 
-// ShouldBootstrap decides whether self starts the cluster, and with which voters. Only one node ever may:
-// the lowest id, once as many as expected, all without state, say the same number and see the same nodes,
-// and nobody knows of a cluster. all holds self too.
+// ShouldBootstrap reports whether self should bootstrap the cluster, and with which voters. all must include self.
+//
+// At most one node may ever bootstrap. It is the node with the lowest ID, and only when at least expect candidates are
+// present, they all expect the same number and see the same members, and no node has raft state or a cluster ID.
 func ShouldBootstrap(self Candidate, all []Candidate, expect int) (voters []string, ok bool) {
 	if expect < 1 || self.Client {
 		return nil, false
@@ -49,7 +51,7 @@ func ShouldBootstrap(self Candidate, all []Candidate, expect int) (voters []stri
 	}
 	n := min(len(voters), maxVoters)
 	if n == maxVoters-1 {
-		n-- // see promoteReady
+		n-- // avoid six voters; see promoteCaughtUp
 	}
 	return voters[:n], true
 }

@@ -16,7 +16,7 @@ import (
 
 var kinds = Kinds{Apply: 1, Read: 2, Term: 3, Forget: 4}
 
-// bubbleClock is the boot clock of a bubble.
+// bubbleClock is a boot clock that follows the virtual time of a synctest bubble.
 type bubbleClock struct{ start time.Time }
 
 func (c bubbleClock) Now() clock.Reading {
@@ -24,7 +24,7 @@ func (c bubbleClock) Now() clock.Reading {
 	return clock.Reading{Boot: d, Mono: d, Raw: d}
 }
 
-// rig is a cluster of groups in one process.
+// testCluster is a cluster of Groups in one process.
 type rig struct {
 	t     testing.TB
 	w     *world
@@ -49,7 +49,7 @@ func newRig(t testing.TB, tune func(*Options)) *rig {
 	return r
 }
 
-// cluster starts n nodes and waits for a leader and for a cache called c.
+// startCluster starts n nodes, waits for a leader and defines a cache named c.
 func cluster(t testing.TB, n int, tune func(*Options)) *rig {
 	r := newRig(t, tune)
 	var ids []string
@@ -90,7 +90,7 @@ func (r *rig) start(id string) *member {
 	return m
 }
 
-// kill takes a node away without a farewell.
+// kill partitions a node and then stops it, so that it cannot transfer leadership.
 func (r *rig) kill(id string) {
 	r.w.cutOff(id)
 	m := r.nodes[id]
@@ -124,17 +124,17 @@ func (r *rig) stop() {
 	clear(r.nodes)
 }
 
-// eventually looks until ok, for a minute.
+// eventually polls ok for up to a minute.
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within a minute: %s", what)
+			t.Fatalf("timed out after a minute waiting until %s", what)
 		}
 	}
 }
 
-// leader is the node that leads, or nil.
+// leader returns the current leader, or nil.
 func (r *rig) leader() *member {
 	for _, m := range r.nodes {
 		if _, ok := m.g.Leading(); ok {
@@ -144,10 +144,10 @@ func (r *rig) leader() *member {
 	return nil
 }
 
-// waitLeader waits until one node leads and all that are not cut off know it.
+// waitLeader waits until there is a leader and all nodes that it can reach know it.
 func (r *rig) waitLeader() (led *member) {
 	r.t.Helper()
-	eventually(r.t, "all know one leader", func() bool {
+	eventually(r.t, "all nodes know the same leader", func() bool {
 		if led = r.leader(); led == nil {
 			return false
 		}
@@ -161,20 +161,20 @@ func (r *rig) waitLeader() (led *member) {
 	return led
 }
 
-// sameIndex waits until all nodes have applied the same.
+// waitSameIndex waits until all nodes have the same applied index.
 func (r *rig) sameIndex() {
 	r.t.Helper()
-	eventually(r.t, "all have applied the same", func() bool {
+	eventually(r.t, "all nodes have the same applied index", func() bool {
 		seen := map[uint64]bool{}
 		for _, m := range r.nodes {
 			seen[m.g.raft.AppliedIndex()] = true
 		}
 		return len(seen) == 1
 	})
-	time.Sleep(time.Millisecond) // the table follows at once
+	time.Sleep(time.Millisecond) // let the FSM goroutine catch up with raft's applied index
 }
 
-// follower is some node that does not lead.
+// follower returns a node that is not the leader.
 func (r *rig) follower() *member {
 	led := r.waitLeader()
 	ids := []string{}
@@ -188,7 +188,7 @@ func (r *rig) follower() *member {
 
 func (r *rig) transfer(to string) {
 	r.t.Helper()
-	eventually(r.t, "leadership goes to "+to, func() bool {
+	eventually(r.t, "leadership is transferred to "+to, func() bool {
 		led := r.leader()
 		if led == nil {
 			return false
@@ -202,7 +202,7 @@ func (r *rig) transfer(to string) {
 	r.waitLeader()
 }
 
-// ctx ends after d; nothing waits for its cancel.
+// ctx returns a context that expires after d. Test cleanup cancels it.
 func (r *rig) ctx(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	r.t.Cleanup(cancel)
@@ -229,12 +229,12 @@ func (r *rig) read(id string, o []byte, fresh bool) op.Result {
 
 func inc(key string) []byte { return cache.Math("c", key, cache.Inc, 1, 0) }
 
-// counted is what concurrent callers were told by one counter.
+// counterResults collects the results of concurrent increments of one counter.
 type counted struct {
 	mu      sync.Mutex
 	got     []int64
 	unknown int // ops that may or may not have been applied
-	refused int // ops that were not
+	refused int // ops that were certainly not applied
 }
 
 func (c *counted) note(res op.Result, err error) {
@@ -250,21 +250,21 @@ func (c *counted) note(res op.Result, err error) {
 	}
 }
 
-// check compares what callers were told with what the counter holds at last.
+// check verifies the collected results against the counter's final value.
 func (c *counted) check(t testing.TB, final int64) {
 	t.Helper()
 	slices.Sort(c.got)
 	for i := 1; i < len(c.got); i++ {
 		if c.got[i] == c.got[i-1] {
-			t.Fatalf("two callers were told %d", c.got[i])
+			t.Fatalf("two increments returned %d", c.got[i])
 		}
 	}
 	if n := int64(len(c.got)); final < n || final > n+int64(c.unknown) {
-		t.Fatalf("the counter holds %d after %d answered and %d unanswered increments", final, n, c.unknown)
+		t.Fatalf("counter = %d after %d acknowledged increments and %d with unknown outcome", final, n, c.unknown)
 	}
 }
 
-// handClock is moved by hand.
+// manualClock is a clock that the test sets.
 type handClock struct{ boot time.Duration }
 
 func (c *handClock) Now() clock.Reading {

@@ -6,32 +6,32 @@ import (
 	"time"
 )
 
-// Config is what the ini says of the two raft groups.
+// Config holds the configuration options of the control and cache raft groups.
 type Config struct {
-	WAL            bool          // raft-log = wal instead of bolt
-	Reap           time.Duration // how long a voter that is lost keeps its seat; 24 h
-	ControlTimeout time.Duration // heartbeat, election and leader lease of the control group; 500 ms
-	CacheTimeout   time.Duration // the same of the cache group; 1 s
+	WAL            bool          // store the log in raft-wal instead of bolt (raft-log = wal)
+	Reap           time.Duration // how long a dead voter stays a member; default 24 h
+	ControlTimeout time.Duration // heartbeat, election and leader lease timeout of the control group; default 500 ms
+	CacheTimeout   time.Duration // the same timeouts for the cache group; default 1 s
 }
 
-// Timeouts shorter than this make elections out of every hiccup, longer ones leave a cluster without a leader
-// for longer than anybody waits.
+// Limits of the Config durations. With a shorter timeout every brief delay causes an election; with a longer one the
+// cluster stays without a leader for longer than clients wait.
 const (
 	minTimeout = 50 * time.Millisecond
 	maxTimeout = 30 * time.Second
 	minReap    = time.Minute
 )
 
-// Check says everything that is wrong with c. A timeout of 0 is the default.
+// Check validates c and returns all errors, joined. A zero duration selects the default.
 func (c Config) Check() error {
 	var errs []error
 	for name, d := range map[string]time.Duration{"control-timeout": c.ControlTimeout, "cache-timeout": c.CacheTimeout} {
 		if d != 0 && (d < minTimeout || d > maxTimeout) {
-			errs = append(errs, fmt.Errorf("%s = %v: use %v to %v", name, d, minTimeout, maxTimeout))
+			errs = append(errs, fmt.Errorf("%s = %v: must be between %v and %v", name, d, minTimeout, maxTimeout))
 		}
 	}
 	if c.Reap != 0 && c.Reap < minReap {
-		errs = append(errs, fmt.Errorf("cluster-reap = %v: a node that restarts would lose its vote; use %v or more", c.Reap, minReap))
+		errs = append(errs, fmt.Errorf("cluster-reap = %v: a restarting node would be removed from the voters; use %v or more", c.Reap, minReap))
 	}
 	return errors.Join(errs...)
 }

@@ -19,25 +19,27 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 )
 
-// disk is raft's log, term and vote, watched. After the first write that failed nothing is known about what
-// the disk holds, and nothing is tried again on it: the group ends, and a restart finds out. What raft was
-// told to be written before stays acknowledged, what failed is never acknowledged.
+// raftStorage wraps raft's log store and stable store (term and vote) to detect failed and stalled writes.
+//
+// After a failed write the contents of the disk are unknown, so nothing is retried: the group shuts down, and the next
+// start reads what was persisted. Writes that succeeded earlier stay acknowledged, and a failed write is never
+// acknowledged.
 type disk struct {
 	logs      raft.LogStore
 	stable    raft.StableStore
 	snapshots raft.SnapshotStore
-	dir       string // of the files; empty: there are none
+	dir       string // directory of the stores; empty if they are in memory
 	last      atomic.Pointer[raft.SnapshotMeta]
-	voteTerm  uint64 // of the vote that is about to be stored
+	voteTerm  uint64 // term of the vote that Set is about to store
 	files     []io.Closer
 	log       *slog.Logger
-	needed    func() uint64 // the first entry that others still need of a log that is about to be shortened
+	needed    func() uint64 // returns the first index that log compaction must keep for followers
 
 	opened time.Time
-	since  atomic.Int64 // when the write began that is under way, after opened; 0: there is none
+	since  atomic.Int64 // start of the write in progress, relative to opened; 0 if idle
 	writes lately
-	armed  atomic.Bool // raft runs: the routines that call are its own
-	ending atomic.Bool // raft is told to end. Its heartbeats may still write
+	armed  atomic.Bool // raft has started, so the calling goroutines are raft's
+	ending atomic.Bool // raft is shutting down; its heartbeat handler may still write
 	once   sync.Once
 	failed chan struct{}
 	err    error
@@ -72,11 +74,11 @@ func (d *disk) fail(doing string, err error) error {
 	d.once.Do(func() {
 		d.err = fmt.Errorf("%s: %w", doing, err)
 		close(d.failed)
-		mend := "free or repair it and restart"
+		mend := "free disk space or repair the disk, then restart the node"
 		if errors.Is(err, wal.ErrSealed) {
-			mend = "the machine failed while it wrote the log, which takes nothing more: begin with an empty data directory, and the node joins anew"
+			mend = "a crash during a write left the raft log sealed; restart with an empty data directory to rejoin as a new node"
 		}
-		d.log.Error("disk failed, leaving the group; "+mend, "doing", doing, "err", err)
+		d.log.Error("raft storage failed; leaving the group: "+mend, "op", doing, "err", err)
 	})
 	return err
 }
@@ -90,10 +92,11 @@ func (d *disk) isFailed() bool {
 	}
 }
 
-// cause is why the disk failed; only for those who saw that it did.
+// cause returns the error that made the storage fail. It may only be called after failed is closed.
 func (d *disk) cause() error { return d.err }
 
-// broken is true once a write has failed: the disk may have come back, its contents are in doubt.
+// writeError returns the first storage error, or nil. The error is permanent: even if the disk recovers, its contents
+// cannot be trusted.
 func (d *disk) broken() error {
 	if d.isFailed() {
 		return d.err
@@ -101,32 +104,32 @@ func (d *disk) broken() error {
 	return nil
 }
 
-// FirstIndex and the others are raft.LogStore.
+// FirstIndex implements raft.LogStore.
 func (d *disk) FirstIndex() (uint64, error) { return d.logs.FirstIndex() }
 
-// LastIndex is the index of the last entry.
+// LastIndex implements raft.LogStore.
 func (d *disk) LastIndex() (uint64, error) { return d.logs.LastIndex() }
 
-// GetLog reads an entry. raft panics where it cannot go on without one; here its routine ends instead, and
-// with it the group.
+// GetLog implements raft.LogStore. raft panics when it cannot read an entry that it needs, so on a read error GetLog
+// exits the calling goroutine instead and the group shuts down.
 func (d *disk) GetLog(index uint64, l *raft.Log) error {
 	err := d.logs.GetLog(index, l)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) && d.armed.Load() {
-		d.fail("read the log", err)
+		d.fail("read raft log", err)
 		runtime.Goexit()
 	}
 	return err
 }
 
-// StoreLog appends one entry.
+// StoreLog implements raft.LogStore.
 func (d *disk) StoreLog(l *raft.Log) error { return d.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs appends entries and returns when they are synced. A leader that cannot steps down.
+// StoreLogs appends entries and returns once they are synced to disk. If it fails on the leader, the leader steps down.
 func (d *disk) StoreLogs(ls []*raft.Log) error {
-	return d.write("append to the log", func() error { return d.logs.StoreLogs(ls) })
+	return d.write("append to raft log", func() error { return d.logs.StoreLogs(ls) })
 }
 
-// write is for what raft waits for with all else that it does.
+// write runs a store operation that blocks raft's main loop, and records its latency and any failure.
 func (d *disk) write(doing string, write func() error) error {
 	if err := d.broken(); err != nil {
 		return err
@@ -139,32 +142,35 @@ func (d *disk) write(doing string, write func() error) error {
 	return d.fail(doing, err)
 }
 
-// mostWrite is how long a write may take before somebody else should lead. It is well below the time that a lord has left when
-// its lease is not renewed.
+// stallThreshold is how long a disk write may take before the leader should be replaced. It is well below the time that
+// a lord has left when its lease is not renewed.
 const mostWrite = 2 * time.Second
 
-// stands says that a write takes so long that nobody may count on this disk. One that is always slow is better than none.
+// isStalled reports whether the write in progress has taken so long that the disk counts as hung. The threshold grows
+// with the recent write latency, because a disk that is always slow is better than none.
 func (d *disk) stands() bool {
 	since := d.since.Load()
 	return since != 0 && time.Since(d.opened)-time.Duration(since) > max(mostWrite, 4*d.writes.least())
 }
 
-// DeleteRange takes away entries that are in a snapshot, or that a newer leader overrides.
+// DeleteRange deletes entries that a snapshot covers or that conflict with a newer leader's log.
 func (d *disk) DeleteRange(from, to uint64) error {
 	if err := d.broken(); err != nil {
 		return err
 	}
-	from = max(from, 1) // it is 0 where there are none, after which raft's store in memory has 2^64-1
+	from = max(from, 1) // raft passes 0 for an empty log, which makes InmemStore's last index wrap to 2^64-1
 	if to = min(to, d.needed()-1); to < from {
-		return nil // raft asks for these, too, the next time
+		return nil // raft includes these entries in its next compaction
 	}
-	return d.fail("shorten the log", d.logs.DeleteRange(from, to))
+	return d.fail("truncate raft log", d.logs.DeleteRange(from, to))
 }
 
-// IsMonotonic is what raft asks once it has installed a snapshot: yes clears the log, no shortens it as ever. If the log has the
-// snapshot's last entry, too, or goes on right behind it, the snapshot came late or twice, and what stands behind is acknowledged.
-// If not, all of the log goes: it may end with what a lost leader appended and nobody agreed on, and this node would send that to
-// others when it leads.
+// IsMonotonic tells raft, after it has installed a snapshot, whether to discard the whole log (true) or to compact it
+// as usual (false).
+//
+// If the log contains the snapshot's last entry, or continues directly after it, the snapshot was delayed or
+// duplicated. The later entries have been acknowledged and must be kept. Otherwise the whole log is discarded: it may
+// end with uncommitted entries of a deposed leader, which this node would replicate if it became leader.
 func (d *disk) IsMonotonic() bool {
 	all, err := d.snapshots.List()
 	if err != nil || len(all) == 0 {
@@ -177,29 +183,29 @@ func (d *disk) IsMonotonic() bool {
 	return err == nil && last.Term != all[0].Term
 }
 
-// received is where snapshots are kept, with an eye on those that others send: raft reads one to its end before it does anything
-// else, even vote.
+// guardedSnapshotStore wraps a raft.SnapshotStore to reject outdated snapshots and to time out stalled transfers. The
+// timeout matters because raft reads an incoming snapshot to the end before it does anything else, even vote.
 type received struct {
 	raft.SnapshotStore
 	patience time.Duration
-	hangUp   func() // closes the connections that others have made
+	hangUp   func() // closes all inbound raft connections
 	disk     *disk
 }
 
-// Create refuses a snapshot that is older than the last one. It comes from a connection that was given up, and raft would go back
-// to it, where the entries behind it are gone.
+// Create starts a snapshot, unless it is older than the latest one. Such a snapshot comes from an abandoned connection,
+// and raft would roll back to it although the entries that follow it have been compacted.
 func (s received) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
 	if all, err := s.List(); err == nil && len(all) > 0 && index < all[0].Index {
 		s.hangUp()
-		return nil, fmt.Errorf("it ends at entry %d, and the last one at %d", index, all[0].Index)
+		return nil, fmt.Errorf("snapshot at index %d is older than the latest snapshot at index %d", index, all[0].Index)
 	}
 	sink, err := s.SnapshotStore.Create(v, index, term, c, at, trans)
 	return &receivingSink{sink, s, raft.SnapshotMeta{Index: index, Term: term}}, err
 }
 
-var errEnding = errors.New("the group ends")
+var errEnding = errors.New("raft group is shutting down")
 
 type receivingSink struct {
 	raft.SnapshotSink
@@ -207,16 +213,17 @@ type receivingSink struct {
 	meta  raft.SnapshotMeta
 }
 
-// Close ends a snapshot, which is the last one from then on.
+// Close completes the snapshot and records it as the latest.
 func (s *receivingSink) Close() error {
 	err := s.SnapshotSink.Close()
-	if last := s.store.disk.last.Load(); err == nil && (last == nil || last.Index <= s.meta.Index) { // one's own may end after one that was sent
+	if last := s.store.disk.last.Load(); err == nil && (last == nil || last.Index <= s.meta.Index) { // a local snapshot may finish after a newer one was received
 		s.store.disk.last.Store(&s.meta)
 	}
 	return err
 }
 
-// Write is for this node's own snapshots. With a large table one takes longer than the leases last that wait for the group's end.
+// Write writes part of a locally taken snapshot, and fails once the group is shutting down. A large snapshot would
+// otherwise delay the shutdown until leases expire.
 func (s *receivingSink) Write(b []byte) (int, error) {
 	if s.store.disk.ending.Load() {
 		return 0, errEnding
@@ -224,24 +231,26 @@ func (s *receivingSink) Write(b []byte) (int, error) {
 	return s.SnapshotSink.Write(b)
 }
 
-// Cancel gives the room back at once. raft's own syncs all of it to the disk first, and leaves it there if that is full.
+// Cancel discards the partial snapshot and frees its disk space at once. raft's own Cancel syncs the file first, and
+// leaves it behind if the disk is full.
 func (s *receivingSink) Cancel() error {
 	if s.store.disk.dir == "" {
 		return s.SnapshotSink.Cancel()
 	}
 	part := filepath.Join(s.store.disk.dir, "snapshots", s.ID()+".tmp", "state.bin")
-	_ = os.Truncate(part, 0)    // it is gone in a moment anyway
-	_ = s.SnapshotSink.Cancel() // says that the disk is full, which is why
+	_ = os.Truncate(part, 0)    // best effort: the file is removed below
+	_ = s.SnapshotSink.Cancel() // fails if the disk is full, the usual reason to cancel
 	return s.store.disk.dropParts(s.ID())
 }
 
-// ReadFrom is what raft calls for a snapshot that is sent. Who falls silent in its midst is left.
+// ReadFrom copies a snapshot that is received from the leader. If the sender stalls for idleTimeout, its connection is
+// closed.
 func (s *receivingSink) ReadFrom(r io.Reader) (int64, error) {
 	silence := time.AfterFunc(s.store.patience, s.store.hangUp)
 	defer silence.Stop()
 	return io.Copy(s.SnapshotSink, readerFunc(func(b []byte) (int, error) {
 		silence.Reset(s.store.patience)
-		defer silence.Stop() // this node's own disk may take its time
+		defer silence.Stop() // time spent writing to the local disk does not count
 		return r.Read(b)
 	}))
 }
@@ -250,9 +259,10 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
 
-// Set stores a vote, and then the term that it is for: with the new term beside an old vote, that vote would count again.
+// Set stores a vote and then its term, the reverse of raft's order. A crash between the two writes must not leave the
+// new term with the old vote, which would then count again.
 func (d *disk) Set(key, val []byte) error {
-	return d.write("store the vote", func() error {
+	return d.write("store raft vote", func() error {
 		if err := d.stable.Set(key, val); err != nil {
 			return err
 		}
@@ -260,27 +270,27 @@ func (d *disk) Set(key, val []byte) error {
 	})
 }
 
-// Get is a stored vote.
+// Get implements raft.StableStore.
 func (d *disk) Get(key []byte) ([]byte, error) { return d.stable.Get(key) }
 
-// SetUint64 stores a term. raft panics if it cannot; here its routine ends instead, before anything depends
-// on the term, and with it the group.
+// SetUint64 stores a term. raft panics if that fails, so on an error SetUint64 exits the calling goroutine before
+// anything depends on the term, and the group shuts down.
 func (d *disk) SetUint64(key []byte, val uint64) error {
-	if bytes.Equal(key, keyVoteTerm) { // Set follows at once
+	if bytes.Equal(key, keyVoteTerm) { // deferred to Set, which raft calls next
 		d.voteTerm = val
 		return nil
 	}
-	err := d.write("store the term", func() error { return d.stable.SetUint64(key, val) })
+	err := d.write("store raft term", func() error { return d.stable.SetUint64(key, val) })
 	if err != nil && d.armed.Load() {
 		runtime.Goexit()
 	}
 	return err
 }
 
-// GetUint64 is a stored term.
+// GetUint64 implements raft.StableStore.
 func (d *disk) GetUint64(key []byte) (uint64, error) { return d.stable.GetUint64(key) }
 
-// lately is how long the last writes took.
+// recentWriteLatency records the durations of the last four disk writes.
 type lately struct {
 	mu   sync.Mutex
 	last [4]time.Duration
@@ -294,15 +304,16 @@ func (l *lately) took(d time.Duration) {
 	l.next++
 }
 
-// least is what a write takes, however long one of them was held up; 0 if there were too few to say.
+// baseline returns the shortest recorded duration, so that one stalled write does not affect it. It is 0 until four
+// writes have been recorded.
 func (l *lately) least() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Min(l.last[:])
 }
 
-// memorySnapshots keeps the last whole snapshot in memory. raft's own store puts a new one in the place of the
-// old as soon as it is begun: one that is cut off in its middle would leave nothing that can be read.
+// memorySnapshotStore keeps the latest complete snapshot in memory. raft.InmemSnapshotStore replaces the old snapshot
+// as soon as a new one is created, so an interrupted transfer would leave no readable snapshot.
 type memorySnapshots struct {
 	mu   sync.Mutex
 	last *raft.InmemSnapshotStore
@@ -318,7 +329,7 @@ func (m *memorySnapshots) whole() *raft.InmemSnapshotStore {
 	return m.last
 }
 
-// Create begins a snapshot, which is the last one once it is closed.
+// Create starts a snapshot, which becomes the latest when its sink is closed.
 func (m *memorySnapshots) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, trans raft.Transport,
 ) (raft.SnapshotSink, error) {
@@ -327,21 +338,21 @@ func (m *memorySnapshots) Create(
 	return &memorySink{SnapshotSink: sink, store: m, next: next}, err
 }
 
-// List is the last snapshot, or none.
+// List returns the latest snapshot, if there is one.
 func (m *memorySnapshots) List() ([]*raft.SnapshotMeta, error) { return m.whole().List() }
 
-// Open reads the last snapshot.
+// Open opens the latest snapshot for reading.
 func (m *memorySnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return m.whole().Open(id)
 }
 
 type memorySink struct {
-	raft.SnapshotSink // whose Cancel has nothing to do: the snapshot before it is still the last
+	raft.SnapshotSink // its Cancel is a no-op, so the previous snapshot stays the latest
 	store             *memorySnapshots
 	next              *raft.InmemSnapshotStore
 }
 
-// Close makes the snapshot the last one.
+// Close makes the snapshot the latest one.
 func (s *memorySink) Close() error {
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err

@@ -27,7 +27,7 @@ import (
 
 var errFull = errors.New("no space left on device")
 
-// fullDisk fails once it is told to: every write, or the terms and votes only.
+// fullDisk is a store whose log writes or stable store writes can be made to fail.
 type fullDisk struct {
 	raft.LogStore
 	raft.StableStore
@@ -55,7 +55,7 @@ func (d *fullDisk) SetUint64(key []byte, val uint64) error {
 	return d.StableStore.SetUint64(key, val)
 }
 
-// filling makes a rig whose nodes' disks can be filled.
+// withFullDisks gives each node a fullDisk and records it in disks.
 func filling(disks map[string]*fullDisk) func(*Options) {
 	return func(o *Options) {
 		id := o.ID
@@ -66,7 +66,7 @@ func filling(disks map[string]*fullDisk) func(*Options) {
 	}
 }
 
-// gone waits until a node's Run has returned and gives its error.
+// waitExit waits for a node's Run to return and returns its error.
 func (r *rig) gone(id string) error {
 	r.t.Helper()
 	m := r.nodes[id]
@@ -76,12 +76,12 @@ func (r *rig) gone(id string) error {
 		r.w.cutOff(id)
 		return err
 	case <-time.After(time.Minute):
-		r.t.Fatalf("Run of %s goes on although its disk failed", id)
+		r.t.Fatalf("Run on %s did not return after its disk failed", id)
 		return nil
 	}
 }
 
-// A full disk costs the leader its place, and nobody what was acknowledged.
+// A leader whose disk is full loses leadership, and no acknowledged write is lost.
 func TestLeaderDiskFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*fullDisk{}
@@ -109,7 +109,7 @@ func TestLeaderDiskFull(t *testing.T) {
 		callers.Wait()
 		next := r.waitLeader()
 		final := r.read(next.id, cache.Get("c", "k"), true).Num
-		t.Logf("%d answered, %d unknown, %d refused, counter %d", len(c.got), c.unknown, c.refused, final)
+		t.Logf("%d acknowledged, %d unknown, %d rejected, counter %d", len(c.got), c.unknown, c.refused, final)
 		c.check(t, final)
 	})
 }
@@ -132,7 +132,7 @@ func TestFollowerDiskFull(t *testing.T) {
 	})
 }
 
-// raft panics if it cannot store a term. Here the group ends, and the process lives.
+// raft panics if it cannot store a term. The group must shut down without crashing the process.
 func TestTermCannotBeStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*fullDisk{}
@@ -147,7 +147,8 @@ func TestTermCannotBeStored(t *testing.T) {
 	})
 }
 
-// raft does not answer who founds a group when its disk fails meanwhile. Its routine is gone, which a bubble would take for a deadlock.
+// raft never resolves the bootstrap future if the disk fails. This test runs in real time, because synctest would
+// report the blocked goroutine as a deadlock.
 func TestFoundedOnAFullDisk(t *testing.T) {
 	disks := map[string]*fullDisk{}
 	r := newRig(t, filling(disks))
@@ -161,7 +162,7 @@ func TestFoundedOnAFullDisk(t *testing.T) {
 	}
 }
 
-// A group on real files finds everything again, and its own retries too.
+// A group with on-disk stores recovers its state, including client sessions, after a restart.
 func TestRestartOnFiles(t *testing.T) {
 	for _, wal := range []bool{false, true} {
 		t.Run(fmt.Sprintf("wal=%v", wal), func(t *testing.T) {
@@ -236,7 +237,7 @@ func TestDirectoryInUse(t *testing.T) {
 	}
 }
 
-// After one failed write nothing is written any more, even if the disk has room again: what it holds is in doubt.
+// After one failed write, all writes fail even if space is freed, because the disk's contents are unknown.
 func TestDiskStaysFailed(t *testing.T) {
 	entry := []*raft.Log{{Index: 1, Data: []byte("x")}}
 	for name, write := range map[string]func(*disk) error{
@@ -273,7 +274,7 @@ func TestDiskStaysFailed(t *testing.T) {
 	}
 }
 
-// A node that dies while it is sent a snapshot starts again with the one it had.
+// A node that crashes while receiving a snapshot restarts with its previous snapshot.
 func TestHalfASnapshotReplacesNone(t *testing.T) {
 	files, err := raft.NewFileSnapshotStore(t.TempDir(), 2, io.Discard)
 	if err != nil {
@@ -297,7 +298,7 @@ func TestHalfASnapshotReplacesNone(t *testing.T) {
 		half := write(9, "ha")
 		for range 2 {
 			if all, err := store.List(); err != nil || len(all) != 1 || all[0].Index != 5 {
-				t.Fatalf("%s: %v, %v; want the snapshot at 5 alone", name, all, err)
+				t.Fatalf("%s: %v, %v; want only the snapshot at index 5", name, all, err)
 			} else if _, from, err := store.Open(all[0].ID); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			} else if got, err := io.ReadAll(from); err != nil || string(got) != "whole" {
@@ -310,7 +311,8 @@ func TestHalfASnapshotReplacesNone(t *testing.T) {
 	}
 }
 
-// inStores runs a test in a bubble for each of these places of a log: memory, bolt, wal. keep makes a node keep its own there.
+// forEachStore runs test in a synctest bubble for each named log store: memory, bolt or wal. The function keep
+// configures a node to use that store.
 func inStores(t *testing.T, names []string, test func(t *testing.T, keep func(*Options))) {
 	for _, name := range names {
 		t.Run(name, func(t *testing.T) {
@@ -326,7 +328,7 @@ func inStores(t *testing.T, names []string, test func(t *testing.T, keep func(*O
 	}
 }
 
-// A founder may die between its first term and its first entry. The next start founds the group.
+// If a node crashes during bootstrap, between storing the term and the first entry, the next start can bootstrap again.
 func TestFoundedOnTheSecondTry(t *testing.T) {
 	inStores(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
 		disks := map[string]*fullDisk{}
@@ -343,7 +345,7 @@ func TestFoundedOnTheSecondTry(t *testing.T) {
 		r.w.heal()
 		again := r.start("n1")
 		if again.g.HasState() {
-			t.Error("it takes itself for founded")
+			t.Error("HasState = true after a failed bootstrap")
 		}
 		if err := again.g.Bootstrap([]string{"n1"}); err != nil {
 			t.Fatal(err)
@@ -352,7 +354,7 @@ func TestFoundedOnTheSecondTry(t *testing.T) {
 	})
 }
 
-// What was interrupted by a full disk or a power loss neither stays nor keeps a node from its start.
+// Partial files left by a full disk or a power loss are removed and do not prevent startup.
 func TestLeftovers(t *testing.T) {
 	dir := t.TempDir()
 	part := filepath.Join(dir, "snapshots", "2-9-1.tmp")
@@ -370,11 +372,12 @@ func TestLeftovers(t *testing.T) {
 	}
 	defer d.close()
 	if _, err := os.Stat(part); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("half a snapshot is still there: %v", err)
+		t.Errorf("partial snapshot was not removed: %v", err)
 	}
 }
 
-// Who dies over a snapshot that it was sent may have an older log still, with what a lost leader had appended.
+// A node that crashes while installing a snapshot may still have its old log, with uncommitted entries of a deposed
+// leader.
 func TestLogFromBeforeASnapshot(t *testing.T) {
 	for _, useWAL := range []bool{false, true} {
 		dir, quiet := t.TempDir(), newRaftLog(slog.New(slog.DiscardHandler))
@@ -395,14 +398,15 @@ func TestLogFromBeforeASnapshot(t *testing.T) {
 				t.Fatal(err)
 			}
 			if last, err := d.LastIndex(); err != nil || (last == 0) != (index == 9) {
-				t.Errorf("wal %t: the log ends at %d behind a snapshot of %d, %v", useWAL, last, index, err)
+				t.Errorf("wal %t: last index = %d with a snapshot at %d, %v", useWAL, last, index, err)
 			}
 		}
 		d.close()
 	}
 }
 
-// Nodes up to this version's left old entries in front of a snapshot, and wrote on behind it: that is acknowledged.
+// Earlier versions left old entries before a snapshot and appended after it. The later entries were acknowledged and
+// must be kept.
 func TestLogWithAGap(t *testing.T) {
 	dir, quiet := t.TempDir(), newRaftLog(slog.New(slog.DiscardHandler))
 	d, err := openDisk(dir, false, quiet)
@@ -429,14 +433,14 @@ func TestLogWithAGap(t *testing.T) {
 	}
 }
 
-// A leader that was lost has entries that nobody else has. Once they are gone it must be able to start, again and again.
+// A deposed leader has uncommitted entries. After they are truncated, it must be able to restart repeatedly.
 func TestStartsOfALostLeader(t *testing.T) {
 	inStores(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
 		r := cluster(t, 3, keep)
 		old, other := r.waitLeader(), r.follower()
 		r.w.cutOff(old.id)
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
-			t.Fatal("a leader that is cut off answered")
+			t.Fatal("a partitioned leader acknowledged a write")
 		}
 		r.do(other.id, inc("k"))
 		r.w.heal()
@@ -451,7 +455,7 @@ func TestStartsOfALostLeader(t *testing.T) {
 	})
 }
 
-// A member that gets entries more slowly than they come does not keep the log from being shortened.
+// A follower that keeps falling behind does not block log compaction.
 func TestProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -464,12 +468,12 @@ func TestProgress(t *testing.T) {
 			t.Errorf("%+v: falling behind counts as progress", p)
 		}
 		if p = p.with(200, 220); time.Since(p.at) != 0 {
-			t.Errorf("%+v: catching up counts as none", p)
+			t.Errorf("%+v: catching up does not count as progress", p)
 		}
 	})
 }
 
-// The room of a snapshot that does not fit is free again at once, or the log would have none.
+// A snapshot that does not fit on the disk must free its space at once, or the log could not be written either.
 func TestSnapshotThatDoesNotFit(t *testing.T) {
 	dir := t.TempDir()
 	d, err := openDisk(dir, false, newRaftLog(slog.New(slog.DiscardHandler)))
@@ -482,22 +486,22 @@ func TestSnapshotThatDoesNotFit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Nothing can be written any more, as on a full disk.
+	// Make further writes fail, as on a full disk.
 	state, err := filepath.EvalSymlinks(filepath.Join(dir, "snapshots", sink.ID()+".tmp", "state.bin"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	closeFileOf(t, state)
 	if _, err := sink.Write(make([]byte, 1<<20)); err == nil {
-		t.Fatal("it was written")
+		t.Fatal("Write succeeded on a full disk")
 	}
-	sink.Cancel() //nolint:errcheck // it may say why
+	sink.Cancel() //nolint:errcheck // it may report the write error
 	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); len(left) > 0 || err != nil {
-		t.Errorf("left: %v, %v", left, err)
+		t.Errorf("files left after Cancel: %v, %v", left, err)
 	}
 }
 
-// closeFileOf takes a file from whoever of this process writes to it.
+// redirectToDevFull points this process's file descriptor for path at /dev/full.
 func closeFileOf(t *testing.T, path string) {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")
@@ -518,25 +522,27 @@ func closeFileOf(t *testing.T, path string) {
 			return
 		}
 	}
-	t.Fatalf("nobody has %s open", path)
+	t.Fatalf("no open file descriptor for %s", path)
 }
 
-// A lost leader may lead again. What it had appended and nobody agreed on must be gone by then, or it sends that to others.
+// A deposed leader may be elected again. A snapshot must have cleared its uncommitted entries by then, or it would
+// replicate them.
 func TestASnapshotClearsWhatNobodyAgreedOn(t *testing.T) {
-	// A wal still reads what it was shortened by, and so few entries bring no snapshot.
+	// raft-wal is skipped: it can still read truncated entries, so this few entries would not cause a snapshot
+	// transfer.
 	inStores(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
 		r := cluster(t, 3, func(o *Options) { o.SnapshotEvery = 40; keep(o) })
 		old, other := r.waitLeader(), r.follower()
 		r.w.cutOff(old.id)
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
-			t.Fatal("a leader that is cut off answered")
+			t.Fatal("a partitioned leader acknowledged a write")
 		}
 		for range 100 {
 			r.do(other.id, inc("k"))
 		}
-		time.Sleep(20 * time.Second) // a snapshot is taken and the log shortened
+		time.Sleep(20 * time.Second) // wait for a snapshot and log compaction
 		if first, _ := r.waitLeader().g.disk.FirstIndex(); first < 50 {
-			t.Fatalf("the log still begins at %d; nobody will need a snapshot", first)
+			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		r.w.heal()
 		r.do(old.id, inc("k"))
@@ -544,14 +550,14 @@ func TestASnapshotClearsWhatNobodyAgreedOn(t *testing.T) {
 		var l raft.Log
 		for i := range old.g.raft.LastIndex() {
 			if old.g.disk.GetLog(i, &l) == nil && bytes.Contains(l.Data, []byte("phantom")) {
-				t.Errorf("entry %d is still in its log", i)
+				t.Errorf("entry %d is uncommitted but still in the old leader's log", i)
 			}
 		}
 	})
 }
 
-// A connection that was given up may deliver its snapshot long after the next one did. What came since is acknowledged. Within a
-// term such a snapshot is skipped; one of the next term is read.
+// An abandoned connection may deliver its snapshot long after a newer connection did, and the entries acknowledged
+// since must survive. A delayed snapshot of the same term is discarded; one of the next term is read.
 func TestALateSnapshotTakesNothingAway(t *testing.T) {
 	inStores(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
 		r := cluster(t, 3, keep)
@@ -571,11 +577,11 @@ func TestALateSnapshotTakesNothingAway(t *testing.T) {
 	})
 }
 
-// The same to a node that got the snapshot, or a newer one, and whose log begins behind it.
+// A duplicate or older snapshot is also harmless to a follower whose log starts after an installed snapshot.
 func TestASnapshotComesTwice(t *testing.T) {
 	inStores(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
 		r := cluster(t, 3, func(o *Options) {
-			if o.ID == "n1" { // the others have none of their own, which could be newer than what they are sent
+			if o.ID == "n1" { // the other nodes take no snapshots, which could be newer than those they receive
 				o.SnapshotEvery = 40
 			}
 			keep(o)
@@ -589,7 +595,7 @@ func TestASnapshotComesTwice(t *testing.T) {
 		for range 100 {
 			r.do(led.id, inc("k"))
 		}
-		time.Sleep(20 * time.Second) // the log is shortened
+		time.Sleep(20 * time.Second) // wait for log compaction
 		twice := r.snapshotOf(led)
 		r.w.heal()
 		r.do(led.id, inc("k"))
@@ -599,7 +605,7 @@ func TestASnapshotComesTwice(t *testing.T) {
 		}
 		r.do(led.id, inc("k"))
 		r.sameIndex()
-		older(f, 0) //nolint:errcheck // it is refused or does no harm
+		older(f, 0) //nolint:errcheck // it is either rejected or harmless
 		r.do(led.id, inc("k"))
 		r.wantCount(f, 104)
 	})
@@ -612,8 +618,8 @@ func (r *rig) takeSnapshot(on *member) {
 	}
 }
 
-// snapshotOf opens a node's last snapshot; what it returns sends that to another, as often as not too late, in the node's term or
-// one that is later.
+// openSnapshot opens a node's latest snapshot and returns a function that sends it to another node, possibly much
+// later. later is added to the sender's term.
 func (r *rig) snapshotOf(led *member) (send func(to *member, later uint64) error) {
 	r.t.Helper()
 	all, err := led.g.disk.snapshots.List()
@@ -639,6 +645,6 @@ func (r *rig) wantCount(on *member, want int64) {
 	r.t.Helper()
 	r.sameIndex()
 	if res := r.read(on.id, cache.Get("c", "k"), false); res.Num != want {
-		r.t.Errorf("the counter holds %+v there, want %d", res, want)
+		r.t.Errorf("local counter = %+v, want %d", res, want)
 	}
 }

@@ -8,10 +8,11 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// tickEvery is how far the table's time may be behind while something there waits for it.
+// tickInterval is how far the state machine's clock may lag while an expiry is pending.
 const tickEvery = time.Second
 
-// tickDue is when an entry must come for its time alone.
+// tickDue returns the time until the leader must append an empty entry to advance the state machine's clock. It returns
+// 0 if no tick is needed and a negative value if one is due now.
 func (g *Group) tickDue() time.Duration {
 	if !g.machine.timed.Load() {
 		return 0
@@ -22,8 +23,8 @@ func (g *Group) tickDue() time.Duration {
 	return -1
 }
 
-// appendEntry makes one entry of own and frames and waits until it is applied here. An error leaves it open
-// whether it will ever be. The entry's buffer is raft's from then on.
+// appendEntry commits the local chunk own and the forwarded chunks as one log entry, and waits until it is applied on
+// this node. After an error the entry may still be committed. raft keeps the entry's buffer.
 func (g *Group) appendEntry(_ context.Context, v *view, own []byte, frames []*frame) ([]op.Result, error) {
 	size := 16 + len(own) + 4
 	for _, f := range frames {

@@ -39,9 +39,9 @@ func ExampleNextChange() {
 		{ID: "a", Name: "web1", Voter: true, Alive: true},
 		{ID: "b", Name: "web2", Voter: true, Alive: true},
 		{ID: "c", Name: "web3", Voter: true},                 // its disk was wiped ...
-		{ID: "d", Name: "web3", Alive: true, CaughtUp: true}, // ... and it came back
+		{ID: "d", Name: "web3", Alive: true, CaughtUp: true}, // ... and it rejoined with a new ID
 	}
 	c, _ := cachefsm.NextChange("a", members, nil, 24*time.Hour)
 	fmt.Println(c.Kind, c.ID+":", c.Why)
-	// Output: remove c: node web3 came back as d
+	// Output: remove c: node web3 rejoined as d
 }

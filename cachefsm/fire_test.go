@@ -18,14 +18,14 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var fireSeeds = flag.Int("fire.seeds", 20, "histories of a thousand operations with nodes cut off, frozen, slow and restarted")
+var fireSeeds = flag.Int("fire.seeds", 20, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
 
-// keptDisk is a disk in memory that a restart finds again. While it stands still so does the node.
+// stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
 type keptDisk struct {
 	*raft.InmemStore
 	snapshots *memorySnapshots
 	mu        sync.Mutex
-	still     chan struct{} // closed when it goes on; nil: it does
+	still     chan struct{} // closed when the stall ends; nil if not stalled
 }
 
 func (d *keptDisk) wait() {
@@ -59,7 +59,7 @@ func (d *keptDisk) stand(still bool) {
 	}
 }
 
-// restored counts how often a table was read from a snapshot: at starts, and while it ran.
+// restoreCounter is a state machine that counts snapshot restores, both at startup and while running.
 type restored struct {
 	*cache.Table
 	count *atomic.Int64
@@ -70,13 +70,13 @@ func (r restored) Restore(from io.Reader) (func(), error) {
 	return r.Table.Restore(from)
 }
 
-// fire is a cluster of three whose nodes may stand still, be slow, die and come back with their disks.
+// chaosCluster is a three-node cluster whose nodes can be frozen, slowed, killed and restarted with their disks.
 type fire struct {
 	*rig
 	random *rand.Rand
 	disks  map[string]*keptDisk
 
-	starting, running atomic.Int64 // restores
+	starting, running atomic.Int64 // snapshot restores at startup and while running
 	mu                sync.Mutex
 	up                map[string]*member
 }
@@ -95,13 +95,13 @@ func newFire(t *testing.T, seed uint64) *fire {
 	for id, m := range f.nodes {
 		f.up[id] = m
 	}
-	f.w.pace(f.between(time.Millisecond, 15*time.Millisecond)) // so that much is under way at any time
+	f.w.pace(f.between(time.Millisecond, 15*time.Millisecond)) // add latency, so that many messages are always in flight
 	return f
 }
 
 var fireIDs = []string{"n1", "n2", "n3"}
 
-// node is a node that runs, or nil.
+// node returns the node id if it is running, or nil.
 func (f *fire) node(id string) *member {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,7 +114,7 @@ func (f *fire) set(id string, m *member) {
 	f.up[id] = m
 }
 
-// freeze holds back what a node sends, gets and writes.
+// freeze blocks a node's network traffic and disk writes for d.
 func (f *fire) freeze(id string, d time.Duration) {
 	f.w.cutOff(id)
 	f.disks[id].stand(true)
@@ -123,7 +123,7 @@ func (f *fire) freeze(id string, d time.Duration) {
 	f.w.heal()
 }
 
-// restart kills a node, and starts it again with its disk after a while.
+// restart kills a node and starts it again with the same disk after d.
 func (f *fire) restart(id string, d time.Duration) {
 	f.set(id, nil)
 	f.kill(id)
@@ -140,7 +140,7 @@ func (f *fire) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(f.random.Int64N(int64(most-least)))
 }
 
-// fault does one thing that must not show in any answer, and ends it.
+// injectFault injects one random fault and then heals it. No fault may affect linearizability.
 func (f *fire) fault() {
 	victim, other := fireIDs[f.random.IntN(3)], fireIDs[f.random.IntN(3)]
 	if led := f.leader(); led != nil && f.random.IntN(2) == 0 {
@@ -151,7 +151,7 @@ func (f *fire) fault() {
 		f.w.cutOff(victim)
 		time.Sleep(f.between(0, 3*time.Second))
 	case 1:
-		f.w.cutOff(victim) // for so long that the others' logs are shortened
+		f.w.cutOff(victim) // long enough for the other nodes to compact their logs
 		time.Sleep(f.between(8*time.Second, 12*time.Second))
 	case 2:
 		f.w.cutOneWay(victim, other)
@@ -172,7 +172,8 @@ func (f *fire) fault() {
 	f.w.heal()
 }
 
-// history has 16 clients ask for 1,000 things on 6 keys, of which each client uses three: at most 8 clients a key.
+// history records about 1,000 operations by 16 clients on 6 keys. Each client uses three keys, so a key has at most 8
+// clients.
 func (f *fire) history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	const clients, opsEach = 16, 63
 	var mu sync.Mutex
@@ -220,7 +221,7 @@ func (f *fire) history(t *testing.T, seed uint64, stale bool) []porcupine.Operat
 		}
 	}
 	f.waitLeader()
-	for _, id := range fireIDs { // what all nodes say in the end belongs to the history
+	for _, id := range fireIDs { // add a final read on every node to the history
 		for k := range 6 {
 			in := asked{key: fmt.Sprint("k", k), kind: "get"}
 			call := time.Since(began)
@@ -235,7 +236,7 @@ func (f *fire) history(t *testing.T, seed uint64, stale bool) []porcupine.Operat
 	return all
 }
 
-// wantEqual looks that all nodes have the same items and remember the same of their clients.
+// wantEqual checks that all nodes have the same items and client sessions.
 func (f *fire) wantEqual() {
 	f.t.Helper()
 	var first string
@@ -245,7 +246,7 @@ func (f *fire) wantEqual() {
 		for k := range 6 {
 			all += fmt.Sprintf("%+v", m.read(cache.Get("c", fmt.Sprint("k", k))))
 		}
-		m.mu.Lock() // taking a snapshot writes to the sessions
+		m.mu.Lock() // a snapshot modifies the session table
 		all += fmt.Sprintf("%v %x", m.at, m.sessions.snapshot()(nil))
 		m.mu.Unlock()
 		if first == "" {
@@ -273,22 +274,22 @@ func TestHistoriesUnderFire(t *testing.T) {
 					unknown++
 				}
 			}
-			t.Logf("%d operations, %d of them unanswered", len(h), unknown)
+			t.Logf("%d operations, %d with unknown outcome", len(h), unknown)
 			if got := porcupine.CheckOperationsTimeout(register, h, 2*time.Minute); got != porcupine.Ok {
 				t.Errorf("history of %d operations: %s", len(h), got)
 			}
 			if len(h) < 500 {
-				t.Errorf("of 1,008 operations %d came to something; too few to show anything", len(h))
+				t.Errorf("only %d of 1,008 operations were recorded; too few for a meaningful check", len(h))
 			}
 		})
 	}
 	if !t.Failed() && (atStart == 0 || installed == 0) && *fireSeeds > 3 {
-		t.Errorf("%d snapshots were read at starts and %d were installed; want some of both", atStart, installed)
+		t.Errorf("%d snapshots were restored at startup and %d were installed; want some of both", atStart, installed)
 	}
-	t.Logf("%d snapshots were read at starts and %d were installed", atStart, installed)
+	t.Logf("%d snapshots were restored at startup and %d were installed", atStart, installed)
 }
 
-// A checker that finds nothing proves nothing: with local reads the same histories must not be accepted.
+// Validates the checker: with local reads, it must reject at least one of the same histories.
 func TestFireFindsStaleReads(t *testing.T) {
 	for seed := range uint64(10) {
 		var h []porcupine.Operation

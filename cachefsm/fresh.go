@@ -10,12 +10,12 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// errDeposed says that a majority did not say that this leader's term is the newest.
-var errDeposed = errors.New("term not confirmed")
+// errLeadershipUnconfirmed means that a quorum did not confirm that this leader's term is still current.
+var errDeposed = errors.New("leadership not confirmed by a quorum")
 
-// answerReads answers own and frames from the table, after it made sure that no newer leader can have
-// acknowledged anything before they were taken. Writes are acknowledged only after they were applied here,
-// so no index needs to be waited for.
+// serveReads serves local and forwarded linearizable reads from the leader's state machine. It first confirms that no
+// newer leader can have acknowledged a write before the reads were dequeued. There is no read index to wait for,
+// because the leader acknowledges a write only after applying it.
 func (g *Group) answerReads(ctx context.Context, v *view, own []byte, frames []*frame) ([]op.Result, error) {
 	if !g.confirm(ctx, v) {
 		for _, f := range frames {
@@ -32,8 +32,8 @@ func (g *Group) answerReads(ctx context.Context, v *view, own []byte, frames []*
 	return g.machine.readChunk(own, 0), nil
 }
 
-// confirm asks the voters whether v's term is still theirs and returns true if a majority, this node
-// included, says so. Whoever would be elected in a newer term needs one of them, after it answered.
+// verifyLeadership queries the voters for their terms and reports whether a quorum, including this node, is still in
+// v's term. A newer leader needs the vote of one of them, so it can only be elected after that voter replied.
 func (g *Group) confirm(ctx context.Context, v *view) bool {
 	g.rounds.Add(1)
 	voters, _ := g.Members()
@@ -68,7 +68,8 @@ func (g *Group) confirm(ctx context.Context, v *view) bool {
 	return missing == 0 && g.raft.State() == raft.Leader && g.raft.CurrentTerm() == v.term
 }
 
-// alone says that this node is the only voter and leads: nobody else can have acknowledged anything.
+// isStandaloneLeader reports whether this node leads a single-node cluster, where no other node can have acknowledged a
+// write.
 func (g *Group) alone() bool {
 	if g.o.Links == nil {
 		v := g.view.Load()
@@ -77,8 +78,8 @@ func (g *Group) alone() bool {
 	return false
 }
 
-// A term question is the version; its answer is the version, the answering node's term, the last index it
-// applied and the last of its log.
+// termReply is the reply to a term query: the node's current term, last applied index and last log index. On the wire a
+// version byte precedes them. The query is the version byte alone.
 type termAnswer struct{ term, applied, last uint64 }
 
 func (g *Group) askTerm(ctx context.Context, id string) (termAnswer, error) {
@@ -94,16 +95,16 @@ func parseTerm(b []byte) (termAnswer, error) {
 	v := r.Byte()
 	a := termAnswer{r.Uvarint(), r.Uvarint(), r.Uvarint()}
 	if v != op.Version || !r.Done() {
-		return termAnswer{}, errors.New("answer cannot be read")
+		return termAnswer{}, errors.New("malformed term reply")
 	}
 	return a, nil
 }
 
-// HandleTerm answers frames of kind Kinds.Term: which term this node is in. It has told its disk before
-// anyone can be elected in it.
+// HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists
+// a term before the node can vote in it.
 func (g *Group) HandleTerm(_ context.Context, _ string, payload []byte) ([]byte, error) {
 	if len(payload) != 1 || payload[0] != op.Version {
-		return nil, errors.New("question cannot be read")
+		return nil, errors.New("malformed term query")
 	}
 	if g.disk.isFailed() {
 		return nil, ErrClosed

@@ -22,53 +22,53 @@ func TestFreshIsNeverStale(t *testing.T) {
 				n = r.do(ids[(round+i)%3], inc("k")).Num
 				for _, id := range ids {
 					if res := r.read(id, cache.Get("c", "k"), true); res.Num != n {
-						t.Fatalf("round %d: fresh Get on %s = %d after %d was answered", round, id, res.Num, n)
+						t.Fatalf("round %d: linearizable Get on %s = %d after %d was acknowledged", round, id, res.Num, n)
 					}
 				}
 			}
 		}
 		if s := r.waitLeader().g.Stats(); s.ReadRounds == 0 {
-			t.Error("no leader ever asked for its term")
+			t.Error("the leader never verified its term with a quorum")
 		}
 	})
 }
 
-// A leader that is cut off and does not know it yet must not answer fresh reads.
+// A partitioned leader that has not stepped down yet must not serve linearizable reads.
 func TestDeposedLeaderAnswersNoFreshRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// A long lease makes the old leader believe in itself while the others elect a new one at once.
+		// With a long leader lease, the old leader keeps its role while the other nodes elect a new one.
 		r := cluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
 		old := r.waitLeader()
 		r.do(old.id, inc("k"))
-		r.sameIndex() // or the one that campaigns might lack an entry
+		r.sameIndex() // otherwise the candidate might lack an entry
 		r.w.cutOff(old.id)
 		f := r.nodes[map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[old.id]]
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the others have a leader", func() bool { _, ok := f.g.Leading(); return ok })
+		eventually(t, "the majority has a new leader", func() bool { _, ok := f.g.Leading(); return ok })
 		if res := r.do(f.id, inc("k")); res.Num != 2 {
 			t.Fatalf("increment on the new leader = %+v", res)
 		}
 		if _, ok := old.g.Leading(); !ok {
-			t.Fatal("the old leader has noticed already; this test shows nothing")
+			t.Fatal("the old leader already stepped down, so the test is ineffective")
 		}
 		if res := r.read(old.id, cache.Get("c", "k"), false); res.Num != 1 {
-			t.Errorf("local Get on the old leader = %d; it may be stale and here must be", res.Num)
+			t.Errorf("local Get on the old leader = %d; want the stale value 1", res.Num)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if res, err := old.g.Read(ctx, cache.Get("c", "k"), true); err == nil {
-			t.Errorf("fresh Get on the old leader = %+v, want an error", res)
+			t.Errorf("linearizable Get on the old leader = %+v, want an error", res)
 		}
 		r.w.heal()
 		if res := r.read(old.id, cache.Get("c", "k"), true); res.Num != 2 {
-			t.Errorf("fresh Get after the heal = %d, want 2", res.Num)
+			t.Errorf("linearizable Get after the heal = %d, want 2", res.Num)
 		}
 	})
 }
 
-// A leader that the others have left behind, and whose questions they still answer, is told of the newer term.
+// A deposed leader that can still query the voters learns of the newer term and fails the read.
 func TestVotersOfALaterTermSayNo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
@@ -81,23 +81,23 @@ func TestVotersOfALaterTermSayNo(t *testing.T) {
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the others have a leader", func() bool { _, ok := f.g.Leading(); return ok })
+		eventually(t, "the majority has a new leader", func() bool { _, ok := f.g.Leading(); return ok })
 		r.do(f.id, inc("k"))
 		if _, ok := old.g.Leading(); !ok {
-			t.Fatal("the old leader has noticed already; this test shows nothing")
+			t.Fatal("the old leader already stepped down, so the test is ineffective")
 		}
 		if res, err := old.g.Read(r.ctx(time.Second), cache.Get("c", "k"), true); err == nil {
-			t.Errorf("fresh Get on the old leader = %+v, want an error", res)
+			t.Errorf("linearizable Get on the old leader = %+v, want an error", res)
 		}
 		r.w.heal()
 		if res := r.read(old.id, cache.Get("c", "k"), true); res.Num != 2 {
-			t.Errorf("fresh Get after the heal = %d, want 2", res.Num)
+			t.Errorf("linearizable Get after the heal = %d, want 2", res.Num)
 		}
 	})
 }
 
-// Entries that an earlier leader acknowledged are on a new leader's disk and not in its table yet: the commit of its
-// own first entry brings them there, and nothing is answered before.
+// Entries acknowledged by an earlier leader may be in a new leader's log but not yet applied. It must serve no read
+// until its own first entry commits and applies them.
 func TestANewLeaderWaitsForItsTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -114,12 +114,12 @@ func TestANewLeaderWaitsForItsTable(t *testing.T) {
 			if err := f.g.Campaign(); err != nil {
 				t.Fatal(err)
 			}
-			for range 2000 { // its first moments are what this is about
+			for range 2000 { // exercise the first moments of the new term
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				res, err := f.g.Read(ctx, cache.Get("c", "k"), true)
 				cancel()
 				if err == nil && res.Num != round+1 {
-					t.Fatalf("fresh Get on the new leader = %d, want %d", res.Num, round+1)
+					t.Fatalf("linearizable Get on the new leader = %d, want %d", res.Num, round+1)
 				}
 				if _, ok := f.g.Leading(); ok && err == nil {
 					break
@@ -132,7 +132,7 @@ func TestANewLeaderWaitsForItsTable(t *testing.T) {
 	})
 }
 
-// Values are large and answers have a limit: the rest is asked again.
+// Replies have a size limit, so reads of large values need several round trips.
 func TestLargeReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -154,16 +154,15 @@ func TestLargeReads(t *testing.T) {
 	})
 }
 
-// Fresh reads are answered from the leader's table: the log grows by the ticks of what waits to expire, and by
-// nothing where nothing does.
+// Linearizable reads add no log entries. The log grows only by clock ticks, and only while an expiry is pending.
 func TestFreshReadsAddNoEntries(t *testing.T) {
-	for name, expires := range map[string]time.Duration{"nothing expires": 0, "something does": time.Hour} {
+	for name, expires := range map[string]time.Duration{"nothing expires": 0, "pending expiry": time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := cluster(t, 3, nil)
 				r.do("n1", cache.Math("c", "k", cache.Inc, 7, expires))
 				led := r.waitLeader()
-				time.Sleep(2500 * time.Millisecond) // half way between two ticks
+				time.Sleep(2500 * time.Millisecond) // halfway between two ticks
 				before, ticks := led.g.raft.LastIndex(), led.g.Stats().Ticks
 				var callers sync.WaitGroup
 				for i := range 10 {
@@ -171,7 +170,7 @@ func TestFreshReadsAddNoEntries(t *testing.T) {
 					callers.Go(func() {
 						for range 100 {
 							if res := r.read(m.id, cache.Get("c", "k"), true); res.Num != 7 {
-								t.Errorf("fresh Get on %s = %+v", m.id, res)
+								t.Errorf("linearizable Get on %s = %+v", m.id, res)
 							}
 							time.Sleep(50 * time.Millisecond)
 						}
@@ -181,7 +180,7 @@ func TestFreshReadsAddNoEntries(t *testing.T) {
 				grown, ticked := led.g.raft.LastIndex()-before, led.g.Stats().Ticks-ticks
 				t.Logf("1,000 reads, %d entries, %d of them ticks", grown, ticked)
 				if grown != ticked || (ticked > 0) != (expires > 0) || ticked > 6 {
-					t.Errorf("1,000 fresh reads in 5 s added %d entries, %d of them ticks", grown, ticked)
+					t.Errorf("1,000 linearizable reads in 5 s added %d entries, %d of them ticks", grown, ticked)
 				}
 			})
 		})

@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// relayed notes what a frame was passed on as, and to whom.
+// relayRecorder is an RPCClient that records the target and payload of a relayed frame.
 type relayed struct {
 	to      string
 	payload []byte
@@ -22,8 +22,7 @@ func (r *relayed) Call(_ context.Context, to string, _ uint8, payload []byte) ([
 	return answer{status: statusUnknown}.encode(0), nil
 }
 
-// Whatever another node sends as a frame is refused, passed on as it came, or answered so that its sender can
-// read it: one result for each op it asked for, or the first of them.
+// Any frame from another node is rejected, relayed unchanged, or gets a decodable reply with at most one result per op.
 func FuzzHandle(f *testing.F) {
 	own := chunkOf("n2", 1, inc("k"), cache.Set("c", "v", []byte("x"), time.Hour))
 	f.Add(append([]byte{0}, own...), true)
@@ -31,7 +30,7 @@ func FuzzHandle(f *testing.F) {
 	f.Add(append([]byte{0}, chunkOf("", 1, []byte("id"))...), true)
 	f.Add(append([]byte{0}, chunkOf("n2", 1, nil, make([]byte, 200))...), true)
 	f.Add([]byte{0, op.Version, 0, 1, 3, 0, 0, 0}, true)
-	f.Add([]byte("\x00\x01\x00\x30\x00"), true) // of no client and with no op, and was answered with a result
+	f.Add([]byte("\x00\x01\x00\x30\x00"), true) // regression: a chunk with no client and no ops got a result
 	f.Fuzz(func(t *testing.T, payload []byte, leads bool) {
 		passed := &relayed{}
 		g := &Group{o: Options{ID: "n1", Links: passed}, machine: newCacheMachine()}
@@ -60,15 +59,15 @@ func FuzzHandle(f *testing.F) {
 			return
 		}
 		if a, err := parseAnswer(got, count); err != nil || leads && len(a.results) > count {
-			t.Errorf("%x is answered %x, which reads as %+v, %v; %d ops were asked for", payload, got, a, err, count)
+			t.Errorf("handle(%x) = %x, decoded as %+v, %v; the request had %d ops", payload, got, a, err, count)
 		}
 		if passed.to != "" && (leads || passed.to != "n3" || passed.payload[0] != 0 || !bytes.Equal(passed.payload[1:], payload[1:])) {
-			t.Errorf("%x was passed on to %s as %x", payload, passed.to, passed.payload)
+			t.Errorf("%x was relayed to %s as %x", payload, passed.to, passed.payload)
 		}
 	})
 }
 
-// Answers of nodes that may be of another version: what can be read is read alike when it is written again.
+// Replies may come from other versions. Any reply that decodes must survive a round trip.
 func FuzzTermAnswer(f *testing.F) {
 	write := func(a termAnswer) []byte {
 		return op.Uvarint(op.Uvarint(op.Uvarint([]byte{op.Version}, a.term), a.applied), a.last)
@@ -81,7 +80,7 @@ func FuzzTermAnswer(f *testing.F) {
 			return
 		}
 		if again, err := parseTerm(write(a)); err != nil || again != a {
-			t.Errorf("parseTerm(%x) = %+v, written again %+v, %v", b, a, again, err)
+			t.Errorf("parseTermReply(%x) = %+v, after a round trip %+v, %v", b, a, again, err)
 		}
 	})
 }
@@ -97,11 +96,11 @@ func FuzzLeaderAnswer(f *testing.F) {
 			return
 		}
 		if len(a.results) > asked || a.status == statusOK && len(a.results) == 0 {
-			t.Fatalf("parseAnswer(%x) = %d results, asked for %d", b, len(a.results), asked)
+			t.Fatalf("parseForwardReply(%x) = %d results for %d ops", b, len(a.results), asked)
 		}
 		again, err := parseAnswer(a.encode(1<<20), asked)
 		if err != nil || again.status != a.status || again.leader != a.leader || len(again.results) != len(a.results) {
-			t.Errorf("parseAnswer(%x) = %+v, written again %+v, %v", b, a, again, err)
+			t.Errorf("parseForwardReply(%x) = %+v, after a round trip %+v, %v", b, a, again, err)
 		}
 	})
 }

@@ -1,13 +1,15 @@
-// Package cachefsm keeps tables that all nodes agree on: one raft group for each Table.
+// Package cachefsm replicates state machines with Raft. Each [Group] is one hashicorp/raft group that drives one
+// [StateMachine].
 //
-// Callers' ops are packed: while one batch is under way the next gathers, and what gathered becomes one
-// entry of the log. Other nodes send their batches to the leader, which appends them undecoded. Every op
-// carries a client and a number, so that a retry after a lost answer or a lost leader is applied once.
-// Fresh reads cost no entry: the leader asks the voters whether its term is still the newest and answers
-// from its table.
+// Operations (ops) are batched: while one batch is in flight the next one accumulates, and each batch becomes one log
+// entry. Followers forward their batches to the leader, which appends them without decoding them. Every op carries a
+// client ID and a sequence number, so a retry after a lost reply or a leader change is applied only once. Linearizable
+// reads add no log entry: the leader confirms its term with a quorum of voters and then reads its own state machine.
 //
-// Run owns all goroutines and returns when they are gone. What Do answered is on the disks of a majority.
-// What it did not answer may have been applied or not, and the error says which of the two are possible.
+// An op for which [Group.Do] returned a result is on the disks of a quorum. If Do returns an error, the error says
+// whether the op may still have been applied. [Group.Run] owns all goroutines and returns after they have exited.
+//
+// This package is an implementation detail of cohort and carries no compatibility promise.
 package cachefsm
 
 import (
@@ -27,51 +29,53 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Links carries frames to other nodes and brings back what they answer.
+// RPCClient sends a request frame to another node and returns the reply.
 type Links interface {
 	Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error)
 }
 
-// Streams carries raft's own connections. Addresses are node ids; Dial finds out where a node is now.
+// StreamLayer provides the connections for raft's transport. Addresses are node IDs; Dial looks up the node's current
+// network address.
 type Streams interface {
 	net.Listener
 	Dial(id string, timeout time.Duration) (net.Conn, error)
 }
 
-// Kinds are the kinds of frames under which other nodes reach this group's handlers.
+// FrameKinds holds the frame kinds that other nodes use to call this group's Handle methods.
 type Kinds struct{ Apply, Read, Term, Forget uint8 }
 
-// Options are what a group is made of.
+// Options configures a Group.
 type Options struct {
-	Name    string        // for messages: control or cache
-	ID      string        // this node
-	Boot    uint64        // never the same twice for one ID, unless Seq goes on where that boot's last group ended
-	Seq     uint64        // Sequence of that group; 0 for the first group of a boot
-	Dir     string        // everything that must outlive a restart; empty: memory, for tests in a bubble
-	WAL     bool          // keep the log in raft-wal instead of bolt
-	Timeout time.Duration // heartbeat, election and leader lease; 0 is 1 s, and 100 ms is the most in a cluster of one
+	Name    string        // name in logs and errors: control or cache
+	ID      string        // ID of this node
+	Boot    uint64        // unique for each start of this ID, unless Seq continues from an earlier Group
+	Seq     uint64        // Sequence of the previous Group of this incarnation; 0 for the first
+	Dir     string        // directory for the log and snapshots; empty keeps them in memory, for tests
+	WAL     bool          // store the log in raft-wal instead of bolt
+	Timeout time.Duration // heartbeat, election and leader lease timeout; default 1 s, at most 100 ms in a single-node cluster
 	Table   Table
 
-	Streams Streams // nil: a cluster of one
-	Links   Links   // nil: a cluster of one
+	Streams Streams // nil in a single-node cluster
+	Links   Links   // nil in a single-node cluster
 	Kinds   Kinds
-	Peers   Peers         // who could be a member; nil: nobody is added or removed
-	Reap    time.Duration // how long a dead voter keeps its seat; 0 is 24 h
+	Peers   Peers         // source of potential members; nil disables automatic membership changes
+	Reap    time.Duration // how long a dead voter stays a member; default 24 h
 
-	Clock     clock.Clock            // nil: the machine's
-	WallStart func() time.Time       // asked once in a cluster's life; nil: time.Now
-	Log       *slog.Logger           // nil: none
-	Called    func(id string) string // what people call a node; nil: its id
-	Ending    func() bool            // this node ends: that others have gone is no news; nil: never
+	Clock     clock.Clock            // default: the system clock
+	WallStart func() time.Time       // seeds the state machine's clock, once per cluster; default time.Now
+	Log       *slog.Logger           // nil discards logs
+	Called    func(id string) string // maps a node ID to its display name; default: the ID
+	Ending    func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
 
-	BatchOps      int // most ops of a batch; 0 is 4096
-	BatchBytes    int // most bytes of a batch; 0 is 256 KiB
-	SnapshotEvery int // entries between snapshots; 0 is 2048
+	BatchOps      int // maximum ops per batch; default 4096
+	BatchBytes    int // maximum bytes per batch; default 256 KiB
+	SnapshotEvery int // log entries between snapshots; default 2048
 
-	faults func(*disk) // for tests: puts a disk that fails in the way
+	faults func(*disk) // lets tests replace the stores with faulty ones
 }
 
-// aloneTimeout is enough where nobody else can be heard: a start waits for it.
+// singleNodeTimeout caps the raft timeouts in a single-node cluster, where they only delay the first election at
+// startup.
 const aloneTimeout = 100 * time.Millisecond
 
 func (o *Options) setDefaults() {
@@ -83,7 +87,7 @@ func (o *Options) setDefaults() {
 	def(&o.BatchOps, 4096)
 	def(&o.BatchBytes, 256<<10)
 	def(&o.SnapshotEvery, 2048)
-	o.BatchOps = min(o.BatchOps, window/2) // all of a batch must be known again when it is retried
+	o.BatchOps = min(o.BatchOps, window/2) // a retried batch must fit in the deduplication window
 	if o.Clock == nil {
 		o.Clock = clock.System{}
 	}
@@ -108,13 +112,13 @@ func def[T comparable](v *T, d T) {
 	}
 }
 
-// Group is one raft group, as this node takes part in it.
+// Group is this node's member of one raft group. Its methods are safe for concurrent use.
 type Group struct {
 	o       Options
 	log     *slog.Logger
 	machine *machine
 	disk    *disk
-	layer   *layer // nil: a cluster of one
+	layer   *layer // nil in a single-node cluster
 	trans   raft.Transport
 	raft    *raft.Raft
 
@@ -125,17 +129,17 @@ type Group struct {
 	reads    *lane
 	view     atomic.Pointer[view]
 	poked    chan struct{}
-	wrote    time.Time      // last entry appended here; only the lane of writes touches it
-	parts    sync.WaitGroup // what waits for raft, which never answers what it was just applying when it ended
-	calls    sync.WaitGroup // what may outlive its caller's wait, but not Run
+	wrote    time.Time      // time of the last entry appended here; used only by the write batcher
+	parts    sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
+	calls    sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
 
 	ticks, rounds, late atomic.Uint64
 	closeOnce           sync.Once
 	closeErr            error
 }
 
-// Open loads the state and starts raft. Without state the group waits to be bootstrapped or added. Run
-// must follow, or Close.
+// Open loads the persisted state and starts raft. A group without state waits to be bootstrapped or added by a leader.
+// The caller must call Run or Close.
 func Open(o Options) (*Group, error) {
 	o.setDefaults()
 	g := &Group{o: o, log: o.Log.With("group", o.Name), machine: newMachine(o.Table), poked: make(chan struct{}, 1)}
@@ -151,7 +155,7 @@ func Open(o Options) (*Group, error) {
 		due: func() time.Duration { return 0 }, number: func(int) uint64 { return 1 },
 	}
 	if len(g.client) > maxClient || o.ID == "" {
-		return nil, fmt.Errorf("open group %s: a node's id has 1 to %d bytes, not %d", o.Name, maxClient-8, len(o.ID))
+		return nil, fmt.Errorf("open group %s: node ID must be 1 to %d bytes long, got %d", o.Name, maxClient-8, len(o.ID))
 	}
 	if err := g.startRaft(); err != nil {
 		return nil, fmt.Errorf("open group %s: %w", o.Name, err)
@@ -159,8 +163,8 @@ func Open(o Options) (*Group, error) {
 	return g, nil
 }
 
-// Run takes part in the group until ctx ends or its disk fails. A leader that is told to end hands
-// leadership over first.
+// Run serves the group until ctx is canceled or the storage fails, in which case it returns the storage error. It calls
+// ready once its goroutines have started. On cancellation a leader first transfers leadership.
 func (g *Group) Run(ctx context.Context, ready func()) error {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -185,8 +189,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	return err
 }
 
-// awaitAnswers lets those who wait for raft hear what was agreed. While the other voters' disks hang nothing is: a leader that
-// reaches nobody steps down, and answers.
+// waitForRaftFutures waits for the goroutines that are blocked on raft, so that their callers learn what was committed.
+// If the other voters' disks hang, nothing commits. After two timeouts it therefore closes the connections, which makes
+// the leader step down and fail the pending futures.
 func (g *Group) awaitAnswers() {
 	answered := make(chan struct{})
 	go func() {
@@ -197,13 +202,13 @@ func (g *Group) awaitAnswers() {
 	case <-answered:
 	case <-time.After(2 * g.o.Timeout):
 		if g.layer != nil {
-			_ = g.layer.Close() // nothing is lost with it
+			_ = g.layer.Close() // a close error is harmless
 		}
 		<-answered
 	}
 }
 
-// handOver gives leadership to another voter, if there is one. It waits no longer than an election.
+// transferBeforeShutdown transfers leadership to another voter, if there is one. It waits at most one election timeout.
 func (g *Group) handOver() {
 	voters, _ := g.Members()
 	if _, ok := g.Leading(); !ok || len(voters) < 2 {
@@ -212,23 +217,26 @@ func (g *Group) handOver() {
 	ctx, cancel := context.WithTimeout(context.Background(), g.o.Timeout)
 	defer cancel()
 	if err := g.TransferTo(ctx, ""); err != nil {
-		g.log.Debug("leadership not handed over", "err", err)
+		g.log.Debug("leadership transfer before shutdown failed", "err", err)
 	}
 }
 
-// Do runs an op: batched, forwarded to the leader, applied once however often it is sent. It ends with ctx;
-// the error then says whether the op may still be applied (ErrUnknown) and whether there is a leader
-// (ErrNoLeader).
+// Do commits and applies the op o and returns its result. The op is batched, forwarded to the leader, and applied at
+// most once however often it is retried.
+//
+// Do retries until ctx is done. The error then wraps ErrOutcomeUnknown if the op may still be applied, and ErrNoLeader
+// if no leader is known. It wraps ErrClosed if the group has shut down.
 func (g *Group) Do(ctx context.Context, o []byte) (op.Result, error) {
 	r, err := g.writes.do(ctx, o)
 	if err == nil && r.Code == op.Stale {
-		return op.Result{}, fmt.Errorf("%w: the table does not remember it any more", ErrUnknown)
+		return op.Result{}, fmt.Errorf("%w: the result of the retried op is no longer cached", ErrUnknown)
 	}
 	return r, err
 }
 
-// DoVia tries once to run an op through another voter, which passes it on to the leader: for those whose
-// own way to the leader is cut. "" is the leader as known. Another try is another op.
+// DoVia makes one attempt to apply an op by way of the voter via, which relays it to the leader. It is for a node that
+// cannot reach the leader directly. An empty via sends to the known leader. Each call is a new op, so retries are not
+// deduplicated.
 func (g *Group) DoVia(ctx context.Context, via string, o []byte) (op.Result, error) {
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
@@ -237,13 +245,14 @@ func (g *Group) DoVia(ctx context.Context, via string, o []byte) (op.Result, err
 	return g.through(ctx, via, withHead(body, g.client, g.seq.Add(1), 1))
 }
 
-// Identify proposes an id for the cluster and returns the one that is agreed: the first that was proposed.
+// ProposeClusterID proposes a cluster ID and returns the committed one, which is the first ever proposed. It retries
+// until ctx is done.
 func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
 		body := op.Bytes(make([]byte, headRoom, headRoom+len(proposal)+4), proposal)
 		r, err := g.through(ctx, "", withHead(body, "", 1, 1))
 		if err == nil && r.Code != op.OK {
-			return "", fmt.Errorf("cachefsm: cluster id %q: %v", proposal, r.Code)
+			return "", fmt.Errorf("cachefsm: propose cluster ID %q: %v", proposal, r.Code)
 		}
 		if err == nil {
 			return string(r.Bytes), nil
@@ -256,13 +265,14 @@ func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
 	}
 }
 
-// Sequence is the greatest number that any op of this boot was sent under. Once Run has returned it does not grow.
+// Sequence returns the highest sequence number used by this incarnation. It does not change after Run has returned.
 func (g *Group) Sequence() uint64 { return g.seq.Load() }
 
-// ClusterID is the id that Identify agreed on, or "" if this node does not know of one.
+// ClusterID returns the ID committed by ProposeClusterID, or "" if this node has not applied one.
 func (g *Group) ClusterID() string { return g.machine.clusterID() }
 
-// through sends a chunk of one op and returns its result.
+// sendSingleOp sends a chunk of one op to the leader, or to the relay via, and returns its result. It does not batch or
+// retry.
 func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Result, error) {
 	to := g.Leader()
 	if via != "" && via != g.o.ID {
@@ -276,7 +286,7 @@ func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Res
 	case to == g.o.ID:
 		b, err = g.writes.handle(ctx, payload)
 	case g.o.Links == nil:
-		return op.Result{}, fmt.Errorf("%w: %s is not here", ErrNoLeader, to)
+		return op.Result{}, fmt.Errorf("%w: node %s is not reachable from a single-node cluster", ErrNoLeader, to)
 	default:
 		b, err = g.o.Links.Call(ctx, to, g.o.Kinds.Apply, payload)
 	}
@@ -288,15 +298,15 @@ func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Res
 	case err != nil:
 		return op.Result{}, fmt.Errorf("%w: %w", ErrUnknown, err)
 	case a.status == statusNotLeader:
-		return op.Result{}, fmt.Errorf("%w: %s does not lead", ErrNoLeader, to)
+		return op.Result{}, fmt.Errorf("%w: node %s is not the leader", ErrNoLeader, to)
 	case a.status != statusOK || a.results[0].Code == op.Stale:
 		return op.Result{}, ErrUnknown
 	}
 	return a.results[0], nil
 }
 
-// Read runs an op that changes nothing. Fresh: it sees everything that was answered before Read was called,
-// anywhere, and needs a majority. Otherwise it reads this node's table, which may be behind.
+// Read runs the read-only op o. A linearizable read sees every write that any node acknowledged before the call; it
+// requires a quorum and retries until ctx is done. Any other read uses this node's state machine, which may be stale.
 func (g *Group) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error) {
 	if !fresh || g.alone() {
 		return g.machine.read(o), nil
@@ -304,22 +314,23 @@ func (g *Group) Read(ctx context.Context, o []byte, fresh bool) (op.Result, erro
 	return g.reads.do(ctx, o)
 }
 
-// Applied is closed after the next entry that is applied here. Ask for it before looking at the table.
+// Applied returns a channel that is closed when this node next applies an entry. To avoid missing a change, call it
+// before reading the state machine.
 func (g *Group) Applied() <-chan struct{} { return g.machine.applied() }
 
-// Time is what the table's clock shows: that of the last entry applied here. While something in the table waits for
-// its time it is no more than about a second behind, and without a quorum it stands still.
+// Time returns the state machine's clock, which is the timestamp of the last entry applied on this node. While an
+// expiry is pending it lags by at most about a second. Without a quorum it does not advance.
 func (g *Group) Time() time.Duration { return g.machine.time() }
 
-// HasState says whether Open found state of an earlier run.
+// HasState reports whether Open found raft state from an earlier run.
 func (g *Group) HasState() bool { return g.hadState }
 
-// HandleApply answers frames of kind Kinds.Apply.
+// HandleApply serves frames of kind FrameKinds.Apply, which carry forwarded writes.
 func (g *Group) HandleApply(ctx context.Context, _ string, payload []byte) ([]byte, error) {
 	return g.writes.handle(ctx, payload)
 }
 
-// HandleRead answers frames of kind Kinds.Read.
+// HandleRead serves frames of kind FrameKinds.Read, which carry forwarded linearizable reads.
 func (g *Group) HandleRead(ctx context.Context, _ string, payload []byte) ([]byte, error) {
 	return g.reads.handle(ctx, payload)
 }

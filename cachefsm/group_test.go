@@ -26,7 +26,7 @@ func TestThreeNodesAgree(t *testing.T) {
 		}
 		for id := range r.nodes {
 			if res := r.read(id, cache.Get("c", "k"), true); res.Num != 4 {
-				t.Errorf("fresh Get on %s = %+v, want 4", id, res)
+				t.Errorf("linearizable Get on %s = %+v, want 4", id, res)
 			}
 			time.Sleep(time.Second)
 			if res := r.read(id, cache.Get("c", "k"), false); res.Num != 4 {
@@ -36,8 +36,8 @@ func TestThreeNodesAgree(t *testing.T) {
 	})
 }
 
-// The leader dies while 64 callers on all nodes increment. Nobody is told the same number as another, and
-// what is not answered is counted once at most.
+// The leader dies while 64 callers on all nodes increment a counter. No two callers get the same value, and an
+// unacknowledged increment is applied at most once.
 func TestLeaderDiesUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -58,7 +58,7 @@ func TestLeaderDiesUnderLoad(t *testing.T) {
 					res, err := m.g.Do(ctx, inc("k"))
 					cancel()
 					c.note(res, err)
-					time.Sleep(time.Duration(i%7+1) * time.Millisecond) // nothing here takes time by itself
+					time.Sleep(time.Duration(i%7+1) * time.Millisecond) // let virtual time advance
 					if errors.Is(err, ErrClosed) {
 						return
 					}
@@ -72,15 +72,15 @@ func TestLeaderDiesUnderLoad(t *testing.T) {
 		callers.Wait()
 		next := r.waitLeader()
 		final := r.read(next.id, cache.Get("c", "k"), true).Num
-		t.Logf("%d answered, %d unknown, %d refused, counter %d", len(c.got), c.unknown, c.refused, final)
+		t.Logf("%d acknowledged, %d unknown, %d rejected, counter %d", len(c.got), c.unknown, c.refused, final)
 		c.check(t, final)
 		if c.unknown > 64 || len(c.got) < 1000 {
-			t.Errorf("%d answered and %d unknown; want thousands, and at most one for each caller", len(c.got), c.unknown)
+			t.Errorf("%d acknowledged and %d unknown; want thousands, and at most one for each caller", len(c.got), c.unknown)
 		}
 	})
 }
 
-// The answer to a forwarded batch is lost after it was committed: the retry is told what it came to then.
+// The reply to a forwarded batch is lost after the commit. The retry must return the original result.
 func TestLostAnswerIsAppliedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -98,10 +98,10 @@ func TestLostAnswerIsAppliedOnce(t *testing.T) {
 			}
 		})
 		if res := r.do(f.id, inc("k")); res.Num != 1 {
-			t.Errorf("increment with two lost answers = %+v, want 1", res)
+			t.Errorf("increment with two lost replies = %+v, want 1", res)
 		}
 		if res := r.do(f.id, inc("k")); res.Num != 2 || lost != 2 {
-			t.Errorf("the next increment = %+v after %d lost answers, want 2 after 2", res, lost)
+			t.Errorf("the next increment = %+v after %d lost replies, want 2 after 2", res, lost)
 		}
 		if s := f.g.Stats(); s.Retries < 2 {
 			t.Errorf("%d retries, want two at least", s.Retries)
@@ -121,7 +121,7 @@ func TestLostAnswerAcrossLeaderChange(t *testing.T) {
 		var err error
 		var caller sync.WaitGroup
 		caller.Go(func() { res, err = f.g.Do(r.ctx(time.Minute), inc("k")) })
-		time.Sleep(time.Second) // committed by now, unanswered
+		time.Sleep(time.Second) // by now the op is committed but its reply was lost
 		for id := range r.nodes {
 			if id != led.id && id != f.id {
 				r.transfer(id)
@@ -132,13 +132,13 @@ func TestLostAnswerAcrossLeaderChange(t *testing.T) {
 			t.Errorf("Do = %+v, %v; want 1", res, err)
 		}
 		if res := r.read(f.id, cache.Get("c", "k"), true); res.Num != 1 {
-			t.Errorf("the counter holds %d, want 1", res.Num)
+			t.Errorf("counter = %d, want 1", res.Num)
 		}
 	})
 }
 
-// The answer is lost, and then the only node that can be asked again got the table as a snapshot: it knows the retry
-// by what the snapshot remembers of its client.
+// The reply is lost, and the retry goes to a new leader that received its state as a snapshot. It must deduplicate the
+// retry using the sessions in the snapshot.
 func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var installed atomic.Int64
@@ -160,14 +160,14 @@ func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
 		for i := range 300 {
 			r.do("n1", inc(fmt.Sprint("other", i%10)))
 		}
-		time.Sleep(time.Minute) // a snapshot is taken and the log shortened
+		time.Sleep(time.Minute) // wait for a snapshot and log compaction
 		if first, _ := r.nodes["n1"].g.disk.FirstIndex(); first < 100 {
-			t.Fatalf("the log still begins at %d; nobody will need a snapshot", first)
+			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		r.w.heal()
 		r.sameIndex()
 		if installed.Load() == 0 {
-			t.Fatal("n3 was not given a snapshot")
+			t.Fatal("n3 did not receive a snapshot")
 		}
 		r.transfer("n3")
 		caller.Wait()
@@ -175,12 +175,13 @@ func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
 			t.Errorf("Do = %+v, %v; want 2, as when it was applied", res, err)
 		}
 		if res := r.read("n2", cache.Get("c", "k"), true); res.Num != 2 {
-			t.Errorf("the counter holds %d, want 2", res.Num)
+			t.Errorf("counter = %d, want 2", res.Num)
 		}
 	})
 }
 
-// sleepyClock is a boot clock that goes on while its machine is suspended, which Go's time does not.
+// suspendableClock is a boot clock that can jump forward, as it does across a system suspend while Go's monotonic clock
+// does not.
 type sleepyClock struct {
 	bubbleClock
 	slept *atomic.Int64
@@ -192,8 +193,8 @@ func (c sleepyClock) Now() clock.Reading {
 	return r
 }
 
-// A node is suspended between a write and its answer, or while it waits for a leader to ask again. The table has forgotten the
-// write when it wakes up, and would apply it once more.
+// A node is suspended while it waits for a reply, or for a leader to retry with. Its session has expired when it
+// resumes, so a retry would apply the write twice.
 func TestNoRetryAfterALongSleep(t *testing.T) {
 	for name, cut := range map[string]bool{"during a call": false, "without a leader": true} {
 		t.Run(name, func(t *testing.T) {
@@ -225,10 +226,10 @@ func TestNoRetryAfterALongSleep(t *testing.T) {
 				}
 				caller.Wait()
 				if !errors.Is(err, ErrUnknown) {
-					t.Errorf("Do = %v, want ErrUnknown", err)
+					t.Errorf("Do = %v, want ErrOutcomeUnknown", err)
 				}
 				if res := r.read(f.id, cache.Get("c", "k"), true); res.Num != 1 {
-					t.Errorf("the counter holds %d, want 1", res.Num)
+					t.Errorf("counter = %d, want 1", res.Num)
 				}
 			})
 		})
@@ -249,12 +250,12 @@ func TestForwardAfterLeaderChange(t *testing.T) {
 			}
 		}
 		if res := r.read("n1", cache.Get("c", "k"), true); res.Num != 12 {
-			t.Errorf("the counter holds %d, want 12", res.Num)
+			t.Errorf("counter = %d, want 12", res.Num)
 		}
 	})
 }
 
-// A node that takes another for the leader is told who is.
+// A node that forwards to the wrong leader is redirected to the right one.
 func TestNotLeaderSaysWhoIs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -263,7 +264,7 @@ func TestNotLeaderSaysWhoIs(t *testing.T) {
 		stale.leader, stale.changed = "n3", make(chan struct{})
 		r.nodes["n2"].g.view.Store(&stale)
 		if res := r.do("n2", inc("k")); res.Num != 1 {
-			t.Errorf("increment by a node that is mistaken about the leader = %+v, want 1", res)
+			t.Errorf("increment by a node with an outdated leader = %+v, want 1", res)
 		}
 	})
 }
@@ -288,22 +289,22 @@ func TestMinorityHasNoLeader(t *testing.T) {
 		if _, err := f.g.DoVia(r.ctx(time.Second), "", inc("k")); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("DoVia in a minority = %v, want ErrNoLeader", err)
 		}
-		// The next one was never sent, so it cannot be applied after the heal.
+		// This op is never sent, so it must not be applied after the partition heals.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := f.g.Do(ctx, inc("never"))
 		cancel()
 		if errors.Is(err, ErrUnknown) || !errors.Is(err, ErrNoLeader) {
-			t.Errorf("Do without a leader = %v; want ErrNoLeader and no doubt", err)
+			t.Errorf("Do without a leader = %v; want ErrNoLeader with a known outcome", err)
 		}
 		r.w.heal()
 		r.do(f.id, inc("k"))
 		if res := r.read(f.id, cache.Exists("c", "never"), true); res.Code != op.NotFound {
-			t.Errorf("an op that was refused was applied: %+v", res)
+			t.Errorf("a rejected op was applied: %+v", res)
 		}
 	})
 }
 
-// A leader that loses its majority gives its callers back within their deadlines, too.
+// Calls on a leader that loses its quorum also return by their deadlines.
 func TestLeaderLosesMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -313,7 +314,7 @@ func TestLeaderLosesMajority(t *testing.T) {
 		defer cancel()
 		_, err := led.g.Do(ctx, inc("k"))
 		if !errors.Is(err, ErrNoLeader) || !errors.Is(err, ErrUnknown) {
-			t.Errorf("Do = %v; want ErrNoLeader, and ErrUnknown because it is in the log", err)
+			t.Errorf("Do = %v; want ErrNoLeader, and ErrOutcomeUnknown because it is in the log", err)
 		}
 		r.w.heal()
 		r.waitLeader()
@@ -326,7 +327,7 @@ func TestDoVia(t *testing.T) {
 		r.transfer("n1")
 		r.w.cutOneWay("n2", "n1")
 		if res, err := r.nodes["n2"].g.DoVia(r.ctx(time.Second), "", inc("k")); err == nil {
-			t.Errorf("DoVia over a cut way = %+v, want an error", res)
+			t.Errorf("DoVia across a partition = %+v, want an error", res)
 		}
 		res, err := r.nodes["n2"].g.DoVia(r.ctx(time.Second), "n3", inc("k"))
 		if err != nil || res.Num == 0 {
@@ -347,7 +348,7 @@ func TestIdentify(t *testing.T) {
 		for _, id := range []string{"n2", "n1", "n3"} {
 			got, err := r.nodes[id].g.Identify(r.ctx(time.Second), "by-"+id)
 			if err != nil || got != "by-n2" {
-				t.Errorf("Identify on %s = %q, %v; want the first proposal", id, got, err)
+				t.Errorf("ProposeClusterID on %s = %q, %v; want the first proposal", id, got, err)
 			}
 		}
 		time.Sleep(time.Second)
@@ -373,10 +374,10 @@ func TestAppliedNotice(t *testing.T) {
 		select {
 		case <-notice:
 		case <-time.After(time.Second):
-			t.Error("an entry was applied and nobody was told")
+			t.Error("the Applied channel was not closed after an entry was applied")
 		}
 		if res := r.read("n3", cache.Get("c", "k"), false); res.Num != 1 {
-			t.Errorf("after the notice the table holds %+v", res)
+			t.Errorf("local Get after the notification = %+v", res)
 		}
 	})
 }
@@ -387,12 +388,12 @@ func TestCampaign(t *testing.T) {
 		led := r.waitLeader()
 		f := r.follower()
 		r.sameIndex()
-		r.w.cutOff(led.id) // at once: a node that has missed the leader already stands for election in its own way
+		r.w.cutOff(led.id) // campaign right away, before the follower's own heartbeat timeout starts an election
 		began := time.Now()
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it leads", func() bool { _, ok := f.g.Leading(); return ok })
+		eventually(t, "the candidate is the leader", func() bool { _, ok := f.g.Leading(); return ok })
 		if d := time.Since(began); d > 500*time.Millisecond {
 			t.Errorf("leading after %v; want at once, without an election timeout", d)
 		}
@@ -422,23 +423,23 @@ func TestOpTooLarge(t *testing.T) {
 func TestDoEndsWithItsGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
-		m := r.start("n1") // no leader ever: it is not bootstrapped
+		m := r.start("n1") // not bootstrapped, so there is never a leader
 		var caller sync.WaitGroup
 		caller.Go(func() {
 			if _, err := m.g.Do(t.Context(), inc("k")); !errors.Is(err, ErrClosed) {
-				t.Errorf("Do of a group that ends = %v, want ErrClosed", err)
+				t.Errorf("Do during shutdown = %v, want ErrClosed", err)
 			}
 		})
 		time.Sleep(time.Second)
 		r.stop()
 		caller.Wait()
 		if _, err := m.g.Do(t.Context(), inc("k")); !errors.Is(err, ErrClosed) {
-			t.Errorf("Do after the end = %v, want ErrClosed", err)
+			t.Errorf("Do after shutdown = %v, want ErrClosed", err)
 		}
 	})
 }
 
-// slowSnapshot is a table whose snapshot takes a second, in which nothing is applied.
+// slowSnapshotFSM is a state machine whose Snapshot blocks Apply for a second.
 type slowSnapshot struct{ *cache.Table }
 
 func (s slowSnapshot) Snapshot() func(io.Writer) error {
@@ -446,7 +447,8 @@ func (s slowSnapshot) Snapshot() func(io.Writer) error {
 	return s.Table.Snapshot()
 }
 
-// A leader ends while what was agreed is not yet applied. raft forgets to answer that one time in two.
+// A leader shuts down while a committed entry is not yet applied. About half of the time, raft alone would never
+// resolve its future.
 func TestRunEndsInTheMiddleOfAChange(t *testing.T) {
 	for name, change := range map[string]func(*Group) error{
 		"write":  func(g *Group) error { _, err := g.Do(context.Background(), inc("k")); return err },
@@ -465,7 +467,7 @@ func TestRunEndsInTheMiddleOfAChange(t *testing.T) {
 					time.Sleep(time.Millisecond)
 					r.stop()
 					if caller.Wait(); err != nil {
-						t.Fatalf("a change that was agreed = %v", err)
+						t.Fatalf("committed change returned %v", err)
 					}
 				}
 			})

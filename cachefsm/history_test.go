@@ -16,8 +16,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A history is what clients asked and were told, with times. porcupine looks for an order in which one
-// register a key could have told them the same.
+// opInput is the input of one operation in a history. porcupine checks whether some sequential order, with one register
+// per key, explains all outputs.
 type asked struct {
 	key  string
 	kind string // add, get, put or del
@@ -27,10 +27,10 @@ type asked struct {
 type told struct {
 	value   int64
 	missing bool
-	unknown bool // no answer: it may have happened at any time since, or never
+	unknown bool // no reply: the op may take effect at any later time, or never
 }
 
-// item is a register: a number, or nothing.
+// registerState is the model's state for one key: a number, or absent.
 type item struct {
 	value int64
 	there bool
@@ -65,8 +65,8 @@ var register = porcupine.Model{
 	},
 }
 
-// history runs clients on all nodes while nodes are cut off, leaders change and answers are lost. stale
-// makes reads local: a history that must not be accepted.
+// recordHistory runs clients on all nodes during partitions, leader changes and lost replies. If stale is set, reads
+// are local, which should produce a non-linearizable history.
 func history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	const keys, clients, opsEach = 4, 8, 40
 	random := rand.New(rand.NewPCG(seed, 1))
@@ -118,7 +118,7 @@ func history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	return all
 }
 
-// ask runs one op of a history. Whatever was surely not applied is left out.
+// runOp runs one operation of a history. happened is false if the op was certainly not applied.
 func ask(t *testing.T, m *member, in asked, fresh bool) (out told, happened bool) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
@@ -153,7 +153,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	}
 }
 
-// A checker that finds nothing proves nothing: with local reads there must be stale ones among the same histories.
+// Validates the checker: with local reads, it must find a stale read in at least one of the same histories.
 func TestCheckerFindsStaleReads(t *testing.T) {
 	for seed := range uint64(40) {
 		var h []porcupine.Operation

@@ -7,15 +7,17 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// couple is two tables in one group.
+// multiFSM runs two state machines in one raft group.
 type couple struct {
 	first, second Table
 	from          byte
 }
 
-// Join makes one table of two: ops whose first byte is from or more are the second's. In a snapshot it stands behind the
-// first, so one from before there was a second can be restored, and who does not know of the second can restore the first.
-// Restore of the first must read no further than to its end.
+// Combine returns a state machine that routes each op by its first byte: values of from and above go to second, all
+// others to first.
+//
+// In a snapshot, second follows first. A snapshot written before second existed can therefore be restored, and a
+// version that does not know second can restore first. first.Restore must not read past the end of its own data.
 func Join(first Table, from byte, second Table) Table { return &couple{first, second, from} }
 
 func (c *couple) of(o []byte) Table {

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A node of today starts on what one of yesterday has written, and the other way round.
+// Snapshots are compatible in both directions between versions with and without the second state machine.
 func TestJoinedTables(t *testing.T) {
 	one := newCacheMachine()
 	one.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
@@ -30,7 +30,7 @@ func TestJoinedTables(t *testing.T) {
 	}
 	both := snapshotOf(t, two)
 	if err := one.restore(bytes.NewReader(both)); err != nil || one.read(cache.Get("c", "k")).Num != 2 {
-		t.Errorf("a program that knows no locks restores: %v", err)
+		t.Errorf("restore by a version without locks: %v", err)
 	}
 	two.apply(4, 2*time.Minute, chunkOf("a", 4, inc("k"), davlock.Unlock("t", "/s", "")))
 	for cut := len(snapshotOf(t, one)) + 1; cut < len(both); cut++ {
@@ -39,7 +39,7 @@ func TestJoinedTables(t *testing.T) {
 		}
 	}
 	if got := two.read(cache.Get("c", "k")).Num; got != 3 || len(locks.Covering("/s")) != 0 {
-		t.Errorf("after a restore that failed the counter is %d, want 3, and %d are locks, want none", got, len(locks.Covering("/s")))
+		t.Errorf("after a restore that failed the counter is %d, want 3, and there are %d locks, want none", got, len(locks.Covering("/s")))
 	}
 	if err := two.restore(bytes.NewReader(both)); err != nil || len(locks.Covering("/s")) != 1 {
 		t.Errorf("restore: %v, locks %v", err, locks.Covering("/s"))

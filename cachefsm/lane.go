@@ -12,41 +12,42 @@ import (
 )
 
 const (
-	minPause   = 5 * time.Millisecond // before the same is tried again
+	minPause   = 5 * time.Millisecond // backoff between retries of a batch
 	maxPause   = 200 * time.Millisecond
-	maxRetry   = 30 * time.Minute // well below sessionIdle: a later retry would not be known again
-	answerSize = 1 << 20          // about the most bytes of an answer to reads
+	maxRetry   = 30 * time.Minute // well below sessionIdleTimeout, after which a retry would not be deduplicated
+	answerSize = 1 << 20          // approximate size limit of a reply to forwarded reads
 )
 
-// lane carries one kind of ops to the leader, one batch at a time: there is one for writes and one for
-// fresh reads. Its goroutine is the only one that sends; what comes meanwhile gathers in the queue.
+// batcher sends ops to the leader, one batch at a time. A group has one for writes and one for linearizable reads. Only
+// the batcher's goroutine sends; ops that arrive in the meantime accumulate in its queue.
 type lane struct {
 	g    *Group
 	q    *queue
-	kind uint8 // of frames between nodes
+	kind uint8 // frame kind for forwarding
 
-	client string // in front of sequence numbers; reads need neither
+	client string // client ID that scopes the sequence numbers; reads need neither
 	number func(n int) uint64
-	// lead does the work on the leader: own, which may be nil, and frames of other nodes.
+	// execute processes a batch on the leader: the local chunk own, which may be nil, and the chunks forwarded by other
+	// nodes.
 	lead func(ctx context.Context, v *view, own []byte, frames []*frame) ([]op.Result, error)
-	// due says how long until lead must be called although there is nothing to do: 0 is never, less is now.
+	// tickDue returns the time until execute must be called even without ops: 0 means never, a negative value now.
 	due  func() time.Duration
-	held atomic.Bool // leadership is being handed over: nothing new is begun
+	held atomic.Bool // a leadership transfer is in progress; start no new batch
 
-	sent    *batch // under way
-	chunk   []byte // of sent, once packed: a flag byte, then the chunk
-	count   int    // ops in chunk
+	sent    *batch // the batch in flight, or nil
+	chunk   []byte // encoding of inFlight, once packed: a flag byte, then the chunk
+	count   int    // number of ops in chunk
 	got     []op.Result
-	since   time.Duration // when it was packed, on the boot clock: the table's time goes on while this machine sleeps
-	hint    string        // who leads, as said by who does not
+	since   time.Duration // boot clock at packing; like the state machine's clock, it advances while this machine is suspended
+	hint    string        // leader named in the last statusNotLeader reply
 	pause   time.Duration
-	ops     atomic.Uint64 // by callers of this node
+	ops     atomic.Uint64 // ops submitted on this node
 	batches atomic.Uint64
-	forward atomic.Uint64 // batches sent to another node
+	forward atomic.Uint64 // batches forwarded to another node
 	retries atomic.Uint64
 }
 
-// do runs one op of a caller of this node.
+// do submits an op of a local caller and waits for its result.
 func (l *lane) do(ctx context.Context, o []byte) (op.Result, error) {
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
@@ -58,7 +59,7 @@ func (l *lane) do(ctx context.Context, o []byte) (op.Result, error) {
 	select {
 	case <-b.done:
 	case <-ctx.Done():
-		sent := l.q.leave(b, i) && l.client != "" // a read leaves nothing behind
+		sent := l.q.leave(b, i) && l.client != "" // an abandoned read has no effect
 		if !b.answered(i) {
 			return op.Result{}, l.g.gaveUp(ctx.Err(), sent)
 		}
@@ -69,7 +70,8 @@ func (l *lane) do(ctx context.Context, o []byte) (op.Result, error) {
 	return b.results[i], nil
 }
 
-// gaveUp is the error for a caller whose wait ended with err.
+// wrapWaitError returns the error for a caller that stopped waiting because of err. It adds ErrOutcomeUnknown if the op
+// was sent and ErrNoLeader if no leader is known.
 func (g *Group) gaveUp(err error, sent bool) error {
 	lost := g.Leader() == ""
 	switch {
@@ -80,7 +82,7 @@ func (g *Group) gaveUp(err error, sent bool) error {
 	case lost:
 		return fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
-	return fmt.Errorf("cachefsm: not answered: %w", err)
+	return fmt.Errorf("cachefsm: op not completed: %w", err)
 }
 
 func (l *lane) run(ctx context.Context) {
@@ -88,13 +90,13 @@ func (l *lane) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		v := l.g.view.Load()
 		if l.sent == nil {
-			// Callers of the batch before have just been woken. Letting them run first brings their next ops
-			// into this batch: with 1024 of them it is twice as large, and half as many are synced.
+			// Yield to the callers that the previous batch just woke, so that their next ops join this batch. With 1024
+			// callers this doubles the batch size and halves the number of disk syncs.
 			runtime.Gosched()
 			l.sent = l.q.take()
 		}
 		if l.sent != nil && (l.isVoid() || l.isOld()) {
-			l.done(nil, ErrUnknown) // nobody listens, or it would not be known again
+			l.done(nil, ErrUnknown) // all callers left, or a retry would no longer be deduplicated
 			continue
 		}
 		if v.leader != l.g.o.ID {
@@ -129,19 +131,19 @@ func (l *lane) isVoid() bool {
 	}
 }
 
-// isOld says that the batch under way was sent too long ago to be sent again.
+// retryExpired reports whether the batch in flight was packed too long ago to be retried safely.
 func (l *lane) isOld() bool {
 	return l.chunk != nil && l.g.o.Clock.Now().Boot-l.since > maxRetry
 }
 
-// wait returns when there may be something to do: a batch if none is under way, another leader, an end of
-// all waiting for the batch, or d, unless it is 0.
+// wait blocks until the batcher may have work: a new batch arrives while none is in flight, the leader changes, all
+// callers abandon the batch, or d elapses. A zero d means no timeout.
 func (l *lane) wait(ctx context.Context, v *view, d time.Duration) {
 	wake, void := l.q.wake, (chan struct{})(nil)
 	if l.sent != nil {
 		void = l.sent.void
 		if d > 0 {
-			wake = nil // what has come since waits behind this batch
+			wake = nil // new ops must not cut the backoff short
 		}
 	}
 	var timer <-chan time.Time
@@ -159,7 +161,7 @@ func (l *lane) wait(ctx context.Context, v *view, d time.Duration) {
 	}
 }
 
-// pack makes the chunk of the batch under way, once: a retry must carry the same numbers.
+// pack encodes the batch in flight. It does so only once, because a retry must carry the same sequence numbers.
 func (l *lane) pack() {
 	if l.chunk != nil {
 		return
@@ -172,7 +174,8 @@ func (l *lane) pack() {
 	l.ops.Add(uint64(l.count))
 }
 
-// withHead puts the flag byte and the head of a chunk right before the ops in body.
+// prependHeader writes the flag byte and chunk header into the space reserved before the ops in body, and returns the
+// payload.
 func withHead(body []byte, client string, first uint64, count int) []byte {
 	head := op.ChunkHead(make([]byte, 1, headRoom), client, first, count)
 	b := body[headRoom-len(head):]
@@ -180,13 +183,13 @@ func withHead(body []byte, client string, first uint64, count int) []byte {
 	return b
 }
 
-// done ends the batch under way.
+// complete delivers results or err to the callers of the batch in flight and resets the batcher.
 func (l *lane) done(results []op.Result, err error) {
 	l.sent.finish(results, err)
 	l.sent, l.chunk, l.count, l.got, l.pause, l.hint = nil, nil, 0, nil, 0, ""
 }
 
-// again waits before the batch under way is tried once more.
+// backOff waits before the next retry of the batch in flight.
 func (l *lane) again(ctx context.Context, v *view) {
 	l.retries.Add(1)
 	l.pause = min(max(2*l.pause, minPause), maxPause)
@@ -212,7 +215,7 @@ func (l *lane) doLead(ctx context.Context, v *view) {
 	results, err := l.lead(ctx, v, own, frames)
 	switch {
 	case err != nil:
-		l.g.log.Debug("batch not answered", "err", err)
+		l.g.log.Debug("batch failed on the leader; retrying", "err", err)
 		l.again(ctx, v)
 	case l.sent != nil && len(results) != l.count:
 		l.done(nil, fmt.Errorf("%w: %d results for %d ops", ErrUnknown, len(results), l.count))
@@ -221,7 +224,7 @@ func (l *lane) doLead(ctx context.Context, v *view) {
 	}
 }
 
-// doForward sends the batch under way to the leader.
+// forwardToLeader sends the batch in flight to the leader and handles the reply.
 func (l *lane) doForward(ctx context.Context, v *view) {
 	if l.pack(); l.count == 0 {
 		l.done(nil, ErrUnknown)
@@ -242,7 +245,7 @@ func (l *lane) doForward(ctx context.Context, v *view) {
 		a, err = parseAnswer(b, l.count)
 	}
 	if err != nil {
-		l.g.log.Debug("batch not forwarded", "to", to, "err", err)
+		l.g.log.Debug("failed to forward batch to the leader; retrying", "to", to, "err", err)
 		l.again(ctx, v)
 		return
 	}
@@ -257,7 +260,8 @@ func (l *lane) doForward(ctx context.Context, v *view) {
 	}
 }
 
-// answered takes the results of the first ops of the chunk. If some are missing the rest is asked again.
+// acceptResults records the results of the first ops of the chunk. If the reply was truncated, it repacks the remaining
+// ops for the next attempt.
 func (l *lane) answered(results []op.Result) {
 	if l.got = append(l.got, results...); len(results) == l.count {
 		l.done(l.got, nil)
@@ -275,7 +279,8 @@ func (l *lane) answered(results []op.Result) {
 	l.pause = 0
 }
 
-// cancelOn calls cancel when one of the channels is closed. The returned function ends that and waits.
+// cancelOn calls cancel when a or b is closed. The returned function cancels too, and waits for the helper goroutine to
+// exit.
 func cancelOn(ctx context.Context, cancel context.CancelFunc, a, b <-chan struct{}) func() {
 	ended := make(chan struct{})
 	go func() {
@@ -293,8 +298,8 @@ func cancelOn(ctx context.Context, cancel context.CancelFunc, a, b <-chan struct
 	}
 }
 
-// handle answers a chunk that another node forwards. One with the relay flag came from a node that cannot
-// reach the leader itself: it is passed on, once.
+// handle serves a chunk forwarded by another node. A chunk with flagRelay comes from a node that cannot reach the
+// leader; a follower relays it, for one hop only.
 func (l *lane) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	if len(payload) == 0 || payload[0] > flagRelay {
 		return []byte{statusBad}, nil
@@ -324,5 +329,5 @@ func (l *lane) handle(ctx context.Context, payload []byte) ([]byte, error) {
 	}
 }
 
-// flagRelay asks who is not the leader to pass the chunk on to it.
+// flagRelay requests that a follower relay the chunk to the leader.
 const flagRelay = 1

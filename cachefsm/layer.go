@@ -10,9 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// layer is what raft's transport runs on. It adds three things to Streams: a node reaches itself through a
-// pipe, a dial takes no longer than slowDial, and all connections end with the group, so that no
-// routine of raft stays behind in a read.
+// raftStreamLayer adapts a StreamLayer to raft.StreamLayer. It connects the node to itself through a pipe, limits how
+// long a dial may take, and closes all connections on shutdown so that no raft goroutine stays blocked in a read.
 type layer struct {
 	id      string
 	streams Streams
@@ -22,7 +21,7 @@ type layer struct {
 	serving sync.WaitGroup
 
 	mu    sync.Mutex
-	conns map[*conn]struct{} // nil once closed
+	conns map[*conn]struct{} // nil after Close
 }
 
 func newLayer(id string, s Streams, timeout time.Duration) *layer {
@@ -65,7 +64,7 @@ func (l *layer) offer(c net.Conn) {
 	}
 }
 
-// Accept is for raft's transport.
+// Accept implements raft.StreamLayer.
 func (l *layer) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.in:
@@ -75,7 +74,7 @@ func (l *layer) Accept() (net.Conn, error) {
 	}
 }
 
-// Dial is for raft's transport.
+// Dial implements raft.StreamLayer.
 func (l *layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, _, _ := strings.Cut(string(address), " ")
 	if id == l.id {
@@ -90,10 +89,11 @@ func (l *layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 	return l.track(c, false)
 }
 
-// slowDial is what a connection may take: three round trips, of a third of a second at most.
+// minDialTimeout is the time allowed for a dial when the raft timeout is shorter: three round trips of up to a third of
+// a second each.
 const slowDial = time.Second
 
-// Addr is this node's id.
+// Addr returns this node's ID as an address.
 func (l *layer) Addr() net.Addr { return nodeAddr(l.id) }
 
 type nodeAddr string
@@ -101,7 +101,7 @@ type nodeAddr string
 func (nodeAddr) Network() string  { return "node" }
 func (a nodeAddr) String() string { return string(a) }
 
-// Close ends all connections; the port stays open, it belongs to the cluster.
+// Close closes all connections. The listening port belongs to the cluster package and stays open.
 func (l *layer) Close() error {
 	l.mu.Lock()
 	conns := l.conns
@@ -117,7 +117,7 @@ func (l *layer) Close() error {
 	return l.streams.Close()
 }
 
-// hangUp closes the connections that others have made.
+// closeInbound closes the connections that other nodes opened to this one.
 func (l *layer) hangUp() {
 	l.mu.Lock()
 	var theirs []*conn
@@ -132,10 +132,10 @@ func (l *layer) hangUp() {
 	}
 }
 
-// wait returns when nothing is accepted any more.
+// wait blocks until the accept loop has exited.
 func (l *layer) wait() { l.serving.Wait() }
 
-// conn forgets itself when it is closed.
+// trackedConn is a connection that removes itself from its raftStreamLayer when it is closed.
 type conn struct {
 	net.Conn
 	l        *layer

@@ -7,17 +7,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// view is who leads, as this node knows. It never changes; a newer one replaces it and closes changed.
+// leaderView is this node's knowledge of the current leader and term. It is immutable: a newer view replaces it and
+// closes changed.
 type view struct {
 	leader  string
 	term    uint64
-	leading bool          // it is this node, and everything of earlier terms is applied here
-	stamp   time.Duration // leading: the table's time when it took over
-	boot    time.Duration // leading: the boot clock then
+	leading bool          // this node is the leader and has applied all entries of earlier terms
+	stamp   time.Duration // if leading: the state machine's clock when this node became leader
+	boot    time.Duration // if leading: the boot clock at that moment
 	changed chan struct{}
 }
 
-// watch keeps the view. It is poked by raft's observations and looks by itself now and then.
+// watchLeader keeps the leaderView up to date. It wakes on raft observations and also polls.
 func (g *Group) watch(ctx context.Context) {
 	timer := time.NewTicker(g.o.Timeout / 2)
 	defer timer.Stop()
@@ -28,9 +29,9 @@ func (g *Group) watch(ctx context.Context) {
 		switch {
 		case g.Leader() != "" || !g.isMember():
 			led, told = time.Now(), false
-		case !told && !g.o.Ending() && time.Since(led) > 4*g.o.Timeout: // elections in good order are over by then
+		case !told && !g.o.Ending() && time.Since(led) > 4*g.o.Timeout: // a normal election has finished by then
 			told = true
-			g.log.Warn("raft has no leader: more than half of the voters must run and reach each other", "term", g.view.Load().term)
+			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term)
 		}
 		select {
 		case <-g.poked:
@@ -41,19 +42,19 @@ func (g *Group) watch(ctx context.Context) {
 	}
 }
 
-// allowForDisk gives elections the time that they take here. A candidate and its voters store a term, a vote and its term, one after
-// the other: with a disk that takes 200 ms for each nobody would ever win in the time of a fast one.
+// adjustElectionTimeout extends the election timeout on a slow disk. A candidate and its voters each persist a term, a
+// vote and the vote's term in sequence. At 200 ms per write, no election would finish within the normal timeout.
 func (g *Group) allowForDisk() {
-	const writes, most = 12, 10 * time.Second                      // some of these are two of the log's
-	steps := min(writes*g.disk.writes.least(), most) / g.o.Timeout // in whole ones, so that it is not changed all the time
+	const writes, most = 12, 10 * time.Second                      // some of these writes cost as much as two log appends
+	steps := min(writes*g.disk.writes.least(), most) / g.o.Timeout // rounded to whole timeouts, so that the setting rarely changes
 	c := g.raft.ReloadableConfig()
 	if want := g.o.Timeout * (1 + steps); c.ElectionTimeout != want {
 		c.ElectionTimeout = want
 		if err := g.raft.ReloadConfig(c); err != nil {
-			g.log.Debug("election timeout not changed", "err", err)
+			g.log.Debug("failed to change the election timeout", "err", err)
 			return
 		}
-		g.log.Debug("elections get the time that the disk takes", "election_timeout", want, "write", g.disk.writes.least())
+		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.writes.least())
 	}
 }
 
@@ -66,7 +67,7 @@ func (g *Group) look(ctx context.Context) {
 		return
 	}
 	if !isLeader && now.leader == g.o.ID {
-		now.leader = "" // it has just stepped down
+		now.leader = "" // this node has just stepped down
 	}
 	if now.leader != old.leader || now.term != old.term || old.leading {
 		g.publish(now)
@@ -85,11 +86,11 @@ func (g *Group) publish(v view) {
 	}
 }
 
-// takeOver makes a new leader ready: its table must have everything that earlier leaders acknowledged
-// before it stamps an entry or answers a read. One barrier a term sees to that.
+// establishLeadership prepares a new leader to serve. Its state machine must contain every write that earlier leaders
+// acknowledged before it timestamps an entry or serves a read. One raft barrier per term ensures that.
 func (g *Group) takeOver(ctx context.Context, v view) {
 	if err := g.raft.Barrier(g.o.Timeout).Error(); err != nil {
-		g.log.Debug("barrier", "err", err)
+		g.log.Debug("raft barrier failed", "err", err)
 		return
 	}
 	if ctx.Err() != nil || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
@@ -97,21 +98,22 @@ func (g *Group) takeOver(ctx context.Context, v view) {
 	}
 	v.leading, v.boot = true, g.o.Clock.Now().Boot
 	if v.stamp = g.machine.time(); v.stamp == 0 {
-		// The cluster starts for the first time. No wall clock is asked ever again.
+		// This is the cluster's first leader. The wall clock is never read again.
 		v.stamp = time.Duration(max(g.o.WallStart().UnixNano(), 1))
 	}
 	g.publish(v)
 }
 
-// stamp is the time of an entry that is appended now. The machine makes sure that it never goes back.
+// stamp returns the timestamp for an entry appended now. The FSM ensures that its clock never goes backwards.
 func (g *Group) stamp(v *view) time.Duration {
 	return v.stamp + max(g.o.Clock.Now().Boot-v.boot, 0)
 }
 
-// Leader is the node that leads, or "" if none is known.
+// Leader returns the ID of the leader, or "" if none is known.
 func (g *Group) Leader() string { return g.view.Load().leader }
 
-// Leading says whether this node leads and has applied everything that earlier leaders acknowledged.
+// Leading returns the current term and reports whether this node is the leader and has applied every write that earlier
+// leaders acknowledged.
 func (g *Group) Leading() (term uint64, ok bool) {
 	v := g.view.Load()
 	return v.term, v.leading && g.raft.State() == raft.Leader

@@ -9,16 +9,17 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Local is a table of this node alone: the same ops, no cluster, nothing kept over a restart.
+// LocalStore runs a state machine on this node only. It accepts the same ops as a Group, but nothing is replicated or
+// persisted. It is safe for concurrent use.
 type Local struct {
 	clock clock.Clock
 	mu    sync.Mutex
 	table Table
-	at    time.Duration // since the boot, as it was
-	read  time.Time     // then
+	at    time.Duration // last reading of the boot clock
+	read  time.Time     // when that reading was taken
 }
 
-// NewLocal makes a table local. The clock may be nil for the machine's.
+// NewLocalStore returns a LocalStore for t. If c is nil, it uses the system clock.
 func NewLocal(t Table, c clock.Clock) *Local {
 	if c == nil {
 		c = clock.System{}
@@ -26,7 +27,7 @@ func NewLocal(t Table, c clock.Clock) *Local {
 	return &Local{clock: c, table: t}
 }
 
-// Do runs an op.
+// Do applies an op and returns its result. The error is always nil.
 func (l *Local) Do(_ context.Context, o []byte) (op.Result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -34,7 +35,7 @@ func (l *Local) Do(_ context.Context, o []byte) (op.Result, error) {
 	return l.table.Apply(0, at, o), nil
 }
 
-// Read runs an op that changes nothing. It is always fresh.
+// Read runs a read-only op. The result is never stale.
 func (l *Local) Read(_ context.Context, o []byte, _ bool) (op.Result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -42,7 +43,8 @@ func (l *Local) Read(_ context.Context, o []byte, _ bool) (op.Result, error) {
 	return l.table.Read(o), nil
 }
 
-// advance asks the kernel's clocks once in a millisecond: each costs a system call, and a request may ask a cache often.
+// advance moves the state machine's clock forward and returns it. It reads the kernel clocks at most once per
+// millisecond, because each costs a system call and one request may access a cache many times.
 func (l *Local) advance() time.Duration {
 	if now := time.Now(); l.read.IsZero() || now.Sub(l.read) >= time.Millisecond {
 		l.at, l.read = l.clock.Now().Boot, now

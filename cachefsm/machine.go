@@ -13,44 +13,47 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Table is one kind of replicated state. Everything in it is a function of what was applied.
+// StateMachine is a deterministic state machine that a Group replicates. Its state must depend only on the ops and
+// timestamps that were applied.
 type Table interface {
-	// Apply runs one op. at is the time of its entry, which never goes back.
+	// Apply applies one op. at is the timestamp of its log entry and never decreases.
 	Apply(index uint64, at time.Duration, op []byte) op.Result
-	// Advance is called for each entry before its ops: what expires by then is gone.
+	// Advance is called for each log entry, before its ops. It removes whatever has expired by at.
 	Advance(at time.Duration)
-	// Read runs an op that changes nothing. Reads run beside each other, never beside the others.
+	// Read runs a read-only op. It may be called concurrently with other reads, but not with Apply, Advance or
+	// Snapshot.
 	Read(op []byte) op.Result
-	// Timed says that something here waits for time to pass, so entries must come.
+	// Timed reports whether an expiry is pending. The leader then appends entries periodically to advance the clock.
 	Timed() bool
-	// Snapshot takes the state quickly and returns what writes it, which runs beside everything else.
+	// Snapshot quickly captures the state and returns a function that writes it. That function may run concurrently
+	// with all methods.
 	Snapshot() func(io.Writer) error
-	// Restore reads a snapshot, beside reads, and returns what puts it in the place of the state.
+	// Restore decodes a snapshot, concurrently with reads, and returns a function that replaces the state with it.
 	Restore(io.Reader) (adopt func(), err error)
 }
 
-// machine is what raft drives: the table, and the sessions that make a retry harmless.
+// fsm implements raft.FSM. It wraps a StateMachine with the client sessions that deduplicate retried ops.
 type machine struct {
 	mu       sync.RWMutex
 	table    Table
 	sessions sessions
 	at       time.Duration
-	cluster  string // the cluster's id, once agreed
+	cluster  string // cluster ID, once committed
 
 	timed atomic.Bool
 
 	noticeMu sync.Mutex
-	notice   chan struct{} // closed after the next entry; nil if nobody asked
+	notice   chan struct{} // closed after the next entry is applied; nil if there are no waiters
 }
 
 func newMachine(t Table) *machine {
 	return &machine{table: t, sessions: sessions{all: map[string]*session{}}}
 }
 
-// outcome is what an entry came to: the results of all its chunks, one after the other.
+// applyResult holds the results of all chunks of one log entry, concatenated.
 type outcome struct {
 	results []op.Result
-	ends    []int // where each chunk's results end
+	ends    []int // end offset in results of each chunk
 }
 
 func (o *outcome) chunk(i int) []op.Result {
@@ -64,7 +67,7 @@ func (o *outcome) chunk(i int) []op.Result {
 	return o.results[from:o.ends[i]]
 }
 
-// Apply is called by raft for each committed entry, in order.
+// Apply implements raft.FSM. raft calls it for each committed entry, in order.
 func (m *machine) Apply(l *raft.Log) any {
 	out := &outcome{}
 	m.mu.Lock()
@@ -99,7 +102,7 @@ func (m *machine) applyChunk(out *outcome, index uint64, b []byte) {
 	s := m.sessions.open(c.Client, m.at)
 	for i := range c.Count {
 		o, ok := c.Next()
-		if !ok { // cut off; nothing of ours sends that
+		if !ok { // truncated chunk; cohort never sends one
 			out.results = append(out.results, op.Result{Code: op.Invalid})
 			continue
 		}
@@ -107,7 +110,7 @@ func (m *machine) applyChunk(out *outcome, index uint64, b []byte) {
 	}
 }
 
-// once applies an op unless it was applied before.
+// applyOnce applies an op, or returns the cached result if the op is a retry.
 func (m *machine) once(s *session, index, seq uint64, o []byte) op.Result {
 	if seq == 0 {
 		return op.Result{Code: op.Invalid}
@@ -123,7 +126,7 @@ func (m *machine) once(s *session, index, seq uint64, o []byte) op.Result {
 	return r
 }
 
-// christen gives the cluster its id. The first proposal stays; every proposal is answered with it.
+// applyClusterID applies a cluster ID proposal. The first proposal wins, and every proposal returns the winning ID.
 func (m *machine) christen(c *op.Chunk) op.Result {
 	id, ok := c.Next()
 	if !ok || len(id) == 0 || len(id) > maxClient {
@@ -141,7 +144,7 @@ func (m *machine) read(o []byte) op.Result {
 	return m.table.Read(o)
 }
 
-// readChunk answers a chunk of reads, stopping once the answers are about limit bytes; 0 is no limit.
+// readChunk runs a chunk of read-only ops. It stops once the results exceed limit bytes; 0 means no limit.
 func (m *machine) readChunk(b []byte, limit int) []op.Result {
 	c, ok := op.ParseChunk(b)
 	if !ok {
@@ -190,27 +193,28 @@ func (m *machine) notify() {
 	m.noticeMu.Unlock()
 }
 
-// snapshotVersion is the first byte of a snapshot, before the cluster's id, the time, the sessions and the table.
+// snapshotVersion is the first byte of a snapshot. The cluster ID, the clock, the sessions and the state machine
+// follow.
 const snapshotVersion = 1
 
-// frozen is the state as it was at one entry; raft persists it while entries go on.
+// fsmSnapshot is the state as of one log entry. raft persists it while later entries are applied.
 type frozen struct {
 	head     []byte
 	sessions func([]byte) []byte
 	table    func(io.Writer) error
 }
 
-// Snapshot is called by raft between two entries.
+// Snapshot implements raft.FSM. raft calls it between two entries.
 func (m *machine) Snapshot() (raft.FSMSnapshot, error) { return m.freeze(), nil }
 
 func (m *machine) freeze() *frozen {
-	m.mu.Lock() // Read may not run beside Table.Snapshot
+	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer m.mu.Unlock()
 	head := op.Bytes([]byte{snapshotVersion}, m.cluster)
 	return &frozen{op.Uvarint(head, uint64(m.at)), m.sessions.snapshot(), m.table.Snapshot()}
 }
 
-// write runs beside Apply.
+// write encodes the snapshot to w. It may run concurrently with Apply.
 func (f *frozen) write(w io.Writer) error {
 	if _, err := w.Write(f.sessions(f.head)); err != nil {
 		return err
@@ -218,7 +222,7 @@ func (f *frozen) write(w io.Writer) error {
 	return f.table(w)
 }
 
-// Persist is called by raft, beside Apply.
+// Persist implements raft.FSMSnapshot. It may run concurrently with Apply.
 func (f *frozen) Persist(sink raft.SnapshotSink) error {
 	if err := f.write(sink); err != nil {
 		_ = sink.Cancel()
@@ -227,10 +231,10 @@ func (f *frozen) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-// Release is called by raft when it is done with a snapshot; there is nothing to give back.
+// Release implements raft.FSMSnapshot. There is nothing to release.
 func (f *frozen) Release() {}
 
-// Restore is called by raft at start, and when the leader sends a snapshot.
+// Restore implements raft.FSM. raft calls it at startup and when the leader sends a snapshot.
 func (m *machine) Restore(rc io.ReadCloser) error {
 	defer rc.Close()
 	return m.restore(rc)
@@ -239,13 +243,13 @@ func (m *machine) Restore(rc io.ReadCloser) error {
 func (m *machine) restore(r io.Reader) error {
 	s := op.NewStream(r)
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
-		return fmt.Errorf("read snapshot: version %d is not known here", v)
+		return fmt.Errorf("read snapshot: unsupported version %d", v)
 	}
 	id, at, sessions := s.String(maxClient), readTime(s), readSessions(s)
 	if s.Err() != nil {
-		return fmt.Errorf("read sessions: %w", s.Err())
+		return fmt.Errorf("read snapshot sessions: %w", s.Err())
 	}
-	adopt, err := m.table.Restore(s) // with a large table this takes seconds
+	adopt, err := m.table.Restore(s) // takes seconds for a large state, so the lock is not held
 	if err != nil {
 		return err
 	}

@@ -60,16 +60,16 @@ func TestSessions(t *testing.T) {
 		{"its retry", at, "a", 1, op.Result{IsNum: true, Num: 1}},
 		{"another client's first", at, "b", 1, op.Result{IsNum: true, Num: 2}},
 		{"out of order", at, "a", 9, op.Result{IsNum: true, Num: 3}},
-		{"what was left out", at, "a", 5, op.Result{IsNum: true, Num: 4}},
+		{"skipped sequence number", at, "a", 5, op.Result{IsNum: true, Num: 4}},
 		{"its retry", at, "a", 5, op.Result{IsNum: true, Num: 4}},
-		{"number 0 is nobody's", at, "a", 0, op.Result{Code: op.Invalid}},
+		{"sequence number 0 is invalid", at, "a", 0, op.Result{Code: op.Invalid}},
 		{"a window later", at, "a", window + 1, op.Result{IsNum: true, Num: 5}},
-		{"too old to be known", at, "a", 1, op.Result{Code: op.Stale}},
-		{"just young enough", at, "a", 5, op.Result{IsNum: true, Num: 4}},
-		{"used until now", at, "b", 2, op.Result{IsNum: true, Num: 6}},
+		{"outside the window", at, "a", 1, op.Result{Code: op.Stale}},
+		{"just inside the window", at, "a", 5, op.Result{IsNum: true, Num: 4}},
+		{"last use of b", at, "b", 2, op.Result{IsNum: true, Num: 6}},
 		{"idle for less than an hour", at + sessionIdle - 1, "a", 9, op.Result{IsNum: true, Num: 3}},
-		{"idle for an hour is forgotten", at + sessionIdle, "b", 2, op.Result{IsNum: true, Num: 7}},
-		{"who was not idle is not", at + sessionIdle, "a", 9, op.Result{IsNum: true, Num: 3}},
+		{"session expires after an idle hour", at + sessionIdle, "b", 2, op.Result{IsNum: true, Num: 7}},
+		{"active session does not expire", at + sessionIdle, "a", 9, op.Result{IsNum: true, Num: 3}},
 	} {
 		if got := apply(tt.at, tt.client, tt.seq); !cmp.Equal(got, tt.want) {
 			t.Errorf("%d. %s: %+v, want %+v", i, tt.what, got, tt.want)
@@ -86,11 +86,11 @@ func TestSessionsAreBounded(t *testing.T) {
 		t.Errorf("%d sessions, want %d", n, maxSessions)
 	}
 	if m.sessions.all["client-50"] != nil || m.sessions.all["client-200"] == nil {
-		t.Error("it is not the longest idle that are forgotten")
+		t.Error("the evicted sessions are not the least recently used")
 	}
 }
 
-// big is a table whose results are too long to remember.
+// largeResultFSM is a state machine whose results are too large to cache.
 type big struct{ Table }
 
 func (big) Apply(uint64, time.Duration, []byte) op.Result {
@@ -102,7 +102,7 @@ func (big) Timed() bool           { return false }
 func TestLongResultsAreNotRemembered(t *testing.T) {
 	m := newMachine(big{})
 	if r := m.apply(1, 1, chunkOf("a", 1, []byte("o"))).results[0]; r.Code != op.OK || len(r.Bytes) == 0 {
-		t.Errorf("the first answer = %v", r.Code)
+		t.Errorf("first result = %v", r.Code)
 	}
 	if r := m.apply(1, 1, chunkOf("a", 1, []byte("o"))).results[0]; r.Code != op.Stale {
 		t.Errorf("the retry = %v, want Stale", r.Code)
@@ -112,11 +112,11 @@ func TestLongResultsAreNotRemembered(t *testing.T) {
 func TestBadEntries(t *testing.T) {
 	m := newCacheMachine()
 	for name, b := range map[string][]byte{
-		"empty":                 nil,
-		"another version":       {7, 1, 2},
-		"cut off":               entryOf(5, chunkOf("a", 1, inc("k")))[:12],
-		"chunk of nonsense":     entryOf(5, []byte("nonsense")),
-		"client's name is long": entryOf(5, chunkOf(string(make([]byte, maxClient+1)), 1, inc("k"))),
+		"empty":              nil,
+		"another version":    {7, 1, 2},
+		"truncated":          entryOf(5, chunkOf("a", 1, inc("k")))[:12],
+		"malformed chunk":    entryOf(5, []byte("nonsense")),
+		"client ID too long": entryOf(5, chunkOf(string(make([]byte, maxClient+1)), 1, inc("k"))),
 	} {
 		if out := m.Apply(&raft.Log{Data: b}).(*outcome); len(out.results) != 0 {
 			t.Errorf("%s: results %+v", name, out.results)
@@ -146,7 +146,7 @@ func (*sinkBuffer) ID() string    { return "" }
 func (*sinkBuffer) Cancel() error { return nil }
 func (*sinkBuffer) Close() error  { return nil }
 
-// A machine restored from a snapshot knows retries like one that applied everything.
+// An FSM restored from a snapshot deduplicates retries like one that applied the whole log.
 func TestMachineSnapshotAndTailIsReplay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var entries [][]byte
@@ -182,7 +182,7 @@ func TestMachineSnapshotAndTailIsReplay(t *testing.T) {
 		}
 		again := run(restored, cut, len(entries))
 		if !cmp.Equal(want, tail) || !cmp.Equal(want, again) {
-			t.Fatalf("replay %v\nbeside a snapshot %v\nafter a restore %v", want, tail, again)
+			t.Fatalf("replay %v\nduring a snapshot %v\nafter a restore %v", want, tail, again)
 		}
 		if whole.at != restored.at || whole.cluster != restored.cluster {
 			t.Fatalf("replay is at %v of %q, the restored one at %v of %q", whole.at, whole.cluster, restored.at, restored.cluster)
@@ -211,10 +211,10 @@ func FuzzMachineApply(f *testing.F) {
 		a := one.Apply(&raft.Log{Index: 5, Data: b}).(*outcome)
 		c := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*outcome)
 		if !cmp.Equal(a.results, c.results) || !cmp.Equal(a.ends, c.ends) {
-			t.Errorf("entry %x is not the same twice", b)
+			t.Errorf("entry %x gives nondeterministic results", b)
 		}
 		if !bytes.Equal(snapshotOf(t, one), snapshotOf(t, two)) {
-			t.Errorf("entry %x leaves two states", b)
+			t.Errorf("entry %x gives a nondeterministic state", b)
 		}
 	})
 }
@@ -254,9 +254,9 @@ func testLocal(t *testing.T) {
 		t.Errorf("Get = %+v, want 3", r)
 	}
 	c.boot = 5 * time.Second
-	time.Sleep(time.Millisecond) // what a reading of the clocks is good for
+	time.Sleep(time.Millisecond) // LocalStore caches a clock reading for this long
 	if r := must(l.Read(t.Context(), cache.Get("c", "k"), false)); r.Code != op.NotFound {
-		t.Errorf("Get after its end = %+v", r)
+		t.Errorf("Get after expiry = %+v", r)
 	}
 }
 
@@ -281,7 +281,8 @@ func TestStampsNeverGoBack(t *testing.T) {
 	}
 }
 
-// A large snapshot takes seconds to read. Logins, counts by node and status read the table meanwhile.
+// Restoring a large snapshot takes seconds. Logins, per-node counts and status must be able to read the state
+// meanwhile.
 func TestReadsBesideARestore(t *testing.T) {
 	m := newCacheMachine()
 	m.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
@@ -294,7 +295,7 @@ func TestReadsBesideARestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := m.read(cache.Get("c", "k")).Num; got != 2 {
-		t.Errorf("while the snapshot comes the counter is %d, want 2", got)
+		t.Errorf("during the restore the counter is %d, want 2", got)
 	}
 	if _, err := to.Write(b[len(b)-1:]); err != nil {
 		t.Fatal(err)

@@ -13,38 +13,38 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Peer is a node that is or could be a member.
+// Peer is a node known through gossip. It may or may not be a member of the raft group yet.
 type Peer struct {
 	ID, Name string
 	Alive    bool
-	Client   bool // follows without a vote
+	Client   bool // the node replicates but never votes
 }
 
-// Peers says which nodes there are. Changed is closed at the next change.
+// PeerSource lists the known nodes. Changed returns a channel that is closed when the list next changes.
 type Peers interface {
 	Peers() []Peer
 	Changed() <-chan struct{}
 }
 
-// maxVoters is how many nodes vote. With fewer than all seven, three that die at once could take the majority of the voters with them
-// although four nodes are up.
+// maxVoters is the maximum number of voters. If a seven-node cluster had fewer, three simultaneous failures could
+// destroy the quorum although four nodes are still up.
 const maxVoters = 7
 
-// Server is a member as the leader sees it.
+// ServerState is the leader's view of one member of the raft configuration.
 type Server struct {
 	ID       string
-	Name     string // as the configuration has it
+	Name     string // node name stored in the raft configuration
 	Voter    bool
 	Alive    bool
 	Client   bool
-	CaughtUp bool          // its table is about as far as the leader's
-	Away     time.Duration // not alive: since when, as far as this leader knows
+	CaughtUp bool          // its applied index is close to the leader's
+	Away     time.Duration // if not alive: for how long, as far as this leader knows
 }
 
-// ChangeKind is what is done to one member.
+// ChangeKind is the type of a membership change.
 type ChangeKind int
 
-// Changes of one member.
+// The kinds of membership change.
 const (
 	AddNonvoter ChangeKind = iota
 	Promote
@@ -57,24 +57,25 @@ func (k ChangeKind) String() string {
 	return [...]string{"add", "promote", "demote", "remove", "rename"}[k]
 }
 
-// Change is one change of the members and why.
+// MembershipChange is one change to the raft configuration, with the reason for the log.
 type Change struct {
 	Kind ChangeKind
 	ID   string
-	Name string // of whom is added or renamed
+	Name string // name of the node that is added or renamed
 	Why  string
 }
 
-// NextChange is the next change the leader should make, one at a time:
+// NextChange returns the next membership change that the leader should make, if there is one. In order of priority:
 //
-//   - whoever is alive and no member is added, without a vote;
-//   - a member that goes by another name now is noted under that one;
-//   - a dead member whose name came back under a new id is removed: a voter once the new one caught up;
-//   - whoever caught up gets a vote while fewer than seven have one, but for a sixth alone;
-//   - a voter that became a client loses its vote;
-//   - a dead voter keeps its seat for reap, and longer if fewer than three voters would be left.
+//   - a live node that is not a member is added as a nonvoter;
+//   - a member whose name changed is recorded under its new name;
+//   - a dead member whose name reappeared with a new ID is removed; a voter only after the new node has caught up;
+//   - a nonvoter that has caught up is promoted while there are fewer than seven voters, unless it would be the sixth
+//     and no seventh is ready;
+//   - a voter that became a client is demoted;
+//   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain.
 //
-// No change may leave the voters that are alive without a majority.
+// No change may leave the live voters without a quorum.
 func NextChange(self string, servers []Server, peers []Peer, reap time.Duration) (Change, bool) {
 	s := slices.Clone(servers)
 	slices.SortFunc(s, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
@@ -104,12 +105,13 @@ func addNew(servers []Server, peers []Peer) (Change, bool) {
 	return c, c.ID != ""
 }
 
-// rename keeps the names on every node's disk: they tell whose vote a dead member's is after all were restarted.
+// rename keeps the node names in the raft configuration current. They are persisted on every node, so a dead voter can
+// be matched to its replacement even after the whole cluster restarts.
 func rename(servers []Server, peers []Peer) (Change, bool) {
 	for _, s := range servers {
 		for _, p := range peers {
 			if p.ID == s.ID && p.Alive && p.Name != "" && p.Name != s.Name {
-				return Change{Rename, s.ID, p.Name, "it is called " + p.Name}, true
+				return Change{Rename, s.ID, p.Name, "node renamed to " + p.Name}, true
 			}
 		}
 	}
@@ -123,7 +125,7 @@ func replaceDead(servers []Server) (Change, bool) {
 		}
 		for _, s := range servers {
 			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && staysSafe(servers, -1, 0)) {
-				return Change{Remove, old.ID, "", "node " + old.Name + " came back as " + s.ID}, true
+				return Change{Remove, old.ID, "", "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
 	}
@@ -137,7 +139,7 @@ func promoteReady(servers []Server) (Change, bool) {
 			ready++
 		}
 	}
-	// Six bear no more deaths than five, and can be cut into halves.
+	// Six voters tolerate no more failures than five, and a partition can split them evenly.
 	if voters, _ := count(servers); voters >= maxVoters || voters == maxVoters-2 && ready < 2 {
 		return Change{}, false
 	}
@@ -152,7 +154,7 @@ func promoteReady(servers []Server) (Change, bool) {
 func demoteClient(self string, servers []Server) (Change, bool) {
 	for _, s := range servers {
 		if s.Voter && s.Client && s.Alive && s.ID != self && staysSafe(servers, -1, -1) {
-			return Change{Demote, s.ID, "", "is a client now"}, true
+			return Change{Demote, s.ID, "", "role changed to client"}, true
 		}
 	}
 	return Change{}, false
@@ -184,25 +186,26 @@ func count(servers []Server) (voters, alive int) {
 	return voters, alive
 }
 
-// staysSafe says that the living voters are a majority after the numbers changed.
+// keepsQuorum reports whether the live voters are still a majority after adding voters to the number of voters and
+// alive to the number of live voters.
 func staysSafe(servers []Server, voters, alive int) bool {
 	v, a := count(servers)
 	v, a = v+voters, a+alive
 	return v > 0 && a >= v/2+1
 }
 
-// reconcileEvery is how often a leader looks for something to change.
+// reconcileInterval is how often the leader checks for a membership change.
 const reconcileEvery = time.Second
 
-// reconcile makes the members what NextChange wants while this node leads.
+// reconcile applies the membership changes chosen by NextChange while this node is the leader.
 func (g *Group) reconcile(ctx context.Context) {
-	seen := map[string]time.Time{} // when a member was last known to be alive
-	var led time.Time              // when this node began to lead
+	seen := map[string]time.Time{} // when each member was last known to be alive
+	var led time.Time              // when this node became leader
 	timer := time.NewTicker(reconcileEvery)
 	defer timer.Stop()
 	for {
 		changed, v := g.o.Peers.Changed(), g.view.Load()
-		g.sight(seen) // before it leads, too: a seat is not kept for longer because the leader changes
+		g.sight(seen) // on followers too, so that a leader change does not restart the reap timeout
 		switch {
 		case !v.leading:
 			led = time.Time{}
@@ -211,7 +214,7 @@ func (g *Group) reconcile(ctx context.Context) {
 		}
 		if v.leading {
 			if err := g.reconcileOnce(ctx, seen, time.Since(led)); err != nil {
-				g.log.Debug("members not changed", "err", err)
+				g.log.Debug("raft membership change failed", "err", err)
 			}
 		}
 		select {
@@ -224,8 +227,8 @@ func (g *Group) reconcile(ctx context.Context) {
 	}
 }
 
-// returning is how long a new leader waits for members that are missed: it may have been cut off itself, with others who are about
-// to be found again.
+// reapGracePeriod is how long a new leader waits before it reaps dead members. The leader may have been partitioned
+// itself, and the missing members may be about to reappear.
 const returning = 30 * time.Second
 
 func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, led time.Duration) error {
@@ -240,7 +243,7 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	id := raft.ServerID(c.ID)
 	var f raft.IndexFuture
 	switch c.Kind {
-	case AddNonvoter, Rename: // of a voter that changes the address only
+	case AddNonvoter, Rename: // for an existing voter, AddNonvoter only updates the address
 		f = g.raft.AddNonvoter(id, address(c.ID, c.Name), 0, g.o.Timeout)
 	case Promote:
 		f = g.raft.AddVoter(id, address(c.ID, c.Name), 0, g.o.Timeout)
@@ -252,12 +255,12 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	if err := f.Error(); err != nil {
 		return fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
 	}
-	g.log.Info("members changed", "change", c.Kind.String(), "member", g.o.Called(c.ID), "why", c.Why)
+	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.Called(c.ID), "reason", c.Why)
 	return nil
 }
 
-// Forget takes a member that is dead away for good, whoever leads. It is refused while the member lives, and where the voters that
-// live would be no majority.
+// Forget permanently removes a dead member, forwarding the request to the leader if necessary. It fails if the member
+// is alive or if the remaining live voters would not be a quorum, and returns ErrNoLeader if no leader is known.
 func (g *Group) Forget(ctx context.Context, id string) error {
 	if _, leads := g.Leading(); leads || g.o.Links == nil {
 		return g.forget(ctx, id)
@@ -270,7 +273,7 @@ func (g *Group) Forget(ctx context.Context, id string) error {
 	return err
 }
 
-// HandleForget answers frames of kind Kinds.Forget, which the leader gets.
+// HandleForget serves frames of kind FrameKinds.Forget, which carry a Forget request to the leader.
 func (g *Group) HandleForget(ctx context.Context, _ string, payload []byte) ([]byte, error) {
 	return nil, g.forget(ctx, string(payload))
 }
@@ -282,9 +285,9 @@ func (g *Group) forget(ctx context.Context, id string) error {
 	case i < 0:
 		return nil
 	case servers[i].Alive:
-		return errors.New("it is alive")
+		return errors.New("the node is still alive")
 	case servers[i].Voter && !staysSafe(servers, -1, 0):
-		return errors.New("the voters that live would be no majority without it: start others first")
+		return errors.New("the remaining live voters would not be a majority; start the other voters first")
 	}
 	return g.remove(ctx, id)
 }
@@ -303,7 +306,7 @@ func (g *Group) remove(ctx context.Context, id string) error {
 	}
 }
 
-// known are the peers by id, with this node.
+// peersByID returns the known peers, including this node, keyed by ID.
 func (g *Group) known() map[string]Peer {
 	known := map[string]Peer{g.o.ID: {Alive: true}}
 	if g.o.Peers != nil {
@@ -314,7 +317,7 @@ func (g *Group) known() map[string]Peer {
 	return known
 }
 
-// sight notes when each member was last known to be alive.
+// updateLastSeen records in seen when each member was last known to be alive.
 func (g *Group) sight(seen map[string]time.Time) {
 	known, now, present := g.known(), time.Now(), map[string]bool{}
 	for _, m := range g.raft.GetConfiguration().Configuration().Servers {
@@ -327,7 +330,7 @@ func (g *Group) sight(seen map[string]time.Time) {
 	maps.DeleteFunc(seen, func(id string, _ time.Time) bool { return !present[id] })
 }
 
-// servers joins what raft knows of the members with what the peers are.
+// servers combines the raft configuration with the liveness reported by gossip.
 func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server {
 	known := g.known()
 	members := g.raft.GetConfiguration().Configuration().Servers
@@ -339,14 +342,15 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 		if at, ok := seen[id]; ok {
 			s.Away = time.Since(at)
 		}
-		// Who votes caught up before it got its vote.
+		// A voter had caught up before it was promoted.
 		s.CaughtUp = s.Alive && (s.Voter || !s.Client && g.caughtUp(ctx, id))
 		servers = append(servers, s)
 	}
 	return servers
 }
 
-// mayLag is how many entries behind a member counts as caught up: what comes in while one asks.
+// maxCatchUpLag is how many entries a member may lag and still count as caught up. It allows for entries appended
+// during the query.
 const mayLag = 256
 
 func (g *Group) caughtUp(ctx context.Context, id string) bool {

@@ -42,37 +42,37 @@ func TestNextChange(t *testing.T) {
 		want    string
 	}{
 		"nothing to do":                         {three, nil, ""},
-		"a new node follows first":              {three, []Peer{{ID: "x", Name: "new", Alive: true}}, "add x"},
-		"the lowest of many":                    {three, []Peer{{ID: "y", Alive: true}, {ID: "x", Alive: true}}, "add x"},
-		"a dead stranger is left alone":         {three, []Peer{{ID: "x", Name: "new"}}, ""},
-		"a client follows":                      {three, []Peer{{ID: "x", Alive: true, Client: true}}, "add x"},
-		"a client stays without a vote":         {with(three, reader("x").client().ready()), nil, ""},
-		"who lags stays without a vote":         {with(three, reader("x")), nil, ""},
-		"who caught up votes":                   {with(three, reader("x").ready()), nil, "promote x"},
-		"a sixth alone does not vote":           {with(five, reader("x").ready()), nil, ""},
-		"two more do":                           {with(five, reader("x").ready(), reader("y").ready()), nil, "promote x"},
-		"seven are enough":                      {with(seven, reader("x").ready()), nil, ""},
-		"a dead voter keeps its seat":           {with(five[:4], voter("e").dead(23*time.Hour)), nil, ""},
-		"but not longer than a day":             {with(five[:4], voter("e").dead(day)), nil, "remove e"},
-		"three are not made two":                {with(three[:2], voter("c").dead(9*day)), nil, ""},
-		"unless a spare takes the seat":         {with(three[:2], voter("c").dead(9*day), reader("x").ready().client(), reader("y").ready()), nil, "promote y"},
-		"with seven a spare waits for the day":  {with(seven[:6], voter("g").dead(time.Hour), reader("x").ready()), nil, ""},
-		"and takes the seat then":               {with(seven[:6], voter("g").dead(day), reader("x").ready()), nil, "remove g"},
-		"a dead follower goes after a day":      {with(three, reader("x").dead(day)), nil, "remove x"},
+		"new node is added as a nonvoter":       {three, []Peer{{ID: "x", Name: "new", Alive: true}}, "add x"},
+		"lowest ID is added first":              {three, []Peer{{ID: "y", Alive: true}, {ID: "x", Alive: true}}, "add x"},
+		"dead non-member is ignored":            {three, []Peer{{ID: "x", Name: "new"}}, ""},
+		"client is added as a nonvoter":         {three, []Peer{{ID: "x", Alive: true, Client: true}}, "add x"},
+		"client is not promoted":                {with(three, reader("x").client().ready()), nil, ""},
+		"lagging nonvoter is not promoted":      {with(three, reader("x")), nil, ""},
+		"caught-up nonvoter is promoted":        {with(three, reader("x").ready()), nil, "promote x"},
+		"no sixth voter without a seventh":      {with(five, reader("x").ready()), nil, ""},
+		"sixth voter with a seventh ready":      {with(five, reader("x").ready(), reader("y").ready()), nil, "promote x"},
+		"no eighth voter":                       {with(seven, reader("x").ready()), nil, ""},
+		"dead voter stays before the timeout":   {with(five[:4], voter("e").dead(23*time.Hour)), nil, ""},
+		"dead voter is reaped after a day":      {with(five[:4], voter("e").dead(day)), nil, "remove e"},
+		"no reaping below three voters":         {with(three[:2], voter("c").dead(9*day)), nil, ""},
+		"spare is promoted before reaping":      {with(three[:2], voter("c").dead(9*day), reader("x").ready().client(), reader("y").ready()), nil, "promote y"},
+		"spare waits with seven voters":         {with(seven[:6], voter("g").dead(time.Hour), reader("x").ready()), nil, ""},
+		"reaping makes room for a spare":        {with(seven[:6], voter("g").dead(day), reader("x").ready()), nil, "remove g"},
+		"dead nonvoter is reaped after a day":   {with(three, reader("x").dead(day)), nil, "remove x"},
 		"same name, new id, still behind":       {with(three[:2], voter("c").dead(time.Second), reader("x").named("host-c")), nil, ""},
 		"same name, new id, caught up":          {with(three[:2], voter("c").dead(time.Second), reader("x").named("host-c").ready()), nil, "remove c"},
-		"then the new one votes":                {with(three[:2], reader("x").named("host-c").ready()), nil, "promote x"},
-		"a member has another name now":         {three, []Peer{{ID: "b", Name: "new", Alive: true}}, "rename b"},
-		"a dead one keeps the one it had":       {with(three[:2], voter("c").dead(0)), []Peer{{ID: "c", Name: "new"}}, ""},
+		"replacement is promoted":               {with(three[:2], reader("x").named("host-c").ready()), nil, "promote x"},
+		"member is renamed":                     {three, []Peer{{ID: "b", Name: "new", Alive: true}}, "rename b"},
+		"dead member is not renamed":            {with(three[:2], voter("c").dead(0)), []Peer{{ID: "c", Name: "new"}}, ""},
 		"same name, but the old one is alive":   {with(three, reader("x").named("host-c")), nil, ""},
-		"a follower's old id goes at once":      {with(three, reader("x").dead(0), reader("y").named("host-x")), nil, "remove x"},
+		"nonvoter's old ID is removed at once":  {with(three, reader("x").dead(0), reader("y").named("host-x")), nil, "remove x"},
 		"a voter that became a client":          {with(three[:2], voter("c").client()), nil, "demote c"},
 		"no demotion that costs the majority":   {[]Server{voter("a"), voter("b").client(), voter("c").dead(0)}, nil, ""},
 		"the leader does not demote itself":     {[]Server{voter("a").client(), voter("b"), voter("c")}, nil, ""},
 		"one node becomes two":                  {[]Server{voter("a"), reader("x").ready()}, nil, "promote x"},
-		"two dead of five: one is taken first":  {with(five[:3], voter("d").dead(day), voter("e").dead(day)), nil, "remove d"},
+		"dead voters are removed one by one":    {with(five[:3], voter("d").dead(day), voter("e").dead(day)), nil, "remove d"},
 		"new nodes come before everything else": {with(five[:4], voter("e").dead(day)), []Peer{{ID: "x", Alive: true}}, "add x"},
-		"nobody is removed for an unknown name": {with(three[:2], voter("c").named("").dead(0), reader("x").named("").ready().client()), nil, ""},
+		"empty names never match":               {with(three[:2], voter("c").named("").dead(0), reader("x").named("").ready().client()), nil, ""},
 	} {
 		got := ""
 		if c, ok := NextChange("a", tt.servers, append(peersOf(tt.servers), tt.more...), day); ok {
@@ -84,8 +84,7 @@ func TestNextChange(t *testing.T) {
 	}
 }
 
-// Whatever happens to the nodes, changes made one by one never cost a majority that was there, never make
-// more than seven voters, and come to an end.
+// From any state, successive changes never lose an existing quorum, never exceed seven voters, and terminate.
 func TestNextChangeIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var servers []Server
@@ -100,7 +99,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 		peers := peersOf(servers)
 		peers = append(peers, Peer{ID: "new", Name: "3", Alive: true})
 		if !staysSafe(servers, 0, 0) {
-			return // no leader to change anything
+			return // without a quorum there is no leader to make changes
 		}
 		for n := 0; ; n++ {
 			c, ok := NextChange("0", servers, peers, day)
@@ -108,7 +107,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 				break
 			}
 			if n > 20 {
-				t.Fatalf("no end of changes: %+v", c)
+				t.Fatalf("changes do not terminate: %+v", c)
 			}
 			servers = applied(servers, c)
 			v, alive := count(servers)
@@ -148,22 +147,22 @@ func TestShouldBootstrap(t *testing.T) {
 		expect int
 		want   []string
 	}{
-		"three of three":                 {a, []Candidate{c, a, b}, 3, []string{"a", "b", "c"}},
-		"not the lowest":                 {b, []Candidate{a, b, c}, 3, nil},
-		"one is missing":                 {a, []Candidate{a, b}, 3, nil},
-		"one expects another number":     {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Expect = 4 })}, 3, nil},
-		"one sees other nodes":           {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Sees = MemberSet([]string{"c"}) })}, 3, nil},
-		"one has state":                  {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Fresh = false })}, 3, nil},
-		"one belongs to a cluster":       {a, []Candidate{a, b, change(c, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
-		"a client of a cluster is there": {a, []Candidate{a, b, c, change(client, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
-		"clients do not count":           {a, []Candidate{client, a, b, c}, 3, []string{"a", "b", "c"}},
-		"a client never starts one":      {client, []Candidate{client}, 1, nil},
-		"more than expected":             {a, []Candidate{a, b, c, fresh("d")}, 3, []string{"a", "b", "c", "d"}},
-		"alone":                          {change(a, func(c *Candidate) { c.Expect = 1 }), []Candidate{change(a, func(c *Candidate) { c.Expect = 1 })}, 1, []string{"a"}},
-		"nothing is expected":            {a, []Candidate{a, b, c}, 0, nil},
-		"the same one twice is one":      {a, []Candidate{a, a, b}, 3, nil},
-		"five of six vote":               {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f")}, 3, []string{"a", "b", "c", "d", "e"}},
-		"at most seven vote":             {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f"), fresh("g"), fresh("h")}, 3, []string{"a", "b", "c", "d", "e", "f", "g"}},
+		"three of three":                {a, []Candidate{c, a, b}, 3, []string{"a", "b", "c"}},
+		"not the lowest":                {b, []Candidate{a, b, c}, 3, nil},
+		"one is missing":                {a, []Candidate{a, b}, 3, nil},
+		"one expects another number":    {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Expect = 4 })}, 3, nil},
+		"one sees other nodes":          {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Sees = MemberSet([]string{"c"}) })}, 3, nil},
+		"one has state":                 {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Fresh = false })}, 3, nil},
+		"one belongs to a cluster":      {a, []Candidate{a, b, change(c, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
+		"a client belongs to a cluster": {a, []Candidate{a, b, c, change(client, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
+		"clients do not count":          {a, []Candidate{client, a, b, c}, 3, []string{"a", "b", "c"}},
+		"a client never bootstraps":     {client, []Candidate{client}, 1, nil},
+		"more than expected":            {a, []Candidate{a, b, c, fresh("d")}, 3, []string{"a", "b", "c", "d"}},
+		"alone":                         {change(a, func(c *Candidate) { c.Expect = 1 }), []Candidate{change(a, func(c *Candidate) { c.Expect = 1 })}, 1, []string{"a"}},
+		"nothing is expected":           {a, []Candidate{a, b, c}, 0, nil},
+		"duplicates count once":         {a, []Candidate{a, a, b}, 3, nil},
+		"five of six vote":              {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f")}, 3, []string{"a", "b", "c", "d", "e"}},
+		"at most seven vote":            {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f"), fresh("g"), fresh("h")}, 3, []string{"a", "b", "c", "d", "e", "f", "g"}},
 	} {
 		got, ok := ShouldBootstrap(tt.self, tt.all, tt.expect)
 		if !cmp.Equal(got, tt.want) || ok != (tt.want != nil) {
@@ -172,7 +171,7 @@ func TestShouldBootstrap(t *testing.T) {
 	}
 }
 
-// town is who lives where, for all nodes alike.
+// fakePeerSource is a PeerSource shared by all nodes of a test.
 type town struct {
 	mu      sync.Mutex
 	peers   map[string]Peer
@@ -207,7 +206,7 @@ func (p *town) Changed() <-chan struct{} {
 func (r *rig) wantMembers(voters, others []string) {
 	r.t.Helper()
 	var v, o []string
-	eventually(r.t, fmt.Sprintf("voters %v and others %v", voters, others), func() bool {
+	eventually(r.t, fmt.Sprintf("voters %v and nonvoters %v", voters, others), func() bool {
 		led := r.leader()
 		if led == nil {
 			return false
@@ -219,7 +218,7 @@ func (r *rig) wantMembers(voters, others []string) {
 	})
 }
 
-// three starts a cluster of three whose members come and go with the town.
+// startWithPeers starts a three-node cluster whose membership follows the given peers.
 func three(t *testing.T, people *town) *rig {
 	disks := map[string]*keptDisk{}
 	keep := keeping(disks)
@@ -237,7 +236,8 @@ func three(t *testing.T, people *town) *rig {
 	return r
 }
 
-// One was switched off while others came in. When the old ones are lost it is needed, and has to vote for nodes that it never met.
+// A voter is down while new voters are added. When the original nodes fail, it is needed for a quorum and must vote for
+// candidates that it does not know.
 func TestVotesForStrangers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		people := newTown()
@@ -258,7 +258,7 @@ func TestVotesForStrangers(t *testing.T) {
 	})
 }
 
-// A snapshot that was given up comes after its receiver has become a voter: it must go on to know of that.
+// A delayed snapshot arrives after its receiver was promoted. The receiver must keep the newer configuration.
 func TestALateSnapshotTakesNoVoteAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		people := newTown()
@@ -274,12 +274,13 @@ func TestALateSnapshotTakesNoVoteAway(t *testing.T) {
 			t.Fatal(err)
 		}
 		if voters, _ := joined.g.Members(); len(voters) != 4 {
-			t.Errorf("it knows of the voters %v, want four", voters)
+			t.Errorf("voters = %v, want four", voters)
 		}
 	})
 }
 
-// Nodes come, follow, catch up by a snapshot and vote, up to five; one is wiped and comes back under a new id.
+// Nodes join, catch up from a snapshot and are promoted, up to five voters. One is then wiped and rejoins with a new
+// ID.
 func TestMembersComeAndGo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		people := newTown()
@@ -294,9 +295,9 @@ func TestMembersComeAndGo(t *testing.T) {
 		for i := range 200 {
 			r.do("n1", inc(fmt.Sprint(i%10)))
 		}
-		time.Sleep(time.Minute) // a snapshot is taken and the log shortened
+		time.Sleep(time.Minute) // wait for a snapshot and log compaction
 		if first, _ := r.nodes["n1"].g.disk.FirstIndex(); first < 100 {
-			t.Fatalf("the log still begins at %d; nobody will need a snapshot", first)
+			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		var want []string
 		for i := 2; i <= 5; i++ {
@@ -332,7 +333,7 @@ func TestMembersComeAndGo(t *testing.T) {
 		r.start("n8")
 		people.set(Peer{"n8", name, true, false})
 		left := slices.DeleteFunc(five, func(id string) bool { return id == gone })
-		eventually(t, "the old id has gone and a living one has its seat", func() bool {
+		eventually(t, "a live voter has replaced the old ID", func() bool {
 			led := r.leader()
 			if led == nil {
 				return false
@@ -348,7 +349,7 @@ func TestMembersComeAndGo(t *testing.T) {
 	})
 }
 
-// A node that was cut off until the others' logs were shortened comes back by a snapshot and goes on.
+// A node that was partitioned until the other nodes compacted their logs catches up from a snapshot.
 func TestLaggingNodeCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, func(o *Options) { o.SnapshotEvery = 40 })
@@ -361,10 +362,10 @@ func TestLaggingNodeCatchesUp(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if first, _ := led.g.disk.FirstIndex(); first < 100 {
-			t.Fatalf("the log still begins at %d; nobody will need a snapshot", first)
+			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		r.w.heal()
-		eventually(t, "the lagging node has it all", func() bool {
+		eventually(t, "the lagging node has caught up", func() bool {
 			return r.read(f.id, cache.Get("c", "7"), false).Num == 10
 		})
 		if res := r.do(f.id, inc("before")); res.Num != 2 {
@@ -372,7 +373,7 @@ func TestLaggingNodeCatchesUp(t *testing.T) {
 		}
 		r.transfer(f.id)
 		if res := r.do(led.id, inc("before")); res.Num != 3 {
-			t.Errorf("increment when it leads = %+v, want 3", res)
+			t.Errorf("increment after it became leader = %+v, want 3", res)
 		}
 	})
 }
@@ -386,11 +387,11 @@ func TestForget(t *testing.T) {
 		r := cluster(t, 3, func(o *Options) { o.Peers = people })
 		r.transfer("n1")
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err == nil {
-			t.Error("a member that lives was forgotten")
+			t.Error("Forget removed a live member")
 		}
 		r.kill("n3")
 		people.set(Peer{"n3", "n3", false, false})
-		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err != nil { // which does not lead
+		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err != nil { // n2 is a follower
 			t.Error(err)
 		}
 		r.wantMembers([]string{"n1", "n2"}, nil)

@@ -10,20 +10,20 @@ import (
 	"time"
 )
 
-// world is a network in memory for raft's streams and for frames. A cut holds bytes back, as a real one
-// does; nothing is refused.
+// testNetwork is an in-memory network for raft streams and frames. As in a real partition, blocked traffic is delayed
+// and not refused.
 type world struct {
 	mu      sync.Mutex
 	hosts   map[string]*host
 	cut     map[[2]string]bool
-	changed chan struct{} // closed when a cut is made or healed
-	takes   time.Duration // each message, one way
-	frames  bool          // are spared all of this: it befalls raft's own streams only
-	slow    string        // a node whose answers come late
+	changed chan struct{} // closed when the network settings change
+	takes   time.Duration // one-way latency of each message
+	frames  bool          // frames bypass all faults, which then affect only raft streams
+	slow    string        // ID of a node with extra latency
 	late    time.Duration
-	// lose says that the answer to a frame is lost after it was made.
+	// dropReply reports whether to drop the reply to a frame after it was handled.
 	lose func(from, to string, kind uint8) bool
-	// before is called for each frame, before it is handled.
+	// before is called before each frame is handled.
 	before func(from, to string, kind uint8)
 }
 
@@ -31,7 +31,7 @@ func newWorld() *world {
 	return &world{hosts: map[string]*host{}, cut: map[[2]string]bool{}, changed: make(chan struct{})}
 }
 
-// host is one node's end: it is Streams and Links.
+// testHost is one node's network endpoint. It implements StreamLayer and RPCClient.
 type host struct {
 	w        *world
 	id       string
@@ -57,7 +57,7 @@ func (w *world) change(f func()) {
 	w.changed = make(chan struct{})
 }
 
-// cutOff holds everything back between one node and the others.
+// isolate partitions a node from all others.
 func (w *world) cutOff(id string) {
 	w.change(func() {
 		for other := range w.hosts {
@@ -67,15 +67,15 @@ func (w *world) cutOff(id string) {
 	})
 }
 
-// cutOneWay holds back what goes from one node to another.
+// blockOneWay blocks traffic from one node to another.
 func (w *world) cutOneWay(from, to string) {
 	w.change(func() { w.cut[[2]string{from, to}] = true })
 }
 
-// pace makes every message take a while.
+// setLatency sets the latency of every message.
 func (w *world) pace(d time.Duration) { w.change(func() { w.takes = d }) }
 
-// lag makes a node answer late; with no id, none.
+// setSlowNode adds round-trip latency to one node. An empty id removes it.
 func (w *world) lag(id string, late time.Duration) { w.change(func() { w.slow, w.late = id, late }) }
 
 func (w *world) heal() { w.change(func() { clear(w.cut) }) }
@@ -86,7 +86,8 @@ func (w *world) isCut(from, to string) (bool, <-chan struct{}) {
 	return w.cut[[2]string{from, to}], w.changed
 }
 
-// pass waits until bytes may go from one node to another.
+// waitForPath waits until traffic can pass from one node to another. It returns false if a stop channel is closed
+// first.
 func (w *world) pass(from, to string, stop ...<-chan struct{}) bool {
 	stop = append(stop, nil, nil)
 	w.mu.Lock()
@@ -134,7 +135,7 @@ func (w *world) get(id string) *host {
 
 var errNoHost = errors.New("no such host")
 
-// Call is Links.
+// Call implements RPCClient.
 func (h *host) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
 	if !h.w.passFrame(h.id, to, ctx.Done()) {
 		return nil, ctx.Err()
@@ -163,7 +164,7 @@ func (h *host) Call(ctx context.Context, to string, kind uint8, payload []byte) 
 	return b, err
 }
 
-// Accept is Streams, like the three below.
+// Accept implements StreamLayer, as do Close, Addr and Dial.
 func (h *host) Accept() (net.Conn, error) {
 	select {
 	case c := <-h.incoming:
@@ -203,7 +204,7 @@ func (h *host) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	return nil, os.ErrDeadlineExceeded
 }
 
-// heldConn does not write while its way is cut.
+// partitionableConn is a connection whose writes block during a partition.
 type heldConn struct {
 	net.Conn
 	w        *world

@@ -7,27 +7,28 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// headRoom is kept free before the ops of a batch for what goes in front of them once their number is known.
+// headerReserve is the space reserved before the ops of a batch for the chunk header, which is written once their count
+// is known.
 const headRoom = 1 + 1 + 2 + maxClient + 2*10
 
-// batch is what callers of this node asked for while the batch before was under way. Each caller waits for
-// done, which is closed once for all of them: nobody is woken through a lock of his own.
+// batch holds the ops that local callers submitted while the previous batch was in flight. All callers wait on done, so
+// one close wakes them without any per-caller locking.
 type batch struct {
-	body []byte // headRoom, then the ops, each with its length
+	body []byte // headerReserve bytes, then the length-prefixed ops
 	ops  int
-	done chan struct{} // closed when results or err is set
-	void chan struct{} // closed when no caller waits any more
+	done chan struct{} // closed once results or err is set
+	void chan struct{} // closed when all callers have stopped waiting
 
 	results []op.Result
 	err     error
 
-	// Guarded by the queue's lock.
-	sent    bool   // it may be applied from now on, whatever is answered
-	left    int    // callers who stopped waiting
-	leftOut []bool // ops whose callers left before it was sent; nil if none did
+	// The following fields are guarded by batchQueue.mu.
+	sent    bool   // the ops may be applied from now on, whatever the reply is
+	left    int    // number of callers that stopped waiting
+	leftOut []bool // ops withdrawn before the batch was sent; nil if none
 }
 
-// finish lets the callers go on. results has one for each op that was sent.
+// finish wakes the callers. results has one element for each op that was sent.
 func (b *batch) finish(results []op.Result, err error) {
 	b.results, b.err = results, err
 	if err == nil && b.leftOut != nil {
@@ -42,8 +43,8 @@ func (b *batch) finish(results []op.Result, err error) {
 	close(b.done)
 }
 
-// answered says that the result of the op at place i is there, at whatever moment the question comes. An op that was left out
-// has none, whatever the others came to.
+// hasResult reports, without blocking, whether the op at index i has a result. A withdrawn op never has one, even if
+// the batch succeeded.
 func (b *batch) answered(i int) bool {
 	select {
 	case <-b.done:
@@ -53,23 +54,23 @@ func (b *batch) answered(i int) bool {
 	}
 }
 
-// frame is a chunk that came from another node and is appended as it is.
+// forwardedChunk is a chunk of ops received from another node. The leader appends it to the log unchanged.
 type frame struct {
 	chunk  []byte
 	count  int
-	answer chan answer // has room for one
+	answer chan answer // capacity 1
 }
 
-// queue gathers ops while a batch is under way.
+// batchQueue accumulates local ops and forwarded chunks while a batch is in flight.
 type queue struct {
-	wake     chan struct{} // has room for one: there is something to take
+	wake     chan struct{} // capacity 1; signals that there is work
 	maxOps   int
 	maxBytes int
 
 	mu     sync.Mutex
 	cur    *batch
-	hint   int           // bytes of the batch before: what the next may need
-	room   chan struct{} // closed when cur is taken; nil unless somebody waits for that
+	hint   int           // size of the previous batch, used to preallocate the next
+	room   chan struct{} // closed when cur is taken; nil if no caller waits for that
 	frames []*frame
 	closed error
 }
@@ -85,7 +86,8 @@ func (q *queue) poke() {
 	}
 }
 
-// join adds an op to the batch that gathers and says which place it has in it.
+// join adds an op to the accumulating batch and returns the batch and the op's index. It blocks while the batch is
+// full.
 func (q *queue) join(ctx context.Context, o []byte) (*batch, int, error) {
 	for {
 		b, i, room, err := q.tryJoin(o)
@@ -123,7 +125,8 @@ func (q *queue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 	return b, b.ops - 1, nil, nil
 }
 
-// leave is for a caller that waits no longer. It says whether its op may still be applied.
+// leave records that the caller of op i has stopped waiting. It reports whether the op was already sent and so may
+// still be applied.
 func (q *queue) leave(b *batch, i int) (sent bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -133,14 +136,14 @@ func (q *queue) leave(b *batch, i int) (sent bool) {
 		}
 		b.leftOut[i] = true
 	}
-	// A batch that still gathers is not void: the next caller may join it.
+	// An accumulating batch is not abandoned, because another caller may still join it.
 	if b.left++; b.left == b.ops && b != q.cur {
 		close(b.void)
 	}
 	return b.sent
 }
 
-// take is the batch that has gathered, or nil.
+// take removes and returns the accumulated batch, or nil.
 func (q *queue) take() *batch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -160,8 +163,8 @@ func (q *queue) take() *batch {
 	return b
 }
 
-// send marks a batch as sent and returns its ops without those whose callers left before; from now on they
-// count as perhaps applied. The ops stand in a buffer after headRoom bytes.
+// markSent marks b as sent, so that its ops count as possibly applied from now on. It returns the ops that were not
+// withdrawn, in a buffer that starts with headerReserve spare bytes.
 func (q *queue) send(b *batch) (body []byte, count int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -180,7 +183,7 @@ func (q *queue) send(b *batch) (body []byte, count int) {
 	return body, count
 }
 
-// add queues a chunk of another node.
+// add queues a chunk forwarded by another node.
 func (q *queue) add(f *frame) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -192,7 +195,8 @@ func (q *queue) add(f *frame) error {
 	return nil
 }
 
-// takeFrames takes the frames that fit beside own ops and bytes, and at least one if there is any.
+// takeForwarded dequeues the forwarded chunks that fit in an entry together with the given local ops and bytes. It
+// takes at least one if any is queued.
 func (q *queue) takeFrames(ops, bytes int) []*frame {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -214,7 +218,7 @@ func (q *queue) takeFrames(ops, bytes int) []*frame {
 	return taken
 }
 
-// refuse answers all frames that wait.
+// rejectForwarded sends the reply a to all queued forwarded chunks.
 func (q *queue) refuse(a answer) {
 	q.mu.Lock()
 	frames := q.frames
@@ -225,7 +229,7 @@ func (q *queue) refuse(a answer) {
 	}
 }
 
-// close ends the queue: nobody can join any more, and who waits is told err.
+// close shuts the queue down. Waiting and future callers get err.
 func (q *queue) close(err error) {
 	q.mu.Lock()
 	q.closed = err

@@ -29,21 +29,21 @@ func opsIn(body []byte) (ops []string) {
 	return ops
 }
 
-// Who leaves before a batch is sent takes his op along; the others are told their own results.
+// A caller that leaves before the batch is sent withdraws its op. The remaining callers get their own results.
 func TestLeaveBeforeSending(t *testing.T) {
 	q := newQueue(10, 1000)
 	var b *batch
 	for i := range 4 {
 		got, place := joined(t, q, fmt.Sprint("op", i))
 		if b = got; place != i {
-			t.Fatalf("place of op %d = %d", i, place)
+			t.Fatalf("index of op %d = %d", i, place)
 		}
 	}
 	if q.leave(b, 0) || q.leave(b, 2) {
 		t.Error("an op that was never sent counts as sent")
 	}
 	if q.take() != b || q.take() != nil {
-		t.Fatal("take is not the one batch")
+		t.Fatal("take did not return the batch exactly once")
 	}
 	body, n := q.send(b)
 	if got := opsIn(body); n != 2 || !slices.Equal(got, []string{"op1", "op3"}) {
@@ -58,7 +58,7 @@ func TestLeaveBeforeSending(t *testing.T) {
 	}
 }
 
-// A caller's time is up while his batch gathers, and the others are answered before he looks whether he was.
+// A caller times out while its batch accumulates, and the batch completes before the caller checks for a result.
 func TestNoAnswerToWhatWasNeverSent(t *testing.T) {
 	q := newQueue(10, 1000)
 	b, early := joined(t, q, "early")
@@ -69,7 +69,7 @@ func TestNoAnswerToWhatWasNeverSent(t *testing.T) {
 	q.leave(b, late)
 	b.finish([]op.Result{{Num: 1}}, nil)
 	if b.answered(early) || !b.answered(late) {
-		t.Errorf("answered = %v for the op that was left out, %v for the one that was sent", b.answered(early), b.answered(late))
+		t.Errorf("hasResult = %v for the withdrawn op, %v for the one that was sent", b.answered(early), b.answered(late))
 	}
 }
 
@@ -86,24 +86,24 @@ func TestVoidBatch(t *testing.T) {
 	b, _ := joined(t, q, "a")
 	q.leave(b, 0)
 	if void(b) {
-		t.Error("a batch that others may still join is void")
+		t.Error("an accumulating batch is marked abandoned")
 	}
 	if q.take(); !void(b) {
-		t.Error("a batch that all left is not void when it is taken")
+		t.Error("a batch without callers is not marked abandoned when it is taken")
 	}
 	b, _ = joined(t, q, "b")
 	joined(t, q, "c")
 	q.take()
 	q.leave(b, 0)
 	if void(b) {
-		t.Error("void although one still waits")
+		t.Error("batch is marked abandoned although a caller still waits")
 	}
 	if q.leave(b, 1); !void(b) {
-		t.Error("not void although all left")
+		t.Error("batch is not marked abandoned although all callers left")
 	}
 }
 
-// A full batch makes callers wait until it is taken, or until their time is up.
+// Callers block on a full batch until it is taken or their deadline passes.
 func TestFullBatch(t *testing.T) {
 	for name, q := range map[string]*queue{"ops": newQueue(2, 1000), "bytes": newQueue(100, 9)} {
 		t.Run(name, func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestFullBatch(t *testing.T) {
 				q.take()
 				synctest.Wait()
 				if place != 0 {
-					t.Errorf("place after the full batch was taken = %d, want the first", place)
+					t.Errorf("index after the full batch was taken = %d, want the first", place)
 				}
 			})
 		})
@@ -140,7 +140,7 @@ func TestFramesFit(t *testing.T) {
 		got = append(got, len(q.takeFrames(own, 0)))
 	}
 	if want := []int{2, 1, 1, 0}; !slices.Equal(got, want) {
-		t.Errorf("takeFrames took %v frames, want %v: as many as fit, and always one", got, want)
+		t.Errorf("takeForwarded took %v chunks, want %v: as many as fit, and always one", got, want)
 	}
 }
 
@@ -153,10 +153,10 @@ func TestClosedQueue(t *testing.T) {
 	}
 	q.close(ErrClosed)
 	if <-b.done; !errors.Is(b.err, ErrClosed) {
-		t.Errorf("who waited was told %v", b.err)
+		t.Errorf("waiting caller got %v", b.err)
 	}
 	if a := <-f.answer; a.status != statusUnknown {
-		t.Errorf("the frame was answered %+v", a)
+		t.Errorf("forwarded chunk got reply %+v", a)
 	}
 	if _, _, err := q.join(t.Context(), nil); !errors.Is(err, ErrClosed) {
 		t.Errorf("join = %v", err)
@@ -173,30 +173,30 @@ func TestParseAnswer(t *testing.T) {
 		count int
 		ok    bool
 	}{
-		"all results":             {good, 2, true},
-		"fewer than asked for":    {good, 3, true},
-		"more than asked for":     {good, 1, false},
-		"none":                    {answer{}.encode(10), 1, false},
-		"none were asked for":     {answer{}.encode(10), 0, true},
-		"empty":                   {nil, 1, false},
-		"not the leader":          {answer{status: statusNotLeader, leader: "n2"}.encode(0), 1, true},
-		"not the leader, cut off": {[]byte{statusNotLeader, 5, 'n'}, 1, false},
-		"unknown":                 {answer{status: statusUnknown}.encode(0), 1, true},
-		"refused":                 {[]byte{statusBad}, 1, false},
+		"all results":            {good, 2, true},
+		"fewer results than ops": {good, 3, true},
+		"more results than ops":  {good, 1, false},
+		"none":                   {answer{}.encode(10), 1, false},
+		"no ops":                 {answer{}.encode(10), 0, true},
+		"empty":                  {nil, 1, false},
+		"not the leader":         {answer{status: statusNotLeader, leader: "n2"}.encode(0), 1, true},
+		"not leader, truncated":  {[]byte{statusNotLeader, 5, 'n'}, 1, false},
+		"unknown":                {answer{status: statusUnknown}.encode(0), 1, true},
+		"refused":                {[]byte{statusBad}, 1, false},
 	} {
 		if a, err := parseAnswer(tt.b, tt.count); (err == nil) != tt.ok {
-			t.Errorf("%s: parseAnswer(%x) = %+v, %v", name, tt.b, a, err)
+			t.Errorf("%s: parseForwardReply(%x) = %+v, %v", name, tt.b, a, err)
 		}
 	}
 }
 
-// A callers' deadline while their batch waits for a leader takes their ops out, and only theirs.
+// When callers time out while their batch waits for a leader, only their ops are withdrawn.
 func TestDeadlinesWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
 		f := r.follower()
 		r.w.cutOff(f.id)
-		time.Sleep(5 * time.Second) // it knows that there is no leader
+		time.Sleep(5 * time.Second) // long enough for the node to notice that it has no leader
 		type end struct {
 			res op.Result
 			err error
@@ -218,10 +218,10 @@ func TestDeadlinesWithoutLeader(t *testing.T) {
 		for i := range ends {
 			e := <-ends[i]
 			if i%2 == 0 && (e.err != nil || e.res.Num != 1) {
-				t.Errorf("who had time was told %+v, %v", e.res, e.err)
+				t.Errorf("caller with a long deadline got %+v, %v", e.res, e.err)
 			}
 			if i%2 == 1 && (!errors.Is(e.err, ErrNoLeader) || errors.Is(e.err, ErrUnknown)) {
-				t.Errorf("who had none was told %+v, %v; want ErrNoLeader without doubt", e.res, e.err)
+				t.Errorf("caller with a short deadline got %+v, %v; want ErrNoLeader with a known outcome", e.res, e.err)
 			}
 		}
 		for i := range ends {

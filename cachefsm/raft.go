@@ -25,7 +25,7 @@ func (g *Group) startRaft() (err error) {
 	}
 	defer func() {
 		if err != nil {
-			_ = g.disk.close() // the first error is the one to tell
+			_ = g.disk.close() // report the first error only
 		}
 	}()
 	g.disk.log = g.log
@@ -44,14 +44,14 @@ func (g *Group) startRaft() (err error) {
 		g.layer = newLayer(g.o.ID, g.o.Streams, g.o.Timeout)
 		trans := newTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream: g.layer, MaxPool: keptConns, Timeout: 4 * g.o.Timeout, Logger: logger,
-			// No pipelines: one that a follower answers with a failure can lock up for good, while heartbeats go
-			// on and nobody notices (hashicorp/raft issue 612). One batch is in flight anyway.
+			// Disable pipelining. A pipeline can deadlock after a follower rejects a request, and the continuing
+			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
 			MaxRPCsInFlight: 1,
 		}), g.disk)
 		g.trans, g.disk.needed = trans, trans.needed
 		defer func() { trans.raft.Store(g.raft) }()
 	}
-	// The cache keeps entries alive, and each may be hundreds of kilobytes: enough for followers that keep up.
+	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.
 	cached, err := raft.NewLogCache(32, g.disk)
 	if err != nil {
 		return err
@@ -70,17 +70,18 @@ func raftConfig(o *Options, logger *raftLog) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = o.Timeout, o.Timeout, o.Timeout
-	// Followers learn of a commit with the next message, or after this long.
+	// Followers learn the commit index from the next AppendEntries, which is sent after at most this long.
 	c.CommitTimeout = min(max(o.Timeout/25, 5*time.Millisecond), 50*time.Millisecond)
 	c.SnapshotThreshold = uint64(o.SnapshotEvery)
 	c.TrailingLogs = uint64(max(o.SnapshotEvery/2, 1))
 	c.SnapshotInterval = 5 * time.Second
-	c.ShutdownOnRemove = false // it may be added again
+	c.ShutdownOnRemove = false // a removed node may be added again
 	c.Logger = logger
 	return c
 }
 
-// observe runs inside raft: it only pokes watch, and never asks for the observation to be delivered.
+// observe is a raft observer filter that wakes watchLeader. It runs on raft's goroutines, and returns false so that the
+// observation is never delivered.
 func (g *Group) observe(o *raft.Observation) bool {
 	switch o.Data.(type) {
 	case raft.FailedHeartbeatObservation:
@@ -94,12 +95,12 @@ func (g *Group) observe(o *raft.Observation) bool {
 	return false
 }
 
-// Close ends raft and closes its files. Run does it by itself.
+// Close shuts raft down and closes its stores. Run calls it before returning; further calls have no effect.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
 		g.disk.ending.Store(true)
 		ended := g.raft.Shutdown()
-		g.closeTransport() // before waiting: raft's routines may hang in a read from a peer that is cut off
+		g.closeTransport() // before waiting: raft goroutines may be blocked reading from a partitioned peer
 		if err := ended.Error(); err != nil {
 			g.closeErr = fmt.Errorf("stop raft: %w", err)
 		}
@@ -118,15 +119,15 @@ func (g *Group) hangUp() {
 
 func (g *Group) closeTransport() {
 	if t, ok := g.trans.(raft.WithClose); ok {
-		_ = t.Close() // nothing is lost with it
+		_ = t.Close() // a close error is harmless
 	}
 	if g.layer != nil {
 		g.layer.wait()
 	}
 }
 
-// Bootstrap starts a group that has never been, with these voters. Where there is state it does nothing. raft does not answer
-// when the disk fails under it.
+// Bootstrap initializes a new group with the given voters. It does nothing if the group already has state. It returns
+// the storage error if the disk fails, in which case raft itself would never respond.
 func (g *Group) Bootstrap(voters []string) error {
 	var c raft.Configuration
 	for _, id := range voters {
@@ -149,22 +150,22 @@ func (g *Group) Bootstrap(voters []string) error {
 	return nil
 }
 
-// address is the id of a node and the name it went by when it was added. Where it is does not matter: that is
-// asked of the cluster when it is dialled. The name says whose a member was, to those who never met it.
+// serverAddress returns the raft address of a node: its ID and its name. It contains no network address, which is
+// looked up on each dial. The name identifies the member to nodes that never saw it in gossip.
 func address(id, name string) raft.ServerAddress {
 	return raft.ServerAddress(id + " " + name)
 }
 
-// name is the second half of an address.
+// nameFromAddress returns the node name in a raft address.
 func name(a raft.ServerAddress) string {
 	_, name, _ := strings.Cut(string(a), " ")
 	return name
 }
 
-// isMember says whether this node has been counted in.
+// isMember reports whether this node is in the raft configuration.
 func (g *Group) isMember() bool { return g.Name(g.o.ID) != "" }
 
-// Name is what a member was called when it was last seen; "" if it is no member.
+// MemberName returns the last known name of the member id, or "" if it is not a member.
 func (g *Group) Name(id string) string {
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == id {
@@ -174,7 +175,7 @@ func (g *Group) Name(id string) string {
 	return ""
 }
 
-// Members are the group's voters and the others, who only follow.
+// Members returns the IDs of the group's voters and nonvoters.
 func (g *Group) Members() (voters, others []string) {
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter {
@@ -186,7 +187,7 @@ func (g *Group) Members() (voters, others []string) {
 	return voters, others
 }
 
-// open opens or makes the files of a group. Term and vote are always kept in bolt.
+// open opens or creates the stores in dir. The term and vote are always kept in bolt.
 func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -204,7 +205,7 @@ func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 		if err := os.MkdirAll(walDir, 0o700); err != nil {
 			return err
 		}
-		meta := &metadb.BoltMetaDB{} // ours, because the log does not close its own
+		meta := &metadb.BoltMetaDB{} // created here because raft-wal does not close its own meta store
 		w, err := wal.Open(walDir, wal.WithLogger(logger), wal.WithMetaStore(meta))
 		if err != nil {
 			return errors.Join(fmt.Errorf("open %s: %w", walDir, err), meta.Close())
@@ -225,12 +226,13 @@ func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 		return fmt.Errorf("open snapshots in %s: %w", dir, err)
 	}
 	if err := d.finish(); err != nil {
-		return fmt.Errorf("finish what was interrupted in %s: %w", dir, err)
+		return fmt.Errorf("repair raft state in %s after a crash: %w", dir, err)
 	}
 	return atomicfile.Dir(dir)
 }
 
-// dropParts removes a snapshot that was begun and never ended, or with "" all of them; raft passes them over, and keeps them.
+// removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them
+// but never deletes them.
 func (d *disk) dropParts(id string) error {
 	dir := filepath.Join(d.dir, "snapshots")
 	all, err := os.ReadDir(dir)
@@ -245,13 +247,14 @@ func (d *disk) dropParts(id string) error {
 	return err
 }
 
-// finish does what raft leaves undone for ever when it dies in the midst of it.
+// repairAfterCrash completes two multi-step operations that raft does not resume after a crash: installing a snapshot
+// and bootstrapping.
 func (d *disk) finish() error {
 	last, err := d.logs.LastIndex()
 	if err != nil {
 		return err
 	}
-	if last > 0 { // a snapshot was installed, and its node has died before the log made way
+	if last > 0 { // the node may have crashed after installing a snapshot, before discarding the old log
 		if !d.IsMonotonic() {
 			return nil
 		}
@@ -261,7 +264,8 @@ func (d *disk) finish() error {
 		}
 		return d.logs.DeleteRange(first, last)
 	}
-	// A group was founded, and its founder has died between its first term and its first entry. Nobody votes in that term.
+	// If a bootstrap crashed between storing term 1 and the first entry, reset the term so that it can be retried. No
+	// votes are cast in term 1.
 	term, err := d.stable.GetUint64(keyTerm)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return nil
@@ -278,23 +282,23 @@ func (d *disk) finish() error {
 	return d.stable.SetUint64(keyTerm, 0)
 }
 
-// These are raft's own.
+// The keys that hashicorp/raft uses in the stable store.
 var keyTerm, keyVote, keyVoteTerm = []byte("CurrentTerm"), []byte("LastVoteCand"), []byte("LastVoteTerm")
 
-// onlyOneLog refuses to leave entries behind in the other kind of log.
+// checkLogBackend returns an error if a log of the other backend exists, because its entries would be lost.
 func onlyOneLog(useWAL bool, boltLog, walDir string) error {
 	other, want := boltLog, "bolt"
 	if !useWAL {
 		other, want = walDir, "wal"
 	}
 	if _, err := os.Stat(other); err == nil {
-		return fmt.Errorf("%s holds this node's log: set raft-log = %s, or move its whole data directory away to let it join as a new node", other, want)
+		return fmt.Errorf("%s contains this node's raft log: set raft-log = %s, or move the whole data directory away to rejoin as a new node", other, want)
 	}
 	return nil
 }
 
-// leastBolt is what a file of bolt is made with, on machines with the smallest pages. A smaller one never held anything: the disk
-// was full.
+// minBoltSize is the size of a new bolt file with the smallest page size. A smaller file was truncated at creation by a
+// full disk and never held data.
 const leastBolt = 4 * 4096
 
 func openBolt(path string) (*raftboltdb.BoltStore, error) {
@@ -304,9 +308,9 @@ func openBolt(path string) (*raftboltdb.BoltStore, error) {
 		}
 	}
 	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{
-		Timeout:      time.Second, // somebody else has it open: say so instead of waiting
+		Timeout:      time.Second, // fail instead of waiting if another process has the file open
 		FreelistType: bbolt.FreelistMapType,
-		// Else each commit writes the list of free pages, which is megabytes long once the log was.
+		// Otherwise every commit writes the freelist, which takes megabytes once the log has been large.
 		NoFreelistSync: true,
 	}})
 	if err != nil {

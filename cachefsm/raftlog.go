@@ -14,9 +14,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftLog passes on what raft and its stores log. What they say of other nodes is their way of trying again,
-// and for debugging; the group itself tells who leads. Their other errors, those of the disk above all, are
-// warnings here, the same one once in a while.
+// raftLogger forwards the log output of raft and its stores to slog. Errors about peers only reflect raft's retries and
+// are logged at debug level; the Group logs leader changes itself. Other errors, mainly disk errors, become
+// rate-limited warnings.
 type raftLog struct {
 	hclog.InterceptLogger
 }
@@ -35,7 +35,7 @@ type sink struct {
 	said map[string]time.Time
 }
 
-// Accept is called by the logger for each line.
+// Accept implements hclog.SinkAdapter. It is called for each log line.
 func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	to := slog.LevelDebug
 	if level >= hclog.Error && !ofOthers(msg, args) && s.isNews(msg) {
@@ -50,13 +50,13 @@ func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 			args[i] = fmt.Sprintf(v[0].(string), v[1:]...)
 		case string, error:
 		default:
-			args[i] = fmt.Sprint(v) // raft passes values that it goes on changing
+			args[i] = fmt.Sprint(v) // format now: raft keeps mutating the values it passes
 		}
 	}
 	s.log.Log(context.Background(), to, "raft: "+msg, args...)
 }
 
-// ofOthers says whether an error is about a connection or a node at its other end, or none.
+// isRoutineError reports whether a raft error is about a peer or a connection, or is not a real failure.
 func ofOthers(msg string, args []any) bool {
 	for i := 0; i+1 < len(args); i += 2 {
 		switch args[i] {
@@ -64,10 +64,10 @@ func ofOthers(msg string, args []any) bool {
 			return true
 		case "error":
 			err, ok := args[i+1].(error)
-			if ok && errors.Is(err, raft.ErrLogNotFound) { // only a snapshot has the entry any more: the follower is sent that
+			if ok && errors.Is(err, raft.ErrLogNotFound) { // the entry was compacted, so the follower gets a snapshot instead
 				return true
 			}
-			if ok && strings.HasSuffix(err.Error(), errEnding.Error()) { // raft does not wrap it
+			if ok && strings.HasSuffix(err.Error(), errEnding.Error()) { // raft does not wrap this error
 				return true
 			}
 		}

@@ -24,7 +24,7 @@ func TestRaftLogTellsOfTheDiskAndNotOfTheOthers(t *testing.T) {
 			l.Info("entering follower state")
 		}
 		if n := strings.Count(out.String(), "\n"); n != 1 {
-			t.Errorf("%d lines for a hundred failures alike, want one:\n%s", n, &out)
+			t.Errorf("%d lines for 100 identical failures, want one:\n%s", n, &out)
 		}
 		if s := out.String(); !strings.Contains(s, "level=WARN") || !strings.Contains(s, `error="no space left"`) {
 			t.Errorf("the line is %q", s)

@@ -13,40 +13,41 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
-// Files are those of a group on which nothing runs.
+// OfflineGroup gives access to the stored state of a raft group that is not running.
 type Files struct {
 	o Options
 	d *disk
 }
 
-// Standing is how far the files of a group go. Of several survivors the one with the greatest term, and among those with
-// the greatest index, has every write that was answered while it could be reached.
+// LogPosition describes the end of a group's stored log. Among surviving nodes, the one with the highest term, and then
+// the highest index, has every write that was acknowledged while it was reachable.
 type Standing struct {
-	Index  uint64   `json:"index"`  // of the last entry, agreed on or not
-	Term   uint64   `json:"term"`   // its term
-	Voters []string `json:"voters"` // what they were called
-	Others []string `json:"others"` // the same of members without a vote
+	Index  uint64   `json:"index"`  // index of the last entry, committed or not
+	Term   uint64   `json:"term"`   // term of the last entry
+	Voters []string `json:"voters"` // names of the voters
+	Others []string `json:"others"` // names of the nonvoters
 }
 
-// OpenFiles opens the files in o.Dir, of whichever kind the log is. Of o only Name, ID, Dir, Table and Log are used.
+// OpenOffline opens the stores in o.Dir and detects the log backend. It uses only the options Name, ID, Dir,
+// StateMachine and Log.
 func OpenFiles(o Options) (*Files, error) {
 	o.setDefaults()
 	if _, err := os.Stat(filepath.Join(o.Dir, "term.db")); err != nil {
-		return nil, fmt.Errorf("no node has run on %s: %w", o.Dir, err)
+		return nil, fmt.Errorf("no raft state in %s: %w", o.Dir, err)
 	}
 	_, err := os.Stat(filepath.Join(o.Dir, "wal"))
 	o.WAL = err == nil
 	d, err := openDisk(o.Dir, o.WAL, newRaftLog(o.Log))
 	if err != nil {
-		return nil, fmt.Errorf("open the files of group %s: %w", o.Name, err)
+		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
 	return &Files{o, d}, nil
 }
 
-// Close closes the files.
+// Close closes the stores.
 func (f *Files) Close() error { return f.d.close() }
 
-// Standing reads how far they go. Nothing is changed.
+// LogPosition returns the last log position and the membership. It modifies nothing.
 func (f *Files) Standing() (Standing, error) {
 	s, c, err := f.standing()
 	s.Voters, s.Others = []string{}, []string{}
@@ -69,7 +70,7 @@ func (f *Files) Standing() (Standing, error) {
 	return s, nil
 }
 
-// standing finds the last entry and the last configuration, in the newest snapshot and in the log behind it.
+// readPosition finds the last entry and the last configuration in the newest snapshot and the log that follows it.
 func (f *Files) standing() (s Standing, c raft.Configuration, err error) {
 	snapshots, err := f.d.snapshots.List()
 	if err != nil {
@@ -93,14 +94,14 @@ func (f *Files) standing() (s Standing, c raft.Configuration, err error) {
 		}
 	}
 	if s.Index == 0 {
-		return s, c, errors.New("it holds nothing")
+		return s, c, errors.New("the raft log is empty and there is no snapshot")
 	}
 	return s, c, nil
 }
 
-// Recover makes the group one of this node alone, for when most of its voters are gone for good. All entries count,
-// those that no majority had confirmed too. What comes first is applied before anything else, and the group is of
-// another cluster, unless they are empty. Interrupted, it has happened or not; it may be done again.
+// Recover makes this node the only member of the group, after a majority of the voters was permanently lost. All stored
+// entries are applied, even uncommitted ones. If cluster is not empty, it becomes the new cluster ID. If first is not
+// empty, that op is applied before any new one. Recover is atomic and may be repeated.
 func (f *Files) Recover(cluster string, first []byte) error {
 	err := f.recover(cluster, first)
 	if err != nil {
@@ -125,20 +126,21 @@ func (f *Files) recover(cluster string, first []byte) error {
 	return raft.RecoverCluster(raftConfig(&f.o, newRaftLog(f.o.Log)), m, f.d.logs, f.d.stable, f.d.snapshots, trans, only(f.o.ID, called))
 }
 
-// only is the configuration of a group of one.
+// singleVoterConfig returns a raft configuration with one voter.
 func only(id, called string) raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: address(id, called)}}}
 }
 
-// reborn is a machine that becomes that of another cluster once all old entries are in it.
+// recoveryFSM is the FSM used for recovery and restore. After the old state is loaded, it sets the new cluster ID and
+// applies an initial op.
 type reborn struct {
 	*machine
-	index   uint64 // of the last old entry
+	index   uint64 // index of the last entry of the old cluster
 	cluster string
 	first   []byte
 }
 
-// Snapshot is called by raft when all is applied.
+// Snapshot implements raft.FSM. raft calls it after applying all stored entries.
 func (r *reborn) Snapshot() (raft.FSMSnapshot, error) {
 	r.mu.Lock()
 	if r.cluster != "" {
@@ -151,9 +153,9 @@ func (r *reborn) Snapshot() (raft.FSMSnapshot, error) {
 	return r.machine.Snapshot()
 }
 
-// Restore makes the files of a group of this node alone in o.Dir, where none may be, out of what Backup wrote at index.
-// cluster and first are as for Recover. Of o only Name, ID, Dir, Table and Log are used. Whether the log is kept in bolt
-// or in raft-wal is up to whoever opens the group.
+// Restore creates a single-node group in o.Dir, which must not exist, from the data and index produced by Backup.
+// cluster and first are as for Recover. It uses only the options Name, ID, Dir, StateMachine and Log. The group can
+// then be opened with either log backend.
 func Restore(o Options, backup io.Reader, index uint64, cluster string, first []byte) error {
 	o.setDefaults()
 	if err := restore(&o, backup, index, cluster, first); err != nil {
@@ -171,14 +173,14 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 		return err
 	}
 	if err := os.Mkdir(o.Dir, 0o700); err != nil {
-		return err // it is there already: that would be two states
+		return err // never mix a backup with existing state
 	}
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, 2, newRaftLog(o.Log))
 	if err != nil {
 		return err
 	}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
-	// A new log begins behind it, in its first term.
+	// The new log starts after the snapshot, in term 1.
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, only(o.ID, o.ID), 1, trans)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// onDisk gives each node a directory, of this kind of log.
+// onDisk gives each node a data directory with the chosen log backend.
 func onDisk(dir string, wal bool, snapshotEvery int) func(*Options) {
 	return func(o *Options) {
 		o.Dir, o.WAL, o.SnapshotEvery = filepath.Join(dir, o.ID), wal, snapshotEvery
@@ -21,7 +21,7 @@ func onDisk(dir string, wal bool, snapshotEvery int) func(*Options) {
 	}
 }
 
-// filesOf opens what a node left behind.
+// openOffline opens the stored state of a stopped node.
 func (r *rig) filesOf(id string) *Files {
 	r.t.Helper()
 	o := Options{Name: "cache", ID: id, Table: cache.New()}
@@ -33,16 +33,16 @@ func (r *rig) filesOf(id string) *Files {
 	return f
 }
 
-// One of three is left: it goes on alone with everything that was answered, and others can be added again.
+// The last survivor of three nodes continues alone with every acknowledged write, and other nodes can be added again.
 func TestRecover(t *testing.T) {
 	for name, tt := range map[string]struct {
 		wal           bool
 		snapshotEvery int
-		times         int // of a recovery that was interrupted and is done again
+		times         int // how often to run the recovery, as after an interruption
 	}{
 		"bolt":                    {false, 0, 1},
 		"bolt with snapshots":     {false, 20, 1},
-		"bolt, done again":        {false, 20, 3},
+		"bolt, repeated":          {false, 20, 3},
 		"raft-wal":                {true, 0, 1},
 		"raft-wal with snapshots": {true, 20, 2},
 	} {
@@ -57,23 +57,23 @@ func TestRecover(t *testing.T) {
 					r.do("n2", inc("k"))
 				}
 				if tt.snapshotEvery > 0 {
-					time.Sleep(30 * time.Second) // snapshots are taken by and by
+					time.Sleep(30 * time.Second) // wait for the periodic snapshots
 				}
 				r.do("n2", inc("k"))
 				r.sameIndex()
 				r.stop()
 				for range tt.times {
-					time.Sleep(10 * time.Millisecond) // snapshots are named by the time, too
+					time.Sleep(10 * time.Millisecond) // snapshot names include the time
 					f := r.filesOf("n3")
 					s, err := f.Standing()
 					if err != nil || !slices.Equal(s.Voters, []string{"node-n1", "node-n2", "node-n3"}) && !slices.Equal(s.Voters, []string{"node-n3"}) {
-						t.Errorf("Standing = %+v, %v", s, err)
+						t.Errorf("LogPosition = %+v, %v", s, err)
 					}
 					if err := f.Recover("after", cache.Define(cache.Spec{Name: "first", Items: 1})); err != nil {
 						t.Fatal(err)
 					}
 					if again, err := f.Standing(); err != nil || again.Index != s.Index || again.Term != s.Term || !slices.Equal(again.Voters, []string{"node-n3"}) {
-						t.Errorf("Standing = %+v, %v, and was %+v", again, err, s)
+						t.Errorf("LogPosition = %+v, %v, and was %+v", again, err, s)
 					}
 					if err := f.Close(); err != nil {
 						t.Fatal(err)
@@ -82,22 +82,22 @@ func TestRecover(t *testing.T) {
 				r.start("n3")
 				r.waitLeader()
 				if got := r.read("n3", cache.Get("c", "k"), true).Num; got != 101 {
-					t.Errorf("the counter holds %d, want 101", got)
+					t.Errorf("counter = %d, want 101", got)
 				}
 				if id := r.nodes["n3"].g.ClusterID(); id != "after" {
 					t.Errorf("cluster %q", id)
 				}
 				if res := r.do("n3", cache.Set("first", "a", []byte("b"), 0)); res.Code != op.OK {
-					t.Errorf("what was to come first is not there: %+v", res)
+					t.Errorf("the initial op was not applied: %+v", res)
 				}
-				for range 100 { // past another snapshot
+				for range 100 { // enough for another snapshot
 					r.do("n3", inc("k"))
 				}
 				r.kill("n3")
 				r.start("n3")
 				r.waitLeader()
 				if got := r.read("n3", cache.Get("c", "k"), true).Num; got != 201 {
-					t.Errorf("the counter holds %d after a restart, want 201", got)
+					t.Errorf("counter = %d after a restart, want 201", got)
 				}
 			})
 		})
@@ -113,7 +113,7 @@ func TestRecoverNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := OpenFiles(g.o); err == nil {
-		t.Error("files of a group that runs were opened")
+		t.Error("the stores of a running group were opened")
 	}
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
@@ -128,7 +128,8 @@ func TestRecoverNothing(t *testing.T) {
 	}
 }
 
-// A backup from a follower that is behind has all that was answered before, and goes on in a new cluster.
+// A linearizable backup from a lagging follower contains every acknowledged write and can be restored into a new
+// cluster.
 func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -154,7 +155,7 @@ func TestBackupAndRestore(t *testing.T) {
 			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err == nil {
 				t.Error("a backup was restored over another")
 			}
-			r.tune = onDisk(dir, round == 1, 20) // either kind of log may begin behind it
+			r.tune = onDisk(dir, round == 1, 20) // both log backends can start from the restored snapshot
 			r.start(o.ID)
 			led := r.waitLeader()
 			for range 50 {
@@ -164,7 +165,7 @@ func TestBackupAndRestore(t *testing.T) {
 			r.start(o.ID)
 			r.waitLeader()
 			if got := r.read(o.ID, cache.Get("c", "k"), true).Num; got != 100 || r.nodes[o.ID].g.ClusterID() != "after" {
-				t.Errorf("the counter holds %d in cluster %q, want 100 in another", got, r.nodes[o.ID].g.ClusterID())
+				t.Errorf("counter = %d in cluster %q, want 100 in another", got, r.nodes[o.ID].g.ClusterID())
 			}
 			r.kill(o.ID)
 		}
@@ -176,7 +177,7 @@ func TestBackupAndRestore(t *testing.T) {
 	})
 }
 
-// Without a majority there is no fresh backup, and one of what is here.
+// Without a quorum a linearizable backup fails, but a local backup succeeds.
 func TestBackupOfAMinority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -189,7 +190,7 @@ func TestBackupOfAMinority(t *testing.T) {
 			t.Errorf("Backup = %v, %d bytes, want an error and nothing", err, b.Len())
 		}
 		if _, err := r.nodes["n3"].g.Backup(r.ctx(5*time.Second), &b, false); err != nil || b.Len() == 0 {
-			t.Errorf("Backup of what is here = %v, %d bytes", err, b.Len())
+			t.Errorf("local Backup = %v, %d bytes", err, b.Len())
 		}
 	})
 }

@@ -10,29 +10,30 @@ import (
 )
 
 const (
-	window      = 8192      // results that are remembered of each client
-	sessionIdle = time.Hour // of table time, after which a client is forgotten
+	window      = 8192      // number of results cached per client
+	sessionIdle = time.Hour // a session expires after this much idle time on the state machine's clock
 	maxSessions = 1024
-	maxClient   = 128     // bytes of a client's name
-	maxKept     = 4 << 10 // bytes of a result that is remembered
+	maxClient   = 128     // maximum length of a client ID, in bytes
+	maxKept     = 4 << 10 // maximum size of a cached result, in bytes
 	perLeaf     = 256
 )
 
-// slot is one op that was applied and what it came to.
+// cachedResult is the sequence number and result of an applied op.
 type slot struct {
 	seq    uint64
 	result op.Result
 }
 
 type leaf struct {
-	epoch uint64 // that of the sessions when this leaf was made; an older leaf belongs to a snapshot too
+	epoch uint64 // sessionTable.epoch when the page was created; older pages are shared with a snapshot
 	slots [perLeaf]slot
 }
 
-// session is what is remembered of one client: by it a retry is known and answered, not applied again.
+// clientSession caches one client's recent results, so that a retried op returns its original result instead of being
+// applied again.
 type session struct {
 	client string
-	high   uint64 // greatest sequence seen
+	high   uint64 // highest sequence number seen
 	used   time.Duration
 	leaves [window / perLeaf]*leaf
 }
@@ -57,21 +58,21 @@ func (s *session) keep(seq uint64, r op.Result, epoch uint64) {
 	}
 	s.leaves[i] = l
 	if len(r.Bytes) > maxKept {
-		r = op.Result{Code: op.Stale} // a retry of it is not applied and is not told what it came to
+		r = op.Result{Code: op.Stale} // too large to cache: a retry is not applied again, but gets no result
 	}
 	l.slots[seq%perLeaf] = slot{seq, r}
 	s.high = max(s.high, seq)
 }
 
-// sessions are all clients'. What is visible depends on what was applied only: a client that was idle for
-// too long is forgotten whether or not somebody has swept it.
+// sessionTable holds the sessions of all clients. Its behavior depends only on the applied entries: an idle session
+// counts as expired whether or not it has been swept.
 type sessions struct {
 	all   map[string]*session
 	epoch uint64
 	swept time.Duration
 }
 
-// open is the session of a client that sends something at that time.
+// open returns the client's session, creating it if necessary, and marks it as used at the given time.
 func (t *sessions) open(client []byte, at time.Duration) *session {
 	s := t.all[string(client)]
 	if s == nil || s.idle(at) {
@@ -110,7 +111,7 @@ func (t *sessions) sorted() []*session {
 	return list
 }
 
-// snapshot takes all sessions as they are now and returns what appends them.
+// snapshot captures all sessions and returns a function that appends their encoding to b.
 func (t *sessions) snapshot() func(b []byte) []byte {
 	t.epoch++
 	list := make([]session, 0, len(t.all))
@@ -132,7 +133,7 @@ func appendSession(b []byte, s *session) []byte {
 	var kept []slot
 	for _, l := range s.leaves {
 		for i := range l.filled() {
-			if l.slots[i].seq+window > s.high { // else it was left behind by a jump
+			if l.slots[i].seq+window > s.high { // skip results that a jump in sequence numbers pushed out of the window
 				kept = append(kept, l.slots[i])
 			}
 		}
@@ -144,7 +145,7 @@ func appendSession(b []byte, s *session) []byte {
 	return b
 }
 
-// filled yields the places of a leaf, which may be nil, that hold something.
+// filled yields the indexes of the used slots. l may be nil.
 func (l *leaf) filled() func(yield func(int) bool) {
 	return func(yield func(int) bool) {
 		if l == nil {

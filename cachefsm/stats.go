@@ -2,31 +2,31 @@ package cachefsm
 
 import "time"
 
-// Stats is what an operator may ask of a group.
+// Stats holds a group's raft status and counters.
 type Stats struct {
 	Leader  string
 	Term    uint64
 	Leading bool
-	State   string // Follower, Candidate, Leader, Shutdown
+	State   string // Follower, Candidate, Leader or Shutdown
 	Voters  []string
 	Others  []string
 
-	Applied     uint64        // index of the last entry applied here
-	Committed   uint64        // index of the last entry known to be agreed
-	Time        time.Duration // of the table
-	LastContact time.Duration // since the leader was heard; 0 on the leader
+	Applied     uint64        // index of the last entry applied on this node
+	Committed   uint64        // index of the last entry known to be committed
+	Time        time.Duration // the state machine's clock
+	LastContact time.Duration // time since the last contact with the leader; 0 on the leader
 
-	Ops, Batches   uint64 // by callers of this node
+	Ops, Batches   uint64 // writes submitted on this node, and their batches
 	OpsPerBatch    float64
-	Forwarded      uint64 // batches sent to another leader
-	Retries        uint64 // batches sent again
-	Reads          uint64 // fresh ones, by callers of this node
-	ReadRounds     uint64 // times the voters were asked, on the leader
-	Ticks          uint64 // entries for their time alone
-	LateHeartbeats uint64 // members that did not answer in time, seen by the leader
+	Forwarded      uint64 // batches forwarded to the leader
+	Retries        uint64 // batches retried
+	Reads          uint64 // linearizable reads submitted on this node
+	ReadRounds     uint64 // quorum checks made for linearizable reads, as leader
+	Ticks          uint64 // empty entries appended to advance the clock
+	LateHeartbeats uint64 // heartbeats that failed or timed out, as leader
 }
 
-// Stats counts since Open.
+// Stats returns the current status. The counters start at Open.
 func (g *Group) Stats() Stats {
 	s := Stats{
 		Leader: g.Leader(), State: g.raft.State().String(),

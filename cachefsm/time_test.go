@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A blocked counter ends although nobody writes: the leader's ticks carry the time.
+// A counter expires even without writes, because the leader's ticks advance the clock.
 func TestTicksEndACounter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -21,14 +21,14 @@ func TestTicksEndACounter(t *testing.T) {
 		if res := r.read("n2", cache.Get("c", "blocked"), true); res.Num != 100 {
 			t.Errorf("after 9 of 10 s: %+v", res)
 		}
-		for range 25 { // nothing but reads
+		for range 25 { // reads only
 			time.Sleep(100 * time.Millisecond)
 			r.read("n3", cache.Get("c", "blocked"), true)
 		}
 		for id := range r.nodes {
 			for _, fresh := range []bool{true, false} {
 				if res := r.read(id, cache.Get("c", "blocked"), fresh); res.Code != op.NotFound {
-					t.Errorf("after 11.5 of 10 s, on %s, fresh %v: %+v", id, fresh, res)
+					t.Errorf("after 11.5 of 10 s, on %s, linearizable %v: %+v", id, fresh, res)
 				}
 			}
 		}
@@ -36,12 +36,12 @@ func TestTicksEndACounter(t *testing.T) {
 		ticks, applied := led.g.Stats().Ticks, led.g.Stats().Applied
 		time.Sleep(time.Minute)
 		if s := led.g.Stats(); s.Applied != applied || ticks == 0 {
-			t.Errorf("%d ticks while something was timed, %d entries in an idle minute; want some and none", ticks, s.Applied-applied)
+			t.Errorf("%d ticks while an expiry was pending, %d entries in an idle minute; want some and none", ticks, s.Applied-applied)
 		}
 	})
 }
 
-// All nodes see the same items at the same index, whatever their clocks say.
+// All nodes have the same items at the same index, regardless of their local clocks.
 func TestExpiryIsTheSameEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -71,8 +71,8 @@ func TestExpiryIsTheSameEverywhere(t *testing.T) {
 	})
 }
 
-// Leaders change and stand still in between: the table's time goes on by what passed under each leader and
-// never back, and the wall clock is not asked again.
+// Across leader changes, the state machine's clock advances by the time elapsed under each leader and never goes back.
+// The wall clock is read only once.
 func TestTimeOverLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		asked := 0
@@ -87,17 +87,17 @@ func TestTimeOverLeaders(t *testing.T) {
 			r.do("n1", inc("k"))
 			now := r.waitLeader().g.Stats().Time
 			if now-last < 9*time.Second || now-last > 12*time.Second {
-				t.Errorf("10 s passed, the table's time went from %v to %v", last-began, now-began)
+				t.Errorf("10 s passed, the state machine's clock went from %v to %v", last-began, now-began)
 			}
 			last = now
 		}
 		if asked != 1 {
-			t.Errorf("the wall clock was asked %d times, want once", asked)
+			t.Errorf("the wall clock was read %d times, want once", asked)
 		}
 	})
 }
 
-// The same entries an hour later, on another machine with another clock, come to the same.
+// Applying the same entries an hour later, with a different local clock, gives the same state.
 func TestAnHourApart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var states [2][]byte

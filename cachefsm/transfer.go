@@ -10,12 +10,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TransferTo hands leadership to a voter; "" is the one that is furthest. New entries wait meanwhile, for
-// two election timeouts at most. raft's own transfer is not used: if leadership is lost in the middle of it,
-// it may refuse entries for ever after (hashicorp/raft issue 696).
+// TransferTo transfers leadership to the voter id, or to the most up-to-date voter if id is "". New writes wait during
+// the transfer, for at most two election timeouts.
+//
+// It does not use raft's own leadership transfer, which may reject all later entries if leadership is lost partway
+// through (hashicorp/raft issue 696).
 func (g *Group) TransferTo(ctx context.Context, id string) error {
 	if err := g.transfer(ctx, id); err != nil {
-		return fmt.Errorf("hand leadership of group %s to %q: %w", g.o.Name, id, err)
+		return fmt.Errorf("transfer leadership of group %s to %q: %w", g.o.Name, id, err)
 	}
 	return nil
 }
@@ -23,13 +25,13 @@ func (g *Group) TransferTo(ctx context.Context, id string) error {
 func (g *Group) transfer(ctx context.Context, id string) error {
 	v := g.view.Load()
 	if !v.leading {
-		return errors.New("this node does not lead")
+		return errors.New("this node is not the leader")
 	}
 	if id == g.o.ID {
 		return nil
 	}
 	if !g.writes.held.CompareAndSwap(false, true) {
-		return errors.New("it is handed over already")
+		return errors.New("a leadership transfer is already in progress")
 	}
 	defer g.writes.held.Store(false)
 	defer g.writes.q.poke()
@@ -47,7 +49,7 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 			if err != nil {
 				return err
 			}
-			asked = nil // it stands; now it must win
+			asked = nil // the target is now a candidate; wait for the election
 		case <-v.changed:
 			return nil
 		case <-ctx.Done():
@@ -56,7 +58,8 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 	}
 }
 
-// catchUp waits until a voter has the whole log and returns its id.
+// waitForTransferTarget waits until the voter id, or any other voter if id is "", has the whole log. It returns that
+// voter's ID.
 func (g *Group) catchUp(ctx context.Context, id string) (string, error) {
 	voters, _ := g.Members()
 	candidates := slices.DeleteFunc(voters, func(v string) bool { return v == g.o.ID || id != "" && v != id })
@@ -77,11 +80,11 @@ func (g *Group) catchUp(ctx context.Context, id string) (string, error) {
 	case c := <-ready:
 		return c, nil
 	case <-ctx.Done():
-		return "", fmt.Errorf("nobody has the whole log: %w", ctx.Err())
+		return "", fmt.Errorf("no voter caught up with the leader's log: %w", ctx.Err())
 	}
 }
 
-// hasAll asks a voter until it has the whole log; it is false when ctx ended before.
+// waitForFullLog polls a voter until it has the whole log. It returns false if ctx is done first.
 func (g *Group) hasAll(ctx context.Context, id string) bool {
 	for {
 		if a, err := g.askTerm(ctx, id); err == nil && a.last >= g.raft.LastIndex() {
@@ -95,14 +98,14 @@ func (g *Group) hasAll(ctx context.Context, id string) bool {
 	}
 }
 
-// Campaign makes a voter stand for election at once, without waiting for the leader to be missed. A vote is
-// as safe as ever; a leader that is alive loses its place if this node's log is not behind.
+// Campaign makes this voter start an election at once, without waiting for the heartbeat timeout. Raft's safety
+// guarantees still apply. A live leader is deposed if this node's log is up to date.
 func (g *Group) Campaign() error {
 	if g.layer == nil || g.raft.State() == raft.Leader {
 		return nil
 	}
 	if voters, _ := g.Members(); !slices.Contains(voters, g.o.ID) {
-		return fmt.Errorf("campaign in group %s: this node is no voter", g.o.Name)
+		return fmt.Errorf("campaign in group %s: this node is not a voter", g.o.Name)
 	}
 	if err := g.timeoutNow(g.o.ID); err != nil {
 		return fmt.Errorf("campaign in group %s: %w", g.o.Name, err)
@@ -110,7 +113,7 @@ func (g *Group) Campaign() error {
 	return nil
 }
 
-// timeoutNow tells a voter, which may be this one, to stand for election.
+// timeoutNow sends a TimeoutNow RPC, which makes the voter id start an election. id may be this node.
 func (g *Group) timeoutNow(id string) error {
 	args := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.o.ID), Addr: []byte(g.o.ID),

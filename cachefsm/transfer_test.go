@@ -15,24 +15,24 @@ func TestTransferTo(t *testing.T) {
 		r.transfer("n1")
 		led := r.nodes["n1"].g
 		if err := r.nodes["n2"].g.TransferTo(r.ctx(time.Second), "n3"); err == nil {
-			t.Error("a follower handed leadership over")
+			t.Error("TransferTo succeeded on a follower")
 		}
 		if err := led.TransferTo(r.ctx(time.Second), "nobody"); err == nil {
-			t.Error("leadership went to nobody")
+			t.Error("TransferTo an unknown node succeeded")
 		}
 		if err := led.TransferTo(r.ctx(time.Second), "n1"); err != nil {
 			t.Errorf("to itself: %v", err)
 		}
 		if err := led.TransferTo(r.ctx(time.Second), ""); err != nil {
-			t.Errorf("to whoever is furthest: %v", err)
+			t.Errorf("to the most up-to-date voter: %v", err)
 		}
 		if id := r.waitLeader().id; id == "n1" {
-			t.Error("n1 leads on")
+			t.Error("n1 is still the leader")
 		}
 	})
 }
 
-// A transfer that cannot be done ends, and the leader goes on.
+// A transfer to an unreachable voter times out, and the leader keeps serving.
 func TestTransferToWhoIsCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -41,10 +41,10 @@ func TestTransferToWhoIsCutOff(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		began := time.Now()
 		if err := r.nodes["n1"].g.TransferTo(r.ctx(time.Minute), "n3"); err == nil {
-			t.Error("leadership went to a node that is cut off")
+			t.Error("leadership went to a partitioned node")
 		}
 		if d := time.Since(began); d > 3*time.Second {
-			t.Errorf("it took %v to give up", d)
+			t.Errorf("TransferTo failed only after %v", d)
 		}
 		for i := range 3 {
 			if res := r.do("n2", inc("k")); res.Num != int64(i+1) {
@@ -57,11 +57,11 @@ func TestTransferToWhoIsCutOff(t *testing.T) {
 	})
 }
 
-// Under load leadership goes where it should, at the first try, and nobody waits long.
+// Under load, each transfer reaches its target on the first attempt and no write is delayed for long.
 func TestTransferUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
-		r.w.pace(15 * time.Millisecond) // so that there always is an entry that not all have
+		r.w.pace(15 * time.Millisecond) // so that some entry is always not yet fully replicated
 		var c counted
 		var running sync.WaitGroup
 		stop := make(chan struct{})
@@ -101,7 +101,7 @@ func TestTransferUnderLoad(t *testing.T) {
 		running.Wait()
 		c.check(t, r.read("n1", cache.Get("c", "k"), true).Num)
 		if c.unknown > 0 || c.refused > 0 {
-			t.Errorf("%d unknown, %d refused; want none", c.unknown, c.refused)
+			t.Errorf("%d unknown, %d rejected; want none", c.unknown, c.refused)
 		}
 	})
 }

@@ -13,25 +13,28 @@ import (
 )
 
 var (
-	// errWasAway has raft make its message anew: while one waited for the member, the log went on.
-	errWasAway = errors.New("cachefsm: the member was away")
-	errStands  = errors.New("cachefsm: the disk stands still")
+	// errFollowerWasUnreachable makes raft rebuild its request, because the log advanced while the RPC waited for the
+	// follower.
+	errWasAway = errors.New("cachefsm: follower was unreachable; the request is outdated")
+	errStands  = errors.New("cachefsm: local disk is stalled")
 )
 
-// transport is raft's own, without the waits that would let one more loss stop the group:
-//   - Members that do not answer are sent nothing but heartbeats until one of these comes through. raft by itself goes on
-//     trying, and waits longer after each failure, up to 10 s: a member that had been away for minutes followed nobody for
-//     so long after its return.
-//   - A leader whose disk stands still says nothing. raft goes on with heartbeats, for which it needs no disk: nothing was
-//     agreed on, and nobody else stood for election.
-//   - What a leader says is heeded only as far as it shows it, see prove; and what comes late changes nothing, see has.
-//   - Members vote for those that have come while they were away, see voter.
-//   - Voters are asked again when a connection is found broken: it was kept from the last election, and they have
-//     started anew since.
+// raftTransport wraps raft.NetworkTransport and intercepts RPCs to correct raft behavior that could stall the group
+// after one more failure:
+//
+//   - An unreachable follower is sent only heartbeats until one succeeds. raft alone retries replication with a backoff
+//     of up to 10 s, so a follower that returned after minutes would not be replicated to for that long.
+//   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
+//     write: no entry commits, and no follower starts an election.
+//   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
+//     ignores delayed snapshots (see isStaleSnapshot).
+//   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
+//   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
+//     restarted.
 type transport struct {
 	*raft.NetworkTransport
 	disk *disk
-	raft atomic.Pointer[raft.Raft] // nil until it has started
+	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -39,23 +42,24 @@ type transport struct {
 
 	mu      sync.Mutex
 	away    map[raft.ServerID]absence
-	sending map[raft.ServerID]progress // who was sent a snapshot
+	sending map[raft.ServerID]progress // followers that are catching up from a snapshot
 }
 
-// absence is of a member whose last heartbeat in a term was not answered.
+// heartbeatFailure records that the last heartbeat to a follower failed in the given term.
 type absence struct {
 	term uint64
-	news chan struct{} // closed when the next one was, or was not
+	news chan struct{} // closed when the next heartbeat succeeds or fails
 }
 
-// progress is of a member that was sent a snapshot, or is being sent one.
+// catchUpProgress tracks a follower that is receiving a snapshot or catching up after one.
 type progress struct {
-	index uint64 // of the last entry that it has, or will have
-	lag   uint64 // the fewest entries that it was behind since then
+	index uint64 // last index that the follower has, or will have after the snapshot
+	lag   uint64 // smallest lag since the snapshot, in entries
 	at    time.Time
 }
 
-// with notes an entry that the member has now. Who gets entries more slowly than they come makes no progress.
+// advance records that the follower has the log up to index while the leader's ends at last. Only a smaller lag counts
+// as progress.
 func (p progress) with(index, last uint64) progress {
 	p.index = index
 	if lag := last - min(index, last); lag < p.lag {
@@ -64,7 +68,7 @@ func (p progress) with(index, last uint64) progress {
 	return p
 }
 
-// keptFor is how long the log is not shortened for a member that makes no progress: the disk has an end.
+// catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
 const keptFor = 5 * time.Minute
 
 func newTransport(t *raft.NetworkTransport, d *disk) *transport {
@@ -96,9 +100,9 @@ func (t *transport) listen() {
 	}
 }
 
-// SetHeartbeatHandler implements raft.Transport. raft hears heartbeats beside all else that it does, and follows whoever sends
-// one: a candidate could become leader in the term of another (hashicorp/raft issue 695). So only who follows already hears
-// them there.
+// SetHeartbeatHandler implements raft.Transport. raft handles heartbeats concurrently with its main loop and adopts the
+// sender's term there, so a candidate could become leader in another leader's term (hashicorp/raft issue 695). This
+// fast path is therefore used only by a node that is already a follower in that term.
 func (t *transport) SetHeartbeatHandler(beside func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(r raft.RPC) {
 		if a, ok := r.Command.(*raft.AppendEntriesRequest); ok && t.is(raft.Follower, a.Term) {
@@ -109,7 +113,7 @@ func (t *transport) SetHeartbeatHandler(beside func(raft.RPC)) {
 	})
 }
 
-// hear passes on what another member asks of raft.
+// dispatchRPC adjusts an incoming RPC and passes it to raft's main loop.
 func (t *transport) hear(r raft.RPC) {
 	switch a := r.Command.(type) {
 	case *raft.AppendEntriesRequest:
@@ -130,8 +134,9 @@ func (t *transport) hear(r raft.RPC) {
 	}
 }
 
-// voter is some voter that this node knows of, in the place of one who asks for its vote: raft refuses those that it does not know.
-// Whoever was away while others came in would keep a majority from electing a leader, and the log alone decides who may lead.
+// knownVoterID returns the ID of a voter in this node's configuration, to substitute for the candidate's ID in a vote
+// request. raft rejects candidates that it does not know, so a voter that was down while members were added could
+// prevent a quorum from electing a leader. The log comparison alone decides whether a candidate may lead.
 func (t *transport) voter(id []byte) []byte {
 	if r := t.raft.Load(); r != nil {
 		for _, s := range r.GetConfiguration().Configuration().Servers {
@@ -143,25 +148,27 @@ func (t *transport) voter(id []byte) []byte {
 	return id
 }
 
-// has says whether all of a snapshot was applied here before: it comes late. raft would go back to it, and to the members of then.
+// isStaleSnapshot reports whether this node has already applied everything in a snapshot of the current term.
+// Installing such a delayed snapshot would roll back the state and the membership.
 func (t *transport) has(s *raft.InstallSnapshotRequest) bool {
 	r := t.raft.Load()
 	return r != nil && s.Term == r.CurrentTerm() && s.LastLogIndex <= r.AppliedIndex()
 }
 
-// skip takes a snapshot from its connection, on which other messages follow.
+// discardSnapshot reads and acknowledges a snapshot without installing it, so that the connection stays usable.
 func skip(r raft.RPC) {
 	_, err := io.Copy(io.Discard, r.Reader)
 	r.Respond(&raft.InstallSnapshotResponse{Term: r.Command.(*raft.InstallSnapshotRequest).Term, Success: err == nil}, nil)
 }
 
-// prove takes from a leader's word what it does not show. raft would apply all entries that it has up to the one that is agreed
-// on, although behind those of the message they may be a lost leader's; and it refuses what goes on behind its own snapshot when
-// such entries stand there.
+// sanitizeAppend adjusts an AppendEntries request for a follower whose log may end with entries of a deposed leader. It
+// caps the commit index at the last entry that the request verifies, because raft would otherwise apply those stale
+// entries. It also skips the consistency check when the request continues directly after the latest snapshot, which
+// raft would otherwise reject because of them.
 func (t *transport) prove(a *raft.AppendEntriesRequest) {
 	a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))
 	if s := t.disk.last.Load(); s != nil && s.Index == a.PrevLogEntry && s.Term == a.PrevLogTerm {
-		a.PrevLogEntry, a.PrevLogTerm = 0, 0 // it is agreed on: there is nothing to compare
+		a.PrevLogEntry, a.PrevLogTerm = 0, 0 // the snapshot is committed, so there is nothing to compare
 	}
 }
 
@@ -185,7 +192,7 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	return err
 }
 
-// isHeartbeat tells them as raft's transport does.
+// isHeartbeat reports whether a is a heartbeat, using the same test as raft's transport.
 func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
@@ -203,8 +210,8 @@ func (t *transport) heard(id raft.ServerID, term uint64, answered bool) {
 	}
 }
 
-// waited returns when a member is not away, or this node leads it no more, and says whether that took any time. raft
-// sends heartbeats for as long as the caller has not returned to it.
+// waitUntilReachable blocks until the follower is reachable or this node is no longer its leader, and reports whether
+// it had to wait. raft keeps sending heartbeats while the replication call is blocked.
 func (t *transport) waited(id raft.ServerID, term uint64) (waited bool) {
 	for {
 		t.mu.Lock()
@@ -218,7 +225,7 @@ func (t *transport) waited(id raft.ServerID, term uint64) (waited bool) {
 	}
 }
 
-// leads says whether this node leads in a term, and a member follows.
+// isLeaderOf reports whether this node is the leader in term and id is still a member.
 func (t *transport) leads(id raft.ServerID, term uint64) bool {
 	return t.is(raft.Leader, term) &&
 		slices.ContainsFunc(t.raft.Load().GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
@@ -233,7 +240,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	t.sending[id] = progress{args.LastLogIndex, math.MaxUint64, time.Now()}
 	t.mu.Unlock()
 	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, readerFunc(func(b []byte) (int, error) {
-		// The member can neither hear nor vote for another until it has all of this.
+		// Abort early: the follower cannot accept another leader or vote until the transfer ends.
 		if t.disk.stands() || !t.is(raft.Leader, args.Term) {
 			return 0, errStands
 		}
@@ -253,7 +260,8 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	return err
 }
 
-// follows notes how far a member is that was sent a snapshot, until it needs no more entries than any other.
+// recordReplicated updates the progress of a follower that was sent a snapshot, and stops tracking it once it has
+// caught up.
 func (t *transport) follows(id raft.ServerID, index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -268,8 +276,8 @@ func (t *transport) follows(id raft.ServerID, index uint64) {
 	}
 }
 
-// needed is the first entry of the log that must stay for those who are being sent a snapshot. Without it they would be sent
-// the next one instead, and with a large table again and again.
+// firstNeededIndex returns the first log index that compaction must keep for followers that are catching up from a
+// snapshot. Otherwise they would need another snapshot, and with a large state they might never catch up.
 func (t *transport) needed() uint64 {
 	first := uint64(math.MaxUint64)
 	r := t.raft.Load()
@@ -293,12 +301,12 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 		if err == nil || !t.is(raft.Candidate, args.Term) {
 			return err
 		}
-		time.Sleep(soon) // with a slow disk it takes a voter long to vote: that is done when it is asked again
+		time.Sleep(soon) // a voter with a slow disk may have stored its vote by the next attempt
 	}
 }
 
-// is says whether this node leads in a term, or stands for election. raft may still say so when it has ended: the state that
-// it was about to enter is written over that of its end.
+// inState reports whether this node is in state s in the given term. It also checks for shutdown, because a concurrent
+// state transition can overwrite raft's Shutdown state.
 func (t *transport) is(s raft.RaftState, term uint64) bool {
 	r := t.raft.Load()
 	return r != nil && r.State() == s && r.CurrentTerm() == term && !t.IsShutdown()
@@ -309,7 +317,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 	return surely(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 
-// surely asks again at once if there was an error at once, as often as there may be connections that are broken.
+// retryOnBrokenConn repeats an RPC that fails immediately, once for each pooled connection that may be broken.
 func surely(ask func() error) error {
 	began := time.Now()
 	err := ask()
@@ -320,6 +328,6 @@ func surely(ask func() error) error {
 }
 
 const (
-	keptConns = 3 // to each member
+	keptConns = 3 // per peer
 	soon      = 50 * time.Millisecond
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// keeping makes a rig whose nodes have disks in memory that a restart finds again.
+// withStallableDisks gives each node an in-memory disk that survives restarts, and records it in disks.
 func keeping(disks map[string]*keptDisk) func(*Options) {
 	return func(o *Options) {
 		d := disks[o.ID]
@@ -25,7 +25,7 @@ func keeping(disks map[string]*keptDisk) func(*Options) {
 	}
 }
 
-// A disk that hangs takes no process with it and no connection: only who waits for it can tell.
+// A hung disk kills no process and no connection, so only the blocked leader can detect it.
 func TestLeaderWhoseDiskHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*keptDisk{}
@@ -33,7 +33,7 @@ func TestLeaderWhoseDiskHangs(t *testing.T) {
 		old, other := r.waitLeader(), r.follower()
 		disks[old.id].stand(true)
 		defer disks[old.id].stand(false)
-		go func() { _, _ = old.g.Do(r.ctx(time.Minute), inc("k")) }() // which is what hangs
+		go func() { _, _ = old.g.Do(r.ctx(time.Minute), inc("k")) }() // this write hangs
 		began := time.Now()
 		if got := r.do(other.id, inc("k")).Num; got < 1 {
 			t.Errorf("the counter is %d", got)
@@ -50,7 +50,7 @@ func TestLeaderWhoseDiskHangs(t *testing.T) {
 	})
 }
 
-// A leader can stop although no other disk writes any more: what waits for the majority is answered by raft's end.
+// A leader can shut down while all other disks hang. The shutdown fails the writes that wait for a quorum.
 func TestLeaderStopsWhileOtherDisksHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*keptDisk{}
@@ -69,12 +69,12 @@ func TestLeaderStopsWhileOtherDisksHang(t *testing.T) {
 		case err := <-led.done:
 			led.done <- err
 		case <-time.After(10 * time.Second):
-			t.Error("it does not stop")
+			t.Error("the leader did not shut down within 10s")
 		}
 	})
 }
 
-// slowDisk takes its time for each write.
+// slowDisk delays each write.
 type slowDisk struct {
 	raft.LogStore
 	raft.StableStore
@@ -122,7 +122,7 @@ func TestElectionsOnSlowDisks(t *testing.T) {
 	}
 }
 
-// Who was to get a snapshot when its sender vanished must vote for another.
+// A follower whose leader disappears in the middle of a snapshot transfer must still vote for a new leader.
 func TestSenderOfASnapshotVanishes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := make(chan string, 100)
@@ -142,26 +142,26 @@ func TestSenderOfASnapshotVanishes(t *testing.T) {
 		r.start(gone.id)
 		for <-begun != gone.id {
 		}
-		time.Sleep(300 * time.Millisecond) // some of it is there
+		time.Sleep(300 * time.Millisecond) // part of the snapshot has arrived
 		r.w.cutOff(led.id)
 		began := time.Now()
-		eventually(t, "another leads", func() bool { // it can write once the snapshot has come from there
+		eventually(t, "another node is the leader", func() bool { // the new leader can commit only after sending its own snapshot
 			next := r.nodes[gone.id].g.Leader()
 			return next != "" && next != led.id
 		})
 		if took := time.Since(began); took > 9*time.Second {
-			t.Errorf("it took %v", took)
+			t.Errorf("electing a new leader took %v", took)
 		}
 	})
 }
 
-// While a large snapshot is on its way the log grows. What stands behind it must be there when it has arrived.
+// The log grows during a slow snapshot transfer. The entries after the snapshot must still exist when it completes.
 func TestSnapshotThatTakesLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*keptDisk{}
 		r := cluster(t, 3, slowSnapshots(disks, make(chan string, 100)))
 		led, gone := r.waitLeader(), r.follower()
-		for i := range 300 { // 18 MB: half a minute, and a snapshot every 5 to 10 s
+		for i := range 300 { // 18 MB takes 30 s to send, and a snapshot is taken every 5 to 10 s
 			r.do(led.id, cache.Set("c", fmt.Sprint(i), make([]byte, 60_000), 0))
 		}
 		r.kill(gone.id)
@@ -173,19 +173,20 @@ func TestSnapshotThatTakesLong(t *testing.T) {
 		began := time.Now()
 		for r.nodes[gone.id].g.raft.AppliedIndex()+mayLag < led.g.raft.AppliedIndex() {
 			if more(); time.Since(began) > 2*time.Minute {
-				t.Fatalf("it is still at %d of %d", r.nodes[gone.id].g.raft.AppliedIndex(), led.g.raft.AppliedIndex())
+				t.Fatalf("follower is still at index %d of %d", r.nodes[gone.id].g.raft.AppliedIndex(), led.g.raft.AppliedIndex())
 			}
 		}
-		t.Logf("it had caught up after %v", time.Since(began))
+		t.Logf("follower caught up after %v", time.Since(began))
 		if first, _ := disks[led.id].FirstIndex(); first == 1 {
-			t.Error("the log was never shortened")
+			t.Error("the log was never compacted")
 		}
 	})
 }
 
-// Who led before has connections to a voter that has started anew since. They are found broken just when its vote counts.
+// A former leader has pooled connections to a voter that has since restarted. They turn out to be broken just when its
+// vote is needed.
 func TestVoterThatHasStartedAnew(t *testing.T) {
-	for range 20 { // a connection may be found broken before
+	for range 20 { // repeat, because the broken connection may be detected earlier
 		synctest.Test(t, func(t *testing.T) {
 			disks := map[string]*keptDisk{}
 			r := cluster(t, 3, keeping(disks))
@@ -195,22 +196,22 @@ func TestVoterThatHasStartedAnew(t *testing.T) {
 			r.kill("n2")
 			r.start("n2")
 			r.sameIndex()
-			time.Sleep(time.Second) // nothing is on its way that only one of them would have
-			r.w.cutOff("n3")        // kill hands over, which takes a second
+			time.Sleep(time.Second) // wait until both voters have the same log
+			r.w.cutOff("n3")        // unlike kill, this does not spend a second on a leadership transfer
 			began := time.Now()
 			if err := r.nodes["n1"].g.Campaign(); err != nil {
 				t.Fatal(err)
 			}
 			eventually(t, "n1 leads", func() bool { return r.nodes["n1"].g.Leader() == "n1" })
 			if took := time.Since(began); took > 100*time.Millisecond {
-				t.Errorf("it took %v to win, want one round", took)
+				t.Errorf("winning the election took %v, want one round", took)
 			}
 		})
 	}
 }
 
-// A leader may say that an entry is agreed on before it has sent it. Who has another one there, of a lost leader, must not take it
-// for that.
+// A leader's commit index may cover an entry that it has not sent yet. A follower with a deposed leader's entry at that
+// index must not apply it.
 func TestAppliesWhatWasProven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -220,7 +221,7 @@ func TestAppliesWhatWasProven(t *testing.T) {
 		agreed, _ := old.g.disk.LastIndex()
 		r.w.cutOff("n1")
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
-			t.Fatal("a leader that is cut off answered")
+			t.Fatal("a partitioned leader acknowledged a write")
 		}
 		var l raft.Log
 		if err := old.g.disk.GetLog(agreed, &l); err != nil {
@@ -233,10 +234,10 @@ func TestAppliesWhatWasProven(t *testing.T) {
 		answer := make(chan raft.RPCResponse, 1)
 		old.g.trans.(*transport).hear(raft.RPC{Command: next, RespChan: answer})
 		if a := <-answer; a.Error != nil || !a.Response.(*raft.AppendEntriesResponse).Success {
-			t.Fatalf("the next leader is answered %+v", a)
+			t.Fatalf("AppendEntries from the new leader returned %+v", a)
 		}
 		if got, err := old.g.Read(t.Context(), cache.Get("c", "phantom"), false); err != nil || got.Code != op.NotFound {
-			t.Errorf("it has applied what nobody agreed on: %+v, %v", got, err)
+			t.Errorf("an uncommitted entry was applied: %+v, %v", got, err)
 		}
 		r.w.heal()
 		r.waitLeader()
@@ -244,7 +245,7 @@ func TestAppliesWhatWasProven(t *testing.T) {
 	})
 }
 
-// Votes that come late elect nobody in the term of another leader, whose heartbeat was here first.
+// Delayed votes must not elect a candidate in the term of another leader whose heartbeat arrived first.
 func TestLateVotesBehindAHeartbeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
@@ -268,13 +269,13 @@ func TestLateVotesBehindAHeartbeat(t *testing.T) {
 		r.w.heal()
 		for range 100 {
 			if time.Sleep(time.Millisecond); n1.raft.State() == raft.Leader && n1.raft.CurrentTerm() == stood+1 {
-				t.Fatal("it leads in the term of another")
+				t.Fatal("n1 became leader in another leader's term")
 			}
 		}
 	})
 }
 
-// The new term beside an old vote would make that vote count again.
+// A failed vote write must not leave the new term with the old vote, which would then count again.
 func TestHalfAVote(t *testing.T) {
 	d, err := openDisk("", false, nil)
 	if err != nil {
@@ -293,14 +294,14 @@ func TestHalfAVote(t *testing.T) {
 	}
 	disk.stable.Store(true)
 	if err := vote(9, "n3"); err == nil {
-		t.Fatal("a full disk has taken a vote")
+		t.Fatal("storing a vote on a full disk succeeded")
 	}
 	if term, err := disk.GetUint64(keyVoteTerm); err != nil || term != 5 {
 		t.Errorf("the vote for n2 counts in term %d, %v, want 5", term, err)
 	}
 }
 
-// A node may have an entry of a lost leader right behind the snapshot that it was sent.
+// A follower may have an entry of a deposed leader directly after the snapshot that it received.
 func TestWrongEntryBehindASnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*keptDisk{}
@@ -311,7 +312,7 @@ func TestWrongEntryBehindASnapshot(t *testing.T) {
 		for range 100 {
 			r.do("n1", inc("k"))
 		}
-		time.Sleep(20 * time.Second) // the log is shortened
+		time.Sleep(20 * time.Second) // wait for log compaction
 		r.takeSnapshot(r.nodes["n1"])
 		r.start("n3")
 		r.sameIndex()
@@ -331,26 +332,27 @@ func TestWrongEntryBehindASnapshot(t *testing.T) {
 	})
 }
 
-// raft may end just as it stands for election, and then goes on to say that it does. It ends when nobody asks for votes any more.
+// If raft shuts down just as it becomes a candidate, it keeps reporting the Candidate state. Vote requests must stop
+// anyway, or the shutdown hangs.
 func TestEndsWhileItStands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := cluster(t, 3, nil)
 		r.w.cutOff("n1")
 		g := r.nodes["n1"].g
-		eventually(t, "n1 stands for election", func() bool { return g.raft.State() == raft.Candidate })
+		eventually(t, "n1 is a candidate", func() bool { return g.raft.State() == raft.Candidate })
 		g.closeTransport()
 		began := time.Now()
 		args := &raft.RequestVoteRequest{Term: g.raft.CurrentTerm()}
 		if err := g.trans.RequestVote("n2", "n2", args, new(raft.RequestVoteResponse)); err == nil {
-			t.Error("n2 has voted")
+			t.Error("RequestVote succeeded on a closed transport")
 		}
 		if took := time.Since(began); took > 0 {
-			t.Errorf("votes were asked for %v more", took)
+			t.Errorf("RequestVote kept retrying for %v", took)
 		}
 	})
 }
 
-// Leases last for seconds while a node becomes its next program, and a snapshot of a large table takes longer.
+// During an in-place upgrade leases last only seconds, so shutdown must not wait for a large snapshot.
 func TestEndsInTheMidstOfASnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := make(chan struct{}, 1)
@@ -365,12 +367,12 @@ func TestEndsInTheMidstOfASnapshot(t *testing.T) {
 		began := time.Now()
 		r.stop()
 		if took := time.Since(began); took > 2*time.Second {
-			t.Errorf("it took %v to end", took)
+			t.Errorf("shutdown took %v", took)
 		}
 	})
 }
 
-// slowToWrite takes a second for each piece of a snapshot.
+// slowWriteSnapshotStore delays each snapshot write by a second.
 type slowToWrite struct {
 	raft.SnapshotStore
 	begun chan struct{}
@@ -391,7 +393,7 @@ func (s slowSink) Write(b []byte) (int, error) {
 	return s.SnapshotSink.Write(b)
 }
 
-// slowSnapshots makes a rig as keeping does, which takes snapshots often, and seconds to send one.
+// withSlowSnapshots is like withStallableDisks, but snapshots are frequent and take seconds to send.
 func slowSnapshots(disks map[string]*keptDisk, begun chan string) func(*Options) {
 	keep := keeping(disks)
 	return func(o *Options) {
@@ -405,7 +407,7 @@ func slowSnapshots(disks map[string]*keptDisk, begun chan string) func(*Options)
 	}
 }
 
-// telling tells when a snapshot is begun, its own or one that is sent, and takes seconds to read one.
+// slowReadSnapshotStore signals when a local or incoming snapshot is created, and takes seconds to read one.
 type telling struct {
 	raft.SnapshotStore
 	id    string

@@ -102,7 +102,7 @@ func TestOldNodeAfterRecovery(t *testing.T) {
 	n1.start()
 	for _, p := range []*proc{n1, n3} {
 		until(t, p.name+" says why the other is refused", func() bool {
-			return strings.Contains(p.log.String(), "after a recovery: each but the recovered one")
+			return strings.Contains(p.log.String(), "after a recovery, every node except the recovered one")
 		})
 	}
 	if s, err := n1.status(); err != nil || s.Legions[0].IsLord || s.Groups[0].Leader != "" {

@@ -55,7 +55,7 @@ func BenchmarkApplyNewKeys(b *testing.B) {
 	}
 }
 
-// BenchmarkMemory tells the bytes a counter with an end costs.
+// BenchmarkMemory reports the heap bytes per expiring counter.
 func BenchmarkMemory(b *testing.B) {
 	for range b.N {
 		var before, after runtime.MemStats
@@ -69,8 +69,8 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
-// BenchmarkSnapshotStall tells what an entry of 4096 ops on random keys takes right after a snapshot of a
-// million keys was taken, when nearly every op must copy a page, and what it takes otherwise. Medians.
+// BenchmarkSnapshotStall reports the median time to apply 4096 ops on random keys out of a million, both normally and
+// right after a snapshot, when nearly every op must copy a page.
 func BenchmarkSnapshotStall(b *testing.B) {
 	table := millionKeys(time.Hour)
 	ops := make([][]byte, million)

@@ -2,9 +2,9 @@ package cache
 
 import "hash/maphash"
 
-// index finds items by their keys' hashes. Go's map would cost 50 bytes a key here; a place and half of the
-// hash take 8. It is split so that growing moves a small part at a time. Nothing that can be seen depends on
-// the seed, which differs between nodes.
+// hashIndex maps keys to item IDs. It uses 8 bytes per slot (the ID and half of the hash), where a Go map would need 50
+// per key. It is sharded so that growing rehashes only a small part at a time. The seed differs between nodes, and no
+// observable behavior depends on it.
 type index struct {
 	seed   maphash.Seed
 	shards [1 << shardBits]shard
@@ -12,10 +12,10 @@ type index struct {
 
 const shardBits = 6
 
-// shard is a table with linear probing: the low half of a slot is an item's place, the high one 32 bits of
-// its key's hash.
+// indexShard is a hash table with linear probing. The low 32 bits of a slot are the item ID, and the high 32 bits are
+// part of the key's hash.
 type shard struct {
-	slots []uint64 // a power of two of them, at most three quarters used
+	slots []uint64 // the length is a power of two; at most three quarters are used
 	used  int
 }
 
@@ -37,7 +37,7 @@ func (x *index) hash(key []byte) uint64       { return maphash.Bytes(x.seed, key
 func (x *index) hashString(key string) uint64 { return maphash.String(x.seed, key) }
 func (x *index) shard(h uint64) *shard        { return &x.shards[h>>(64-shardBits)] }
 
-// find is the place of a key, or 0.
+// find returns the item ID for key, or 0.
 func (x *index) find(s *slab, h uint64, key []byte) uint32 {
 	sh := x.shard(h)
 	if sh.used == 0 {
@@ -57,7 +57,7 @@ func (x *index) find(s *slab, h uint64, key []byte) uint32 {
 	}
 }
 
-// put adds a key that is not there.
+// put adds a key, which must not be present.
 func (x *index) put(h uint64, id uint32) {
 	sh := x.shard(h)
 	if (sh.used+1)*4 > len(sh.slots)*3 {
@@ -86,7 +86,7 @@ func (sh *shard) grow() {
 	}
 }
 
-// remove takes away a key that is there, and closes the gap for those that were pushed on by it.
+// remove deletes a key, which must be present, and shifts later slots of the probe sequence back to close the gap.
 func (x *index) remove(h uint64, id uint32) {
 	sh := x.shard(h)
 	mask := uint32(len(sh.slots) - 1)

@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// model is what a table must be equal to, in the plainest words: maps, and a look at every item each time.
+// referenceModel is a simple implementation that StateMachine is compared with. It uses maps and scans every item on
+// each op.
 type model struct {
 	at     time.Duration
 	caches map[string]*modelCache
@@ -24,10 +25,10 @@ type modelItem struct {
 	value string
 	num   int64
 	isNum bool
-	end   time.Duration // 0 is never
+	end   time.Duration // expiry time; 0 means never
 }
 
-// size is the bytes of all keys and values.
+// size returns the total bytes of all keys and values.
 func (c *modelCache) size() (n int64) {
 	for key, it := range c.items {
 		n += int64(len(key) + len(it.value))
@@ -143,7 +144,7 @@ func (c *modelCache) put(key string, it modelItem) op.Result {
 	return op.Result{IsNum: it.isNum, Num: it.num}
 }
 
-// bigMath computes without bounds and then wraps.
+// bigMath computes with arbitrary precision and then wraps to 64 bits.
 func bigMath(kind Kind, a, b int64) int64 {
 	x, y, z := big.NewInt(a), big.NewInt(b), new(big.Int)
 	switch kind {

@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// Kinds of ops. They are in the logs and snapshots of running clusters: numbers are never reused.
+// Op codes. They are stored in the logs of existing clusters, so a number is never reused.
 const (
 	kindSet    = 1
 	kindUpdate = 2
@@ -16,15 +16,15 @@ const (
 	kindNum    = 5
 	kindMath   = 6
 	kindDefine = 7
-	kindGet    = 16 // from here on ops only read
+	kindGet    = 16 // this and all higher codes are read-only
 	kindExists = 17
 	kindList   = 18
 )
 
-// Kind is what math does.
+// MathOp is the arithmetic operation performed by Math.
 type Kind uint8
 
-// The four that uWSGI has.
+// The four arithmetic operations of uWSGI's cache.
 const (
 	Inc Kind = 0
 	Dec Kind = 1
@@ -32,14 +32,14 @@ const (
 	Div Kind = 3
 )
 
-// maxExpires keeps time additions far from the end of int64; it also says never to whoever asks for more.
+// maxTTL keeps time arithmetic from overflowing int64. Longer TTLs are capped to it, which in practice means never.
 const maxExpires = 100 * 365 * 24 * time.Hour
 
 func head(kind byte, cache string, extra int) []byte {
 	return op.Bytes(append(make([]byte, 0, 2+len(cache)+extra), kind), cache)
 }
 
-// Expiry travels in milliseconds, rounded up; 0 and less are never.
+// appendTTL encodes a TTL in milliseconds, rounded up. Zero or a negative value means no expiry.
 func putExpires(b []byte, d time.Duration) []byte {
 	d = min(max(d, 0), maxExpires)
 	return op.Uvarint(b, uint64((d+time.Millisecond-1)/time.Millisecond))
@@ -49,13 +49,13 @@ func readExpires(r *op.Reader) time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(maxExpires/time.Millisecond))) * time.Millisecond
 }
 
-// Set adds an item of bytes; if the key is there the result is Exists and nothing changes. expires counts
-// from now, 0 is never.
+// Set returns an op that adds a byte value. If the key exists, the result is op.Exists and nothing changes. expires is
+// the TTL; 0 means no expiry.
 func Set(cache, key string, value []byte, expires time.Duration) []byte {
 	return store(kindSet, cache, key, value, expires)
 }
 
-// Update stores an item of bytes, whatever is there; its expiry starts anew.
+// Update returns an op that stores a byte value, replacing any existing item and resetting its TTL.
 func Update(cache, key string, value []byte, expires time.Duration) []byte {
 	return store(kindUpdate, cache, key, value, expires)
 }
@@ -65,44 +65,46 @@ func store(kind byte, cache, key string, value []byte, expires time.Duration) []
 	return op.Bytes(putExpires(b, expires), value)
 }
 
-// Num stores a number, whatever is there; its expiry starts anew.
+// Num returns an op that stores a number, replacing any existing item and resetting its TTL.
 func Num(cache, key string, n int64, expires time.Duration) []byte {
 	b := op.Bytes(head(kindNum, cache, len(key)+24), key)
 	return op.Varint(putExpires(b, expires), n)
 }
 
-// Math changes a number and answers it. A missing item starts at 0, and only then does expires count.
+// Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
+// created with the value 0 first; expires applies only in that case.
 func Math(cache, key string, kind Kind, amount int64, expires time.Duration) []byte {
 	b := op.Bytes(head(kindMath, cache, len(key)+24), key)
 	return op.Varint(append(putExpires(b, expires), byte(kind)), amount)
 }
 
-// Del deletes an item.
+// Del returns an op that deletes an item.
 func Del(cache, key string) []byte { return op.Bytes(head(kindDel, cache, len(key)+4), key) }
 
-// Clear deletes all items of a cache; the result's Num is how many.
+// Clear returns an op that deletes all items of a cache. The result's Num is the number deleted.
 func Clear(cache string) []byte { return head(kindClear, cache, 0) }
 
-// Define makes a cache, or gives an existing one another shape. Items stay, even if there are now too many.
+// Define returns an op that creates a cache or changes its Spec. Existing items are kept even if they exceed the new
+// limits.
 func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 
-// Get reads an item: Bytes, and for a number also Num and IsNum. It is for Read.
+// Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum.
 func Get(cache, key string) []byte { return op.Bytes(head(kindGet, cache, len(key)+4), key) }
 
-// Exists asks whether an item is there. It is for Read.
+// Exists returns a read-only op that checks whether a key is present.
 func Exists(cache, key string) []byte { return op.Bytes(head(kindExists, cache, len(key)+4), key) }
 
-// List reads which caches there are, for ParseList. It is for Read.
+// List returns a read-only op that lists all caches. Decode its result with ParseList.
 func List() []byte { return []byte{kindList} }
 
-// Info is what List tells of one cache.
+// Info describes one cache in the result of List.
 type Info struct {
 	Spec  Spec
-	Items int   // held now
-	Bytes int64 // of their keys and values; a number is 8
+	Items int   // current number of items
+	Bytes int64 // total size of keys and values; a number counts as 8 bytes
 }
 
-// ParseList reads the bytes that List came to.
+// ParseList decodes the result bytes of a List op and reports whether they are valid.
 func ParseList(b []byte) ([]Info, bool) {
 	r := op.Read(b)
 	n := r.Uvarint()

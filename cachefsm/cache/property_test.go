@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// step is one entry: a time and an op.
+// logStep is one log entry: a timestamp and an op.
 type step struct {
 	at time.Duration
 	op []byte
@@ -78,7 +78,7 @@ func propertyTable() *Table {
 	return newTable(Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, Spec{Name: "two", Items: 4, BlockSize: 8, KeySize: 4})
 }
 
-// everything is all that can be seen of a table.
+// observableState returns the results of all reads that the tests can make.
 func everything(table *Table) []op.Result {
 	seen := []op.Result{table.Read(List())}
 	for _, name := range []string{"one", "two", "none"} {
@@ -89,7 +89,7 @@ func everything(table *Table) []op.Result {
 	return seen
 }
 
-// A table answers like a map that is looked through from end to end for each op.
+// The state machine returns the same results as the reference model.
 func TestTableAgainstMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table, m := propertyTable(), newModel()
@@ -101,7 +101,7 @@ func TestTableAgainstMap(t *testing.T) {
 			}
 			for _, name := range []string{"one", "two"} {
 				if k, c := table.keeps[name], m.caches[name]; k.live != len(c.items) || k.size != c.size() {
-					t.Fatalf("step %d: cache %s says it holds %d items of %d bytes, the model %d of %d", i, name, k.live, k.size, len(c.items), c.size())
+					t.Fatalf("step %d: cache %s reports %d items of %d bytes, the model %d of %d", i, name, k.live, k.size, len(c.items), c.size())
 				}
 			}
 		}
@@ -111,8 +111,8 @@ func TestTableAgainstMap(t *testing.T) {
 	})
 }
 
-// A table that was restored from a snapshot in the middle goes on like one that applied everything; so does
-// one that applied everything an hour later, and the one that was snapshotted.
+// Replaying the whole log gives the same results as restoring a snapshot and replaying the rest. Taking the snapshot
+// does not affect the original.
 func TestSnapshotAndTailIsReplay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		steps := drawSteps(t)
@@ -122,7 +122,7 @@ func TestSnapshotAndTailIsReplay(t *testing.T) {
 
 		run(halved, steps[:cut])
 		write := halved.Snapshot()
-		tail := run(halved, steps[cut:]) // goes on before the snapshot is written
+		tail := run(halved, steps[cut:]) // apply more ops before the snapshot is written
 		var b bytes.Buffer
 		if err := write(&b); err != nil {
 			t.Fatal(err)
@@ -132,7 +132,7 @@ func TestSnapshotAndTailIsReplay(t *testing.T) {
 		}
 		again := run(restored, steps[cut:])
 		if diff := cmp.Diff(want[cut:], tail); diff != "" {
-			t.Fatalf("results beside a snapshot (-replay +with):\n%s", diff)
+			t.Fatalf("results during a snapshot (-replay +with):\n%s", diff)
 		}
 		if diff := cmp.Diff(want[cut:], again); diff != "" {
 			t.Fatalf("results after a restore (-replay +restored):\n%s", diff)
@@ -143,7 +143,7 @@ func TestSnapshotAndTailIsReplay(t *testing.T) {
 	})
 }
 
-// Readers and a snapshot run beside Apply; the race detector watches.
+// A snapshot is written concurrently with Apply. This test is most useful with the race detector.
 func TestSnapshotBesideApply(t *testing.T) {
 	table := newTable(Spec{Name: "c", Items: 100_000})
 	const n = 20_000
@@ -185,7 +185,7 @@ func FuzzApply(f *testing.F) {
 		a, b := propertyTable(), propertyTable()
 		ra, rb := a.Apply(1, start, o), b.Apply(1, start, slices.Clone(o))
 		if !cmp.Equal(ra, rb) || !cmp.Equal(everything(a), everything(b)) {
-			t.Errorf("Apply(%x) is not the same twice: %+v, %+v", o, ra, rb)
+			t.Errorf("Apply(%x) is nondeterministic: %+v, %+v", o, ra, rb)
 		}
 		if r := a.Read(o); r.Code > op.Stale {
 			t.Errorf("Read(%x) = %+v", o, r)

@@ -1,13 +1,13 @@
 package cache
 
-// item is one key and what it holds. A million of them are kept as values in pages, not one by one, which
-// costs the garbage collector little and makes a snapshot a copy of page pointers.
+// cacheItem is a key and its value. Items are stored by value in pages, which keeps garbage collection cheap with
+// millions of them and lets a snapshot copy only page pointers.
 type item struct {
-	text string // the key, followed by the value if that is bytes: one allocation for both
-	num  int64  // the number; or how long the key is
-	mark uint64 // tick<<1 of expiry, 0 for never; the last bit is set for bytes
+	text string // the key, followed by the value if it is bytes; one allocation holds both
+	num  int64  // the numeric value, or the key length for a byte value
+	mark uint64 // expiry tick<<1 (0 for none); the low bit is set for a byte value
 
-	prev, next uint32 // neighbours in its bucket; next is also the list of free places
+	prev, next uint32 // links in the expiry bucket; next also links the free list
 }
 
 func (it *item) bytes() bool { return it.mark&1 != 0 }
@@ -22,7 +22,7 @@ func (it *item) key() string {
 
 func (it *item) value() string { return it.text[it.num:] }
 
-// size is the bytes of the key and the value.
+// size returns the bytes of the key and the value.
 func (it *item) size() int64 {
 	if it.bytes() {
 		return int64(len(it.text))
@@ -38,27 +38,27 @@ func mark(tick int64, bytes bool) uint64 {
 	return m
 }
 
-// perPage makes a page fill the allocator's 2 KiB class. Copying one takes a fraction of a microsecond, so
-// even an entry that touches a different page with each op does not stall on a snapshot.
+// itemsPerPage makes a page fill the allocator's 2 KiB size class. Copying a page takes under a microsecond, so a
+// snapshot does not stall even an entry whose ops all touch different pages.
 const perPage = 51
 
 type page struct {
 	items [perPage]item
-	epoch uint64 // that of the slab when this page was made; an older page belongs to a snapshot too
+	epoch uint64 // itemSlab.epoch when the page was created; older pages are shared with a snapshot
 }
 
-// slab holds the items, which are named by their place, from 1.
+// itemSlab allocates items in copy-on-write pages. An item's ID is its position, starting at 1.
 type slab struct {
 	pages []*page
-	free  uint32 // first free place, 0 for none
-	top   uint32 // places ever used
+	free  uint32 // head of the free list; 0 if empty
+	top   uint32 // highest ID ever allocated
 	epoch uint64
 }
 
-// at is for reading only.
+// at returns an item for reading only.
 func (s *slab) at(id uint32) *item { return &s.pages[id/perPage].items[id%perPage] }
 
-// own is for writing: it first leaves the page to a snapshot that holds it.
+// mutable returns an item for writing. It first copies the page if a snapshot shares it.
 func (s *slab) own(id uint32) *item {
 	p := s.pages[id/perPage]
 	if p.epoch != s.epoch {
@@ -82,13 +82,13 @@ func (s *slab) take() uint32 {
 	return s.top
 }
 
-// release frees a place. An empty key is what marks it free.
+// release frees an item. An empty key marks it as free.
 func (s *slab) release(id uint32) {
 	*s.own(id) = item{next: s.free}
 	s.free = id
 }
 
-// freeze hands out the pages as they are now. Nobody writes to them any more.
+// snapshot returns the current pages. They are never modified again, because later writes copy them.
 func (s *slab) freeze() []*page {
 	s.epoch++
 	return append([]*page(nil), s.pages...)

@@ -10,17 +10,17 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A snapshot is: version, time, number of caches, then for each its spec, its number of items and these,
-// then an end mark. Items that ended are left out.
+// A snapshot consists of the version, the clock and the number of caches; then each cache's spec, item count and items;
+// then an end marker. Expired items are omitted.
 const (
 	snapshotVersion = 1
 	snapshotEnd     = 0xed
 
-	itemBytes = 1 // the item holds bytes
-	itemTimed = 2 // the item ends
+	itemBytes = 1 // flag: the value is bytes, not a number
+	itemTimed = 2 // flag: the item has an expiry
 )
 
-// frozen is one cache as it was.
+// cacheSnapshot is a point-in-time view of one cache.
 type frozen struct {
 	spec  Spec
 	pages []*page
@@ -28,8 +28,8 @@ type frozen struct {
 	now   int64
 }
 
-// Snapshot takes the state as it is now, in microseconds, and returns what writes it. That may run while
-// the table goes on: pages that it still holds are copied before they are written to.
+// Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
+// may run concurrently with Apply, because pages are copied on write.
 func (t *Table) Snapshot() func(io.Writer) error {
 	at := t.at
 	all := make([]frozen, len(t.order))
@@ -100,14 +100,15 @@ func appendItem(b []byte, it *item) []byte {
 	return b
 }
 
-// Restore reads a snapshot, beside everything else. adopt puts it in the place of all that is here.
+// Restore decodes a snapshot without touching the current state, so it may run concurrently with all other methods.
+// Calling adopt replaces the state with the snapshot.
 func (t *Table) Restore(r io.Reader) (adopt func(), err error) {
 	s, ok := r.(*op.Stream)
 	if !ok {
 		s = op.NewStream(r)
 	}
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
-		return nil, fmt.Errorf("read caches: version %d is not known here", v)
+		return nil, fmt.Errorf("read caches: unsupported snapshot version %d", v)
 	}
 	fresh := New()
 	fresh.at = time.Duration(min(s.Uvarint(), math.MaxInt64))
@@ -132,9 +133,9 @@ func restoreKeep(t *Table, s *op.Stream) {
 		s.Fail(op.ErrCorrupt)
 		return
 	}
-	k := newKeep(spec.Clamped(), min(n, 1<<20)) // a claimed number is not worth more memory than this
+	k := newKeep(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
 	t.insert(k)
-	// Specs may have shrunk below what a cache holds.
+	// A cache may hold more items than its spec allows, if the limit was lowered.
 	items := k.spec.Items
 	k.spec.Items = n
 	var text []byte

@@ -7,11 +7,11 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// What a spec may ask for.
+// Limits and defaults of a Spec.
 const (
 	MaxName      = 255
 	MaxItems     = 1 << 30
-	MaxBlockSize = 1 << 20 // a value is one op, and an op travels in one entry of the log
+	MaxBlockSize = 1 << 20 // a value must fit in one op, and an op in one log entry
 	MaxKeySize   = 4 << 10
 	MaxCaches    = 1024
 
@@ -19,36 +19,37 @@ const (
 	DefaultKeySize   = 2 << 10
 )
 
-// Spec is the shape of one cache: what uWSGI's cache2 says of it.
+// Spec holds the settings of one cache, as given by uWSGI's cache2 option.
 type Spec struct {
 	Name      string
-	Items     int  // most items it holds; uWSGI holds one less
-	BlockSize int  // most bytes of a value, default 65536
-	KeySize   int  // most bytes of a key, default 2048
-	Node      bool // scope=node: kept by this node alone, not replicated
-	Open      bool // unavailable=open: routes go on when the cluster cannot answer, instead of 503
+	Items     int  // maximum number of items; uWSGI stores one fewer
+	BlockSize int  // maximum value size in bytes; default 65536
+	KeySize   int  // maximum key size in bytes; default 2048
+	Node      bool // scope=node: local to this node, not replicated
+	Open      bool // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
 }
 
-// Check says everything that is wrong with a spec.
+// Check validates s and returns all errors, joined.
 func (s Spec) Check() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if s.Name == "" || len(s.Name) > MaxName {
-		bad("the name of a cache has 1 to %d bytes, not %d", MaxName, len(s.Name))
+		bad("cache name must be 1 to %d bytes long, got %d", MaxName, len(s.Name))
 	}
 	if s.Items < 1 || s.Items > MaxItems {
-		bad("items=%d: a cache holds 1 to %d items", s.Items, MaxItems)
+		bad("items=%d: must be between 1 and %d", s.Items, MaxItems)
 	}
 	if s.BlockSize < 0 || s.BlockSize > MaxBlockSize {
-		bad("blocksize=%d: a value has at most %d bytes", s.BlockSize, MaxBlockSize)
+		bad("blocksize=%d: the maximum value size is %d bytes", s.BlockSize, MaxBlockSize)
 	}
 	if s.KeySize < 0 || s.KeySize > MaxKeySize {
-		bad("keysize=%d: a key has at most %d bytes", s.KeySize, MaxKeySize)
+		bad("keysize=%d: the maximum key size is %d bytes", s.KeySize, MaxKeySize)
 	}
 	return errors.Join(errs...)
 }
 
-// Clamped is s with everything brought into bounds: no node is trusted to have checked.
+// Clamped returns s with defaults applied and all values within their limits. The state machine uses it because it
+// cannot rely on the proposing node to have validated the spec.
 func (s Spec) Clamped() Spec {
 	s.Items = min(max(s.Items, 1), MaxItems)
 	if s.BlockSize <= 0 {

@@ -8,25 +8,25 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// keep is one cache with its items.
+// cacheStore holds the items of one named cache.
 type keep struct {
 	spec  Spec
 	index index
 	slab  slab
 	wheel wheel
-	live  int   // items that have not ended
-	size  int64 // bytes of their keys and values
-	now   int64 // the tick it is
+	live  int   // number of unexpired items
+	size  int64 // total bytes of their keys and values
+	now   int64 // current time, in ticks
 }
 
 func newKeep(spec Spec, hint int) *keep {
 	return &keep{spec: spec, index: newIndex(hint), wheel: wheel{buckets: map[int64]*bucket{}}}
 }
 
-// gone says that an item ended, whether it was reaped or not.
+// expired reports whether an item has expired, whether or not it has been reaped.
 func (k *keep) gone(it *item) bool { return it.mark > 1 && it.tick() <= k.now }
 
-// find is the place of a key that is there, or 0.
+// find returns the ID of the unexpired item with the given key, or 0.
 func (k *keep) find(key []byte) uint32 {
 	id := k.index.find(&k.slab, k.index.hash(key), key)
 	if id != 0 && k.gone(k.slab.at(id)) {
@@ -35,14 +35,14 @@ func (k *keep) find(key []byte) uint32 {
 	return id
 }
 
-// add makes an item that is not there. The caller checked the key's length.
+// add inserts an item whose key is not present. The caller has checked the key length.
 func (k *keep) add(key []byte, text string, num int64, bytes bool, end int64) op.Code {
 	if k.live >= k.spec.Items {
 		return op.Full
 	}
 	h := k.index.hash(key)
 	if id := k.index.find(&k.slab, h, key); id != 0 {
-		k.drop(id) // it ended and was not reaped
+		k.drop(id) // expired but not yet reaped
 	}
 	id := k.slab.take()
 	it := k.slab.own(id)
@@ -56,7 +56,7 @@ func (k *keep) add(key []byte, text string, num int64, bytes bool, end int64) op
 	return op.OK
 }
 
-// replace changes what an item holds, and when it ends.
+// replace changes an item's value and expiry.
 func (k *keep) replace(id uint32, text string, num int64, bytes bool, end int64) {
 	if old := k.slab.at(id).tick(); old != end {
 		if old != 0 {
@@ -78,7 +78,7 @@ func (k *keep) replace(id uint32, text string, num int64, bytes bool, end int64)
 	}
 }
 
-// drop takes an item away, ended or not.
+// drop removes an item, expired or not.
 func (k *keep) drop(id uint32) {
 	it := k.slab.at(id)
 	if !k.gone(it) {
@@ -100,7 +100,7 @@ func (k *keep) clear() (n int) {
 	return n
 }
 
-// advance ends what is due and reaps up to budget items; it says how much of the budget is left.
+// advance expires the items that are due and reaps up to budget of them. It returns the remaining budget.
 func (k *keep) advance(now int64, budget int) int {
 	k.now = now
 	items, size := k.wheel.advance(now)
@@ -181,7 +181,8 @@ func (k *keep) math(at time.Duration, key []byte, kind Kind, amount int64, expir
 	return op.Result{IsNum: true, Num: it.num}
 }
 
-// compute wraps modulo 2^64. Go defines the smallest number divided by -1 as itself, where C traps.
+// compute performs an arithmetic operation modulo 2^64. Division by zero gives 0. Go defines math.MinInt64 / -1 as
+// math.MinInt64, where C traps.
 func compute(kind Kind, n, amount int64) int64 {
 	switch kind {
 	case Inc:

@@ -1,9 +1,11 @@
-// Package cache is the pure table of all caches: items of bytes and 64-bit numbers that expire.
+// Package cache is the deterministic state machine behind cohort's caches. It stores byte values and 64-bit integers
+// with optional expiry.
 //
-// What an op comes to depends on what was applied before it and on the time it was stamped with, on nothing
-// else: two tables that apply the same ops answer the same, an hour apart, after a restart, from a snapshot.
-// Apply and Advance must not run beside anything else; Reads may run beside each other; what Snapshot
-// returned may run beside everything.
+// The result of an op depends only on the earlier ops and their timestamps. Two state machines that apply the same log
+// return the same results, even at different times, after a restart, or from a snapshot.
+//
+// Apply and Advance require exclusive access. Reads may run concurrently with each other, and the function returned by
+// Snapshot may run concurrently with everything.
 package cache
 
 import (
@@ -14,23 +16,23 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// reapPerEntry bounds the work of taking back ended items' memory, about a millisecond an entry.
+// reapPerEntry is the maximum number of expired items freed per log entry, about a millisecond of work.
 const reapPerEntry = 8192
 
-// Table is all caches. New makes one.
+// StateMachine holds all caches. Create one with New.
 type Table struct {
-	at    time.Duration // of the last entry: what reads go by
+	at    time.Duration // timestamp of the last entry; reads use it as the current time
 	keeps map[string]*keep
-	order []*keep // by name
+	order []*keep // sorted by name
 }
 
-// New returns a table without caches.
+// New returns a state machine with no caches.
 func New() *Table { return &Table{keeps: map[string]*keep{}} }
 
-// Timed says that something here waits for time to pass.
+// Timed reports whether any item is waiting to expire or to be reaped.
 func (t *Table) Timed() bool { return slices.ContainsFunc(t.order, (*keep).timed) }
 
-// Advance ends what is due at that time. Time that goes back stands still instead.
+// Advance moves the clock to at and expires the items that are due. An earlier time leaves the clock unchanged.
 func (t *Table) Advance(at time.Duration) {
 	t.at = max(t.at, at)
 	now, budget := int64(t.at/tick), reapPerEntry
@@ -39,7 +41,7 @@ func (t *Table) Advance(at time.Duration) {
 	}
 }
 
-// Apply changes the table. Ops that only read are for Read and are Invalid here.
+// Apply applies a write op. Read-only and malformed ops return op.Invalid.
 func (t *Table) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	r := op.Read(o)
 	kind := r.Byte()
@@ -128,7 +130,7 @@ func (t *Table) insert(k *keep) {
 	t.order = slices.Insert(t.order, i, k)
 }
 
-// Read answers Get, Exists and List, as of the last entry.
+// Read runs a Get, Exists or List op against the state as of the last entry.
 func (t *Table) Read(o []byte) op.Result {
 	r := op.Read(o)
 	kind := r.Byte()

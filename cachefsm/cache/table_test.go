@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// start is a time of the table as a running cluster has it.
+// start is a realistic value of the state machine's clock.
 const start = 1_700_000_000 * time.Second
 
 func newTable(specs ...Spec) *Table {
@@ -35,49 +35,49 @@ func TestOps(t *testing.T) {
 		op     []byte
 		want   op.Result
 	}{
-		"set adds":                        {nil, Set("c", "k", v, 0), op.Result{}},
-		"set never overwrites":            {[][]byte{Set("c", "k", v, 0)}, Set("c", "k", v, 0), op.Result{Code: op.Exists}},
-		"set of an empty value":           {nil, Set("c", "k", nil, 0), op.Result{Code: op.TooBig}},
-		"set of a value over blocksize":   {nil, Set("c", "k", []byte("123456789"), 0), op.Result{Code: op.TooBig}},
-		"set of an empty key":             {nil, Set("c", "", v, 0), op.Result{Code: op.TooLong}},
-		"set of a key over keysize":       {nil, Set("c", "12345", v, 0), op.Result{Code: op.TooLong}},
-		"set in an unknown cache":         {nil, Set("x", "k", v, 0), op.Result{Code: op.NoCache}},
-		"set in a full cache":             {three(), Set("c", "k", v, 0), op.Result{Code: op.Full}},
-		"update overwrites":               {[][]byte{Set("c", "k", v, 0)}, Update("c", "k", v, 0), op.Result{}},
-		"update in a full cache":          {three(), Update("c", "b", v, 0), op.Result{}},
-		"update adds":                     {nil, Update("c", "k", v, 0), op.Result{}},
-		"del":                             {[][]byte{Set("c", "k", v, 0)}, Del("c", "k"), op.Result{}},
-		"del of nothing":                  {nil, Del("c", "k"), op.Result{Code: op.NotFound}},
-		"del twice":                       {[][]byte{Set("c", "k", v, 0), Del("c", "k")}, Del("c", "k"), op.Result{Code: op.NotFound}},
-		"clear counts":                    {three(), Clear("c"), op.Result{Num: 3}},
-		"clear of an unknown cache":       {nil, Clear("x"), op.Result{Code: op.NoCache}},
-		"num":                             {nil, Num("c", "k", -9, 0), op.Result{IsNum: true, Num: -9}},
-		"num over bytes":                  {[][]byte{Set("c", "k", v, 0)}, Num("c", "k", 4, 0), op.Result{IsNum: true, Num: 4}},
-		"num in a full cache":             {three(), Num("c", "k", 1, 0), op.Result{Code: op.Full}},
-		"inc of nothing starts at 0":      {nil, Math("c", "k", Inc, 5, 0), num(5)},
-		"dec of nothing starts at 0":      {nil, Math("c", "k", Dec, 1, 0), num(-1)},
-		"mul of nothing is 0":             {nil, Math("c", "k", Mul, 7, 0), num(0)},
-		"div of nothing is 0":             {nil, Math("c", "k", Div, 7, 0), num(0)},
-		"div of nothing by 0 is 0":        {nil, Math("c", "k", Div, 0, 0), num(0)},
-		"inc":                             {[][]byte{Num("c", "k", 40, 0)}, Math("c", "k", Inc, 2, 0), num(42)},
-		"inc wraps":                       {[][]byte{Num("c", "k", math.MaxInt64, 0)}, Math("c", "k", Inc, 1, 0), num(math.MinInt64)},
-		"dec wraps":                       {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Dec, 1, 0), num(math.MaxInt64)},
-		"mul wraps":                       {[][]byte{Num("c", "k", 1<<62, 0)}, Math("c", "k", Mul, 4, 0), num(0)},
-		"div truncates towards 0":         {[][]byte{Num("c", "k", -7, 0)}, Math("c", "k", Div, 2, 0), num(-3)},
-		"div by 0 stores 0":               {[][]byte{Num("c", "k", 7, 0)}, Math("c", "k", Div, 0, 0), num(0)},
-		"div of the smallest by -1":       {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Div, -1, 0), num(math.MinInt64)},
-		"mul of the smallest by -1":       {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Mul, -1, 0), num(math.MinInt64)},
-		"math on bytes":                   {[][]byte{Set("c", "k", []byte("12345678"), 0)}, Math("c", "k", Inc, 1, 0), op.Result{Code: op.NotNumber}},
-		"math in a full cache":            {three(), Math("c", "k", Inc, 1, 0), op.Result{Code: op.Full}},
-		"math on a number of a full one":  {append(three(), Del("c", "a"), Num("c", "n", 1, 0)), Math("c", "n", Inc, 1, 0), num(2)},
-		"math with an unknown kind":       {nil, Math("c", "k", 9, 1, 0), op.Result{Code: op.Invalid}},
-		"a get is not for the log":        {nil, Get("c", "k"), op.Result{Code: op.Invalid}},
-		"an unknown op":                   {nil, []byte{99, 1, 'c', 1, 'k', 0}, op.Result{Code: op.Invalid}},
-		"nothing at all":                  {nil, nil, op.Result{Code: op.Invalid}},
-		"more than the op":                {nil, append(Del("c", "k"), 1), op.Result{Code: op.Invalid}},
-		"define again keeps the items":    {append(three(), Define(Spec{Name: "c", Items: 4, BlockSize: 8, KeySize: 4})), Set("c", "d", v, 0), op.Result{}},
-		"define smaller refuses new ones": {append(three(), Define(Spec{Name: "c", Items: 1})), Set("c", "d", v, 0), op.Result{Code: op.Full}},
-		"define without a name":           {nil, Define(Spec{Items: 4}), op.Result{Code: op.Invalid}},
+		"set adds":                         {nil, Set("c", "k", v, 0), op.Result{}},
+		"set never overwrites":             {[][]byte{Set("c", "k", v, 0)}, Set("c", "k", v, 0), op.Result{Code: op.Exists}},
+		"set of an empty value":            {nil, Set("c", "k", nil, 0), op.Result{Code: op.TooBig}},
+		"set of a value over blocksize":    {nil, Set("c", "k", []byte("123456789"), 0), op.Result{Code: op.TooBig}},
+		"set of an empty key":              {nil, Set("c", "", v, 0), op.Result{Code: op.TooLong}},
+		"set of a key over keysize":        {nil, Set("c", "12345", v, 0), op.Result{Code: op.TooLong}},
+		"set in an unknown cache":          {nil, Set("x", "k", v, 0), op.Result{Code: op.NoCache}},
+		"set in a full cache":              {three(), Set("c", "k", v, 0), op.Result{Code: op.Full}},
+		"update overwrites":                {[][]byte{Set("c", "k", v, 0)}, Update("c", "k", v, 0), op.Result{}},
+		"update in a full cache":           {three(), Update("c", "b", v, 0), op.Result{}},
+		"update adds":                      {nil, Update("c", "k", v, 0), op.Result{}},
+		"del":                              {[][]byte{Set("c", "k", v, 0)}, Del("c", "k"), op.Result{}},
+		"del of a missing key":             {nil, Del("c", "k"), op.Result{Code: op.NotFound}},
+		"del twice":                        {[][]byte{Set("c", "k", v, 0), Del("c", "k")}, Del("c", "k"), op.Result{Code: op.NotFound}},
+		"clear counts":                     {three(), Clear("c"), op.Result{Num: 3}},
+		"clear of an unknown cache":        {nil, Clear("x"), op.Result{Code: op.NoCache}},
+		"num":                              {nil, Num("c", "k", -9, 0), op.Result{IsNum: true, Num: -9}},
+		"num over bytes":                   {[][]byte{Set("c", "k", v, 0)}, Num("c", "k", 4, 0), op.Result{IsNum: true, Num: 4}},
+		"num in a full cache":              {three(), Num("c", "k", 1, 0), op.Result{Code: op.Full}},
+		"inc of a missing key starts at 0": {nil, Math("c", "k", Inc, 5, 0), num(5)},
+		"dec of a missing key starts at 0": {nil, Math("c", "k", Dec, 1, 0), num(-1)},
+		"mul of a missing key is 0":        {nil, Math("c", "k", Mul, 7, 0), num(0)},
+		"div of a missing key is 0":        {nil, Math("c", "k", Div, 7, 0), num(0)},
+		"div of a missing key by 0 is 0":   {nil, Math("c", "k", Div, 0, 0), num(0)},
+		"inc":                              {[][]byte{Num("c", "k", 40, 0)}, Math("c", "k", Inc, 2, 0), num(42)},
+		"inc wraps":                        {[][]byte{Num("c", "k", math.MaxInt64, 0)}, Math("c", "k", Inc, 1, 0), num(math.MinInt64)},
+		"dec wraps":                        {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Dec, 1, 0), num(math.MaxInt64)},
+		"mul wraps":                        {[][]byte{Num("c", "k", 1<<62, 0)}, Math("c", "k", Mul, 4, 0), num(0)},
+		"div truncates towards 0":          {[][]byte{Num("c", "k", -7, 0)}, Math("c", "k", Div, 2, 0), num(-3)},
+		"div by 0 stores 0":                {[][]byte{Num("c", "k", 7, 0)}, Math("c", "k", Div, 0, 0), num(0)},
+		"div of MinInt64 by -1":            {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Div, -1, 0), num(math.MinInt64)},
+		"mul of MinInt64 by -1":            {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Mul, -1, 0), num(math.MinInt64)},
+		"math on bytes":                    {[][]byte{Set("c", "k", []byte("12345678"), 0)}, Math("c", "k", Inc, 1, 0), op.Result{Code: op.NotNumber}},
+		"math in a full cache":             {three(), Math("c", "k", Inc, 1, 0), op.Result{Code: op.Full}},
+		"math on a key in a full cache":    {append(three(), Del("c", "a"), Num("c", "n", 1, 0)), Math("c", "n", Inc, 1, 0), num(2)},
+		"math with an unknown kind":        {nil, Math("c", "k", 9, 1, 0), op.Result{Code: op.Invalid}},
+		"Apply rejects a get":              {nil, Get("c", "k"), op.Result{Code: op.Invalid}},
+		"an unknown op":                    {nil, []byte{99, 1, 'c', 1, 'k', 0}, op.Result{Code: op.Invalid}},
+		"empty op":                         {nil, nil, op.Result{Code: op.Invalid}},
+		"trailing bytes":                   {nil, append(Del("c", "k"), 1), op.Result{Code: op.Invalid}},
+		"define again keeps the items":     {append(three(), Define(Spec{Name: "c", Items: 4, BlockSize: 8, KeySize: 4})), Set("c", "d", v, 0), op.Result{}},
+		"define smaller refuses new ones":  {append(three(), Define(Spec{Name: "c", Items: 1})), Set("c", "d", v, 0), op.Result{Code: op.Full}},
+		"define without a name":            {nil, Define(Spec{Items: 4}), op.Result{Code: op.Invalid}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			table := newTable(small("c"))
@@ -113,8 +113,8 @@ func TestGet(t *testing.T) {
 		"a key too long":   {Get("c", strings.Repeat("x", 99)), op.Result{Code: op.NotFound}},
 		"an unknown cache": {Get("x", "k"), op.Result{Code: op.NoCache}},
 		"exists":           {Exists("c", "k"), op.Result{}},
-		"exists not":       {Exists("b", "k"), op.Result{Code: op.NotFound}},
-		"a change":         {Del("c", "k"), op.Result{Code: op.Invalid}},
+		"does not exist":   {Exists("b", "k"), op.Result{Code: op.NotFound}},
+		"a write op":       {Del("c", "k"), op.Result{Code: op.Invalid}},
 		"nonsense":         {[]byte{kindGet, 200}, op.Result{Code: op.Invalid}},
 	} {
 		if got := table.Read(tt.op); !cmp.Equal(got, tt.want) {
@@ -132,22 +132,22 @@ func TestExpiry(t *testing.T) {
 	v := []byte("v")
 	for name, tt := range map[string]struct {
 		ops  [][]byte
-		ends time.Duration // after start; 0 is never
+		ends time.Duration // expiry, relative to start; 0 means never
 	}{
-		"never":                             {[][]byte{Set("c", "k", v, 0)}, 0},
-		"seconds":                           {[][]byte{Set("c", "k", v, 30*time.Second)}, 30 * time.Second},
-		"less than a tick is a tick":        {[][]byte{Set("c", "k", v, time.Millisecond)}, 100 * time.Millisecond},
-		"a long life ends on a full second": {[][]byte{Set("c", "k", v, 60_100*time.Millisecond)}, 61 * time.Second},
-		"math counts from the creation": {
+		"never":                          {[][]byte{Set("c", "k", v, 0)}, 0},
+		"seconds":                        {[][]byte{Set("c", "k", v, 30*time.Second)}, 30 * time.Second},
+		"TTL rounds up to a tick":        {[][]byte{Set("c", "k", v, time.Millisecond)}, 100 * time.Millisecond},
+		"long TTL rounds up to a second": {[][]byte{Set("c", "k", v, 60_100*time.Millisecond)}, 61 * time.Second},
+		"math keeps the first TTL": {
 			[][]byte{Math("c", "k", Inc, 1, 5*time.Second), Math("c", "k", Inc, 1, time.Hour)}, 5 * time.Second,
 		},
-		"math never gives an end":  {[][]byte{Math("c", "k", Inc, 1, 0), Math("c", "k", Inc, 1, time.Second)}, 0},
-		"update starts anew":       {[][]byte{Set("c", "k", v, 5*time.Second), Update("c", "k", v, 9*time.Second)}, 9 * time.Second},
-		"update may take it away":  {[][]byte{Set("c", "k", v, 5*time.Second), Update("c", "k", v, 0)}, 0},
-		"num starts anew":          {[][]byte{Set("c", "k", v, 0), Num("c", "k", 1, 2*time.Second)}, 2 * time.Second},
-		"a refused set leaves it":  {[][]byte{Set("c", "k", v, 5*time.Second), Set("c", "k", v, time.Hour)}, 5 * time.Second},
-		"deleted and made anew":    {[][]byte{Set("c", "k", v, 5*time.Second), Del("c", "k"), Set("c", "k", v, 7*time.Second)}, 7 * time.Second},
-		"a negative life is never": {[][]byte{Set("c", "k", v, -time.Second)}, 0},
+		"math does not add a TTL":    {[][]byte{Math("c", "k", Inc, 1, 0), Math("c", "k", Inc, 1, time.Second)}, 0},
+		"update resets the TTL":      {[][]byte{Set("c", "k", v, 5*time.Second), Update("c", "k", v, 9*time.Second)}, 9 * time.Second},
+		"update removes the TTL":     {[][]byte{Set("c", "k", v, 5*time.Second), Update("c", "k", v, 0)}, 0},
+		"num resets the TTL":         {[][]byte{Set("c", "k", v, 0), Num("c", "k", 1, 2*time.Second)}, 2 * time.Second},
+		"rejected set keeps the TTL": {[][]byte{Set("c", "k", v, 5*time.Second), Set("c", "k", v, time.Hour)}, 5 * time.Second},
+		"deleted and recreated":      {[][]byte{Set("c", "k", v, 5*time.Second), Del("c", "k"), Set("c", "k", v, 7*time.Second)}, 7 * time.Second},
+		"negative TTL means never":   {[][]byte{Set("c", "k", v, -time.Second)}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			table := newTable(small("c"))
@@ -157,21 +157,21 @@ func TestExpiry(t *testing.T) {
 			if tt.ends == 0 {
 				table.Advance(start + 50*365*24*time.Hour)
 				if r := table.Read(Exists("c", "k")); r.Code != op.OK || table.Timed() {
-					t.Errorf("after 50 years: %v, timed %v; want it there and untimed", r.Code, table.Timed())
+					t.Errorf("after 50 years: %v, timed %v; want the item present with no pending expiry", r.Code, table.Timed())
 				}
 				return
 			}
 			table.Advance(start + tt.ends - 1)
 			if r := table.Read(Get("c", "k")); r.Code != op.OK || r.Left != 1 || !table.Timed() {
-				t.Errorf("a moment before its end: %v, left %v, timed %v", r.Code, r.Left, table.Timed())
+				t.Errorf("just before expiry: %v, left %v, timed %v", r.Code, r.Left, table.Timed())
 			}
 			table.Advance(start + tt.ends)
 			if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
-				t.Errorf("at its end: %v", r.Code)
+				t.Errorf("at expiry: %v", r.Code)
 			}
 			table.Advance(start + tt.ends)
 			if table.Timed() {
-				t.Error("timed although nothing is left")
+				t.Error("Timed = true with no items left")
 			}
 		})
 	}
@@ -189,22 +189,22 @@ func TestEndedItemsTakeNoPlace(t *testing.T) {
 	table.Advance(start + time.Second)
 	k := table.keeps["c"]
 	if k.live != 0 || k.index.len() != n-reapPerEntry {
-		t.Fatalf("after their end: %d live, %d in memory; want 0 and all but the %d of one entry", k.live, k.index.len(), reapPerEntry)
+		t.Fatalf("after expiry: %d live, %d in memory; want 0 and all but the %d of one entry", k.live, k.index.len(), reapPerEntry)
 	}
-	for i := n - 1; i >= 0; i-- { // the last ones made are reaped last
+	for i := n - 1; i >= 0; i-- { // the newest items are reaped last
 		if r := table.Apply(1, start, Math("c", fmt.Sprint(i), Inc, 2, 0)); r.Num != 2 {
-			t.Fatalf("Math of ended item %d = %+v, want it to start at 0", i, r)
+			t.Fatalf("Math on expired item %d = %+v, want it to start at 0", i, r)
 		}
 	}
 	for table.Timed() {
 		table.Advance(start + time.Second)
 	}
 	if k.live != n || k.index.len() != n || len(k.wheel.buckets) != 0 {
-		t.Errorf("at last: %d live, %d in memory, %d buckets; want %d, %d, 0", k.live, k.index.len(), len(k.wheel.buckets), n, n)
+		t.Errorf("after reaping: %d live, %d in memory, %d buckets; want %d, %d, 0", k.live, k.index.len(), len(k.wheel.buckets), n, n)
 	}
 }
 
-// A cache in which items are made and deleted all the time must not remember their ends.
+// Repeatedly creating and deleting items must not leak expiry buckets.
 func TestBucketsDoNotPile(t *testing.T) {
 	table := newTable(Spec{Name: "c", Items: 10})
 	for i := range 100_000 {
@@ -224,11 +224,11 @@ func TestTimeNeverGoesBack(t *testing.T) {
 	table.Advance(start + time.Minute)
 	table.Advance(start)
 	if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
-		t.Errorf("an item came back with the time: %v", r.Code)
+		t.Errorf("an expired item reappeared when the clock went back: %v", r.Code)
 	}
 	table.Advance(math.MaxInt64)
 	if r := table.Apply(1, 0, Set("c", "k", []byte("v"), time.Second)); r.Code != op.OK {
-		t.Errorf("Set at the end of time = %v", r.Code)
+		t.Errorf("Set at the maximum time = %v", r.Code)
 	}
 	table.Apply(1, 0, Del("c", "k"))
 }
@@ -286,7 +286,7 @@ func ExampleTable() {
 	// not found
 }
 
-// restore is Restore, adopted at once.
+// restore calls Restore and adopts the result.
 func restore(t *Table, r io.Reader) error {
 	adopt, err := t.Restore(r)
 	if err == nil {

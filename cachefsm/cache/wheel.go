@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// Expiry goes in ticks, so that items which end together are kept together: when their tick comes all of
-// them are gone in one step, however many they are, and their memory is taken back bit by bit.
+// Expiry times are rounded to ticks, and items with the same tick share a bucket. A whole bucket expires in one step,
+// however large it is, and its memory is reclaimed incrementally.
 const (
 	tick     = 100 * time.Millisecond
-	longLife = time.Minute // from here on items end on full seconds: fewer, fuller buckets
+	longLife = time.Minute // TTLs of at least this length expire on whole seconds, which needs fewer buckets
 )
 
-// maxTick is the last tick whose time can be told.
+// maxTick is the last tick that fits in a time.Duration.
 const maxTick = int64(math.MaxInt64 / tick)
 
-// tickOf is when an item made at that time ends. It is rounded up: nothing lives shorter than asked for.
+// expiryTick returns the tick at which an item created at the given time expires, or 0 for never. It rounds up, so an
+// item never expires early.
 func tickOf(at, expires time.Duration) int64 {
 	if expires <= 0 {
 		return 0
@@ -26,26 +27,26 @@ func tickOf(at, expires time.Duration) int64 {
 		grain = time.Second
 	}
 	if at > math.MaxInt64-maxExpires-longLife {
-		return 0 // so far in the future that times cannot be added: no end
+		return 0 // the sum would overflow, so treat it as no expiry
 	}
 	return int64((at + expires + grain - 1) / grain * (grain / tick))
 }
 
-// bucket is the items that end at one tick.
+// expiryBucket is the list of items that expire at one tick.
 type bucket struct {
 	tick  int64
 	head  uint32
 	items int
-	size  int64 // of them
-	place int   // in the heap, -1 once it is due
+	size  int64 // total bytes of the items
+	place int   // index in the heap; -1 once expired
 }
 
-// wheel knows which items end when. The order inside a bucket and the progress of reaping differ between
-// nodes that restarted and those that did not; nothing that anyone can see depends on them.
+// expiryQueue orders items by expiry, as a heap of buckets. The order within a bucket and the progress of reaping
+// differ on a node that restarted, and no observable behavior depends on them.
 type wheel struct {
 	buckets map[int64]*bucket
-	waiting []*bucket // heap by tick
-	dying   []*bucket // due, their items not yet all reaped
+	waiting []*bucket // min-heap ordered by tick
+	dying   []*bucket // expired buckets whose items are not all reaped yet
 }
 
 func (w *wheel) Len() int           { return len(w.waiting) }
@@ -56,14 +57,14 @@ func (w *wheel) Swap(i, j int) {
 	w.waiting[i].place, w.waiting[j].place = i, j
 }
 
-// Push is for container/heap.
+// Push implements heap.Interface.
 func (w *wheel) Push(x any) {
 	b := x.(*bucket)
 	b.place = len(w.waiting)
 	w.waiting = append(w.waiting, b)
 }
 
-// Pop is for container/heap.
+// Pop implements heap.Interface.
 func (w *wheel) Pop() any {
 	b := w.waiting[len(w.waiting)-1]
 	w.waiting[len(w.waiting)-1] = nil
@@ -107,7 +108,7 @@ func (w *wheel) unlink(s *slab, id uint32) {
 	}
 }
 
-// advance moves what is due at now among the dying and says how many items that were, and their size.
+// advance marks the buckets that are due at now as expired, and returns the number and total size of their items.
 func (w *wheel) advance(now int64) (items int, size int64) {
 	for len(w.waiting) > 0 && w.waiting[0].tick <= now {
 		b := heap.Pop(w).(*bucket)
@@ -118,7 +119,7 @@ func (w *wheel) advance(now int64) (items int, size int64) {
 	return items, size
 }
 
-// next is an item that ended and is not reaped, or 0.
+// nextExpired returns the ID of an expired item that has not been reaped, or 0.
 func (w *wheel) next() uint32 {
 	for len(w.dying) > 0 {
 		if b := w.dying[0]; b.head != 0 {

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// advertise decides the one address that others reach this node at. bound is what the port was really bound to; ask resolves names.
+// advertise returns the address at which other nodes reach this one. bound is the address that the port is actually
+// bound to.
 func (c Config) advertise(ctx context.Context, bound netip.AddrPort, here Network, ask lookup) (self netip.AddrPort, err error) {
 	how := "cluster = " + c.Bind
 	switch {
@@ -36,14 +37,14 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, here Networ
 		own, _ := here.Addresses()
 		for _, other := range c.others(ctx, ask) {
 			if !other.IsLoopback() && !slices.Contains(own, other) {
-				return self, fmt.Errorf("%s: others, such as %v, cannot reach this node at %v. Write its IP address: in /etc/hosts the name may mean the machine itself", how, other, self.Addr())
+				return self, fmt.Errorf("%s: peers, such as %v, cannot reach this node at %v; use its IP address, because /etc/hosts may map the name to loopback", how, other, self.Addr())
 			}
 		}
 	}
 	return self, nil
 }
 
-// others are the addresses of cluster-join, as far as they can be looked up.
+// joinIPs returns the IP addresses of the cluster-join entries that can be resolved.
 func (c Config) others(ctx context.Context, ask lookup) (all []netip.Addr) {
 	for _, name := range c.Join {
 		found, _ := ask.resolve(ctx, name)
@@ -54,9 +55,12 @@ func (c Config) others(ctx context.Context, ask lookup) (all []netip.Addr) {
 	return all
 }
 
-// moved is an error when this machine has another address than the one that the others know it by: all that they answer is lost. A
-// start finds the new one. Without any address, or when it hears nobody and has only what it had beside that one, such as a bridge of
-// containers, it is unplugged. What the ini says is not judged: it may be that of a router.
+// checkAddressChange returns an error if this machine no longer has its advertised address and has another one instead.
+// Replies from peers are then lost, and a restart picks up the new address.
+//
+// It is not an error if the machine is merely disconnected: it has no address, or it sees no peers and has only
+// addresses that it had before, such as a container bridge. A configured address is never checked, because it may be
+// that of a NAT router.
 func (c *Cluster) moved() error {
 	if c.cfg.Advertise != "" || !c.bound.Addr().IsUnspecified() {
 		return nil
@@ -76,14 +80,14 @@ func (c *Cluster) moved() error {
 	if c.gone.IsZero() {
 		c.gone = time.Now()
 	}
-	if time.Since(c.gone) < joinEvery { // it may be on its way back
+	if time.Since(c.gone) < joinEvery { // the address may come back
 		return nil
 	}
-	return fmt.Errorf("cluster: this machine had the address %v, by which the others know it, and now has %v: start the node again", c.self.Addr(), now)
+	return fmt.Errorf("cluster: this machine's address changed from the advertised %v to %v; restart the node", c.self.Addr(), now)
 }
 
-// oneAddress takes the only IPv4 address a name has, or the only IPv6 address if it has none: that is what
-// names with both usually mean.
+// singleAddress returns the only IPv4 address in addrs, or the only IPv6 address if there is no IPv4 address. A
+// dual-stack name usually means its IPv4 address.
 func oneAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
 	for _, want := range []func(netip.Addr) bool{netip.Addr.Is4, netip.Addr.Is6} {
 		var found []netip.AddrPort
@@ -97,14 +101,15 @@ func oneAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
 		case 1:
 			return found[0], nil
 		default:
-			return netip.AddrPort{}, fmt.Errorf("%s: it means %s; say which of them others reach this node at", what, commas(found))
+			return netip.AddrPort{}, fmt.Errorf("%s: resolves to several addresses: %s; specify which one to advertise", what, commas(found))
 		}
 	}
-	return netip.AddrPort{}, fmt.Errorf("%s: it has no address", what)
+	return netip.AddrPort{}, fmt.Errorf("%s: resolves to no usable address", what)
 }
 
-// guess picks this machine's address when the port is open on all of them: the only one, or that from which it reaches the others. It
-// may have got more, for containers, a VPN, or as lord.
+// detectOwnIP chooses the address to advertise when the port is bound to all interfaces: the machine's only address, or
+// the source address of the route to its peers. A machine may have extra addresses for containers, a VPN, or its role
+// as lord.
 func (c Config) guess(ctx context.Context, here Network, ask lookup) (netip.Addr, error) {
 	own, err := here.Addresses()
 	if err != nil {
@@ -127,7 +132,7 @@ func (c Config) guess(ctx context.Context, here Network, ask lookup) (netip.Addr
 	case 1:
 		return four[0], nil
 	case 0:
-		return netip.Addr{}, errors.New("this machine has no address that others could reach; add cluster-advertise = IP:PORT")
+		return netip.Addr{}, errors.New("this machine has no address that peers can reach; add cluster-advertise = IP:PORT")
 	}
 	var used []netip.Addr
 	for _, other := range c.others(ctx, ask) {
@@ -138,7 +143,7 @@ func (c Config) guess(ctx context.Context, here Network, ask lookup) (netip.Addr
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	return netip.Addr{}, fmt.Errorf("this machine has the addresses %s; add cluster-advertise = IP:PORT to say which of them the others reach", commas(four))
+	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", commas(four))
 }
 
 func commas[T fmt.Stringer](all []T) string {

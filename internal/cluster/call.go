@@ -7,26 +7,29 @@ import (
 )
 
 var (
-	// ErrClosed says that this node's cluster part has ended, or has not begun.
+	// ErrClosed is returned when the Cluster has shut down or has not started.
 	ErrClosed = errors.New("cluster: closed")
-	// ErrNoMember says that no node with this id is known.
+	// ErrNoMember is returned when no node with the given ID is known.
 	ErrNoMember = errors.New("cluster: no such member")
-	// ErrNoHandler says that the other node knows no frames of this kind: it runs an earlier version. Its text is on the wire.
+	// ErrNoHandler is returned when the remote node has no handler for the frame kind, because it runs an earlier
+	// version. Nodes of different versions compare the text of this error, so it must not change.
 	ErrNoHandler = errors.New("cluster: nobody answers frames of this kind")
 )
 
-// Handle says who answers frames of a kind. Call it before Run. Kinds from 0xF0 on are taken.
+// Handle registers the handler for a frame kind. It must be called before Run. It panics for kinds 0xF0 and above,
+// which are reserved.
 func (c *Cluster) Handle(kind FrameKind, h func(ctx context.Context, from string, payload []byte) ([]byte, error)) {
 	if kind >= firstOwnKind {
-		panic(fmt.Sprintf("cluster: frame kind %#x is the cluster's own", kind))
+		panic(fmt.Sprintf("cluster: frame kind %#x is reserved", kind))
 	}
 	c.handlers[kind] = h
 }
 
-// Call asks another node, or this one, and waits for the answer until ctx ends; the answer is the caller's.
+// Call sends a request to a node, which may be this one, and waits for the reply until ctx is done. The caller owns the
+// returned slice.
 //
-// A *RemoteError is the handler's own. After ErrLost or the end of ctx it is not known whether the handler
-// ran. With every other error it did not: the frame was never sent.
+// A *RemoteError carries the handler's error. After ErrConnectionLost or a context error, the handler may or may not
+// have run. After any other error the request was not sent.
 func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload []byte) ([]byte, error) {
 	if to == c.id.ID {
 		return c.callSelf(ctx, kind, payload)
@@ -45,7 +48,7 @@ func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload [
 	return up.call(ctx, kind, payload)
 }
 
-// callSelf spares the way through the network; the handler gets a payload of its own, as from there.
+// callSelf runs the handler without using the network. The handler gets a copy of the payload, as in a remote call.
 func (c *Cluster) callSelf(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -61,9 +64,8 @@ func (c *Cluster) callSelf(ctx context.Context, kind FrameKind, payload []byte) 
 	return answer, nil
 }
 
-// Send tells another node something, without knowing whether it arrives. It never waits: while a connection
-// is being made a few frames wait for it, and what finds no room is dropped and counted. The payload is
-// copied.
+// Send sends a one-way message to another node, without acknowledgment. It copies the payload and never blocks. A few
+// messages are queued while a connection is being established; any that do not fit are dropped and counted.
 func (c *Cluster) Send(to string, kind FrameKind, payload []byte) {
 	if l := c.link(to); l != nil && len(payload) <= LongestFrame {
 		l.send(kind, payload)
@@ -72,7 +74,7 @@ func (c *Cluster) Send(to string, kind FrameKind, payload []byte) {
 	c.counters.sendsDropped.Add(1)
 }
 
-// link is the way to a member; nil for this node and for those that are not known.
+// link returns the peerLink to a member, or nil for this node and for unknown nodes.
 func (c *Cluster) link(id string) *link {
 	c.linksMu.RLock()
 	l := c.links[id]
@@ -88,8 +90,8 @@ func (c *Cluster) link(id string) *link {
 	return nil
 }
 
-// Linked says whether a connection to this boot of a node is up. It goes down with the node's process at once, and
-// with its machine or the network within some four seconds.
+// Linked reports whether there is a connection to the given incarnation of a node. The connection drops at once when
+// the peer's process dies, and within about four seconds when its machine or the network fails.
 func (c *Cluster) Linked(id string, boot uint64) bool {
 	l := c.link(id)
 	if l == nil {
@@ -112,7 +114,7 @@ func (c *Cluster) addLink(m Member) *link {
 	return l
 }
 
-// followMembers brings the links in line with the members.
+// syncLinks creates, updates and closes links to match the current members.
 func (c *Cluster) followMembers() {
 	known := map[string]bool{}
 	for _, m := range c.Members() {

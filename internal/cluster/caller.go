@@ -8,45 +8,47 @@ import (
 	"time"
 )
 
-// readBuffer is what one read of a frame connection may bring.
+// readBufferSize is the size of a frame connection's read buffer.
 const readBuffer = 64 << 10
 
-// RemoteError is what the other node's handler answered instead of a result.
+// RemoteError is an error returned by the handler on the remote node.
 type RemoteError struct{ Text string }
 
 func (e *RemoteError) Error() string { return e.Text }
 
-// Is knows ErrNoHandler, which comes as its text.
+// Is matches ErrNoHandler, which is transmitted as text.
 func (e *RemoteError) Is(target error) bool {
 	return target == ErrNoHandler && e.Text == ErrNoHandler.Error()
 }
 
-// caller is the asking end of a frame connection: many calls at a time, answered in any order.
+// frameClient is the client side of a frame connection. It multiplexes concurrent calls, whose replies may arrive in
+// any order.
 type caller struct {
 	*wire
 
 	mu    sync.Mutex
-	over  error // no more calls
+	over  error // set once the connection accepts no more calls
 	next  uint64
 	calls map[uint64]*call
 	free  []*call
-	quiet int // ticks without a sound; only the ticker touches it
+	quiet int // consecutive ticks with nothing received; used only by tick
 }
 
-// call is one request that awaits its answer. Whoever takes it out of calls owns its channel.
+// pendingCall is a request that awaits its reply. The goroutine that removes it from frameClient.calls owns its
+// channel.
 type call struct {
 	id   uint64
-	done chan struct{} // one slot: answer and err are set
+	done chan struct{} // capacity 1; signaled once reply and err are set
 	got  []byte
 	err  error
 }
 
-// newCaller takes over a connection. read and write are run by the caller's owner.
+// newFrameClient takes ownership of conn. The caller must run readLoop and writeLoop.
 func newCaller(conn *peerConn, n *counters) *caller {
 	return &caller{wire: newWire(conn, n), calls: map[uint64]*call{}}
 }
 
-// read delivers answers until the connection is over, and ends the calls that are left.
+// readLoop delivers replies until the connection fails, and then fails the remaining calls.
 func (c *caller) read() {
 	r := bufio.NewReaderSize(c.conn, readBuffer)
 	for {
@@ -90,7 +92,7 @@ func (c *caller) endAll(err error) {
 	}
 }
 
-// call sends a request and waits for its answer or the end of ctx.
+// call sends a request and waits for the reply or until ctx is done.
 func (c *caller) call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
 	k, err := c.begin()
 	if err != nil {
@@ -142,7 +144,7 @@ func (c *caller) begin() (*call, error) {
 	return k, nil
 }
 
-// end returns what was delivered and keeps the call for the next one.
+// finish returns the result of a call and recycles k.
 func (c *caller) end(k *call) ([]byte, error) {
 	answer, err := k.got, k.err
 	k.got, k.err = nil, nil
@@ -152,7 +154,7 @@ func (c *caller) end(k *call) ([]byte, error) {
 	return answer, err
 }
 
-// abandon forgets a call. If its answer is being delivered, nobody will look at it.
+// abandon unregisters a call. A reply that is already being delivered is discarded.
 func (c *caller) abandon(k *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,14 +164,14 @@ func (c *caller) abandon(k *call) {
 	}
 }
 
-// send adds a one-way frame; false if there is no room for it or no connection any more.
+// send queues a one-way frame. It returns false if the write buffer is full or the connection is closed.
 func (c *caller) send(kind FrameKind, payload []byte) bool {
 	_, err := c.put(&frame{what: frameSend, kind: kind, payload: payload})
 	return err == nil
 }
 
-// tick is called every second. A connection on which nothing came for two is asked for a sign of life, and
-// one that gives none for another two is over: after a cut TCP itself would try for minutes.
+// tick runs the keepalive and is called every second. After two silent seconds it sends a ping, and after two more it
+// closes the connection. TCP alone would take minutes to detect a partition.
 func (c *caller) tick() {
 	if c.heard.Swap(false) {
 		c.quiet = 0

@@ -14,21 +14,21 @@ import (
 	"time"
 )
 
-// Certificates are valid for as long as X.509 can say, and checked as of a fixed day within: a machine
-// whose wall clock is wrong is still a member.
+// Certificates have the widest validity period that X.509 allows and are verified at a fixed date, so that a node with
+// a wrong wall clock can still join.
 var (
 	validFrom = time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC)
 	validTo   = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC) // RFC 5280, 4.1.2.5
 	checkedAt = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
-// authority signs certificates for whoever knows the secret.
+// certAuthority is the cluster's certificate authority. Every node derives it from the cluster secret.
 type authority struct {
 	cert *x509.Certificate
 	key  ed25519.PrivateKey
 }
 
-// newAuthority makes the same authority of the same seed everywhere.
+// newCertAuthority derives the CA from seed. The same seed gives the same CA on every node.
 func newAuthority(seed []byte) (*authority, error) {
 	key := ed25519.NewKeyFromSeed(seed)
 	template := &x509.Certificate{
@@ -51,7 +51,7 @@ func newAuthority(seed []byte) (*authority, error) {
 	return &authority{cert: cert, key: key}, nil
 }
 
-// certificate makes a key pair of its own for a node and signs it.
+// issue generates a key pair for the node id and signs its certificate.
 func (a *authority) certificate(id string) (tls.Certificate, error) {
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -77,10 +77,10 @@ func (a *authority) certificate(id string) (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
 }
 
-// ErrSecret says that the other end is of another cluster or has another secret.
-var ErrSecret = errors.New("cluster: the other end has another cluster-secret or cluster-name")
+// ErrSecretMismatch is returned when a peer uses a different cluster secret or cluster name.
+var ErrSecret = errors.New("cluster: peer has a different cluster-secret or cluster-name")
 
-// verify checks that a peer proved the secret, or the old one.
+// verify checks that a peer's certificate was issued by the CA of the current or the old secret.
 func (k *Keys) verify(certs []*x509.Certificate) error {
 	if len(certs) == 0 {
 		return ErrSecret
@@ -101,7 +101,7 @@ func (k *Keys) verify(certs []*x509.Certificate) error {
 	return nil
 }
 
-// nodeOf is the id of the node a certificate is for; "" if it is for none.
+// certNodeID returns the node ID in a certificate, or "" if there is none.
 func nodeOf(cert *x509.Certificate) string {
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "urn" {
 		return ""
@@ -113,20 +113,20 @@ func nodeOf(cert *x509.Certificate) string {
 	return id
 }
 
-// tlsConfig is the same for both ends: each shows its certificate and checks the other's itself, since the
-// standard check would ask the wall clock and a host name.
+// tlsConfig returns the mutual TLS configuration for both client and server. It uses custom verification, because the
+// standard one depends on the wall clock and a host name.
 func (k *Keys) tlsConfig(id string) (*tls.Config, error) {
 	cert, err := k.now.ca.certificate(id)
 	if err != nil {
-		return nil, fmt.Errorf("make this node's certificate: %w", err)
+		return nil, fmt.Errorf("create node certificate: %w", err)
 	}
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS13,
 		Certificates:                []tls.Certificate{cert},
 		ClientAuth:                  tls.RequireAnyClientCert,
-		InsecureSkipVerify:          true, // VerifyConnection does it
+		InsecureSkipVerify:          true, // VerifyConnection verifies the peer instead
 		SessionTicketsDisabled:      true,
-		DynamicRecordSizingDisabled: true, // frames and raft send in bulk
+		DynamicRecordSizingDisabled: true, // frames and raft streams are bulk traffic
 		Time:                        func() time.Time { return checkedAt },
 		VerifyConnection: func(s tls.ConnectionState) error {
 			return k.verify(s.PeerCertificates)

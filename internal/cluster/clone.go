@@ -9,48 +9,48 @@ import (
 	"time"
 )
 
-// CloneError says that another living node has this node's identity: the data directory was copied.
+// DuplicateIdentityError reports that another live node has this node's ID, because the data directory was copied.
 type CloneError struct {
 	ID   string
-	Addr string // of the other
-	Boot uint64 // of the other
+	Addr string // address of the other node
+	Boot uint64 // incarnation of the other node
 }
 
 func (e *CloneError) Error() string {
-	return fmt.Sprintf("cluster: the node at %s runs with this node's identity %s: one data directory is a copy of the other. Stop this node and start it with an empty data directory", e.Addr, e.ID)
+	return fmt.Sprintf("cluster: the node at %s has the same ID as this node (%s) because a data directory was copied; restart this node with an empty data directory", e.Addr, e.ID)
 }
 
-// PastError says that the data directory is older than its node: what the node has agreed to since, votes and entries of the log,
-// is missing in it.
+// StaleDataDirError reports that the data directory is older than what peers have seen of this node. It lacks the votes
+// and log entries that the node has acknowledged since.
 type PastError struct {
 	ID     string
-	Starts uint32 // that it knows of
-	By     string // who knows of more
+	Starts uint32 // number of starts recorded in the data directory
+	By     string // name of the peer that knows of more starts
 	Known  uint32
 }
 
 func (e *PastError) Error() string {
-	return fmt.Sprintf("cluster: the data directory is older than this node %s: it knows of %d starts, and %s of %d. It was copied, or restored from an image. Start this node with an empty data directory: it joins as a new one", e.ID, e.Starts, e.By, e.Known)
+	return fmt.Sprintf("cluster: the data directory of node %s is out of date: it records %d starts, but %s has seen %d. It was copied or restored from an image; start with an empty data directory to rejoin as a new node", e.ID, e.Starts, e.By, e.Known)
 }
 
-// mayStart says whether this node may take part: not with a data directory that another node runs with, or one that is older
-// than what the others have seen of this node.
+// checkIdentity returns an error if this node must not join: another node runs with a copy of its data directory, or
+// the directory is older than what peers have seen.
 func (c *Cluster) mayStart(ctx context.Context) error {
-	if c.judged { // this boot was let in
+	if c.judged { // this incarnation has already been checked
 		return nil
 	}
 	found := c.findClone(ctx)
 	if found != nil && found.Boot > c.id.Boot() && c.pause(firstJoin) {
-		found = c.findClone(ctx) // it may have been about to start, too: then it has gone
+		found = c.findClone(ctx) // the other node may have been starting too, and has then exited
 	}
 	if found != nil {
-		return errors.Join(found, c.id.takeBack()) // a copy that is started again and again must not look newer than its original
+		return errors.Join(found, c.id.takeBack()) // a copy that keeps restarting must not appear newer than the original
 	}
 	return c.notPast(ctx)
 }
 
-// findClone looks for another living node with this node's identity. What membership says may be this node's own earlier boot that
-// nobody has missed yet, so it asks there.
+// findDuplicate looks for another live node with this node's ID. It queries each suspect directly, because the member
+// list may still contain a previous incarnation of this node whose failure has not been detected.
 func (c *Cluster) findClone(ctx context.Context) *CloneError {
 	for _, m := range c.view.clones() {
 		if boot, err := c.askBoot(ctx, m.Addr); err == nil && boot != c.id.Boot() {
@@ -60,8 +60,8 @@ func (c *Cluster) findClone(ctx context.Context) *CloneError {
 	return nil
 }
 
-// notPast asks all members which boot of this node is the last that they know of, until one of them has answered. Who does not
-// answer in time is not waited for.
+// checkDataDirCurrent queries all live members for the latest incarnation of this node that they know, and fails if the
+// data directory is older. It waits at most a second. Once any member has replied, later calls do nothing.
 func (c *Cluster) notPast(ctx context.Context) error {
 	if c.judged {
 		return nil
@@ -73,7 +73,7 @@ func (c *Cluster) notPast(ctx context.Context) error {
 	for _, m := range others {
 		c.wg.Go(func() {
 			b, err := c.Call(ctx, m.ID, kindLast, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Boot()))
-			if err != nil || len(b) != 8 { // it may run a version that does not know this
+			if err != nil || len(b) != 8 { // the peer may run a version without this request
 				b = nil
 			}
 			answers <- answer{m.Name, b}
@@ -98,7 +98,8 @@ type answer struct {
 	last []byte
 }
 
-// lastFrame answers notPast: the last boot that is known of a node, but for the one that it names.
+// handleLastIncarnation serves checkDataDirCurrent. It returns the latest known incarnation of a node, excluding the
+// one in the request.
 func (c *Cluster) lastFrame(_ context.Context, _ string, payload []byte) ([]byte, error) {
 	n := max(len(payload)-8, 0)
 	if n == 0 {
@@ -108,7 +109,7 @@ func (c *Cluster) lastFrame(_ context.Context, _ string, payload []byte) ([]byte
 	return binary.BigEndian.AppendUint64(nil, last), nil
 }
 
-// askBoot asks which boot answers at an address under this node's own id.
+// queryIncarnation returns the incarnation of the node at addr, which must have this node's ID.
 func (c *Cluster) askBoot(ctx context.Context, addr string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
@@ -132,11 +133,12 @@ func (c *Cluster) bootFrame(context.Context, string, []byte) ([]byte, error) {
 	return binary.BigEndian.AppendUint64(nil, c.id.Boot()), nil
 }
 
-// clonePatience is how long a clone may live before this node ends for it: one that has just started ends by itself.
+// duplicateGracePeriod is how long this node tolerates a duplicate before shutting down. A duplicate that has just
+// started exits by itself in that time.
 const clonePatience = 2 * firstJoin
 
-// watchClones looks again whenever the members change, and every few seconds while there is a suspect. Nodes that meet after a long
-// cut have both been running: the one with the later boot has to go, which both see alike.
+// watchDuplicates checks for a node with the same ID on every membership change, and every two seconds while there is a
+// suspect. If two such nodes meet after a long partition, both apply the same rule: the later incarnation shuts down.
 func (c *Cluster) watchClones() {
 	var since time.Time
 	for {
@@ -147,14 +149,14 @@ func (c *Cluster) watchClones() {
 		} else {
 			if since.IsZero() {
 				since = time.Now()
-				c.log.Error("another node has this node's identity", "addr", found.Addr)
+				c.log.Error("another node is running with this node's ID", "addr", found.Addr)
 			}
 			if found.Boot < c.id.Boot() && time.Since(since) > clonePatience {
 				c.end(found)
 				return
 			}
 		}
-		if err := c.notPast(c.life); err != nil { // nobody was there to ask when it started
+		if err := c.notPast(c.life); err != nil { // in case no peer was reachable at startup
 			c.end(err)
 			return
 		}

@@ -1,19 +1,19 @@
-// Package cluster owns a node's one port: who is reachable, and where, and the ways to talk to them.
+// Package cluster provides membership, failure detection and node-to-node messaging on a single port.
 //
-// UDP carries memberlist's packets. TCP is TLS 1.3 between nodes that both prove the cluster's secret, and
-// inside it memberlist's streams, frames (many small requests over one connection), and streams for others
-// such as raft, told apart by their first byte. Plain requests, for a guardian whose node is dead, are the
-// one thing outside TLS. Nothing here asks the wall clock.
+// UDP carries memberlist's packets, encrypted. TCP uses mutual TLS 1.3 with certificates derived from the cluster
+// secret. The first byte inside TLS selects memberlist streams, frames (small RPCs multiplexed over one connection), or
+// streams for other users such as raft. The only traffic outside TLS is the plain request, which a guardian sends after
+// its node has died. Nothing in this package depends on the wall clock.
 //
-// Guaranteed: nobody without the secret is heard, and no number of strangers keeps members from talking.
-// Every node has one Member entry, the latest living boot of it. A node of another cluster never becomes a
-// member, and of two nodes with one identity the later is refused. After Run has returned no connection and
-// no goroutine is left.
+// Guarantees: a peer without the secret is ignored, and unauthenticated connections cannot block members, however many
+// there are. Each node has one [Member] entry, for its latest live incarnation (one start of the node). A node of a
+// different cluster never becomes a member, and of two nodes with the same ID the later one is rejected. No connection
+// or goroutine remains after [Cluster.Run] returns.
 //
-// Not guaranteed: that a member said to be alive is, or the reverse. Who must know takes a lease. And every
-// holder of the secret can pretend to be any node.
+// Limits: failure detection can be wrong in either direction, so code that needs certainty must use a lease. Any holder
+// of the secret can impersonate any node.
 //
-// Goroutines: Run owns all of them. Callbacks (handlers, Gossip) run on goroutines of this package.
+// Run owns all goroutines. Handlers and the [GossipHandler] are called on goroutines of this package.
 package cluster
 
 import (
@@ -31,32 +31,33 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// How often each node asks one other whether it lives, and how long it waits before it asks in other ways.
+// How often memberlist probes a peer, and how long it waits for an ack before it tries indirect and TCP probes.
 const (
 	probeInterval = 200 * time.Millisecond
 	probeTimeout  = 100 * time.Millisecond
 )
 
-// Cluster is this node's part in the cluster.
+// Cluster is this node's endpoint in the cluster: its port, its member list and its connections to peers. Its methods
+// are safe for concurrent use, except those that must be called before Run.
 type Cluster struct {
 	cfg     Config
 	id      *Identity
 	log     *slog.Logger
 	tcp     net.Listener
 	udp     net.PacketConn
-	bound   netip.AddrPort // what is listened on
-	self    netip.AddrPort // what others are told
+	bound   netip.AddrPort // listening address
+	self    netip.AddrPort // advertised address
 	ask     lookup
 	seal    *packetSeal
 	dialler dialler
 
-	// life ends when everything has to stop, which is after the farewell: calls end before it through
-	// contexts of their own.
+	// ctx is canceled when all goroutines must stop, which is after the leave message. Calls have their own contexts
+	// and finish earlier.
 	life context.Context
 	end  context.CancelCauseFunc
 	wg   sync.WaitGroup
 
-	handlers [256]Handler // not changed after Run
+	handlers [256]Handler // read-only once Run has started
 	plain    func([]byte) []byte
 	gossip   Gossip
 
@@ -71,30 +72,30 @@ type Cluster struct {
 
 	strangers, foreigners complaint
 
-	gone   time.Time    // since when the address that others know is not the machine's; only joinRounds touches it
-	beside []netip.Addr // the machine's addresses when that one was last among them; the same
+	gone   time.Time    // when the machine lost its advertised address; used only by joinLoop
+	beside []netip.Addr // the machine's addresses when it last had the advertised one; used only by joinLoop
 
-	judged bool // the others know of no later boot of this node; only Run and then watchClones touch it
+	judged bool // peers know no later incarnation of this node; used only by Run and then watchDuplicates
 
-	kept    atomic.Bool // another program goes on as this boot: no farewell
-	resumed []string    // where to find the others first, when this is that program
+	kept    atomic.Bool // a new binary will continue this incarnation, so send no leave message
+	resumed []string    // after an upgrade, the peer addresses to join first
 
 	linksMu sync.RWMutex
-	links   map[string]*link // by id
+	links   map[string]*link // by node ID
 
 	mu        sync.Mutex
 	stopped   bool
 	meta      Meta
-	metaMoved chan struct{} // one slot: others must be told
-	stands    func() bool   // nil: it is not
-	ending    func() bool   // nil: it is not
-	unmissed  chan struct{} // one slot: a member is heard that is taken for dead
+	metaMoved chan struct{} // capacity 1; signals that meta must be gossiped
+	stands    func() bool   // nil means false
+	ending    func() bool   // nil means false
+	unmissed  chan struct{} // capacity 1; signals a message from a member that is marked dead
 	streams   map[byte]*Streams
-	admitted  atomic.Bool // this is no copy and not outdated: streams may pass, by which nodes vote and agree
+	admitted  atomic.Bool // the identity checks passed, so streams (raft votes and replication) are allowed
 }
 
-// Open takes the port and does not talk to anybody yet. A nil network is the machine's. Run must follow, or
-// Close.
+// Open binds the cluster port without contacting any peer. A nil network means the system's, and a nil log discards
+// output. The caller must call Run or Close.
 func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log *slog.Logger) (*Cluster, error) {
 	if network == nil {
 		network = machine{}
@@ -123,19 +124,19 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	c.handlers[kindGossip], c.handlers[kindBoot], c.handlers[kindLast] = c.gossipFrame, c.bootFrame, c.lastFrame
 	c.queue.RetransmitMult, c.queue.NumNodes = retransmits, func() int { return len(c.Members()) }
 	if err := c.listen(network); err != nil {
-		return nil, fmt.Errorf("open the cluster's port: %w", err)
+		return nil, fmt.Errorf("open cluster port: %w", err)
 	}
 	c.view = newView(c.Self)
 	return c, nil
 }
 
-// retransmits is how often a node passes news on, times the logarithm of the cluster's size. With the usual 4, one start of nine
-// nodes in thirty waited for a state exchange.
+// retransmitMult is memberlist's RetransmitMult: a broadcast is sent this many times the logarithm of the cluster size.
+// With the default of 4, one in thirty starts of a nine-node cluster had to wait for a push/pull sync.
 const retransmits = 8
 
-// listen opens TCP and UDP on the same port and finds out what address to tell others.
+// listen binds TCP and UDP to the same port and determines the address to advertise.
 func (c *Cluster) listen(network Network) (err error) {
-	for range 10 { // with port 0 the one that TCP gets may be taken for UDP
+	for range 10 { // with port 0, the port chosen for TCP may be in use for UDP
 		if c.tcp, err = network.Listen(c.cfg.Bind); err != nil {
 			return err
 		}
@@ -171,10 +172,12 @@ func (c *Cluster) findAddress() (netip.AddrPort, error) {
 	return c.cfg.advertise(ctx, c.bound, c.dialler.net, c.ask)
 }
 
-// Run serves the port, joins the others and keeps joining them, until ctx ends; then it says farewell and
-// returns when all is gone. ready is called when somebody has answered, who tells of all others, or after 3 seconds. A data
-// directory that is a copy or too old has been refused by then. It returns a *CloneError, a *PastError or a *ForeignError when
-// this node cannot be part of the cluster.
+// Run serves the port and keeps joining peers until ctx is canceled. It then leaves the cluster and returns after all
+// goroutines have exited.
+//
+// Run calls ready once a peer has replied with its member list, or after 3 seconds. A copied or outdated data directory
+// has been rejected by then. If this node cannot be part of the cluster, Run returns a *DuplicateIdentityError,
+// *StaleDataDirError or *ForeignClusterError.
 func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	defer c.stop()
 	c.spawn(c.acceptAll)
@@ -188,7 +191,7 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.spawn(c.tellMeta)
 	patience := firstJoin
 	if c.resumed != nil {
-		patience, c.judged = resumeJoin, true // this boot was let in
+		patience, c.judged = resumeJoin, true // this incarnation was checked before the upgrade
 		c.admitted.Store(true)
 	}
 	first := make(chan struct{})
@@ -215,7 +218,7 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// Close gives the port free when Run was not called. After Run it does nothing.
+// Close releases the port if Run was not called. After Run it does nothing.
 func (c *Cluster) Close() error {
 	c.stop()
 	return nil
@@ -228,9 +231,9 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.BindPort, m.AdvertisePort = int(c.self.Port()), int(c.self.Port())
 	m.LogOutput = lineLog{c.log}
 	m.Delegate, m.Events, m.Alive = delegate{c}, delegate{c}, delegate{c}
-	// A dead node is known as such after 1 to 1.5 seconds. That only speeds up candidates; leases decide.
+	// A failure is detected in 1 to 1.5 seconds. That only speeds up elections; safety depends on leases.
 	m.ProbeInterval, m.ProbeTimeout, m.GossipInterval = probeInterval, probeTimeout, 50*time.Millisecond
-	m.AwarenessMaxMultiplier = 4 // bounds how long a probe takes
+	m.AwarenessMaxMultiplier = 4 // limits how far the probe interval can grow
 	m.RetransmitMult = retransmits
 	m.PushPullInterval = 10 * time.Second
 	m.TCPTimeout = handshakeTime
@@ -240,24 +243,24 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	return m
 }
 
-// farewell tells the others that this boot will not come back, so that nobody has to find out. When it will,
-// in another program, nothing is said, and the others need not even notice.
+// leave broadcasts that this incarnation is leaving, so that peers need not detect a failure. Before an in-place
+// upgrade it sends nothing, and peers may not notice the gap at all.
 func (c *Cluster) farewell() {
 	if c.kept.Load() {
 		_ = c.list.Shutdown()
-		return // a probe that is under way ends with the program
+		return // the exec of the new binary ends any probe in flight
 	}
-	_ = c.list.Leave(time.Second) // at worst it is found out
-	_ = c.list.Shutdown()         // never fails: transport.Shutdown does not
-	// Nothing of memberlist can be waited for. A probe that is under way ends with its interval.
+	_ = c.list.Leave(time.Second) // on failure, peers detect the departure by probing
+	_ = c.list.Shutdown()         // cannot fail, because memberlistTransport.Shutdown does not
+	// memberlist offers no way to wait for its goroutines, so sleep until any probe in flight has timed out.
 	time.Sleep(time.Duration(c.list.GetHealthScore()+1)*probeInterval + probeTimeout)
 }
 
-// follow keeps the links in line with the members and looks after them, and logs what is complained of.
+// maintenanceLoop keeps the links in sync with the members, runs their keepalives, and flushes the rate-limited logs.
 func (c *Cluster) follow() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	namesakes := map[string]bool{} // that were told of
+	namesakes := map[string]bool{} // duplicate names that were already logged
 	for {
 		select {
 		case <-c.view.moved:
@@ -266,16 +269,16 @@ func (c *Cluster) follow() {
 		case <-tick.C:
 			c.eachLink((*link).tick)
 			c.view.update()
-			c.strangers.tell(c.log, "strangers at the port: another secret, or no node")
-			c.foreigners.tell(c.log, "refused a node of another cluster")
+			c.strangers.tell(c.log, "rejected unauthenticated traffic on the cluster port (wrong secret, or not a cohort node)")
+			c.foreigners.tell(c.log, "rejected a node from a different cluster")
 		case <-c.life.Done():
 			return
 		}
 	}
 }
 
-// tellNamesakes warns once of each name that two live nodes go by: people would take one for the other, and so
-// would the groups, which give a dead node's vote to whoever comes back under its name.
+// warnDuplicateNames logs one warning for each name used by two live nodes. Duplicate names confuse operators, and the
+// raft groups replace a dead voter with any node that has its name.
 func (c *Cluster) tellNamesakes(told map[string]bool) {
 	byName := map[string]Member{}
 	for _, m := range c.Members() {
@@ -284,19 +287,20 @@ func (c *Cluster) tellNamesakes(told map[string]bool) {
 		}
 		if other, ok := byName[m.Name]; ok && !told[m.Name] {
 			told[m.Name] = true
-			c.log.Warn("two nodes go by one name: give each its own with the option node", "name", m.Name, "addresses", other.Addr+" "+m.Addr)
+			c.log.Warn("duplicate node name; give each node a unique name with the node option", "name", m.Name, "addresses", other.Addr+" "+m.Addr)
 		}
 		byName[m.Name] = m
 	}
 }
 
-// tellMeta gossips this node's meta whenever it changed.
+// gossipMetaLoop broadcasts this node's metadata whenever it changes.
 func (c *Cluster) tellMeta() {
 	for {
 		select {
 		case <-c.metaMoved:
 			if c.list.UpdateNode(500*time.Millisecond) != nil && c.pause(time.Second) {
-				// It may be on its way still, or lost: memberlist drops it if this node was suspected just then.
+				// The update may be delayed or lost, so repeat it. memberlist drops it if this node is suspected at
+				// that moment.
 				c.moveMeta()
 			}
 		case <-c.life.Done():
@@ -305,15 +309,16 @@ func (c *Cluster) tellMeta() {
 	}
 }
 
-// Keep makes the end of Run say no farewell: another program is about to go on as this boot, with Resume.
+// SkipLeave makes Run return without broadcasting a leave message. Use it when a new binary will continue this
+// incarnation with Resume.
 func (c *Cluster) Keep() { c.kept.Store(true) }
 
-// Resume makes this the program that goes on as a boot which an earlier one kept. It looks for the others at
-// these addresses first, and Run is ready when the first of them answers, or after a second. Call it before Run.
+// Resume continues an incarnation after an in-place upgrade. Run joins addrs first, and is ready when one of them
+// replies or after a second. It must be called before Run.
 func (c *Cluster) Resume(addrs []string) { c.resumed = append([]string{}, addrs...) }
 
-// Sockets are copies of the sockets this node listens on: as long as they are open, connections to it wait
-// instead of being refused. They are nil for a network in memory.
+// Sockets returns duplicates of the listening sockets. While they are open, incoming connections queue instead of being
+// refused. Both are nil on an in-memory network.
 func (c *Cluster) Sockets() (tcp, udp *os.File, err error) {
 	l, isTCP := c.tcp.(*net.TCPListener)
 	p, isUDP := c.udp.(*net.UDPConn)
@@ -330,7 +335,7 @@ func (c *Cluster) Sockets() (tcp, udp *os.File, err error) {
 	return tcp, udp, nil
 }
 
-// spawn starts a goroutine that stop waits for; false when it is too late for that.
+// spawn starts a goroutine that stop waits for. It returns false if the Cluster has already stopped.
 func (c *Cluster) spawn(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -353,8 +358,8 @@ func (c *Cluster) stop() {
 	c.wg.Wait()
 }
 
-// SetMeta changes what this node says of itself; others know within about a second. What does not fit is
-// logged and changes nothing.
+// SetMeta updates this node's metadata; peers see the change within about a second. A change that exceeds the size
+// limits is logged and ignored.
 func (c *Cluster) SetMeta(change func(*Meta)) {
 	c.mu.Lock()
 	m := c.meta
@@ -366,7 +371,7 @@ func (c *Cluster) SetMeta(change func(*Meta)) {
 	}
 	c.mu.Unlock()
 	if err != nil {
-		c.log.Error("nothing changed in what this node tells others", "err", err)
+		c.log.Error("failed to update node metadata", "err", err)
 	}
 	if !moved {
 		return
@@ -385,28 +390,28 @@ func (c *Cluster) moveMeta() {
 func (c *Cluster) metaBytes() []byte {
 	b, err := appendMeta(nil, c.cfg.Node, c.Self().Meta)
 	if err != nil {
-		panic("cluster: " + err.Error()) // Open and SetMeta let none pass
+		panic("cluster: " + err.Error()) // Open and SetMeta have validated the metadata
 	}
 	return b
 }
 
 func (c *Cluster) clusterID() string { return c.Self().Meta.ClusterID }
 
-// Self is this node as others see it.
+// Self returns this node's Member entry, as peers see it.
 func (c *Cluster) Self() Member {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return Member{ID: c.id.ID, Name: c.cfg.Node, Addr: c.self.String(), Boot: c.id.Boot(), Alive: true, Meta: c.meta}
 }
 
-// Members are all nodes known, this one included, one entry each, sorted by id. The dead stay in it for two
-// days. The slice is never written to again: it must not be changed.
+// Members returns one entry for each known node, including this one, sorted by ID. Dead nodes are kept for two days.
+// The slice is shared and must not be modified.
 func (c *Cluster) Members() []Member { return c.view.snapshot() }
 
-// Changed is closed when Members has changed since the call.
+// Changed returns a channel that is closed when Members next changes.
 func (c *Cluster) Changed() <-chan struct{} { return c.view.next() }
 
-// Address is where a node is, or was last.
+// Address returns the last known address of a node.
 func (c *Cluster) Address(id string) (string, bool) {
 	for _, m := range c.Members() {
 		if m.ID == id {

@@ -78,7 +78,7 @@ func TestStoppedNodeSaysFarewell(t *testing.T) {
 }
 
 func TestIsolatedNodeRejoins(t *testing.T) {
-	for name, cut := range map[string]time.Duration{"after a moment": 4 * time.Second, "long forgotten": 5 * time.Minute} {
+	for name, cut := range map[string]time.Duration{"short partition": 4 * time.Second, "long partition": 5 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				nodes := w.start(3)
@@ -96,7 +96,7 @@ func TestIsolatedNodeRejoins(t *testing.T) {
 	}
 }
 
-// A switch that restarts: all are dead to all, and each was about to look for others only much later.
+// Simulates a switch restart: every node considers all others dead, and the next regular join round is far off.
 func TestShortOutage(t *testing.T) {
 	for _, phase := range []time.Duration{0, 3 * time.Second, 6 * time.Second} {
 		t.Run(phase.String(), func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestRestartOnAnotherAddress(t *testing.T) {
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 				nodes[2].kill()
 				again := w.node(3, at(ip), as(identityBoot(3, 2))).run()
-				w.eventually(2*time.Second, "the new boot is known", func() bool {
+				w.eventually(2*time.Second, "the new incarnation is known", func() bool {
 					addr, ok := nodes[0].Address(again.id.ID)
 					i := slices.IndexFunc(nodes[0].Members(), func(m Member) bool { return m.ID == again.id.ID })
 					return ok && addr == ip+":7400" && nodes[0].Members()[i].Boot == again.id.Boot()
@@ -176,23 +176,23 @@ func TestMetaSpreads(t *testing.T) {
 		}
 		nodes[0].SetMeta(func(m *Meta) { m.HTTP = strings.Repeat("x", 1000) })
 		if got := nodes[0].Self().Meta; got != want {
-			t.Errorf("after what does not fit Self().Meta = %+v, want %+v", got, want)
+			t.Errorf("after an oversized update Self().Meta = %+v, want %+v", got, want)
 		}
 	})
 }
 
 func TestGossipReachesAll(t *testing.T) {
-	for name, trouble := range map[string]func(*memnet.Net){ // in less time than the next push and pull takes
+	for name, trouble := range map[string]func(*memnet.Net){ // delivery must be faster than the next push/pull sync
 		"a good network":  func(*memnet.Net) {},
 		"a third is lost": func(n *memnet.Net) { n.Loss(0.3) },
 		"UDP is lost":     func(n *memnet.Net) { n.Loss(1) },
-		"a cable is cut":  func(n *memnet.Net) { n.Cut("n1", "n5") },
+		"partition":       func(n *memnet.Net) { n.Cut("n1", "n5") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				nodes := w.start(5)
 				w.wantAlive(3*time.Second, "n1 n2 n3 n4 n5", nodes...)
-				time.Sleep(time.Second) // the links are made
+				time.Sleep(time.Second) // wait for the links to connect
 				trouble(w.net)
 				for i := range 3 {
 					msg := []byte(fmt.Sprintf("n1 %d text", i+1))
@@ -212,9 +212,9 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 		fate   func(*testNode)
 		within time.Duration
 	}{
-		"its process dies":    {func(n *testNode) { n.w.net.Kill(n.name) }, 100 * time.Millisecond},
-		"its machine is lost": {func(n *testNode) { n.w.net.Isolate(n.name) }, 6 * time.Second},
-		"it says farewell":    {(*testNode).stop, 100 * time.Millisecond},
+		"process dies":           {func(n *testNode) { n.w.net.Kill(n.name) }, 100 * time.Millisecond},
+		"machine is unreachable": {func(n *testNode) { n.w.net.Isolate(n.name) }, 6 * time.Second},
+		"graceful leave":         {(*testNode).stop, 100 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
@@ -223,7 +223,7 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 				other := nodes[1].id
 				w.eventually(time.Second, "the link is up", func() bool { return nodes[0].Linked(other.ID, other.Boot()) })
 				if nodes[0].Linked(other.ID, other.Boot()-1<<32) || nodes[0].Linked(nodes[0].id.ID, nodes[0].id.Boot()) || nodes[0].Linked("nobody", 1) {
-					t.Error("linked to a boot of before, to itself, or to nobody")
+					t.Error("Linked = true for an earlier incarnation, the node itself, or an unknown node")
 				}
 				tt.fate(nodes[1])
 				w.eventually(tt.within, "the link is down", func() bool { return !nodes[0].Linked(other.ID, other.Boot()) })
@@ -233,7 +233,7 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 	}
 }
 
-// A joiner gets what was said before it came, and a message too long for a packet arrives all the same.
+// A joining node receives earlier announcements, including one too large for a UDP packet.
 func TestStateExchange(t *testing.T) {
 	bubble(t, func(w *world) {
 		first := w.node(1).run()
@@ -249,7 +249,7 @@ func TestStateExchange(t *testing.T) {
 	})
 }
 
-// With UDP lost altogether memberlist's TCP pings keep everybody alive.
+// If all UDP is lost, memberlist's TCP probes keep the members alive.
 func TestMembersWithoutUDP(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.net.Loss(1)
@@ -267,7 +267,7 @@ func TestRunIsOverAtOnce(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		if err := n.Run(ctx, func() {}); err != nil {
-			t.Errorf("Run with an ended context = %v", err)
+			t.Errorf("Run with a canceled context = %v", err)
 		}
 		if _, err := n.Call(context.Background(), "x", 1, nil); !errors.Is(err, ErrNoMember) {
 			t.Errorf("Call afterwards: %v", err)
@@ -281,7 +281,7 @@ func TestRunIsOverAtOnce(t *testing.T) {
 	})
 }
 
-// Names in cluster-join are looked up at each round: whoever gets another address is found there.
+// Names in cluster-join are resolved in every round, so a peer is found at its new address.
 func TestNamesAreLookedUpAgain(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.seed = nil
@@ -294,7 +294,7 @@ func TestNamesAreLookedUpAgain(t *testing.T) {
 			case host != "first.example" || age < 2*time.Second:
 				return nil, errors.New("no such host")
 			case age < 4*time.Second:
-				return addrs("10.0.0.66"), nil // nobody is there
+				return addrs("10.0.0.66"), nil // no node has this address
 			}
 			return addrs("10.0.0.66", "10.0.0.77"), nil
 		}
@@ -303,7 +303,7 @@ func TestNamesAreLookedUpAgain(t *testing.T) {
 	})
 }
 
-// A name server that is down costs 5 s for each name. All are looked up in that time, not one after the other.
+// An unreachable DNS server costs 5 s per name, so all names must be resolved concurrently.
 func TestSlowNameServer(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.seed = nil

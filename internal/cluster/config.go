@@ -9,33 +9,34 @@ import (
 	"unicode"
 )
 
-// Config is what the ini says of the one port and of who belongs together.
+// Config holds the options for the cluster port and membership.
 type Config struct {
-	Name      string   // name of the cluster, part of every key; default "cohort"
+	Name      string   // cluster name, an input to every key; default "cohort"
 	Node      string   // this node's name
-	Bind      string   // ip:port of the one port; empty: a cluster of one
-	Advertise string   // ip:port the others reach it at; empty: Bind's
-	Join      []string // host:port of others, own address included is fine
-	Expect    int      // bootstrap once this many are seen
-	Secret    string   // at least 32 characters; empty only on loopback
-	OldSecret string   // accepted beside Secret while a secret is changed: see DeriveKeys
-	Client    bool     // cluster-role = client: never a voter
-	Known     string   // ip:port by which the others know it, since an earlier program of this boot; empty: it is found out
+	Bind      string   // ip:port to listen on; empty for a single-node cluster
+	Advertise string   // ip:port at which peers reach this node; default: derived from Bind
+	Join      []string // host:port of peers; may include this node
+	Expect    int      // number of nodes required to bootstrap
+	Secret    string   // at least 32 characters; may be empty only on loopback
+	OldSecret string   // also accepted during secret rotation; see DeriveKeys
+	Client    bool     // cluster-role = client: the node never becomes a voter
+	Known     string   // ip:port advertised before an in-place upgrade; empty to detect it
 }
 
-// MaySplit says that Expect is so few of the nodes in Join that several parts of them could each begin a cluster.
+// MaySplit reports whether Expect is so small compared with Join that disjoint sets of nodes could each bootstrap their
+// own cluster.
 func (c Config) MaySplit() bool {
 	return c.Expect > 0 && !c.Client && (2*c.Expect < len(c.Join) || c.Expect == 1 && len(c.Join) > 1)
 }
 
-// shortestSecret is as short as a secret may be: whoever reaches the port can make it show a certificate,
-// and guess the secret from that at home.
+// minSecretLen is the minimum length of a secret. Any client that reaches the port can obtain a certificate and use it
+// to guess the secret offline.
 const shortestSecret = 32
 
-// longestName bounds the names of clusters and nodes, which travel in every node's gossip.
+// maxNameLen limits cluster and node names, which are included in gossip.
 const longestName = 64
 
-// Check tells all that is wrong, each mistake with its mend.
+// Check validates c and returns all errors, joined. Each error says how to fix the problem.
 func (c Config) Check() error {
 	var errs []error
 	if err := checkName(c.Node); err != nil {
@@ -47,7 +48,7 @@ func (c Config) Check() error {
 		}
 	}
 	if c.Expect < 0 {
-		errs = append(errs, fmt.Errorf("cluster-expect = %d: give the number of nodes that start the cluster", c.Expect))
+		errs = append(errs, fmt.Errorf("cluster-expect = %d: must be the number of nodes required to bootstrap the cluster", c.Expect))
 	}
 	if c.Bind != "" {
 		errs = append(errs, c.checkAddresses(), c.checkSecrets())
@@ -77,13 +78,13 @@ func (c Config) checkSecrets() error {
 	var errs []error
 	switch {
 	case c.Secret == "" && c.OldSecret != "":
-		errs = append(errs, errors.New("an old cluster secret without a cluster-secret protects nothing: give both, or none"))
+		errs = append(errs, errors.New("an old cluster secret is set without a cluster-secret: set both or neither"))
 	case c.Secret == "" && !(c.isLoopback(c.Bind) && (c.Advertise == "" || c.isLoopback(c.Advertise))):
-		errs = append(errs, errors.New("cluster-secret is missing: without one a node talks on loopback addresses only. Put the same one on every node; `cohort secret` makes one"))
+		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. Generate one with `cohort secret` and set it on every node"))
 	}
 	for _, s := range []string{c.Secret, c.OldSecret} {
 		if s != "" && len(s) < shortestSecret {
-			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; `cohort secret` makes one", len(s), shortestSecret))
+			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), shortestSecret))
 		}
 	}
 	return errors.Join(errs...)
@@ -100,21 +101,21 @@ func (c Config) isLoopback(addr string) bool {
 
 func checkName(name string) error {
 	if name == "" || len(name) > longestName {
-		return fmt.Errorf("a name of %d bytes: it needs 1 to %d", len(name), longestName)
+		return fmt.Errorf("name is %d bytes long; must be 1 to %d", len(name), longestName)
 	}
 	for _, r := range name {
 		if r == unicode.ReplacementChar || !unicode.IsGraphic(r) || unicode.IsSpace(r) || r == '/' {
-			return fmt.Errorf("%q cannot be a name: blanks, slashes and control characters are not allowed", name)
+			return fmt.Errorf("invalid name %q: spaces, slashes and control characters are not allowed", name)
 		}
 	}
 	return nil
 }
 
-// checkHostPort asks for host:port. An open host means every address of this machine, port 0 any free one.
+// checkHostPort validates a host:port address. Only a listening address (own) may use a wildcard host or port 0.
 func checkHostPort(addr string, own bool) error {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
-		return errors.New("it must be HOST:PORT")
+		return errors.New("address must be HOST:PORT")
 	}
 	if host == "" && !own {
 		return errors.New("the host is missing")
@@ -124,7 +125,7 @@ func checkHostPort(addr string, own bool) error {
 		return fmt.Errorf("%q is not a port number", port)
 	}
 	if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() && !own {
-		return errors.New("others cannot reach this address")
+		return errors.New("peers cannot reach a wildcard address")
 	}
 	return nil
 }

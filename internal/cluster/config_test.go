@@ -15,30 +15,30 @@ func TestCheck(t *testing.T) {
 	good := Config{Name: "cohort", Node: "n1", Bind: "10.0.0.1:7400", Join: []string{"n2:7400", "[::1]:7400"}, Expect: 3, Secret: secret}
 	for name, tt := range map[string]struct {
 		change func(*Config)
-		want   []string // parts of the error; none: it is fine
+		want   []string // substrings of the error; nil if the config is valid
 	}{
-		"as it should be":               {func(*Config) {}, nil},
-		"a cluster of one":              {func(c *Config) { *c = Config{Node: "n1"} }, nil},
-		"no secret on loopback":         {func(c *Config) { c.Secret, c.Bind = "", "127.0.0.1:7400" }, nil},
-		"no secret on ::1":              {func(c *Config) { c.Secret, c.Bind = "", "[::1]:7400" }, nil},
-		"no secret on localhost":        {func(c *Config) { c.Secret, c.Bind = "", "localhost:7400" }, nil},
-		"no secret on a network":        {func(c *Config) { c.Secret = "" }, []string{"cluster-secret is missing", "cohort secret"}},
-		"no secret on all addresses":    {func(c *Config) { c.Secret, c.Bind = "", "0.0.0.0:7400" }, []string{"cluster-secret is missing"}},
-		"no secret with an open host":   {func(c *Config) { c.Secret, c.Bind = "", ":7400" }, []string{"cluster-secret is missing"}},
-		"loopback for others":           {func(c *Config) { c.Secret, c.Bind, c.Advertise = "", "127.0.0.1:1", "n1:1" }, []string{"cluster-secret is missing"}},
-		"a secret of 31":                {func(c *Config) { c.Secret = secret[1:] }, []string{"31 characters", "at least 32"}},
-		"an old secret that is short":   {func(c *Config) { c.OldSecret = "abc" }, []string{"3 characters"}},
-		"an old secret alone":           {func(c *Config) { c.Secret, c.OldSecret, c.Bind = "", secret, "127.0.0.1:1" }, []string{"without a cluster-secret"}},
-		"no port":                       {func(c *Config) { c.Bind = "10.0.0.1" }, []string{"cluster = 10.0.0.1", "HOST:PORT"}},
-		"a port that is none":           {func(c *Config) { c.Bind = "10.0.0.1:http" }, []string{"not a port number"}},
-		"advertising all addresses":     {func(c *Config) { c.Advertise = "0.0.0.0:7400" }, []string{"cluster-advertise", "cannot reach"}},
-		"joining without a port":        {func(c *Config) { c.Join = []string{"n2"} }, []string{"cluster-join = n2"}},
-		"joining nobody":                {func(c *Config) { c.Join = []string{":7400"} }, []string{"host is missing"}},
-		"a node without a name":         {func(c *Config) { c.Node = "" }, []string{"node:"}},
-		"a name with a blank":           {func(c *Config) { c.Node = "n 1" }, []string{"cannot be a name"}},
-		"a name that is too long":       {func(c *Config) { c.Name = strings.Repeat("x", 65) }, []string{"cluster-name", "65 bytes"}},
-		"a negative number":             {func(c *Config) { c.Expect = -1 }, []string{"cluster-expect = -1"}},
-		"several mistakes are all told": {func(c *Config) { c.Node, c.Secret = "", "" }, []string{"node:", "cluster-secret"}},
+		"valid":                        {func(*Config) {}, nil},
+		"a cluster of one":             {func(c *Config) { *c = Config{Node: "n1"} }, nil},
+		"no secret on loopback":        {func(c *Config) { c.Secret, c.Bind = "", "127.0.0.1:7400" }, nil},
+		"no secret on ::1":             {func(c *Config) { c.Secret, c.Bind = "", "[::1]:7400" }, nil},
+		"no secret on localhost":       {func(c *Config) { c.Secret, c.Bind = "", "localhost:7400" }, nil},
+		"no secret on a network":       {func(c *Config) { c.Secret = "" }, []string{"cluster-secret is missing", "cohort secret"}},
+		"no secret on all addresses":   {func(c *Config) { c.Secret, c.Bind = "", "0.0.0.0:7400" }, []string{"cluster-secret is missing"}},
+		"no secret with an empty host": {func(c *Config) { c.Secret, c.Bind = "", ":7400" }, []string{"cluster-secret is missing"}},
+		"no secret, public advertise":  {func(c *Config) { c.Secret, c.Bind, c.Advertise = "", "127.0.0.1:1", "n1:1" }, []string{"cluster-secret is missing"}},
+		"31-character secret":          {func(c *Config) { c.Secret = secret[1:] }, []string{"31 characters", "at least 32"}},
+		"an old secret that is short":  {func(c *Config) { c.OldSecret = "abc" }, []string{"3 characters"}},
+		"an old secret alone":          {func(c *Config) { c.Secret, c.OldSecret, c.Bind = "", secret, "127.0.0.1:1" }, []string{"without a cluster-secret"}},
+		"no port":                      {func(c *Config) { c.Bind = "10.0.0.1" }, []string{"cluster = 10.0.0.1", "HOST:PORT"}},
+		"non-numeric port":             {func(c *Config) { c.Bind = "10.0.0.1:http" }, []string{"not a port number"}},
+		"advertising all addresses":    {func(c *Config) { c.Advertise = "0.0.0.0:7400" }, []string{"cluster-advertise", "cannot reach"}},
+		"joining without a port":       {func(c *Config) { c.Join = []string{"n2"} }, []string{"cluster-join = n2"}},
+		"joining without a host":       {func(c *Config) { c.Join = []string{":7400"} }, []string{"host is missing"}},
+		"a node without a name":        {func(c *Config) { c.Node = "" }, []string{"node:"}},
+		"a name with a blank":          {func(c *Config) { c.Node = "n 1" }, []string{"invalid name"}},
+		"a name that is too long":      {func(c *Config) { c.Name = strings.Repeat("x", 65) }, []string{"cluster-name", "65 bytes"}},
+		"a negative number":            {func(c *Config) { c.Expect = -1 }, []string{"cluster-expect = -1"}},
+		"all errors are reported":      {func(c *Config) { c.Node, c.Secret = "", "" }, []string{"node:", "cluster-secret"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := good
@@ -73,25 +73,25 @@ func TestAdvertise(t *testing.T) {
 		bound, advertise string
 		join             []string
 		own              []string
-		want             string // "": an error
+		want             string // "" if an error is expected
 		tells            string
 	}{
-		"what it is bound to":           {bound: "10.0.0.5:7400", own: one, want: "10.0.0.5:7400"},
+		"bound address":                 {bound: "10.0.0.5:7400", own: one, want: "10.0.0.5:7400"},
 		"loopback":                      {bound: "127.0.0.1:7400", own: one, want: "127.0.0.1:7400"},
 		"the only address":              {bound: "0.0.0.0:7400", own: one, want: "10.0.0.7:7400"},
 		"the only IPv4 of both":         {bound: "[::]:7400", own: append(one, "2001:db8::1"), want: "10.0.0.7:7400"},
 		"the only IPv6":                 {bound: "[::]:7400", own: []string{"::1", "2001:db8::1"}, want: "[2001:db8::1]:7400"},
-		"several: ask":                  {bound: "0.0.0.0:7400", own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
-		"several: where others are":     {bound: "0.0.0.0:7400", join: []string{"10.0.0.7:7400", "one:7400", "none:7400"}, own: append(one, "172.17.0.1", "10.0.0.200"), want: "10.0.0.7:7400"},
-		"several, and others at each":   {bound: "0.0.0.0:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
-		"a name of Debian's":            {bound: "127.0.1.1:7400", join: []string{"none:7400", "one:7400"}, own: one, tells: "10.0.0.9, cannot reach this node at 127.0.1.1"},
+		"several: ambiguous":            {bound: "0.0.0.0:7400", own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
+		"several: route to peers":       {bound: "0.0.0.0:7400", join: []string{"10.0.0.7:7400", "one:7400", "none:7400"}, own: append(one, "172.17.0.1", "10.0.0.200"), want: "10.0.0.7:7400"},
+		"several: peers on each":        {bound: "0.0.0.0:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
+		"Debian's 127.0.1.1":            {bound: "127.0.1.1:7400", join: []string{"none:7400", "one:7400"}, own: one, tells: "10.0.0.9, cannot reach this node at 127.0.1.1"},
 		"loopback, and itself by name":  {bound: "127.0.0.1:7400", join: []string{"one:7400"}, own: []string{"127.0.0.1", "10.0.0.9"}, want: "127.0.0.1:7400"},
-		"none: ask":                     {bound: "0.0.0.0:7400", own: []string{"127.0.0.1"}, tells: "add cluster-advertise"},
-		"as told, with several":         {bound: "0.0.0.0:7400", advertise: "10.1.1.1:7500", own: append(one, "172.17.0.1"), want: "10.1.1.1:7500"},
+		"no usable address":             {bound: "0.0.0.0:7400", own: []string{"127.0.0.1"}, tells: "add cluster-advertise"},
+		"explicit, with several":        {bound: "0.0.0.0:7400", advertise: "10.1.1.1:7500", own: append(one, "172.17.0.1"), want: "10.1.1.1:7500"},
 		"a name":                        {bound: "0.0.0.0:7400", advertise: "one:7400", want: "10.0.0.9:7400"},
 		"a name with IPv4 and IPv6":     {bound: "0.0.0.0:7400", advertise: "both:7400", want: "10.0.0.9:7400"},
-		"a name with several addresses": {bound: "0.0.0.0:7400", advertise: "two:7400", tells: "10.0.0.8:7400, 10.0.0.9:7400; say which"},
-		"a name nobody knows":           {bound: "0.0.0.0:7400", advertise: "none:7400", tells: "no such host"},
+		"a name with several addresses": {bound: "0.0.0.0:7400", advertise: "two:7400", tells: "10.0.0.8:7400, 10.0.0.9:7400; specify which"},
+		"unknown name":                  {bound: "0.0.0.0:7400", advertise: "none:7400", tells: "no such host"},
 		"IPv4 written as IPv6":          {bound: "0.0.0.0:7400", advertise: "[::ffff:10.0.0.9]:7400", want: "10.0.0.9:7400"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -114,7 +114,7 @@ func addrs(all ...string) (out []netip.Addr) {
 	return out
 }
 
-// home is a machine with some addresses.
+// fakeInterfaces is a Network with a fixed set of local addresses.
 type home struct {
 	Network
 	own []netip.Addr
@@ -137,7 +137,7 @@ func TestOwnAddresses(t *testing.T) {
 		t.Errorf("Addresses = %v, %v; want loopback at least", own, err)
 	}
 	for _, to := range own {
-		if to.IsLinkLocalUnicast() { // there is one in each of the machine's networks
+		if to.IsLinkLocalUnicast() { // link-local addresses are ambiguous across interfaces
 			continue
 		}
 		if from, err := (machine{}).Toward(to); err != nil || from != to {
@@ -146,7 +146,7 @@ func TestOwnAddresses(t *testing.T) {
 	}
 }
 
-// A program that goes on as a node keeps the address that the others know, whatever other ones the machine has got since.
+// After an upgrade the node keeps its advertised address, even if the machine has gained other addresses.
 func TestKnownAddress(t *testing.T) {
 	c := &Cluster{
 		cfg: Config{Bind: "0.0.0.0:7400", Known: "10.0.0.3:7400"}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
@@ -172,27 +172,27 @@ func TestMovedMachine(t *testing.T) {
 			return c.moved()
 		}
 		for name, err := range map[string]error{
-			"at home":               after(time.Hour, "127.0.0.1", "10.0.0.3"),
-			"unplugged":             after(time.Hour, "127.0.0.1"),
-			"moved for a moment":    after(time.Second, "127.0.0.1", "10.0.0.9"),
-			"back, with one more":   after(time.Hour, "10.0.0.3", "172.17.0.1"),
-			"unplugged, but for it": after(time.Hour, "127.0.0.1", "172.17.0.1"),
-			"two that may be right": after(time.Hour, "10.0.0.8", "10.0.0.9"),
+			"address unchanged":       after(time.Hour, "127.0.0.1", "10.0.0.3"),
+			"unplugged":               after(time.Hour, "127.0.0.1"),
+			"changed briefly":         after(time.Second, "127.0.0.1", "10.0.0.9"),
+			"restored, plus a bridge": after(time.Hour, "10.0.0.3", "172.17.0.1"),
+			"only the bridge is left": after(time.Hour, "127.0.0.1", "172.17.0.1"),
+			"two candidates":          after(time.Hour, "10.0.0.8", "10.0.0.9"),
 		} {
 			if err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
 		if err := after(time.Minute, "127.0.0.1", "10.0.0.9"); err == nil {
-			t.Error("it does not notice that it has moved")
+			t.Error("address change was not detected")
 		}
 		c.view.members = []Member{{ID: "another", Alive: true}}
 		if err := after(time.Hour, "127.0.0.1", "10.0.0.3"); err != nil {
-			t.Errorf("at home, with others: %v", err)
+			t.Errorf("address unchanged, with peers: %v", err)
 		}
 		_ = after(time.Minute, "10.0.0.3", "10.0.0.4")
 		if err := after(time.Minute, "10.0.0.4"); err == nil {
-			t.Error("it does not notice that it has moved to an address that it had beside the first")
+			t.Error("change to a former secondary address was not detected")
 		}
 	})
 }

@@ -6,22 +6,21 @@ import (
 	"sync"
 )
 
-// connSet is every TCP connection of a node, so that it can leave none behind.
+// connSet tracks all TCP connections of a node, so that shutdown can close them.
 type connSet struct {
 	mu     sync.Mutex
 	closed bool
 	conns  map[*heldConn]struct{}
 }
 
-// heldConn is a connection of a connSet. Its first byte may have been read already.
+// trackedConn is a connection in a connSet. It can replay a first byte that was already read.
 type heldConn struct {
 	net.Conn
 	set   *connSet
-	first []byte // only its reader touches it
+	first []byte // used only by the reading goroutine
 }
 
-// add takes a connection into the set and gives first to its reader; nil, with the connection closed, when
-// the node is going down.
+// add tracks c and makes its next read return first. If the set is closed, it closes c and returns nil.
 func (s *connSet) add(c net.Conn, first []byte) net.Conn {
 	h := &heldConn{Conn: c, set: s, first: first}
 	s.mu.Lock()
@@ -37,7 +36,7 @@ func (s *connSet) add(c net.Conn, first []byte) net.Conn {
 	return h
 }
 
-// close closes all of them, and those that come later.
+// close closes all tracked connections and any that are added later.
 func (s *connSet) close() {
 	s.mu.Lock()
 	s.closed = true
@@ -65,15 +64,15 @@ func (c *heldConn) Close() error {
 	return c.Conn.Close()
 }
 
-// waitingRoom is the connections that have not greeted yet. There is room for a number of them; when it is
-// full the one that has waited longest goes: a peer greets within milliseconds, so it is a stranger.
+// pendingHandshakes limits the number of connections that have not completed the handshake. At the limit it closes the
+// oldest one, which is unlikely to be a real peer because peers finish within milliseconds.
 type waitingRoom struct {
 	mu    sync.Mutex
 	room  int
-	order list.List // of net.Conn
+	order list.List // of net.Conn, oldest first
 }
 
-// enter says whether another connection had to go.
+// add registers a connection and reports whether the oldest one was evicted for it.
 func (w *waitingRoom) enter(c net.Conn) (place *list.Element, evicted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -89,7 +88,7 @@ func (w *waitingRoom) enter(c net.Conn) (place *list.Element, evicted bool) {
 func (w *waitingRoom) leave(place *list.Element) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.order.Remove(place) // does nothing for one that had to go
+	w.order.Remove(place) // a no-op if the connection was evicted
 }
 
 func (w *waitingRoom) len() int {

@@ -9,19 +9,19 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate is what memberlist asks and tells. Its methods are called with memberlist's locks held, so they
-// only note things; nobody must be waited for.
+// memberlistDelegate implements memberlist's Delegate, EventDelegate and AliveDelegate. memberlist calls it with its
+// locks held, so the methods only record state and must not block.
 type delegate struct{ c *Cluster }
 
 func (d delegate) NodeMeta(limit int) []byte {
 	b := d.c.metaBytes()
 	if len(b) > limit {
-		return nil // appendMeta's bounds do not let it come to this
+		return nil // unreachable: appendMeta enforces the limit
 	}
 	return b
 }
 
-// NotifyMsg gets an announcement. memberlist uses the memory again.
+// NotifyMsg receives an announcement. It copies msg, because memberlist reuses the buffer.
 func (d delegate) NotifyMsg(msg []byte) { d.c.gossipArrived(append([]byte(nil), msg...)) }
 
 func (d delegate) GetBroadcasts(overhead, limit int) [][]byte {
@@ -36,11 +36,11 @@ func (d delegate) MergeRemoteState(buf []byte, _ bool) {
 	}
 }
 
-// NotifyAlive refuses nodes that cannot be understood or belong to another cluster, however the news of
-// them came.
+// NotifyAlive rejects nodes that have an invalid name or metadata or belong to a different cluster, whether they joined
+// directly or were learned through gossip.
 func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	if _, _, ok := parseBootName(n.Name); !ok {
-		return fmt.Errorf("%q is no node of ours", n.Name)
+		return fmt.Errorf("%q is not a cohort member name", n.Name)
 	}
 	_, m, err := parseMeta(n.Meta)
 	if err != nil {
@@ -49,7 +49,7 @@ func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	if ours := d.c.clusterID(); areForeign(ours, m.ClusterID) {
 		err := &ForeignError{Addr: n.Address(), Ours: ours, Theirs: m.ClusterID}
 		d.c.foreigners.note(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
-		d.c.view.lose(n.Name) // it may have been in no cluster before
+		d.c.view.lose(n.Name) // it may have been accepted earlier, before it had a cluster ID
 		return err
 	}
 	return nil
@@ -60,8 +60,8 @@ func (d delegate) NotifyUpdate(n *memberlist.Node) { d.c.view.see(n.Name, n.Addr
 
 func (d delegate) NotifyLeave(n *memberlist.Node) { d.c.view.lose(n.Name) }
 
-// appendState encodes announcements for a state exchange: each after its length. Exchanges are bounded; what
-// does not fit waits for its own broadcast.
+// appendState encodes length-prefixed announcements for a push/pull sync. Announcements beyond maxStateSize are left to
+// their own broadcasts.
 func appendState(dst []byte, msgs [][]byte) []byte {
 	for _, m := range msgs {
 		if len(dst)+len(m) > longestState {
@@ -75,7 +75,7 @@ func appendState(dst []byte, msgs [][]byte) []byte {
 
 const longestState = 4 << 20
 
-// parseState decodes appendState's result, up to the first thing that makes no sense.
+// parseState decodes the output of appendState. It stops at the first malformed announcement.
 func parseState(b []byte) (msgs [][]byte) {
 	for len(b) > 0 {
 		n, k := binary.Uvarint(b)
@@ -88,8 +88,8 @@ func parseState(b []byte) (msgs [][]byte) {
 	return msgs
 }
 
-// lineLog makes memberlist's log lines debug records: what an operator should know of, this package says
-// itself.
+// memberlistLogWriter forwards memberlist's log lines to slog at debug level. This package logs the events that matter
+// to operators itself.
 type lineLog struct{ log *slog.Logger }
 
 func (l lineLog) Write(line []byte) (int, error) {
@@ -97,6 +97,6 @@ func (l lineLog) Write(line []byte) (int, error) {
 	for n > 0 && line[n-1] == '\n' {
 		n--
 	}
-	l.log.Debug("memberlist", "says", string(line[:n]))
+	l.log.Debug("memberlist", "line", string(line[:n]))
 	return len(line), nil
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Addresses move from node to node: whoever answers at one is asked who it is.
+// An address can be reassigned to another node, so a dial must verify the peer's ID.
 func TestAnotherNodeAtAnAddress(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	d := dialler{net: machine{}, cluster: func() string { return "" }}
@@ -14,8 +14,8 @@ func TestAnotherNodeAtAnAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	missing := newUUID()
-	if c, err := d.dial(t.Context(), a.Self().Addr, kindFrames, missing); err == nil || !strings.Contains(err.Error(), a.Self().ID+" answers there") {
-		t.Errorf("dial of %s at the address of %s = %v, %v; want an error that says who is there", missing, a.Self().ID, c, err)
+	if c, err := d.dial(t.Context(), a.Self().Addr, kindFrames, missing); err == nil || !strings.Contains(err.Error(), "peer is node "+a.Self().ID) {
+		t.Errorf("dial of %s at the address of %s = %v, %v; want an error that names the actual peer", missing, a.Self().ID, c, err)
 	}
 	c, err := d.dial(t.Context(), a.Self().Addr, kindFrames, a.Self().ID)
 	if err != nil {

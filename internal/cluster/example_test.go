@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// A node of its own on loopback, which asks itself.
+// A single node on loopback calls its own handler.
 func Example() {
 	cfg := cluster.Config{Name: "example", Node: "n1", Bind: "127.0.0.1:0"}
 	if err := cfg.Check(); err != nil {

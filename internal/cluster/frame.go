@@ -7,31 +7,32 @@ import (
 	"io"
 )
 
-// FrameKind says whose frame it is. Kinds from 0xF0 on are the cluster's own.
+// FrameKind selects the handler for a frame. Kinds 0xF0 and above are reserved for this package.
 type FrameKind uint8
 
 const (
 	firstOwnKind FrameKind = 0xF0
 	kindGossip   FrameKind = 0xF0 // one announcement
-	kindBoot     FrameKind = 0xF1 // which boot are you?
-	kindLast     FrameKind = 0xF2 // which boot is the last that you know of this node?
+	kindBoot     FrameKind = 0xF1 // queries the receiver's incarnation
+	kindLast     FrameKind = 0xF2 // queries the latest incarnation of a node that the receiver knows
 )
 
-// LongestFrame bounds the payload of a frame and of its answer.
+// MaxFramePayload is the maximum payload of a request or reply, in bytes.
 const LongestFrame = 8 << 20
 
-// A frame on the wire: type, kind, length of the payload (4), id (8), timeout in milliseconds (4), payload.
+// frameHeaderLen is the size of a frame header: type (1), kind (1), payload length (4), ID (8) and timeout in
+// milliseconds (4). The payload follows.
 const frameHead = 18
 
-// frameType is what a frame is. Types of later versions are skipped.
+// frameType is the role of a frame in the protocol. Unknown types, from later versions, are skipped.
 type frameType uint8
 
 const (
-	frameRequest frameType = iota + 1 // wants an answer with the same id
-	frameSend                         // wants none
+	frameRequest frameType = iota + 1 // expects a reply with the same ID
+	frameSend                         // expects no reply
 	frameAnswer
-	frameFailure // the payload is an error text
-	framePing    // wants a pong, whatever else goes on
+	frameFailure // a reply whose payload is an error message
+	framePing    // expects a pong, independently of running handlers
 	framePong
 )
 
@@ -39,12 +40,12 @@ type frame struct {
 	what    frameType
 	kind    FrameKind
 	id      uint64
-	timeout uint32 // milliseconds the caller waits; 0: no limit
+	timeout uint32 // the caller's remaining time in milliseconds; 0 for no deadline
 	payload []byte
 }
 
-// ErrTooLong says that a payload exceeds LongestFrame.
-var ErrTooLong = errors.New("cluster: the payload is longer than a frame may be")
+// ErrTooLong is returned when a payload exceeds MaxFramePayload.
+var ErrTooLong = errors.New("cluster: payload exceeds the maximum frame size")
 
 func (f *frame) append(dst []byte) []byte {
 	dst = append(dst, byte(f.what), byte(f.kind))
@@ -54,7 +55,7 @@ func (f *frame) append(dst []byte) []byte {
 	return append(dst, f.payload...)
 }
 
-// readFrame reads one frame. The payload is in memory of its own.
+// readFrame reads one frame. The payload is newly allocated.
 func readFrame(r *bufio.Reader) (f frame, err error) {
 	head, err := r.Peek(frameHead)
 	if err != nil {
@@ -71,12 +72,12 @@ func readFrame(r *bufio.Reader) (f frame, err error) {
 	if n > LongestFrame {
 		return frame{}, ErrTooLong
 	}
-	_, _ = r.Discard(frameHead) // just peeked
+	_, _ = r.Discard(frameHead) // cannot fail after Peek
 	f.payload, err = readPayload(r, n)
 	return f, err
 }
 
-// bulk is how much is set aside for a payload before any of it has come.
+// initialPayloadAlloc is the most memory allocated for a payload before any of it has arrived.
 const bulk = 64 << 10
 
 func readPayload(r io.Reader, n int) ([]byte, error) {

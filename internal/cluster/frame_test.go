@@ -61,7 +61,7 @@ func FuzzHello(f *testing.F) {
 	})
 }
 
-// twoNodes are n1 and n2, which see each other.
+// twoNodes starts n1 and n2 and waits until they see each other.
 func (w *world) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
 	w.t.Helper()
 	a, b = w.node(1), w.node(2)
@@ -90,7 +90,7 @@ func TestCallErrors(t *testing.T) {
 				t.Errorf("%s: a handler's error = %v, want a RemoteError", to.name, err)
 			}
 			if _, err := a.Call(w.t.Context(), to.id.ID, 9, nil); !errors.As(err, &remote) {
-				t.Errorf("%s: a kind nobody answers = %v, want a RemoteError", to.name, err)
+				t.Errorf("%s: a kind without a handler = %v, want a RemoteError", to.name, err)
 			}
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 			start := time.Now()
@@ -101,7 +101,7 @@ func TestCallErrors(t *testing.T) {
 		}
 		var remote *RemoteError
 		if _, err := a.Call(w.t.Context(), b.id.ID, 4, nil); !errors.As(err, &remote) || remote.Text != ErrTooLong.Error() {
-			t.Errorf("an answer too long = %v", err)
+			t.Errorf("an oversized reply = %v", err)
 		}
 		if _, err := a.Call(w.t.Context(), b.id.ID, 1, make([]byte, LongestFrame+1)); !errors.Is(err, ErrTooLong) {
 			t.Errorf("a payload too long = %v", err)
@@ -116,7 +116,7 @@ func TestCallErrors(t *testing.T) {
 	})
 }
 
-// A handler's context ends with the caller's deadline, which travels as a duration.
+// A handler's context expires at the caller's deadline, which is sent as a duration.
 func TestHandlerDeadline(t *testing.T) {
 	bubble(t, func(w *world) {
 		left := make(chan time.Duration, 1)
@@ -175,7 +175,7 @@ func TestCallsFailWhenThePeerDies(t *testing.T) {
 	}
 }
 
-// A cut shorter than membership notices, and one that it does: the link finds its way again.
+// The link reconnects after a partition, whether or not it lasted long enough for failure detection.
 func TestLinkComesBack(t *testing.T) {
 	for _, cut := range []time.Duration{300 * time.Millisecond, 20 * time.Second} {
 		t.Run(cut.String(), func(t *testing.T) {
@@ -186,19 +186,20 @@ func TestLinkComesBack(t *testing.T) {
 				time.Sleep(cut)
 				w.net.Heal()
 				start := time.Now()
-				w.eventually(12*time.Second, "a call gets through", func() bool {
+				w.eventually(12*time.Second, "a call succeeds", func() bool {
 					ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 					defer cancel()
 					_, err := a.Call(ctx, b.id.ID, 1, nil)
 					return err == nil
 				})
-				t.Logf("it took %s", time.Since(start))
+				t.Logf("reconnected after %s", time.Since(start))
 			})
 		})
 	}
 }
 
-// Only one way is cut, so memberlist keeps the other alive through third nodes: the link notices by itself.
+// In a one-way partition, indirect probes keep the peer alive in memberlist. The link's keepalive must detect the
+// failure.
 func TestLinkNoticesASilentConnection(t *testing.T) {
 	bubble(t, func(w *world) {
 		nodes := w.start(3)
@@ -206,7 +207,7 @@ func TestLinkNoticesASilentConnection(t *testing.T) {
 		w.wantCall(nodes[0], nodes[1])
 		up := nodes[0].link(nodes[1].id.ID).up
 		w.net.CutOneWay("n2", "n1")
-		w.eventually(6*time.Second, "the connection is given up", func() bool { return up.broken() != nil })
+		w.eventually(6*time.Second, "the connection is closed", func() bool { return up.broken() != nil })
 		w.net.Heal()
 		time.Sleep(time.Second)
 		w.wantCall(nodes[0], nodes[1])
@@ -219,7 +220,7 @@ func TestSendWaitsForTheConnection(t *testing.T) {
 		a, b := w.twoNodes(func(a, b *testNode) {
 			b.Handle(2, func(context.Context, string, []byte) ([]byte, error) { got.Add(1); return nil, nil })
 		})
-		w.net.Cut("n1", "n2") // a new connection takes until it is mended
+		w.net.Cut("n1", "n2") // new connections block until the partition heals
 		a.link(b.id.ID).mu.Lock()
 		a.link(b.id.ID).drop()
 		a.link(b.id.ID).mu.Unlock()
@@ -238,7 +239,7 @@ func TestSendWaitsForTheConnection(t *testing.T) {
 	})
 }
 
-// More callers than one write takes, in all sizes, and each gets its own answer.
+// Many concurrent calls of different sizes share writes, and each gets its own reply.
 func TestManyCalls(t *testing.T) {
 	bubble(t, func(w *world) {
 		a, b := w.twoNodes(func(*testNode, *testNode) {})
@@ -261,7 +262,7 @@ func TestManyCalls(t *testing.T) {
 	})
 }
 
-// A peer that reads nothing makes callers wait for their deadline, and does not fill memory.
+// If the peer does not read, callers wait until their deadlines and the write buffer stays bounded.
 func TestSlowPeer(t *testing.T) {
 	bubble(t, func(w *world) {
 		a, b := w.twoNodes(func(*testNode, *testNode) {})
@@ -273,7 +274,7 @@ func TestSlowPeer(t *testing.T) {
 		for range 10 {
 			wg.Go(func() {
 				if _, err := a.Call(ctx, b.id.ID, 1, make([]byte, 4<<20)); err == nil {
-					t.Error("a call through a cut succeeded")
+					t.Error("a call across a partition succeeded")
 				}
 			})
 		}
@@ -331,12 +332,12 @@ func TestStreams(t *testing.T) {
 		w.net.Cut("n1", "n2")
 		start := time.Now()
 		if _, err := other.Dial(b.id.ID, 300*time.Millisecond); err == nil || time.Since(start) != 300*time.Millisecond {
-			t.Errorf("Dial into a cut: %v after %s, want 300ms", err, time.Since(start))
+			t.Errorf("Dial across a partition: %v after %s, want 300ms", err, time.Since(start))
 		}
 	})
 }
 
-// BenchmarkFrames echoes small payloads over TLS on loopback, 64 callers on one connection.
+// BenchmarkFrames echoes small payloads over one TLS connection on loopback, with up to 512 callers.
 func BenchmarkFrames(b *testing.B) {
 	for _, callers := range []int{1, 64, 512} {
 		b.Run(fmt.Sprintf("c=%d", callers), func(b *testing.B) {

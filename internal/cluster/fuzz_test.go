@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// allocated is about how many bytes f sets aside: the least of a few times, because what others do meanwhile is counted, too,
-// and what was set aside before is counted late.
+// allocatedBytes estimates how many bytes f allocates. It takes the minimum of several runs, because the metric
+// includes other goroutines and is updated late.
 func allocated(f func()) uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	least := uint64(math.MaxUint64)
@@ -25,7 +25,7 @@ func allocated(f func()) uint64 {
 	return least
 }
 
-// Whoever announces a long frame and sends little of it costs no more memory than a short one.
+// A frame that declares a large payload but sends little must use no more memory than a small frame.
 func FuzzFrameMemory(f *testing.F) {
 	f.Add(uint32(LongestFrame), []byte("x"))
 	f.Add(uint32(LongestFrame+1), []byte{})
@@ -53,12 +53,12 @@ func FuzzRefusal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		id, err := readShort(bytes.NewReader(b))
 		if err == nil && (len(id) > longestClusterID || !bytes.HasPrefix(b, append([]byte{byte(len(id))}, id...))) {
-			t.Errorf("readShort(%x) = %q", b, id)
+			t.Errorf("readClusterID(%x) = %q", b, id)
 		}
 	})
 }
 
-// A member that says anything at all of itself is either not taken in, or one that can be told on as it is.
+// A member with an arbitrary name and metadata is either ignored or can be encoded again unchanged.
 func FuzzSighting(f *testing.F) {
 	meta, _ := appendMeta(nil, "n1", Meta{Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80"})
 	self := Member{ID: "00000000-0000-4000-8000-00000000000a", Boot: 1, Alive: true}
@@ -73,10 +73,10 @@ func FuzzSighting(f *testing.F) {
 				continue
 			}
 			if bootName(m.ID, m.Boot) != name || !isUUID(m.ID) {
-				t.Errorf("%q was taken for boot %d of %q", name, m.Boot, m.ID)
+				t.Errorf("%q was parsed as incarnation %d of %q", name, m.Boot, m.ID)
 			}
 			if _, err := appendMeta(nil, m.Name, m.Meta); err != nil {
-				t.Errorf("%x was taken for %q %+v, which cannot be told on: %v", meta, m.Name, m.Meta, err)
+				t.Errorf("%x was parsed as %q %+v, which cannot be encoded: %v", meta, m.Name, m.Meta, err)
 			}
 		}
 		v.lose(name)
@@ -84,7 +84,7 @@ func FuzzSighting(f *testing.F) {
 	})
 }
 
-// What is read from the file can be used: the cluster id fits into a greeting, and writing it changes nothing.
+// Any identity file that parses is usable: its cluster ID fits in a hello, and it survives a round trip.
 func FuzzIdentity(f *testing.F) {
 	f.Add("id = 00000000-0000-4000-8000-000000000001\nboot = 4\ncluster = blue\n")
 	f.Add("id = 00000000-0000-4000-8000-000000000001\nboot = 4294967295\n")
@@ -97,11 +97,11 @@ func FuzzIdentity(f *testing.F) {
 		}
 		h := hello{kind: kindFrames, boot: i.Boot(), cluster: i.ClusterID}
 		if got, err := readHello(bytes.NewReader(h.append(nil))); err != nil || got != h {
-			t.Errorf("%q makes the greeting %+v, %v; want %+v", text, got, err, h)
+			t.Errorf("%q gives the hello %+v, %v; want %+v", text, got, err, h)
 		}
 		again := &Identity{}
 		if err := again.parse([]byte(i.text())); err != nil || again.ID != i.ID || again.Counter != i.Counter || again.ClusterID != i.ClusterID {
-			t.Errorf("%q is written as %q, and of that came id %q, boot %d, cluster %q, %v", text, i.text(), again.ID, again.Counter, again.ClusterID, err)
+			t.Errorf("%q is written as %q, which parses as id %q, boot %d, cluster %q, %v", text, i.text(), again.ID, again.Counter, again.ClusterID, err)
 		}
 	})
 }

@@ -6,32 +6,34 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Gossip is who understands the announcements that the cluster carries and cannot read itself. Its methods
-// are called from several goroutines and must not wait for anything of the cluster.
+// GossipHandler interprets announcements, which are opaque to this package. Its methods are called concurrently and
+// must not block on the Cluster.
 type Gossip interface {
-	// Merge takes an announcement, which may be old, repeated or nonsense, and owns it. key says whom it
-	// supersedes; news that it was not known: then this node passes it on.
+	// Merge processes an announcement and takes ownership of msg, which may be outdated, duplicated or malformed. The
+	// announcement supersedes earlier ones with the same key. If isNew is true, this node rebroadcasts it.
 	Merge(msg []byte) (key string, news bool)
-	// State is the newest announcement of each sender, own ones included.
+	// State returns the newest announcement of each sender, including this node.
 	State() [][]byte
 }
 
-// longestPacketed is the longest announcement that goes by packet. Longer ones go over frame connections
-// and with state exchanges only.
+// maxUDPAnnouncement is the size limit for announcements gossiped over UDP. Larger ones travel only over frame
+// connections and in push/pull syncs.
 const longestPacketed = 1200
 
-// SetGossip says who understands announcements. Call it before Run.
+// SetGossip sets the handler for announcements. It must be called before Run.
 func (c *Cluster) SetGossip(g Gossip) { c.gossip = g }
 
-// SetStands says how to ask whether this node is a whole cluster by itself. Call it before Run.
+// SetIsSoleVoter sets the function that reports whether this node is a complete cluster by itself. It must be called
+// before Run.
 func (c *Cluster) SetStands(stands func() bool) { c.stands = stands }
 
-// SetEnding says how to ask whether this node ends: that others have gone is no news then. Call it before Run.
+// SetShuttingDown sets the function that reports whether this node is shutting down, in which case join results are not
+// logged. It must be called before Run.
 func (c *Cluster) SetEnding(ending func() bool) { c.ending = ending }
 
-// Spread makes an announcement reach all members: at once over the frame connections, by gossip through
-// others where a connection is down, and with the next state exchange (10 s) for whoever missed it. It
-// supersedes what was spread under the same key. It never waits.
+// Spread broadcasts an announcement to all members, superseding any earlier one with the same key. It is sent at once
+// over the frame connections, gossiped through other nodes in case a connection is down, and included in the next
+// push/pull sync (every 10 s). Spread never blocks.
 func (c *Cluster) Spread(key string, msg []byte) {
 	c.enqueue(key, msg)
 	for _, m := range c.Members() {
@@ -47,8 +49,8 @@ func (c *Cluster) enqueue(key string, msg []byte) {
 	}
 }
 
-// gossipArrived merges what came, on whatever way. memberlist does not pass user messages on, so each node
-// passes news on itself; its own come back to it and are no news.
+// receiveAnnouncement merges an announcement from any source and rebroadcasts it if it is new, because memberlist does
+// not relay user messages. A node's own announcements come back to it and are not new.
 func (c *Cluster) gossipArrived(msg []byte) {
 	if c.gossip == nil {
 		return
@@ -60,8 +62,8 @@ func (c *Cluster) gossipArrived(msg []byte) {
 	}
 }
 
-// gossipFrame takes news from a member. If it is taken for dead it was only away, suspended or cut off, and may not know: it is
-// joined again.
+// handleGossipFrame receives an announcement over a frame connection. If the sender is marked dead, it was only
+// suspended or partitioned and may not know that, so this triggers a rejoin.
 func (c *Cluster) gossipFrame(_ context.Context, from string, payload []byte) ([]byte, error) {
 	c.gossipArrived(payload)
 	if c.isMissed(from) {
@@ -89,7 +91,7 @@ func (c *Cluster) gossipState() [][]byte {
 	return c.gossip.State()
 }
 
-// announcement is a broadcast of memberlist's queue.
+// announcement is a message in memberlist's broadcast queue.
 type announcement struct {
 	key string
 	msg []byte

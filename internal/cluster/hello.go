@@ -11,50 +11,50 @@ import (
 	"time"
 )
 
-// Inside TLS the dialler says what it wants and which cluster it belongs to, and the other end answers with
-// one byte. Only that byte proves that the other end took this one's certificate: in TLS 1.3 the dialler's
-// handshake is complete before the listener has checked it.
+// After the TLS handshake the client sends a hello with the connection kind and its cluster ID, and the server replies
+// with one byte. Only that reply proves that the server accepted the client's certificate, because in TLS 1.3 the
+// client finishes its handshake before the server verifies it.
 //
-//	kind | version | boot, 8 bytes | length of cluster id | cluster id
+//	kind | version | incarnation (8 bytes) | cluster ID length | cluster ID
 const (
 	helloVersion = 1
 	helloHead    = 11
 )
 
-// Kinds of connections. Streams have the kinds their users name.
+// Connection kinds reserved by this package. Users of Cluster.Streams choose their own.
 const (
 	kindMemberlist = 'M'
 	kindFrames     = 'F'
 )
 
-// Answers to a hello.
+// Replies to a hello.
 const (
 	helloWelcome = 'K'
-	helloForeign = 'C' // followed by the listener's cluster id, its length first
-	helloNobody  = 'X' // nobody here takes connections of this kind
+	helloForeign = 'C' // followed by the server's length-prefixed cluster ID
+	helloNobody  = 'X' // the server has no listener for this connection kind
 )
 
-// handshakeTime is how long either end waits for the other until a connection is ready.
+// handshakeTimeout is how long either side waits for the TLS handshake and the hello.
 const handshakeTime = 5 * time.Second
 
-// ForeignError says that the other node belongs to another cluster than this one, although it has the same
-// secret: it was started with the wrong addresses or the wrong data directory.
+// ForeignClusterError reports that a peer has the same secret but belongs to a different cluster. One of the nodes was
+// started with the wrong join addresses or data directory.
 type ForeignError struct {
-	Addr   string // of the other node
-	Ours   string // cluster ids
+	Addr   string // address of the peer
+	Ours   string // cluster IDs of this node and the peer
 	Theirs string
 }
 
 func (e *ForeignError) Error() string {
-	return fmt.Sprintf("cluster: %s belongs to cluster %s and this node to cluster %s: check cluster-join; the one that should join the other needs an empty data directory (after a recovery: each but the recovered one)", e.Addr, e.Theirs, e.Ours)
+	return fmt.Sprintf("cluster: %s belongs to cluster %s and this node to cluster %s: check cluster-join; to move a node to the other cluster, start it with an empty data directory (after a recovery, every node except the recovered one)", e.Addr, e.Theirs, e.Ours)
 }
 
 var (
-	errNobody = errors.New("nobody takes such connections there")
-	errHello  = errors.New("the greeting cannot be read")
+	errNobody = errors.New("peer does not accept this connection kind")
+	errHello  = errors.New("malformed handshake message")
 )
 
-// hello is what a dialler says first.
+// helloMessage is the first message that a client sends after the TLS handshake.
 type hello struct {
 	kind    byte
 	boot    uint64
@@ -83,26 +83,26 @@ func readHello(r io.Reader) (h hello, err error) {
 	return hello{kind: b[0], boot: binary.BigEndian.Uint64(b[2:]), cluster: string(b[helloHead : helloHead+n])}, nil
 }
 
-// areForeign says whether two nodes belong to different clusters. One that belongs to none may join.
+// differentClusters reports whether two cluster IDs conflict. A node without a cluster ID may join any cluster.
 func areForeign(ours, theirs string) bool { return ours != "" && theirs != "" && ours != theirs }
 
-// dialler makes connections to other nodes.
+// peerDialer opens authenticated connections to other nodes.
 type dialler struct {
 	net     Network
 	tls     *tls.Config
 	boot    uint64
 	cluster func() string
-	conns   *connSet // nil: nobody closes them but their user
+	conns   *connSet // tracks the connections for shutdown; if nil, only their user closes them
 }
 
-// peerConn is a connection that is ready for use, and who is at the other end.
+// peerConn is an authenticated connection and the identity of its peer.
 type peerConn struct {
 	*tls.Conn
 	id   string
-	boot uint64 // 0 on the dialler's side: it is not told
+	boot uint64 // 0 on the client side, because the server does not send it
 }
 
-// dial connects and greets. want is the id the other node must have; "" takes any.
+// dial connects to addr and performs the handshake. If want is not empty, the peer must have that node ID.
 func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string) (*peerConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
 	defer cancel()
@@ -118,12 +118,12 @@ func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string)
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
 	c, err := d.greet(raw, addr, kind, want)
 	if !stop() && err == nil {
-		err = ctx.Err() // the deadline is or will be on the connection
+		err = ctx.Err() // the expired deadline is, or soon will be, set on the connection
 	}
 	if err != nil {
 		raw.Close()
 		if ctx.Err() != nil {
-			err = fmt.Errorf("greet %s: %w", addr, ctx.Err())
+			err = fmt.Errorf("handshake with %s: %w", addr, ctx.Err())
 		}
 		return nil, err
 	}
@@ -133,19 +133,19 @@ func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string)
 func (d *dialler) greet(raw net.Conn, addr string, kind byte, want string) (*peerConn, error) {
 	conn := tls.Client(raw, d.tls)
 	if err := conn.Handshake(); err != nil {
-		return nil, fmt.Errorf("greet %s: %w", addr, err)
+		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 	}
 	id := nodeOf(conn.ConnectionState().PeerCertificates[0])
 	if want != "" && id != want {
-		return nil, fmt.Errorf("greet %s: node %s answers there, not %s", addr, id, want)
+		return nil, fmt.Errorf("handshake with %s: peer is node %s, expected %s", addr, id, want)
 	}
 	ours := d.cluster()
 	if _, err := conn.Write(hello{kind: kind, boot: d.boot, cluster: ours}.append(nil)); err != nil {
-		return nil, fmt.Errorf("greet %s: %w", addr, asSecret(err))
+		return nil, fmt.Errorf("handshake with %s: %w", addr, asSecret(err))
 	}
 	var answer [1]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return nil, fmt.Errorf("greet %s: %w", addr, asSecret(err))
+		return nil, fmt.Errorf("handshake with %s: %w", addr, asSecret(err))
 	}
 	switch answer[0] {
 	case helloWelcome:
@@ -153,19 +153,19 @@ func (d *dialler) greet(raw net.Conn, addr string, kind byte, want string) (*pee
 	case helloForeign:
 		theirs, err := readShort(conn)
 		if err != nil {
-			return nil, fmt.Errorf("greet %s: %w", addr, err)
+			return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 		}
 		return nil, &ForeignError{Addr: addr, Ours: ours, Theirs: theirs}
 	case helloNobody:
-		return nil, fmt.Errorf("greet %s: %w", addr, errNobody)
+		return nil, fmt.Errorf("handshake with %s: %w", addr, errNobody)
 	}
-	return nil, fmt.Errorf("greet %s: %w", addr, errHello)
+	return nil, fmt.Errorf("handshake with %s: %w", addr, errHello)
 }
 
-// asSecret names the cause when the listener did not take our certificate.
+// mapTLSAlert returns ErrSecretMismatch if err shows that the server rejected this node's certificate.
 func asSecret(err error) error {
 	var op *net.OpError
-	if errors.As(err, &op) && op.Op == "remote error" { // how crypto/tls hands on an alert
+	if errors.As(err, &op) && op.Op == "remote error" { // crypto/tls reports a received alert this way
 		return ErrSecret
 	}
 	return err

@@ -21,23 +21,23 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
-// Identity is who this node is: an id that stays with its data directory, and the number of this start. An
-// identity read from a directory keeps that directory locked until Close or the end of the process.
+// Identity identifies this node: an ID stored in its data directory, and the incarnation of the current start. An
+// Identity opened from a directory keeps that directory locked until Close or process exit.
 type Identity struct {
-	ID        string // uuid, 36 characters; never changes
-	Counter   uint32 // starts of this identity so far, this one included
-	Random    uint32 // drawn at each start
-	ClusterID string // the cluster it belongs to; "" until known. Written by SetClusterID only
-	// Since is the first start in this place: the machine has begun anew before it, or this is a copy of the directory, and what
-	// earlier starts ran may run elsewhere.
+	ID        string // UUID of 36 characters; never changes
+	Counter   uint32 // number of starts, including this one
+	Random    uint32 // chosen randomly at each start
+	ClusterID string // "" until known; change it only with SetClusterID
+	// FirstLocalStart is the StartCount of the first start since the machine rebooted or the directory was copied.
+	// Processes of earlier starts may still be running on another machine.
 	Since uint32
 
 	mu   sync.Mutex
-	dir  string // "": in memory
+	dir  string // "" for an in-memory identity
 	lock *os.File
 
-	place     string // of this start, see placeOf
-	uncounted uint32 // 1 when the file must not know of this start
+	place     string // kernel boot ID and lock file inode; see updateLocation
+	uncounted uint32 // 1 if this start must not be counted in the identity file
 }
 
 // Files in the data directory.
@@ -46,7 +46,7 @@ const (
 	lockFile     = "lock"
 )
 
-// NewIdentity makes an identity in memory, for tests: an empty id makes a new one.
+// NewIdentity returns an in-memory identity, for tests. If id is empty, it generates one.
 func NewIdentity(id string, counter uint32) *Identity {
 	if id == "" {
 		id = newUUID()
@@ -54,9 +54,9 @@ func NewIdentity(id string, counter uint32) *Identity {
 	return &Identity{ID: id, Counter: counter, Random: random32()}
 }
 
-// OpenIdentity locks a data directory, making it if need be, and begins a new boot of the identity in it:
-// the counter is on disk before this returns, so no boot is ever numbered like an earlier one. The
-// directory becomes readable for its owner only.
+// OpenIdentity creates and locks a data directory and starts a new incarnation of the identity in it. The start count
+// is synced to disk before it returns, so an incarnation is never reused. The directory is made accessible to its owner
+// only.
 func OpenIdentity(dir string) (*Identity, error) {
 	i := &Identity{dir: dir, Random: random32()}
 	if err := i.open(); err != nil {
@@ -65,12 +65,12 @@ func OpenIdentity(dir string) (*Identity, error) {
 	return i, nil
 }
 
-// ResumeIdentity goes on with a boot whose program was replaced by another: lock is the open file by which the
-// earlier program held the directory, and belongs to the identity from here on, if there is no error.
+// ResumeIdentity continues an incarnation after an in-place upgrade. lock is the lock file inherited from the previous
+// binary. On success the Identity owns it.
 func ResumeIdentity(dir string, lock *os.File, id string, boot uint64) (*Identity, error) {
 	i := &Identity{dir: dir, lock: lock, Random: uint32(boot)}
 	if err := i.resume(id, uint32(boot>>32)); err != nil {
-		return nil, fmt.Errorf("data directory %s: go on with boot %d: %w", dir, boot>>32, err)
+		return nil, fmt.Errorf("data directory %s: resume incarnation %d: %w", dir, boot>>32, err)
 	}
 	return i, nil
 }
@@ -85,25 +85,26 @@ func (i *Identity) resume(id string, counter uint32) error {
 		return err
 	}
 	if !os.SameFile(held, there) {
-		return errors.New("another directory was locked")
+		return errors.New("the inherited lock belongs to a different directory")
 	}
-	// The lock is held already; where it is not, somebody else may have come in between.
+	// This is a no-op if the lock is still held. If it is not, another process may have taken it.
 	if err := unix.Flock(int(i.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("lock it: %w", err)
+		return fmt.Errorf("acquire lock: %w", err)
 	}
 	if err := i.read(); err != nil {
 		return err
 	}
 	if i.ID != id || i.Counter != counter {
-		return fmt.Errorf("it holds boot %d of %q, not of %q", i.Counter, i.ID, id)
+		return fmt.Errorf("identity file has incarnation %d of node %q, expected node %q", i.Counter, i.ID, id)
 	}
 	return nil
 }
 
-// HoldIdentity locks a data directory in which a node has run, without beginning a boot: for tools.
+// LockIdentity locks an existing data directory and reads its identity without starting an incarnation. It is for
+// offline tools.
 func HoldIdentity(dir string) (*Identity, error) {
 	if _, err := os.Stat(filepath.Join(dir, identityFile)); err != nil {
-		return nil, fmt.Errorf("no node has its data in %s: %w", dir, err)
+		return nil, fmt.Errorf("no node data in %s: %w", dir, err)
 	}
 	i := &Identity{dir: dir}
 	var err error
@@ -118,8 +119,8 @@ func HoldIdentity(dir string) (*Identity, error) {
 	return i, nil
 }
 
-// Recluster notes another cluster in the place of the one the node belonged to: for those that recover a lost one. It is
-// on disk when this returns.
+// ReplaceClusterID overwrites the cluster ID, for the recovery of a lost cluster. The change is on disk when it
+// returns.
 func (i *Identity) Recluster(id string) error {
 	i.mu.Lock()
 	i.ClusterID = ""
@@ -127,8 +128,8 @@ func (i *Identity) Recluster(id string) error {
 	return i.SetClusterID(id)
 }
 
-// Lock is the open file that keeps the data directory locked, nil for an identity in memory. The directory
-// stays locked as long as a copy of it is open.
+// Lock returns the open lock file, or nil for an in-memory identity. The directory stays locked while any duplicate of
+// the file descriptor is open.
 func (i *Identity) Lock() *os.File { return i.lock }
 
 func (i *Identity) open() (err error) {
@@ -140,7 +141,7 @@ func (i *Identity) open() (err error) {
 	}
 	if err = i.read(); err == nil {
 		if i.Counter == math.MaxUint32 {
-			err = errors.New("this identity was started 4 billion times: remove the directory to begin a new one")
+			err = errors.New("start counter overflowed after 4 billion starts: remove the directory to create a new identity")
 		} else {
 			i.Counter++
 			if err = i.settle(); err == nil {
@@ -154,13 +155,14 @@ func (i *Identity) open() (err error) {
 	return err
 }
 
-// settle finds out whether this start is where the last one was: in the same directory, on a machine that has run since then.
+// updateLocation detects whether the machine was rebooted or the directory was copied since the last start, and if so
+// resets FirstLocalStart.
 func (i *Identity) settle() error {
 	info, err := i.lock.Stat()
 	if err != nil {
 		return err
 	}
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it nobody can tell, and the directory decides
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
 	place := fmt.Sprintf("%s/%d", bytes.TrimSpace(boot), info.Sys().(*syscall.Stat_t).Ino)
 	if place != i.place {
 		i.place, i.Since = place, i.Counter
@@ -168,7 +170,8 @@ func (i *Identity) settle() error {
 	return nil
 }
 
-// takeBack makes this start one that never was, for the next: data that is too old must not look newer with each try.
+// uncountStart removes this start from the persisted count, so that an outdated directory does not appear newer with
+// each attempt.
 func (i *Identity) takeBack() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -179,11 +182,11 @@ func (i *Identity) takeBack() error {
 	return i.write()
 }
 
-// Boot tells this start from all others of this identity; a later start has a greater one.
+// Incarnation returns a number that is unique to this start of the node. Later starts have higher numbers.
 func (i *Identity) Boot() uint64 { return uint64(i.Counter)<<32 | uint64(i.Random) }
 
-// SetClusterID notes which cluster the node belongs to. It is on disk when this returns, and cannot be
-// changed any more.
+// SetClusterID records the cluster that the node belongs to. The ID is on disk when it returns. It fails if a different
+// ID is already set.
 func (i *Identity) SetClusterID(id string) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -191,9 +194,9 @@ func (i *Identity) SetClusterID(id string) error {
 	case i.ClusterID == id:
 		return nil
 	case i.ClusterID != "":
-		return fmt.Errorf("this node belongs to cluster %s and cannot change to %s: give it a new data directory", i.ClusterID, id)
+		return fmt.Errorf("this node belongs to cluster %s and cannot join cluster %s: start it with an empty data directory", i.ClusterID, id)
 	case !isClusterID(id):
-		return fmt.Errorf("%q is no cluster id", id)
+		return fmt.Errorf("invalid cluster ID %q", id)
 	}
 	before := i.ClusterID
 	i.ClusterID = id
@@ -207,14 +210,14 @@ func (i *Identity) SetClusterID(id string) error {
 	return nil
 }
 
-// Cluster is ClusterID, for those who may ask while SetClusterID is called.
+// Cluster returns ClusterID. It is safe to call concurrently with SetClusterID.
 func (i *Identity) Cluster() string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.ClusterID
 }
 
-// Close gives the data directory free.
+// Close unlocks the data directory.
 func (i *Identity) Close() error {
 	if i.lock == nil {
 		return nil
@@ -222,8 +225,8 @@ func (i *Identity) Close() error {
 	return i.lock.Close()
 }
 
-// makePrivate makes the directory, or takes the rights of others on it away. It leaves directories alone
-// that many use, such as /tmp.
+// makePrivate creates dir if necessary and removes group and other permissions. It rejects shared directories such as
+// /tmp instead of changing them.
 func makePrivate(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -234,14 +237,14 @@ func makePrivate(dir string) error {
 	}
 	switch mode := info.Mode(); {
 	case mode&(fs.ModeSticky|0o002) != 0:
-		return errors.New("others write there too: give this node a directory of its own")
+		return errors.New("directory is shared with other users: give this node a directory of its own")
 	case mode&0o077 != 0:
 		return os.Chmod(dir, 0o700)
 	}
 	return nil
 }
 
-// lockDir takes the directory for this process. The kernel gives it free when the process is gone.
+// lockDir locks dir for this process with flock. The kernel releases the lock when the process exits.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -251,7 +254,7 @@ func lockDir(dir string) (*os.File, error) {
 		f.Close()
 		return nil, err
 	}
-	// Who holds it is for the message above only: the lock itself is the kernel's.
+	// The PID is only for takeLock's error message; the lock does not depend on it.
 	_ = f.Truncate(0)
 	_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	return f, nil
@@ -265,17 +268,17 @@ func takeLock(f *os.File, how int) error {
 		return fmt.Errorf("in use by another cohort (pid %s): stop it first, or give this one a directory of its own", bytes.TrimSpace(holder[:n]))
 	}
 	if err != nil {
-		return fmt.Errorf("lock it: %w", err)
+		return fmt.Errorf("acquire lock: %w", err)
 	}
 	return nil
 }
 
-// InUse is an error if a node runs with a data directory. It changes nothing, and is for who asks before anything else is
-// changed: OpenIdentity finds out for certain.
+// CheckNotInUse returns an error if a running node has locked dir. It modifies nothing, so it suits an early check;
+// only OpenIdentity is authoritative.
 func InUse(dir string) error {
 	f, err := os.Open(filepath.Join(dir, lockFile))
 	if err != nil {
-		return nil // there was none, or OpenIdentity says more
+		return nil // there is no lock file, or OpenIdentity will report the error
 	}
 	defer f.Close()
 	if err := takeLock(f, unix.LOCK_SH); err != nil {
@@ -284,7 +287,7 @@ func InUse(dir string) error {
 	return nil
 }
 
-// read fills in what is known; a directory without an identity gets a new one.
+// read loads the identity file. If there is none, it generates a new ID.
 func (i *Identity) read() error {
 	b, err := os.ReadFile(filepath.Join(i.dir, identityFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -295,7 +298,7 @@ func (i *Identity) read() error {
 		return err
 	}
 	if err := i.parse(b); err != nil {
-		return fmt.Errorf("the file %q is damaged (%w): restore it, or remove the directory to begin as a new node", identityFile, err)
+		return fmt.Errorf("file %q is damaged (%w): restore it, or remove the directory to start as a new node", identityFile, err)
 	}
 	return nil
 }
@@ -310,7 +313,7 @@ func (i *Identity) parse(b []byte) error {
 		case "boot":
 			n, err := strconv.ParseUint(value, 10, 32)
 			if err != nil {
-				return fmt.Errorf("boot %q", value)
+				return fmt.Errorf("invalid boot value %q", value)
 			}
 			i.Counter = uint32(n)
 		case "cluster":
@@ -319,26 +322,26 @@ func (i *Identity) parse(b []byte) error {
 			since, place, _ := strings.Cut(value, " ")
 			n, err := strconv.ParseUint(since, 10, 32)
 			if err != nil {
-				return fmt.Errorf("place %q", value)
+				return fmt.Errorf("invalid place value %q", value)
 			}
 			i.Since, i.place = uint32(n), place
 		}
 	}
 	switch {
 	case !isUUID(i.ID) || i.Counter == 0:
-		return errors.New("no id or no boot")
+		return errors.New("missing or invalid id or boot value")
 	case i.ClusterID != "" && !isClusterID(i.ClusterID):
-		return fmt.Errorf("cluster %q", i.ClusterID)
+		return fmt.Errorf("invalid cluster value %q", i.ClusterID)
 	}
 	return nil
 }
 
-// isClusterID says whether id can be told in greetings and in what members say of themselves.
+// isClusterID reports whether id is valid in a hello and in node metadata.
 func isClusterID(id string) bool {
 	return id != "" && len(id) <= longestClusterID && !strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-// text is what parse reads.
+// text returns the contents of the identity file, in the format that parse reads.
 func (i *Identity) text() string {
 	text := fmt.Sprintf("id = %s\nboot = %d\n", i.ID, i.Counter-i.uncounted)
 	if i.ClusterID != "" {
@@ -350,12 +353,12 @@ func (i *Identity) text() string {
 	return text
 }
 
-// write replaces the file in one step: after a crash it holds what it held before, or this.
+// write replaces the identity file atomically.
 func (i *Identity) write() error {
 	return atomicfile.Write(filepath.Join(i.dir, identityFile), []byte(i.text()))
 }
 
-// newUUID draws a version 4 uuid (RFC 9562).
+// newUUID returns a random version 4 UUID (RFC 9562).
 func newUUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:])

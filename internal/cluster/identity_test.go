@@ -20,7 +20,7 @@ func TestIdentityStays(t *testing.T) {
 			id = i.ID
 		}
 		if i.ID != id || !isUUID(id) || i.Counter != uint32(start) || boots[i.Boot()] || i.Boot()>>32 != uint64(start) {
-			t.Errorf("start %d: %+v, want id %s and the boot counted", start, i, id)
+			t.Errorf("start %d: %+v, want id %s and an incremented start count", start, i, id)
 		}
 		boots[i.Boot()] = true
 		if want := map[bool]string{true: "blue"}[start > 2]; i.ClusterID != want {
@@ -55,7 +55,7 @@ func TestIdentityStays(t *testing.T) {
 func TestIdentityRefusals(t *testing.T) {
 	for name, tt := range map[string]struct {
 		prepare func(t *testing.T, dir string)
-		want    string // part of the error
+		want    string // substring of the error
 	}{
 		"in use": {func(t *testing.T, dir string) {
 			i, err := OpenIdentity(dir)
@@ -73,10 +73,10 @@ func TestIdentityRefusals(t *testing.T) {
 		"no number": {func(t *testing.T, dir string) {
 			write(t, filepath.Join(dir, identityFile), "id = "+newUUID()+"\nboot = x\n")
 		}, "is damaged"},
-		"worn out": {func(t *testing.T, dir string) {
+		"counter overflow": {func(t *testing.T, dir string) {
 			write(t, filepath.Join(dir, identityFile), "id = "+newUUID()+"\nboot = 4294967295\n")
 		}, "4 billion"},
-		"shared by many": {func(t *testing.T, dir string) {
+		"shared directory": {func(t *testing.T, dir string) {
 			if err := os.Chmod(dir, 0o777|os.ModeSticky); err != nil {
 				t.Fatal(err)
 			}
@@ -96,7 +96,7 @@ func TestIdentityRefusals(t *testing.T) {
 	}
 }
 
-// A half-written new file beside the old one, as a crash leaves it, changes nothing.
+// A partial temporary file left by a crash is ignored.
 func TestIdentityAfterACrash(t *testing.T) {
 	dir := t.TempDir()
 	i, err := OpenIdentity(dir)
@@ -115,7 +115,7 @@ func TestIdentityAfterACrash(t *testing.T) {
 	}
 }
 
-// What a node ran before its directory was copied may run on, elsewhere.
+// A copied directory must be detected, because processes started from the original may still run elsewhere.
 func TestIdentityOfACopy(t *testing.T) {
 	dir, copied := t.TempDir(), t.TempDir()
 	start := func(dir string) uint32 {
@@ -128,7 +128,7 @@ func TestIdentityOfACopy(t *testing.T) {
 		return i.Since
 	}
 	if a, b := start(dir), start(dir); a != 1 || b != 1 {
-		t.Errorf("two starts in one place are there since %d and %d, want 1", a, b)
+		t.Errorf("FirstLocalStart in the same directory = %d and %d, want 1", a, b)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, identityFile))
 	if err != nil {
@@ -136,7 +136,7 @@ func TestIdentityOfACopy(t *testing.T) {
 	}
 	write(t, filepath.Join(copied, identityFile), string(text))
 	if a, b := start(copied), start(copied); a != 3 || b != 3 {
-		t.Errorf("the copy is there since %d and %d, want 3", a, b)
+		t.Errorf("FirstLocalStart in the copy = %d and %d, want 3", a, b)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestIdentityInMemory(t *testing.T) {
 		t.Errorf("NewIdentity twice = %+v and %+v", a, b)
 	}
 	if err := a.SetClusterID("two words"); err == nil {
-		t.Error("SetClusterID of nonsense: want an error")
+		t.Error("SetClusterID with an invalid ID: want an error")
 	}
 	if err := a.SetClusterID("blue"); err != nil || a.ClusterID != "blue" {
 		t.Errorf("SetClusterID = %v, id %q", err, a.ClusterID)

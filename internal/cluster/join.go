@@ -11,34 +11,34 @@ import (
 )
 
 const (
-	// joinEvery is how often the addresses to join are looked up and tried again: a cluster that was cut in
-	// two for long finds together by this alone.
+	// joinInterval is how often the join addresses are resolved and tried again. This is the only way that a cluster
+	// reunites after a long partition.
 	joinEvery = 10 * time.Second
-	// joinAlone is the same while no other member is known, or one was lost in the last half minute.
+	// fastJoinInterval replaces joinInterval while no peer is alive or one failed in the last 30 seconds.
 	joinAlone = 1 * time.Second
-	// firstJoin is how long the start waits for the first round.
+	// firstJoinTimeout is how long startup waits for the first join round.
 	firstJoin = 3 * time.Second
-	// resumeJoin is the same where an earlier program of this boot was in the cluster: a lease may wait.
+	// resumeJoinTimeout replaces firstJoinTimeout after an in-place upgrade, when a lease may need renewal.
 	resumeJoin = time.Second
-	// mostLost is how many dead members are tried beside cluster-join.
+	// maxDeadToRejoin is how many dead members are tried in addition to cluster-join.
 	mostLost = 16
 )
 
-// joins remembers how the last dial to each address ended, which memberlist's own errors do not tell.
+// joinTracker records the result of the last dial to each join address, which memberlist's errors do not expose.
 type joins struct {
 	mu   sync.Mutex
 	errs map[string]error
-	told map[string]outcome // whether it could be joined, as the log says
-	last []Unjoined         // of the last round
+	told map[string]outcome // last result for each address, to log only changes
+	last []Unjoined         // failures of the last round
 }
 
-// Unjoined is an address that could not be joined at the last try, and why.
+// JoinFailure is an address that could not be joined in the last round, with the error.
 type Unjoined struct {
-	Addr string // or the name that could not be looked up
+	Addr string // the address, or the name that could not be resolved
 	Err  error
 }
 
-// Unjoined tells what was in the way of the last round of joins. Addresses where a member lives by now are left out.
+// JoinFailures returns the failures of the last join round, except for addresses that now have a live member.
 func (c *Cluster) Unjoined() []Unjoined {
 	c.joins.mu.Lock()
 	out := slices.Clone(c.joins.last)
@@ -49,7 +49,7 @@ func (c *Cluster) Unjoined() []Unjoined {
 	})
 }
 
-// ended keeps what a round came to.
+// setFailures stores the failures of a completed round.
 func (j *joins) ended(failed []Unjoined) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -67,7 +67,7 @@ func (j *joins) note(addr string, err error) {
 	}
 }
 
-// ask makes note remember an address.
+// track makes recordDial keep the next dial result for addr.
 func (j *joins) ask(addr string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -85,8 +85,8 @@ func (j *joins) take(addr string) error {
 	return err
 }
 
-// joinRounds joins again and again. first is called as soon as somebody is there, or at the end of the first round; an error that
-// no repetition mends ends the node.
+// joinLoop runs join rounds until shutdown. It calls first as soon as a peer is found, or at the end of the first
+// round. A permanent error shuts the node down.
 func (c *Cluster) joinRounds(first func()) {
 	for {
 		if err := c.moved(); err != nil {
@@ -95,7 +95,7 @@ func (c *Cluster) joinRounds(first func()) {
 		}
 		err := c.joinRound(first)
 		first()
-		c.resumed = nil // from here on this is a program like any other
+		c.resumed = nil // later rounds use cluster-join as usual
 		if err != nil {
 			c.end(err)
 			return
@@ -106,7 +106,7 @@ func (c *Cluster) joinRounds(first func()) {
 	}
 }
 
-// betweenRounds waits until there is a reason for the next round. It is false when the node ends.
+// waitForNextRound blocks until the next join round is due. It returns false on shutdown.
 func (c *Cluster) betweenRounds() bool {
 	for began := time.Now(); time.Since(began) < joinEvery; {
 		select {
@@ -115,7 +115,7 @@ func (c *Cluster) betweenRounds() bool {
 				return true
 			}
 		case <-c.unmissed:
-			return c.pause(joinAlone / 10) // once for all that it sends
+			return c.pause(joinAlone / 10) // coalesce a burst of messages into one round
 		case <-c.life.Done():
 			return false
 		}
@@ -132,9 +132,9 @@ func (c *Cluster) aloneNow() bool {
 	return true
 }
 
-// joinRound tries every address that no living member is known at. It fails when all of them answered as
-// nodes of another cluster and nobody else is here: then this node cannot ever get in. One that is a cluster by itself goes on: the
-// others may be what an old one has left.
+// joinRound tries every join address that has no live member. It fails if all of them belong to a different cluster and
+// no peer is alive, because this node can then never join. A sole voter continues anyway: those peers may be the
+// remains of the cluster that it was recovered from.
 func (c *Cluster) joinRound(first func()) error {
 	ctx, cancel := context.WithTimeout(c.life, joinEvery)
 	defer cancel()
@@ -143,8 +143,8 @@ func (c *Cluster) joinRound(first func()) error {
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
 		wg.Go(func() {
-			if results[i] = c.joinOne(addr); results[i] == nil && !c.aloneNow() { // it may have joined itself, by another address
-				first() // it has told of all the others
+			if results[i] = c.joinOne(addr); results[i] == nil && !c.aloneNow() { // the node may have joined itself under another address
+				first() // the peer has sent its full member list
 			}
 		})
 	}
@@ -165,8 +165,8 @@ func (c *Cluster) joinRound(first func()) error {
 	return foreign
 }
 
-// addressesToJoin looks up who should be asked now. failed are the names that could not be looked up; open says that
-// there are some, or that somebody is already in.
+// addressesToJoin returns the addresses to try in this round, and the names that could not be resolved. mayRecover is
+// true if a later round could still succeed, because a lookup failed or this node has had peers.
 func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []Unjoined, open bool) {
 	taken := map[string]bool{c.self.String(): true, c.bound.String(): true}
 	for _, m := range c.Members() {
@@ -183,12 +183,12 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 	for _, addr := range c.resumed {
 		add(addr)
 	}
-	if len(c.resumed) > 0 { // a lease may wait, and no name server knows better
+	if len(c.resumed) > 0 { // skip DNS: a lease may need renewal, and these addresses are current
 		return addrs, nil, true
 	}
 	found, errs := make([][]netip.AddrPort, len(c.cfg.Join)), make([]error, len(c.cfg.Join))
 	var looking sync.WaitGroup
-	for i, name := range c.cfg.Join { // at once: a name server that is down costs 5 s for each
+	for i, name := range c.cfg.Join { // resolve concurrently: an unreachable DNS server costs 5 s per name
 		looking.Go(func() { found[i], errs[i] = c.ask.resolve(ctx, name) })
 	}
 	looking.Wait()
@@ -204,7 +204,8 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 	return addrs, failed, c.addLost(add) || len(failed) > 0
 }
 
-// addLost tries members that were lost, too: after a long cut memberlist has forgotten them.
+// addDeadMembers adds the addresses of dead members, which memberlist forgets during a long partition. It reports
+// whether there were any.
 func (c *Cluster) addLost(add func(string)) bool {
 	lost := 0
 	for _, m := range c.Members() {
@@ -226,16 +227,16 @@ func (c *Cluster) joinOne(addr string) error {
 	return err
 }
 
-// outcome is what was last seen of an address to join.
+// joinResult is the result of the last attempt to join an address.
 type outcome int
 
 const (
-	starting outcome = iota + 1 // refused, for the first time
+	starting outcome = iota + 1 // the first attempt got "connection refused"
 	failed
 	reached
 )
 
-// tell logs whether an address could be joined, when that is not what it said before.
+// logResult logs the result of joining addr if it differs from the previous result.
 func (j *joins) tell(c *Cluster, addr string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -247,7 +248,7 @@ func (j *joins) tell(c *Cluster, addr string, err error) {
 	case err == nil:
 		now = reached
 	case was == 0 && errors.Is(err, syscall.ECONNREFUSED):
-		now = starting // nodes that start together see this of each other: told only if it stays so
+		now = starting // normal when nodes start together; log it only if it persists
 	}
 	j.told[addr] = now
 	if was == now || now == starting || c.life.Err() != nil || c.ending != nil && c.ending() {
@@ -258,8 +259,8 @@ func (j *joins) tell(c *Cluster, addr string, err error) {
 	case err == nil:
 		c.log.Info("joined", "addr", addr)
 	case errors.As(err, &foreign) || errors.Is(err, ErrSecret):
-		c.log.Warn("join refused", "addr", addr, "err", err)
+		c.log.Warn("peer rejected the join", "addr", addr, "err", err)
 	default:
-		c.log.Info("not joined yet", "addr", addr, "err", err)
+		c.log.Info("cannot join peer yet; will retry", "addr", addr, "err", err)
 	}
 }

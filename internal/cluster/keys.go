@@ -11,35 +11,33 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// NewSecret makes a secret nobody can guess: 256 random bits in 43 characters.
+// NewSecret returns a new cluster secret: 256 random bits, encoded as 43 characters.
 func NewSecret() string {
 	b := make([]byte, 32)
-	_, _ = rand.Read(b) // never fails: crypto/rand ends the program instead
+	_, _ = rand.Read(b) // never returns an error; crypto/rand crashes the program instead
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
-// Keys is what a secret gives: proof of membership on connections, and the seal of packets. It never
-// changes and may be shared, by several nodes of one test too.
+// Keys holds the keys derived from the cluster secret, which authenticate connections and encrypt packets. It is
+// immutable and may be shared, for example by several nodes in a test.
 type Keys struct {
 	now *keySet
-	old *keySet // nil outside of a change of the secret
+	old *keySet // nil except during secret rotation
 }
 
-// keySet is what one secret gives.
+// keySet holds the keys derived from one secret.
 type keySet struct {
 	root   []byte
-	proof  []byte // of what the root was made of
+	proof  []byte // HMAC that identifies the secret and cluster name behind root
 	packet []byte
 	ca     *authority
 }
 
-// DeriveKeys makes the keys of a cluster. It works for about a tenth of a second and in 64 MiB, so that
-// guessing is slow: do it once. An empty secret gives keys that everybody has; Config.Check lets it pass on
-// loopback addresses only.
+// DeriveKeys derives a cluster's keys with Argon2id. To slow down guessing it takes about 100 ms and 64 MiB, so call it
+// only once. An empty secret gives publicly known keys, which Config.Check allows only on loopback addresses.
 //
-// A secret is changed in three rounds over all nodes, each node being restarted in its turn: first secret
-// = old, second = new, so that everybody accepts both; then the other way round, so that everybody shows
-// the new one; then the new one alone.
+// Rotating a secret takes three rolling restarts. First set secret to the old value and oldSecret to the new one, so
+// that all nodes accept both. Then swap them, so that all nodes use the new one. Finally remove the old value.
 func DeriveKeys(secret, oldSecret, clusterName string) (*Keys, error) {
 	if clusterName == "" {
 		clusterName = "cohort"
@@ -47,7 +45,7 @@ func DeriveKeys(secret, oldSecret, clusterName string) (*Keys, error) {
 	return deriveKeys(secret, oldSecret, clusterName, deriveRoot)
 }
 
-// deriveKeys makes Keys with the roots that root finds.
+// deriveKeys builds Keys, using root to obtain the root key of each secret.
 func deriveKeys(secret, oldSecret, clusterName string, root func(secret, clusterName string) []byte) (*Keys, error) {
 	now, err := newSet(root(secret, clusterName), secret, clusterName)
 	if err != nil {
@@ -62,7 +60,7 @@ func deriveKeys(secret, oldSecret, clusterName string, root func(secret, cluster
 	return k, nil
 }
 
-// deriveRoot is what takes so long; at once where there is nothing to guess.
+// deriveRoot derives the root key, which is the slow step. An empty secret needs no protection and is only hashed.
 func deriveRoot(secret, clusterName string) []byte {
 	if secret == "" {
 		root := sha256.Sum256([]byte("cohort cluster without a secret\x00" + clusterName))
@@ -72,14 +70,14 @@ func deriveRoot(secret, clusterName string) []byte {
 	return argon2.IDKey([]byte(secret), []byte("cohort cluster 1\x00"+clusterName), 3, 64<<10, 4, rootSize)
 }
 
-// Root is what a secret was made into, for another program of the same node: as secret as the secret. Proof tells which
-// secret and cluster it belongs to, to those who have the root.
+// RootKey is the key derived from a secret, for passing to the new binary in an upgrade. It is as sensitive as the
+// secret. Proof lets the holder check which secret and cluster name it belongs to.
 type Root struct {
 	Root  []byte `json:"Root"`
 	Proof []byte `json:"Proof"`
 }
 
-// Roots are those of k.
+// Roots returns the root keys of the current and, if set, the old secret.
 func (k *Keys) Roots() (all []Root) {
 	for _, s := range k.sets() {
 		all = append(all, Root{s.root, s.proof})
@@ -87,7 +85,7 @@ func (k *Keys) Roots() (all []Root) {
 	return all
 }
 
-// ResumeKeys is DeriveKeys, at once where known has the root of a secret.
+// ResumeKeys is like DeriveKeys, but skips the slow derivation for a secret whose root key is in known.
 func ResumeKeys(known []Root, secret, oldSecret, clusterName string) (*Keys, error) {
 	if clusterName == "" {
 		clusterName = "cohort"
@@ -115,25 +113,25 @@ func newSet(root []byte, secret, clusterName string) (*keySet, error) {
 	s.packet = s.derive("packets")
 	var err error
 	if s.ca, err = newAuthority(s.derive("certificates")); err != nil {
-		return nil, fmt.Errorf("derive the cluster's keys: %w", err)
+		return nil, fmt.Errorf("derive cluster keys: %w", err)
 	}
 	return s, nil
 }
 
-// derive makes a 32 byte key for one purpose.
+// derive returns a 32-byte key for the purpose info, using HKDF.
 func (s *keySet) derive(info string) []byte {
 	key, err := hkdf.Expand(sha256.New, s.root, "cohort "+info, 32)
 	if err != nil {
-		panic("cluster: HKDF refused 32 bytes: " + err.Error())
+		panic("cluster: derive key with HKDF: " + err.Error())
 	}
 	return key
 }
 
-// Derive makes a 32 byte key for a purpose of the caller's, the same on every node of the cluster.
+// Derive returns a 32-byte key for the caller's purpose info. It is the same on every node of the cluster.
 func (k *Keys) Derive(info string) []byte { return k.now.derive("sub " + info) }
 
-// DeriveOld is Derive with the old secret; nil when there is none. What is checked with Derive's key may
-// be checked with this one too.
+// DeriveOld is like Derive for the old secret, and returns nil if there is none. Callers should accept this key
+// wherever they verify with Derive's.
 func (k *Keys) DeriveOld(info string) []byte {
 	if k.old == nil {
 		return nil
@@ -141,7 +139,7 @@ func (k *Keys) DeriveOld(info string) []byte {
 	return k.old.derive("sub " + info)
 }
 
-// sets are all that is accepted, the one that is used first.
+// sets returns all accepted key sets, the current one first.
 func (k *Keys) sets() []*keySet {
 	if k.old == nil {
 		return []*keySet{k.now}

@@ -35,8 +35,8 @@ func TestDerive(t *testing.T) {
 		t.Errorf("Derive on two nodes = %x and %x, want the same 32 bytes", a, b)
 	}
 	for name, other := range map[string][]byte{
-		"another purpose": k.Derive("y"), "another secret": otherKeys().Derive("x"), "another cluster": elsewhere.Derive("x"),
-		"an own purpose": k.now.derive("x"),
+		"another purpose": k.Derive("y"), "different secret": otherKeys().Derive("x"), "different cluster": elsewhere.Derive("x"),
+		"an internal purpose": k.now.derive("x"),
 	} {
 		if bytes.Equal(k.Derive("x"), other) {
 			t.Errorf("%s has the same key", name)
@@ -49,9 +49,9 @@ func TestDerive(t *testing.T) {
 	if !bytes.Equal(both.DeriveOld("x"), k.Derive("x")) {
 		t.Error("DeriveOld is not what the old secret derives")
 	}
-	// What nodes of this version derive, nodes of the next have to derive too.
+	// Key derivation must not change between versions.
 	if got, want := hex.EncodeToString(k.Derive("x")), knownDerivation; got != want {
-		t.Errorf("Derive = %s, want %s as ever", got, want)
+		t.Errorf("Derive = %s, want the pinned value %s", got, want)
 	}
 }
 
@@ -91,15 +91,15 @@ func TestVerify(t *testing.T) {
 		certs []*x509.Certificate
 		ok    bool
 	}{
-		"the same secret":         {testKeys(), []*x509.Certificate{made(testKeys(), id)}, true},
-		"the old secret":          {swapped, []*x509.Certificate{made(testKeys(), id)}, true},
-		"another secret":          {testKeys(), []*x509.Certificate{made(otherKeys(), id)}, false},
-		"nothing":                 {testKeys(), nil, false},
-		"signed by itself":        {testKeys(), []*x509.Certificate{selfSigned()}, false},
-		"the authority itself":    {testKeys(), []*x509.Certificate{testKeys().now.ca.cert}, false},
-		"without a uuid":          {testKeys(), []*x509.Certificate{made(testKeys(), "me")}, false},
-		"with a chain beside":     {testKeys(), []*x509.Certificate{selfSigned(), made(testKeys(), id)}, false},
-		"another with its own CA": {testKeys(), []*x509.Certificate{made(otherKeys(), id), otherKeys().now.ca.cert}, false},
+		"the same secret":          {testKeys(), []*x509.Certificate{made(testKeys(), id)}, true},
+		"the old secret":           {swapped, []*x509.Certificate{made(testKeys(), id)}, true},
+		"different secret":         {testKeys(), []*x509.Certificate{made(otherKeys(), id)}, false},
+		"nothing":                  {testKeys(), nil, false},
+		"signed by itself":         {testKeys(), []*x509.Certificate{selfSigned()}, false},
+		"the authority itself":     {testKeys(), []*x509.Certificate{testKeys().now.ca.cert}, false},
+		"without a uuid":           {testKeys(), []*x509.Certificate{made(testKeys(), "me")}, false},
+		"valid one later in chain": {testKeys(), []*x509.Certificate{selfSigned(), made(testKeys(), id)}, false},
+		"another with its own CA":  {testKeys(), []*x509.Certificate{made(otherKeys(), id), otherKeys().now.ca.cert}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := tt.keys.verify(tt.certs); (err == nil) != tt.ok || err != nil && !errors.Is(err, ErrSecret) {
@@ -108,7 +108,7 @@ func TestVerify(t *testing.T) {
 		})
 	}
 	if got := nodeOf(made(testKeys(), id)); got != id {
-		t.Errorf("nodeOf = %q, want %q", got, id)
+		t.Errorf("certNodeID = %q, want %q", got, id)
 	}
 }
 
@@ -147,7 +147,7 @@ func TestPacketSeal(t *testing.T) {
 		}
 	}
 	if n := len(b.known); n > openers {
-		t.Errorf("%d senders are remembered, want %d at most", n, openers)
+		t.Errorf("%d sender ciphers are cached, want %d at most", n, openers)
 	}
 }
 
@@ -177,13 +177,13 @@ func BenchmarkPacket(b *testing.B) {
 	}
 }
 
-// What a stranger's packet costs.
+// Measures the cost of rejecting a packet with the wrong secret.
 func BenchmarkPacketRefused(b *testing.B) {
 	to, packet := newPacketSeal(testKeys()), newPacketSeal(otherKeys()).seal(nil, make([]byte, 500))
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := to.open(packet); err == nil {
-			b.Fatal("it opened")
+			b.Fatal("open succeeded with the wrong secret")
 		}
 	}
 }

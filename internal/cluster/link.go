@@ -8,33 +8,32 @@ import (
 )
 
 const (
-	// dialTime is how long one attempt to reach a peer may take.
+	// dialTimeout limits one attempt to connect to a peer.
 	dialTime = 2 * time.Second
-	// After an attempt that failed, calls fail at once until the next is due: 20 ms at first, then longer.
+	// Backoff after a failed dial. Until the next attempt is due, calls fail immediately.
 	firstRetry, lastRetry = 20 * time.Millisecond, 500 * time.Millisecond
-	// mostLater is how many one-way frames wait for a connection that is being made.
+	// maxQueuedFrames is how many one-way frames are queued while a connection is being established.
 	mostLater = 64
 )
 
-// link is the way to one other node: a frame connection that is made when it is needed and made again when
-// it was lost.
+// peerLink manages the frame connection to one peer. It dials on demand and reconnects after a failure.
 type link struct {
 	c  *Cluster
 	id string
 
 	mu     sync.Mutex
-	addr   string // where the node is, as far as is known
+	addr   string // last known address of the peer
 	boot   uint64
-	up     *caller // nil when there is no connection
+	up     *caller // nil when not connected
 	dial   *attempt
-	err    error // of the last attempt
+	err    error // error of the last dial
 	wait   time.Duration
-	retry  time.Time // not before this
+	retry  time.Time // earliest time of the next dial
 	later  []laterFrame
 	closed bool
 }
 
-// attempt is a connection being made. Whoever waits for it looks at the link when done is closed.
+// dialAttempt is a dial in progress. When done is closed, waiters read the result from the peerLink.
 type attempt struct {
 	done   chan struct{}
 	cancel context.CancelFunc
@@ -45,7 +44,7 @@ type laterFrame struct {
 	payload []byte
 }
 
-// get returns the connection, making it if need be.
+// get returns the connection, dialing if necessary.
 func (l *link) get(ctx context.Context) (*caller, error) {
 	l.mu.Lock()
 	up, dial, err := l.ready()
@@ -66,7 +65,8 @@ func (l *link) get(ctx context.Context) (*caller, error) {
 	return l.up, nil
 }
 
-// ready returns the connection, or the attempt to make one, or why there is none. l.mu is held.
+// connOrDial returns the current connection, or else the dial in progress, which it starts if necessary, or else the
+// reason that it cannot dial. The caller holds l.mu.
 func (l *link) ready() (*caller, *attempt, error) {
 	if l.up != nil && l.up.broken() == nil {
 		return l.up, nil, nil
@@ -99,7 +99,7 @@ func (l *link) lastError() error {
 	return l.err
 }
 
-// connect makes one attempt, and then reads the connection until it is over.
+// connect dials once and then serves the connection until it fails.
 func (l *link) connect(ctx context.Context, a *attempt, addr string) {
 	conn, err := l.c.dialler.dial(ctx, addr, kindFrames, l.id)
 	a.cancel()
@@ -116,12 +116,12 @@ func (l *link) connect(ctx context.Context, a *attempt, addr string) {
 	wg.Wait()
 }
 
-// settle notes how an attempt ended. It is false when there is no connection to read.
+// finishDial records the result of a dial. It returns false if there is no connection to serve.
 func (l *link) settle(a *attempt, up *caller, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer close(a.done)
-	if l.dial != a { // the node moved meanwhile, or this one goes down
+	if l.dial != a { // the peer moved during the dial, or this node is shutting down
 		if up != nil {
 			up.fail(ErrLost)
 		}
@@ -130,7 +130,7 @@ func (l *link) settle(a *attempt, up *caller, err error) bool {
 	l.dial = nil
 	if err != nil {
 		l.c.counters.dialsFailed.Add(1)
-		l.err = fmt.Errorf("cluster: no way to node %s: %w", l.id, err)
+		l.err = fmt.Errorf("cluster: cannot connect to node %s: %w", l.id, err)
 		l.wait = min(max(2*l.wait, firstRetry), lastRetry)
 		l.retry = time.Now().Add(l.wait)
 		l.c.counters.sendsDropped.Add(uint64(len(l.later)))
@@ -146,7 +146,7 @@ func (l *link) settle(a *attempt, up *caller, err error) bool {
 	return true
 }
 
-// send sends a one-way frame, now or once the connection is made.
+// send sends a one-way frame, or queues it until the connection is established.
 func (l *link) send(kind FrameKind, payload []byte) {
 	l.mu.Lock()
 	up, _, err := l.ready()
@@ -161,8 +161,8 @@ func (l *link) send(kind FrameKind, payload []byte) {
 	}
 }
 
-// follow tells the link what membership knows of its node: where it is, and whether it lives. A connection
-// to an earlier place or boot is over, and the way to a living node is kept open.
+// update applies the peer's current membership state. It drops the connection if the peer is dead or has a new address
+// or incarnation, and connects to a live peer.
 func (l *link) follow(m Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,7 +178,7 @@ func (l *link) follow(m Member) {
 	}
 }
 
-// drop ends the connection and the attempt to make one. l.mu is held.
+// drop closes the connection and cancels any dial in progress. The caller holds l.mu.
 func (l *link) drop() {
 	if l.up != nil {
 		l.up.fail(ErrLost)

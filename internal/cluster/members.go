@@ -7,24 +7,24 @@ import (
 	"time"
 )
 
-// Member is a node as this one knows it.
+// Member describes a node of the cluster, as this node sees it.
 type Member struct {
-	ID    string // stays with its data directory
-	Name  string // what people call it
-	Addr  string // IP:port of its one port
-	Boot  uint64 // which start of it; grows
+	ID    string // UUID stored in the node's data directory
+	Name  string // display name
+	Addr  string // IP:port of the node's cluster port
+	Boot  uint64 // identifies one start of the node; increases with each start
 	Alive bool
 	Meta  Meta
 }
 
 const (
-	// keepDead is how long a dead node stays among the members.
+	// deadRetention is how long a dead node stays in the member list.
 	keepDead = 48 * time.Hour
-	// mostDead bounds how many: the ones that died first go first.
+	// maxDeadMembers limits the number of dead nodes kept. The longest dead are dropped first.
 	mostDead = 256
 )
 
-// sighting is one boot of a node: memberlist knows each boot as a member of its own.
+// memberIncarnation is one start of a node. memberlist treats each incarnation as a separate member.
 type sighting struct {
 	Member
 	came, died time.Time
@@ -32,15 +32,16 @@ type sighting struct {
 
 const settling = 5 * firstJoin
 
-// view is what this node knows of all others. memberlist's callbacks write it; everybody reads snapshots.
+// memberView is this node's view of the membership. memberlist's callbacks update it, and readers get immutable
+// snapshots.
 type view struct {
 	self func() Member
 
 	mu      sync.Mutex
-	seen    map[string]*sighting // by bootName
-	members []Member             // never changed, only replaced
+	seen    map[string]*sighting // by memberlistName
+	members []Member             // immutable; replaced on every change
 	changed chan struct{}
-	moved   chan struct{} // one slot: the links should look
+	moved   chan struct{} // capacity 1; signals that the links need updating
 }
 
 func newView(self func() Member) *view {
@@ -49,7 +50,7 @@ func newView(self func() Member) *view {
 	return v
 }
 
-// see notes that a boot lives and what it says of itself.
+// markAlive records that an incarnation is alive, with its address and metadata.
 func (v *view) see(name, addr string, meta []byte) {
 	id, boot, ok := parseBootName(name)
 	if !ok {
@@ -69,7 +70,7 @@ func (v *view) see(name, addr string, meta []byte) {
 	v.refresh()
 }
 
-// lose notes that a boot is dead, has left, or went over to another cluster.
+// markDead records that an incarnation has failed, left, or joined a different cluster.
 func (v *view) lose(name string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -81,14 +82,14 @@ func (v *view) lose(name string) {
 	v.refresh()
 }
 
-// update makes a new snapshot, after this node itself changed or time passed.
+// update rebuilds the snapshot after this node's metadata changed or time passed.
 func (v *view) update() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.refresh()
 }
 
-// refresh replaces the snapshot if it differs. v.mu is held.
+// refresh replaces the snapshot if it has changed. The caller holds v.mu.
 func (v *view) refresh() {
 	self := v.self()
 	forget(v.seen, time.Now())
@@ -117,7 +118,7 @@ func (v *view) next() <-chan struct{} {
 	return v.changed
 }
 
-// clones are the living boots of this node's own id that are not this boot.
+// duplicates returns the other live incarnations that have this node's ID.
 func (v *view) clones() []Member {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -131,7 +132,7 @@ func (v *view) clones() []Member {
 	return out
 }
 
-// last is the last boot of a node that has settled here, but for one; 0 if there is none.
+// lastIncarnation returns the latest established incarnation of the node id other than except, or 0.
 func (v *view) last(id string, but uint64) (boot uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -143,7 +144,7 @@ func (v *view) last(id string, but uint64) (boot uint64) {
 	return boot
 }
 
-// lostLately says that a node was lost in the last half minute, and no later boot of it is here.
+// hasRecentFailure reports whether a node died in the last 30 seconds and has not restarted.
 func (v *view) lostLately() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -155,8 +156,8 @@ func (v *view) lostLately() bool {
 	return false
 }
 
-// fold makes one member of all boots of an id, sorted by id: a living one if there is any, of these the
-// latest. Nodes of other clusters are no members.
+// mergeIncarnations returns one Member per node ID, sorted by ID. It prefers live incarnations, and among those the
+// latest. Nodes of other clusters are omitted.
 func fold(self Member, seen map[string]*sighting) []Member {
 	best := map[string]Member{}
 	for _, s := range seen {
@@ -183,7 +184,8 @@ func isBetter(a, b Member) bool {
 	return a.Boot > b.Boot
 }
 
-// settled says that a boot has lived long enough to count as a start of its node: a copy that was refused has not.
+// established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
+// exits sooner.
 func (s *sighting) settled(now time.Time) bool {
 	if !s.Alive {
 		now = s.died
@@ -191,7 +193,7 @@ func (s *sighting) settled(now time.Time) bool {
 	return now.Sub(s.came) >= settling
 }
 
-// forget drops boots that died long ago or that a later one made history, and the first dead if they are many.
+// pruneDead drops dead incarnations that have expired or been superseded, and the oldest ones beyond maxDeadMembers.
 func forget(seen map[string]*sighting, now time.Time) {
 	latest, firm := map[string]uint64{}, map[string]uint64{}
 	for _, s := range seen {
@@ -202,7 +204,7 @@ func forget(seen map[string]*sighting, now time.Time) {
 	}
 	var dead []string
 	for name, s := range seen {
-		later := firm // who asks for the last boot that settled must hear of it
+		later := firm // only an established incarnation supersedes another, because lastIncarnation needs it
 		if !s.settled(now) {
 			later = latest
 		}

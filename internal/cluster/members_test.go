@@ -19,14 +19,14 @@ func TestFold(t *testing.T) {
 	for name, tt := range map[string]struct {
 		seen, want []Member
 	}{
-		"nobody":                          {nil, []Member{self}},
-		"sorted by id":                    {[]Member{m(3, 1, true, ""), m(2, 1, true, "blue")}, []Member{self, m(2, 1, true, "blue"), m(3, 1, true, "")}},
-		"the latest boot":                 {[]Member{m(2, 1, true, ""), m(2, 2, true, "")}, []Member{self, m(2, 2, true, "")}},
-		"the living boot":                 {[]Member{m(2, 1, true, ""), m(2, 2, false, "")}, []Member{self, m(2, 1, true, "")}},
-		"the latest dead boot":            {[]Member{m(2, 1, false, ""), m(2, 2, false, "")}, []Member{self, m(2, 2, false, "")}},
-		"another cluster":                 {[]Member{m(2, 1, true, "red")}, []Member{self}},
-		"itself as others see it":         {[]Member{m(1, 9, true, "blue")}, []Member{self}},
-		"one that was of another cluster": {[]Member{m(2, 1, true, "blue"), m(2, 2, true, "red")}, []Member{self, m(2, 1, true, "blue")}},
+		"nobody":                   {nil, []Member{self}},
+		"sorted by id":             {[]Member{m(3, 1, true, ""), m(2, 1, true, "blue")}, []Member{self, m(2, 1, true, "blue"), m(3, 1, true, "")}},
+		"latest incarnation":       {[]Member{m(2, 1, true, ""), m(2, 2, true, "")}, []Member{self, m(2, 2, true, "")}},
+		"live incarnation":         {[]Member{m(2, 1, true, ""), m(2, 2, false, "")}, []Member{self, m(2, 1, true, "")}},
+		"latest dead incarnation":  {[]Member{m(2, 1, false, ""), m(2, 2, false, "")}, []Member{self, m(2, 2, false, "")}},
+		"different cluster":        {[]Member{m(2, 1, true, "red")}, []Member{self}},
+		"duplicate of this node":   {[]Member{m(1, 9, true, "blue")}, []Member{self}},
+		"moved to another cluster": {[]Member{m(2, 1, true, "blue"), m(2, 2, true, "red")}, []Member{self, m(2, 1, true, "blue")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			seen := map[string]*sighting{}
@@ -34,7 +34,7 @@ func TestFold(t *testing.T) {
 				seen[bootName(m.ID, m.Boot)] = &sighting{Member: m}
 			}
 			if got := fold(self, seen); !slices.Equal(got, tt.want) {
-				t.Errorf("fold = %v, want %v", got, tt.want)
+				t.Errorf("mergeIncarnations = %v, want %v", got, tt.want)
 			}
 		})
 	}
@@ -64,14 +64,14 @@ func TestForget(t *testing.T) {
 	}
 	slices.Sort(got)
 	if want := []string{"alive", "and failed again", "dead", "failed", "restart"}; !slices.Equal(got, want) {
-		t.Errorf("forget left %v, want %v", got, want)
+		t.Errorf("pruneDead left %v, want %v", got, want)
 	}
 	for i := range 2 * mostDead {
 		add(fmt.Sprint(i), fmt.Sprint(i), 1, false, time.Duration(i)*time.Second)
 	}
 	forget(seen, now)
 	if _, ok := seen["0"]; !ok || len(seen) != mostDead+2 {
-		t.Errorf("forget left %d and the last to die: %v; want %d and true", len(seen), ok, mostDead+2)
+		t.Errorf("pruneDead left %d, most recently dead kept: %v; want %d and true", len(seen), ok, mostDead+2)
 	}
 }
 
@@ -80,12 +80,12 @@ func TestBootName(t *testing.T) {
 	for _, boot := range []uint64{0, 1, 1<<32 | 7, 1<<64 - 1} {
 		name := bootName(id, boot)
 		if gotID, gotBoot, ok := parseBootName(name); !ok || gotID != id || gotBoot != boot {
-			t.Errorf("parseBootName(%q) = %s, %d, %v", name, gotID, gotBoot, ok)
+			t.Errorf("parseMemberlistName(%q) = %s, %d, %v", name, gotID, gotBoot, ok)
 		}
 	}
 	for _, s := range []string{"", "n1", id, id + "/", id + "/1", id + "/1-0000000", id + "/1-00000000x", id + "/01-00000000", id + "/-1-00000000", strings.ToUpper(id) + "/1-00000000"} {
 		if _, _, ok := parseBootName(s); ok {
-			t.Errorf("parseBootName(%q) = ok", s)
+			t.Errorf("parseMemberlistName(%q) = ok", s)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func FuzzState(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		msgs := parseState(b)
 		if again := parseState(appendState(nil, msgs)); !reflect.DeepEqual(again, msgs) {
-			t.Fatalf("parseState(%x) = %q, and of that %q", b, msgs, again)
+			t.Fatalf("parseState(%x) = %q, after a round trip %q", b, msgs, again)
 		}
 	})
 }

@@ -6,19 +6,19 @@ import (
 	"fmt"
 )
 
-// Meta is what a node says of itself to all others, within about a second of every change.
+// Meta is the metadata that a node gossips about itself. A change reaches all peers within about a second.
 type Meta struct {
-	Client    bool   // never a voter
-	Draining  bool   // wants to hand over what it has
-	Fresh     bool   // has no state of the cluster yet
-	Protocol  uint8  // what it speaks
-	Expect    int    // how many nodes it wants to see before a cluster begins
-	ClusterID string // the cluster it belongs to; "": none yet
-	Sees      string // a digest of the nodes it sees, while no cluster exists
-	HTTP      string // where its gateway listens, for people
+	Client    bool   // the node never becomes a voter
+	Draining  bool   // the node is handing off its work
+	Fresh     bool   // the node has no raft state yet
+	Protocol  uint8  // protocol version
+	Expect    int    // number of nodes required to bootstrap
+	ClusterID string // "" until the node belongs to a cluster
+	Sees      string // digest of the members that the node sees, before bootstrap
+	HTTP      string // address of the node's gateway, for display
 }
 
-// Bounds of what fits into memberlist's 512 bytes beside the rest.
+// Field limits that keep the encoded metadata within memberlist's 512 bytes.
 const (
 	longestClusterID = 64
 	longestHTTP      = 192
@@ -27,8 +27,8 @@ const (
 	mostExpected     = 1 << 20
 )
 
-// metaVersion is the layout: version, flags, protocol, expect, name, cluster id, http, sees. A later version may
-// append fields, which this one skips: nodes of neighbouring versions read each other.
+// metaVersion identifies the encoding: version, flags, protocol, expect, name, cluster ID, HTTP address, member digest.
+// Later versions may append fields, which this one ignores, so adjacent versions interoperate.
 const metaVersion = 1
 
 const (
@@ -37,10 +37,10 @@ const (
 	metaFresh
 )
 
-// appendMeta encodes what is gossiped: the meta, and the node's name.
+// appendMeta encodes the node's name and metadata for gossip.
 func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 	if len(name) > longestName || len(m.ClusterID) > longestClusterID || len(m.HTTP) > longestHTTP || len(m.Sees) > longestSees || m.Expect < 0 || m.Expect > mostExpected {
-		return nil, fmt.Errorf("what this node says of itself is too long: name %d bytes, cluster id %d, http %d, sees %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.Sees))
+		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.Sees))
 	}
 	var flags byte
 	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaFresh: m.Fresh} {
@@ -57,9 +57,9 @@ func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 	return dst, nil
 }
 
-var errMeta = errors.New("what a node says of itself cannot be read")
+var errMeta = errors.New("malformed node metadata")
 
-// parseMeta decodes appendMeta.
+// parseMeta decodes the output of appendMeta.
 func parseMeta(b []byte) (name string, m Meta, err error) {
 	if len(b) < 4 || len(b) > longestMeta || b[0] < metaVersion {
 		return "", Meta{}, errMeta
@@ -85,13 +85,13 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 	return name, m, nil
 }
 
-// bootName is what memberlist knows a node by. It holds the boot, so that a node that was restarted is a
-// new member to it: no argument about addresses with the one that died.
+// memberlistName returns a node's name in memberlist. It includes the incarnation, so a restarted node is a new member
+// and causes no address conflict with its dead predecessor.
 func bootName(id string, boot uint64) string {
 	return fmt.Sprintf("%s/%d-%08x", id, boot>>32, uint32(boot))
 }
 
-// parseBootName reads bootName's result.
+// parseMemberlistName decodes the output of memberlistName.
 func parseBootName(s string) (id string, boot uint64, ok bool) {
 	if len(s) < 38 || len(s) > 64 || s[36] != '/' || !isUUID(s[:36]) {
 		return "", 0, false

@@ -12,26 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Network is what the world gives: the machine's own network, or one in memory.
+// Network abstracts the system's network, so that tests can use an in-memory one.
 type Network interface {
 	Listen(addr string) (net.Listener, error)                // TCP
 	ListenPacket(addr string) (net.PacketConn, error)        // UDP
 	Dial(ctx context.Context, addr string) (net.Conn, error) // TCP
-	Addresses() ([]netip.Addr, error)                        // the machine's own, as far as they are up
-	Toward(to netip.Addr) (netip.Addr, error)                // the one that packets to another machine come from
+	Addresses() ([]netip.Addr, error)                        // addresses of the interfaces that are up
+	Toward(to netip.Addr) (netip.Addr, error)                // local address of the route to a destination
 }
 
-// machine is the network this process is on.
+// systemNetwork is the operating system's network.
 type machine struct{}
 
-// A machine that is lost answers nothing, not even that a connection is over. Who waits for it to take or to send a large snapshot
-// would wait for as long as the kernel does, some 15 minutes.
+// tcpUserTimeout is how long a connection may go without acknowledgment. A crashed machine does not reset its
+// connections, so a snapshot transfer would otherwise hang for the kernel's default of about 15 minutes.
 const unanswered = 10 * time.Second
 
 var alive = net.KeepAliveConfig{Enable: true, Idle: unanswered / 4, Interval: unanswered / 4, Count: 3}
 
-// impatient has the kernel give up a connection whose other end has confirmed nothing for that long. Connections that are accepted
-// have it from their listener.
+// setUserTimeout sets TCP_USER_TIMEOUT on a socket. Accepted connections inherit it from their listener.
 func impatient(_, _ string, c syscall.RawConn) (err error) {
 	failed := c.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unanswered/time.Millisecond))
@@ -52,7 +51,7 @@ func (machine) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 func (machine) Toward(to netip.Addr) (netip.Addr, error) {
-	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9))) // which sends nothing
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9))) // connecting a UDP socket sends nothing
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -72,7 +71,7 @@ func (machine) Addresses() ([]netip.Addr, error) {
 		}
 		addrs, err := i.Addrs()
 		if err != nil {
-			continue // the interface went away meanwhile
+			continue // the interface has just been removed
 		}
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil {
@@ -83,8 +82,8 @@ func (machine) Addresses() ([]netip.Addr, error) {
 	return out, nil
 }
 
-// Inherit is the machine's network with a TCP and a UDP socket that an earlier program of this node had open.
-// They are used by the first to listen at their address; both files are closed then, and where they do not fit.
+// InheritedNetwork returns the system's network with a TCP and a UDP socket inherited from the previous binary. The
+// first Listen or ListenPacket call reuses the socket if its address matches, and closes the file in either case.
 func Inherit(tcp, udp *os.File) Network { return &inherited{tcp: tcp, udp: udp} }
 
 type inherited struct {
@@ -95,7 +94,7 @@ type inherited struct {
 func (i *inherited) Listen(addr string) (net.Listener, error) {
 	if i.tcp != nil {
 		l, err := net.FileListener(i.tcp)
-		i.tcp.Close() // FileListener has its own copy
+		i.tcp.Close() // FileListener duplicated the descriptor
 		i.tcp = nil
 		if err == nil && isBoundTo(l.Addr(), addr) {
 			return l, nil
@@ -110,7 +109,7 @@ func (i *inherited) Listen(addr string) (net.Listener, error) {
 func (i *inherited) ListenPacket(addr string) (net.PacketConn, error) {
 	if i.udp != nil {
 		c, err := net.FilePacketConn(i.udp)
-		i.udp.Close() // FilePacketConn has its own copy
+		i.udp.Close() // FilePacketConn duplicated the descriptor
 		i.udp = nil
 		if err == nil && isBoundTo(c.LocalAddr(), addr) {
 			return c, nil
@@ -122,7 +121,7 @@ func (i *inherited) ListenPacket(addr string) (net.PacketConn, error) {
 	return i.machine.ListenPacket(addr)
 }
 
-// isBoundTo says whether a socket is where it would be if it was opened at addr. Port 0 is any port.
+// isBoundTo reports whether a socket's bound address matches the listen address addr. Port 0 matches any port.
 func isBoundTo(bound net.Addr, addr string) bool {
 	have, err := netip.ParseAddrPort(bound.String())
 	want, err2 := net.ResolveTCPAddr("tcp", addr)
@@ -135,10 +134,10 @@ func isBoundTo(bound net.Addr, addr string) bool {
 	return same && (want.Port == 0 || want.Port == int(have.Port()))
 }
 
-// lookup is a resolver of host names.
+// hostResolver resolves a host name to IP addresses.
 type lookup func(ctx context.Context, host string) ([]netip.Addr, error)
 
-// resolve turns host:port into addresses. IP addresses are taken as they are, so that nothing is asked.
+// resolve converts host:port to addresses. An IP literal needs no DNS lookup.
 func (l lookup) resolve(ctx context.Context, hostPort string) ([]netip.AddrPort, error) {
 	if a, err := netip.ParseAddrPort(hostPort); err == nil {
 		return []netip.AddrPort{unmap(a)}, nil

@@ -11,25 +11,24 @@ import (
 	"sync"
 )
 
-// A sealed packet: version, the sender's salt, a counter, then AES-256-GCM over the content with the
-// version and the salt as additional data. Each process draws a salt and seals with a key of its own made
-// from it, counting nonces: no nonce is ever used twice, however many nodes send for however long, which
-// random nonces under one shared key could not promise.
+// A sealed packet consists of the version, the sender's salt, a counter and the AES-256-GCM ciphertext, with the
+// version and salt as additional data. Each process derives its own key from a random salt and uses the counter as the
+// nonce. A nonce is therefore never reused with a key, however many nodes send for however long. Random nonces under
+// one shared key could not guarantee that.
 const (
 	packetVersion  = 1
 	saltSize       = 16
 	counterSize    = 8
 	packetHead     = 1 + saltSize + counterSize
-	packetOverhead = packetHead + 16 // the tag
+	packetOverhead = packetHead + 16 // plus the GCM tag
 )
 
-// openers is how many senders' keys are kept at hand.
+// maxCachedCiphers is the number of sender keys that are cached.
 const openers = 256
 
-var errSealed = errors.New("the packet is of another secret")
+var errSealed = errors.New("packet failed authentication")
 
-// packetSeal seals what this process sends and opens what others sealed with the same secret, or with the
-// old one.
+// packetSealer encrypts outgoing UDP packets, and decrypts incoming ones with the current or the old secret.
 type packetSeal struct {
 	keys *Keys
 
@@ -37,7 +36,7 @@ type packetSeal struct {
 	salt    [saltSize]byte
 	counter uint64
 	own     cipher.AEAD
-	known   map[[saltSize]byte]cipher.AEAD // of senders that have proved themselves
+	known   map[[saltSize]byte]cipher.AEAD // ciphers of authenticated senders, by salt
 }
 
 func newPacketSeal(keys *Keys) *packetSeal {
@@ -50,15 +49,15 @@ func newPacketSeal(keys *Keys) *packetSeal {
 func packetCipher(set *keySet, salt [saltSize]byte) cipher.AEAD {
 	key, err := hkdf.Key(sha256.New, set.packet, salt[:], "cohort packet sender", 32)
 	if err != nil {
-		panic("cluster: HKDF refused 32 bytes: " + err.Error())
+		panic("cluster: derive key with HKDF: " + err.Error())
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		panic("cluster: AES refused a 32 byte key: " + err.Error())
+		panic("cluster: create AES cipher: " + err.Error())
 	}
 	aead, err := cipher.NewGCM(block)
 	if err != nil {
-		panic("cluster: GCM refused AES: " + err.Error())
+		panic("cluster: create GCM cipher: " + err.Error())
 	}
 	return aead
 }
@@ -78,8 +77,8 @@ func (s *packetSeal) seal(dst, content []byte) []byte {
 	return s.own.Seal(dst, nonce[:], content, dst[start:start+1+saltSize])
 }
 
-// open returns the content of a sealed packet in new memory. A packet may come twice: memberlist numbers
-// what matters, and announcements carry a sequence of their own.
+// open authenticates and decrypts a packet into a new buffer. Replays are not detected here: memberlist messages and
+// announcements carry their own sequence numbers.
 func (s *packetSeal) open(packet []byte) ([]byte, error) {
 	if len(packet) < packetOverhead || packet[0] != packetVersion {
 		return nil, errSealed
@@ -107,7 +106,7 @@ func (s *packetSeal) open(packet []byte) ([]byte, error) {
 	return nil, errSealed
 }
 
-// remember keeps a sender's key, at the cost of some other sender when there are too many.
+// cacheCipher caches a sender's cipher, evicting an arbitrary one if the cache is full.
 func (s *packetSeal) remember(salt [saltSize]byte, aead cipher.AEAD) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

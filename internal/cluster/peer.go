@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// Peer is a connection to one node for a program that has the secret and is no member itself.
+// PeerClient is a frame connection to one node, for a program that has the cluster secret but is not a member.
 type Peer struct {
 	up       *caller
 	id       string
@@ -14,7 +14,7 @@ type Peer struct {
 	wg       sync.WaitGroup
 }
 
-// DialPeer connects to a node. The other end sees id, which must be a uuid, as the caller's.
+// DialPeer connects to the node at addr. id must be a UUID; the node's handlers see it as the caller's ID.
 func DialPeer(ctx context.Context, addr string, keys *Keys, id string) (*Peer, error) {
 	return dialPeer(ctx, machine{}, addr, keys, id)
 }
@@ -27,7 +27,7 @@ func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id 
 	d := dialler{net: network, tls: tls, cluster: func() string { return "" }}
 	conn, err := d.dial(ctx, addr, kindFrames, "")
 	if err != nil {
-		return nil, fmt.Errorf("connect to a node: %w", err)
+		return nil, fmt.Errorf("connect to node: %w", err)
 	}
 	return newPeer(conn), nil
 }
@@ -40,10 +40,10 @@ func newPeer(conn *peerConn) *Peer {
 	return p
 }
 
-// ID is the id of the node that answers.
+// ID returns the ID of the remote node.
 func (p *Peer) ID() string { return p.id }
 
-// Call asks the node, as Cluster.Call does. It may be called from many goroutines.
+// Call sends a request to the node, like Cluster.Call. It is safe for concurrent use.
 func (p *Peer) Call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
 	if len(payload) > LongestFrame {
 		return nil, ErrTooLong
@@ -51,7 +51,7 @@ func (p *Peer) Call(ctx context.Context, kind FrameKind, payload []byte) ([]byte
 	return p.up.call(ctx, kind, payload)
 }
 
-// Close ends the connection; calls that wait get ErrLost.
+// Close closes the connection. Pending calls return ErrConnectionLost.
 func (p *Peer) Close() error {
 	p.up.fail(ErrLost)
 	p.wg.Wait()

@@ -9,19 +9,21 @@ import (
 	"time"
 )
 
-// A plain request is for a process that has no part in the cluster and no TLS: 'T', length in two bytes,
-// payload; the answer is length and payload. What it says must prove itself, as anybody can send one.
+// A plain request is for a process that is not a member and does not use TLS. It consists of the byte 'T', a two-byte
+// length and the payload; the reply is a length and a payload. Any client can send one, so the payload must
+// authenticate itself.
 
-// LongestPlain bounds a plain request and its answer.
+// MaxPlainPayload is the maximum payload of a plain request or reply, in bytes.
 const LongestPlain = 4096
 
-var errPlain = errors.New("the plain message is too long")
+var errPlain = errors.New("plain message exceeds the maximum size")
 
-// HandlePlain says who answers plain requests; nil closes the connection without an answer. Call it before
-// Run. The handler must not wait for long: with handshakes it shares 256 places and 5 seconds.
+// HandlePlain registers the handler for plain requests. It must be called before Run. If h returns nil, the connection
+// is closed without a reply. h must return quickly, because plain requests share the 256 slots and the 5-second timeout
+// of handshakes.
 func (c *Cluster) HandlePlain(h func(payload []byte) (answer []byte)) { c.plain = h }
 
-// servePlain reads one request, answers it, and leaves the rest to the caller.
+// servePlain reads one plain request and writes the reply. The caller closes the connection.
 func (c *Cluster) servePlain(conn io.ReadWriter) {
 	payload, err := readPlain(conn)
 	if err != nil || c.plain == nil {
@@ -34,11 +36,11 @@ func (c *Cluster) servePlain(conn io.ReadWriter) {
 		return
 	}
 	c.counters.plain.Add(1)
-	_, _ = conn.Write(appendPlain(nil, answer)) // whoever asked asks again
+	_, _ = conn.Write(appendPlain(nil, answer)) // on failure the client retries
 }
 
-// SendPlain sends one plain request over a connection of its own and returns the answer. Without a deadline
-// in ctx it gives up after 5 seconds.
+// SendPlain sends one plain request on a new connection and returns the reply. It times out after 5 seconds, or earlier
+// if ctx is done.
 func SendPlain(ctx context.Context, addr string, payload []byte) ([]byte, error) {
 	answer, err := sendPlain(ctx, machine{}, addr, payload)
 	if err != nil {

@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-// mostPending is how many connections may be in their handshake at once.
+// maxPendingHandshakes limits the number of concurrent incoming handshakes.
 const mostPending = 256
 
-// First bytes of a connection.
+// The first byte of a connection selects its protocol.
 const (
 	firstTLS   = 0x16 // a TLS handshake record, RFC 8446, 5.1
 	firstPlain = 'T'
 )
 
-// acceptAll takes connections until the listener is closed. Nothing a connection does keeps it from the
-// next: each is greeted in a goroutine of its own.
+// acceptLoop accepts connections until the listener is closed. Each handshake runs in its own goroutine, so a slow
+// client cannot block the others.
 func (c *Cluster) acceptAll() {
 	for {
 		raw, err := c.tcp.Accept()
@@ -26,8 +26,8 @@ func (c *Cluster) acceptAll() {
 			if errors.Is(err, net.ErrClosed) || c.life.Err() != nil {
 				return
 			}
-			c.log.Warn("connection not accepted", "err", err)
-			if !c.pause(100 * time.Millisecond) { // out of files: others may close some
+			c.log.Warn("failed to accept a connection on the cluster port", "err", err)
+			if !c.pause(100 * time.Millisecond) { // probably out of file descriptors; wait for some to be closed
 				return
 			}
 			continue
@@ -42,7 +42,7 @@ func (c *Cluster) acceptAll() {
 	}
 }
 
-// welcome finds out what a new connection is and hands it to whoever takes its kind.
+// handleConn performs the handshake on a new connection and passes it to the handler for its kind.
 func (c *Cluster) welcome(raw *heldConn) {
 	place, evicted := c.waiting.enter(raw)
 	if evicted {
@@ -92,8 +92,8 @@ func (c *Cluster) greetBack(raw *heldConn) (*peerConn, func(*peerConn)) {
 	return p, c.answerHello(p, h)
 }
 
-// isBroken tells a connection that ended in its handshake, as those of a node that stood still do, from one
-// whose other end has another secret.
+// isConnectionError reports whether a handshake failed because the connection broke or timed out, as happens with a
+// paused node, and not because the peer has a different secret.
 func isBroken(err error) bool {
 	if t, ok := errors.AsType[net.Error](err); ok && t.Timeout() {
 		return true
@@ -102,7 +102,7 @@ func isBroken(err error) bool {
 	return ok && op.Op != "remote error" || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
 }
 
-// answerHello says who takes the connection, and tells the other end; nil if nobody does.
+// replyToHello accepts or rejects a hello. It returns the handler for the connection, or nil if it was rejected.
 func (c *Cluster) answerHello(p *peerConn, h hello) func(*peerConn) {
 	take := c.taker(h.kind)
 	answer := []byte{helloWelcome}
@@ -121,7 +121,7 @@ func (c *Cluster) answerHello(p *peerConn, h hello) func(*peerConn) {
 	return take
 }
 
-// taker is who takes connections of a kind.
+// connHandler returns the handler for a connection kind, or nil.
 func (c *Cluster) taker(kind byte) func(*peerConn) {
 	switch kind {
 	case kindMemberlist:
@@ -137,8 +137,8 @@ func (c *Cluster) taker(kind byte) func(*peerConn) {
 	return nil
 }
 
-// readPackets opens what arrives over UDP and gives it to memberlist, until the socket is closed. What does
-// not open is dropped and counted here: memberlist would write a line for each.
+// readPackets decrypts incoming UDP packets and passes them to memberlist until the socket is closed. Packets that fail
+// authentication are dropped and counted here, because memberlist would log each one.
 func (c *Cluster) readPackets() {
 	buf := make([]byte, 64<<10)
 	for {
@@ -147,7 +147,7 @@ func (c *Cluster) readPackets() {
 			if errors.Is(err, net.ErrClosed) || c.life.Err() != nil {
 				return
 			}
-			if !c.pause(10 * time.Millisecond) { // an ICMP answer to something sent, for one
+			if !c.pause(10 * time.Millisecond) { // for example, an ICMP error caused by an earlier send
 				return
 			}
 			continue
@@ -164,7 +164,7 @@ func (c *Cluster) readPackets() {
 	}
 }
 
-// pause waits; false when the node goes down meanwhile.
+// sleep waits for d. It returns false if the node shuts down first.
 func (c *Cluster) pause(d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

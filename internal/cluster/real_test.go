@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These tests use real sockets on loopback, and poll with a deadline where others act.
+// These tests use real loopback sockets, so they poll with a deadline for asynchronous events.
 
-// realNode runs a node on a free port of loopback.
+// realNode runs a node on a free loopback port.
 func realNode(t testing.TB, id *Identity, keys *Keys, join ...string) *Cluster {
 	t.Helper()
 	cfg := Config{Name: "test", Node: "real", Bind: "127.0.0.1:0", Join: join}
@@ -49,12 +49,12 @@ func realNode(t testing.TB, id *Identity, keys *Keys, join ...string) *Cluster {
 	return c
 }
 
-// poll waits for something that others do in real time.
+// poll waits in real time for a condition.
 func poll(t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	for until := time.Now().Add(10 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(until) {
-			t.Fatalf("not within 10s: %s", what)
+			t.Fatalf("timed out after 10s waiting until %s", what)
 		}
 	}
 }
@@ -84,7 +84,7 @@ func TestSilentClientsBlockNobody(t *testing.T) {
 	for range 40 {
 		connect(t, a)
 	}
-	poll(t, "the silent ones wait", func() bool { return a.Stats().Pending == 40 })
+	poll(t, "the idle connections are pending", func() bool { return a.Stats().Pending == 40 })
 	start := time.Now()
 	b := realNode(t, NewIdentity("", 1), testKeys(), a.Self().Addr)
 	poll(t, "both are members", func() bool { return countAlive(a) == 2 && countAlive(b) == 2 })
@@ -94,24 +94,24 @@ func TestSilentClientsBlockNobody(t *testing.T) {
 		t.Errorf("Call = %q, %v", got, err)
 	}
 	if d := time.Since(start); d > handshakeTime {
-		t.Errorf("it took %s, so the silent ones were waited for", d)
+		t.Errorf("joining took %s, so idle connections blocked it", d)
 	}
 }
 
 func TestTooManyPending(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	first := connect(t, a)
-	poll(t, "the first waits", func() bool { return a.Stats().Pending == 1 })
+	poll(t, "the first connection is pending", func() bool { return a.Stats().Pending == 1 })
 	for range mostPending + 20 {
 		connect(t, a)
 	}
-	poll(t, "some had to go", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == mostPending })
+	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == mostPending })
 	if _, err := first.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("Read on the connection that waited longest: %v, want it closed", err)
 	}
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
-		t.Fatalf("DialPeer beside %d silent ones: %v", mostPending, err)
+		t.Fatalf("DialPeer with %d idle connections: %v", mostPending, err)
 	}
 	p.Close()
 }
@@ -123,7 +123,7 @@ func TestOtherSecretOnRealSockets(t *testing.T) {
 	if _, err := DialPeer(ctx, a.Self().Addr, otherKeys(), newUUID()); !errors.Is(err, ErrSecret) {
 		t.Errorf("DialPeer with another secret: %v, want ErrSecret", err)
 	}
-	poll(t, "it is counted", func() bool { return a.Stats().HandshakesFailed == 1 })
+	poll(t, "the failed handshake is counted", func() bool { return a.Stats().HandshakesFailed == 1 })
 
 	conn, err := net.Dial("udp", a.Self().Addr)
 	if err != nil {
@@ -139,7 +139,7 @@ func TestOtherSecretOnRealSockets(t *testing.T) {
 	poll(t, "packets are counted", func() bool { return a.Stats().PacketsRefused == 4 })
 }
 
-// A dialler that accepts any certificate learns only then that its own was not taken.
+// A client that skips certificate verification is still rejected by the server.
 func TestListenerChecksTheDialler(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	d := dialler{net: machine{}, cluster: func() string { return "" }}
@@ -175,11 +175,11 @@ func TestHostileBytes(t *testing.T) {
 				t.Fatalf("the connection stays open")
 			}
 			if len(got) > 20 {
-				t.Errorf("it answered %q", got)
+				t.Errorf("server replied %q", got)
 			}
 		})
 	}
-	poll(t, "nobody is pending", func() bool { return a.Stats().Pending == 0 })
+	poll(t, "no handshake is pending", func() bool { return a.Stats().Pending == 0 })
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
 		t.Fatal(err)
@@ -190,7 +190,7 @@ func TestHostileBytes(t *testing.T) {
 	}
 }
 
-// Whoever has the secret and sends nonsense inside loses its connection and nothing else happens.
+// An authenticated peer that sends garbage loses its connection and causes no other harm.
 func TestHostileMember(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	tls, err := testKeys().tlsConfig(newUUID())
@@ -214,7 +214,7 @@ func TestHostileMember(t *testing.T) {
 		conn.Close()
 	}
 	if _, err := d.dial(t.Context(), a.Self().Addr, 'z', ""); !errors.Is(err, errNobody) {
-		t.Errorf("dial of a kind nobody takes: %v, want errNobody", err)
+		t.Errorf("dial of an unknown kind: %v, want errUnknownConnKind", err)
 	}
 	if n := countAlive(a); n != 1 {
 		t.Errorf("%d members alive, want 1", n)
@@ -227,13 +227,13 @@ func TestPlain(t *testing.T) {
 		t.Errorf("SendPlain = %q, %v", got, err)
 	}
 	if got, err := SendPlain(t.Context(), a.Self().Addr, []byte("silence")); err == nil {
-		t.Errorf("SendPlain without an answer = %q, want an error", got)
+		t.Errorf("SendPlain without a reply = %q, want an error", got)
 	}
 	if _, err := SendPlain(t.Context(), a.Self().Addr, make([]byte, LongestPlain+1)); err == nil {
-		t.Error("SendPlain of too much: want an error")
+		t.Error("SendPlain with an oversized payload: want an error")
 	}
 	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 1 {
-		t.Errorf("Stats = %+v, want 1 answered, 1 refused", s)
+		t.Errorf("Stats = %+v, want 1 served, 1 refused", s)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -243,7 +243,7 @@ func TestPlain(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := SendPlain(ctx, l.Addr().String(), []byte("x")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("SendPlain to nobody = %v, want the deadline", err)
+		t.Errorf("SendPlain to an unresponsive server = %v, want the deadline", err)
 	}
 }
 
@@ -269,7 +269,7 @@ func TestPortIsTaken(t *testing.T) {
 	l.Close()
 }
 
-// Both ends give up what nobody confirms, also where a listener was taken over from an earlier program.
+// Both ends set TCP_USER_TIMEOUT, even if the listener was inherited in an upgrade.
 func TestConnectionsEndWithTheirMachine(t *testing.T) {
 	l, err := machine{}.Listen("127.0.0.1:0")
 	if err != nil {
@@ -302,7 +302,7 @@ func TestConnectionsEndWithTheirMachine(t *testing.T) {
 		}
 		_ = raw.Control(func(fd uintptr) {
 			if ms, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); ms != 10_000 {
-				t.Errorf("%s: given up after %d ms, %v; want 10,000", end, ms, err)
+				t.Errorf("%s: TCP_USER_TIMEOUT = %d ms, %v; want 10,000", end, ms, err)
 			}
 		})
 	}

@@ -22,12 +22,12 @@ func TestCopiedIdentityIsRefused(t *testing.T) {
 		err := clone.Run(context.Background(), func() { ready = true })
 		var found *CloneError
 		if !errors.As(err, &found) || found.Addr != "10.0.0.3:7400" || found.Boot != nodes[2].id.Boot() {
-			t.Fatalf("Run of the copy = %v, want a CloneError about n3", err)
+			t.Fatalf("Run of the copy = %v, want a DuplicateIdentityError about n3", err)
 		}
 		if ready {
-			t.Error("the copy was ready for a moment")
+			t.Error("the copy became ready")
 		}
-		w.eventually(2*time.Second, "all talk to n3 again", func() bool {
+		w.eventually(2*time.Second, "peers use the original n3 again", func() bool {
 			addr, _ := nodes[0].Address(nodes[2].id.ID)
 			return addr == "10.0.0.3:7400" && living(nodes[0]) == "n1 n2 n3"
 		})
@@ -52,15 +52,15 @@ func TestCopiedIdentitiesMeetLater(t *testing.T) {
 			t.Fatal("the copy still runs")
 		}
 		if found := new(CloneError); !errors.As(clone.err, &found) {
-			t.Errorf("Run of the copy = %v, want a CloneError", clone.err)
+			t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", clone.err)
 		}
 		w.wantAlive(5*time.Second, "n1 n3", first, old)
 	})
 }
 
-// An image of last week that is started: as an old copy beside the node, or in its place.
+// A node starts from an old disk image, either alongside the original or in its place.
 func TestOldDataIsRefused(t *testing.T) {
-	for name, alive := range map[string]bool{"beside its node": true, "in the place of its node": false} {
+	for name, alive := range map[string]bool{"original is running": true, "original is dead": false} {
 		for about, counter := range map[string]uint32{"older": 4, "just as old": 7} {
 			t.Run(name+", "+about, func(t *testing.T) {
 				bubble(t, func(w *world) {
@@ -71,7 +71,7 @@ func TestOldDataIsRefused(t *testing.T) {
 					time.Sleep(settling)
 					if !alive {
 						node.kill()
-						failed := w.node(3, as(identityBoot(3, 8))).run() // which is why somebody goes back to an image
+						failed := w.node(3, as(identityBoot(3, 8))).run() // a failed start, the usual reason to restore an image
 						time.Sleep(5 * time.Second)
 						failed.kill()
 						time.Sleep(3 * time.Second)
@@ -80,13 +80,13 @@ func TestOldDataIsRefused(t *testing.T) {
 					old.Random++
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					defer cancel()
-					err := w.node(4, as(old)).Run(ctx, func() { t.Error("it was ready") })
+					err := w.node(4, as(old)).Run(ctx, func() { t.Error("the outdated node became ready") })
 					past, clone := new(PastError), new(CloneError)
 					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.Known != 7) {
 						t.Errorf("Run with old data = %v", err)
 					}
 					if want := fmt.Sprintf("boot = %d\n", counter-1); !alive && !strings.Contains(old.text(), want) {
-						t.Errorf("the next try knows %q, want %q again", old.text(), want)
+						t.Errorf("identity file = %q, want it to keep %q", old.text(), want)
 					}
 					if !alive {
 						node = w.node(3, as(identityBoot(3, 9))).run()
@@ -108,7 +108,7 @@ func TestOtherClusterIsRefused(t *testing.T) {
 		err := stranger.Run(context.Background(), func() {})
 		var foreign *ForeignError
 		if !errors.As(err, &foreign) || foreign.Ours != "red" || foreign.Theirs != "blue" {
-			t.Fatalf("Run = %v, want a ForeignError", err)
+			t.Fatalf("Run = %v, want a ForeignClusterError", err)
 		}
 		w.wantAlive(0, "n1 n2", nodes...)
 		if n := len(nodes[0].Members()) + len(nodes[1].Members()); n != 4 {
@@ -122,7 +122,7 @@ func TestOtherClusterIsRefused(t *testing.T) {
 	})
 }
 
-// A service manager starts a copy again and again. It must not look newer than its original by that.
+// A service manager keeps restarting a copy. That must not make the copy appear newer than the original.
 func TestCopyThatIsStartedAgain(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.start(2)
@@ -143,19 +143,20 @@ func TestCopyThatIsStartedAgain(t *testing.T) {
 		}
 		for range 6 {
 			if clone := new(CloneError); !errors.As(try(), &clone) {
-				w.t.Error("the copy is not refused for its original")
+				w.t.Error("the copy was not rejected as a duplicate")
 			}
 			time.Sleep(time.Second)
 		}
 		node.kill()
 		time.Sleep(10 * time.Second)
 		if past := new(PastError); !errors.As(try(), &past) {
-			w.t.Error("it passes for the original")
+			w.t.Error("the copy was not rejected as outdated")
 		}
 	})
 }
 
-// Nor does old data vote or agree to anything before it is refused.
+// A node with an outdated data directory accepts no raft stream before it is rejected, so it cannot vote or acknowledge
+// entries.
 func TestOldDataHasNoVote(t *testing.T) {
 	bubble(t, func(w *world) {
 		first := w.start(2)[0]
@@ -169,7 +170,7 @@ func TestOldDataHasNoVote(t *testing.T) {
 		heard := old.Streams('c')
 		go func() {
 			if c, err := heard.Accept(); err == nil {
-				w.t.Errorf("it took a stream of %v", c.RemoteAddr())
+				w.t.Errorf("the outdated node accepted a stream from %v", c.RemoteAddr())
 			}
 		}()
 		old.run()
@@ -189,7 +190,7 @@ func TestOldDataHasNoVote(t *testing.T) {
 	})
 }
 
-// A copy that is refused leaves nothing behind that its original would be judged by.
+// A rejected copy must not cause the original to be rejected when it restarts.
 func TestOriginalStartsAfterItsCopy(t *testing.T) {
 	bubble(t, func(w *world) {
 		first := w.start(2)[0]
@@ -199,7 +200,7 @@ func TestOriginalStartsAfterItsCopy(t *testing.T) {
 		for next := uint32(7); next < 12; next++ {
 			clone := new(CloneError)
 			if err := w.node(int(next), as(identityBoot(3, next))).Run(context.Background(), func() { t.Error("the copy was ready") }); !errors.As(err, &clone) {
-				t.Errorf("Run of the copy = %v, want a CloneError", err)
+				t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", err)
 			}
 			time.Sleep(time.Second)
 		}
@@ -208,11 +209,11 @@ func TestOriginalStartsAfterItsCopy(t *testing.T) {
 		again.Random++
 		node = w.node(3, as(again)).run()
 		time.Sleep(10 * time.Second)
-		w.wantAlive(0, "n1 n2 n3", node, first) // who was refused still counts itself
+		w.wantAlive(0, "n1 n2 n3", node, first) // a rejected node would still list itself, so check a peer too
 	})
 }
 
-// A cluster of one that was recovered: what comes back of the old one does not end it.
+// A recovered single-node cluster keeps running when nodes of the old cluster reappear.
 func TestOtherClusterDoesNotEndAWholeOne(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.node(1, of("old")).run()
@@ -228,7 +229,7 @@ func TestOtherClusterDoesNotEndAWholeOne(t *testing.T) {
 	})
 }
 
-// Two clusters that only gossip can bring together, through a node that knows both.
+// Two clusters must not merge through gossip from a node that joins both.
 func TestOtherClusterIsNotGossipedIn(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.seed = []string{"10.0.0.1:7400"}
@@ -259,10 +260,10 @@ func TestOtherSecretIsRefused(t *testing.T) {
 		}
 		refused := stranger.Unjoined()
 		if len(refused) == 0 || !errors.Is(refused[0].Err, ErrSecret) {
-			t.Errorf("Unjoined = %v, want the others and their other secret", refused)
+			t.Errorf("JoinFailures = %v, want a secret mismatch", refused)
 		}
 		if all := nodes[0].Unjoined(); slices.ContainsFunc(all, func(u Unjoined) bool { return u.Addr == nodes[1].Self().Addr }) {
-			t.Errorf("Unjoined = %v, and a member that lives is among them", all)
+			t.Errorf("JoinFailures = %v, which includes a live member", all)
 		}
 	})
 }
@@ -288,7 +289,7 @@ func TestSecretIsChanged(t *testing.T) {
 	})
 }
 
-// logged is what the nodes of a test say, a line a record.
+// logRecorder collects the log lines of a test's nodes.
 type logged struct {
 	mu    sync.Mutex
 	lines []string
@@ -312,7 +313,7 @@ func (l *logged) count(what string) (n int) {
 	return n
 }
 
-// hear makes all nodes that are made from now on write to what it returns.
+// recordLogs makes all nodes created from now on log to the returned recorder.
 func (w *world) hear() *logged {
 	l := &logged{}
 	w.log = slog.New(slog.NewTextHandler(l, nil))
@@ -326,8 +327,8 @@ func TestTwoNodesOfOneNameAreToldOfOnce(t *testing.T) {
 		w.node(2, called("twin")).run()
 		w.node(3, called("twin")).run()
 		time.Sleep(time.Minute)
-		if n := said.count("two nodes go by one name"); n != 3 {
-			t.Errorf("told %d times, want once on each of three nodes", n)
+		if n := said.count("duplicate node name"); n != 3 {
+			t.Errorf("logged %d times, want once on each of three nodes", n)
 		}
 	})
 }
@@ -350,13 +351,13 @@ func TestOnlyStrangersAreCalledStrangers(t *testing.T) {
 			c.Close()
 		}
 		time.Sleep(time.Minute)
-		if c := said.count("strangers"); c != 0 || n.Stats().HandshakesFailed != 2 {
-			t.Errorf("connections that broke: told %d times and counted %d, want 0 and 2", c, n.Stats().HandshakesFailed)
+		if c := said.count("unauthenticated traffic"); c != 0 || n.Stats().HandshakesFailed != 2 {
+			t.Errorf("connections that broke: logged %d times and counted %d, want 0 and 2", c, n.Stats().HandshakesFailed)
 		}
 		w.node(2, with(otherKeys())).run()
 		time.Sleep(time.Minute)
-		if said.count("strangers") == 0 {
-			t.Error("nobody was told of a node with another secret")
+		if said.count("unauthenticated traffic") == 0 {
+			t.Error("no warning about a node with a different secret")
 		}
 	})
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// upgrade ends a node's program, and after a while another goes on as the same boot.
+// upgrade simulates an in-place upgrade: it stops the node and, after gap, resumes the same incarnation.
 func (n *testNode) upgrade(gap time.Duration) *testNode { return n.next(gap).run() }
 
-// next is the program that is to go on.
+// prepareUpgrade stops the node and returns its successor, which is not yet running.
 func (n *testNode) next(gap time.Duration) *testNode {
 	n.w.t.Helper()
 	var peers []string
@@ -34,7 +34,7 @@ func (n *testNode) next(gap time.Duration) *testNode {
 	return next
 }
 
-// Others do not notice a short gap, and see the same boot come back after a longer one.
+// Peers do not notice a short upgrade. After a long one, they see the same incarnation return.
 func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 	for name, tt := range map[string]struct {
 		gap     time.Duration
@@ -62,7 +62,7 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 					}
 				}()
 				for i := range 3 {
-					two.SetMeta(func(m *Meta) { m.HTTP = strings.Repeat("x", i+1) }) // it is known in several versions
+					two.SetMeta(func(m *Meta) { m.HTTP = strings.Repeat("x", i+1) }) // raise memberlist's incarnation number for the node
 					time.Sleep(2 * time.Second)
 					two = two.upgrade(tt.gap)
 					w.eventually(2*time.Second, "all know each other again", func() bool {
@@ -74,18 +74,18 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 				close(stop)
 				<-watched
 				if (lost > 0) != tt.noticed {
-					t.Errorf("another node missed it %d times, want that %t", lost, tt.noticed)
+					t.Errorf("peer saw the node as dead %d times, want any: %t", lost, tt.noticed)
 				}
 				for _, m := range one.Members() {
 					if m.ID == two.id.ID && m.Boot != two.id.Boot() {
-						t.Errorf("it came back as boot %x, want %x", m.Boot, two.id.Boot())
+						t.Errorf("node returned as incarnation %x, want %x", m.Boot, two.id.Boot())
 					}
 				}
 				if n := len(one.Members()); n != 3 {
 					t.Errorf("%d members, want 3", n)
 				}
 				two.SetMeta(func(m *Meta) { m.Draining = true })
-				w.eventually(5*time.Second, "what the new program says is heard", func() bool {
+				w.eventually(5*time.Second, "metadata from the new binary arrives", func() bool {
 					for _, m := range one.Members() {
 						if m.ID == two.id.ID {
 							return m.Meta.Draining
@@ -98,23 +98,23 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 	}
 }
 
-// The new program is ready when the first of the others answers, however many are silent.
+// After an upgrade the node is ready when the first peer replies, even if others are unreachable.
 func TestResumeWaitsForOneOnly(t *testing.T) {
 	bubble(t, func(w *world) {
 		all := w.start(3)
 		w.wantAlive(10*time.Second, "n1 n2 n3", all...)
-		w.net.Isolate("n3") // it takes no connection and refuses none
+		w.net.Isolate("n3") // connections to n3 hang
 		began := time.Now()
 		next := all[1].upgrade(0)
-		w.eventually(time.Second, "the other is there", func() bool { return living(next) != "n2" })
+		w.eventually(time.Second, "a peer is found", func() bool { return living(next) != "n2" })
 		if took := time.Since(began); took > 500*time.Millisecond {
-			t.Errorf("it took %v to find the one that answers", took)
+			t.Errorf("finding the reachable peer took %v", took)
 		}
 		w.net.Heal()
 	})
 }
 
-// Nor does it ask a name server for those that it knows.
+// After an upgrade the node joins its known peers without DNS lookups.
 func TestResumeAsksNoNames(t *testing.T) {
 	bubble(t, func(w *world) {
 		all := w.start(3)
@@ -169,7 +169,7 @@ func TestInherit(t *testing.T) {
 		t.Errorf("bound to %v and %v, want %v", l.Addr(), p.LocalAddr(), addr)
 	}
 	if _, err := net.Listen("tcp", addr); err == nil {
-		t.Error("nothing listens")
+		t.Error("the inherited socket is not listening")
 	}
 	l.Close()
 	p.Close()
@@ -181,11 +181,11 @@ func TestInherit(t *testing.T) {
 	}
 	defer other.Close()
 	if !strings.HasPrefix(other.Addr().String(), "127.0.0.2:") {
-		t.Errorf("bound to %v, want the address that was asked for", other.Addr())
+		t.Errorf("bound to %v, want the requested address", other.Addr())
 	}
 	again, err := net.Listen("tcp", addr)
 	if err != nil {
-		t.Errorf("the socket that did not fit is still open: %v", err)
+		t.Errorf("the unused inherited socket is still open: %v", err)
 	} else {
 		again.Close()
 	}
@@ -226,14 +226,14 @@ func TestResumeIdentity(t *testing.T) {
 		t.Errorf("%+v, want the same as %+v", second, first)
 	}
 	if _, err := OpenIdentity(dir); err == nil {
-		t.Error("the directory is free")
+		t.Error("the directory is not locked")
 	}
 	elsewhere, err := OpenIdentity(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer elsewhere.Close()
-	open, err := os.Open(filepath.Join(dir, lockFile)) // locked by somebody else, for all it knows
+	open, err := os.Open(filepath.Join(dir, lockFile)) // a separate open file, which does not hold the lock
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,7 +250,7 @@ func TestResumeIdentity(t *testing.T) {
 		"no lock":                  {nil, first.ID, first.Boot()},
 	} {
 		if i, err := ResumeIdentity(dir, try.lock, try.id, try.boot); err == nil {
-			t.Errorf("%s: went on as %+v", name, i)
+			t.Errorf("%s: resumed as %+v", name, i)
 		}
 	}
 }
@@ -264,7 +264,7 @@ func TestResumeKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		if fresh, err := DeriveKeys(secret, old, name); err != nil || string(k.Derive("x")) != string(fresh.Derive("x")) || string(k.DeriveOld("x")) != string(fresh.DeriveOld("x")) {
-			t.Errorf("the keys of %q, %q in %q are not those that are derived (%v)", secret, old, name, err)
+			t.Errorf("the keys of %q, %q in %q differ from those of DeriveKeys (%v)", secret, old, name, err)
 		}
 	}
 	at("a secret that was derived before, long enough", "", "test")

@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// Handler answers frames of one kind. It owns the payload; the answer is copied before anything else
-// happens to it. The context ends when the caller's deadline has passed, the connection is lost, the node
-// goes down, or the handler returns. An error reaches the caller as a RemoteError with its text.
+// Handler serves frames of one kind. It owns the payload, and its reply is copied before use. ctx is canceled when the
+// caller's deadline passes, the connection is lost, the node shuts down, or the handler returns. An error reaches the
+// caller as a RemoteError with the same text.
 type Handler func(ctx context.Context, from string, payload []byte) ([]byte, error)
 
-// Bounds of what one connection may keep busy.
+// Resource limits for one connection.
 const (
-	mostWorkers = 1024            // handlers at a time; further frames wait on the wire
-	idleWorkers = 64              // of which so many stay for the next frame
-	longestCall = 1 * time.Minute // for callers without a deadline
+	mostWorkers = 1024            // concurrent handlers; further frames stay unread
+	idleWorkers = 64              // workers kept for later frames
+	longestCall = 1 * time.Minute // applies if the caller has no deadline
 )
 
-// server is the answering end of a frame connection.
+// frameServer is the server side of a frame connection.
 type server struct {
 	*wire
 	from     string
-	ctx      context.Context // ends with the connection
+	ctx      context.Context // canceled when the connection closes
 	handlers *[256]Handler
-	work     chan frame // to an idle worker
+	work     chan frame // passes a frame to an idle worker
 	workers  atomic.Int32
 	idle     atomic.Int32
 	wg       sync.WaitGroup
 }
 
-// serveFrames answers a connection's frames until it is over, and returns when its handlers have.
+// serveFrames serves a frame connection until it closes, and then waits for its handlers.
 func (c *Cluster) serveFrames(p *peerConn) {
 	ctx, cancel := context.WithCancel(c.life)
 	s := &server{wire: newWire(p, &c.counters), from: p.id, ctx: ctx, handlers: &c.handlers, work: make(chan frame)}
@@ -53,7 +53,7 @@ func (s *server) read() {
 		s.counters.framesIn.Add(1)
 		switch f.what {
 		case framePing:
-			_, _ = s.put(&frame{what: framePong}) // no room: then other answers are on their way
+			_, _ = s.put(&frame{what: framePong}) // if the buffer is full, the queued replies prove liveness instead
 		case frameRequest, frameSend:
 			if !s.dispatch(f) {
 				return
@@ -62,14 +62,14 @@ func (s *server) read() {
 	}
 }
 
-// dispatch gives a frame to a worker; false when the connection is over.
+// dispatch passes a frame to a worker. It returns false if the connection has closed.
 func (s *server) dispatch(f frame) bool {
 	select {
 	case s.work <- f:
 		return true
 	default:
 	}
-	if s.workers.Load() < mostWorkers { // only this goroutine adds to it
+	if s.workers.Load() < mostWorkers { // only this goroutine increments workers
 		s.workers.Add(1)
 		s.wg.Go(func() { s.run(f) })
 		return true
@@ -82,7 +82,7 @@ func (s *server) dispatch(f frame) bool {
 	}
 }
 
-// run is a worker: a goroutine whose stack has grown already is a good one to keep.
+// runWorker handles f and then further frames. Workers are reused because their stacks have already grown.
 func (s *server) run(f frame) {
 	defer s.workers.Add(-1)
 	for {
@@ -134,14 +134,14 @@ func (s *server) answer(f frame) {
 	}
 }
 
-// callContext is the context of one call. It costs a timer only when somebody waits on it, which handlers
-// that answer at once do not.
+// callContext is the context of one handler call. It creates a timer only when Done or Value is called, which fast
+// handlers avoid.
 type callContext struct {
 	parent context.Context
 	until  time.Time
 
 	mu     sync.Mutex
-	inner  context.Context // made when Done is asked for
+	inner  context.Context // created on first use
 	cancel context.CancelFunc
 	ended  bool
 }

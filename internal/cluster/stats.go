@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// Stats is what the port has seen since the start.
+// Stats holds the counters of the cluster port since Open.
 type Stats struct {
-	PacketsRefused   uint64 `json:"packets_refused"`   // UDP that the secret does not open
-	PacketsDropped   uint64 `json:"packets_dropped"`   // UDP that came faster than it was read
-	Pending          int    `json:"pending"`           // connections in their handshake now
-	HandshakesFailed uint64 `json:"handshakes_failed"` // TLS with another secret, or not TLS after all
-	Silent           uint64 `json:"silent"`            // connections that said nothing
-	Evicted          uint64 `json:"evicted"`           // connections closed because too many were in their handshake
-	UnknownBytes     uint64 `json:"unknown_bytes"`     // connections that began with neither TLS nor a plain request
-	Foreign          uint64 `json:"foreign"`           // nodes of another cluster with the same secret
-	Plain            uint64 `json:"plain"`             // plain requests answered
-	PlainRefused     uint64 `json:"plain_refused"`     // and not answered
+	PacketsRefused   uint64 `json:"packets_refused"`   // UDP packets that failed authentication
+	PacketsDropped   uint64 `json:"packets_dropped"`   // UDP packets dropped because the queue was full
+	Pending          int    `json:"pending"`           // handshakes currently in progress
+	HandshakesFailed uint64 `json:"handshakes_failed"` // wrong secret, or invalid TLS
+	Silent           uint64 `json:"silent"`            // connections that sent no data
+	Evicted          uint64 `json:"evicted"`           // connections closed because too many handshakes were pending
+	UnknownBytes     uint64 `json:"unknown_bytes"`     // connections that started with neither TLS nor a plain request
+	Foreign          uint64 `json:"foreign"`           // connections from a different cluster with the same secret
+	Plain            uint64 `json:"plain"`             // plain requests served
+	PlainRefused     uint64 `json:"plain_refused"`     // plain requests rejected
 	FramesOut        uint64 `json:"frames_out"`        // frames sent
-	WritesOut        uint64 `json:"writes_out"`        // writes that carried them
+	WritesOut        uint64 `json:"writes_out"`        // writes that carried those frames
 	FramesIn         uint64 `json:"frames_in"`         // frames received
-	SendsDropped     uint64 `json:"sends_dropped"`     // one-way frames that found no way
-	Dials            uint64 `json:"dials"`             // frame connections made
-	DialsFailed      uint64 `json:"dials_failed"`      // and not made
+	SendsDropped     uint64 `json:"sends_dropped"`     // one-way frames that could not be sent
+	Dials            uint64 `json:"dials"`             // frame connections established
+	DialsFailed      uint64 `json:"dials_failed"`      // failed attempts to establish one
 	GossipIn         uint64 `json:"gossip_in"`         // announcements received
-	GossipNews       uint64 `json:"gossip_news"`       // of which new to this node
+	GossipNews       uint64 `json:"gossip_news"`       // received announcements that were new to this node
 }
 
 type counters struct {
@@ -40,7 +40,7 @@ type counters struct {
 	gossipIn, gossipNews             atomic.Uint64
 }
 
-// Stats are the counters as they stand.
+// Stats returns the current counters.
 func (c *Cluster) Stats() Stats {
 	n := &c.counters
 	return Stats{
@@ -54,7 +54,7 @@ func (c *Cluster) Stats() Stats {
 	}
 }
 
-// complaint gathers what may happen thousands of times a second into one line now and then.
+// rateLimitedLog aggregates an event that may occur thousands of times per second into an occasional warning.
 type complaint struct {
 	mu    sync.Mutex
 	count int
@@ -63,7 +63,7 @@ type complaint struct {
 	told  time.Time
 }
 
-// complainEvery is the least time between two lines of one kind.
+// rateLimitedLogInterval is the minimum time between two warnings of one rateLimitedLog.
 const complainEvery = 30 * time.Second
 
 func (o *complaint) note(from net.Addr, err error) {
@@ -73,13 +73,13 @@ func (o *complaint) note(from net.Addr, err error) {
 	o.from, o.err = from, err
 }
 
-// tell logs what was noted since the last line, unless that was a moment ago.
+// flush logs the events recorded since the last warning, unless that warning was too recent.
 func (o *complaint) tell(log *slog.Logger, msg string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.count == 0 || !o.told.IsZero() && time.Since(o.told) < complainEvery {
 		return
 	}
-	log.Warn(msg, "times", o.count, "last_from", o.from.String(), "err", o.err)
+	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)
 	o.count, o.told = 0, time.Now()
 }

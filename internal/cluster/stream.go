@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// mostUnaccepted is how many streams wait for Accept before further ones are refused.
+// streamBacklog is the length of the accept queue. Further streams are closed.
 const mostUnaccepted = 64
 
-// Streams is a listener and a dialler for connections of one kind, between nodes named by their ids: where
-// a node is now is looked up in the membership at each dial, so an address is never stored anywhere.
+// StreamLayer listens for and dials connections of one kind. Nodes are addressed by ID, and each dial looks up the
+// current address in the member list, so no address is ever stored.
 type Streams struct {
 	c     *Cluster
 	kind  byte
@@ -21,11 +21,12 @@ type Streams struct {
 	once  sync.Once
 }
 
-// Streams opens a kind of stream; a name of one byte that both ends use, other than M and F. Opening it
-// again takes it from the one before, which then accepts nothing more.
+// Streams returns a StreamLayer for a connection kind, a byte that both sides agree on. It panics for the reserved
+// kinds 'M' and 'F'. A second call with the same kind replaces the earlier StreamLayer, which then accepts no more
+// connections.
 func (c *Cluster) Streams(kind byte) *Streams {
 	if kind == kindMemberlist || kind == kindFrames {
-		panic(fmt.Sprintf("cluster: stream kind %q is the cluster's own", kind))
+		panic(fmt.Sprintf("cluster: stream kind %q is reserved", kind))
 	}
 	s := &Streams{c: c, kind: kind, queue: make(chan net.Conn, mostUnaccepted), done: make(chan struct{})}
 	c.mu.Lock()
@@ -34,7 +35,7 @@ func (c *Cluster) Streams(kind byte) *Streams {
 	return s
 }
 
-// take queues an accepted connection.
+// enqueue queues an incoming connection for Accept.
 func (s *Streams) take(p *peerConn) {
 	select {
 	case <-s.done:
@@ -48,7 +49,7 @@ func (s *Streams) take(p *peerConn) {
 	p.NetConn().Close()
 }
 
-// Accept waits for the next connection. After Close, or when the node goes down, it returns net.ErrClosed.
+// Accept waits for the next connection. It returns net.ErrClosed after Close or shutdown.
 func (s *Streams) Accept() (net.Conn, error) {
 	select {
 	case conn := <-s.queue:
@@ -59,7 +60,7 @@ func (s *Streams) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-// Close ends Accept. The port and the connections that were accepted stay as they are.
+// Close stops accepting connections. The port and the connections already accepted stay open.
 func (s *Streams) Close() error {
 	s.once.Do(func() {
 		close(s.done)
@@ -80,10 +81,10 @@ func (s *Streams) Close() error {
 	return nil
 }
 
-// Addr is this node's id.
+// Addr returns this node's ID as an address.
 func (s *Streams) Addr() net.Addr { return nodeAddr(s.c.id.ID) }
 
-// Dial connects to the node with the given id, wherever it is now.
+// Dial connects to the node with the given ID at its current address.
 func (s *Streams) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	addr, ok := s.c.Address(id)
 	if !ok || !s.c.admitted.Load() {
@@ -98,7 +99,7 @@ func (s *Streams) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	return conn, nil
 }
 
-// nodeAddr is a node's id as an address.
+// nodeAddr is a node ID used as a net.Addr.
 type nodeAddr string
 
 func (nodeAddr) Network() string  { return "cohort" }

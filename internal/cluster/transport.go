@@ -10,11 +10,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// packetQueue is how many packets wait for memberlist.
+// packetQueueLen is the number of incoming packets queued for memberlist.
 const packetQueue = 512
 
-// transport is the one port as memberlist sees it. It seals and opens packets itself, so memberlist has no
-// keys and never sees a stranger's bytes, and it does not own the port: Shutdown leaves that open.
+// memberlistTransport adapts the cluster port to memberlist.Transport. It encrypts and decrypts packets itself, so
+// memberlist has no keys and never sees unauthenticated input. It does not own the port, which Shutdown leaves open.
 type transport struct {
 	c       *Cluster
 	packets chan *memberlist.Packet
@@ -50,8 +50,8 @@ func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
 
-// deliver gives memberlist a packet; false when it does not keep up. Packets repeat, so dropping is better
-// than an old one later.
+// deliver queues a packet for memberlist, and returns false if the queue is full. Gossip is retransmitted, so dropping
+// a packet is better than delivering it late.
 func (t *transport) deliver(content []byte, from net.Addr) bool {
 	select {
 	case t.packets <- &memberlist.Packet{Buf: content, From: from, Timestamp: time.Now()}:
@@ -61,7 +61,7 @@ func (t *transport) deliver(content []byte, from net.Addr) bool {
 	}
 }
 
-// take gives memberlist a connection. After Shutdown nobody would ever receive it.
+// enqueue passes an incoming connection to memberlist. After Shutdown it closes the connection instead.
 func (t *transport) take(p *peerConn) {
 	select {
 	case t.streams <- p:

@@ -9,43 +9,43 @@ import (
 	"time"
 )
 
-// Bounds of a frame connection.
+// Limits of a frame connection.
 const (
 	mostBacklog = 16 << 20         // bytes waiting to be written
-	keepBuffer  = 1 << 20          // a larger write buffer is not kept for the next time
-	writeTime   = 10 * time.Second // for one write: after that the other end does not read
+	keepBuffer  = 1 << 20          // a larger write buffer is not reused
+	writeTime   = 10 * time.Second // for one write; after that the peer is assumed not to be reading
 )
 
-// ErrLost says that the connection was lost while an answer was awaited: whether the other node did what
-// it was asked is not known.
-var ErrLost = errors.New("cluster: the connection was lost before an answer came")
+// ErrConnectionLost is returned when the connection fails before the reply arrives. The peer may or may not have
+// processed the request.
+var ErrLost = errors.New("cluster: connection lost before the reply arrived")
 
-var errBacklog = errors.New("too much waits to be written")
+var errBacklog = errors.New("write buffer is full")
 
-// wire is the writing half of a frame connection. Callers add frames to a buffer, and one goroutine writes
-// what has gathered while it wrote the last lot: the more callers, the more frames share a write.
+// frameWriter is the writing half of a frame connection. Callers append frames to a buffer, and one goroutine writes
+// whatever accumulated during its previous write. More callers therefore mean more frames per write.
 type wire struct {
 	conn     net.Conn
-	raw      net.Conn // what lies under TLS
+	raw      net.Conn // the TCP connection under TLS
 	counters *counters
 
 	mu   sync.Mutex
-	out  []byte        // frames to be written
-	held int           // of these, how many
-	room chan struct{} // closed when out was taken; nil when nobody waits for that
-	err  error         // why the connection is over
-	wake chan struct{} // one slot: out is not empty
-	done chan struct{} // closed with err
+	out  []byte        // encoded frames waiting to be written
+	held int           // number of frames in out
+	room chan struct{} // closed when out is taken; nil if there are no waiters
+	err  error         // why the connection failed
+	wake chan struct{} // capacity 1; signals that out is not empty
+	done chan struct{} // closed when err is set
 
-	heard atomic.Bool // something came in since it was last cleared
+	heard atomic.Bool // a frame was received since the last keepalive tick
 }
 
 func newWire(conn *peerConn, n *counters) *wire {
 	return &wire{conn: conn, raw: conn.NetConn(), counters: n, wake: make(chan struct{}, 1), done: make(chan struct{})}
 }
 
-// put adds a frame to what is to be written. With errBacklog it was not added; the channel says when to try
-// again. The payload is copied.
+// put copies a frame into the write buffer. If the buffer is full, it returns errBacklogFull and a channel that is
+// closed when the caller should retry.
 func (w *wire) put(f *frame) (room <-chan struct{}, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -70,7 +70,7 @@ func (w *wire) put(f *frame) (room <-chan struct{}, err error) {
 	return nil, nil
 }
 
-// write writes what put gathers, until the connection is over.
+// writeLoop writes the buffered frames until the connection fails.
 func (w *wire) write() {
 	var spare []byte
 	for {
@@ -79,7 +79,7 @@ func (w *wire) write() {
 		case <-w.done:
 			return
 		}
-		runtime.Gosched() // callers that are ready to run add theirs first
+		runtime.Gosched() // let runnable callers add their frames first
 		buf, frames := w.take(spare)
 		if len(buf) == 0 {
 			continue
@@ -109,7 +109,7 @@ func (w *wire) take(spare []byte) (buf []byte, frames int) {
 	return buf, frames
 }
 
-// fail ends the connection. Whoever waits on it gets err.
+// fail closes the connection. Waiting callers get err.
 func (w *wire) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -118,10 +118,10 @@ func (w *wire) fail(err error) {
 	}
 	w.err = err
 	close(w.done)
-	w.raw.Close() // TLS would say goodbye first, and wait for a peer that does not read
+	w.raw.Close() // closing TLS would send close_notify and block on a peer that does not read
 }
 
-// broken is why the connection is over; nil while it is not.
+// failure returns the error that closed the connection, or nil while it is open.
 func (w *wire) broken() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

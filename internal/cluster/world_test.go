@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/memnet"
 )
 
-// testKeys are derived once for all tests: the derivation is slow on purpose.
+// testKeys derives the keys once for all tests, because derivation is deliberately slow.
 var testKeys = sync.OnceValue(func() *Keys { return mustKeys("a secret of the tests, long enough", "") })
 
 var otherKeys = sync.OnceValue(func() *Keys { return mustKeys("another secret, which is long enough too", "") })
@@ -28,7 +28,7 @@ func mustKeys(secret, old string) *Keys {
 	return k
 }
 
-// world is a network in memory and what is the same for all nodes on it.
+// testCluster is an in-memory network and the settings shared by its nodes.
 type world struct {
 	t    *testing.T
 	net  *memnet.Net
@@ -36,7 +36,8 @@ type world struct {
 	log  *slog.Logger
 }
 
-// bubble runs a test in virtual time, with the keys made outside, where their derivation blocks nobody.
+// inBubble runs a test in a synctest bubble. It derives the keys first, outside the bubble, so that no node blocks on
+// them.
 func bubble(t *testing.T, f func(w *world)) {
 	t.Helper()
 	testKeys()
@@ -50,7 +51,7 @@ func bubble(t *testing.T, f func(w *world)) {
 	})
 }
 
-// testNode is a node that runs.
+// testNode is a node in a testCluster.
 type testNode struct {
 	*Cluster
 	w     *world
@@ -58,7 +59,7 @@ type testNode struct {
 	host  *memnet.Host
 	end   context.CancelFunc
 	ended chan struct{}
-	err   error // of Run, once ended is closed
+	err   error // result of Run, once exited is closed
 	news  *notes
 }
 
@@ -82,12 +83,12 @@ func ipOf(number int) string        { return fmt.Sprintf("10.0.0.%d", number) }
 func nameOf(number int) string      { return fmt.Sprintf("n%d", number) }
 func identity(number int) *Identity { return identityBoot(number, 1) }
 
-// identityBoot is the same id at its nth start.
+// identityAt returns the identity of a test node with the given start count.
 func identityBoot(number int, counter uint32) *Identity {
 	return NewIdentity(fmt.Sprintf("00000000-0000-4000-8000-%012d", number), counter)
 }
 
-// node makes node number n, and has its handlers and announcements ready.
+// node creates node number n, with an echo handler and a gossip handler.
 func (w *world) node(n int, options ...option) *testNode {
 	w.t.Helper()
 	s := setup{ip: ipOf(n), id: identity(n), keys: testKeys()}
@@ -109,7 +110,7 @@ func (w *world) node(n int, options ...option) *testNode {
 	return node
 }
 
-// run starts it, and makes sure that it ends with the test.
+// run starts the node and stops it at test cleanup.
 func (n *testNode) run() *testNode {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.end = cancel
@@ -126,7 +127,7 @@ func (n *testNode) stop() {
 	<-n.ended
 }
 
-// kill takes the node off the network at once and then ends what is left of it.
+// kill disconnects the node abruptly and then stops it.
 func (n *testNode) kill() {
 	n.w.net.Kill(n.name)
 	n.stop()
@@ -142,7 +143,7 @@ func (w *world) start(count int) []*testNode {
 	return nodes
 }
 
-// notes is a Gossip for announcements of the form "key sequence text".
+// testGossip is a GossipHandler for announcements of the form "key sequence text".
 type notes struct {
 	mu     sync.Mutex
 	newest map[string]string
@@ -183,7 +184,7 @@ func (s *notes) get(key string) string {
 	return s.newest[key]
 }
 
-// eventually waits in virtual time for something to hold.
+// eventually waits in virtual time for a condition.
 func (w *world) eventually(within time.Duration, what string, holds func() bool) {
 	w.t.Helper()
 	for until := time.Now().Add(within); ; time.Sleep(20 * time.Millisecond) {
@@ -191,12 +192,12 @@ func (w *world) eventually(within time.Duration, what string, holds func() bool)
 			return
 		}
 		if time.Now().After(until) {
-			w.t.Fatalf("after %s not yet: %s", within, what)
+			w.t.Fatalf("timed out after %s waiting until %s", within, what)
 		}
 	}
 }
 
-// living are the names of the living members as a node sees them.
+// aliveNames returns the sorted names of the members that n considers alive.
 func living(n *testNode) string {
 	var names []string
 	for _, m := range n.Members() {

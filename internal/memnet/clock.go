@@ -7,25 +7,26 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Clock is one machine's clocks inside a bubble, whose kernel clocks stand still: it counts package time,
-// faster or slower as told, and can be stopped. It has the method of clock.Clock.
+// Clock simulates one machine's kernel clocks inside a synctest bubble, where the real ones do not follow virtual time.
+// It derives them from package time, at an adjustable rate, and can be paused. It implements clock.Clock and is safe
+// for concurrent use.
 type Clock struct {
 	mu        sync.Mutex
 	rate      float64
-	last      time.Time     // of the last change of what is told here
+	last      time.Time     // time of the last change to the settings
 	boot      time.Duration // CLOCK_BOOTTIME at that time
 	awake     time.Duration // CLOCK_MONOTONIC and CLOCK_MONOTONIC_RAW at that time
 	paused    bool
 	suspended bool
 }
 
-// NewClock makes a clock that now shows offset and runs rate times as fast as the bubble: 1.01 is a clock
-// that is one percent fast.
+// NewClock returns a clock that starts at offset and runs rate times as fast as virtual time. A rate of 1.01 is one
+// percent fast.
 func NewClock(rate float64, offset time.Duration) *Clock {
 	return &Clock{rate: rate, last: time.Now(), boot: offset, awake: offset}
 }
 
-// Now reads the clocks.
+// Now returns the current reading of all clocks.
 func (c *Clock) Now() clock.Reading {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -33,17 +34,17 @@ func (c *Clock) Now() clock.Reading {
 	return clock.Reading{Boot: boot, Mono: awake, Raw: awake}
 }
 
-// SetRate makes the clock run at another speed from now on.
+// SetRate changes the clock's rate from now on.
 func (c *Clock) SetRate(rate float64) { c.change(func() { c.rate = rate }) }
 
-// Pause stops all clocks, as a virtual machine that is paused and whose guest is not told. Only the clocks
-// stop: what the host runs goes on, so the test stops that itself.
+// Pause stops all clocks, as in a virtual machine that is paused without the guest's knowledge. It does not stop the
+// host's goroutines; the test must do that.
 func (c *Clock) Pause() { c.change(func() { c.paused = true }) }
 
-// Suspend stops the monotonic clocks while the boot clock counts on, as a laptop with its lid closed.
+// Suspend stops the monotonic clocks while the boot clock keeps running, as in a system suspend.
 func (c *Clock) Suspend() { c.change(func() { c.suspended = true }) }
 
-// Resume ends Pause and Suspend.
+// Resume undoes Pause and Suspend.
 func (c *Clock) Resume() { c.change(func() { c.paused, c.suspended = false, false }) }
 
 func (c *Clock) change(f func()) {
@@ -55,8 +56,8 @@ func (c *Clock) change(f func()) {
 	f()
 }
 
-// count is what the clocks show at a time. It counts from the last change: from one reading to the next a slow
-// clock that is read every nanosecond would never move. c.mu is held.
+// readAt returns the clock values at now. It measures from the last change of settings: accumulating between readings
+// would round to zero for a slow clock that is read every nanosecond. The caller holds c.mu.
 func (c *Clock) count(now time.Time) (boot, awake time.Duration) {
 	passed := time.Duration(float64(now.Sub(c.last)) * c.rate)
 	switch {

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// window is how many bytes a connection takes that nobody has read yet.
+// windowSize is the number of unread bytes that a connection buffers before writes block.
 const window = 256 << 10
 
-// conn is one end of a connection. It reads from in and writes to out, which is the other end's in.
+// tcpConn is one end of a simulated TCP connection. It reads from in and writes to out, which is the peer's in.
 type conn struct {
 	net           *Net
 	host          *Host
@@ -21,20 +21,20 @@ type conn struct {
 	once          sync.Once
 }
 
-// stream is one direction of a connection: what was sent and has not arrived, then what has arrived and
-// was not read.
+// byteStream is one direction of a connection. It holds the segments in flight and the bytes that have arrived but are
+// unread.
 type stream struct {
 	net      *Net
 	from, to string
 
 	mu      sync.Mutex
 	cond    sync.Cond
-	flight  []segment // in order of sending, each due no earlier than the one before
+	flight  []segment // in send order, with nondecreasing due times
 	ready   []byte
-	end     error // the reader gets it after the last byte: io.EOF or a reset
-	broken  error // the writer gets it
-	gone    error // the reader's own end was closed
-	unread  int   // bytes in flight and ready
+	end     error // returned to the reader after the last byte: io.EOF or a reset
+	broken  error // returned to the writer
+	gone    error // set when the reader closes its own end
+	unread  int   // total bytes in inFlight and ready
 	readBy  deadline
 	writeBy deadline
 }
@@ -63,12 +63,12 @@ func (c *conn) Write(b []byte) (int, error) { return c.out.write(b) }
 func (c *conn) LocalAddr() net.Addr         { return net.TCPAddrFromAddrPort(c.local) }
 func (c *conn) RemoteAddr() net.Addr        { return net.TCPAddrFromAddrPort(c.remote) }
 
-// Close sends what was written, then the end. The other end reads both, when the cable lets them pass.
+// Close sends EOF after the data already written. The peer receives both once no partition blocks them.
 func (c *conn) Close() error {
 	return c.shut(io.EOF, net.ErrClosed)
 }
 
-// reset is what the kernel does with the connections of a killed process.
+// reset aborts the connection, as the kernel does when a process is killed.
 func (c *conn) reset() {
 	_ = c.shut(errReset, errDown)
 }
@@ -142,7 +142,7 @@ func (s *stream) write(b []byte) (int, error) {
 	}
 }
 
-// writeSome sends as much as the window takes, once it takes anything.
+// writeSome blocks until the window has space and then sends as much of b as fits.
 func (s *stream) writeSome(b []byte) (int, error) {
 	s.mu.Lock()
 	for {
@@ -168,7 +168,7 @@ func (s *stream) writeSome(b []byte) (int, error) {
 	return n, nil
 }
 
-// send puts a segment under way. broken is what further writes get.
+// send queues a segment for delivery. If broken is not nil, later writes return it.
 func (s *stream) send(g segment, broken error) {
 	wait := s.net.transit()
 	s.mu.Lock()
@@ -193,10 +193,10 @@ func (s *stream) send(g segment, broken error) {
 	s.deliver()
 }
 
-// deliver moves what is due to the reader, if the cable lets it pass.
+// deliver passes the segments that are due to the reader, unless a partition blocks them.
 func (s *stream) deliver() {
 	if !s.net.open(s.from, s.to) {
-		return // Heal comes back here
+		return // Heal calls deliver again
 	}
 	now := time.Now()
 	s.mu.Lock()
@@ -204,7 +204,7 @@ func (s *stream) deliver() {
 	for len(s.flight) > 0 && !s.flight[0].due.After(now) {
 		g := s.flight[0]
 		s.flight = s.flight[1:]
-		if s.gone != nil { // data for a closed end is answered with a reset
+		if s.gone != nil { // data sent to a closed end causes a reset
 			if s.broken == nil && s.net.open(s.to, s.from) {
 				s.broken = errReset
 			}
@@ -213,7 +213,7 @@ func (s *stream) deliver() {
 		s.ready = append(s.ready, g.data...)
 		if g.end != nil {
 			s.end = g.end
-			if g.end != io.EOF { // a reset overtakes nothing here, but takes the unread bytes with it
+			if g.end != io.EOF { // a reset arrives in order but discards the unread bytes
 				s.ready = nil
 			}
 		}
@@ -221,13 +221,13 @@ func (s *stream) deliver() {
 	s.cond.Broadcast()
 }
 
-// abandon tells both users of the stream that its reading end is closed.
+// closeRead closes the reading end of the stream and wakes both the reader and the writer.
 func (s *stream) abandon(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.gone, s.ready = err, nil
 	s.unread = 0
-	if s.broken == nil && s.net.open(s.to, s.from) { // else the writer does not hear of it
+	if s.broken == nil && s.net.open(s.to, s.from) { // during a partition the reset does not reach the writer
 		s.broken = errReset
 	}
 	s.readBy.stop()
@@ -236,7 +236,7 @@ func (s *stream) abandon(err error) {
 
 func opError(op string, err error) error { return &net.OpError{Op: op, Net: "tcp", Err: err} }
 
-// deadline wakes those who wait on a condition when its time comes. Its owner's mutex guards it.
+// condDeadline wakes the waiters of a sync.Cond when a deadline passes. It is guarded by its owner's mutex.
 type deadline struct {
 	at    time.Time
 	timer *time.Timer
@@ -264,17 +264,17 @@ func (d *deadline) stop() {
 
 func (d *deadline) passed() bool { return !d.at.IsZero() && !time.Now().Before(d.at) }
 
-// listener is an open TCP port.
+// tcpListener is a simulated listening TCP socket.
 type listener struct {
 	host   *Host
-	addr   netip.AddrPort // without an IP address if it was opened so
+	addr   netip.AddrPort // the IP is unspecified for a wildcard listener
 	mu     sync.Mutex
 	cond   sync.Cond
 	queue  []*conn
 	closed bool
 }
 
-// backlog is how many connections wait to be accepted before further ones are refused.
+// backlog is the length of the accept queue. Further connections are refused.
 const backlog = 1024
 
 func (l *listener) push(c *conn) bool {

@@ -1,14 +1,13 @@
-// Package memnet is a network in memory for clusters inside a testing/synctest bubble: hosts with TCP and
-// UDP, cables that can be cut in one or both directions, delay, loss, and hosts that die.
+// Package memnet simulates a network for cluster tests inside a testing/synctest bubble. It provides hosts with TCP and
+// UDP, one-way and two-way partitions, latency, packet loss and host crashes.
 //
-// It behaves like a network seen from a program, not like a pipe: a connection over a cut cable is not
-// closed, its bytes are held back until the cable heals; a reader that does not read makes the writer wait
-// once a window is full; a dial into a cut waits until its context ends; a dial to a port where nobody
-// listens is refused. Datagrams are lost where a segment would be held back.
+// It behaves like a real network and not like net.Pipe. A partition does not close a connection; it delays the data
+// until it heals, and drops datagrams. A writer blocks once the receive window is full. A dial across a partition
+// blocks until its context is done, and a dial to a closed port is refused.
 //
-// Nothing runs on its own: delivery happens in the writer's call, or in a timer of package time when there
-// is a delay, so a bubble's clock moves as soon as everybody waits. All waiting is on condition variables
-// and channels made inside the bubble, which synctest counts as durably blocked.
+// The package starts no goroutines. Data is delivered in the writer's call, or by a timer if there is latency, so
+// virtual time advances as soon as all goroutines block. All waits use condition variables and channels created inside
+// the bubble, which synctest treats as durably blocked.
 package memnet
 
 import (
@@ -25,23 +24,23 @@ import (
 	"time"
 )
 
-// Net is one network. Its methods may be called at any time, from any goroutine of the bubble.
+// Net is a simulated network. Its methods are safe for concurrent use within the bubble.
 type Net struct {
 	mu      sync.Mutex
-	hosts   map[string]*Host   // by name; a host that was killed stays until its name is taken again
-	cut     map[direction]bool // by names
-	conns   map[*conn]struct{} // every end that is open
-	rng     *rand.Rand         // for loss and jitter, same in every run
-	loss    float64            // of datagrams
-	delay   time.Duration      // of everything
-	jitter  time.Duration      // on top, at most
-	changed chan struct{}      // closed when a cable heals
-	port    uint16             // last port given to a dialler or to ":0"
+	hosts   map[string]*Host   // by name; a killed host stays until its name is reused
+	cut     map[direction]bool // blocked directions, by host name
+	conns   map[*conn]struct{} // all open connection ends
+	rng     *rand.Rand         // for loss and jitter; seeded, so runs are reproducible
+	loss    float64            // probability that a datagram is dropped
+	delay   time.Duration      // latency of all traffic
+	jitter  time.Duration      // maximum additional latency
+	changed chan struct{}      // closed when partitions heal or a host is added
+	port    uint16             // last ephemeral port assigned
 }
 
 type direction struct{ from, to string }
 
-// Host is one machine on the network, with one address. It has the methods of cluster.Network.
+// Host is a simulated machine with one IP address. It implements cluster.Network.
 type Host struct {
 	net  *Net
 	name string
@@ -56,11 +55,11 @@ type Host struct {
 var (
 	errRefused = syscall.ECONNREFUSED
 	errReset   = syscall.ECONNRESET
-	errDown    = errors.New("memnet: this host is down")
+	errDown    = errors.New("memnet: host is down")
 )
 
-// New makes an empty network without delay or loss. When the test ends every host on it is killed, so
-// that no goroutine stays behind in a read.
+// New returns an empty network without latency or loss. Test cleanup kills all hosts, so that no goroutine stays
+// blocked in a read.
 func New(t testing.TB) *Net {
 	n := &Net{
 		hosts:   map[string]*Host{},
@@ -74,8 +73,8 @@ func New(t testing.TB) *Net {
 	return n
 }
 
-// Host plugs in a machine with the given IP address. A name that was used before belongs to the new
-// machine from now on, with the cuts that are in force; the old one must have been killed.
+// Host adds a machine with the given name and IP address. A reused name refers to the new machine and keeps its
+// partitions. Host panics if a host with that name or address is still up.
 func (n *Net) Host(name, ip string) *Host {
 	h := &Host{net: n, name: name, ip: netip.MustParseAddr(ip), tcp: map[uint16]*listener{}, packets: map[uint16]*packetConn{}}
 	n.mu.Lock()
@@ -86,49 +85,49 @@ func (n *Net) Host(name, ip string) *Host {
 		}
 	}
 	n.hosts[name] = h
-	close(n.changed) // who dials there already gets through
+	close(n.changed) // wake pending dials to this address
 	n.changed = make(chan struct{})
 	return h
 }
 
-// Seed makes loss and jitter take another course.
+// Seed reseeds the random source for loss and jitter.
 func (n *Net) Seed(seed uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.rng = rand.New(rand.NewPCG(seed, 2))
 }
 
-// Loss makes a datagram get lost with this probability. Connections are not affected, as TCP repeats.
+// Loss sets the probability that a datagram is dropped. Connections are not affected, because TCP retransmits.
 func (n *Net) Loss(probability float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.loss = probability
 }
 
-// Delay makes everything sent from now on take this long, plus up to jitter. Datagrams may then overtake
-// each other; the bytes of a connection never do.
+// Delay sets the latency of all later traffic to delay plus a random amount below jitter. Datagrams may then be
+// reordered; the bytes of a connection never are.
 func (n *Net) Delay(delay, jitter time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.delay, n.jitter = delay, jitter
 }
 
-// Cut cuts the cable between two hosts, both ways.
+// Cut partitions two hosts from each other, in both directions.
 func (n *Net) Cut(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.cut[direction{a, b}], n.cut[direction{b, a}] = true, true
 }
 
-// CutOneWay lets nothing pass from one host to the other; the way back stays open. No connection can be
-// made in either direction meanwhile, since the answer to a dial is lost.
+// CutOneWay blocks traffic from one host to the other and leaves the reverse direction open. New connections fail in
+// both directions, because the handshake needs both.
 func (n *Net) CutOneWay(from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.cut[direction{from, to}] = true
 }
 
-// Isolate cuts a host from all others that are plugged in by now.
+// Isolate partitions a host from all hosts that currently exist.
 func (n *Net) Isolate(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -139,7 +138,7 @@ func (n *Net) Isolate(name string) {
 	}
 }
 
-// Heal mends all cables. What connections held back arrives at once.
+// Heal removes all partitions. Delayed connection data is delivered at once.
 func (n *Net) Heal() {
 	n.mu.Lock()
 	clear(n.cut)
@@ -149,13 +148,13 @@ func (n *Net) Heal() {
 	n.mu.Unlock()
 	for _, c := range conns {
 		c.out.deliver()
-		c.in.deliver() // the other end may be closed already
+		c.in.deliver() // the peer's end may already be closed
 	}
 }
 
-// Kill is kill -9 of everything on a host: its sockets are gone, its own calls fail, and the other ends of
-// its connections are reset, unless the cable is cut: then they hear nothing, as when a machine loses power
-// (Isolate, then Kill). The name may be plugged in again.
+// Kill simulates kill -9 of all processes on a host. Its sockets close, its calls fail, and its peers get a connection
+// reset unless a partition blocks it. To simulate a power loss, call Isolate and then Kill. The name can be reused
+// afterwards.
 func (n *Net) Kill(name string) {
 	n.mu.Lock()
 	h := n.hosts[name]
@@ -194,10 +193,10 @@ func (n *Net) close() {
 	for _, name := range names {
 		n.Kill(name)
 	}
-	n.Heal() // the resets that were held back
+	n.Heal() // deliver the resets that partitions delayed
 }
 
-// ends are all open ends of connections. n.mu is held.
+// openConns returns all open connection ends. The caller holds n.mu.
 func (n *Net) ends() []*conn {
 	out := make([]*conn, 0, len(n.conns))
 	for c := range n.conns {
@@ -206,14 +205,14 @@ func (n *Net) ends() []*conn {
 	return out
 }
 
-// open says whether anything gets through from one host to the other now.
+// reachable reports whether traffic currently passes from one host to the other.
 func (n *Net) open(from, to string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return !n.cut[direction{from, to}]
 }
 
-// transit is how long something sent now is under way.
+// latency returns the delay, including jitter, for data sent now.
 func (n *Net) transit() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -224,7 +223,7 @@ func (n *Net) transit() time.Duration {
 	return d
 }
 
-// at finds the machine with an address. n.mu is held.
+// hostAt returns the running host with the given address, or nil. The caller holds n.mu.
 func (n *Net) at(ip netip.Addr) *Host {
 	for _, h := range n.hosts {
 		if h.ip == ip && !h.down {
@@ -234,24 +233,24 @@ func (n *Net) at(ip netip.Addr) *Host {
 	return nil
 }
 
-// nextPort is a port nobody has been given before. n.mu is held.
+// nextPort returns an unused ephemeral port. The caller holds n.mu.
 func (n *Net) nextPort() uint16 {
 	n.port++
 	return n.port
 }
 
-// Name is what the host was plugged in as.
+// Name returns the host's name.
 func (h *Host) Name() string { return h.name }
 
-// Addresses are the host's own.
+// Addresses returns the loopback address and the host's IP address.
 func (h *Host) Addresses() ([]netip.Addr, error) {
 	return []netip.Addr{netip.MustParseAddr("127.0.0.1"), h.ip}, nil
 }
 
-// Toward is the host's address.
+// SourceAddr returns the host's IP address, whatever the destination.
 func (h *Host) Toward(netip.Addr) (netip.Addr, error) { return h.ip, nil }
 
-// Dial connects to a TCP port of another host, or of this one. Into a cut it waits until ctx ends.
+// Dial connects to a TCP port on any host, including this one. During a partition it blocks until ctx is done.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := h.dial(ctx, addr)
 	if err != nil {
@@ -280,7 +279,7 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return h.connect(to)
 }
 
-// waitForWay returns when packets pass to and fro, or nothing ever will without an answer.
+// waitForRoute blocks until traffic passes to and from ip. It fails if this host is down or ctx is done.
 func (h *Host) waitForWay(ctx context.Context, ip netip.Addr) error {
 	for {
 		h.net.mu.Lock()
@@ -305,7 +304,7 @@ func (h *Host) waitForWay(ctx context.Context, ip netip.Addr) error {
 	}
 }
 
-// nameOf is the name of the machine that has, or had, an address; "" if none ever did. n.mu is held.
+// nameOf returns the name of the host that has or had the address ip, or "". The caller holds n.mu.
 func (n *Net) nameOf(ip netip.Addr) string {
 	if h := n.at(ip); h != nil {
 		return h.name
@@ -328,7 +327,7 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	peer := n.at(to.Addr())
 	if peer == nil || peer.tcp[to.Port()] == nil {
 		n.mu.Unlock()
-		return nil, errRefused // a machine whose processes are dead still has a kernel
+		return nil, errRefused // the kernel of a killed host still refuses connections
 	}
 	l := peer.tcp[to.Port()]
 	near, far := newPair(n, h, peer, netip.AddrPortFrom(h.ip, n.nextPort()), to)
@@ -342,7 +341,7 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	return near, nil
 }
 
-// Listen opens a TCP port. The address is "IP:port", ":port" or with port 0 for any free one.
+// Listen opens a TCP port. addr is "IP:port" or ":port"; port 0 selects a free port.
 func (h *Host) Listen(addr string) (net.Listener, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -356,7 +355,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// ListenPacket opens a UDP port; the address as for Listen.
+// ListenPacket opens a UDP port. addr is as for Listen.
 func (h *Host) ListenPacket(addr string) (net.PacketConn, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -370,7 +369,7 @@ func (h *Host) ListenPacket(addr string) (net.PacketConn, error) {
 	return p, nil
 }
 
-// free is an address of this host that can be listened on. h.net.mu is held.
+// bindAddr parses addr and checks that this host can bind it. The caller holds h.net.mu.
 func (h *Host) free(addr string, taken func(uint16) bool) (free netip.AddrPort, err error) {
 	if h.down {
 		return free, errDown

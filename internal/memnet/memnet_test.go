@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// pair is two hosts with a connection from a to b.
+// connectedPair creates two hosts and a connection from a to b.
 func pair(t *testing.T) (n *Net, a, b net.Conn) {
 	t.Helper()
 	n = New(t)
@@ -39,7 +39,7 @@ func write(t *testing.T, c net.Conn, s string) {
 	}
 }
 
-// wantRead reads what must arrive within a second.
+// wantRead asserts that want arrives within a second.
 func wantRead(t *testing.T, c net.Conn, want string) {
 	t.Helper()
 	b := make([]byte, len(want))
@@ -54,7 +54,7 @@ func wantSilence(t *testing.T, c net.Conn) {
 	t.Helper()
 	_ = c.SetReadDeadline(time.Now().Add(time.Second))
 	if n, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("Read = %d, %v; want a deadline", n, err)
+		t.Fatalf("Read = %d, %v; want a timeout", n, err)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestCutOneWay(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			to := map[string]string{"a": "10.0.0.2:7400", "b": "10.0.0.1:7400"}[from]
 			if _, err := n.hosts[from].Dial(ctx, to); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Dial from %s through a one way cut: %v, want a deadline", from, err)
+				t.Errorf("Dial from %s across a one-way partition: %v, want a timeout", from, err)
 			}
 			cancel()
 		}
@@ -160,7 +160,7 @@ func TestDialRefused(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := n.hosts["a"].Dial(ctx, "10.0.0.9:7400"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Dial of an address that nobody has: %v, want a deadline", err)
+			t.Errorf("Dial of an unassigned address: %v, want a timeout", err)
 		}
 	})
 }
@@ -215,7 +215,7 @@ func TestSlowReaderStopsTheWriter(t *testing.T) {
 		_ = a.SetWriteDeadline(time.Now().Add(time.Second))
 		n, err := a.Write(data)
 		if !errors.Is(err, os.ErrDeadlineExceeded) || n != window {
-			t.Fatalf("Write = %d, %v; want %d and a deadline", n, err, window)
+			t.Fatalf("Write = %d, %v; want %d and a timeout", n, err, window)
 		}
 		_ = a.SetWriteDeadline(time.Time{})
 		done := make(chan error, 1)
@@ -247,7 +247,7 @@ func TestDelayKeepsOrder(t *testing.T) {
 	})
 }
 
-// sendPackets sends one datagram for each number and says which arrived, in order of arrival.
+// sendPackets sends count numbered datagrams and returns the numbers received, in order of arrival.
 func sendPackets(t *testing.T, n *Net, count int) (arrived []int) {
 	t.Helper()
 	from, err := n.Host("c", "10.0.0.3").ListenPacket("10.0.0.3:0")
@@ -283,13 +283,13 @@ func TestPackets(t *testing.T) {
 		min, max int
 		ordered  bool
 	}{
-		"all arrive":           {func(*Net) {}, 100, 100, true},
-		"half is lost":         {func(n *Net) { n.Loss(0.5) }, 30, 70, true},
-		"all is lost":          {func(n *Net) { n.Loss(1) }, 0, 0, true},
-		"cut":                  {func(n *Net) { n.Cut("c", "d") }, 0, 0, true},
-		"cut that way":         {func(n *Net) { n.CutOneWay("c", "d") }, 0, 0, true},
-		"cut the other way":    {func(n *Net) { n.CutOneWay("d", "c") }, 100, 100, true},
-		"jitter changes order": {func(n *Net) { n.Delay(0, 50*time.Millisecond) }, 100, 100, false},
+		"all arrive":                   {func(*Net) {}, 100, 100, true},
+		"half is lost":                 {func(n *Net) { n.Loss(0.5) }, 30, 70, true},
+		"all is lost":                  {func(n *Net) { n.Loss(1) }, 0, 0, true},
+		"cut":                          {func(n *Net) { n.Cut("c", "d") }, 0, 0, true},
+		"cut in the send direction":    {func(n *Net) { n.CutOneWay("c", "d") }, 0, 0, true},
+		"cut in the reverse direction": {func(n *Net) { n.CutOneWay("d", "c") }, 100, 100, true},
+		"jitter changes order":         {func(n *Net) { n.Delay(0, 50*time.Millisecond) }, 100, 100, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -318,7 +318,7 @@ func TestPortsAreTaken(t *testing.T) {
 			t.Errorf("second Listen: %v, want in use", err)
 		}
 		if _, err := h.ListenPacket("10.0.0.2:1"); !errors.Is(err, syscall.EADDRNOTAVAIL) {
-			t.Errorf("ListenPacket on another's address: %v", err)
+			t.Errorf("ListenPacket on another host's address: %v", err)
 		}
 		l.Close()
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
@@ -357,7 +357,7 @@ func TestClock(t *testing.T) {
 			slow.Now()
 		}
 		if r := slow.Now(); r.Boot != 990 {
-			t.Errorf("a slow clock read each of 1000 ns shows %v, want 990ns", r.Boot)
+			t.Errorf("a slow clock read every nanosecond for 1000 ns shows %v, want 990ns", r.Boot)
 		}
 	})
 }

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// packetConn is an open UDP port.
+// packetConn is a simulated UDP socket.
 type packetConn struct {
 	host  *Host
-	addr  netip.AddrPort // without an IP address if it was opened so
+	addr  netip.AddrPort // the IP is unspecified for a wildcard socket
 	inbox inbox
 }
 
-// inbox is what arrived and was not read: as in a socket, what does not fit is lost.
+// receiveQueue holds the unread datagrams of a socket. When it is full, new datagrams are dropped.
 type inbox struct {
 	mu     sync.Mutex
 	cond   sync.Cond
@@ -50,7 +50,7 @@ func (p *packetConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// WriteTo sends a datagram. That it is lost on the way is no error, as on a real network.
+// WriteTo sends a datagram. As on a real network, a lost datagram is not an error.
 func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	addr, err := netip.ParseAddrPort(to.String())
 	if err != nil {
@@ -126,4 +126,4 @@ func (p *packetConn) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-func (p *packetConn) SetWriteDeadline(time.Time) error { return nil } // writing never waits
+func (p *packetConn) SetWriteDeadline(time.Time) error { return nil } // writes never block
