@@ -13,14 +13,14 @@ import (
 // Backup writes this node's copy of the state to w, in the format that Restore reads, and returns the last log index.
 // If linearizable is set, the backup includes every write that any node acknowledged before the call, which requires a
 // quorum. Otherwise it may be stale.
-func (g *Group) Backup(ctx context.Context, w io.Writer, fresh bool) (index uint64, err error) {
-	if fresh {
-		if err := g.sync(ctx); err != nil {
+func (g *Group) Backup(ctx context.Context, w io.Writer, linearizable bool) (index uint64, err error) {
+	if linearizable {
+		if err := g.catchUpLocally(ctx); err != nil {
 			return 0, fmt.Errorf("back up group %s: %w", g.o.Name, err)
 		}
 	}
 	// The returned index may be later than the snapshot. That is safe: it is only used to keep epochs increasing.
-	if err := g.machine.freeze().write(w); err != nil {
+	if err := g.fsm.capture().write(w); err != nil {
 		return 0, fmt.Errorf("back up group %s: %w", g.o.Name, err)
 	}
 	return g.raft.LastIndex(), nil
@@ -28,30 +28,30 @@ func (g *Group) Backup(ctx context.Context, w io.Writer, fresh bool) (index uint
 
 // catchUpLocally commits a no-op and waits until this node has applied it. All earlier entries have then been applied
 // here too.
-func (g *Group) sync(ctx context.Context) error {
+func (g *Group) catchUpLocally(ctx context.Context) error {
 	for {
 		seq := g.seq.Add(1)
-		body := op.Bytes(make([]byte, headRoom, headRoom+4), "")
-		_, err := g.through(ctx, "", withHead(body, g.client, seq, 1))
+		body := op.Bytes(make([]byte, headerReserve, headerReserve+4), "")
+		_, err := g.sendSingleOp(ctx, "", prependHeader(body, g.client, seq, 1))
 		if err == nil {
-			return g.appliedHere(ctx, seq)
+			return g.waitApplied(ctx, seq)
 		}
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrUnknown) {
 			return err
 		}
 		select {
-		case <-time.After(maxPause):
+		case <-time.After(maxBackoff):
 		case <-ctx.Done():
-			return g.gaveUp(ctx.Err(), false)
+			return g.wrapWaitError(ctx.Err(), false)
 		}
 	}
 }
 
 // waitApplied blocks until the local FSM has applied this node's op with sequence number seq.
-func (g *Group) appliedHere(ctx context.Context, seq uint64) error {
+func (g *Group) waitApplied(ctx context.Context, seq uint64) error {
 	for {
 		applied := g.Applied()
-		if g.machine.remembers(g.client, seq) {
+		if g.fsm.hasApplied(g.client, seq) {
 			return nil
 		}
 		select {
@@ -63,7 +63,7 @@ func (g *Group) appliedHere(ctx context.Context, seq uint64) error {
 }
 
 // hasApplied reports whether the client's op seq was applied, even if its result has left the deduplication window.
-func (m *machine) remembers(client string, seq uint64) bool {
+func (m *fsm) hasApplied(client string, seq uint64) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	s := m.sessions.all[client]
@@ -71,5 +71,5 @@ func (m *machine) remembers(client string, seq uint64) bool {
 		return false
 	}
 	p := s.slot(seq)
-	return p != nil && p.seq == seq || s.high >= seq+window
+	return p != nil && p.seq == seq || s.highestSeq >= seq+dedupWindow
 }

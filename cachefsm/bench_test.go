@@ -20,20 +20,20 @@ import (
 )
 
 // tcpTransport carries raft streams and frames over loopback TCP, like the cluster package but without TLS.
-type tcp struct {
+type tcpTransport struct {
 	net.Listener
-	b  *tcpBook
+	b  *tcpRegistry
 	id string
 }
 
-type tcpBook struct {
+type tcpRegistry struct {
 	mu    sync.Mutex
 	addrs map[string]string
 	group map[string]*Group
 	links map[string]*tcpLink
 }
 
-func (t *tcp) Dial(id string, timeout time.Duration) (net.Conn, error) {
+func (t *tcpTransport) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	t.b.mu.Lock()
 	addr := t.b.addrs[id]
 	t.b.mu.Unlock()
@@ -41,7 +41,7 @@ func (t *tcp) Dial(id string, timeout time.Duration) (net.Conn, error) {
 }
 
 // Call sends a frame to the other node over a TCP connection and waits for the reply.
-func (t *tcp) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
+func (t *tcpTransport) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
 	l, err := t.b.link(t.id, to)
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ type tcpLink struct {
 	waiting map[uint32]chan []byte
 }
 
-func (b *tcpBook) link(from, to string) (*tcpLink, error) {
+func (b *tcpRegistry) link(from, to string) (*tcpLink, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	key := from + ">" + to
@@ -160,7 +160,7 @@ func (l *tcpLink) call(ctx context.Context, kind uint8, payload []byte) ([]byte,
 // diskCluster starts three nodes in this process, with on-disk stores and loopback TCP.
 func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 	b.Helper()
-	book := &tcpBook{addrs: map[string]string{}, group: map[string]*Group{}, links: map[string]*tcpLink{}}
+	registry := &tcpRegistry{addrs: map[string]string{}, group: map[string]*Group{}, links: map[string]*tcpLink{}}
 	ids := []string{"n1", "n2", "n3"}
 	var groups []*Group
 	ctx, cancel := context.WithCancel(context.Background())
@@ -170,8 +170,8 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		t := &tcp{ln, book, id}
-		book.addrs[id] = ln.Addr().String()
+		t := &tcpTransport{ln, registry, id}
+		registry.addrs[id] = ln.Addr().String()
 		g, err := Open(Options{
 			Name: "cache", ID: id, Boot: 1, Dir: filepath.Join(b.TempDir(), id), WAL: wal, Timeout: 2 * time.Second,
 			Table: cache.New(), Streams: t, Links: t, Kinds: kinds,
@@ -179,7 +179,7 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		book.group[id] = g
+		registry.group[id] = g
 		groups = append(groups, g)
 		running.Go(func() {
 			if err := g.Run(ctx, func() {}); err != nil {
@@ -190,7 +190,7 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 	b.Cleanup(func() {
 		cancel()
 		running.Wait()
-		for _, l := range book.links {
+		for _, l := range registry.links {
 			l.c.Close()
 		}
 	})
@@ -214,7 +214,7 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 }
 
 // runCallers spreads b.N ops over n goroutines.
-func callers(b *testing.B, n int, do func(i int) error) {
+func runCallers(b *testing.B, n int, do func(i int) error) {
 	b.Helper()
 	b.ReportAllocs()
 	var next atomic.Int64
@@ -260,9 +260,9 @@ func BenchmarkWrites(b *testing.B) {
 				return leader.raft.Apply(entryOf(time.Duration(i), chunk), 0).Error()
 			}
 			for _, n := range []int{1, 64, 1024} {
-				b.Run(fmt.Sprintf("packed/callers=%d", n), func(b *testing.B) { callers(b, n, do(leader)) })
-				b.Run(fmt.Sprintf("follower/callers=%d", n), func(b *testing.B) { callers(b, n, do(follower)) })
-				b.Run(fmt.Sprintf("single/callers=%d", n), func(b *testing.B) { callers(b, n, single) })
+				b.Run(fmt.Sprintf("packed/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(leader)) })
+				b.Run(fmt.Sprintf("follower/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(follower)) })
+				b.Run(fmt.Sprintf("single/callers=%d", n), func(b *testing.B) { runCallers(b, n, single) })
 			}
 		})
 	}
@@ -277,7 +277,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 		var all sync.WaitGroup
 		var left atomic.Int64
 		left.Store(int64(n))
-		began := time.Now()
+		start := time.Now()
 		for range 1024 {
 			all.Go(func() {
 				for left.Add(-1) >= 0 {
@@ -289,7 +289,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 			})
 		}
 		all.Wait()
-		return float64(n) / time.Since(began).Seconds()
+		return float64(n) / time.Since(start).Seconds()
 	}
 	var packed, single float64
 	for range b.N {
@@ -307,7 +307,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 	b.ReportMetric(single/float64(b.N), "single-ops/s")
 }
 
-func BenchmarkFreshReads(b *testing.B) {
+func BenchmarkLinearizableReads(b *testing.B) {
 	leader, follower := diskCluster(b, false)
 	if _, err := leader.Do(b.Context(), inc("k")); err != nil {
 		b.Fatal(err)
@@ -316,7 +316,7 @@ func BenchmarkFreshReads(b *testing.B) {
 	for name, g := range map[string]*Group{"leader": leader, "follower": follower} {
 		for _, n := range []int{1, 1024} {
 			b.Run(fmt.Sprintf("%s/callers=%d", name, n), func(b *testing.B) {
-				callers(b, n, func(int) error {
+				runCallers(b, n, func(int) error {
 					_, err := g.Read(b.Context(), get, true)
 					return err
 				})
@@ -324,7 +324,7 @@ func BenchmarkFreshReads(b *testing.B) {
 		}
 	}
 	b.Run("local", func(b *testing.B) {
-		callers(b, 2, func(int) error {
+		runCallers(b, 2, func(int) error {
 			_, err := follower.Read(b.Context(), get, false)
 			return err
 		})
@@ -351,7 +351,7 @@ func BenchmarkDo(b *testing.B) {
 	o := inc("client-192.168.100.7")
 	for _, n := range []int{1, 64, 1024} {
 		b.Run(fmt.Sprintf("callers=%d", n), func(b *testing.B) {
-			callers(b, n, func(int) error {
+			runCallers(b, n, func(int) error {
 				_, err := g.Do(b.Context(), o)
 				return err
 			})
@@ -360,8 +360,8 @@ func BenchmarkDo(b *testing.B) {
 }
 
 // BenchmarkFSMApply applies entries of 512 ops, including session bookkeeping.
-func BenchmarkMachineApply(b *testing.B) {
-	m := newCacheMachine()
+func BenchmarkFSMApply(b *testing.B) {
+	m := newCacheFSM()
 	ops := make([][]byte, 512)
 	for i := range ops {
 		ops[i] = inc(fmt.Sprint("client-192.168.100.", i%100))
@@ -374,17 +374,17 @@ func BenchmarkMachineApply(b *testing.B) {
 	}
 }
 
-func BenchmarkAnswer(b *testing.B) {
+func BenchmarkForwardReply(b *testing.B) {
 	b.ReportAllocs()
 	rs := make([]op.Result, 512)
 	for i := range rs {
 		rs[i] = op.Result{IsNum: true, Num: int64(i * 100)}
 	}
 	for i := 0; i < b.N; i += len(rs) {
-		if _, err := parseAnswer(answer{results: rs}.encode(math.MaxInt), len(rs)); err != nil {
+		if _, err := parseForwardReply(forwardReply{results: rs}.encode(math.MaxInt), len(rs)); err != nil {
 			b.Fatal(err)
 		}
 	}
 }
 
-var _ raft.FSM = (*machine)(nil)
+var _ raft.FSM = (*fsm)(nil)

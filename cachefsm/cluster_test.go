@@ -25,33 +25,33 @@ func (c bubbleClock) Now() clock.Reading {
 }
 
 // testCluster is a cluster of Groups in one process.
-type rig struct {
-	t     testing.TB
-	w     *world
-	nodes map[string]*member
-	boot  uint64
-	tune  func(*Options)
+type testCluster struct {
+	t         testing.TB
+	w         *testNetwork
+	nodes     map[string]*testNode
+	boot      uint64
+	configure func(*Options)
 }
 
-type member struct {
-	id   string
-	g    *Group
-	h    *host
-	tab  *cache.Table
-	end  context.CancelFunc
-	done chan error
-	err  error
+type testNode struct {
+	id     string
+	g      *Group
+	h      *testHost
+	tab    *cache.Table
+	cancel context.CancelFunc
+	done   chan error
+	err    error
 }
 
-func newRig(t testing.TB, tune func(*Options)) *rig {
-	r := &rig{t: t, w: newWorld(), nodes: map[string]*member{}, tune: tune}
+func newTestCluster(t testing.TB, configure func(*Options)) *testCluster {
+	r := &testCluster{t: t, w: newTestNetwork(), nodes: map[string]*testNode{}, configure: configure}
 	t.Cleanup(r.stop)
 	return r
 }
 
 // startCluster starts n nodes, waits for a leader and defines a cache named c.
-func cluster(t testing.TB, n int, tune func(*Options)) *rig {
-	r := newRig(t, tune)
+func startCluster(t testing.TB, n int, configure func(*Options)) *testCluster {
+	r := newTestCluster(t, configure)
 	var ids []string
 	for i := range n {
 		ids = append(ids, fmt.Sprintf("n%d", i+1))
@@ -67,16 +67,16 @@ func cluster(t testing.TB, n int, tune func(*Options)) *rig {
 	return r
 }
 
-func (r *rig) start(id string) *member {
+func (r *testCluster) start(id string) *testNode {
 	r.t.Helper()
 	r.boot++
-	m := &member{id: id, h: r.w.host(id), tab: cache.New(), done: make(chan error, 1)}
+	m := &testNode{id: id, h: r.w.host(id), tab: cache.New(), done: make(chan error, 1)}
 	o := Options{
 		Name: "cache", ID: id, Boot: r.boot, Timeout: time.Second, Table: m.tab, Streams: m.h, Links: m.h, Kinds: kinds,
 		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) },
 	}
-	if r.tune != nil {
-		r.tune(&o)
+	if r.configure != nil {
+		r.configure(&o)
 	}
 	var err error
 	if m.g, err = Open(o); err != nil {
@@ -84,18 +84,18 @@ func (r *rig) start(id string) *member {
 	}
 	r.w.change(func() { m.h.group = m.g })
 	var ctx context.Context
-	ctx, m.end = context.WithCancel(context.Background())
+	ctx, m.cancel = context.WithCancel(context.Background())
 	go func() { m.done <- m.g.Run(ctx, func() {}) }()
 	r.nodes[id] = m
 	return m
 }
 
 // kill partitions a node and then stops it, so that it cannot transfer leadership.
-func (r *rig) kill(id string) {
-	r.w.cutOff(id)
+func (r *testCluster) kill(id string) {
+	r.w.isolate(id)
 	m := r.nodes[id]
 	delete(r.nodes, id)
-	m.end()
+	m.cancel()
 	if m.err = <-m.done; m.err != nil {
 		r.t.Errorf("Run of %s = %v", id, m.err)
 	}
@@ -109,12 +109,12 @@ func (r *rig) kill(id string) {
 	})
 }
 
-func (r *rig) stop() {
+func (r *testCluster) stop() {
 	r.w.heal()
 	var wg sync.WaitGroup
 	for _, m := range r.nodes {
 		wg.Go(func() {
-			m.end()
+			m.cancel()
 			if m.err = <-m.done; m.err != nil {
 				r.t.Errorf("Run of %s = %v", m.id, m.err)
 			}
@@ -135,7 +135,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 }
 
 // leader returns the current leader, or nil.
-func (r *rig) leader() *member {
+func (r *testCluster) leader() *testNode {
 	for _, m := range r.nodes {
 		if _, ok := m.g.Leading(); ok {
 			return m
@@ -145,24 +145,24 @@ func (r *rig) leader() *member {
 }
 
 // waitLeader waits until there is a leader and all nodes that it can reach know it.
-func (r *rig) waitLeader() (led *member) {
+func (r *testCluster) waitLeader() (leader *testNode) {
 	r.t.Helper()
 	eventually(r.t, "all nodes know the same leader", func() bool {
-		if led = r.leader(); led == nil {
+		if leader = r.leader(); leader == nil {
 			return false
 		}
 		for _, m := range r.nodes {
-			if cut, _ := r.w.isCut(led.id, m.id); !cut && m.g.Leader() != led.id {
+			if cut, _ := r.w.isBlocked(leader.id, m.id); !cut && m.g.Leader() != leader.id {
 				return false
 			}
 		}
 		return true
 	})
-	return led
+	return leader
 }
 
 // waitSameIndex waits until all nodes have the same applied index.
-func (r *rig) sameIndex() {
+func (r *testCluster) waitSameIndex() {
 	r.t.Helper()
 	eventually(r.t, "all nodes have the same applied index", func() bool {
 		seen := map[uint64]bool{}
@@ -175,41 +175,41 @@ func (r *rig) sameIndex() {
 }
 
 // follower returns a node that is not the leader.
-func (r *rig) follower() *member {
-	led := r.waitLeader()
+func (r *testCluster) follower() *testNode {
+	leader := r.waitLeader()
 	ids := []string{}
 	for id := range r.nodes {
-		if id != led.id {
+		if id != leader.id {
 			ids = append(ids, id)
 		}
 	}
 	return r.nodes[slices.Min(ids)]
 }
 
-func (r *rig) transfer(to string) {
+func (r *testCluster) transfer(to string) {
 	r.t.Helper()
 	eventually(r.t, "leadership is transferred to "+to, func() bool {
-		led := r.leader()
-		if led == nil {
+		leader := r.leader()
+		if leader == nil {
 			return false
 		}
-		if led.id == to {
+		if leader.id == to {
 			return true
 		}
-		_ = led.g.TransferTo(r.ctx(5*time.Second), to)
+		_ = leader.g.TransferTo(r.ctx(5*time.Second), to)
 		return false
 	})
 	r.waitLeader()
 }
 
 // ctx returns a context that expires after d. Test cleanup cancels it.
-func (r *rig) ctx(d time.Duration) context.Context {
+func (r *testCluster) ctx(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	r.t.Cleanup(cancel)
 	return ctx
 }
 
-func (r *rig) do(id string, o []byte) op.Result {
+func (r *testCluster) do(id string, o []byte) op.Result {
 	r.t.Helper()
 	res, err := r.nodes[id].g.Do(r.ctx(30*time.Second), o)
 	if err != nil {
@@ -218,7 +218,7 @@ func (r *rig) do(id string, o []byte) op.Result {
 	return res
 }
 
-func (r *rig) read(id string, o []byte, fresh bool) op.Result {
+func (r *testCluster) read(id string, o []byte, fresh bool) op.Result {
 	r.t.Helper()
 	res, err := r.nodes[id].g.Read(r.ctx(30*time.Second), o, fresh)
 	if err != nil {
@@ -230,14 +230,14 @@ func (r *rig) read(id string, o []byte, fresh bool) op.Result {
 func inc(key string) []byte { return cache.Math("c", key, cache.Inc, 1, 0) }
 
 // counterResults collects the results of concurrent increments of one counter.
-type counted struct {
+type counterResults struct {
 	mu      sync.Mutex
 	got     []int64
 	unknown int // ops that may or may not have been applied
 	refused int // ops that were certainly not applied
 }
 
-func (c *counted) note(res op.Result, err error) {
+func (c *counterResults) record(res op.Result, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -251,7 +251,7 @@ func (c *counted) note(res op.Result, err error) {
 }
 
 // check verifies the collected results against the counter's final value.
-func (c *counted) check(t testing.TB, final int64) {
+func (c *counterResults) check(t testing.TB, final int64) {
 	t.Helper()
 	slices.Sort(c.got)
 	for i := 1; i < len(c.got); i++ {
@@ -265,8 +265,8 @@ func (c *counted) check(t testing.TB, final int64) {
 }
 
 // manualClock is a clock that the test sets.
-type handClock struct{ boot time.Duration }
+type manualClock struct{ boot time.Duration }
 
-func (c *handClock) Now() clock.Reading {
+func (c *manualClock) Now() clock.Reading {
 	return clock.Reading{Boot: c.boot, Mono: c.boot, Raw: c.boot}
 }

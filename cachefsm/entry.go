@@ -9,15 +9,15 @@ import (
 )
 
 // tickInterval is how far the state machine's clock may lag while an expiry is pending.
-const tickEvery = time.Second
+const tickInterval = time.Second
 
 // tickDue returns the time until the leader must append an empty entry to advance the state machine's clock. It returns
 // 0 if no tick is needed and a negative value if one is due now.
 func (g *Group) tickDue() time.Duration {
-	if !g.machine.timed.Load() {
+	if !g.fsm.timed.Load() {
 		return 0
 	}
-	if left := tickEvery - time.Since(g.wrote); left > 0 {
+	if left := tickInterval - time.Since(g.lastAppend); left > 0 {
 		return left
 	}
 	return -1
@@ -25,29 +25,29 @@ func (g *Group) tickDue() time.Duration {
 
 // appendEntry commits the local chunk own and the forwarded chunks as one log entry, and waits until it is applied on
 // this node. After an error the entry may still be committed. raft keeps the entry's buffer.
-func (g *Group) appendEntry(_ context.Context, v *view, own []byte, frames []*frame) ([]op.Result, error) {
+func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwarded []*forwardedChunk) ([]op.Result, error) {
 	size := 16 + len(own) + 4
-	for _, f := range frames {
+	for _, f := range forwarded {
 		size += len(f.chunk) + 4
 	}
 	e := op.EntryHead(make([]byte, 0, size), g.stamp(v))
 	if own != nil {
 		e = op.Bytes(e, own)
 	}
-	for _, f := range frames {
+	for _, f := range forwarded {
 		e = op.Bytes(e, f.chunk)
 	}
 	future := g.raft.Apply(e, g.o.Timeout)
 	err := future.Error()
-	out, ok := future.Response().(*outcome)
+	out, ok := future.Response().(*applyResult)
 	if err != nil || !ok {
-		for _, f := range frames {
-			f.answer <- answer{status: statusUnknown}
+		for _, f := range forwarded {
+			f.reply <- forwardReply{status: statusUnknown}
 		}
 		return nil, fmt.Errorf("append entry: %w", err)
 	}
-	g.wrote = time.Now()
-	if own == nil && len(frames) == 0 {
+	g.lastAppend = time.Now()
+	if own == nil && len(forwarded) == 0 {
 		g.ticks.Add(1)
 	}
 	i := 0
@@ -55,8 +55,8 @@ func (g *Group) appendEntry(_ context.Context, v *view, own []byte, frames []*fr
 	if own != nil {
 		results, i = out.chunk(0), 1
 	}
-	for _, f := range frames {
-		f.answer <- answer{results: out.chunk(i)}
+	for _, f := range forwarded {
+		f.reply <- forwardReply{results: out.chunk(i)}
 		i++
 	}
 	return results, nil

@@ -12,14 +12,14 @@ import (
 )
 
 // relayRecorder is an RPCClient that records the target and payload of a relayed frame.
-type relayed struct {
+type relayRecorder struct {
 	to      string
 	payload []byte
 }
 
-func (r *relayed) Call(_ context.Context, to string, _ uint8, payload []byte) ([]byte, error) {
+func (r *relayRecorder) Call(_ context.Context, to string, _ uint8, payload []byte) ([]byte, error) {
 	r.to, r.payload = to, payload
-	return answer{status: statusUnknown}.encode(0), nil
+	return forwardReply{status: statusUnknown}.encode(0), nil
 }
 
 // Any frame from another node is rejected, relayed unchanged, or gets a decodable reply with at most one result per op.
@@ -32,33 +32,33 @@ func FuzzHandle(f *testing.F) {
 	f.Add([]byte{0, op.Version, 0, 1, 3, 0, 0, 0}, true)
 	f.Add([]byte("\x00\x01\x00\x30\x00"), true) // regression: a chunk with no client and no ops got a result
 	f.Fuzz(func(t *testing.T, payload []byte, leads bool) {
-		passed := &relayed{}
-		g := &Group{o: Options{ID: "n1", Links: passed}, machine: newCacheMachine()}
-		g.view.Store(&view{leader: map[bool]string{true: "n1", false: "n3"}[leads], changed: make(chan struct{})})
-		l := &lane{g: g, q: newQueue(100, 1<<20), kind: kinds.Apply}
-		ended := make(chan []byte, 1)
+		passed := &relayRecorder{}
+		g := &Group{o: Options{ID: "n1", Links: passed}, fsm: newCacheFSM()}
+		g.view.Store(&leaderView{leader: map[bool]string{true: "n1", false: "n3"}[leads], changed: make(chan struct{})})
+		l := &batcher{g: g, q: newBatchQueue(100, 1<<20), kind: kinds.Apply}
+		done := make(chan []byte, 1)
 		go func() {
 			b, err := l.handle(t.Context(), slices.Clone(payload))
 			if err != nil {
 				t.Errorf("handle(%x): %v", payload, err)
 			}
-			ended <- b
+			done <- b
 		}()
 		count, got := 0, []byte(nil)
 		for got == nil {
 			select {
-			case got = <-ended:
+			case got = <-done:
 			case <-l.q.wake:
-				for _, frame := range l.q.takeFrames(0, 0) {
+				for _, frame := range l.q.takeForwarded(0, 0) {
 					count = frame.count
-					frame.answer <- answer{results: g.machine.apply(9, time.Minute, frame.chunk).chunk(0)}
+					frame.reply <- forwardReply{results: g.fsm.apply(9, time.Minute, frame.chunk).chunk(0)}
 				}
 			}
 		}
-		if len(got) == 1 && got[0] == statusBad {
+		if len(got) == 1 && got[0] == statusMalformed {
 			return
 		}
-		if a, err := parseAnswer(got, count); err != nil || leads && len(a.results) > count {
+		if a, err := parseForwardReply(got, count); err != nil || leads && len(a.results) > count {
 			t.Errorf("handle(%x) = %x, decoded as %+v, %v; the request had %d ops", payload, got, a, err, count)
 		}
 		if passed.to != "" && (leads || passed.to != "n3" || passed.payload[0] != 0 || !bytes.Equal(passed.payload[1:], payload[1:])) {
@@ -68,37 +68,37 @@ func FuzzHandle(f *testing.F) {
 }
 
 // Replies may come from other versions. Any reply that decodes must survive a round trip.
-func FuzzTermAnswer(f *testing.F) {
-	write := func(a termAnswer) []byte {
+func FuzzTermReply(f *testing.F) {
+	write := func(a termReply) []byte {
 		return op.Uvarint(op.Uvarint(op.Uvarint([]byte{op.Version}, a.term), a.applied), a.last)
 	}
-	f.Add(write(termAnswer{3, 1 << 40, 7}))
+	f.Add(write(termReply{3, 1 << 40, 7}))
 	f.Add([]byte{op.Version, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		a, err := parseTerm(b)
+		a, err := parseTermReply(b)
 		if err != nil {
 			return
 		}
-		if again, err := parseTerm(write(a)); err != nil || again != a {
+		if again, err := parseTermReply(write(a)); err != nil || again != a {
 			t.Errorf("parseTermReply(%x) = %+v, after a round trip %+v, %v", b, a, again, err)
 		}
 	})
 }
 
-func FuzzLeaderAnswer(f *testing.F) {
-	f.Add(answer{results: []op.Result{{Num: 1}, {Code: op.Full}, {Bytes: []byte("v"), Left: 9}}}.encode(100))
-	f.Add(answer{status: statusNotLeader, leader: "x"}.encode(0))
-	f.Add(answer{status: statusUnknown}.encode(0))
+func FuzzForwardReply(f *testing.F) {
+	f.Add(forwardReply{results: []op.Result{{Num: 1}, {Code: op.Full}, {Bytes: []byte("v"), Left: 9}}}.encode(100))
+	f.Add(forwardReply{status: statusNotLeader, leader: "x"}.encode(0))
+	f.Add(forwardReply{status: statusUnknown}.encode(0))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		const asked = 10
-		a, err := parseAnswer(b, asked)
+		const opCount = 10
+		a, err := parseForwardReply(b, opCount)
 		if err != nil {
 			return
 		}
-		if len(a.results) > asked || a.status == statusOK && len(a.results) == 0 {
-			t.Fatalf("parseForwardReply(%x) = %d results for %d ops", b, len(a.results), asked)
+		if len(a.results) > opCount || a.status == statusOK && len(a.results) == 0 {
+			t.Fatalf("parseForwardReply(%x) = %d results for %d ops", b, len(a.results), opCount)
 		}
-		again, err := parseAnswer(a.encode(1<<20), asked)
+		again, err := parseForwardReply(a.encode(1<<20), opCount)
 		if err != nil || again.status != a.status || again.leader != a.leader || len(again.results) != len(a.results) {
 			t.Errorf("parseForwardReply(%x) = %+v, after a round trip %+v, %v", b, a, again, err)
 		}

@@ -71,23 +71,23 @@ type Options struct {
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
 	SnapshotEvery int // log entries between snapshots; default 2048
 
-	faults func(*disk) // lets tests replace the stores with faulty ones
+	faults func(*raftStorage) // lets tests replace the stores with faulty ones
 }
 
 // singleNodeTimeout caps the raft timeouts in a single-node cluster, where they only delay the first election at
 // startup.
-const aloneTimeout = 100 * time.Millisecond
+const singleNodeTimeout = 100 * time.Millisecond
 
 func (o *Options) setDefaults() {
-	def(&o.Timeout, time.Second)
+	setDefault(&o.Timeout, time.Second)
 	if o.Streams == nil {
-		o.Timeout = min(o.Timeout, aloneTimeout)
+		o.Timeout = min(o.Timeout, singleNodeTimeout)
 	}
-	def(&o.Reap, 24*time.Hour)
-	def(&o.BatchOps, 4096)
-	def(&o.BatchBytes, 256<<10)
-	def(&o.SnapshotEvery, 2048)
-	o.BatchOps = min(o.BatchOps, window/2) // a retried batch must fit in the deduplication window
+	setDefault(&o.Reap, 24*time.Hour)
+	setDefault(&o.BatchOps, 4096)
+	setDefault(&o.BatchBytes, 256<<10)
+	setDefault(&o.SnapshotEvery, 2048)
+	o.BatchOps = min(o.BatchOps, dedupWindow/2) // a retried batch must fit in the deduplication window
 	if o.Clock == nil {
 		o.Clock = clock.System{}
 	}
@@ -105,7 +105,7 @@ func (o *Options) setDefaults() {
 	}
 }
 
-func def[T comparable](v *T, d T) {
+func setDefault[T comparable](v *T, d T) {
 	var zero T
 	if *v == zero {
 		*v = d
@@ -114,48 +114,48 @@ func def[T comparable](v *T, d T) {
 
 // Group is this node's member of one raft group. Its methods are safe for concurrent use.
 type Group struct {
-	o       Options
-	log     *slog.Logger
-	machine *machine
-	disk    *disk
-	layer   *layer // nil in a single-node cluster
-	trans   raft.Transport
-	raft    *raft.Raft
+	o     Options
+	log   *slog.Logger
+	fsm   *fsm
+	disk  *raftStorage
+	layer *raftStreamLayer // nil in a single-node cluster
+	trans raft.Transport
+	raft  *raft.Raft
 
-	hadState bool
-	seq      atomic.Uint64
-	client   string
-	writes   *lane
-	reads    *lane
-	view     atomic.Pointer[view]
-	poked    chan struct{}
-	wrote    time.Time      // time of the last entry appended here; used only by the write batcher
-	parts    sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
-	calls    sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
+	hadState    bool
+	seq         atomic.Uint64
+	client      string
+	writes      *batcher
+	reads       *batcher
+	view        atomic.Pointer[leaderView]
+	observed    chan struct{}
+	lastAppend  time.Time      // time of the last entry appended here; used only by the write batcher
+	raftWaiters sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
+	rpcs        sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
 
-	ticks, rounds, late atomic.Uint64
-	closeOnce           sync.Once
-	closeErr            error
+	ticks, readRounds, lateHeartbeats atomic.Uint64
+	closeOnce                         sync.Once
+	closeErr                          error
 }
 
 // Open loads the persisted state and starts raft. A group without state waits to be bootstrapped or added by a leader.
 // The caller must call Run or Close.
 func Open(o Options) (*Group, error) {
 	o.setDefaults()
-	g := &Group{o: o, log: o.Log.With("group", o.Name), machine: newMachine(o.Table), poked: make(chan struct{}, 1)}
+	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.Table), observed: make(chan struct{}, 1)}
 	g.seq.Store(o.Seq)
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Boot))
-	g.view.Store(&view{changed: make(chan struct{})})
-	g.writes = &lane{
-		g: g, q: newQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Apply, lead: g.appendEntry, due: g.tickDue,
-		client: g.client, number: func(n int) uint64 { return g.seq.Add(uint64(n)) - uint64(n) + 1 },
+	g.view.Store(&leaderView{changed: make(chan struct{})})
+	g.writes = &batcher{
+		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Apply, execute: g.appendEntry, tickDue: g.tickDue,
+		client: g.client, nextSeq: func(n int) uint64 { return g.seq.Add(uint64(n)) - uint64(n) + 1 },
 	}
-	g.reads = &lane{
-		g: g, q: newQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Read, lead: g.answerReads,
-		due: func() time.Duration { return 0 }, number: func(int) uint64 { return 1 },
+	g.reads = &batcher{
+		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Read, execute: g.serveReads,
+		tickDue: func() time.Duration { return 0 }, nextSeq: func(int) uint64 { return 1 },
 	}
-	if len(g.client) > maxClient || o.ID == "" {
-		return nil, fmt.Errorf("open group %s: node ID must be 1 to %d bytes long, got %d", o.Name, maxClient-8, len(o.ID))
+	if len(g.client) > maxClientIDLen || o.ID == "" {
+		return nil, fmt.Errorf("open group %s: node ID must be 1 to %d bytes long, got %d", o.Name, maxClientIDLen-8, len(o.ID))
 	}
 	if err := g.startRaft(); err != nil {
 		return nil, fmt.Errorf("open group %s: %w", o.Name, err)
@@ -168,48 +168,48 @@ func Open(o Options) (*Group, error) {
 func (g *Group) Run(ctx context.Context, ready func()) error {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	g.parts.Go(func() { g.watch(inner) })
-	g.parts.Go(func() { g.writes.run(inner) })
-	g.parts.Go(func() { g.reads.run(inner) })
+	g.raftWaiters.Go(func() { g.watchLeader(inner) })
+	g.raftWaiters.Go(func() { g.writes.run(inner) })
+	g.raftWaiters.Go(func() { g.reads.run(inner) })
 	if g.o.Peers != nil {
-		g.parts.Go(func() { g.reconcile(inner) })
+		g.raftWaiters.Go(func() { g.reconcile(inner) })
 	}
 	ready()
 	var err error
 	select {
 	case <-ctx.Done():
-		g.handOver()
+		g.transferBeforeShutdown()
 	case <-g.disk.failed:
 		err = g.disk.cause()
 	}
 	cancel()
-	g.awaitAnswers()
+	g.waitForRaftFutures()
 	err = errors.Join(err, g.Close())
-	g.calls.Wait()
+	g.rpcs.Wait()
 	return err
 }
 
 // waitForRaftFutures waits for the goroutines that are blocked on raft, so that their callers learn what was committed.
 // If the other voters' disks hang, nothing commits. After two timeouts it therefore closes the connections, which makes
 // the leader step down and fail the pending futures.
-func (g *Group) awaitAnswers() {
-	answered := make(chan struct{})
+func (g *Group) waitForRaftFutures() {
+	resolved := make(chan struct{})
 	go func() {
-		defer close(answered)
-		g.parts.Wait()
+		defer close(resolved)
+		g.raftWaiters.Wait()
 	}()
 	select {
-	case <-answered:
+	case <-resolved:
 	case <-time.After(2 * g.o.Timeout):
 		if g.layer != nil {
 			_ = g.layer.Close() // a close error is harmless
 		}
-		<-answered
+		<-resolved
 	}
 }
 
 // transferBeforeShutdown transfers leadership to another voter, if there is one. It waits at most one election timeout.
-func (g *Group) handOver() {
+func (g *Group) transferBeforeShutdown() {
 	voters, _ := g.Members()
 	if _, ok := g.Leading(); !ok || len(voters) < 2 {
 		return
@@ -241,16 +241,16 @@ func (g *Group) DoVia(ctx context.Context, via string, o []byte) (op.Result, err
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
 	}
-	body := op.Bytes(make([]byte, headRoom, headRoom+len(o)+4), o)
-	return g.through(ctx, via, withHead(body, g.client, g.seq.Add(1), 1))
+	body := op.Bytes(make([]byte, headerReserve, headerReserve+len(o)+4), o)
+	return g.sendSingleOp(ctx, via, prependHeader(body, g.client, g.seq.Add(1), 1))
 }
 
 // ProposeClusterID proposes a cluster ID and returns the committed one, which is the first ever proposed. It retries
 // until ctx is done.
 func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
-		body := op.Bytes(make([]byte, headRoom, headRoom+len(proposal)+4), proposal)
-		r, err := g.through(ctx, "", withHead(body, "", 1, 1))
+	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
+		body := op.Bytes(make([]byte, headerReserve, headerReserve+len(proposal)+4), proposal)
+		r, err := g.sendSingleOp(ctx, "", prependHeader(body, "", 1, 1))
 		if err == nil && r.Code != op.OK {
 			return "", fmt.Errorf("cachefsm: propose cluster ID %q: %v", proposal, r.Code)
 		}
@@ -260,7 +260,7 @@ func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return "", g.gaveUp(ctx.Err(), false)
+			return "", g.wrapWaitError(ctx.Err(), false)
 		}
 	}
 }
@@ -269,11 +269,11 @@ func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
 func (g *Group) Sequence() uint64 { return g.seq.Load() }
 
 // ClusterID returns the ID committed by ProposeClusterID, or "" if this node has not applied one.
-func (g *Group) ClusterID() string { return g.machine.clusterID() }
+func (g *Group) ClusterID() string { return g.fsm.clusterID() }
 
 // sendSingleOp sends a chunk of one op to the leader, or to the relay via, and returns its result. It does not batch or
 // retry.
-func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Result, error) {
+func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (op.Result, error) {
 	to := g.Leader()
 	if via != "" && via != g.o.ID {
 		to, payload[0] = via, flagRelay
@@ -291,9 +291,9 @@ func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Res
 		b, err = g.o.Links.Call(ctx, to, g.o.Kinds.Apply, payload)
 	}
 	if err != nil {
-		return op.Result{}, g.gaveUp(err, true)
+		return op.Result{}, g.wrapWaitError(err, true)
 	}
-	a, err := parseAnswer(b, 1)
+	a, err := parseForwardReply(b, 1)
 	switch {
 	case err != nil:
 		return op.Result{}, fmt.Errorf("%w: %w", ErrUnknown, err)
@@ -307,20 +307,20 @@ func (g *Group) through(ctx context.Context, via string, payload []byte) (op.Res
 
 // Read runs the read-only op o. A linearizable read sees every write that any node acknowledged before the call; it
 // requires a quorum and retries until ctx is done. Any other read uses this node's state machine, which may be stale.
-func (g *Group) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error) {
-	if !fresh || g.alone() {
-		return g.machine.read(o), nil
+func (g *Group) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	if !linearizable || g.isStandaloneLeader() {
+		return g.fsm.read(o), nil
 	}
 	return g.reads.do(ctx, o)
 }
 
 // Applied returns a channel that is closed when this node next applies an entry. To avoid missing a change, call it
 // before reading the state machine.
-func (g *Group) Applied() <-chan struct{} { return g.machine.applied() }
+func (g *Group) Applied() <-chan struct{} { return g.fsm.applied() }
 
 // Time returns the state machine's clock, which is the timestamp of the last entry applied on this node. While an
 // expiry is pending it lags by at most about a second. Without a quorum it does not advance.
-func (g *Group) Time() time.Duration { return g.machine.time() }
+func (g *Group) Time() time.Duration { return g.fsm.time() }
 
 // HasState reports whether Open found raft state from an earlier run.
 func (g *Group) HasState() bool { return g.hadState }

@@ -16,9 +16,9 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-func TestThreeNodesAgree(t *testing.T) {
+func TestWritesReplicateToAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		for i, id := range []string{"n1", "n2", "n3", "n1"} {
 			if res := r.do(id, inc("k")); res.Num != int64(i+1) {
 				t.Errorf("increment %d, on %s = %+v", i+1, id, res)
@@ -38,11 +38,11 @@ func TestThreeNodesAgree(t *testing.T) {
 
 // The leader dies while 64 callers on all nodes increment a counter. No two callers get the same value, and an
 // unacknowledged increment is applied at most once.
-func TestLeaderDiesUnderLoad(t *testing.T) {
+func TestLeaderFailureUnderLoadAppliesOpsAtMostOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
-		led := r.waitLeader()
-		var c counted
+		r := startCluster(t, 3, nil)
+		leader := r.waitLeader()
+		var c counterResults
 		var callers sync.WaitGroup
 		stop := make(chan struct{})
 		for i := range 64 {
@@ -57,7 +57,7 @@ func TestLeaderDiesUnderLoad(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 					res, err := m.g.Do(ctx, inc("k"))
 					cancel()
-					c.note(res, err)
+					c.record(res, err)
 					time.Sleep(time.Duration(i%7+1) * time.Millisecond) // let virtual time advance
 					if errors.Is(err, ErrClosed) {
 						return
@@ -66,7 +66,7 @@ func TestLeaderDiesUnderLoad(t *testing.T) {
 			})
 		}
 		time.Sleep(500 * time.Millisecond)
-		r.kill(led.id)
+		r.kill(leader.id)
 		time.Sleep(5 * time.Second)
 		close(stop)
 		callers.Wait()
@@ -81,13 +81,13 @@ func TestLeaderDiesUnderLoad(t *testing.T) {
 }
 
 // The reply to a forwarded batch is lost after the commit. The retry must return the original result.
-func TestLostAnswerIsAppliedOnce(t *testing.T) {
+func TestRetryAfterLostReplyIsAppliedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		f := r.follower()
 		lost := 0
 		r.w.change(func() {
-			r.w.lose = func(from, _ string, kind uint8) bool {
+			r.w.dropReply = func(from, _ string, kind uint8) bool {
 				r.w.mu.Lock()
 				defer r.w.mu.Unlock()
 				if kind != kinds.Apply || lost >= 2 {
@@ -109,13 +109,13 @@ func TestLostAnswerIsAppliedOnce(t *testing.T) {
 	})
 }
 
-func TestLostAnswerAcrossLeaderChange(t *testing.T) {
+func TestRetryIsDeduplicatedAfterLeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
-		led := r.waitLeader()
+		r := startCluster(t, 3, nil)
+		leader := r.waitLeader()
 		f := r.follower()
 		r.w.change(func() {
-			r.w.lose = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == f.id && to == led.id }
+			r.w.dropReply = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == f.id && to == leader.id }
 		})
 		var res op.Result
 		var err error
@@ -123,7 +123,7 @@ func TestLostAnswerAcrossLeaderChange(t *testing.T) {
 		caller.Go(func() { res, err = f.g.Do(r.ctx(time.Minute), inc("k")) })
 		time.Sleep(time.Second) // by now the op is committed but its reply was lost
 		for id := range r.nodes {
-			if id != led.id && id != f.id {
+			if id != leader.id && id != f.id {
 				r.transfer(id)
 			}
 		}
@@ -139,19 +139,19 @@ func TestLostAnswerAcrossLeaderChange(t *testing.T) {
 
 // The reply is lost, and the retry goes to a new leader that received its state as a snapshot. It must deduplicate the
 // retry using the sessions in the snapshot.
-func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
+func TestRetryIsDeduplicatedAfterSnapshotInstall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var installed atomic.Int64
-		r := cluster(t, 3, func(o *Options) {
+		r := startCluster(t, 3, func(o *Options) {
 			if o.SnapshotEvery = 40; o.ID == "n3" {
-				o.Table = restored{o.Table.(*cache.Table), &installed}
+				o.Table = restoreCounter{o.Table.(*cache.Table), &installed}
 			}
 		})
 		r.transfer("n1")
 		r.do("n2", inc("k"))
-		r.w.cutOff("n3")
+		r.w.isolate("n3")
 		r.w.change(func() {
-			r.w.lose = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == "n2" && to == "n1" }
+			r.w.dropReply = func(from, to string, kind uint8) bool { return kind == kinds.Apply && from == "n2" && to == "n1" }
 		})
 		var res op.Result
 		var err error
@@ -165,7 +165,7 @@ func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		r.w.heal()
-		r.sameIndex()
+		r.waitSameIndex()
 		if installed.Load() == 0 {
 			t.Fatal("n3 did not receive a snapshot")
 		}
@@ -182,12 +182,12 @@ func TestLostAnswerAcrossSnapshotInstall(t *testing.T) {
 
 // suspendableClock is a boot clock that can jump forward, as it does across a system suspend while Go's monotonic clock
 // does not.
-type sleepyClock struct {
+type suspendableClock struct {
 	bubbleClock
 	slept *atomic.Int64
 }
 
-func (c sleepyClock) Now() clock.Reading {
+func (c suspendableClock) Now() clock.Reading {
 	r := c.bubbleClock.Now()
 	r.Boot += time.Duration(c.slept.Load())
 	return r
@@ -195,16 +195,16 @@ func (c sleepyClock) Now() clock.Reading {
 
 // A node is suspended while it waits for a reply, or for a leader to retry with. Its session has expired when it
 // resumes, so a retry would apply the write twice.
-func TestNoRetryAfterALongSleep(t *testing.T) {
+func TestNoRetryAfterLongSuspend(t *testing.T) {
 	for name, cut := range map[string]bool{"during a call": false, "without a leader": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var slept atomic.Int64
-				r := cluster(t, 3, func(o *Options) { o.Clock = sleepyClock{o.Clock.(bubbleClock), &slept} })
+				r := startCluster(t, 3, func(o *Options) { o.Clock = suspendableClock{o.Clock.(bubbleClock), &slept} })
 				f := r.follower()
 				var lost atomic.Bool
 				r.w.change(func() {
-					r.w.lose = func(from, _ string, kind uint8) bool {
+					r.w.dropReply = func(from, _ string, kind uint8) bool {
 						if from != f.id || kind != kinds.Apply || lost.Swap(true) {
 							return false
 						}
@@ -219,7 +219,7 @@ func TestNoRetryAfterALongSleep(t *testing.T) {
 				caller.Go(func() { _, err = f.g.Do(r.ctx(time.Minute), inc("k")) })
 				if cut {
 					time.Sleep(time.Second)
-					r.w.cutOff(f.id)
+					r.w.isolate(f.id)
 					time.Sleep(20 * time.Second)
 					slept.Add(int64(2 * time.Hour))
 					r.w.heal()
@@ -238,14 +238,14 @@ func TestNoRetryAfterALongSleep(t *testing.T) {
 
 func TestForwardAfterLeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		for i, to := range []string{"n2", "n3", "n1", "n2"} {
 			r.transfer(to)
-			began := time.Now()
+			start := time.Now()
 			for _, id := range []string{"n1", "n2", "n3"} {
 				r.do(id, inc("k"))
 			}
-			if d := time.Since(began); d > time.Second {
+			if d := time.Since(start); d > time.Second {
 				t.Errorf("three increments after change %d took %v", i, d)
 			}
 		}
@@ -256,9 +256,9 @@ func TestForwardAfterLeaderChange(t *testing.T) {
 }
 
 // A node that forwards to the wrong leader is redirected to the right one.
-func TestNotLeaderSaysWhoIs(t *testing.T) {
+func TestFollowerRedirectsToLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.transfer("n1")
 		stale := *r.nodes["n2"].g.view.Load()
 		stale.leader, stale.changed = "n3", make(chan struct{})
@@ -271,18 +271,18 @@ func TestNotLeaderSaysWhoIs(t *testing.T) {
 
 func TestMinorityHasNoLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		f := r.follower()
-		r.w.cutOff(f.id)
+		r.w.isolate(f.id)
 		for name, call := range map[string]func(context.Context) error{
 			"Do":    func(ctx context.Context) error { _, err := f.g.Do(ctx, inc("k")); return err },
 			"fresh": func(ctx context.Context) error { _, err := f.g.Read(ctx, cache.Get("c", "k"), true); return err },
 		} {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			began := time.Now()
+			start := time.Now()
 			err := call(ctx)
 			cancel()
-			if d := time.Since(began); !errors.Is(err, ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || d > 5*time.Second {
+			if d := time.Since(start); !errors.Is(err, ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || d > 5*time.Second {
 				t.Errorf("%s in a minority = %v after %v; want ErrNoLeader within 5 s", name, err, d)
 			}
 		}
@@ -305,14 +305,14 @@ func TestMinorityHasNoLeader(t *testing.T) {
 }
 
 // Calls on a leader that loses its quorum also return by their deadlines.
-func TestLeaderLosesMajority(t *testing.T) {
+func TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
-		led := r.waitLeader()
-		r.w.cutOff(led.id)
+		r := startCluster(t, 3, nil)
+		leader := r.waitLeader()
+		r.w.isolate(leader.id)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 		defer cancel()
-		_, err := led.g.Do(ctx, inc("k"))
+		_, err := leader.g.Do(ctx, inc("k"))
 		if !errors.Is(err, ErrNoLeader) || !errors.Is(err, ErrUnknown) {
 			t.Errorf("Do = %v; want ErrNoLeader, and ErrOutcomeUnknown because it is in the log", err)
 		}
@@ -321,11 +321,11 @@ func TestLeaderLosesMajority(t *testing.T) {
 	})
 }
 
-func TestDoVia(t *testing.T) {
+func TestDoViaRelaysAroundPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.transfer("n1")
-		r.w.cutOneWay("n2", "n1")
+		r.w.blockOneWay("n2", "n1")
 		if res, err := r.nodes["n2"].g.DoVia(r.ctx(time.Second), "", inc("k")); err == nil {
 			t.Errorf("DoVia across a partition = %+v, want an error", res)
 		}
@@ -342,9 +342,9 @@ func TestDoVia(t *testing.T) {
 	})
 }
 
-func TestIdentify(t *testing.T) {
+func TestFirstClusterIDProposalWins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		for _, id := range []string{"n2", "n1", "n3"} {
 			got, err := r.nodes[id].g.Identify(r.ctx(time.Second), "by-"+id)
 			if err != nil || got != "by-n2" {
@@ -360,9 +360,9 @@ func TestIdentify(t *testing.T) {
 	})
 }
 
-func TestAppliedNotice(t *testing.T) {
+func TestAppliedChannelClosesOnNextEntry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		time.Sleep(5 * time.Second)
 		notice := r.nodes["n3"].g.Applied()
 		select {
@@ -382,19 +382,19 @@ func TestAppliedNotice(t *testing.T) {
 	})
 }
 
-func TestCampaign(t *testing.T) {
+func TestCampaignWinsWithoutElectionTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
-		led := r.waitLeader()
+		r := startCluster(t, 3, nil)
+		leader := r.waitLeader()
 		f := r.follower()
-		r.sameIndex()
-		r.w.cutOff(led.id) // campaign right away, before the follower's own heartbeat timeout starts an election
-		began := time.Now()
+		r.waitSameIndex()
+		r.w.isolate(leader.id) // campaign right away, before the follower's own heartbeat timeout starts an election
+		start := time.Now()
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the candidate is the leader", func() bool { _, ok := f.g.Leading(); return ok })
-		if d := time.Since(began); d > 500*time.Millisecond {
+		if d := time.Since(start); d > 500*time.Millisecond {
 			t.Errorf("leading after %v; want at once, without an election timeout", d)
 		}
 		r.do(f.id, inc("k"))
@@ -406,7 +406,7 @@ func TestCampaign(t *testing.T) {
 
 func TestOpTooLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 1, nil)
+		r := startCluster(t, 1, nil)
 		if res := r.do("n1", make([]byte, op.MaxOp+1)); res.Code != op.TooBig {
 			t.Errorf("Do of an op over the limit = %+v", res)
 		}
@@ -420,9 +420,9 @@ func TestOpTooLarge(t *testing.T) {
 	})
 }
 
-func TestDoEndsWithItsGroup(t *testing.T) {
+func TestDoReturnsErrClosedOnShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, nil)
+		r := newTestCluster(t, nil)
 		m := r.start("n1") // not bootstrapped, so there is never a leader
 		var caller sync.WaitGroup
 		caller.Go(func() {
@@ -440,16 +440,16 @@ func TestDoEndsWithItsGroup(t *testing.T) {
 }
 
 // slowSnapshotFSM is a state machine whose Snapshot blocks Apply for a second.
-type slowSnapshot struct{ *cache.Table }
+type slowSnapshotFSM struct{ *cache.Table }
 
-func (s slowSnapshot) Snapshot() func(io.Writer) error {
+func (s slowSnapshotFSM) Snapshot() func(io.Writer) error {
 	time.Sleep(time.Second)
 	return s.Table.Snapshot()
 }
 
 // A leader shuts down while a committed entry is not yet applied. About half of the time, raft alone would never
 // resolve its future.
-func TestRunEndsInTheMiddleOfAChange(t *testing.T) {
+func TestShutdownWaitsForCommittedChange(t *testing.T) {
 	for name, change := range map[string]func(*Group) error{
 		"write":  func(g *Group) error { _, err := g.Do(context.Background(), inc("k")); return err },
 		"member": func(g *Group) error { return g.remove(context.Background(), "nobody") },
@@ -457,7 +457,7 @@ func TestRunEndsInTheMiddleOfAChange(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				for range 20 {
-					r := cluster(t, 1, func(o *Options) { o.Table = slowSnapshot{o.Table.(*cache.Table)} })
+					r := startCluster(t, 1, func(o *Options) { o.Table = slowSnapshotFSM{o.Table.(*cache.Table)} })
 					g := r.nodes["n1"].g
 					g.raft.Snapshot()
 					time.Sleep(time.Millisecond)

@@ -18,29 +18,29 @@ import (
 
 // opInput is the input of one operation in a history. porcupine checks whether some sequential order, with one register
 // per key, explains all outputs.
-type asked struct {
+type opInput struct {
 	key  string
 	kind string // add, get, put or del
 	arg  int64
 }
 
-type told struct {
+type opOutput struct {
 	value   int64
 	missing bool
 	unknown bool // no reply: the op may take effect at any later time, or never
 }
 
 // registerState is the model's state for one key: a number, or absent.
-type item struct {
-	value int64
-	there bool
+type registerState struct {
+	value   int64
+	present bool
 }
 
 var register = porcupine.Model{
 	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
 		keys := map[string][]porcupine.Operation{}
 		for _, o := range history {
-			key := o.Input.(asked).key
+			key := o.Input.(opInput).key
 			keys[key] = append(keys[key], o)
 		}
 		var parts [][]porcupine.Operation
@@ -49,41 +49,41 @@ var register = porcupine.Model{
 		}
 		return parts
 	},
-	Init: func() any { return item{} },
+	Init: func() any { return registerState{} },
 	Step: func(state, input, output any) (bool, any) {
-		now, in, out := state.(item), input.(asked), output.(told)
+		now, in, out := state.(registerState), input.(opInput), output.(opOutput)
 		switch in.kind {
 		case "get":
-			return out.missing == !now.there && out.value == now.value, now
+			return out.missing == !now.present && out.value == now.value, now
 		case "put":
-			return true, item{in.arg, true}
+			return true, registerState{in.arg, true}
 		case "del":
-			return out.unknown || out.missing == !now.there, item{}
+			return out.unknown || out.missing == !now.present, registerState{}
 		}
-		now = item{now.value + in.arg, true}
+		now = registerState{now.value + in.arg, true}
 		return out.unknown || out.value == now.value, now
 	},
 }
 
 // recordHistory runs clients on all nodes during partitions, leader changes and lost replies. If stale is set, reads
 // are local, which should produce a non-linearizable history.
-func history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
+func recordHistory(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	const keys, clients, opsEach = 4, 8, 40
 	random := rand.New(rand.NewPCG(seed, 1))
-	r := cluster(t, 3, nil)
+	r := startCluster(t, 3, nil)
 	var mu sync.Mutex
 	var all []porcupine.Operation
-	began := time.Now()
+	start := time.Now()
 	var running sync.WaitGroup
 	for client := range clients {
 		m := r.nodes[fmt.Sprintf("n%d", client%3+1)]
 		random := rand.New(rand.NewPCG(seed, uint64(client)+100))
 		running.Go(func() {
 			for range opsEach {
-				in := asked{key: fmt.Sprint("k", random.IntN(keys)), kind: []string{"add", "get", "get", "put"}[random.IntN(4)], arg: random.Int64N(1000)}
-				call := time.Since(began)
-				out, happened := ask(t, m, in, !stale)
-				back := time.Since(began)
+				in := opInput{key: fmt.Sprint("k", random.IntN(keys)), kind: []string{"add", "get", "get", "put"}[random.IntN(4)], arg: random.Int64N(1000)}
+				call := time.Since(start)
+				out, happened := runOp(t, m, in, !stale)
+				back := time.Since(start)
 				if out.unknown {
 					back = time.Hour
 				}
@@ -102,12 +102,12 @@ func history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 		victim := ids[random.IntN(3)]
 		switch random.IntN(3) {
 		case 0:
-			r.w.cutOff(victim)
+			r.w.isolate(victim)
 		case 1:
-			r.w.cutOneWay(victim, ids[random.IntN(3)])
+			r.w.blockOneWay(victim, ids[random.IntN(3)])
 		case 2:
-			if led := r.leader(); led != nil {
-				_ = led.g.TransferTo(r.ctx(time.Second), victim)
+			if leader := r.leader(); leader != nil {
+				_ = leader.g.TransferTo(r.ctx(time.Second), victim)
 			}
 		}
 		time.Sleep(time.Duration(random.IntN(2500)) * time.Millisecond)
@@ -119,7 +119,7 @@ func history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 }
 
 // runOp runs one operation of a history. happened is false if the op was certainly not applied.
-func ask(t *testing.T, m *member, in asked, fresh bool) (out told, happened bool) {
+func runOp(t *testing.T, m *testNode, in opInput, fresh bool) (out opOutput, happened bool) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
 	var res op.Result
@@ -127,7 +127,7 @@ func ask(t *testing.T, m *member, in asked, fresh bool) (out told, happened bool
 	switch in.kind {
 	case "get":
 		res, err = m.g.Read(ctx, cache.Get("c", in.key), fresh)
-		return told{value: res.Num, missing: res.Code == op.NotFound}, err == nil
+		return opOutput{value: res.Num, missing: res.Code == op.NotFound}, err == nil
 	case "put":
 		res, err = m.g.Do(ctx, cache.Num("c", in.key, in.arg, 0))
 	case "del":
@@ -136,16 +136,16 @@ func ask(t *testing.T, m *member, in asked, fresh bool) (out told, happened bool
 		res, err = m.g.Do(ctx, cache.Math("c", in.key, cache.Inc, in.arg, 0))
 	}
 	if err != nil {
-		return told{unknown: true}, errors.Is(err, ErrUnknown)
+		return opOutput{unknown: true}, errors.Is(err, ErrUnknown)
 	}
-	return told{value: res.Num, missing: res.Code == op.NotFound}, true
+	return opOutput{value: res.Num, missing: res.Code == op.NotFound}, true
 }
 
 func TestHistoriesAreLinearizable(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			var h []porcupine.Operation
-			synctest.Test(t, func(t *testing.T) { h = history(t, seed, false) })
+			synctest.Test(t, func(t *testing.T) { h = recordHistory(t, seed, false) })
 			if got := porcupine.CheckOperationsTimeout(register, h, time.Minute); got != porcupine.Ok {
 				t.Errorf("history of %d operations: %s", len(h), got)
 			}
@@ -157,7 +157,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 func TestCheckerFindsStaleReads(t *testing.T) {
 	for seed := range uint64(40) {
 		var h []porcupine.Operation
-		synctest.Test(t, func(t *testing.T) { h = history(t, seed, true) })
+		synctest.Test(t, func(t *testing.T) { h = recordHistory(t, seed, true) })
 		if porcupine.CheckOperationsTimeout(register, h, time.Minute) == porcupine.Illegal {
 			return
 		}

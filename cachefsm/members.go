@@ -80,10 +80,10 @@ func NextChange(self string, servers []Server, peers []Peer, reap time.Duration)
 	s := slices.Clone(servers)
 	slices.SortFunc(s, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
 	for _, rule := range []func() (Change, bool){
-		func() (Change, bool) { return addNew(s, peers) },
+		func() (Change, bool) { return addNewPeer(s, peers) },
 		func() (Change, bool) { return rename(s, peers) },
 		func() (Change, bool) { return replaceDead(s) },
-		func() (Change, bool) { return promoteReady(s) },
+		func() (Change, bool) { return promoteCaughtUp(s) },
 		func() (Change, bool) { return demoteClient(self, s) },
 		func() (Change, bool) { return reapDead(s, reap) },
 	} {
@@ -94,7 +94,7 @@ func NextChange(self string, servers []Server, peers []Peer, reap time.Duration)
 	return Change{}, false
 }
 
-func addNew(servers []Server, peers []Peer) (Change, bool) {
+func addNewPeer(servers []Server, peers []Peer) (Change, bool) {
 	var c Change
 	for _, p := range peers {
 		member := slices.ContainsFunc(servers, func(s Server) bool { return s.ID == p.ID })
@@ -124,7 +124,7 @@ func replaceDead(servers []Server) (Change, bool) {
 			continue
 		}
 		for _, s := range servers {
-			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && staysSafe(servers, -1, 0)) {
+			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && keepsQuorum(servers, -1, 0)) {
 				return Change{Remove, old.ID, "", "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
@@ -132,7 +132,7 @@ func replaceDead(servers []Server) (Change, bool) {
 	return Change{}, false
 }
 
-func promoteReady(servers []Server) (Change, bool) {
+func promoteCaughtUp(servers []Server) (Change, bool) {
 	ready := 0
 	for _, s := range servers {
 		if !s.Voter && !s.Client && s.Alive && s.CaughtUp {
@@ -140,11 +140,11 @@ func promoteReady(servers []Server) (Change, bool) {
 		}
 	}
 	// Six voters tolerate no more failures than five, and a partition can split them evenly.
-	if voters, _ := count(servers); voters >= maxVoters || voters == maxVoters-2 && ready < 2 {
+	if voters, _ := countVoters(servers); voters >= maxVoters || voters == maxVoters-2 && ready < 2 {
 		return Change{}, false
 	}
 	for _, s := range servers {
-		if !s.Voter && !s.Client && s.Alive && s.CaughtUp && staysSafe(servers, 1, 1) {
+		if !s.Voter && !s.Client && s.Alive && s.CaughtUp && keepsQuorum(servers, 1, 1) {
 			return Change{Promote, s.ID, s.Name, "caught up"}, true
 		}
 	}
@@ -153,7 +153,7 @@ func promoteReady(servers []Server) (Change, bool) {
 
 func demoteClient(self string, servers []Server) (Change, bool) {
 	for _, s := range servers {
-		if s.Voter && s.Client && s.Alive && s.ID != self && staysSafe(servers, -1, -1) {
+		if s.Voter && s.Client && s.Alive && s.ID != self && keepsQuorum(servers, -1, -1) {
 			return Change{Demote, s.ID, "", "role changed to client"}, true
 		}
 	}
@@ -161,20 +161,20 @@ func demoteClient(self string, servers []Server) (Change, bool) {
 }
 
 func reapDead(servers []Server, reap time.Duration) (Change, bool) {
-	voters, _ := count(servers)
+	voters, _ := countVoters(servers)
 	spare := slices.ContainsFunc(servers, func(s Server) bool { return !s.Voter && !s.Client && s.Alive && s.CaughtUp })
 	for _, s := range servers {
 		if s.Alive || s.Away < reap {
 			continue
 		}
-		if !s.Voter || (voters > 3 || spare) && staysSafe(servers, -1, 0) {
+		if !s.Voter || (voters > 3 || spare) && keepsQuorum(servers, -1, 0) {
 			return Change{Remove, s.ID, "", fmt.Sprintf("dead for %v", s.Away.Round(time.Second))}, true
 		}
 	}
 	return Change{}, false
 }
 
-func count(servers []Server) (voters, alive int) {
+func countVoters(servers []Server) (voters, alive int) {
 	for _, s := range servers {
 		if s.Voter {
 			voters++
@@ -188,32 +188,32 @@ func count(servers []Server) (voters, alive int) {
 
 // keepsQuorum reports whether the live voters are still a majority after adding voters to the number of voters and
 // alive to the number of live voters.
-func staysSafe(servers []Server, voters, alive int) bool {
-	v, a := count(servers)
+func keepsQuorum(servers []Server, voters, alive int) bool {
+	v, a := countVoters(servers)
 	v, a = v+voters, a+alive
 	return v > 0 && a >= v/2+1
 }
 
 // reconcileInterval is how often the leader checks for a membership change.
-const reconcileEvery = time.Second
+const reconcileInterval = time.Second
 
 // reconcile applies the membership changes chosen by NextChange while this node is the leader.
 func (g *Group) reconcile(ctx context.Context) {
 	seen := map[string]time.Time{} // when each member was last known to be alive
-	var led time.Time              // when this node became leader
-	timer := time.NewTicker(reconcileEvery)
+	var leaderSince time.Time      // when this node became leader
+	timer := time.NewTicker(reconcileInterval)
 	defer timer.Stop()
 	for {
 		changed, v := g.o.Peers.Changed(), g.view.Load()
-		g.sight(seen) // on followers too, so that a leader change does not restart the reap timeout
+		g.updateLastSeen(seen) // on followers too, so that a leader change does not restart the reap timeout
 		switch {
 		case !v.leading:
-			led = time.Time{}
-		case led.IsZero():
-			led = time.Now()
+			leaderSince = time.Time{}
+		case leaderSince.IsZero():
+			leaderSince = time.Now()
 		}
 		if v.leading {
-			if err := g.reconcileOnce(ctx, seen, time.Since(led)); err != nil {
+			if err := g.reconcileOnce(ctx, seen, time.Since(leaderSince)); err != nil {
 				g.log.Debug("raft membership change failed", "err", err)
 			}
 		}
@@ -229,11 +229,11 @@ func (g *Group) reconcile(ctx context.Context) {
 
 // reapGracePeriod is how long a new leader waits before it reaps dead members. The leader may have been partitioned
 // itself, and the missing members may be about to reappear.
-const returning = 30 * time.Second
+const reapGracePeriod = 30 * time.Second
 
-func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, led time.Duration) error {
+func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, leaderFor time.Duration) error {
 	reap := g.o.Reap
-	if led < returning {
+	if leaderFor < reapGracePeriod {
 		reap = math.MaxInt64
 	}
 	c, ok := NextChange(g.o.ID, g.servers(ctx, seen), g.o.Peers.Peers(), reap)
@@ -244,9 +244,9 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	var f raft.IndexFuture
 	switch c.Kind {
 	case AddNonvoter, Rename: // for an existing voter, AddNonvoter only updates the address
-		f = g.raft.AddNonvoter(id, address(c.ID, c.Name), 0, g.o.Timeout)
+		f = g.raft.AddNonvoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout)
 	case Promote:
-		f = g.raft.AddVoter(id, address(c.ID, c.Name), 0, g.o.Timeout)
+		f = g.raft.AddVoter(id, serverAddress(c.ID, c.Name), 0, g.o.Timeout)
 	case Demote:
 		f = g.raft.DemoteVoter(id, 0, g.o.Timeout)
 	case Remove:
@@ -286,7 +286,7 @@ func (g *Group) forget(ctx context.Context, id string) error {
 		return nil
 	case servers[i].Alive:
 		return errors.New("the node is still alive")
-	case servers[i].Voter && !staysSafe(servers, -1, 0):
+	case servers[i].Voter && !keepsQuorum(servers, -1, 0):
 		return errors.New("the remaining live voters would not be a majority; start the other voters first")
 	}
 	return g.remove(ctx, id)
@@ -294,7 +294,7 @@ func (g *Group) forget(ctx context.Context, id string) error {
 
 func (g *Group) remove(ctx context.Context, id string) error {
 	done := make(chan error, 1)
-	g.parts.Go(func() { done <- g.raft.RemoveServer(raft.ServerID(id), 0, g.o.Timeout).Error() })
+	g.raftWaiters.Go(func() { done <- g.raft.RemoveServer(raft.ServerID(id), 0, g.o.Timeout).Error() })
 	select {
 	case err := <-done:
 		if err != nil {
@@ -307,7 +307,7 @@ func (g *Group) remove(ctx context.Context, id string) error {
 }
 
 // peersByID returns the known peers, including this node, keyed by ID.
-func (g *Group) known() map[string]Peer {
+func (g *Group) peersByID() map[string]Peer {
 	known := map[string]Peer{g.o.ID: {Alive: true}}
 	if g.o.Peers != nil {
 		for _, p := range g.o.Peers.Peers() {
@@ -318,8 +318,8 @@ func (g *Group) known() map[string]Peer {
 }
 
 // updateLastSeen records in seen when each member was last known to be alive.
-func (g *Group) sight(seen map[string]time.Time) {
-	known, now, present := g.known(), time.Now(), map[string]bool{}
+func (g *Group) updateLastSeen(seen map[string]time.Time) {
+	known, now, present := g.peersByID(), time.Now(), map[string]bool{}
 	for _, m := range g.raft.GetConfiguration().Configuration().Servers {
 		id := string(m.ID)
 		present[id] = true
@@ -332,13 +332,13 @@ func (g *Group) sight(seen map[string]time.Time) {
 
 // servers combines the raft configuration with the liveness reported by gossip.
 func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server {
-	known := g.known()
+	known := g.peersByID()
 	members := g.raft.GetConfiguration().Configuration().Servers
 	servers := make([]Server, 0, len(members))
 	for _, m := range members {
 		id := string(m.ID)
 		p := known[id]
-		s := Server{ID: id, Name: name(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
+		s := Server{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
 		if at, ok := seen[id]; ok {
 			s.Away = time.Since(at)
 		}
@@ -351,12 +351,12 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 
 // maxCatchUpLag is how many entries a member may lag and still count as caught up. It allows for entries appended
 // during the query.
-const mayLag = 256
+const maxCatchUpLag = 256
 
 func (g *Group) caughtUp(ctx context.Context, id string) bool {
 	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
 	defer cancel()
 	here := g.raft.AppliedIndex()
-	a, err := g.askTerm(ctx, id)
-	return err == nil && a.applied > 0 && a.applied+mayLag >= here
+	a, err := g.queryTerm(ctx, id)
+	return err == nil && a.applied > 0 && a.applied+maxCatchUpLag >= here
 }

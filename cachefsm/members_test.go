@@ -16,8 +16,8 @@ import (
 
 const day = 24 * time.Hour
 
-func voter(id string) Server  { return Server{ID: id, Name: "host-" + id, Voter: true, Alive: true} }
-func reader(id string) Server { return Server{ID: id, Name: "host-" + id, Alive: true} }
+func voter(id string) Server    { return Server{ID: id, Name: "host-" + id, Voter: true, Alive: true} }
+func nonvoter(id string) Server { return Server{ID: id, Name: "host-" + id, Alive: true} }
 
 func (s Server) ready() Server               { s.CaughtUp = true; return s }
 func (s Server) client() Server              { s.Client = true; return s }
@@ -46,33 +46,33 @@ func TestNextChange(t *testing.T) {
 		"lowest ID is added first":              {three, []Peer{{ID: "y", Alive: true}, {ID: "x", Alive: true}}, "add x"},
 		"dead non-member is ignored":            {three, []Peer{{ID: "x", Name: "new"}}, ""},
 		"client is added as a nonvoter":         {three, []Peer{{ID: "x", Alive: true, Client: true}}, "add x"},
-		"client is not promoted":                {with(three, reader("x").client().ready()), nil, ""},
-		"lagging nonvoter is not promoted":      {with(three, reader("x")), nil, ""},
-		"caught-up nonvoter is promoted":        {with(three, reader("x").ready()), nil, "promote x"},
-		"no sixth voter without a seventh":      {with(five, reader("x").ready()), nil, ""},
-		"sixth voter with a seventh ready":      {with(five, reader("x").ready(), reader("y").ready()), nil, "promote x"},
-		"no eighth voter":                       {with(seven, reader("x").ready()), nil, ""},
+		"client is not promoted":                {with(three, nonvoter("x").client().ready()), nil, ""},
+		"lagging nonvoter is not promoted":      {with(three, nonvoter("x")), nil, ""},
+		"caught-up nonvoter is promoted":        {with(three, nonvoter("x").ready()), nil, "promote x"},
+		"no sixth voter without a seventh":      {with(five, nonvoter("x").ready()), nil, ""},
+		"sixth voter with a seventh ready":      {with(five, nonvoter("x").ready(), nonvoter("y").ready()), nil, "promote x"},
+		"no eighth voter":                       {with(seven, nonvoter("x").ready()), nil, ""},
 		"dead voter stays before the timeout":   {with(five[:4], voter("e").dead(23*time.Hour)), nil, ""},
 		"dead voter is reaped after a day":      {with(five[:4], voter("e").dead(day)), nil, "remove e"},
 		"no reaping below three voters":         {with(three[:2], voter("c").dead(9*day)), nil, ""},
-		"spare is promoted before reaping":      {with(three[:2], voter("c").dead(9*day), reader("x").ready().client(), reader("y").ready()), nil, "promote y"},
-		"spare waits with seven voters":         {with(seven[:6], voter("g").dead(time.Hour), reader("x").ready()), nil, ""},
-		"reaping makes room for a spare":        {with(seven[:6], voter("g").dead(day), reader("x").ready()), nil, "remove g"},
-		"dead nonvoter is reaped after a day":   {with(three, reader("x").dead(day)), nil, "remove x"},
-		"same name, new id, still behind":       {with(three[:2], voter("c").dead(time.Second), reader("x").named("host-c")), nil, ""},
-		"same name, new id, caught up":          {with(three[:2], voter("c").dead(time.Second), reader("x").named("host-c").ready()), nil, "remove c"},
-		"replacement is promoted":               {with(three[:2], reader("x").named("host-c").ready()), nil, "promote x"},
+		"spare is promoted before reaping":      {with(three[:2], voter("c").dead(9*day), nonvoter("x").ready().client(), nonvoter("y").ready()), nil, "promote y"},
+		"spare waits with seven voters":         {with(seven[:6], voter("g").dead(time.Hour), nonvoter("x").ready()), nil, ""},
+		"reaping makes room for a spare":        {with(seven[:6], voter("g").dead(day), nonvoter("x").ready()), nil, "remove g"},
+		"dead nonvoter is reaped after a day":   {with(three, nonvoter("x").dead(day)), nil, "remove x"},
+		"same name, new id, still behind":       {with(three[:2], voter("c").dead(time.Second), nonvoter("x").named("host-c")), nil, ""},
+		"same name, new id, caught up":          {with(three[:2], voter("c").dead(time.Second), nonvoter("x").named("host-c").ready()), nil, "remove c"},
+		"replacement is promoted":               {with(three[:2], nonvoter("x").named("host-c").ready()), nil, "promote x"},
 		"member is renamed":                     {three, []Peer{{ID: "b", Name: "new", Alive: true}}, "rename b"},
 		"dead member is not renamed":            {with(three[:2], voter("c").dead(0)), []Peer{{ID: "c", Name: "new"}}, ""},
-		"same name, but the old one is alive":   {with(three, reader("x").named("host-c")), nil, ""},
-		"nonvoter's old ID is removed at once":  {with(three, reader("x").dead(0), reader("y").named("host-x")), nil, "remove x"},
+		"same name, but the old one is alive":   {with(three, nonvoter("x").named("host-c")), nil, ""},
+		"nonvoter's old ID is removed at once":  {with(three, nonvoter("x").dead(0), nonvoter("y").named("host-x")), nil, "remove x"},
 		"a voter that became a client":          {with(three[:2], voter("c").client()), nil, "demote c"},
 		"no demotion that costs the majority":   {[]Server{voter("a"), voter("b").client(), voter("c").dead(0)}, nil, ""},
 		"the leader does not demote itself":     {[]Server{voter("a").client(), voter("b"), voter("c")}, nil, ""},
-		"one node becomes two":                  {[]Server{voter("a"), reader("x").ready()}, nil, "promote x"},
+		"one node becomes two":                  {[]Server{voter("a"), nonvoter("x").ready()}, nil, "promote x"},
 		"dead voters are removed one by one":    {with(five[:3], voter("d").dead(day), voter("e").dead(day)), nil, "remove d"},
 		"new nodes come before everything else": {with(five[:4], voter("e").dead(day)), []Peer{{ID: "x", Alive: true}}, "add x"},
-		"empty names never match":               {with(three[:2], voter("c").named("").dead(0), reader("x").named("").ready().client()), nil, ""},
+		"empty names never match":               {with(three[:2], voter("c").named("").dead(0), nonvoter("x").named("").ready().client()), nil, ""},
 	} {
 		got := ""
 		if c, ok := NextChange("a", tt.servers, append(peersOf(tt.servers), tt.more...), day); ok {
@@ -98,7 +98,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 		}
 		peers := peersOf(servers)
 		peers = append(peers, Peer{ID: "new", Name: "3", Alive: true})
-		if !staysSafe(servers, 0, 0) {
+		if !keepsQuorum(servers, 0, 0) {
 			return // without a quorum there is no leader to make changes
 		}
 		for n := 0; ; n++ {
@@ -109,8 +109,8 @@ func TestNextChangeIsSafe(t *testing.T) {
 			if n > 20 {
 				t.Fatalf("changes do not terminate: %+v", c)
 			}
-			servers = applied(servers, c)
-			v, alive := count(servers)
+			servers = applyChange(servers, c)
+			v, alive := countVoters(servers)
 			if alive < v/2+1 || v > maxVoters || v == 0 {
 				t.Fatalf("after %v %s (%s): %d of %d voters alive", c.Kind, c.ID, c.Why, alive, v)
 			}
@@ -118,7 +118,7 @@ func TestNextChangeIsSafe(t *testing.T) {
 	})
 }
 
-func applied(servers []Server, c Change) []Server {
+func applyChange(servers []Server, c Change) []Server {
 	i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == c.ID })
 	switch c.Kind {
 	case AddNonvoter:
@@ -172,15 +172,17 @@ func TestShouldBootstrap(t *testing.T) {
 }
 
 // fakePeerSource is a PeerSource shared by all nodes of a test.
-type town struct {
+type fakePeerSource struct {
 	mu      sync.Mutex
 	peers   map[string]Peer
 	changed chan struct{}
 }
 
-func newTown() *town { return &town{peers: map[string]Peer{}, changed: make(chan struct{})} }
+func newFakePeerSource() *fakePeerSource {
+	return &fakePeerSource{peers: map[string]Peer{}, changed: make(chan struct{})}
+}
 
-func (p *town) set(peer Peer) {
+func (p *fakePeerSource) set(peer Peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.peers[peer.ID] = peer
@@ -188,7 +190,7 @@ func (p *town) set(peer Peer) {
 	p.changed = make(chan struct{})
 }
 
-func (p *town) Peers() (all []Peer) {
+func (p *fakePeerSource) Peers() (all []Peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, peer := range p.peers {
@@ -197,21 +199,21 @@ func (p *town) Peers() (all []Peer) {
 	return all
 }
 
-func (p *town) Changed() <-chan struct{} {
+func (p *fakePeerSource) Changed() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.changed
 }
 
-func (r *rig) wantMembers(voters, others []string) {
+func (r *testCluster) wantMembers(voters, others []string) {
 	r.t.Helper()
 	var v, o []string
 	eventually(r.t, fmt.Sprintf("voters %v and nonvoters %v", voters, others), func() bool {
-		led := r.leader()
-		if led == nil {
+		leader := r.leader()
+		if leader == nil {
 			return false
 		}
-		v, o = led.g.Members()
+		v, o = leader.g.Members()
 		slices.Sort(v)
 		slices.Sort(o)
 		return slices.Equal(v, voters) && slices.Equal(o, others)
@@ -219,14 +221,14 @@ func (r *rig) wantMembers(voters, others []string) {
 }
 
 // startWithPeers starts a three-node cluster whose membership follows the given peers.
-func three(t *testing.T, people *town) *rig {
-	disks := map[string]*keptDisk{}
-	keep := keeping(disks)
-	r := newRig(t, func(o *Options) { o.Peers = people; keep(o) })
+func startWithPeers(t *testing.T, peers *fakePeerSource) *testCluster {
+	disks := map[string]*stallableDisk{}
+	keep := withStallableDisks(disks)
+	r := newTestCluster(t, func(o *Options) { o.Peers = peers; keep(o) })
 	ids := []string{"n1", "n2", "n3"}
 	for _, id := range ids {
 		r.start(id)
-		people.set(Peer{id, "of " + id, true, false})
+		peers.set(Peer{id, "of " + id, true, false})
 	}
 	if err := r.nodes["n1"].g.Bootstrap(ids); err != nil {
 		t.Fatal(err)
@@ -238,18 +240,18 @@ func three(t *testing.T, people *town) *rig {
 
 // A voter is down while new voters are added. When the original nodes fail, it is needed for a quorum and must vote for
 // candidates that it does not know.
-func TestVotesForStrangers(t *testing.T) {
+func TestVoterVotesForUnknownCandidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		people := newTown()
-		r := three(t, people)
+		peers := newFakePeerSource()
+		r := startWithPeers(t, peers)
 		r.kill("n3")
-		people.set(Peer{"n3", "of n3", false, false})
+		peers.set(Peer{"n3", "of n3", false, false})
 		for _, id := range []string{"n4", "n5"} {
 			r.start(id)
-			people.set(Peer{id, "of " + id, true, false})
+			peers.set(Peer{id, "of " + id, true, false})
 		}
 		r.wantMembers([]string{"n1", "n2", "n3", "n4", "n5"}, nil)
-		r.sameIndex()
+		r.waitSameIndex()
 		r.kill("n1")
 		r.kill("n2")
 		r.start("n3")
@@ -259,17 +261,17 @@ func TestVotesForStrangers(t *testing.T) {
 }
 
 // A delayed snapshot arrives after its receiver was promoted. The receiver must keep the newer configuration.
-func TestALateSnapshotTakesNoVoteAway(t *testing.T) {
+func TestDelayedSnapshotKeepsNewerConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		people := newTown()
-		r := three(t, people)
-		led := r.waitLeader()
-		r.takeSnapshot(led)
-		late := r.snapshotOf(led)
+		peers := newFakePeerSource()
+		r := startWithPeers(t, peers)
+		leader := r.waitLeader()
+		r.takeSnapshot(leader)
+		late := r.openSnapshot(leader)
 		joined := r.start("n4")
-		people.set(Peer{"n4", "of n4", true, false})
+		peers.set(Peer{"n4", "of n4", true, false})
 		r.wantMembers([]string{"n1", "n2", "n3", "n4"}, nil)
-		r.sameIndex()
+		r.waitSameIndex()
 		if err := late(joined, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -281,12 +283,12 @@ func TestALateSnapshotTakesNoVoteAway(t *testing.T) {
 
 // Nodes join, catch up from a snapshot and are promoted, up to five voters. One is then wiped and rejoins with a new
 // ID.
-func TestMembersComeAndGo(t *testing.T) {
+func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		people := newTown()
-		r := newRig(t, func(o *Options) { o.Peers, o.SnapshotEvery = people, 40 })
+		peers := newFakePeerSource()
+		r := newTestCluster(t, func(o *Options) { o.Peers, o.SnapshotEvery = peers, 40 })
 		r.start("n1")
-		people.set(Peer{"n1", "host1", true, false})
+		peers.set(Peer{"n1", "host1", true, false})
 		if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); err != nil {
 			t.Fatal(err)
 		}
@@ -303,14 +305,14 @@ func TestMembersComeAndGo(t *testing.T) {
 		for i := 2; i <= 5; i++ {
 			id := fmt.Sprint("n", i)
 			r.start(id)
-			people.set(Peer{id, fmt.Sprint("host", i), true, false})
+			peers.set(Peer{id, fmt.Sprint("host", i), true, false})
 			want = append(want, id)
 			r.wantMembers(append([]string{"n1"}, want...), nil)
 		}
 		r.start("n6")
-		people.set(Peer{"n6", "host6", true, false})
+		peers.set(Peer{"n6", "host6", true, false})
 		r.start("n7")
-		people.set(Peer{"n7", "host7", true, true})
+		peers.set(Peer{"n7", "host7", true, true})
 		five := []string{"n1", "n2", "n3", "n4", "n5"}
 		r.wantMembers(five, []string{"n6", "n7"})
 		time.Sleep(time.Second)
@@ -329,16 +331,16 @@ func TestMembersComeAndGo(t *testing.T) {
 		}
 		r.kill(gone)
 		name := "host" + gone[1:]
-		people.set(Peer{gone, name, false, false})
+		peers.set(Peer{gone, name, false, false})
 		r.start("n8")
-		people.set(Peer{"n8", name, true, false})
+		peers.set(Peer{"n8", name, true, false})
 		left := slices.DeleteFunc(five, func(id string) bool { return id == gone })
 		eventually(t, "a live voter has replaced the old ID", func() bool {
-			led := r.leader()
-			if led == nil {
+			leader := r.leader()
+			if leader == nil {
 				return false
 			}
-			v, _ := led.g.Members()
+			v, _ := leader.g.Members()
 			return len(v) == 5 && !slices.Contains(v, gone)
 		})
 		for _, id := range left {
@@ -352,16 +354,16 @@ func TestMembersComeAndGo(t *testing.T) {
 // A node that was partitioned until the other nodes compacted their logs catches up from a snapshot.
 func TestLaggingNodeCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, func(o *Options) { o.SnapshotEvery = 40 })
-		led := r.waitLeader()
+		r := startCluster(t, 3, func(o *Options) { o.SnapshotEvery = 40 })
+		leader := r.waitLeader()
 		f := r.follower()
 		r.do(f.id, inc("before"))
-		r.w.cutOff(f.id)
+		r.w.isolate(f.id)
 		for i := range 300 {
-			r.do(led.id, cache.Math("c", fmt.Sprint(i%30), cache.Inc, 1, time.Hour))
+			r.do(leader.id, cache.Math("c", fmt.Sprint(i%30), cache.Inc, 1, time.Hour))
 		}
 		time.Sleep(time.Minute)
-		if first, _ := led.g.disk.FirstIndex(); first < 100 {
+		if first, _ := leader.g.disk.FirstIndex(); first < 100 {
 			t.Fatalf("first log index is still %d, so no follower will need a snapshot", first)
 		}
 		r.w.heal()
@@ -372,25 +374,25 @@ func TestLaggingNodeCatchesUp(t *testing.T) {
 			t.Errorf("increment on the node that lagged = %+v, want 2", res)
 		}
 		r.transfer(f.id)
-		if res := r.do(led.id, inc("before")); res.Num != 3 {
+		if res := r.do(leader.id, inc("before")); res.Num != 3 {
 			t.Errorf("increment after it became leader = %+v, want 3", res)
 		}
 	})
 }
 
-func TestForget(t *testing.T) {
+func TestForgetRemovesOnlyDeadMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		people := newTown()
+		peers := newFakePeerSource()
 		for _, id := range []string{"n1", "n2", "n3"} {
-			people.set(Peer{id, id, true, false})
+			peers.set(Peer{id, id, true, false})
 		}
-		r := cluster(t, 3, func(o *Options) { o.Peers = people })
+		r := startCluster(t, 3, func(o *Options) { o.Peers = peers })
 		r.transfer("n1")
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err == nil {
 			t.Error("Forget removed a live member")
 		}
 		r.kill("n3")
-		people.set(Peer{"n3", "n3", false, false})
+		peers.set(Peer{"n3", "n3", false, false})
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err != nil { // n2 is a follower
 			t.Error(err)
 		}

@@ -12,28 +12,28 @@ import (
 
 // testNetwork is an in-memory network for raft streams and frames. As in a real partition, blocked traffic is delayed
 // and not refused.
-type world struct {
-	mu      sync.Mutex
-	hosts   map[string]*host
-	cut     map[[2]string]bool
-	changed chan struct{} // closed when the network settings change
-	takes   time.Duration // one-way latency of each message
-	frames  bool          // frames bypass all faults, which then affect only raft streams
-	slow    string        // ID of a node with extra latency
-	late    time.Duration
+type testNetwork struct {
+	mu                 sync.Mutex
+	hosts              map[string]*testHost
+	cut                map[[2]string]bool
+	changed            chan struct{} // closed when the network settings change
+	latency            time.Duration // one-way latency of each message
+	framesBypassFaults bool          // frames bypass all faults, which then affect only raft streams
+	slow               string        // ID of a node with extra latency
+	slowLatency        time.Duration
 	// dropReply reports whether to drop the reply to a frame after it was handled.
-	lose func(from, to string, kind uint8) bool
+	dropReply func(from, to string, kind uint8) bool
 	// before is called before each frame is handled.
 	before func(from, to string, kind uint8)
 }
 
-func newWorld() *world {
-	return &world{hosts: map[string]*host{}, cut: map[[2]string]bool{}, changed: make(chan struct{})}
+func newTestNetwork() *testNetwork {
+	return &testNetwork{hosts: map[string]*testHost{}, cut: map[[2]string]bool{}, changed: make(chan struct{})}
 }
 
 // testHost is one node's network endpoint. It implements StreamLayer and RPCClient.
-type host struct {
-	w        *world
+type testHost struct {
+	w        *testNetwork
 	id       string
 	incoming chan net.Conn
 	closed   chan struct{}
@@ -41,15 +41,15 @@ type host struct {
 	group    *Group
 }
 
-func (w *world) host(id string) *host {
-	h := &host{w: w, id: id, incoming: make(chan net.Conn), closed: make(chan struct{})}
+func (w *testNetwork) host(id string) *testHost {
+	h := &testHost{w: w, id: id, incoming: make(chan net.Conn), closed: make(chan struct{})}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.hosts[id] = h
 	return h
 }
 
-func (w *world) change(f func()) {
+func (w *testNetwork) change(f func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f()
@@ -58,7 +58,7 @@ func (w *world) change(f func()) {
 }
 
 // isolate partitions a node from all others.
-func (w *world) cutOff(id string) {
+func (w *testNetwork) isolate(id string) {
 	w.change(func() {
 		for other := range w.hosts {
 			w.cut[[2]string{id, other}], w.cut[[2]string{other, id}] = true, true
@@ -68,19 +68,21 @@ func (w *world) cutOff(id string) {
 }
 
 // blockOneWay blocks traffic from one node to another.
-func (w *world) cutOneWay(from, to string) {
+func (w *testNetwork) blockOneWay(from, to string) {
 	w.change(func() { w.cut[[2]string{from, to}] = true })
 }
 
 // setLatency sets the latency of every message.
-func (w *world) pace(d time.Duration) { w.change(func() { w.takes = d }) }
+func (w *testNetwork) setLatency(d time.Duration) { w.change(func() { w.latency = d }) }
 
 // setSlowNode adds round-trip latency to one node. An empty id removes it.
-func (w *world) lag(id string, late time.Duration) { w.change(func() { w.slow, w.late = id, late }) }
+func (w *testNetwork) setSlowNode(id string, late time.Duration) {
+	w.change(func() { w.slow, w.slowLatency = id, late })
+}
 
-func (w *world) heal() { w.change(func() { clear(w.cut) }) }
+func (w *testNetwork) heal() { w.change(func() { clear(w.cut) }) }
 
-func (w *world) isCut(from, to string) (bool, <-chan struct{}) {
+func (w *testNetwork) isBlocked(from, to string) (bool, <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.cut[[2]string{from, to}], w.changed
@@ -88,12 +90,12 @@ func (w *world) isCut(from, to string) (bool, <-chan struct{}) {
 
 // waitForPath waits until traffic can pass from one node to another. It returns false if a stop channel is closed
 // first.
-func (w *world) pass(from, to string, stop ...<-chan struct{}) bool {
+func (w *testNetwork) waitForPath(from, to string, stop ...<-chan struct{}) bool {
 	stop = append(stop, nil, nil)
 	w.mu.Lock()
-	late := w.takes
+	late := w.latency
 	if w.slow == from || w.slow == to {
-		late += w.late / 2
+		late += w.slowLatency / 2
 	}
 	w.mu.Unlock()
 	if late > 0 {
@@ -106,7 +108,7 @@ func (w *world) pass(from, to string, stop ...<-chan struct{}) bool {
 		}
 	}
 	for {
-		cut, changed := w.isCut(from, to)
+		cut, changed := w.isBlocked(from, to)
 		if !cut {
 			return true
 		}
@@ -120,14 +122,14 @@ func (w *world) pass(from, to string, stop ...<-chan struct{}) bool {
 	}
 }
 
-func (w *world) passFrame(from, to string, stop <-chan struct{}) bool {
+func (w *testNetwork) waitForFramePath(from, to string, stop <-chan struct{}) bool {
 	w.mu.Lock()
-	spared := w.frames
+	spared := w.framesBypassFaults
 	w.mu.Unlock()
-	return spared || w.pass(from, to, stop)
+	return spared || w.waitForPath(from, to, stop)
 }
 
-func (w *world) get(id string) *host {
+func (w *testNetwork) get(id string) *testHost {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.hosts[id]
@@ -136,8 +138,8 @@ func (w *world) get(id string) *host {
 var errNoHost = errors.New("no such host")
 
 // Call implements RPCClient.
-func (h *host) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
-	if !h.w.passFrame(h.id, to, ctx.Done()) {
+func (h *testHost) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
+	if !h.w.waitForFramePath(h.id, to, ctx.Done()) {
 		return nil, ctx.Err()
 	}
 	far := h.w.get(to)
@@ -145,7 +147,7 @@ func (h *host) Call(ctx context.Context, to string, kind uint8, payload []byte) 
 		return nil, errNoHost
 	}
 	h.w.mu.Lock()
-	before, lose := h.w.before, h.w.lose
+	before, lose := h.w.before, h.w.dropReply
 	h.w.mu.Unlock()
 	if before != nil {
 		before(h.id, to, kind)
@@ -158,14 +160,14 @@ func (h *host) Call(ctx context.Context, to string, kind uint8, payload []byte) 
 	if lose != nil && lose(h.id, to, kind) {
 		<-ctx.Done()
 	}
-	if !h.w.passFrame(to, h.id, ctx.Done()) || ctx.Err() != nil {
+	if !h.w.waitForFramePath(to, h.id, ctx.Done()) || ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	return b, err
 }
 
 // Accept implements StreamLayer, as do Close, Addr and Dial.
-func (h *host) Accept() (net.Conn, error) {
+func (h *testHost) Accept() (net.Conn, error) {
 	select {
 	case c := <-h.incoming:
 		return c, nil
@@ -174,18 +176,18 @@ func (h *host) Accept() (net.Conn, error) {
 	}
 }
 
-func (h *host) Close() error {
+func (h *testHost) Close() error {
 	h.once.Do(func() { close(h.closed) })
 	return nil
 }
 
-func (h *host) Addr() net.Addr { return nodeAddr(h.id) }
+func (h *testHost) Addr() net.Addr { return nodeAddr(h.id) }
 
-func (h *host) Dial(id string, timeout time.Duration) (net.Conn, error) {
+func (h *testHost) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	expired := make(chan struct{})
 	timer := time.AfterFunc(timeout, func() { close(expired) })
 	defer timer.Stop()
-	if !h.w.pass(h.id, id, expired, h.closed) {
+	if !h.w.waitForPath(h.id, id, expired, h.closed) {
 		return nil, os.ErrDeadlineExceeded
 	}
 	far := h.w.get(id)
@@ -194,8 +196,8 @@ func (h *host) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	}
 	near, remote := net.Pipe()
 	select {
-	case far.incoming <- &heldConn{Conn: remote, w: h.w, from: id, to: h.id, closed: make(chan struct{})}:
-		return &heldConn{Conn: near, w: h.w, from: h.id, to: id, closed: make(chan struct{})}, nil
+	case far.incoming <- &partitionableConn{Conn: remote, w: h.w, from: id, to: h.id, closed: make(chan struct{})}:
+		return &partitionableConn{Conn: near, w: h.w, from: h.id, to: id, closed: make(chan struct{})}, nil
 	case <-far.closed:
 	case <-expired:
 	case <-h.closed:
@@ -205,9 +207,9 @@ func (h *host) Dial(id string, timeout time.Duration) (net.Conn, error) {
 }
 
 // partitionableConn is a connection whose writes block during a partition.
-type heldConn struct {
+type partitionableConn struct {
 	net.Conn
-	w        *world
+	w        *testNetwork
 	from, to string
 	closed   chan struct{}
 	once     sync.Once
@@ -216,21 +218,21 @@ type heldConn struct {
 	deadline time.Time
 }
 
-func (c *heldConn) SetWriteDeadline(t time.Time) error {
+func (c *partitionableConn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	c.deadline = t
 	c.mu.Unlock()
 	return c.Conn.SetWriteDeadline(t)
 }
 
-func (c *heldConn) SetDeadline(t time.Time) error {
+func (c *partitionableConn) SetDeadline(t time.Time) error {
 	c.mu.Lock()
 	c.deadline = t
 	c.mu.Unlock()
 	return c.Conn.SetDeadline(t)
 }
 
-func (c *heldConn) Write(b []byte) (int, error) {
+func (c *partitionableConn) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	deadline := c.deadline
 	c.mu.Unlock()
@@ -239,13 +241,13 @@ func (c *heldConn) Write(b []byte) (int, error) {
 		timer := time.AfterFunc(time.Until(deadline), func() { close(expired) })
 		defer timer.Stop()
 	}
-	if !c.w.pass(c.from, c.to, expired, c.closed) {
+	if !c.w.waitForPath(c.from, c.to, expired, c.closed) {
 		return 0, os.ErrDeadlineExceeded
 	}
 	return c.Conn.Write(b)
 }
 
-func (c *heldConn) Close() error {
+func (c *partitionableConn) Close() error {
 	c.once.Do(func() { close(c.closed) })
 	return c.Conn.Close()
 }

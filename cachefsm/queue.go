@@ -9,32 +9,32 @@ import (
 
 // headerReserve is the space reserved before the ops of a batch for the chunk header, which is written once their count
 // is known.
-const headRoom = 1 + 1 + 2 + maxClient + 2*10
+const headerReserve = 1 + 1 + 2 + maxClientIDLen + 2*10
 
 // batch holds the ops that local callers submitted while the previous batch was in flight. All callers wait on done, so
 // one close wakes them without any per-caller locking.
 type batch struct {
-	body []byte // headerReserve bytes, then the length-prefixed ops
-	ops  int
-	done chan struct{} // closed once results or err is set
-	void chan struct{} // closed when all callers have stopped waiting
+	body      []byte // headerReserve bytes, then the length-prefixed ops
+	ops       int
+	done      chan struct{} // closed once results or err is set
+	abandoned chan struct{} // closed when all callers have stopped waiting
 
 	results []op.Result
 	err     error
 
 	// The following fields are guarded by batchQueue.mu.
-	sent    bool   // the ops may be applied from now on, whatever the reply is
-	left    int    // number of callers that stopped waiting
-	leftOut []bool // ops withdrawn before the batch was sent; nil if none
+	sent      bool   // the ops may be applied from now on, whatever the reply is
+	left      int    // number of callers that stopped waiting
+	withdrawn []bool // ops withdrawn before the batch was sent; nil if none
 }
 
 // finish wakes the callers. results has one element for each op that was sent.
 func (b *batch) finish(results []op.Result, err error) {
 	b.results, b.err = results, err
-	if err == nil && b.leftOut != nil {
+	if err == nil && b.withdrawn != nil {
 		b.results = make([]op.Result, b.ops)
 		for i, j := 0, 0; i < b.ops; i++ {
-			if !b.leftOut[i] {
+			if !b.withdrawn[i] {
 				b.results[i] = results[j]
 				j++
 			}
@@ -45,41 +45,41 @@ func (b *batch) finish(results []op.Result, err error) {
 
 // hasResult reports, without blocking, whether the op at index i has a result. A withdrawn op never has one, even if
 // the batch succeeded.
-func (b *batch) answered(i int) bool {
+func (b *batch) hasResult(i int) bool {
 	select {
 	case <-b.done:
-		return b.err == nil && (b.leftOut == nil || !b.leftOut[i])
+		return b.err == nil && (b.withdrawn == nil || !b.withdrawn[i])
 	default:
 		return false
 	}
 }
 
 // forwardedChunk is a chunk of ops received from another node. The leader appends it to the log unchanged.
-type frame struct {
-	chunk  []byte
-	count  int
-	answer chan answer // capacity 1
+type forwardedChunk struct {
+	chunk []byte
+	count int
+	reply chan forwardReply // capacity 1
 }
 
 // batchQueue accumulates local ops and forwarded chunks while a batch is in flight.
-type queue struct {
+type batchQueue struct {
 	wake     chan struct{} // capacity 1; signals that there is work
 	maxOps   int
 	maxBytes int
 
-	mu     sync.Mutex
-	cur    *batch
-	hint   int           // size of the previous batch, used to preallocate the next
-	room   chan struct{} // closed when cur is taken; nil if no caller waits for that
-	frames []*frame
-	closed error
+	mu        sync.Mutex
+	cur       *batch
+	sizeHint  int           // size of the previous batch, used to preallocate the next
+	taken     chan struct{} // closed when cur is taken; nil if no caller waits for that
+	forwarded []*forwardedChunk
+	closed    error
 }
 
-func newQueue(maxOps, maxBytes int) *queue {
-	return &queue{wake: make(chan struct{}, 1), maxOps: maxOps, maxBytes: maxBytes}
+func newBatchQueue(maxOps, maxBytes int) *batchQueue {
+	return &batchQueue{wake: make(chan struct{}, 1), maxOps: maxOps, maxBytes: maxBytes}
 }
 
-func (q *queue) poke() {
+func (q *batchQueue) signal() {
 	select {
 	case q.wake <- struct{}{}:
 	default:
@@ -88,21 +88,21 @@ func (q *queue) poke() {
 
 // join adds an op to the accumulating batch and returns the batch and the op's index. It blocks while the batch is
 // full.
-func (q *queue) join(ctx context.Context, o []byte) (*batch, int, error) {
+func (q *batchQueue) join(ctx context.Context, o []byte) (*batch, int, error) {
 	for {
-		b, i, room, err := q.tryJoin(o)
+		b, i, taken, err := q.tryJoin(o)
 		if b != nil || err != nil {
 			return b, i, err
 		}
 		select {
-		case <-room:
+		case <-taken:
 		case <-ctx.Done():
 			return nil, 0, ctx.Err()
 		}
 	}
 }
 
-func (q *queue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
+func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed != nil {
@@ -110,15 +110,15 @@ func (q *queue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 	}
 	b := q.cur
 	if b == nil {
-		b = &batch{done: make(chan struct{}), void: make(chan struct{})}
-		b.body = make([]byte, headRoom, headRoom+max(q.hint, len(o)+4))
+		b = &batch{done: make(chan struct{}), abandoned: make(chan struct{})}
+		b.body = make([]byte, headerReserve, headerReserve+max(q.sizeHint, len(o)+4))
 		q.cur = b
-		q.poke()
-	} else if b.ops >= q.maxOps || len(b.body)-headRoom+len(o) > q.maxBytes {
-		if q.room == nil {
-			q.room = make(chan struct{})
+		q.signal()
+	} else if b.ops >= q.maxOps || len(b.body)-headerReserve+len(o) > q.maxBytes {
+		if q.taken == nil {
+			q.taken = make(chan struct{})
 		}
-		return nil, 0, q.room, nil
+		return nil, 0, q.taken, nil
 	}
 	b.body = op.Bytes(b.body, o)
 	b.ops++
@@ -127,24 +127,24 @@ func (q *queue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 
 // leave records that the caller of op i has stopped waiting. It reports whether the op was already sent and so may
 // still be applied.
-func (q *queue) leave(b *batch, i int) (sent bool) {
+func (q *batchQueue) leave(b *batch, i int) (sent bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !b.sent {
-		if b.leftOut == nil {
-			b.leftOut = make([]bool, max(q.maxOps, b.ops))
+		if b.withdrawn == nil {
+			b.withdrawn = make([]bool, max(q.maxOps, b.ops))
 		}
-		b.leftOut[i] = true
+		b.withdrawn[i] = true
 	}
 	// An accumulating batch is not abandoned, because another caller may still join it.
 	if b.left++; b.left == b.ops && b != q.cur {
-		close(b.void)
+		close(b.abandoned)
 	}
 	return b.sent
 }
 
 // take removes and returns the accumulated batch, or nil.
-func (q *queue) take() *batch {
+func (q *batchQueue) take() *batch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b := q.cur
@@ -152,30 +152,30 @@ func (q *queue) take() *batch {
 		return nil
 	}
 	q.cur = nil
-	q.hint = min(len(b.body)+len(b.body)/8, q.maxBytes)
-	if q.room != nil {
-		close(q.room)
-		q.room = nil
+	q.sizeHint = min(len(b.body)+len(b.body)/8, q.maxBytes)
+	if q.taken != nil {
+		close(q.taken)
+		q.taken = nil
 	}
 	if b.left == b.ops {
-		close(b.void)
+		close(b.abandoned)
 	}
 	return b
 }
 
 // markSent marks b as sent, so that its ops count as possibly applied from now on. It returns the ops that were not
 // withdrawn, in a buffer that starts with headerReserve spare bytes.
-func (q *queue) send(b *batch) (body []byte, count int) {
+func (q *batchQueue) markSent(b *batch) (body []byte, count int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b.sent = true
-	if b.leftOut == nil {
+	if b.withdrawn == nil {
 		return b.body, b.ops
 	}
-	body = make([]byte, headRoom, len(b.body))
-	r := op.Read(b.body[headRoom:])
+	body = make([]byte, headerReserve, len(b.body))
+	r := op.Read(b.body[headerReserve:])
 	for i := range b.ops {
-		if o := r.Bytes(); !b.leftOut[i] {
+		if o := r.Bytes(); !b.withdrawn[i] {
 			body = op.Bytes(body, o)
 			count++
 		}
@@ -184,58 +184,58 @@ func (q *queue) send(b *batch) (body []byte, count int) {
 }
 
 // add queues a chunk forwarded by another node.
-func (q *queue) add(f *frame) error {
+func (q *batchQueue) add(f *forwardedChunk) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed != nil {
 		return q.closed
 	}
-	q.frames = append(q.frames, f)
-	q.poke()
+	q.forwarded = append(q.forwarded, f)
+	q.signal()
 	return nil
 }
 
 // takeForwarded dequeues the forwarded chunks that fit in an entry together with the given local ops and bytes. It
 // takes at least one if any is queued.
-func (q *queue) takeFrames(ops, bytes int) []*frame {
+func (q *batchQueue) takeForwarded(ops, bytes int) []*forwardedChunk {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n := 0
-	for n < len(q.frames) {
-		ops += q.frames[n].count
-		bytes += len(q.frames[n].chunk)
+	for n < len(q.forwarded) {
+		ops += q.forwarded[n].count
+		bytes += len(q.forwarded[n].chunk)
 		if n > 0 && (ops > q.maxOps || bytes > q.maxBytes) {
 			break
 		}
 		n++
 	}
-	taken := q.frames[:n:n]
-	if q.frames = q.frames[n:]; len(q.frames) == 0 {
-		q.frames = nil
+	taken := q.forwarded[:n:n]
+	if q.forwarded = q.forwarded[n:]; len(q.forwarded) == 0 {
+		q.forwarded = nil
 	} else {
-		q.poke()
+		q.signal()
 	}
 	return taken
 }
 
 // rejectForwarded sends the reply a to all queued forwarded chunks.
-func (q *queue) refuse(a answer) {
+func (q *batchQueue) rejectForwarded(a forwardReply) {
 	q.mu.Lock()
-	frames := q.frames
-	q.frames = nil
+	chunks := q.forwarded
+	q.forwarded = nil
 	q.mu.Unlock()
-	for _, f := range frames {
-		f.answer <- a
+	for _, f := range chunks {
+		f.reply <- a
 	}
 }
 
 // close shuts the queue down. Waiting and future callers get err.
-func (q *queue) close(err error) {
+func (q *batchQueue) close(err error) {
 	q.mu.Lock()
 	q.closed = err
 	q.mu.Unlock()
 	if b := q.take(); b != nil {
 		b.finish(nil, err)
 	}
-	q.refuse(answer{status: statusUnknown})
+	q.rejectForwarded(forwardReply{status: statusUnknown})
 }

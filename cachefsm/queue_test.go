@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-func joined(t *testing.T, q *queue, o string) (*batch, int) {
+func mustJoin(t *testing.T, q *batchQueue, o string) (*batch, int) {
 	t.Helper()
 	b, i, err := q.join(t.Context(), []byte(o))
 	if err != nil {
@@ -23,18 +23,18 @@ func joined(t *testing.T, q *queue, o string) (*batch, int) {
 }
 
 func opsIn(body []byte) (ops []string) {
-	for r := op.Read(body[headRoom:]); r.Len() > 0; {
+	for r := op.Read(body[headerReserve:]); r.Len() > 0; {
 		ops = append(ops, string(r.Bytes()))
 	}
 	return ops
 }
 
 // A caller that leaves before the batch is sent withdraws its op. The remaining callers get their own results.
-func TestLeaveBeforeSending(t *testing.T) {
-	q := newQueue(10, 1000)
+func TestLeaveBeforeSendWithdrawsOp(t *testing.T) {
+	q := newBatchQueue(10, 1000)
 	var b *batch
 	for i := range 4 {
-		got, place := joined(t, q, fmt.Sprint("op", i))
+		got, place := mustJoin(t, q, fmt.Sprint("op", i))
 		if b = got; place != i {
 			t.Fatalf("index of op %d = %d", i, place)
 		}
@@ -45,7 +45,7 @@ func TestLeaveBeforeSending(t *testing.T) {
 	if q.take() != b || q.take() != nil {
 		t.Fatal("take did not return the batch exactly once")
 	}
-	body, n := q.send(b)
+	body, n := q.markSent(b)
 	if got := opsIn(body); n != 2 || !slices.Equal(got, []string{"op1", "op3"}) {
 		t.Errorf("sent are %d ops, %q; want op1 and op3", n, got)
 	}
@@ -59,31 +59,31 @@ func TestLeaveBeforeSending(t *testing.T) {
 }
 
 // A caller times out while its batch accumulates, and the batch completes before the caller checks for a result.
-func TestNoAnswerToWhatWasNeverSent(t *testing.T) {
-	q := newQueue(10, 1000)
-	b, early := joined(t, q, "early")
-	_, late := joined(t, q, "late")
+func TestWithdrawnOpHasNoResult(t *testing.T) {
+	q := newBatchQueue(10, 1000)
+	b, early := mustJoin(t, q, "early")
+	_, late := mustJoin(t, q, "late")
 	q.leave(b, early)
 	q.take()
-	q.send(b)
+	q.markSent(b)
 	q.leave(b, late)
 	b.finish([]op.Result{{Num: 1}}, nil)
-	if b.answered(early) || !b.answered(late) {
-		t.Errorf("hasResult = %v for the withdrawn op, %v for the one that was sent", b.answered(early), b.answered(late))
+	if b.hasResult(early) || !b.hasResult(late) {
+		t.Errorf("hasResult = %v for the withdrawn op, %v for the one that was sent", b.hasResult(early), b.hasResult(late))
 	}
 }
 
-func TestVoidBatch(t *testing.T) {
-	q := newQueue(10, 1000)
+func TestBatchIsAbandonedWhenAllCallersLeave(t *testing.T) {
+	q := newBatchQueue(10, 1000)
 	void := func(b *batch) bool {
 		select {
-		case <-b.void:
+		case <-b.abandoned:
 			return true
 		default:
 			return false
 		}
 	}
-	b, _ := joined(t, q, "a")
+	b, _ := mustJoin(t, q, "a")
 	q.leave(b, 0)
 	if void(b) {
 		t.Error("an accumulating batch is marked abandoned")
@@ -91,8 +91,8 @@ func TestVoidBatch(t *testing.T) {
 	if q.take(); !void(b) {
 		t.Error("a batch without callers is not marked abandoned when it is taken")
 	}
-	b, _ = joined(t, q, "b")
-	joined(t, q, "c")
+	b, _ = mustJoin(t, q, "b")
+	mustJoin(t, q, "c")
 	q.take()
 	q.leave(b, 0)
 	if void(b) {
@@ -104,12 +104,12 @@ func TestVoidBatch(t *testing.T) {
 }
 
 // Callers block on a full batch until it is taken or their deadline passes.
-func TestFullBatch(t *testing.T) {
-	for name, q := range map[string]*queue{"ops": newQueue(2, 1000), "bytes": newQueue(100, 9)} {
+func TestJoinBlocksWhileBatchIsFull(t *testing.T) {
+	for name, q := range map[string]*batchQueue{"ops": newBatchQueue(2, 1000), "bytes": newBatchQueue(100, 9)} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				joined(t, q, "four")
-				joined(t, q, "four")
+				mustJoin(t, q, "four")
+				mustJoin(t, q, "four")
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				if _, _, err := q.join(ctx, []byte("four")); !errors.Is(err, context.DeadlineExceeded) {
@@ -128,26 +128,26 @@ func TestFullBatch(t *testing.T) {
 	}
 }
 
-func TestFramesFit(t *testing.T) {
-	q := newQueue(10, 100)
+func TestTakeForwardedRespectsBatchLimits(t *testing.T) {
+	q := newBatchQueue(10, 100)
 	for _, count := range []int{4, 4, 4, 20} {
-		if err := q.add(&frame{chunk: make([]byte, 10), count: count, answer: make(chan answer, 1)}); err != nil {
+		if err := q.add(&forwardedChunk{chunk: make([]byte, 10), count: count, reply: make(chan forwardReply, 1)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	var got []int
 	for _, own := range []int{0, 9, 0, 0} {
-		got = append(got, len(q.takeFrames(own, 0)))
+		got = append(got, len(q.takeForwarded(own, 0)))
 	}
 	if want := []int{2, 1, 1, 0}; !slices.Equal(got, want) {
 		t.Errorf("takeForwarded took %v chunks, want %v: as many as fit, and always one", got, want)
 	}
 }
 
-func TestClosedQueue(t *testing.T) {
-	q := newQueue(10, 100)
-	b, _ := joined(t, q, "a")
-	f := &frame{answer: make(chan answer, 1)}
+func TestClosedQueueFailsAllCallers(t *testing.T) {
+	q := newBatchQueue(10, 100)
+	b, _ := mustJoin(t, q, "a")
+	f := &forwardedChunk{reply: make(chan forwardReply, 1)}
 	if err := q.add(f); err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func TestClosedQueue(t *testing.T) {
 	if <-b.done; !errors.Is(b.err, ErrClosed) {
 		t.Errorf("waiting caller got %v", b.err)
 	}
-	if a := <-f.answer; a.status != statusUnknown {
+	if a := <-f.reply; a.status != statusUnknown {
 		t.Errorf("forwarded chunk got reply %+v", a)
 	}
 	if _, _, err := q.join(t.Context(), nil); !errors.Is(err, ErrClosed) {
@@ -166,8 +166,8 @@ func TestClosedQueue(t *testing.T) {
 	}
 }
 
-func TestParseAnswer(t *testing.T) {
-	good := answer{results: []op.Result{{Num: 1}, {Num: 2}}}.encode(1000)
+func TestParseForwardReply(t *testing.T) {
+	good := forwardReply{results: []op.Result{{Num: 1}, {Num: 2}}}.encode(1000)
 	for name, tt := range map[string]struct {
 		b     []byte
 		count int
@@ -176,26 +176,26 @@ func TestParseAnswer(t *testing.T) {
 		"all results":            {good, 2, true},
 		"fewer results than ops": {good, 3, true},
 		"more results than ops":  {good, 1, false},
-		"none":                   {answer{}.encode(10), 1, false},
-		"no ops":                 {answer{}.encode(10), 0, true},
+		"none":                   {forwardReply{}.encode(10), 1, false},
+		"no ops":                 {forwardReply{}.encode(10), 0, true},
 		"empty":                  {nil, 1, false},
-		"not the leader":         {answer{status: statusNotLeader, leader: "n2"}.encode(0), 1, true},
+		"not the leader":         {forwardReply{status: statusNotLeader, leader: "n2"}.encode(0), 1, true},
 		"not leader, truncated":  {[]byte{statusNotLeader, 5, 'n'}, 1, false},
-		"unknown":                {answer{status: statusUnknown}.encode(0), 1, true},
-		"refused":                {[]byte{statusBad}, 1, false},
+		"unknown":                {forwardReply{status: statusUnknown}.encode(0), 1, true},
+		"refused":                {[]byte{statusMalformed}, 1, false},
 	} {
-		if a, err := parseAnswer(tt.b, tt.count); (err == nil) != tt.ok {
+		if a, err := parseForwardReply(tt.b, tt.count); (err == nil) != tt.ok {
 			t.Errorf("%s: parseForwardReply(%x) = %+v, %v", name, tt.b, a, err)
 		}
 	}
 }
 
 // When callers time out while their batch waits for a leader, only their ops are withdrawn.
-func TestDeadlinesWithoutLeader(t *testing.T) {
+func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		f := r.follower()
-		r.w.cutOff(f.id)
+		r.w.isolate(f.id)
 		time.Sleep(5 * time.Second) // long enough for the node to notice that it has no leader
 		type end struct {
 			res op.Result

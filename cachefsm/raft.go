@@ -19,8 +19,8 @@ import (
 
 // startRaft opens the stores and starts raft on them.
 func (g *Group) startRaft() (err error) {
-	logger := newRaftLog(g.log)
-	if g.disk, err = openDisk(g.o.Dir, g.o.WAL, logger); err != nil {
+	logger := newRaftLogger(g.log)
+	if g.disk, err = openStorage(g.o.Dir, g.o.WAL, logger); err != nil {
 		return err
 	}
 	defer func() {
@@ -33,7 +33,7 @@ func (g *Group) startRaft() (err error) {
 		g.o.faults(g.disk)
 	}
 	if all, err := g.disk.snapshots.List(); err == nil && len(all) > 0 {
-		g.disk.last.Store(all[0])
+		g.disk.latestSnapshot.Store(all[0])
 	}
 	if g.hadState, err = raft.HasExistingState(g.disk.logs, g.disk.stable, g.disk.snapshots); err != nil {
 		return err
@@ -41,14 +41,14 @@ func (g *Group) startRaft() (err error) {
 	if g.o.Streams == nil {
 		_, g.trans = raft.NewInmemTransport(raft.ServerAddress(g.o.ID))
 	} else {
-		g.layer = newLayer(g.o.ID, g.o.Streams, g.o.Timeout)
-		trans := newTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Stream: g.layer, MaxPool: keptConns, Timeout: 4 * g.o.Timeout, Logger: logger,
+		g.layer = newRaftStreamLayer(g.o.ID, g.o.Streams, g.o.Timeout)
+		trans := newRaftTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Stream: g.layer, MaxPool: maxPooledConns, Timeout: 4 * g.o.Timeout, Logger: logger,
 			// Disable pipelining. A pipeline can deadlock after a follower rejects a request, and the continuing
 			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
 			MaxRPCsInFlight: 1,
 		}), g.disk)
-		g.trans, g.disk.needed = trans, trans.needed
+		g.trans, g.disk.firstNeededIndex = trans, trans.firstNeededIndex
 		defer func() { trans.raft.Store(g.raft) }()
 	}
 	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.
@@ -56,17 +56,17 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	g.raft, err = raft.NewRaft(raftConfig(&g.o, logger), g.machine, cached, g.disk, received{g.disk.snapshots, 4 * g.o.Timeout, g.hangUp, g.disk}, g.trans)
+	g.raft, err = raft.NewRaft(raftConfig(&g.o, logger), g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
 	if err != nil {
 		g.closeTransport()
 		return fmt.Errorf("start raft: %w", err)
 	}
-	g.disk.armed.Store(true)
+	g.disk.raftStarted.Store(true)
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
 	return nil
 }
 
-func raftConfig(o *Options, logger *raftLog) *raft.Config {
+func raftConfig(o *Options, logger *raftLogger) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = o.Timeout, o.Timeout, o.Timeout
@@ -85,10 +85,10 @@ func raftConfig(o *Options, logger *raftLog) *raft.Config {
 func (g *Group) observe(o *raft.Observation) bool {
 	switch o.Data.(type) {
 	case raft.FailedHeartbeatObservation:
-		g.late.Add(1)
+		g.lateHeartbeats.Add(1)
 	case raft.LeaderObservation, raft.RaftState:
 		select {
-		case g.poked <- struct{}{}:
+		case g.observed <- struct{}{}:
 		default:
 		}
 	}
@@ -98,10 +98,10 @@ func (g *Group) observe(o *raft.Observation) bool {
 // Close shuts raft down and closes its stores. Run calls it before returning; further calls have no effect.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
-		g.disk.ending.Store(true)
-		ended := g.raft.Shutdown()
+		g.disk.shuttingDown.Store(true)
+		done := g.raft.Shutdown()
 		g.closeTransport() // before waiting: raft goroutines may be blocked reading from a partitioned peer
-		if err := ended.Error(); err != nil {
+		if err := done.Error(); err != nil {
 			g.closeErr = fmt.Errorf("stop raft: %w", err)
 		}
 		if err := g.disk.close(); err != nil {
@@ -111,9 +111,9 @@ func (g *Group) Close() error {
 	return g.closeErr
 }
 
-func (g *Group) hangUp() {
+func (g *Group) closeInbound() {
 	if g.layer != nil {
-		g.layer.hangUp()
+		g.layer.closeInbound()
 	}
 }
 
@@ -131,13 +131,13 @@ func (g *Group) closeTransport() {
 func (g *Group) Bootstrap(voters []string) error {
 	var c raft.Configuration
 	for _, id := range voters {
-		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: address(id, g.o.Called(id))})
+		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, g.o.Called(id))})
 	}
-	answer := make(chan error, 1)
-	go func() { answer <- g.raft.BootstrapCluster(c).Error() }()
+	result := make(chan error, 1)
+	go func() { result <- g.raft.BootstrapCluster(c).Error() }()
 	var err error
 	select {
-	case err = <-answer:
+	case err = <-result:
 	case <-g.disk.failed:
 		err = g.disk.cause()
 	}
@@ -152,12 +152,12 @@ func (g *Group) Bootstrap(voters []string) error {
 
 // serverAddress returns the raft address of a node: its ID and its name. It contains no network address, which is
 // looked up on each dial. The name identifies the member to nodes that never saw it in gossip.
-func address(id, name string) raft.ServerAddress {
+func serverAddress(id, name string) raft.ServerAddress {
 	return raft.ServerAddress(id + " " + name)
 }
 
 // nameFromAddress returns the node name in a raft address.
-func name(a raft.ServerAddress) string {
+func nameFromAddress(a raft.ServerAddress) string {
 	_, name, _ := strings.Cut(string(a), " ")
 	return name
 }
@@ -169,7 +169,7 @@ func (g *Group) isMember() bool { return g.Name(g.o.ID) != "" }
 func (g *Group) Name(id string) string {
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == id {
-			return name(s.Address)
+			return nameFromAddress(s.Address)
 		}
 	}
 	return ""
@@ -188,12 +188,12 @@ func (g *Group) Members() (voters, others []string) {
 }
 
 // open opens or creates the stores in dir. The term and vote are always kept in bolt.
-func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
+func (d *raftStorage) open(dir string, useWAL bool, logger *raftLogger) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	boltLog, walDir := filepath.Join(dir, "log.db"), filepath.Join(dir, "wal")
-	if err := onlyOneLog(useWAL, boltLog, walDir); err != nil {
+	if err := checkLogBackend(useWAL, boltLog, walDir); err != nil {
 		return err
 	}
 	term, err := openBolt(filepath.Join(dir, "term.db"))
@@ -219,13 +219,13 @@ func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 		d.logs, d.files = b, append(d.files, b)
 	}
 	d.dir = dir
-	if err := d.dropParts(""); err != nil {
+	if err := d.removePartialSnapshots(""); err != nil {
 		return err
 	}
 	if d.snapshots, err = raft.NewFileSnapshotStoreWithLogger(dir, 2, logger); err != nil {
 		return fmt.Errorf("open snapshots in %s: %w", dir, err)
 	}
-	if err := d.finish(); err != nil {
+	if err := d.repairAfterCrash(); err != nil {
 		return fmt.Errorf("repair raft state in %s after a crash: %w", dir, err)
 	}
 	return atomicfile.Dir(dir)
@@ -233,7 +233,7 @@ func (d *disk) open(dir string, useWAL bool, logger *raftLog) error {
 
 // removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them
 // but never deletes them.
-func (d *disk) dropParts(id string) error {
+func (d *raftStorage) removePartialSnapshots(id string) error {
 	dir := filepath.Join(d.dir, "snapshots")
 	all, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -249,7 +249,7 @@ func (d *disk) dropParts(id string) error {
 
 // repairAfterCrash completes two multi-step operations that raft does not resume after a crash: installing a snapshot
 // and bootstrapping.
-func (d *disk) finish() error {
+func (d *raftStorage) repairAfterCrash() error {
 	last, err := d.logs.LastIndex()
 	if err != nil {
 		return err
@@ -286,7 +286,7 @@ func (d *disk) finish() error {
 var keyTerm, keyVote, keyVoteTerm = []byte("CurrentTerm"), []byte("LastVoteCand"), []byte("LastVoteTerm")
 
 // checkLogBackend returns an error if a log of the other backend exists, because its entries would be lost.
-func onlyOneLog(useWAL bool, boltLog, walDir string) error {
+func checkLogBackend(useWAL bool, boltLog, walDir string) error {
 	other, want := boltLog, "bolt"
 	if !useWAL {
 		other, want = walDir, "wal"
@@ -299,10 +299,10 @@ func onlyOneLog(useWAL bool, boltLog, walDir string) error {
 
 // minBoltSize is the size of a new bolt file with the smallest page size. A smaller file was truncated at creation by a
 // full disk and never held data.
-const leastBolt = 4 * 4096
+const minBoltSize = 4 * 4096
 
 func openBolt(path string) (*raftboltdb.BoltStore, error) {
-	if f, err := os.Stat(path); err == nil && f.Size() < leastBolt {
+	if f, err := os.Stat(path); err == nil && f.Size() < minBoltSize {
 		if err := os.Remove(path); err != nil {
 			return nil, err
 		}

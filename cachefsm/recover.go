@@ -16,7 +16,7 @@ import (
 // OfflineGroup gives access to the stored state of a raft group that is not running.
 type Files struct {
 	o Options
-	d *disk
+	d *raftStorage
 }
 
 // LogPosition describes the end of a group's stored log. Among surviving nodes, the one with the highest term, and then
@@ -37,7 +37,7 @@ func OpenFiles(o Options) (*Files, error) {
 	}
 	_, err := os.Stat(filepath.Join(o.Dir, "wal"))
 	o.WAL = err == nil
-	d, err := openDisk(o.Dir, o.WAL, newRaftLog(o.Log))
+	d, err := openStorage(o.Dir, o.WAL, newRaftLogger(o.Log))
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
@@ -49,20 +49,20 @@ func (f *Files) Close() error { return f.d.close() }
 
 // LogPosition returns the last log position and the membership. It modifies nothing.
 func (f *Files) Standing() (Standing, error) {
-	s, c, err := f.standing()
+	s, c, err := f.readPosition()
 	s.Voters, s.Others = []string{}, []string{}
 	if err != nil {
 		return s, fmt.Errorf("read group %s: %w", f.o.Name, err)
 	}
 	for _, m := range c.Servers {
-		called := name(m.Address)
-		if called == "" {
-			called = string(m.ID)
+		nodeName := nameFromAddress(m.Address)
+		if nodeName == "" {
+			nodeName = string(m.ID)
 		}
 		if m.Suffrage == raft.Voter {
-			s.Voters = append(s.Voters, called)
+			s.Voters = append(s.Voters, nodeName)
 		} else {
-			s.Others = append(s.Others, called)
+			s.Others = append(s.Others, nodeName)
 		}
 	}
 	slices.Sort(s.Voters)
@@ -71,7 +71,7 @@ func (f *Files) Standing() (Standing, error) {
 }
 
 // readPosition finds the last entry and the last configuration in the newest snapshot and the log that follows it.
-func (f *Files) standing() (s Standing, c raft.Configuration, err error) {
+func (f *Files) readPosition() (s Standing, c raft.Configuration, err error) {
 	snapshots, err := f.d.snapshots.List()
 	if err != nil {
 		return s, c, err
@@ -111,46 +111,46 @@ func (f *Files) Recover(cluster string, first []byte) error {
 }
 
 func (f *Files) recover(cluster string, first []byte) error {
-	s, c, err := f.standing()
+	s, c, err := f.readPosition()
 	if err != nil {
 		return err
 	}
-	called := f.o.ID
+	nodeName := f.o.ID
 	for _, m := range c.Servers {
-		if string(m.ID) == f.o.ID && name(m.Address) != "" {
-			called = name(m.Address)
+		if string(m.ID) == f.o.ID && nameFromAddress(m.Address) != "" {
+			nodeName = nameFromAddress(m.Address)
 		}
 	}
-	m := &reborn{newMachine(f.o.Table), s.Index, cluster, first}
+	m := &recoveryFSM{newFSM(f.o.Table), s.Index, cluster, first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
-	return raft.RecoverCluster(raftConfig(&f.o, newRaftLog(f.o.Log)), m, f.d.logs, f.d.stable, f.d.snapshots, trans, only(f.o.ID, called))
+	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.logs, f.d.stable, f.d.snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
 }
 
 // singleVoterConfig returns a raft configuration with one voter.
-func only(id, called string) raft.Configuration {
-	return raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: address(id, called)}}}
+func singleVoterConfig(id, nodeName string) raft.Configuration {
+	return raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, nodeName)}}}
 }
 
 // recoveryFSM is the FSM used for recovery and restore. After the old state is loaded, it sets the new cluster ID and
 // applies an initial op.
-type reborn struct {
-	*machine
+type recoveryFSM struct {
+	*fsm
 	index   uint64 // index of the last entry of the old cluster
 	cluster string
 	first   []byte
 }
 
 // Snapshot implements raft.FSM. raft calls it after applying all stored entries.
-func (r *reborn) Snapshot() (raft.FSMSnapshot, error) {
+func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	r.mu.Lock()
 	if r.cluster != "" {
-		r.machine.cluster = r.cluster
+		r.fsm.cluster = r.cluster
 	}
 	if len(r.first) > 0 {
-		r.table.Apply(r.index, r.at, r.first)
+		r.state.Apply(r.index, r.at, r.first)
 	}
 	r.mu.Unlock()
-	return r.machine.Snapshot()
+	return r.fsm.Snapshot()
 }
 
 // Restore creates a single-node group in o.Dir, which must not exist, from the data and index produced by Backup.
@@ -165,7 +165,7 @@ func Restore(o Options, backup io.Reader, index uint64, cluster string, first []
 }
 
 func restore(o *Options, backup io.Reader, index uint64, cluster string, first []byte) error {
-	m := &reborn{newMachine(o.Table), max(index, 1), cluster, first}
+	m := &recoveryFSM{newFSM(o.Table), max(index, 1), cluster, first}
 	if err := m.restore(backup); err != nil {
 		return err
 	}
@@ -175,21 +175,21 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := os.Mkdir(o.Dir, 0o700); err != nil {
 		return err // never mix a backup with existing state
 	}
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, 2, newRaftLog(o.Log))
+	snapshots, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, 2, newRaftLogger(o.Log))
 	if err != nil {
 		return err
 	}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
 	// The new log starts after the snapshot, in term 1.
-	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, only(o.ID, o.ID), 1, trans)
+	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
 	if err != nil {
 		return err
 	}
-	frozen, err := m.Snapshot()
+	snapshot, err := m.Snapshot()
 	if err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
-	if err := frozen.Persist(sink); err != nil {
+	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
 	return atomicfile.Dir(o.Dir)

@@ -22,10 +22,10 @@ func onDisk(dir string, wal bool, snapshotEvery int) func(*Options) {
 }
 
 // openOffline opens the stored state of a stopped node.
-func (r *rig) filesOf(id string) *Files {
+func (r *testCluster) openOffline(id string) *Files {
 	r.t.Helper()
 	o := Options{Name: "cache", ID: id, Table: cache.New()}
-	r.tune(&o)
+	r.configure(&o)
 	f, err := OpenFiles(o)
 	if err != nil {
 		r.t.Fatal(err)
@@ -34,7 +34,7 @@ func (r *rig) filesOf(id string) *Files {
 }
 
 // The last survivor of three nodes continues alone with every acknowledged write, and other nodes can be added again.
-func TestRecover(t *testing.T) {
+func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 	for name, tt := range map[string]struct {
 		wal           bool
 		snapshotEvery int
@@ -49,7 +49,7 @@ func TestRecover(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
-				r := cluster(t, 3, onDisk(dir, tt.wal, tt.snapshotEvery))
+				r := startCluster(t, 3, onDisk(dir, tt.wal, tt.snapshotEvery))
 				if _, err := r.nodes["n1"].g.Identify(t.Context(), "before"); err != nil {
 					t.Fatal(err)
 				}
@@ -60,11 +60,11 @@ func TestRecover(t *testing.T) {
 					time.Sleep(30 * time.Second) // wait for the periodic snapshots
 				}
 				r.do("n2", inc("k"))
-				r.sameIndex()
+				r.waitSameIndex()
 				r.stop()
 				for range tt.times {
 					time.Sleep(10 * time.Millisecond) // snapshot names include the time
-					f := r.filesOf("n3")
+					f := r.openOffline("n3")
 					s, err := f.Standing()
 					if err != nil || !slices.Equal(s.Voters, []string{"node-n1", "node-n2", "node-n3"}) && !slices.Equal(s.Voters, []string{"node-n3"}) {
 						t.Errorf("LogPosition = %+v, %v", s, err)
@@ -104,7 +104,7 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-func TestRecoverNothing(t *testing.T) {
+func TestRecoverFailsWithoutState(t *testing.T) {
 	if _, err := OpenFiles(Options{Name: "cache", ID: "n1", Dir: t.TempDir(), Table: cache.New()}); err == nil {
 		t.Error("an empty directory was opened")
 	}
@@ -133,12 +133,12 @@ func TestRecoverNothing(t *testing.T) {
 func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, onDisk(dir, false, 0))
+		r := startCluster(t, 3, onDisk(dir, false, 0))
 		f := r.follower()
-		r.w.lag(f.id, 500*time.Millisecond)
-		led := r.waitLeader()
+		r.w.setSlowNode(f.id, 500*time.Millisecond)
+		leader := r.waitLeader()
 		for range 50 {
-			r.do(led.id, inc("k"))
+			r.do(leader.id, inc("k"))
 		}
 		var b bytes.Buffer
 		index, err := f.g.Backup(r.ctx(20*time.Second), &b, true)
@@ -148,18 +148,18 @@ func TestBackupAndRestore(t *testing.T) {
 		r.stop()
 		for round := range 2 {
 			o := Options{Name: "cache", ID: fmt.Sprintf("n%d", 7+round), Table: cache.New()}
-			r.tune(&o)
+			r.configure(&o)
 			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err != nil {
 				t.Fatal(err)
 			}
 			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err == nil {
 				t.Error("a backup was restored over another")
 			}
-			r.tune = onDisk(dir, round == 1, 20) // both log backends can start from the restored snapshot
+			r.configure = onDisk(dir, round == 1, 20) // both log backends can start from the restored snapshot
 			r.start(o.ID)
-			led := r.waitLeader()
+			leader := r.waitLeader()
 			for range 50 {
-				r.do(led.id, inc("k"))
+				r.do(leader.id, inc("k"))
 			}
 			r.kill(o.ID)
 			r.start(o.ID)
@@ -170,7 +170,7 @@ func TestBackupAndRestore(t *testing.T) {
 			r.kill(o.ID)
 		}
 		o := Options{Name: "cache", ID: "n9", Table: cache.New()}
-		r.tune(&o)
+		r.configure(&o)
 		if err := Restore(o, bytes.NewReader(b.Bytes()[:b.Len()/2]), index, "after", nil); err == nil {
 			t.Error("half a backup was restored")
 		}
@@ -178,11 +178,11 @@ func TestBackupAndRestore(t *testing.T) {
 }
 
 // Without a quorum a linearizable backup fails, but a local backup succeeds.
-func TestBackupOfAMinority(t *testing.T) {
+func TestBackupWithoutQuorumIsLocalOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.do("n1", inc("k"))
-		r.sameIndex()
+		r.waitSameIndex()
 		r.kill("n1")
 		r.kill("n2")
 		var b bytes.Buffer

@@ -30,11 +30,11 @@ type Stats struct {
 func (g *Group) Stats() Stats {
 	s := Stats{
 		Leader: g.Leader(), State: g.raft.State().String(),
-		Applied: g.raft.AppliedIndex(), Committed: g.raft.CommitIndex(), Time: g.machine.time(),
+		Applied: g.raft.AppliedIndex(), Committed: g.raft.CommitIndex(), Time: g.fsm.time(),
 		Ops: g.writes.ops.Load(), Batches: g.writes.batches.Load(),
-		Forwarded: g.writes.forward.Load() + g.reads.forward.Load(),
+		Forwarded: g.writes.forwarded.Load() + g.reads.forwarded.Load(),
 		Retries:   g.writes.retries.Load() + g.reads.retries.Load(),
-		Reads:     g.reads.ops.Load(), ReadRounds: g.rounds.Load(), Ticks: g.ticks.Load(), LateHeartbeats: g.late.Load(),
+		Reads:     g.reads.ops.Load(), ReadRounds: g.readRounds.Load(), Ticks: g.ticks.Load(), LateHeartbeats: g.lateHeartbeats.Load(),
 	}
 	s.Term, s.Leading = g.Leading()
 	s.Voters, s.Others = g.Members()

@@ -13,9 +13,9 @@ import (
 )
 
 // A counter expires even without writes, because the leader's ticks advance the clock.
-func TestTicksEndACounter(t *testing.T) {
+func TestTicksExpireCounterWithoutWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.do("n1", cache.Math("c", "blocked", cache.Inc, 100, 10*time.Second))
 		time.Sleep(9 * time.Second)
 		if res := r.read("n2", cache.Get("c", "blocked"), true); res.Num != 100 {
@@ -32,19 +32,19 @@ func TestTicksEndACounter(t *testing.T) {
 				}
 			}
 		}
-		led := r.waitLeader()
-		ticks, applied := led.g.Stats().Ticks, led.g.Stats().Applied
+		leader := r.waitLeader()
+		ticks, applied := leader.g.Stats().Ticks, leader.g.Stats().Applied
 		time.Sleep(time.Minute)
-		if s := led.g.Stats(); s.Applied != applied || ticks == 0 {
+		if s := leader.g.Stats(); s.Applied != applied || ticks == 0 {
 			t.Errorf("%d ticks while an expiry was pending, %d entries in an idle minute; want some and none", ticks, s.Applied-applied)
 		}
 	})
 }
 
 // All nodes have the same items at the same index, regardless of their local clocks.
-func TestExpiryIsTheSameEverywhere(t *testing.T) {
+func TestExpiryIsIdenticalOnAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		for i := range 50 {
 			r.do("n1", cache.Math("c", fmt.Sprint(i), cache.Inc, 1, time.Duration(i+1)*200*time.Millisecond))
 			if i == 25 {
@@ -53,16 +53,16 @@ func TestExpiryIsTheSameEverywhere(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		r.do("n2", inc("last"))
-		r.sameIndex()
+		r.waitSameIndex()
 		same := map[string]int{}
 		for _, m := range r.nodes {
-			m.g.machine.mu.RLock()
+			m.g.fsm.mu.RLock()
 			var list strings.Builder
-			fmt.Fprint(&list, m.g.machine.at)
+			fmt.Fprint(&list, m.g.fsm.at)
 			for i := range 50 {
 				fmt.Fprint(&list, " ", i, m.tab.Read(cache.Exists("c", fmt.Sprint(i))).Code == op.OK)
 			}
-			m.g.machine.mu.RUnlock()
+			m.g.fsm.mu.RUnlock()
 			same[list.String()]++
 		}
 		if len(same) != 1 {
@@ -73,36 +73,36 @@ func TestExpiryIsTheSameEverywhere(t *testing.T) {
 
 // Across leader changes, the state machine's clock advances by the time elapsed under each leader and never goes back.
 // The wall clock is read only once.
-func TestTimeOverLeaders(t *testing.T) {
+func TestClockAdvancesAcrossLeaderChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		asked := 0
-		r := cluster(t, 3, func(o *Options) {
-			o.WallStart = func() time.Time { asked++; return time.Unix(1_700_000_000, 0) }
+		wallReads := 0
+		r := startCluster(t, 3, func(o *Options) {
+			o.WallStart = func() time.Time { wallReads++; return time.Unix(1_700_000_000, 0) }
 		})
-		began := r.waitLeader().g.Stats().Time
-		last := began
+		start := r.waitLeader().g.Stats().Time
+		last := start
 		for i := range 9 {
 			r.transfer([]string{"n1", "n2", "n3"}[i%3])
 			time.Sleep(10 * time.Second)
 			r.do("n1", inc("k"))
 			now := r.waitLeader().g.Stats().Time
 			if now-last < 9*time.Second || now-last > 12*time.Second {
-				t.Errorf("10 s passed, the state machine's clock went from %v to %v", last-began, now-began)
+				t.Errorf("10 s passed, the state machine's clock went from %v to %v", last-start, now-start)
 			}
 			last = now
 		}
-		if asked != 1 {
-			t.Errorf("the wall clock was read %d times, want once", asked)
+		if wallReads != 1 {
+			t.Errorf("the wall clock was read %d times, want once", wallReads)
 		}
 	})
 }
 
 // Applying the same entries an hour later, with a different local clock, gives the same state.
-func TestAnHourApart(t *testing.T) {
+func TestApplyIgnoresLocalClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var states [2][]byte
 		for i := range states {
-			m := newCacheMachine()
+			m := newCacheFSM()
 			for n := range 500 {
 				at := time.Duration(n) * 50 * time.Millisecond
 				life := time.Duration(n%90) * time.Second

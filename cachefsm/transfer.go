@@ -30,26 +30,26 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 	if id == g.o.ID {
 		return nil
 	}
-	if !g.writes.held.CompareAndSwap(false, true) {
+	if !g.writes.paused.CompareAndSwap(false, true) {
 		return errors.New("a leadership transfer is already in progress")
 	}
-	defer g.writes.held.Store(false)
-	defer g.writes.q.poke()
+	defer g.writes.paused.Store(false)
+	defer g.writes.q.signal()
 	ctx, cancel := context.WithTimeout(ctx, 2*g.o.Timeout)
 	defer cancel()
-	id, err := g.catchUp(ctx, id)
+	id, err := g.waitForTransferTarget(ctx, id)
 	if err != nil {
 		return err
 	}
-	asked := make(chan error, 1)
-	g.calls.Go(func() { asked <- g.timeoutNow(id) })
+	sent := make(chan error, 1)
+	g.rpcs.Go(func() { sent <- g.timeoutNow(id) })
 	for {
 		select {
-		case err := <-asked:
+		case err := <-sent:
 			if err != nil {
 				return err
 			}
-			asked = nil // the target is now a candidate; wait for the election
+			sent = nil // the target is now a candidate; wait for the election
 		case <-v.changed:
 			return nil
 		case <-ctx.Done():
@@ -60,7 +60,7 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 
 // waitForTransferTarget waits until the voter id, or any other voter if id is "", has the whole log. It returns that
 // voter's ID.
-func (g *Group) catchUp(ctx context.Context, id string) (string, error) {
+func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, error) {
 	voters, _ := g.Members()
 	candidates := slices.DeleteFunc(voters, func(v string) bool { return v == g.o.ID || id != "" && v != id })
 	if len(candidates) == 0 {
@@ -70,8 +70,8 @@ func (g *Group) catchUp(ctx context.Context, id string) (string, error) {
 	defer cancel()
 	ready := make(chan string, len(candidates))
 	for _, c := range candidates {
-		g.calls.Go(func() {
-			if g.hasAll(ctx, c) {
+		g.rpcs.Go(func() {
+			if g.waitForFullLog(ctx, c) {
 				ready <- c
 			}
 		})
@@ -85,13 +85,13 @@ func (g *Group) catchUp(ctx context.Context, id string) (string, error) {
 }
 
 // waitForFullLog polls a voter until it has the whole log. It returns false if ctx is done first.
-func (g *Group) hasAll(ctx context.Context, id string) bool {
+func (g *Group) waitForFullLog(ctx context.Context, id string) bool {
 	for {
-		if a, err := g.askTerm(ctx, id); err == nil && a.last >= g.raft.LastIndex() {
+		if a, err := g.queryTerm(ctx, id); err == nil && a.last >= g.raft.LastIndex() {
 			return true
 		}
 		select {
-		case <-time.After(minPause):
+		case <-time.After(minBackoff):
 		case <-ctx.Done():
 			return false
 		}

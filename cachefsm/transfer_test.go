@@ -11,19 +11,19 @@ import (
 
 func TestTransferTo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.transfer("n1")
-		led := r.nodes["n1"].g
+		leader := r.nodes["n1"].g
 		if err := r.nodes["n2"].g.TransferTo(r.ctx(time.Second), "n3"); err == nil {
 			t.Error("TransferTo succeeded on a follower")
 		}
-		if err := led.TransferTo(r.ctx(time.Second), "nobody"); err == nil {
+		if err := leader.TransferTo(r.ctx(time.Second), "nobody"); err == nil {
 			t.Error("TransferTo an unknown node succeeded")
 		}
-		if err := led.TransferTo(r.ctx(time.Second), "n1"); err != nil {
+		if err := leader.TransferTo(r.ctx(time.Second), "n1"); err != nil {
 			t.Errorf("to itself: %v", err)
 		}
-		if err := led.TransferTo(r.ctx(time.Second), ""); err != nil {
+		if err := leader.TransferTo(r.ctx(time.Second), ""); err != nil {
 			t.Errorf("to the most up-to-date voter: %v", err)
 		}
 		if id := r.waitLeader().id; id == "n1" {
@@ -33,17 +33,17 @@ func TestTransferTo(t *testing.T) {
 }
 
 // A transfer to an unreachable voter times out, and the leader keeps serving.
-func TestTransferToWhoIsCutOff(t *testing.T) {
+func TestTransferToPartitionedVoterTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		r.transfer("n1")
-		r.w.cutOff("n3")
+		r.w.isolate("n3")
 		time.Sleep(100 * time.Millisecond)
-		began := time.Now()
+		start := time.Now()
 		if err := r.nodes["n1"].g.TransferTo(r.ctx(time.Minute), "n3"); err == nil {
 			t.Error("leadership went to a partitioned node")
 		}
-		if d := time.Since(began); d > 3*time.Second {
+		if d := time.Since(start); d > 3*time.Second {
 			t.Errorf("TransferTo failed only after %v", d)
 		}
 		for i := range 3 {
@@ -60,9 +60,9 @@ func TestTransferToWhoIsCutOff(t *testing.T) {
 // Under load, each transfer reaches its target on the first attempt and no write is delayed for long.
 func TestTransferUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
-		r.w.pace(15 * time.Millisecond) // so that some entry is always not yet fully replicated
-		var c counted
+		r := startCluster(t, 3, nil)
+		r.w.setLatency(15 * time.Millisecond) // so that some entry is always not yet fully replicated
+		var c counterResults
 		var running sync.WaitGroup
 		stop := make(chan struct{})
 		for _, m := range r.nodes {
@@ -74,10 +74,10 @@ func TestTransferUnderLoad(t *testing.T) {
 							return
 						case <-time.After(time.Millisecond):
 						}
-						began := time.Now()
+						start := time.Now()
 						res, err := m.g.Do(r.t.Context(), inc("k"))
-						c.note(res, err)
-						if d := time.Since(began); d > time.Second {
+						c.record(res, err)
+						if d := time.Since(start); d > time.Second {
 							t.Errorf("an increment took %v", d)
 						}
 					}
@@ -85,11 +85,11 @@ func TestTransferUnderLoad(t *testing.T) {
 			}
 		}
 		for _, id := range []string{"n1", "n2", "n3", "n1", "n2"} {
-			led := r.waitLeader()
-			if led.id == id {
+			leader := r.waitLeader()
+			if leader.id == id {
 				continue
 			}
-			if err := led.g.TransferTo(r.ctx(5*time.Second), id); err != nil {
+			if err := leader.g.TransferTo(r.ctx(5*time.Second), id); err != nil {
 				t.Errorf("TransferTo(%s) = %v", id, err)
 			}
 			if got := r.waitLeader().id; got != id {

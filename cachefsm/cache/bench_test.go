@@ -15,12 +15,12 @@ const million = 1_000_000
 
 func key(i int) string { return fmt.Sprintf("client-%016d", i) } // 23 bytes
 
-func millionKeys(life time.Duration) *Table {
+func millionKeys(ttl time.Duration) *Table {
 	table := newTable(Spec{Name: "limits", Items: 2 * million})
 	for i := range million {
 		at := start + time.Duration(i)*10*time.Microsecond
 		table.Advance(at)
-		table.Apply(1, at, Math("limits", key(i), Inc, 1, life))
+		table.Apply(1, at, Math("limits", key(i), Inc, 1, ttl))
 	}
 	return table
 }
@@ -81,16 +81,16 @@ func BenchmarkSnapshotStall(b *testing.B) {
 	var take, beside, before []time.Duration
 	for range b.N {
 		entry := func() time.Duration {
-			began := time.Now()
+			started := time.Now()
 			for range 4096 {
 				table.Apply(1, start, ops[rand.IntN(million)])
 			}
-			return time.Since(began)
+			return time.Since(started)
 		}
 		before = append(before, entry())
-		began := time.Now()
+		started := time.Now()
 		write := table.Snapshot()
-		take = append(take, time.Since(began))
+		take = append(take, time.Since(started))
 		beside = append(beside, entry())
 		if err := write(io.Discard); err != nil {
 			b.Fatal(err)

@@ -5,22 +5,22 @@ import "hash/maphash"
 // hashIndex maps keys to item IDs. It uses 8 bytes per slot (the ID and half of the hash), where a Go map would need 50
 // per key. It is sharded so that growing rehashes only a small part at a time. The seed differs between nodes, and no
 // observable behavior depends on it.
-type index struct {
+type hashIndex struct {
 	seed   maphash.Seed
-	shards [1 << shardBits]shard
+	shards [1 << shardBits]indexShard
 }
 
 const shardBits = 6
 
 // indexShard is a hash table with linear probing. The low 32 bits of a slot are the item ID, and the high 32 bits are
 // part of the key's hash.
-type shard struct {
+type indexShard struct {
 	slots []uint64 // the length is a power of two; at most three quarters are used
 	used  int
 }
 
-func newIndex(hint int) index {
-	x := index{seed: maphash.MakeSeed()}
+func newHashIndex(hint int) hashIndex {
+	x := hashIndex{seed: maphash.MakeSeed()}
 	if each := hint >> shardBits; each > 0 {
 		n := 8
 		for n*3/4 <= each+each/8 {
@@ -33,12 +33,12 @@ func newIndex(hint int) index {
 	return x
 }
 
-func (x *index) hash(key []byte) uint64       { return maphash.Bytes(x.seed, key) }
-func (x *index) hashString(key string) uint64 { return maphash.String(x.seed, key) }
-func (x *index) shard(h uint64) *shard        { return &x.shards[h>>(64-shardBits)] }
+func (x *hashIndex) hash(key []byte) uint64       { return maphash.Bytes(x.seed, key) }
+func (x *hashIndex) hashString(key string) uint64 { return maphash.String(x.seed, key) }
+func (x *hashIndex) shard(h uint64) *indexShard   { return &x.shards[h>>(64-shardBits)] }
 
 // find returns the item ID for key, or 0.
-func (x *index) find(s *slab, h uint64, key []byte) uint32 {
+func (x *hashIndex) find(s *itemSlab, h uint64, key []byte) uint32 {
 	sh := x.shard(h)
 	if sh.used == 0 {
 		return 0
@@ -58,16 +58,16 @@ func (x *index) find(s *slab, h uint64, key []byte) uint32 {
 }
 
 // put adds a key, which must not be present.
-func (x *index) put(h uint64, id uint32) {
+func (x *hashIndex) put(h uint64, id uint32) {
 	sh := x.shard(h)
 	if (sh.used+1)*4 > len(sh.slots)*3 {
 		sh.grow()
 	}
-	sh.place(h<<32 | uint64(id))
+	sh.insert(h<<32 | uint64(id))
 	sh.used++
 }
 
-func (sh *shard) place(slot uint64) {
+func (sh *indexShard) insert(slot uint64) {
 	mask := uint32(len(sh.slots) - 1)
 	i := uint32(slot>>32) & mask
 	for sh.slots[i] != 0 {
@@ -76,18 +76,18 @@ func (sh *shard) place(slot uint64) {
 	sh.slots[i] = slot
 }
 
-func (sh *shard) grow() {
+func (sh *indexShard) grow() {
 	old := sh.slots
 	sh.slots = make([]uint64, max(8, 2*len(old)))
 	for _, slot := range old {
 		if slot != 0 {
-			sh.place(slot)
+			sh.insert(slot)
 		}
 	}
 }
 
 // remove deletes a key, which must be present, and shifts later slots of the probe sequence back to close the gap.
-func (x *index) remove(h uint64, id uint32) {
+func (x *hashIndex) remove(h uint64, id uint32) {
 	sh := x.shard(h)
 	mask := uint32(len(sh.slots) - 1)
 	gap := uint32(h) & mask
@@ -105,7 +105,7 @@ func (x *index) remove(h uint64, id uint32) {
 	sh.used--
 }
 
-func (x *index) len() (n int) {
+func (x *hashIndex) len() (n int) {
 	for i := range x.shards {
 		n += x.shards[i].used
 	}

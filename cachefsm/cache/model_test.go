@@ -11,7 +11,7 @@ import (
 
 // referenceModel is a simple implementation that StateMachine is compared with. It uses maps and scans every item on
 // each op.
-type model struct {
+type referenceModel struct {
 	at     time.Duration
 	caches map[string]*modelCache
 }
@@ -22,10 +22,10 @@ type modelCache struct {
 }
 
 type modelItem struct {
-	value string
-	num   int64
-	isNum bool
-	end   time.Duration // expiry time; 0 means never
+	value  string
+	num    int64
+	isNum  bool
+	expiry time.Duration // expiry time; 0 means never
 }
 
 // size returns the total bytes of all keys and values.
@@ -39,8 +39,8 @@ func (c *modelCache) size() (n int64) {
 	return n
 }
 
-func newModel() *model {
-	m := &model{at: start, caches: map[string]*modelCache{}}
+func newModel() *referenceModel {
+	m := &referenceModel{at: start, caches: map[string]*modelCache{}}
 	m.caches["one"] = &modelCache{Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, map[string]modelItem{}}
 	m.caches["two"] = &modelCache{Spec{Name: "two", Items: 4, BlockSize: 8, KeySize: 4}, map[string]modelItem{}}
 	return m
@@ -53,20 +53,20 @@ func roundUp(d, grain time.Duration) time.Duration {
 	return d
 }
 
-func (m *model) end(life time.Duration) time.Duration {
+func (m *referenceModel) expiry(ttl time.Duration) time.Duration {
 	switch {
-	case life <= 0:
+	case ttl <= 0:
 		return 0
-	case roundUp(life, time.Millisecond) >= time.Minute:
-		return roundUp(m.at+roundUp(life, time.Millisecond), time.Second)
+	case roundUp(ttl, time.Millisecond) >= time.Minute:
+		return roundUp(m.at+roundUp(ttl, time.Millisecond), time.Second)
 	}
-	return roundUp(m.at+roundUp(life, time.Millisecond), 100*time.Millisecond)
+	return roundUp(m.at+roundUp(ttl, time.Millisecond), 100*time.Millisecond)
 }
 
-func (m *model) apply(at time.Duration, o []byte) op.Result {
+func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 	m.at = at
 	for _, c := range m.caches {
-		maps.DeleteFunc(c.items, func(_ string, it modelItem) bool { return it.end != 0 && it.end <= at })
+		maps.DeleteFunc(c.items, func(_ string, it modelItem) bool { return it.expiry != 0 && it.expiry <= at })
 	}
 	r := op.Read(o)
 	kind := r.Byte()
@@ -98,7 +98,7 @@ func (m *model) apply(at time.Duration, o []byte) op.Result {
 		delete(c.items, key)
 		return op.Result{}
 	}
-	life := readExpires(&r)
+	ttl := readTTL(&r)
 	arith := Kind(0)
 	if kind == kindMath {
 		if arith = Kind(r.Byte()); arith > Div {
@@ -111,29 +111,29 @@ func (m *model) apply(at time.Duration, o []byte) op.Result {
 	if key == "" || len(key) > c.spec.KeySize {
 		return op.Result{Code: op.TooLong}
 	}
-	old, there := c.items[key]
+	old, exists := c.items[key]
 	if kind == kindSet || kind == kindUpdate {
 		value := string(r.Bytes())
 		if value == "" || len(value) > c.spec.BlockSize {
 			return op.Result{Code: op.TooBig}
 		}
-		if there && kind == kindSet {
+		if exists && kind == kindSet {
 			return op.Result{Code: op.Exists}
 		}
-		return c.put(key, modelItem{value: value, end: m.end(life)})
+		return c.put(key, modelItem{value: value, expiry: m.expiry(ttl)})
 	}
 	n := r.Varint()
 	if kind == kindMath {
-		if there && !old.isNum {
+		if exists && !old.isNum {
 			return op.Result{Code: op.NotNumber}
 		}
 		n = bigMath(arith, old.num, n)
-		if there {
+		if exists {
 			old.num = n
 			return c.put(key, old)
 		}
 	}
-	return c.put(key, modelItem{num: n, isNum: true, end: m.end(life)})
+	return c.put(key, modelItem{num: n, isNum: true, expiry: m.expiry(ttl)})
 }
 
 func (c *modelCache) put(key string, it modelItem) op.Result {
@@ -163,7 +163,7 @@ func bigMath(kind Kind, a, b int64) int64 {
 	return int64(z.Uint64())
 }
 
-func (m *model) everything() (seen []op.Result) {
+func (m *referenceModel) observableState() (seen []op.Result) {
 	for _, name := range []string{"one", "two", "none"} {
 		for _, key := range []string{"a", "b", "c", "d", "e", ""} {
 			get, exists := op.Result{Code: op.NoCache}, op.Result{Code: op.NoCache}
@@ -184,8 +184,8 @@ func (it modelItem) get(at time.Duration) op.Result {
 	if it.isNum {
 		r = op.Result{IsNum: true, Num: it.num, Bytes: []byte(strconv.FormatInt(it.num, 10))}
 	}
-	if it.end != 0 {
-		r.Left = it.end - at
+	if it.expiry != 0 {
+		r.Left = it.expiry - at
 	}
 	return r
 }

@@ -33,66 +33,66 @@ const (
 )
 
 // maxTTL keeps time arithmetic from overflowing int64. Longer TTLs are capped to it, which in practice means never.
-const maxExpires = 100 * 365 * 24 * time.Hour
+const maxTTL = 100 * 365 * 24 * time.Hour
 
-func head(kind byte, cache string, extra int) []byte {
+func opHeader(kind byte, cache string, extra int) []byte {
 	return op.Bytes(append(make([]byte, 0, 2+len(cache)+extra), kind), cache)
 }
 
 // appendTTL encodes a TTL in milliseconds, rounded up. Zero or a negative value means no expiry.
-func putExpires(b []byte, d time.Duration) []byte {
-	d = min(max(d, 0), maxExpires)
+func appendTTL(b []byte, d time.Duration) []byte {
+	d = min(max(d, 0), maxTTL)
 	return op.Uvarint(b, uint64((d+time.Millisecond-1)/time.Millisecond))
 }
 
-func readExpires(r *op.Reader) time.Duration {
-	return time.Duration(min(r.Uvarint(), uint64(maxExpires/time.Millisecond))) * time.Millisecond
+func readTTL(r *op.Reader) time.Duration {
+	return time.Duration(min(r.Uvarint(), uint64(maxTTL/time.Millisecond))) * time.Millisecond
 }
 
 // Set returns an op that adds a byte value. If the key exists, the result is op.Exists and nothing changes. expires is
 // the TTL; 0 means no expiry.
 func Set(cache, key string, value []byte, expires time.Duration) []byte {
-	return store(kindSet, cache, key, value, expires)
+	return storeOp(kindSet, cache, key, value, expires)
 }
 
 // Update returns an op that stores a byte value, replacing any existing item and resetting its TTL.
 func Update(cache, key string, value []byte, expires time.Duration) []byte {
-	return store(kindUpdate, cache, key, value, expires)
+	return storeOp(kindUpdate, cache, key, value, expires)
 }
 
-func store(kind byte, cache, key string, value []byte, expires time.Duration) []byte {
-	b := op.Bytes(head(kind, cache, len(key)+len(value)+16), key)
-	return op.Bytes(putExpires(b, expires), value)
+func storeOp(kind byte, cache, key string, value []byte, expires time.Duration) []byte {
+	b := op.Bytes(opHeader(kind, cache, len(key)+len(value)+16), key)
+	return op.Bytes(appendTTL(b, expires), value)
 }
 
 // Num returns an op that stores a number, replacing any existing item and resetting its TTL.
 func Num(cache, key string, n int64, expires time.Duration) []byte {
-	b := op.Bytes(head(kindNum, cache, len(key)+24), key)
-	return op.Varint(putExpires(b, expires), n)
+	b := op.Bytes(opHeader(kindNum, cache, len(key)+24), key)
+	return op.Varint(appendTTL(b, expires), n)
 }
 
 // Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
 // created with the value 0 first; expires applies only in that case.
 func Math(cache, key string, kind Kind, amount int64, expires time.Duration) []byte {
-	b := op.Bytes(head(kindMath, cache, len(key)+24), key)
-	return op.Varint(append(putExpires(b, expires), byte(kind)), amount)
+	b := op.Bytes(opHeader(kindMath, cache, len(key)+24), key)
+	return op.Varint(append(appendTTL(b, expires), byte(kind)), amount)
 }
 
 // Del returns an op that deletes an item.
-func Del(cache, key string) []byte { return op.Bytes(head(kindDel, cache, len(key)+4), key) }
+func Del(cache, key string) []byte { return op.Bytes(opHeader(kindDel, cache, len(key)+4), key) }
 
 // Clear returns an op that deletes all items of a cache. The result's Num is the number deleted.
-func Clear(cache string) []byte { return head(kindClear, cache, 0) }
+func Clear(cache string) []byte { return opHeader(kindClear, cache, 0) }
 
 // Define returns an op that creates a cache or changes its Spec. Existing items are kept even if they exceed the new
 // limits.
 func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 
 // Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum.
-func Get(cache, key string) []byte { return op.Bytes(head(kindGet, cache, len(key)+4), key) }
+func Get(cache, key string) []byte { return op.Bytes(opHeader(kindGet, cache, len(key)+4), key) }
 
 // Exists returns a read-only op that checks whether a key is present.
-func Exists(cache, key string) []byte { return op.Bytes(head(kindExists, cache, len(key)+4), key) }
+func Exists(cache, key string) []byte { return op.Bytes(opHeader(kindExists, cache, len(key)+4), key) }
 
 // List returns a read-only op that lists all caches. Decode its result with ParseList.
 func List() []byte { return []byte{kindList} }

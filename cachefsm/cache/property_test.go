@@ -16,7 +16,7 @@ import (
 )
 
 // logStep is one log entry: a timestamp and an op.
-type step struct {
+type logStep struct {
 	at time.Duration
 	op []byte
 }
@@ -24,17 +24,17 @@ type step struct {
 var (
 	keys   = rapid.SampledFrom([]string{"", "a", "b", "c", "d", "e", "toolong"})
 	values = rapid.SampledFrom([]string{"", "v", "12345678", "123456789"})
-	lives  = rapid.SampledFrom([]time.Duration{0, 1, 150 * time.Millisecond, time.Second, 3 * time.Second, time.Minute, time.Hour})
+	ttls   = rapid.SampledFrom([]time.Duration{0, 1, 150 * time.Millisecond, time.Second, 3 * time.Second, time.Minute, time.Hour})
 	names  = rapid.SampledFrom([]string{"one", "two", "none"})
 )
 
 func drawOp(t *rapid.T) []byte {
-	name, key, life := names.Draw(t, "cache"), keys.Draw(t, "key"), lives.Draw(t, "life")
+	name, key, ttl := names.Draw(t, "cache"), keys.Draw(t, "key"), ttls.Draw(t, "life")
 	switch rapid.IntRange(0, 11).Draw(t, "kind") {
 	case 0, 1:
-		return Set(name, key, []byte(values.Draw(t, "value")), life)
+		return Set(name, key, []byte(values.Draw(t, "value")), ttl)
 	case 2:
-		return Update(name, key, []byte(values.Draw(t, "value")), life)
+		return Update(name, key, []byte(values.Draw(t, "value")), ttl)
 	case 3:
 		return Del(name, key)
 	case 4:
@@ -43,7 +43,7 @@ func drawOp(t *rapid.T) []byte {
 		}
 		return Del(name, key)
 	case 5:
-		return Num(name, key, rapid.Int64().Draw(t, "n"), life)
+		return Num(name, key, rapid.Int64().Draw(t, "n"), ttl)
 	case 6:
 		if rapid.IntRange(0, 3).Draw(t, "define") == 0 {
 			return Define(Spec{Name: "one", Items: rapid.IntRange(1, 5).Draw(t, "items"), BlockSize: 8, KeySize: 4})
@@ -51,21 +51,21 @@ func drawOp(t *rapid.T) []byte {
 		return Exists(name, key)
 	default:
 		amounts := rapid.SampledFrom([]int64{0, 1, 2, -1, 7, math.MaxInt64, math.MinInt64})
-		return Math(name, key, Kind(rapid.IntRange(0, 4).Draw(t, "arith")), amounts.Draw(t, "amount"), life)
+		return Math(name, key, Kind(rapid.IntRange(0, 4).Draw(t, "arith")), amounts.Draw(t, "amount"), ttl)
 	}
 }
 
-func drawSteps(t *rapid.T) []step {
+func drawSteps(t *rapid.T) []logStep {
 	at, n := start, rapid.IntRange(1, 80).Draw(t, "steps")
-	steps := make([]step, n)
+	steps := make([]logStep, n)
 	for i := range steps {
 		at += rapid.SampledFrom([]time.Duration{0, 0, 1, 100 * time.Millisecond, 700 * time.Millisecond, 2 * time.Second, time.Minute}).Draw(t, "pause")
-		steps[i] = step{at, drawOp(t)}
+		steps[i] = logStep{at, drawOp(t)}
 	}
 	return steps
 }
 
-func run(table *Table, steps []step) []op.Result {
+func run(table *Table, steps []logStep) []op.Result {
 	results := []op.Result{}
 	for i, s := range steps {
 		table.Advance(s.at)
@@ -79,7 +79,7 @@ func propertyTable() *Table {
 }
 
 // observableState returns the results of all reads that the tests can make.
-func everything(table *Table) []op.Result {
+func observableState(table *Table) []op.Result {
 	seen := []op.Result{table.Read(List())}
 	for _, name := range []string{"one", "two", "none"} {
 		for _, key := range []string{"a", "b", "c", "d", "e", ""} {
@@ -90,7 +90,7 @@ func everything(table *Table) []op.Result {
 }
 
 // The state machine returns the same results as the reference model.
-func TestTableAgainstMap(t *testing.T) {
+func TestStateMachineMatchesReferenceModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table, m := propertyTable(), newModel()
 		for i, s := range drawSteps(t) {
@@ -100,12 +100,12 @@ func TestTableAgainstMap(t *testing.T) {
 				t.Fatalf("step %d: Apply(%q) at %v (-model +table):\n%s", i, s.op, s.at-start, diff)
 			}
 			for _, name := range []string{"one", "two"} {
-				if k, c := table.keeps[name], m.caches[name]; k.live != len(c.items) || k.size != c.size() {
+				if k, c := table.caches[name], m.caches[name]; k.live != len(c.items) || k.size != c.size() {
 					t.Fatalf("step %d: cache %s reports %d items of %d bytes, the model %d of %d", i, name, k.live, k.size, len(c.items), c.size())
 				}
 			}
 		}
-		if diff := cmp.Diff(m.everything(), everything(table)[1:]); diff != "" {
+		if diff := cmp.Diff(m.observableState(), observableState(table)[1:]); diff != "" {
 			t.Fatalf("at the end (-model +table):\n%s", diff)
 		}
 	})
@@ -113,7 +113,7 @@ func TestTableAgainstMap(t *testing.T) {
 
 // Replaying the whole log gives the same results as restoring a snapshot and replaying the rest. Taking the snapshot
 // does not affect the original.
-func TestSnapshotAndTailIsReplay(t *testing.T) {
+func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		steps := drawSteps(t)
 		cut := rapid.IntRange(0, len(steps)).Draw(t, "cut")
@@ -137,14 +137,14 @@ func TestSnapshotAndTailIsReplay(t *testing.T) {
 		if diff := cmp.Diff(want[cut:], again); diff != "" {
 			t.Fatalf("results after a restore (-replay +restored):\n%s", diff)
 		}
-		if diff := cmp.Diff(everything(whole), everything(restored)); diff != "" {
+		if diff := cmp.Diff(observableState(whole), observableState(restored)); diff != "" {
 			t.Fatalf("state after a restore (-replay +restored):\n%s", diff)
 		}
 	})
 }
 
 // A snapshot is written concurrently with Apply. This test is most useful with the race detector.
-func TestSnapshotBesideApply(t *testing.T) {
+func TestSnapshotIsUnaffectedByConcurrentApply(t *testing.T) {
 	table := newTable(Spec{Name: "c", Items: 100_000})
 	const n = 20_000
 	for i := range n {
@@ -184,7 +184,7 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, o []byte) {
 		a, b := propertyTable(), propertyTable()
 		ra, rb := a.Apply(1, start, o), b.Apply(1, start, slices.Clone(o))
-		if !cmp.Equal(ra, rb) || !cmp.Equal(everything(a), everything(b)) {
+		if !cmp.Equal(ra, rb) || !cmp.Equal(observableState(a), observableState(b)) {
 			t.Errorf("Apply(%x) is nondeterministic: %+v, %+v", o, ra, rb)
 		}
 		if r := a.Read(o); r.Code > op.Stale {
@@ -212,7 +212,7 @@ func FuzzRestore(f *testing.F) {
 			t.Fatal(err)
 		}
 		again := New()
-		if err := restore(again, &b); err != nil || !cmp.Equal(everything(table), everything(again)) {
+		if err := restore(again, &b); err != nil || !cmp.Equal(observableState(table), observableState(again)) {
 			t.Errorf("snapshot %x restored, written and restored again differs: %v", snapshot, err)
 		}
 		table.Advance(math.MaxInt64)

@@ -2,35 +2,35 @@ package cache
 
 // cacheItem is a key and its value. Items are stored by value in pages, which keeps garbage collection cheap with
 // millions of them and lets a snapshot copy only page pointers.
-type item struct {
-	text string // the key, followed by the value if it is bytes; one allocation holds both
-	num  int64  // the numeric value, or the key length for a byte value
-	mark uint64 // expiry tick<<1 (0 for none); the low bit is set for a byte value
+type cacheItem struct {
+	text          string // the key, followed by the value if it is bytes; one allocation holds both
+	num           int64  // the numeric value, or the key length for a byte value
+	expiryAndType uint64 // expiry tick<<1 (0 for none); the low bit is set for a byte value
 
 	prev, next uint32 // links in the expiry bucket; next also links the free list
 }
 
-func (it *item) bytes() bool { return it.mark&1 != 0 }
-func (it *item) tick() int64 { return int64(it.mark >> 1) }
+func (it *cacheItem) isBytes() bool { return it.expiryAndType&1 != 0 }
+func (it *cacheItem) tick() int64   { return int64(it.expiryAndType >> 1) }
 
-func (it *item) key() string {
-	if it.bytes() {
+func (it *cacheItem) key() string {
+	if it.isBytes() {
 		return it.text[:it.num]
 	}
 	return it.text
 }
 
-func (it *item) value() string { return it.text[it.num:] }
+func (it *cacheItem) value() string { return it.text[it.num:] }
 
 // size returns the bytes of the key and the value.
-func (it *item) size() int64 {
-	if it.bytes() {
+func (it *cacheItem) size() int64 {
+	if it.isBytes() {
 		return int64(len(it.text))
 	}
 	return int64(len(it.text)) + 8
 }
 
-func mark(tick int64, bytes bool) uint64 {
+func packExpiryAndType(tick int64, bytes bool) uint64 {
 	m := uint64(tick) << 1
 	if bytes {
 		m |= 1
@@ -40,56 +40,56 @@ func mark(tick int64, bytes bool) uint64 {
 
 // itemsPerPage makes a page fill the allocator's 2 KiB size class. Copying a page takes under a microsecond, so a
 // snapshot does not stall even an entry whose ops all touch different pages.
-const perPage = 51
+const itemsPerPage = 51
 
-type page struct {
-	items [perPage]item
+type itemPage struct {
+	items [itemsPerPage]cacheItem
 	epoch uint64 // itemSlab.epoch when the page was created; older pages are shared with a snapshot
 }
 
 // itemSlab allocates items in copy-on-write pages. An item's ID is its position, starting at 1.
-type slab struct {
-	pages []*page
+type itemSlab struct {
+	pages []*itemPage
 	free  uint32 // head of the free list; 0 if empty
 	top   uint32 // highest ID ever allocated
 	epoch uint64
 }
 
 // at returns an item for reading only.
-func (s *slab) at(id uint32) *item { return &s.pages[id/perPage].items[id%perPage] }
+func (s *itemSlab) at(id uint32) *cacheItem { return &s.pages[id/itemsPerPage].items[id%itemsPerPage] }
 
 // mutable returns an item for writing. It first copies the page if a snapshot shares it.
-func (s *slab) own(id uint32) *item {
-	p := s.pages[id/perPage]
+func (s *itemSlab) mutable(id uint32) *cacheItem {
+	p := s.pages[id/itemsPerPage]
 	if p.epoch != s.epoch {
 		c := *p
 		c.epoch = s.epoch
 		p = &c
-		s.pages[id/perPage] = p
+		s.pages[id/itemsPerPage] = p
 	}
-	return &p.items[id%perPage]
+	return &p.items[id%itemsPerPage]
 }
 
-func (s *slab) take() uint32 {
+func (s *itemSlab) alloc() uint32 {
 	if id := s.free; id != 0 {
 		s.free = s.at(id).next
 		return id
 	}
 	s.top++
-	if s.top/perPage >= uint32(len(s.pages)) {
-		s.pages = append(s.pages, &page{epoch: s.epoch})
+	if s.top/itemsPerPage >= uint32(len(s.pages)) {
+		s.pages = append(s.pages, &itemPage{epoch: s.epoch})
 	}
 	return s.top
 }
 
 // release frees an item. An empty key marks it as free.
-func (s *slab) release(id uint32) {
-	*s.own(id) = item{next: s.free}
+func (s *itemSlab) release(id uint32) {
+	*s.mutable(id) = cacheItem{next: s.free}
 	s.free = id
 }
 
 // snapshot returns the current pages. They are never modified again, because later writes copy them.
-func (s *slab) freeze() []*page {
+func (s *itemSlab) snapshot() []*itemPage {
 	s.epoch++
-	return append([]*page(nil), s.pages...)
+	return append([]*itemPage(nil), s.pages...)
 }

@@ -21,9 +21,9 @@ const (
 )
 
 // cacheSnapshot is a point-in-time view of one cache.
-type frozen struct {
+type cacheSnapshot struct {
 	spec  Spec
-	pages []*page
+	pages []*itemPage
 	live  int
 	now   int64
 }
@@ -32,9 +32,9 @@ type frozen struct {
 // may run concurrently with Apply, because pages are copied on write.
 func (t *Table) Snapshot() func(io.Writer) error {
 	at := t.at
-	all := make([]frozen, len(t.order))
+	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
-		all[i] = frozen{k.spec, k.slab.freeze(), k.live, k.now}
+		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now}
 	}
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
@@ -59,12 +59,12 @@ func (t *Table) Snapshot() func(io.Writer) error {
 	}
 }
 
-func (f *frozen) write(w *bufio.Writer) error {
+func (f *cacheSnapshot) write(w *bufio.Writer) error {
 	b := op.Uvarint(appendSpec(nil, f.spec), uint64(f.live))
 	for _, p := range f.pages {
 		for i := range p.items {
 			it := &p.items[i]
-			if it.text == "" || it.mark > 1 && it.tick() <= f.now {
+			if it.text == "" || it.expiryAndType > 1 && it.tick() <= f.now {
 				continue
 			}
 			b = appendItem(b, it)
@@ -80,16 +80,16 @@ func (f *frozen) write(w *bufio.Writer) error {
 	return err
 }
 
-func appendItem(b []byte, it *item) []byte {
+func appendItem(b []byte, it *cacheItem) []byte {
 	var flags byte
-	if it.bytes() {
+	if it.isBytes() {
 		flags |= itemBytes
 	}
 	if it.tick() != 0 {
 		flags |= itemTimed
 	}
 	b = op.Bytes(append(b, flags), it.key())
-	if it.bytes() {
+	if it.isBytes() {
 		b = op.Bytes(b, it.value())
 	} else {
 		b = op.Varint(b, it.num)
@@ -113,7 +113,7 @@ func (t *Table) Restore(r io.Reader) (adopt func(), err error) {
 	fresh := New()
 	fresh.at = time.Duration(min(s.Uvarint(), math.MaxInt64))
 	for n := s.Count(MaxCaches); n > 0 && s.Err() == nil; n-- {
-		restoreKeep(fresh, s)
+		restoreCache(fresh, s)
 	}
 	if s.Byte() != snapshotEnd && s.Err() == nil {
 		return nil, fmt.Errorf("read caches: %w", op.ErrCorrupt)
@@ -124,16 +124,16 @@ func (t *Table) Restore(r io.Reader) (adopt func(), err error) {
 	return func() { *t = *fresh }, nil
 }
 
-func restoreKeep(t *Table, s *op.Stream) {
+func restoreCache(t *Table, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
 	flags := s.Byte()
 	spec.Node, spec.Open = flags&specNode != 0, flags&specOpen != 0
 	n := s.Count(MaxItems)
-	if s.Err() != nil || spec.Name == "" || t.keeps[spec.Name] != nil {
+	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)
 		return
 	}
-	k := newKeep(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
+	k := newCacheStore(spec.Clamped(), min(n, 1<<20)) // limit the preallocation, because the count is untrusted
 	t.insert(k)
 	// A cache may hold more items than its spec allows, if the limit was lowered.
 	items := k.spec.Items
@@ -145,7 +145,7 @@ func restoreKeep(t *Table, s *op.Stream) {
 	k.spec.Items = items
 }
 
-func restoreItem(k *keep, s *op.Stream, text []byte) []byte {
+func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 	flags := s.Byte()
 	bytes := flags&itemBytes != 0
 	text = append(text, s.Bytes(MaxKeySize)...)
@@ -155,15 +155,15 @@ func restoreItem(k *keep, s *op.Stream, text []byte) []byte {
 	} else {
 		num = s.Varint()
 	}
-	var end int64
+	var expiry int64
 	if flags&itemTimed != 0 {
-		end = int64(min(s.Uvarint(), uint64(maxTick)))
+		expiry = int64(min(s.Uvarint(), uint64(maxTick)))
 	}
 	key := text[:keyLen]
-	if keyLen == 0 || k.find(key) != 0 || flags&itemTimed != 0 && end <= k.now {
+	if keyLen == 0 || k.find(key) != 0 || flags&itemTimed != 0 && expiry <= k.now {
 		s.Fail(op.ErrCorrupt)
 		return text
 	}
-	k.add(key, string(text), num, bytes, end)
+	k.add(key, string(text), num, bytes, expiry)
 	return text
 }

@@ -37,8 +37,8 @@ func ofTheLocks() []mutant {
 		},
 		{
 			"locks: they are in no snapshot",
-			one("cachefsm/join.go", "		return second(w)", "		return second(io.Discard)"),
-			cacheTest("TestJoinedTables"),
+			one("cachefsm/multifsm.go", "		return second(w)", "		return second(io.Discard)"),
+			cacheTest("TestCombinedStateMachineSnapshotsAreCompatible"),
 		},
 	}
 }

@@ -1,9 +1,9 @@
 package main
 
 const (
-	machineFile = "cachefsm/machine.go"
-	laneFile    = "cachefsm/lane.go"
-	freshFile   = "cachefsm/fresh.go"
+	machineFile = "cachefsm/fsm.go"
+	laneFile    = "cachefsm/batcher.go"
+	freshFile   = "cachefsm/read.go"
 	packetFile  = "internal/cluster/packet.go"
 )
 
@@ -21,12 +21,12 @@ func ofTheLog() []mutant {
 		{
 			"a member applies more than the leader has shown to be agreed on",
 			one("cachefsm/transport.go", "a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))", ""),
-			cacheTest("TestAppliesWhatWasProven"),
+			cacheTest("TestFollowerAppliesOnlyVerifiedEntries"),
 		},
 		{
 			"a copy of a node looks newer with each start",
-			one("internal/cluster/clone.go", "return errors.Join(found, c.id.takeBack()) // a copy", "return found // a copy"),
-			clusterTest("TestCopyThatIsStartedAgain"),
+			one("internal/cluster/duplicate.go", "return errors.Join(found, c.id.uncountStart()) // a copy", "return found // a copy"),
+			clusterTest("TestRestartedCopyDoesNotAppearNewer"),
 		},
 		{
 			"a copy of a node releases what its original holds",
@@ -35,68 +35,68 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a leader whose disk hangs goes on leading",
-			one("cachefsm/disk.go", "return since != 0 && ", "return false && "),
-			cacheTest("TestLeaderWhoseDiskHangs"),
+			one("cachefsm/storage.go", "return since != 0 && ", "return false && "),
+			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
 			"a broken connection costs a vote",
-			one("cachefsm/transport.go", "again < keptConns", "again < 0"),
-			cacheTest("TestVoterThatHasStartedAnew"),
+			one("cachefsm/transport.go", "retries < maxPooledConns", "retries < 0"),
+			cacheTest("TestVoteRequestIsRetriedAfterVoterRestart"),
 		},
 		{
 			"the log is shortened while a snapshot is on its way",
-			one("cachefsm/disk.go", "if to = min(to, d.needed()-1); to < from {", "if to < from {"),
-			cacheTest("TestSnapshotThatTakesLong"),
+			one("cachefsm/storage.go", "if to = min(to, d.firstNeededIndex()-1); to < from {", "if to < from {"),
+			cacheTest("TestCompactionWaitsForSlowSnapshotTransfer"),
 		},
 		{
 			"who sends a snapshot may fall silent",
-			one("cachefsm/raft.go", "if g.layer != nil {\n		g.layer.hangUp()", "if false {\n		g.layer.hangUp()"),
-			cacheTest("TestSenderOfASnapshotVanishes"),
+			one("cachefsm/raft.go", "if g.layer != nil {\n		g.layer.closeInbound()", "if false {\n		g.layer.closeInbound()"),
+			cacheTest("TestFollowerVotesAfterSnapshotSenderFails"),
 		},
 		{
 			"elections have as much time on a slow disk as on a fast one",
-			one("cachefsm/lead.go", "		g.allowForDisk()\n", ""),
-			cacheTest("TestElectionsOnSlowDisks"),
+			one("cachefsm/leader.go", "		g.adjustElectionTimeout()\n", ""),
+			cacheTest("TestElectionSucceedsOnSlowDisks"),
 		},
 		{
 			"a fresh read is a local one",
-			one("cachefsm/group.go", "if !fresh || g.alone() {", "if true {"),
-			cacheTest("TestFreshIsNeverStale"),
+			one("cachefsm/group.go", "if !linearizable || g.isStandaloneLeader() {", "if true {"),
+			cacheTest("TestLinearizableReadIsNeverStale"),
 		},
 		{
 			"a fresh read is a local one, under fire",
-			one("cachefsm/group.go", "if !fresh || g.alone() {", "if true {"),
-			cacheTest("TestHistoriesUnderFire"),
+			one("cachefsm/group.go", "if !linearizable || g.isStandaloneLeader() {", "if true {"),
+			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
 		},
 		{
 			"a fresh read asks nobody for the term",
-			one(freshFile, "	g.rounds.Add(1)\n", "	if g.rounds.Add(1) > 0 {\n		return true\n	}\n"),
-			cacheTest("TestDeposedLeaderAnswersNoFreshRead"),
+			one(freshFile, "	g.readRounds.Add(1)\n", "	if g.readRounds.Add(1) > 0 {\n		return true\n	}\n"),
+			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
 			"a fresh read takes any answer for a yes",
-			one(freshFile, "said <- err == nil && a.term == v.term", "said <- err == nil && a.term > 0"),
-			cacheTest("TestVotersOfALaterTermSayNo"),
+			one(freshFile, "confirmed <- err == nil && a.term == v.term", "confirmed <- err == nil && a.term > 0"),
+			cacheTest("TestLinearizableReadFailsWhenVotersHaveNewerTerm"),
 		},
 		{
 			"a fresh read does not wait for a majority",
 			one(freshFile, "missing := len(voters)/2 + 1", "missing := 1"),
-			cacheTest("TestDeposedLeaderAnswersNoFreshRead"),
+			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
 			"a new leader answers before it has what earlier ones acknowledged",
-			one("cachefsm/lead.go", "if err := g.raft.Barrier(g.o.Timeout).Error(); err != nil {", "if err := error(nil); err != nil {"),
-			cacheTest("TestANewLeaderWaitsForItsTable"),
+			one("cachefsm/leader.go", "if err := g.raft.Barrier(g.o.Timeout).Error(); err != nil {", "if err := error(nil); err != nil {"),
+			cacheTest("TestNewLeaderAppliesEarlierEntriesBeforeReads"),
 		},
 		{
 			"a retry is applied again",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
-			cacheTest("TestLostAnswerIsAppliedOnce"),
+			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
 			"a retry is applied again, under fire",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
-			cacheTest("TestHistoriesUnderFire"),
+			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
 		},
 		{
 			"a retry is applied again, in a whole cluster",
@@ -106,47 +106,47 @@ func ofTheLog() []mutant {
 		{
 			"a retry after a snapshot is applied again",
 			one(machineFile, "m.cluster, m.at, m.sessions = id, at, sessions", "m.cluster, m.at = id, at\n		_ = sessions"),
-			cacheTest("TestLostAnswerAcrossSnapshotInstall"),
+			cacheTest("TestRetryIsDeduplicatedAfterSnapshotInstall"),
 		},
 		{
 			"a retry carries new numbers",
 			one(laneFile, "	if l.chunk != nil {\n		return\n	}\n	var body", "	var body"),
-			cacheTest("TestLostAnswerIsAppliedOnce"),
+			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
 			"a retry that is too old is applied",
-			one(machineFile, "if s.high >= window && seq <= s.high-window {", "if false {"),
-			cacheTest("TestSessions"),
+			one(machineFile, "if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {", "if false {"),
+			cacheTest("TestSessionsDeduplicateRetries"),
 		},
 		{
 			"a retry is sent after a long sleep, and applied again",
-			one(laneFile, "l.isVoid() || l.isOld()", "l.isVoid()"),
-			cacheTest("TestNoRetryAfterALongSleep"),
+			one(laneFile, "l.isAbandoned() || l.retryExpired()", "l.isAbandoned()"),
+			cacheTest("TestNoRetryAfterLongSuspend"),
 		},
 		{
 			"what was never sent is answered",
-			one("cachefsm/queue.go", "return b.err == nil && (b.leftOut == nil || !b.leftOut[i])", "return b.err == nil"),
-			cacheTest("TestNoAnswerToWhatWasNeverSent"),
+			one("cachefsm/queue.go", "return b.err == nil && (b.withdrawn == nil || !b.withdrawn[i])", "return b.err == nil"),
+			cacheTest("TestWithdrawnOpHasNoResult"),
 		},
 		{
 			"what nobody agreed on outlives a snapshot",
-			one("cachefsm/disk.go", "	var last raft.Log\n", "	return false\n	var last raft.Log\n"),
-			cacheTest("TestASnapshotClearsWhatNobodyAgreedOn"),
+			one("cachefsm/storage.go", "	var last raft.Log\n", "	return false\n	var last raft.Log\n"),
+			cacheTest("TestSnapshotInstallDiscardsUncommittedEntries"),
 		},
 		{
 			"a snapshot that comes late takes away what was acknowledged",
-			one("cachefsm/disk.go", "	var last raft.Log\n", "	return true\n	var last raft.Log\n"),
-			cacheTest("TestALateSnapshotTakesNothingAway"),
+			one("cachefsm/storage.go", "	var last raft.Log\n", "	return true\n	var last raft.Log\n"),
+			cacheTest("TestDelayedSnapshotKeepsAcknowledgedEntries"),
 		},
 		{
 			"raft ends before those who wait for its answers",
-			one("cachefsm/group.go", "	g.awaitAnswers()\n	err = errors.Join(err, g.Close())\n", "	err = errors.Join(err, g.Close())\n	g.awaitAnswers()\n"),
-			cacheTest("TestRunEndsInTheMiddleOfAChange"),
+			one("cachefsm/group.go", "	g.waitForRaftFutures()\n	err = errors.Join(err, g.Close())\n", "	err = errors.Join(err, g.Close())\n	g.waitForRaftFutures()\n"),
+			cacheTest("TestShutdownWaitsForCommittedChange"),
 		},
 		{
 			"what is appended counts as agreed before it is",
-			one("cachefsm/entry.go", "	if err != nil || !ok {\n", "	if err != nil && !ok {\n		out, err, ok = &outcome{}, nil, true\n	}\n	if err != nil || !ok {\n"),
-			cacheTest("TestLeaderLosesMajority"),
+			one("cachefsm/entry.go", "	if err != nil || !ok {\n", "	if err != nil && !ok {\n		out, err, ok = &applyResult{}, nil, true\n	}\n	if err != nil || !ok {\n"),
+			cacheTest("TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum"),
 		},
 		{
 			"a minority takes writes",
@@ -170,42 +170,42 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a write that failed is acknowledged",
-			one("cachefsm/disk.go", "	if err == nil || !d.armed.Load() || d.ending.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
-			cacheTest("TestLeaderDiskFull"),
+			one("cachefsm/storage.go", "	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
+			cacheTest("TestLeaderWithFullDiskLosesNoAcknowledgedWrite"),
 		},
 		{
 			"a disk that failed is written to again",
-			one("cachefsm/disk.go", "	if d.isFailed() {\n		return d.err\n	}\n", ""),
-			cacheTest("TestDiskStaysFailed"),
+			one("cachefsm/storage.go", "	if d.isFailed() {\n		return d.err\n	}\n", ""),
+			cacheTest("TestStorageFailureIsPermanent"),
 		},
 		{
 			"the table's time is each leader's wall clock",
-			one("cachefsm/lead.go", "if v.stamp = g.machine.time(); v.stamp == 0 {", "if true {"),
-			cacheTest("TestTimeOverLeaders"),
+			one("cachefsm/leader.go", "if v.stamp = g.fsm.time(); v.stamp == 0 {", "if true {"),
+			cacheTest("TestClockAdvancesAcrossLeaderChanges"),
 		},
 		{
 			"the table's time goes back",
 			one(machineFile, "m.at = max(m.at, e.Stamp)", "m.at = e.Stamp"),
-			cacheTest("TestStampsNeverGoBack"),
+			cacheTest("TestFSMClockNeverGoesBack"),
 		},
 		{
 			"each node expires by its own clock",
-			one(machineFile, "		m.table.Advance(m.at)\n", "		m.table.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
-			cacheTest("TestAnHourApart"),
+			one(machineFile, "		m.state.Advance(m.at)\n", "		m.state.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
+			cacheTest("TestApplyIgnoresLocalClock"),
 		},
 		{
 			"no tick ends what expires",
-			one("cachefsm/entry.go", "	if !g.machine.timed.Load() {\n", "	if true {\n"),
-			cacheTest("TestTicksEndACounter"),
+			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
+			cacheTest("TestTicksExpireCounterWithoutWrites"),
 		},
 		{
 			"no tick ends what expires, in a whole cluster",
-			one("cachefsm/entry.go", "	if !g.machine.timed.Load() {\n", "	if true {\n"),
+			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
 			suite{pkg: "./e2e", run: "TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes"},
 		},
 		{
 			"a leader appends while leadership is handed over",
-			one("cachefsm/transfer.go", "if !g.writes.held.CompareAndSwap(false, true) {", "if false {"),
+			one("cachefsm/transfer.go", "if !g.writes.paused.CompareAndSwap(false, true) {", "if false {"),
 			cacheTest("TestTransferUnderLoad"),
 		},
 		{
@@ -222,38 +222,38 @@ func ofTheLog() []mutant {
 }
 
 // minorityWrites has a node without a leader apply to its own table.
-const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMember() {\n		l.g.machine.mu.Lock()\n		defer l.g.machine.mu.Unlock()\n" +
-	"		return l.g.machine.table.Apply(l.g.raft.AppliedIndex(), l.g.machine.at, o), nil\n	}\n"
+const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMember() {\n		l.g.fsm.mu.Lock()\n		defer l.g.fsm.mu.Unlock()\n" +
+	"		return l.g.fsm.table.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
 
 // ofTheCluster are rules of who may connect, and of what is believed.
 func ofTheCluster() []mutant {
 	return []mutant{
 		{
 			"a data directory may be older than its node",
-			one("internal/cluster/clone.go", "known >= c.id.Counter {", "known > 1<<31 {"),
-			clusterTest("TestOldDataIsRefused"),
+			one("internal/cluster/duplicate.go", "known >= c.id.Counter {", "known > 1<<31 {"),
+			clusterTest("TestStaleDataDirIsRejected"),
 		},
 		{
 			"who was lost a moment ago is looked for when the others are",
-			one("internal/cluster/join.go", "if c.aloneNow() || c.view.lostLately() {", "if false {"),
-			clusterTest("TestShortOutage"),
+			one("internal/cluster/join.go", "if c.hasNoLivePeer() || c.view.hasRecentFailure() {", "if false {"),
+			clusterTest("TestNodesRejoinQuicklyAfterShortOutage"),
 		},
 		{
 			"a start waits for those who do not answer",
-			one("internal/cluster/join.go", "results[i] == nil && !c.aloneNow() {", "results[i] == nil && c.resumed != nil {"),
-			clusterTest("TestReadyWithoutTheSilentOne"),
+			one("internal/cluster/join.go", "results[i] == nil && !c.hasNoLivePeer() {", "results[i] == nil && c.resumeAddrs != nil {"),
+			clusterTest("TestReadyDoesNotWaitForUnreachablePeer"),
 		},
 		{
 			"packets are not sealed",
 			append(one(packetFile, "	return s.own.Seal(dst, nonce[:], content, dst[start:start+1+saltSize])\n", "	_ = start\n	return append(append(dst, content...), make([]byte, 16)...)\n"),
-				one(packetFile, "	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy", "	if len(packet) > 0 {\n		return append([]byte(nil), packet[packetHead:len(packet)-16]...), nil\n	}\n	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy")...),
+				one(packetFile, "	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy", "	if len(packet) > 0 {\n		return append([]byte(nil), packet[packetHeaderLen:len(packet)-16]...), nil\n	}\n	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy")...),
 			clusterTest("TestPacketSeal"),
 		},
 		{
 			"packets are not sealed, on real sockets",
 			append(one(packetFile, "	return s.own.Seal(dst, nonce[:], content, dst[start:start+1+saltSize])\n", "	_ = start\n	return append(append(dst, content...), make([]byte, 16)...)\n"),
-				one(packetFile, "	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy", "	if len(packet) > 0 {\n		return append([]byte(nil), packet[packetHead:len(packet)-16]...), nil\n	}\n	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy")...),
-			clusterTest("TestOtherSecretOnRealSockets"),
+				one(packetFile, "	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy", "	if len(packet) > 0 {\n		return append([]byte(nil), packet[packetHeaderLen:len(packet)-16]...), nil\n	}\n	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy")...),
+			clusterTest("TestWrongSecretIsRejectedOnRealSockets"),
 		},
 		{
 			"a nonce is used twice",
@@ -262,43 +262,43 @@ func ofTheCluster() []mutant {
 		},
 		{
 			"any certificate is taken",
-			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
-			clusterTest("TestVerify"),
+			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == \"\" {\n", "	if err != nil && false || certNodeID(certs[0]) == \"\" {\n"),
+			clusterTest("TestVerifyAcceptsOnlyClusterCertificates"),
 		},
 		{
 			"any certificate is taken, on real sockets",
-			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == \"\" {\n", "	if err != nil && false || nodeOf(certs[0]) == \"\" {\n"),
-			clusterTest("TestListenerChecksTheDialler"),
+			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == \"\" {\n", "	if err != nil && false || certNodeID(certs[0]) == \"\" {\n"),
+			clusterTest("TestServerVerifiesClientCertificate"),
 		},
 		{
 			"whoever answers at an address is taken for the node that was there",
 			one("internal/cluster/hello.go", "if want != \"\" && id != want {", "if false {"),
-			clusterTest("TestAnotherNodeAtAnAddress"),
+			clusterTest("TestDialRejectsUnexpectedNodeID"),
 		},
 		{
 			"two nodes with one identity live on",
-			one("internal/cluster/clone.go", "if found.Boot < c.id.Boot() && time.Since(since) > clonePatience {", "if false {"),
-			clusterTest("TestCopiedIdentitiesMeetLater"),
+			one("internal/cluster/duplicate.go", "if found.Boot < c.id.Boot() && time.Since(since) > duplicateGracePeriod {", "if false {"),
+			clusterTest("TestLaterDuplicateExitsAfterPartitionHeals"),
 		},
 		{
 			"a node of another cluster is let in",
 			one("internal/cluster/hello.go", "{ return ours != \"\" && theirs != \"\" && ours != theirs }", "{ return false && ours != theirs }"),
-			clusterTest("TestOtherClusterIsNotGossipedIn"),
+			clusterTest("TestClustersDoNotMergeThroughGossip"),
 		},
 		{
 			"R29: the counter of boots does not grow",
 			one("internal/cluster/identity.go", "			i.Counter++\n", "			i.Counter = max(i.Counter, 1)\n"),
-			clusterTest("TestIdentityStays"),
+			clusterTest("TestIdentityPersistsAcrossStarts"),
 		},
 		{
 			"two nodes use one data directory",
 			one("internal/cluster/identity.go", "	if errors.Is(err, unix.EWOULDBLOCK) {\n", "	if err = nil; errors.Is(err, unix.EWOULDBLOCK) {\n"),
-			clusterTest("TestIdentityRefusals"),
+			clusterTest("TestOpenIdentityErrors"),
 		},
 		{
 			"a secret that can be guessed is taken",
-			one("internal/cluster/config.go", "const shortestSecret = 32", "const shortestSecret = 1"),
-			clusterTest("TestCheck"),
+			one("internal/cluster/config.go", "const minSecretLen = 32", "const minSecretLen = 1"),
+			clusterTest("TestConfigCheck"),
 		},
 	}
 }

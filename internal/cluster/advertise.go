@@ -12,20 +12,20 @@ import (
 
 // advertise returns the address at which other nodes reach this one. bound is the address that the port is actually
 // bound to.
-func (c Config) advertise(ctx context.Context, bound netip.AddrPort, here Network, ask lookup) (self netip.AddrPort, err error) {
+func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Network, resolver hostResolver) (self netip.AddrPort, err error) {
 	how := "cluster = " + c.Bind
 	switch {
 	case c.Advertise != "":
 		how = "cluster-advertise = " + c.Advertise
-		addrs, err := ask.resolve(ctx, c.Advertise)
+		addrs, err := resolver.resolve(ctx, c.Advertise)
 		if err != nil {
 			return self, fmt.Errorf("%s: %w", how, err)
 		}
-		if self, err = oneAddress(how, addrs); err != nil {
+		if self, err = singleAddress(how, addrs); err != nil {
 			return self, err
 		}
 	case bound.Addr().IsUnspecified():
-		ip, err := c.guess(ctx, here, ask)
+		ip, err := c.detectOwnIP(ctx, network, resolver)
 		if err != nil {
 			return self, fmt.Errorf("%s: %w", how, err)
 		}
@@ -34,8 +34,8 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, here Networ
 		self = bound
 	}
 	if self.Addr().IsLoopback() {
-		own, _ := here.Addresses()
-		for _, other := range c.others(ctx, ask) {
+		own, _ := network.Addresses()
+		for _, other := range c.joinIPs(ctx, resolver) {
 			if !other.IsLoopback() && !slices.Contains(own, other) {
 				return self, fmt.Errorf("%s: peers, such as %v, cannot reach this node at %v; use its IP address, because /etc/hosts may map the name to loopback", how, other, self.Addr())
 			}
@@ -45,9 +45,9 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, here Networ
 }
 
 // joinIPs returns the IP addresses of the cluster-join entries that can be resolved.
-func (c Config) others(ctx context.Context, ask lookup) (all []netip.Addr) {
+func (c Config) joinIPs(ctx context.Context, resolver hostResolver) (all []netip.Addr) {
 	for _, name := range c.Join {
-		found, _ := ask.resolve(ctx, name)
+		found, _ := resolver.resolve(ctx, name)
 		for _, a := range found {
 			all = append(all, a.Addr())
 		}
@@ -61,26 +61,26 @@ func (c Config) others(ctx context.Context, ask lookup) (all []netip.Addr) {
 // It is not an error if the machine is merely disconnected: it has no address, or it sees no peers and has only
 // addresses that it had before, such as a container bridge. A configured address is never checked, because it may be
 // that of a NAT router.
-func (c *Cluster) moved() error {
+func (c *Cluster) checkAddressChange() error {
 	if c.cfg.Advertise != "" || !c.bound.Addr().IsUnspecified() {
 		return nil
 	}
-	own, err := c.dialler.net.Addresses()
+	own, err := c.dialer.net.Addresses()
 	if slices.Contains(own, c.self.Addr()) {
-		c.beside, c.gone = own, time.Time{}
+		c.lastLocalAddrs, c.addrLostAt = own, time.Time{}
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(c.life, joinEvery)
+	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
 	defer cancel()
-	now, errGuess := c.cfg.guess(ctx, c.dialler.net, c.ask)
-	if err != nil || errGuess != nil || slices.Contains(c.beside, now) && c.aloneNow() || now.Is4() != c.self.Addr().Is4() {
-		c.gone = time.Time{}
+	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.resolver)
+	if err != nil || errGuess != nil || slices.Contains(c.lastLocalAddrs, now) && c.hasNoLivePeer() || now.Is4() != c.self.Addr().Is4() {
+		c.addrLostAt = time.Time{}
 		return nil
 	}
-	if c.gone.IsZero() {
-		c.gone = time.Now()
+	if c.addrLostAt.IsZero() {
+		c.addrLostAt = time.Now()
 	}
-	if time.Since(c.gone) < joinEvery { // the address may come back
+	if time.Since(c.addrLostAt) < joinInterval { // the address may come back
 		return nil
 	}
 	return fmt.Errorf("cluster: this machine's address changed from the advertised %v to %v; restart the node", c.self.Addr(), now)
@@ -88,7 +88,7 @@ func (c *Cluster) moved() error {
 
 // singleAddress returns the only IPv4 address in addrs, or the only IPv6 address if there is no IPv4 address. A
 // dual-stack name usually means its IPv4 address.
-func oneAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
+func singleAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
 	for _, want := range []func(netip.Addr) bool{netip.Addr.Is4, netip.Addr.Is6} {
 		var found []netip.AddrPort
 		for _, a := range addrs {
@@ -101,7 +101,7 @@ func oneAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
 		case 1:
 			return found[0], nil
 		default:
-			return netip.AddrPort{}, fmt.Errorf("%s: resolves to several addresses: %s; specify which one to advertise", what, commas(found))
+			return netip.AddrPort{}, fmt.Errorf("%s: resolves to several addresses: %s; specify which one to advertise", what, joinWithCommas(found))
 		}
 	}
 	return netip.AddrPort{}, fmt.Errorf("%s: resolves to no usable address", what)
@@ -110,8 +110,8 @@ func oneAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) {
 // detectOwnIP chooses the address to advertise when the port is bound to all interfaces: the machine's only address, or
 // the source address of the route to its peers. A machine may have extra addresses for containers, a VPN, or its role
 // as lord.
-func (c Config) guess(ctx context.Context, here Network, ask lookup) (netip.Addr, error) {
-	own, err := here.Addresses()
+func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostResolver) (netip.Addr, error) {
+	own, err := network.Addresses()
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -135,18 +135,18 @@ func (c Config) guess(ctx context.Context, here Network, ask lookup) (netip.Addr
 		return netip.Addr{}, errors.New("this machine has no address that peers can reach; add cluster-advertise = IP:PORT")
 	}
 	var used []netip.Addr
-	for _, other := range c.others(ctx, ask) {
-		if from, err := here.Toward(other); err == nil && slices.Contains(four, from) && !slices.Contains(used, from) {
+	for _, other := range c.joinIPs(ctx, resolver) {
+		if from, err := network.Toward(other); err == nil && slices.Contains(four, from) && !slices.Contains(used, from) {
 			used = append(used, from)
 		}
 	}
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", commas(four))
+	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(four))
 }
 
-func commas[T fmt.Stringer](all []T) string {
+func joinWithCommas[T fmt.Stringer](all []T) string {
 	words := make([]string, len(all))
 	for i, a := range all {
 		words[i] = a.String()

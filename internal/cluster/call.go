@@ -19,7 +19,7 @@ var (
 // Handle registers the handler for a frame kind. It must be called before Run. It panics for kinds 0xF0 and above,
 // which are reserved.
 func (c *Cluster) Handle(kind FrameKind, h func(ctx context.Context, from string, payload []byte) ([]byte, error)) {
-	if kind >= firstOwnKind {
+	if kind >= firstReservedKind {
 		panic(fmt.Sprintf("cluster: frame kind %#x is reserved", kind))
 	}
 	c.handlers[kind] = h
@@ -41,11 +41,11 @@ func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload [
 	if l == nil {
 		return nil, fmt.Errorf("call node %s: %w", to, ErrNoMember)
 	}
-	up, err := l.get(ctx)
+	client, err := l.get(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return up.call(ctx, kind, payload)
+	return client.call(ctx, kind, payload)
 }
 
 // callSelf runs the handler without using the network. The handler gets a copy of the payload, as in a remote call.
@@ -57,11 +57,11 @@ func (c *Cluster) callSelf(ctx context.Context, kind FrameKind, payload []byte) 
 	if h == nil {
 		return nil, &RemoteError{Text: ErrNoHandler.Error()}
 	}
-	answer, err := h(ctx, c.id.ID, append([]byte(nil), payload...))
+	reply, err := h(ctx, c.id.ID, append([]byte(nil), payload...))
 	if err != nil {
 		return nil, &RemoteError{Text: err.Error()}
 	}
-	return answer, nil
+	return reply, nil
 }
 
 // Send sends a one-way message to another node, without acknowledgment. It copies the payload and never blocks. A few
@@ -75,7 +75,7 @@ func (c *Cluster) Send(to string, kind FrameKind, payload []byte) {
 }
 
 // link returns the peerLink to a member, or nil for this node and for unknown nodes.
-func (c *Cluster) link(id string) *link {
+func (c *Cluster) link(id string) *peerLink {
 	c.linksMu.RLock()
 	l := c.links[id]
 	c.linksMu.RUnlock()
@@ -99,28 +99,28 @@ func (c *Cluster) Linked(id string, boot uint64) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.boot == boot && l.up != nil && l.up.broken() == nil
+	return l.incarnation == boot && l.client != nil && l.client.failure() == nil
 }
 
-func (c *Cluster) addLink(m Member) *link {
+func (c *Cluster) addLink(m Member) *peerLink {
 	c.linksMu.Lock()
 	defer c.linksMu.Unlock()
 	l := c.links[m.ID]
 	if l == nil {
-		l = &link{c: c, id: m.ID}
+		l = &peerLink{c: c, id: m.ID}
 		c.links[m.ID] = l
-		l.follow(m)
+		l.update(m)
 	}
 	return l
 }
 
 // syncLinks creates, updates and closes links to match the current members.
-func (c *Cluster) followMembers() {
+func (c *Cluster) syncLinks() {
 	known := map[string]bool{}
 	for _, m := range c.Members() {
 		if m.ID != c.id.ID {
 			known[m.ID] = true
-			c.addLink(m).follow(m)
+			c.addLink(m).update(m)
 		}
 	}
 	c.linksMu.Lock()
@@ -133,7 +133,7 @@ func (c *Cluster) followMembers() {
 	}
 }
 
-func (c *Cluster) eachLink(f func(*link)) {
+func (c *Cluster) eachLink(f func(*peerLink)) {
 	c.linksMu.RLock()
 	defer c.linksMu.RUnlock()
 	for _, l := range c.links {

@@ -23,13 +23,13 @@ var (
 )
 
 // certAuthority is the cluster's certificate authority. Every node derives it from the cluster secret.
-type authority struct {
+type certAuthority struct {
 	cert *x509.Certificate
 	key  ed25519.PrivateKey
 }
 
 // newCertAuthority derives the CA from seed. The same seed gives the same CA on every node.
-func newAuthority(seed []byte) (*authority, error) {
+func newCertAuthority(seed []byte) (*certAuthority, error) {
 	key := ed25519.NewKeyFromSeed(seed)
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
@@ -48,11 +48,11 @@ func newAuthority(seed []byte) (*authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &authority{cert: cert, key: key}, nil
+	return &certAuthority{cert: cert, key: key}, nil
 }
 
 // issue generates a key pair for the node id and signs its certificate.
-func (a *authority) certificate(id string) (tls.Certificate, error) {
+func (a *certAuthority) issue(id string) (tls.Certificate, error) {
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -95,14 +95,14 @@ func (k *Keys) verify(certs []*x509.Certificate) error {
 		CurrentTime:   checkedAt,
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
-	if err != nil || certs[0].IsCA || nodeOf(certs[0]) == "" {
+	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == "" {
 		return ErrSecret
 	}
 	return nil
 }
 
 // certNodeID returns the node ID in a certificate, or "" if there is none.
-func nodeOf(cert *x509.Certificate) string {
+func certNodeID(cert *x509.Certificate) string {
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "urn" {
 		return ""
 	}
@@ -116,7 +116,7 @@ func nodeOf(cert *x509.Certificate) string {
 // tlsConfig returns the mutual TLS configuration for both client and server. It uses custom verification, because the
 // standard one depends on the wall clock and a host name.
 func (k *Keys) tlsConfig(id string) (*tls.Config, error) {
-	cert, err := k.now.ca.certificate(id)
+	cert, err := k.current.ca.issue(id)
 	if err != nil {
 		return nil, fmt.Errorf("create node certificate: %w", err)
 	}

@@ -40,65 +40,65 @@ const (
 // Cluster is this node's endpoint in the cluster: its port, its member list and its connections to peers. Its methods
 // are safe for concurrent use, except those that must be called before Run.
 type Cluster struct {
-	cfg     Config
-	id      *Identity
-	log     *slog.Logger
-	tcp     net.Listener
-	udp     net.PacketConn
-	bound   netip.AddrPort // listening address
-	self    netip.AddrPort // advertised address
-	ask     lookup
-	seal    *packetSeal
-	dialler dialler
+	cfg      Config
+	id       *Identity
+	log      *slog.Logger
+	tcp      net.Listener
+	udp      net.PacketConn
+	bound    netip.AddrPort // listening address
+	self     netip.AddrPort // advertised address
+	resolver hostResolver
+	sealer   *packetSealer
+	dialer   peerDialer
 
 	// ctx is canceled when all goroutines must stop, which is after the leave message. Calls have their own contexts
 	// and finish earlier.
-	life context.Context
-	end  context.CancelCauseFunc
-	wg   sync.WaitGroup
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	wg     sync.WaitGroup
 
 	handlers [256]Handler // read-only once Run has started
 	plain    func([]byte) []byte
 	gossip   Gossip
 
-	transport *transport
-	list      *memberlist.Memberlist
-	queue     memberlist.TransmitLimitedQueue
-	view      *view
-	joins     joins
-	conns     connSet
-	waiting   waitingRoom
-	counters  counters
+	transport  *memberlistTransport
+	list       *memberlist.Memberlist
+	queue      memberlist.TransmitLimitedQueue
+	view       *memberView
+	joins      joinTracker
+	conns      connSet
+	handshakes pendingHandshakes
+	counters   portCounters
 
-	strangers, foreigners complaint
+	unauthenticatedLog, foreignClusterLog rateLimitedLog
 
-	gone   time.Time    // when the machine lost its advertised address; used only by joinLoop
-	beside []netip.Addr // the machine's addresses when it last had the advertised one; used only by joinLoop
+	addrLostAt     time.Time    // when the machine lost its advertised address; used only by joinLoop
+	lastLocalAddrs []netip.Addr // the machine's addresses when it last had the advertised one; used only by joinLoop
 
-	judged bool // peers know no later incarnation of this node; used only by Run and then watchDuplicates
+	identityChecked bool // peers know no later incarnation of this node; used only by Run and then watchDuplicates
 
-	kept    atomic.Bool // a new binary will continue this incarnation, so send no leave message
-	resumed []string    // after an upgrade, the peer addresses to join first
+	skipLeave   atomic.Bool // a new binary will continue this incarnation, so send no leave message
+	resumeAddrs []string    // after an upgrade, the peer addresses to join first
 
 	linksMu sync.RWMutex
-	links   map[string]*link // by node ID
+	links   map[string]*peerLink // by node ID
 
-	mu        sync.Mutex
-	stopped   bool
-	meta      Meta
-	metaMoved chan struct{} // capacity 1; signals that meta must be gossiped
-	stands    func() bool   // nil means false
-	ending    func() bool   // nil means false
-	unmissed  chan struct{} // capacity 1; signals a message from a member that is marked dead
-	streams   map[byte]*Streams
-	admitted  atomic.Bool // the identity checks passed, so streams (raft votes and replication) are allowed
+	mu           sync.Mutex
+	stopped      bool
+	meta         Meta
+	metaChanged  chan struct{} // capacity 1; signals that meta must be gossiped
+	isSoleVoter  func() bool   // nil means false
+	shuttingDown func() bool   // nil means false
+	rejoin       chan struct{} // capacity 1; signals a message from a member that is marked dead
+	streams      map[byte]*Streams
+	admitted     atomic.Bool // the identity checks passed, so streams (raft votes and replication) are allowed
 }
 
 // Open binds the cluster port without contacting any peer. A nil network means the system's, and a nil log discards
 // output. The caller must call Run or Close.
 func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log *slog.Logger) (*Cluster, error) {
 	if network == nil {
-		network = machine{}
+		network = systemNetwork{}
 	}
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -114,25 +114,25 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 		return nil, err
 	}
 	c := &Cluster{
-		cfg: cfg, id: id, log: log, ask: systemLookup, seal: newPacketSeal(keys), meta: meta,
-		metaMoved: make(chan struct{}, 1), unmissed: make(chan struct{}, 1), links: map[string]*link{}, streams: map[byte]*Streams{},
-		waiting: waitingRoom{room: mostPending},
+		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys), meta: meta,
+		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*Streams{},
+		handshakes: pendingHandshakes{limit: maxPendingHandshakes},
 	}
-	c.life, c.end = context.WithCancelCause(context.Background())
-	c.dialler = dialler{net: network, tls: tls, boot: id.Boot(), cluster: c.clusterID, conns: &c.conns}
-	c.transport = newTransport(c)
-	c.handlers[kindGossip], c.handlers[kindBoot], c.handlers[kindLast] = c.gossipFrame, c.bootFrame, c.lastFrame
-	c.queue.RetransmitMult, c.queue.NumNodes = retransmits, func() int { return len(c.Members()) }
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Boot(), cluster: c.clusterID, conns: &c.conns}
+	c.transport = newMemberlistTransport(c)
+	c.handlers[kindGossip], c.handlers[kindIncarnation], c.handlers[kindLastIncarnation] = c.handleGossipFrame, c.handleIncarnation, c.handleLastIncarnation
+	c.queue.RetransmitMult, c.queue.NumNodes = retransmitMult, func() int { return len(c.Members()) }
 	if err := c.listen(network); err != nil {
 		return nil, fmt.Errorf("open cluster port: %w", err)
 	}
-	c.view = newView(c.Self)
+	c.view = newMemberView(c.Self)
 	return c, nil
 }
 
 // retransmitMult is memberlist's RetransmitMult: a broadcast is sent this many times the logarithm of the cluster size.
 // With the default of 4, one in thirty starts of a nine-node cluster had to wait for a push/pull sync.
-const retransmits = 8
+const retransmitMult = 8
 
 // listen binds TCP and UDP to the same port and determines the address to advertise.
 func (c *Cluster) listen(network Network) (err error) {
@@ -167,9 +167,9 @@ func (c *Cluster) findAddress() (netip.AddrPort, error) {
 	if c.cfg.Known != "" {
 		return netip.ParseAddrPort(c.cfg.Known)
 	}
-	ctx, cancel := context.WithTimeout(c.life, 10*time.Second)
+	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
 	defer cancel()
-	return c.cfg.advertise(ctx, c.bound, c.dialler.net, c.ask)
+	return c.cfg.advertise(ctx, c.bound, c.dialer.net, c.resolver)
 }
 
 // Run serves the port and keeps joining peers until ctx is canceled. It then leaves the cluster and returns after all
@@ -180,41 +180,41 @@ func (c *Cluster) findAddress() (netip.AddrPort, error) {
 // *StaleDataDirError or *ForeignClusterError.
 func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	defer c.stop()
-	c.spawn(c.acceptAll)
+	c.spawn(c.acceptLoop)
 	c.spawn(c.readPackets)
 	var err error
 	if c.list, err = memberlist.Create(c.memberlistConfig()); err != nil {
 		return fmt.Errorf("start memberlist: %w", err)
 	}
-	defer c.farewell()
-	c.spawn(c.follow)
-	c.spawn(c.tellMeta)
-	patience := firstJoin
-	if c.resumed != nil {
-		patience, c.judged = resumeJoin, true // this incarnation was checked before the upgrade
+	defer c.leave()
+	c.spawn(c.maintenanceLoop)
+	c.spawn(c.gossipMetaLoop)
+	joinTimeout := firstJoinTimeout
+	if c.resumeAddrs != nil {
+		joinTimeout, c.identityChecked = resumeJoinTimeout, true // this incarnation was checked before the upgrade
 		c.admitted.Store(true)
 	}
 	first := make(chan struct{})
-	c.spawn(func() { c.joinRounds(sync.OnceFunc(func() { close(first) })) })
-	late := time.NewTimer(patience)
-	defer late.Stop()
+	c.spawn(func() { c.joinLoop(sync.OnceFunc(func() { close(first) })) })
+	timer := time.NewTimer(joinTimeout)
+	defer timer.Stop()
 	select {
 	case <-first:
-	case <-late.C:
+	case <-timer.C:
 	case <-ctx.Done():
 		return nil
 	}
-	if err := c.mayStart(ctx); err != nil {
+	if err := c.checkIdentity(ctx); err != nil {
 		return err
 	}
 	c.admitted.Store(true)
-	c.spawn(c.watchClones)
+	c.spawn(c.watchDuplicates)
 	ready()
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-c.life.Done():
-		return context.Cause(c.life)
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
 	}
 }
 
@@ -226,17 +226,17 @@ func (c *Cluster) Close() error {
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
-	m.Name = bootName(c.id.ID, c.id.Boot())
+	m.Name = memberlistName(c.id.ID, c.id.Boot())
 	m.Transport = c.transport
 	m.BindPort, m.AdvertisePort = int(c.self.Port()), int(c.self.Port())
-	m.LogOutput = lineLog{c.log}
-	m.Delegate, m.Events, m.Alive = delegate{c}, delegate{c}, delegate{c}
+	m.LogOutput = memberlistLogWriter{c.log}
+	m.Delegate, m.Events, m.Alive = memberlistDelegate{c}, memberlistDelegate{c}, memberlistDelegate{c}
 	// A failure is detected in 1 to 1.5 seconds. That only speeds up elections; safety depends on leases.
 	m.ProbeInterval, m.ProbeTimeout, m.GossipInterval = probeInterval, probeTimeout, 50*time.Millisecond
 	m.AwarenessMaxMultiplier = 4 // limits how far the probe interval can grow
-	m.RetransmitMult = retransmits
+	m.RetransmitMult = retransmitMult
 	m.PushPullInterval = 10 * time.Second
-	m.TCPTimeout = handshakeTime
+	m.TCPTimeout = handshakeTimeout
 	m.EnableCompression = false
 	m.UDPBufferSize = 1400 - packetOverhead
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = 1, 1, 255
@@ -245,8 +245,8 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 
 // leave broadcasts that this incarnation is leaving, so that peers need not detect a failure. Before an in-place
 // upgrade it sends nothing, and peers may not notice the gap at all.
-func (c *Cluster) farewell() {
-	if c.kept.Load() {
+func (c *Cluster) leave() {
+	if c.skipLeave.Load() {
 		_ = c.list.Shutdown()
 		return // the exec of the new binary ends any probe in flight
 	}
@@ -257,21 +257,21 @@ func (c *Cluster) farewell() {
 }
 
 // maintenanceLoop keeps the links in sync with the members, runs their keepalives, and flushes the rate-limited logs.
-func (c *Cluster) follow() {
+func (c *Cluster) maintenanceLoop() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	namesakes := map[string]bool{} // duplicate names that were already logged
+	warned := map[string]bool{} // duplicate names that were already logged
 	for {
 		select {
-		case <-c.view.moved:
-			c.followMembers()
-			c.tellNamesakes(namesakes)
+		case <-c.view.linksStale:
+			c.syncLinks()
+			c.warnDuplicateNames(warned)
 		case <-tick.C:
-			c.eachLink((*link).tick)
+			c.eachLink((*peerLink).tick)
 			c.view.update()
-			c.strangers.tell(c.log, "rejected unauthenticated traffic on the cluster port (wrong secret, or not a cohort node)")
-			c.foreigners.tell(c.log, "rejected a node from a different cluster")
-		case <-c.life.Done():
+			c.unauthenticatedLog.flush(c.log, "rejected unauthenticated traffic on the cluster port (wrong secret, or not a cohort node)")
+			c.foreignClusterLog.flush(c.log, "rejected a node from a different cluster")
+		case <-c.ctx.Done():
 			return
 		}
 	}
@@ -279,14 +279,14 @@ func (c *Cluster) follow() {
 
 // warnDuplicateNames logs one warning for each name used by two live nodes. Duplicate names confuse operators, and the
 // raft groups replace a dead voter with any node that has its name.
-func (c *Cluster) tellNamesakes(told map[string]bool) {
+func (c *Cluster) warnDuplicateNames(warned map[string]bool) {
 	byName := map[string]Member{}
 	for _, m := range c.Members() {
 		if !m.Alive {
 			continue
 		}
-		if other, ok := byName[m.Name]; ok && !told[m.Name] {
-			told[m.Name] = true
+		if other, ok := byName[m.Name]; ok && !warned[m.Name] {
+			warned[m.Name] = true
 			c.log.Warn("duplicate node name; give each node a unique name with the node option", "name", m.Name, "addresses", other.Addr+" "+m.Addr)
 		}
 		byName[m.Name] = m
@@ -294,16 +294,16 @@ func (c *Cluster) tellNamesakes(told map[string]bool) {
 }
 
 // gossipMetaLoop broadcasts this node's metadata whenever it changes.
-func (c *Cluster) tellMeta() {
+func (c *Cluster) gossipMetaLoop() {
 	for {
 		select {
-		case <-c.metaMoved:
-			if c.list.UpdateNode(500*time.Millisecond) != nil && c.pause(time.Second) {
+		case <-c.metaChanged:
+			if c.list.UpdateNode(500*time.Millisecond) != nil && c.sleep(time.Second) {
 				// The update may be delayed or lost, so repeat it. memberlist drops it if this node is suspected at
 				// that moment.
-				c.moveMeta()
+				c.signalMetaChange()
 			}
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return
 		}
 	}
@@ -311,11 +311,11 @@ func (c *Cluster) tellMeta() {
 
 // SkipLeave makes Run return without broadcasting a leave message. Use it when a new binary will continue this
 // incarnation with Resume.
-func (c *Cluster) Keep() { c.kept.Store(true) }
+func (c *Cluster) Keep() { c.skipLeave.Store(true) }
 
 // Resume continues an incarnation after an in-place upgrade. Run joins addrs first, and is ready when one of them
 // replies or after a second. It must be called before Run.
-func (c *Cluster) Resume(addrs []string) { c.resumed = append([]string{}, addrs...) }
+func (c *Cluster) Resume(addrs []string) { c.resumeAddrs = append([]string{}, addrs...) }
 
 // Sockets returns duplicates of the listening sockets. While they are open, incoming connections queue instead of being
 // refused. Both are nil on an in-memory network.
@@ -351,9 +351,9 @@ func (c *Cluster) stop() {
 	c.mu.Lock()
 	c.stopped = true
 	c.mu.Unlock()
-	c.end(ErrClosed)
+	c.cancel(ErrClosed)
 	_ = errors.Join(c.tcp.Close(), c.udp.Close()) // they may be closed already
-	c.eachLink((*link).close)
+	c.eachLink((*peerLink).close)
 	c.conns.close()
 	c.wg.Wait()
 }
@@ -365,24 +365,24 @@ func (c *Cluster) SetMeta(change func(*Meta)) {
 	m := c.meta
 	change(&m)
 	_, err := appendMeta(nil, c.cfg.Node, m)
-	moved := err == nil && m != c.meta
-	if moved {
+	changed := err == nil && m != c.meta
+	if changed {
 		c.meta = m
 	}
 	c.mu.Unlock()
 	if err != nil {
 		c.log.Error("failed to update node metadata", "err", err)
 	}
-	if !moved {
+	if !changed {
 		return
 	}
 	c.view.update()
-	c.moveMeta()
+	c.signalMetaChange()
 }
 
-func (c *Cluster) moveMeta() {
+func (c *Cluster) signalMetaChange() {
 	select {
-	case c.metaMoved <- struct{}{}:
+	case c.metaChanged <- struct{}{}:
 	default:
 	}
 }
@@ -409,7 +409,7 @@ func (c *Cluster) Self() Member {
 func (c *Cluster) Members() []Member { return c.view.snapshot() }
 
 // Changed returns a channel that is closed when Members next changes.
-func (c *Cluster) Changed() <-chan struct{} { return c.view.next() }
+func (c *Cluster) Changed() <-chan struct{} { return c.view.nextChange() }
 
 // Address returns the last known address of a node.
 func (c *Cluster) Address(id string) (string, bool) {

@@ -17,7 +17,7 @@ import (
 func TestNodesJoin(t *testing.T) {
 	for _, count := range []int{3, 5} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(count)
 				want := "n1 n2 n3 n4 n5"[:3*count-1]
 				w.wantAlive(3*time.Second, want, nodes...)
@@ -38,13 +38,13 @@ func TestNodesJoin(t *testing.T) {
 	}
 }
 
-func TestKilledNodeIsSeenDead(t *testing.T) {
-	for name, kill := range map[string]func(*world, *testNode){
-		"process": func(_ *world, n *testNode) { n.kill() },
-		"machine": func(w *world, n *testNode) { w.net.Isolate(n.name); n.kill() },
+func TestKilledNodeIsMarkedDead(t *testing.T) {
+	for name, kill := range map[string]func(*testCluster, *testNode){
+		"process": func(_ *testCluster, n *testNode) { n.kill() },
+		"machine": func(w *testCluster, n *testNode) { w.net.Isolate(n.name); n.kill() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(3)
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 				changed := nodes[0].Changed()
@@ -65,8 +65,8 @@ func TestKilledNodeIsSeenDead(t *testing.T) {
 	}
 }
 
-func TestStoppedNodeSaysFarewell(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestStoppedNodeBroadcastsLeave(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		nodes := w.start(3)
 		w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 		nodes[2].stop()
@@ -80,7 +80,7 @@ func TestStoppedNodeSaysFarewell(t *testing.T) {
 func TestIsolatedNodeRejoins(t *testing.T) {
 	for name, cut := range map[string]time.Duration{"short partition": 4 * time.Second, "long partition": 5 * time.Minute} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(3)
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 				w.net.Isolate("n3")
@@ -97,10 +97,10 @@ func TestIsolatedNodeRejoins(t *testing.T) {
 }
 
 // Simulates a switch restart: every node considers all others dead, and the next regular join round is far off.
-func TestShortOutage(t *testing.T) {
+func TestNodesRejoinQuicklyAfterShortOutage(t *testing.T) {
 	for _, phase := range []time.Duration{0, 3 * time.Second, 6 * time.Second} {
 		t.Run(phase.String(), func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(3)
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 				time.Sleep(10*time.Second + phase)
@@ -116,33 +116,33 @@ func TestShortOutage(t *testing.T) {
 	}
 }
 
-func TestReadyWithoutTheSilentOne(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestReadyDoesNotWaitForUnreachablePeer(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.node(1).run()
 		w.node(2).run()
 		n := w.node(3)
 		time.Sleep(3 * time.Second)
 		w.net.Isolate("n1")
 		time.Sleep(3 * time.Second)
-		began, ready := time.Now(), make(chan time.Duration, 1)
+		start, ready := time.Now(), make(chan time.Duration, 1)
 		ctx, cancel := context.WithCancel(context.Background())
-		go func() { _ = n.Run(ctx, func() { ready <- time.Since(began) }); close(n.ended) }()
-		if took := <-ready; took > 500*time.Millisecond || living(n) != "n2 n3" {
-			t.Errorf("ready after %v with %s, want n2 and no wait for n1", took, living(n))
+		go func() { _ = n.Run(ctx, func() { ready <- time.Since(start) }); close(n.exited) }()
+		if took := <-ready; took > 500*time.Millisecond || aliveNames(n) != "n2 n3" {
+			t.Errorf("ready after %v with %s, want n2 and no wait for n1", took, aliveNames(n))
 		}
 		cancel()
-		<-n.ended
+		<-n.exited
 	})
 }
 
 func TestRestartOnAnotherAddress(t *testing.T) {
 	for name, ip := range map[string]string{"another": "10.0.0.33", "the same": ipOf(3)} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(3)
 				w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 				nodes[2].kill()
-				again := w.node(3, at(ip), as(identityBoot(3, 2))).run()
+				again := w.node(3, withIP(ip), withIdentity(identityAt(3, 2))).run()
 				w.eventually(2*time.Second, "the new incarnation is known", func() bool {
 					addr, ok := nodes[0].Address(again.id.ID)
 					i := slices.IndexFunc(nodes[0].Members(), func(m Member) bool { return m.ID == again.id.ID })
@@ -160,9 +160,9 @@ func TestRestartOnAnotherAddress(t *testing.T) {
 	}
 }
 
-func TestMetaSpreads(t *testing.T) {
-	bubble(t, func(w *world) {
-		nodes := []*testNode{w.node(1, saying(Meta{Expect: 3, Fresh: true, Protocol: 1})).run(), w.node(2).run(), w.node(3).run()}
+func TestMetaChangeReachesAllNodes(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		nodes := []*testNode{w.node(1, withMeta(Meta{Expect: 3, Fresh: true, Protocol: 1})).run(), w.node(2).run(), w.node(3).run()}
 		w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 		want := Meta{Expect: 3, Protocol: 1, ClusterID: "blue", Draining: true, HTTP: "1.2.3.4:80", Sees: "ab"}
 		nodes[0].SetMeta(func(m *Meta) {
@@ -182,34 +182,34 @@ func TestMetaSpreads(t *testing.T) {
 }
 
 func TestGossipReachesAll(t *testing.T) {
-	for name, trouble := range map[string]func(*memnet.Net){ // delivery must be faster than the next push/pull sync
+	for name, fault := range map[string]func(*memnet.Net){ // delivery must be faster than the next push/pull sync
 		"a good network":  func(*memnet.Net) {},
 		"a third is lost": func(n *memnet.Net) { n.Loss(0.3) },
 		"UDP is lost":     func(n *memnet.Net) { n.Loss(1) },
 		"partition":       func(n *memnet.Net) { n.Cut("n1", "n5") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(5)
 				w.wantAlive(3*time.Second, "n1 n2 n3 n4 n5", nodes...)
 				time.Sleep(time.Second) // wait for the links to connect
-				trouble(w.net)
+				fault(w.net)
 				for i := range 3 {
 					msg := []byte(fmt.Sprintf("n1 %d text", i+1))
-					nodes[0].news.Merge(msg)
+					nodes[0].announcements.Merge(msg)
 					nodes[0].Spread("n1", msg)
 				}
 				for _, n := range nodes {
-					w.eventually(2*time.Second, "the announcement is at "+n.name, func() bool { return n.news.get("n1") == "n1 3 text" })
+					w.eventually(2*time.Second, "the announcement is at "+n.name, func() bool { return n.announcements.get("n1") == "n1 3 text" })
 				}
 			})
 		})
 	}
 }
 
-func TestALinkTellsOfItsBootOnly(t *testing.T) {
+func TestLinkedMatchesOnlyCurrentIncarnation(t *testing.T) {
 	for name, tt := range map[string]struct {
-		fate   func(*testNode)
+		fail   func(*testNode)
 		within time.Duration
 	}{
 		"process dies":           {func(n *testNode) { n.w.net.Kill(n.name) }, 100 * time.Millisecond},
@@ -217,7 +217,7 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 		"graceful leave":         {(*testNode).stop, 100 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				nodes := w.start(2)
 				w.wantAlive(3*time.Second, "n1 n2", nodes...)
 				other := nodes[1].id
@@ -225,7 +225,7 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 				if nodes[0].Linked(other.ID, other.Boot()-1<<32) || nodes[0].Linked(nodes[0].id.ID, nodes[0].id.Boot()) || nodes[0].Linked("nobody", 1) {
 					t.Error("Linked = true for an earlier incarnation, the node itself, or an unknown node")
 				}
-				tt.fate(nodes[1])
+				tt.fail(nodes[1])
 				w.eventually(tt.within, "the link is down", func() bool { return !nodes[0].Linked(other.ID, other.Boot()) })
 				w.net.Heal()
 			})
@@ -234,24 +234,24 @@ func TestALinkTellsOfItsBootOnly(t *testing.T) {
 }
 
 // A joining node receives earlier announcements, including one too large for a UDP packet.
-func TestStateExchange(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestPushPullDeliversEarlierAnnouncements(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		first := w.node(1).run()
 		long := "k 1 " + strings.Repeat("x", 5000)
 		for _, msg := range []string{"n1 1 a", long} {
-			first.news.Merge([]byte(msg))
+			first.announcements.Merge([]byte(msg))
 			first.Spread(strings.Fields(msg)[0], []byte(msg))
 		}
 		second := w.node(2).run()
 		w.eventually(3*time.Second, "the state is at n2", func() bool {
-			return second.news.get("n1") == "n1 1 a" && second.news.get("k") == long
+			return second.announcements.get("n1") == "n1 1 a" && second.announcements.get("k") == long
 		})
 	})
 }
 
 // If all UDP is lost, memberlist's TCP probes keep the members alive.
-func TestMembersWithoutUDP(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestMembersStayAliveWithoutUDP(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.net.Loss(1)
 		nodes := w.start(3)
 		w.wantAlive(15*time.Second, "n1 n2 n3", nodes...)
@@ -261,8 +261,8 @@ func TestMembersWithoutUDP(t *testing.T) {
 	})
 }
 
-func TestRunIsOverAtOnce(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestRunWithCanceledContextReleasesPort(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		n := w.node(1)
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
@@ -282,14 +282,14 @@ func TestRunIsOverAtOnce(t *testing.T) {
 }
 
 // Names in cluster-join are resolved in every round, so a peer is found at its new address.
-func TestNamesAreLookedUpAgain(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestJoinNamesAreResolvedEachRound(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.seed = nil
-		w.node(1, at("10.0.0.77")).run()
+		w.node(1, withIP("10.0.0.77")).run()
 		w.seed = []string{"first.example:7400"}
 		n := w.node(2)
 		start := time.Now()
-		n.ask = func(_ context.Context, host string) ([]netip.Addr, error) {
+		n.resolver = func(_ context.Context, host string) ([]netip.Addr, error) {
 			switch age := time.Since(start); {
 			case host != "first.example" || age < 2*time.Second:
 				return nil, errors.New("no such host")
@@ -304,13 +304,13 @@ func TestNamesAreLookedUpAgain(t *testing.T) {
 }
 
 // An unreachable DNS server costs 5 s per name, so all names must be resolved concurrently.
-func TestSlowNameServer(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestJoinNamesAreResolvedConcurrently(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.seed = nil
-		w.node(1, at("10.0.0.77")).run()
+		w.node(1, withIP("10.0.0.77")).run()
 		w.seed = []string{"a.example:7400", "b.example:7400", "c.example:7400"}
 		n := w.node(2)
-		n.ask = func(ctx context.Context, host string) ([]netip.Addr, error) {
+		n.resolver = func(ctx context.Context, host string) ([]netip.Addr, error) {
 			select {
 			case <-time.After(5 * time.Second):
 			case <-ctx.Done():

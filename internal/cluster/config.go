@@ -31,10 +31,10 @@ func (c Config) MaySplit() bool {
 
 // minSecretLen is the minimum length of a secret. Any client that reaches the port can obtain a certificate and use it
 // to guess the secret offline.
-const shortestSecret = 32
+const minSecretLen = 32
 
 // maxNameLen limits cluster and node names, which are included in gossip.
-const longestName = 64
+const maxNameLen = 64
 
 // Check validates c and returns all errors, joined. Each error says how to fix the problem.
 func (c Config) Check() error {
@@ -83,8 +83,8 @@ func (c Config) checkSecrets() error {
 		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. Generate one with `cohort secret` and set it on every node"))
 	}
 	for _, s := range []string{c.Secret, c.OldSecret} {
-		if s != "" && len(s) < shortestSecret {
-			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), shortestSecret))
+		if s != "" && len(s) < minSecretLen {
+			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), minSecretLen))
 		}
 	}
 	return errors.Join(errs...)
@@ -100,8 +100,8 @@ func (c Config) isLoopback(addr string) bool {
 }
 
 func checkName(name string) error {
-	if name == "" || len(name) > longestName {
-		return fmt.Errorf("name is %d bytes long; must be 1 to %d", len(name), longestName)
+	if name == "" || len(name) > maxNameLen {
+		return fmt.Errorf("name is %d bytes long; must be 1 to %d", len(name), maxNameLen)
 	}
 	for _, r := range name {
 		if r == unicode.ReplacementChar || !unicode.IsGraphic(r) || unicode.IsSpace(r) || r == '/' {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestCheck(t *testing.T) {
+func TestConfigCheck(t *testing.T) {
 	const secret = "0123456789abcdef0123456789abcdef"
 	good := Config{Name: "cohort", Node: "n1", Bind: "10.0.0.1:7400", Join: []string{"n2:7400", "[::1]:7400"}, Expect: 3, Secret: secret}
 	for name, tt := range map[string]struct {
@@ -58,7 +58,7 @@ func TestCheck(t *testing.T) {
 
 func TestAdvertise(t *testing.T) {
 	one := []string{"127.0.0.1", "::1", "fe80::1", "10.0.0.7"}
-	names := lookup(func(_ context.Context, host string) ([]netip.Addr, error) {
+	names := hostResolver(func(_ context.Context, host string) ([]netip.Addr, error) {
 		switch host {
 		case "one":
 			return addrs("10.0.0.9"), nil
@@ -74,34 +74,34 @@ func TestAdvertise(t *testing.T) {
 		join             []string
 		own              []string
 		want             string // "" if an error is expected
-		tells            string
+		wantErr          string
 	}{
 		"bound address":                 {bound: "10.0.0.5:7400", own: one, want: "10.0.0.5:7400"},
 		"loopback":                      {bound: "127.0.0.1:7400", own: one, want: "127.0.0.1:7400"},
 		"the only address":              {bound: "0.0.0.0:7400", own: one, want: "10.0.0.7:7400"},
 		"the only IPv4 of both":         {bound: "[::]:7400", own: append(one, "2001:db8::1"), want: "10.0.0.7:7400"},
 		"the only IPv6":                 {bound: "[::]:7400", own: []string{"::1", "2001:db8::1"}, want: "[2001:db8::1]:7400"},
-		"several: ambiguous":            {bound: "0.0.0.0:7400", own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
+		"several: ambiguous":            {bound: "0.0.0.0:7400", own: append(one, "172.17.0.1"), wantErr: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
 		"several: route to peers":       {bound: "0.0.0.0:7400", join: []string{"10.0.0.7:7400", "one:7400", "none:7400"}, own: append(one, "172.17.0.1", "10.0.0.200"), want: "10.0.0.7:7400"},
-		"several: peers on each":        {bound: "0.0.0.0:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1"), tells: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
-		"Debian's 127.0.1.1":            {bound: "127.0.1.1:7400", join: []string{"none:7400", "one:7400"}, own: one, tells: "10.0.0.9, cannot reach this node at 127.0.1.1"},
+		"several: peers on each":        {bound: "0.0.0.0:7400", join: []string{"one:7400", "172.17.0.9:7400"}, own: append(one, "172.17.0.1"), wantErr: "10.0.0.7, 172.17.0.1; add cluster-advertise"},
+		"Debian's 127.0.1.1":            {bound: "127.0.1.1:7400", join: []string{"none:7400", "one:7400"}, own: one, wantErr: "10.0.0.9, cannot reach this node at 127.0.1.1"},
 		"loopback, and itself by name":  {bound: "127.0.0.1:7400", join: []string{"one:7400"}, own: []string{"127.0.0.1", "10.0.0.9"}, want: "127.0.0.1:7400"},
-		"no usable address":             {bound: "0.0.0.0:7400", own: []string{"127.0.0.1"}, tells: "add cluster-advertise"},
+		"no usable address":             {bound: "0.0.0.0:7400", own: []string{"127.0.0.1"}, wantErr: "add cluster-advertise"},
 		"explicit, with several":        {bound: "0.0.0.0:7400", advertise: "10.1.1.1:7500", own: append(one, "172.17.0.1"), want: "10.1.1.1:7500"},
 		"a name":                        {bound: "0.0.0.0:7400", advertise: "one:7400", want: "10.0.0.9:7400"},
 		"a name with IPv4 and IPv6":     {bound: "0.0.0.0:7400", advertise: "both:7400", want: "10.0.0.9:7400"},
-		"a name with several addresses": {bound: "0.0.0.0:7400", advertise: "two:7400", tells: "10.0.0.8:7400, 10.0.0.9:7400; specify which"},
-		"unknown name":                  {bound: "0.0.0.0:7400", advertise: "none:7400", tells: "no such host"},
+		"a name with several addresses": {bound: "0.0.0.0:7400", advertise: "two:7400", wantErr: "10.0.0.8:7400, 10.0.0.9:7400; specify which"},
+		"unknown name":                  {bound: "0.0.0.0:7400", advertise: "none:7400", wantErr: "no such host"},
 		"IPv4 written as IPv6":          {bound: "0.0.0.0:7400", advertise: "[::ffff:10.0.0.9]:7400", want: "10.0.0.9:7400"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := Config{Bind: tt.bound, Advertise: tt.advertise, Join: tt.join}
-			got, err := c.advertise(t.Context(), netip.MustParseAddrPort(tt.bound), &home{own: addrs(tt.own...)}, names)
+			got, err := c.advertise(t.Context(), netip.MustParseAddrPort(tt.bound), &fakeInterfaces{own: addrs(tt.own...)}, names)
 			if tt.want != "" && (err != nil || got.String() != tt.want) {
 				t.Errorf("advertise = %s, %v; want %s", got, err, tt.want)
 			}
-			if tt.want == "" && (err == nil || !strings.Contains(err.Error(), tt.tells)) {
-				t.Errorf("advertise = %s, %v; want an error with %q", got, err, tt.tells)
+			if tt.want == "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
+				t.Errorf("advertise = %s, %v; want an error with %q", got, err, tt.wantErr)
 			}
 		})
 	}
@@ -115,14 +115,14 @@ func addrs(all ...string) (out []netip.Addr) {
 }
 
 // fakeInterfaces is a Network with a fixed set of local addresses.
-type home struct {
+type fakeInterfaces struct {
 	Network
 	own []netip.Addr
 }
 
-func (h *home) Addresses() ([]netip.Addr, error) { return h.own, nil }
+func (h *fakeInterfaces) Addresses() ([]netip.Addr, error) { return h.own, nil }
 
-func (h *home) Toward(to netip.Addr) (netip.Addr, error) {
+func (h *fakeInterfaces) Toward(to netip.Addr) (netip.Addr, error) {
 	for _, own := range h.own {
 		if near, _ := own.Prefix(24); near.Contains(to) {
 			return own, nil
@@ -131,8 +131,8 @@ func (h *home) Toward(to netip.Addr) (netip.Addr, error) {
 	return netip.Addr{}, errors.New("no route")
 }
 
-func TestOwnAddresses(t *testing.T) {
-	own, err := machine{}.Addresses()
+func TestSystemNetworkListsLocalAddresses(t *testing.T) {
+	own, err := systemNetwork{}.Addresses()
 	if err != nil || len(own) == 0 {
 		t.Errorf("Addresses = %v, %v; want loopback at least", own, err)
 	}
@@ -140,36 +140,36 @@ func TestOwnAddresses(t *testing.T) {
 		if to.IsLinkLocalUnicast() { // link-local addresses are ambiguous across interfaces
 			continue
 		}
-		if from, err := (machine{}).Toward(to); err != nil || from != to {
+		if from, err := (systemNetwork{}).Toward(to); err != nil || from != to {
 			t.Errorf("Toward(%v) = %v, %v; want itself", to, from, err)
 		}
 	}
 }
 
 // After an upgrade the node keeps its advertised address, even if the machine has gained other addresses.
-func TestKnownAddress(t *testing.T) {
+func TestAdvertisedAddressIsKeptAfterUpgrade(t *testing.T) {
 	c := &Cluster{
 		cfg: Config{Bind: "0.0.0.0:7400", Known: "10.0.0.3:7400"}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
-		dialler: dialler{net: &home{own: addrs("10.0.0.3", "172.17.0.1")}},
+		dialer: peerDialer{net: &fakeInterfaces{own: addrs("10.0.0.3", "172.17.0.1")}},
 	}
 	if got, err := c.findAddress(); err != nil || got.String() != c.cfg.Known {
 		t.Errorf("findAddress = %v, %v; want %s", got, err, c.cfg.Known)
 	}
 }
 
-func TestMovedMachine(t *testing.T) {
+func TestAddressChangeIsDetected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &home{own: addrs("127.0.0.1", "10.0.0.3")}
+		h := &fakeInterfaces{own: addrs("127.0.0.1", "10.0.0.3")}
 		c := &Cluster{
-			dialler: dialler{net: h}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
-			self: netip.MustParseAddrPort("10.0.0.3:7400"), id: new(Identity), life: t.Context(),
+			dialer: peerDialer{net: h}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
+			self: netip.MustParseAddrPort("10.0.0.3:7400"), id: new(Identity), ctx: t.Context(),
 		}
-		c.view = newView(func() Member { return Member{} })
+		c.view = newMemberView(func() Member { return Member{} })
 		after := func(d time.Duration, now ...string) error {
 			h.own = addrs(now...)
-			_ = c.moved()
+			_ = c.checkAddressChange()
 			time.Sleep(d)
-			return c.moved()
+			return c.checkAddressChange()
 		}
 		for name, err := range map[string]error{
 			"address unchanged":       after(time.Hour, "127.0.0.1", "10.0.0.3"),

@@ -10,11 +10,11 @@ import (
 type connSet struct {
 	mu     sync.Mutex
 	closed bool
-	conns  map[*heldConn]struct{}
+	conns  map[*trackedConn]struct{}
 }
 
 // trackedConn is a connection in a connSet. It can replay a first byte that was already read.
-type heldConn struct {
+type trackedConn struct {
 	net.Conn
 	set   *connSet
 	first []byte // used only by the reading goroutine
@@ -22,7 +22,7 @@ type heldConn struct {
 
 // add tracks c and makes its next read return first. If the set is closed, it closes c and returns nil.
 func (s *connSet) add(c net.Conn, first []byte) net.Conn {
-	h := &heldConn{Conn: c, set: s, first: first}
+	h := &trackedConn{Conn: c, set: s, first: first}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -30,7 +30,7 @@ func (s *connSet) add(c net.Conn, first []byte) net.Conn {
 		return nil
 	}
 	if s.conns == nil {
-		s.conns = map[*heldConn]struct{}{}
+		s.conns = map[*trackedConn]struct{}{}
 	}
 	s.conns[h] = struct{}{}
 	return h
@@ -48,7 +48,7 @@ func (s *connSet) close() {
 	}
 }
 
-func (c *heldConn) Read(b []byte) (int, error) {
+func (c *trackedConn) Read(b []byte) (int, error) {
 	if len(c.first) > 0 && len(b) > 0 {
 		n := copy(b, c.first)
 		c.first = c.first[n:]
@@ -57,7 +57,7 @@ func (c *heldConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-func (c *heldConn) Close() error {
+func (c *trackedConn) Close() error {
 	c.set.mu.Lock()
 	delete(c.set.conns, c)
 	c.set.mu.Unlock()
@@ -66,17 +66,17 @@ func (c *heldConn) Close() error {
 
 // pendingHandshakes limits the number of connections that have not completed the handshake. At the limit it closes the
 // oldest one, which is unlikely to be a real peer because peers finish within milliseconds.
-type waitingRoom struct {
+type pendingHandshakes struct {
 	mu    sync.Mutex
-	room  int
+	limit int
 	order list.List // of net.Conn, oldest first
 }
 
 // add registers a connection and reports whether the oldest one was evicted for it.
-func (w *waitingRoom) enter(c net.Conn) (place *list.Element, evicted bool) {
+func (w *pendingHandshakes) add(c net.Conn) (place *list.Element, evicted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.order.Len() >= w.room {
+	if w.order.Len() >= w.limit {
 		oldest := w.order.Front()
 		w.order.Remove(oldest)
 		oldest.Value.(net.Conn).Close()
@@ -85,13 +85,13 @@ func (w *waitingRoom) enter(c net.Conn) (place *list.Element, evicted bool) {
 	return w.order.PushBack(c), evicted
 }
 
-func (w *waitingRoom) leave(place *list.Element) {
+func (w *pendingHandshakes) remove(place *list.Element) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.order.Remove(place) // a no-op if the connection was evicted
 }
 
-func (w *waitingRoom) len() int {
+func (w *pendingHandshakes) len() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.order.Len()

@@ -11,9 +11,9 @@ import (
 
 // memberlistDelegate implements memberlist's Delegate, EventDelegate and AliveDelegate. memberlist calls it with its
 // locks held, so the methods only record state and must not block.
-type delegate struct{ c *Cluster }
+type memberlistDelegate struct{ c *Cluster }
 
-func (d delegate) NodeMeta(limit int) []byte {
+func (d memberlistDelegate) NodeMeta(limit int) []byte {
 	b := d.c.metaBytes()
 	if len(b) > limit {
 		return nil // unreachable: appendMeta enforces the limit
@@ -22,49 +22,56 @@ func (d delegate) NodeMeta(limit int) []byte {
 }
 
 // NotifyMsg receives an announcement. It copies msg, because memberlist reuses the buffer.
-func (d delegate) NotifyMsg(msg []byte) { d.c.gossipArrived(append([]byte(nil), msg...)) }
+func (d memberlistDelegate) NotifyMsg(msg []byte) {
+	d.c.receiveAnnouncement(append([]byte(nil), msg...))
+}
 
-func (d delegate) GetBroadcasts(overhead, limit int) [][]byte {
+func (d memberlistDelegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.c.queue.GetBroadcasts(overhead, limit)
 }
 
-func (d delegate) LocalState(bool) []byte { return appendState(nil, d.c.gossipState()) }
+func (d memberlistDelegate) LocalState(bool) []byte { return appendState(nil, d.c.gossipState()) }
 
-func (d delegate) MergeRemoteState(buf []byte, _ bool) {
+func (d memberlistDelegate) MergeRemoteState(buf []byte, _ bool) {
 	for _, msg := range parseState(buf) {
-		d.c.gossipArrived(append([]byte(nil), msg...))
+		d.c.receiveAnnouncement(append([]byte(nil), msg...))
 	}
 }
 
 // NotifyAlive rejects nodes that have an invalid name or metadata or belong to a different cluster, whether they joined
 // directly or were learned through gossip.
-func (d delegate) NotifyAlive(n *memberlist.Node) error {
-	if _, _, ok := parseBootName(n.Name); !ok {
+func (d memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
+	if _, _, ok := parseMemberlistName(n.Name); !ok {
 		return fmt.Errorf("%q is not a cohort member name", n.Name)
 	}
 	_, m, err := parseMeta(n.Meta)
 	if err != nil {
 		return err
 	}
-	if ours := d.c.clusterID(); areForeign(ours, m.ClusterID) {
+	if ours := d.c.clusterID(); differentClusters(ours, m.ClusterID) {
 		err := &ForeignError{Addr: n.Address(), Ours: ours, Theirs: m.ClusterID}
-		d.c.foreigners.note(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
-		d.c.view.lose(n.Name) // it may have been accepted earlier, before it had a cluster ID
+		d.c.foreignClusterLog.record(&net.TCPAddr{IP: n.Addr, Port: int(n.Port)}, err)
+		d.c.view.markDead(n.Name) // it may have been accepted earlier, before it had a cluster ID
 		return err
 	}
 	return nil
 }
 
-func (d delegate) NotifyJoin(n *memberlist.Node)   { d.c.view.see(n.Name, n.Address(), n.Meta) }
-func (d delegate) NotifyUpdate(n *memberlist.Node) { d.c.view.see(n.Name, n.Address(), n.Meta) }
+func (d memberlistDelegate) NotifyJoin(n *memberlist.Node) {
+	d.c.view.markAlive(n.Name, n.Address(), n.Meta)
+}
 
-func (d delegate) NotifyLeave(n *memberlist.Node) { d.c.view.lose(n.Name) }
+func (d memberlistDelegate) NotifyUpdate(n *memberlist.Node) {
+	d.c.view.markAlive(n.Name, n.Address(), n.Meta)
+}
+
+func (d memberlistDelegate) NotifyLeave(n *memberlist.Node) { d.c.view.markDead(n.Name) }
 
 // appendState encodes length-prefixed announcements for a push/pull sync. Announcements beyond maxStateSize are left to
 // their own broadcasts.
 func appendState(dst []byte, msgs [][]byte) []byte {
 	for _, m := range msgs {
-		if len(dst)+len(m) > longestState {
+		if len(dst)+len(m) > maxStateSize {
 			break
 		}
 		dst = binary.AppendUvarint(dst, uint64(len(m)))
@@ -73,7 +80,7 @@ func appendState(dst []byte, msgs [][]byte) []byte {
 	return dst
 }
 
-const longestState = 4 << 20
+const maxStateSize = 4 << 20
 
 // parseState decodes the output of appendState. It stops at the first malformed announcement.
 func parseState(b []byte) (msgs [][]byte) {
@@ -90,9 +97,9 @@ func parseState(b []byte) (msgs [][]byte) {
 
 // memberlistLogWriter forwards memberlist's log lines to slog at debug level. This package logs the events that matter
 // to operators itself.
-type lineLog struct{ log *slog.Logger }
+type memberlistLogWriter struct{ log *slog.Logger }
 
-func (l lineLog) Write(line []byte) (int, error) {
+func (l memberlistLogWriter) Write(line []byte) (int, error) {
 	n := len(line)
 	for n > 0 && line[n-1] == '\n' {
 		n--

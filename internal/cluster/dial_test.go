@@ -6,9 +6,9 @@ import (
 )
 
 // An address can be reassigned to another node, so a dial must verify the peer's ID.
-func TestAnotherNodeAtAnAddress(t *testing.T) {
+func TestDialRejectsUnexpectedNodeID(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
-	d := dialler{net: machine{}, cluster: func() string { return "" }}
+	d := peerDialer{net: systemNetwork{}, cluster: func() string { return "" }}
 	var err error
 	if d.tls, err = testKeys().tlsConfig(newUUID()); err != nil {
 		t.Fatal(err)

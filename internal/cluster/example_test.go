@@ -33,8 +33,8 @@ func Example() {
 	ready, ended := make(chan struct{}), make(chan error)
 	go func() { ended <- c.Run(ctx, func() { close(ready) }) }()
 	<-ready
-	answer, err := c.Call(ctx, c.Self().ID, greet, []byte("world"))
-	fmt.Println(string(answer), err)
+	reply, err := c.Call(ctx, c.Self().ID, greet, []byte("world"))
+	fmt.Println(string(reply), err)
 	stop()
 	fmt.Println(<-ended)
 	// Output:

@@ -11,10 +11,10 @@ import (
 type FrameKind uint8
 
 const (
-	firstOwnKind FrameKind = 0xF0
-	kindGossip   FrameKind = 0xF0 // one announcement
-	kindBoot     FrameKind = 0xF1 // queries the receiver's incarnation
-	kindLast     FrameKind = 0xF2 // queries the latest incarnation of a node that the receiver knows
+	firstReservedKind   FrameKind = 0xF0
+	kindGossip          FrameKind = 0xF0 // one announcement
+	kindIncarnation     FrameKind = 0xF1 // queries the receiver's incarnation
+	kindLastIncarnation FrameKind = 0xF2 // queries the latest incarnation of a node that the receiver knows
 )
 
 // MaxFramePayload is the maximum payload of a request or reply, in bytes.
@@ -22,22 +22,22 @@ const LongestFrame = 8 << 20
 
 // frameHeaderLen is the size of a frame header: type (1), kind (1), payload length (4), ID (8) and timeout in
 // milliseconds (4). The payload follows.
-const frameHead = 18
+const frameHeaderLen = 18
 
 // frameType is the role of a frame in the protocol. Unknown types, from later versions, are skipped.
 type frameType uint8
 
 const (
 	frameRequest frameType = iota + 1 // expects a reply with the same ID
-	frameSend                         // expects no reply
-	frameAnswer
-	frameFailure // a reply whose payload is an error message
-	framePing    // expects a pong, independently of running handlers
+	frameOneWay                       // expects no reply
+	frameReply
+	frameError // a reply whose payload is an error message
+	framePing  // expects a pong, independently of running handlers
 	framePong
 )
 
 type frame struct {
-	what    frameType
+	typ     frameType
 	kind    FrameKind
 	id      uint64
 	timeout uint32 // the caller's remaining time in milliseconds; 0 for no deadline
@@ -48,7 +48,7 @@ type frame struct {
 var ErrTooLong = errors.New("cluster: payload exceeds the maximum frame size")
 
 func (f *frame) append(dst []byte) []byte {
-	dst = append(dst, byte(f.what), byte(f.kind))
+	dst = append(dst, byte(f.typ), byte(f.kind))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(f.payload)))
 	dst = binary.BigEndian.AppendUint64(dst, f.id)
 	dst = binary.BigEndian.AppendUint32(dst, f.timeout)
@@ -57,7 +57,7 @@ func (f *frame) append(dst []byte) []byte {
 
 // readFrame reads one frame. The payload is newly allocated.
 func readFrame(r *bufio.Reader) (f frame, err error) {
-	head, err := r.Peek(frameHead)
+	head, err := r.Peek(frameHeaderLen)
 	if err != nil {
 		if err == io.EOF && len(head) > 0 {
 			err = io.ErrUnexpectedEOF
@@ -65,26 +65,26 @@ func readFrame(r *bufio.Reader) (f frame, err error) {
 		return frame{}, err
 	}
 	f = frame{
-		what: frameType(head[0]), kind: FrameKind(head[1]),
+		typ: frameType(head[0]), kind: FrameKind(head[1]),
 		id: binary.BigEndian.Uint64(head[6:]), timeout: binary.BigEndian.Uint32(head[14:]),
 	}
 	n := int(binary.BigEndian.Uint32(head[2:]))
 	if n > LongestFrame {
 		return frame{}, ErrTooLong
 	}
-	_, _ = r.Discard(frameHead) // cannot fail after Peek
+	_, _ = r.Discard(frameHeaderLen) // cannot fail after Peek
 	f.payload, err = readPayload(r, n)
 	return f, err
 }
 
 // initialPayloadAlloc is the most memory allocated for a payload before any of it has arrived.
-const bulk = 64 << 10
+const initialPayloadAlloc = 64 << 10
 
 func readPayload(r io.Reader, n int) ([]byte, error) {
 	if n == 0 {
 		return nil, nil
 	}
-	b := make([]byte, min(n, bulk))
+	b := make([]byte, min(n, initialPayloadAlloc))
 	for have := 0; ; {
 		k, err := io.ReadFull(r, b[have:])
 		if err != nil {

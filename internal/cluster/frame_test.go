@@ -15,7 +15,7 @@ import (
 )
 
 func FuzzReadFrame(f *testing.F) {
-	ok := frame{what: frameRequest, kind: 3, id: 7, timeout: 100, payload: []byte("payload")}
+	ok := frame{typ: frameRequest, kind: 3, id: 7, timeout: 100, payload: []byte("payload")}
 	f.Add(ok.append(nil))
 	f.Add(ok.append(ok.append(nil))[:40])
 	f.Add(bytes.Repeat([]byte{0xff}, 64))
@@ -51,7 +51,7 @@ func FuzzPlain(f *testing.F) {
 }
 
 func FuzzHello(f *testing.F) {
-	f.Add(hello{kind: 'F', boot: 12, cluster: "blue"}.append(nil))
+	f.Add(helloMessage{kind: 'F', incarnation: 12, cluster: "blue"}.append(nil))
 	f.Add([]byte{0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, err := readHello(bytes.NewReader(b))
@@ -62,7 +62,7 @@ func FuzzHello(f *testing.F) {
 }
 
 // twoNodes starts n1 and n2 and waits until they see each other.
-func (w *world) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
+func (w *testCluster) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
 	w.t.Helper()
 	a, b = w.node(1), w.node(2)
 	prepare(a, b)
@@ -73,7 +73,7 @@ func (w *world) twoNodes(prepare func(a, b *testNode)) (a, b *testNode) {
 }
 
 func TestCallErrors(t *testing.T) {
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		a, b := w.twoNodes(func(a, b *testNode) {
 			for _, n := range []*testNode{a, b} {
 				n.Handle(2, func(context.Context, string, []byte) ([]byte, error) { return nil, errors.New("no luck") })
@@ -118,7 +118,7 @@ func TestCallErrors(t *testing.T) {
 
 // A handler's context expires at the caller's deadline, which is sent as a duration.
 func TestHandlerDeadline(t *testing.T) {
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		left := make(chan time.Duration, 1)
 		a, b := w.twoNodes(func(a, b *testNode) {
 			b.Handle(2, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
@@ -141,14 +141,14 @@ func TestHandlerDeadline(t *testing.T) {
 
 func TestCallsFailWhenThePeerDies(t *testing.T) {
 	for name, die := range map[string]struct {
-		kill   func(*world, *testNode)
+		kill   func(*testCluster, *testNode)
 		within time.Duration
 	}{
-		"process": {func(w *world, n *testNode) { w.net.Kill(n.name) }, 10 * time.Millisecond},
-		"machine": {func(w *world, n *testNode) { w.net.Isolate(n.name); w.net.Kill(n.name) }, 5 * time.Second},
+		"process": {func(w *testCluster, n *testNode) { w.net.Kill(n.name) }, 10 * time.Millisecond},
+		"machine": {func(w *testCluster, n *testNode) { w.net.Isolate(n.name); w.net.Kill(n.name) }, 5 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				a, b := w.twoNodes(func(a, b *testNode) {
 					b.Handle(2, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 						<-ctx.Done()
@@ -176,10 +176,10 @@ func TestCallsFailWhenThePeerDies(t *testing.T) {
 }
 
 // The link reconnects after a partition, whether or not it lasted long enough for failure detection.
-func TestLinkComesBack(t *testing.T) {
+func TestLinkReconnectsAfterPartition(t *testing.T) {
 	for _, cut := range []time.Duration{300 * time.Millisecond, 20 * time.Second} {
 		t.Run(cut.String(), func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				a, b := w.twoNodes(func(*testNode, *testNode) {})
 				w.wantCall(a, b)
 				w.net.Cut("n1", "n2")
@@ -200,22 +200,22 @@ func TestLinkComesBack(t *testing.T) {
 
 // In a one-way partition, indirect probes keep the peer alive in memberlist. The link's keepalive must detect the
 // failure.
-func TestLinkNoticesASilentConnection(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestLinkKeepaliveDetectsOneWayPartition(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		nodes := w.start(3)
 		w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 		w.wantCall(nodes[0], nodes[1])
-		up := nodes[0].link(nodes[1].id.ID).up
+		client := nodes[0].link(nodes[1].id.ID).client
 		w.net.CutOneWay("n2", "n1")
-		w.eventually(6*time.Second, "the connection is closed", func() bool { return up.broken() != nil })
+		w.eventually(6*time.Second, "the connection is closed", func() bool { return client.failure() != nil })
 		w.net.Heal()
 		time.Sleep(time.Second)
 		w.wantCall(nodes[0], nodes[1])
 	})
 }
 
-func TestSendWaitsForTheConnection(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestSendQueuesFramesWhileDialing(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		var got atomic.Int32
 		a, b := w.twoNodes(func(a, b *testNode) {
 			b.Handle(2, func(context.Context, string, []byte) ([]byte, error) { got.Add(1); return nil, nil })
@@ -224,13 +224,13 @@ func TestSendWaitsForTheConnection(t *testing.T) {
 		a.link(b.id.ID).mu.Lock()
 		a.link(b.id.ID).drop()
 		a.link(b.id.ID).mu.Unlock()
-		for range mostLater + 5 {
+		for range maxQueuedFrames + 5 {
 			a.Send(b.id.ID, 2, []byte("news"))
 		}
 		w.net.Heal()
 		time.Sleep(time.Second)
-		if n, dropped := got.Load(), a.Stats().SendsDropped; n != mostLater || dropped != 5 {
-			t.Errorf("%d sends arrived, %d dropped; want %d and 5", n, dropped, mostLater)
+		if n, dropped := got.Load(), a.Stats().SendsDropped; n != maxQueuedFrames || dropped != 5 {
+			t.Errorf("%d sends arrived, %d dropped; want %d and 5", n, dropped, maxQueuedFrames)
 		}
 		a.Send("nobody", 2, nil)
 		if dropped := a.Stats().SendsDropped; dropped != 6 {
@@ -240,8 +240,8 @@ func TestSendWaitsForTheConnection(t *testing.T) {
 }
 
 // Many concurrent calls of different sizes share writes, and each gets its own reply.
-func TestManyCalls(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestConcurrentCallsShareWrites(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		a, b := w.twoNodes(func(*testNode, *testNode) {})
 		w.net.Delay(5*time.Millisecond, 5*time.Millisecond)
 		var wg sync.WaitGroup
@@ -263,8 +263,8 @@ func TestManyCalls(t *testing.T) {
 }
 
 // If the peer does not read, callers wait until their deadlines and the write buffer stays bounded.
-func TestSlowPeer(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestWriteBacklogIsBoundedWithSlowPeer(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		a, b := w.twoNodes(func(*testNode, *testNode) {})
 		w.wantCall(a, b)
 		w.net.CutOneWay("n1", "n2")
@@ -279,19 +279,19 @@ func TestSlowPeer(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		up := a.link(b.id.ID).up
-		up.mu.Lock()
-		n := len(up.out)
-		up.mu.Unlock()
-		if n > mostBacklog {
-			t.Errorf("%d bytes wait to be written, want %d at most", n, mostBacklog)
+		client := a.link(b.id.ID).client
+		client.mu.Lock()
+		n := len(client.out)
+		client.mu.Unlock()
+		if n > maxWriteBacklog {
+			t.Errorf("%d bytes wait to be written, want %d at most", n, maxWriteBacklog)
 		}
 		wg.Wait()
 	})
 }
 
 func TestStreams(t *testing.T) {
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		var streams, other *Streams
 		_, b := w.twoNodes(func(a, b *testNode) { streams, other = b.Streams('c'), a.Streams('c') })
 		if got := streams.Addr().String(); got != b.id.ID {
@@ -326,7 +326,7 @@ func TestStreams(t *testing.T) {
 		if _, err := streams.Accept(); err == nil {
 			t.Error("Accept after Close: want an error")
 		}
-		if _, err := other.Dial(b.id.ID, time.Second); !errors.Is(err, errNobody) {
+		if _, err := other.Dial(b.id.ID, time.Second); !errors.Is(err, errUnknownConnKind) {
 			t.Errorf("Dial of closed streams: %v", err)
 		}
 		w.net.Cut("n1", "n2")

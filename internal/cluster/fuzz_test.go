@@ -12,7 +12,7 @@ import (
 
 // allocatedBytes estimates how many bytes f allocates. It takes the minimum of several runs, because the metric
 // includes other goroutines and is updated late.
-func allocated(f func()) uint64 {
+func allocatedBytes(f func()) uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	least := uint64(math.MaxUint64)
 	for range 5 {
@@ -31,55 +31,55 @@ func FuzzFrameMemory(f *testing.F) {
 	f.Add(uint32(LongestFrame+1), []byte{})
 	f.Add(uint32(3), []byte("abcdef"))
 	f.Fuzz(func(t *testing.T, length uint32, payload []byte) {
-		b := (&frame{what: frameSend, kind: 1}).append(nil)
+		b := (&frame{typ: frameOneWay, kind: 1}).append(nil)
 		binary.BigEndian.PutUint32(b[2:], length)
 		b = append(b, payload...)
-		got := allocated(func() {
+		got := allocatedBytes(func() {
 			for r := bufio.NewReader(bytes.NewReader(b)); ; {
 				if _, err := readFrame(r); err != nil {
 					return
 				}
 			}
 		})
-		if most := uint64(8*len(b) + 4*bulk); got > most {
-			t.Errorf("a frame of %d bytes, %d of them sent, took %d bytes of memory, want %d at most", length, len(payload), got, most)
+		if limit := uint64(8*len(b) + 4*initialPayloadAlloc); got > limit {
+			t.Errorf("a frame of %d bytes, %d of them sent, took %d bytes of memory, want %d at most", length, len(payload), got, limit)
 		}
 	})
 }
 
-func FuzzRefusal(f *testing.F) {
+func FuzzReadClusterID(f *testing.F) {
 	f.Add([]byte("\x04blue"))
 	f.Add([]byte{0xff, 'x'})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		id, err := readShort(bytes.NewReader(b))
-		if err == nil && (len(id) > longestClusterID || !bytes.HasPrefix(b, append([]byte{byte(len(id))}, id...))) {
+		id, err := readClusterID(bytes.NewReader(b))
+		if err == nil && (len(id) > maxClusterIDLen || !bytes.HasPrefix(b, append([]byte{byte(len(id))}, id...))) {
 			t.Errorf("readClusterID(%x) = %q", b, id)
 		}
 	})
 }
 
 // A member with an arbitrary name and metadata is either ignored or can be encoded again unchanged.
-func FuzzSighting(f *testing.F) {
+func FuzzMemberView(f *testing.F) {
 	meta, _ := appendMeta(nil, "n1", Meta{Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80"})
 	self := Member{ID: "00000000-0000-4000-8000-00000000000a", Boot: 1, Alive: true}
-	f.Add(bootName("00000000-0000-4000-8000-000000000001", 7<<32|9), meta)
+	f.Add(memberlistName("00000000-0000-4000-8000-000000000001", 7<<32|9), meta)
 	f.Add("00000000-0000-4000-8000-000000000001/1-00000000", []byte{metaVersion, 0, 0, 0, 0, 0, 0, 0})
 	f.Add("00000000-0000-4000-8000-000000000001/-1-0000000a", meta)
 	f.Fuzz(func(t *testing.T, name string, meta []byte) {
-		v := newView(func() Member { return self })
-		v.see(name, "10.0.0.1:7400", meta)
+		v := newMemberView(func() Member { return self })
+		v.markAlive(name, "10.0.0.1:7400", meta)
 		for _, m := range v.snapshot() {
 			if m.ID == self.ID {
 				continue
 			}
-			if bootName(m.ID, m.Boot) != name || !isUUID(m.ID) {
+			if memberlistName(m.ID, m.Boot) != name || !isUUID(m.ID) {
 				t.Errorf("%q was parsed as incarnation %d of %q", name, m.Boot, m.ID)
 			}
 			if _, err := appendMeta(nil, m.Name, m.Meta); err != nil {
 				t.Errorf("%x was parsed as %q %+v, which cannot be encoded: %v", meta, m.Name, m.Meta, err)
 			}
 		}
-		v.lose(name)
+		v.markDead(name)
 		v.update()
 	})
 }
@@ -95,7 +95,7 @@ func FuzzIdentity(f *testing.F) {
 		if i.parse([]byte(text)) != nil {
 			return
 		}
-		h := hello{kind: kindFrames, boot: i.Boot(), cluster: i.ClusterID}
+		h := helloMessage{kind: kindFrames, incarnation: i.Boot(), cluster: i.ClusterID}
 		if got, err := readHello(bytes.NewReader(h.append(nil))); err != nil || got != h {
 			t.Errorf("%q gives the hello %+v, %v; want %+v", text, got, err, h)
 		}

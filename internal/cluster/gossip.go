@@ -18,18 +18,18 @@ type Gossip interface {
 
 // maxUDPAnnouncement is the size limit for announcements gossiped over UDP. Larger ones travel only over frame
 // connections and in push/pull syncs.
-const longestPacketed = 1200
+const maxUDPAnnouncement = 1200
 
 // SetGossip sets the handler for announcements. It must be called before Run.
 func (c *Cluster) SetGossip(g Gossip) { c.gossip = g }
 
 // SetIsSoleVoter sets the function that reports whether this node is a complete cluster by itself. It must be called
 // before Run.
-func (c *Cluster) SetStands(stands func() bool) { c.stands = stands }
+func (c *Cluster) SetStands(isSoleVoter func() bool) { c.isSoleVoter = isSoleVoter }
 
 // SetShuttingDown sets the function that reports whether this node is shutting down, in which case join results are not
 // logged. It must be called before Run.
-func (c *Cluster) SetEnding(ending func() bool) { c.ending = ending }
+func (c *Cluster) SetEnding(shuttingDown func() bool) { c.shuttingDown = shuttingDown }
 
 // Spread broadcasts an announcement to all members, superseding any earlier one with the same key. It is sent at once
 // over the frame connections, gossiped through other nodes in case a connection is down, and included in the next
@@ -44,19 +44,19 @@ func (c *Cluster) Spread(key string, msg []byte) {
 }
 
 func (c *Cluster) enqueue(key string, msg []byte) {
-	if len(msg) <= longestPacketed {
+	if len(msg) <= maxUDPAnnouncement {
 		c.queue.QueueBroadcast(announcement{key, append([]byte(nil), msg...)})
 	}
 }
 
 // receiveAnnouncement merges an announcement from any source and rebroadcasts it if it is new, because memberlist does
 // not relay user messages. A node's own announcements come back to it and are not new.
-func (c *Cluster) gossipArrived(msg []byte) {
+func (c *Cluster) receiveAnnouncement(msg []byte) {
 	if c.gossip == nil {
 		return
 	}
 	c.counters.gossipIn.Add(1)
-	if key, news := c.gossip.Merge(msg); news {
+	if key, isNew := c.gossip.Merge(msg); isNew {
 		c.counters.gossipNews.Add(1)
 		c.enqueue(key, msg)
 	}
@@ -64,18 +64,18 @@ func (c *Cluster) gossipArrived(msg []byte) {
 
 // handleGossipFrame receives an announcement over a frame connection. If the sender is marked dead, it was only
 // suspended or partitioned and may not know that, so this triggers a rejoin.
-func (c *Cluster) gossipFrame(_ context.Context, from string, payload []byte) ([]byte, error) {
-	c.gossipArrived(payload)
-	if c.isMissed(from) {
+func (c *Cluster) handleGossipFrame(_ context.Context, from string, payload []byte) ([]byte, error) {
+	c.receiveAnnouncement(payload)
+	if c.isMarkedDead(from) {
 		select {
-		case c.unmissed <- struct{}{}:
+		case c.rejoin <- struct{}{}:
 		default:
 		}
 	}
 	return nil, nil
 }
 
-func (c *Cluster) isMissed(id string) bool {
+func (c *Cluster) isMarkedDead(id string) bool {
 	for _, m := range c.Members() {
 		if m.ID == id {
 			return !m.Alive

@@ -17,8 +17,8 @@ import (
 //
 //	kind | version | incarnation (8 bytes) | cluster ID length | cluster ID
 const (
-	helloVersion = 1
-	helloHead    = 11
+	helloVersion   = 1
+	helloHeaderLen = 11
 )
 
 // Connection kinds reserved by this package. Users of Cluster.Streams choose their own.
@@ -29,13 +29,13 @@ const (
 
 // Replies to a hello.
 const (
-	helloWelcome = 'K'
-	helloForeign = 'C' // followed by the server's length-prefixed cluster ID
-	helloNobody  = 'X' // the server has no listener for this connection kind
+	helloAccepted    = 'K'
+	helloForeign     = 'C' // followed by the server's length-prefixed cluster ID
+	helloUnknownKind = 'X' // the server has no listener for this connection kind
 )
 
 // handshakeTimeout is how long either side waits for the TLS handshake and the hello.
-const handshakeTime = 5 * time.Second
+const handshakeTimeout = 5 * time.Second
 
 // ForeignClusterError reports that a peer has the same secret but belongs to a different cluster. One of the nodes was
 // started with the wrong join addresses or data directory.
@@ -50,61 +50,61 @@ func (e *ForeignError) Error() string {
 }
 
 var (
-	errNobody = errors.New("peer does not accept this connection kind")
-	errHello  = errors.New("malformed handshake message")
+	errUnknownConnKind = errors.New("peer does not accept this connection kind")
+	errMalformedHello  = errors.New("malformed handshake message")
 )
 
 // helloMessage is the first message that a client sends after the TLS handshake.
-type hello struct {
-	kind    byte
-	boot    uint64
-	cluster string
+type helloMessage struct {
+	kind        byte
+	incarnation uint64
+	cluster     string
 }
 
-func (h hello) append(dst []byte) []byte {
+func (h helloMessage) append(dst []byte) []byte {
 	dst = append(dst, h.kind, helloVersion)
-	dst = binary.BigEndian.AppendUint64(dst, h.boot)
+	dst = binary.BigEndian.AppendUint64(dst, h.incarnation)
 	dst = append(dst, byte(len(h.cluster)))
 	return append(dst, h.cluster...)
 }
 
-func readHello(r io.Reader) (h hello, err error) {
-	var b [helloHead + longestClusterID]byte
-	if _, err := io.ReadFull(r, b[:helloHead]); err != nil {
+func readHello(r io.Reader) (h helloMessage, err error) {
+	var b [helloHeaderLen + maxClusterIDLen]byte
+	if _, err := io.ReadFull(r, b[:helloHeaderLen]); err != nil {
 		return h, err
 	}
 	n := int(b[10])
-	if b[1] < helloVersion || n > longestClusterID {
-		return h, errHello
+	if b[1] < helloVersion || n > maxClusterIDLen {
+		return h, errMalformedHello
 	}
-	if _, err := io.ReadFull(r, b[helloHead:helloHead+n]); err != nil {
+	if _, err := io.ReadFull(r, b[helloHeaderLen:helloHeaderLen+n]); err != nil {
 		return h, err
 	}
-	return hello{kind: b[0], boot: binary.BigEndian.Uint64(b[2:]), cluster: string(b[helloHead : helloHead+n])}, nil
+	return helloMessage{kind: b[0], incarnation: binary.BigEndian.Uint64(b[2:]), cluster: string(b[helloHeaderLen : helloHeaderLen+n])}, nil
 }
 
 // differentClusters reports whether two cluster IDs conflict. A node without a cluster ID may join any cluster.
-func areForeign(ours, theirs string) bool { return ours != "" && theirs != "" && ours != theirs }
+func differentClusters(ours, theirs string) bool { return ours != "" && theirs != "" && ours != theirs }
 
 // peerDialer opens authenticated connections to other nodes.
-type dialler struct {
-	net     Network
-	tls     *tls.Config
-	boot    uint64
-	cluster func() string
-	conns   *connSet // tracks the connections for shutdown; if nil, only their user closes them
+type peerDialer struct {
+	net         Network
+	tls         *tls.Config
+	incarnation uint64
+	cluster     func() string
+	conns       *connSet // tracks the connections for shutdown; if nil, only their user closes them
 }
 
 // peerConn is an authenticated connection and the identity of its peer.
 type peerConn struct {
 	*tls.Conn
-	id   string
-	boot uint64 // 0 on the client side, because the server does not send it
+	id          string
+	incarnation uint64 // 0 on the client side, because the server does not send it
 }
 
 // dial connects to addr and performs the handshake. If want is not empty, the peer must have that node ID.
-func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string) (*peerConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
+func (d *peerDialer) dial(ctx context.Context, addr string, kind byte, want string) (*peerConn, error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	raw, err := d.net.Dial(ctx, addr)
 	if err != nil {
@@ -116,7 +116,7 @@ func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string)
 		}
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
-	c, err := d.greet(raw, addr, kind, want)
+	c, err := d.handshake(raw, addr, kind, want)
 	if !stop() && err == nil {
 		err = ctx.Err() // the expired deadline is, or soon will be, set on the connection
 	}
@@ -130,40 +130,40 @@ func (d *dialler) dial(ctx context.Context, addr string, kind byte, want string)
 	return c, nil
 }
 
-func (d *dialler) greet(raw net.Conn, addr string, kind byte, want string) (*peerConn, error) {
+func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string) (*peerConn, error) {
 	conn := tls.Client(raw, d.tls)
 	if err := conn.Handshake(); err != nil {
 		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 	}
-	id := nodeOf(conn.ConnectionState().PeerCertificates[0])
+	id := certNodeID(conn.ConnectionState().PeerCertificates[0])
 	if want != "" && id != want {
 		return nil, fmt.Errorf("handshake with %s: peer is node %s, expected %s", addr, id, want)
 	}
 	ours := d.cluster()
-	if _, err := conn.Write(hello{kind: kind, boot: d.boot, cluster: ours}.append(nil)); err != nil {
-		return nil, fmt.Errorf("handshake with %s: %w", addr, asSecret(err))
+	if _, err := conn.Write(helloMessage{kind: kind, incarnation: d.incarnation, cluster: ours}.append(nil)); err != nil {
+		return nil, fmt.Errorf("handshake with %s: %w", addr, mapTLSAlert(err))
 	}
-	var answer [1]byte
-	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return nil, fmt.Errorf("handshake with %s: %w", addr, asSecret(err))
+	var reply [1]byte
+	if _, err := io.ReadFull(conn, reply[:]); err != nil {
+		return nil, fmt.Errorf("handshake with %s: %w", addr, mapTLSAlert(err))
 	}
-	switch answer[0] {
-	case helloWelcome:
+	switch reply[0] {
+	case helloAccepted:
 		return &peerConn{Conn: conn, id: id}, nil
 	case helloForeign:
-		theirs, err := readShort(conn)
+		theirs, err := readClusterID(conn)
 		if err != nil {
 			return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 		}
 		return nil, &ForeignError{Addr: addr, Ours: ours, Theirs: theirs}
-	case helloNobody:
-		return nil, fmt.Errorf("handshake with %s: %w", addr, errNobody)
+	case helloUnknownKind:
+		return nil, fmt.Errorf("handshake with %s: %w", addr, errUnknownConnKind)
 	}
-	return nil, fmt.Errorf("handshake with %s: %w", addr, errHello)
+	return nil, fmt.Errorf("handshake with %s: %w", addr, errMalformedHello)
 }
 
 // mapTLSAlert returns ErrSecretMismatch if err shows that the server rejected this node's certificate.
-func asSecret(err error) error {
+func mapTLSAlert(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" { // crypto/tls reports a received alert this way
 		return ErrSecret
@@ -171,13 +171,13 @@ func asSecret(err error) error {
 	return err
 }
 
-func readShort(r io.Reader) (string, error) {
-	var b [1 + longestClusterID]byte
+func readClusterID(r io.Reader) (string, error) {
+	var b [1 + maxClusterIDLen]byte
 	if _, err := io.ReadFull(r, b[:1]); err != nil {
 		return "", err
 	}
-	if int(b[0]) > longestClusterID {
-		return "", errHello
+	if int(b[0]) > maxClusterIDLen {
+		return "", errMalformedHello
 	}
 	_, err := io.ReadFull(r, b[1:1+b[0]])
 	return string(b[1 : 1+b[0]]), err

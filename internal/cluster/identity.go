@@ -36,7 +36,7 @@ type Identity struct {
 	dir  string // "" for an in-memory identity
 	lock *os.File
 
-	place     string // kernel boot ID and lock file inode; see updateLocation
+	location  string // kernel boot ID and lock file inode; see updateLocation
 	uncounted uint32 // 1 if this start must not be counted in the identity file
 }
 
@@ -80,11 +80,11 @@ func (i *Identity) resume(id string, counter uint32) error {
 	if err != nil {
 		return err
 	}
-	there, err := os.Stat(filepath.Join(i.dir, lockFile))
+	onDisk, err := os.Stat(filepath.Join(i.dir, lockFile))
 	if err != nil {
 		return err
 	}
-	if !os.SameFile(held, there) {
+	if !os.SameFile(held, onDisk) {
 		return errors.New("the inherited lock belongs to a different directory")
 	}
 	// This is a no-op if the lock is still held. If it is not, another process may have taken it.
@@ -144,7 +144,7 @@ func (i *Identity) open() (err error) {
 			err = errors.New("start counter overflowed after 4 billion starts: remove the directory to create a new identity")
 		} else {
 			i.Counter++
-			if err = i.settle(); err == nil {
+			if err = i.updateLocation(); err == nil {
 				err = i.write()
 			}
 		}
@@ -157,22 +157,22 @@ func (i *Identity) open() (err error) {
 
 // updateLocation detects whether the machine was rebooted or the directory was copied since the last start, and if so
 // resets FirstLocalStart.
-func (i *Identity) settle() error {
+func (i *Identity) updateLocation() error {
 	info, err := i.lock.Stat()
 	if err != nil {
 		return err
 	}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
 	place := fmt.Sprintf("%s/%d", bytes.TrimSpace(boot), info.Sys().(*syscall.Stat_t).Ino)
-	if place != i.place {
-		i.place, i.Since = place, i.Counter
+	if place != i.location {
+		i.location, i.Since = place, i.Counter
 	}
 	return nil
 }
 
 // uncountStart removes this start from the persisted count, so that an outdated directory does not appear newer with
 // each attempt.
-func (i *Identity) takeBack() error {
+func (i *Identity) uncountStart() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.uncounted = 1
@@ -324,7 +324,7 @@ func (i *Identity) parse(b []byte) error {
 			if err != nil {
 				return fmt.Errorf("invalid place value %q", value)
 			}
-			i.Since, i.place = uint32(n), place
+			i.Since, i.location = uint32(n), place
 		}
 	}
 	switch {
@@ -338,7 +338,7 @@ func (i *Identity) parse(b []byte) error {
 
 // isClusterID reports whether id is valid in a hello and in node metadata.
 func isClusterID(id string) bool {
-	return id != "" && len(id) <= longestClusterID && !strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' })
+	return id != "" && len(id) <= maxClusterIDLen && !strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
 // text returns the contents of the identity file, in the format that parse reads.
@@ -347,8 +347,8 @@ func (i *Identity) text() string {
 	if i.ClusterID != "" {
 		text += "cluster = " + i.ClusterID + "\n"
 	}
-	if i.place != "" {
-		text += fmt.Sprintf("place = %d %s\n", i.Since, i.place)
+	if i.location != "" {
+		text += fmt.Sprintf("place = %d %s\n", i.Since, i.location)
 	}
 	return text
 }

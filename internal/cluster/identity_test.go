@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestIdentityStays(t *testing.T) {
+func TestIdentityPersistsAcrossStarts(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data", "n1")
 	var id string
 	boots := map[uint64]bool{}
@@ -52,7 +52,7 @@ func TestIdentityStays(t *testing.T) {
 	}
 }
 
-func TestIdentityRefusals(t *testing.T) {
+func TestOpenIdentityErrors(t *testing.T) {
 	for name, tt := range map[string]struct {
 		prepare func(t *testing.T, dir string)
 		want    string // substring of the error
@@ -97,7 +97,7 @@ func TestIdentityRefusals(t *testing.T) {
 }
 
 // A partial temporary file left by a crash is ignored.
-func TestIdentityAfterACrash(t *testing.T) {
+func TestOpenIdentityIgnoresPartialWrite(t *testing.T) {
 	dir := t.TempDir()
 	i, err := OpenIdentity(dir)
 	if err != nil {
@@ -116,7 +116,7 @@ func TestIdentityAfterACrash(t *testing.T) {
 }
 
 // A copied directory must be detected, because processes started from the original may still run elsewhere.
-func TestIdentityOfACopy(t *testing.T) {
+func TestOpenIdentityDetectsCopiedDirectory(t *testing.T) {
 	dir, copied := t.TempDir(), t.TempDir()
 	start := func(dir string) uint32 {
 		t.Helper()

@@ -13,23 +13,23 @@ import (
 const (
 	// joinInterval is how often the join addresses are resolved and tried again. This is the only way that a cluster
 	// reunites after a long partition.
-	joinEvery = 10 * time.Second
+	joinInterval = 10 * time.Second
 	// fastJoinInterval replaces joinInterval while no peer is alive or one failed in the last 30 seconds.
-	joinAlone = 1 * time.Second
+	fastJoinInterval = 1 * time.Second
 	// firstJoinTimeout is how long startup waits for the first join round.
-	firstJoin = 3 * time.Second
+	firstJoinTimeout = 3 * time.Second
 	// resumeJoinTimeout replaces firstJoinTimeout after an in-place upgrade, when a lease may need renewal.
-	resumeJoin = time.Second
+	resumeJoinTimeout = time.Second
 	// maxDeadToRejoin is how many dead members are tried in addition to cluster-join.
-	mostLost = 16
+	maxDeadToRejoin = 16
 )
 
 // joinTracker records the result of the last dial to each join address, which memberlist's errors do not expose.
-type joins struct {
-	mu   sync.Mutex
-	errs map[string]error
-	told map[string]outcome // last result for each address, to log only changes
-	last []Unjoined         // failures of the last round
+type joinTracker struct {
+	mu     sync.Mutex
+	errs   map[string]error
+	logged map[string]joinResult // last result for each address, to log only changes
+	last   []Unjoined            // failures of the last round
 }
 
 // JoinFailure is an address that could not be joined in the last round, with the error.
@@ -50,25 +50,25 @@ func (c *Cluster) Unjoined() []Unjoined {
 }
 
 // setFailures stores the failures of a completed round.
-func (j *joins) ended(failed []Unjoined) {
+func (j *joinTracker) setFailures(failed []Unjoined) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.last = failed
 }
 
-func (j *joins) note(addr string, err error) {
+func (j *joinTracker) recordDial(addr string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.errs == nil {
 		j.errs = map[string]error{}
 	}
-	if _, asked := j.errs[addr]; asked {
+	if _, tracked := j.errs[addr]; tracked {
 		j.errs[addr] = err
 	}
 }
 
 // track makes recordDial keep the next dial result for addr.
-func (j *joins) ask(addr string) {
+func (j *joinTracker) track(addr string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.errs == nil {
@@ -77,7 +77,7 @@ func (j *joins) ask(addr string) {
 	j.errs[addr] = nil
 }
 
-func (j *joins) take(addr string) error {
+func (j *joinTracker) take(addr string) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	err := j.errs[addr]
@@ -87,43 +87,43 @@ func (j *joins) take(addr string) error {
 
 // joinLoop runs join rounds until shutdown. It calls first as soon as a peer is found, or at the end of the first
 // round. A permanent error shuts the node down.
-func (c *Cluster) joinRounds(first func()) {
+func (c *Cluster) joinLoop(first func()) {
 	for {
-		if err := c.moved(); err != nil {
-			c.end(err)
+		if err := c.checkAddressChange(); err != nil {
+			c.cancel(err)
 			return
 		}
 		err := c.joinRound(first)
 		first()
-		c.resumed = nil // later rounds use cluster-join as usual
+		c.resumeAddrs = nil // later rounds use cluster-join as usual
 		if err != nil {
-			c.end(err)
+			c.cancel(err)
 			return
 		}
-		if !c.betweenRounds() {
+		if !c.waitForNextRound() {
 			return
 		}
 	}
 }
 
 // waitForNextRound blocks until the next join round is due. It returns false on shutdown.
-func (c *Cluster) betweenRounds() bool {
-	for began := time.Now(); time.Since(began) < joinEvery; {
+func (c *Cluster) waitForNextRound() bool {
+	for start := time.Now(); time.Since(start) < joinInterval; {
 		select {
-		case <-time.After(joinAlone):
-			if c.aloneNow() || c.view.lostLately() {
+		case <-time.After(fastJoinInterval):
+			if c.hasNoLivePeer() || c.view.hasRecentFailure() {
 				return true
 			}
-		case <-c.unmissed:
-			return c.pause(joinAlone / 10) // coalesce a burst of messages into one round
-		case <-c.life.Done():
+		case <-c.rejoin:
+			return c.sleep(fastJoinInterval / 10) // coalesce a burst of messages into one round
+		case <-c.ctx.Done():
 			return false
 		}
 	}
 	return true
 }
 
-func (c *Cluster) aloneNow() bool {
+func (c *Cluster) hasNoLivePeer() bool {
 	for _, m := range c.Members() {
 		if m.Alive && m.ID != c.id.ID {
 			return false
@@ -136,14 +136,14 @@ func (c *Cluster) aloneNow() bool {
 // no peer is alive, because this node can then never join. A sole voter continues anyway: those peers may be the
 // remains of the cluster that it was recovered from.
 func (c *Cluster) joinRound(first func()) error {
-	ctx, cancel := context.WithTimeout(c.life, joinEvery)
+	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
 	defer cancel()
-	addrs, failed, open := c.addressesToJoin(ctx)
+	addrs, failed, mayRecover := c.addressesToJoin(ctx)
 	results := make([]error, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
 		wg.Go(func() {
-			if results[i] = c.joinOne(addr); results[i] == nil && !c.aloneNow() { // the node may have joined itself under another address
+			if results[i] = c.joinOne(addr); results[i] == nil && !c.hasNoLivePeer() { // the node may have joined itself under another address
 				first() // the peer has sent its full member list
 			}
 		})
@@ -152,14 +152,14 @@ func (c *Cluster) joinRound(first func()) error {
 	var foreign *ForeignError
 	for i, err := range results {
 		if !errors.As(err, &foreign) {
-			open = true
+			mayRecover = true
 		}
 		if err != nil {
 			failed = append(failed, Unjoined{addrs[i], err})
 		}
 	}
-	c.joins.ended(failed)
-	if len(addrs) == 0 || open || c.life.Err() != nil || !c.aloneNow() || c.stands != nil && c.stands() {
+	c.joins.setFailures(failed)
+	if len(addrs) == 0 || mayRecover || c.ctx.Err() != nil || !c.hasNoLivePeer() || c.isSoleVoter != nil && c.isSoleVoter() {
 		return nil
 	}
 	return foreign
@@ -167,7 +167,7 @@ func (c *Cluster) joinRound(first func()) error {
 
 // addressesToJoin returns the addresses to try in this round, and the names that could not be resolved. mayRecover is
 // true if a later round could still succeed, because a lookup failed or this node has had peers.
-func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []Unjoined, open bool) {
+func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []Unjoined, mayRecover bool) {
 	taken := map[string]bool{c.self.String(): true, c.bound.String(): true}
 	for _, m := range c.Members() {
 		if m.Alive {
@@ -180,36 +180,36 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 			addrs = append(addrs, addr)
 		}
 	}
-	for _, addr := range c.resumed {
+	for _, addr := range c.resumeAddrs {
 		add(addr)
 	}
-	if len(c.resumed) > 0 { // skip DNS: a lease may need renewal, and these addresses are current
+	if len(c.resumeAddrs) > 0 { // skip DNS: a lease may need renewal, and these addresses are current
 		return addrs, nil, true
 	}
 	found, errs := make([][]netip.AddrPort, len(c.cfg.Join)), make([]error, len(c.cfg.Join))
-	var looking sync.WaitGroup
+	var lookups sync.WaitGroup
 	for i, name := range c.cfg.Join { // resolve concurrently: an unreachable DNS server costs 5 s per name
-		looking.Go(func() { found[i], errs[i] = c.ask.resolve(ctx, name) })
+		lookups.Go(func() { found[i], errs[i] = c.resolver.resolve(ctx, name) })
 	}
-	looking.Wait()
+	lookups.Wait()
 	for i, name := range c.cfg.Join {
 		if errs[i] != nil {
 			failed = append(failed, Unjoined{name, errs[i]})
-			c.joins.tell(c, name, errs[i])
+			c.joins.logResult(c, name, errs[i])
 		}
 		for _, a := range found[i] {
 			add(a.String())
 		}
 	}
-	return addrs, failed, c.addLost(add) || len(failed) > 0
+	return addrs, failed, c.addDeadMembers(add) || len(failed) > 0
 }
 
 // addDeadMembers adds the addresses of dead members, which memberlist forgets during a long partition. It reports
 // whether there were any.
-func (c *Cluster) addLost(add func(string)) bool {
+func (c *Cluster) addDeadMembers(add func(string)) bool {
 	lost := 0
 	for _, m := range c.Members() {
-		if !m.Alive && lost < mostLost {
+		if !m.Alive && lost < maxDeadToRejoin {
 			add(m.Addr)
 			lost++
 		}
@@ -218,40 +218,40 @@ func (c *Cluster) addLost(add func(string)) bool {
 }
 
 func (c *Cluster) joinOne(addr string) error {
-	c.joins.ask(addr)
+	c.joins.track(addr)
 	_, err := c.list.Join([]string{addr})
 	if dialled := c.joins.take(addr); dialled != nil {
 		err = dialled
 	}
-	c.joins.tell(c, addr, err)
+	c.joins.logResult(c, addr, err)
 	return err
 }
 
 // joinResult is the result of the last attempt to join an address.
-type outcome int
+type joinResult int
 
 const (
-	starting outcome = iota + 1 // the first attempt got "connection refused"
-	failed
-	reached
+	joinRefusedOnce joinResult = iota + 1 // the first attempt got "connection refused"
+	joinFailed
+	joinSucceeded
 )
 
 // logResult logs the result of joining addr if it differs from the previous result.
-func (j *joins) tell(c *Cluster, addr string, err error) {
+func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.told == nil {
-		j.told = map[string]outcome{}
+	if j.logged == nil {
+		j.logged = map[string]joinResult{}
 	}
-	was, now := j.told[addr], failed
+	was, now := j.logged[addr], joinFailed
 	switch {
 	case err == nil:
-		now = reached
+		now = joinSucceeded
 	case was == 0 && errors.Is(err, syscall.ECONNREFUSED):
-		now = starting // normal when nodes start together; log it only if it persists
+		now = joinRefusedOnce // normal when nodes start together; log it only if it persists
 	}
-	j.told[addr] = now
-	if was == now || now == starting || c.life.Err() != nil || c.ending != nil && c.ending() {
+	j.logged[addr] = now
+	if was == now || now == joinRefusedOnce || c.ctx.Err() != nil || c.shuttingDown != nil && c.shuttingDown() {
 		return
 	}
 	var foreign *ForeignError

@@ -21,8 +21,8 @@ func NewSecret() string {
 // Keys holds the keys derived from the cluster secret, which authenticate connections and encrypt packets. It is
 // immutable and may be shared, for example by several nodes in a test.
 type Keys struct {
-	now *keySet
-	old *keySet // nil except during secret rotation
+	current *keySet
+	old     *keySet // nil except during secret rotation
 }
 
 // keySet holds the keys derived from one secret.
@@ -30,7 +30,7 @@ type keySet struct {
 	root   []byte
 	proof  []byte // HMAC that identifies the secret and cluster name behind root
 	packet []byte
-	ca     *authority
+	ca     *certAuthority
 }
 
 // DeriveKeys derives a cluster's keys with Argon2id. To slow down guessing it takes about 100 ms and 64 MiB, so call it
@@ -47,13 +47,13 @@ func DeriveKeys(secret, oldSecret, clusterName string) (*Keys, error) {
 
 // deriveKeys builds Keys, using root to obtain the root key of each secret.
 func deriveKeys(secret, oldSecret, clusterName string, root func(secret, clusterName string) []byte) (*Keys, error) {
-	now, err := newSet(root(secret, clusterName), secret, clusterName)
+	now, err := newKeySet(root(secret, clusterName), secret, clusterName)
 	if err != nil {
 		return nil, err
 	}
-	k := &Keys{now: now}
+	k := &Keys{current: now}
 	if oldSecret != "" && oldSecret != secret {
-		if k.old, err = newSet(root(oldSecret, clusterName), oldSecret, clusterName); err != nil {
+		if k.old, err = newKeySet(root(oldSecret, clusterName), oldSecret, clusterName); err != nil {
 			return nil, err
 		}
 	}
@@ -108,11 +108,11 @@ func proof(root []byte, secret, clusterName string) []byte {
 	return h.Sum(nil)
 }
 
-func newSet(root []byte, secret, clusterName string) (*keySet, error) {
+func newKeySet(root []byte, secret, clusterName string) (*keySet, error) {
 	s := &keySet{root: root, proof: proof(root, secret, clusterName)}
 	s.packet = s.derive("packets")
 	var err error
-	if s.ca, err = newAuthority(s.derive("certificates")); err != nil {
+	if s.ca, err = newCertAuthority(s.derive("certificates")); err != nil {
 		return nil, fmt.Errorf("derive cluster keys: %w", err)
 	}
 	return s, nil
@@ -128,7 +128,7 @@ func (s *keySet) derive(info string) []byte {
 }
 
 // Derive returns a 32-byte key for the caller's purpose info. It is the same on every node of the cluster.
-func (k *Keys) Derive(info string) []byte { return k.now.derive("sub " + info) }
+func (k *Keys) Derive(info string) []byte { return k.current.derive("sub " + info) }
 
 // DeriveOld is like Derive for the old secret, and returns nil if there is none. Callers should accept this key
 // wherever they verify with Derive's.
@@ -142,7 +142,7 @@ func (k *Keys) DeriveOld(info string) []byte {
 // sets returns all accepted key sets, the current one first.
 func (k *Keys) sets() []*keySet {
 	if k.old == nil {
-		return []*keySet{k.now}
+		return []*keySet{k.current}
 	}
-	return []*keySet{k.now, k.old}
+	return []*keySet{k.current, k.old}
 }

@@ -13,7 +13,7 @@ import (
 
 func TestNewSecret(t *testing.T) {
 	a, b := NewSecret(), NewSecret()
-	if a == b || len(a) < shortestSecret {
+	if a == b || len(a) < minSecretLen {
 		t.Errorf("NewSecret twice = %q and %q", a, b)
 	}
 	if err := (Config{Node: "n", Bind: "10.0.0.1:1", Secret: a}).Check(); err != nil {
@@ -36,7 +36,7 @@ func TestDerive(t *testing.T) {
 	}
 	for name, other := range map[string][]byte{
 		"another purpose": k.Derive("y"), "different secret": otherKeys().Derive("x"), "different cluster": elsewhere.Derive("x"),
-		"an internal purpose": k.now.derive("x"),
+		"an internal purpose": k.current.derive("x"),
 	} {
 		if bytes.Equal(k.Derive("x"), other) {
 			t.Errorf("%s has the same key", name)
@@ -57,7 +57,7 @@ func TestDerive(t *testing.T) {
 
 const knownDerivation = "62d70dfbab4f9b6dd855ff834e81a068e12c5bbed06685d6d11209705bb87237"
 
-func TestVerify(t *testing.T) {
+func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 	id := newUUID()
 	parse := func(der []byte) *x509.Certificate {
 		c, err := x509.ParseCertificate(der)
@@ -67,7 +67,7 @@ func TestVerify(t *testing.T) {
 		return c
 	}
 	made := func(k *Keys, id string) *x509.Certificate {
-		c, err := k.now.ca.certificate(id)
+		c, err := k.current.ca.issue(id)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +76,7 @@ func TestVerify(t *testing.T) {
 	selfSigned := func() *x509.Certificate {
 		public, private, _ := ed25519.GenerateKey(nil)
 		template := &x509.Certificate{
-			SerialNumber: big.NewInt(1), Subject: testKeys().now.ca.cert.Subject, NotBefore: validFrom, NotAfter: validTo,
+			SerialNumber: big.NewInt(1), Subject: testKeys().current.ca.cert.Subject, NotBefore: validFrom, NotAfter: validTo,
 			URIs: made(testKeys(), id).URIs, IsCA: true, BasicConstraintsValid: true,
 		}
 		der, err := x509.CreateCertificate(nil, template, template, public, private)
@@ -96,10 +96,10 @@ func TestVerify(t *testing.T) {
 		"different secret":         {testKeys(), []*x509.Certificate{made(otherKeys(), id)}, false},
 		"nothing":                  {testKeys(), nil, false},
 		"signed by itself":         {testKeys(), []*x509.Certificate{selfSigned()}, false},
-		"the authority itself":     {testKeys(), []*x509.Certificate{testKeys().now.ca.cert}, false},
+		"the authority itself":     {testKeys(), []*x509.Certificate{testKeys().current.ca.cert}, false},
 		"without a uuid":           {testKeys(), []*x509.Certificate{made(testKeys(), "me")}, false},
 		"valid one later in chain": {testKeys(), []*x509.Certificate{selfSigned(), made(testKeys(), id)}, false},
-		"another with its own CA":  {testKeys(), []*x509.Certificate{made(otherKeys(), id), otherKeys().now.ca.cert}, false},
+		"another with its own CA":  {testKeys(), []*x509.Certificate{made(otherKeys(), id), otherKeys().current.ca.cert}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := tt.keys.verify(tt.certs); (err == nil) != tt.ok || err != nil && !errors.Is(err, ErrSecret) {
@@ -107,23 +107,23 @@ func TestVerify(t *testing.T) {
 			}
 		})
 	}
-	if got := nodeOf(made(testKeys(), id)); got != id {
+	if got := certNodeID(made(testKeys(), id)); got != id {
 		t.Errorf("certNodeID = %q, want %q", got, id)
 	}
 }
 
 func TestPacketSeal(t *testing.T) {
-	a, b := newPacketSeal(testKeys()), newPacketSeal(testKeys())
-	old := newPacketSeal(mustKeys("another secret, which is long enough too", "a secret of the tests, long enough"))
+	a, b := newPacketSealer(testKeys()), newPacketSealer(testKeys())
+	old := newPacketSealer(mustKeys("another secret, which is long enough too", "a secret of the tests, long enough"))
 	seen := map[string]bool{}
 	for i := range 1000 {
 		content := bytes.Repeat([]byte{byte(i)}, i)
 		packet := a.seal([]byte("before"), content)[len("before"):]
-		if len(packet) != len(content)+packetOverhead || seen[string(packet[:packetHead])] {
+		if len(packet) != len(content)+packetOverhead || seen[string(packet[:packetHeaderLen])] {
 			t.Fatalf("packet %d has %d bytes, or a nonce that was used before", i, len(packet))
 		}
-		seen[string(packet[:packetHead])] = true
-		for _, s := range []*packetSeal{a, b, old} {
+		seen[string(packet[:packetHeaderLen])] = true
+		for _, s := range []*packetSealer{a, b, old} {
 			if got, err := s.open(packet); err != nil || !bytes.Equal(got, content) {
 				t.Fatalf("open = %x, %v; want %x", got, err, content)
 			}
@@ -138,24 +138,24 @@ func TestPacketSeal(t *testing.T) {
 			}
 		}
 	}
-	if _, err := newPacketSeal(otherKeys()).open(a.seal(nil, []byte("x"))); err == nil {
+	if _, err := newPacketSealer(otherKeys()).open(a.seal(nil, []byte("x"))); err == nil {
 		t.Error("another secret opens the packet")
 	}
-	for range 2 * openers {
-		if _, err := b.open(newPacketSeal(testKeys()).seal(nil, []byte("x"))); err != nil {
+	for range 2 * maxCachedCiphers {
+		if _, err := b.open(newPacketSealer(testKeys()).seal(nil, []byte("x"))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := len(b.known); n > openers {
-		t.Errorf("%d sender ciphers are cached, want %d at most", n, openers)
+	if n := len(b.ciphers); n > maxCachedCiphers {
+		t.Errorf("%d sender ciphers are cached, want %d at most", n, maxCachedCiphers)
 	}
 }
 
 func FuzzPacketOpen(f *testing.F) {
-	s := newPacketSeal(testKeys())
+	s := newPacketSealer(testKeys())
 	sealed := s.seal(nil, []byte("hello"))
 	f.Add(sealed)
-	f.Add(sealed[:packetHead])
+	f.Add(sealed[:packetHeaderLen])
 	f.Add(s.seal(nil, nil))
 	f.Add([]byte{packetVersion})
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -167,7 +167,7 @@ func FuzzPacketOpen(f *testing.F) {
 }
 
 func BenchmarkPacket(b *testing.B) {
-	from, to := newPacketSeal(testKeys()), newPacketSeal(testKeys())
+	from, to := newPacketSealer(testKeys()), newPacketSealer(testKeys())
 	content := make([]byte, 500)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -179,7 +179,7 @@ func BenchmarkPacket(b *testing.B) {
 
 // Measures the cost of rejecting a packet with the wrong secret.
 func BenchmarkPacketRefused(b *testing.B) {
-	to, packet := newPacketSeal(testKeys()), newPacketSeal(otherKeys()).seal(nil, make([]byte, 500))
+	to, packet := newPacketSealer(testKeys()), newPacketSealer(otherKeys()).seal(nil, make([]byte, 500))
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := to.open(packet); err == nil {

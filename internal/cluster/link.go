@@ -9,48 +9,48 @@ import (
 
 const (
 	// dialTimeout limits one attempt to connect to a peer.
-	dialTime = 2 * time.Second
+	dialTimeout = 2 * time.Second
 	// Backoff after a failed dial. Until the next attempt is due, calls fail immediately.
-	firstRetry, lastRetry = 20 * time.Millisecond, 500 * time.Millisecond
+	minDialBackoff, maxDialBackoff = 20 * time.Millisecond, 500 * time.Millisecond
 	// maxQueuedFrames is how many one-way frames are queued while a connection is being established.
-	mostLater = 64
+	maxQueuedFrames = 64
 )
 
 // peerLink manages the frame connection to one peer. It dials on demand and reconnects after a failure.
-type link struct {
+type peerLink struct {
 	c  *Cluster
 	id string
 
-	mu     sync.Mutex
-	addr   string // last known address of the peer
-	boot   uint64
-	up     *caller // nil when not connected
-	dial   *attempt
-	err    error // error of the last dial
-	wait   time.Duration
-	retry  time.Time // earliest time of the next dial
-	later  []laterFrame
-	closed bool
+	mu          sync.Mutex
+	addr        string // last known address of the peer
+	incarnation uint64
+	client      *frameClient // nil when not connected
+	dial        *dialAttempt
+	err         error // error of the last dial
+	backoff     time.Duration
+	retryAt     time.Time // earliest time of the next dial
+	queued      []queuedFrame
+	closed      bool
 }
 
 // dialAttempt is a dial in progress. When done is closed, waiters read the result from the peerLink.
-type attempt struct {
+type dialAttempt struct {
 	done   chan struct{}
 	cancel context.CancelFunc
 }
 
-type laterFrame struct {
+type queuedFrame struct {
 	kind    FrameKind
 	payload []byte
 }
 
 // get returns the connection, dialing if necessary.
-func (l *link) get(ctx context.Context) (*caller, error) {
+func (l *peerLink) get(ctx context.Context) (*frameClient, error) {
 	l.mu.Lock()
-	up, dial, err := l.ready()
+	client, dial, err := l.connOrDial()
 	l.mu.Unlock()
-	if up != nil || err != nil {
-		return up, err
+	if client != nil || err != nil {
+		return client, err
 	}
 	select {
 	case <-dial.done:
@@ -59,30 +59,30 @@ func (l *link) get(ctx context.Context) (*caller, error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.up == nil {
+	if l.client == nil {
 		return nil, l.lastError()
 	}
-	return l.up, nil
+	return l.client, nil
 }
 
 // connOrDial returns the current connection, or else the dial in progress, which it starts if necessary, or else the
 // reason that it cannot dial. The caller holds l.mu.
-func (l *link) ready() (*caller, *attempt, error) {
-	if l.up != nil && l.up.broken() == nil {
-		return l.up, nil, nil
+func (l *peerLink) connOrDial() (*frameClient, *dialAttempt, error) {
+	if l.client != nil && l.client.failure() == nil {
+		return l.client, nil, nil
 	}
-	l.up = nil
+	l.client = nil
 	if l.dial != nil {
 		return nil, l.dial, nil
 	}
 	if l.closed {
 		return nil, nil, ErrClosed
 	}
-	if l.err != nil && time.Now().Before(l.retry) {
+	if l.err != nil && time.Now().Before(l.retryAt) {
 		return nil, nil, l.err
 	}
-	ctx, cancel := context.WithTimeout(l.c.life, dialTime)
-	a := &attempt{done: make(chan struct{}), cancel: cancel}
+	ctx, cancel := context.WithTimeout(l.c.ctx, dialTimeout)
+	a := &dialAttempt{done: make(chan struct{}), cancel: cancel}
 	addr := l.addr
 	if !l.c.spawn(func() { l.connect(ctx, a, addr) }) {
 		cancel()
@@ -92,7 +92,7 @@ func (l *link) ready() (*caller, *attempt, error) {
 	return nil, a, nil
 }
 
-func (l *link) lastError() error {
+func (l *peerLink) lastError() error {
 	if l.err == nil {
 		return ErrLost
 	}
@@ -100,30 +100,30 @@ func (l *link) lastError() error {
 }
 
 // connect dials once and then serves the connection until it fails.
-func (l *link) connect(ctx context.Context, a *attempt, addr string) {
-	conn, err := l.c.dialler.dial(ctx, addr, kindFrames, l.id)
+func (l *peerLink) connect(ctx context.Context, a *dialAttempt, addr string) {
+	conn, err := l.c.dialer.dial(ctx, addr, kindFrames, l.id)
 	a.cancel()
-	var up *caller
+	var client *frameClient
 	if err == nil {
-		up = newCaller(conn, &l.c.counters)
+		client = newFrameClient(conn, &l.c.counters)
 	}
-	if !l.settle(a, up, err) {
+	if !l.finishDial(a, client, err) {
 		return
 	}
 	var wg sync.WaitGroup
-	wg.Go(up.write)
-	up.read()
+	wg.Go(client.writeLoop)
+	client.readLoop()
 	wg.Wait()
 }
 
 // finishDial records the result of a dial. It returns false if there is no connection to serve.
-func (l *link) settle(a *attempt, up *caller, err error) bool {
+func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer close(a.done)
 	if l.dial != a { // the peer moved during the dial, or this node is shutting down
-		if up != nil {
-			up.fail(ErrLost)
+		if client != nil {
+			client.fail(ErrLost)
 		}
 		return false
 	}
@@ -131,58 +131,58 @@ func (l *link) settle(a *attempt, up *caller, err error) bool {
 	if err != nil {
 		l.c.counters.dialsFailed.Add(1)
 		l.err = fmt.Errorf("cluster: cannot connect to node %s: %w", l.id, err)
-		l.wait = min(max(2*l.wait, firstRetry), lastRetry)
-		l.retry = time.Now().Add(l.wait)
-		l.c.counters.sendsDropped.Add(uint64(len(l.later)))
-		l.later = nil
+		l.backoff = min(max(2*l.backoff, minDialBackoff), maxDialBackoff)
+		l.retryAt = time.Now().Add(l.backoff)
+		l.c.counters.sendsDropped.Add(uint64(len(l.queued)))
+		l.queued = nil
 		return false
 	}
 	l.c.counters.dials.Add(1)
-	l.up, l.err, l.wait = up, nil, 0
-	for _, f := range l.later {
-		up.send(f.kind, f.payload)
+	l.client, l.err, l.backoff = client, nil, 0
+	for _, f := range l.queued {
+		client.send(f.kind, f.payload)
 	}
-	l.later = nil
+	l.queued = nil
 	return true
 }
 
 // send sends a one-way frame, or queues it until the connection is established.
-func (l *link) send(kind FrameKind, payload []byte) {
+func (l *peerLink) send(kind FrameKind, payload []byte) {
 	l.mu.Lock()
-	up, _, err := l.ready()
-	if up == nil && err == nil && len(l.later) < mostLater {
-		l.later = append(l.later, laterFrame{kind, append([]byte(nil), payload...)})
+	client, _, err := l.connOrDial()
+	if client == nil && err == nil && len(l.queued) < maxQueuedFrames {
+		l.queued = append(l.queued, queuedFrame{kind, append([]byte(nil), payload...)})
 		l.mu.Unlock()
 		return
 	}
 	l.mu.Unlock()
-	if up == nil || !up.send(kind, payload) {
+	if client == nil || !client.send(kind, payload) {
 		l.c.counters.sendsDropped.Add(1)
 	}
 }
 
 // update applies the peer's current membership state. It drops the connection if the peer is dead or has a new address
 // or incarnation, and connects to a live peer.
-func (l *link) follow(m Member) {
+func (l *peerLink) update(m Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if moved := l.addr != m.Addr || l.boot != m.Boot; moved || !m.Alive {
-		l.addr, l.boot = m.Addr, m.Boot
+	if moved := l.addr != m.Addr || l.incarnation != m.Boot; moved || !m.Alive {
+		l.addr, l.incarnation = m.Addr, m.Boot
 		l.drop()
 		if moved {
-			l.err, l.wait = nil, 0
+			l.err, l.backoff = nil, 0
 		}
 	}
 	if m.Alive {
-		_, _, _ = l.ready()
+		_, _, _ = l.connOrDial()
 	}
 }
 
 // drop closes the connection and cancels any dial in progress. The caller holds l.mu.
-func (l *link) drop() {
-	if l.up != nil {
-		l.up.fail(ErrLost)
-		l.up = nil
+func (l *peerLink) drop() {
+	if l.client != nil {
+		l.client.fail(ErrLost)
+		l.client = nil
 	}
 	if l.dial != nil {
 		l.dial.cancel()
@@ -190,18 +190,18 @@ func (l *link) drop() {
 	}
 }
 
-func (l *link) close() {
+func (l *peerLink) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
 	l.drop()
 }
 
-func (l *link) tick() {
+func (l *peerLink) tick() {
 	l.mu.Lock()
-	up := l.up
+	client := l.client
 	l.mu.Unlock()
-	if up != nil {
-		up.tick()
+	if client != nil {
+		client.tick()
 	}
 }

@@ -19,40 +19,40 @@ type Member struct {
 
 const (
 	// deadRetention is how long a dead node stays in the member list.
-	keepDead = 48 * time.Hour
+	deadRetention = 48 * time.Hour
 	// maxDeadMembers limits the number of dead nodes kept. The longest dead are dropped first.
-	mostDead = 256
+	maxDeadMembers = 256
 )
 
 // memberIncarnation is one start of a node. memberlist treats each incarnation as a separate member.
-type sighting struct {
+type memberIncarnation struct {
 	Member
-	came, died time.Time
+	firstSeen, died time.Time
 }
 
-const settling = 5 * firstJoin
+const establishedAfter = 5 * firstJoinTimeout
 
 // memberView is this node's view of the membership. memberlist's callbacks update it, and readers get immutable
 // snapshots.
-type view struct {
+type memberView struct {
 	self func() Member
 
-	mu      sync.Mutex
-	seen    map[string]*sighting // by memberlistName
-	members []Member             // immutable; replaced on every change
-	changed chan struct{}
-	moved   chan struct{} // capacity 1; signals that the links need updating
+	mu         sync.Mutex
+	seen       map[string]*memberIncarnation // by memberlistName
+	members    []Member                      // immutable; replaced on every change
+	changed    chan struct{}
+	linksStale chan struct{} // capacity 1; signals that the links need updating
 }
 
-func newView(self func() Member) *view {
-	v := &view{self: self, seen: map[string]*sighting{}, changed: make(chan struct{}), moved: make(chan struct{}, 1)}
+func newMemberView(self func() Member) *memberView {
+	v := &memberView{self: self, seen: map[string]*memberIncarnation{}, changed: make(chan struct{}), linksStale: make(chan struct{}, 1)}
 	v.members = []Member{self()}
 	return v
 }
 
 // markAlive records that an incarnation is alive, with its address and metadata.
-func (v *view) see(name, addr string, meta []byte) {
-	id, boot, ok := parseBootName(name)
+func (v *memberView) markAlive(name, addr string, meta []byte) {
+	id, boot, ok := parseMemberlistName(name)
 	if !ok {
 		return
 	}
@@ -62,16 +62,16 @@ func (v *view) see(name, addr string, meta []byte) {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	came := time.Now()
+	firstSeen := time.Now()
 	if before := v.seen[name]; before != nil {
-		came = before.came
+		firstSeen = before.firstSeen
 	}
-	v.seen[name] = &sighting{Member: Member{ID: id, Name: nodeName, Addr: addr, Boot: boot, Alive: true, Meta: m}, came: came}
+	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Boot: boot, Alive: true, Meta: m}, firstSeen: firstSeen}
 	v.refresh()
 }
 
 // markDead records that an incarnation has failed, left, or joined a different cluster.
-func (v *view) lose(name string) {
+func (v *memberView) markDead(name string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	s := v.seen[name]
@@ -83,17 +83,17 @@ func (v *view) lose(name string) {
 }
 
 // update rebuilds the snapshot after this node's metadata changed or time passed.
-func (v *view) update() {
+func (v *memberView) update() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.refresh()
 }
 
 // refresh replaces the snapshot if it has changed. The caller holds v.mu.
-func (v *view) refresh() {
+func (v *memberView) refresh() {
 	self := v.self()
-	forget(v.seen, time.Now())
-	members := fold(self, v.seen)
+	pruneDead(v.seen, time.Now())
+	members := mergeIncarnations(self, v.seen)
 	if slices.Equal(members, v.members) {
 		return
 	}
@@ -101,25 +101,25 @@ func (v *view) refresh() {
 	close(v.changed)
 	v.changed = make(chan struct{})
 	select {
-	case v.moved <- struct{}{}:
+	case v.linksStale <- struct{}{}:
 	default:
 	}
 }
 
-func (v *view) snapshot() []Member {
+func (v *memberView) snapshot() []Member {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.members
 }
 
-func (v *view) next() <-chan struct{} {
+func (v *memberView) nextChange() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.changed
 }
 
 // duplicates returns the other live incarnations that have this node's ID.
-func (v *view) clones() []Member {
+func (v *memberView) duplicates() []Member {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	self := v.self()
@@ -133,11 +133,11 @@ func (v *view) clones() []Member {
 }
 
 // lastIncarnation returns the latest established incarnation of the node id other than except, or 0.
-func (v *view) last(id string, but uint64) (boot uint64) {
+func (v *memberView) lastIncarnation(id string, except uint64) (boot uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.seen {
-		if s.ID == id && s.Boot != but && s.settled(time.Now()) {
+		if s.ID == id && s.Boot != except && s.established(time.Now()) {
 			boot = max(boot, s.Boot)
 		}
 	}
@@ -145,11 +145,11 @@ func (v *view) last(id string, but uint64) (boot uint64) {
 }
 
 // hasRecentFailure reports whether a node died in the last 30 seconds and has not restarted.
-func (v *view) lostLately() bool {
+func (v *memberView) hasRecentFailure() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, m := range v.members {
-		if s := v.seen[bootName(m.ID, m.Boot)]; s != nil && !s.Alive && time.Since(s.died) < 3*joinEvery {
+		if s := v.seen[memberlistName(m.ID, m.Boot)]; s != nil && !s.Alive && time.Since(s.died) < 3*joinInterval {
 			return true
 		}
 	}
@@ -158,13 +158,13 @@ func (v *view) lostLately() bool {
 
 // mergeIncarnations returns one Member per node ID, sorted by ID. It prefers live incarnations, and among those the
 // latest. Nodes of other clusters are omitted.
-func fold(self Member, seen map[string]*sighting) []Member {
+func mergeIncarnations(self Member, seen map[string]*memberIncarnation) []Member {
 	best := map[string]Member{}
 	for _, s := range seen {
-		if s.ID == self.ID || areForeign(self.Meta.ClusterID, s.Meta.ClusterID) {
+		if s.ID == self.ID || differentClusters(self.Meta.ClusterID, s.Meta.ClusterID) {
 			continue
 		}
-		if b, ok := best[s.ID]; !ok || isBetter(s.Member, b) {
+		if b, ok := best[s.ID]; !ok || isPreferredIncarnation(s.Member, b) {
 			best[s.ID] = s.Member
 		}
 	}
@@ -177,7 +177,7 @@ func fold(self Member, seen map[string]*sighting) []Member {
 	return out
 }
 
-func isBetter(a, b Member) bool {
+func isPreferredIncarnation(a, b Member) bool {
 	if a.Alive != b.Alive {
 		return a.Alive
 	}
@@ -186,41 +186,41 @@ func isBetter(a, b Member) bool {
 
 // established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
 // exits sooner.
-func (s *sighting) settled(now time.Time) bool {
+func (s *memberIncarnation) established(now time.Time) bool {
 	if !s.Alive {
 		now = s.died
 	}
-	return now.Sub(s.came) >= settling
+	return now.Sub(s.firstSeen) >= establishedAfter
 }
 
 // pruneDead drops dead incarnations that have expired or been superseded, and the oldest ones beyond maxDeadMembers.
-func forget(seen map[string]*sighting, now time.Time) {
-	latest, firm := map[string]uint64{}, map[string]uint64{}
+func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
+	latest, established := map[string]uint64{}, map[string]uint64{}
 	for _, s := range seen {
 		latest[s.ID] = max(latest[s.ID], s.Boot)
-		if s.settled(now) {
-			firm[s.ID] = max(firm[s.ID], s.Boot)
+		if s.established(now) {
+			established[s.ID] = max(established[s.ID], s.Boot)
 		}
 	}
 	var dead []string
 	for name, s := range seen {
-		later := firm // only an established incarnation supersedes another, because lastIncarnation needs it
-		if !s.settled(now) {
+		later := established // only an established incarnation supersedes another, because lastIncarnation needs it
+		if !s.established(now) {
 			later = latest
 		}
 		switch {
 		case s.Alive:
-		case s.Boot < later[s.ID] || now.Sub(s.died) > keepDead:
+		case s.Boot < later[s.ID] || now.Sub(s.died) > deadRetention:
 			delete(seen, name)
 		default:
 			dead = append(dead, name)
 		}
 	}
-	if len(dead) <= mostDead {
+	if len(dead) <= maxDeadMembers {
 		return
 	}
 	slices.SortFunc(dead, func(a, b string) int { return seen[a].died.Compare(seen[b].died) })
-	for _, name := range dead[:len(dead)-mostDead] {
+	for _, name := range dead[:len(dead)-maxDeadMembers] {
 		delete(seen, name)
 	}
 }

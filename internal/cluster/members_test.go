@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestFold(t *testing.T) {
+func TestMergeIncarnations(t *testing.T) {
 	id := func(n int) string { return identity(n).ID }
 	self := Member{ID: id(1), Boot: 5, Alive: true, Meta: Meta{ClusterID: "blue"}}
 	m := func(n int, boot uint64, alive bool, cluster string) Member {
@@ -29,35 +29,35 @@ func TestFold(t *testing.T) {
 		"moved to another cluster": {[]Member{m(2, 1, true, "blue"), m(2, 2, true, "red")}, []Member{self, m(2, 1, true, "blue")}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			seen := map[string]*sighting{}
+			seen := map[string]*memberIncarnation{}
 			for _, m := range tt.seen {
-				seen[bootName(m.ID, m.Boot)] = &sighting{Member: m}
+				seen[memberlistName(m.ID, m.Boot)] = &memberIncarnation{Member: m}
 			}
-			if got := fold(self, seen); !slices.Equal(got, tt.want) {
+			if got := mergeIncarnations(self, seen); !slices.Equal(got, tt.want) {
 				t.Errorf("mergeIncarnations = %v, want %v", got, tt.want)
 			}
 		})
 	}
 }
 
-func TestForget(t *testing.T) {
+func TestPruneDead(t *testing.T) {
 	now := time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC)
-	seen := map[string]*sighting{}
+	seen := map[string]*memberIncarnation{}
 	add := func(name, id string, boot uint64, alive bool, ago time.Duration) {
-		seen[name] = &sighting{Member: Member{ID: id, Boot: boot << 32, Alive: alive}, died: now.Add(-ago)}
+		seen[name] = &memberIncarnation{Member: Member{ID: id, Boot: boot << 32, Alive: alive}, died: now.Add(-ago)}
 	}
 	add("alive", "a", 1, true, 0)
 	add("dead", "b", 1, false, time.Hour)
 	add("dead long ago", "c", 1, false, 50*time.Hour)
 	add("restarted", "d", 1, false, time.Hour)
 	add("failed", "b", 2, false, time.Minute)
-	seen["failed"].came = now.Add(-61 * time.Second)
+	seen["failed"].firstSeen = now.Add(-61 * time.Second)
 	add("failed before", "e", 1, false, time.Minute)
-	seen["failed before"].came = now.Add(-61 * time.Second)
+	seen["failed before"].firstSeen = now.Add(-61 * time.Second)
 	add("and failed again", "e", 2, false, time.Minute)
-	seen["and failed again"].came = now.Add(-61 * time.Second)
+	seen["and failed again"].firstSeen = now.Add(-61 * time.Second)
 	add("restart", "d", 2, true, 0)
-	forget(seen, now)
+	pruneDead(seen, now)
 	var got []string
 	for name := range seen {
 		got = append(got, name)
@@ -66,25 +66,25 @@ func TestForget(t *testing.T) {
 	if want := []string{"alive", "and failed again", "dead", "failed", "restart"}; !slices.Equal(got, want) {
 		t.Errorf("pruneDead left %v, want %v", got, want)
 	}
-	for i := range 2 * mostDead {
+	for i := range 2 * maxDeadMembers {
 		add(fmt.Sprint(i), fmt.Sprint(i), 1, false, time.Duration(i)*time.Second)
 	}
-	forget(seen, now)
-	if _, ok := seen["0"]; !ok || len(seen) != mostDead+2 {
-		t.Errorf("pruneDead left %d, most recently dead kept: %v; want %d and true", len(seen), ok, mostDead+2)
+	pruneDead(seen, now)
+	if _, ok := seen["0"]; !ok || len(seen) != maxDeadMembers+2 {
+		t.Errorf("pruneDead left %d, most recently dead kept: %v; want %d and true", len(seen), ok, maxDeadMembers+2)
 	}
 }
 
-func TestBootName(t *testing.T) {
+func TestMemberlistNameRoundTrip(t *testing.T) {
 	id := newUUID()
 	for _, boot := range []uint64{0, 1, 1<<32 | 7, 1<<64 - 1} {
-		name := bootName(id, boot)
-		if gotID, gotBoot, ok := parseBootName(name); !ok || gotID != id || gotBoot != boot {
+		name := memberlistName(id, boot)
+		if gotID, gotBoot, ok := parseMemberlistName(name); !ok || gotID != id || gotBoot != boot {
 			t.Errorf("parseMemberlistName(%q) = %s, %d, %v", name, gotID, gotBoot, ok)
 		}
 	}
 	for _, s := range []string{"", "n1", id, id + "/", id + "/1", id + "/1-0000000", id + "/1-00000000x", id + "/01-00000000", id + "/-1-00000000", strings.ToUpper(id) + "/1-00000000"} {
-		if _, _, ok := parseBootName(s); ok {
+		if _, _, ok := parseMemberlistName(s); ok {
 			t.Errorf("parseMemberlistName(%q) = ok", s)
 		}
 	}
@@ -92,17 +92,17 @@ func TestBootName(t *testing.T) {
 
 func TestMeta(t *testing.T) {
 	full := Meta{
-		Client: true, Draining: true, Fresh: true, Protocol: 200, Expect: mostExpected, ClusterID: strings.Repeat("c", longestClusterID),
-		HTTP: strings.Repeat("h", longestHTTP), Sees: strings.Repeat("s", longestSees),
+		Client: true, Draining: true, Fresh: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
+		HTTP: strings.Repeat("h", maxHTTPAddrLen), Sees: strings.Repeat("s", maxMemberDigestLen),
 	}
 	for _, m := range []Meta{{}, {Fresh: true, Expect: 3}, {ClusterID: "blue"}, full} {
-		b, err := appendMeta(nil, strings.Repeat("n", longestName), m)
-		if err != nil || len(b) > longestMeta {
+		b, err := appendMeta(nil, strings.Repeat("n", maxNameLen), m)
+		if err != nil || len(b) > maxMetaSize {
 			t.Fatalf("appendMeta(%+v) = %d bytes, %v", m, len(b), err)
 		}
 		later := append([]byte{metaVersion + 1}, append(slices.Clone(b[1:]), "more"...)...)
-		for _, b := range [][]byte{b, later[:min(len(later), longestMeta)]} {
-			if name, got, err := parseMeta(b); err != nil || got != m || len(name) != longestName {
+		for _, b := range [][]byte{b, later[:min(len(later), maxMetaSize)]} {
+			if name, got, err := parseMeta(b); err != nil || got != m || len(name) != maxNameLen {
 				t.Errorf("parseMeta = %q, %+v, %v; want %+v", name, got, err, m)
 			}
 		}
@@ -112,7 +112,7 @@ func TestMeta(t *testing.T) {
 			}
 		}
 	}
-	for _, m := range []Meta{{ClusterID: strings.Repeat("x", 65)}, {HTTP: strings.Repeat("x", longestHTTP+1)}, {Expect: -1}, {Sees: strings.Repeat("x", 65)}} {
+	for _, m := range []Meta{{ClusterID: strings.Repeat("x", 65)}, {HTTP: strings.Repeat("x", maxHTTPAddrLen+1)}, {Expect: -1}, {Sees: strings.Repeat("x", 65)}} {
 		if _, err := appendMeta(nil, "n", m); err == nil {
 			t.Errorf("appendMeta(%+v): want an error", m)
 		}
@@ -150,7 +150,7 @@ func FuzzState(f *testing.F) {
 }
 
 func TestStateIsBounded(t *testing.T) {
-	big := make([]byte, longestState/2+1)
+	big := make([]byte, maxStateSize/2+1)
 	if got := parseState(appendState(nil, [][]byte{big, big, big})); len(got) != 1 {
 		t.Errorf("%d messages went into one exchange, want 1", len(got))
 	}

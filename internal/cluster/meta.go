@@ -20,11 +20,11 @@ type Meta struct {
 
 // Field limits that keep the encoded metadata within memberlist's 512 bytes.
 const (
-	longestClusterID = 64
-	longestHTTP      = 192
-	longestSees      = 64
-	longestMeta      = 512
-	mostExpected     = 1 << 20
+	maxClusterIDLen    = 64
+	maxHTTPAddrLen     = 192
+	maxMemberDigestLen = 64
+	maxMetaSize        = 512
+	maxExpect          = 1 << 20
 )
 
 // metaVersion identifies the encoding: version, flags, protocol, expect, name, cluster ID, HTTP address, member digest.
@@ -34,16 +34,16 @@ const metaVersion = 1
 const (
 	metaClient = 1 << iota
 	metaDraining
-	metaFresh
+	metaNoState
 )
 
 // appendMeta encodes the node's name and metadata for gossip.
 func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
-	if len(name) > longestName || len(m.ClusterID) > longestClusterID || len(m.HTTP) > longestHTTP || len(m.Sees) > longestSees || m.Expect < 0 || m.Expect > mostExpected {
+	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen || len(m.Sees) > maxMemberDigestLen || m.Expect < 0 || m.Expect > maxExpect {
 		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.Sees))
 	}
 	var flags byte
-	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaFresh: m.Fresh} {
+	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.Fresh} {
 		if set {
 			flags |= bit
 		}
@@ -57,28 +57,28 @@ func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 	return dst, nil
 }
 
-var errMeta = errors.New("malformed node metadata")
+var errMalformedMeta = errors.New("malformed node metadata")
 
 // parseMeta decodes the output of appendMeta.
 func parseMeta(b []byte) (name string, m Meta, err error) {
-	if len(b) < 4 || len(b) > longestMeta || b[0] < metaVersion {
-		return "", Meta{}, errMeta
+	if len(b) < 4 || len(b) > maxMetaSize || b[0] < metaVersion {
+		return "", Meta{}, errMalformedMeta
 	}
 	flags := b[1]
-	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, Fresh: flags&metaFresh != 0, Protocol: b[2]}
+	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, Fresh: flags&metaNoState != 0, Protocol: b[2]}
 	b = b[3:]
 	expect, k := binary.Uvarint(b)
-	if k <= 0 || expect > mostExpected {
-		return "", Meta{}, errMeta
+	if k <= 0 || expect > maxExpect {
+		return "", Meta{}, errMalformedMeta
 	}
 	m.Expect, b = int(expect), b[k:]
 	for _, f := range []struct {
-		to      *string
-		longest int
-	}{{&name, longestName}, {&m.ClusterID, longestClusterID}, {&m.HTTP, longestHTTP}, {&m.Sees, longestSees}} {
+		to     *string
+		maxLen int
+	}{{&name, maxNameLen}, {&m.ClusterID, maxClusterIDLen}, {&m.HTTP, maxHTTPAddrLen}, {&m.Sees, maxMemberDigestLen}} {
 		n, k := binary.Uvarint(b)
-		if k <= 0 || n > uint64(f.longest) || n > uint64(len(b)-k) {
-			return "", Meta{}, errMeta
+		if k <= 0 || n > uint64(f.maxLen) || n > uint64(len(b)-k) {
+			return "", Meta{}, errMalformedMeta
 		}
 		*f.to, b = string(b[k:k+int(n)]), b[k+int(n):]
 	}
@@ -87,12 +87,12 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 
 // memberlistName returns a node's name in memberlist. It includes the incarnation, so a restarted node is a new member
 // and causes no address conflict with its dead predecessor.
-func bootName(id string, boot uint64) string {
+func memberlistName(id string, boot uint64) string {
 	return fmt.Sprintf("%s/%d-%08x", id, boot>>32, uint32(boot))
 }
 
 // parseMemberlistName decodes the output of memberlistName.
-func parseBootName(s string) (id string, boot uint64, ok bool) {
+func parseMemberlistName(s string) (id string, boot uint64, ok bool) {
 	if len(s) < 38 || len(s) > 64 || s[36] != '/' || !isUUID(s[:36]) {
 		return "", 0, false
 	}
@@ -101,5 +101,5 @@ func parseBootName(s string) (id string, boot uint64, ok bool) {
 		return "", 0, false
 	}
 	boot = uint64(counter)<<32 | uint64(random)
-	return s[:36], boot, bootName(s[:36], boot) == s
+	return s[:36], boot, memberlistName(s[:36], boot) == s
 }

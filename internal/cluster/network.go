@@ -22,35 +22,35 @@ type Network interface {
 }
 
 // systemNetwork is the operating system's network.
-type machine struct{}
+type systemNetwork struct{}
 
 // tcpUserTimeout is how long a connection may go without acknowledgment. A crashed machine does not reset its
 // connections, so a snapshot transfer would otherwise hang for the kernel's default of about 15 minutes.
-const unanswered = 10 * time.Second
+const tcpUserTimeout = 10 * time.Second
 
-var alive = net.KeepAliveConfig{Enable: true, Idle: unanswered / 4, Interval: unanswered / 4, Count: 3}
+var tcpKeepAlive = net.KeepAliveConfig{Enable: true, Idle: tcpUserTimeout / 4, Interval: tcpUserTimeout / 4, Count: 3}
 
 // setUserTimeout sets TCP_USER_TIMEOUT on a socket. Accepted connections inherit it from their listener.
-func impatient(_, _ string, c syscall.RawConn) (err error) {
+func setUserTimeout(_, _ string, c syscall.RawConn) (err error) {
 	failed := c.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(unanswered/time.Millisecond))
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout/time.Millisecond))
 	})
 	return errors.Join(err, failed)
 }
 
-func (machine) Listen(addr string) (net.Listener, error) {
-	return (&net.ListenConfig{Control: impatient, KeepAliveConfig: alive}).Listen(context.Background(), "tcp", addr)
+func (systemNetwork) Listen(addr string) (net.Listener, error) {
+	return (&net.ListenConfig{Control: setUserTimeout, KeepAliveConfig: tcpKeepAlive}).Listen(context.Background(), "tcp", addr)
 }
 
-func (machine) ListenPacket(addr string) (net.PacketConn, error) {
+func (systemNetwork) ListenPacket(addr string) (net.PacketConn, error) {
 	return net.ListenPacket("udp", addr)
 }
 
-func (machine) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{Control: impatient, KeepAliveConfig: alive}).DialContext(ctx, "tcp", addr)
+func (systemNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return (&net.Dialer{Control: setUserTimeout, KeepAliveConfig: tcpKeepAlive}).DialContext(ctx, "tcp", addr)
 }
 
-func (machine) Toward(to netip.Addr) (netip.Addr, error) {
+func (systemNetwork) Toward(to netip.Addr) (netip.Addr, error) {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9))) // connecting a UDP socket sends nothing
 	if err != nil {
 		return netip.Addr{}, err
@@ -59,7 +59,7 @@ func (machine) Toward(to netip.Addr) (netip.Addr, error) {
 	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-func (machine) Addresses() ([]netip.Addr, error) {
+func (systemNetwork) Addresses() ([]netip.Addr, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil, err
@@ -84,14 +84,14 @@ func (machine) Addresses() ([]netip.Addr, error) {
 
 // InheritedNetwork returns the system's network with a TCP and a UDP socket inherited from the previous binary. The
 // first Listen or ListenPacket call reuses the socket if its address matches, and closes the file in either case.
-func Inherit(tcp, udp *os.File) Network { return &inherited{tcp: tcp, udp: udp} }
+func Inherit(tcp, udp *os.File) Network { return &inheritedNetwork{tcp: tcp, udp: udp} }
 
-type inherited struct {
-	machine
+type inheritedNetwork struct {
+	systemNetwork
 	tcp, udp *os.File
 }
 
-func (i *inherited) Listen(addr string) (net.Listener, error) {
+func (i *inheritedNetwork) Listen(addr string) (net.Listener, error) {
 	if i.tcp != nil {
 		l, err := net.FileListener(i.tcp)
 		i.tcp.Close() // FileListener duplicated the descriptor
@@ -103,10 +103,10 @@ func (i *inherited) Listen(addr string) (net.Listener, error) {
 			l.Close()
 		}
 	}
-	return i.machine.Listen(addr)
+	return i.systemNetwork.Listen(addr)
 }
 
-func (i *inherited) ListenPacket(addr string) (net.PacketConn, error) {
+func (i *inheritedNetwork) ListenPacket(addr string) (net.PacketConn, error) {
 	if i.udp != nil {
 		c, err := net.FilePacketConn(i.udp)
 		i.udp.Close() // FilePacketConn duplicated the descriptor
@@ -118,7 +118,7 @@ func (i *inherited) ListenPacket(addr string) (net.PacketConn, error) {
 			c.Close()
 		}
 	}
-	return i.machine.ListenPacket(addr)
+	return i.systemNetwork.ListenPacket(addr)
 }
 
 // isBoundTo reports whether a socket's bound address matches the listen address addr. Port 0 matches any port.
@@ -135,10 +135,10 @@ func isBoundTo(bound net.Addr, addr string) bool {
 }
 
 // hostResolver resolves a host name to IP addresses.
-type lookup func(ctx context.Context, host string) ([]netip.Addr, error)
+type hostResolver func(ctx context.Context, host string) ([]netip.Addr, error)
 
 // resolve converts host:port to addresses. An IP literal needs no DNS lookup.
-func (l lookup) resolve(ctx context.Context, hostPort string) ([]netip.AddrPort, error) {
+func (l hostResolver) resolve(ctx context.Context, hostPort string) ([]netip.AddrPort, error) {
 	if a, err := netip.ParseAddrPort(hostPort); err == nil {
 		return []netip.AddrPort{unmap(a)}, nil
 	}

@@ -16,33 +16,33 @@ import (
 // nonce. A nonce is therefore never reused with a key, however many nodes send for however long. Random nonces under
 // one shared key could not guarantee that.
 const (
-	packetVersion  = 1
-	saltSize       = 16
-	counterSize    = 8
-	packetHead     = 1 + saltSize + counterSize
-	packetOverhead = packetHead + 16 // plus the GCM tag
+	packetVersion   = 1
+	saltSize        = 16
+	counterSize     = 8
+	packetHeaderLen = 1 + saltSize + counterSize
+	packetOverhead  = packetHeaderLen + 16 // plus the GCM tag
 )
 
 // maxCachedCiphers is the number of sender keys that are cached.
-const openers = 256
+const maxCachedCiphers = 256
 
-var errSealed = errors.New("packet failed authentication")
+var errPacketAuth = errors.New("packet failed authentication")
 
 // packetSealer encrypts outgoing UDP packets, and decrypts incoming ones with the current or the old secret.
-type packetSeal struct {
+type packetSealer struct {
 	keys *Keys
 
 	mu      sync.Mutex
 	salt    [saltSize]byte
 	counter uint64
 	own     cipher.AEAD
-	known   map[[saltSize]byte]cipher.AEAD // ciphers of authenticated senders, by salt
+	ciphers map[[saltSize]byte]cipher.AEAD // ciphers of authenticated senders, by salt
 }
 
-func newPacketSeal(keys *Keys) *packetSeal {
-	s := &packetSeal{keys: keys, known: map[[saltSize]byte]cipher.AEAD{}}
+func newPacketSealer(keys *Keys) *packetSealer {
+	s := &packetSealer{keys: keys, ciphers: map[[saltSize]byte]cipher.AEAD{}}
 	_, _ = rand.Read(s.salt[:])
-	s.own = packetCipher(keys.now, s.salt)
+	s.own = packetCipher(keys.current, s.salt)
 	return s
 }
 
@@ -63,7 +63,7 @@ func packetCipher(set *keySet, salt [saltSize]byte) cipher.AEAD {
 }
 
 // seal appends the sealed packet to dst.
-func (s *packetSeal) seal(dst, content []byte) []byte {
+func (s *packetSealer) seal(dst, content []byte) []byte {
 	s.mu.Lock()
 	s.counter++
 	n := s.counter
@@ -79,42 +79,42 @@ func (s *packetSeal) seal(dst, content []byte) []byte {
 
 // open authenticates and decrypts a packet into a new buffer. Replays are not detected here: memberlist messages and
 // announcements carry their own sequence numbers.
-func (s *packetSeal) open(packet []byte) ([]byte, error) {
+func (s *packetSealer) open(packet []byte) ([]byte, error) {
 	if len(packet) < packetOverhead || packet[0] != packetVersion {
-		return nil, errSealed
+		return nil, errPacketAuth
 	}
 	salt := [saltSize]byte(packet[1:])
 	var nonce [12]byte
-	copy(nonce[4:], packet[1+saltSize:packetHead])
+	copy(nonce[4:], packet[1+saltSize:packetHeaderLen])
 	s.mu.Lock()
-	aead := s.known[salt]
+	aead := s.ciphers[salt]
 	s.mu.Unlock()
 	if aead != nil {
-		content, err := aead.Open(nil, nonce[:], packet[packetHead:], packet[:1+saltSize])
+		content, err := aead.Open(nil, nonce[:], packet[packetHeaderLen:], packet[:1+saltSize])
 		if err != nil {
-			return nil, errSealed
+			return nil, errPacketAuth
 		}
 		return content, nil
 	}
 	for _, set := range s.keys.sets() {
 		aead := packetCipher(set, salt)
-		if content, err := aead.Open(nil, nonce[:], packet[packetHead:], packet[:1+saltSize]); err == nil {
-			s.remember(salt, aead)
+		if content, err := aead.Open(nil, nonce[:], packet[packetHeaderLen:], packet[:1+saltSize]); err == nil {
+			s.cacheCipher(salt, aead)
 			return content, nil
 		}
 	}
-	return nil, errSealed
+	return nil, errPacketAuth
 }
 
 // cacheCipher caches a sender's cipher, evicting an arbitrary one if the cache is full.
-func (s *packetSeal) remember(salt [saltSize]byte, aead cipher.AEAD) {
+func (s *packetSealer) cacheCipher(salt [saltSize]byte, aead cipher.AEAD) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.known) >= openers {
-		for other := range s.known {
-			delete(s.known, other)
+	if len(s.ciphers) >= maxCachedCiphers {
+		for other := range s.ciphers {
+			delete(s.ciphers, other)
 			break
 		}
 	}
-	s.known[salt] = aead
+	s.ciphers[salt] = aead
 }

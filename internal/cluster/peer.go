@@ -8,15 +8,15 @@ import (
 
 // PeerClient is a frame connection to one node, for a program that has the cluster secret but is not a member.
 type Peer struct {
-	up       *caller
+	client   *frameClient
 	id       string
-	counters counters
+	counters portCounters
 	wg       sync.WaitGroup
 }
 
 // DialPeer connects to the node at addr. id must be a UUID; the node's handlers see it as the caller's ID.
 func DialPeer(ctx context.Context, addr string, keys *Keys, id string) (*Peer, error) {
-	return dialPeer(ctx, machine{}, addr, keys, id)
+	return dialPeer(ctx, systemNetwork{}, addr, keys, id)
 }
 
 func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id string) (*Peer, error) {
@@ -24,7 +24,7 @@ func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id 
 	if err != nil {
 		return nil, err
 	}
-	d := dialler{net: network, tls: tls, cluster: func() string { return "" }}
+	d := peerDialer{net: network, tls: tls, cluster: func() string { return "" }}
 	conn, err := d.dial(ctx, addr, kindFrames, "")
 	if err != nil {
 		return nil, fmt.Errorf("connect to node: %w", err)
@@ -34,9 +34,9 @@ func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id 
 
 func newPeer(conn *peerConn) *Peer {
 	p := &Peer{id: conn.id}
-	p.up = newCaller(conn, &p.counters)
-	p.wg.Go(p.up.write)
-	p.wg.Go(p.up.read)
+	p.client = newFrameClient(conn, &p.counters)
+	p.wg.Go(p.client.writeLoop)
+	p.wg.Go(p.client.readLoop)
 	return p
 }
 
@@ -48,12 +48,12 @@ func (p *Peer) Call(ctx context.Context, kind FrameKind, payload []byte) ([]byte
 	if len(payload) > LongestFrame {
 		return nil, ErrTooLong
 	}
-	return p.up.call(ctx, kind, payload)
+	return p.client.call(ctx, kind, payload)
 }
 
 // Close closes the connection. Pending calls return ErrConnectionLost.
 func (p *Peer) Close() error {
-	p.up.fail(ErrLost)
+	p.client.fail(ErrLost)
 	p.wg.Wait()
 	return nil
 }

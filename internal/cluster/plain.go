@@ -16,12 +16,12 @@ import (
 // MaxPlainPayload is the maximum payload of a plain request or reply, in bytes.
 const LongestPlain = 4096
 
-var errPlain = errors.New("plain message exceeds the maximum size")
+var errPlainTooLong = errors.New("plain message exceeds the maximum size")
 
 // HandlePlain registers the handler for plain requests. It must be called before Run. If h returns nil, the connection
 // is closed without a reply. h must return quickly, because plain requests share the 256 slots and the 5-second timeout
 // of handshakes.
-func (c *Cluster) HandlePlain(h func(payload []byte) (answer []byte)) { c.plain = h }
+func (c *Cluster) HandlePlain(h func(payload []byte) (reply []byte)) { c.plain = h }
 
 // servePlain reads one plain request and writes the reply. The caller closes the connection.
 func (c *Cluster) servePlain(conn io.ReadWriter) {
@@ -30,30 +30,30 @@ func (c *Cluster) servePlain(conn io.ReadWriter) {
 		c.counters.plainRefused.Add(1)
 		return
 	}
-	answer := c.plain(payload)
-	if answer == nil || len(answer) > LongestPlain {
+	reply := c.plain(payload)
+	if reply == nil || len(reply) > LongestPlain {
 		c.counters.plainRefused.Add(1)
 		return
 	}
 	c.counters.plain.Add(1)
-	_, _ = conn.Write(appendPlain(nil, answer)) // on failure the client retries
+	_, _ = conn.Write(appendPlain(nil, reply)) // on failure the client retries
 }
 
 // SendPlain sends one plain request on a new connection and returns the reply. It times out after 5 seconds, or earlier
 // if ctx is done.
 func SendPlain(ctx context.Context, addr string, payload []byte) ([]byte, error) {
-	answer, err := sendPlain(ctx, machine{}, addr, payload)
+	reply, err := sendPlain(ctx, systemNetwork{}, addr, payload)
 	if err != nil {
 		return nil, fmt.Errorf("send to %s: %w", addr, err)
 	}
-	return answer, nil
+	return reply, nil
 }
 
 func sendPlain(ctx context.Context, network Network, addr string, payload []byte) ([]byte, error) {
 	if len(payload) > LongestPlain {
-		return nil, errPlain
+		return nil, errPlainTooLong
 	}
-	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	conn, err := network.Dial(ctx, addr)
 	if err != nil {
@@ -62,14 +62,14 @@ func sendPlain(ctx context.Context, network Network, addr string, payload []byte
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	if _, err := conn.Write(appendPlain([]byte{firstPlain}, payload)); err != nil {
+	if _, err := conn.Write(appendPlain([]byte{firstBytePlain}, payload)); err != nil {
 		return nil, err
 	}
-	answer, err := readPlain(conn)
+	reply, err := readPlain(conn)
 	if err != nil && ctx.Err() != nil {
 		err = ctx.Err()
 	}
-	return answer, err
+	return reply, err
 }
 
 func appendPlain(dst, payload []byte) []byte {
@@ -84,7 +84,7 @@ func readPlain(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint16(head[:])
 	if n > LongestPlain {
-		return nil, errPlain
+		return nil, errPlainTooLong
 	}
 	b := make([]byte, n)
 	_, err := io.ReadFull(r, b)

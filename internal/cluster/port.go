@@ -9,77 +9,77 @@ import (
 )
 
 // maxPendingHandshakes limits the number of concurrent incoming handshakes.
-const mostPending = 256
+const maxPendingHandshakes = 256
 
 // The first byte of a connection selects its protocol.
 const (
-	firstTLS   = 0x16 // a TLS handshake record, RFC 8446, 5.1
-	firstPlain = 'T'
+	firstByteTLS   = 0x16 // a TLS handshake record, RFC 8446, 5.1
+	firstBytePlain = 'T'
 )
 
 // acceptLoop accepts connections until the listener is closed. Each handshake runs in its own goroutine, so a slow
 // client cannot block the others.
-func (c *Cluster) acceptAll() {
+func (c *Cluster) acceptLoop() {
 	for {
 		raw, err := c.tcp.Accept()
 		if err != nil {
-			if errors.Is(err, net.ErrClosed) || c.life.Err() != nil {
+			if errors.Is(err, net.ErrClosed) || c.ctx.Err() != nil {
 				return
 			}
 			c.log.Warn("failed to accept a connection on the cluster port", "err", err)
-			if !c.pause(100 * time.Millisecond) { // probably out of file descriptors; wait for some to be closed
+			if !c.sleep(100 * time.Millisecond) { // probably out of file descriptors; wait for some to be closed
 				return
 			}
 			continue
 		}
-		held := c.conns.add(raw, nil)
-		if held == nil {
+		tracked := c.conns.add(raw, nil)
+		if tracked == nil {
 			return
 		}
-		if !c.spawn(func() { c.welcome(held.(*heldConn)) }) {
-			held.Close()
+		if !c.spawn(func() { c.handleConn(tracked.(*trackedConn)) }) {
+			tracked.Close()
 		}
 	}
 }
 
 // handleConn performs the handshake on a new connection and passes it to the handler for its kind.
-func (c *Cluster) welcome(raw *heldConn) {
-	place, evicted := c.waiting.enter(raw)
+func (c *Cluster) handleConn(raw *trackedConn) {
+	place, evicted := c.handshakes.add(raw)
 	if evicted {
 		c.counters.evicted.Add(1)
 	}
-	_ = raw.SetDeadline(time.Now().Add(handshakeTime))
-	p, take := c.greetBack(raw)
-	c.waiting.leave(place)
-	if take == nil {
+	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout))
+	p, handler := c.serverHandshake(raw)
+	c.handshakes.remove(place)
+	if handler == nil {
 		raw.Close()
 		return
 	}
 	_ = raw.SetDeadline(time.Time{})
-	take(p)
+	handler(p)
 }
 
-func (c *Cluster) greetBack(raw *heldConn) (*peerConn, func(*peerConn)) {
+func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn)) {
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(raw, first); err != nil {
 		c.counters.silent.Add(1)
 		return nil, nil
 	}
 	switch first[0] {
-	case firstPlain:
+	case firstBytePlain:
 		c.servePlain(raw)
 		return nil, nil
-	case firstTLS:
+	case firstByteTLS:
 		raw.first = first
 	default:
 		c.counters.unknownBytes.Add(1)
 		return nil, nil
 	}
-	conn := tls.Server(raw, c.dialler.tls)
+	conn := tls.Server(raw, c.dialer.tls)
 	if err := conn.Handshake(); err != nil {
 		c.counters.handshakes.Add(1)
-		if !isBroken(err) {
-			c.strangers.note(raw.RemoteAddr(), err)
+		if !isConnectionError(err) {
+			c.unauthenticatedLog.record(raw.RemoteAddr(), err)
 		}
 		return nil, nil
 	}
@@ -88,13 +88,13 @@ func (c *Cluster) greetBack(raw *heldConn) (*peerConn, func(*peerConn)) {
 		c.counters.handshakes.Add(1)
 		return nil, nil
 	}
-	p := &peerConn{Conn: conn, id: nodeOf(conn.ConnectionState().PeerCertificates[0]), boot: h.boot}
-	return p, c.answerHello(p, h)
+	p := &peerConn{Conn: conn, id: certNodeID(conn.ConnectionState().PeerCertificates[0]), incarnation: h.incarnation}
+	return p, c.replyToHello(p, h)
 }
 
 // isConnectionError reports whether a handshake failed because the connection broke or timed out, as happens with a
 // paused node, and not because the peer has a different secret.
-func isBroken(err error) bool {
+func isConnectionError(err error) bool {
 	if t, ok := errors.AsType[net.Error](err); ok && t.Timeout() {
 		return true
 	}
@@ -103,36 +103,36 @@ func isBroken(err error) bool {
 }
 
 // replyToHello accepts or rejects a hello. It returns the handler for the connection, or nil if it was rejected.
-func (c *Cluster) answerHello(p *peerConn, h hello) func(*peerConn) {
-	take := c.taker(h.kind)
-	answer := []byte{helloWelcome}
+func (c *Cluster) replyToHello(p *peerConn, h helloMessage) func(*peerConn) {
+	handler := c.connHandler(h.kind)
+	reply := []byte{helloAccepted}
 	switch ours := c.clusterID(); {
-	case areForeign(ours, h.cluster):
+	case differentClusters(ours, h.cluster):
 		c.counters.foreign.Add(1)
-		c.foreigners.note(p.RemoteAddr(), &ForeignError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
-		answer = append([]byte{helloForeign, byte(len(ours))}, ours...)
-		take = nil
-	case take == nil:
-		answer[0] = helloNobody
+		c.foreignClusterLog.record(p.RemoteAddr(), &ForeignError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
+		reply = append([]byte{helloForeign, byte(len(ours))}, ours...)
+		handler = nil
+	case handler == nil:
+		reply[0] = helloUnknownKind
 	}
-	if _, err := p.Write(answer); err != nil {
+	if _, err := p.Write(reply); err != nil {
 		return nil
 	}
-	return take
+	return handler
 }
 
 // connHandler returns the handler for a connection kind, or nil.
-func (c *Cluster) taker(kind byte) func(*peerConn) {
+func (c *Cluster) connHandler(kind byte) func(*peerConn) {
 	switch kind {
 	case kindMemberlist:
-		return c.transport.take
+		return c.transport.enqueue
 	case kindFrames:
 		return c.serveFrames
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s := c.streams[kind]; s != nil && c.admitted.Load() {
-		return s.take
+		return s.enqueue
 	}
 	return nil
 }
@@ -144,18 +144,18 @@ func (c *Cluster) readPackets() {
 	for {
 		n, from, err := c.udp.ReadFrom(buf)
 		if err != nil {
-			if errors.Is(err, net.ErrClosed) || c.life.Err() != nil {
+			if errors.Is(err, net.ErrClosed) || c.ctx.Err() != nil {
 				return
 			}
-			if !c.pause(10 * time.Millisecond) { // for example, an ICMP error caused by an earlier send
+			if !c.sleep(10 * time.Millisecond) { // for example, an ICMP error caused by an earlier send
 				return
 			}
 			continue
 		}
-		content, err := c.seal.open(buf[:n])
+		content, err := c.sealer.open(buf[:n])
 		if err != nil {
 			c.counters.packetsRefused.Add(1)
-			c.strangers.note(from, ErrSecret)
+			c.unauthenticatedLog.record(from, ErrSecret)
 			continue
 		}
 		if !c.transport.deliver(content, from) {
@@ -165,13 +165,13 @@ func (c *Cluster) readPackets() {
 }
 
 // sleep waits for d. It returns false if the node shuts down first.
-func (c *Cluster) pause(d time.Duration) bool {
+func (c *Cluster) sleep(d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
 		return true
-	case <-c.life.Done():
+	case <-c.ctx.Done():
 		return false
 	}
 }

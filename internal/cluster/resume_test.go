@@ -14,10 +14,10 @@ import (
 )
 
 // upgrade simulates an in-place upgrade: it stops the node and, after gap, resumes the same incarnation.
-func (n *testNode) upgrade(gap time.Duration) *testNode { return n.next(gap).run() }
+func (n *testNode) upgrade(gap time.Duration) *testNode { return n.prepareUpgrade(gap).run() }
 
 // prepareUpgrade stops the node and returns its successor, which is not yet running.
-func (n *testNode) next(gap time.Duration) *testNode {
+func (n *testNode) prepareUpgrade(gap time.Duration) *testNode {
 	n.w.t.Helper()
 	var peers []string
 	for _, m := range n.Members() {
@@ -29,19 +29,19 @@ func (n *testNode) next(gap time.Duration) *testNode {
 	n.stop()
 	n.w.net.Kill(n.name) // frees the address
 	time.Sleep(gap)
-	next := n.w.node(int(n.id.ID[35]-'0'), as(n.id))
+	next := n.w.node(int(n.id.ID[35]-'0'), withIdentity(n.id))
 	next.Resume(peers)
 	return next
 }
 
 // Peers do not notice a short upgrade. After a long one, they see the same incarnation return.
-func TestAnotherProgramOfTheSameBoot(t *testing.T) {
+func TestUpgradeKeepsIncarnation(t *testing.T) {
 	for name, tt := range map[string]struct {
 		gap     time.Duration
 		noticed bool
 	}{"short": {300 * time.Millisecond, false}, "long": {8 * time.Second, true}} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			inBubble(t, func(w *testCluster) {
 				all := w.start(3)
 				w.wantAlive(10*time.Second, "n1 n2 n3", all...)
 				one, two := all[0], all[1]
@@ -51,7 +51,7 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 				go func() {
 					defer close(watched)
 					for {
-						if !strings.Contains(living(one), "n2") {
+						if !strings.Contains(aliveNames(one), "n2") {
 							lost++
 						}
 						select {
@@ -66,7 +66,7 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 					time.Sleep(2 * time.Second)
 					two = two.upgrade(tt.gap)
 					w.eventually(2*time.Second, "all know each other again", func() bool {
-						return living(two) == "n1 n2 n3" && living(one) == "n1 n2 n3"
+						return aliveNames(two) == "n1 n2 n3" && aliveNames(one) == "n1 n2 n3"
 					})
 					w.wantCall(one, two)
 					w.wantCall(two, one)
@@ -99,15 +99,15 @@ func TestAnotherProgramOfTheSameBoot(t *testing.T) {
 }
 
 // After an upgrade the node is ready when the first peer replies, even if others are unreachable.
-func TestResumeWaitsForOneOnly(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestResumeWaitsForFirstPeerOnly(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		all := w.start(3)
 		w.wantAlive(10*time.Second, "n1 n2 n3", all...)
 		w.net.Isolate("n3") // connections to n3 hang
-		began := time.Now()
+		start := time.Now()
 		next := all[1].upgrade(0)
-		w.eventually(time.Second, "a peer is found", func() bool { return living(next) != "n2" })
-		if took := time.Since(began); took > 500*time.Millisecond {
+		w.eventually(time.Second, "a peer is found", func() bool { return aliveNames(next) != "n2" })
+		if took := time.Since(start); took > 500*time.Millisecond {
 			t.Errorf("finding the reachable peer took %v", took)
 		}
 		w.net.Heal()
@@ -115,13 +115,13 @@ func TestResumeWaitsForOneOnly(t *testing.T) {
 }
 
 // After an upgrade the node joins its known peers without DNS lookups.
-func TestResumeAsksNoNames(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestResumeSkipsDNS(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		all := w.start(3)
 		w.wantAlive(10*time.Second, "n1 n2 n3", all...)
-		next := all[1].next(0)
+		next := all[1].prepareUpgrade(0)
 		next.cfg.Join = []string{"n1.example:7400"}
-		next.ask = func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		next.resolver = func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -130,7 +130,7 @@ func TestResumeAsksNoNames(t *testing.T) {
 	})
 }
 
-func TestInherit(t *testing.T) {
+func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 	addr := testenv.Addr(t)
 	tcp, err := net.Listen("tcp", addr)
 	if err != nil {

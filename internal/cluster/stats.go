@@ -30,7 +30,7 @@ type Stats struct {
 	GossipNews       uint64 `json:"gossip_news"`       // received announcements that were new to this node
 }
 
-type counters struct {
+type portCounters struct {
 	packetsRefused, packetsDropped   atomic.Uint64
 	handshakes, silent, evicted      atomic.Uint64
 	unknownBytes, foreign            atomic.Uint64
@@ -45,7 +45,7 @@ func (c *Cluster) Stats() Stats {
 	n := &c.counters
 	return Stats{
 		PacketsRefused: n.packetsRefused.Load(), PacketsDropped: n.packetsDropped.Load(),
-		Pending: c.waiting.len(), HandshakesFailed: n.handshakes.Load(), Silent: n.silent.Load(), Evicted: n.evicted.Load(),
+		Pending: c.handshakes.len(), HandshakesFailed: n.handshakes.Load(), Silent: n.silent.Load(), Evicted: n.evicted.Load(),
 		UnknownBytes: n.unknownBytes.Load(), Foreign: n.foreign.Load(),
 		Plain: n.plain.Load(), PlainRefused: n.plainRefused.Load(),
 		FramesOut: n.framesOut.Load(), WritesOut: n.writesOut.Load(), FramesIn: n.framesIn.Load(),
@@ -55,18 +55,18 @@ func (c *Cluster) Stats() Stats {
 }
 
 // rateLimitedLog aggregates an event that may occur thousands of times per second into an occasional warning.
-type complaint struct {
-	mu    sync.Mutex
-	count int
-	from  net.Addr
-	err   error
-	told  time.Time
+type rateLimitedLog struct {
+	mu         sync.Mutex
+	count      int
+	from       net.Addr
+	err        error
+	lastLogged time.Time
 }
 
 // rateLimitedLogInterval is the minimum time between two warnings of one rateLimitedLog.
-const complainEvery = 30 * time.Second
+const rateLimitedLogInterval = 30 * time.Second
 
-func (o *complaint) note(from net.Addr, err error) {
+func (o *rateLimitedLog) record(from net.Addr, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.count++
@@ -74,12 +74,12 @@ func (o *complaint) note(from net.Addr, err error) {
 }
 
 // flush logs the events recorded since the last warning, unless that warning was too recent.
-func (o *complaint) tell(log *slog.Logger, msg string) {
+func (o *rateLimitedLog) flush(log *slog.Logger, msg string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.count == 0 || !o.told.IsZero() && time.Since(o.told) < complainEvery {
+	if o.count == 0 || !o.lastLogged.IsZero() && time.Since(o.lastLogged) < rateLimitedLogInterval {
 		return
 	}
 	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)
-	o.count, o.told = 0, time.Now()
+	o.count, o.lastLogged = 0, time.Now()
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // streamBacklog is the length of the accept queue. Further streams are closed.
-const mostUnaccepted = 64
+const streamBacklog = 64
 
 // StreamLayer listens for and dials connections of one kind. Nodes are addressed by ID, and each dial looks up the
 // current address in the member list, so no address is ever stored.
@@ -28,7 +28,7 @@ func (c *Cluster) Streams(kind byte) *Streams {
 	if kind == kindMemberlist || kind == kindFrames {
 		panic(fmt.Sprintf("cluster: stream kind %q is reserved", kind))
 	}
-	s := &Streams{c: c, kind: kind, queue: make(chan net.Conn, mostUnaccepted), done: make(chan struct{})}
+	s := &Streams{c: c, kind: kind, queue: make(chan net.Conn, streamBacklog), done: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.streams[kind] = s
@@ -36,7 +36,7 @@ func (c *Cluster) Streams(kind byte) *Streams {
 }
 
 // enqueue queues an incoming connection for Accept.
-func (s *Streams) take(p *peerConn) {
+func (s *Streams) enqueue(p *peerConn) {
 	select {
 	case <-s.done:
 	default:
@@ -55,7 +55,7 @@ func (s *Streams) Accept() (net.Conn, error) {
 	case conn := <-s.queue:
 		return conn, nil
 	case <-s.done:
-	case <-s.c.life.Done():
+	case <-s.c.ctx.Done():
 	}
 	return nil, net.ErrClosed
 }
@@ -90,9 +90,9 @@ func (s *Streams) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	if !ok || !s.c.admitted.Load() {
 		return nil, fmt.Errorf("dial node %s: %w", id, ErrNoMember)
 	}
-	ctx, cancel := context.WithTimeout(s.c.life, timeout)
+	ctx, cancel := context.WithTimeout(s.c.ctx, timeout)
 	defer cancel()
-	conn, err := s.c.dialler.dial(ctx, addr, s.kind, id)
+	conn, err := s.c.dialer.dial(ctx, addr, s.kind, id)
 	if err != nil {
 		return nil, fmt.Errorf("dial node %s: %w", id, err)
 	}

@@ -30,7 +30,7 @@ func NewClock(rate float64, offset time.Duration) *Clock {
 func (c *Clock) Now() clock.Reading {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	boot, awake := c.count(time.Now())
+	boot, awake := c.readAt(time.Now())
 	return clock.Reading{Boot: boot, Mono: awake, Raw: awake}
 }
 
@@ -51,14 +51,14 @@ func (c *Clock) change(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	c.boot, c.awake = c.count(now)
+	c.boot, c.awake = c.readAt(now)
 	c.last = now
 	f()
 }
 
 // readAt returns the clock values at now. It measures from the last change of settings: accumulating between readings
 // would round to zero for a slow clock that is read every nanosecond. The caller holds c.mu.
-func (c *Clock) count(now time.Time) (boot, awake time.Duration) {
+func (c *Clock) readAt(now time.Time) (boot, awake time.Duration) {
 	passed := time.Duration(float64(now.Sub(c.last)) * c.rate)
 	switch {
 	case c.paused:

@@ -27,15 +27,15 @@ import (
 // Net is a simulated network. Its methods are safe for concurrent use within the bubble.
 type Net struct {
 	mu      sync.Mutex
-	hosts   map[string]*Host   // by name; a killed host stays until its name is reused
-	cut     map[direction]bool // blocked directions, by host name
-	conns   map[*conn]struct{} // all open connection ends
-	rng     *rand.Rand         // for loss and jitter; seeded, so runs are reproducible
-	loss    float64            // probability that a datagram is dropped
-	delay   time.Duration      // latency of all traffic
-	jitter  time.Duration      // maximum additional latency
-	changed chan struct{}      // closed when partitions heal or a host is added
-	port    uint16             // last ephemeral port assigned
+	hosts   map[string]*Host      // by name; a killed host stays until its name is reused
+	cut     map[direction]bool    // blocked directions, by host name
+	conns   map[*tcpConn]struct{} // all open connection ends
+	rng     *rand.Rand            // for loss and jitter; seeded, so runs are reproducible
+	loss    float64               // probability that a datagram is dropped
+	delay   time.Duration         // latency of all traffic
+	jitter  time.Duration         // maximum additional latency
+	changed chan struct{}         // closed when partitions heal or a host is added
+	port    uint16                // last ephemeral port assigned
 }
 
 type direction struct{ from, to string }
@@ -48,7 +48,7 @@ type Host struct {
 
 	// Guarded by net.mu.
 	down    bool
-	tcp     map[uint16]*listener
+	tcp     map[uint16]*tcpListener
 	packets map[uint16]*packetConn
 }
 
@@ -64,7 +64,7 @@ func New(t testing.TB) *Net {
 	n := &Net{
 		hosts:   map[string]*Host{},
 		cut:     map[direction]bool{},
-		conns:   map[*conn]struct{}{},
+		conns:   map[*tcpConn]struct{}{},
 		rng:     rand.New(rand.NewPCG(1, 2)),
 		changed: make(chan struct{}),
 		port:    40000,
@@ -76,7 +76,7 @@ func New(t testing.TB) *Net {
 // Host adds a machine with the given name and IP address. A reused name refers to the new machine and keeps its
 // partitions. Host panics if a host with that name or address is still up.
 func (n *Net) Host(name, ip string) *Host {
-	h := &Host{net: n, name: name, ip: netip.MustParseAddr(ip), tcp: map[uint16]*listener{}, packets: map[uint16]*packetConn{}}
+	h := &Host{net: n, name: name, ip: netip.MustParseAddr(ip), tcp: map[uint16]*tcpListener{}, packets: map[uint16]*packetConn{}}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, other := range n.hosts {
@@ -144,7 +144,7 @@ func (n *Net) Heal() {
 	clear(n.cut)
 	close(n.changed)
 	n.changed = make(chan struct{})
-	conns := n.ends()
+	conns := n.openConns()
 	n.mu.Unlock()
 	for _, c := range conns {
 		c.out.deliver()
@@ -163,14 +163,14 @@ func (n *Net) Kill(name string) {
 		return
 	}
 	h.down = true
-	var mine []*conn
+	var mine []*tcpConn
 	for c := range n.conns {
 		if c.host == h {
 			mine = append(mine, c)
 		}
 	}
 	listeners, packets := h.tcp, h.packets
-	h.tcp, h.packets = map[uint16]*listener{}, map[uint16]*packetConn{}
+	h.tcp, h.packets = map[uint16]*tcpListener{}, map[uint16]*packetConn{}
 	n.mu.Unlock()
 	for _, l := range listeners {
 		l.shut()
@@ -197,8 +197,8 @@ func (n *Net) close() {
 }
 
 // openConns returns all open connection ends. The caller holds n.mu.
-func (n *Net) ends() []*conn {
-	out := make([]*conn, 0, len(n.conns))
+func (n *Net) openConns() []*tcpConn {
+	out := make([]*tcpConn, 0, len(n.conns))
 	for c := range n.conns {
 		out = append(out, c)
 	}
@@ -206,14 +206,14 @@ func (n *Net) ends() []*conn {
 }
 
 // reachable reports whether traffic currently passes from one host to the other.
-func (n *Net) open(from, to string) bool {
+func (n *Net) reachable(from, to string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return !n.cut[direction{from, to}]
 }
 
 // latency returns the delay, including jitter, for data sent now.
-func (n *Net) transit() time.Duration {
+func (n *Net) latency() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	d := n.delay
@@ -224,7 +224,7 @@ func (n *Net) transit() time.Duration {
 }
 
 // hostAt returns the running host with the given address, or nil. The caller holds n.mu.
-func (n *Net) at(ip netip.Addr) *Host {
+func (n *Net) hostAt(ip netip.Addr) *Host {
 	for _, h := range n.hosts {
 		if h.ip == ip && !h.down {
 			return h
@@ -264,10 +264,10 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.waitForWay(ctx, to.Addr()); err != nil {
+	if err := h.waitForRoute(ctx, to.Addr()); err != nil {
 		return nil, err
 	}
-	if d := h.net.transit(); d > 0 {
+	if d := h.net.latency(); d > 0 {
 		t := time.NewTimer(2 * d)
 		defer t.Stop()
 		select {
@@ -280,20 +280,20 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // waitForRoute blocks until traffic passes to and from ip. It fails if this host is down or ctx is done.
-func (h *Host) waitForWay(ctx context.Context, ip netip.Addr) error {
+func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 	for {
 		h.net.mu.Lock()
-		peer, changed := h.net.at(ip), h.net.changed
+		peer, changed := h.net.hostAt(ip), h.net.changed
 		down := h.down
 		name := h.net.nameOf(ip)
-		way := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}]
+		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}]
 		h.net.mu.Unlock()
 		switch {
 		case down:
 			return errDown
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case way && (peer != nil || name != ""):
+		case routable && (peer != nil || name != ""):
 			return nil
 		}
 		select {
@@ -306,7 +306,7 @@ func (h *Host) waitForWay(ctx context.Context, ip netip.Addr) error {
 
 // nameOf returns the name of the host that has or had the address ip, or "". The caller holds n.mu.
 func (n *Net) nameOf(ip netip.Addr) string {
-	if h := n.at(ip); h != nil {
+	if h := n.hostAt(ip); h != nil {
 		return h.name
 	}
 	for _, h := range n.hosts {
@@ -324,7 +324,7 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 		n.mu.Unlock()
 		return nil, errDown
 	}
-	peer := n.at(to.Addr())
+	peer := n.hostAt(to.Addr())
 	if peer == nil || peer.tcp[to.Port()] == nil {
 		n.mu.Unlock()
 		return nil, errRefused // the kernel of a killed host still refuses connections
@@ -345,11 +345,11 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 func (h *Host) Listen(addr string) (net.Listener, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
-	free, err := h.free(addr, func(p uint16) bool { return h.tcp[p] != nil })
+	free, err := h.bindAddr(addr, func(p uint16) bool { return h.tcp[p] != nil })
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Err: err}
 	}
-	l := &listener{host: h, addr: free}
+	l := &tcpListener{host: h, addr: free}
 	l.cond.L = &l.mu
 	h.tcp[free.Port()] = l
 	return l, nil
@@ -359,7 +359,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 func (h *Host) ListenPacket(addr string) (net.PacketConn, error) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
-	free, err := h.free(addr, func(p uint16) bool { return h.packets[p] != nil })
+	free, err := h.bindAddr(addr, func(p uint16) bool { return h.packets[p] != nil })
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "udp", Err: err}
 	}
@@ -370,7 +370,7 @@ func (h *Host) ListenPacket(addr string) (net.PacketConn, error) {
 }
 
 // bindAddr parses addr and checks that this host can bind it. The caller holds h.net.mu.
-func (h *Host) free(addr string, taken func(uint16) bool) (free netip.AddrPort, err error) {
+func (h *Host) bindAddr(addr string, taken func(uint16) bool) (free netip.AddrPort, err error) {
 	if h.down {
 		return free, errDown
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // connectedPair creates two hosts and a connection from a to b.
-func pair(t *testing.T) (n *Net, a, b net.Conn) {
+func connectedPair(t *testing.T) (n *Net, a, b net.Conn) {
 	t.Helper()
 	n = New(t)
 	ha, hb := n.Host("a", "10.0.0.1"), n.Host("b", "10.0.0.2")
@@ -58,14 +58,14 @@ func wantSilence(t *testing.T, c net.Conn) {
 	}
 }
 
-func bubble(t *testing.T, f func(t *testing.T)) {
+func inBubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
 	synctest.Test(t, f)
 }
 
 func TestConnection(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		_, a, b := pair(t)
+	inBubble(t, func(t *testing.T) {
+		_, a, b := connectedPair(t)
 		write(t, a, "hello")
 		wantRead(t, b, "hello")
 		write(t, b, "you")
@@ -88,9 +88,9 @@ func TestConnection(t *testing.T) {
 	})
 }
 
-func TestCutHoldsBytesBack(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+func TestPartitionDelaysData(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		n.Cut("a", "b")
 		write(t, a, "one")
 		write(t, a, "two")
@@ -100,9 +100,9 @@ func TestCutHoldsBytesBack(t *testing.T) {
 	})
 }
 
-func TestCutHoldsTheEndBack(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+func TestPartitionDelaysEOF(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		n.Isolate("a")
 		write(t, a, "one")
 		a.Close()
@@ -116,8 +116,8 @@ func TestCutHoldsTheEndBack(t *testing.T) {
 }
 
 func TestCutOneWay(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		n.CutOneWay("a", "b")
 		write(t, a, "held")
 		wantSilence(t, b)
@@ -134,9 +134,9 @@ func TestCutOneWay(t *testing.T) {
 	})
 }
 
-func TestDialWaitsForTheCable(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, _, _ := pair(t)
+func TestDialBlocksUntilPartitionHeals(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, _, _ := connectedPair(t)
 		n.Cut("a", "b")
 		time.AfterFunc(3*time.Second, n.Heal)
 		start := time.Now()
@@ -148,8 +148,8 @@ func TestDialWaitsForTheCable(t *testing.T) {
 }
 
 func TestDialRefused(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, _, _ := pair(t)
+	inBubble(t, func(t *testing.T) {
+		n, _, _ := connectedPair(t)
 		if _, err := n.hosts["a"].Dial(t.Context(), "10.0.0.2:1"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("Dial of a closed port: %v, want refused", err)
 		}
@@ -165,9 +165,9 @@ func TestDialRefused(t *testing.T) {
 	})
 }
 
-func TestKill(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+func TestKillResetsConnections(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		read := make(chan error, 2)
 		for _, c := range []net.Conn{a, b} {
 			go func() {
@@ -193,8 +193,8 @@ func TestKill(t *testing.T) {
 }
 
 func TestPowerLossIsSilent(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		n.Isolate("b")
 		n.Kill("b")
 		wantSilence(t, a)
@@ -208,14 +208,14 @@ func TestPowerLossIsSilent(t *testing.T) {
 	})
 }
 
-func TestSlowReaderStopsTheWriter(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		_, a, b := pair(t)
-		data := bytes.Repeat([]byte("0123456789"), window/5)
+func TestSlowReaderBlocksWriter(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, a, b := connectedPair(t)
+		data := bytes.Repeat([]byte("0123456789"), windowSize/5)
 		_ = a.SetWriteDeadline(time.Now().Add(time.Second))
 		n, err := a.Write(data)
-		if !errors.Is(err, os.ErrDeadlineExceeded) || n != window {
-			t.Fatalf("Write = %d, %v; want %d and a timeout", n, err, window)
+		if !errors.Is(err, os.ErrDeadlineExceeded) || n != windowSize {
+			t.Fatalf("Write = %d, %v; want %d and a timeout", n, err, windowSize)
 		}
 		_ = a.SetWriteDeadline(time.Time{})
 		done := make(chan error, 1)
@@ -231,8 +231,8 @@ func TestSlowReaderStopsTheWriter(t *testing.T) {
 }
 
 func TestDelayKeepsOrder(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n, a, b := pair(t)
+	inBubble(t, func(t *testing.T) {
+		n, a, b := connectedPair(t)
 		n.Delay(20*time.Millisecond, 30*time.Millisecond)
 		start := time.Now()
 		var want []byte
@@ -266,12 +266,12 @@ func sendPackets(t *testing.T, n *Net, count int) (arrived []int) {
 	b := make([]byte, 10)
 	for {
 		_ = to.SetReadDeadline(time.Now().Add(time.Second))
-		k, who, err := to.ReadFrom(b)
+		k, sender, err := to.ReadFrom(b)
 		if err != nil {
 			return arrived
 		}
-		if k != 1 || who.String() != from.LocalAddr().String() {
-			t.Fatalf("ReadFrom = %d bytes from %s, want 1 from %s", k, who, from.LocalAddr())
+		if k != 1 || sender.String() != from.LocalAddr().String() {
+			t.Fatalf("ReadFrom = %d bytes from %s, want 1 from %s", k, sender, from.LocalAddr())
 		}
 		arrived = append(arrived, int(b[0]))
 	}
@@ -292,7 +292,7 @@ func TestPackets(t *testing.T) {
 		"jitter changes order":         {func(n *Net) { n.Delay(0, 50*time.Millisecond) }, 100, 100, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
 				n := New(t)
 				tt.set(n)
 				got := sendPackets(t, n, 100)
@@ -307,8 +307,8 @@ func TestPackets(t *testing.T) {
 	}
 }
 
-func TestPortsAreTaken(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+func TestListenFailsWhenPortIsInUse(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		h := New(t).Host("a", "10.0.0.1")
 		l, err := h.Listen("10.0.0.1:7400")
 		if err != nil {
@@ -331,7 +331,7 @@ func TestPortsAreTaken(t *testing.T) {
 }
 
 func TestClock(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		c := NewClock(1.5, time.Hour)
 		time.Sleep(10 * time.Second)
 		if r := c.Now(); r.Boot != time.Hour+15*time.Second || r.Raw != r.Boot || r.Mono != r.Boot {

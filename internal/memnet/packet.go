@@ -12,16 +12,16 @@ import (
 type packetConn struct {
 	host  *Host
 	addr  netip.AddrPort // the IP is unspecified for a wildcard socket
-	inbox inbox
+	inbox receiveQueue
 }
 
 // receiveQueue holds the unread datagrams of a socket. When it is full, new datagrams are dropped.
-type inbox struct {
-	mu     sync.Mutex
-	cond   sync.Cond
-	queue  []packet
-	closed bool
-	readBy deadline
+type receiveQueue struct {
+	mu           sync.Mutex
+	cond         sync.Cond
+	queue        []packet
+	closed       bool
+	readDeadline condDeadline
 }
 
 type packet struct {
@@ -29,7 +29,7 @@ type packet struct {
 	from netip.AddrPort
 }
 
-const inboxSize = 1024
+const receiveQueueLen = 1024
 
 func (p *packetConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	in := &p.inbox
@@ -39,7 +39,7 @@ func (p *packetConn) ReadFrom(b []byte) (int, net.Addr, error) {
 		switch {
 		case in.closed:
 			return 0, nil, &net.OpError{Op: "read", Net: "udp", Err: net.ErrClosed}
-		case in.readBy.passed():
+		case in.readDeadline.passed():
 			return 0, nil, &net.OpError{Op: "read", Net: "udp", Err: os.ErrDeadlineExceeded}
 		case len(in.queue) > 0:
 			g := in.queue[0]
@@ -63,23 +63,23 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 		return 0, &net.OpError{Op: "write", Net: "udp", Err: net.ErrClosed}
 	}
 	n := p.host.net
-	wait := n.transit()
+	wait := n.latency()
 	n.mu.Lock()
-	peer := n.at(addr.Addr())
+	peer := n.hostAt(addr.Addr())
 	lost := peer == nil || n.cut[direction{p.host.name, peer.name}] || n.loss > 0 && n.rng.Float64() < n.loss
-	var there *packetConn
+	var dest *packetConn
 	if !lost {
-		there = peer.packets[addr.Port()]
+		dest = peer.packets[addr.Port()]
 	}
 	n.mu.Unlock()
-	if there == nil {
+	if dest == nil {
 		return len(b), nil
 	}
 	g := packet{data: append([]byte(nil), b...), from: netip.AddrPortFrom(p.host.ip, p.addr.Port())}
 	if wait > 0 {
-		time.AfterFunc(wait, func() { there.push(g) })
+		time.AfterFunc(wait, func() { dest.push(g) })
 	} else {
-		there.push(g)
+		dest.push(g)
 	}
 	return len(b), nil
 }
@@ -87,7 +87,7 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 func (p *packetConn) push(g packet) {
 	p.inbox.mu.Lock()
 	defer p.inbox.mu.Unlock()
-	if p.inbox.closed || len(p.inbox.queue) >= inboxSize {
+	if p.inbox.closed || len(p.inbox.queue) >= receiveQueueLen {
 		return
 	}
 	p.inbox.queue = append(p.inbox.queue, g)
@@ -112,7 +112,7 @@ func (p *packetConn) shut() error {
 		return net.ErrClosed
 	}
 	p.inbox.closed = true
-	p.inbox.readBy.stop()
+	p.inbox.readDeadline.stop()
 	p.inbox.cond.Broadcast()
 	return nil
 }
@@ -122,7 +122,7 @@ func (p *packetConn) SetDeadline(t time.Time) error { return p.SetReadDeadline(t
 func (p *packetConn) SetReadDeadline(t time.Time) error {
 	p.inbox.mu.Lock()
 	defer p.inbox.mu.Unlock()
-	p.inbox.readBy.set(t, &p.inbox.cond)
+	p.inbox.readDeadline.set(t, &p.inbox.cond)
 	return nil
 }
 

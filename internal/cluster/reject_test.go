@@ -14,11 +14,11 @@ import (
 )
 
 func TestCopiedIdentityIsRefused(t *testing.T) {
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		nodes := w.start(3)
 		w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
 		ready := false
-		clone := w.node(4, as(identityBoot(3, 2)))
+		clone := w.node(4, withIdentity(identityAt(3, 2)))
 		err := clone.Run(context.Background(), func() { ready = true })
 		var found *CloneError
 		if !errors.As(err, &found) || found.Addr != "10.0.0.3:7400" || found.Boot != nodes[2].id.Boot() {
@@ -29,25 +29,25 @@ func TestCopiedIdentityIsRefused(t *testing.T) {
 		}
 		w.eventually(2*time.Second, "peers use the original n3 again", func() bool {
 			addr, _ := nodes[0].Address(nodes[2].id.ID)
-			return addr == "10.0.0.3:7400" && living(nodes[0]) == "n1 n2 n3"
+			return addr == "10.0.0.3:7400" && aliveNames(nodes[0]) == "n1 n2 n3"
 		})
 		w.wantCall(nodes[0], nodes[2])
 	})
 }
 
-func TestCopiedIdentitiesMeetLater(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestLaterDuplicateExitsAfterPartitionHeals(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		first := w.node(1).run()
-		old := w.node(3, as(identityBoot(9, 7))).run()
+		old := w.node(3, withIdentity(identityAt(9, 7))).run()
 		w.wantAlive(3*time.Second, "n1 n3", first, old)
-		clone := w.node(4, as(identityBoot(9, 8)))
+		clone := w.node(4, withIdentity(identityAt(9, 8)))
 		w.net.Isolate("n4")
 		clone.run()
 		time.Sleep(10 * time.Second)
 		w.wantAlive(0, "n4", clone)
 		w.net.Heal()
 		select {
-		case <-clone.ended:
+		case <-clone.exited:
 		case <-time.After(30 * time.Second):
 			t.Fatal("the copy still runs")
 		}
@@ -59,28 +59,28 @@ func TestCopiedIdentitiesMeetLater(t *testing.T) {
 }
 
 // A node starts from an old disk image, either alongside the original or in its place.
-func TestOldDataIsRefused(t *testing.T) {
+func TestStaleDataDirIsRejected(t *testing.T) {
 	for name, alive := range map[string]bool{"original is running": true, "original is dead": false} {
 		for about, counter := range map[string]uint32{"older": 4, "just as old": 7} {
 			t.Run(name+", "+about, func(t *testing.T) {
-				bubble(t, func(w *world) {
+				inBubble(t, func(w *testCluster) {
 					first := w.node(1).run()
 					w.node(2).run()
-					node := w.node(3, as(identityBoot(3, 7))).run()
+					node := w.node(3, withIdentity(identityAt(3, 7))).run()
 					w.wantAlive(3*time.Second, "n1 n2 n3", node)
-					time.Sleep(settling)
+					time.Sleep(establishedAfter)
 					if !alive {
 						node.kill()
-						failed := w.node(3, as(identityBoot(3, 8))).run() // a failed start, the usual reason to restore an image
+						failed := w.node(3, withIdentity(identityAt(3, 8))).run() // a failed start, the usual reason to restore an image
 						time.Sleep(5 * time.Second)
 						failed.kill()
 						time.Sleep(3 * time.Second)
 					}
-					old := identityBoot(3, counter)
+					old := identityAt(3, counter)
 					old.Random++
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					defer cancel()
-					err := w.node(4, as(old)).Run(ctx, func() { t.Error("the outdated node became ready") })
+					err := w.node(4, withIdentity(old)).Run(ctx, func() { t.Error("the outdated node became ready") })
 					past, clone := new(PastError), new(CloneError)
 					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.Known != 7) {
 						t.Errorf("Run with old data = %v", err)
@@ -89,7 +89,7 @@ func TestOldDataIsRefused(t *testing.T) {
 						t.Errorf("identity file = %q, want it to keep %q", old.text(), want)
 					}
 					if !alive {
-						node = w.node(3, as(identityBoot(3, 9))).run()
+						node = w.node(3, withIdentity(identityAt(3, 9))).run()
 					}
 					w.wantAlive(5*time.Second, "n1 n2 n3", node, first)
 					time.Sleep(time.Minute)
@@ -101,11 +101,11 @@ func TestOldDataIsRefused(t *testing.T) {
 }
 
 func TestOtherClusterIsRefused(t *testing.T) {
-	bubble(t, func(w *world) {
-		nodes := []*testNode{w.node(1, of("blue")).run(), w.node(2, of("blue")).run()}
+	inBubble(t, func(w *testCluster) {
+		nodes := []*testNode{w.node(1, withClusterID("blue")).run(), w.node(2, withClusterID("blue")).run()}
 		w.wantAlive(3*time.Second, "n1 n2", nodes...)
-		stranger := w.node(3, of("red"))
-		err := stranger.Run(context.Background(), func() {})
+		outsider := w.node(3, withClusterID("red"))
+		err := outsider.Run(context.Background(), func() {})
 		var foreign *ForeignError
 		if !errors.As(err, &foreign) || foreign.Ours != "red" || foreign.Theirs != "blue" {
 			t.Fatalf("Run = %v, want a ForeignClusterError", err)
@@ -123,10 +123,10 @@ func TestOtherClusterIsRefused(t *testing.T) {
 }
 
 // A service manager keeps restarting a copy. That must not make the copy appear newer than the original.
-func TestCopyThatIsStartedAgain(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestRestartedCopyDoesNotAppearNewer(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.start(2)
-		node := w.node(3, as(identityBoot(3, 7))).run()
+		node := w.node(3, withIdentity(identityAt(3, 7))).run()
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		dir, tries := w.t.TempDir(), 0
 		write(w.t, filepath.Join(dir, identityFile), fmt.Sprintf("id = %s\nboot = 3\n", node.id.ID))
@@ -139,7 +139,7 @@ func TestCopyThatIsStartedAgain(t *testing.T) {
 			tries++
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			return w.node(10+tries, as(id)).Run(ctx, func() { w.t.Error("the copy was ready") })
+			return w.node(10+tries, withIdentity(id)).Run(ctx, func() { w.t.Error("the copy was ready") })
 		}
 		for range 6 {
 			if clone := new(CloneError); !errors.As(try(), &clone) {
@@ -157,16 +157,16 @@ func TestCopyThatIsStartedAgain(t *testing.T) {
 
 // A node with an outdated data directory accepts no raft stream before it is rejected, so it cannot vote or acknowledge
 // entries.
-func TestOldDataHasNoVote(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestStaleDataDirAcceptsNoStreams(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		first := w.start(2)[0]
-		node := w.node(3, as(identityBoot(3, 7))).run()
+		node := w.node(3, withIdentity(identityAt(3, 7))).run()
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
-		time.Sleep(settling)
+		time.Sleep(establishedAfter)
 		node.kill()
 		time.Sleep(5 * time.Second)
 		w.net.Delay(20*time.Millisecond, 0)
-		old := w.node(3, as(identityBoot(3, 4)))
+		old := w.node(3, withIdentity(identityAt(3, 4)))
 		heard := old.Streams('c')
 		go func() {
 			if c, err := heard.Accept(); err == nil {
@@ -176,7 +176,7 @@ func TestOldDataHasNoVote(t *testing.T) {
 		old.run()
 		for dials := first.Streams('c'); ; {
 			select {
-			case <-old.ended:
+			case <-old.exited:
 				if past := new(PastError); !errors.As(old.err, &past) {
 					w.t.Errorf("Run with old data = %v", old.err)
 				}
@@ -191,38 +191,38 @@ func TestOldDataHasNoVote(t *testing.T) {
 }
 
 // A rejected copy must not cause the original to be rejected when it restarts.
-func TestOriginalStartsAfterItsCopy(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestOriginalRestartsAfterCopyWasRejected(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		first := w.start(2)[0]
-		node := w.node(3, as(identityBoot(3, 6))).run()
+		node := w.node(3, withIdentity(identityAt(3, 6))).run()
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		time.Sleep(time.Minute)
 		for next := uint32(7); next < 12; next++ {
 			clone := new(CloneError)
-			if err := w.node(int(next), as(identityBoot(3, next))).Run(context.Background(), func() { t.Error("the copy was ready") }); !errors.As(err, &clone) {
+			if err := w.node(int(next), withIdentity(identityAt(3, next))).Run(context.Background(), func() { t.Error("the copy was ready") }); !errors.As(err, &clone) {
 				t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", err)
 			}
 			time.Sleep(time.Second)
 		}
 		node.kill()
-		again := identityBoot(3, 7)
+		again := identityAt(3, 7)
 		again.Random++
-		node = w.node(3, as(again)).run()
+		node = w.node(3, withIdentity(again)).run()
 		time.Sleep(10 * time.Second)
 		w.wantAlive(0, "n1 n2 n3", node, first) // a rejected node would still list itself, so check a peer too
 	})
 }
 
 // A recovered single-node cluster keeps running when nodes of the old cluster reappear.
-func TestOtherClusterDoesNotEndAWholeOne(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.node(1, of("old")).run()
-		w.node(2, of("old")).run()
-		recovered := w.node(3, of("new"))
+func TestSoleVoterIgnoresForeignCluster(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		w.node(1, withClusterID("old")).run()
+		w.node(2, withClusterID("old")).run()
+		recovered := w.node(3, withClusterID("new"))
 		recovered.SetStands(func() bool { return true })
 		recovered.run()
 		select {
-		case <-recovered.ended:
+		case <-recovered.exited:
 			t.Errorf("Run = %v", recovered.err)
 		case <-time.After(time.Minute):
 		}
@@ -230,12 +230,12 @@ func TestOtherClusterDoesNotEndAWholeOne(t *testing.T) {
 }
 
 // Two clusters must not merge through gossip from a node that joins both.
-func TestOtherClusterIsNotGossipedIn(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestClustersDoNotMergeThroughGossip(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
 		w.seed = []string{"10.0.0.1:7400"}
-		blue := w.node(1, of("blue")).run()
+		blue := w.node(1, withClusterID("blue")).run()
 		w.seed = []string{"10.0.0.2:7400"}
-		red := w.node(2, of("red")).run()
+		red := w.node(2, withClusterID("red")).run()
 		w.seed = []string{"10.0.0.1:7400", "10.0.0.2:7400"}
 		both := w.node(3).run()
 		time.Sleep(30 * time.Second)
@@ -248,17 +248,17 @@ func TestOtherClusterIsNotGossipedIn(t *testing.T) {
 }
 
 func TestOtherSecretIsRefused(t *testing.T) {
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		nodes := w.start(2)
 		w.wantAlive(3*time.Second, "n1 n2", nodes...)
-		stranger := w.node(3, with(otherKeys())).run()
+		outsider := w.node(3, withKeys(otherKeys())).run()
 		time.Sleep(30 * time.Second)
 		w.wantAlive(0, "n1 n2", nodes...)
-		w.wantAlive(0, "n3", stranger)
+		w.wantAlive(0, "n3", outsider)
 		if s := nodes[0].Stats(); s.HandshakesFailed == 0 {
 			t.Errorf("Stats = %+v, want failed handshakes", s)
 		}
-		refused := stranger.Unjoined()
+		refused := outsider.Unjoined()
 		if len(refused) == 0 || !errors.Is(refused[0].Err, ErrSecret) {
 			t.Errorf("JoinFailures = %v, want a secret mismatch", refused)
 		}
@@ -268,12 +268,12 @@ func TestOtherSecretIsRefused(t *testing.T) {
 	})
 }
 
-func TestSecretIsChanged(t *testing.T) {
+func TestSecretRotationKeepsNodesConnected(t *testing.T) {
 	const one, two = "the first secret of the cluster.", "the second secret of the cluster"
 	both, swapped, last := mustKeys(one, two), mustKeys(two, one), mustKeys(two, "")
-	bubble(t, func(w *world) {
+	inBubble(t, func(w *testCluster) {
 		for step, pair := range [][2]*Keys{{mustKeys(one, ""), both}, {both, swapped}, {swapped, last}} {
-			a, b := w.node(1, with(pair[0])).run(), w.node(2, with(pair[1])).run()
+			a, b := w.node(1, withKeys(pair[0])).run(), w.node(2, withKeys(pair[1])).run()
 			w.wantAlive(3*time.Second, "n1 n2", a, b)
 			time.Sleep(30 * time.Second)
 			w.wantAlive(0, "n1 n2", a, b)
@@ -290,19 +290,19 @@ func TestSecretIsChanged(t *testing.T) {
 }
 
 // logRecorder collects the log lines of a test's nodes.
-type logged struct {
+type logRecorder struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (l *logged) Write(b []byte) (int, error) {
+func (l *logRecorder) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lines = append(l.lines, string(b))
 	return len(b), nil
 }
 
-func (l *logged) count(what string) (n int) {
+func (l *logRecorder) count(what string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, line := range l.lines {
@@ -314,28 +314,28 @@ func (l *logged) count(what string) (n int) {
 }
 
 // recordLogs makes all nodes created from now on log to the returned recorder.
-func (w *world) hear() *logged {
-	l := &logged{}
+func (w *testCluster) recordLogs() *logRecorder {
+	l := &logRecorder{}
 	w.log = slog.New(slog.NewTextHandler(l, nil))
 	return l
 }
 
-func TestTwoNodesOfOneNameAreToldOfOnce(t *testing.T) {
-	bubble(t, func(w *world) {
-		said := w.hear()
+func TestDuplicateNodeNameIsLoggedOnce(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		logs := w.recordLogs()
 		w.node(1).run()
-		w.node(2, called("twin")).run()
-		w.node(3, called("twin")).run()
+		w.node(2, withName("twin")).run()
+		w.node(3, withName("twin")).run()
 		time.Sleep(time.Minute)
-		if n := said.count("duplicate node name"); n != 3 {
+		if n := logs.count("duplicate node name"); n != 3 {
 			t.Errorf("logged %d times, want once on each of three nodes", n)
 		}
 	})
 }
 
-func TestOnlyStrangersAreCalledStrangers(t *testing.T) {
-	bubble(t, func(w *world) {
-		said := w.hear()
+func TestBrokenHandshakeIsNotLoggedAsUnauthenticated(t *testing.T) {
+	inBubble(t, func(w *testCluster) {
+		logs := w.recordLogs()
 		n := w.node(1).run()
 		time.Sleep(time.Second)
 		other := w.net.Host("broken", "10.0.0.9")
@@ -351,12 +351,12 @@ func TestOnlyStrangersAreCalledStrangers(t *testing.T) {
 			c.Close()
 		}
 		time.Sleep(time.Minute)
-		if c := said.count("unauthenticated traffic"); c != 0 || n.Stats().HandshakesFailed != 2 {
+		if c := logs.count("unauthenticated traffic"); c != 0 || n.Stats().HandshakesFailed != 2 {
 			t.Errorf("connections that broke: logged %d times and counted %d, want 0 and 2", c, n.Stats().HandshakesFailed)
 		}
-		w.node(2, with(otherKeys())).run()
+		w.node(2, withKeys(otherKeys())).run()
 		time.Sleep(time.Minute)
-		if said.count("unauthenticated traffic") == 0 {
+		if logs.count("unauthenticated traffic") == 0 {
 			t.Error("no warning about a node with a different secret")
 		}
 	})

@@ -35,25 +35,25 @@ func (e *PastError) Error() string {
 
 // checkIdentity returns an error if this node must not join: another node runs with a copy of its data directory, or
 // the directory is older than what peers have seen.
-func (c *Cluster) mayStart(ctx context.Context) error {
-	if c.judged { // this incarnation has already been checked
+func (c *Cluster) checkIdentity(ctx context.Context) error {
+	if c.identityChecked { // this incarnation has already been checked
 		return nil
 	}
-	found := c.findClone(ctx)
-	if found != nil && found.Boot > c.id.Boot() && c.pause(firstJoin) {
-		found = c.findClone(ctx) // the other node may have been starting too, and has then exited
+	found := c.findDuplicate(ctx)
+	if found != nil && found.Boot > c.id.Boot() && c.sleep(firstJoinTimeout) {
+		found = c.findDuplicate(ctx) // the other node may have been starting too, and has then exited
 	}
 	if found != nil {
-		return errors.Join(found, c.id.takeBack()) // a copy that keeps restarting must not appear newer than the original
+		return errors.Join(found, c.id.uncountStart()) // a copy that keeps restarting must not appear newer than the original
 	}
-	return c.notPast(ctx)
+	return c.checkDataDirCurrent(ctx)
 }
 
 // findDuplicate looks for another live node with this node's ID. It queries each suspect directly, because the member
 // list may still contain a previous incarnation of this node whose failure has not been detected.
-func (c *Cluster) findClone(ctx context.Context) *CloneError {
-	for _, m := range c.view.clones() {
-		if boot, err := c.askBoot(ctx, m.Addr); err == nil && boot != c.id.Boot() {
+func (c *Cluster) findDuplicate(ctx context.Context) *CloneError {
+	for _, m := range c.view.duplicates() {
+		if boot, err := c.queryIncarnation(ctx, m.Addr); err == nil && boot != c.id.Boot() {
 			return &CloneError{ID: c.id.ID, Addr: m.Addr, Boot: boot}
 		}
 	}
@@ -62,111 +62,111 @@ func (c *Cluster) findClone(ctx context.Context) *CloneError {
 
 // checkDataDirCurrent queries all live members for the latest incarnation of this node that they know, and fails if the
 // data directory is older. It waits at most a second. Once any member has replied, later calls do nothing.
-func (c *Cluster) notPast(ctx context.Context) error {
-	if c.judged {
+func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
+	if c.identityChecked {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(c.Members()), func(m Member) bool { return !m.Alive || m.ID == c.id.ID })
-	answers := make(chan answer, len(others))
+	replies := make(chan lastIncarnationReply, len(others))
 	for _, m := range others {
 		c.wg.Go(func() {
-			b, err := c.Call(ctx, m.ID, kindLast, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Boot()))
+			b, err := c.Call(ctx, m.ID, kindLastIncarnation, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Boot()))
 			if err != nil || len(b) != 8 { // the peer may run a version without this request
 				b = nil
 			}
-			answers <- answer{m.Name, b}
+			replies <- lastIncarnationReply{m.Name, b}
 		})
 	}
 	for range others {
-		a := <-answers
+		a := <-replies
 		if a.last == nil {
 			continue
 		}
-		c.judged = true
+		c.identityChecked = true
 		if known := binary.BigEndian.Uint32(a.last); known >= c.id.Counter {
-			found := &PastError{ID: c.id.ID, Starts: c.id.Counter - 1, By: a.by, Known: known}
-			return errors.Join(found, c.id.takeBack())
+			found := &PastError{ID: c.id.ID, Starts: c.id.Counter - 1, By: a.peer, Known: known}
+			return errors.Join(found, c.id.uncountStart())
 		}
 	}
 	return nil
 }
 
-type answer struct {
-	by   string
+type lastIncarnationReply struct {
+	peer string
 	last []byte
 }
 
 // handleLastIncarnation serves checkDataDirCurrent. It returns the latest known incarnation of a node, excluding the
 // one in the request.
-func (c *Cluster) lastFrame(_ context.Context, _ string, payload []byte) ([]byte, error) {
+func (c *Cluster) handleLastIncarnation(_ context.Context, _ string, payload []byte) ([]byte, error) {
 	n := max(len(payload)-8, 0)
 	if n == 0 {
-		return nil, errHello
+		return nil, errMalformedHello
 	}
-	last := c.view.last(string(payload[:n]), binary.BigEndian.Uint64(payload[n:]))
+	last := c.view.lastIncarnation(string(payload[:n]), binary.BigEndian.Uint64(payload[n:]))
 	return binary.BigEndian.AppendUint64(nil, last), nil
 }
 
 // queryIncarnation returns the incarnation of the node at addr, which must have this node's ID.
-func (c *Cluster) askBoot(ctx context.Context, addr string) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+func (c *Cluster) queryIncarnation(ctx context.Context, addr string) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := c.dialler.dial(ctx, addr, kindFrames, c.id.ID)
+	conn, err := c.dialer.dial(ctx, addr, kindFrames, c.id.ID)
 	if err != nil {
 		return 0, err
 	}
 	p := newPeer(conn)
 	defer p.Close()
-	b, err := p.Call(ctx, kindBoot, nil)
+	b, err := p.Call(ctx, kindIncarnation, nil)
 	if err != nil {
 		return 0, err
 	}
 	if len(b) != 8 {
-		return 0, errHello
+		return 0, errMalformedHello
 	}
 	return binary.BigEndian.Uint64(b), nil
 }
 
-func (c *Cluster) bootFrame(context.Context, string, []byte) ([]byte, error) {
+func (c *Cluster) handleIncarnation(context.Context, string, []byte) ([]byte, error) {
 	return binary.BigEndian.AppendUint64(nil, c.id.Boot()), nil
 }
 
 // duplicateGracePeriod is how long this node tolerates a duplicate before shutting down. A duplicate that has just
 // started exits by itself in that time.
-const clonePatience = 2 * firstJoin
+const duplicateGracePeriod = 2 * firstJoinTimeout
 
 // watchDuplicates checks for a node with the same ID on every membership change, and every two seconds while there is a
 // suspect. If two such nodes meet after a long partition, both apply the same rule: the later incarnation shuts down.
-func (c *Cluster) watchClones() {
+func (c *Cluster) watchDuplicates() {
 	var since time.Time
 	for {
-		changed := c.view.next()
+		changed := c.view.nextChange()
 		var again <-chan time.Time
-		if found := c.findClone(c.life); found == nil {
+		if found := c.findDuplicate(c.ctx); found == nil {
 			since = time.Time{}
 		} else {
 			if since.IsZero() {
 				since = time.Now()
 				c.log.Error("another node is running with this node's ID", "addr", found.Addr)
 			}
-			if found.Boot < c.id.Boot() && time.Since(since) > clonePatience {
-				c.end(found)
+			if found.Boot < c.id.Boot() && time.Since(since) > duplicateGracePeriod {
+				c.cancel(found)
 				return
 			}
 		}
-		if err := c.notPast(c.life); err != nil { // in case no peer was reachable at startup
-			c.end(err)
+		if err := c.checkDataDirCurrent(c.ctx); err != nil { // in case no peer was reachable at startup
+			c.cancel(err)
 			return
 		}
-		if len(c.view.clones()) > 0 {
+		if len(c.view.duplicates()) > 0 {
 			again = time.After(2 * time.Second)
 		}
 		select {
 		case <-changed:
 		case <-again:
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return
 		}
 	}

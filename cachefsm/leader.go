@@ -9,7 +9,7 @@ import (
 
 // leaderView is this node's knowledge of the current leader and term. It is immutable: a newer view replaces it and
 // closes changed.
-type view struct {
+type leaderView struct {
 	leader  string
 	term    uint64
 	leading bool          // this node is the leader and has applied all entries of earlier terms
@@ -19,22 +19,22 @@ type view struct {
 }
 
 // watchLeader keeps the leaderView up to date. It wakes on raft observations and also polls.
-func (g *Group) watch(ctx context.Context) {
+func (g *Group) watchLeader(ctx context.Context) {
 	timer := time.NewTicker(g.o.Timeout / 2)
 	defer timer.Stop()
-	led, told := time.Now(), false
+	lastHadLeader, warned := time.Now(), false
 	for {
-		g.look(ctx)
-		g.allowForDisk()
+		g.refreshView(ctx)
+		g.adjustElectionTimeout()
 		switch {
 		case g.Leader() != "" || !g.isMember():
-			led, told = time.Now(), false
-		case !told && !g.o.Ending() && time.Since(led) > 4*g.o.Timeout: // a normal election has finished by then
-			told = true
+			lastHadLeader, warned = time.Now(), false
+		case !warned && !g.o.Ending() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
+			warned = true
 			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term)
 		}
 		select {
-		case <-g.poked:
+		case <-g.observed:
 		case <-timer.C:
 		case <-ctx.Done():
 			return
@@ -44,9 +44,9 @@ func (g *Group) watch(ctx context.Context) {
 
 // adjustElectionTimeout extends the election timeout on a slow disk. A candidate and its voters each persist a term, a
 // vote and the vote's term in sequence. At 200 ms per write, no election would finish within the normal timeout.
-func (g *Group) allowForDisk() {
-	const writes, most = 12, 10 * time.Second                      // some of these writes cost as much as two log appends
-	steps := min(writes*g.disk.writes.least(), most) / g.o.Timeout // rounded to whole timeouts, so that the setting rarely changes
+func (g *Group) adjustElectionTimeout() {
+	const writes, maxExtra = 12, 10 * time.Second                          // some of these writes cost as much as two log appends
+	steps := min(writes*g.disk.latency.baseline(), maxExtra) / g.o.Timeout // rounded to whole timeouts, so that the setting rarely changes
 	c := g.raft.ReloadableConfig()
 	if want := g.o.Timeout * (1 + steps); c.ElectionTimeout != want {
 		c.ElectionTimeout = want
@@ -54,14 +54,14 @@ func (g *Group) allowForDisk() {
 			g.log.Debug("failed to change the election timeout", "err", err)
 			return
 		}
-		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.writes.least())
+		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.latency.baseline())
 	}
 }
 
-func (g *Group) look(ctx context.Context) {
+func (g *Group) refreshView(ctx context.Context) {
 	old := g.view.Load()
 	_, id := g.raft.LeaderWithID()
-	now := view{leader: string(id), term: g.raft.CurrentTerm()}
+	now := leaderView{leader: string(id), term: g.raft.CurrentTerm()}
 	isLeader := g.raft.State() == raft.Leader
 	if isLeader && old.leading && old.term == now.term {
 		return
@@ -73,11 +73,11 @@ func (g *Group) look(ctx context.Context) {
 		g.publish(now)
 	}
 	if isLeader && now.leader == g.o.ID {
-		g.takeOver(ctx, now)
+		g.establishLeadership(ctx, now)
 	}
 }
 
-func (g *Group) publish(v view) {
+func (g *Group) publish(v leaderView) {
 	v.changed = make(chan struct{})
 	old := g.view.Swap(&v)
 	close(old.changed)
@@ -88,7 +88,7 @@ func (g *Group) publish(v view) {
 
 // establishLeadership prepares a new leader to serve. Its state machine must contain every write that earlier leaders
 // acknowledged before it timestamps an entry or serves a read. One raft barrier per term ensures that.
-func (g *Group) takeOver(ctx context.Context, v view) {
+func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 	if err := g.raft.Barrier(g.o.Timeout).Error(); err != nil {
 		g.log.Debug("raft barrier failed", "err", err)
 		return
@@ -97,7 +97,7 @@ func (g *Group) takeOver(ctx context.Context, v view) {
 		return
 	}
 	v.leading, v.boot = true, g.o.Clock.Now().Boot
-	if v.stamp = g.machine.time(); v.stamp == 0 {
+	if v.stamp = g.fsm.time(); v.stamp == 0 {
 		// This is the cluster's first leader. The wall clock is never read again.
 		v.stamp = time.Duration(max(g.o.WallStart().UnixNano(), 1))
 	}
@@ -105,7 +105,7 @@ func (g *Group) takeOver(ctx context.Context, v view) {
 }
 
 // stamp returns the timestamp for an entry appended now. The FSM ensures that its clock never goes backwards.
-func (g *Group) stamp(v *view) time.Duration {
+func (g *Group) stamp(v *leaderView) time.Duration {
 	return v.stamp + max(g.o.Clock.Now().Boot-v.boot, 0)
 }
 

@@ -26,7 +26,7 @@ func newTable(specs ...Spec) *Table {
 	return t
 }
 
-func small(name string) Spec { return Spec{Name: name, Items: 3, BlockSize: 8, KeySize: 4} }
+func smallSpec(name string) Spec { return Spec{Name: name, Items: 3, BlockSize: 8, KeySize: 4} }
 
 func TestOps(t *testing.T) {
 	v := []byte("value")
@@ -42,18 +42,18 @@ func TestOps(t *testing.T) {
 		"set of an empty key":              {nil, Set("c", "", v, 0), op.Result{Code: op.TooLong}},
 		"set of a key over keysize":        {nil, Set("c", "12345", v, 0), op.Result{Code: op.TooLong}},
 		"set in an unknown cache":          {nil, Set("x", "k", v, 0), op.Result{Code: op.NoCache}},
-		"set in a full cache":              {three(), Set("c", "k", v, 0), op.Result{Code: op.Full}},
+		"set in a full cache":              {threeItems(), Set("c", "k", v, 0), op.Result{Code: op.Full}},
 		"update overwrites":                {[][]byte{Set("c", "k", v, 0)}, Update("c", "k", v, 0), op.Result{}},
-		"update in a full cache":           {three(), Update("c", "b", v, 0), op.Result{}},
+		"update in a full cache":           {threeItems(), Update("c", "b", v, 0), op.Result{}},
 		"update adds":                      {nil, Update("c", "k", v, 0), op.Result{}},
 		"del":                              {[][]byte{Set("c", "k", v, 0)}, Del("c", "k"), op.Result{}},
 		"del of a missing key":             {nil, Del("c", "k"), op.Result{Code: op.NotFound}},
 		"del twice":                        {[][]byte{Set("c", "k", v, 0), Del("c", "k")}, Del("c", "k"), op.Result{Code: op.NotFound}},
-		"clear counts":                     {three(), Clear("c"), op.Result{Num: 3}},
+		"clear counts":                     {threeItems(), Clear("c"), op.Result{Num: 3}},
 		"clear of an unknown cache":        {nil, Clear("x"), op.Result{Code: op.NoCache}},
 		"num":                              {nil, Num("c", "k", -9, 0), op.Result{IsNum: true, Num: -9}},
 		"num over bytes":                   {[][]byte{Set("c", "k", v, 0)}, Num("c", "k", 4, 0), op.Result{IsNum: true, Num: 4}},
-		"num in a full cache":              {three(), Num("c", "k", 1, 0), op.Result{Code: op.Full}},
+		"num in a full cache":              {threeItems(), Num("c", "k", 1, 0), op.Result{Code: op.Full}},
 		"inc of a missing key starts at 0": {nil, Math("c", "k", Inc, 5, 0), num(5)},
 		"dec of a missing key starts at 0": {nil, Math("c", "k", Dec, 1, 0), num(-1)},
 		"mul of a missing key is 0":        {nil, Math("c", "k", Mul, 7, 0), num(0)},
@@ -68,19 +68,19 @@ func TestOps(t *testing.T) {
 		"div of MinInt64 by -1":            {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Div, -1, 0), num(math.MinInt64)},
 		"mul of MinInt64 by -1":            {[][]byte{Num("c", "k", math.MinInt64, 0)}, Math("c", "k", Mul, -1, 0), num(math.MinInt64)},
 		"math on bytes":                    {[][]byte{Set("c", "k", []byte("12345678"), 0)}, Math("c", "k", Inc, 1, 0), op.Result{Code: op.NotNumber}},
-		"math in a full cache":             {three(), Math("c", "k", Inc, 1, 0), op.Result{Code: op.Full}},
-		"math on a key in a full cache":    {append(three(), Del("c", "a"), Num("c", "n", 1, 0)), Math("c", "n", Inc, 1, 0), num(2)},
+		"math in a full cache":             {threeItems(), Math("c", "k", Inc, 1, 0), op.Result{Code: op.Full}},
+		"math on a key in a full cache":    {append(threeItems(), Del("c", "a"), Num("c", "n", 1, 0)), Math("c", "n", Inc, 1, 0), num(2)},
 		"math with an unknown kind":        {nil, Math("c", "k", 9, 1, 0), op.Result{Code: op.Invalid}},
 		"Apply rejects a get":              {nil, Get("c", "k"), op.Result{Code: op.Invalid}},
 		"an unknown op":                    {nil, []byte{99, 1, 'c', 1, 'k', 0}, op.Result{Code: op.Invalid}},
 		"empty op":                         {nil, nil, op.Result{Code: op.Invalid}},
 		"trailing bytes":                   {nil, append(Del("c", "k"), 1), op.Result{Code: op.Invalid}},
-		"define again keeps the items":     {append(three(), Define(Spec{Name: "c", Items: 4, BlockSize: 8, KeySize: 4})), Set("c", "d", v, 0), op.Result{}},
-		"define smaller refuses new ones":  {append(three(), Define(Spec{Name: "c", Items: 1})), Set("c", "d", v, 0), op.Result{Code: op.Full}},
+		"define again keeps the items":     {append(threeItems(), Define(Spec{Name: "c", Items: 4, BlockSize: 8, KeySize: 4})), Set("c", "d", v, 0), op.Result{}},
+		"define smaller refuses new ones":  {append(threeItems(), Define(Spec{Name: "c", Items: 1})), Set("c", "d", v, 0), op.Result{Code: op.Full}},
 		"define without a name":            {nil, Define(Spec{Items: 4}), op.Result{Code: op.Invalid}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			table := newTable(small("c"))
+			table := newTable(smallSpec("c"))
 			for _, o := range tt.before {
 				if r := table.Apply(2, start, o); r.Code != op.OK {
 					t.Fatalf("Apply(%q) before = %+v", o, r)
@@ -95,12 +95,12 @@ func TestOps(t *testing.T) {
 
 func num(n int64) op.Result { return op.Result{IsNum: true, Num: n} }
 
-func three() [][]byte {
+func threeItems() [][]byte {
 	return [][]byte{Set("c", "a", []byte("1"), 0), Set("c", "b", []byte("2"), 0), Set("c", "c", []byte("3"), 0)}
 }
 
 func TestGet(t *testing.T) {
-	table := newTable(small("c"), small("b"))
+	table := newTable(smallSpec("c"), smallSpec("b"))
 	table.Apply(1, start, Set("c", "k", []byte("value"), 30*time.Second))
 	table.Apply(1, start, Num("c", "n", math.MinInt64, 0))
 	for name, tt := range map[string]struct {
@@ -122,7 +122,7 @@ func TestGet(t *testing.T) {
 		}
 	}
 	got, ok := ParseList(table.Read(List()).Bytes)
-	want := []Info{{small("b"), 0, 0}, {small("c"), 2, int64(len("k"+"value"+"n") + 8)}}
+	want := []Info{{smallSpec("b"), 0, 0}, {smallSpec("c"), 2, int64(len("k"+"value"+"n") + 8)}}
 	if !ok || !cmp.Equal(got, want) {
 		t.Errorf("List = %+v, want %+v", got, want)
 	}
@@ -150,7 +150,7 @@ func TestExpiry(t *testing.T) {
 		"negative TTL means never":   {[][]byte{Set("c", "k", v, -time.Second)}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			table := newTable(small("c"))
+			table := newTable(smallSpec("c"))
 			for _, o := range tt.ops {
 				table.Apply(1, start, o)
 			}
@@ -177,7 +177,7 @@ func TestExpiry(t *testing.T) {
 	}
 }
 
-func TestEndedItemsTakeNoPlace(t *testing.T) {
+func TestExpiredItemsDoNotCountTowardLimit(t *testing.T) {
 	const n = 3*reapPerEntry + 10
 	table := newTable(Spec{Name: "c", Items: n})
 	for i := range n {
@@ -187,7 +187,7 @@ func TestEndedItemsTakeNoPlace(t *testing.T) {
 		t.Fatalf("Num in a full cache = %v", r.Code)
 	}
 	table.Advance(start + time.Second)
-	k := table.keeps["c"]
+	k := table.caches["c"]
 	if k.live != 0 || k.index.len() != n-reapPerEntry {
 		t.Fatalf("after expiry: %d live, %d in memory; want 0 and all but the %d of one entry", k.live, k.index.len(), reapPerEntry)
 	}
@@ -199,13 +199,13 @@ func TestEndedItemsTakeNoPlace(t *testing.T) {
 	for table.Timed() {
 		table.Advance(start + time.Second)
 	}
-	if k.live != n || k.index.len() != n || len(k.wheel.buckets) != 0 {
-		t.Errorf("after reaping: %d live, %d in memory, %d buckets; want %d, %d, 0", k.live, k.index.len(), len(k.wheel.buckets), n, n)
+	if k.live != n || k.index.len() != n || len(k.expiries.buckets) != 0 {
+		t.Errorf("after reaping: %d live, %d in memory, %d buckets; want %d, %d, 0", k.live, k.index.len(), len(k.expiries.buckets), n, n)
 	}
 }
 
 // Repeatedly creating and deleting items must not leak expiry buckets.
-func TestBucketsDoNotPile(t *testing.T) {
+func TestDeletedItemsLeakNoExpiryBuckets(t *testing.T) {
 	table := newTable(Spec{Name: "c", Items: 10})
 	for i := range 100_000 {
 		at := start + time.Duration(i)*time.Second
@@ -213,13 +213,13 @@ func TestBucketsDoNotPile(t *testing.T) {
 		table.Apply(1, at, Set("c", "k", []byte("v"), 24*365*time.Hour))
 		table.Apply(1, at, Del("c", "k"))
 	}
-	if k := table.keeps["c"]; len(k.wheel.buckets) != 0 || len(k.wheel.waiting) != 0 || len(k.slab.pages) > 1 {
-		t.Errorf("%d buckets, %d waiting, %d pages; want none, none, one", len(k.wheel.buckets), len(k.wheel.waiting), len(k.slab.pages))
+	if k := table.caches["c"]; len(k.expiries.buckets) != 0 || len(k.expiries.waiting) != 0 || len(k.slab.pages) > 1 {
+		t.Errorf("%d buckets, %d waiting, %d pages; want none, none, one", len(k.expiries.buckets), len(k.expiries.waiting), len(k.slab.pages))
 	}
 }
 
 func TestTimeNeverGoesBack(t *testing.T) {
-	table := newTable(small("c"))
+	table := newTable(smallSpec("c"))
 	table.Apply(1, start, Set("c", "k", []byte("v"), time.Second))
 	table.Advance(start + time.Minute)
 	table.Advance(start)
@@ -254,14 +254,14 @@ func TestSpec(t *testing.T) {
 	}
 }
 
-func TestNewIsEmptyAfterRestoreFails(t *testing.T) {
-	table := newTable(small("c"))
+func TestFailedRestoreLeavesStateUnchanged(t *testing.T) {
+	table := newTable(smallSpec("c"))
 	var b bytes.Buffer
 	if err := table.Snapshot()(&b); err != nil {
 		t.Fatal(err)
 	}
 	for i := range b.Len() {
-		other := newTable(small("other"))
+		other := newTable(smallSpec("other"))
 		if err := restore(other, bytes.NewReader(b.Bytes()[:i])); err == nil {
 			t.Fatalf("Restore of the first %d of %d bytes succeeded", i, b.Len())
 		}

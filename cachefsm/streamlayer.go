@@ -12,7 +12,7 @@ import (
 
 // raftStreamLayer adapts a StreamLayer to raft.StreamLayer. It connects the node to itself through a pipe, limits how
 // long a dial may take, and closes all connections on shutdown so that no raft goroutine stays blocked in a read.
-type layer struct {
+type raftStreamLayer struct {
 	id      string
 	streams Streams
 	timeout time.Duration
@@ -21,19 +21,19 @@ type layer struct {
 	serving sync.WaitGroup
 
 	mu    sync.Mutex
-	conns map[*conn]struct{} // nil after Close
+	conns map[*trackedConn]struct{} // nil after Close
 }
 
-func newLayer(id string, s Streams, timeout time.Duration) *layer {
-	l := &layer{
+func newRaftStreamLayer(id string, s Streams, timeout time.Duration) *raftStreamLayer {
+	l := &raftStreamLayer{
 		id: id, streams: s, timeout: timeout, in: make(chan net.Conn), closed: make(chan struct{}),
-		conns: map[*conn]struct{}{},
+		conns: map[*trackedConn]struct{}{},
 	}
 	l.serving.Go(l.serve)
 	return l
 }
 
-func (l *layer) serve() {
+func (l *raftStreamLayer) serve() {
 	for {
 		c, err := l.streams.Accept()
 		if err != nil {
@@ -56,7 +56,7 @@ func (l *layer) serve() {
 	}
 }
 
-func (l *layer) offer(c net.Conn) {
+func (l *raftStreamLayer) offer(c net.Conn) {
 	select {
 	case l.in <- c:
 	case <-l.closed:
@@ -65,7 +65,7 @@ func (l *layer) offer(c net.Conn) {
 }
 
 // Accept implements raft.StreamLayer.
-func (l *layer) Accept() (net.Conn, error) {
+func (l *raftStreamLayer) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.in:
 		return l.track(c, true)
@@ -75,14 +75,14 @@ func (l *layer) Accept() (net.Conn, error) {
 }
 
 // Dial implements raft.StreamLayer.
-func (l *layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (l *raftStreamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, _, _ := strings.Cut(string(address), " ")
 	if id == l.id {
 		near, far := net.Pipe()
 		l.offer(far)
 		return l.track(near, false)
 	}
-	c, err := l.streams.Dial(id, min(timeout, max(l.timeout, slowDial)))
+	c, err := l.streams.Dial(id, min(timeout, max(l.timeout, minDialTimeout)))
 	if err != nil {
 		return nil, err
 	}
@@ -91,10 +91,10 @@ func (l *layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 
 // minDialTimeout is the time allowed for a dial when the raft timeout is shorter: three round trips of up to a third of
 // a second each.
-const slowDial = time.Second
+const minDialTimeout = time.Second
 
 // Addr returns this node's ID as an address.
-func (l *layer) Addr() net.Addr { return nodeAddr(l.id) }
+func (l *raftStreamLayer) Addr() net.Addr { return nodeAddr(l.id) }
 
 type nodeAddr string
 
@@ -102,7 +102,7 @@ func (nodeAddr) Network() string  { return "node" }
 func (a nodeAddr) String() string { return string(a) }
 
 // Close closes all connections. The listening port belongs to the cluster package and stays open.
-func (l *layer) Close() error {
+func (l *raftStreamLayer) Close() error {
 	l.mu.Lock()
 	conns := l.conns
 	l.conns = nil
@@ -118,32 +118,32 @@ func (l *layer) Close() error {
 }
 
 // closeInbound closes the connections that other nodes opened to this one.
-func (l *layer) hangUp() {
+func (l *raftStreamLayer) closeInbound() {
 	l.mu.Lock()
-	var theirs []*conn
+	var inbound []*trackedConn
 	for c := range l.conns {
 		if c.accepted {
-			theirs = append(theirs, c)
+			inbound = append(inbound, c)
 		}
 	}
 	l.mu.Unlock()
-	for _, c := range theirs {
+	for _, c := range inbound {
 		_ = c.Close()
 	}
 }
 
 // wait blocks until the accept loop has exited.
-func (l *layer) wait() { l.serving.Wait() }
+func (l *raftStreamLayer) wait() { l.serving.Wait() }
 
 // trackedConn is a connection that removes itself from its raftStreamLayer when it is closed.
-type conn struct {
+type trackedConn struct {
 	net.Conn
-	l        *layer
+	l        *raftStreamLayer
 	accepted bool
 }
 
-func (l *layer) track(c net.Conn, accepted bool) (net.Conn, error) {
-	t := &conn{c, l, accepted}
+func (l *raftStreamLayer) track(c net.Conn, accepted bool) (net.Conn, error) {
+	t := &trackedConn{c, l, accepted}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conns == nil {
@@ -155,7 +155,7 @@ func (l *layer) track(c net.Conn, accepted bool) (net.Conn, error) {
 }
 
 // Close closes the connection.
-func (c *conn) Close() error {
+func (c *trackedConn) Close() error {
 	c.l.mu.Lock()
 	delete(c.l.conns, c)
 	c.l.mu.Unlock()

@@ -29,7 +29,7 @@ func mustKeys(secret, old string) *Keys {
 }
 
 // testCluster is an in-memory network and the settings shared by its nodes.
-type world struct {
+type testCluster struct {
 	t    *testing.T
 	net  *memnet.Net
 	seed []string // cluster-join of every node
@@ -38,7 +38,7 @@ type world struct {
 
 // inBubble runs a test in a synctest bubble. It derives the keys first, outside the bubble, so that no node blocks on
 // them.
-func bubble(t *testing.T, f func(w *world)) {
+func inBubble(t *testing.T, f func(w *testCluster)) {
 	t.Helper()
 	testKeys()
 	otherKeys()
@@ -47,25 +47,25 @@ func bubble(t *testing.T, f func(w *world)) {
 		if testing.Verbose() {
 			log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelInfo}))
 		}
-		f(&world{t: t, net: memnet.New(t), seed: []string{"10.0.0.1:7400", "10.0.0.2:7400"}, log: log})
+		f(&testCluster{t: t, net: memnet.New(t), seed: []string{"10.0.0.1:7400", "10.0.0.2:7400"}, log: log})
 	})
 }
 
 // testNode is a node in a testCluster.
 type testNode struct {
 	*Cluster
-	w     *world
-	name  string
-	host  *memnet.Host
-	end   context.CancelFunc
-	ended chan struct{}
-	err   error // result of Run, once exited is closed
-	news  *notes
+	w             *testCluster
+	name          string
+	host          *memnet.Host
+	stopRun       context.CancelFunc
+	exited        chan struct{}
+	err           error // result of Run, once exited is closed
+	announcements *testGossip
 }
 
-type option func(*setup)
+type nodeOption func(*nodeSetup)
 
-type setup struct {
+type nodeSetup struct {
 	ip   string
 	name string
 	id   *Identity
@@ -73,30 +73,32 @@ type setup struct {
 	meta Meta
 }
 
-func at(ip string) option           { return func(s *setup) { s.ip = ip } }
-func as(id *Identity) option        { return func(s *setup) { s.id = id } }
-func with(k *Keys) option           { return func(s *setup) { s.keys = k } }
-func called(name string) option     { return func(s *setup) { s.name = name } }
-func of(clusterID string) option    { return func(s *setup) { s.meta.ClusterID = clusterID } }
-func saying(change Meta) option     { return func(s *setup) { s.meta = change } }
-func ipOf(number int) string        { return fmt.Sprintf("10.0.0.%d", number) }
-func nameOf(number int) string      { return fmt.Sprintf("n%d", number) }
-func identity(number int) *Identity { return identityBoot(number, 1) }
+func withIP(ip string) nodeOption          { return func(s *nodeSetup) { s.ip = ip } }
+func withIdentity(id *Identity) nodeOption { return func(s *nodeSetup) { s.id = id } }
+func withKeys(k *Keys) nodeOption          { return func(s *nodeSetup) { s.keys = k } }
+func withName(name string) nodeOption      { return func(s *nodeSetup) { s.name = name } }
+func withClusterID(clusterID string) nodeOption {
+	return func(s *nodeSetup) { s.meta.ClusterID = clusterID }
+}
+func withMeta(change Meta) nodeOption { return func(s *nodeSetup) { s.meta = change } }
+func ipOf(number int) string          { return fmt.Sprintf("10.0.0.%d", number) }
+func nameOf(number int) string        { return fmt.Sprintf("n%d", number) }
+func identity(number int) *Identity   { return identityAt(number, 1) }
 
 // identityAt returns the identity of a test node with the given start count.
-func identityBoot(number int, counter uint32) *Identity {
+func identityAt(number int, counter uint32) *Identity {
 	return NewIdentity(fmt.Sprintf("00000000-0000-4000-8000-%012d", number), counter)
 }
 
 // node creates node number n, with an echo handler and a gossip handler.
-func (w *world) node(n int, options ...option) *testNode {
+func (w *testCluster) node(n int, options ...nodeOption) *testNode {
 	w.t.Helper()
-	s := setup{ip: ipOf(n), id: identity(n), keys: testKeys()}
+	s := nodeSetup{ip: ipOf(n), id: identity(n), keys: testKeys()}
 	for _, o := range options {
 		o(&s)
 	}
 	name := cmp.Or(s.name, nameOf(n))
-	node := &testNode{w: w, name: name, host: w.net.Host(nameOf(n), s.ip), ended: make(chan struct{}), news: &notes{}}
+	node := &testNode{w: w, name: name, host: w.net.Host(nameOf(n), s.ip), exited: make(chan struct{}), announcements: &testGossip{}}
 	cfg := Config{Name: "test", Node: name, Bind: ":7400", Join: w.seed, Secret: "checked elsewhere"}
 	c, err := Open(cfg, s.id, s.keys, s.meta, node.host, w.log.With("node", name))
 	if err != nil {
@@ -106,16 +108,16 @@ func (w *world) node(n int, options ...option) *testNode {
 	c.Handle(1, func(_ context.Context, from string, payload []byte) ([]byte, error) {
 		return append([]byte(from+" "), payload...), nil
 	})
-	c.SetGossip(node.news)
+	c.SetGossip(node.announcements)
 	return node
 }
 
 // run starts the node and stops it at test cleanup.
 func (n *testNode) run() *testNode {
 	ctx, cancel := context.WithCancel(context.Background())
-	n.end = cancel
+	n.stopRun = cancel
 	go func() {
-		defer close(n.ended)
+		defer close(n.exited)
 		n.err = n.Run(ctx, func() {})
 	}()
 	n.w.t.Cleanup(n.stop)
@@ -123,8 +125,8 @@ func (n *testNode) run() *testNode {
 }
 
 func (n *testNode) stop() {
-	n.end()
-	<-n.ended
+	n.stopRun()
+	<-n.exited
 }
 
 // kill disconnects the node abruptly and then stops it.
@@ -134,7 +136,7 @@ func (n *testNode) kill() {
 }
 
 // start runs nodes 1 to count.
-func (w *world) start(count int) []*testNode {
+func (w *testCluster) start(count int) []*testNode {
 	w.t.Helper()
 	var nodes []*testNode
 	for i := range count {
@@ -144,13 +146,13 @@ func (w *world) start(count int) []*testNode {
 }
 
 // testGossip is a GossipHandler for announcements of the form "key sequence text".
-type notes struct {
+type testGossip struct {
 	mu     sync.Mutex
 	newest map[string]string
 	seq    map[string]int
 }
 
-func (s *notes) Merge(msg []byte) (string, bool) {
+func (s *testGossip) Merge(msg []byte) (string, bool) {
 	var key, text string
 	var seq int
 	if n, _ := fmt.Sscanf(string(msg), "%s %d %s", &key, &seq, &text); n != 3 {
@@ -168,7 +170,7 @@ func (s *notes) Merge(msg []byte) (string, bool) {
 	return key, true
 }
 
-func (s *notes) State() [][]byte {
+func (s *testGossip) State() [][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out [][]byte
@@ -178,14 +180,14 @@ func (s *notes) State() [][]byte {
 	return out
 }
 
-func (s *notes) get(key string) string {
+func (s *testGossip) get(key string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.newest[key]
 }
 
 // eventually waits in virtual time for a condition.
-func (w *world) eventually(within time.Duration, what string, holds func() bool) {
+func (w *testCluster) eventually(within time.Duration, what string, holds func() bool) {
 	w.t.Helper()
 	for until := time.Now().Add(within); ; time.Sleep(20 * time.Millisecond) {
 		if holds() {
@@ -198,7 +200,7 @@ func (w *world) eventually(within time.Duration, what string, holds func() bool)
 }
 
 // aliveNames returns the sorted names of the members that n considers alive.
-func living(n *testNode) string {
+func aliveNames(n *testNode) string {
 	var names []string
 	for _, m := range n.Members() {
 		if m.Alive {
@@ -209,14 +211,14 @@ func living(n *testNode) string {
 	return strings.Join(names, " ")
 }
 
-func (w *world) wantAlive(within time.Duration, want string, nodes ...*testNode) {
+func (w *testCluster) wantAlive(within time.Duration, want string, nodes ...*testNode) {
 	w.t.Helper()
 	for _, n := range nodes {
-		w.eventually(within, n.name+" sees "+want+"; it sees "+living(n), func() bool { return living(n) == want })
+		w.eventually(within, n.name+" sees "+want+"; it sees "+aliveNames(n), func() bool { return aliveNames(n) == want })
 	}
 }
 
-func (w *world) wantCall(from, to *testNode) {
+func (w *testCluster) wantCall(from, to *testNode) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()

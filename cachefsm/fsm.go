@@ -33,30 +33,30 @@ type Table interface {
 }
 
 // fsm implements raft.FSM. It wraps a StateMachine with the client sessions that deduplicate retried ops.
-type machine struct {
+type fsm struct {
 	mu       sync.RWMutex
-	table    Table
-	sessions sessions
+	state    Table
+	sessions sessionTable
 	at       time.Duration
 	cluster  string // cluster ID, once committed
 
 	timed atomic.Bool
 
-	noticeMu sync.Mutex
-	notice   chan struct{} // closed after the next entry is applied; nil if there are no waiters
+	appliedMu sync.Mutex
+	appliedCh chan struct{} // closed after the next entry is applied; nil if there are no waiters
 }
 
-func newMachine(t Table) *machine {
-	return &machine{table: t, sessions: sessions{all: map[string]*session{}}}
+func newFSM(t Table) *fsm {
+	return &fsm{state: t, sessions: sessionTable{all: map[string]*clientSession{}}}
 }
 
 // applyResult holds the results of all chunks of one log entry, concatenated.
-type outcome struct {
+type applyResult struct {
 	results []op.Result
 	ends    []int // end offset in results of each chunk
 }
 
-func (o *outcome) chunk(i int) []op.Result {
+func (o *applyResult) chunk(i int) []op.Result {
 	if i >= len(o.ends) {
 		return nil
 	}
@@ -68,26 +68,26 @@ func (o *outcome) chunk(i int) []op.Result {
 }
 
 // Apply implements raft.FSM. raft calls it for each committed entry, in order.
-func (m *machine) Apply(l *raft.Log) any {
-	out := &outcome{}
+func (m *fsm) Apply(l *raft.Log) any {
+	out := &applyResult{}
 	m.mu.Lock()
 	if e, ok := op.ParseEntry(l.Data); ok {
 		m.at = max(m.at, e.Stamp)
-		m.table.Advance(m.at)
+		m.state.Advance(m.at)
 		for b, ok := e.Next(); ok; b, ok = e.Next() {
 			m.applyChunk(out, l.Index, b)
 			out.ends = append(out.ends, len(out.results))
 		}
-		m.timed.Store(m.table.Timed())
+		m.timed.Store(m.state.Timed())
 	}
 	m.mu.Unlock()
 	m.notify()
 	return out
 }
 
-func (m *machine) applyChunk(out *outcome, index uint64, b []byte) {
+func (m *fsm) applyChunk(out *applyResult, index uint64, b []byte) {
 	c, ok := op.ParseChunk(b)
-	if !ok || len(c.Client) > maxClient {
+	if !ok || len(c.Client) > maxClientIDLen {
 		return
 	}
 	if out.results == nil {
@@ -95,7 +95,7 @@ func (m *machine) applyChunk(out *outcome, index uint64, b []byte) {
 	}
 	if len(c.Client) == 0 {
 		for range c.Count {
-			out.results = append(out.results, m.christen(&c))
+			out.results = append(out.results, m.applyClusterID(&c))
 		}
 		return
 	}
@@ -106,30 +106,30 @@ func (m *machine) applyChunk(out *outcome, index uint64, b []byte) {
 			out.results = append(out.results, op.Result{Code: op.Invalid})
 			continue
 		}
-		out.results = append(out.results, m.once(s, index, c.First+uint64(i), o))
+		out.results = append(out.results, m.applyOnce(s, index, c.First+uint64(i), o))
 	}
 }
 
 // applyOnce applies an op, or returns the cached result if the op is a retry.
-func (m *machine) once(s *session, index, seq uint64, o []byte) op.Result {
+func (m *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result {
 	if seq == 0 {
 		return op.Result{Code: op.Invalid}
 	}
-	if s.high >= window && seq <= s.high-window {
+	if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {
 		return op.Result{Code: op.Stale}
 	}
 	if p := s.slot(seq); p != nil && p.seq == seq {
 		return p.result
 	}
-	r := m.table.Apply(index, m.at, o)
-	s.keep(seq, r, m.sessions.epoch)
+	r := m.state.Apply(index, m.at, o)
+	s.cacheResult(seq, r, m.sessions.epoch)
 	return r
 }
 
 // applyClusterID applies a cluster ID proposal. The first proposal wins, and every proposal returns the winning ID.
-func (m *machine) christen(c *op.Chunk) op.Result {
+func (m *fsm) applyClusterID(c *op.Chunk) op.Result {
 	id, ok := c.Next()
-	if !ok || len(id) == 0 || len(id) > maxClient {
+	if !ok || len(id) == 0 || len(id) > maxClientIDLen {
 		return op.Result{Code: op.Invalid}
 	}
 	if m.cluster == "" {
@@ -138,14 +138,14 @@ func (m *machine) christen(c *op.Chunk) op.Result {
 	return op.Result{Bytes: []byte(m.cluster)}
 }
 
-func (m *machine) read(o []byte) op.Result {
+func (m *fsm) read(o []byte) op.Result {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.table.Read(o)
+	return m.state.Read(o)
 }
 
 // readChunk runs a chunk of read-only ops. It stops once the results exceed limit bytes; 0 means no limit.
-func (m *machine) readChunk(b []byte, limit int) []op.Result {
+func (m *fsm) readChunk(b []byte, limit int) []op.Result {
 	c, ok := op.ParseChunk(b)
 	if !ok {
 		return nil
@@ -154,7 +154,7 @@ func (m *machine) readChunk(b []byte, limit int) []op.Result {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for o, ok := c.Next(); ok && len(out) < c.Count; o, ok = c.Next() {
-		r := m.table.Read(o)
+		r := m.state.Read(o)
 		out = append(out, r)
 		if size += len(r.Bytes); limit > 0 && size > limit {
 			break
@@ -163,34 +163,34 @@ func (m *machine) readChunk(b []byte, limit int) []op.Result {
 	return out
 }
 
-func (m *machine) time() time.Duration {
+func (m *fsm) time() time.Duration {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.at
 }
 
-func (m *machine) clusterID() string {
+func (m *fsm) clusterID() string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.cluster
 }
 
-func (m *machine) applied() <-chan struct{} {
-	m.noticeMu.Lock()
-	defer m.noticeMu.Unlock()
-	if m.notice == nil {
-		m.notice = make(chan struct{})
+func (m *fsm) applied() <-chan struct{} {
+	m.appliedMu.Lock()
+	defer m.appliedMu.Unlock()
+	if m.appliedCh == nil {
+		m.appliedCh = make(chan struct{})
 	}
-	return m.notice
+	return m.appliedCh
 }
 
-func (m *machine) notify() {
-	m.noticeMu.Lock()
-	if m.notice != nil {
-		close(m.notice)
-		m.notice = nil
+func (m *fsm) notify() {
+	m.appliedMu.Lock()
+	if m.appliedCh != nil {
+		close(m.appliedCh)
+		m.appliedCh = nil
 	}
-	m.noticeMu.Unlock()
+	m.appliedMu.Unlock()
 }
 
 // snapshotVersion is the first byte of a snapshot. The cluster ID, the clock, the sessions and the state machine
@@ -198,32 +198,32 @@ func (m *machine) notify() {
 const snapshotVersion = 1
 
 // fsmSnapshot is the state as of one log entry. raft persists it while later entries are applied.
-type frozen struct {
-	head     []byte
+type fsmSnapshot struct {
+	header   []byte
 	sessions func([]byte) []byte
-	table    func(io.Writer) error
+	state    func(io.Writer) error
 }
 
 // Snapshot implements raft.FSM. raft calls it between two entries.
-func (m *machine) Snapshot() (raft.FSMSnapshot, error) { return m.freeze(), nil }
+func (m *fsm) Snapshot() (raft.FSMSnapshot, error) { return m.capture(), nil }
 
-func (m *machine) freeze() *frozen {
+func (m *fsm) capture() *fsmSnapshot {
 	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer m.mu.Unlock()
 	head := op.Bytes([]byte{snapshotVersion}, m.cluster)
-	return &frozen{op.Uvarint(head, uint64(m.at)), m.sessions.snapshot(), m.table.Snapshot()}
+	return &fsmSnapshot{op.Uvarint(head, uint64(m.at)), m.sessions.snapshot(), m.state.Snapshot()}
 }
 
 // write encodes the snapshot to w. It may run concurrently with Apply.
-func (f *frozen) write(w io.Writer) error {
-	if _, err := w.Write(f.sessions(f.head)); err != nil {
+func (f *fsmSnapshot) write(w io.Writer) error {
+	if _, err := w.Write(f.sessions(f.header)); err != nil {
 		return err
 	}
-	return f.table(w)
+	return f.state(w)
 }
 
 // Persist implements raft.FSMSnapshot. It may run concurrently with Apply.
-func (f *frozen) Persist(sink raft.SnapshotSink) error {
+func (f *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	if err := f.write(sink); err != nil {
 		_ = sink.Cancel()
 		return fmt.Errorf("write snapshot: %w", err)
@@ -232,31 +232,31 @@ func (f *frozen) Persist(sink raft.SnapshotSink) error {
 }
 
 // Release implements raft.FSMSnapshot. There is nothing to release.
-func (f *frozen) Release() {}
+func (f *fsmSnapshot) Release() {}
 
 // Restore implements raft.FSM. raft calls it at startup and when the leader sends a snapshot.
-func (m *machine) Restore(rc io.ReadCloser) error {
+func (m *fsm) Restore(rc io.ReadCloser) error {
 	defer rc.Close()
 	return m.restore(rc)
 }
 
-func (m *machine) restore(r io.Reader) error {
+func (m *fsm) restore(r io.Reader) error {
 	s := op.NewStream(r)
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return fmt.Errorf("read snapshot: unsupported version %d", v)
 	}
-	id, at, sessions := s.String(maxClient), readTime(s), readSessions(s)
+	id, at, sessions := s.String(maxClientIDLen), readTime(s), readSessions(s)
 	if s.Err() != nil {
 		return fmt.Errorf("read snapshot sessions: %w", s.Err())
 	}
-	adopt, err := m.table.Restore(s) // takes seconds for a large state, so the lock is not held
+	adopt, err := m.state.Restore(s) // takes seconds for a large state, so the lock is not held
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
 	adopt()
 	m.cluster, m.at, m.sessions = id, at, sessions
-	m.timed.Store(m.table.Timed())
+	m.timed.Store(m.state.Timed())
 	m.mu.Unlock()
 	m.notify()
 	return nil

@@ -11,31 +11,31 @@ import (
 )
 
 // errLeadershipUnconfirmed means that a quorum did not confirm that this leader's term is still current.
-var errDeposed = errors.New("leadership not confirmed by a quorum")
+var errLeadershipUnconfirmed = errors.New("leadership not confirmed by a quorum")
 
 // serveReads serves local and forwarded linearizable reads from the leader's state machine. It first confirms that no
 // newer leader can have acknowledged a write before the reads were dequeued. There is no read index to wait for,
 // because the leader acknowledges a write only after applying it.
-func (g *Group) answerReads(ctx context.Context, v *view, own []byte, frames []*frame) ([]op.Result, error) {
-	if !g.confirm(ctx, v) {
-		for _, f := range frames {
-			f.answer <- answer{status: statusUnknown}
+func (g *Group) serveReads(ctx context.Context, v *leaderView, own []byte, forwarded []*forwardedChunk) ([]op.Result, error) {
+	if !g.verifyLeadership(ctx, v) {
+		for _, f := range forwarded {
+			f.reply <- forwardReply{status: statusUnknown}
 		}
-		return nil, errDeposed
+		return nil, errLeadershipUnconfirmed
 	}
-	for _, f := range frames {
-		f.answer <- answer{results: g.machine.readChunk(f.chunk, answerSize)}
+	for _, f := range forwarded {
+		f.reply <- forwardReply{results: g.fsm.readChunk(f.chunk, maxReadReplySize)}
 	}
 	if own == nil {
 		return nil, nil
 	}
-	return g.machine.readChunk(own, 0), nil
+	return g.fsm.readChunk(own, 0), nil
 }
 
 // verifyLeadership queries the voters for their terms and reports whether a quorum, including this node, is still in
 // v's term. A newer leader needs the vote of one of them, so it can only be elected after that voter replied.
-func (g *Group) confirm(ctx context.Context, v *view) bool {
-	g.rounds.Add(1)
+func (g *Group) verifyLeadership(ctx context.Context, v *leaderView) bool {
+	g.readRounds.Add(1)
 	voters, _ := g.Members()
 	missing := len(voters)/2 + 1
 	if slices.Contains(voters, g.o.ID) {
@@ -44,18 +44,18 @@ func (g *Group) confirm(ctx context.Context, v *view) bool {
 	others := slices.DeleteFunc(voters, func(id string) bool { return id == g.o.ID })
 	ctx, cancel := context.WithTimeout(ctx, g.o.Timeout)
 	defer cancel()
-	said := make(chan bool, len(others))
+	confirmed := make(chan bool, len(others))
 	if missing > 0 {
 		for _, id := range others {
-			g.calls.Go(func() {
-				a, err := g.askTerm(ctx, id)
-				said <- err == nil && a.term == v.term
+			g.rpcs.Go(func() {
+				a, err := g.queryTerm(ctx, id)
+				confirmed <- err == nil && a.term == v.term
 			})
 		}
 	}
-	for asked := len(others); missing > 0 && missing <= asked; asked-- {
+	for pending := len(others); missing > 0 && missing <= pending; pending-- {
 		select {
-		case yes := <-said:
+		case yes := <-confirmed:
 			if yes {
 				missing--
 			}
@@ -70,7 +70,7 @@ func (g *Group) confirm(ctx context.Context, v *view) bool {
 
 // isStandaloneLeader reports whether this node leads a single-node cluster, where no other node can have acknowledged a
 // write.
-func (g *Group) alone() bool {
+func (g *Group) isStandaloneLeader() bool {
 	if g.o.Links == nil {
 		v := g.view.Load()
 		return v.leading
@@ -80,22 +80,22 @@ func (g *Group) alone() bool {
 
 // termReply is the reply to a term query: the node's current term, last applied index and last log index. On the wire a
 // version byte precedes them. The query is the version byte alone.
-type termAnswer struct{ term, applied, last uint64 }
+type termReply struct{ term, applied, last uint64 }
 
-func (g *Group) askTerm(ctx context.Context, id string) (termAnswer, error) {
+func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
 	b, err := g.o.Links.Call(ctx, id, g.o.Kinds.Term, []byte{op.Version})
 	if err != nil {
-		return termAnswer{}, err
+		return termReply{}, err
 	}
-	return parseTerm(b)
+	return parseTermReply(b)
 }
 
-func parseTerm(b []byte) (termAnswer, error) {
+func parseTermReply(b []byte) (termReply, error) {
 	r := op.Read(b)
 	v := r.Byte()
-	a := termAnswer{r.Uvarint(), r.Uvarint(), r.Uvarint()}
+	a := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint()}
 	if v != op.Version || !r.Done() {
-		return termAnswer{}, errors.New("malformed term reply")
+		return termReply{}, errors.New("malformed term reply")
 	}
 	return a, nil
 }

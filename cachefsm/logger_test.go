@@ -12,10 +12,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-func TestRaftLogTellsOfTheDiskAndNotOfTheOthers(t *testing.T) {
+func TestRaftLoggerWarnsOfDiskErrorsOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		l := newRaftLog(slog.New(slog.NewTextHandler(&out, nil)))
+		l := newRaftLogger(slog.New(slog.NewTextHandler(&out, nil)))
 		for range 100 {
 			l.Error("failed to commit logs", "error", errors.New("no space left"))
 			l.Error("failed to heartbeat", "peer", "n2", "error", errors.New("cut"))
@@ -29,7 +29,7 @@ func TestRaftLogTellsOfTheDiskAndNotOfTheOthers(t *testing.T) {
 		if s := out.String(); !strings.Contains(s, "level=WARN") || !strings.Contains(s, `error="no space left"`) {
 			t.Errorf("the line is %q", s)
 		}
-		time.Sleep(sayAgain)
+		time.Sleep(warnInterval)
 		l.Error("failed to commit logs", "entries", hclog.Fmt("%d of %d", 1, 3))
 		if s := out.String(); !strings.Contains(s, `entries="1 of 3"`) {
 			t.Errorf("after a while, with a formatted value: %q", s)

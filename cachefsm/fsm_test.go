@@ -33,18 +33,18 @@ func entryOf(at time.Duration, chunks ...[]byte) []byte {
 	return b
 }
 
-func newCacheMachine() *machine {
-	m := newMachine(cache.New())
+func newCacheFSM() *fsm {
+	m := newFSM(cache.New())
 	m.apply(1, 1, chunkOf("setup", 1, cache.Define(cache.Spec{Name: "c", Items: 100, BlockSize: 8 << 10})))
 	return m
 }
 
-func (m *machine) apply(index uint64, at time.Duration, chunks ...[]byte) *outcome {
-	return m.Apply(&raft.Log{Index: index, Data: entryOf(at, chunks...)}).(*outcome)
+func (m *fsm) apply(index uint64, at time.Duration, chunks ...[]byte) *applyResult {
+	return m.Apply(&raft.Log{Index: index, Data: entryOf(at, chunks...)}).(*applyResult)
 }
 
-func TestSessions(t *testing.T) {
-	m := newCacheMachine()
+func TestSessionsDeduplicateRetries(t *testing.T) {
+	m := newCacheFSM()
 	const at = time.Minute
 	apply := func(at time.Duration, client string, seq uint64) op.Result {
 		return m.apply(2, at, chunkOf(client, seq, inc("k"))).results[0]
@@ -63,13 +63,13 @@ func TestSessions(t *testing.T) {
 		{"skipped sequence number", at, "a", 5, op.Result{IsNum: true, Num: 4}},
 		{"its retry", at, "a", 5, op.Result{IsNum: true, Num: 4}},
 		{"sequence number 0 is invalid", at, "a", 0, op.Result{Code: op.Invalid}},
-		{"a window later", at, "a", window + 1, op.Result{IsNum: true, Num: 5}},
+		{"a window later", at, "a", dedupWindow + 1, op.Result{IsNum: true, Num: 5}},
 		{"outside the window", at, "a", 1, op.Result{Code: op.Stale}},
 		{"just inside the window", at, "a", 5, op.Result{IsNum: true, Num: 4}},
 		{"last use of b", at, "b", 2, op.Result{IsNum: true, Num: 6}},
-		{"idle for less than an hour", at + sessionIdle - 1, "a", 9, op.Result{IsNum: true, Num: 3}},
-		{"session expires after an idle hour", at + sessionIdle, "b", 2, op.Result{IsNum: true, Num: 7}},
-		{"active session does not expire", at + sessionIdle, "a", 9, op.Result{IsNum: true, Num: 3}},
+		{"idle for less than an hour", at + sessionIdleTimeout - 1, "a", 9, op.Result{IsNum: true, Num: 3}},
+		{"session expires after an idle hour", at + sessionIdleTimeout, "b", 2, op.Result{IsNum: true, Num: 7}},
+		{"active session does not expire", at + sessionIdleTimeout, "a", 9, op.Result{IsNum: true, Num: 3}},
 	} {
 		if got := apply(tt.at, tt.client, tt.seq); !cmp.Equal(got, tt.want) {
 			t.Errorf("%d. %s: %+v, want %+v", i, tt.what, got, tt.want)
@@ -78,7 +78,7 @@ func TestSessions(t *testing.T) {
 }
 
 func TestSessionsAreBounded(t *testing.T) {
-	m := newCacheMachine()
+	m := newCacheFSM()
 	for i := range maxSessions + 100 {
 		m.apply(2, time.Duration(i)*time.Second, chunkOf(fmt.Sprintf("client-%d", i), 1, inc("k")))
 	}
@@ -91,16 +91,16 @@ func TestSessionsAreBounded(t *testing.T) {
 }
 
 // largeResultFSM is a state machine whose results are too large to cache.
-type big struct{ Table }
+type largeResultFSM struct{ Table }
 
-func (big) Apply(uint64, time.Duration, []byte) op.Result {
-	return op.Result{Bytes: make([]byte, maxKept+1)}
+func (largeResultFSM) Apply(uint64, time.Duration, []byte) op.Result {
+	return op.Result{Bytes: make([]byte, maxCachedResultSize+1)}
 }
-func (big) Advance(time.Duration) {}
-func (big) Timed() bool           { return false }
+func (largeResultFSM) Advance(time.Duration) {}
+func (largeResultFSM) Timed() bool           { return false }
 
-func TestLongResultsAreNotRemembered(t *testing.T) {
-	m := newMachine(big{})
+func TestLargeResultsAreNotCached(t *testing.T) {
+	m := newFSM(largeResultFSM{})
 	if r := m.apply(1, 1, chunkOf("a", 1, []byte("o"))).results[0]; r.Code != op.OK || len(r.Bytes) == 0 {
 		t.Errorf("first result = %v", r.Code)
 	}
@@ -109,16 +109,16 @@ func TestLongResultsAreNotRemembered(t *testing.T) {
 	}
 }
 
-func TestBadEntries(t *testing.T) {
-	m := newCacheMachine()
+func TestFSMIgnoresMalformedEntries(t *testing.T) {
+	m := newCacheFSM()
 	for name, b := range map[string][]byte{
 		"empty":              nil,
 		"another version":    {7, 1, 2},
 		"truncated":          entryOf(5, chunkOf("a", 1, inc("k")))[:12],
 		"malformed chunk":    entryOf(5, []byte("nonsense")),
-		"client ID too long": entryOf(5, chunkOf(string(make([]byte, maxClient+1)), 1, inc("k"))),
+		"client ID too long": entryOf(5, chunkOf(string(make([]byte, maxClientIDLen+1)), 1, inc("k"))),
 	} {
-		if out := m.Apply(&raft.Log{Data: b}).(*outcome); len(out.results) != 0 {
+		if out := m.Apply(&raft.Log{Data: b}).(*applyResult); len(out.results) != 0 {
 			t.Errorf("%s: results %+v", name, out.results)
 		}
 	}
@@ -127,7 +127,7 @@ func TestBadEntries(t *testing.T) {
 	}
 }
 
-func snapshotOf(t testing.TB, m *machine) []byte {
+func snapshotOf(t testing.TB, m *fsm) []byte {
 	t.Helper()
 	s, err := m.Snapshot()
 	if err != nil {
@@ -147,26 +147,26 @@ func (*sinkBuffer) Cancel() error { return nil }
 func (*sinkBuffer) Close() error  { return nil }
 
 // An FSM restored from a snapshot deduplicates retries like one that applied the whole log.
-func TestMachineSnapshotAndTailIsReplay(t *testing.T) {
+func TestFSMSnapshotPlusTailEqualsReplay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var entries [][]byte
 		at := time.Minute
 		for range rapid.IntRange(1, 40).Draw(t, "entries") {
 			at += rapid.SampledFrom([]time.Duration{0, time.Second, 10 * time.Minute, 61 * time.Minute}).Draw(t, "pause")
 			client := rapid.SampledFrom([]string{"a", "b", "", "c"}).Draw(t, "client")
-			first := rapid.SampledFrom([]uint64{0, 1, 2, 3, 7, 250, 260, window, window + 2, 3 * window}).Draw(t, "first")
+			first := rapid.SampledFrom([]uint64{0, 1, 2, 3, 7, 250, 260, dedupWindow, dedupWindow + 2, 3 * dedupWindow}).Draw(t, "first")
 			o := cache.Math("c", "k", cache.Inc, 1, time.Hour)
 			entries = append(entries, entryOf(at, chunkOf(client, first, o, o)))
 		}
 		cut := rapid.IntRange(0, len(entries)).Draw(t, "cut")
-		run := func(m *machine, from, to int) []op.Result {
+		run := func(m *fsm, from, to int) []op.Result {
 			results := []op.Result{}
 			for i := from; i < to; i++ {
-				results = append(results, m.Apply(&raft.Log{Index: uint64(i), Data: entries[i]}).(*outcome).results...)
+				results = append(results, m.Apply(&raft.Log{Index: uint64(i), Data: entries[i]}).(*applyResult).results...)
 			}
 			return results
 		}
-		whole, halved := newCacheMachine(), newCacheMachine()
+		whole, halved := newCacheFSM(), newCacheFSM()
 		run(whole, 0, cut)
 		want := run(whole, cut, len(entries))
 		run(halved, 0, cut)
@@ -176,7 +176,7 @@ func TestMachineSnapshotAndTailIsReplay(t *testing.T) {
 		if err := s.Persist(&b); err != nil {
 			t.Fatal(err)
 		}
-		restored := newMachine(cache.New())
+		restored := newFSM(cache.New())
 		if err := restored.Restore(io.NopCloser(&b)); err != nil {
 			t.Fatal(err)
 		}
@@ -191,7 +191,7 @@ func TestMachineSnapshotAndTailIsReplay(t *testing.T) {
 }
 
 func TestFailedRestoreChangesNothing(t *testing.T) {
-	m := newCacheMachine()
+	m := newCacheFSM()
 	m.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
 	whole := snapshotOf(t, m)
 	for i := range whole {
@@ -207,9 +207,9 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 func FuzzMachineApply(f *testing.F) {
 	f.Add(entryOf(time.Minute, chunkOf("a", 1, inc("k")), chunkOf("", 1, []byte("id"))))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		one, two := newCacheMachine(), newCacheMachine()
-		a := one.Apply(&raft.Log{Index: 5, Data: b}).(*outcome)
-		c := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*outcome)
+		one, two := newCacheFSM(), newCacheFSM()
+		a := one.Apply(&raft.Log{Index: 5, Data: b}).(*applyResult)
+		c := two.Apply(&raft.Log{Index: 5, Data: slices.Clone(b)}).(*applyResult)
 		if !cmp.Equal(a.results, c.results) || !cmp.Equal(a.ends, c.ends) {
 			t.Errorf("entry %x gives nondeterministic results", b)
 		}
@@ -220,26 +220,26 @@ func FuzzMachineApply(f *testing.F) {
 }
 
 func FuzzMachineRestore(f *testing.F) {
-	m := newCacheMachine()
+	m := newCacheFSM()
 	m.apply(2, time.Minute, chunkOf("a", 1, inc("k"), cache.Set("c", "v", []byte("x"), time.Hour)), chunkOf("", 1, []byte("id")))
 	f.Add(snapshotOf(f, m))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m := newMachine(cache.New())
+		m := newFSM(cache.New())
 		if m.restore(bytes.NewReader(b)) != nil {
 			return
 		}
 		m.apply(9, time.Hour, chunkOf("a", 1, inc("k")))
-		again := newMachine(cache.New())
+		again := newFSM(cache.New())
 		if err := again.restore(bytes.NewReader(snapshotOf(t, m))); err != nil {
 			t.Errorf("snapshot %x restored and written again: %v", b, err)
 		}
 	})
 }
 
-func TestLocal(t *testing.T) { synctest.Test(t, testLocal) }
+func TestLocalStoreAppliesOpsAndExpiresItems(t *testing.T) { synctest.Test(t, testLocal) }
 
 func testLocal(t *testing.T) {
-	c := &handClock{}
+	c := &manualClock{}
 	l := NewLocal(cache.New(), c)
 	must := func(r op.Result, err error) op.Result {
 		t.Helper()
@@ -269,8 +269,8 @@ func TestConfigCheck(t *testing.T) {
 	}
 }
 
-func TestStampsNeverGoBack(t *testing.T) {
-	m := newCacheMachine()
+func TestFSMClockNeverGoesBack(t *testing.T) {
+	m := newCacheFSM()
 	m.apply(2, time.Minute, chunkOf("a", 1, cache.Math("c", "k", cache.Inc, 1, 10*time.Second)))
 	m.apply(3, time.Second, chunkOf("a", 2, cache.Math("c", "other", cache.Inc, 1, 10*time.Second)))
 	if m.at != time.Minute {
@@ -283,8 +283,8 @@ func TestStampsNeverGoBack(t *testing.T) {
 
 // Restoring a large snapshot takes seconds. Logins, per-node counts and status must be able to read the state
 // meanwhile.
-func TestReadsBesideARestore(t *testing.T) {
-	m := newCacheMachine()
+func TestReadsContinueDuringRestore(t *testing.T) {
+	m := newCacheFSM()
 	m.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
 	b := snapshotOf(t, m)
 	m.apply(3, time.Minute, chunkOf("a", 2, inc("k")))

@@ -9,7 +9,7 @@ import (
 )
 
 // readBufferSize is the size of a frame connection's read buffer.
-const readBuffer = 64 << 10
+const readBufferSize = 64 << 10
 
 // RemoteError is an error returned by the handler on the remote node.
 type RemoteError struct{ Text string }
@@ -23,68 +23,68 @@ func (e *RemoteError) Is(target error) bool {
 
 // frameClient is the client side of a frame connection. It multiplexes concurrent calls, whose replies may arrive in
 // any order.
-type caller struct {
-	*wire
+type frameClient struct {
+	*frameWriter
 
-	mu    sync.Mutex
-	over  error // set once the connection accepts no more calls
-	next  uint64
-	calls map[uint64]*call
-	free  []*call
-	quiet int // consecutive ticks with nothing received; used only by tick
+	mu        sync.Mutex
+	closedErr error // set once the connection accepts no more calls
+	next      uint64
+	calls     map[uint64]*pendingCall
+	free      []*pendingCall
+	idleTicks int // consecutive ticks with nothing received; used only by tick
 }
 
 // pendingCall is a request that awaits its reply. The goroutine that removes it from frameClient.calls owns its
 // channel.
-type call struct {
-	id   uint64
-	done chan struct{} // capacity 1; signaled once reply and err are set
-	got  []byte
-	err  error
+type pendingCall struct {
+	id    uint64
+	done  chan struct{} // capacity 1; signaled once reply and err are set
+	reply []byte
+	err   error
 }
 
 // newFrameClient takes ownership of conn. The caller must run readLoop and writeLoop.
-func newCaller(conn *peerConn, n *counters) *caller {
-	return &caller{wire: newWire(conn, n), calls: map[uint64]*call{}}
+func newFrameClient(conn *peerConn, n *portCounters) *frameClient {
+	return &frameClient{frameWriter: newFrameWriter(conn, n), calls: map[uint64]*pendingCall{}}
 }
 
 // readLoop delivers replies until the connection fails, and then fails the remaining calls.
-func (c *caller) read() {
-	r := bufio.NewReaderSize(c.conn, readBuffer)
+func (c *frameClient) readLoop() {
+	r := bufio.NewReaderSize(c.conn, readBufferSize)
 	for {
 		f, err := readFrame(r)
 		if err != nil {
 			c.fail(ErrLost)
 			break
 		}
-		c.hear()
+		c.markReceived()
 		c.counters.framesIn.Add(1)
-		switch f.what {
-		case frameAnswer:
+		switch f.typ {
+		case frameReply:
 			c.deliver(f.id, f.payload, nil)
-		case frameFailure:
+		case frameError:
 			c.deliver(f.id, nil, &RemoteError{Text: string(f.payload)})
 		}
 	}
-	c.endAll(c.broken())
+	c.failAll(c.failure())
 }
 
-func (c *caller) deliver(id uint64, answer []byte, err error) {
+func (c *frameClient) deliver(id uint64, reply []byte, err error) {
 	c.mu.Lock()
 	k := c.calls[id]
 	delete(c.calls, id)
 	c.mu.Unlock()
 	if k != nil {
-		k.got, k.err = answer, err
+		k.reply, k.err = reply, err
 		k.done <- struct{}{}
 	}
 }
 
-func (c *caller) endAll(err error) {
+func (c *frameClient) failAll(err error) {
 	c.mu.Lock()
-	c.over = err
+	c.closedErr = err
 	left := c.calls
-	c.calls = map[uint64]*call{}
+	c.calls = map[uint64]*pendingCall{}
 	c.mu.Unlock()
 	for _, k := range left {
 		k.err = err
@@ -93,24 +93,24 @@ func (c *caller) endAll(err error) {
 }
 
 // call sends a request and waits for the reply or until ctx is done.
-func (c *caller) call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
-	k, err := c.begin()
+func (c *frameClient) call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
+	k, err := c.register()
 	if err != nil {
 		return nil, err
 	}
-	f := frame{what: frameRequest, kind: kind, id: k.id, payload: payload}
+	f := frame{typ: frameRequest, kind: kind, id: k.id, payload: payload}
 	for {
 		f.timeout = millisecondsLeft(ctx)
-		room, err := c.put(&f)
+		drained, err := c.put(&f)
 		if err == nil {
 			break
 		}
-		if room == nil {
+		if drained == nil {
 			c.abandon(k)
 			return nil, err
 		}
 		select {
-		case <-room:
+		case <-drained:
 		case <-c.done:
 		case <-ctx.Done():
 			c.abandon(k)
@@ -119,24 +119,24 @@ func (c *caller) call(ctx context.Context, kind FrameKind, payload []byte) ([]by
 	}
 	select {
 	case <-k.done:
-		return c.end(k)
+		return c.finish(k)
 	case <-ctx.Done():
 		c.abandon(k)
 		return nil, ctx.Err()
 	}
 }
 
-func (c *caller) begin() (*call, error) {
+func (c *frameClient) register() (*pendingCall, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.over != nil {
-		return nil, c.over
+	if c.closedErr != nil {
+		return nil, c.closedErr
 	}
-	var k *call
+	var k *pendingCall
 	if n := len(c.free); n > 0 {
 		k, c.free = c.free[n-1], c.free[:n-1]
 	} else {
-		k = &call{done: make(chan struct{}, 1)}
+		k = &pendingCall{done: make(chan struct{}, 1)}
 	}
 	c.next++
 	k.id = c.next
@@ -145,17 +145,17 @@ func (c *caller) begin() (*call, error) {
 }
 
 // finish returns the result of a call and recycles k.
-func (c *caller) end(k *call) ([]byte, error) {
-	answer, err := k.got, k.err
-	k.got, k.err = nil, nil
+func (c *frameClient) finish(k *pendingCall) ([]byte, error) {
+	reply, err := k.reply, k.err
+	k.reply, k.err = nil, nil
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.free = append(c.free, k)
-	return answer, err
+	return reply, err
 }
 
 // abandon unregisters a call. A reply that is already being delivered is discarded.
-func (c *caller) abandon(k *call) {
+func (c *frameClient) abandon(k *pendingCall) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.calls[k.id] == k {
@@ -165,23 +165,23 @@ func (c *caller) abandon(k *call) {
 }
 
 // send queues a one-way frame. It returns false if the write buffer is full or the connection is closed.
-func (c *caller) send(kind FrameKind, payload []byte) bool {
-	_, err := c.put(&frame{what: frameSend, kind: kind, payload: payload})
+func (c *frameClient) send(kind FrameKind, payload []byte) bool {
+	_, err := c.put(&frame{typ: frameOneWay, kind: kind, payload: payload})
 	return err == nil
 }
 
 // tick runs the keepalive and is called every second. After two silent seconds it sends a ping, and after two more it
 // closes the connection. TCP alone would take minutes to detect a partition.
-func (c *caller) tick() {
-	if c.heard.Swap(false) {
-		c.quiet = 0
+func (c *frameClient) tick() {
+	if c.received.Swap(false) {
+		c.idleTicks = 0
 		return
 	}
-	switch c.quiet++; {
-	case c.quiet >= 4:
+	switch c.idleTicks++; {
+	case c.idleTicks >= 4:
 		c.fail(ErrLost)
-	case c.quiet >= 2:
-		_, _ = c.put(&frame{what: framePing})
+	case c.idleTicks >= 2:
+		_, _ = c.put(&frame{typ: framePing})
 	}
 }
 

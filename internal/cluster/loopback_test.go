@@ -79,7 +79,7 @@ func connect(t *testing.T, c *Cluster) net.Conn {
 	return conn
 }
 
-func TestSilentClientsBlockNobody(t *testing.T) {
+func TestIdleConnectionsDoNotBlockPeers(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	for range 40 {
 		connect(t, a)
@@ -93,30 +93,30 @@ func TestSilentClientsBlockNobody(t *testing.T) {
 	if got, err := b.Call(ctx, a.Self().ID, 1, []byte("hi")); err != nil || string(got) != "hi" {
 		t.Errorf("Call = %q, %v", got, err)
 	}
-	if d := time.Since(start); d > handshakeTime {
+	if d := time.Since(start); d > handshakeTimeout {
 		t.Errorf("joining took %s, so idle connections blocked it", d)
 	}
 }
 
-func TestTooManyPending(t *testing.T) {
+func TestOldestPendingHandshakeIsEvicted(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	first := connect(t, a)
 	poll(t, "the first connection is pending", func() bool { return a.Stats().Pending == 1 })
-	for range mostPending + 20 {
+	for range maxPendingHandshakes + 20 {
 		connect(t, a)
 	}
-	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == mostPending })
+	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == maxPendingHandshakes })
 	if _, err := first.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("Read on the connection that waited longest: %v, want it closed", err)
 	}
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
-		t.Fatalf("DialPeer with %d idle connections: %v", mostPending, err)
+		t.Fatalf("DialPeer with %d idle connections: %v", maxPendingHandshakes, err)
 	}
 	p.Close()
 }
 
-func TestOtherSecretOnRealSockets(t *testing.T) {
+func TestWrongSecretIsRejectedOnRealSockets(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
@@ -130,7 +130,7 @@ func TestOtherSecretOnRealSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	other := newPacketSeal(otherKeys())
+	other := newPacketSealer(otherKeys())
 	for _, b := range [][]byte{other.seal(nil, []byte("hello")), []byte("junk"), bytes.Repeat([]byte{1}, 1200), {0}} {
 		if _, err := conn.Write(b); err != nil {
 			t.Fatal(err)
@@ -140,9 +140,9 @@ func TestOtherSecretOnRealSockets(t *testing.T) {
 }
 
 // A client that skips certificate verification is still rejected by the server.
-func TestListenerChecksTheDialler(t *testing.T) {
+func TestServerVerifiesClientCertificate(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
-	d := dialler{net: machine{}, cluster: func() string { return "" }}
+	d := peerDialer{net: systemNetwork{}, cluster: func() string { return "" }}
 	var err error
 	if d.tls, err = otherKeys().tlsConfig(newUUID()); err != nil {
 		t.Fatal(err)
@@ -153,18 +153,18 @@ func TestListenerChecksTheDialler(t *testing.T) {
 	}
 }
 
-func TestHostileBytes(t *testing.T) {
+func TestPortSurvivesMalformedInput(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	junk := make([]byte, 100_000)
 	_, _ = rand.Read(junk)
 	for name, b := range map[string][]byte{
 		"http":                []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-		"junk after TLS":      append([]byte{firstTLS}, junk...),
-		"an endless record":   append([]byte{firstTLS, 3, 1, 0xff, 0xff}, junk...),
+		"junk after TLS":      append([]byte{firstByteTLS}, junk...),
+		"an endless record":   append([]byte{firstByteTLS, 3, 1, 0xff, 0xff}, junk...),
 		"zeros":               make([]byte, 1000),
-		"a long plain frame":  append([]byte{firstPlain, 0xff, 0xff}, junk...),
-		"half a plain frame":  {firstPlain, 0, 10, 1, 2},
-		"a plain frame twice": {firstPlain, 0, 1, 'a', firstPlain, 0, 1, 'b'},
+		"a long plain frame":  append([]byte{firstBytePlain, 0xff, 0xff}, junk...),
+		"half a plain frame":  {firstBytePlain, 0, 10, 1, 2},
+		"a plain frame twice": {firstBytePlain, 0, 1, 'a', firstBytePlain, 0, 1, 'b'},
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := connect(t, a)
@@ -191,13 +191,13 @@ func TestHostileBytes(t *testing.T) {
 }
 
 // An authenticated peer that sends garbage loses its connection and causes no other harm.
-func TestHostileMember(t *testing.T) {
+func TestPortSurvivesMalformedInputFromMember(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	tls, err := testKeys().tlsConfig(newUUID())
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := dialler{net: machine{}, tls: tls, cluster: func() string { return "" }}
+	d := peerDialer{net: systemNetwork{}, tls: tls, cluster: func() string { return "" }}
 	junk := make([]byte, 100_000)
 	_, _ = rand.Read(junk)
 	for _, kind := range []byte{kindFrames, kindMemberlist} {
@@ -206,14 +206,14 @@ func TestHostileMember(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
-		_, _ = conn.Write(append(bytes.Repeat([]byte{0xff}, frameHead), junk...))
+		_, _ = conn.Write(append(bytes.Repeat([]byte{0xff}, frameHeaderLen), junk...))
 		_ = conn.CloseWrite()
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("kind %q: the connection stays open", kind)
 		}
 		conn.Close()
 	}
-	if _, err := d.dial(t.Context(), a.Self().Addr, 'z', ""); !errors.Is(err, errNobody) {
+	if _, err := d.dial(t.Context(), a.Self().Addr, 'z', ""); !errors.Is(err, errUnknownConnKind) {
 		t.Errorf("dial of an unknown kind: %v, want errUnknownConnKind", err)
 	}
 	if n := countAlive(a); n != 1 {
@@ -221,7 +221,7 @@ func TestHostileMember(t *testing.T) {
 	}
 }
 
-func TestPlain(t *testing.T) {
+func TestPlainRequests(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	if got, err := SendPlain(t.Context(), a.Self().Addr, []byte("ticket")); err != nil || string(got) != "got ticket" {
 		t.Errorf("SendPlain = %q, %v", got, err)
@@ -247,7 +247,7 @@ func TestPlain(t *testing.T) {
 	}
 }
 
-func TestPortIsTaken(t *testing.T) {
+func TestOpenFailsWhenPortIsInUse(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	cfg := Config{Node: "second", Bind: a.Self().Addr}
 	if c, err := Open(cfg, NewIdentity("", 1), testKeys(), Meta{}, nil, nil); err == nil {
@@ -270,8 +270,8 @@ func TestPortIsTaken(t *testing.T) {
 }
 
 // Both ends set TCP_USER_TIMEOUT, even if the listener was inherited in an upgrade.
-func TestConnectionsEndWithTheirMachine(t *testing.T) {
-	l, err := machine{}.Listen("127.0.0.1:0")
+func TestConnectionsSetTCPUserTimeout(t *testing.T) {
+	l, err := systemNetwork{}.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -285,7 +285,7 @@ func TestConnectionsEndWithTheirMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	dialled, err := machine{}.Dial(t.Context(), l.Addr().String())
+	dialled, err := systemNetwork{}.Dial(t.Context(), l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

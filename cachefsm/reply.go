@@ -21,17 +21,17 @@ const (
 	statusOK        = 0 // followed by the results
 	statusNotLeader = 1 // followed by the leader's ID, if known; nothing was applied
 	statusUnknown   = 2 // leadership was lost during the request; resend the same chunk
-	statusBad       = 3 // the receiver cannot decode the chunk
+	statusMalformed = 3 // the receiver cannot decode the chunk
 )
 
 // forwardReply is the reply to a chunk of ops that a node forwarded to the leader.
-type answer struct {
+type forwardReply struct {
 	status  byte
 	leader  string
 	results []op.Result
 }
 
-func (a answer) encode(limit int) []byte {
+func (a forwardReply) encode(limit int) []byte {
 	switch a.status {
 	case statusOK:
 		b, _ := op.AppendResults([]byte{statusOK}, a.results, limit)
@@ -44,7 +44,7 @@ func (a answer) encode(limit int) []byte {
 
 // parseForwardReply decodes the reply to a chunk of count ops. The reply may hold fewer than count results, because its
 // size is limited.
-func parseAnswer(b []byte, count int) (a answer, err error) {
+func parseForwardReply(b []byte, count int) (a forwardReply, err error) {
 	if len(b) == 0 {
 		return a, errors.New("empty reply")
 	}

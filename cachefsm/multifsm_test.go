@@ -11,12 +11,12 @@ import (
 )
 
 // Snapshots are compatible in both directions between versions with and without the second state machine.
-func TestJoinedTables(t *testing.T) {
-	one := newCacheMachine()
+func TestCombinedStateMachineSnapshotsAreCompatible(t *testing.T) {
+	one := newCacheFSM()
 	one.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
 	old := snapshotOf(t, one)
 	locks := davlock.New()
-	two := newMachine(Join(cache.New(), davlock.FirstKind, locks))
+	two := newFSM(Join(cache.New(), davlock.FirstKind, locks))
 	if err := two.restore(bytes.NewReader(old)); err != nil {
 		t.Fatalf("restore of a snapshot without locks: %v", err)
 	}

@@ -17,28 +17,28 @@ import (
 // raftLogger forwards the log output of raft and its stores to slog. Errors about peers only reflect raft's retries and
 // are logged at debug level; the Group logs leader changes itself. Other errors, mainly disk errors, become
 // rate-limited warnings.
-type raftLog struct {
+type raftLogger struct {
 	hclog.InterceptLogger
 }
 
-func newRaftLog(log *slog.Logger) *raftLog {
+func newRaftLogger(log *slog.Logger) *raftLogger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&sink{log: log, said: map[string]time.Time{}})
-	return &raftLog{l}
+	l.RegisterSink(&slogSink{log: log, lastWarned: map[string]time.Time{}})
+	return &raftLogger{l}
 }
 
-const sayAgain = 30 * time.Second
+const warnInterval = 30 * time.Second
 
-type sink struct {
-	log  *slog.Logger
-	mu   sync.Mutex
-	said map[string]time.Time
+type slogSink struct {
+	log        *slog.Logger
+	mu         sync.Mutex
+	lastWarned map[string]time.Time
 }
 
 // Accept implements hclog.SinkAdapter. It is called for each log line.
-func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
+func (s *slogSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	to := slog.LevelDebug
-	if level >= hclog.Error && !ofOthers(msg, args) && s.isNews(msg) {
+	if level >= hclog.Error && !isRoutineError(msg, args) && s.shouldWarn(msg) {
 		to = slog.LevelWarn
 	}
 	if !s.log.Enabled(context.Background(), to) {
@@ -57,7 +57,7 @@ func (s *sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 }
 
 // isRoutineError reports whether a raft error is about a peer or a connection, or is not a real failure.
-func ofOthers(msg string, args []any) bool {
+func isRoutineError(msg string, args []any) bool {
 	for i := 0; i+1 < len(args); i += 2 {
 		switch args[i] {
 		case "peer", "target", "remote-address", "server-id", "from", "leader":
@@ -67,7 +67,7 @@ func ofOthers(msg string, args []any) bool {
 			if ok && errors.Is(err, raft.ErrLogNotFound) { // the entry was compacted, so the follower gets a snapshot instead
 				return true
 			}
-			if ok && strings.HasSuffix(err.Error(), errEnding.Error()) { // raft does not wrap this error
+			if ok && strings.HasSuffix(err.Error(), errShuttingDown.Error()) { // raft does not wrap this error
 				return true
 			}
 		}
@@ -75,16 +75,16 @@ func ofOthers(msg string, args []any) bool {
 	return strings.Contains(msg, "command") || strings.Contains(msg, "connection") || strings.Contains(msg, "response")
 }
 
-func (s *sink) isNews(msg string) bool {
+func (s *slogSink) shouldWarn(msg string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if now.Sub(s.said[msg]) < sayAgain {
+	if now.Sub(s.lastWarned[msg]) < warnInterval {
 		return false
 	}
-	if len(s.said) > 256 {
-		clear(s.said)
+	if len(s.lastWarned) > 256 {
+		clear(s.lastWarned)
 	}
-	s.said[msg] = now
+	s.lastWarned[msg] = now
 	return true
 }

@@ -11,56 +11,56 @@ import (
 
 // Limits of a frame connection.
 const (
-	mostBacklog = 16 << 20         // bytes waiting to be written
-	keepBuffer  = 1 << 20          // a larger write buffer is not reused
-	writeTime   = 10 * time.Second // for one write; after that the peer is assumed not to be reading
+	maxWriteBacklog = 16 << 20         // bytes waiting to be written
+	maxReusedBuffer = 1 << 20          // a larger write buffer is not reused
+	writeTimeout    = 10 * time.Second // for one write; after that the peer is assumed not to be reading
 )
 
 // ErrConnectionLost is returned when the connection fails before the reply arrives. The peer may or may not have
 // processed the request.
 var ErrLost = errors.New("cluster: connection lost before the reply arrived")
 
-var errBacklog = errors.New("write buffer is full")
+var errBacklogFull = errors.New("write buffer is full")
 
 // frameWriter is the writing half of a frame connection. Callers append frames to a buffer, and one goroutine writes
 // whatever accumulated during its previous write. More callers therefore mean more frames per write.
-type wire struct {
+type frameWriter struct {
 	conn     net.Conn
 	raw      net.Conn // the TCP connection under TLS
-	counters *counters
+	counters *portCounters
 
-	mu   sync.Mutex
-	out  []byte        // encoded frames waiting to be written
-	held int           // number of frames in out
-	room chan struct{} // closed when out is taken; nil if there are no waiters
-	err  error         // why the connection failed
-	wake chan struct{} // capacity 1; signals that out is not empty
-	done chan struct{} // closed when err is set
+	mu        sync.Mutex
+	out       []byte        // encoded frames waiting to be written
+	outFrames int           // number of frames in out
+	drained   chan struct{} // closed when out is taken; nil if there are no waiters
+	err       error         // why the connection failed
+	wake      chan struct{} // capacity 1; signals that out is not empty
+	done      chan struct{} // closed when err is set
 
-	heard atomic.Bool // a frame was received since the last keepalive tick
+	received atomic.Bool // a frame was received since the last keepalive tick
 }
 
-func newWire(conn *peerConn, n *counters) *wire {
-	return &wire{conn: conn, raw: conn.NetConn(), counters: n, wake: make(chan struct{}, 1), done: make(chan struct{})}
+func newFrameWriter(conn *peerConn, n *portCounters) *frameWriter {
+	return &frameWriter{conn: conn, raw: conn.NetConn(), counters: n, wake: make(chan struct{}, 1), done: make(chan struct{})}
 }
 
 // put copies a frame into the write buffer. If the buffer is full, it returns errBacklogFull and a channel that is
 // closed when the caller should retry.
-func (w *wire) put(f *frame) (room <-chan struct{}, err error) {
+func (w *frameWriter) put(f *frame) (drained <-chan struct{}, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {
 		return nil, w.err
 	}
-	if len(w.out) > 0 && len(w.out)+len(f.payload) > mostBacklog {
-		if w.room == nil {
-			w.room = make(chan struct{})
+	if len(w.out) > 0 && len(w.out)+len(f.payload) > maxWriteBacklog {
+		if w.drained == nil {
+			w.drained = make(chan struct{})
 		}
-		return w.room, errBacklog
+		return w.drained, errBacklogFull
 	}
 	first := len(w.out) == 0
 	w.out = f.append(w.out)
-	w.held++
+	w.outFrames++
 	if first {
 		select {
 		case w.wake <- struct{}{}:
@@ -71,7 +71,7 @@ func (w *wire) put(f *frame) (room <-chan struct{}, err error) {
 }
 
 // writeLoop writes the buffered frames until the connection fails.
-func (w *wire) write() {
+func (w *frameWriter) writeLoop() {
 	var spare []byte
 	for {
 		select {
@@ -86,31 +86,31 @@ func (w *wire) write() {
 		}
 		w.counters.framesOut.Add(uint64(frames))
 		w.counters.writesOut.Add(1)
-		_ = w.conn.SetWriteDeadline(time.Now().Add(writeTime))
+		_ = w.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		if _, err := w.conn.Write(buf); err != nil {
 			w.fail(ErrLost)
 			return
 		}
-		if spare = buf; cap(spare) > keepBuffer {
+		if spare = buf; cap(spare) > maxReusedBuffer {
 			spare = nil
 		}
 	}
 }
 
-func (w *wire) take(spare []byte) (buf []byte, frames int) {
+func (w *frameWriter) take(spare []byte) (buf []byte, frames int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	buf, frames = w.out, w.held
-	w.out, w.held = spare[:0], 0
-	if w.room != nil {
-		close(w.room)
-		w.room = nil
+	buf, frames = w.out, w.outFrames
+	w.out, w.outFrames = spare[:0], 0
+	if w.drained != nil {
+		close(w.drained)
+		w.drained = nil
 	}
 	return buf, frames
 }
 
 // fail closes the connection. Waiting callers get err.
-func (w *wire) fail(err error) {
+func (w *frameWriter) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {
@@ -122,14 +122,14 @@ func (w *wire) fail(err error) {
 }
 
 // failure returns the error that closed the connection, or nil while it is open.
-func (w *wire) broken() error {
+func (w *frameWriter) failure() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err
 }
 
-func (w *wire) hear() {
-	if !w.heard.Load() {
-		w.heard.Store(true)
+func (w *frameWriter) markReceived() {
+	if !w.received.Load() {
+		w.received.Store(true)
 	}
 }

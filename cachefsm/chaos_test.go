@@ -21,110 +21,110 @@ import (
 var fireSeeds = flag.Int("fire.seeds", 20, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
 
 // stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
-type keptDisk struct {
+type stallableDisk struct {
 	*raft.InmemStore
-	snapshots *memorySnapshots
+	snapshots *memorySnapshotStore
 	mu        sync.Mutex
-	still     chan struct{} // closed when the stall ends; nil if not stalled
+	resume    chan struct{} // closed when the stall ends; nil if not stalled
 }
 
-func (d *keptDisk) wait() {
+func (d *stallableDisk) wait() {
 	d.mu.Lock()
-	still := d.still
+	resume := d.resume
 	d.mu.Unlock()
-	if still != nil {
-		<-still
+	if resume != nil {
+		<-resume
 	}
 }
 
-func (d *keptDisk) StoreLogs(ls []*raft.Log) error {
+func (d *stallableDisk) StoreLogs(ls []*raft.Log) error {
 	d.wait()
 	return d.InmemStore.StoreLogs(ls)
 }
 
-func (d *keptDisk) SetUint64(key []byte, val uint64) error {
+func (d *stallableDisk) SetUint64(key []byte, val uint64) error {
 	d.wait()
 	return d.InmemStore.SetUint64(key, val)
 }
 
-func (d *keptDisk) stand(still bool) {
+func (d *stallableDisk) setStalled(stalled bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case still && d.still == nil:
-		d.still = make(chan struct{})
-	case !still && d.still != nil:
-		close(d.still)
-		d.still = nil
+	case stalled && d.resume == nil:
+		d.resume = make(chan struct{})
+	case !stalled && d.resume != nil:
+		close(d.resume)
+		d.resume = nil
 	}
 }
 
 // restoreCounter is a state machine that counts snapshot restores, both at startup and while running.
-type restored struct {
+type restoreCounter struct {
 	*cache.Table
 	count *atomic.Int64
 }
 
-func (r restored) Restore(from io.Reader) (func(), error) {
+func (r restoreCounter) Restore(from io.Reader) (func(), error) {
 	r.count.Add(1)
 	return r.Table.Restore(from)
 }
 
 // chaosCluster is a three-node cluster whose nodes can be frozen, slowed, killed and restarted with their disks.
-type fire struct {
-	*rig
+type chaosCluster struct {
+	*testCluster
 	random *rand.Rand
-	disks  map[string]*keptDisk
+	disks  map[string]*stallableDisk
 
 	starting, running atomic.Int64 // snapshot restores at startup and while running
 	mu                sync.Mutex
-	up                map[string]*member
+	up                map[string]*testNode
 }
 
-func newFire(t *testing.T, seed uint64) *fire {
-	f := &fire{random: rand.New(rand.NewPCG(seed, 1)), disks: map[string]*keptDisk{}, up: map[string]*member{}}
-	for _, id := range fireIDs {
-		f.disks[id] = &keptDisk{InmemStore: raft.NewInmemStore(), snapshots: newMemorySnapshots()}
+func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
+	f := &chaosCluster{random: rand.New(rand.NewPCG(seed, 1)), disks: map[string]*stallableDisk{}, up: map[string]*testNode{}}
+	for _, id := range chaosNodeIDs {
+		f.disks[id] = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: newMemorySnapshotStore()}
 	}
-	f.rig = cluster(t, 3, func(o *Options) {
+	f.testCluster = startCluster(t, 3, func(o *Options) {
 		d := f.disks[o.ID]
 		o.SnapshotEvery = 40
-		o.Table = restored{o.Table.(*cache.Table), &f.running}
-		o.faults = func(disk *disk) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
+		o.Table = restoreCounter{o.Table.(*cache.Table), &f.running}
+		o.faults = func(disk *raftStorage) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
 	})
 	for id, m := range f.nodes {
 		f.up[id] = m
 	}
-	f.w.pace(f.between(time.Millisecond, 15*time.Millisecond)) // add latency, so that many messages are always in flight
+	f.w.setLatency(f.randomDuration(time.Millisecond, 15*time.Millisecond)) // add latency, so that many messages are always in flight
 	return f
 }
 
-var fireIDs = []string{"n1", "n2", "n3"}
+var chaosNodeIDs = []string{"n1", "n2", "n3"}
 
 // node returns the node id if it is running, or nil.
-func (f *fire) node(id string) *member {
+func (f *chaosCluster) node(id string) *testNode {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.up[id]
 }
 
-func (f *fire) set(id string, m *member) {
+func (f *chaosCluster) set(id string, m *testNode) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.up[id] = m
 }
 
 // freeze blocks a node's network traffic and disk writes for d.
-func (f *fire) freeze(id string, d time.Duration) {
-	f.w.cutOff(id)
-	f.disks[id].stand(true)
+func (f *chaosCluster) freeze(id string, d time.Duration) {
+	f.w.isolate(id)
+	f.disks[id].setStalled(true)
 	time.Sleep(d)
-	f.disks[id].stand(false)
+	f.disks[id].setStalled(false)
 	f.w.heal()
 }
 
 // restart kills a node and starts it again with the same disk after d.
-func (f *fire) restart(id string, d time.Duration) {
+func (f *chaosCluster) restart(id string, d time.Duration) {
 	f.set(id, nil)
 	f.kill(id)
 	time.Sleep(d)
@@ -136,51 +136,51 @@ func (f *fire) restart(id string, d time.Duration) {
 	f.set(id, m)
 }
 
-func (f *fire) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(f.random.Int64N(int64(most-least)))
+func (f *chaosCluster) randomDuration(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(f.random.Int64N(int64(hi-lo)))
 }
 
 // injectFault injects one random fault and then heals it. No fault may affect linearizability.
-func (f *fire) fault() {
-	victim, other := fireIDs[f.random.IntN(3)], fireIDs[f.random.IntN(3)]
-	if led := f.leader(); led != nil && f.random.IntN(2) == 0 {
-		victim = led.id
+func (f *chaosCluster) injectFault() {
+	victim, other := chaosNodeIDs[f.random.IntN(3)], chaosNodeIDs[f.random.IntN(3)]
+	if leader := f.leader(); leader != nil && f.random.IntN(2) == 0 {
+		victim = leader.id
 	}
 	switch f.random.IntN(8) {
 	case 0:
-		f.w.cutOff(victim)
-		time.Sleep(f.between(0, 3*time.Second))
+		f.w.isolate(victim)
+		time.Sleep(f.randomDuration(0, 3*time.Second))
 	case 1:
-		f.w.cutOff(victim) // long enough for the other nodes to compact their logs
-		time.Sleep(f.between(8*time.Second, 12*time.Second))
+		f.w.isolate(victim) // long enough for the other nodes to compact their logs
+		time.Sleep(f.randomDuration(8*time.Second, 12*time.Second))
 	case 2:
-		f.w.cutOneWay(victim, other)
-		time.Sleep(f.between(0, 3*time.Second))
+		f.w.blockOneWay(victim, other)
+		time.Sleep(f.randomDuration(0, 3*time.Second))
 	case 3, 4:
-		f.freeze(victim, f.between(100*time.Millisecond, 4*time.Second))
+		f.freeze(victim, f.randomDuration(100*time.Millisecond, 4*time.Second))
 	case 5:
-		f.w.lag(victim, 500*time.Millisecond)
-		time.Sleep(f.between(time.Second, 4*time.Second))
+		f.w.setSlowNode(victim, 500*time.Millisecond)
+		time.Sleep(f.randomDuration(time.Second, 4*time.Second))
 	case 6:
-		f.restart(victim, f.between(0, 2*time.Second))
+		f.restart(victim, f.randomDuration(0, 2*time.Second))
 	case 7:
-		if led := f.leader(); led != nil {
-			_ = led.g.TransferTo(f.ctx(2*time.Second), victim)
+		if leader := f.leader(); leader != nil {
+			_ = leader.g.TransferTo(f.ctx(2*time.Second), victim)
 		}
 	}
-	f.w.lag("", 0)
+	f.w.setSlowNode("", 0)
 	f.w.heal()
 }
 
 // history records about 1,000 operations by 16 clients on 6 keys. Each client uses three keys, so a key has at most 8
 // clients.
-func (f *fire) history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
+func (f *chaosCluster) history(t *testing.T, seed uint64, stale bool) []porcupine.Operation {
 	const clients, opsEach = 16, 63
 	var mu sync.Mutex
 	var all []porcupine.Operation
-	began := time.Now()
-	note := func(client int, in asked, out told, call time.Duration) {
-		back := time.Since(began)
+	start := time.Now()
+	record := func(client int, in opInput, out opOutput, call time.Duration) {
+		back := time.Since(start)
 		if out.unknown {
 			back = 24 * time.Hour
 		}
@@ -194,54 +194,54 @@ func (f *fire) history(t *testing.T, seed uint64, stale bool) []porcupine.Operat
 		running.Go(func() {
 			for done := 0; done < opsEach; {
 				time.Sleep(time.Duration(random.IntN([]int{20, 1500}[random.IntN(2)])+1) * time.Millisecond)
-				m := f.node(fireIDs[client%3])
+				m := f.node(chaosNodeIDs[client%3])
 				if m == nil {
 					continue
 				}
 				done++
-				in := asked{
+				in := opInput{
 					key:  fmt.Sprint("k", client/8*3+random.IntN(3)),
 					kind: []string{"add", "add", "get", "get", "get", "put", "del"}[random.IntN(7)], arg: random.Int64N(1000),
 				}
-				call := time.Since(began)
-				if out, happened := ask(t, m, in, !stale); happened {
-					note(client, in, out, call)
+				call := time.Since(start)
+				if out, happened := runOp(t, m, in, !stale); happened {
+					record(client, in, out, call)
 				}
 			}
 		})
 	}
-	ended := make(chan struct{})
-	go func() { running.Wait(); close(ended) }()
+	done := make(chan struct{})
+	go func() { running.Wait(); close(done) }()
 	for over := false; !over; {
 		select {
-		case <-ended:
+		case <-done:
 			over = true
-		case <-time.After(f.between(0, time.Second)):
-			f.fault()
+		case <-time.After(f.randomDuration(0, time.Second)):
+			f.injectFault()
 		}
 	}
 	f.waitLeader()
-	for _, id := range fireIDs { // add a final read on every node to the history
+	for _, id := range chaosNodeIDs { // add a final read on every node to the history
 		for k := range 6 {
-			in := asked{key: fmt.Sprint("k", k), kind: "get"}
-			call := time.Since(began)
+			in := opInput{key: fmt.Sprint("k", k), kind: "get"}
+			call := time.Since(start)
 			res := f.read(id, cache.Get("c", in.key), true)
-			note(clients, in, told{value: res.Num, missing: res.Code == op.NotFound}, call)
+			record(clients, in, opOutput{value: res.Num, missing: res.Code == op.NotFound}, call)
 		}
 	}
-	f.sameIndex()
+	f.waitSameIndex()
 	f.wantEqual()
-	f.w.pace(0)
+	f.w.setLatency(0)
 	f.stop()
 	return all
 }
 
 // wantEqual checks that all nodes have the same items and client sessions.
-func (f *fire) wantEqual() {
+func (f *chaosCluster) wantEqual() {
 	f.t.Helper()
 	var first string
-	for _, id := range fireIDs {
-		m := f.nodes[id].g.machine
+	for _, id := range chaosNodeIDs {
+		m := f.nodes[id].g.fsm
 		all := fmt.Sprintf("%+v", m.read(cache.List()))
 		for k := range 6 {
 			all += fmt.Sprintf("%+v", m.read(cache.Get("c", fmt.Sprint("k", k))))
@@ -258,19 +258,19 @@ func (f *fire) wantEqual() {
 	}
 }
 
-func TestHistoriesUnderFire(t *testing.T) {
+func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 	var atStart, installed int64
 	for seed := range uint64(*fireSeeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			var h []porcupine.Operation
 			synctest.Test(t, func(t *testing.T) {
-				f := newFire(t, seed)
+				f := newChaosCluster(t, seed)
 				h = f.history(t, seed, false)
 				atStart, installed = atStart+f.starting.Load(), installed+f.running.Load()
 			})
 			unknown := 0
 			for _, o := range h {
-				if o.Output.(told).unknown {
+				if o.Output.(opOutput).unknown {
 					unknown++
 				}
 			}
@@ -290,10 +290,10 @@ func TestHistoriesUnderFire(t *testing.T) {
 }
 
 // Validates the checker: with local reads, it must reject at least one of the same histories.
-func TestFireFindsStaleReads(t *testing.T) {
+func TestChaosCheckerDetectsStaleReads(t *testing.T) {
 	for seed := range uint64(10) {
 		var h []porcupine.Operation
-		synctest.Test(t, func(t *testing.T) { h = newFire(t, seed).history(t, seed, true) })
+		synctest.Test(t, func(t *testing.T) { h = newChaosCluster(t, seed).history(t, seed, true) })
 		if porcupine.CheckOperationsTimeout(register, h, 2*time.Minute) == porcupine.Illegal {
 			return
 		}

@@ -11,9 +11,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 )
 
-func TestFreshIsNeverStale(t *testing.T) {
+func TestLinearizableReadIsNeverStale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		ids := []string{"n1", "n2", "n3"}
 		n := int64(0)
 		for round := range 30 {
@@ -34,14 +34,14 @@ func TestFreshIsNeverStale(t *testing.T) {
 }
 
 // A partitioned leader that has not stepped down yet must not serve linearizable reads.
-func TestDeposedLeaderAnswersNoFreshRead(t *testing.T) {
+func TestPartitionedLeaderFailsLinearizableRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// With a long leader lease, the old leader keeps its role while the other nodes elect a new one.
-		r := cluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
+		r := startCluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
 		old := r.waitLeader()
 		r.do(old.id, inc("k"))
-		r.sameIndex() // otherwise the candidate might lack an entry
-		r.w.cutOff(old.id)
+		r.waitSameIndex() // otherwise the candidate might lack an entry
+		r.w.isolate(old.id)
 		f := r.nodes[map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[old.id]]
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
@@ -69,14 +69,14 @@ func TestDeposedLeaderAnswersNoFreshRead(t *testing.T) {
 }
 
 // A deposed leader that can still query the voters learns of the newer term and fails the read.
-func TestVotersOfALaterTermSayNo(t *testing.T) {
+func TestLinearizableReadFailsWhenVotersHaveNewerTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
+		r := startCluster(t, 3, func(o *Options) { o.Timeout = 5 * time.Second })
 		old := r.waitLeader()
 		r.do(old.id, inc("k"))
-		r.sameIndex()
-		r.w.change(func() { r.w.frames = true })
-		r.w.cutOff(old.id)
+		r.waitSameIndex()
+		r.w.change(func() { r.w.framesBypassFaults = true })
+		r.w.isolate(old.id)
 		f := r.nodes[map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[old.id]]
 		if err := f.g.Campaign(); err != nil {
 			t.Fatal(err)
@@ -98,19 +98,19 @@ func TestVotersOfALaterTermSayNo(t *testing.T) {
 
 // Entries acknowledged by an earlier leader may be in a new leader's log but not yet applied. It must serve no read
 // until its own first entry commits and applies them.
-func TestANewLeaderWaitsForItsTable(t *testing.T) {
+func TestNewLeaderAppliesEarlierEntriesBeforeReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		for round := range int64(20) {
 			old := r.waitLeader()
-			r.sameIndex()
-			r.w.change(func() { r.w.frames, r.w.takes = true, 5*time.Millisecond })
+			r.waitSameIndex()
+			r.w.change(func() { r.w.framesBypassFaults, r.w.latency = true, 5*time.Millisecond })
 			if n := r.do(old.id, inc("k")).Num; n != round+1 {
 				t.Fatalf("increment %d = %d", round+1, n)
 			}
 			f := r.nodes[map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[old.id]]
 			eventually(t, f.id+" has the entry", func() bool { return f.g.raft.LastIndex() >= old.g.raft.LastIndex() })
-			r.w.cutOff(old.id)
+			r.w.isolate(old.id)
 			if err := f.g.Campaign(); err != nil {
 				t.Fatal(err)
 			}
@@ -126,16 +126,16 @@ func TestANewLeaderWaitsForItsTable(t *testing.T) {
 				}
 				time.Sleep(time.Millisecond)
 			}
-			r.w.change(func() { r.w.frames, r.w.takes = false, 0 })
+			r.w.change(func() { r.w.framesBypassFaults, r.w.latency = false, 0 })
 			r.w.heal()
 		}
 	})
 }
 
 // Replies have a size limit, so reads of large values need several round trips.
-func TestLargeReads(t *testing.T) {
+func TestLargeReadsSpanSeveralReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := cluster(t, 3, nil)
+		r := startCluster(t, 3, nil)
 		f := r.follower()
 		value := make([]byte, cache.DefaultBlockSize)
 		for i := range 64 {
@@ -155,15 +155,15 @@ func TestLargeReads(t *testing.T) {
 }
 
 // Linearizable reads add no log entries. The log grows only by clock ticks, and only while an expiry is pending.
-func TestFreshReadsAddNoEntries(t *testing.T) {
+func TestLinearizableReadsAddNoEntries(t *testing.T) {
 	for name, expires := range map[string]time.Duration{"nothing expires": 0, "pending expiry": time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := cluster(t, 3, nil)
+				r := startCluster(t, 3, nil)
 				r.do("n1", cache.Math("c", "k", cache.Inc, 7, expires))
-				led := r.waitLeader()
+				leader := r.waitLeader()
 				time.Sleep(2500 * time.Millisecond) // halfway between two ticks
-				before, ticks := led.g.raft.LastIndex(), led.g.Stats().Ticks
+				before, ticks := leader.g.raft.LastIndex(), leader.g.Stats().Ticks
 				var callers sync.WaitGroup
 				for i := range 10 {
 					m := r.nodes[fmt.Sprint("n", i%3+1)]
@@ -177,7 +177,7 @@ func TestFreshReadsAddNoEntries(t *testing.T) {
 					})
 				}
 				callers.Wait()
-				grown, ticked := led.g.raft.LastIndex()-before, led.g.Stats().Ticks-ticks
+				grown, ticked := leader.g.raft.LastIndex()-before, leader.g.Stats().Ticks-ticks
 				t.Logf("1,000 reads, %d entries, %d of them ticks", grown, ticked)
 				if grown != ticked || (ticked > 0) != (expires > 0) || ticked > 6 {
 					t.Errorf("1,000 linearizable reads in 5 s added %d entries, %d of them ticks", grown, ticked)

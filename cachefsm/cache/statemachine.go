@@ -21,16 +21,16 @@ const reapPerEntry = 8192
 
 // StateMachine holds all caches. Create one with New.
 type Table struct {
-	at    time.Duration // timestamp of the last entry; reads use it as the current time
-	keeps map[string]*keep
-	order []*keep // sorted by name
+	at     time.Duration // timestamp of the last entry; reads use it as the current time
+	caches map[string]*cacheStore
+	order  []*cacheStore // sorted by name
 }
 
 // New returns a state machine with no caches.
-func New() *Table { return &Table{keeps: map[string]*keep{}} }
+func New() *Table { return &Table{caches: map[string]*cacheStore{}} }
 
 // Timed reports whether any item is waiting to expire or to be reaped.
-func (t *Table) Timed() bool { return slices.ContainsFunc(t.order, (*keep).timed) }
+func (t *Table) Timed() bool { return slices.ContainsFunc(t.order, (*cacheStore).timed) }
 
 // Advance moves the clock to at and expires the items that are due. An earlier time leaves the clock unchanged.
 func (t *Table) Advance(at time.Duration) {
@@ -52,36 +52,36 @@ func (t *Table) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 		}
 		return t.define(spec.Clamped())
 	}
-	k := t.keeps[string(r.Bytes())]
+	k := t.caches[string(r.Bytes())]
 	if kind == kindClear {
 		return t.clear(k, r.Done())
 	}
 	key := r.Bytes()
 	var expires time.Duration
 	if kind != kindDel {
-		expires = readExpires(&r)
+		expires = readTTL(&r)
 	}
 	switch kind {
 	case kindMath:
 		arith, amount := Kind(r.Byte()), r.Varint()
-		if code := usable(k, r.Done() && arith <= Div); code != op.OK {
+		if code := checkOp(k, r.Done() && arith <= Div); code != op.OK {
 			return op.Result{Code: code}
 		}
 		return k.math(t.at, key, arith, amount, expires)
 	case kindSet, kindUpdate:
 		value := r.Bytes()
-		if code := usable(k, r.Done()); code != op.OK {
+		if code := checkOp(k, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
 		return k.set(t.at, key, value, expires, kind == kindUpdate)
 	case kindNum:
 		n := r.Varint()
-		if code := usable(k, r.Done()); code != op.OK {
+		if code := checkOp(k, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
 		return k.setNum(t.at, key, n, expires)
 	case kindDel:
-		if code := usable(k, r.Done()); code != op.OK {
+		if code := checkOp(k, r.Done()); code != op.OK {
 			return op.Result{Code: code}
 		}
 		id := k.find(key)
@@ -94,7 +94,7 @@ func (t *Table) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	return op.Result{Code: op.Invalid}
 }
 
-func usable(k *keep, wellFormed bool) op.Code {
+func checkOp(k *cacheStore, wellFormed bool) op.Code {
 	if !wellFormed {
 		return op.Invalid
 	}
@@ -104,29 +104,29 @@ func usable(k *keep, wellFormed bool) op.Code {
 	return op.OK
 }
 
-func (t *Table) clear(k *keep, wellFormed bool) op.Result {
-	if code := usable(k, wellFormed); code != op.OK {
+func (t *Table) clear(k *cacheStore, wellFormed bool) op.Result {
+	if code := checkOp(k, wellFormed); code != op.OK {
 		return op.Result{Code: code}
 	}
 	return op.Result{Num: int64(k.clear())}
 }
 
 func (t *Table) define(s Spec) op.Result {
-	if k := t.keeps[s.Name]; k != nil {
+	if k := t.caches[s.Name]; k != nil {
 		k.spec = s
 		return op.Result{}
 	}
-	if len(t.keeps) >= MaxCaches {
+	if len(t.caches) >= MaxCaches {
 		return op.Result{Code: op.Full}
 	}
-	t.insert(newKeep(s, 0))
+	t.insert(newCacheStore(s, 0))
 	return op.Result{}
 }
 
-func (t *Table) insert(k *keep) {
+func (t *Table) insert(k *cacheStore) {
 	k.now = int64(t.at / tick)
-	t.keeps[k.spec.Name] = k
-	i, _ := slices.BinarySearchFunc(t.order, k.spec.Name, func(k *keep, name string) int { return strings.Compare(k.spec.Name, name) })
+	t.caches[k.spec.Name] = k
+	i, _ := slices.BinarySearchFunc(t.order, k.spec.Name, func(k *cacheStore, name string) int { return strings.Compare(k.spec.Name, name) })
 	t.order = slices.Insert(t.order, i, k)
 }
 
@@ -137,11 +137,11 @@ func (t *Table) Read(o []byte) op.Result {
 	if kind == kindList {
 		return t.list(r.Done())
 	}
-	k, key := t.keeps[string(r.Bytes())], r.Bytes()
+	k, key := t.caches[string(r.Bytes())], r.Bytes()
 	if kind != kindGet && kind != kindExists {
 		return op.Result{Code: op.Invalid}
 	}
-	if code := usable(k, r.Done()); code != op.OK {
+	if code := checkOp(k, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
 	if kind == kindGet {

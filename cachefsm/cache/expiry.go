@@ -9,8 +9,8 @@ import (
 // Expiry times are rounded to ticks, and items with the same tick share a bucket. A whole bucket expires in one step,
 // however large it is, and its memory is reclaimed incrementally.
 const (
-	tick     = 100 * time.Millisecond
-	longLife = time.Minute // TTLs of at least this length expire on whole seconds, which needs fewer buckets
+	tick            = 100 * time.Millisecond
+	coarseExpiryTTL = time.Minute // TTLs of at least this length expire on whole seconds, which needs fewer buckets
 )
 
 // maxTick is the last tick that fits in a time.Duration.
@@ -18,116 +18,116 @@ const maxTick = int64(math.MaxInt64 / tick)
 
 // expiryTick returns the tick at which an item created at the given time expires, or 0 for never. It rounds up, so an
 // item never expires early.
-func tickOf(at, expires time.Duration) int64 {
+func expiryTick(at, expires time.Duration) int64 {
 	if expires <= 0 {
 		return 0
 	}
 	grain := tick
-	if expires >= longLife {
+	if expires >= coarseExpiryTTL {
 		grain = time.Second
 	}
-	if at > math.MaxInt64-maxExpires-longLife {
+	if at > math.MaxInt64-maxTTL-coarseExpiryTTL {
 		return 0 // the sum would overflow, so treat it as no expiry
 	}
 	return int64((at + expires + grain - 1) / grain * (grain / tick))
 }
 
 // expiryBucket is the list of items that expire at one tick.
-type bucket struct {
-	tick  int64
-	head  uint32
-	items int
-	size  int64 // total bytes of the items
-	place int   // index in the heap; -1 once expired
+type expiryBucket struct {
+	tick      int64
+	head      uint32
+	items     int
+	size      int64 // total bytes of the items
+	heapIndex int   // index in the heap; -1 once expired
 }
 
 // expiryQueue orders items by expiry, as a heap of buckets. The order within a bucket and the progress of reaping
 // differ on a node that restarted, and no observable behavior depends on them.
-type wheel struct {
-	buckets map[int64]*bucket
-	waiting []*bucket // min-heap ordered by tick
-	dying   []*bucket // expired buckets whose items are not all reaped yet
+type expiryQueue struct {
+	buckets map[int64]*expiryBucket
+	waiting []*expiryBucket // min-heap ordered by tick
+	expired []*expiryBucket // expired buckets whose items are not all reaped yet
 }
 
-func (w *wheel) Len() int           { return len(w.waiting) }
-func (w *wheel) Less(i, j int) bool { return w.waiting[i].tick < w.waiting[j].tick }
+func (w *expiryQueue) Len() int           { return len(w.waiting) }
+func (w *expiryQueue) Less(i, j int) bool { return w.waiting[i].tick < w.waiting[j].tick }
 
-func (w *wheel) Swap(i, j int) {
+func (w *expiryQueue) Swap(i, j int) {
 	w.waiting[i], w.waiting[j] = w.waiting[j], w.waiting[i]
-	w.waiting[i].place, w.waiting[j].place = i, j
+	w.waiting[i].heapIndex, w.waiting[j].heapIndex = i, j
 }
 
 // Push implements heap.Interface.
-func (w *wheel) Push(x any) {
-	b := x.(*bucket)
-	b.place = len(w.waiting)
+func (w *expiryQueue) Push(x any) {
+	b := x.(*expiryBucket)
+	b.heapIndex = len(w.waiting)
 	w.waiting = append(w.waiting, b)
 }
 
 // Pop implements heap.Interface.
-func (w *wheel) Pop() any {
+func (w *expiryQueue) Pop() any {
 	b := w.waiting[len(w.waiting)-1]
 	w.waiting[len(w.waiting)-1] = nil
 	w.waiting = w.waiting[:len(w.waiting)-1]
-	b.place = -1
+	b.heapIndex = -1
 	return b
 }
 
-func (w *wheel) link(s *slab, id uint32, at int64) {
+func (w *expiryQueue) link(s *itemSlab, id uint32, at int64) {
 	b := w.buckets[at]
 	if b == nil {
-		b = &bucket{tick: at}
+		b = &expiryBucket{tick: at}
 		w.buckets[at] = b
 		heap.Push(w, b)
 	}
-	it := s.own(id)
+	it := s.mutable(id)
 	it.prev, it.next = 0, b.head
 	if b.head != 0 {
-		s.own(b.head).prev = id
+		s.mutable(b.head).prev = id
 	}
 	b.head = id
 	b.items++
 	b.size += it.size()
 }
 
-func (w *wheel) unlink(s *slab, id uint32) {
+func (w *expiryQueue) unlink(s *itemSlab, id uint32) {
 	it := s.at(id)
 	b := w.buckets[it.tick()]
 	b.size -= it.size()
 	if it.prev != 0 {
-		s.own(it.prev).next = it.next
+		s.mutable(it.prev).next = it.next
 	} else {
 		b.head = it.next
 	}
 	if it.next != 0 {
-		s.own(it.next).prev = it.prev
+		s.mutable(it.next).prev = it.prev
 	}
-	if b.items--; b.items == 0 && b.place >= 0 {
-		heap.Remove(w, b.place)
+	if b.items--; b.items == 0 && b.heapIndex >= 0 {
+		heap.Remove(w, b.heapIndex)
 		delete(w.buckets, b.tick)
 	}
 }
 
 // advance marks the buckets that are due at now as expired, and returns the number and total size of their items.
-func (w *wheel) advance(now int64) (items int, size int64) {
+func (w *expiryQueue) advance(now int64) (items int, size int64) {
 	for len(w.waiting) > 0 && w.waiting[0].tick <= now {
-		b := heap.Pop(w).(*bucket)
+		b := heap.Pop(w).(*expiryBucket)
 		items += b.items
 		size += b.size
-		w.dying = append(w.dying, b)
+		w.expired = append(w.expired, b)
 	}
 	return items, size
 }
 
 // nextExpired returns the ID of an expired item that has not been reaped, or 0.
-func (w *wheel) next() uint32 {
-	for len(w.dying) > 0 {
-		if b := w.dying[0]; b.head != 0 {
+func (w *expiryQueue) nextExpired() uint32 {
+	for len(w.expired) > 0 {
+		if b := w.expired[0]; b.head != 0 {
 			return b.head
 		}
-		delete(w.buckets, w.dying[0].tick)
-		w.dying[0] = nil
-		w.dying = w.dying[1:]
+		delete(w.buckets, w.expired[0].tick)
+		w.expired[0] = nil
+		w.expired = w.expired[1:]
 	}
 	return 0
 }

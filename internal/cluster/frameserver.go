@@ -15,14 +15,14 @@ type Handler func(ctx context.Context, from string, payload []byte) ([]byte, err
 
 // Resource limits for one connection.
 const (
-	mostWorkers = 1024            // concurrent handlers; further frames stay unread
-	idleWorkers = 64              // workers kept for later frames
-	longestCall = 1 * time.Minute // applies if the caller has no deadline
+	maxWorkers         = 1024            // concurrent handlers; further frames stay unread
+	maxIdleWorkers     = 64              // workers kept for later frames
+	defaultCallTimeout = 1 * time.Minute // applies if the caller has no deadline
 )
 
 // frameServer is the server side of a frame connection.
-type server struct {
-	*wire
+type frameServer struct {
+	*frameWriter
 	from     string
 	ctx      context.Context // canceled when the connection closes
 	handlers *[256]Handler
@@ -34,27 +34,27 @@ type server struct {
 
 // serveFrames serves a frame connection until it closes, and then waits for its handlers.
 func (c *Cluster) serveFrames(p *peerConn) {
-	ctx, cancel := context.WithCancel(c.life)
-	s := &server{wire: newWire(p, &c.counters), from: p.id, ctx: ctx, handlers: &c.handlers, work: make(chan frame)}
-	s.wg.Go(s.write)
-	s.read()
+	ctx, cancel := context.WithCancel(c.ctx)
+	s := &frameServer{frameWriter: newFrameWriter(p, &c.counters), from: p.id, ctx: ctx, handlers: &c.handlers, work: make(chan frame)}
+	s.wg.Go(s.writeLoop)
+	s.readLoop()
 	s.fail(ErrLost)
 	cancel()
 	s.wg.Wait()
 }
 
-func (s *server) read() {
-	r := bufio.NewReaderSize(s.conn, readBuffer)
+func (s *frameServer) readLoop() {
+	r := bufio.NewReaderSize(s.conn, readBufferSize)
 	for {
 		f, err := readFrame(r)
 		if err != nil {
 			return
 		}
 		s.counters.framesIn.Add(1)
-		switch f.what {
+		switch f.typ {
 		case framePing:
-			_, _ = s.put(&frame{what: framePong}) // if the buffer is full, the queued replies prove liveness instead
-		case frameRequest, frameSend:
+			_, _ = s.put(&frame{typ: framePong}) // if the buffer is full, the queued replies prove liveness instead
+		case frameRequest, frameOneWay:
 			if !s.dispatch(f) {
 				return
 			}
@@ -63,15 +63,15 @@ func (s *server) read() {
 }
 
 // dispatch passes a frame to a worker. It returns false if the connection has closed.
-func (s *server) dispatch(f frame) bool {
+func (s *frameServer) dispatch(f frame) bool {
 	select {
 	case s.work <- f:
 		return true
 	default:
 	}
-	if s.workers.Load() < mostWorkers { // only this goroutine increments workers
+	if s.workers.Load() < maxWorkers { // only this goroutine increments workers
 		s.workers.Add(1)
-		s.wg.Go(func() { s.run(f) })
+		s.wg.Go(func() { s.runWorker(f) })
 		return true
 	}
 	select {
@@ -83,11 +83,11 @@ func (s *server) dispatch(f frame) bool {
 }
 
 // runWorker handles f and then further frames. Workers are reused because their stacks have already grown.
-func (s *server) run(f frame) {
+func (s *frameServer) runWorker(f frame) {
 	defer s.workers.Add(-1)
 	for {
-		s.answer(f)
-		if s.idle.Add(1) > idleWorkers {
+		s.handleFrame(f)
+		if s.idle.Add(1) > maxIdleWorkers {
 			s.idle.Add(-1)
 			return
 		}
@@ -101,33 +101,33 @@ func (s *server) run(f frame) {
 	}
 }
 
-func (s *server) answer(f frame) {
+func (s *frameServer) handleFrame(f frame) {
 	h := s.handlers[f.kind]
 	var ctx callContext
 	ctx.begin(s.ctx, f.timeout)
-	var answer []byte
+	var payload []byte
 	err := ErrNoHandler
 	if h != nil {
-		answer, err = h(&ctx, s.from, f.payload)
+		payload, err = h(&ctx, s.from, f.payload)
 	}
-	ctx.end()
-	if f.what == frameSend {
+	ctx.finish()
+	if f.typ == frameOneWay {
 		return
 	}
-	reply := frame{what: frameAnswer, kind: f.kind, id: f.id, payload: answer}
-	if err == nil && len(answer) > LongestFrame {
+	reply := frame{typ: frameReply, kind: f.kind, id: f.id, payload: payload}
+	if err == nil && len(payload) > LongestFrame {
 		err = ErrTooLong
 	}
 	if err != nil {
-		reply.what, reply.payload = frameFailure, []byte(err.Error())
+		reply.typ, reply.payload = frameError, []byte(err.Error())
 	}
 	for {
-		room, err := s.put(&reply)
-		if room == nil || err == nil {
+		drained, err := s.put(&reply)
+		if drained == nil || err == nil {
 			return
 		}
 		select {
-		case <-room:
+		case <-drained:
 		case <-s.done:
 			return
 		}
@@ -140,24 +140,24 @@ type callContext struct {
 	parent context.Context
 	until  time.Time
 
-	mu     sync.Mutex
-	inner  context.Context // created on first use
-	cancel context.CancelFunc
-	ended  bool
+	mu       sync.Mutex
+	inner    context.Context // created on first use
+	cancel   context.CancelFunc
+	finished bool
 }
 
 func (c *callContext) begin(parent context.Context, timeout uint32) {
-	d := longestCall
+	d := defaultCallTimeout
 	if timeout > 0 {
 		d = time.Duration(timeout) * time.Millisecond
 	}
 	c.parent, c.until = parent, time.Now().Add(d)
 }
 
-func (c *callContext) end() {
+func (c *callContext) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ended = true
+	c.finished = true
 	if c.cancel != nil {
 		c.cancel()
 	}
@@ -168,7 +168,7 @@ func (c *callContext) context() context.Context {
 	defer c.mu.Unlock()
 	if c.inner == nil {
 		c.inner, c.cancel = context.WithDeadline(c.parent, c.until)
-		if c.ended {
+		if c.finished {
 			c.cancel()
 		}
 	}
@@ -181,7 +181,7 @@ func (c *callContext) Value(key any) any           { return c.context().Value(ke
 
 func (c *callContext) Err() error {
 	c.mu.Lock()
-	inner, ended := c.inner, c.ended
+	inner, ended := c.inner, c.finished
 	c.mu.Unlock()
 	switch {
 	case inner != nil:

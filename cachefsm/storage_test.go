@@ -56,10 +56,10 @@ func (d *fullDisk) SetUint64(key []byte, val uint64) error {
 }
 
 // withFullDisks gives each node a fullDisk and records it in disks.
-func filling(disks map[string]*fullDisk) func(*Options) {
+func withFullDisks(disks map[string]*fullDisk) func(*Options) {
 	return func(o *Options) {
 		id := o.ID
-		o.faults = func(d *disk) {
+		o.faults = func(d *raftStorage) {
 			disks[id] = &fullDisk{LogStore: d.logs, StableStore: d.stable}
 			d.logs, d.stable = disks[id], disks[id]
 		}
@@ -67,13 +67,13 @@ func filling(disks map[string]*fullDisk) func(*Options) {
 }
 
 // waitExit waits for a node's Run to return and returns its error.
-func (r *rig) gone(id string) error {
+func (r *testCluster) waitExit(id string) error {
 	r.t.Helper()
 	m := r.nodes[id]
 	delete(r.nodes, id)
 	select {
 	case err := <-m.done:
-		r.w.cutOff(id)
+		r.w.isolate(id)
 		return err
 	case <-time.After(time.Minute):
 		r.t.Fatalf("Run on %s did not return after its disk failed", id)
@@ -82,12 +82,12 @@ func (r *rig) gone(id string) error {
 }
 
 // A leader whose disk is full loses leadership, and no acknowledged write is lost.
-func TestLeaderDiskFull(t *testing.T) {
+func TestLeaderWithFullDiskLosesNoAcknowledgedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*fullDisk{}
-		r := cluster(t, 3, filling(disks))
-		led := r.waitLeader()
-		var c counted
+		r := startCluster(t, 3, withFullDisks(disks))
+		leader := r.waitLeader()
+		var c counterResults
 		var callers sync.WaitGroup
 		for i := range 16 {
 			m := r.nodes[fmt.Sprintf("n%d", i%3+1)]
@@ -96,14 +96,14 @@ func TestLeaderDiskFull(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 					res, err := m.g.Do(ctx, inc("k"))
 					cancel()
-					c.note(res, err)
+					c.record(res, err)
 					time.Sleep(5 * time.Millisecond)
 				}
 			})
 		}
 		time.Sleep(50 * time.Millisecond)
-		disks[led.id].log.Store(true)
-		if err := r.gone(led.id); !errors.Is(err, errFull) {
+		disks[leader.id].log.Store(true)
+		if err := r.waitExit(leader.id); !errors.Is(err, errFull) {
 			t.Errorf("Run on the full disk = %v, want its error", err)
 		}
 		callers.Wait()
@@ -114,34 +114,34 @@ func TestLeaderDiskFull(t *testing.T) {
 	})
 }
 
-func TestFollowerDiskFull(t *testing.T) {
+func TestFollowerWithFullDiskShutsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*fullDisk{}
-		r := cluster(t, 3, filling(disks))
+		r := startCluster(t, 3, withFullDisks(disks))
 		f := r.follower()
 		disks[f.id].log.Store(true)
-		led := r.waitLeader()
+		leader := r.waitLeader()
 		for i := range 10 {
-			if res := r.do(led.id, inc("k")); res.Num != int64(i+1) {
+			if res := r.do(leader.id, inc("k")); res.Num != int64(i+1) {
 				t.Fatalf("increment %d = %+v", i+1, res)
 			}
 		}
-		if err := r.gone(f.id); !errors.Is(err, errFull) {
+		if err := r.waitExit(f.id); !errors.Is(err, errFull) {
 			t.Errorf("Run on the full disk = %v, want its error", err)
 		}
 	})
 }
 
 // raft panics if it cannot store a term. The group must shut down without crashing the process.
-func TestTermCannotBeStored(t *testing.T) {
+func TestTermWriteFailureShutsDownGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*fullDisk{}
-		r := cluster(t, 3, filling(disks))
-		led := r.waitLeader()
+		r := startCluster(t, 3, withFullDisks(disks))
+		leader := r.waitLeader()
 		f := r.follower()
 		disks[f.id].stable.Store(true)
-		r.kill(led.id)
-		if err := r.gone(f.id); !errors.Is(err, errFull) {
+		r.kill(leader.id)
+		if err := r.waitExit(f.id); !errors.Is(err, errFull) {
 			t.Errorf("Run = %v, want the disk's error", err)
 		}
 	})
@@ -149,21 +149,21 @@ func TestTermCannotBeStored(t *testing.T) {
 
 // raft never resolves the bootstrap future if the disk fails. This test runs in real time, because synctest would
 // report the blocked goroutine as a deadlock.
-func TestFoundedOnAFullDisk(t *testing.T) {
+func TestBootstrapFailsOnFullDisk(t *testing.T) {
 	disks := map[string]*fullDisk{}
-	r := newRig(t, filling(disks))
+	r := newTestCluster(t, withFullDisks(disks))
 	r.start("n1")
 	disks["n1"].stable.Store(true)
 	if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); !errors.Is(err, errFull) {
 		t.Errorf("Bootstrap = %v, want the disk's error", err)
 	}
-	if err := r.gone("n1"); !errors.Is(err, errFull) {
+	if err := r.waitExit("n1"); !errors.Is(err, errFull) {
 		t.Errorf("Run = %v, want the disk's error", err)
 	}
 }
 
 // A group with on-disk stores recovers its state, including client sessions, after a restart.
-func TestRestartOnFiles(t *testing.T) {
+func TestGroupRecoversStateAfterRestart(t *testing.T) {
 	for _, wal := range []bool{false, true} {
 		t.Run(fmt.Sprintf("wal=%v", wal), func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "cache")
@@ -223,7 +223,7 @@ func TestRestartOnFiles(t *testing.T) {
 	}
 }
 
-func TestDirectoryInUse(t *testing.T) {
+func TestOpenFailsWhenDirectoryIsInUse(t *testing.T) {
 	dir := t.TempDir()
 	g, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, Table: cache.New()})
 	if err != nil {
@@ -238,14 +238,14 @@ func TestDirectoryInUse(t *testing.T) {
 }
 
 // After one failed write, all writes fail even if space is freed, because the disk's contents are unknown.
-func TestDiskStaysFailed(t *testing.T) {
+func TestStorageFailureIsPermanent(t *testing.T) {
 	entry := []*raft.Log{{Index: 1, Data: []byte("x")}}
-	for name, write := range map[string]func(*disk) error{
-		"log":  func(d *disk) error { return d.StoreLogs(entry) },
-		"cut":  func(d *disk) error { return d.DeleteRange(1, 1) },
-		"vote": func(d *disk) error { return d.Set([]byte("vote"), []byte("n1")) },
+	for name, write := range map[string]func(*raftStorage) error{
+		"log":  func(d *raftStorage) error { return d.StoreLogs(entry) },
+		"cut":  func(d *raftStorage) error { return d.DeleteRange(1, 1) },
+		"vote": func(d *raftStorage) error { return d.Set([]byte("vote"), []byte("n1")) },
 	} {
-		d, err := openDisk("", false, nil)
+		d, err := openStorage("", false, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -254,7 +254,7 @@ func TestDiskStaysFailed(t *testing.T) {
 		if err := write(d); err != nil {
 			t.Errorf("%s: write to a good disk = %v", name, err)
 		}
-		d.armed.Store(true)
+		d.raftStarted.Store(true)
 		full.log.Store(true)
 		if err := d.StoreLogs(entry); !errors.Is(err, errFull) || !d.isFailed() {
 			t.Errorf("%s: write to a full disk = %v, failed = %v", name, err, d.isFailed())
@@ -275,15 +275,15 @@ func TestDiskStaysFailed(t *testing.T) {
 }
 
 // A node that crashes while receiving a snapshot restarts with its previous snapshot.
-func TestHalfASnapshotReplacesNone(t *testing.T) {
+func TestPartialSnapshotKeepsPreviousSnapshot(t *testing.T) {
 	files, err := raft.NewFileSnapshotStore(t.TempDir(), 2, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, trans := raft.NewInmemTransport("n1")
-	for name, store := range map[string]raft.SnapshotStore{"in files": files, "in memory": newMemorySnapshots()} {
+	for name, store := range map[string]raft.SnapshotStore{"in files": files, "in memory": newMemorySnapshotStore()} {
 		write := func(index uint64, text string) raft.SnapshotSink {
-			sink, err := store.Create(raft.SnapshotVersionMax, index, 1, only("n1", "n1"), 1, trans)
+			sink, err := store.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -313,7 +313,7 @@ func TestHalfASnapshotReplacesNone(t *testing.T) {
 
 // forEachStore runs test in a synctest bubble for each named log store: memory, bolt or wal. The function keep
 // configures a node to use that store.
-func inStores(t *testing.T, names []string, test func(t *testing.T, keep func(*Options))) {
+func forEachStore(t *testing.T, names []string, test func(t *testing.T, keep func(*Options))) {
 	for _, name := range names {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -329,17 +329,17 @@ func inStores(t *testing.T, names []string, test func(t *testing.T, keep func(*O
 }
 
 // If a node crashes during bootstrap, between storing the term and the first entry, the next start can bootstrap again.
-func TestFoundedOnTheSecondTry(t *testing.T) {
-	inStores(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+func TestBootstrapSucceedsAfterInterruptedAttempt(t *testing.T) {
+	forEachStore(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
 		disks := map[string]*fullDisk{}
-		full := filling(disks)
-		r := newRig(t, func(o *Options) { keep(o); full(o) })
+		full := withFullDisks(disks)
+		r := newTestCluster(t, func(o *Options) { keep(o); full(o) })
 		r.start("n1")
 		disks["n1"].log.Store(true)
 		if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); !errors.Is(err, errFull) {
 			t.Errorf("Bootstrap = %v, want the disk's error", err)
 		}
-		if err := r.gone("n1"); !errors.Is(err, errFull) {
+		if err := r.waitExit("n1"); !errors.Is(err, errFull) {
 			t.Errorf("Run = %v, want the disk's error", err)
 		}
 		r.w.heal()
@@ -355,7 +355,7 @@ func TestFoundedOnTheSecondTry(t *testing.T) {
 }
 
 // Partial files left by a full disk or a power loss are removed and do not prevent startup.
-func TestLeftovers(t *testing.T) {
+func TestOpenStorageRemovesPartialFiles(t *testing.T) {
 	dir := t.TempDir()
 	part := filepath.Join(dir, "snapshots", "2-9-1.tmp")
 	if err := os.MkdirAll(part, 0o700); err != nil {
@@ -366,7 +366,7 @@ func TestLeftovers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d, err := openDisk(dir, false, newRaftLog(slog.New(slog.DiscardHandler)))
+	d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -378,10 +378,10 @@ func TestLeftovers(t *testing.T) {
 
 // A node that crashes while installing a snapshot may still have its old log, with uncommitted entries of a deposed
 // leader.
-func TestLogFromBeforeASnapshot(t *testing.T) {
+func TestOpenStorageDiscardsLogOlderThanSnapshot(t *testing.T) {
 	for _, useWAL := range []bool{false, true} {
-		dir, quiet := t.TempDir(), newRaftLog(slog.New(slog.DiscardHandler))
-		d, err := openDisk(dir, useWAL, quiet)
+		dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
+		d, err := openStorage(dir, useWAL, quiet)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -390,11 +390,11 @@ func TestLogFromBeforeASnapshot(t *testing.T) {
 		}
 		for _, index := range []uint64{2, 9} {
 			_, trans := raft.NewInmemTransport("n1")
-			sink, err := d.snapshots.Create(raft.SnapshotVersionMax, index, 1, only("n1", "n1"), 1, trans)
+			sink, err := d.snapshots.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
 			if err := errors.Join(err, sink.Close(), d.close()); err != nil {
 				t.Fatal(err)
 			}
-			if d, err = openDisk(dir, useWAL, quiet); err != nil {
+			if d, err = openStorage(dir, useWAL, quiet); err != nil {
 				t.Fatal(err)
 			}
 			if last, err := d.LastIndex(); err != nil || (last == 0) != (index == 9) {
@@ -407,14 +407,14 @@ func TestLogFromBeforeASnapshot(t *testing.T) {
 
 // Earlier versions left old entries before a snapshot and appended after it. The later entries were acknowledged and
 // must be kept.
-func TestLogWithAGap(t *testing.T) {
-	dir, quiet := t.TempDir(), newRaftLog(slog.New(slog.DiscardHandler))
-	d, err := openDisk(dir, false, quiet)
+func TestOpenStorageKeepsEntriesAfterLogGap(t *testing.T) {
+	dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
+	d, err := openStorage(dir, false, quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, trans := raft.NewInmemTransport("n1")
-	sink, err := d.snapshots.Create(raft.SnapshotVersionMax, 9, 1, only("n1", "n1"), 1, trans)
+	sink, err := d.snapshots.Create(raft.SnapshotVersionMax, 9, 1, singleVoterConfig("n1", "n1"), 1, trans)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -422,7 +422,7 @@ func TestLogWithAGap(t *testing.T) {
 	if err := errors.Join(sink.Close(), d.StoreLogs(entries), d.close()); err != nil {
 		t.Fatal(err)
 	}
-	if d, err = openDisk(dir, false, quiet); err != nil {
+	if d, err = openStorage(dir, false, quiet); err != nil {
 		t.Fatal(err)
 	}
 	defer d.close()
@@ -434,55 +434,55 @@ func TestLogWithAGap(t *testing.T) {
 }
 
 // A deposed leader has uncommitted entries. After they are truncated, it must be able to restart repeatedly.
-func TestStartsOfALostLeader(t *testing.T) {
-	inStores(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
-		r := cluster(t, 3, keep)
+func TestDeposedLeaderRestartsAfterLogTruncation(t *testing.T) {
+	forEachStore(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+		r := startCluster(t, 3, keep)
 		old, other := r.waitLeader(), r.follower()
-		r.w.cutOff(old.id)
+		r.w.isolate(old.id)
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
 			t.Fatal("a partitioned leader acknowledged a write")
 		}
 		r.do(other.id, inc("k"))
 		r.w.heal()
 		r.do(old.id, inc("k"))
-		r.sameIndex()
+		r.waitSameIndex()
 		for range 2 {
 			r.kill(old.id)
 			old = r.start(old.id)
 			r.do(old.id, inc("k"))
-			r.sameIndex()
+			r.waitSameIndex()
 		}
 	})
 }
 
 // A follower that keeps falling behind does not block log compaction.
-func TestProgress(t *testing.T) {
+func TestCatchUpProgressRequiresShrinkingLag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		p := progress{index: 100, lag: math.MaxUint64}
+		start := time.Now()
+		p := catchUpProgress{index: 100, lag: math.MaxUint64}
 		for i := range uint64(10) {
 			time.Sleep(time.Minute)
-			p = p.with(100+i, 200+2*i)
+			p = p.advance(100+i, 200+2*i)
 		}
-		if p.index != 109 || p.at.Sub(began) != time.Minute {
+		if p.index != 109 || p.at.Sub(start) != time.Minute {
 			t.Errorf("%+v: falling behind counts as progress", p)
 		}
-		if p = p.with(200, 220); time.Since(p.at) != 0 {
+		if p = p.advance(200, 220); time.Since(p.at) != 0 {
 			t.Errorf("%+v: catching up does not count as progress", p)
 		}
 	})
 }
 
 // A snapshot that does not fit on the disk must free its space at once, or the log could not be written either.
-func TestSnapshotThatDoesNotFit(t *testing.T) {
+func TestCanceledSnapshotFreesSpaceOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
-	d, err := openDisk(dir, false, newRaftLog(slog.New(slog.DiscardHandler)))
+	d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer d.close()
 	_, trans := raft.NewInmemTransport("n1")
-	sink, err := received{d.snapshots, time.Minute, func() {}, d}.Create(raft.SnapshotVersionMax, 1, 1, only("n1", "n1"), 1, trans)
+	sink, err := guardedSnapshotStore{d.snapshots, time.Minute, func() {}, d}.Create(raft.SnapshotVersionMax, 1, 1, singleVoterConfig("n1", "n1"), 1, trans)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -491,7 +491,7 @@ func TestSnapshotThatDoesNotFit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	closeFileOf(t, state)
+	redirectToDevFull(t, state)
 	if _, err := sink.Write(make([]byte, 1<<20)); err == nil {
 		t.Fatal("Write succeeded on a full disk")
 	}
@@ -502,7 +502,7 @@ func TestSnapshotThatDoesNotFit(t *testing.T) {
 }
 
 // redirectToDevFull points this process's file descriptor for path at /dev/full.
-func closeFileOf(t *testing.T, path string) {
+func redirectToDevFull(t *testing.T, path string) {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -527,13 +527,13 @@ func closeFileOf(t *testing.T, path string) {
 
 // A deposed leader may be elected again. A snapshot must have cleared its uncommitted entries by then, or it would
 // replicate them.
-func TestASnapshotClearsWhatNobodyAgreedOn(t *testing.T) {
+func TestSnapshotInstallDiscardsUncommittedEntries(t *testing.T) {
 	// raft-wal is skipped: it can still read truncated entries, so this few entries would not cause a snapshot
 	// transfer.
-	inStores(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
-		r := cluster(t, 3, func(o *Options) { o.SnapshotEvery = 40; keep(o) })
+	forEachStore(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
+		r := startCluster(t, 3, func(o *Options) { o.SnapshotEvery = 40; keep(o) })
 		old, other := r.waitLeader(), r.follower()
-		r.w.cutOff(old.id)
+		r.w.isolate(old.id)
 		if _, err := old.g.Do(r.ctx(500*time.Millisecond), inc("phantom")); err == nil {
 			t.Fatal("a partitioned leader acknowledged a write")
 		}
@@ -546,7 +546,7 @@ func TestASnapshotClearsWhatNobodyAgreedOn(t *testing.T) {
 		}
 		r.w.heal()
 		r.do(old.id, inc("k"))
-		r.sameIndex()
+		r.waitSameIndex()
 		var l raft.Log
 		for i := range old.g.raft.LastIndex() {
 			if old.g.disk.GetLog(i, &l) == nil && bytes.Contains(l.Data, []byte("phantom")) {
@@ -558,16 +558,16 @@ func TestASnapshotClearsWhatNobodyAgreedOn(t *testing.T) {
 
 // An abandoned connection may deliver its snapshot long after a newer connection did, and the entries acknowledged
 // since must survive. A delayed snapshot of the same term is discarded; one of the next term is read.
-func TestALateSnapshotTakesNothingAway(t *testing.T) {
-	inStores(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
-		r := cluster(t, 3, keep)
+func TestDelayedSnapshotKeepsAcknowledgedEntries(t *testing.T) {
+	forEachStore(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+		r := startCluster(t, 3, keep)
 		for later := range uint64(2) {
-			led, f := r.waitLeader(), r.follower()
-			r.do(led.id, inc("k"))
-			r.takeSnapshot(led)
-			late := r.snapshotOf(led)
-			r.do(led.id, inc("k"))
-			r.sameIndex()
+			leader, f := r.waitLeader(), r.follower()
+			r.do(leader.id, inc("k"))
+			r.takeSnapshot(leader)
+			late := r.openSnapshot(leader)
+			r.do(leader.id, inc("k"))
+			r.waitSameIndex()
 			if err := late(f, later); err != nil {
 				t.Fatal(err)
 			}
@@ -578,40 +578,40 @@ func TestALateSnapshotTakesNothingAway(t *testing.T) {
 }
 
 // A duplicate or older snapshot is also harmless to a follower whose log starts after an installed snapshot.
-func TestASnapshotComesTwice(t *testing.T) {
-	inStores(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
-		r := cluster(t, 3, func(o *Options) {
+func TestDuplicateSnapshotIsHarmless(t *testing.T) {
+	forEachStore(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+		r := startCluster(t, 3, func(o *Options) {
 			if o.ID == "n1" { // the other nodes take no snapshots, which could be newer than those they receive
 				o.SnapshotEvery = 40
 			}
 			keep(o)
 		})
 		r.transfer("n1")
-		led, f := r.waitLeader(), r.follower()
-		r.do(led.id, inc("k"))
-		r.takeSnapshot(led)
-		older := r.snapshotOf(led)
-		r.w.cutOff(f.id)
+		leader, f := r.waitLeader(), r.follower()
+		r.do(leader.id, inc("k"))
+		r.takeSnapshot(leader)
+		older := r.openSnapshot(leader)
+		r.w.isolate(f.id)
 		for range 100 {
-			r.do(led.id, inc("k"))
+			r.do(leader.id, inc("k"))
 		}
 		time.Sleep(20 * time.Second) // wait for log compaction
-		twice := r.snapshotOf(led)
+		twice := r.openSnapshot(leader)
 		r.w.heal()
-		r.do(led.id, inc("k"))
-		r.sameIndex()
+		r.do(leader.id, inc("k"))
+		r.waitSameIndex()
 		if err := twice(f, 0); err != nil {
 			t.Fatal(err)
 		}
-		r.do(led.id, inc("k"))
-		r.sameIndex()
+		r.do(leader.id, inc("k"))
+		r.waitSameIndex()
 		older(f, 0) //nolint:errcheck // it is either rejected or harmless
-		r.do(led.id, inc("k"))
+		r.do(leader.id, inc("k"))
 		r.wantCount(f, 104)
 	})
 }
 
-func (r *rig) takeSnapshot(on *member) {
+func (r *testCluster) takeSnapshot(on *testNode) {
 	r.t.Helper()
 	if err := on.g.raft.Snapshot().Error(); err != nil {
 		r.t.Fatal(err)
@@ -620,30 +620,30 @@ func (r *rig) takeSnapshot(on *member) {
 
 // openSnapshot opens a node's latest snapshot and returns a function that sends it to another node, possibly much
 // later. later is added to the sender's term.
-func (r *rig) snapshotOf(led *member) (send func(to *member, later uint64) error) {
+func (r *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, later uint64) error) {
 	r.t.Helper()
-	all, err := led.g.disk.snapshots.List()
+	all, err := leader.g.disk.snapshots.List()
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	meta, state, err := led.g.disk.snapshots.Open(all[0].ID)
+	meta, state, err := leader.g.disk.snapshots.Open(all[0].ID)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return func(f *member, later uint64) error {
+	return func(f *testNode, later uint64) error {
 		defer state.Close()
 		late := &raft.InstallSnapshotRequest{
-			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(led.id), Addr: []byte(led.id)},
-			SnapshotVersion: meta.Version, Term: led.g.raft.CurrentTerm() + later, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
+			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)},
+			SnapshotVersion: meta.Version, Term: leader.g.raft.CurrentTerm() + later, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
 			Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: meta.Size,
 		}
-		return led.g.trans.(*transport).NetworkTransport.InstallSnapshot(raft.ServerID(f.id), address(f.id, f.id), late, &raft.InstallSnapshotResponse{}, state)
+		return leader.g.trans.(*raftTransport).NetworkTransport.InstallSnapshot(raft.ServerID(f.id), serverAddress(f.id, f.id), late, &raft.InstallSnapshotResponse{}, state)
 	}
 }
 
-func (r *rig) wantCount(on *member, want int64) {
+func (r *testCluster) wantCount(on *testNode, want int64) {
 	r.t.Helper()
-	r.sameIndex()
+	r.waitSameIndex()
 	if res := r.read(on.id, cache.Get("c", "k"), false); res.Num != want {
 		r.t.Errorf("local counter = %+v, want %d", res, want)
 	}
