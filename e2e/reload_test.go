@@ -179,7 +179,7 @@ func TestSecretsAreChanged(t *testing.T) {
 		}
 	}
 	for _, p := range c.nodes {
-		if log := p.log.String(); strings.Contains(log, "another secret") || strings.Contains(log, "another cluster-secret") {
+		if log := p.log.String(); strings.Contains(log, "wrong secret") || strings.Contains(log, "different cluster-secret") {
 			t.Errorf("%s refused somebody", p.name)
 		}
 	}
