@@ -55,7 +55,7 @@ test-integration: tools ## real servers, clients, processes and deadlines
 test-simulation: ## the randomized tests with more seeds than the quick tier
 	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
 	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=10 -limit.seeds=3
-	$(GO) test -count=1 -run 'UnderFire' ./cachefsm -fire.seeds=20
+	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=20
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 
@@ -71,7 +71,7 @@ e2e: tools ## the long fault tests
 	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration long" ./e2e/... ./internal/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
-	$(GO) test -count=1 -timeout 5m -run UnderFire ./cachefsm -v -fire.seeds=200
+	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
 COMPOSE_TEST ?= TestCompose

@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var fireSeeds = flag.Int("fire.seeds", 20, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
+var chaosSeeds = flag.Int("chaos.seeds", 20, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
 
 // stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
 type stallableDisk struct {
@@ -260,7 +260,7 @@ func (f *chaosCluster) wantEqual() {
 
 func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 	var atStart, installed int64
-	for seed := range uint64(*fireSeeds) {
+	for seed := range uint64(*chaosSeeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			var h []porcupine.Operation
 			synctest.Test(t, func(t *testing.T) {
@@ -283,7 +283,7 @@ func TestHistoriesAreLinearizableUnderChaos(t *testing.T) {
 			}
 		})
 	}
-	if !t.Failed() && (atStart == 0 || installed == 0) && *fireSeeds > 3 {
+	if !t.Failed() && (atStart == 0 || installed == 0) && *chaosSeeds > 3 {
 		t.Errorf("%d snapshots were restored at startup and %d were installed; want some of both", atStart, installed)
 	}
 	t.Logf("%d snapshots were restored at startup and %d were installed", atStart, installed)

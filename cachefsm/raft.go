@@ -176,15 +176,15 @@ func (g *Group) Name(id string) string {
 }
 
 // Members returns the IDs of the group's voters and nonvoters.
-func (g *Group) Members() (voters, others []string) {
+func (g *Group) Members() (voters, nonvoters []string) {
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			voters = append(voters, string(s.ID))
 		} else {
-			others = append(others, string(s.ID))
+			nonvoters = append(nonvoters, string(s.ID))
 		}
 	}
-	return voters, others
+	return voters, nonvoters
 }
 
 // open opens or creates the stores in dir. The term and vote are always kept in bolt.

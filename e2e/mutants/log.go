@@ -223,7 +223,7 @@ func ofTheLog() []mutant {
 
 // minorityWrites has a node without a leader apply to its own table.
 const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMember() {\n		l.g.fsm.mu.Lock()\n		defer l.g.fsm.mu.Unlock()\n" +
-	"		return l.g.fsm.table.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
+	"		return l.g.fsm.state.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
 
 // ofTheCluster are rules of who may connect, and of what is believed.
 func ofTheCluster() []mutant {

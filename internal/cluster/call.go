@@ -92,14 +92,14 @@ func (c *Cluster) link(id string) *peerLink {
 
 // Linked reports whether there is a connection to the given incarnation of a node. The connection drops at once when
 // the peer's process dies, and within about four seconds when its machine or the network fails.
-func (c *Cluster) Linked(id string, boot uint64) bool {
+func (c *Cluster) Linked(id string, incarnation uint64) bool {
 	l := c.link(id)
 	if l == nil {
 		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.incarnation == boot && l.client != nil && l.client.failure() == nil
+	return l.incarnation == incarnation && l.client != nil && l.client.failure() == nil
 }
 
 func (c *Cluster) addLink(m Member) *peerLink {

@@ -73,7 +73,7 @@ type pendingHandshakes struct {
 }
 
 // add registers a connection and reports whether the oldest one was evicted for it.
-func (w *pendingHandshakes) add(c net.Conn) (place *list.Element, evicted bool) {
+func (w *pendingHandshakes) add(c net.Conn) (elem *list.Element, evicted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.order.Len() >= w.limit {
@@ -85,10 +85,10 @@ func (w *pendingHandshakes) add(c net.Conn) (place *list.Element, evicted bool) 
 	return w.order.PushBack(c), evicted
 }
 
-func (w *pendingHandshakes) remove(place *list.Element) {
+func (w *pendingHandshakes) remove(elem *list.Element) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.order.Remove(place) // a no-op if the connection was evicted
+	w.order.Remove(elem) // a no-op if the connection was evicted
 }
 
 func (w *pendingHandshakes) len() int {

@@ -53,8 +53,8 @@ func (c *Cluster) checkIdentity(ctx context.Context) error {
 // list may still contain a previous incarnation of this node whose failure has not been detected.
 func (c *Cluster) findDuplicate(ctx context.Context) *CloneError {
 	for _, m := range c.view.duplicates() {
-		if boot, err := c.queryIncarnation(ctx, m.Addr); err == nil && boot != c.id.Boot() {
-			return &CloneError{ID: c.id.ID, Addr: m.Addr, Boot: boot}
+		if incarnation, err := c.queryIncarnation(ctx, m.Addr); err == nil && incarnation != c.id.Boot() {
+			return &CloneError{ID: c.id.ID, Addr: m.Addr, Boot: incarnation}
 		}
 	}
 	return nil

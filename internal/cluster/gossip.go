@@ -11,7 +11,7 @@ import (
 type Gossip interface {
 	// Merge processes an announcement and takes ownership of msg, which may be outdated, duplicated or malformed. The
 	// announcement supersedes earlier ones with the same key. If isNew is true, this node rebroadcasts it.
-	Merge(msg []byte) (key string, news bool)
+	Merge(msg []byte) (key string, isNew bool)
 	// State returns the newest announcement of each sender, including this node.
 	State() [][]byte
 }

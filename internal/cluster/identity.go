@@ -67,10 +67,10 @@ func OpenIdentity(dir string) (*Identity, error) {
 
 // ResumeIdentity continues an incarnation after an in-place upgrade. lock is the lock file inherited from the previous
 // binary. On success the Identity owns it.
-func ResumeIdentity(dir string, lock *os.File, id string, boot uint64) (*Identity, error) {
-	i := &Identity{dir: dir, lock: lock, Random: uint32(boot)}
-	if err := i.resume(id, uint32(boot>>32)); err != nil {
-		return nil, fmt.Errorf("data directory %s: resume incarnation %d: %w", dir, boot>>32, err)
+func ResumeIdentity(dir string, lock *os.File, id string, incarnation uint64) (*Identity, error) {
+	i := &Identity{dir: dir, lock: lock, Random: uint32(incarnation)}
+	if err := i.resume(id, uint32(incarnation>>32)); err != nil {
+		return nil, fmt.Errorf("data directory %s: resume incarnation %d: %w", dir, incarnation>>32, err)
 	}
 	return i, nil
 }
@@ -162,10 +162,10 @@ func (i *Identity) updateLocation() error {
 	if err != nil {
 		return err
 	}
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
-	place := fmt.Sprintf("%s/%d", bytes.TrimSpace(boot), info.Sys().(*syscall.Stat_t).Ino)
-	if place != i.location {
-		i.location, i.Since = place, i.Counter
+	bootID, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
+	location := fmt.Sprintf("%s/%d", bytes.TrimSpace(bootID), info.Sys().(*syscall.Stat_t).Ino)
+	if location != i.location {
+		i.location, i.Since = location, i.Counter
 	}
 	return nil
 }

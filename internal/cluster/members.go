@@ -52,7 +52,7 @@ func newMemberView(self func() Member) *memberView {
 
 // markAlive records that an incarnation is alive, with its address and metadata.
 func (v *memberView) markAlive(name, addr string, meta []byte) {
-	id, boot, ok := parseMemberlistName(name)
+	id, incarnation, ok := parseMemberlistName(name)
 	if !ok {
 		return
 	}
@@ -66,7 +66,7 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 	if before := v.seen[name]; before != nil {
 		firstSeen = before.firstSeen
 	}
-	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Boot: boot, Alive: true, Meta: m}, firstSeen: firstSeen}
+	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Boot: incarnation, Alive: true, Meta: m}, firstSeen: firstSeen}
 	v.refresh()
 }
 
@@ -133,15 +133,15 @@ func (v *memberView) duplicates() []Member {
 }
 
 // lastIncarnation returns the latest established incarnation of the node id other than except, or 0.
-func (v *memberView) lastIncarnation(id string, except uint64) (boot uint64) {
+func (v *memberView) lastIncarnation(id string, except uint64) (incarnation uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.seen {
 		if s.ID == id && s.Boot != except && s.established(time.Now()) {
-			boot = max(boot, s.Boot)
+			incarnation = max(incarnation, s.Boot)
 		}
 	}
-	return boot
+	return incarnation
 }
 
 // hasRecentFailure reports whether a node died in the last 30 seconds and has not restarted.

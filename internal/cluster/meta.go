@@ -87,12 +87,12 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 
 // memberlistName returns a node's name in memberlist. It includes the incarnation, so a restarted node is a new member
 // and causes no address conflict with its dead predecessor.
-func memberlistName(id string, boot uint64) string {
-	return fmt.Sprintf("%s/%d-%08x", id, boot>>32, uint32(boot))
+func memberlistName(id string, incarnation uint64) string {
+	return fmt.Sprintf("%s/%d-%08x", id, incarnation>>32, uint32(incarnation))
 }
 
 // parseMemberlistName decodes the output of memberlistName.
-func parseMemberlistName(s string) (id string, boot uint64, ok bool) {
+func parseMemberlistName(s string) (id string, incarnation uint64, ok bool) {
 	if len(s) < 38 || len(s) > 64 || s[36] != '/' || !isUUID(s[:36]) {
 		return "", 0, false
 	}
@@ -100,6 +100,6 @@ func parseMemberlistName(s string) (id string, boot uint64, ok bool) {
 	if n, err := fmt.Sscanf(s[37:], "%d-%08x", &counter, &random); n != 2 || err != nil {
 		return "", 0, false
 	}
-	boot = uint64(counter)<<32 | uint64(random)
-	return s[:36], boot, memberlistName(s[:36], boot) == s
+	incarnation = uint64(counter)<<32 | uint64(random)
+	return s[:36], incarnation, memberlistName(s[:36], incarnation) == s
 }

@@ -44,13 +44,13 @@ func (c *Cluster) acceptLoop() {
 
 // handleConn performs the handshake on a new connection and passes it to the handler for its kind.
 func (c *Cluster) handleConn(raw *trackedConn) {
-	place, evicted := c.handshakes.add(raw)
+	elem, evicted := c.handshakes.add(raw)
 	if evicted {
 		c.counters.evicted.Add(1)
 	}
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	p, handler := c.serverHandshake(raw)
-	c.handshakes.remove(place)
+	c.handshakes.remove(elem)
 	if handler == nil {
 		raw.Close()
 		return
