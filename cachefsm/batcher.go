@@ -85,6 +85,7 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 	return fmt.Errorf("cachefsm: op not completed: %w", err)
 }
 
+// run executes or forwards batches, depending on which node is the leader, until ctx is canceled.
 func (l *batcher) run(ctx context.Context) {
 	defer l.stop()
 	for ctx.Err() == nil {
@@ -196,6 +197,8 @@ func (l *batcher) backOff(ctx context.Context, v *leaderView) {
 	l.wait(ctx, v, l.backoff)
 }
 
+// executeAsLeader processes the local batch together with any forwarded chunks. Without work it waits for the next
+// tick.
 func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 	var own []byte
 	if l.inFlight != nil {

@@ -58,6 +58,7 @@ func (g *Group) adjustElectionTimeout() {
 	}
 }
 
+// refreshView publishes a new leaderView if raft's leader or term has changed.
 func (g *Group) refreshView(ctx context.Context) {
 	old := g.view.Load()
 	_, id := g.raft.LeaderWithID()

@@ -29,6 +29,7 @@ func newRaftLogger(log *slog.Logger) *raftLogger {
 
 const warnInterval = 30 * time.Second
 
+// slogSink is an hclog.SinkAdapter that writes to slog and logs each warning at most once per warnInterval.
 type slogSink struct {
 	log        *slog.Logger
 	mu         sync.Mutex

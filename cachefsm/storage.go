@@ -45,6 +45,7 @@ type raftStorage struct {
 	err          error
 }
 
+// openStorage opens the raft stores in dir, or in memory if dir is empty.
 func openStorage(dir string, useWAL bool, logger *raftLogger) (*raftStorage, error) {
 	d := &raftStorage{failed: make(chan struct{}), opened: time.Now(), firstNeededIndex: func() uint64 { return math.MaxUint64 }}
 	if dir == "" {
@@ -67,6 +68,7 @@ func (d *raftStorage) close() error {
 	return errors.Join(errs...)
 }
 
+// fail marks the storage as permanently failed if err is not nil and raft is running. It returns err.
 func (d *raftStorage) fail(action string, err error) error {
 	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {
 		return err
@@ -207,6 +209,7 @@ func (s guardedSnapshotStore) Create(
 
 var errShuttingDown = errors.New("raft group is shutting down")
 
+// guardedSnapshotSink is the raft.SnapshotSink of a guardedSnapshotStore.
 type guardedSnapshotSink struct {
 	raft.SnapshotSink
 	store guardedSnapshotStore

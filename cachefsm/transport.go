@@ -197,6 +197,7 @@ func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
 
+// recordHeartbeat marks a follower as reachable or unreachable and wakes the calls that wait for it.
 func (t *raftTransport) recordHeartbeat(id raft.ServerID, term uint64, succeeded bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

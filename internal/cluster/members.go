@@ -30,6 +30,7 @@ type memberIncarnation struct {
 	firstSeen, died time.Time
 }
 
+// establishedAfter is how long an incarnation must live to count as a real start of its node.
 const establishedAfter = 5 * firstJoinTimeout
 
 // memberView is this node's view of the membership. memberlist's callbacks update it, and readers get immutable

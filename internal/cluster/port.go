@@ -59,6 +59,8 @@ func (c *Cluster) handleConn(raw *trackedConn) {
 	handler(p)
 }
 
+// serverHandshake authenticates an incoming connection and returns it with its handler. The handler is nil if the
+// connection was rejected or carried a plain request.
 func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn)) {
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(raw, first); err != nil {
