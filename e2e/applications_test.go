@@ -170,7 +170,7 @@ http-timeout = 15
 	if got := ask("/dead"); got != "502 Bad Gateway" {
 		t.Errorf("a program that never listens is answered %q, want 502", got)
 	}
-	waitFor(t, n.log, "the log has the reason", func() bool { return strings.Contains(n.log.tail(1<<20), "no process of it was ready in time") })
+	waitFor(t, n.log, "the log has the reason", func() bool { return strings.Contains(n.log.tail(1<<20), "no application worker became ready in time") })
 	n.stop()
 }
 

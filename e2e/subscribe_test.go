@@ -121,7 +121,7 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 	}
 	stopB(syscall.SIGKILL)
 	stopC(syscall.SIGTERM)
-	waitFor(t, n.log, "who stops says so", func() bool { return strings.Contains(n.log.tail(1<<20), "left=true") })
+	waitFor(t, n.log, "who stops says so", func() bool { return strings.Contains(n.log.tail(1<<20), "unsubscribed=true") })
 	if out, err := exec.Command(binary, "reload", "--data", n.data).CombinedOutput(); err != nil {
 		t.Errorf("reload: %v\n%s", err, out)
 	}
@@ -155,7 +155,7 @@ func TestAnnouncementsAreSigned(t *testing.T) {
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
 	shopOf(t, log, "thief", "--subscribe2", "server="+router+",key=shop.org,modifier1=9")
-	waitFor(t, n.log, "it is refused", func() bool { return strings.Contains(n.log.tail(1<<20), "it has no signature") })
+	waitFor(t, n.log, "it is refused", func() bool { return strings.Contains(n.log.tail(1<<20), "packet has no signature") })
 	shopOf(t, log, "owner", "--subscribe-to", router+":shop.org,9,SHA1:"+private)
 	waitFor(t, log, "the owner answers", func() bool { return asked(n.http, "shop.org") == "owner" })
 	for range 20 {

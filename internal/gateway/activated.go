@@ -10,20 +10,21 @@ import (
 )
 
 const (
-	activatedPrefix = "fd:" // of addresses that a service manager has bound
-	firstActivated  = 3     // sd_listen_fds(3)
+	activatedPrefix = "fd:" // marks an address that a service manager has bound
+	firstActivated  = 3     // SD_LISTEN_FDS_START in sd_listen_fds(3)
 	mostActivated   = 1000
 )
 
-// isActivated says that the address is a socket that a service manager hands over.
+// isActivated reports whether the address names a socket inherited through systemd socket activation.
 func (l Listen) isActivated() bool { return strings.HasPrefix(l.Addr, activatedPrefix) }
 
-// Activated takes the sockets that a service manager has bound for this process, by the addresses that name them. No
-// program that this process starts, or becomes, finds them in its environment.
+// ActivatedSockets returns the sockets passed to this process through systemd socket activation, keyed by address
+// ("fd:NAME"). It clears the LISTEN_* environment variables, so that neither child processes nor a re-executed binary
+// see them.
 func Activated() map[string]*os.File {
 	pid, count, names := os.Getenv("LISTEN_PID"), os.Getenv("LISTEN_FDS"), os.Getenv("LISTEN_FDNAMES")
 	for _, name := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
-		os.Unsetenv(name) //nolint:errcheck // never fails
+		os.Unsetenv(name) //nolint:errcheck // cannot fail
 	}
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil
@@ -36,8 +37,8 @@ func Activated() map[string]*os.File {
 	return sockets
 }
 
-// activatedAddrs names the sockets in their order. A socket unit with more than one gives all of them one name: the second
-// is NAME.2 here.
+// activatedAddrs returns the address of each activated socket in file descriptor order. A socket unit gives all of its
+// sockets the same name, so the second one becomes NAME.2, and so on.
 func activatedAddrs(count, names string) []string {
 	n, err := strconv.Atoi(count)
 	if err != nil || n < 1 || n > mostActivated {
@@ -46,7 +47,7 @@ func activatedAddrs(count, names string) []string {
 	all, seen := make([]string, n), map[string]int{}
 	given := strings.Split(names, ":")
 	for i := range all {
-		name := "unknown" // as sd_listen_fds_with_names(3) has it
+		name := "unknown" // the default in sd_listen_fds_with_names(3)
 		if i < len(given) && given[i] != "" {
 			name = given[i]
 		}

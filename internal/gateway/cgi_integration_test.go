@@ -18,18 +18,18 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 )
 
-// When the client leaves, or the script is silent for too long, the script and all that it started are killed.
+// A script and its children are killed when the client disconnects or the script produces no output in time.
 func TestCGIIsKilled(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"run.sh": "#!/bin/sh\ntrap '' TERM\nsh -c 'trap \"\" TERM; echo $$ >child; while :; do sleep 1; done' &\nwhile ! test -s child; do sleep 0.01; done\nprintf 'X-A: b\\n\\nbegun\\n'\nwait\n",
 	})
 	cfg := loopback()
 	cfg.Modifier1, cfg.CGI = 9, cgi.Config{Dirs: []cgi.Dir{{Path: dir}}}
-	for name, timeout := range map[string]time.Duration{"the client leaves": time.Hour, "silence": 100 * time.Millisecond} {
+	for name, timeout := range map[string]time.Duration{"client disconnects": time.Hour, "no output": 100 * time.Millisecond} {
 		os.Remove(filepath.Join(dir, "child"))
 		cfg.CGI.Timeout = timeout
 		if timeout < time.Second {
-			cfg.CGI.Timeout = 5 * time.Second // for a slow machine to begin in
+			cfg.CGI.Timeout = 5 * time.Second // long enough for the script to start on a slow machine
 		}
 		site, _ := origins(t, cfg)
 		g, addr := start(t, cfg, site)
@@ -45,7 +45,7 @@ func TestCGIIsKilled(t *testing.T) {
 		if timeout == time.Hour {
 			c.Close()
 		} else if _, err := io.Copy(io.Discard, in); err != nil {
-			t.Errorf("%s: the connection ended with %v", name, err)
+			t.Errorf("%s: connection failed with %v", name, err)
 		}
 		g.running.Wait()
 		c.Close()
@@ -56,7 +56,7 @@ func TestCGIIsKilled(t *testing.T) {
 		}
 		for deadline := time.Now().Add(time.Minute); !gone(pid); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatalf("%s: the script's child %d lives on", name, pid)
+				t.Fatalf("%s: child process %d of the script is still running", name, pid)
 			}
 		}
 	}

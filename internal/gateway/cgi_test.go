@@ -80,8 +80,8 @@ func TestCGIPaths(t *testing.T) {
 	}
 }
 
-// A script reads its body to the end, which comes where Content-Length says, and one that does not read is
-// not waited for.
+// A script sees EOF on stdin after Content-Length bytes, and a script that ignores its input does not block the
+// response.
 func TestCGIBodies(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"count.sh":  "#!/bin/sh\nn=$(wc -c | tr -d ' ')\nprintf \"X-A: b\\n\\n$CONTENT_LENGTH $n\"\n",
@@ -104,7 +104,7 @@ func TestCGIBodies(t *testing.T) {
 				resp, err := http.DefaultClient.Do(req)
 				if err != nil {
 					if script == "ignore" && size > 100_000 {
-						continue // the connection ended in the middle of what nobody wants
+						continue // the gateway may close the connection while the unread body is still being sent
 					}
 					t.Fatal(err)
 				}
@@ -122,8 +122,8 @@ func TestCGIBodies(t *testing.T) {
 	}
 }
 
-// A script that begins its answer before it reads gets its body all the same, also when the client waits to be
-// told to go on.
+// A script that starts its response before reading stdin still gets the body, even if the client waits for 100
+// Continue.
 func TestCGIAnswersFirst(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{"early.sh": "#!/bin/sh\nprintf 'X-A: b\\n\\n'\nwc -c\n"})
 	cfg := loopback()
@@ -138,18 +138,18 @@ func TestCGIAnswersFirst(t *testing.T) {
 		c.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(c, "POST /early.sh HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", size)
 		in := bufio.NewReader(c)
-		if _, err := in.Peek(1); err != nil { // "continue", or the answer's head
+		if _, err := in.Peek(1); err != nil { // 100 Continue, or the response headers
 			t.Fatal(err)
 		}
 		go io.Copy(c, io.LimitReader(endless{}, int64(size)))
 		if all, _ := io.ReadAll(in); !strings.Contains(string(all), "200 OK") || !strings.Contains(string(all), strconv.Itoa(size)+"\n") {
-			t.Errorf("%d bytes are answered %q", size, all)
+			t.Errorf("%d bytes: got %q", size, all)
 		}
 		c.Close()
 	}
 }
 
-// gone says that a process has ended, whether or not somebody has asked how.
+// hasExited reports whether a process no longer exists or is a zombie.
 func gone(pid int) bool {
 	if err := syscall.Kill(pid, 0); errors.Is(err, syscall.ESRCH) {
 		return true

@@ -13,63 +13,63 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
-// Config is what the ini says of the gateway. Times and sizes of zero mean the default.
+// Config is the gateway configuration. A duration or size of zero selects the default.
 type Config struct {
 	Listen        []Listen
-	HeaderTimeout time.Duration // from the first byte of a request to the end of its head; default 10 s
-	IdleTimeout   time.Duration // how long a connection may wait for its next request; default 60 s
-	StopGrace     time.Duration // how long running requests may take once the gateway stops; default 10 s
-	MaxHeader     int           // most bytes of a request's head, above it 431; default 64 KiB
-	LimitPost     int64         // most bytes of a request's body, above it 413; 0 is no limit
-	AllowControl  bool          // let requests pass whose path has control bytes in it, such as %00 and %0a
-	MaxVars       int           // most lines of a request's head, above it 431; 0: as many as fit
-	SocketTimeout time.Duration // how long a client may take to send or take some of a body; default 60 s
-	Introduced    bool          // connections begin with the PROXY protocol, but for those of the uwsgi protocol
+	HeaderTimeout time.Duration // max time from the first byte of a request to the end of its headers; default 10 s
+	IdleTimeout   time.Duration // max time that a keep-alive connection waits for its next request; default 60 s
+	StopGrace     time.Duration // time that in-flight requests get to finish at shutdown; default 10 s
+	MaxHeader     int           // max size of the request headers in bytes, else 431; default 64 KiB
+	LimitPost     int64         // max size of a request body in bytes, else 413; 0 means no limit
+	AllowControl  bool          // accept request paths that contain control characters, such as %00 and %0a
+	MaxVars       int           // max number of request header lines, else 431; 0 means no limit
+	SocketTimeout time.Duration // max time for one body read from or write to a client; default 60 s
+	Introduced    bool          // require a PROXY protocol header on HTTP and HTTPS listeners
 
 	SNI         []SNI
-	SNIDir      SNIDir      // for names that have no SNI
-	ReusePort   bool        // others may listen on the same addresses
-	Freebind    bool        // addresses may come to this machine later
-	SocketMode  fs.FileMode // of unix sockets; 0: what the umask leaves
-	SocketOwner *Owner      // of unix sockets; nil: who runs the node
+	SNIDir      SNIDir      // certificates for names that match no SNI entry
+	ReusePort   bool        // set SO_REUSEPORT, so that other processes can bind the same addresses
+	Freebind    bool        // set IP_FREEBIND, to bind addresses that this host does not have yet
+	SocketMode  fs.FileMode // mode of Unix sockets; 0 leaves it to the umask
+	SocketOwner *Owner      // owner of Unix sockets; nil means the user that runs the node
 
 	Static    static.Config
-	MimeFiles []string // of content types, in the form of /etc/mime.types
+	MimeFiles []string // content type tables in the format of /etc/mime.types
 	CGI       cgi.Config
 	Mounts    []Mount
-	Handlers  map[string]http.Handler // of the Go program around the gateway, by the prefix each is for
-	To        []proxy.UpstreamConfig  // http-to: the servers of modifier 0
-	Fallback  []proxy.UpstreamConfig  // http-fallback: who is asked where none of these answers
+	Handlers  map[string]http.Handler // handlers of the host application, by URL prefix
+	To        []proxy.UpstreamConfig  // http-to: the upstreams for modifier1 0
+	Fallback  []proxy.UpstreamConfig  // http-fallback: upstreams to try when no other one responds
 
-	Subscriptions Subscriptions // servers of modifier 0 that come by themselves; others only where there is none for a host
+	Subscriptions Subscriptions // upstreams that register themselves; for their hosts they take precedence over http-to
 	Subscribe     []Subscribe
-	SubscribeFreq time.Duration // default 10 s
+	SubscribeFreq time.Duration // interval between announcements; default 10 s
 
-	DefaultApp, DefaultWhere string // the mount of requests that no mount is for, by its prefix or its number; file:line
-	NoDefaultApp             bool   // there is none, whatever DefaultApp says
-	IgnoreScript             bool   // SCRIPT_NAME chooses no mount
+	DefaultApp, DefaultWhere string // prefix or index of the mount for unmatched requests, and file:line of the option
+	NoDefaultApp             bool   // ignore DefaultApp
+	IgnoreScript             bool   // do not select a mount by SCRIPT_NAME
 
-	Modifier1, Modifier2 uint8           // the handler that requests begin with
-	Allowed              []uint8         // the values of modifier1 that are answered; nil: all
-	Remap                map[uint8]uint8 // what counts in place of a modifier1
-	ConnectTimeout       time.Duration   // for a backend to take a connection; default 5 s
-	Timeout              time.Duration   // for a backend to send or take some bytes; default 60 s
-	Harakiri             time.Duration   // for backends to answer a request altogether; 0: any
-	Transformation       int             // most bytes of a body that a transformation holds; default 16 MiB
+	Modifier1, Modifier2 uint8           // initial modifiers of a request, which select its handler
+	Allowed              []uint8         // modifier1 values that are served; nil allows all
+	Remap                map[uint8]uint8 // replacements for modifier1 values
+	ConnectTimeout       time.Duration   // max time to connect to an upstream; default 5 s
+	Timeout              time.Duration   // max time for one read from or write to an upstream; default 60 s
+	Harakiri             time.Duration   // max time for a proxied request, including retries; 0 means no limit
+	Transformation       int             // max bytes of a response body that a transformation buffers; default 16 MiB
 }
 
-// Listen is one address for clients, or for web servers in front.
+// ListenerConfig describes one address on which the gateway accepts clients or reverse proxies.
 type Listen struct {
-	Addr  string // ip:port, :port, a path of a unix socket, or fd:NAME for one that a service manager has bound
-	Where string // file:line, for messages
-	TLS   *TLS   // nil: in the clear
-	Front Wire   // the clients are web servers that speak this; they are believed what they say of theirs. Empty: HTTP
+	Addr  string // ip:port, :port, the path of a Unix socket, or fd:NAME for a socket-activated listener
+	Where string // file:line, for error messages
+	TLS   *TLS   // nil means plaintext
+	Front Wire   // protocol of the reverse proxies that connect, whose client variables are trusted; empty means HTTP
 
-	ToHTTPS bool   // http-to-https: answer with nothing but where the same is encrypted
-	Port    string // the port of that; empty: 443
+	ToHTTPS bool   // http-to-https: redirect every request to HTTPS
+	Port    string // port to redirect to; empty means 443
 }
 
-// Check reports every mistake in c.
+// Check reports every configuration error in c.
 func (c Config) Check() error {
 	var mistakes []error
 	for name, value := range map[string]int64{
@@ -78,7 +78,7 @@ func (c Config) Check() error {
 		"http-connect-timeout": int64(c.ConnectTimeout), "http-timeout": int64(c.Timeout), "cgi-timeout": int64(c.CGI.Timeout),
 	} {
 		if value < 0 {
-			mistakes = append(mistakes, fmt.Errorf("%s: %d is below zero", name, value))
+			mistakes = append(mistakes, fmt.Errorf("%s: %d must not be negative", name, value))
 		}
 	}
 	places := map[string]string{}
@@ -87,13 +87,13 @@ func (c Config) Check() error {
 			mistakes = append(mistakes, fmt.Errorf("%s: %w", l.Where, err))
 		}
 		if first, ok := places[l.Addr]; ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: %s is in use since %s", l.Where, l.Addr, first))
+			mistakes = append(mistakes, fmt.Errorf("%s: address %s is already configured at %s", l.Where, l.Addr, first))
 		}
 		places[l.Addr] = l.Where
 	}
 	for _, s := range c.Subscribe {
 		if s.Server.Address == "" && c.socket() == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: routers speak the uwsgi protocol, and nothing answers that here: add socket = HOST:PORT", s.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: subscribing to a router requires a uwsgi protocol listener: add socket = HOST:PORT", s.Where))
 		}
 	}
 	_, err := c.names()
@@ -101,7 +101,8 @@ func (c Config) Check() error {
 	return errors.Join(mistakes...)
 }
 
-// Dated tells of certificates that have expired or are not valid yet. They are no mistakes: a node starts, and serves them.
+// CheckCertValidity reports certificates that have expired or are not valid yet. These are not configuration errors:
+// the node starts and serves them anyway.
 func (c Config) Dated() error { return c.checkCertificates(true) }
 
 func (c Config) checkCertificates(dated bool) error {
@@ -122,7 +123,7 @@ func (c Config) checkCertificates(dated bool) error {
 	return errors.Join(wrong...)
 }
 
-// socket is the first address for servers that speak the uwsgi protocol.
+// uwsgiAddr returns the address of the first listener that speaks the uwsgi protocol, or "" if there is none.
 func (c Config) socket() string {
 	for _, l := range c.Listen {
 		if l.Front == WireUWSGI {

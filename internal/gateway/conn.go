@@ -18,40 +18,41 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// conn is a client's connection. It exists to put the text behind the status that a rule asks for, which
-// net/http does not let one choose: break:403 Not Today.
+// clientConn wraps an accepted connection. It handles TLS, the uwsgi protocol and write timeouts. It also rewrites the
+// reason phrase of the status line, which net/http does not let a handler set but rules such as "break:403 Not Today"
+// need.
 //
-// On one connection net/http serves one request after the other, so conn needs no lock: the handler sets the
-// phrase before it writes the head, and the head goes out before the next request begins.
+// net/http serves the requests of a connection one at a time, so the phrase needs no lock: the handler sets it before
+// it writes the headers, and the headers are sent before the next request starts.
 type conn struct {
-	net.Conn                      // of TLS, where the address is encrypted
-	listen   *Listen              // where it came in
-	leaving  *atomic.Bool         // each answer is the last one
-	received *atomic.Uint64       // bytes of bodies
-	secure   *tls.Conn            // nil: in the clear
-	shaken   *tls.ConnectionState // nil: not yet, or never
-	packet   *packet              // nil: the client speaks HTTP
-	timeout  time.Duration        // for the client to take some bytes
-	until    time.Time            // the deadline for writing
-	fixed    bool                 // a handler has set it
-	phrase   string               // for the next status line; "" leaves it
+	net.Conn                      // the TLS connection on an HTTPS listener
+	listen   *Listen              // the listener that accepted it
+	leaving  *atomic.Bool         // the gateway is shutting down; close after each response
+	received *atomic.Uint64       // counts request body bytes
+	secure   *tls.Conn            // nil for plaintext
+	shaken   *tls.ConnectionState // nil until the TLS handshake has succeeded
+	packet   *packet              // nil if the client speaks HTTP
+	timeout  time.Duration        // max time for one write to the client
+	until    time.Time            // current write deadline
+	fixed    bool                 // a handler has set the write deadline
+	phrase   string               // reason phrase for the next status line; "" keeps the default
 	out      writer
 	body     spool.Body
-	last     atomic.Bool // no request can follow: a body was not read to its end
-	lined    atomic.Bool // the head that comes has a line; until then all of it is the request line
+	last     atomic.Bool // no further request may be read, because a body was left unread
+	lined    atomic.Bool // the request line of the current request is complete
 
 	patience patience
 
-	stage http.ConnState // only count touches it
+	stage http.ConnState // accessed only by trackConnState
 
-	held *[]byte // the beginning of an answer that is to leave in one piece
-	hold int     // bytes that are still to come before it does
+	held *[]byte // start of a response that is buffered to be sent in one write
+	hold int     // bytes still missing from that response
 }
 
-// heads are what answers are held in.
+// coalesceBuffers pools the buffers in which responses are collected for a single write.
 var heads = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); return &b }}
 
-// begin makes c ready for a request, and gives what its answer is written to.
+// beginRequest resets c for a new request and returns the ResponseWriter for it.
 func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	c.phrase = ""
 	c.lined.Store(false)
@@ -61,12 +62,13 @@ func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter
 		asks := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
 		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: asks}
 		r.Body = &c.body
-		c.SetReadDeadline(time.Now().Add(c.timeout)) // net/http reads what the handler leaves of it
+		c.SetReadDeadline(time.Now().Add(c.timeout)) // net/http drains any body that the handler leaves unread
 	}
 	return &c.out
 }
 
-// end is told that the handler has returned.
+// endRequest is called after the handler has returned. It marks the connection as not reusable if part of the body is
+// unread.
 func (c *conn) end(r *http.Request) {
 	c.body.Finish()
 	if r.Body == &c.body && c.body.Unread() {
@@ -74,8 +76,8 @@ func (c *conn) end(r *http.Request) {
 	}
 }
 
-// Close gives a client that is still sending time to read the answer. What it sends would otherwise
-// destroy that.
+// Close closes the connection. If the client may still be sending, Close lingers first, because closing a socket with
+// unread data sends a TCP reset, which can discard the response before the client reads it.
 func (c *conn) Close() error {
 	if c.last.Load() && c.CloseWrite() == nil {
 		c.linger()
@@ -84,12 +86,12 @@ func (c *conn) Close() error {
 }
 
 const (
-	lingering = 5 * time.Second        // for a client that goes on sending
-	pausing   = time.Second            // for one that does not
-	hurried   = 500 * time.Millisecond // for any when the gateway stops
+	lingering = 5 * time.Second        // total time to linger while the client keeps sending
+	pausing   = time.Second            // time to linger when the client sends nothing
+	hurried   = 500 * time.Millisecond // total time to linger during shutdown
 )
 
-// linger takes what still comes, until the client closes or its time is over.
+// linger discards incoming data until the client closes the connection or the linger time is up.
 func (c *conn) linger() {
 	buf := make([]byte, 4<<10)
 	for began := time.Now(); ; {
@@ -108,15 +110,15 @@ func (c *conn) linger() {
 	}
 }
 
-// shake begins TLS. net/http, which reads, has set how long the client may take.
+// handshake performs the TLS handshake. It is called from Read, so the read deadline set by net/http applies.
 func (c *conn) shake() error {
 	c.Conn.SetWriteDeadline(time.Now().Add(beforeRequest))
 	err := c.secure.Handshake()
 	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && isText(plain.RecordHeader[:]) {
-		io.WriteString(plain.Conn, badRequest+"This address speaks https\n")
+		io.WriteString(plain.Conn, badRequest+"This address accepts only HTTPS requests\n")
 	}
 	if err != nil {
-		return io.EOF // net/http would answer anything else
+		return io.EOF // on any other error net/http would write a response
 	}
 	c.Conn.SetWriteDeadline(time.Time{})
 	state := c.secure.ConnectionState()
@@ -124,10 +126,11 @@ func (c *conn) shake() error {
 	return nil
 }
 
-// badRequest begins an answer to what is no request at all.
+// badRequestHeader starts a raw 400 response to input that is not a request in the listener's protocol.
 const badRequest = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
 
-// isText says that bytes are rather a request line than the beginning of TLS, or of a packet.
+// isPrintableASCII reports whether p is printable ASCII. This distinguishes an HTTP request line from a TLS record or a
+// uwsgi packet.
 func isText(p []byte) bool {
 	for _, b := range p {
 		if b < ' ' || b > '~' {
@@ -137,10 +140,11 @@ func isText(p []byte) bool {
 	return true
 }
 
-// Read looks for the end of the first line, to tell 414 from 431.
+// Read returns request bytes to net/http. It notes when the request line is complete, so that Write can distinguish an
+// oversized URI (414) from oversized headers (431).
 func (c *conn) Read(p []byte) (int, error) {
 	if c.last.Load() {
-		return 0, io.EOF // what comes is no request
+		return 0, io.EOF // the remaining bytes are body data, not a request
 	}
 	if c.secure != nil && c.shaken == nil {
 		if err := c.shake(); err != nil {
@@ -154,7 +158,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readRequest reads HTTP, whatever the client speaks.
+// readRequest reads the request as HTTP, translating it if the client speaks the uwsgi protocol.
 func (c *conn) readRequest(p []byte) (int, error) {
 	if c.packet == nil || c.packet.passed {
 		return c.read(p)
@@ -162,31 +166,34 @@ func (c *conn) readRequest(p []byte) (int, error) {
 	return c.readPacket(p)
 }
 
-// send gives bytes to the client, which must take some of them before long.
+// send writes to the client with the write timeout applied.
 func (c *conn) send(p []byte) (int, error) {
 	c.extend()
 	return c.Conn.Write(p)
 }
 
-// extend moves the deadline for writing, not oftener than it matters.
+// extendWriteDeadline moves the write deadline forward. To save timer updates, it does so only after a quarter of the
+// timeout has passed.
 func (c *conn) extend() {
 	now := time.Now()
 	if !c.fixed && c.until.Sub(now) < c.timeout*3/4 {
 		c.until = now.Add(c.timeout)
-		c.Conn.SetWriteDeadline(c.until) // a connection without deadlines waits for ever
+		c.Conn.SetWriteDeadline(c.until) // without a deadline a write could block forever
 	}
 }
 
-// SetWriteDeadline is for handlers, and for net/http, which takes the deadline away after each answer.
+// SetWriteDeadline sets an explicit deadline that replaces the rolling write timeout. Handlers call it, and net/http
+// calls it with the zero time after each response.
 func (c *conn) SetWriteDeadline(t time.Time) error {
 	c.until, c.fixed = t, !t.IsZero()
 	return c.Conn.SetWriteDeadline(t)
 }
 
-// beforeRequest is how long what comes before the first request may take to write.
+// handshakeWriteTimeout limits writes that happen before the first request, such as the TLS handshake.
 const beforeRequest = 5 * time.Second
 
-// Write exchanges the phrase in the status line that p begins with, if one is to be exchanged.
+// Write sends response bytes to the client. It replaces the reason phrase if one was set, and turns the 431 response of
+// net/http into 414 if the request line itself was too long.
 func (c *conn) Write(p []byte) (int, error) {
 	if c.hold > 0 {
 		return c.gather(p)
@@ -201,15 +208,15 @@ func (c *conn) Write(p []byte) (int, error) {
 	return c.write(p)
 }
 
-// tooLarge is how net/http begins its answer to a head that is too long.
+// statusLine431 is the status line that net/http sends when the request line and headers exceed MaxHeaderBytes.
 const tooLarge = "HTTP/1.1 431 Request Header Fields Too Large"
 
-// gather holds the beginning of an answer back until the rest of it is there. net/http would send a head and
-// a body that do not fit into its 4 KiB in two pieces, at twice the cost.
+// coalesce buffers the start of a response until the rest arrives, and then sends it in one write. net/http would use
+// two system calls for a response that exceeds its 4 KiB buffer.
 func (c *conn) gather(p []byte) (int, error) {
 	if c.held == nil {
 		end := bytes.Index(p, []byte("\r\n\r\n"))
-		c.hold += end + 4 // so far it counted the body only
+		c.hold += end + 4 // until now it counted only the body
 		if end < 0 || len(p) >= c.hold {
 			c.hold = 0
 			return c.write(p)
@@ -228,7 +235,7 @@ func (c *conn) gather(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// release gives up what is held.
+// releaseBuffer discards the buffered response and returns the buffer to the pool.
 func (c *conn) release() {
 	c.hold = 0
 	if c.held != nil {
@@ -247,7 +254,7 @@ func (c *conn) write(p []byte) (int, error) {
 	if end < upToStatus {
 		return c.send(p)
 	}
-	if bytes.Equal(p[9:upToStatus], []byte("100")) { // 100 Continue; the answer is still to come
+	if bytes.Equal(p[9:upToStatus], []byte("100")) { // 100 Continue; the phrase is for the final response
 		return c.send(p)
 	}
 	c.extend()
@@ -261,9 +268,9 @@ func (c *conn) write(p []byte) (int, error) {
 	return int(n) - len(line) + end, nil
 }
 
-// ReadFrom lets net/http send files without reading them. The head has gone out before. It sends them in
-// parts, of which the client must take each before long. Anything else is written piece by piece: it may be long
-// in coming, and the client has its time only then.
+// ReadFrom lets net/http use sendfile; the headers have already been sent. A regular file is sent in chunks, each under
+// a fresh write deadline. Any other source is copied through Write, so that time spent waiting for the source does not
+// count against the client.
 func (c *conn) ReadFrom(src io.Reader) (int64, error) {
 	l, ok := src.(*io.LimitedReader)
 	if !ok {
@@ -275,7 +282,7 @@ func (c *conn) ReadFrom(src io.Reader) (int64, error) {
 	var sent int64
 	for l.N > 0 {
 		c.extend()
-		part := &io.LimitedReader{R: l.R, N: min(l.N, filePart)} // sendfile wants the file itself
+		part := &io.LimitedReader{R: l.R, N: min(l.N, filePart)} // sendfile needs the file inside a single LimitedReader
 		n, err := io.Copy(c.Conn, part)
 		sent, l.N = sent+n, l.N-n
 		if err != nil || part.N > 0 {
@@ -285,12 +292,12 @@ func (c *conn) ReadFrom(src io.Reader) (int64, error) {
 	return sent, nil
 }
 
-// filePart is how much of a file is sent under one deadline.
+// sendfileChunk is the number of bytes of a file that are sent under one write deadline.
 const filePart = 64 << 10
 
-// isFile says that src is a file that never lets its reader wait, unlike a pipe.
+// isRegularFile reports whether src is a regular file, which unlike a pipe never blocks its reader.
 func isFile(src io.Reader) bool {
-	file, ok := src.(fs.File) // not *os.File, which io.Copy wraps
+	file, ok := src.(fs.File) // not *os.File, because io.Copy wraps the file
 	if !ok {
 		return false
 	}
@@ -298,8 +305,8 @@ func isFile(src io.Reader) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// CloseWrite lets net/http end a connection such that the client still reads the answer. It does so where the client may
-// still be sending, which Close must know.
+// CloseWrite half-closes the connection, so that the client can still read the response. net/http calls it when the
+// client may still be sending, so it also makes Close linger.
 func (c *conn) CloseWrite() error {
 	c.last.Store(true)
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
@@ -308,17 +315,17 @@ func (c *conn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// wrapper makes a conn of each connection.
+// clientListener is a net.Listener that wraps each accepted connection in a clientConn.
 type wrapper struct {
 	net.Listener
 	listen   *Listen
-	tls      *tls.Config    // nil: in the clear
-	timeout  time.Duration  // of conn
-	meet     time.Duration  // how long the server in front may take to say whose a connection is; 0: nobody says it
-	leaving  *atomic.Bool   // of the gateway
-	received *atomic.Uint64 // bytes of bodies on this address
+	tls      *tls.Config    // nil for plaintext
+	timeout  time.Duration  // read and write timeout of each connection
+	meet     time.Duration  // max time to wait for the PROXY protocol header; 0 disables the protocol
+	leaving  *atomic.Bool   // the shutdown flag of the gateway
+	received *atomic.Uint64 // counts request body bytes on this listener
 
-	modifier1, modifier2 uint8 // of Config
+	modifier1, modifier2 uint8 // defaults from Config, for protocols without modifiers
 }
 
 func (l wrapper) Accept() (net.Conn, error) {
@@ -343,32 +350,33 @@ func (l wrapper) Accept() (net.Conn, error) {
 	return &conn{Conn: secure, listen: l.listen, timeout: l.timeout, secure: secure, leaving: l.leaving, received: l.received}, nil
 }
 
-// writer is net/http's ResponseWriter, with a phrase. There is one in each conn, used again and again.
+// responseWriter adds custom reason phrases to the ResponseWriter of net/http. Each clientConn has one and reuses it
+// for every request.
 type writer struct {
 	http.ResponseWriter
 	conn *conn
 }
 
-// WriteHeader tells the client when this is the last answer on the connection, as far as that is known.
+// WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
 func (w *writer) WriteHeader(status int) {
 	if status < http.StatusOK && w.conn.packet != nil {
-		return // a web server in front would take it for the answer
+		return // a reverse proxy would treat a 1xx response as the final one
 	}
 	if status >= http.StatusOK && (w.conn.body.Unread() || w.conn.leaving.Load()) {
 		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {
-		w.conn.lined.Store(true) // it is ours, and not what net/http says of a long line
+		w.conn.lined.Store(true) // this 431 comes from a handler and must not become 414
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
-// SetPhrase says what stands behind the status of this answer. What would end the line is taken out.
+// SetPhrase sets the reason phrase of this response. Line breaks are removed from it.
 func (w *writer) SetPhrase(phrase string) {
 	w.conn.phrase = router.OneLine(phrase)
 }
 
-// Told is what the server in front has said, if it speaks the uwsgi protocol.
+// Told returns the variables that a reverse proxy sent over the uwsgi protocol, or nil for an HTTP request.
 func (w *writer) Told() *router.Told {
 	if w.conn.packet == nil {
 		return nil
@@ -376,17 +384,17 @@ func (w *writer) Told() *router.Told {
 	return &w.conn.packet.told
 }
 
-// Whole says that a body of n bytes follows the head, in one piece with it.
+// Whole announces a body of n bytes that should be sent in the same write as the headers.
 func (w *writer) Whole(n int) {
 	w.conn.release()
 	w.conn.hold = n
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying ResponseWriter, for http.ResponseController.
 func (w *writer) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// WriteString saves a copy of the text.
+// WriteString implements io.StringWriter, which avoids copying the string.
 func (w *writer) WriteString(text string) (int, error) { return io.WriteString(w.ResponseWriter, text) }
 
-// ReadFrom lets net/http send files without reading them.
+// ReadFrom implements io.ReaderFrom, so that net/http can use sendfile.
 func (w *writer) ReadFrom(src io.Reader) (int64, error) { return io.Copy(w.ResponseWriter, src) }

@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
-// recorder is a connection that remembers each write.
+// writeRecorder is a connection that records each write.
 type recorder struct {
 	net.Conn
 	writes []string
@@ -33,7 +33,7 @@ func (r *recorder) Write(p []byte) (int, error) {
 
 func (r *recorder) SetWriteDeadline(time.Time) error { return nil }
 
-// An answer that net/http sends in two pieces leaves in one, with its phrase.
+// A response that net/http writes in several pieces is sent in one write, and keeps its custom reason phrase.
 func TestWholeAnswers(t *testing.T) {
 	head := "HTTP/1.1 200 OK\r\nContent-Length: 5000\r\n\r\n"
 	body := strings.Repeat("x", 5000)
@@ -42,12 +42,12 @@ func TestWholeAnswers(t *testing.T) {
 		phrase string
 		writes int
 	}{
-		"two pieces":     {[]string{head + body[:4000], body[4000:]}, "", 1},
-		"three pieces":   {[]string{head + body[:100], body[100:200], body[200:]}, "", 1},
-		"one piece":      {[]string{head + body}, "", 1},
-		"with a phrase":  {[]string{head + body[:4000], body[4000:]}, "Fine", 1},
-		"no head at all": {[]string{body[:4000], body[4000:]}, "", 2},
-		"more than said": {[]string{head + body[:4000], body[4000:], "more"}, "", 2},
+		"two pieces":            {[]string{head + body[:4000], body[4000:]}, "", 1},
+		"three pieces":          {[]string{head + body[:100], body[100:200], body[200:]}, "", 1},
+		"one piece":             {[]string{head + body}, "", 1},
+		"with a phrase":         {[]string{head + body[:4000], body[4000:]}, "Fine", 1},
+		"no headers":            {[]string{body[:4000], body[4000:]}, "", 2},
+		"longer than announced": {[]string{head + body[:4000], body[4000:], "more"}, "", 2},
 	} {
 		to := &recorder{}
 		c := &conn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
@@ -63,7 +63,7 @@ func TestWholeAnswers(t *testing.T) {
 			want = strings.Replace(want, "OK", tt.phrase, 1)
 		}
 		if got := strings.Join(to.writes, ""); got != want {
-			t.Errorf("%s: %d bytes arrive, want %d", name, len(got), len(want))
+			t.Errorf("%s: got %d bytes, want %d", name, len(got), len(want))
 		}
 		if name != "with a phrase" && len(to.writes) != tt.writes {
 			t.Errorf("%s: %d writes, want %d", name, len(to.writes), tt.writes)
@@ -80,33 +80,33 @@ func TestLimits(t *testing.T) {
 		return fmt.Sprintf("POST /read HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", n, strings.Repeat("a", n))
 	}
 	for name, tt := range map[string]struct{ request, want string }{
-		"a long target":        {"GET /" + strings.Repeat("a", 10000) + " HTTP/1.1\r\nHost: x\r\n\r\n", "414"},
-		"a long header":        {"GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("a", 10000) + "\r\n\r\n", "431"},
-		"many headers":         {"GET / HTTP/1.1\r\nHost: x\r\n" + strings.Repeat("X: y\r\n", 11) + "\r\n", "431"},
-		"many names":           {"GET / HTTP/1.1\r\nHost: x\r\nA: 1\r\nB: 1\r\nC: 1\r\nD: 1\r\nE: 1\r\nF: 1\r\nG: 1\r\nI: 1\r\nJ: 1\r\nK: 1\r\nL: 1\r\n\r\n", "431"},
-		"too many for a rule":  {"GET /431 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "431"},
-		"enough headers":       {"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n" + strings.Repeat("X: y\r\n", 9) + "\r\n", "200"},
-		"too much in chunks":   {chunked(101), "413"},
-		"no number":            {"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: ten\r\n\r\n", "400"},
-		"two lengths":          {"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nxx", "400"},
-		"length and chunks":    {"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "200"},
-		"a control byte":       {"GET /\x01 HTTP/1.1\r\nHost: x\r\n\r\n", "400"},
-		"another version":      {"GET / HTTP/3.7\r\nHost: x\r\n\r\n", "505"},
-		"a blank before colon": {"GET / HTTP/1.1\r\nHost: x\r\nX : y\r\n\r\n", "400"},
+		"a long target":          {"GET /" + strings.Repeat("a", 10000) + " HTTP/1.1\r\nHost: x\r\n\r\n", "414"},
+		"a long header":          {"GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("a", 10000) + "\r\n\r\n", "431"},
+		"many headers":           {"GET / HTTP/1.1\r\nHost: x\r\n" + strings.Repeat("X: y\r\n", 11) + "\r\n", "431"},
+		"many names":             {"GET / HTTP/1.1\r\nHost: x\r\nA: 1\r\nB: 1\r\nC: 1\r\nD: 1\r\nE: 1\r\nF: 1\r\nG: 1\r\nI: 1\r\nJ: 1\r\nK: 1\r\nL: 1\r\n\r\n", "431"},
+		"431 from a rule":        {"GET /431 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "431"},
+		"headers at the limit":   {"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n" + strings.Repeat("X: y\r\n", 9) + "\r\n", "200"},
+		"chunked body too large": {chunked(101), "413"},
+		"not a number":           {"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: ten\r\n\r\n", "400"},
+		"two lengths":            {"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nxx", "400"},
+		"length and chunks":      {"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "200"},
+		"a control byte":         {"GET /\x01 HTTP/1.1\r\nHost: x\r\n\r\n", "400"},
+		"another version":        {"GET / HTTP/3.7\r\nHost: x\r\n\r\n", "505"},
+		"space before colon":     {"GET / HTTP/1.1\r\nHost: x\r\nX : y\r\n\r\n", "400"},
 	} {
 		if got := talk(t, "tcp", addr, tt.request); !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") && !strings.HasPrefix(got, "HTTP/1.0 "+tt.want+" ") {
-			t.Errorf("%s is answered %.100q, want %s", name, got, tt.want)
+			t.Errorf("%s: got %.100q, want %s", name, got, tt.want)
 		}
 	}
 }
 
-// One connection serves many requests, answers to HEAD have no body, and a client is told to go on.
+// A connection serves several requests, HEAD responses have no body, and Expect gets 100 Continue.
 func TestKeepAlive(t *testing.T) {
 	site, _ := origins(t, loopback(), "route = ^/echo cgi:/bin/cat", "route-run = return:200")
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200 OK\r\n") != 3 || strings.Count(got, "\r\n\r\nOK") != 2 || !strings.HasSuffix(got, "\r\n\r\nOK") {
-		t.Errorf("three requests are answered %q", got)
+		t.Errorf("three requests: got %q", got)
 	}
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -117,24 +117,24 @@ func TestKeepAlive(t *testing.T) {
 	io.WriteString(c, "POST /echo HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: 25\r\n\r\n")
 	begin := make([]byte, 25)
 	if _, err := io.ReadFull(c, begin); err != nil || !bytes.HasPrefix(begin, []byte("HTTP/1.1 100 Continue\r\n")) {
-		t.Fatalf("before the body came %q, %v", begin, err)
+		t.Fatalf("before sending the body, got %q, %v", begin, err)
 	}
 	io.WriteString(c, "Content-Type: a/b\n\n123456")
 	if all, _ := io.ReadAll(c); !bytes.Contains(all, []byte("HTTP/1.1 200 OK")) || !bytes.Contains(all, []byte("\r\n123456\r\n")) {
-		t.Errorf("after the body came %q", all)
+		t.Errorf("after sending the body, got %q", all)
 	}
 }
 
-// A client that waits for 100 Continue has the answer that takes its place, at once.
+// A client that waits for 100 Continue receives a final error response immediately.
 func TestRefusedBeforeTheBody(t *testing.T) {
 	_, addr := start(t, loopback(), rules(t, "return:403"))
 	got := talk(t, "tcp", addr, "PUT / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1000\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 403 Forbidden\r\n") || !strings.Contains(got, "Connection: close\r\n") {
-		t.Errorf("before the body came %q", got)
+		t.Errorf("before sending the body, got %q", got)
 	}
 }
 
-// A client that first sends all of a large body, and then reads, has the answer that came long before.
+// A client that uploads a large body before reading still receives the error response that was sent early.
 func TestRefusedUpload(t *testing.T) {
 	cfg := loopback()
 	cfg.LimitPost = 64 << 20
@@ -150,12 +150,12 @@ func TestRefusedUpload(t *testing.T) {
 		_, sent := io.CopyN(c, endless{}, 32<<20)
 		got, err := io.ReadAll(c)
 		if !strings.HasPrefix(string(got), "HTTP/1.1 "+want) || sent != nil || err != nil {
-			t.Errorf("%s is answered %q, %v, %v; want %s", path, got, sent, err, want)
+			t.Errorf("%s: got %q, %v, %v; want %s", path, got, sent, err, want)
 		}
 	}
 }
 
-// A client that stops in the middle, of its head, of its body, or of the answer, is not waited for.
+// The gateway times out a client that stalls while sending its headers or body, or while reading the response.
 func TestSlowClients(t *testing.T) {
 	cfg := loopback()
 	cfg.SocketTimeout = 50 * time.Millisecond
@@ -173,7 +173,7 @@ func TestSlowClients(t *testing.T) {
 	hasty.HeaderTimeout = time.Second
 	_, addr := start(t, hasty, site)
 	if got := talk(t, "tcp", addr, "GET / HT"); got != "" && !strings.HasPrefix(got, "HTTP/1.1 40") {
-		t.Errorf("half a head is answered %q", got)
+		t.Errorf("incomplete headers: got %q", got)
 	}
 	g, addr := start(t, cfg, site)
 	before := runtime.NumGoroutine()
@@ -183,14 +183,14 @@ func TestSlowClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		io.WriteString(c, request)
-		<-ended // although nobody reads
+		<-ended // the handler returns although the client never reads
 		c.Close()
 	}
 	g.running.Wait()
 	settled(t, before)
 }
 
-// Who has sent all of his request may wait as long as the answer takes, also where bodies have a limit.
+// socket-timeout does not cancel a fully received request that has a slow handler, even when limit-post is set.
 func TestLongAnswerBesideLimitPost(t *testing.T) {
 	cfg := loopback()
 	cfg.SocketTimeout, cfg.LimitPost = 20*time.Millisecond, 100
@@ -203,11 +203,12 @@ func TestLongAnswerBesideLimitPost(t *testing.T) {
 		}
 	}))
 	if got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "all is well") {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }
 
-// The same on a connection that has had an answer: net/http takes the deadline away between two of them.
+// The write timeout also applies to the second response on a connection, although net/http clears the deadline between
+// responses.
 func TestSlowSecondAnswer(t *testing.T) {
 	cfg := loopback()
 	cfg.SocketTimeout = time.Second
@@ -232,11 +233,11 @@ func TestSlowSecondAnswer(t *testing.T) {
 	select {
 	case <-ended:
 	case <-time.After(20 * time.Second):
-		t.Error("a client that does not read is still waited for")
+		t.Error("write to a client that does not read did not time out")
 	}
 }
 
-// A handler may give a client less time.
+// A handler can set a write deadline that is shorter than the timeout.
 func TestDeadlineOfHandlers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, _ := waiter(t)
@@ -249,14 +250,14 @@ func TestDeadlineOfHandlers(t *testing.T) {
 	})
 }
 
-// direct is a connection that takes files, as those of TCP do.
+// readerFromConn is a connection that implements io.ReaderFrom, as TCP connections do.
 type direct struct{ net.Conn }
 
 func (d direct) ReadFrom(src io.Reader) (int64, error) {
 	return io.Copy(struct{ io.Writer }{d.Conn}, src)
 }
 
-// A client that reads slowly, and never stops, gets all of a file.
+// A client that reads slowly but steadily receives the whole file.
 func TestSlowReaderOfFiles(t *testing.T) {
 	const size = 1 << 20
 	dir := gatewaytest.WriteTree(t, map[string]string{"big": strings.Repeat("x", size)})
@@ -276,12 +277,12 @@ func TestSlowReaderOfFiles(t *testing.T) {
 			got += n
 		}
 		if got != size {
-			t.Errorf("%d bytes come, want %d", got, size)
+			t.Errorf("got %d bytes, want %d", got, size)
 		}
 	})
 }
 
-// deadEnd is a backend that takes connections and never says a word.
+// silentUpstream returns the address of a listener that never accepts or responds.
 func deadEnd(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -289,7 +290,7 @@ func deadEnd(t testing.TB) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
-	return l.Addr().String() // the kernel takes them
+	return l.Addr().String() // the kernel still completes the TCP handshake
 }
 
 func BenchmarkRequests(b *testing.B) {
@@ -319,7 +320,7 @@ func BenchmarkRequests(b *testing.B) {
 	}
 }
 
-// benchmark asks over one connection in memory, with all of net/http's work and none of the kernel's.
+// benchmark sends requests over one in-memory connection, to measure net/http and the gateway without the kernel.
 func benchmark(b *testing.B, site http.Handler) {
 	g := New(Config{}, site, quiet)
 	ends := &pipes{conns: make(chan net.Conn, 1), closed: make(chan struct{})}
@@ -339,7 +340,7 @@ func benchmark(b *testing.B, site http.Handler) {
 	}
 }
 
-// readAnswerOf reads one answer with a Content-Length.
+// discardResponse reads one response that has a Content-Length.
 func readAnswerOf(b *testing.B, c net.Conn, buf []byte) {
 	n, size := 0, -1
 	for {
@@ -362,7 +363,7 @@ func readAnswerOf(b *testing.B, c net.Conn, buf []byte) {
 	}
 }
 
-// pipes is a listener of connections in memory.
+// pipeListener is a net.Listener for in-memory connections.
 type pipes struct {
 	conns  chan net.Conn
 	closed chan struct{}

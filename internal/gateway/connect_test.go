@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// crowded is an address that takes no more connections, and says nothing of it.
+// fullBacklogAddr returns the address of a listener whose accept queue is full, so that connection attempts hang.
 func crowded(t *testing.T) string {
 	t.Helper()
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
@@ -31,7 +31,7 @@ func crowded(t *testing.T) string {
 		t.Fatal(err)
 	}
 	addr := fmt.Sprintf("127.0.0.1:%d", name.(*syscall.SockaddrInet4).Port)
-	for refused := 0; refused < 2; { // until nobody else gets in, and not for a machine that stood still
+	for refused := 0; refused < 2; { // require two timeouts in a row, in case the machine paused
 		c, err := net.DialTimeout("tcp", addr, 300*time.Millisecond)
 		if err != nil {
 			refused++
@@ -50,8 +50,8 @@ func TestConnectTimeout(t *testing.T) {
 		cfg.ConnectTimeout = 100 * time.Millisecond
 		log := new(journal)
 		site, _ := logged(t, cfg, router.Config{}, log.logger(), "route-run = "+action+full)
-		if got := gatewaytest.Do(site, "GET", "/").Code; got != 504 || !strings.Contains(log.String(), "the 100ms of http-connect-timeout are over") {
-			t.Errorf("%s: %d, and the log is %s; want 504 and why", action, got, log)
+		if got := gatewaytest.Do(site, "GET", "/").Code; got != 504 || !strings.Contains(log.String(), "http-connect-timeout exceeded (100ms)") {
+			t.Errorf("%s: %d; log: %s; want 504 and the timeout option in the log", action, got, log)
 		}
 	}
 }

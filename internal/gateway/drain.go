@@ -8,37 +8,38 @@ import (
 )
 
 const (
-	silence   = time.Second // how long a client that has connected may take to ask, once the gateway stops
+	silence   = time.Second // at shutdown, time that a new connection gets to send its first request
 	drainLook = 2 * time.Millisecond
 	farewell  = 100 * time.Millisecond
-	linger    = 250 * time.Millisecond // how long there is for a kept connection to bring the request whose answer ends it
-	looks     = 5                      // looks without a kept connection that waits, until there is none
+	linger    = 250 * time.Millisecond // at shutdown, time that a keep-alive connection gets to send one last request
+	looks     = 5                      // consecutive polls without a keep-alive connection that end that wait early
 
-	endPatience = 15 * time.Second // for requests that were cut off
+	endPatience = 15 * time.Second // max time to wait for aborted requests to return
 )
 
-// stop lets requests finish, and cuts off those that take too long. The listeners are closed: who connected before that is
-// answered. net/http's own Shutdown drops a request that it has read and not begun.
+// shutdown lets in-flight requests finish and aborts those that outlast the grace period. The listeners are already
+// closed, and every client that connected before then gets a response. http.Server.Shutdown is not enough, because it
+// drops a request that has been read but not yet started.
 func (g *Gateway) stop(plain, secure *http.Server, cut context.CancelFunc) {
 	g.leaving.Store(true)
-	if g.kept.Load() { // else nobody is there for the next request anyway
+	if g.kept.Load() { // only useful if a new binary will serve the client's next request
 		g.sayGoodbye()
 	}
-	plain.SetKeepAlivesEnabled(false) // closes what waits for a next request
+	plain.SetKeepAlivesEnabled(false) // closes idle connections
 	secure.SetKeepAlivesEnabled(false)
 	if !g.drain() {
-		g.log.Warn("requests cut off", "connections", g.open.Load(), "grace", g.cfg.StopGrace)
+		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "connections", g.open.Load(), "grace", g.cfg.StopGrace)
 		cut()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), farewell)
 	defer cancel()
-	secure.Shutdown(ctx) // tells clients of HTTP/2 which of their requests count; they are all answered
-	plain.Close()        // its error is that of a listener, and those are closed
+	secure.Shutdown(ctx) // sends GOAWAY to HTTP/2 clients; all accepted streams have been served
+	plain.Close()        // the error can only come from a listener, and those are closed
 	secure.Close()
 }
 
-// awaitRequests returns when nothing runs for any request. Of those that were cut off some bring to its end what they have begun,
-// and one may wait for a disk or a server of files that is gone. The node does not wait with it.
+// awaitRequests waits until all connections are closed and all handlers have returned. An aborted handler may need time
+// to finish its work, or may hang on a failed disk or file server, so the wait is limited to abortedRequestTimeout.
 func (g *Gateway) awaitRequests() {
 	done := make(chan struct{})
 	go func() {
@@ -49,25 +50,26 @@ func (g *Gateway) awaitRequests() {
 	select {
 	case <-done:
 	case <-time.After(endPatience):
-		g.log.Error("requests that do not end are left behind: does a file system hang?", "connections", g.open.Load())
+		g.log.Error("abandoning requests that did not stop at shutdown; check for a hung file system", "connections", g.open.Load())
 	}
 }
 
-// sayGoodbye has clients on kept connections hear with an answer that it was the last one there. Who has asked on a
-// connection that is closed at that moment does not know whether he was heard, and most do not ask again.
+// retireKeepAlives waits briefly for keep-alive clients to send one more request, whose response carries "Connection:
+// close". Closing an idle connection instead can race with a new request: the client cannot know whether it was
+// processed, and most clients do not retry.
 func (g *Gateway) sayGoodbye() {
 	began := time.Now()
 	tick := time.NewTicker(drainLook)
 	defer tick.Stop()
 	for quiet := 0; quiet < looks && time.Since(began) < linger; <-tick.C {
-		quiet++ // who had the head of his answer before is about to wait again
+		quiet++ // poll several times: a client that got its headers before shutdown is about to become idle
 		if g.idle.Load()+g.busy.Load() > 0 {
 			quiet = 0
 		}
 	}
 }
 
-// drain waits until every request is answered; false when that takes too long.
+// drain waits until all requests have completed. It returns false if the grace period expires first.
 func (g *Gateway) drain() bool {
 	began := time.Now()
 	tick := time.NewTicker(drainLook)
@@ -81,16 +83,17 @@ func (g *Gateway) drain() bool {
 	return true
 }
 
-// count is told by net/http of every change of a connection, one after the other for each.
+// trackConnState is the http.Server.ConnState hook that maintains the connection counters. Calls for one connection
+// never overlap.
 func (g *Gateway) count(nc net.Conn, state http.ConnState) {
 	c := nc.(*conn)
 	was := c.stage
-	switch c.stage = state; state { // more first, then less: drain must not see nothing in between
+	switch c.stage = state; state { // increment before decrementing, so that drain never sees a transient zero
 	case http.StateNew:
 		g.open.Add(1)
 		g.fresh.Add(1)
 		g.conns.Add(1)
-		return // and New is what stage is from the start
+		return // there is no previous state: StateNew is the zero value
 	case http.StateActive:
 		g.busy.Add(1)
 	case http.StateIdle:

@@ -1,7 +1,12 @@
-// Package gateway is where clients come in: HTTP on TCP and unix sockets, given to one handler.
+// Package gateway is the HTTP server of a node.
 //
-// Run owns everything it starts: it returns when its listeners are closed and the last request is answered, or
-// cut off after a grace. What is not proper HTTP is answered with 400, 413 or 431; uWSGI closes the connection.
+// A [Gateway] owns the listeners, TLS and client connections. It accepts HTTP/1.x, HTTP/2 over TLS, and requests from
+// reverse proxies in the uwsgi, FastCGI and SCGI protocols, and passes all of them to one http.Handler. Invalid or
+// oversized requests get status 400, 413 or 431, where uWSGI closes the connection. [Gateway.Run] returns once the
+// listeners are closed and the last request has finished or was aborted after the grace period.
+//
+// [Handlers] dispatches the requests that pass the routing rules to the sub-packages static, cgi and proxy, or to a
+// handler of the host application.
 package gateway
 
 import (
@@ -19,46 +24,46 @@ import (
 	"time"
 )
 
-// Gateway serves HTTP on the addresses of its Config.
+// Gateway serves HTTP on the listeners of its Config.
 type Gateway struct {
 	cfg     Config
 	handler http.Handler
 	log     *slog.Logger
-	names   names // of certificates
+	names   names // one matcher per entry of cfg.SNI
 
-	kept     atomic.Bool         // the end of Run leaves the addresses bound
-	sockets  map[string]*os.File // by address: of an earlier program for Run, or of Run for a later one
-	conns    sync.WaitGroup      // one for each that is open
-	running  sync.WaitGroup      // one for each request, also where the connection was handed over
+	kept     atomic.Bool         // Run leaves the sockets bound when it returns
+	sockets  map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
+	conns    sync.WaitGroup      // counts open connections
+	running  sync.WaitGroup      // counts running handlers, including those with hijacked connections
 	refused  atomic.Uint64
-	received []atomic.Uint64 // bytes of bodies, by address in the order of the Config
+	received []atomic.Uint64 // request body bytes per listener, in Config order
 	open     atomic.Int64
-	fresh    atomic.Int64 // of these: nothing was asked on them yet
-	busy     atomic.Int64 // of these: a request runs
-	idle     atomic.Int64 // of these: they wait for another one
-	leaving  atomic.Bool  // each answer is the last one on its connection
+	fresh    atomic.Int64 // open connections that have not sent a request yet
+	busy     atomic.Int64 // open connections with a request in flight
+	idle     atomic.Int64 // open connections that wait for their next request
+	leaving  atomic.Bool  // close each connection after its current response
 	addrs    atomic.Pointer[[]net.Addr]
-	bound    atomic.Pointer[[]net.Listener] // in the order of the Config
+	bound    atomic.Pointer[[]net.Listener] // in Config order
 }
 
-// New makes a Gateway that is not listening yet.
+// New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, received: make([]atomic.Uint64, len(cfg.Listen))}
 }
 
-// Stats counts since the start.
+// Stats holds the connection and request counters of a Gateway.
 type Stats struct {
-	Connections int64  // open now
-	Refused     uint64 // requests answered with 400, 413 or 431 before any rule saw them
+	Connections int64  // currently open
+	Refused     uint64 // requests rejected before routing since startup, for example with 400, 413 or 431
 }
 
-// Stats are the counters now.
+// Stats returns the current counters. It is safe for concurrent use.
 func (g *Gateway) Stats() Stats {
 	return Stats{Connections: g.open.Load(), Refused: g.refused.Load()}
 }
 
-// Addrs are the addresses that are bound, in the order of the Config; nil before ready. A port of 0 has become
-// the one that the kernel chose.
+// Addrs returns the bound addresses in Config order, or nil before they are bound. Port 0 is replaced by the port that
+// the kernel chose.
 func (g *Gateway) Addrs() []net.Addr {
 	if addrs := g.addrs.Load(); addrs != nil {
 		return *addrs
@@ -66,8 +71,9 @@ func (g *Gateway) Addrs() []net.Addr {
 	return nil
 }
 
-// Run binds all addresses, or fails with every one that it cannot bind; calls ready; and serves until ctx
-// ends. Then running requests get the grace of the Config to finish. One that hangs in a file system is left behind.
+// Run binds all addresses, calls ready, and serves until ctx is canceled. If binding fails, the error lists every
+// address that failed. At shutdown, in-flight requests get Config.StopGrace to finish. A handler that hangs in the file
+// system is abandoned.
 func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	listeners, err := g.listen(ctx)
 	if err != nil {
@@ -106,15 +112,15 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	if g.kept.Load() {
 		err = errors.Join(err, g.keep(listeners))
 	}
-	closeAll(listeners) // one that has failed is closed already
-	serving.Wait()      // from here on no connection is new
+	closeAll(listeners) // a failed listener is already closed
+	serving.Wait()      // no connections are accepted after this
 	g.stop(plain, secure, cut)
-	cut() // tunnels have no end of their own
+	cut() // closes tunnels, which never finish on their own
 	g.awaitRequests()
 	return err
 }
 
-// tlsConfigs are those of the addresses; nil for those in the clear.
+// tlsConfigs returns the TLS configuration of each listener, with nil for plaintext listeners.
 func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 	configs := make([]*tls.Config, len(g.cfg.Listen))
 	var mistakes []error
@@ -136,8 +142,8 @@ func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 	return configs, errors.Join(mistakes...)
 }
 
-// server is net/http's, for requests that live as long as the context at most. It sees connections of TLS as if they
-// were in the clear, so that conn can do for them what it does for others; HTTP/2 is for those alone.
+// newServer returns an http.Server whose request contexts derive from requests. TLS is terminated in clientConn, so the
+// server sees only plaintext. HTTP/2 is therefore enabled as "unencrypted", and only on the server for TLS listeners.
 func (g *Gateway) server(requests context.Context, secure bool) *http.Server {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
@@ -149,7 +155,7 @@ func (g *Gateway) server(requests context.Context, secure bool) *http.Server {
 		ReadHeaderTimeout:            g.cfg.HeaderTimeout,
 		IdleTimeout:                  g.cfg.IdleTimeout,
 		MaxHeaderBytes:               g.cfg.MaxHeader,
-		DisableGeneralOptionsHandler: true, // rules see OPTIONS * too
+		DisableGeneralOptionsHandler: true, // pass OPTIONS * to the routing rules
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		BaseContext:                  func(net.Listener) context.Context { return requests },
 		ConnContext:                  func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
@@ -157,8 +163,8 @@ func (g *Gateway) server(requests context.Context, secure bool) *http.Server {
 	}
 }
 
-// mostStreams is how many requests of one connection are answered at once. Clients that reset them at once are bound by
-// it, too.
+// maxConcurrentStreams limits the concurrent HTTP/2 requests on one connection. It also bounds a client that resets its
+// streams immediately (the rapid reset attack).
 const mostStreams = 100
 
 func closeAll(listeners []net.Listener) error {
@@ -168,7 +174,7 @@ func closeAll(listeners []net.Listener) error {
 	return nil
 }
 
-// listen binds all addresses or none.
+// listen binds all configured addresses. If any fails, it closes the others.
 func (g *Gateway) listen(ctx context.Context) ([]net.Listener, error) {
 	var listeners []net.Listener
 	var addrs []net.Addr
@@ -194,10 +200,10 @@ func (g *Gateway) listen(ctx context.Context) ([]net.Listener, error) {
 	return listeners, nil
 }
 
-// connKey is where the conn of a request stands in its context.
+// connKey is the context key for the clientConn of a request.
 type connKey struct{}
 
-// serve looks at what no rule should have to look at, and hands the request on.
+// serve rejects invalid and oversized requests, and passes the rest to the handler.
 func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	c, ours := r.Context().Value(connKey{}).(*conn)
 	if ours && c.shaken != nil {
@@ -205,13 +211,13 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case r.ProtoMajor > 1 && (r.TLS == nil || r.TLS.NegotiatedProtocol != "h2"):
-		g.refuse(w, r, http.StatusHTTPVersionNotSupported) // what a proxy in front took for the body of something else
+		g.refuse(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
 		return
 	case ours && g.misdirected(r, c.listen.TLS):
 		g.refuse(w, r, http.StatusMisdirectedRequest)
 		return
 	case !g.cfg.AllowControl && hasControl(r.RequestURI):
-		// A path that ends in %0a matches ^/private$ in one program and not in the next.
+		// Regular expression engines disagree on whether a path that ends in %0a matches ^/private$.
 		g.refuse(w, r, http.StatusBadRequest)
 		return
 	case g.cfg.MaxVars > 0 && tooMany(r.Header, g.cfg.MaxVars):
@@ -220,7 +226,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case g.cfg.LimitPost > 0 && r.ContentLength > g.cfg.LimitPost:
 		g.refuse(w, r, http.StatusRequestEntityTooLarge)
 		return
-	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // net/http knows by it that there is no body to wait for
+	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
 	switch {
@@ -242,7 +248,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	g.handler.ServeHTTP(w, r)
 }
 
-// toHTTPS says where the same is encrypted.
+// redirectToHTTPS responds with a 301 redirect to the same URL over HTTPS.
 func toHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {
@@ -266,7 +272,7 @@ func toHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	w.WriteHeader(http.StatusMovedPermanently)
 }
 
-// tooMany says whether a head has more lines than most.
+// tooManyHeaders reports whether the request has more than limit header lines.
 func tooMany(head http.Header, most int) bool {
 	if len(head) > most {
 		return true
@@ -280,18 +286,18 @@ func tooMany(head http.Header, most int) bool {
 
 func (g *Gateway) refuse(w http.ResponseWriter, r *http.Request, status int) {
 	g.refused.Add(1)
-	g.log.Debug("request refused", "status", status, "uri", r.RequestURI, "client", r.RemoteAddr)
+	g.log.Debug("request rejected before routing", "status", status, "uri", r.RequestURI, "client", r.RemoteAddr)
 	if r.ProtoMajor == 1 {
 		w.Header().Set("Connection", "close")
 	}
 	http.Error(w, http.StatusText(status), status)
 }
 
-// hasControl says whether the path of a request target has a control byte in it, encoded or not.
+// hasControlChar reports whether the path of a request target contains a percent-encoded control character.
 func hasControl(target string) bool {
 	path, _, _ := strings.Cut(target, "?")
 	if strings.IndexByte(path, '%') < 0 {
-		return false // net/http refuses plain ones
+		return false // net/http rejects unencoded control characters
 	}
 	for rest := path; ; {
 		i := strings.IndexByte(rest, '%')

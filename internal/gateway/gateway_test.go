@@ -22,7 +22,7 @@ import (
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// start runs a gateway until the test ends, and gives its first address.
+// start runs a gateway until the test ends, and returns it with its first address.
 func start(t *testing.T, cfg Config, handler http.Handler) (g *Gateway, addr string) {
 	t.Helper()
 	g = New(cfg, handler, quiet)
@@ -47,7 +47,7 @@ func loopback() Config {
 	return Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}
 }
 
-// rules is a Router of route-run actions.
+// routerWith returns a router that runs the given actions for every request.
 func rules(t *testing.T, actions ...string) *router.Router {
 	t.Helper()
 	var all []router.Rule
@@ -61,7 +61,7 @@ func rules(t *testing.T, actions ...string) *router.Router {
 	return site
 }
 
-// talk sends text on a new connection and reads everything that comes until it closes.
+// rawRequest sends text on a new connection and returns everything received until the server closes it.
 func talk(t *testing.T, network, addr, text string) string {
 	t.Helper()
 	c, err := net.Dial(network, addr)
@@ -83,12 +83,12 @@ func TestDefaultAnswer(t *testing.T) {
 	got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 	for _, want := range []string{"HTTP/1.1 404 Not Found\r\n", "\r\nConnection: close\r\n", "\r\nContent-Type: text/plain\r\n", "\r\n\r\nNot Found"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("answer %q lacks %q", got, want)
+			t.Errorf("response %q lacks %q", got, want)
 		}
 	}
 }
 
-// The text behind the status is the rule's, answer after answer on one connection.
+// A reason phrase set by a rule appears in each response on a keep-alive connection.
 func TestPhrases(t *testing.T) {
 	_, addr := start(t, loopback(), rules(t, "clearheaders:202 Custom Text", "send:${QUERY_STRING}", "break:"))
 	c, err := net.Dial("tcp", addr)
@@ -106,7 +106,7 @@ func TestPhrases(t *testing.T) {
 		}
 		got, err := io.ReadAll(resp.Body)
 		if resp.Status != "202 Custom Text" || string(got) != body || err != nil {
-			t.Errorf("answer %d: status %q, %d bytes, %v", i, resp.Status, len(got), err)
+			t.Errorf("response %d: status %q, %d bytes, %v", i, resp.Status, len(got), err)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func TestPhraseIsOneLine(t *testing.T) {
 	_, addr := start(t, Config{Listen: loopback().Listen, AllowControl: true}, rules(t, "clearheaders:200 A${PATH_INFO}", "break:"))
 	got := talk(t, "tcp", addr, "GET /b%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 200 A/b  X-Evil: 1\r\n") {
-		t.Errorf("answer %q, want the path in the status line", got)
+		t.Errorf("response %q, want the path in the status line", got)
 	}
 }
 
@@ -137,11 +137,11 @@ func TestRefusals(t *testing.T) {
 		"GET /a%20b?%0a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n":                         "200",
 	} {
 		if got := talk(t, "tcp", addr, request); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
-			t.Errorf("%.60q is answered %.60q, want %s", request, got, want)
+			t.Errorf("%.60q: got %.60q, want %s", request, got, want)
 		}
 	}
 	if got := talk(t, "tcp", addr, "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nOK") {
-		t.Errorf("OPTIONS * is answered %q, want the rules' answer", got)
+		t.Errorf("OPTIONS *: got %q, want the response of the routing rule", got)
 	}
 	if got := g.Stats().Refused; got != 4 {
 		t.Errorf("Stats().Refused = %d, want 4", got)
@@ -155,28 +155,29 @@ func TestUnixSocket(t *testing.T) {
 	}
 	for _, path := range []string{filepath.Join(t.TempDir(), "s"), filepath.Join(deep, "long.socket")} {
 		t.Run(fmt.Sprint(len(path)), func(t *testing.T) {
-			t.Chdir(filepath.Dir(path)) // to dial a long one
+			t.Chdir(filepath.Dir(path)) // a long path can only be dialed relative to its directory
 			_, addr := start(t, Config{Listen: []Listen{{Addr: path}}}, rules(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
 			if addr != path {
 				t.Errorf("Addrs() = %q, want %q", addr, path)
 			}
 			got := talk(t, "unix", filepath.Base(path), "GET / HTTP/1.0\r\n\r\n")
 			if !strings.HasSuffix(got, "\r\n\r\nunix:") {
-				t.Errorf("answer %q, want unix: as the client's address", got)
+				t.Errorf("response %q, want unix: as the client's address", got)
 			}
-			if err := New(Config{Listen: []Listen{{Addr: path, Where: "b.ini:1"}}}, nil, quiet).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another program") {
+			if err := New(Config{Listen: []Listen{{Addr: path, Where: "b.ini:1"}}}, nil, quiet).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another process") {
 				t.Errorf("a second Run = %v, want the socket to be in use", err)
 			}
 		})
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("after Run, %s is there (%v)", path, err)
+			t.Errorf("after Run, %s still exists (%v)", path, err)
 		}
 	}
 }
 
-// An address may come to this machine later, as one that moves with a lord does.
+// With freebind, the gateway can bind an address that the host does not have yet, such as a virtual IP that follows the
+// lord.
 func TestFreebind(t *testing.T) {
-	for _, addr := range []string{"203.0.113.7:0", "[2001:db8::7]:0"} { // of documentation, RFC 5737 and 3849
+	for _, addr := range []string{"203.0.113.7:0", "[2001:db8::7]:0"} { // documentation addresses (RFC 5737 and RFC 3849)
 		start(t, Config{Listen: []Listen{{Addr: addr}}, Freebind: true}, rules(t))
 		if err := New(Config{Listen: []Listen{{Addr: addr, Where: "a.ini:1"}}}, nil, quiet).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "does not have that address") {
 			t.Errorf("Run on %s without freebind = %v", addr, err)
@@ -184,7 +185,7 @@ func TestFreebind(t *testing.T) {
 	}
 }
 
-// A socket that a killed process left behind is in nobody's way, a file is.
+// A stale socket left by a killed process is replaced, but a regular file is not.
 func TestDeadSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)
@@ -199,7 +200,7 @@ func TestDeadSocket(t *testing.T) {
 	os.WriteFile(file, []byte("mine"), 0o600)
 	err = New(Config{Listen: []Listen{{Addr: file, Where: "app.ini:3"}}}, nil, quiet).Run(t.Context(), nil)
 	if kept, _ := os.ReadFile(file); err == nil || string(kept) != "mine" {
-		t.Errorf("Run over a file = %v, and the file is %q", err, kept)
+		t.Errorf("Run on a regular file = %v, file content %q; want an error and the file intact", err, kept)
 	}
 }
 
@@ -216,15 +217,15 @@ func TestListenMistakes(t *testing.T) {
 		{Addr: filepath.Join(t.TempDir(), "none", "s"), Where: "app.ini:5"},
 		{Addr: "127.0.0.1:0", Where: "app.ini:6"},
 	}}
-	err = New(cfg, nil, quiet).Run(t.Context(), func() { t.Error("ready, although it cannot listen") })
+	err = New(cfg, nil, quiet).Run(t.Context(), func() { t.Error("ready was called although binding failed") })
 	for _, want := range []string{
-		"app.ini:2: cannot listen on " + taken.Addr().String(), "another program listens there",
+		"app.ini:2: cannot listen on " + taken.Addr().String(), "another process is listening there",
 		"app.ini:3: ", "does not have that address",
-		`app.ini:4: "8080" is neither host:port nor a path: write :8080 or ./8080`,
-		"app.ini:5: ", "make its directory first",
+		`app.ini:4: address "8080" is neither host:port nor a socket path: use :8080 or ./8080`,
+		"app.ini:5: ", "create its directory first",
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Run = %v, want it to say %q", err, want)
+			t.Errorf("Run = %v, want an error containing %q", err, want)
 		}
 	}
 }
@@ -232,9 +233,9 @@ func TestListenMistakes(t *testing.T) {
 func TestCheck(t *testing.T) {
 	cfg := Config{LimitPost: -1, Listen: []Listen{{Addr: ":80", Where: "a:1"}, {Addr: ":80", Where: "a:2"}, {Addr: "", Where: "a:3"}, {Addr: "h:x", Where: "a:4"}, {Addr: "./s", Where: "a:5"}, {Addr: "@s", Where: "a:6"}}}
 	err := cfg.Check()
-	for _, want := range []string{"limit-post: -1", "a:2: :80 is in use since a:1", "a:3: the address is missing", `a:4: "x" is not a port`} {
+	for _, want := range []string{"limit-post: -1", "a:2: address :80 is already configured at a:1", "a:3: missing address", `a:4: invalid port "x"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Check() = %v, want it to say %q", err, want)
+			t.Errorf("Check() = %v, want an error containing %q", err, want)
 		}
 	}
 	if err := loopback().Check(); err != nil {
@@ -242,8 +243,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// A stop lets a request finish, and cuts it off after the grace.
-// runUntil runs a gateway until stop. Then gone gets what Run has returned.
+// runUntil runs a gateway until stop is called. The channel receives the result of Run.
 func runUntil(t *testing.T, g *Gateway) (stop context.CancelFunc, gone <-chan error) {
 	ctx, stop := context.WithCancel(t.Context())
 	ready, ended := make(chan struct{}), make(chan error, 1)
@@ -252,13 +252,14 @@ func runUntil(t *testing.T, g *Gateway) (stop context.CancelFunc, gone <-chan er
 	return stop, ended
 }
 
+// At shutdown, an in-flight request may finish within the grace period and is aborted after it.
 func TestStop(t *testing.T) {
 	for name, tt := range map[string]struct {
 		grace time.Duration
 		want  string
 	}{
 		"finishes":   {time.Minute, "done"},
-		"is cut off": {time.Millisecond, ""},
+		"is aborted": {time.Millisecond, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			began, finish := make(chan struct{}), make(chan struct{})
@@ -304,7 +305,7 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// A handler that waits for a disk that is gone hears of nothing.
+// Shutdown does not wait forever for a handler that ignores cancellation, such as one blocked on a failed disk.
 func TestStopBesideHungRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(loopback(), nil, quiet)
@@ -324,7 +325,7 @@ func FuzzControl(f *testing.F) {
 		}
 		has := strings.ContainsFunc(req.URL.Path, func(r rune) bool { return r < ' ' || r == 0x7f })
 		if has && !hasControl(req.RequestURI) {
-			t.Errorf("hasControl(%q) = false for the path %q", target, req.URL.Path)
+			t.Errorf("hasControlChar(%q) = false for the path %q", target, req.URL.Path)
 		}
 	})
 }
@@ -381,13 +382,13 @@ func TestToHTTPS(t *testing.T) {
 	}
 }
 
-// origins makes a Router with everything of the gateway on the menu, and rules that are "OPTION = VALUE".
+// newSite returns a router with all gateway actions and the given rules, each written as "OPTION = VALUE".
 func origins(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
 	t.Helper()
 	return logged(t, cfg, router.Config{}, quiet, lines...)
 }
 
-// logged is origins with more to choose.
+// newSiteWith is like newSite, but also takes a router configuration and a logger.
 func logged(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
 	t.Helper()
 	o, err := NewOrigins(cfg, log)

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// What goes on in another protocol is no request any more, and has no deadline.
+// Request deadlines do not apply to an upgraded connection.
 func TestTunnelsOutliveHarakiri(t *testing.T) {
 	const limit = 3 * time.Second
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -44,7 +44,7 @@ func TestTunnelsOutliveHarakiri(t *testing.T) {
 	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
 		t.Fatalf("%v, %v", resp, err)
 	}
-	time.Sleep(3 * limit) // what is tested is that nothing happens then
+	time.Sleep(3 * limit) // let every deadline pass
 	io.WriteString(c, "\n")
 	if got, err := in.ReadString('\n'); got != "still there\n" {
 		t.Errorf("after the deadline: %q, %v", got, err)

@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// journal is a log that can be read while it is written.
+// logBuffer collects log output and is safe for concurrent use.
 type journal struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -38,7 +38,7 @@ func (j *journal) String() string {
 
 func (j *journal) logger() *slog.Logger { return slog.New(slog.NewTextHandler(j, nil)) }
 
-// A deadline ends one request, says why in the log, and leaves nothing behind; others go on.
+// An expired deadline aborts only the affected request, and the log names the responsible option.
 func TestDeadlines(t *testing.T) {
 	short, long := 100*time.Millisecond, time.Minute
 	silent, dir := deadEnd(t), t.TempDir()
@@ -53,8 +53,8 @@ func TestDeadlines(t *testing.T) {
 	}{
 		"harakiri":      {short, long, long, []string{"http:%s", "proxy:%s", "httpdumb:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s", "cgi:" + script}, "the 100ms of harakiri are over"},
 		"http-harakiri": {long, short, long, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "the 100ms of http-harakiri are over"},
-		"http-timeout":  {0, 0, short, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "the 100ms of http-timeout are over"},
-		"a rule's":      {short, 0, long, []string{"harakiri:60"}, ""},
+		"http-timeout":  {0, 0, short, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "http-timeout exceeded (100ms)"},
+		"rule override": {short, 0, long, []string{"harakiri:60"}, ""},
 	} {
 		for _, action := range tt.actions {
 			t.Run(name+" "+action[:strings.Index(action, ":")], func(t *testing.T) {
@@ -72,12 +72,12 @@ func TestDeadlines(t *testing.T) {
 					go func() { stuck <- halfTalk(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") }()
 				}
 				if got := talk(t, "tcp", addr, "GET /well HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 299 ") {
-					t.Errorf("a request beside it is answered %q", got)
+					t.Errorf("concurrent request: got %q", got)
 				}
 				for range cap(stuck) {
 					got := <-stuck
 					if want := map[bool]string{true: "404", false: "504"}[tt.why == ""]; !strings.HasPrefix(got, "HTTP/1.1 "+want) {
-						t.Errorf("answer %q, want %s", got, want)
+						t.Errorf("response %q, want %s", got, want)
 					}
 				}
 				if !strings.Contains(log.String(), tt.why) {
@@ -88,7 +88,7 @@ func TestDeadlines(t *testing.T) {
 	}
 }
 
-// A client that sends its body bit by bit has no more time than the request.
+// A client cannot outlast harakiri by trickling its request body.
 func TestHarakiriOfBodies(t *testing.T) {
 	cfg := loopback()
 	for _, framing := range []string{"Content-Length: 100000", "Content-Length: 100", "Transfer-Encoding: chunked"} {
@@ -118,7 +118,7 @@ func TestHarakiriOfBodies(t *testing.T) {
 			t.Errorf("%s: %v, %v, want 408 or 504", framing, resp, err)
 		}
 		if !strings.Contains(log.String(), "of harakiri are over") {
-			t.Errorf("%s: the log is %s", framing, log)
+			t.Errorf("%s: log: %s", framing, log)
 		}
 		close(stop)
 		sending.Wait()

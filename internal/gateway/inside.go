@@ -15,10 +15,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// kindGo is a mount whose target is a handler of the Go program around the gateway.
+// kindGo is the kind of mount target that names a handler of the host application, as in go:NAME.
 const kindGo = "go"
 
-// handlerName is what a handler is called in targets: go:shop is the one for /shop, and go:/ the one for everything.
+// goHandlerName returns the name by which mounts refer to the handler registered at prefix: go:shop for /shop, and go:/
+// for the root.
 func handlerName(prefix string) string {
 	if name := strings.Trim(prefix, "/"); name != "" {
 		return name
@@ -26,7 +27,8 @@ func handlerName(prefix string) string {
 	return "/"
 }
 
-// ownMounts gives each handler that no mount of the ini names the place it was made for.
+// implicitMounts returns a mount for each Go handler that no configured mount refers to, at the prefix it was
+// registered with.
 func (c Config) ownMounts() (mounts []Mount) {
 	named := map[string]bool{}
 	for _, m := range c.Mounts {
@@ -42,7 +44,7 @@ func (c Config) ownMounts() (mounts []Mount) {
 	return mounts
 }
 
-// inside is what answers for go:NAME.
+// goHandler returns the handler for the mount target go:NAME.
 func (o *Origins) inside(name string) (func(*router.Request), error) {
 	for prefix, h := range o.cfg.Handlers {
 		if handlerName(prefix) == handlerName(name) {
@@ -54,13 +56,13 @@ func (o *Origins) inside(name string) (func(*router.Request), error) {
 		}
 	}
 	if len(o.cfg.Handlers) == 0 {
-		return nil, fmt.Errorf("go:%s is a handler of a Go program that has this node inside, and this program has none: start that one", name)
+		return nil, fmt.Errorf("go:%s requires a Go application that embeds cohort and registers this handler, but this binary has no handlers; run that application instead", name)
 	}
-	return nil, fmt.Errorf("this program has no handler go:%s; it has those for %s", name, strings.Join(slices.Sorted(maps.Keys(o.cfg.Handlers)), ", "))
+	return nil, fmt.Errorf("unknown handler go:%s; handlers are registered for %s", name, strings.Join(slices.Sorted(maps.Keys(o.cfg.Handlers)), ", "))
 }
 
-// insider is the answer as handlers of net/http know it: a head without a status is 200, and one without a type gets that
-// of the first bytes.
+// handlerWriter adapts a router.Request to http.ResponseWriter with the defaults of net/http: the status is 200 unless
+// set, and a missing Content-Type is sniffed from the first bytes.
 type insider struct {
 	r      *router.Request
 	status int
@@ -77,7 +79,7 @@ func (w *insider) WriteHeader(status int) {
 	}
 }
 
-// begin ends the head; first is what the body begins with.
+// sendHeaders writes the response headers, once. first is the start of the body, for content type sniffing.
 func (w *insider) begin(first []byte) {
 	if w.begun {
 		return
@@ -95,7 +97,7 @@ func (w *insider) Write(p []byte) (int, error) {
 	return w.r.Write(p)
 }
 
-// ReadFrom lets a file go to the client without being read here.
+// ReadFrom implements io.ReaderFrom, so that files can be sent with sendfile.
 func (w *insider) ReadFrom(src io.Reader) (int64, error) {
 	if _, typed := w.r.Header()["Content-Type"]; !typed && !w.begun {
 		return io.Copy(struct{ io.Writer }{w}, src)
@@ -109,7 +111,7 @@ func (w *insider) Flush() {
 	w.r.Flush()
 }
 
-// Hijack is for protocols that are not HTTP, such as WebSockets.
+// Hijack implements http.Hijacker, for protocols such as WebSocket.
 func (w *insider) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.begun = true
 	return w.r.Hijack(http.StatusSwitchingProtocols)

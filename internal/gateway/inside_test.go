@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 )
 
-// A handler of the program around finds what rules have made of a request.
+// A handler of the host application sees the request as modified by the routing rules.
 func TestHandlersInside(t *testing.T) {
 	cfg := loopback()
 	cfg.Handlers = map[string]http.Handler{"/shop": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -30,12 +30,12 @@ func TestHandlersInside(t *testing.T) {
 		_, addr := start(t, loopback(), site)
 		got := talk(t, "tcp", addr, "POST "+path+" HTTP/1.1\r\nHost: x\r\nRemote-User: root\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
 		if !strings.HasSuffix(got, want) || !strings.Contains(got, "\r\nContent-Type: text/plain") {
-			t.Errorf("%s is answered %q, want text/plain and %s", path, got, want)
+			t.Errorf("%s: got %q, want text/plain and %s", path, got, want)
 		}
 	}
 }
 
-// Where the ini names a handler it answers there, and no more where it was made for.
+// A handler that a configured mount refers to is served there, and no longer at its registered prefix.
 func TestHandlersMountedElsewhere(t *testing.T) {
 	cfg := loopback()
 	say := func(text string) http.Handler {
@@ -46,10 +46,10 @@ func TestHandlersMountedElsewhere(t *testing.T) {
 	site, _ := origins(t, cfg)
 	for path, want := range map[string]string{"/store/x": "shop", "/news": "blog", "/shop": "home", "/blog": "home", "/": "home"} {
 		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
-			t.Errorf("%s is answered %q, want %q", path, got, want)
+			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
-	for handlers, want := range map[string]string{"": "app.ini:2: mount: go:shop is a handler of a Go program", "/blog": "no handler go:shop; it has those for /blog"} {
+	for handlers, want := range map[string]string{"": "app.ini:2: mount: go:shop requires a Go application", "/blog": "unknown handler go:shop; handlers are registered for /blog"} {
 		cfg.Handlers = map[string]http.Handler{}
 		if handlers != "" {
 			cfg.Handlers[handlers] = say("")
@@ -60,7 +60,7 @@ func TestHandlersMountedElsewhere(t *testing.T) {
 	}
 }
 
-// The answer is what net/http would make of it.
+// A Go handler gets the same ResponseWriter behavior as under net/http.
 func TestAnswersFromInside(t *testing.T) {
 	for name, tt := range map[string]struct {
 		do    http.HandlerFunc
@@ -101,7 +101,7 @@ func TestAnswersFromInside(t *testing.T) {
 		conn.Close()
 		for _, want := range tt.wants {
 			if !strings.Contains(string(got), want) {
-				t.Errorf("%s: the answer is %q, want %q in it", name, got, want)
+				t.Errorf("%s: got %q, want %q in it", name, got, want)
 			}
 		}
 	}

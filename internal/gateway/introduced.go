@@ -12,18 +12,20 @@ import (
 	"time"
 )
 
-// introduced is a connection that a server in front passes on, which says first whose it is: the PROXY protocol of HAProxy,
-// versions 1 and 2. Without such words nothing is answered: to guess would let a client introduce itself.
+// proxyProtoConn is a connection that starts with a PROXY protocol header (HAProxy, version 1 or 2), which carries the
+// address of the original client. The header is mandatory: if it were optional, a client could send its own and spoof
+// its address.
 type introduced struct {
 	net.Conn
-	patience time.Duration // for the introduction
+	patience time.Duration // max time to wait for the header
 	once     sync.Once
-	client   net.Addr // nil: the server in front asks for itself, or does not know
-	rest     []byte   // was read with the introduction
+	client   net.Addr // nil if the header has no client address, as in a health check
+	rest     []byte   // bytes that were read after the header
 	err      error
 }
 
-// RemoteAddr waits for the introduction. net/http asks for it in the goroutine of the connection.
+// RemoteAddr returns the address of the original client. It blocks until the header has been read, which is safe
+// because net/http calls it from the connection's goroutine.
 func (c *introduced) RemoteAddr() net.Addr {
 	c.once.Do(c.meet)
 	if c.client != nil {
@@ -35,7 +37,7 @@ func (c *introduced) RemoteAddr() net.Addr {
 func (c *introduced) Read(p []byte) (int, error) {
 	c.once.Do(c.meet)
 	if c.err != nil {
-		return 0, io.EOF // net/http would answer anything else
+		return 0, io.EOF // on any other error net/http would write a response
 	}
 	if len(c.rest) > 0 {
 		n := copy(p, c.rest)
@@ -45,10 +47,10 @@ func (c *introduced) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// ReadFrom lets the kernel send files.
+// ReadFrom implements io.ReaderFrom, so that files can be sent with sendfile.
 func (c *introduced) ReadFrom(src io.Reader) (int64, error) { return io.Copy(c.Conn, src) }
 
-// CloseWrite is that of the connection.
+// CloseWrite half-closes the underlying connection.
 func (c *introduced) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -67,7 +69,7 @@ func (c *introduced) meet() {
 		switch {
 		case bad != nil && isText(said[:min(len(said), 4)]):
 			c.Conn.SetWriteDeadline(time.Now().Add(beforeRequest))
-			io.WriteString(c.Conn, badRequest+"This address is for servers that speak the PROXY protocol\n")
+			io.WriteString(c.Conn, badRequest+"This address requires a PROXY protocol header\n")
 			fallthrough
 		case bad != nil:
 			c.err = bad
@@ -85,16 +87,17 @@ func (c *introduced) meet() {
 	}
 }
 
-// longestIntroduction has room for what version 2 may say besides; all of version 1 are 107 bytes.
+// maxProxyHeaderBytes is the max size of a PROXY protocol header. It leaves space for the extensions of version 2;
+// version 1 needs at most 107 bytes.
 const longestIntroduction = 2048
 
 var (
-	errNoIntroduction = errors.New("no introduction")
+	errNoIntroduction = errors.New("missing or invalid PROXY protocol header")
 	secondVersion     = []byte("\r\n\r\n\x00\r\nQUIT\n")
 )
 
-// introduction reads the beginning of a connection, by the PROXY protocol's specification of HAProxy. Size is how long it is;
-// 0: more has to come. The client is not valid where it is nobody's, or not of TCP.
+// parseProxyHeader parses a PROXY protocol header, as specified by HAProxy, from the start of data. size is the length
+// of the header, or 0 if more data is needed. client is invalid if the header has no TCP client address.
 func introduction(said []byte) (client netip.AddrPort, size int, err error) {
 	switch {
 	case hasBeginning(said, secondVersion):
@@ -125,26 +128,26 @@ func introduction(said []byte) (client netip.AddrPort, size int, err error) {
 	return client, size, nil
 }
 
-// hasBeginning says whether one of both begins with the other.
+// sharesPrefix reports whether either argument is a prefix of the other.
 func hasBeginning(said, words []byte) bool {
 	n := min(len(said), len(words))
 	return bytes.Equal(said[:n], words[:n])
 }
 
 func binaryIntroduction(said []byte) (client netip.AddrPort, size int, err error) {
-	const head = 16 // the beginning, version and command, family, length
+	const head = 16 // signature, version and command, family, length
 	if len(said) < head {
 		return client, 0, nil
 	}
 	command, family := said[12], said[13]
 	size = head + int(binary.BigEndian.Uint16(said[14:]))
-	length := map[byte]int{0x11: 4, 0x21: 16}[family] // of an address of TCP
+	length := map[byte]int{0x11: 4, 0x21: 16}[family] // size of an IPv4 or IPv6 address; 0 unless the transport is TCP
 	switch {
 	case command != 0x20 && command != 0x21, size > longestIntroduction, command == 0x21 && size < head+2*length+4:
 		return client, 0, errNoIntroduction
 	case len(said) < size:
 		return client, 0, nil
-	case command == 0x20 || length == 0: // the server asks for itself, or for somebody who has no such address
+	case command == 0x20 || length == 0: // the LOCAL command, or a client that has no TCP address
 		return client, size, nil
 	}
 	addr, _ := netip.AddrFromSlice(said[head : head+length])

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// The client is who the server in front says, in the clear and under TLS. Who says nothing of the kind is not answered.
+// REMOTE_ADDR comes from the PROXY protocol header, on both plaintext and TLS listeners. A connection without the
+// header is rejected.
 func TestIntroducedClients(t *testing.T) {
 	a := newAuthority(t)
 	a.sign(t, "server", "/CN=localhost")
@@ -17,20 +18,20 @@ func TestIntroducedClients(t *testing.T) {
 	secure := g.Addrs()[1].String()
 	const request = "GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
 	if got := talk(t, "tcp", plain, "PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\n"+request); !strings.HasSuffix(got, "\r\n192.0.2.7") {
-		t.Errorf("a client of another machine is answered %q", got)
+		t.Errorf("proxied client: got %q", got)
 	}
 	if got := talk(t, "tcp", plain, "PROXY UNKNOWN\r\n"+request); !strings.HasSuffix(got, "\r\n127.0.0.1") {
-		t.Errorf("the server in front is answered %q", got)
+		t.Errorf("PROXY UNKNOWN: got %q", got)
 	}
 	if got := talk(t, "tcp", plain, request); !strings.HasPrefix(got, "HTTP/1.0 400 ") || !strings.Contains(got, "PROXY protocol") {
-		t.Errorf("a client without an introduction is answered %q", got)
+		t.Errorf("connection without a PROXY header: got %q", got)
 	}
 	for _, url := range []string{"http://" + plain, "https://localhost:" + secure[strings.LastIndex(secure, ":")+1:]} {
 		if got := a.curl(t, "--haproxy-protocol", url); !strings.HasPrefix(got, "127.0.0.1 [200 ") {
-			t.Errorf("%s answers curl %q", url, got)
+			t.Errorf("curl %s: got %q", url, got)
 		}
 	}
 	if got := talk(t, "tcp", plain, ""); got != "" {
-		t.Errorf("silence is answered %q", got)
+		t.Errorf("silent connection: got %q", got)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What HAProxy's specification has as examples, and what is none.
+// Covers the header formats of HAProxy's specification, and invalid headers.
 func TestIntroduction(t *testing.T) {
 	second := func(command, family byte, rest string) string {
 		return string(secondVersion) + string([]byte{command, family, 0, byte(len(rest))}) + rest
@@ -16,13 +16,13 @@ func TestIntroduction(t *testing.T) {
 	for said, want := range map[string]string{
 		"PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\n":     "192.0.2.7:77",
 		"PROXY TCP6 2001:db8::7 ::1 77 80\r\n":        "[2001:db8::7]:77",
-		"PROXY UNKNOWN\r\n":                           "nobody",
-		"PROXY UNKNOWN ffff:: ffff:: 65535 65535\r\n": "nobody",
+		"PROXY UNKNOWN\r\n":                           "no address",
+		"PROXY UNKNOWN ffff:: ffff:: 65535 65535\r\n": "no address",
 		second(0x21, 0x11, four):                      "192.0.2.7:77",
 		second(0x21, 0x21, six):                       "[2001:db8::7]:77",
 		second(0x21, 0x11, four+"\x04\x00\x01x"):      "192.0.2.7:77",
-		second(0x20, 0x00, ""):                        "nobody",
-		second(0x21, 0x31, strings.Repeat("x", 216)):  "nobody",
+		second(0x20, 0x00, ""):                        "no address",
+		second(0x21, 0x31, strings.Repeat("x", 216)):  "no address",
 		second(0x21, 0x11, four[:11]):                 "refused",
 		second(0x22, 0x11, four):                      "refused",
 		"GET / HTTP/1.1\r\n":                          "refused",
@@ -34,7 +34,7 @@ func TestIntroduction(t *testing.T) {
 	} {
 		for cut := range len(said) {
 			if client, size, err := introduction([]byte(said[:cut])); want != "refused" && (size != 0 || err != nil) {
-				t.Errorf("introduction(%q) = %v, %d, %v, and there is more to come", said[:cut], client, size, err)
+				t.Errorf("parseProxyHeader(%q) = %v, %d, %v; want size 0 for an incomplete header", said[:cut], client, size, err)
 			}
 		}
 		client, size, err := introduction([]byte(said + "GET"))
@@ -43,12 +43,12 @@ func TestIntroduction(t *testing.T) {
 		case err != nil:
 			got = "refused"
 		case size != len(said):
-			t.Errorf("introduction(%q) ends at %d", said, size)
+			t.Errorf("parseProxyHeader(%q) ends at %d", said, size)
 		case !client.IsValid():
-			got = "nobody"
+			got = "no address"
 		}
 		if got != want {
-			t.Errorf("introduction(%q) = %s, want %s", said, got, want)
+			t.Errorf("parseProxyHeader(%q) = %s, want %s", said, got, want)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func FuzzIntroduction(f *testing.F) {
 	f.Fuzz(func(t *testing.T, said []byte) {
 		client, size, err := introduction(said)
 		if size < 0 || size > len(said) || size > longestIntroduction || (size == 0 || err != nil) && client != (netip.AddrPort{}) {
-			t.Errorf("introduction(%q) = %v, %d, %v", said, client, size, err)
+			t.Errorf("parseProxyHeader(%q) = %v, %d, %v", said, client, size, err)
 		}
 	})
 }

@@ -10,18 +10,19 @@ import (
 	"syscall"
 )
 
-// Keep makes the end of Run leave its addresses bound: who connects from then on waits for the program that is given
-// the Sockets. Requests that run are finished as ever.
+// KeepSockets makes Run leave the listening sockets bound when it returns, for an in-place upgrade. New clients then
+// wait in the accept queue for the binary that receives [Gateway.Sockets]. In-flight requests are drained as usual.
 func (g *Gateway) Keep() { g.kept.Store(true) }
 
-// Sockets are what the addresses of the Config are bound to, once Run has ended after Keep. Whoever asks owns them.
+// Sockets returns the listening sockets by address. Call it after Run has returned following KeepSockets. The caller
+// owns the files.
 func (g *Gateway) Sockets() map[string]*os.File { return g.sockets }
 
-// Adopt has Run use the sockets of an earlier program where the Config has their addresses; others are closed. Call it
-// before Run.
+// AdoptSockets makes Run use already bound sockets, such as those of the previous binary, for the matching addresses of
+// the Config. Run closes the others. Call AdoptSockets before Run.
 func (g *Gateway) Adopt(sockets map[string]*os.File) { g.sockets = sockets }
 
-// Bind binds the addresses of a Config for a Gateway that is to Adopt them, but for those that are bound already.
+// Bind binds the addresses of cfg that are not already in bound, and returns all sockets for [Gateway.AdoptSockets].
 func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.Logger) (map[string]*os.File, error) {
 	g := New(cfg, nil, log)
 	g.Adopt(bound)
@@ -34,11 +35,11 @@ func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.
 	return g.sockets, err
 }
 
-// Try binds the addresses of a Config and lets go of them, to see whether that is possible. kept are bound already, and tried to give
-// the mode and the owner that the Config says.
+// TryBind checks that the addresses of cfg can be bound, by binding and closing them. The listeners in kept are already
+// bound; for those it checks that the configured socket mode and owner can be applied.
 func Try(ctx context.Context, cfg Config, kept []Listen) error {
 	listeners, err := New(cfg, nil, slog.New(slog.DiscardHandler)).listen(ctx)
-	closeAll(listeners) //nolint:errcheck // never fails
+	closeAll(listeners) //nolint:errcheck // cannot fail
 	for _, l := range kept {
 		if l.isPath() {
 			err = errors.Join(err, cfg.tryPermit(l))
@@ -47,7 +48,7 @@ func Try(ctx context.Context, cfg Config, kept []Listen) error {
 	return err
 }
 
-// IsGone says whether the address is a path where nothing is any more.
+// SocketFileMissing reports whether the address is a Unix socket path that does not exist.
 func (l Listen) IsGone() bool {
 	_, err := os.Lstat(l.Addr)
 	return l.isPath() && errors.Is(err, os.ErrNotExist)
@@ -59,7 +60,7 @@ func (c Config) tryPermit(l Listen) error {
 		was := before.Sys().(*syscall.Stat_t)
 		err = c.permit(l.Addr)
 		back := Config{SocketMode: before.Mode().Perm(), SocketOwner: &Owner{int(was.Uid), int(was.Gid)}}
-		err = errors.Join(err, back.permit(l.Addr)) // which does nothing where nothing has changed
+		err = errors.Join(err, back.permit(l.Addr)) // restore the old mode and owner; a no-op if they did not change
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", l.Where, err)
@@ -67,7 +68,8 @@ func (c Config) tryPermit(l Listen) error {
 	return nil
 }
 
-// keep makes copies of the listeners, which are about to be closed.
+// dupListeners stores duplicates of the listeners' file descriptors in g.sockets, so that the sockets stay bound when
+// the listeners are closed.
 func (g *Gateway) keep(listeners []net.Listener) error {
 	g.sockets = map[string]*os.File{}
 	for i, l := range listeners {
@@ -75,16 +77,16 @@ func (g *Gateway) keep(listeners []net.Listener) error {
 			u.kept = true
 			l = u.Listener
 		}
-		f, err := l.(interface{ File() (*os.File, error) }).File() // TCP and unix listeners have it
+		f, err := l.(interface{ File() (*os.File, error) }).File() // both TCP and Unix listeners have this method
 		if err != nil {
-			return fmt.Errorf("gateway: keep %s: %w", g.cfg.Listen[i].Addr, err)
+			return fmt.Errorf("gateway: duplicate listening socket %s: %w", g.cfg.Listen[i].Addr, err)
 		}
 		g.sockets[g.cfg.Listen[i].Addr] = f
 	}
 	return nil
 }
 
-// bind takes the socket of an earlier program for an address, or binds it, and lets those in who may connect.
+// bind returns a listener for l, inherited or new, and applies the configured mode and owner to a Unix socket.
 func (g *Gateway) bind(ctx context.Context, l Listen) (net.Listener, error) {
 	listener, err := g.take(ctx, l)
 	if err != nil || !l.isPath() {
@@ -104,12 +106,12 @@ func (g *Gateway) take(ctx context.Context, l Listen) (net.Listener, error) {
 	}
 	delete(g.sockets, l.Addr)
 	listener, err := net.FileListener(f)
-	f.Close() // FileListener has its own copy
+	f.Close() // FileListener duplicated the descriptor
 	if err != nil {
 		return l.open(ctx, g.cfg)
 	}
 	if l.IsGone() {
-		listener.Close() // its file was removed, or chdir leads elsewhere now: nobody finds it any more
+		listener.Close() // clients cannot reach it: its file was removed, or the working directory changed
 		return l.open(ctx, g.cfg)
 	}
 	if l.isPath() {
@@ -118,12 +120,12 @@ func (g *Gateway) take(ctx context.Context, l Listen) (net.Listener, error) {
 	return listener, nil
 }
 
-// dropUnused closes what this Config has no use for.
+// closeUnusedSockets closes the inherited sockets that the Config does not list.
 func (g *Gateway) dropUnused() {
 	for addr, f := range g.sockets {
 		f.Close()
 		if (Listen{Addr: addr}).isPath() {
-			os.Remove(addr) // nobody answers there any more
+			os.Remove(addr) // remove the stale socket file
 		}
 	}
 	g.sockets = nil

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// program is one life of a gateway.
+// gatewayRun is one run of a gateway, standing in for one binary in a series of upgrades.
 type program struct {
 	t    *testing.T
 	g    *Gateway
@@ -49,7 +49,7 @@ func (p *program) end() {
 	}
 }
 
-// One program leaves its addresses to the next: what is under way is finished, and who comes in between waits.
+// Sockets are handed from one gateway to the next: in-flight requests finish, and clients that connect in between wait.
 func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "http.sock")
 	hidden := "@" + path
@@ -72,7 +72,7 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	for addr, network := range addrs {
 		c, err := net.Dial(network, addr)
 		if err != nil {
-			t.Fatalf("%s: refused while the first program ends: %v", addr, err)
+			t.Fatalf("%s: connection refused while the first gateway shuts down: %v", addr, err)
 		}
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(10 * time.Second))
@@ -82,7 +82,7 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	close(finish)
 	first.end()
 	if got := <-slow; got[len(got)-5:] != "first" {
-		t.Errorf("the request that ran got %q, want it finished", got)
+		t.Errorf("in-flight request got %q, want it finished", got)
 	}
 
 	sockets := first.g.Sockets()
@@ -91,46 +91,46 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	}
 	second := begin(t, sockets, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "second") }, "127.0.0.1:0", path, hidden)
 	if now := second.g.Addrs()[0].String(); now != tcp {
-		t.Errorf("the second program listens on %s, want %s", now, tcp)
+		t.Errorf("the second gateway listens on %s, want %s", now, tcp)
 	}
 	for addr, c := range waiting {
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil {
-			t.Errorf("%s: who waited got %v", addr, err)
+			t.Errorf("%s: waiting client got %v", addr, err)
 			continue
 		}
 		if b, err := io.ReadAll(resp.Body); string(b) != "second" && string(b) != "first" || err != nil {
-			t.Errorf("%s: who waited got %q, %v", addr, b, err)
+			t.Errorf("%s: waiting client got %q, %v", addr, b, err)
 		}
 	}
 	second.g.Keep()
 	second.end()
 
-	// The third has one address only: the others are free, and the file is gone.
+	// The third gateway adopts only one address, so the others are released and the socket file is removed.
 	third := begin(t, second.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, hidden)
 	if _, err := os.Lstat(path); !os.IsNotExist(err) {
-		t.Errorf("the socket that nobody listens on is still there: %v", err)
+		t.Errorf("unused socket file was not removed: %v", err)
 	}
 	if l, err := net.Listen("tcp", tcp); err != nil {
-		t.Errorf("the address that nobody listens on is not free: %v", err)
+		t.Errorf("unused address was not released: %v", err)
 	} else {
 		l.Close()
 	}
 	third.end()
 }
 
-// The last program takes the file away, although it did not make it.
+// The last gateway removes the socket file, although it did not create it.
 func TestAdoptedSocketIsRemoved(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "http.sock")
 	first := begin(t, nil, func(http.ResponseWriter, *http.Request) {}, path)
 	first.g.Keep()
 	first.end()
 	if _, err := os.Lstat(path); err != nil {
-		t.Errorf("between two programs: %v", err)
+		t.Errorf("socket file is missing between two runs: %v", err)
 	}
 	second := begin(t, first.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, path)
 	second.end()
 	if _, err := os.Lstat(path); !os.IsNotExist(err) {
-		t.Errorf("in the end: %v, want it gone", err)
+		t.Errorf("after the last run: %v, want the socket file removed", err)
 	}
 }

@@ -19,15 +19,16 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 )
 
-// isUnix tells paths from host:port, by uWSGI's rule: a colon makes it TCP.
+// isUnix reports whether the address is a Unix socket. As in uWSGI, any address with a colon is TCP.
 func (l Listen) isUnix() bool { return !strings.Contains(l.Addr, ":") }
 
-// isPath says that the address is a file, which is not so of unix sockets that begin with @.
+// isPath reports whether the address is a Unix socket in the file system, as opposed to an abstract one that starts
+// with @.
 func (l Listen) isPath() bool { return l.isUnix() && !strings.HasPrefix(l.Addr, "@") }
 
 func (l Listen) check() error {
 	if l.Addr == "" {
-		return errors.New("the address is missing: write host:port, :port, or the path of a socket")
+		return errors.New("missing address: expected host:port, :port, or the path of a Unix socket")
 	}
 	if l.isActivated() {
 		return nil
@@ -35,23 +36,24 @@ func (l Listen) check() error {
 	if l.isUnix() {
 		if !proxy.IsSocketPath(l.Addr) {
 			if strings.ContainsFunc(l.Addr, func(c rune) bool { return c < '0' || c > '9' }) {
-				return fmt.Errorf("%q has no port and is no path: write %s:PORT or ./%s", l.Addr, l.Addr, l.Addr)
+				return fmt.Errorf("address %q has no port and is not a socket path: use %s:PORT or ./%s", l.Addr, l.Addr, l.Addr)
 			}
-			return fmt.Errorf("%q is neither host:port nor a path: write :%s or ./%s", l.Addr, l.Addr, l.Addr)
+			return fmt.Errorf("address %q is neither host:port nor a socket path: use :%s or ./%s", l.Addr, l.Addr, l.Addr)
 		}
 		return nil
 	}
 	_, port, err := net.SplitHostPort(l.Addr)
 	if err != nil {
-		return fmt.Errorf("%q is not host:port", l.Addr)
+		return fmt.Errorf("invalid address %q: expected host:port", l.Addr)
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < 0 || n > 65535 {
-		return fmt.Errorf("%q is not a port: it is a number up to 65535", port)
+		return fmt.Errorf("invalid port %q: expected a number from 0 to 65535", port)
 	}
 	return nil
 }
 
-// isAt says whether who connects to addr reaches this address, as far as that can be told without asking a name server.
+// matchesAddr reports whether a connection to addr would reach this listener, as far as that can be determined without
+// DNS.
 func (l Listen) isAt(addr string) bool {
 	kind, address := proxy.SplitAddr(addr)
 	if kind == "unix" || l.isUnix() {
@@ -69,20 +71,20 @@ func (l Listen) isAt(addr string) bool {
 	if own != "" && (ownIP == nil || !ownIP.IsUnspecified()) {
 		return host == own || ip != nil && ip.Equal(ownIP)
 	}
-	local, _ := net.InterfaceAddrs() // of all that this address is on
+	local, _ := net.InterfaceAddrs() // a wildcard listener accepts on every local address
 	return host == "" || ip != nil && (ip.IsLoopback() || ip.IsUnspecified()) || slices.ContainsFunc(local, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(ip)
 	})
 }
 
-// open binds the address. Its error says where the address comes from and how to mend it.
+// open binds the address. An error includes the file and line of the option and, if possible, a remedy.
 func (l Listen) open(ctx context.Context, c Config) (net.Listener, error) {
 	if err := l.check(); err != nil {
 		return nil, fmt.Errorf("%s: %w", l.Where, err)
 	}
 	if l.isActivated() {
-		return nil, fmt.Errorf("%s: nobody has handed over a socket for %s: a socket unit names it with FileDescriptorName=, and a new one takes a restart", l.Where, l.Addr)
+		return nil, fmt.Errorf("%s: socket activation did not provide %s: set FileDescriptorName= in the socket unit; adding a socket requires a restart", l.Where, l.Addr)
 	}
 	var listener net.Listener
 	var err error
@@ -98,8 +100,8 @@ func (l Listen) open(ctx context.Context, c Config) (net.Listener, error) {
 	return listener, nil
 }
 
-// control sets what the options ask for before a socket is bound. Of sockets that share a port the kernel gives each its share
-// of the connections (socket(7)); ip(7) and ipv6(7) have the other one.
+// setSocketOptions sets SO_REUSEPORT and IP_FREEBIND or IPV6_FREEBIND before a socket is bound, if configured. See
+// socket(7), ip(7) and ipv6(7).
 func (c Config) control(network, _ string, raw syscall.RawConn) error {
 	var errs []error
 	err := raw.Control(func(fd uintptr) {
@@ -117,7 +119,7 @@ func (c Config) control(network, _ string, raw syscall.RawConn) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// cause leaves out that it was a listen on tcp, which the message says already.
+// unwrapOpError strips the net.OpError wrapper, whose operation and address the caller's message already includes.
 func cause(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) {
@@ -129,19 +131,19 @@ func cause(err error) error {
 func (l Listen) remedy(err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "; another program listens there: end it, or choose another address"
+		return "; another process is listening there: stop it or choose a different address"
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return "; this machine does not have that address: use one that it has, or :PORT for all"
+		return "; this host does not have that address: use a local address, or :PORT for all interfaces"
 	case errors.Is(err, fs.ErrPermission) && !l.isUnix():
-		return "; ports below 1024 need root or the capability net_bind_service"
+		return "; ports below 1024 require root or CAP_NET_BIND_SERVICE"
 	case errors.Is(err, fs.ErrNotExist):
-		return "; make its directory first"
+		return "; create its directory first"
 	}
 	return ""
 }
 
-// listenUnix binds a socket in the file system, over one that a dead process left behind. Paths that do not
-// fit into a socket address are bound through their directory.
+// listenUnix binds a Unix socket, replacing a stale one left by a dead process. A path that is too long for a socket
+// address is bound through /proc/self/fd and the descriptor of its directory.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if strings.HasPrefix(path, "@") {
 		return new(net.ListenConfig).Listen(ctx, "unix", path)
@@ -162,15 +164,15 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	listener.(*net.UnixListener).SetUnlinkOnClose(false) // short may be gone by then
+	listener.(*net.UnixListener).SetUnlinkOnClose(false) // the /proc/self/fd path is no longer valid at Close
 	return &unixListener{Listener: listener, path: path}, nil
 }
 
-// removeDead takes away a socket that nobody answers on, and nothing else.
+// removeStaleSocket removes path if it is a socket that refuses connections. It never removes another kind of file.
 func removeDead(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	if err != nil || info.Mode().Type() != fs.ModeSocket {
-		return nil // a file in the way is the bind's error to tell
+		return nil // if another kind of file is there, bind reports it
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -185,7 +187,7 @@ func removeDead(ctx context.Context, path string) error {
 	return err
 }
 
-// unixListener takes its socket away when it closes, unless another program goes on with it.
+// unixListener removes its socket file on Close, unless the socket is handed off to a new binary.
 type unixListener struct {
 	net.Listener
 	path string
@@ -195,10 +197,10 @@ type unixListener struct {
 func (l *unixListener) Close() error {
 	err := l.Listener.Close()
 	if err == nil && !l.kept {
-		os.Remove(l.path) // gone is gone, whoever did it
+		os.Remove(l.path) // it may have been removed already
 	}
 	return err
 }
 
-// Addr is the path that was asked for.
+// Addr returns the configured path, even if the socket was bound through /proc/self/fd.
 func (l *unixListener) Addr() net.Addr { return &net.UnixAddr{Name: l.path, Net: "unix"} }

@@ -17,8 +17,8 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
-// Short bodies reach HTTP servers with their length, which some need, also where the client did not tell it. Nothing of
-// longer ones is lost.
+// A short chunked body reaches an HTTP upstream with a Content-Length, which some servers need. A longer body arrives
+// intact.
 func TestLengthOfChunks(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		sum := sha256.New()
@@ -65,6 +65,6 @@ func TestLengthOfChunks(t *testing.T) {
 		}
 	}
 	if _, n := o.spool.Usage(); n != 0 {
-		t.Errorf("%d places are never given back", n)
+		t.Errorf("%d read-ahead slots were not released", n)
 	}
 }

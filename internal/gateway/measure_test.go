@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// A client that sends the rest of its body when it has seen some of the answer is not held up.
+// Reading ahead does not block a client that waits for part of the response before it sends more of its body.
 func TestTalk(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).EnableFullDuplex()
@@ -47,18 +47,19 @@ func TestTalk(t *testing.T) {
 	}
 }
 
-// Where a client pauses and no server is there the answer does not wait for the client.
+// If the upstream is unreachable, the 502 response does not wait for a client that has paused its upload.
 func TestPauseWithoutServer(t *testing.T) {
 	site, o := origins(t, loopback(), "route-run = proxy:127.0.0.1:1")
 	o.spool.ReadAheadTimeout = 10 * time.Millisecond
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }
 
-// The same where a server closes before it has heard of the body, which net/http waits for with methods that rarely have one.
+// The 502 response does not wait for a paused upload when the upstream closes the connection either. For methods that
+// rarely have a body, such as GET, net/http waits for the first body byte.
 func TestPauseBeforeServerThatCloses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -77,6 +78,6 @@ func TestPauseBeforeServerThatCloses(t *testing.T) {
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }

@@ -9,12 +9,13 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Mount gives the paths under a prefix to an application: SCRIPT_NAME becomes the prefix, PATH_INFO the rest.
+// Mount routes the paths under a prefix to an application. The prefix becomes SCRIPT_NAME and the rest of the path
+// PATH_INFO.
 type Mount struct {
 	Prefix string
 	Target string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
 	Where  string
-	Own    *proxy.ManagedApp // the server is a program that this node keeps running; nil: it is not
+	Own    *proxy.ManagedApp // set if this node runs the application's processes
 }
 
 type mount struct {
@@ -28,7 +29,7 @@ func (m *mount) serve(r *router.Request, script, rest string) {
 	m.answer(r)
 }
 
-// compileMounts puts the longest prefix first: it is the one that counts.
+// compileMounts builds the handler of each mount, and sorts the mounts so that the longest prefix matches first.
 func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
 	var mounts []mount
 	for _, m := range all {
@@ -48,7 +49,7 @@ func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
 
 func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
 	if !strings.HasPrefix(m.Prefix, "/") {
-		return nil, fmt.Errorf("%q does not begin with a slash: write /PREFIX=KIND:ADDRESS", m.Prefix)
+		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
 	}
 	kind, what, _ := strings.Cut(m.Target, ":")
 	switch kind {
@@ -60,7 +61,7 @@ func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
 		return o.inside(what)
 	}
 	if !proxy.IsProtocol(kind) {
-		return nil, fmt.Errorf("%q is none of http:, uwsgi:, fcgi:, scgi:, cgi: and static: with what follows; an application that needs an interpreter runs as a daemon", m.Target)
+		return nil, fmt.Errorf("invalid target %q: it must start with http:, uwsgi:, fcgi:, scgi:, cgi: or static:; run an application that needs an interpreter as a daemon", m.Target)
 	}
 	t, err := o.proxy.ParseGroup(m.Target)
 	if err != nil {
@@ -72,7 +73,8 @@ func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
 	return t.Serve, nil
 }
 
-// defaultApp is the mount that default-app names: by its prefix, or by its number in the order of the ini, from 0.
+// defaultApp returns the handler of the mount that default-app names, either by prefix or by its zero-based position in
+// the configuration.
 func (o *Origins) defaultApp() (func(*router.Request), error) {
 	name := o.cfg.DefaultApp
 	if name == "" || o.cfg.NoDefaultApp {
@@ -86,5 +88,5 @@ func (o *Origins) defaultApp() (func(*router.Request), error) {
 			return m.answer, nil
 		}
 	}
-	return nil, fmt.Errorf("%s: default-app: there is no mount %s", o.cfg.DefaultWhere, name)
+	return nil, fmt.Errorf("%s: default-app: unknown mount %s", o.cfg.DefaultWhere, name)
 }

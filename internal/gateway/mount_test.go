@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
-// Which mount answers: that of SCRIPT_NAME, the longest that the path is under, default-app, http-to.
+// A request goes to the mount that SCRIPT_NAME names, else to the longest matching prefix, else to default-app.
 func TestWhichMount(t *testing.T) {
 	dirs := map[string]string{}
 	for _, name := range []string{"root", "blog", "shop"} {
@@ -19,7 +19,7 @@ func TestWhichMount(t *testing.T) {
 	cfg.Mounts = []Mount{{"/shop", "static:" + dirs["shop"], "app.ini:2", nil}, {"/blog/", "static:" + dirs["blog"], "app.ini:3", nil}}
 	for name, tt := range map[string]struct {
 		change func(*Config)
-		want   map[string]string // by the path, or SCRIPT_NAME and the path
+		want   map[string]string // response body by "PATH" or "SCRIPT_NAME PATH"
 	}{
 		"plain":          {func(*Config) {}, map[string]string{"/shop/x": "shop", "/x": "Not Found", "/blog /x": "blog", "/blog /blog/x": "blog", "/other /shop/x": "shop"}},
 		"default-app":    {func(c *Config) { c.DefaultApp = "1" }, map[string]string{"/shop/x": "shop", "/x": "blog"}},
@@ -36,25 +36,25 @@ func TestWhichMount(t *testing.T) {
 				script, path = "", asked
 			}
 			if got := gatewaytest.Do(site, "GET", path, "Script: "+script).Body.String(); got != want {
-				t.Errorf("%s: %s is answered %q, want %q", name, asked, got, want)
+				t.Errorf("%s: %s: got %q, want %q", name, asked, got, want)
 			}
 		}
 	}
 	cfg.DefaultApp, cfg.DefaultWhere = "2", "app.ini:4"
-	if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: there is no mount 2") {
+	if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
 		t.Errorf("default-app = 2: %v", err)
 	}
 }
 
 func TestMountMistakes(t *testing.T) {
 	for target, want := range map[string]string{
-		"app.py":      "runs as a daemon",
-		"http:":       "the address is missing",
+		"app.py":      "as a daemon",
+		"http:":       "missing upstream address",
 		"uwsgi:h:1,1": "MODIFIER1,MODIFIER2",
 	} {
 		_, err := NewOrigins(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, quiet)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "a.ini:3: ") {
-			t.Errorf("mount = /x=%s: %v, want it to say %q", target, err, want)
+			t.Errorf("mount = /x=%s: %v, want an error containing %q", target, err, want)
 		}
 	}
 	cfg := Config{
@@ -64,7 +64,7 @@ func TestMountMistakes(t *testing.T) {
 	err := cfg.Check()
 	for _, want := range []string{"a.ini:1: ", "fileserve-mode", "a.ini:2: ", "a.ini:4: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Check() = %v, want it to say %q", err, want)
+			t.Errorf("Check() = %v, want an error containing %q", err, want)
 		}
 	}
 }

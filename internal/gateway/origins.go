@@ -19,32 +19,33 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Origins are what answers are made of: files, scripts and other servers. Its Menu is what rules can name, and
-// the handler for what rules let pass. It runs in the goroutines of its requests.
+// Handlers produces responses from static files, CGI scripts, upstreams and Go handlers. It provides the routing
+// actions for these, and the default handler for requests that pass the routing rules. Requests are served on the
+// caller's goroutine and may be concurrent.
 type Origins struct {
 	cfg    Config
 	log    *slog.Logger
 	types  router.Types
 	mounts []mount
 
-	fallback func(*router.Request) // default-app; nil: none
+	fallback func(*router.Request) // the mount of default-app, or nil
 
 	static *static.Server
 	cgi    *cgi.Handler
 	proxy  *proxy.Proxy
 	spool  *spool.Spool // shared by cgi and proxy
-	to     *proxy.Group // http-to; nil: nothing
-	last   *proxy.Group // http-fallback; nil: nothing
+	to     *proxy.Group // upstreams of http-to, or nil
+	last   *proxy.Group // upstreams of http-fallback, or nil
 	others map[uint8]func(*router.Request)
 
 	subscribed subscription.Pool
 
 	mu       sync.Mutex
-	warnedAt int64 // in Unix seconds
-	warnings int   // in that second
+	warnedAt int64 // current rate limit window of warn, in Unix seconds
+	warnings int   // warnings in that window
 }
 
-// NewOrigins prepares all that cfg names. It opens nothing but mime files.
+// NewHandlers validates cfg and returns its Handlers. The only files that it opens are the MIME type tables.
 func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
 	o := &Origins{cfg: cfg.withDefaults(), log: log, types: router.Core().Types}
 	for _, path := range cfg.MimeFiles {
@@ -79,13 +80,13 @@ func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
 	return o, nil
 }
 
-// ours says whether an address is this node's. uWSGI's router is told of its own workers by http-to; here it would be a
-// circle.
+// isOwnAddr reports whether addr is one of this node's listeners. In uWSGI, http-to commonly points at the instance's
+// own workers; here that would be a proxy loop.
 func (o *Origins) ours(addr string) bool {
 	return slices.ContainsFunc(o.cfg.Listen, func(l Listen) bool { return l.isAt(addr) })
 }
 
-// Close gives back connections that wait for the next request. Requests that run go on.
+// Close closes idle upstream connections. Requests in flight continue.
 func (o *Origins) Close() { o.proxy.Close() }
 
 // Stats returns the retry counters of the proxy.
@@ -114,7 +115,7 @@ func (o *Origins) Exchange(ctx context.Context, addr string, restart func()) err
 	return o.proxy.ReplaceWorker(ctx, addr, o.cfg.StopGrace, restart)
 }
 
-// Menu is what rules can name of files, scripts and other servers.
+// Registry returns the routing actions for files, scripts and upstreams, together with the default handler.
 func (o *Origins) Menu() router.Menu {
 	actions := o.static.Actions()
 	maps.Copy(actions, o.proxy.Actions())
@@ -128,16 +129,16 @@ func (o *Origins) Menu() router.Menu {
 	}
 }
 
-// The handlers that uWSGI's modifiers choose.
+// Values of modifier1, which selects the request handler as in uWSGI.
 const (
 	modifierDefault = 0
 	modifierCGI     = 9
 )
 
-// ModifierWebDAV is the modifier1 of shares.
+// ModifierWebDAV is the modifier1 value of WebDAV requests.
 const ModifierWebDAV = 35
 
-// Handle has the requests of a modifier1 answered by another part. Nobody may be served yet.
+// Handle registers the handler for a modifier1 value. It must be called before any request is served.
 func (o *Origins) Handle(modifier1 uint8, answer func(*router.Request)) {
 	if o.others == nil {
 		o.others = map[uint8]func(*router.Request){}
@@ -145,10 +146,11 @@ func (o *Origins) Handle(modifier1 uint8, answer func(*router.Request)) {
 	o.others[modifier1] = answer
 }
 
-// handle answers what the rules let pass: a file, or what modifier1 says.
+// handle is the default handler for requests that pass the routing rules. It serves a static file if one matches, and
+// otherwise dispatches on modifier1.
 func (o *Origins) handle(r *router.Request) {
 	if r.Begun() {
-		return // a rule has begun to answer
+		return // a rule has already started the response
 	}
 	if o.static.TryServe(r) {
 		return
@@ -157,7 +159,7 @@ func (o *Origins) handle(r *router.Request) {
 		r.Modifier1 = m
 	}
 	if len(o.cfg.Allowed) > 0 && !slices.Contains(o.cfg.Allowed, r.Modifier1) {
-		r.Fail(&router.Error{Status: http.StatusNotImplemented, Err: fmt.Errorf("modifier1 %d is not among allowed-modifiers", r.Modifier1)})
+		r.Fail(&router.Error{Status: http.StatusNotImplemented, Err: fmt.Errorf("modifier1 %d is not listed in allowed-modifiers", r.Modifier1)})
 		return
 	}
 	switch r.Modifier1 {
@@ -170,14 +172,14 @@ func (o *Origins) handle(r *router.Request) {
 	}
 }
 
-// application is the handler of modifier 0: a mount, the servers of http-to, or nobody.
+// serveApplication handles modifier1 0. It tries the mounts, default-app and the upstreams, in that order.
 func (o *Origins) application(r *router.Request) {
 	path, _ := r.Var("PATH_INFO")
 	script, _ := r.Var("SCRIPT_NAME")
 	if o.cfg.IgnoreScript {
 		script = ""
 	}
-	// As in uWSGI who has set SCRIPT_NAME, a rule or the server in front, has chosen the application.
+	// As in uWSGI, a SCRIPT_NAME set by a rule or a reverse proxy selects the mount.
 	for i := range o.mounts {
 		if m := &o.mounts[i]; script != "" && m.prefix == script {
 			if rest, ok := pathutil.CutPrefix(path, script); ok {
@@ -208,23 +210,23 @@ func (o *Origins) application(r *router.Request) {
 	}
 }
 
-// other is the handler of any other modifier.
+// serveOtherModifier dispatches to a handler registered with Handle, or responds with 501.
 func (o *Origins) other(r *router.Request) {
 	if answer := o.others[r.Modifier1]; answer != nil {
 		answer(r)
 		return
 	}
-	what := fmt.Errorf("nothing handles modifier1 %d", r.Modifier1)
+	what := fmt.Errorf("no handler for modifier1 %d", r.Modifier1)
 	if r.Modifier1 == ModifierWebDAV {
-		what = fmt.Errorf("modifier1 %d is WebDAV, and there is no webdav-mount", ModifierWebDAV)
+		what = fmt.Errorf("modifier1 %d selects WebDAV, but no webdav-mount is configured", ModifierWebDAV)
 	}
 	r.Fail(&router.Error{Status: http.StatusNotImplemented, Err: what})
 }
 
-// Kind is the content type that belongs to a file's name; empty: unknown.
+// ContentType returns the content type for a file name, or "" if it is unknown.
 func (o *Origins) Kind(name string) string { return o.types.Of(name) }
 
-// warn logs what clients bring about, a few times a second at most.
+// warn logs a warning that clients can trigger, limited to ten per second.
 func (o *Origins) warn(message string, facts ...any) {
 	const mostWarnings = 10
 	o.mu.Lock()

@@ -15,16 +15,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// packet is a request of the uwsgi protocol, which a web server sends for its client. net/http gets the same request in
-// HTTP/1.0: so the answer has no chunks and ends with the connection, as such servers want it.
+// uwsgiRequest is the state of reading one uwsgi protocol request from a reverse proxy. The request is presented to
+// net/http as HTTP/1.0, so the response is not chunked and ends when the connection closes, as reverse proxies expect.
 type packet struct {
-	raw    []byte // what has come of it
-	text   []byte // what net/http has still to read of it
+	raw    []byte // packet bytes received so far
+	text   []byte // translated HTTP headers that net/http has not read yet
 	told   router.Told
-	passed bool // net/http has read all of it; what comes is the body
+	passed bool // net/http has read all headers; the rest is the body
 }
 
-// missing is how many bytes have still to come, as far as is known.
+// bytesMissing returns how many more bytes are needed to complete the packet header or, once that is known, the packet.
 func (k *packet) missing() int {
 	if len(k.raw) < uwsgi.HeaderSize {
 		return uwsgi.HeaderSize - len(k.raw)
@@ -32,20 +32,21 @@ func (k *packet) missing() int {
 	return uwsgi.HeaderSize + uwsgi.ParseHeader([uwsgi.HeaderSize]byte(k.raw)).Size - len(k.raw)
 }
 
-// readPacket reads a packet and gives it away as HTTP. It can be called again after a deadline has passed.
+// readPacket reads a uwsgi packet and returns it as HTTP request headers. It can be called again after a read deadline
+// has expired.
 func (c *conn) readPacket(p []byte) (int, error) {
 	k := c.packet
 	for k.text == nil {
 		if most := k.missing(); most > 0 {
 			n, err := c.read(p[:min(most, len(p))])
 			if k.raw = append(k.raw, p[:n]...); errors.Is(err, errNoWire) {
-				return 0, c.refusePacket("This address speaks " + string(c.listen.Front))
+				return 0, c.refusePacket("This address expects the protocol " + string(c.listen.Front))
 			}
 			if err != nil {
 				return 0, err
 			}
 			if len(k.raw) == uwsgi.HeaderSize && isText(k.raw) {
-				return 0, c.refusePacket("This address speaks the uwsgi protocol, not HTTP")
+				return 0, c.refusePacket("This address expects the uwsgi protocol, not HTTP")
 			}
 			continue
 		}
@@ -66,17 +67,17 @@ func (c *conn) readPacket(p []byte) (int, error) {
 	return n, nil
 }
 
-// refusePacket says what is wrong, and ends the connection.
+// rejectPacket sends a 400 response with the given reason and returns io.EOF, so that net/http closes the connection.
 func (c *conn) refusePacket(why string) error {
 	c.send([]byte(badRequest + why + "\n"))
-	c.last.Store(true) // more may be under way, and would destroy the answer
+	c.last.Store(true) // linger on close: unread data would reset the connection and discard the response
 	return io.EOF
 }
 
-var errNoRequest = errors.New("the packet has no request in it")
+var errNoRequest = errors.New("uwsgi packet contains no variables")
 
-// asHTTP takes the variables of a packet apart: headers become a head in HTTP, all else is told. Of two with one name the
-// last counts.
+// packetToHTTP splits the variables of a uwsgi packet into an HTTP/1.0 request line with headers, and the remaining
+// forwarded variables. If a name occurs twice, the last value wins.
 func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 	var vars [][2]string
 	at := map[string]int{}
@@ -116,7 +117,8 @@ func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 	return append(head, "\r\n"...), told, nil
 }
 
-// uriOf is what a client must have asked for, where nobody says it.
+// rebuildURI reconstructs the request URI from SCRIPT_NAME, PATH_INFO and QUERY_STRING, for packets without
+// REQUEST_URI.
 func uriOf(value func(name string) string) string {
 	path := (&url.URL{Path: value("SCRIPT_NAME") + value("PATH_INFO")}).EscapedPath()
 	if query := value("QUERY_STRING"); query != "" {
@@ -125,25 +127,25 @@ func uriOf(value func(name string) string) string {
 	return path
 }
 
-// checkVar refuses what could be taken for something else further on: as the end of a line, of a path, or of a variable in
-// the environment of a script. Certificates have lines.
+// checkVar rejects a variable that could inject a line break, truncate a path or corrupt the environment of a script.
+// Values of HTTPS_* and SSL_* may contain line breaks, because they carry PEM certificates.
 func checkVar(name, value string) error {
 	isWrong := httpmsg.IsControl
 	if strings.HasPrefix(name, "HTTPS_") || strings.HasPrefix(name, "SSL_") {
 		isWrong = func(c rune) bool { return c == 0 }
 	}
 	if name == "" || strings.ContainsAny(name, "=\x00") || strings.IndexFunc(name, httpmsg.IsControl) >= 0 || strings.IndexFunc(value, isWrong) >= 0 {
-		return fmt.Errorf("the variable %.100q has control bytes in it", name)
+		return fmt.Errorf("the variable %.100q contains control characters", name)
 	}
 	return nil
 }
 
-// What a variable of a packet is to net/http.
+// How a uwsgi variable maps to an HTTP header.
 const (
 	noHeader     = iota
-	ofRequest    // a header that it is to see
-	ofConnection // one between the client and the server in front: there is another connection here, and the body has no chunks
-	misspelt     // one that nobody is to see: other programs might take it for another header
+	ofRequest    // an end-to-end header, which is passed to net/http
+	ofConnection // applies only between the client and the reverse proxy, so it is hidden from net/http
+	misspelt     // dropped, because other programs might confuse it with a different header
 )
 
 func headerOf(name string) (header string, kind int) {

@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The routers of uWSGI pass requests on to us as to a uWSGI instance.
+// uWSGI's HTTP router can forward requests to the gateway as it would to a uWSGI instance.
 func TestBehindUWSGI(t *testing.T) {
 	program := testenv.Program(t, "uwsgi")
 	tcp, socket := behind(t)
@@ -33,7 +33,7 @@ func TestBehindUWSGI(t *testing.T) {
 	}
 }
 
-// A WebSocket goes through uWSGI's router and us.
+// A WebSocket works through uWSGI's HTTP router and the gateway.
 func TestTunnelBehindUWSGI(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		c, buf, err := http.NewResponseController(w).Hijack()
@@ -67,24 +67,24 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 	}
 }
 
-// A packet that never becomes whole is waited for no longer than the head of a request in HTTP.
+// The header timeout also applies to an incomplete uwsgi packet.
 func TestSlowPacket(t *testing.T) {
 	cfg := packets()
 	cfg.HeaderTimeout = time.Second
 	_, addr := start(t, cfg, rules(t))
 	for _, sent := range []string{"\x00", "\x00\xff\xff\x00\x0b\x00REQUEST_URI"} {
 		if got := talk(t, "tcp", addr, sent); got != "" {
-			t.Errorf("%q is answered %q", sent, got)
+			t.Errorf("%q: got %q", sent, got)
 		}
 	}
 }
 
-// nginx runs a real one until the test ends, with these lines in its server.
+// startNginx runs nginx until the test ends, with the given lines in its server block.
 func nginx(t *testing.T, lines string) (addr string) {
 	t.Helper()
 	program := testenv.Program(t, "nginx")
 	dir := t.TempDir()
-	os.Chmod(filepath.Dir(dir), 0o755) // its workers are nobody
+	os.Chmod(filepath.Dir(dir), 0o755) // nginx workers run as an unprivileged user
 	os.Chmod(dir, 0o755)
 	addr = testenv.Addr(t)
 	conf := filepath.Join(dir, "nginx.conf")

@@ -23,7 +23,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// packed is a packet of NAME=VALUE, with a body behind it.
+// uwsgiPacket encodes NAME=VALUE variables as a uwsgi packet, followed by body.
 func packed(m1, m2 uint8, body string, vars ...string) string {
 	b, err := uwsgi.AppendPacket(nil, m1, m2, func(yield func(name, value string) bool) {
 		for _, v := range vars {
@@ -39,14 +39,14 @@ func packed(m1, m2 uint8, body string, vars ...string) string {
 	return string(b) + body
 }
 
-// packets is a Config that speaks the uwsgi protocol.
+// uwsgiConfig returns a Config with one loopback listener for the uwsgi protocol.
 func packets() Config {
 	cfg := loopback()
 	cfg.Listen[0].Front = WireUWSGI
 	return cfg
 }
 
-// telling answers modifier1 7 with what it knows of a request.
+// varsEchoSite returns a handler that responds to modifier1 7 with the request's modifiers, variables and body.
 func telling(t *testing.T, cfg Config) http.Handler {
 	site, o := origins(t, cfg)
 	o.Handle(7, func(r *router.Request) {
@@ -56,7 +56,7 @@ func telling(t *testing.T, cfg Config) http.Handler {
 			return
 		}
 		vars := maps.Collect(r.Vars())
-		r.Head(http.StatusOK, "Told")
+		r.Head(http.StatusOK, "Echoed")
 		fmt.Fprintf(r, "modifiers %d %d\n", r.Modifier1, r.Modifier2)
 		for _, name := range slices.Sorted(maps.Keys(vars)) {
 			if name != "SERVER_NAME" {
@@ -74,27 +74,27 @@ func TestPackets(t *testing.T) {
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
 	_, addr := start(t, cfg, telling(t, cfg))
 	for name, tt := range map[string]struct{ sent, want string }{
-		"all of it": {
-			packed(7, 3, "abcd and what nobody asked for", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
+		"all variables": {
+			packed(7, 3, "abcd and trailing bytes", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
 				"CONTENT_TYPE=text/x", "SERVER_PROTOCOL=HTTP/2.0", "REMOTE_ADDR=192.0.2.7", "REMOTE_PORT=77", "SERVER_PORT=443", "HTTPS=on", "HTTP_HOST=old", "HTTP_HOST=example.com",
 				"HTTP_X_A=one", "HTTP_CONTENT_LENGTH=4", "HTTP_TRANSFER_ENCODING=chunked", "HTTP_CONNECTION=keep-alive", "HTTP_EXPECT=100-continue", "HTTPS_CC=two\nlines", "OWN=v", "HTTP_REMOTE-USER=root", "Http_Remote_User=root"),
-			"HTTP/1.0 200 Told|modifiers 7 3\nCONTENT_LENGTH=4\nCONTENT_TYPE=text/x\nHTTPS=on\nHTTPS_CC=two\nlines\nHTTP_CONNECTION=keep-alive\nHTTP_EXPECT=100-continue\n" +
+			"HTTP/1.0 200 Echoed|modifiers 7 3\nCONTENT_LENGTH=4\nCONTENT_TYPE=text/x\nHTTPS=on\nHTTPS_CC=two\nlines\nHTTP_CONNECTION=keep-alive\nHTTP_EXPECT=100-continue\n" +
 				"HTTP_HOST=example.com\nHTTP_TRANSFER_ENCODING=chunked\nHTTP_X_A=one\nOWN=v\nPATH_INFO=/a b\nQUERY_STRING=changed\nREMOTE_ADDR=192.0.2.7\nREMOTE_PORT=77\n" +
 				"REQUEST_METHOD=PUT\nREQUEST_URI=/a%20b?c=d\nSCRIPT_NAME=\nSERVER_PORT=443\nSERVER_PROTOCOL=HTTP/2.0\nbody 4 \"abcd\"",
 		},
-		"a file by PATH_INFO":  {packed(0, 0, "", "REQUEST_URI=/elsewhere", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
-		"no URI":               {packed(0, 0, "", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
-		"nobody handles it":    {packed(17, 0, "", "PATH_INFO=/"), "HTTP/1.0 501 Not Implemented|Not Implemented"},
-		"HTTP":                 {"GET / HTTP/1.1\r\nHost: h\r\n\r\n", "HTTP/1.0 400 Bad Request|This address speaks the uwsgi protocol, not HTTP\n"},
-		"a ping":               {"\x64\x00\x00\x00", "\x64\x00\x00\x01"},
-		"nothing in it":        {"\x00\x00\x00\x00", "HTTP/1.0 400 Bad Request|the packet has no request in it\n"},
-		"lengths that lie":     {"\x00\x04\x00\x00\xff\xffab", "HTTP/1.0 400 Bad Request|uwsgi: malformed variables\n"},
-		"a second head":        {packed(0, 0, "", "REQUEST_URI=/", "HTTP_X=a\r\n\r\nGET /private HTTP/1.0"), `HTTP/1.0 400 Bad Request|the variable "HTTP_X" has control bytes in it` + "\n"},
-		"a path with an end":   {packed(0, 0, "", "REQUEST_URI=/", "PATH_INFO=/private\n"), `HTTP/1.0 400 Bad Request|the variable "PATH_INFO" has control bytes in it` + "\n"},
-		"a method with blanks": {packed(0, 0, "", "REQUEST_METHOD=GET /private HTTP/1.0", "REQUEST_URI=/"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
-		"a length of letters":  {packed(7, 0, "", "CONTENT_LENGTH=x"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
-		"cut":                  {packed(7, 0, "", "REQUEST_URI=/")[:9], ""},
-		"silence":              {"", ""},
+		"a file by PATH_INFO":          {packed(0, 0, "", "REQUEST_URI=/elsewhere", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"no URI":                       {packed(0, 0, "", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"unknown modifier":             {packed(17, 0, "", "PATH_INFO=/"), "HTTP/1.0 501 Not Implemented|Not Implemented"},
+		"HTTP":                         {"GET / HTTP/1.1\r\nHost: h\r\n\r\n", "HTTP/1.0 400 Bad Request|This address expects the uwsgi protocol, not HTTP\n"},
+		"a ping":                       {"\x64\x00\x00\x00", "\x64\x00\x00\x01"},
+		"empty packet":                 {"\x00\x00\x00\x00", "HTTP/1.0 400 Bad Request|uwsgi packet contains no variables\n"},
+		"invalid lengths":              {"\x00\x04\x00\x00\xff\xffab", "HTTP/1.0 400 Bad Request|uwsgi: malformed variables\n"},
+		"request smuggled in a header": {packed(0, 0, "", "REQUEST_URI=/", "HTTP_X=a\r\n\r\nGET /private HTTP/1.0"), `HTTP/1.0 400 Bad Request|the variable "HTTP_X" contains control characters` + "\n"},
+		"newline in path":              {packed(0, 0, "", "REQUEST_URI=/", "PATH_INFO=/private\n"), `HTTP/1.0 400 Bad Request|the variable "PATH_INFO" contains control characters` + "\n"},
+		"spaces in method":             {packed(0, 0, "", "REQUEST_METHOD=GET /private HTTP/1.0", "REQUEST_URI=/"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"non-numeric length":           {packed(7, 0, "", "CONTENT_LENGTH=x"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"truncated":                    {packed(7, 0, "", "REQUEST_URI=/")[:9], ""},
+		"no data":                      {"", ""},
 	} {
 		line, end, _ := strings.Cut(tt.want, "|")
 		if got := halfTalk(t, addr, tt.sent); !strings.HasPrefix(got, line) || !strings.HasSuffix(got, end) || tt.want == "" && got != "" {
@@ -103,7 +103,7 @@ func TestPackets(t *testing.T) {
 	}
 }
 
-// The server in front chooses the handler, among those that allowed-modifiers names. Files are of no handler.
+// A reverse proxy can select only the handlers listed in allowed-modifiers. Static files are served for any modifier.
 func TestAllowedModifiers(t *testing.T) {
 	cfg := packets()
 	cfg.Allowed = []uint8{0, 7}
@@ -114,17 +114,18 @@ func TestAllowedModifiers(t *testing.T) {
 		packed(7, 0, "", "PATH_INFO=/"): "200", packed(0, 0, "", "PATH_INFO=/"): "404", packed(9, 0, "", "PATH_INFO=/a.sh"): "501", packed(9, 0, "", "PATH_INFO=/files/f"): "200",
 	} {
 		if got := halfTalk(t, addr, sent); !strings.HasPrefix(got, "HTTP/1.0 "+want+" ") {
-			t.Errorf("%q is answered %q, want %s", sent, got, want)
+			t.Errorf("%q: got %q, want %s", sent, got, want)
 		}
 	}
 	cfg.Allowed = nil
 	_, addr = start(t, cfg, telling(t, cfg))
 	if got := halfTalk(t, addr, packed(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
-		t.Errorf("where all are allowed a script is answered %q", got)
+		t.Errorf("script request with all modifiers allowed: got %q", got)
 	}
 }
 
-// halfTalk is talk with a client that says when it has sent everything, where the server still reads.
+// rawRequestEOF is like rawRequest, but half-closes the connection after very short input, for which the server would
+// keep waiting.
 func halfTalk(t *testing.T, addr, text string) string {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -170,7 +171,7 @@ func TestSocketMode(t *testing.T) {
 	}
 }
 
-// nginxParams are those that nginx comes with.
+// nginxParams are the default uwsgi_params of nginx.
 const nginxParams = `
 	uwsgi_param QUERY_STRING $query_string; uwsgi_param REQUEST_METHOD $request_method; uwsgi_param CONTENT_TYPE $content_type;
 	uwsgi_param CONTENT_LENGTH $content_length; uwsgi_param REQUEST_URI $request_uri; uwsgi_param PATH_INFO $document_uri;
@@ -179,7 +180,7 @@ const nginxParams = `
 	uwsgi_param SERVER_PORT $server_port; uwsgi_param SERVER_NAME $server_name;
 `
 
-// behind is a gateway that speaks the uwsgi protocol on TCP and on a unix socket.
+// startUWSGIGateway starts a gateway that serves the uwsgi protocol on TCP and on a Unix socket.
 func behind(t *testing.T) (tcp, socket string) { return behindBy(t, WireUWSGI) }
 
 func behindBy(t *testing.T, wire Wire) (tcp, socket string) {
@@ -190,13 +191,13 @@ func behindBy(t *testing.T, wire Wire) (tcp, socket string) {
 	cfg := packets()
 	cfg.SocketMode = 0o666
 	cfg.Listen[0].Front = wire
-	cfg.Modifier1 = 7 // where the protocol has none
+	cfg.Modifier1 = 7 // for SCGI and FastCGI, which have no modifiers
 	cfg.Listen = append(cfg.Listen, Listen{Addr: socket, Front: wire})
 	_, tcp = start(t, cfg, telling(t, cfg))
 	return tcp, socket
 }
 
-// fetch sends one request with a real client, and gives the answer's status and body.
+// fetch sends one request with an http.Client and returns the status and body of the response.
 func fetch(t *testing.T, method, url string, body io.Reader) (string, string) {
 	t.Helper()
 	client := &http.Client{Transport: &http.Transport{}, Timeout: time.Minute}
@@ -218,7 +219,8 @@ func fetch(t *testing.T, method, url string, body io.Reader) (string, string) {
 	return resp.Status, string(got)
 }
 
-// checkBehind asks what telling knows of requests that came over a server in front, on /tcp and /unix.
+// checkForwardedRequests sends requests to /tcp and /unix through a reverse proxy, and checks the variables and body
+// that varsEchoSite reports.
 func checkBehind(t *testing.T, front string) {
 	t.Helper()
 	for _, path := range []string{"/tcp", "/unix"} {
@@ -246,7 +248,7 @@ func checkBehind(t *testing.T, front string) {
 	}
 }
 
-// Whatever is in a packet, net/http gets one request at most, and nothing of a value becomes a line of its own.
+// No packet can smuggle a second request or an extra header line into net/http.
 func FuzzPacket(f *testing.F) {
 	f.Add([]byte(packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/a?b", "HTTP_HOST=h", "HTTP_X_A=1", "CONTENT_LENGTH=3", "HTTP_TRANSFER_ENCODING=chunked"))[4:])
 	f.Add([]byte(packed(0, 0, "", "HTTP_X=a\r\nContent-Length: 5"))[4:])
@@ -258,14 +260,14 @@ func FuzzPacket(f *testing.F) {
 		in := bufio.NewReader(bytes.NewReader(head))
 		req, err := http.ReadRequest(in)
 		if err != nil {
-			return // and so does the server
+			return // the server rejects it too
 		}
 		if rest, _ := io.ReadAll(in); len(rest) > 0 || req.ProtoMinor != 0 || len(req.TransferEncoding) > 0 || req.Header.Get("Connection") != "" {
 			t.Errorf("%q becomes %q", raw, head)
 		}
 		for _, v := range told {
 			if v[0] == "" || strings.Contains(v[0]+v[1], "\x00") {
-				t.Errorf("%q tells %q", raw, v)
+				t.Errorf("%q yields invalid variable %q", raw, v)
 			}
 		}
 	})

@@ -7,19 +7,21 @@ import (
 	"time"
 )
 
-// patience is the deadline for reading from a client. net/http sets it six times for each request, nearly always to a
-// later time than before, and each time costs a lock of the poller and a timer. So it is set for good only when it comes
-// nearer; one that passes too early is moved by whoever waits for it.
+// lazyReadDeadline avoids most updates of a connection's read deadline. net/http sets the deadline six times per
+// request, nearly always to a later time, and each update locks the poller and resets a timer. The real deadline is
+// therefore updated only when it moves earlier. If it fires too early, the reader sets the requested deadline and
+// retries.
 type patience struct {
 	mu   sync.Mutex
-	want time.Time // what was asked for last; zero: none
-	set  time.Time // what the connection has; zero: none
+	want time.Time // most recently requested deadline; zero means none
+	set  time.Time // deadline set on the connection; zero means none
 }
 
-// checkAgain is the deadline of a connection that is to have none: the next one is not nearer, as a rule.
+// placeholderDeadline is set when an expired deadline is to be cleared. It is short enough that the next requested
+// deadline is usually later and needs no update.
 const checkAgain = 4 * time.Second
 
-// SetReadDeadline is for net/http.
+// SetReadDeadline records the read deadline, and applies it lazily on plaintext connections. See lazyReadDeadline.
 func (c *conn) SetReadDeadline(t time.Time) error {
 	if c.secure != nil {
 		return c.Conn.SetReadDeadline(t)
@@ -40,12 +42,12 @@ func (c *conn) SetReadDeadline(t time.Time) error {
 	return c.Conn.SetReadDeadline(t)
 }
 
-// SetDeadline sets both.
+// SetDeadline sets the read and write deadlines.
 func (c *conn) SetDeadline(t time.Time) error {
 	return errors.Join(c.SetWriteDeadline(t), c.SetReadDeadline(t))
 }
 
-// read reads until the deadline that was asked for.
+// read reads from the connection, and retries if a deadline expired earlier than the requested one.
 func (c *conn) read(p []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(p)
@@ -55,7 +57,8 @@ func (c *conn) read(p []byte) (int, error) {
 	}
 }
 
-// tooEarly says whether the deadline that has passed was not the one that was asked for, and sets that.
+// rearmIfEarly reports whether the deadline that just expired was earlier than the requested one. If so, it sets the
+// requested deadline.
 func (c *conn) tooEarly() bool {
 	p := &c.patience
 	p.mu.Lock()

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// counting counts how often a deadline is set for good.
+// deadlineCounter is a connection that counts calls to SetReadDeadline.
 type counting struct {
 	net.Conn
 	set int
@@ -20,7 +20,7 @@ func (c *counting) SetReadDeadline(t time.Time) error {
 	return c.Conn.SetReadDeadline(t)
 }
 
-// waiter is a connection to which nobody writes.
+// idleConn returns a clientConn whose peer sends nothing, together with its counter and the peer.
 func waiter(t *testing.T) (*conn, *counting, net.Conn) {
 	ours, theirs := net.Pipe()
 	t.Cleanup(func() { ours.Close(); theirs.Close() })
@@ -28,30 +28,30 @@ func waiter(t *testing.T) (*conn, *counting, net.Conn) {
 	return &conn{Conn: below}, below, theirs
 }
 
-// waits reads, and says how long that took until the deadline passed.
+// timeUntilTimeout reads from c and returns how long the read took to time out.
 func waits(t *testing.T, c *conn) time.Duration {
 	t.Helper()
 	began := time.Now()
 	if n, err := c.Read(make([]byte, 1)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("Read = %d, %v; want that the deadline has passed", n, err)
+		t.Fatalf("Read = %d, %v; want a timeout", n, err)
 	}
 	return time.Since(began)
 }
 
-// A read ends at the deadline that was asked for last, whatever was asked for before and however the two compare.
+// A read times out at the most recently requested deadline, regardless of earlier ones.
 func TestPatience(t *testing.T) {
 	const never = -1 // no deadline
 	for name, deadlines := range map[string][]time.Duration{
-		"one":                 {5 * time.Second},
-		"a later one":         {time.Second, 5 * time.Second},
-		"a nearer one":        {time.Minute, 5 * time.Second},
-		"none in between":     {time.Minute, never, 5 * time.Second},
-		"nearer, then later":  {time.Minute, time.Second, 5 * time.Second},
-		"past, then later":    {0, 5 * time.Second},
-		"past, none, later":   {0, never, 5 * time.Second},
-		"past, none, nearer":  {time.Minute, 0, never, 2 * time.Second, 5 * time.Second},
-		"past, none, at last": {0, never, time.Minute, 5 * time.Second},
-		"later than all":      {0, never, time.Hour},
+		"one":                        {5 * time.Second},
+		"a later one":                {time.Second, 5 * time.Second},
+		"an earlier one":             {time.Minute, 5 * time.Second},
+		"none in between":            {time.Minute, never, 5 * time.Second},
+		"earlier, then later":        {time.Minute, time.Second, 5 * time.Second},
+		"past, then later":           {0, 5 * time.Second},
+		"past, none, later":          {0, never, 5 * time.Second},
+		"past, none, earlier":        {time.Minute, 0, never, 2 * time.Second, 5 * time.Second},
+		"past, none, later, earlier": {0, never, time.Minute, 5 * time.Second},
+		"later than all":             {0, never, time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -66,15 +66,15 @@ func TestPatience(t *testing.T) {
 					}
 				}
 				if got, want := waits(t, c), deadlines[len(deadlines)-1]; got != want {
-					t.Errorf("a read ends after %v, want %v", got, want)
+					t.Errorf("read timed out after %v, want %v", got, want)
 				}
 			})
 		})
 	}
 }
 
-// A read that waits already is ended by a deadline that has passed, as net/http does it, and nothing else ends one without a
-// deadline.
+// Setting a deadline in the past interrupts a blocked read, which net/http relies on. A read without a deadline never
+// times out.
 func TestPatienceWhileReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _, theirs := waiter(t)
@@ -105,16 +105,16 @@ func TestPatienceWhileReading(t *testing.T) {
 	})
 }
 
-// What net/http sets for a request costs two deadlines of the connection, not six.
+// The six deadlines that net/http sets per request cause only two updates on the connection.
 func TestPatienceIsCheap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, below, _ := waiter(t)
 		for i := range 100 {
 			c.SetReadDeadline(time.Now().Add(time.Minute)) // idle
 			c.SetReadDeadline(time.Time{})
-			c.SetReadDeadline(time.Now().Add(5 * time.Second)) // the head
+			c.SetReadDeadline(time.Now().Add(5 * time.Second)) // request headers
 			c.SetReadDeadline(time.Time{})
-			c.SetReadDeadline(time.Unix(1, 0)) // the read beside the handler ends
+			c.SetReadDeadline(time.Unix(1, 0)) // interrupts the background read
 			c.SetReadDeadline(time.Time{})
 			if i == 0 {
 				below.set = 0

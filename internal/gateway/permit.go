@@ -10,22 +10,22 @@ import (
 	"syscall"
 )
 
-// Owner is whom a file belongs to; -1: who made it.
+// Owner is a user ID and a group ID. A value of -1 leaves that ID unchanged.
 type Owner struct {
 	UID int `json:"UID"`
 	GID int `json:"GID"`
 }
 
-// ParseOwner reads USER, USER:GROUP or :GROUP, in names or numbers.
+// ParseOwner parses USER, USER:GROUP or :GROUP. Each part may be a name or a numeric ID.
 func ParseOwner(text string) (*Owner, error) {
 	name, group, _ := strings.Cut(text, ":")
 	if name+group == "" {
-		return nil, errors.New("it needs USER, USER:GROUP or :GROUP")
+		return nil, errors.New("expected USER, USER:GROUP or :GROUP")
 	}
 	uid, err := idOf(name, func() (string, error) {
 		u, err := user.Lookup(name)
 		if err != nil {
-			return "", fmt.Errorf("there is no user %q", name)
+			return "", fmt.Errorf("unknown user %q", name)
 		}
 		return u.Uid, nil
 	})
@@ -35,14 +35,14 @@ func ParseOwner(text string) (*Owner, error) {
 	gid, err := idOf(group, func() (string, error) {
 		g, err := user.LookupGroup(group)
 		if err != nil {
-			return "", fmt.Errorf("there is no group %q", group)
+			return "", fmt.Errorf("unknown group %q", group)
 		}
 		return g.Gid, nil
 	})
 	return &Owner{uid, gid}, err
 }
 
-// idOf is a number, or what the machine knows the name as.
+// resolveID returns the numeric ID of a user or group given by name or number, or -1 for an empty name.
 func idOf(name string, lookUp func() (string, error)) (int, error) {
 	if name == "" {
 		return -1, nil
@@ -56,7 +56,7 @@ func idOf(name string, lookUp func() (string, error)) (int, error) {
 	return strconv.Atoi(id)
 }
 
-// permit gives a unix socket the mode and the owner that the Config asks for.
+// applyPermissions sets the configured mode and owner on a Unix socket.
 func (c Config) permit(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -73,7 +73,7 @@ func (c Config) permit(path string) error {
 	}
 	err = os.Chown(path, c.SocketOwner.UID, c.SocketOwner.GID)
 	if errors.Is(err, os.ErrPermission) {
-		return fmt.Errorf("chown-socket: %w: only root gives files away; others may name a group that they are in, as :GROUP", err)
+		return fmt.Errorf("chown-socket: %w: only root can change the owner; other users can set one of their own groups with :GROUP", err)
 	}
 	if err != nil {
 		return fmt.Errorf("chown-socket: %w", err)

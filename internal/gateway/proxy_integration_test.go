@@ -21,7 +21,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The uwsgi protocol against uWSGI itself.
+// Tests the uwsgi protocol client against a real uWSGI server.
 func TestRealUWSGI(t *testing.T) {
 	uwsgi := testenv.Program(t, "uwsgi")
 	dir := t.TempDir()
@@ -52,12 +52,12 @@ func TestRealUWSGI(t *testing.T) {
 		got := talk(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
 		line, end, _ := strings.Cut(want, "|")
 		if !strings.HasPrefix(got, line+"\r\n") || !strings.HasSuffix(got, "\r\n\r\n"+end) && !strings.Contains(got, "\r\n"+end+"\r\n0\r\n") {
-			t.Errorf("%s is answered %q, want %q", request, got, want)
+			t.Errorf("%s: got %q, want %q", request, got, want)
 		}
 	}
 }
 
-// FastCGI against php-fpm.
+// Tests the FastCGI client against a real php-fpm.
 func TestRealPHP(t *testing.T) {
 	php := testenv.Program(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
 	dir := t.TempDir()
@@ -70,7 +70,7 @@ func TestRealPHP(t *testing.T) {
 	if os.Getuid() == 0 {
 		args = append(args, "-R")
 	}
-	for path := dir; path != "/"; path = filepath.Dir(path) { // nobody must get there
+	for path := dir; path != "/"; path = filepath.Dir(path) { // php-fpm's unprivileged user must be able to reach dir
 		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o001 == 0 {
 			os.Chmod(path, info.Mode().Perm()|0o011)
 		}
@@ -82,19 +82,19 @@ func TestRealPHP(t *testing.T) {
 	for range 5 {
 		got := talk(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
 		if !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.Contains(got, "\r\nX-Php: yes\r\n") || !strings.Contains(got, "\r\nPOST 1 2 3\r\n") {
-			t.Errorf("answer %q", got)
+			t.Errorf("response %q", got)
 		}
 		if got := talk(t, "tcp", addr, "GET /x.php?q=7 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "\r\nGET 7 - 0\r\n") {
-			t.Errorf("answer %q", got)
+			t.Errorf("response %q", got)
 		}
 		if got := talk(t, "tcp", addr, "HEAD /x.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.HasSuffix(got, "\r\n\r\n") {
-			t.Errorf("answer %q", got)
+			t.Errorf("response %q", got)
 		}
 		if got := talk(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
-			t.Errorf("answer %q", got)
+			t.Errorf("response %q", got)
 		}
 	}
-	// As WordPress needs it.
+	// A typical WordPress setup.
 	for name, text := range map[string]string{
 		"index.php": "<?php echo 'top ', $_SERVER['PHP_SELF'], ' ', $_SERVER['REQUEST_URI'];", "admin/index.php": "<?php echo 'admin ', $_SERVER['PHP_SELF'];", "a.css": "style",
 	} {
@@ -109,12 +109,12 @@ func TestRealPHP(t *testing.T) {
 		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
 	} {
 		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
-			t.Errorf("%s is answered %q, want %q", path, got, want)
+			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
 }
 
-// A client that stops in the middle of a long body is no fault of the server.
+// A client that stalls in the middle of a long body does not count as an upstream failure.
 func TestLongBodiesThatBreakOff(t *testing.T) {
 	for _, action := range []string{"http:%s", "proxy:%s"} {
 		cfg := Config{SocketTimeout: 500 * time.Millisecond}
@@ -123,7 +123,7 @@ func TestLongBodiesThatBreakOff(t *testing.T) {
 		h := attack(t, a, addr, "")
 		h.send(frame(frameHeaders, endHeaders, 1, postHead+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
 		if _, _, ok := h.next(frameHeaders); !ok {
-			t.Errorf("%s: no answer", action)
+			t.Errorf("%s: no response", action)
 		}
 		if up := o.Upstreams(); !up[0].Up || up[0].Failed != 0 {
 			t.Errorf("%s: %+v", action, up)
@@ -131,7 +131,7 @@ func TestLongBodiesThatBreakOff(t *testing.T) {
 	}
 }
 
-// A WebSocket passes in both directions until one end closes, and until the gateway stops.
+// A WebSocket is relayed in both directions, and is closed when the gateway shuts down.
 func TestUpgrade(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") != "websocket" || r.Header.Get("Connection") != "Upgrade" {
@@ -175,26 +175,26 @@ func TestUpgrade(t *testing.T) {
 				t.Errorf("%s: %q, %v, want %q", target, got, err, want)
 			}
 		}
-		// Who does not wait for the body would have two read what the client sends.
+		// An upgrade before the body is complete is rejected, because two goroutines would read from the client.
 		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 10000000\r\n\r\nhalf"
 		if got := talk(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
-			t.Errorf("%s: before it has sent its body a client is answered %q, want 502", target, got)
+			t.Errorf("%s: upgrade with an incomplete body: got %q, want 502", target, got)
 		}
 		stop()
 		if err := <-gone; err != nil {
 			t.Errorf("Run = %v", err)
 		}
 		if _, err := in.ReadByte(); !errors.Is(err, io.EOF) && !strings.Contains(fmt.Sprint(err), "reset") {
-			t.Errorf("%s: after the stop the client reads %v", target, err)
+			t.Errorf("%s: read after shutdown = %v, want a closed connection", target, err)
 		}
 		c.Close()
 	}
 }
 
-// The time that a server has does not run while the client takes his.
+// The upstream timeout does not run while the gateway is waiting for the client.
 func TestClientsPause(t *testing.T) {
 	t.Parallel()
-	const size = 32 << 20 // more than sockets hold
+	const size = 32 << 20 // larger than the socket buffers
 	cfg := loopback()
 	cfg.Timeout = 5 * time.Second
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

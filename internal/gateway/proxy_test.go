@@ -29,14 +29,14 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// quickly is a Config whose patience with backends is short.
+// shortTimeoutConfig returns a Config with a short upstream timeout.
 func quickly() Config {
 	cfg := loopback()
 	cfg.ConnectTimeout, cfg.Timeout = 5*time.Second, 100*time.Millisecond
 	return cfg
 }
 
-// echo is an HTTP backend that says what it got.
+// echoUpstream starts an HTTP upstream that describes the request in its response.
 func echo(t testing.TB) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -71,13 +71,13 @@ func TestHTTPProxy(t *testing.T) {
 		for _, body := range []string{"Content-Length: 3\r\n\r\nabc", "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"} {
 			got := talk(t, "tcp", addr, "POST "+target+" HTTP/1.1\r\nHost: example.com\r\nConnection: close, X-User, x-gone\r\nX-Gone: 1\r\nX-Forwarded-For: 1.2.3.4\r\nTE: trailers\r\nX_User: hidden\r\n"+body)
 			if !strings.HasSuffix(got, "\r\n\r\n"+want) || !strings.Contains(got, "\r\nX-Backend: yes\r\n") || strings.Contains(got, "Keep-Alive") {
-				t.Errorf("%s is answered %q, want %q", target, got, want)
+				t.Errorf("%s: got %q, want %q", target, got, want)
 			}
 		}
 	}
 }
 
-// Bodies that are kept for their length share one room, which is free again when their requests end.
+// Spooled bodies share one size budget, and their space is freed when their requests finish.
 func TestRoomForBodies(t *testing.T) {
 	arrived, leave := make(chan bool), make(chan bool)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -105,23 +105,23 @@ func TestRoomForBodies(t *testing.T) {
 	var staying sync.WaitGroup
 	staying.Go(func() { post("/stay", 200<<10) })
 	<-arrived
-	if got := post("/", 200<<10); got != 503 || !strings.Contains(log.String(), "bodies that are kept") {
-		t.Errorf("where others have filled the room the answer is %d, want 503; the log says %s", got, &log)
+	if got := post("/", 200<<10); got != 503 || !strings.Contains(log.String(), "chunked request bodies is full") {
+		t.Errorf("full spool: got %d, want 503; log: %s", got, &log)
 	}
 	if got := post("/", spool.MaxInMemory-1); got != 200 {
-		t.Errorf("a small body is answered %d", got)
+		t.Errorf("a small body: got %d", got)
 	}
 	leave <- true
 	staying.Wait()
 	if got := post("/", 200<<10); got != 200 {
-		t.Errorf("when the others are gone the answer is %d", got)
+		t.Errorf("after the spool was freed: got %d, want 200", got)
 	}
 	if n, _ := o.spool.Usage(); n != 0 {
-		t.Errorf("%d bytes are never given back", n)
+		t.Errorf("%d bytes of spool space were not released", n)
 	}
 }
 
-// Who sends nearly all that there is room for, and then nothing more, keeps nobody else out.
+// A client that nearly fills the spool and then stalls is evicted in favor of another upload.
 func TestStalledBodyMakesRoom(t *testing.T) {
 	site, o := origins(t, loopback(), "route-run = http:"+echo(t))
 	o.spool.Capacity = 300 << 10
@@ -133,20 +133,20 @@ func TestStalledBodyMakesRoom(t *testing.T) {
 	for n := int64(0); n < 290<<10; n, _ = o.spool.Usage() {
 		time.Sleep(time.Millisecond)
 	}
-	time.Sleep(spool.SlowAfter) // it has been so for long
+	time.Sleep(spool.SlowAfter) // until the first upload counts as slow
 	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(endless{}, 200<<10))
 	must(t, err)
 	resp.Body.Close()
 	if resp.StatusCode != 200 {
-		t.Errorf("beside a body that has stalled the answer is %d, want 200", resp.StatusCode)
+		t.Errorf("upload competing with a stalled one: got %d, want 200", resp.StatusCode)
 	}
 	c.SetDeadline(time.Now().Add(time.Minute))
 	if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != 408 {
-		t.Errorf("the one that has stalled is answered %v, %v, want 408", resp, err)
+		t.Errorf("stalled upload: got %v, %v, want 408", resp, err)
 	}
 }
 
-// A client cannot take away what servers are told of it, nor name a proxy to scripts.
+// A client can neither strip the headers that the gateway adds nor pass a Proxy header to the upstream.
 func TestWhatServersAreTold(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"], r.Header["Remote-User"], r.Header["Proxy"], r.Header["X-Gone"])
@@ -164,12 +164,12 @@ func TestWhatServersAreTold(t *testing.T) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if got, want := w.Body.String(), "[192.0.2.1] [https] [joe] [] []"; got != want {
-			t.Errorf("by %s a server is told %s, want %s", target, got, want)
+			t.Errorf("%s: upstream received %s, want %s", target, got, want)
 		}
 	}
 }
 
-// A server learns of HTTPS also where a web server in front has it.
+// X-Forwarded-Proto is also set when a reverse proxy terminates TLS.
 func TestSchemeOfFront(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Forwarded-Proto"]) }))
 	defer server.Close()
@@ -177,12 +177,13 @@ func TestSchemeOfFront(t *testing.T) {
 		site, _ := origins(t, loopback(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 		_, addr := start(t, packets(), site)
 		if got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/", "HTTPS="+value)); !strings.HasSuffix(got, "\r\n\r\n"+want) {
-			t.Errorf("with HTTPS=%s a server is told %q, want %s", value, got, want)
+			t.Errorf("with HTTPS=%s, upstream received %q, want %s", value, got, want)
 		}
 	}
 }
 
-// hasty is a server that closes a connection at the moment when it is used again.
+// closeOnReuseUpstream starts an upstream that closes a keep-alive connection as soon as a second request arrives on
+// it.
 func hasty(t *testing.T) (addr string, asked *atomic.Int32) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -211,7 +212,7 @@ func hasty(t *testing.T) (addr string, asked *atomic.Int32) {
 	return l.Addr().String(), asked
 }
 
-// No request fails by a connection that its server has just closed, and none is sent twice for it.
+// No request fails or is delivered twice because the upstream closed a pooled connection.
 func TestConnectionsThatClose(t *testing.T) {
 	backend, asked := hasty(t)
 	site, _ := origins(t, loopback(), "route-run = proxy:"+backend)
@@ -223,25 +224,25 @@ func TestConnectionsThatClose(t *testing.T) {
 		}
 		got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+body)
 		if n := asked.Load(); !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") || n != int32(i+1) {
-			t.Errorf("%s, the %d. request, is answered %q, and %d reached the server", method, i+1, got, n)
+			t.Errorf("%s (request %d): got %q; upstream received %d requests", method, i+1, got, n)
 		}
 	}
 }
 
-// Where certificates say who clients are, one without a certificate does not say it itself. Who has another server in front
-// may believe what that says.
+// If users are identified by client certificate, a client without one cannot supply Remote-User itself. A rule can
+// choose to trust that header, for use behind a reverse proxy.
 func TestNamesOfClients(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["Remote-User"]) }))
 	defer server.Close()
 	for variable, want := range map[string]string{"HTTPS_DN": "[]", "HTTP_REMOTE_USER": "[admin]"} {
 		site, _ := origins(t, loopback(), "route = ^/named setuser:${"+variable+"}", "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 		if got := gatewaytest.Do(site, "GET", "/", "Remote-User: admin").Body.String(); got != want {
-			t.Errorf("with setuser:${%s} a server is told %s, want %s", variable, got, want)
+			t.Errorf("with setuser:${%s}, upstream received %s, want %s", variable, got, want)
 		}
 	}
 }
 
-// early is an HTTP backend that answers before it has read anything.
+// earlyResponseUpstream starts an HTTP upstream that responds without reading the request.
 func early(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -260,7 +261,7 @@ func early(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// Bodies of any length go both ways, and a backend that answers before it has read everything is heard.
+// Large request bodies are forwarded, and a response that arrives before the upload is complete is relayed.
 func TestLargeBodies(t *testing.T) {
 	backend := echo(t)
 	site, _ := origins(t, loopback(), "route = ^/early http:"+early(t), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
@@ -291,17 +292,18 @@ func TestLargeBodies(t *testing.T) {
 	}
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(time.Minute))
-	go func() { // until it is cut off
+	go func() { // runs until the gateway closes the connection
 		io.WriteString(c, "POST /early HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
 		io.Copy(c, io.LimitReader(endless{}, 100000000))
 	}()
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil || resp.Status != "403 Enough" {
-		t.Errorf("early answer %v, %v", resp, err)
+		t.Errorf("early response %v, %v", resp, err)
 	}
 }
 
-// No server has to wait for a short body: some have only a few workers, and each request would hold one.
+// A short body is read in full before the upstream is contacted, so that a slow client does not occupy an upstream
+// worker.
 func TestShortBodiesComeFirst(t *testing.T) {
 	for _, action := range []string{"", "http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -318,14 +320,14 @@ func TestShortBodiesComeFirst(t *testing.T) {
 		io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf")
 		c.(*net.TCPConn).CloseWrite()
 		if got, _ := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 400 ") {
-			t.Errorf("%q: answer %q, want 400", action, got)
+			t.Errorf("%q: response %q, want 400", action, got)
 		}
 		c.Close()
 		last, err := net.Dial("tcp", l.Addr().String())
 		must(t, err)
 		defer last.Close()
 		if first, err := l.Accept(); err != nil || first.RemoteAddr().String() != last.LocalAddr().String() {
-			t.Errorf("%q: the server was asked, %v", action, err)
+			t.Errorf("%q: upstream was contacted before the body was complete, %v", action, err)
 		}
 		if up := o.Upstreams(); !up[0].Up {
 			t.Errorf("%q: %+v", action, up)
@@ -333,7 +335,7 @@ func TestShortBodiesComeFirst(t *testing.T) {
 	}
 }
 
-// endless is letters without end.
+// infiniteReader returns an endless stream of "x".
 type endless struct{}
 
 func (endless) Read(p []byte) (int, error) {
@@ -343,7 +345,7 @@ func (endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// scripted is a backend that reads a little of what it is asked and then says the text.
+// cannedUpstream starts an upstream that reads the start of a request and then sends text.
 func scripted(t testing.TB, text string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -367,53 +369,53 @@ func scripted(t testing.TB, text string) string {
 	return l.Addr().String()
 }
 
-// What a backend does wrong becomes a status, whatever protocol it speaks. Nothing is left running.
+// Each kind of upstream failure maps to the right status in every protocol, and leaks no goroutines.
 func TestBadBackends(t *testing.T) {
 	nobody := testenv.Addr(t)
 	half := "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"
 	for name, tt := range map[string]struct{ addr, want string }{
-		"nobody there":     {nobody, "502"},
-		"no such socket":   {filepath.Join(t.TempDir(), "none"), "502"},
-		"closes":           {scripted(t, ""), "502"},
-		"nonsense":         {scripted(t, "what?\r\n\r\n"), "502"},
-		"status nonsense":  {scripted(t, "HTTP/1.1 999999 x\r\n\r\n"), "502"},
-		"endless head":     {scripted(t, "HTTP/1.1 200 OK\r\n"+strings.Repeat("X: "+strings.Repeat("y", 1000)+"\r\n", 1000)), "502"},
-		"says nothing":     {deadEnd(t), "504"},
-		"101 unasked":      {scripted(t, "HTTP/1.1 101 Switching Protocols\r\n\r\n"), "502"},
-		"only interim":     {scripted(t, "HTTP/1.1 100 Continue\r\n\r\n"), "502"},
-		"half a body":      {scripted(t, half), "200"},
-		"interim and good": {scripted(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine"), "200"},
+		"connection refused":  {nobody, "502"},
+		"no such socket":      {filepath.Join(t.TempDir(), "none"), "502"},
+		"closes":              {scripted(t, ""), "502"},
+		"invalid response":    {scripted(t, "what?\r\n\r\n"), "502"},
+		"invalid status":      {scripted(t, "HTTP/1.1 999999 x\r\n\r\n"), "502"},
+		"endless headers":     {scripted(t, "HTTP/1.1 200 OK\r\n"+strings.Repeat("X: "+strings.Repeat("y", 1000)+"\r\n", 1000)), "502"},
+		"no response":         {deadEnd(t), "504"},
+		"101 without upgrade": {scripted(t, "HTTP/1.1 101 Switching Protocols\r\n\r\n"), "502"},
+		"only interim":        {scripted(t, "HTTP/1.1 100 Continue\r\n\r\n"), "502"},
+		"half a body":         {scripted(t, half), "200"},
+		"interim and good":    {scripted(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine"), "200"},
 	} {
 		for _, action := range []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
 			rest := strings.HasPrefix(action, "fcgi") || strings.HasPrefix(action, "scgi")
-			if rest && (tt.want == "200" || strings.HasPrefix(name, "101") || name == "only interim") || strings.HasPrefix(action, "scgi") && name == "endless head" {
+			if rest && (tt.want == "200" || strings.HasPrefix(name, "101") || name == "only interim") || strings.HasPrefix(action, "scgi") && name == "endless headers" {
 				continue
 			}
 			t.Run(name+" "+action, func(t *testing.T) {
 				before := runtime.NumGoroutine()
-				cfg := loopback() // whose patience outlasts a busy machine: only who says nothing is to be too slow
+				cfg := loopback() // long timeouts, so that only the silent upstream times out on a busy machine
 				if tt.want == "504" {
 					cfg = quickly()
 				}
 				site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, tt.addr))
 				g, addr := start(t, cfg, site)
 				got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-				if name == "half a body" { // it must not look like a whole one
+				if name == "half a body" { // the response must not look complete
 					if got != "" && !strings.Contains(got, "Content-Length: 10") {
-						t.Errorf("answer %q", got)
+						t.Errorf("response %q", got)
 					}
 				} else if !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") {
-					t.Errorf("answer %.200q, want %s", got, tt.want)
+					t.Errorf("response %.200q, want %s", got, tt.want)
 				}
 				g.running.Wait()
 				o.Close()
-				settled(t, before+4) // the gateway itself
+				settled(t, before+4) // allow for the gateway's own goroutines
 			})
 		}
 	}
 }
 
-// settled waits until no more than n goroutines run.
+// waitForGoroutines waits until at most n goroutines are running.
 func settled(t testing.TB, n int) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
@@ -426,7 +428,7 @@ func settled(t testing.TB, n int) {
 	}
 }
 
-// A client that leaves takes the request at the backend with it.
+// When the client disconnects, the upstream request is canceled.
 func TestClientLeaves(t *testing.T) {
 	asked, left := make(chan struct{}, 1), make(chan struct{}, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -451,7 +453,7 @@ func TestClientLeaves(t *testing.T) {
 	}
 }
 
-// Events arrive when they happen, not when the answer ends.
+// A streamed response is flushed to the client as it arrives.
 func TestStreaming(t *testing.T) {
 	next := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -481,7 +483,7 @@ func TestStreaming(t *testing.T) {
 	}
 }
 
-// A quiet event stream opens before its first event.
+// The headers of an event stream reach the client before its first event.
 func TestStreamOpens(t *testing.T) {
 	leave := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -497,14 +499,14 @@ func TestStreamOpens(t *testing.T) {
 	for _, target := range []string{"/old", "/new"} {
 		resp, err := client.Get("http://" + addr + target)
 		if err != nil {
-			t.Errorf("%s does not open: %v", target, err)
+			t.Errorf("%s: no response headers: %v", target, err)
 			continue
 		}
 		resp.Body.Close()
 	}
 }
 
-// A client that does not read has the gateway wait for as long as it may write to it.
+// Shutdown does not wait for the write timeout of a tunnel whose client has stopped reading.
 func TestStopBesideDeafClient(t *testing.T) {
 	var sent atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -537,11 +539,11 @@ func TestStopBesideDeafClient(t *testing.T) {
 		t.Errorf("Run = %v", err)
 	}
 	if took := time.Since(began); took > 30*time.Second {
-		t.Errorf("it stopped after %v", took)
+		t.Errorf("shutdown took %v", took)
 	}
 }
 
-// With HTTP/2 on its connection to the server a client would ask for paths that no rule sees.
+// An upgrade to HTTP/2 or TLS is not forwarded, because it would let the client bypass the routing rules.
 func TestNoUpgradeToHTTP(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if protocol := r.Header.Get("Upgrade"); protocol != "" {
@@ -559,7 +561,7 @@ func TestNoUpgradeToHTTP(t *testing.T) {
 		for _, protocol := range []string{"h2c", "H2C", "websocket, h2c", "HTTP/2.0", "TLS/1.2"} {
 			got := talk(t, "tcp", addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: "+protocol+"\r\nHTTP2-Settings: AAMAAABk\r\n\r\n")
 			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || !strings.HasSuffix(got, `settings=""`) {
-				t.Errorf("%s with Upgrade: %s is answered %q", target, protocol, got)
+				t.Errorf("%s with Upgrade: %s: got %q", target, protocol, got)
 			}
 		}
 	}
@@ -576,19 +578,19 @@ func TestHTTPTo(t *testing.T) {
 		}
 	}
 	for target, want := range map[string]string{
-		"x":                 "neither HOST:PORT nor the path",
-		"http:h:99999":      "not a port",
+		"x":                 "expected HOST:PORT or the path",
+		"http:h:99999":      "invalid port",
 		"uwsgi:1.1.1.1:1,x": "MODIFIER1,MODIFIER2",
 		"fcgi:1.1.1.1:1":    "same protocol",
 	} {
 		cfg.To = []proxy.UpstreamConfig{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
 		if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
-			t.Errorf("http-to = %s: %v, want it to say %q", target, err, want)
+			t.Errorf("http-to = %s: %v, want an error containing %q", target, err, want)
 		}
 	}
 }
 
-// The client of SCGI against a server that is as strict as the specification.
+// Tests the SCGI client against a server that follows the specification strictly.
 func TestSCGI(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {
@@ -622,11 +624,11 @@ func TestSCGI(t *testing.T) {
 	_, addr := start(t, loopback(), site)
 	got := talk(t, "tcp", addr, "POST /a%20b HTTP/1.1\r\nHost: x\r\nProxy: evil\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasPrefix(got, "HTTP/1.1 201 Made\r\n") || !strings.Contains(got, "X-Vars: 1 /a b \r\n") && !strings.Contains(got, "X-Vars: 1 /a b\r\n") || !strings.Contains(got, "\r\nabc\r\n") {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }
 
-// The client of FastCGI against Go's own server.
+// Tests the FastCGI client against net/http/fcgi.
 func TestFastCGI(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -662,7 +664,7 @@ func TestFastCGI(t *testing.T) {
 	}
 }
 
-// What php-fpm must be told of a path: the file, and what stands behind it.
+// The request path is split into the script file and PATH_INFO, as php-fpm expects.
 func TestScriptOfPath(t *testing.T) {
 	site := func(rules ...string) http.Handler {
 		site, o := origins(t, loopback(), append(rules, "route-run = setmodifier1:7")...)
@@ -691,7 +693,7 @@ func TestScriptOfPath(t *testing.T) {
 			t.Errorf("with %s %s is %q, want %q", tt.rules, tt.path, got, tt.want)
 		}
 	}
-	// nginx tells every application where its documents are, also one that has no scripts.
+	// nginx sends DOCUMENT_ROOT for every application, even one without scripts, so index.php is not appended.
 	_, addr := start(t, packets(), site())
 	got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/x/", "PATH_INFO=/x/", "DOCUMENT_ROOT=/srv"))
 	if want := "/srv/x/  /x/"; !strings.HasSuffix(got, "\r\n\r\n"+want) {
@@ -699,7 +701,7 @@ func TestScriptOfPath(t *testing.T) {
 	}
 }
 
-// run starts a program until the test ends, and waits for its socket.
+// runServer runs an external program until the test ends, and waits until it accepts connections on socket.
 func run(t testing.TB, socket string, name string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(name, args...)
@@ -712,7 +714,7 @@ func run(t testing.TB, socket string, name string, args ...string) {
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	t.Cleanup(func() {
-		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // with its workers
+		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the whole process group, including workers
 		<-ended
 	})
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Who does not answer is replaced by another server, as long as nothing is done twice that must not be.
+// A request that gets no response is retried on another upstream, unless repeating it is unsafe.
 func TestRetry(t *testing.T) {
 	var first, second atomic.Int64
 	good := counted(t, &second, nil)
@@ -23,7 +23,7 @@ func TestRetry(t *testing.T) {
 	for name, tt := range map[string]struct {
 		bad   string
 		why   proxy.RetryStats
-		again map[string]bool // by the request
+		again map[string]bool // whether a retry is expected, by request
 	}{
 		"dead": {testenv.Addr(t), proxy.RetryStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
 		"closes": {
@@ -31,8 +31,8 @@ func TestRetry(t *testing.T) {
 			proxy.RetryStats{Retried: 1, Broken: 1},
 			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
 		},
-		"slow":     {deadEnd(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
-		"nonsense": {scripted(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"slow":             {deadEnd(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"invalid response": {scripted(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
 	} {
 		for request, again := range tt.again {
 			method, body, _ := strings.Cut(request, " ")
@@ -43,28 +43,28 @@ func TestRetry(t *testing.T) {
 			}
 			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
 				cfg := loopback()
-				if name == "slow" { // the others have what a busy machine needs
+				if name == "slow" { // the other cases keep the long default, for busy machines
 					cfg.Timeout = 5 * time.Second
 				}
-				cfg.To = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // the second has the first turn
+				cfg.To = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // round robin starts with the second upstream
 				log := new(journal)
 				site, o := logged(t, cfg, router.Config{}, log.logger())
 				_, addr := start(t, cfg, site)
 				before := second.Load()
 				got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
 				if fine := strings.HasPrefix(got, "HTTP/1.1 200 "); fine != again || fine != (second.Load() == before+1) {
-					t.Errorf("answer %.300q, and the other server was asked %d times; want it to be asked: %v", got, second.Load()-before, again)
+					t.Errorf("response %.300q, second upstream got %d requests; want retry: %v", got, second.Load()-before, again)
 				}
 				if want := fmt.Sprintf("%s %d %.5s", method, len(body), body); again && method != "HEAD" && !strings.Contains(got, want) {
-					t.Errorf("answer %.300q, want %s", got, want)
+					t.Errorf("response %.300q, want %s", got, want)
 				}
-				if told := strings.Contains(log.String(), "another server is asked") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]proxy.RetryStats{true: tt.why}[again] {
-					t.Errorf("%+v, and the log is %s", o.Stats(), log)
+				if told := strings.Contains(log.String(), "upstream did not respond; retrying on the next one") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]proxy.RetryStats{true: tt.why}[again] {
+					t.Errorf("%+v; log: %s", o.Stats(), log)
 				}
 			})
 		}
 	}
 	if n := first.Load(); n != 8 {
-		t.Errorf("the server that closes was asked %d times, want once by each of 8 requests", n)
+		t.Errorf("failing upstream got %d requests, want 8", n)
 	}
 }

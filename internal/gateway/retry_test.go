@@ -19,7 +19,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// counted is a backend that answers with the body, and counts; how is what it does first.
+// countingUpstream starts an upstream that counts requests and echoes the start of the body. It calls hook, if not nil,
+// before responding.
 func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *http.Request)) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked.Add(1)
@@ -33,7 +34,7 @@ func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *h
 	return strings.TrimPrefix(server.URL, "http://")
 }
 
-// http-fallback is for what no other server answers, and speaks a protocol of its own.
+// http-fallback is used only when no other upstream responds, and may use a different protocol.
 func TestFallback(t *testing.T) {
 	var asked, last atomic.Int64
 	dead, good := testenv.Addr(t), counted(t, &asked, nil)
@@ -41,10 +42,10 @@ func TestFallback(t *testing.T) {
 		to   []proxy.UpstreamConfig
 		last int64
 	}{
-		"one of two":    {[]proxy.UpstreamConfig{{Target: "http:" + dead}, {Target: "http:" + good}}, 0},
-		"none does":     {[]proxy.UpstreamConfig{{Target: "uwsgi:" + dead}}, 1},
-		"there is none": {nil, 1},
-		"all is well":   {[]proxy.UpstreamConfig{{Target: "http:" + good}}, 0},
+		"one upstream down":  {[]proxy.UpstreamConfig{{Target: "http:" + dead}, {Target: "http:" + good}}, 0},
+		"all upstreams down": {[]proxy.UpstreamConfig{{Target: "uwsgi:" + dead}}, 1},
+		"no upstreams":       {nil, 1},
+		"upstream healthy":   {[]proxy.UpstreamConfig{{Target: "http:" + good}}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			last.Store(0)
@@ -54,13 +55,13 @@ func TestFallback(t *testing.T) {
 			_, addr := start(t, cfg, site)
 			got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || last.Load() != tt.last {
-				t.Errorf("answer %.300q, and the fallback was asked %d times, want %d", got, last.Load(), tt.last)
+				t.Errorf("response %.300q, fallback got %d requests, want %d", got, last.Load(), tt.last)
 			}
 		})
 	}
 }
 
-// The same in a protocol that wants to know the length of a body first.
+// Retries also work for the uwsgi protocol, which needs the body length in advance.
 func TestRetryOfPackets(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -85,7 +86,7 @@ func TestRetryOfPackets(t *testing.T) {
 			c.Close()
 		}
 	}()
-	for _, n := range []int{0, 3, 70_000} { // in memory, and in a file
+	for _, n := range []int{0, 3, 70_000} { // buffered in memory and in a file
 		for _, chunked := range []bool{true, false} {
 			cfg := loopback()
 			cfg.To = []proxy.UpstreamConfig{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
@@ -107,7 +108,7 @@ func TestRetryOfPackets(t *testing.T) {
 	}
 }
 
-// Requests that wait for a server hold up nobody, and leave nothing behind.
+// Requests that are blocked on an upstream neither delay other requests nor leak goroutines.
 func TestStuckRequestsAreAlone(t *testing.T) {
 	before := runtime.NumGoroutine()
 	free := make(chan struct{})
@@ -131,17 +132,17 @@ func TestStuckRequestsAreAlone(t *testing.T) {
 	}
 	for i := range many {
 		if got := talk(t, "tcp", addr, "GET /fine HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
-			t.Fatalf("request %d beside the stuck ones: %q", i, got)
+			t.Fatalf("request %d while others are blocked: %q", i, got)
 		}
 	}
 	close(free)
 	stuck.Wait()
 	g.running.Wait()
 	o.Close()
-	settled(t, before+8) // the gateway, and the backend with what it has not closed yet
+	settled(t, before+8) // allow for the gateway and the upstream's open connections
 }
 
-// uWSGI's router is told of the workers that belong to it. Here that is the node itself, which must not ask itself.
+// In uWSGI, http-to commonly points at the instance's own socket. The gateway must not proxy to itself.
 func TestHTTPToOneself(t *testing.T) {
 	for _, tt := range []struct {
 		listen, to string
@@ -160,7 +161,7 @@ func TestHTTPToOneself(t *testing.T) {
 	} {
 		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []proxy.UpstreamConfig{{Target: tt.to}}}
 		if _, o := origins(t, cfg); (o.to == nil) != tt.ours {
-			t.Errorf("on %s http-to = %s is this node: %v, want %v", tt.listen, tt.to, o.to == nil, tt.ours)
+			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, o.to == nil, tt.ours)
 		}
 	}
 }

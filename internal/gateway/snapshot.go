@@ -9,11 +9,11 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
-// mostSnapshot bounds what is kept in memory of another server's cache.
+// maxSnapshotBytes limits the memory used for a cache dump from a uWSGI server.
 const mostSnapshot = 1 << 30
 
-// FetchCache asks a uWSGI for all items of a cache; "" is its first one. keySize is that of the cache there. It gives either
-// all items or an error.
+// FetchCache downloads all items of a cache from the uWSGI server at addr. An empty name selects its default cache.
+// keySize must be the keysize of the remote cache. FetchCache never returns a partial result.
 func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.Item, error) {
 	kind, address := proxy.SplitAddr(addr)
 	conn, err := new(net.Dialer).DialContext(ctx, kind, address)
@@ -23,11 +23,11 @@ func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.I
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if _, err := conn.Write(uwsgi.AppendSnapshotRequest(nil, cache)); err != nil {
-		return nil, fmt.Errorf("ask %s for its cache: %w", addr, err)
+		return nil, fmt.Errorf("request cache dump from %s: %w", addr, err)
 	}
 	items, err := uwsgi.ReadSnapshot(conn, keySize, mostSnapshot)
 	if err != nil {
-		return nil, fmt.Errorf("take the cache of %s: %w", addr, err)
+		return nil, fmt.Errorf("read cache dump from %s: %w", addr, err)
 	}
 	return items, nil
 }

@@ -13,18 +13,18 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// SNI is a certificate for clients that ask for a name, on all addresses that are encrypted.
+// SNI configures the certificate for a TLS server name. It applies to all TLS listeners.
 type SNI struct {
-	Name   string // *.NAME is every name with one word more
-	Regexp bool   // Name is an expression
-	TLS    TLS    // without a ClientCA it is that of the address
-	Where  string // file:line, for messages
+	Name   string // host name; *.NAME matches exactly one additional label
+	Regexp bool   // Name is a regular expression
+	TLS    TLS    // an empty ClientCA inherits that of the listener
+	Where  string // file:line, for error messages
 }
 
-// names say for each SNI whether it is for a name.
+// sniMatchers holds a server name matcher for each entry of Config.SNI.
 type names []func(name string) bool
 
-// names judges the Config, too.
+// compileSNI returns the matchers for c.SNI, and reports every invalid name.
 func (c Config) names() (names, error) {
 	all := make(names, len(c.SNI))
 	var mistakes []error
@@ -43,7 +43,7 @@ func (s SNI) compile() (func(name string) bool, error) {
 	}
 	wanted, wild := strings.CutPrefix(strings.ToLower(s.Name), "*.")
 	if wanted == "" || strings.ContainsAny(wanted, "*:/ ") {
-		return nil, fmt.Errorf("%q is no name of a host, and no *.NAME", s.Name)
+		return nil, fmt.Errorf("invalid server name %q: expected a host name or *.NAME", s.Name)
 	}
 	return func(name string) bool {
 		if wild {
@@ -53,15 +53,16 @@ func (s SNI) compile() (func(name string) bool, error) {
 	}, nil
 }
 
-// plainName is a name as it is compared.
+// normalizeHost lowercases a host name and removes a trailing dot.
 func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
-// find is the first SNI of a plain name; -1: there is none.
+// find returns the index of the first SNI entry that matches a normalized name, or -1.
 func (n names) find(name string) int {
 	return slices.IndexFunc(n, func(matches func(string) bool) bool { return name != "" && matches(name) })
 }
 
-// choose is for tls.Config.GetConfigForClient.
+// configForClient returns the tls.Config.GetConfigForClient callback for a listener. The callback tries the SNI
+// entries, then sni-dir, then the listener's own certificate.
 func (g *Gateway) choose(own TLS) (func(*tls.ClientHelloInfo) (*tls.Config, error), error) {
 	certificate, err := newCertificates(own, g.log)
 	err = undated(err)
@@ -86,8 +87,8 @@ func (g *Gateway) choose(own TLS) (func(*tls.ClientHelloInfo) (*tls.Config, erro
 	}, err
 }
 
-// misdirected says that a request is for a name whose clients must show a certificate, and came on a connection that was
-// made for another name, where another one will do, or none.
+// isMisdirected reports whether the Host of a request requires a client certificate that the TLS handshake did not
+// verify. That happens when the handshake was for another server name with a different client CA, or none.
 func (g *Gateway) misdirected(r *http.Request, own *TLS) bool {
 	insists := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
 	if r.TLS == nil || own == nil || !insists(SNI{TLS: *own}) && !slices.ContainsFunc(g.cfg.SNI, insists) {
@@ -105,7 +106,7 @@ func (g *Gateway) misdirected(r *http.Request, own *TLS) bool {
 	return strings.HasPrefix(wanted, "!") && wanted != g.authorities(met, own)
 }
 
-// authorities are those by which clients of a name are judged, as TLS has them.
+// clientCAFor returns the ClientCA setting that applies to a server name, including any "!" prefix.
 func (g *Gateway) authorities(name string, own *TLS) string {
 	if i := g.names.find(name); i >= 0 {
 		return cmp.Or(g.cfg.SNI[i].TLS.ClientCA, own.ClientCA)

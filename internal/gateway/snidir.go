@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// SNIDir is a directory with certificates for clients that ask for a name: NAME.crt, NAME.key and, for the authorities of
-// clients, NAME.ca. It is looked into when somebody asks, so that a site needs no line of its own.
+// SNIDir is a directory of certificates by server name: NAME.crt, NAME.key and, optionally, the client CAs in NAME.ca.
+// It is searched during the handshake, so adding a site needs no configuration change.
 type SNIDir struct {
-	Path    string // empty: there is none
-	Ciphers string // as of TLS
-	Where   string // file:line, for messages
+	Path    string // empty disables the lookup
+	Ciphers string // see TLS.Ciphers
+	Where   string // file:line, for error messages
 }
 
 func (d SNIDir) check() error {
@@ -26,9 +26,9 @@ func (d SNIDir) check() error {
 	}
 	_, err := suites(d.Ciphers)
 	if info, statErr := os.Stat(d.Path); statErr != nil {
-		err = errors.Join(err, fmt.Errorf("sni-dir cannot be read: %w", statErr))
+		err = errors.Join(err, fmt.Errorf("cannot read sni-dir: %w", statErr))
 	} else if !info.IsDir() {
-		err = errors.Join(err, fmt.Errorf("sni-dir: %s is no directory", d.Path))
+		err = errors.Join(err, fmt.Errorf("sni-dir: %s is not a directory", d.Path))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Where, err)
@@ -36,7 +36,8 @@ func (d SNIDir) check() error {
 	return nil
 }
 
-// file is the one of a name; empty: it can have none. What a client says must not lead out of the directory.
+// file returns the path of the file for a server name, or "" if the name is invalid. The name comes from the client and
+// must not escape the directory.
 func (d SNIDir) file(name, ending string) string {
 	isOther := func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
@@ -47,8 +48,8 @@ func (d SNIDir) file(name, ending string) string {
 	return filepath.Join(d.Path, name+ending)
 }
 
-// of is the TLS of a name, which has files now. Without authorities of its own it has those of the address; whether clients
-// need a certificate is as the address says.
+// lookup returns the TLS settings for a server name, if its certificate and key exist. Without a NAME.ca file, the
+// client CAs of the listener apply. The listener always determines whether a client certificate is required.
 func (d SNIDir) of(name, authorities string) (t TLS, ok bool) {
 	t = TLS{Cert: d.file(name, ".crt"), Key: d.file(name, ".key"), Ciphers: d.Ciphers, ClientCA: authorities}
 	if t.Cert == "" || !isThere(t.Cert) || !isThere(t.Key) {
@@ -67,7 +68,8 @@ func isThere(file string) bool {
 	return err == nil
 }
 
-// found are the certificates of an SNIDir that clients of one address have asked for. There are no more than files.
+// sniDirCache holds the certificates that one listener has loaded from an SNIDir. Only names with files get an entry,
+// so clients cannot make it grow without bound.
 type found struct {
 	SNIDir
 	authorities string
@@ -77,7 +79,8 @@ type found struct {
 	names map[string]*certificates
 }
 
-// current is what a client gets that asks for name; nil: nothing, since there are no files, or none that fit together.
+// current returns the TLS configuration for a server name, or nil if the directory has no valid certificate and key for
+// it.
 func (f *found) current(name string) *tls.Config {
 	t, ok := f.of(name, f.authorities)
 	if !ok {
@@ -88,12 +91,12 @@ func (f *found) current(name string) *tls.Config {
 	if c == nil || c.TLS != t {
 		var err error
 		if c, err = newCertificates(t, f.log); err != nil {
-			f.log.Warn("a certificate of sni-dir is not taken", "name", name, "err", err) // until they can be read
+			f.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
 		}
 		f.names[name] = c
 	}
 	f.mu.Unlock()
-	config, _ := c.current(nil) // it never fails
+	config, _ := c.current(nil) // cannot fail
 	if config == nil || t.dated(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil
 	}

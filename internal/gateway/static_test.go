@@ -15,8 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
-// A file that changes, comes, goes, or whose directory is exchanged, is seen after a moment.
-// A path that is written otherwise is still the path that a rule is about.
+// Encoding a path differently does not bypass a rule that matches it.
 func TestNoWayRoundARule(t *testing.T) {
 	cfg := loopback()
 	dir := gatewaytest.WriteTree(t, map[string]string{"private/x": "secret", "public/y": "y"})
@@ -33,15 +32,15 @@ func TestNoWayRoundARule(t *testing.T) {
 	}
 	for _, to := range []string{"http:", "uwsgi:", "fcgi:", "scgi:"} {
 		cfg := loopback()
-		cfg.To = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // 502 of what passes the rule
+		cfg.To = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // a request that passes the rule gets 502
 		site, _ := origins(t, cfg, "route = ^/private return:403")
 		for _, target := range []string{"//private/x", "/%2fprivate/x", "/.//private/x", "///private//x"} {
 			if got := gatewaytest.Do(site, "GET", target); got.Code != 403 {
-				t.Errorf("in front of %s %s is answered %d", to, target, got.Code)
+				t.Errorf("upstream %s, path %s: got %d", to, target, got.Code)
 			}
 		}
 		if got := gatewaytest.Do(site, "GET", "/public//../private/x"); got.Code != 400 {
-			t.Errorf("in front of %s a path with two meanings is answered %d", to, got.Code)
+			t.Errorf("upstream %s, ambiguous path: got %d", to, got.Code)
 		}
 	}
 	front := packets()
@@ -49,11 +48,11 @@ func TestNoWayRoundARule(t *testing.T) {
 	site, _ = origins(t, front, "route = ^/private return:403")
 	_, addr := start(t, front, site)
 	if got := halfTalk(t, addr, packed(0, 0, "", "REQUEST_URI=/x", "PATH_INFO=/public/../private/x")); !strings.HasPrefix(got, "HTTP/1.0 403 ") {
-		t.Errorf("the same in a packet: %q", got)
+		t.Errorf("dot segments in a uwsgi packet: %q", got)
 	}
 }
 
-// Small files and those that are sent by the kernel arrive whole over a real connection, one after the other.
+// Cached files and files sent with sendfile arrive intact over one keep-alive connection.
 func TestStaticOverTheWire(t *testing.T) {
 	files := map[string]string{}
 	sizes := []int{0, 1, 2047, 2049, 3800, 3900, 4095, 4096, 4097, 10000, 16384, 20000, static.MaxCachedFileSize, static.MaxCachedFileSize + 1, 3 << 20}
@@ -79,7 +78,7 @@ func TestStaticOverTheWire(t *testing.T) {
 	}
 }
 
-// A file that becomes shorter while it is sent ends the connection: nobody takes the part for the whole.
+// If a file is truncated while it is being sent, the connection is aborted so that the client notices.
 func TestFileShrinks(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"f": strings.Repeat("x", 8<<20)})
 	site, _ := origins(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: dir}}}})

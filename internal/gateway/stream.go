@@ -10,18 +10,18 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
-// stream is the ResponseWriter of a request of HTTP/2. It shares its connection with others, so what conn does for a
-// connection is done for the stream: the client must take some bytes before long.
+// http2Writer is the ResponseWriter for an HTTP/2 request. Streams share a connection, so it applies the write timeout
+// per stream, where clientConn does so per connection.
 type stream struct {
 	http.ResponseWriter
 	control *http.ResponseController
 	timeout time.Duration
 	headed  bool
-	body    *spool.Body // nil: the request has none
+	body    *spool.Body // nil if the request has no body
 }
 
 func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, received *atomic.Uint64) *stream {
-	if r.ContentLength >= 0 && r.Header["Content-Length"] != nil { // net/http leaves it there when nothing comes, or two were sent
+	if r.ContentLength >= 0 && r.Header["Content-Length"] != nil { // net/http keeps the header even if the body is empty or the header is repeated
 		r.Header["Content-Length"] = []string{strconv.FormatInt(r.ContentLength, 10)}
 	}
 	s := &stream{ResponseWriter: w, control: http.NewResponseController(w), timeout: timeout}
@@ -32,7 +32,8 @@ func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, re
 	return s
 }
 
-// end is told that the handler has returned. What is left of the answer has its time, too.
+// endRequest is called after the handler has returned. It sets a deadline for sending the buffered rest of the
+// response.
 func (s *stream) end() {
 	if s.body != nil {
 		s.body.Finish()
@@ -43,7 +44,8 @@ func (s *stream) end() {
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
 }
 
-// WriteHeader leaves out what HTTP/1 says of connections. net/http would end the whole connection for Connection: close.
+// WriteHeader removes the hop-by-hop headers of HTTP/1.x and sends the rest. "Connection: close" would make net/http
+// close the connection for all streams.
 func (s *stream) WriteHeader(status int) {
 	s.headed = s.headed || status >= http.StatusOK
 	for _, name := range httpmsg.HopByHop {
@@ -54,7 +56,7 @@ func (s *stream) WriteHeader(status int) {
 	s.ResponseWriter.WriteHeader(status)
 }
 
-// streamPart is how much is written under one deadline.
+// http2WriteChunk is the number of bytes that are written under one deadline.
 const streamPart = 64 << 10
 
 func (s *stream) Write(p []byte) (n int, err error) {
@@ -70,18 +72,19 @@ func (s *stream) Write(p []byte) (n int, err error) {
 	}
 }
 
-// FlushError is for http.ResponseController.
+// FlushError flushes the response with the write timeout applied. It is called by http.ResponseController.
 func (s *stream) FlushError() error {
 	_, err := s.timed(func() (int, error) { return 0, s.control.Flush() })
 	return err
 }
 
-// timed sets a deadline that ends the stream, and takes it away: between writes the client need not do anything.
+// withDeadline calls write under the write timeout. It clears the deadline afterwards, because an expired deadline
+// resets the stream even when no write is in progress.
 func (s *stream) timed(write func() (int, error)) (int, error) {
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
 	defer s.control.SetWriteDeadline(time.Time{})
 	return write()
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying ResponseWriter, for http.ResponseController.
 func (s *stream) Unwrap() http.ResponseWriter { return s.ResponseWriter }

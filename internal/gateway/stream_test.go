@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// Frames of HTTP/2 (RFC 9113, 6), as far as a hostile client needs them.
+// The HTTP/2 frame types and flags (RFC 9113, section 6) that these tests use.
 const (
 	frameData         = 0
 	frameHeaders      = 1
@@ -38,19 +38,19 @@ func frame(kind, flags byte, stream uint32, payload string) []byte {
 	return append(binary.BigEndian.AppendUint32(head, stream), payload...)
 }
 
-// Heads of requests in HPACK (RFC 7541): :scheme https, :path /, :authority localhost, and the method.
+// HPACK-encoded request headers (RFC 7541): the method, :scheme https, :path / and :authority localhost.
 const (
 	getHead  = "\x82\x87\x84\x41\x09localhost"
 	postHead = "\x83\x87\x84\x41\x09localhost"
 )
 
-// hostile is a connection of HTTP/2 that is written by hand.
+// rawH2Conn is an HTTP/2 client connection that sends hand-written frames.
 type hostile struct {
 	*tls.Conn
 	t *testing.T
 }
 
-// attack connects to a gateway with these settings in place of the usual ones.
+// dialRawH2 connects to a gateway and sends the HTTP/2 preface with the given SETTINGS payload.
 func attack(t *testing.T, a authority, addr, settings string, protocols ...string) *hostile {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, a.client(t, protocols...))
@@ -68,7 +68,8 @@ func (h *hostile) send(frames ...[]byte) {
 	must(h.t, err)
 }
 
-// next reads up to a frame of one kind, and gives its stream and payload; false at the end of the connection.
+// next skips to the next frame of the given type and returns its stream ID and payload. ok is false if the connection
+// ends first.
 func (h *hostile) next(kind byte) (stream uint32, payload []byte, ok bool) {
 	for {
 		var head [9]byte
@@ -85,7 +86,7 @@ func (h *hostile) next(kind byte) (stream uint32, payload []byte, ok bool) {
 	}
 }
 
-// secured runs a gateway with a certificate.
+// startTLS runs a gateway with one TLS listener until the test ends.
 func secured(t *testing.T, cfg Config, handler http.HandlerFunc) (a authority, g *Gateway, addr string) {
 	t.Helper()
 	a = newAuthority(t)
@@ -95,7 +96,7 @@ func secured(t *testing.T, cfg Config, handler http.HandlerFunc) (a authority, g
 	return a, g, addr
 }
 
-// Requests that are reset at once hold no more goroutines than there may be requests, and end the connection.
+// A rapid reset attack cannot run more handlers than the stream limit, and the connection is closed.
 func TestRapidReset(t *testing.T) {
 	var runs, most atomic.Int64
 	release := make(chan struct{})
@@ -103,7 +104,7 @@ func TestRapidReset(t *testing.T) {
 		now := runs.Add(1)
 		for seen := most.Load(); now > seen && !most.CompareAndSwap(seen, now); seen = most.Load() {
 		}
-		<-release // as one that does not look whether its client has gone
+		<-release // like a handler that ignores cancellation
 		runs.Add(-1)
 	})
 	defer close(release)
@@ -124,13 +125,13 @@ func TestRapidReset(t *testing.T) {
 	}
 }
 
-// A head without an end is not read without an end.
+// An endless sequence of CONTINUATION frames is cut off at the header size limit.
 func TestEndlessHead(t *testing.T) {
 	var asked atomic.Int64
 	a, _, addr := secured(t, Config{MaxHeader: 16 << 10}, func(http.ResponseWriter, *http.Request) { asked.Add(1) })
 	h := attack(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream, 1, getHead))
-	field := "\x00\x01x\x7f\x81\x0f" + strings.Repeat("v", 2000+126) // x: vvv..., a literal
+	field := "\x00\x01x\x7f\x81\x0f" + strings.Repeat("v", 2000+126) // the literal header field "x: vvv..."
 	sent := 0
 	for ; sent < 64<<20; sent += len(field) {
 		if _, err := h.Write(frame(frameContinuation, 0, 1, field)); err != nil {
@@ -138,18 +139,18 @@ func TestEndlessHead(t *testing.T) {
 		}
 	}
 	if sent >= 64<<20 || asked.Load() > 0 {
-		t.Errorf("%d bytes of head are taken, and %d requests asked", sent, asked.Load())
+		t.Errorf("server accepted %d header bytes and ran %d handlers", sent, asked.Load())
 	}
 	args := []string{"--http2", "https://" + strings.Replace(addr, "127.0.0.1", "localhost", 1)}
-	for range 18 { // in one frame, of which none may follow
+	for range 18 { // over the limit, but within one frame
 		args = append(args, "-H", "X: "+strings.Repeat("a", 1000))
 	}
 	if got := a.curl(t, args...); !strings.Contains(got, "[431 2]") {
-		t.Errorf("a long head = %.200q, want 431", got)
+		t.Errorf("oversized headers = %.200q, want 431", got)
 	}
 }
 
-// A client of HTTP/2 that does not send its body, or does not take the answer, is waited for as long as one of HTTP/1.1.
+// socket-timeout applies to an HTTP/2 client that stalls while sending its body or reading the response.
 func TestSlowStreams(t *testing.T) {
 	ended := make(chan error, 1)
 	a, g, addr := secured(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
@@ -163,14 +164,14 @@ func TestSlowStreams(t *testing.T) {
 		}
 	})
 	before := runtime.NumGoroutine()
-	h := attack(t, a, addr, "\x00\x04\x00\x00\x00\x00") // no window for what comes back
+	h := attack(t, a, addr, "\x00\x04\x00\x00\x00\x00") // initial window size 0 blocks the response
 	h.send(frame(frameHeaders, endHeaders, 1, postHead), frame(frameData, 0, 1, "some"))
 	if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("reading half a body = %v, want %v", err, os.ErrDeadlineExceeded)
 	}
 	h.send(frame(frameHeaders, endStream|endHeaders, 3, getHead))
 	if err := <-ended; err == nil {
-		t.Error("an answer that nobody takes was taken")
+		t.Error("write to a client that does not read succeeded, want a timeout")
 	}
 	if stream, _, ok := h.next(frameReset); !ok || stream != 1 && stream != 3 {
 		t.Errorf("reset of stream %d, %v", stream, ok)
@@ -180,24 +181,24 @@ func TestSlowStreams(t *testing.T) {
 	settled(t, before)
 }
 
-// A client of HTTP/2 may stop reading for as long as one of HTTP/1.1.
+// An HTTP/2 client may pause reading for as long as an HTTP/1.1 client.
 func TestPauseOfStreams(t *testing.T) {
 	t.Parallel()
-	const size = 32 << 20 // more than sockets hold
+	const size = 32 << 20 // larger than the socket buffers
 	a, _, addr := secured(t, Config{}, func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, size)) })
 	h := attack(t, a, addr, "\x00\x04\x7f\xff\xff\xff")
-	h.send(frame(8, 0, 0, "\x7f\x00\x00\x00"), frame(frameHeaders, endStream|endHeaders, 1, getHead)) // and a large window for the connection
-	time.Sleep(6 * time.Second)                                                                       // longer than a handshake may take
+	h.send(frame(8, 0, 0, "\x7f\x00\x00\x00"), frame(frameHeaders, endStream|endHeaders, 1, getHead)) // also enlarge the connection window
+	time.Sleep(6 * time.Second)                                                                       // longer than the handshake write timeout
 	for got := 0; got < size; {
 		_, payload, ok := h.next(frameData)
 		if !ok {
-			t.Fatalf("%d bytes come, want %d", got, size)
+			t.Fatalf("got %d bytes, want %d", got, size)
 		}
 		got += len(payload)
 	}
 }
 
-// What a handler has written and left is not waited for either.
+// The write timeout also applies to data that is still buffered when the handler returns.
 func TestSlowEndOfStream(t *testing.T) {
 	a, g, addr := secured(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "some") })
 	before := runtime.NumGoroutine()
@@ -208,27 +209,27 @@ func TestSlowEndOfStream(t *testing.T) {
 	}
 	for end := time.Now().Add(10 * time.Second); g.busy.Load() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("the request is still there")
+			t.Fatal("the request is still in flight")
 		}
 	}
 	h.Close()
 	settled(t, before)
 }
 
-// Between two writes a handler may take its time.
+// The write timeout does not run between two writes of a handler.
 func TestPatientStream(t *testing.T) {
 	a, _, addr := secured(t, Config{SocketTimeout: time.Second}, func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, "one ")
 		http.NewResponseController(w).Flush()
-		time.Sleep(2 * time.Second) // longer than a client may take
+		time.Sleep(2 * time.Second) // longer than socket-timeout
 		io.WriteString(w, "two")
 	})
 	if got := a.curl(t, "--http2", "https://"+strings.Replace(addr, "127.0.0.1", "localhost", 1)); got != "one two [200 2]" {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }
 
-// Between two reads, too: it is the client who waits then.
+// The read timeout does not run between two reads of a handler, when it is the client that waits.
 func TestPatientUpload(t *testing.T) {
 	t.Parallel()
 	a, _, addr := secured(t, Config{SocketTimeout: 5 * time.Second}, func(w http.ResponseWriter, r *http.Request) {
@@ -237,28 +238,28 @@ func TestPatientUpload(t *testing.T) {
 		rest, err := io.Copy(io.Discard, r.Body)
 		fmt.Fprint(w, some+rest, err)
 	})
-	must(t, os.WriteFile(a.file("long"), make([]byte, 5_000_000), 0o600)) // more than is taken before somebody reads
+	must(t, os.WriteFile(a.file("long"), make([]byte, 5_000_000), 0o600)) // larger than the flow control window
 	if got := a.curl(t, "--http2", "--data-binary", "@"+a.file("long"), "https://"+strings.Replace(addr, "127.0.0.1", "localhost", 1)); got != "5000000 <nil> [200 2]" {
-		t.Errorf("answer %q", got)
+		t.Errorf("response %q", got)
 	}
 }
 
-// Who has agreed on HTTP/1.1 cannot speak HTTP/2: a proxy in front would not know what it lets pass.
+// A client that negotiated HTTP/1.1 cannot switch to HTTP/2, which could smuggle requests past a reverse proxy.
 func TestUnagreedHTTP2(t *testing.T) {
 	var asked atomic.Int64
 	a, g, addr := secured(t, Config{}, func(http.ResponseWriter, *http.Request) { asked.Add(1) })
 	h := attack(t, a, addr, "", "http/1.1")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHead))
 	if _, _, ok := h.next(frameHeaders); !ok || asked.Load() > 0 || g.Stats().Refused != 1 {
-		t.Errorf("answer %v, %d requests asked, %d refused, want one refused", ok, asked.Load(), g.Stats().Refused)
+		t.Errorf("response %v, %d handlers run, %d refused, want one refused", ok, asked.Load(), g.Stats().Refused)
 	}
 	_, clear := start(t, loopback(), http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
 	if got := talk(t, "tcp", clear, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 ") || asked.Load() > 1 {
-		t.Errorf("HTTP/2 in the clear = %q", got)
+		t.Errorf("cleartext HTTP/2 = %q", got)
 	}
 }
 
-// A length without a body is none: a server would wait for it.
+// A Content-Length without a body is forwarded as 0, so that the upstream does not wait for the body.
 func TestLengthOfNothing(t *testing.T) {
 	cfg := packets()
 	_, backend := start(t, cfg, telling(t, cfg))
@@ -267,11 +268,11 @@ func TestLengthOfNothing(t *testing.T) {
 	h := attack(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHead+"\x00\x0econtent-length\x03100"))
 	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "\nCONTENT_LENGTH=0\n") {
-		t.Errorf("the server is told %q", payload)
+		t.Errorf("upstream received %q", payload)
 	}
 }
 
-// Requests of one connection run side by side, and each has its own answer.
+// Streams on one connection are served concurrently, and their responses do not get mixed up.
 func TestStreamsSideBySide(t *testing.T) {
 	all := make(chan struct{})
 	var there sync.WaitGroup
@@ -308,7 +309,7 @@ func TestStreamsSideBySide(t *testing.T) {
 	}
 }
 
-// A gateway that stops answers what runs, and tells a client of HTTP/2 that it goes.
+// At shutdown, the gateway completes in-flight HTTP/2 requests and then sends GOAWAY.
 func TestStopWithStreams(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	a := newAuthority(t)
@@ -325,7 +326,7 @@ func TestStopWithStreams(t *testing.T) {
 	stop()
 	close(finish)
 	if stream, payload, ok := h.next(frameData); !ok || stream != 1 || string(payload) != "done" {
-		t.Errorf("stream %d: %q, %v, want the answer", stream, payload, ok)
+		t.Errorf("stream %d: %q, %v, want the response", stream, payload, ok)
 	}
 	if _, payload, ok := h.next(frameGoAway); !ok || binary.BigEndian.Uint32(payload[4:]) != 0 {
 		t.Errorf("GOAWAY %x, %v, want one without an error", payload, ok)

@@ -15,29 +15,31 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Subscriptions is where applications announce themselves for the hosts that they answer for.
+// SubscriptionServerConfig configures the subscription server, with which applications register as upstreams for host
+// names.
 type Subscriptions struct {
-	Addr     string // host:port, for datagrams; empty: nowhere
+	Addr     string // UDP host:port; empty disables the server
 	Where    string // file:line
 	Keys     *subscription.Keys
-	Silent   time.Duration // who says nothing for so long is gone; 0: 17 s, as in uWSGI
-	Skew     time.Duration // most that the clock of who signs may be off; 0: 5 min
-	Fallback string        // the host whose servers get the requests for hosts without any; empty: none
+	Silent   time.Duration // time after its last announcement at which an upstream is dropped; default 17 s, as in uWSGI
+	Skew     time.Duration // max clock difference for signed announcements; default 5 min
+	Fallback string        // host whose upstreams serve hosts that have none; empty disables this
 }
 
-// Subscribe is an announcement of this node to another router.
+// SubscribeConfig makes this node announce itself as an upstream to another router's subscription server.
 type Subscribe struct {
 	Router string // host:port
 	Where  string // file:line
 	Server subscription.Server
-	Key    *subscription.Key // nil: without a signature
+	Key    *subscription.Key // signing key; nil sends unsigned announcements
 }
 
 func (s Subscriptions) pool() subscription.Pool {
 	return subscription.Pool{Keys: s.Keys, Silent: cmp.Or(s.Silent, 17*time.Second), Skew: cmp.Or(s.Skew, 5*time.Minute)}
 }
 
-// Listen takes announcements in until ctx ends.
+// ListenForSubscriptions runs the subscription server until ctx is canceled. It calls ready once the UDP socket is
+// bound.
 func (o *Origins) Listen(ctx context.Context, ready func()) error {
 	s := o.cfg.Subscriptions
 	conn, err := new(net.ListenConfig).ListenPacket(ctx, "udp", s.Addr)
@@ -57,7 +59,7 @@ func (o *Origins) Listen(ctx context.Context, ready func()) error {
 			err = o.announced(buffer[:n])
 		}
 		if err != nil {
-			o.warn("subscription refused", "from", from, "err", err)
+			o.warn("subscription packet rejected", "from", from, "err", err)
 		}
 	}
 }
@@ -71,25 +73,27 @@ func (o *Origins) announced(packet []byte) error {
 		return err
 	}
 	if o.ours(p.Address) {
-		return fmt.Errorf("%s is this node, which would ask itself", p.Address)
+		return fmt.Errorf("%s is an address of this node, which would cause a proxy loop", p.Address)
 	}
 	changed, err := o.subscribed.Take(p, time.Now())
 	if err != nil {
 		return fmt.Errorf("%s for %s: %w", p.Address, p.Host, err)
 	}
 	if changed {
-		o.log.Info("subscription changed", "host", p.Host, "server", p.Address, "left", p.Leaves)
+		o.log.Info("subscription changed", "host", p.Host, "server", p.Address, "unsubscribed", p.Leaves)
 	}
 	return nil
 }
 
-// Subscribed is who has announced himself, for a program that takes the place of this one.
+// Subscribers returns the upstreams that are currently subscribed.
 func (o *Origins) Subscribed() []subscription.Server { return o.subscribed.All(time.Now()) }
 
-// Resume goes on with those that an earlier program has left. Nobody may be served yet.
+// RestoreSubscribers adds the subscribed upstreams of the previous binary after an upgrade. It must be called before
+// any request is served.
 func (o *Origins) Resume(servers []subscription.Server) { o.subscribed.Resume(servers, time.Now()) }
 
-// stops are the servers to ask for a request, one after the other.
+// candidates returns the upstreams to try for a request, in order: the subscribers for its host or else those of
+// http-to, and then those of http-fallback.
 func (o *Origins) stops(r *router.Request) (all []proxy.Candidate) {
 	if o.cfg.Subscriptions.Addr != "" {
 		host, _ := r.Var("HTTP_HOST")
@@ -111,7 +115,8 @@ func (o *Origins) stops(r *router.Request) (all []proxy.Candidate) {
 	return all
 }
 
-// Announce tells other routers that this node is there until ctx ends, and then that it is not, unless stays says so.
+// Announce periodically subscribes this node to the configured routers until ctx is canceled. It then unsubscribes,
+// unless staySubscribed returns true, as it does during an upgrade.
 func (o *Origins) Announce(ctx context.Context, ready func(), stays func() bool) error {
 	ready()
 	var wg sync.WaitGroup
@@ -126,7 +131,7 @@ func (o *Origins) Announce(ctx context.Context, ready func(), stays func() bool)
 func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) {
 	tick := time.NewTicker(cmp.Or(o.cfg.SubscribeFreq, 10*time.Second))
 	defer tick.Stop()
-	var router net.Conn // the farewell goes by the last one, and waits for no name server
+	var router net.Conn // reused to unsubscribe, so that shutdown does not wait for DNS
 	for {
 		conn, err := new(net.Dialer).DialContext(ctx, "udp", s.Router)
 		if err == nil {
@@ -137,7 +142,7 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 			err = s.send(router, false)
 		}
 		if err != nil && ctx.Err() == nil {
-			o.warn("not announced", "router", s.Router, "host", s.Server.Host, "err", err)
+			o.warn("failed to send subscription to router", "router", s.Router, "host", s.Server.Host, "err", err)
 		}
 		select {
 		case <-tick.C:
@@ -146,7 +151,7 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 		}
 		if router != nil {
 			if !stays() {
-				s.send(router, true) //nolint:errcheck // who hears nothing more knows it, too
+				s.send(router, true) //nolint:errcheck // if this is lost, the subscription expires anyway
 			}
 			router.Close()
 		}
@@ -157,10 +162,10 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 func (s Subscribe) send(router net.Conn, leaves bool) error {
 	p := subscription.Packet{Server: s.Server, Leaves: leaves, Time: time.Now().Unix()}
 	if leaves {
-		p.Time++ // it may be the same second, and has to grow
+		p.Time++ // timestamps must increase, even within one second
 	}
 	if host, port, err := net.SplitHostPort(p.Address); err == nil && (host == "" || net.ParseIP(host).IsUnspecified()) {
-		own, _, _ := net.SplitHostPort(router.LocalAddr().String()) // the address that the router reaches us at
+		own, _, _ := net.SplitHostPort(router.LocalAddr().String()) // the local address that the router can reach
 		p.Address = net.JoinHostPort(own, port)
 	}
 	packet, err := p.Append(nil, s.Key)
@@ -170,8 +175,8 @@ func (s Subscribe) send(router net.Conn, leaves bool) error {
 	return err
 }
 
-// nobody is the answer where a server should be, and none is.
+// failNoUpstream responds with 503 because no upstream has subscribed for the request's host.
 func nobody(r *router.Request) {
 	host, _ := r.Var("HTTP_HOST")
-	r.Fail(&router.Error{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("no server has announced itself for %.100q", host)})
+	r.Fail(&router.Error{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("no upstream has subscribed for host %.100q", host)})
 }

@@ -13,14 +13,15 @@ import (
 	"time"
 )
 
-// TLS is how an address is encrypted: TLS 1.2 or later, with HTTP/2 for clients that offer it.
+// TLS holds the certificate settings of a listener or server name. The gateway requires TLS 1.2 or later and offers
+// HTTP/2.
 type TLS struct {
-	Cert, Key string // files of PEM; behind the certificate may stand those that lead to its authority
-	Ciphers   string // of TLS 1.2, in OpenSSL's words; empty: all that are safe
-	ClientCA  string // file of authorities whose certificates clients may show, "!FILE": must show; empty: nobody is asked
+	Cert, Key string // PEM files; Cert may include the intermediate certificates
+	Ciphers   string // TLS 1.2 cipher list in OpenSSL syntax; empty selects the secure defaults
+	ClientCA  string // CA file for optional client certificates, or "!FILE" to require one; empty requests none
 }
 
-// ciphers are those of TLS 1.2 that HTTP/2 takes, by OpenSSL's names. TLS 1.3 chooses its own.
+// ciphers maps OpenSSL names to the TLS 1.2 cipher suites that HTTP/2 permits. TLS 1.3 suites are not configurable.
 var ciphers = map[string]uint16{
 	"ECDHE-ECDSA-AES128-GCM-SHA256": tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
 	"ECDHE-RSA-AES128-GCM-SHA256":   tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
@@ -35,7 +36,8 @@ var (
 	cipherNever  = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
 )
 
-// suites reads a list of ciphers. Groups of them stand for all that are safe; what is never used may be left out.
+// parseCiphers parses an OpenSSL cipher list. Group names such as HIGH select the defaults, and exclusions are accepted
+// only for ciphers that are never enabled anyway.
 func suites(list string) ([]uint16, error) {
 	var ids []uint16
 	for _, word := range strings.FieldsFunc(list, func(c rune) bool { return c == ':' || c == ' ' }) {
@@ -45,10 +47,10 @@ func suites(list string) ([]uint16, error) {
 			ids = append(ids, id)
 		case slices.Contains(cipherGroups, word), less && slices.Contains(cipherNever, out):
 		default:
-			return nil, fmt.Errorf("ciphers: %q is none that is safe: name HIGH, or some of %s", word, strings.Join(sortedNames(ciphers), " "))
+			return nil, fmt.Errorf("ciphers: %q is unsupported or insecure: use HIGH, or any of %s", word, strings.Join(sortedNames(ciphers), " "))
 		}
 	}
-	return ids, nil // none is all
+	return ids, nil // nil selects the defaults of crypto/tls
 }
 
 func sortedNames[V any](m map[string]V) []string {
@@ -60,10 +62,11 @@ func sortedNames[V any](m map[string]V) []string {
 	return names
 }
 
-// errDated is of a certificate that clients refuse today. Who starts with one serves it all the same: a node has more to do than that.
-var errDated = errors.New("clients refuse it")
+// errCertValidity marks a certificate that has expired or is not valid yet. Such a certificate is still served at
+// startup, so that it does not prevent the rest of the node from running.
+var errDated = errors.New("clients will reject it")
 
-// undated is err without that: whoever checks the ini has told of it.
+// ignoreValidityError returns nil if err is errCertValidity, which the configuration check has already reported.
 func undated(err error) error {
 	if errors.Is(err, errDated) {
 		return nil
@@ -71,26 +74,27 @@ func undated(err error) error {
 	return err
 }
 
-// dated says whether a certificate is one for today.
+// checkValidity returns an error that wraps errCertValidity if now is outside the certificate's validity period.
 func (t TLS) dated(leaf *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(leaf.NotAfter):
-		return fmt.Errorf("the certificate %s has expired on %s: %w", t.Cert, leaf.NotAfter.UTC().Format(time.DateTime), errDated)
+		return fmt.Errorf("certificate %s expired on %s: %w", t.Cert, leaf.NotAfter.UTC().Format(time.DateTime), errDated)
 	case now.Before(leaf.NotBefore):
-		return fmt.Errorf("the certificate %s is of %s, which is not yet: %w", t.Cert, leaf.NotBefore.UTC().Format(time.DateTime), errDated)
+		return fmt.Errorf("certificate %s is not valid until %s: %w", t.Cert, leaf.NotBefore.UTC().Format(time.DateTime), errDated)
 	}
 	return nil
 }
 
-// load reads the files and checks that clients could live with them. Beside errDated there is what could be served.
+// load reads and validates the certificate, key and client CAs. If the error is errCertValidity, the returned
+// configuration is still usable.
 func (t TLS) load(now time.Time) (*tls.Config, error) {
 	pair, err := tls.LoadX509KeyPair(t.Cert, t.Key)
 	switch {
 	case err == nil:
 	case strings.Contains(err.Error(), "does not match"):
-		return nil, fmt.Errorf("the key %s is not that of the certificate %s", t.Key, t.Cert)
+		return nil, fmt.Errorf("private key %s does not match certificate %s", t.Key, t.Cert)
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, os.ErrPermission):
-		return nil, fmt.Errorf("the certificate or its key cannot be read: %w", err)
+		return nil, fmt.Errorf("cannot read certificate or key: %w", err)
 	default:
 		return nil, fmt.Errorf("certificate %s, key %s: %w", t.Cert, t.Key, err)
 	}
@@ -104,11 +108,11 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	}
 	pem, err := os.ReadFile(file)
 	if err != nil {
-		return nil, fmt.Errorf("the authorities of clients cannot be read: %w", err)
+		return nil, fmt.Errorf("cannot read client CA file: %w", err)
 	}
 	c.ClientCAs = x509.NewCertPool()
 	if !c.ClientCAs.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("the file of authorities %s has no certificate in it", file)
+		return nil, fmt.Errorf("client CA file %s contains no certificates", file)
 	}
 	c.ClientAuth = tls.VerifyClientCertIfGiven
 	if must {
@@ -117,27 +121,27 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	return c, t.dated(pair.Leaf, now)
 }
 
-// certificates are a TLS in use. Its files are read again when they have changed; as long as what is in them does not
-// fit together, what was read before stays.
+// certReloader serves a certificate and reloads it when its files change. While the new files are invalid or do not
+// match, it keeps serving the previous certificate.
 type certificates struct {
 	TLS
 	log *slog.Logger
 
 	mu      sync.Mutex
 	checked time.Time
-	stamps  []stamp // of what is in use
+	stamps  []stamp // versions of the files behind config
 	config  *tls.Config
-	failure string // why the files of now are not; "": they are
+	failure string // last reload error, or "" if the reload succeeded
 }
 
 // certRecheckInterval is the minimum time between two checks of the certificate files.
 const certRecheckInterval = time.Second
 
-// stamp is which file there was.
+// fileVersion identifies a version of a file by its modification time and size.
 type stamp struct {
 	modified int64
 	size     int64
-	young    bool // times of files have steps of some milliseconds: it may change once more without another one
+	young    bool // modified so recently that it could change again within the same mtime tick
 }
 
 func newCertificates(t TLS, log *slog.Logger) (*certificates, error) {
@@ -149,10 +153,10 @@ func newCertificates(t TLS, log *slog.Logger) (*certificates, error) {
 	return c, err
 }
 
-// refresh reads the files. Without an error they are not read again until they change; else each time, since a mode that is
-// mended changes nothing that a stamp has.
+// reload reads the files. After a success they are not read again until they change. After a failure they are read on
+// every check, because fixing file permissions does not change the fileVersion.
 func (c *certificates) refresh() error {
-	stamps := c.look() // before they are read: a change in between is seen later
+	stamps := c.look() // stat before reading, so that a concurrent change is noticed on the next check
 	config, err := c.load(c.checked)
 	if err == nil {
 		c.failure = ""
@@ -174,7 +178,8 @@ func (c *certificates) look() (stamps []stamp) {
 	return stamps
 }
 
-// current is for tls.Config.GetConfigForClient. It looks at the files once a second at most.
+// current returns the TLS configuration to serve, for tls.Config.GetConfigForClient. It checks the files for changes at
+// most once per second.
 func (c *certificates) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,10 +192,10 @@ func (c *certificates) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return c.config, nil
 	}
 	if err := c.refresh(); err == nil {
-		c.log.Info("certificate read again", "file", c.Cert, "until", c.config.Certificates[0].Leaf.NotAfter)
+		c.log.Info("TLS certificate reloaded", "file", c.Cert, "not_after", c.config.Certificates[0].Leaf.NotAfter)
 	} else if err.Error() != c.failure {
 		c.failure = err.Error()
-		c.log.Warn("changed certificate not taken", "err", err)
+		c.log.Warn("failed to reload TLS certificate; keeping the previous one", "err", err)
 	}
 	return c.config, nil
 }

@@ -26,7 +26,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// authority is a directory with ca.crt, ca.key, and what is signed with them.
+// testCA is a directory that holds ca.crt, ca.key and the certificates signed with them.
 type authority string
 
 func newAuthority(t *testing.T) authority {
@@ -48,7 +48,7 @@ func (a authority) openssl(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// sign makes NAME.crt and NAME.key for a subject.
+// sign creates NAME.crt and NAME.key for a subject.
 func (a authority) sign(t *testing.T, name, subject string) {
 	t.Helper()
 	must(t, os.WriteFile(a.file("ext"), []byte("subjectAltName=DNS:localhost,IP:127.0.0.1\n"), 0o600))
@@ -58,12 +58,12 @@ func (a authority) sign(t *testing.T, name, subject string) {
 		"-out", a.file(name+".crt"))
 }
 
-// listen is an address with the certificate NAME.
+// listen returns a TLS listener configuration that uses the certificate NAME.
 func (a authority) listen(name, ciphers, clientCA string) Listen {
 	return Listen{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &TLS{Cert: a.file(name + ".crt"), Key: a.file(name + ".key"), Ciphers: ciphers, ClientCA: clientCA}}
 }
 
-// client offers HTTP/2 unless it is told other protocols.
+// client returns a client configuration that trusts the CA. It offers HTTP/2 unless other protocols are given.
 func (a authority) client(t *testing.T, protocols ...string) *tls.Config {
 	t.Helper()
 	text, err := os.ReadFile(a.file("ca.crt"))
@@ -76,7 +76,7 @@ func (a authority) client(t *testing.T, protocols ...string) *tls.Config {
 	return &tls.Config{RootCAs: roots, ServerName: "localhost", NextProtos: protocols}
 }
 
-// tlsRules answer with the variables of TLS.
+// tlsRules returns a router that responds with the TLS variables of the request.
 func tlsRules(t *testing.T) *router.Router {
 	t.Helper()
 	all := []router.Rule{
@@ -88,11 +88,11 @@ func tlsRules(t *testing.T) *router.Router {
 	return site
 }
 
-// curl gives what curl prints.
+// curl runs curl and returns its output, followed by the status and HTTP version.
 func (a authority) curl(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append([]string{"-sS", "-m", "60", "--cacert", a.file("ca.crt"), "-w", " [%{http_code} %{http_version}]"}, args...)
-	out, _ := exec.Command(testenv.Program(t, "curl"), args...).CombinedOutput() // what it prints says whether it failed
+	out, _ := exec.Command(testenv.Program(t, "curl"), args...).CombinedOutput() // failures show in the output
 	return strings.TrimSpace(string(out))
 }
 
@@ -107,7 +107,7 @@ func TestHTTPS(t *testing.T) {
 		return "https://" + strings.Replace(g.Addrs()[i].String(), "127.0.0.1", "localhost", 1) + "/"
 	}
 	mine := []string{"--cert", a.file("client.crt"), "--key", a.file("client.key")}
-	// OpenSSL's own word for it.
+	// The expected subject DN, as OpenSSL formats it.
 	_, dn, _ := strings.Cut(strings.TrimSpace(a.openssl(t, "x509", "-in", a.file("client.crt"), "-noout", "-subject", "-nameopt", "compat")), "subject=")
 	dn = strings.TrimSpace(dn)
 	for _, tt := range []struct {
@@ -119,7 +119,7 @@ func TestHTTPS(t *testing.T) {
 		{0, []string{"--http1.1"}, "on https HTTP/1.1 [200 1.1]"},
 		{0, []string{"--http1.0"}, "on https HTTP/1.0 [200 1]"},
 		{0, []string{"--tls-max", "1.2"}, "on https HTTP/2.0 [200 2]"},
-		{0, append([]string{"--http2"}, mine...), "on https HTTP/2.0 [200 2]"}, // nobody asked for it
+		{0, append([]string{"--http2"}, mine...), "on https HTTP/2.0 [200 2]"}, // this listener requests no client certificate
 		{1, append([]string{"--http2"}, mine...), "on https HTTP/2.0 " + dn + " [200 2]"},
 		{1, append([]string{"--http1.1"}, mine...), "on https HTTP/1.1 " + dn + " [200 1.1]"},
 		{1, nil, "on https HTTP/2.0 [200 2]"},
@@ -131,12 +131,12 @@ func TestHTTPS(t *testing.T) {
 		}
 	}
 	for what, args := range map[string][]string{
-		"without a certificate":         {at(2)},
-		"with TLS 1.1":                  {"--tlsv1.1", "--tls-max", "1.1", "--ciphers", "DEFAULT:@SECLEVEL=0", at(0)},
-		"with a cipher that is not one": {"--tls-max", "1.2", "--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256", at(3)},
+		"without a certificate":  {at(2)},
+		"with TLS 1.1":           {"--tlsv1.1", "--tls-max", "1.1", "--ciphers", "DEFAULT:@SECLEVEL=0", at(0)},
+		"with a disabled cipher": {"--tls-max", "1.2", "--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256", at(3)},
 	} {
 		if got := a.curl(t, args...); !strings.Contains(got, "[000") {
-			t.Errorf("%s: %q, want no answer", what, got)
+			t.Errorf("%s: %q, want no response", what, got)
 		}
 	}
 	if got := a.curl(t, "-i", "--http1.1", at(0)+"no"); !strings.HasPrefix(got, "HTTP/1.1 403 Not Today\r\n") {
@@ -145,12 +145,12 @@ func TestHTTPS(t *testing.T) {
 	if got := a.curl(t, "-i", "--http2", at(0)+"no"); !strings.HasPrefix(got, "HTTP/2 403") || strings.Contains(strings.ToLower(got), "connection:") {
 		t.Errorf("a status in HTTP/2: %q", got)
 	}
-	if got := a.curl(t, strings.Replace(at(0), "https:", "http:", 1)); !strings.Contains(got, "speaks https") || !strings.Contains(got, "[400") {
+	if got := a.curl(t, strings.Replace(at(0), "https:", "http:", 1)); !strings.Contains(got, "only HTTPS") || !strings.Contains(got, "[400") {
 		t.Errorf("http to an https address: %q", got)
 	}
 }
 
-// The certificate of a client is a variable, if the options say so.
+// With ExportCert, the client certificate is available as HTTPS_CC.
 func TestHTTPSCertificateOfClient(t *testing.T) {
 	a := newAuthority(t)
 	a.sign(t, "server", "/CN=localhost")
@@ -174,18 +174,18 @@ func TestTLSMistakes(t *testing.T) {
 	good := TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}
 	for name, tt := range map[string]struct {
 		tls  TLS
-		want string // %s is the directory
+		want string // %s stands for the CA directory
 	}{
-		"good":                {good, ""},
-		"no certificate":      {TLS{Cert: a.file("none"), Key: good.Key}, "app.ini:2: the certificate or its key cannot be read: open %s/none: no such file or directory"},
-		"no key":              {TLS{Cert: good.Cert, Key: a.file("none")}, "app.ini:2: the certificate or its key cannot be read: open %s/none: no such file or directory"},
-		"another's key":       {TLS{Cert: good.Cert, Key: a.file("other.key")}, "app.ini:2: the key %s/other.key is not that of the certificate %s/server.crt"},
-		"expired":             {past, ""},
-		"no PEM":              {TLS{Cert: a.file("ext"), Key: good.Key}, "app.ini:2: certificate %s/ext, key %s/server.key: tls: failed to find any PEM data in certificate input"},
-		"unsafe cipher":       {TLS{Cert: good.Cert, Key: good.Key, Ciphers: "RC4-MD5"}, `app.ini:2: ciphers: "RC4-MD5" is none that is safe`},
-		"a safe one left out": {TLS{Cert: good.Cert, Key: good.Key, Ciphers: "HIGH:!AES128"}, `app.ini:2: ciphers: "!AES128" is none that is safe`},
-		"no authorities":      {TLS{Cert: good.Cert, Key: good.Key, ClientCA: "!" + a.file("none")}, "app.ini:2: the authorities of clients cannot be read: open %s/none: no such file"},
-		"empty authorities":   {TLS{Cert: good.Cert, Key: good.Key, ClientCA: a.file("ext")}, "app.ini:2: the file of authorities %s/ext has no certificate in it"},
+		"good":                     {good, ""},
+		"no certificate":           {TLS{Cert: a.file("none"), Key: good.Key}, "app.ini:2: cannot read certificate or key: open %s/none: no such file or directory"},
+		"no key":                   {TLS{Cert: good.Cert, Key: a.file("none")}, "app.ini:2: cannot read certificate or key: open %s/none: no such file or directory"},
+		"wrong key":                {TLS{Cert: good.Cert, Key: a.file("other.key")}, "app.ini:2: private key %s/other.key does not match certificate %s/server.crt"},
+		"expired":                  {past, ""},
+		"no PEM":                   {TLS{Cert: a.file("ext"), Key: good.Key}, "app.ini:2: certificate %s/ext, key %s/server.key: tls: failed to find any PEM data in certificate input"},
+		"unsafe cipher":            {TLS{Cert: good.Cert, Key: good.Key, Ciphers: "RC4-MD5"}, `app.ini:2: ciphers: "RC4-MD5" is unsupported or insecure`},
+		"excludes a secure cipher": {TLS{Cert: good.Cert, Key: good.Key, Ciphers: "HIGH:!AES128"}, `app.ini:2: ciphers: "!AES128" is unsupported or insecure`},
+		"missing client CA file":   {TLS{Cert: good.Cert, Key: good.Key, ClientCA: "!" + a.file("none")}, "app.ini:2: cannot read client CA file: open %s/none: no such file"},
+		"empty client CA file":     {TLS{Cert: good.Cert, Key: good.Key, ClientCA: a.file("ext")}, "app.ini:2: client CA file %s/ext contains no certificates"},
 	} {
 		err := Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &tt.tls}}}.Check()
 		want := strings.ReplaceAll(tt.want, "%s", string(a))
@@ -195,23 +195,24 @@ func TestTLSMistakes(t *testing.T) {
 	}
 }
 
-// A certificate that has expired costs the node neither its start nor anything but those clients that mind.
+// An expired certificate is reported, but the gateway still starts and serves it.
 func TestExpiredCertificate(t *testing.T) {
 	a := newAuthority(t)
 	past := a.selfSigned(t, "past", time.Now().Add(-time.Hour))
 	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &past}}}
-	if err, want := cfg.Dated(), fmt.Sprintf("app.ini:2: the certificate %s has expired on ", past.Cert); err == nil || !strings.HasPrefix(err.Error(), want) {
-		t.Errorf("Dated = %v, want %s", err, want)
+	if err, want := cfg.Dated(), fmt.Sprintf("app.ini:2: certificate %s expired on ", past.Cert); err == nil || !strings.HasPrefix(err.Error(), want) {
+		t.Errorf("CheckCertValidity = %v, want %s", err, want)
 	}
 	_, addr := start(t, cfg, rules(t, "return:200"))
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer client.CloseIdleConnections()
 	if r, err := client.Get("https://" + addr); err != nil || r.StatusCode != http.StatusOK {
-		t.Errorf("a client that does not mind gets %v, %v", r, err)
+		t.Errorf("client that skips verification got %v, %v", r, err)
 	}
 }
 
-// selfSigned makes a certificate that openssl would not: one that ends when it is told to.
+// selfSigned creates a self-signed certificate with the given expiry. Unlike the openssl command, it accepts a time in
+// the past.
 func (a authority) selfSigned(t *testing.T, name string, until time.Time) TLS {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -227,7 +228,7 @@ func (a authority) selfSigned(t *testing.T, name string, until time.Time) TLS {
 	return files
 }
 
-// A certificate that is exchanged is served without a restart. One that does not fit its key is not.
+// A replaced certificate is served without a restart, but only once its key matches.
 func TestCertificateIsReadAgain(t *testing.T) {
 	a := newAuthority(t)
 	a.sign(t, "server", "/CN=first")
@@ -249,15 +250,15 @@ func TestCertificateIsReadAgain(t *testing.T) {
 		t.Fatalf("%q is served, want first", got)
 	}
 	exchange(".crt")
-	// With a certificate that its key does not fit.
+	// A reloader keeps its configuration when the key does not match.
 	c, err := newCertificates(TLS{Cert: a.file("next.crt"), Key: a.file("next.key")}, quiet)
 	must(t, err)
 	c.Key, c.checked, c.stamps = a.file("server.key"), time.Time{}, nil
 	if kept, _ := c.current(nil); kept != c.config || kept == nil || c.failure == "" {
-		t.Errorf("current = %p with another's key, want what was there before", kept)
+		t.Errorf("current = %p with a mismatched key, want the previous configuration", kept)
 	}
 	if got := served(); got != "first" {
-		t.Errorf("%q is served while its key is not there yet, want first", got)
+		t.Errorf("%q is served before its key was installed, want first", got)
 	}
 	exchange(".key")
 	for end := time.Now().Add(10 * time.Second); served() != "second"; time.Sleep(20 * time.Millisecond) {
@@ -267,7 +268,7 @@ func TestCertificateIsReadAgain(t *testing.T) {
 	}
 }
 
-// What could not be read is tried again: a mode, an owner or a clock that is mended changes no file.
+// A failed load is retried even if size and mtime are unchanged, as they are after fixing permissions or the clock.
 func TestCertificateIsTriedAgain(t *testing.T) {
 	a := newAuthority(t)
 	a.sign(t, "server", "/CN=localhost")
@@ -287,7 +288,7 @@ func TestCertificateIsTriedAgain(t *testing.T) {
 	put(bytes.Repeat([]byte("x"), len(key)))
 	young, err := newCertificates(files, log.logger())
 	if err == nil {
-		t.Fatal("a key of x is taken")
+		t.Fatal("an invalid key was accepted")
 	}
 	look := func(c *certificates) *tls.Config {
 		c.checked = time.Time{}
@@ -296,19 +297,19 @@ func TestCertificateIsTriedAgain(t *testing.T) {
 	}
 	for range 3 {
 		if look(old) != first || look(young) != nil {
-			t.Error("a key of x is taken")
+			t.Error("an invalid key was accepted")
 		}
 	}
-	if n := strings.Count(log.String(), "not taken"); n != 1 {
-		t.Errorf("the log tells %d times of one mistake that the caller was not told: %s", n, log)
+	if n := strings.Count(log.String(), "failed to reload"); n != 1 {
+		t.Errorf("reload failure was logged %d times, want 1: %s", n, log)
 	}
 	put(key)
 	if got := look(old); got == first || look(young) == nil {
-		t.Error("the files are mended, and not taken")
+		t.Error("repaired files were not loaded")
 	}
 }
 
-// A client that connects and says nothing is cut off, as one in the clear.
+// The header timeout also closes a connection that never starts the TLS handshake.
 func TestSlowHandshake(t *testing.T) {
 	a := newAuthority(t)
 	a.sign(t, "server", "/CN=localhost")
@@ -318,17 +319,17 @@ func TestSlowHandshake(t *testing.T) {
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	if got, err := io.ReadAll(c); err != nil || len(got) > 0 {
-		t.Errorf("a silent client reads %q, %v, want the end", got, err)
+		t.Errorf("a silent client reads %q, %v, want EOF", got, err)
 	}
 	for end := time.Now().Add(10 * time.Second); g.Stats().Connections > 0; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("its connection stays")
+			t.Fatal("the connection was not closed")
 		}
 	}
 }
 
-// Clients get the certificate of the name that they ask for, and do not reach another name's site with it where that asks
-// for theirs.
+// Clients get the certificate for their server name. They cannot use another name's connection to reach a site that
+// requires a client certificate.
 func TestSNI(t *testing.T) {
 	a := newAuthority(t)
 	for _, name := range []string{"server", "shop", "wild", "many", "staff"} {
@@ -370,7 +371,7 @@ func TestSNI(t *testing.T) {
 		{"staff.example", "shop.example", "staff", "HTTP/1.1 299"},
 	} {
 		if certificate, answer := visit(tt.name, tt.host); certificate != tt.certificate || answer != tt.answer {
-			t.Errorf("asked for %q and then %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, answer, tt.certificate, tt.answer)
+			t.Errorf("SNI %q, Host %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, answer, tt.certificate, tt.answer)
 		}
 	}
 	for _, s := range []SNI{{Name: ""}, {Name: "a b"}, {Name: "a.*.b"}, {Name: "(", Regexp: true}, {Name: "x", TLS: TLS{Cert: "none", Key: "none"}}} {
@@ -378,12 +379,13 @@ func TestSNI(t *testing.T) {
 			s.TLS = cfg.SNI[0].TLS
 		}
 		if (Config{SNI: []SNI{s}}).Check() == nil {
-			t.Errorf("%+v is taken", s)
+			t.Errorf("Check accepted invalid %+v", s)
 		}
 	}
 }
 
-// served is the name in the certificate that a client gets who asks for name, and the status of a request for host.
+// served connects with the given server name and requests host. It returns the common name of the server certificate
+// and the response status.
 func (a authority) served(t *testing.T, addr, name, host string, mine ...tls.Certificate) (certificate, status string) {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, &tls.Config{ServerName: name, InsecureSkipVerify: true, Certificates: mine})
@@ -392,12 +394,12 @@ func (a authority) served(t *testing.T, addr, name, host string, mine ...tls.Cer
 	fmt.Fprintf(c, "GET / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", host)
 	all, err := io.ReadAll(c)
 	if err != nil {
-		return c.ConnectionState().PeerCertificates[0].Subject.CommonName, "cut off"
+		return c.ConnectionState().PeerCertificates[0].Subject.CommonName, "rejected"
 	}
 	return c.ConnectionState().PeerCertificates[0].Subject.CommonName, string(all[9:12])
 }
 
-// A certificate is found by the name of its file, as soon as it is there. Names lead nowhere else.
+// A certificate in sni-dir is served as soon as its files exist, and a server name cannot escape the directory.
 func TestSNIDir(t *testing.T) {
 	a := newAuthority(t)
 	for _, name := range []string{"server", "shop.example", "late.example"} {
@@ -418,7 +420,7 @@ func TestSNIDir(t *testing.T) {
 	want := func(name, certificate string) {
 		t.Helper()
 		if got, status := a.served(t, addr, name, "x"); got != certificate || status != "299" {
-			t.Errorf("who asks for %q gets the certificate of %s and %s, want %s", name, got, status, certificate)
+			t.Errorf("SNI %q: got certificate %s and status %s, want %s", name, got, status, certificate)
 		}
 	}
 	want("shop.example", "shop.example")
@@ -427,11 +429,11 @@ func TestSNIDir(t *testing.T) {
 		want(name, "server")
 	}
 	put("late.example.crt", "late.example.crt")
-	want("late.example", "server") // its key is not there yet
+	want("late.example", "server") // the key is still missing
 	put("shop.example.key", "late.example.key")
-	want("late.example", "server") // nor is this one
+	want("late.example", "server") // the key does not match
 	put("late.example.key", "late.example.key")
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) { // files are compared once a second
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) { // files are checked once per second
 		if got, _ := a.served(t, addr, "late.example", "x"); got == "late.example" {
 			break
 		}
@@ -443,12 +445,12 @@ func TestSNIDir(t *testing.T) {
 	want("shop.example", "server")
 	for _, wrong := range []SNIDir{{Path: a.file("none")}, {Path: a.file("server.crt")}, {Path: dir, Ciphers: "RC4"}} {
 		if (Config{SNIDir: wrong}).Check() == nil {
-			t.Errorf("%+v is taken", wrong)
+			t.Errorf("Check accepted invalid %+v", wrong)
 		}
 	}
 }
 
-// Where an address asks for a certificate of clients, a site that takes those of another authority is no way in.
+// A client certificate that one site's CA accepts does not give access to a site with a different CA.
 func TestAuthoritiesOfNames(t *testing.T) {
 	a, other := newAuthority(t), newAuthority(t)
 	a.sign(t, "server", "/CN=server")
@@ -475,11 +477,11 @@ func TestAuthoritiesOfNames(t *testing.T) {
 		{theirs, "guests.example", "guests.example", "299"},
 		{theirs, "guests.example", "main.example", "421"},
 		{mine, "main.example", "guests.example", "421"},
-		{mine, "guests.example", "guests.example", "cut off"},
-		{tls.Certificate{}, "guests.example", "guests.example", "cut off"},
+		{mine, "guests.example", "guests.example", "rejected"},
+		{tls.Certificate{}, "guests.example", "guests.example", "rejected"},
 	} {
 		if _, got := a.served(t, addr, tt.name, tt.host, tt.who); got != tt.want {
-			t.Errorf("asked for %q and then %q: %s, want %s", tt.name, tt.host, got, tt.want)
+			t.Errorf("SNI %q, Host %q: %s, want %s", tt.name, tt.host, got, tt.want)
 		}
 	}
 }

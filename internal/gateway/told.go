@@ -8,9 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What is here is for those who watch a gateway and the servers behind it.
-
-// CameIn is the number in Config.Listen of the address where a request came in, by its context; -1: it came in on none.
+// ListenerIndex returns the index in Config.Listen of the listener that accepted the request with the context ctx, or
+// -1 if the request did not come through this gateway.
 func (g *Gateway) CameIn(ctx context.Context) int {
 	c, ok := ctx.Value(connKey{}).(*conn)
 	if !ok {
@@ -24,10 +23,11 @@ func (g *Gateway) CameIn(ctx context.Context) int {
 	return -1
 }
 
-// Queue is how many connections wait on one address for the node to take them, and how many may.
+// AcceptQueue is the current and max length of the kernel's accept queue for one listener.
 type Queue struct{ Waiting, Most int }
 
-// Queues are those of the addresses of the Config, as long as they are bound. Only TCP tells.
+// AcceptQueues returns the accept queue of each listener in Config order. The values are zero for Unix sockets and for
+// listeners that are not bound.
 func (g *Gateway) Queues() []Queue {
 	all := make([]Queue, len(g.cfg.Listen))
 	listeners := g.bound.Load()
@@ -47,15 +47,15 @@ func queueOf(l *net.TCPListener) (q Queue) {
 	if err != nil {
 		return q
 	}
-	_ = raw.Control(func(fd uintptr) { // one that is closed has no queue
+	_ = raw.Control(func(fd uintptr) { // a closed listener has no queue
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			q = Queue{int(info.Unacked), int(info.Sacked)} // of a socket that listens these are the two
+			q = Queue{int(info.Unacked), int(info.Sacked)} // on a listening socket, these fields hold the queue length and the backlog
 		}
 	})
 	return q
 }
 
-// Received is, for each address of the Config, how many bytes of the bodies of requests were read.
+// BytesReceived returns the number of request body bytes read on each listener, in Config order.
 func (g *Gateway) Received() []uint64 {
 	all := make([]uint64, len(g.received))
 	for i := range all {
@@ -64,8 +64,8 @@ func (g *Gateway) Received() []uint64 {
 	return all
 }
 
-// Open binds an address that is not for clients of the gateway, as all others are: with the same messages, and the same
-// rights for unix sockets.
+// OpenListener binds an address for another server of the node, such as the stats server. It uses the same error
+// messages and Unix socket permissions as the gateway's own listeners.
 func (c Config) Open(ctx context.Context, l Listen) (net.Listener, error) {
 	return New(c, nil, slog.New(slog.DiscardHandler)).bind(ctx, l)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// The one who counts requests learns on which address each came in, and who has answered it.
+// A request watcher can determine which listener accepted a request and what produced the response.
 func TestCameIn(t *testing.T) {
 	cfg := loopback()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
@@ -42,11 +42,11 @@ func TestCameIn(t *testing.T) {
 	}
 	gatewaytest.Do(site, "GET", "/rule")
 	if got := <-seen.done; got != "-1 rules" {
-		t.Errorf("a request that came in on no address is %q", got)
+		t.Errorf("request without a listener: got %q", got)
 	}
 }
 
-// seeing is a router.Watcher that says what it sees.
+// listenerWatcher is a router.Watcher that reports the listener index and response source of each request.
 type seeing struct {
 	gateway *Gateway
 	done    chan string
@@ -59,7 +59,7 @@ func (s *seeing) End(r *router.Request) {
 	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.Origin]string{router.ByHandler: "handler", router.ByRules: "rules", router.ByFile: "file"}[r.By]
 }
 
-// The bodies of requests are counted by where they come in, however they are framed.
+// Request body bytes are counted per listener, for both fixed-length and chunked bodies.
 func TestReceived(t *testing.T) {
 	cfg := loopback()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
@@ -72,15 +72,15 @@ func TestReceived(t *testing.T) {
 		{"unix", cfg.Listen[1].Addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n"},
 	} {
 		if got := talk(t, tt.network, tt.addr, tt.text); !strings.Contains(got, " 200 ") {
-			t.Errorf("%q is answered %q", tt.text, got)
+			t.Errorf("%q: got %q", tt.text, got)
 		}
 	}
 	if got := g.Received(); !slices.Equal(got, []uint64{5, 7}) {
-		t.Errorf("received were %d bytes, want 5 and 7", got)
+		t.Errorf("BytesReceived() = %d, want 5 and 7", got)
 	}
 }
 
-// Servers that the ini names are counted; those that a request names are not, for there may be any number of them.
+// Only configured upstreams have statistics, because requests can name any number of other addresses.
 func TestUpstreams(t *testing.T) {
 	backend, dead := echo(t), testenv.Addr(t)
 	cfg := loopback()
@@ -106,11 +106,11 @@ func TestUpstreams(t *testing.T) {
 		t.Errorf("upstreams %+v, want %+v", got, want)
 	}
 	if len(timed) != 1 || timed[backend] != 3 {
-		t.Errorf("answers were timed %v, want 3 of %s", timed, backend)
+		t.Errorf("latency observations = %v, want 3 of %s", timed, backend)
 	}
 }
 
-// Addresses that are not for clients get the same rights and the same messages.
+// OpenListener applies the same socket permissions and error messages as the gateway's listeners.
 func TestOpen(t *testing.T) {
 	cfg := Config{SocketMode: 0o660}
 	path := filepath.Join(t.TempDir(), "stats")
@@ -128,7 +128,7 @@ func TestOpen(t *testing.T) {
 	}
 	defer taken.Close()
 	_, err = cfg.Open(t.Context(), Listen{Addr: taken.Addr().String(), Where: "app.ini:5"})
-	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another program listens there") {
+	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another process is listening there") {
 		t.Errorf("Open = %v", err)
 	}
 }

@@ -14,38 +14,39 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
-// Wire is a protocol in which a web server passes on what its clients ask.
+// Protocol is a protocol in which a reverse proxy forwards requests to the gateway.
 type Wire string
 
-// They all say the same.
+// The supported protocols. Each carries CGI-style variables followed by the request body.
 const (
 	WireUWSGI   Wire = "uwsgi"
 	WireSCGI    Wire = "scgi"
 	WireFastCGI Wire = "fastcgi"
 )
 
-// wired is a connection to a web server that speaks SCGI or FastCGI. Who reads and writes it sees the uwsgi protocol: a packet
-// and the body, then an answer in HTTP.
+// transcodingConn makes an SCGI or FastCGI connection look like a uwsgi protocol connection. Read returns a uwsgi
+// packet followed by the body, and Write accepts an HTTP response.
 type wired struct {
 	net.Conn
 	wire Wire
 
-	raw  []byte // what has come and is no whole record yet
-	next []byte // to be read
-	vars []byte // of FastCGI, as far as they are there
+	raw  []byte // received bytes that are not a complete record yet
+	next []byte // translated bytes that Read has not returned yet
+	vars []byte // FastCGI params received so far
 
-	request  uint16 // number of the request
-	headed   bool   // the packet is there: what comes is the body
-	answered bool   // the status is out
+	request  uint16 // FastCGI request ID
+	headed   bool   // all variables have been read; the rest is the body
+	answered bool   // the status line has been written
 	ended    bool
 
-	modifier1, modifier2 uint8 // of all requests: these protocols have none
+	modifier1, modifier2 uint8 // applied to every request, because SCGI and FastCGI have no modifiers
 }
 
-// errNoWire says that the client speaks something else.
-var errNoWire = errors.New("gateway: not what the address speaks")
+// errWrongProtocol is returned when the client does not speak the protocol of the listener.
+var errNoWire = errors.New("gateway: client does not use the listener's protocol")
 
-// Read can be called again after a deadline has passed.
+// Read returns the request as a uwsgi packet followed by the body. It can be called again after a read deadline has
+// expired.
 func (w *wired) Read(p []byte) (int, error) {
 	for len(w.next) == 0 {
 		if w.wire == WireSCGI && w.headed {
@@ -64,7 +65,7 @@ func (w *wired) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads until n bytes are there, and no more.
+// fill reads until exactly n bytes are buffered.
 func (w *wired) fill(n int) error {
 	for len(w.raw) < n {
 		have := len(w.raw)
@@ -78,10 +79,10 @@ func (w *wired) fill(n int) error {
 	return nil
 }
 
-// shortest is less than any head of SCGI takes: it begins with CONTENT_LENGTH.
+// minSCGIHeaderBytes is a lower bound on the size of SCGI request headers, which always start with CONTENT_LENGTH.
 const shortest = 16
 
-// takeHead reads the head of a request in SCGI.
+// readSCGIHeader reads the headers of an SCGI request and queues them as a uwsgi packet.
 func (w *wired) takeHead() error {
 	if err := w.fill(shortest); err != nil {
 		return err
@@ -101,7 +102,7 @@ func (w *wired) takeHead() error {
 	return w.pack(vars)
 }
 
-// pack has the variables read as a packet.
+// queuePacket encodes the variables as a uwsgi packet for Read to return.
 func (w *wired) pack(vars [][2]string) (err error) {
 	w.headed, w.raw, w.vars = true, nil, nil
 	w.next, err = uwsgi.AppendPacket(nil, w.modifier1, w.modifier2, func(yield func(string, string) bool) {
@@ -114,7 +115,8 @@ func (w *wired) pack(vars [][2]string) (err error) {
 	return err
 }
 
-// takeRecord reads a record of FastCGI. A second request on the connection is none: the answer to the first one ends it.
+// readFastCGIRecord reads and processes one FastCGI record. Only one request per connection is served, because the
+// response closes the connection.
 func (w *wired) takeRecord() error {
 	if err := w.fill(fastcgi.HeadSize); err != nil {
 		return err
@@ -131,7 +133,7 @@ func (w *wired) takeRecord() error {
 	switch head.Kind {
 	case fastcgi.BeginRequest:
 		if !fastcgi.IsResponder(content) {
-			return fastcgi.ErrRefused // an answer would be taken for leave
+			return fastcgi.ErrRefused // in the authorizer role, a normal response would grant access
 		}
 		w.request = head.Request
 	case fastcgi.AbortRequest:
@@ -155,10 +157,11 @@ func (w *wired) takeRecord() error {
 	return nil
 }
 
-// Write sends a part of the answer, whose status line becomes that of a CGI script.
+// Write sends part of the response. It converts the HTTP status line to a CGI Status header, and frames the data as
+// records for FastCGI.
 func (w *wired) Write(p []byte) (int, error) {
 	if !w.headed {
-		return w.Conn.Write(p) // to who speaks HTTP
+		return w.Conn.Write(p) // an error response for a client that speaks HTTP
 	}
 	const version = len("HTTP/1.1 ")
 	out := p
@@ -175,15 +178,15 @@ func (w *wired) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// end says that the answer is complete.
+// endResponse sends the FastCGI records that complete the response, once. It does nothing for SCGI.
 func (w *wired) end() {
 	if w.wire == WireFastCGI && w.headed && !w.ended {
 		w.ended = true
-		w.Conn.Write(fastcgi.AppendEnd(nil, w.request)) //nolint:errcheck // the end of the connection says it, too
+		w.Conn.Write(fastcgi.AppendEnd(nil, w.request)) //nolint:errcheck // closing the connection also ends the response
 	}
 }
 
-// CloseWrite is for who wants to go on reading.
+// CloseWrite completes the response and half-closes the connection.
 func (w *wired) CloseWrite() error {
 	w.end()
 	if half, ok := w.Conn.(interface{ CloseWrite() error }); ok {
@@ -192,12 +195,12 @@ func (w *wired) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// Close ends the answer and the connection. The end of a body in FastCGI is a record of its own that nobody may have read:
-// with it unread the kernel would take the answer back.
+// Close completes the response and closes the connection. For FastCGI it first drains the input: the final empty Stdin
+// record may be unread, and closing with unread data would reset the connection and discard the response.
 func (w *wired) Close() error {
 	if w.wire == WireFastCGI && w.headed && w.CloseWrite() == nil {
-		w.Conn.SetReadDeadline(time.Now().Add(hurried)) //nolint:errcheck // then it is closed already
-		io.CopyN(io.Discard, w.Conn, 1<<20)             //nolint:errcheck // the same
+		w.Conn.SetReadDeadline(time.Now().Add(hurried)) //nolint:errcheck // fails only if the connection is already closed
+		io.CopyN(io.Discard, w.Conn, 1<<20)             //nolint:errcheck // best effort
 	}
 	return w.Conn.Close()
 }

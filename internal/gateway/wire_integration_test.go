@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// nginx passes the same requests on in its other protocols.
+// nginx can forward the same requests over SCGI and FastCGI.
 func TestWires(t *testing.T) {
 	for wire, name := range map[Wire]string{WireSCGI: "scgi", WireFastCGI: "fastcgi"} {
 		t.Run(name, func(t *testing.T) {
@@ -16,13 +16,13 @@ func TestWires(t *testing.T) {
 				"location /tcp { "+name+"_pass "+tcp+"; }\n"+
 				"location /unix { "+name+"_pass unix:"+socket+"; "+name+"_request_buffering off; "+name+"_buffering off; }\n")
 			checkBehind(t, "http://"+front)
-			for range 200 { // now and then the end of an answer was lost
-				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Told" || !strings.Contains(body, `body 3 "abc"`) {
-					t.Fatalf("one of many: %s %q", status, body)
+			for range 200 { // repeated, because a lost end of the response is intermittent
+				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Echoed" || !strings.Contains(body, `body 3 "abc"`) {
+					t.Fatalf("repeated request: %s %q", status, body)
 				}
 			}
-			if got := talk(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address speaks "+name+"\n") {
-				t.Errorf("who speaks HTTP is told %q", got)
+			if got := talk(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address expects the protocol "+name+"\n") {
+				t.Errorf("HTTP client got %q", got)
 			}
 		})
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// What http-var says is known of requests that come by HTTP alone, and remap-modifier counts wherever they come from.
+// http-var applies only to requests that arrive over HTTP, while remap-modifier applies to every protocol.
 func TestVarsAndModifiers(t *testing.T) {
 	cfg := loopback()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: testenv.Addr(t), Front: WireUWSGI})
@@ -23,7 +23,7 @@ func TestVarsAndModifiers(t *testing.T) {
 	site, o := logged(t, cfg, router.Config{Vars: [][2]string{{"SITE", "shop"}}}, new(journal).logger())
 	o.Handle(7, func(r *router.Request) {
 		site, _ := r.Var("SITE")
-		r.WriteString("site " + site + ".") //nolint:errcheck // the client sees it
+		r.WriteString("site " + site + ".") //nolint:errcheck // the test checks what the client receives
 	})
 	g, addr := start(t, cfg, site)
 	if got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
@@ -38,7 +38,7 @@ func TestVarsAndModifiers(t *testing.T) {
 	}
 }
 
-// recorded is a connection whose client has said all it will say, a few bytes at a time.
+// recordedConn is a connection that returns fixed input a few bytes at a time, and records the output.
 type recordedConn struct {
 	net.Conn
 	in  io.Reader
@@ -50,7 +50,8 @@ func (c *recordedConn) Write(p []byte) (int, error)      { return c.out.Write(p)
 func (c *recordedConn) Close() error                     { return nil }
 func (c *recordedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// What strangers send is a packet and a body, or an error, and takes no more memory than it has bytes.
+// Arbitrary input yields either a valid uwsgi packet and body or an error, and the output size is proportional to the
+// input.
 func FuzzWires(f *testing.F) {
 	vars := func(yield func(string, string) bool) {
 		_ = yield("CONTENT_LENGTH", "3") && yield("REQUEST_METHOD", "POST") && yield("REQUEST_URI", "/")
@@ -72,10 +73,10 @@ func FuzzWires(f *testing.F) {
 			if _, err := uwsgi.ReadPacket(bytes.NewReader(got), func(string, string) {}); err != nil {
 				t.Errorf("%q becomes %q: %v", b, got, err)
 			}
-			io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") //nolint:errcheck // memory takes it
+			io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") //nolint:errcheck // writing to memory cannot fail
 			w.Close()
 			if !strings.Contains(client.out.String(), "Status: 200 OK\r\n\r\n") {
-				t.Errorf("the answer is %q", client.out.String())
+				t.Errorf("got %q", client.out.String())
 			}
 		}
 	})

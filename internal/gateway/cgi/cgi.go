@@ -19,27 +19,27 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// CGI says which scripts modifier 9 runs.
+// Config specifies which CGI scripts may run (modifier1 9) and their environment.
 type Config struct {
 	Dirs       []Dir
 	Helpers    []Helper
-	Index      []string      // scripts that answer for their directory
-	AllowedExt []string      // what may be run; empty: everything
-	Timeout    time.Duration // without a byte from the script; default 60 s
-	Docroot    bool          // cgi-from-docroot: scripts lie in DOCUMENT_ROOT, and Dirs do not count
-	Env        []string      // NAME=VALUE: what scripts find in their environment beside the request
-	Unset      []string      // variables that scripts do not get to see
-	Safe       []string      // directories that links may lead to, beside the script's own
+	Index      []string      // script names to try when the request is for a directory
+	AllowedExt []string      // file extensions that may be run; empty allows all
+	Timeout    time.Duration // max time without output from the script; the gateway defaults it to 60 s
+	Docroot    bool          // cgi-from-docroot: look for scripts in DOCUMENT_ROOT and ignore Dirs
+	Env        []string      // extra environment variables, as NAME=VALUE
+	Unset      []string      // variables to remove from the script's environment
+	Safe       []string      // directories that symlinks may point into, besides the script directory
 }
 
-// CGIDir is a directory of scripts, or one script, for the paths under a prefix.
+// Dir maps the URL paths under a prefix to a directory of scripts or to a single script.
 type Dir struct {
-	Mount string // empty: all paths that no other one has
+	Mount string // URL prefix; empty matches every path that no other Dir matches
 	Path  string
 	Where string
 }
 
-// CGIHelper is a program that runs the scripts whose names end in Ext.
+// Helper names the interpreter for scripts whose file names end in Ext.
 type Helper struct{ Ext, Command string }
 
 // Validate reports every configuration error in c.
@@ -47,18 +47,18 @@ func (c Config) Validate() error {
 	var mistakes []error
 	for _, d := range c.Dirs {
 		if d.Path == "" || d.Mount != "" && !strings.HasPrefix(d.Mount, "/") {
-			mistakes = append(mistakes, fmt.Errorf("%s: cgi is DIRECTORY or /MOUNT=DIRECTORY", d.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: cgi: expected DIRECTORY or /MOUNT=DIRECTORY", d.Where))
 		}
 	}
 	for _, h := range c.Helpers {
 		if h.Ext == "" || h.Command == "" {
-			mistakes = append(mistakes, fmt.Errorf("cgi-helper: %s=%s is not EXTENSION=COMMAND", h.Ext, h.Command))
+			mistakes = append(mistakes, fmt.Errorf("cgi-helper: invalid value %s=%s: expected EXTENSION=COMMAND", h.Ext, h.Command))
 		}
 	}
 	return errors.Join(mistakes...)
 }
 
-// scripts are the CGI scripts of a Config.
+// Handler runs the CGI scripts of a Config. It is safe for concurrent use.
 type Handler struct {
 	Config
 	dirs  []scriptDir
@@ -82,16 +82,16 @@ func New(c Config, bodies *spool.Spool, log *slog.Logger) *Handler {
 	return s
 }
 
-// script is one to run: a file, and how the request's path splits at it.
+// resolvedScript is the script file for a request, with the request path split into SCRIPT_NAME and PATH_INFO.
 type script struct {
-	file string // without links
+	file string // path with symlinks resolved
 	root string // DOCUMENT_ROOT
 	name string // SCRIPT_NAME
-	info string // PATH_INFO: what follows the script's name
-	with string // the helper; empty: the script itself
+	info string // PATH_INFO: the part of the path after the script name
+	with string // interpreter; empty runs the script directly
 }
 
-// serve runs the script that the path names.
+// Serve runs the script that the request path names, or responds with 404.
 func (s *Handler) Serve(r *router.Request) {
 	path, _ := r.Var("PATH_INFO")
 	if s.Docroot {
@@ -111,7 +111,8 @@ func (s *Handler) Serve(r *router.Request) {
 	router.NotFound(r)
 }
 
-// inside runs a script below a mount, which has split the path.
+// DirHandler returns a handler that runs the scripts under path. It is for mounts, which have already split the request
+// path into SCRIPT_NAME and PATH_INFO.
 func (s *Handler) DirHandler(path string) func(*router.Request) {
 	dir := &scriptDir{path: pathutil.Abs(path)}
 	return func(r *router.Request) {
@@ -145,22 +146,23 @@ func (s *Handler) run(r *router.Request, dir *scriptDir, mount, rest string) {
 	}
 }
 
-// refuse answers with a status as uWSGI's own handlers do.
+// writeStatus sends a plain-text error response in the format of uWSGI's own handlers.
 func refuse(r *router.Request, status int) {
 	r.Head(status, "")
 	head := r.Header()
 	head["Content-Type"] = []string{"text/plain"}
 	head["Connection"] = httpmsg.ConnectionClose
-	r.WriteString(router.Phrase(status)) // the client is gone; there is nobody to tell
+	r.WriteString(router.Phrase(status)) // a write error only means that the client disconnected
 }
 
-// needsSlash says that the path is that of a directory, whose scripts expect a slash behind it.
+// missingSlashError reports that the request path names a directory but has no trailing slash, which index scripts
+// expect.
 type needsSlash struct{}
 
-func (needsSlash) Error() string { return "the path of a directory has no slash at its end" }
+func (needsSlash) Error() string { return "directory path has no trailing slash" }
 
-// find walks down the path to the first file. It and whatever links it goes through must lie in the
-// directory.
+// resolve walks the request path from dir until it reaches a file, and returns that file as the script. The file and
+// every symlink on the way must stay inside dir or a safe directory.
 func (s *Handler) find(dir *scriptDir, mount, rest string) (*script, error) {
 	root, err := filepath.EvalSymlinks(dir.path)
 	if err != nil {
@@ -181,7 +183,7 @@ func (s *Handler) find(dir *scriptDir, mount, rest string) (*script, error) {
 			return nil, notExist(err)
 		}
 		if !s.mayLie(root, name) || strings.IndexByte(part, 0) >= 0 {
-			return nil, fmt.Errorf("%w: security: %q leads out of %s", fs.ErrPermission, rest, root)
+			return nil, fmt.Errorf("%w: security: path %q escapes the script directory %s", fs.ErrPermission, rest, root)
 		}
 		if info, err = os.Stat(name); err != nil {
 			return nil, notExist(err)
@@ -204,7 +206,7 @@ func (s *Handler) find(dir *scriptDir, mount, rest string) (*script, error) {
 	return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
 }
 
-// mayLie says whether a script may lie at a path without links: below its directory, or a safe one.
+// isAllowedPath reports whether path, which must have its symlinks resolved, is inside root or a safe directory.
 func (s *Handler) mayLie(root, path string) bool {
 	if _, ok := pathutil.Within(root, path); ok {
 		return true
@@ -216,7 +218,8 @@ func (s *Handler) mayLie(root, path string) bool {
 	})
 }
 
-// notExist is what a path through a file, a loop of links or a name too long come to for a client.
+// asNotExist maps path errors such as ENOTDIR, ELOOP and ENAMETOOLONG to fs.ErrNotExist, so that the client gets 404.
+// Permission errors are returned unchanged.
 func notExist(err error) error {
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -224,10 +227,10 @@ func notExist(err error) error {
 	return fmt.Errorf("%w (%w)", fs.ErrNotExist, err)
 }
 
-// runnable says whether a file may be run, and with what.
+// checkRunnable verifies that the script may be executed, and selects its interpreter if it has one.
 func (s *Handler) runnable(c *script) (*script, error) {
 	if len(s.AllowedExt) > 0 && !slices.ContainsFunc(s.AllowedExt, func(ext string) bool { return strings.HasSuffix(c.file, ext) }) {
-		return nil, fmt.Errorf("%w: cgi-allowed-ext does not have the ending of %s", fs.ErrPermission, c.file)
+		return nil, fmt.Errorf("%w: the extension of %s is not listed in cgi-allowed-ext", fs.ErrPermission, c.file)
 	}
 	for _, h := range s.Helpers {
 		if strings.HasSuffix(c.file, h.Ext) {
@@ -245,19 +248,19 @@ func (s *Handler) runnable(c *script) (*script, error) {
 	return c, nil
 }
 
-// action is cgi:SCRIPT, which runs one script for whatever path.
+// cgiAction builds the routing action cgi:SCRIPT, which runs one script regardless of the request path.
 func (s *Handler) action(args string, scope *router.Scope) (router.Action, error) {
 	if args == "" {
-		return nil, errors.New("it needs the path of a script")
+		return nil, errors.New("missing argument: expected the path of a script")
 	}
 	return s.runs("", scope.FileName(args)), nil
 }
 
-// helperAction is cgihelper:COMMAND SCRIPT.
+// helperAction builds the routing action cgihelper:COMMAND SCRIPT, which runs a script with an interpreter.
 func (s *Handler) helperAction(args string, scope *router.Scope) (router.Action, error) {
 	helper, name, ok := strings.Cut(args, " ")
 	if !ok || helper == "" || name == "" {
-		return nil, errors.New("it needs COMMAND SCRIPT")
+		return nil, errors.New("expected COMMAND SCRIPT")
 	}
 	return s.runs(helper, scope.FileName(name)), nil
 }
@@ -293,7 +296,7 @@ func (s *Handler) Actions() map[string]router.Builder {
 	}
 }
 
-// isDirectory says so of a path that exists.
+// isDirectory reports whether path exists and is a directory.
 func isDirectory(path string) bool {
 	info, err := os.Stat(path)
 	return err == nil && info.IsDir()

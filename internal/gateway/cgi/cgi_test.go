@@ -21,7 +21,7 @@ func newSite(t *testing.T, cfg Config, lines ...string) *router.Router {
 	return gatewaytest.NewRouter(t, router.Menu{Handler: New(cfg, spool.New(0), log).Serve}, router.Config{}, log, lines...)
 }
 
-// Scripts in DOCUMENT_ROOT, links to safe directories, and variables that are left out.
+// Covers cgi-from-docroot, symlinks into safe directories, and unset variables.
 func TestCGIOptions(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"www/a.sh": gatewaytest.PrintPathsScript, "www/safe.sh": "-> ../safe/b.sh", "www/sub": "-> ../safe", "www/near.sh": "-> ../safer/c.sh",
@@ -49,19 +49,19 @@ func TestCGIOptions(t *testing.T) {
 
 func TestCGIAnswers(t *testing.T) {
 	for name, tt := range map[string]struct{ script, want string }{
-		"status":              {`printf 'Status: 418 Teapot\nX-A: b\n\nbody'`, "418 b body"},
-		"location":            {`printf 'Location: /there\n\n'`, "302  "},
-		"location, status":    {`printf 'Status: 201\nLocation: /there\n\nmade'`, "201  made"},
-		"crlf":                {`printf 'X-A: b\r\n\r\nbody'`, "200 b body"},
-		"length":              {`printf 'Content-Length: 2\n\nbody'`, "200  bo"},
-		"its own status line": {`printf 'HTTP/1.1 404 Gone\r\nX-A: b\r\n\r\nbody'`, "404 b body"},
-		"nothing":             {`exit 1`, "502  Bad Gateway"},
-		"no head":             {`echo hello`, "502  Bad Gateway"},
-		"bad status":          {`printf 'Status: 99\n\n'`, "502  Bad Gateway"},
-		"endless head":        {`while :; do echo "X-A: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"; done`, "502  Bad Gateway"},
-		"no environment":      {`printf "\n$SECRET$HTTP_PROXY"`, "200  "},
-		"environment":         {`printf "X-A: b\n\n$SECRET$HTTP_PROXY$HTTP_X_H$X_VAR"`, "200 b hv"},
-		"directory":           {`printf "X-A: b\n\n"; test -f ./s.sh && printf yes`, "200 b yes"},
+		"status":           {`printf 'Status: 418 Teapot\nX-A: b\n\nbody'`, "418 b body"},
+		"location":         {`printf 'Location: /there\n\n'`, "302  "},
+		"location, status": {`printf 'Status: 201\nLocation: /there\n\nmade'`, "201  made"},
+		"crlf":             {`printf 'X-A: b\r\n\r\nbody'`, "200 b body"},
+		"length":           {`printf 'Content-Length: 2\n\nbody'`, "200  bo"},
+		"HTTP status line": {`printf 'HTTP/1.1 404 Gone\r\nX-A: b\r\n\r\nbody'`, "404 b body"},
+		"nothing":          {`exit 1`, "502  Bad Gateway"},
+		"no headers":       {`echo hello`, "502  Bad Gateway"},
+		"bad status":       {`printf 'Status: 99\n\n'`, "502  Bad Gateway"},
+		"endless headers":  {`while :; do echo "X-A: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"; done`, "502  Bad Gateway"},
+		"no environment":   {`printf "\n$SECRET$HTTP_PROXY"`, "200  "},
+		"environment":      {`printf "X-A: b\n\n$SECRET$HTTP_PROXY$HTTP_X_H$X_VAR"`, "200 b hv"},
+		"directory":        {`printf "X-A: b\n\n"; test -f ./s.sh && printf yes`, "200 b yes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("SECRET", "secret")
@@ -69,13 +69,13 @@ func TestCGIAnswers(t *testing.T) {
 			site := newSite(t, Config{Dirs: []Dir{{Path: dir}}}, "route-run = addvar:X_VAR=v")
 			got := gatewaytest.Do(site, "GET", "/s.sh", "Proxy: evil", "X-H: h")
 			if have := fmt.Sprintf("%d %s %s", got.Code, got.Header().Get("X-A"), got.Body); have != tt.want {
-				t.Errorf("answer %q, want %q", have, tt.want)
+				t.Errorf("response %q, want %q", have, tt.want)
 			}
 		})
 	}
 }
 
-// A script that never begins is a 504, one that cannot be started a 502.
+// A script that produces no output results in 504, and one that cannot be started in 502.
 func TestCGIFailures(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{"silent.sh": "#!/bin/sh\nexec sleep 3600\n", "noexec.sh": "#!/no/such/program\n"})
 	cfg := Config{Dirs: []Dir{{Path: dir}}, Timeout: 50 * time.Millisecond}

@@ -21,13 +21,13 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// kept are the variables of our own environment that scripts get to see.
+// inheritedEnv lists the environment variables of this process that are passed on to scripts.
 var kept = []string{"PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ"}
 
 const defaultPath = "/usr/local/bin:/usr/bin:/bin"
 
-// execute runs a script in a process group of its own and relays its answer. The group is killed when the
-// client leaves or the script says nothing for too long. It returns when the script has ended.
+// execute runs a script in its own process group and relays its response. The group is killed if the client disconnects
+// or the script produces no output within the timeout. execute returns after the script has exited.
 func (s *Handler) execute(r *router.Request, c *script) {
 	l, err := s.spool.Load(r)
 	if err != nil {
@@ -52,15 +52,15 @@ func (s *Handler) execute(r *router.Request, c *script) {
 	}
 }
 
-// process is a script that runs.
+// scriptProcess is a running CGI script.
 type process struct {
 	cmd *exec.Cmd
 	out *os.File
-	in  *os.File      // nil: the request has no body
-	fed chan struct{} // closed when the body is with the script
+	in  *os.File      // nil if the request has no body
+	fed chan struct{} // closed when the request body has been written to stdin
 
 	mu     sync.Mutex
-	reaped bool // the group may be another's by now
+	reaped bool // after Wait, the process group ID may have been reused
 }
 
 func (s *Handler) start(r *router.Request, c *script, l *spool.Payload) (*process, error) {
@@ -73,7 +73,7 @@ func (s *Handler) start(r *router.Request, c *script, l *spool.Payload) (*proces
 	p.cmd.Env = s.environment(r, c)
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p.cmd.Stderr = &complaints{s.log, c.file}
-	p.cmd.WaitDelay = time.Second // for what a child of the script leaves open
+	p.cmd.WaitDelay = time.Second // a child of the script may keep stderr open
 	out, outEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -104,7 +104,8 @@ func (s *Handler) start(r *router.Request, c *script, l *spool.Payload) (*proces
 	return p, nil
 }
 
-// feed gives the script the body, and then the end of it, which uWSGI does not.
+// writeStdin starts copying the request body to the script's stdin. Unlike uWSGI, it closes stdin afterwards, so that
+// the script sees EOF.
 func (p *process) feed(l *spool.Payload) {
 	if p.in == nil {
 		close(p.fed)
@@ -118,7 +119,7 @@ func (p *process) feed(l *spool.Payload) {
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
-			p.kill() // the client failed in the middle: the script must not take it for the whole
+			p.kill() // the upload failed; the script must not process a truncated body
 		}
 	}()
 }
@@ -132,19 +133,19 @@ func (p *process) relay(r *router.Request, timeout time.Duration) error {
 	return relay.CGIResponse(r, status, phrase, head, &patient{f: p.out, in: in, timeout: timeout, left: -1})
 }
 
-// patient reads from a pipe, and waits for timeout at most.
+// timeoutReader reads from a pipe with a timeout on each read and an optional size limit.
 type patient struct {
 	f       *os.File
-	in      io.Reader // nil: f itself
+	in      io.Reader // reader to use instead of f, if not nil
 	timeout time.Duration
-	left    int // bytes that may still come; below 0 is any number
+	left    int // bytes that may still be read; negative means no limit
 }
 
 func (p *patient) Read(b []byte) (int, error) {
 	if p.left == 0 {
 		return 0, relay.ErrHeaderTooLarge
 	}
-	p.f.SetReadDeadline(time.Now().Add(p.timeout)) // pipes have deadlines
+	p.f.SetReadDeadline(time.Now().Add(p.timeout)) // cannot fail: pipes support deadlines
 	if p.in != nil {
 		return p.in.Read(b)
 	}
@@ -158,20 +159,20 @@ func (p *patient) Read(b []byte) (int, error) {
 	return n, relay.AnnotateTimeout(err, "cgi-timeout", p.timeout)
 }
 
-// kill ends the script and all that it started, as long as the group is its.
+// kill sends SIGKILL to the script's process group, unless the script has already been reaped.
 func (p *process) kill() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.reaped {
-		syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) // it may be over already
+		syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) // the script may have exited already
 	}
 }
 
-// wait ends when the script has, and nothing runs for it any more.
+// wait blocks until the script has exited and the goroutine that writes its stdin has finished.
 func (p *process) wait(r *router.Request, l *spool.Payload) {
 	p.out.Close()
 	if p.in != nil {
-		p.in.Close() // a script that does not read its input keeps nobody
+		p.in.Close() // unblocks the writer if the script does not read its input
 		select {
 		case <-p.fed:
 		default:
@@ -189,7 +190,7 @@ func (p *process) wait(r *router.Request, l *spool.Payload) {
 	}
 }
 
-// environment is what the script finds in its own.
+// environment returns the environment variables for a script.
 func (s *Handler) environment(r *router.Request, c *script) []string {
 	vars := map[string]string{"PATH": defaultPath}
 	for _, name := range kept {
@@ -210,7 +211,7 @@ func (s *Handler) environment(r *router.Request, c *script) []string {
 	vars["DOCUMENT_ROOT"] = c.root
 	vars["SCRIPT_FILENAME"] = c.file
 	vars["SCRIPT_NAME"] = c.name
-	vars["REDIRECT_STATUS"] = "200" // php-cgi runs only with it
+	vars["REDIRECT_STATUS"] = "200" // php-cgi refuses to run without it
 	vars["SERVER_SOFTWARE"] = "cohort"
 	if c.info != "" {
 		vars["PATH_INFO"] = c.info
@@ -230,13 +231,13 @@ func (s *Handler) environment(r *router.Request, c *script) []string {
 
 func hasZero(text string) bool { return strings.IndexByte(text, 0) >= 0 }
 
-// complaints are what a script says on its standard error.
+// stderrLogger logs what a script writes to stderr.
 type complaints struct {
 	log    *slog.Logger
 	script string
 }
 
 func (c *complaints) Write(p []byte) (int, error) {
-	c.log.Warn("script complains", "script", c.script, "text", fmt.Sprintf("%.1000s", p))
+	c.log.Warn("CGI script wrote to stderr", "script", c.script, "text", fmt.Sprintf("%.1000s", p))
 	return len(p), nil
 }

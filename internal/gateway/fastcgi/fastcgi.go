@@ -1,5 +1,5 @@
-// Package fastcgi is the wire format of FastCGI, as a web server speaks it to one responder: one request at a
-// time on a connection. It knows nothing of connections.
+// Package fastcgi encodes and decodes FastCGI records for the responder role, with one request at a time per
+// connection. It does not manage connections.
 package fastcgi
 
 import (
@@ -10,7 +10,7 @@ import (
 	"iter"
 )
 
-// Kind is what a record carries.
+// RecordType is the type of a FastCGI record.
 type Kind uint8
 
 const (
@@ -30,22 +30,22 @@ const (
 	keepConn  = 1
 	requestID = 1
 
-	// MaxContent is the most bytes that one record carries.
+	// MaxContent is the max content length of one record, in bytes.
 	MaxContent = 1<<16 - 1
 )
 
-// HeadSize is the length of the head that each record begins with.
+// HeaderSize is the size of a record header in bytes.
 const HeadSize = 8
 
-// Head is what a record begins with.
+// Header is the fixed-size header of a record.
 type Head struct {
 	Kind    Kind
 	Request uint16
-	Length  int // of the content, in bytes
-	Padding int // bytes behind it that mean nothing
+	Length  int // content length in bytes
+	Padding int // bytes of padding after the content
 }
 
-// ParseHead reads the head of a record.
+// ParseHeader decodes a record header. It returns ErrMalformed if the protocol version is not 1.
 func ParseHead(b [HeadSize]byte) (Head, error) {
 	if b[0] != version {
 		return Head{}, ErrMalformed
@@ -53,11 +53,11 @@ func ParseHead(b [HeadSize]byte) (Head, error) {
 	return Head{Kind(b[1]), binary.BigEndian.Uint16(b[2:]), int(binary.BigEndian.Uint16(b[4:])), int(b[6])}, nil
 }
 
-// IsResponder says whether the content of BeginRequest asks for an answer. Others ask whether somebody may pass, or for a
-// filter.
+// IsResponder reports whether the content of a BeginRequest record selects the responder role, as opposed to authorizer
+// or filter.
 func IsResponder(begin []byte) bool { return len(begin) >= 2 && begin[0] == 0 && begin[1] == responder }
 
-// AppendAnswer appends p as Stdout of a request. Its end is said by AppendEnd.
+// AppendStdout appends p to dst as Stdout records of the given request. Use AppendEnd to complete the response.
 func AppendAnswer(dst []byte, request uint16, p []byte) []byte {
 	for len(p) > 0 {
 		n := min(len(p), MaxContent)
@@ -67,7 +67,7 @@ func AppendAnswer(dst []byte, request uint16, p []byte) []byte {
 	return dst
 }
 
-// AppendEnd appends that an answer is complete.
+// AppendEnd appends the records that complete a response: an empty Stdout and an EndRequest.
 func AppendEnd(dst []byte, request uint16) []byte {
 	return appendOf(appendOf(dst, request, Stdout, nil), request, EndRequest, make([]byte, 8))
 }
@@ -79,13 +79,13 @@ func appendOf(dst []byte, request uint16, kind Kind, content []byte) []byte {
 	return dst
 }
 
-// ErrMalformed says that the bytes are no FastCGI records.
+// ErrMalformed is returned for data that is not a valid FastCGI record.
 var ErrMalformed = errors.New("fastcgi: malformed record")
 
-// ErrRefused says that the responder ended the request without serving it.
+// ErrRefused is returned when the application ends a request without serving it.
 var ErrRefused = errors.New("fastcgi: the application refused the request")
 
-// AppendRecord appends a record with content, which is at most MaxContent bytes long.
+// AppendRecord appends one record to dst. The content must not exceed MaxContent bytes.
 func AppendRecord(dst []byte, kind Kind, content []byte) []byte {
 	dst = appendHead(dst, kind, len(content))
 	return append(dst, content...)
@@ -97,8 +97,8 @@ func appendHead(dst []byte, kind Kind, length int) []byte {
 	return append(dst, 0, 0) // no padding
 }
 
-// AppendRequest appends all of a request but its body: Begin and the Params. With keep the responder leaves
-// the connection open.
+// AppendRequest appends the BeginRequest and Params records of a request to dst. If keep is true, the application is
+// told to keep the connection open.
 func AppendRequest(dst []byte, keep bool, params iter.Seq2[string, string]) []byte {
 	flags := byte(0)
 	if keep {
@@ -131,7 +131,7 @@ func appendLength(dst []byte, n int) []byte {
 	return binary.BigEndian.AppendUint32(dst, uint32(n)|1<<31)
 }
 
-// ParsePairs takes a block of parameters apart.
+// ParsePairs decodes the name-value pairs of a Params stream and calls add for each.
 func ParsePairs(b []byte, add func(name, value string)) error {
 	for len(b) > 0 {
 		name, rest, ok := parseLength(b)
@@ -158,10 +158,10 @@ func parseLength(b []byte) (n uint32, rest []byte, ok bool) {
 	return 0, nil, false
 }
 
-// Body writes the body of a request as Stdin records.
+// BodyWriter writes a request body to W as Stdin records.
 type Body struct{ W io.Writer }
 
-// Write sends p in one record or more.
+// Write sends p as one or more records.
 func (b Body) Write(p []byte) (int, error) {
 	sent := 0
 	for len(p) > 0 {
@@ -175,28 +175,29 @@ func (b Body) Write(p []byte) (int, error) {
 	return sent, nil
 }
 
-// Close tells that the body is complete. It does not close W.
+// Close writes the empty record that ends the body. It does not close W.
 func (b Body) Close() error {
 	_, err := b.W.Write(AppendRecord(nil, Stdin, nil))
 	return err
 }
 
-// Answer reads the Stdout of one request; after its end comes io.EOF. What the application says on Stderr goes
-// to Errors.
+// ResponseReader reads the Stdout stream of one request, and returns io.EOF after the EndRequest record. The content of
+// Stderr records is passed to Errors.
 type Answer struct {
-	R      io.Reader // best with a buffer
+	R      io.Reader // should be buffered
 	Errors func(line []byte)
 
-	left    int // of the Stdout record that is being read
+	left    int // unread bytes of the current Stdout record
 	padding int
 	ended   bool
-	Status  uint32 // exit status of the application, after io.EOF
+	Status  uint32 // exit status of the application; valid after io.EOF
 }
 
-// Ended says that the request is over and all of its answer was read: the connection is free.
+// Ended reports whether the whole response has been read, so that the connection can be reused.
 func (a *Answer) Ended() bool { return a.ended }
 
-// Read gives the next part of Stdout.
+// Read reads from the Stdout stream. It returns io.ErrUnexpectedEOF if the connection ends before the EndRequest
+// record.
 func (a *Answer) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
@@ -217,7 +218,7 @@ func (a *Answer) Read(p []byte) (int, error) {
 	return n, unexpected(err)
 }
 
-// next reads records up to one with Stdout in it, or the end.
+// next reads the next record. For a Stdout record it reads only the header and leaves the content to Read.
 func (a *Answer) next() error {
 	var head [headSize]byte
 	if _, err := io.ReadFull(a.R, head[:]); err != nil {
@@ -250,7 +251,7 @@ func (a *Answer) next() error {
 	case EndRequest:
 		return a.end(content)
 	}
-	return nil // kinds that we never asked for are passed over
+	return nil // ignore other record types
 }
 
 func (a *Answer) end(content []byte) error {
@@ -271,7 +272,7 @@ func (a *Answer) skip() error {
 	return unexpected(err)
 }
 
-// unexpected is what an end in the middle of an answer is.
+// noEOF converts io.EOF to io.ErrUnexpectedEOF, for reads in the middle of a response.
 func unexpected(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

@@ -31,7 +31,7 @@ func TestRequest(t *testing.T) {
 	}
 }
 
-// answer is a stream of records, each with padding.
+// encodeRecords encodes pairs of record type and content as padded records.
 func answer(records ...any) []byte {
 	var b []byte
 	for i := 0; i < len(records); i += 2 {
@@ -50,22 +50,22 @@ func TestAnswer(t *testing.T) {
 	a := &Answer{R: bytes.NewReader(whole), Errors: func(line []byte) { said = append(said, string(line)) }}
 	got, err := io.ReadAll(a)
 	if string(got) != "Content-Type: x\n\nbody" || err != nil || !a.Ended() || a.Status != 7 || fmt.Sprint(said) != "[oops]" {
-		t.Errorf("answer %q, %v, ended %v, status %d, errors %q", got, err, a.Ended(), a.Status, said)
+		t.Errorf("response %q, %v, ended %v, status %d, errors %q", got, err, a.Ended(), a.Status, said)
 	}
 	for n := range whole {
 		a := &Answer{R: bytes.NewReader(whole[:n])}
 		if _, err := io.ReadAll(a); !errors.Is(err, io.ErrUnexpectedEOF) {
-			t.Errorf("%d bytes of an answer: %v", n, err)
+			t.Errorf("%d bytes of a response: %v", n, err)
 		}
 	}
 	for name, tt := range map[string]struct {
 		stream []byte
 		want   error
 	}{
-		"refused":         {answer(EndRequest, "\x00\x00\x00\x00\x02\x00\x00\x00"), ErrRefused},
-		"end without end": {answer(EndRequest, "\x00"), ErrMalformed},
-		"another version": {append([]byte{2}, answer(Stdout, "x")[1:]...), ErrMalformed},
-		"HTTP":            {[]byte("HTTP/1.1 200 OK\r\n\r\n"), ErrMalformed},
+		"refused":          {answer(EndRequest, "\x00\x00\x00\x00\x02\x00\x00\x00"), ErrRefused},
+		"short EndRequest": {answer(EndRequest, "\x00"), ErrMalformed},
+		"another version":  {append([]byte{2}, answer(Stdout, "x")[1:]...), ErrMalformed},
+		"HTTP":             {[]byte("HTTP/1.1 200 OK\r\n\r\n"), ErrMalformed},
 	} {
 		if _, err := io.ReadAll(&Answer{R: bytes.NewReader(tt.stream)}); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)

@@ -38,7 +38,7 @@ func NewRouter(t testing.TB, extra router.Menu, rules router.Config, log *slog.L
 	return site
 }
 
-// ask sends one request with headers "Name: value" to a handler.
+// Do sends one request to h and returns the recorded response. Each header is given as "Name: value".
 func Do(h http.Handler, method, target string, headers ...string) *httptest.ResponseRecorder {
 	req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " " + target + " HTTP/1.1\r\nHost: x\r\n" + strings.Join(append(headers, ""), "\r\n") + "\r\n")))
 	if err != nil {
@@ -52,7 +52,8 @@ func Do(h http.Handler, method, target string, headers ...string) *httptest.Resp
 
 var newYear = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// tree makes files below a temporary directory; "NAME -> TARGET" is a link, and all changed on the first day of 2020.
+// WriteTree creates files in a temporary directory and returns its path. The content "-> TARGET" creates a symlink, in
+// which DIR stands for the directory. Files have a modification time of 2020-01-01.
 func WriteTree(t testing.TB, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -74,7 +75,7 @@ func WriteTree(t testing.TB, files map[string]string) string {
 	return dir
 }
 
-// cgiTree is a tree whose files are scripts.
+// WriteScripts is like WriteTree, but makes the .sh files executable.
 func WriteScripts(t testing.TB, files map[string]string) string {
 	t.Helper()
 	dir := WriteTree(t, files)
@@ -87,4 +88,5 @@ func WriteScripts(t testing.TB, files map[string]string) string {
 	return dir
 }
 
+// PrintPathsScript is a CGI script that responds with SCRIPT_NAME|PATH_INFO|DOCUMENT_ROOT.
 const PrintPathsScript = "#!/bin/sh\nprintf \"Content-Type: text/plain\\n\\n$SCRIPT_NAME|$PATH_INFO|$DOCUMENT_ROOT\"\n"

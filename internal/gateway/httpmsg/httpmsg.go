@@ -8,11 +8,13 @@ import (
 	"strings"
 )
 
-// hopByHop are the headers that concern one connection only (RFC 9110, 7.6.1).
+// HopByHop lists the headers that apply to a single connection and must not be forwarded (RFC 9110, section 7.6.1).
 var HopByHop = []string{"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade"}
 
+// ConnectionClose is the value of the header "Connection: close". It is shared and must not be modified.
 var ConnectionClose = []string{"close"}
 
+// DropHopByHop removes the hop-by-hop headers, including any that the Connection header lists.
 func DropHopByHop(head http.Header) {
 	for _, line := range head["Connection"] {
 		for name := range strings.SplitSeq(line, ",") {
@@ -24,7 +26,8 @@ func DropHopByHop(head http.Header) {
 	}
 }
 
-// headerName is the header of a variable: X-A of HTTP_X_A.
+// HeaderName returns the HTTP header name for a CGI variable, such as X-A for HTTP_X_A. It returns false if the
+// variable is not a valid header.
 func HeaderName(variable string) (string, bool) {
 	name, ok := strings.CutPrefix(variable, "HTTP_")
 	switch {
@@ -43,7 +46,8 @@ func HeaderName(variable string) (string, bool) {
 	return textproto.CanonicalMIMEHeaderKey(strings.ToLower(name)), true
 }
 
-// oneLine keeps a value from becoming two headers. Unlike router.OneLine it leaves tabs, which values may have.
+// SanitizeValue replaces control characters in a header value with spaces, to prevent header injection. Tabs are kept,
+// because header values may contain them.
 func SanitizeValue(value string) string {
 	if strings.IndexFunc(value, IsControl) < 0 {
 		return value
@@ -56,9 +60,11 @@ func SanitizeValue(value string) string {
 	}, value)
 }
 
+// IsControl reports whether c is an ASCII control character other than tab.
 func IsControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }
 
-// oneWord keeps a target from ending the request line.
+// EscapeTarget percent-encodes spaces and control characters, so that a request target cannot break the request line.
+// An empty target becomes "/".
 func EscapeTarget(target string) string {
 	if target == "" {
 		return "/"
@@ -77,6 +83,7 @@ func EscapeTarget(target string) string {
 	return b.String()
 }
 
+// AppendHeader appends a header line to b, with the value sanitized.
 func AppendHeader(b []byte, name, value string) []byte {
 	b = append(b, name...)
 	b = append(b, ": "...)

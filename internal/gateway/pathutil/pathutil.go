@@ -8,7 +8,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// clean makes a path that a chdir: of some request does not change the meaning of.
+// Abs returns the absolute form of dir, so that a later chdir: action does not change its meaning. If that fails, it
+// returns the cleaned path.
 func Abs(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		return abs
@@ -16,8 +17,8 @@ func Abs(dir string) string {
 	return filepath.Clean(dir)
 }
 
-// under is the rest of a path behind a prefix that ends at a slash or at the path's end. Where the prefix has a slash the path
-// may have several, as for the tests of rules.
+// CutPrefix returns the rest of urlPath after prefix, and reports whether the prefix matches whole path segments.
+// Repeated slashes in urlPath match a single slash in prefix, as they do in routing rules.
 func CutPrefix(urlPath, prefix string) (rest string, ok bool) {
 	rest, ok = strings.CutPrefix(urlPath, prefix)
 	if !ok && strings.Contains(urlPath, "//") {
@@ -38,7 +39,7 @@ func underSlashes(urlPath, prefix string) (rest string, ok bool) {
 	return urlPath, true
 }
 
-// below says whether path is dir or under it, and the way there.
+// Within reports whether path is dir or is inside it, and returns path relative to dir. Both paths must be clean.
 func Within(dir, path string) (rest string, ok bool) {
 	if path == dir {
 		return ".", true

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// network tells sockets in the file system from host:port, by uWSGI's rule: a colon makes it TCP.
+// SplitAddr returns the network ("tcp" or "unix") and the address to dial for addr. As in uWSGI, an address with a
+// colon is TCP, unless it has the prefix "unix:".
 func SplitAddr(addr string) (network, address string) {
 	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
 		return "unix", path
@@ -19,30 +20,30 @@ func SplitAddr(addr string) (network, address string) {
 	return "tcp", addr
 }
 
-// isSocketName says that an address without a colon is meant to be a file. A port or a host that lacks the other half is
-// not.
+// IsSocketPath reports whether an address without a colon looks like a Unix socket, and not like a bare port or host
+// name.
 func IsSocketPath(addr string) bool {
 	return strings.ContainsAny(addr, "/@") || strings.HasSuffix(addr, ".sock") || strings.HasSuffix(addr, ".socket")
 }
 
-// checkBackend judges an address that does not depend on the request.
+// CheckAddr checks that addr is a valid HOST:PORT or Unix socket path.
 func CheckAddr(addr string) error {
 	kind, address := SplitAddr(addr)
 	if address == "" {
-		return errors.New("the address is missing")
+		return errors.New("missing upstream address")
 	}
 	if kind == "unix" {
 		if !IsSocketPath(address) {
-			return fmt.Errorf("%q is neither HOST:PORT nor the path of a socket", addr)
+			return fmt.Errorf("invalid upstream address %q: expected HOST:PORT or the path of a Unix socket", addr)
 		}
 		return nil
 	}
 	_, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("%q is not HOST:PORT", addr)
+		return fmt.Errorf("invalid upstream address %q: expected HOST:PORT", addr)
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
-		return fmt.Errorf("%q is not a port", port)
+		return fmt.Errorf("invalid port %q: expected a number from 1 to 65535", port)
 	}
 	return nil
 }

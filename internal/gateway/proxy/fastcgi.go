@@ -14,22 +14,22 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// fcgiBody frames the body as Stdin.
+// fastCGIBody returns a writer that frames the request body as FastCGI Stdin records.
 func fcgiBody(w io.Writer) io.WriteCloser { return fastcgi.Body{W: w} }
 
-// askFCGI passes a request on in FastCGI. Each has a connection of its own: one that waited for the next
-// request would keep a worker of the server, of which php-fpm may have only a few, from everybody else.
+// forwardFastCGI forwards a request over FastCGI on a new connection. Connections are not kept alive, because an idle
+// one would occupy an upstream worker, and php-fpm may have only a few.
 func (p *Proxy) askFCGI(r *router.Request, addr string) error {
 	return p.askScript(r, addr, func(d *dialogue, l *spool.Payload) (*bufio.Reader, error) {
 		err := d.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), l, fcgiBody)
 		return bufio.NewReader(&fastcgi.Answer{R: d.in, Errors: func(line []byte) {
-			r.Note(fmt.Errorf("backend %s says: %.1000s", addr, line))
+			r.Note(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
 		}}), err
 	})
 }
 
-// askScript passes a request on to a server that answers as a CGI script does: send sends it, and gives what the answer
-// is read from, also where sending fails.
+// forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
+// returns the reader for the response, even if writing failed.
 func (p *Proxy) askScript(r *router.Request, addr string, send func(*dialogue, *spool.Payload) (*bufio.Reader, error)) error {
 	r.Bound(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
@@ -58,7 +58,8 @@ func (p *Proxy) askScript(r *router.Request, addr string, send func(*dialogue, *
 	return nil
 }
 
-// fcgiVars adds what FastCGI servers want to know beside the variables, where rules have not said it.
+// FastCGIParams returns the FastCGI parameters for a request: its variables, plus defaults such as SCRIPT_FILENAME
+// where routing rules have not set them.
 func (p *Proxy) FastCGIParams(r *router.Request) iter.Seq2[string, string] {
 	script := p.scriptVars(r)
 	return func(yield func(name, value string) bool) {
@@ -80,7 +81,8 @@ func (p *Proxy) FastCGIParams(r *router.Request) iter.Seq2[string, string] {
 	}
 }
 
-// scriptVars say which file below DOCUMENT_ROOT is meant; there are none where a rule has said it, or nobody knows.
+// scriptVars returns the variables that identify the script file under DOCUMENT_ROOT. It returns nil if SCRIPT_FILENAME
+// is already set or there is no DOCUMENT_ROOT.
 func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 	root, known := r.Var("DOCUMENT_ROOT")
 	if _, given := r.Var("SCRIPT_FILENAME"); given || !known {
@@ -99,7 +101,7 @@ func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 	return map[string]string{"SCRIPT_FILENAME": root + name, "SCRIPT_NAME": name, "PATH_INFO": info}
 }
 
-// splitPHP splits a path behind the first part that ends in .php.
+// splitPHP splits a path after the first segment that ends in .php.
 func splitPHP(path string) (script, rest string, ok bool) {
 	const ending = ".php"
 	if i := strings.Index(path, ending+"/"); i >= 0 {
@@ -108,8 +110,8 @@ func splitPHP(path string) (script, rest string, ok bool) {
 	return path, "", strings.HasSuffix(path, ending)
 }
 
-// isFromFront says that a web server in front has named the root. nginx does so for all applications, also those that have no
-// scripts and answer a path that ends in a slash themselves.
+// isForwardedDocroot reports whether root is a DOCUMENT_ROOT sent by a reverse proxy. nginx sends one for every
+// application, including those that have no index.php and handle directory paths themselves.
 func (p *Proxy) isFromFront(r *router.Request, root string) bool {
 	return slices.Contains(p.forwardedVars(r.HTTP.Context()), [2]string{"DOCUMENT_ROOT", root})
 }

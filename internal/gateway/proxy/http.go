@@ -21,16 +21,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// dialect is how a request is written to an HTTP server.
+// httpMode selects the HTTP version and header handling for an HTTP upstream.
 type dialect int
 
 const (
-	oldHTTP  dialect = iota // http: as uWSGI, HTTP/1.0 and a connection for each request
-	dumbHTTP                // httpdumb: the client's version and headers
-	newHTTP                 // proxy: HTTP/1.1 on connections that are used again
+	oldHTTP  dialect = iota // action http: HTTP/1.0 with one connection per request, as in uWSGI
+	dumbHTTP                // action httpdumb: the client's HTTP version and headers
+	newHTTP                 // action proxy: HTTP/1.1 with connection pooling
 )
 
-// httpAction is http:ADDRESS[,HOST[,URL]] and its kin.
+// httpAction builds the routing action http:ADDRESS[,HOST[,URL]] or, depending on the mode, httpdumb: or proxy:.
 func (p *Proxy) httpAction(d dialect) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		parts := append(strings.SplitN(args, ",", 3), "", "")
@@ -49,13 +49,14 @@ func (p *Proxy) httpAction(d dialect) router.Builder {
 	}
 }
 
-// refuseConnect is httpconnect:, which would make an open door of any rule that lets it through.
+// rejectConnectAction rejects the httpconnect: action at configuration time, because it would turn the gateway into an
+// open proxy.
 func refuseConnect(string, *router.Scope) (router.Action, error) {
-	return nil, errors.New("tunnels to where the client wants are not offered: whoever reaches this rule could reach every address that this machine reaches. Use http: with the address of the server")
+	return nil, errors.New("CONNECT tunnels are not supported, because they would let clients reach any address that this host can reach; use http: with the address of the upstream")
 }
 
-// askHTTP passes a request on in HTTP. Host and target replace the request's own when they are not empty. The
-// error is nil once the client has the answer, or as much of it as it wanted.
+// forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
+// returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) askHTTP(r *router.Request, addr string, d dialect, host, target string) error {
 	r.Bound(p.harakiri, "http-harakiri")
 	q := newHTTPRequest(r, d, host, target)
@@ -76,11 +77,11 @@ func (p *Proxy) askHTTP(r *router.Request, addr string, d dialect, host, target 
 	return p.exchange(r, link, q.bytes(), l)
 }
 
-// httpRequest is a request as a backend gets to see it.
+// upstreamRequest is the request line and headers that are sent to an HTTP upstream.
 type httpRequest struct {
 	method, target, version, host string
 	head                          http.Header
-	upgrade                       string // the protocol that a client wants to go on with
+	upgrade                       string // protocol that the client wants to upgrade to, if any
 }
 
 func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequest {
@@ -88,7 +89,7 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 	q.method, _ = r.Var("REQUEST_METHOD")
 	if q.target == "" {
 		q.target, _ = r.Var("REQUEST_URI")
-		if strings.HasPrefix(q.target, "//") { // some servers would take //a/b for /b on the host a
+		if strings.HasPrefix(q.target, "//") { // some servers would parse //a/b as path /b on host a
 			q.target = "/" + strings.TrimLeft(q.target, "/")
 		}
 	}
@@ -102,13 +103,13 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 		q.host = q.head.Get("Host")
 	}
 	delete(q.head, "Host")
-	delete(q.head, "Expect") // we have said "100 Continue" ourselves
+	delete(q.head, "Expect") // the gateway sends 100 Continue itself
 	if carriesRequests(q.head.Get("Upgrade")) {
 		delete(q.head, "Upgrade")
 		delete(q.head, "Http2-Settings")
 	}
 	if d == dumbHTTP {
-		if q.head["Connection"] != nil { // what else it names the next server would take away
+		if q.head["Connection"] != nil { // the upstream would strip any other header that Connection lists
 			q.head["Connection"] = []string{strings.Join(slices.DeleteFunc(strings.Split(q.head.Get("Connection"), ","), func(name string) bool {
 				return !slices.Contains([]string{"close", "keep-alive", "upgrade"}, strings.ToLower(strings.TrimSpace(name)))
 			}), ",")}
@@ -120,13 +121,13 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 	} else {
 		q.upgrade = upgradeOf(q.head)
 		q.head["Connection"] = slices.DeleteFunc(strings.Split(q.head.Get("Connection"), ","), func(name string) bool {
-			// A client must not take away what a rule says of it.
+			// A client must not be able to strip a header that a rule has set.
 			return r.Added("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
 		})
 		httpmsg.DropHopByHop(q.head)
 		q.head["Connection"] = httpmsg.ConnectionClose
 	}
-	// From here on nothing that a client names in Connection is taken away (CVE-2022-31813).
+	// Add these headers last, so that a client cannot strip them by listing them in Connection (CVE-2022-31813).
 	q.forwarded(r)
 	q.identify(r)
 	if q.upgrade != "" {
@@ -136,8 +137,8 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 	return q
 }
 
-// carriesRequests says whether among the protocols are some by which a client would ask the server behind the rules' back:
-// HTTP/2 in the clear, or TLS (RFC 9110, 7.8).
+// upgradeBypassesRules reports whether an Upgrade header lists a protocol that carries further HTTP requests, such as
+// h2c or TLS (RFC 9110, section 7.8). Such requests would reach the upstream without passing the routing rules.
 func carriesRequests(protocols string) bool {
 	for name := range strings.SplitSeq(strings.ToLower(protocols), ",") {
 		name, _, _ = strings.Cut(strings.TrimSpace(name), "/")
@@ -148,7 +149,8 @@ func carriesRequests(protocols string) bool {
 	return false
 }
 
-// upgradeOf is the protocol that a client asks to go on with, such as websocket.
+// upgradeProtocol returns the protocol of an upgrade request or response, such as "websocket", or "" if there is no
+// upgrade.
 func upgradeOf(head http.Header) string {
 	for item := range strings.SplitSeq(head.Get("Connection"), ",") {
 		if strings.EqualFold(strings.TrimSpace(item), "upgrade") {
@@ -158,7 +160,8 @@ func upgradeOf(head http.Header) string {
 	return ""
 }
 
-// forwarded adds the client to X-Forwarded-For, and tells of TLS, be it ours or that of a web server in front.
+// setForwardedHeaders appends the client address to X-Forwarded-For. It also sets X-Forwarded-Proto if the client used
+// TLS, either to this gateway or to a reverse proxy.
 func (q *httpRequest) forwarded(r *router.Request) {
 	if https, _ := r.Var("HTTPS"); r.HTTP.TLS != nil || strings.EqualFold(https, "on") {
 		q.head["X-Forwarded-Proto"] = []string{"https"}
@@ -173,7 +176,7 @@ func (q *httpRequest) forwarded(r *router.Request) {
 	q.head["X-Forwarded-For"] = []string{client}
 }
 
-// length says how long the body is that follows.
+// setContentLength replaces any Transfer-Encoding with the length of the body.
 func (q *httpRequest) length(r *router.Request, l *spool.Payload) {
 	delete(q.head, "Transfer-Encoding")
 	_, said := r.Var("CONTENT_LENGTH")
@@ -182,8 +185,8 @@ func (q *httpRequest) length(r *router.Request, l *spool.Payload) {
 	}
 }
 
-// identify tells who the client is, where a rule has found out: by the variables' own names, unless a rule has set the
-// headers itself. Other protocols have the variables.
+// setUserHeaders passes the authenticated user and groups to the upstream as Remote-User and Remote-Groups, unless a
+// rule has set those headers. The other protocols send the variables directly.
 func (q *httpRequest) identify(r *router.Request) {
 	for variable, field := range map[string]string{"REMOTE_USER": "Remote-User", "REMOTE_GROUPS": "Remote-Groups"} {
 		if value, ok := r.Var(variable); ok && !r.Added("HTTP_"+variable) {
@@ -192,7 +195,7 @@ func (q *httpRequest) identify(r *router.Request) {
 	}
 }
 
-// bytes is the head as it goes to the backend.
+// bytes returns the request line and headers in wire format.
 func (q *httpRequest) bytes() []byte {
 	b := make([]byte, 0, 512)
 	b = append(b, httpmsg.EscapeTarget(q.method)...)
@@ -212,8 +215,9 @@ func (q *httpRequest) bytes() []byte {
 	return append(b, "\r\n"...)
 }
 
-// transport chooses the connection for a request. A server may close one that has waited at the very moment when it is used
-// again. What only reads is then sent anew; anything else may have been carried out, so it gets a new connection.
+// transport chooses between a pooled and a new connection. An upstream may close an idle connection just as it is
+// reused. net/http then resends a read-only request, but any other request may already have had an effect, so it always
+// gets a new connection.
 func (p *Proxy) transport(req *http.Request) *http.Transport {
 	if req.Body == nil && slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, req.Method) {
 		return p.pooled
@@ -221,7 +225,7 @@ func (p *Proxy) transport(req *http.Request) *http.Transport {
 	return p.fresh
 }
 
-// askPooled passes a request on over a connection that earlier ones have used, if it may.
+// forwardPooled forwards a request through http.Transport, reusing a connection where that is safe.
 func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error {
 	ctx := context.WithValue(r.Context(), addrKey{}, addr)
 	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
@@ -236,7 +240,7 @@ func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error 
 		delete(q.head, name)
 	}
 	if _, ok := q.head["User-Agent"]; !ok {
-		q.head["User-Agent"] = nil // or net/http writes its own
+		q.head["User-Agent"] = nil // suppresses the default User-Agent of net/http
 	}
 	if req.Body, err = p.lend(r); err != nil {
 		return err
@@ -253,7 +257,7 @@ func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error 
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode < http.StatusOK {
-		return p.unanswered(r, addr, fmt.Errorf("it answers %s, and nobody asked for that", resp.Status), true)
+		return p.unanswered(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
 	p.answers(addr, began)
 	if err := relay.Response(r, resp.StatusCode, phrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
@@ -262,7 +266,8 @@ func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error 
 	return nil
 }
 
-// poolName stands for an address where the transport wants a host and a port.
+// poolKey returns the host:port under which http.Transport pools connections to addr. A Unix socket gets a unique
+// synthetic name.
 func poolName(addr string) string {
 	if kind, _ := SplitAddr(addr); kind == "tcp" {
 		return addr
@@ -270,7 +275,8 @@ func poolName(addr string) string {
 	return "unix-" + hex.EncodeToString([]byte(addr)) + ":80"
 }
 
-// lend is the request's body for the transport: a small one is read first, as loadOf has it, others go as they come.
+// transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load];
+// a larger one is streamed.
 func (p *Proxy) lend(r *router.Request) (io.ReadCloser, error) {
 	if err := p.spool.Measure(r); err != nil {
 		return nil, err
@@ -289,7 +295,8 @@ func (p *Proxy) lend(r *router.Request) (io.ReadCloser, error) {
 	return newLent(body), nil
 }
 
-// lent is a request's body while the transport reads it, which it may do a little longer than it should.
+// borrowedBody is a request body that is being read by http.Transport. The transport may keep reading after RoundTrip
+// has returned, so the handler must call reclaim before it returns.
 type lent struct {
 	io.Reader
 	body   io.ReadCloser
@@ -301,16 +308,16 @@ func newLent(body io.ReadCloser) *lent {
 	return &lent{Reader: body, body: body, closed: make(chan struct{})}
 }
 
-// goesTo is told by the transport which connection it has chosen.
+// gotConn is the httptrace hook that learns which upstream connection the body is sent on.
 func (l *lent) goesTo(to httptrace.GotConnInfo) { l.Reader = upload{l.body, to.Conn.(*timed)} }
 
-// Close is the transport's word that it reads no more. The body itself belongs to the server.
+// Close records that the transport has finished reading. The underlying body belongs to the HTTP server and stays open.
 func (l *lent) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return nil
 }
 
-// giveBack waits until nobody reads any more.
+// reclaim interrupts any read in progress and waits until the transport has closed the body.
 func (l *lent) giveBack() {
 	select {
 	case <-l.closed:
@@ -323,14 +330,14 @@ func (l *lent) giveBack() {
 	<-l.closed
 }
 
-// isConnect says that there is not even a connection.
+// isDialError reports whether err is a failure to connect, in which case the upstream cannot have received the request.
 func isConnect(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
-// insideRequest is the request as an HTTP server behind the gateway would get it: with the headers that rules have
-// changed, and who the client is.
+// LocalRequest builds the request for an in-process handler. It looks like one that an HTTP upstream would receive: it
+// has the path and headers set by routing rules, and the client's address and authenticated user.
 func LocalRequest(r *router.Request) *http.Request {
 	q := newHTTPRequest(r, newHTTP, "", "")
 	delete(q.head, "Connection")
@@ -339,7 +346,7 @@ func LocalRequest(r *router.Request) *http.Request {
 	}
 	for _, field := range []string{"Remote-User", "Remote-Groups"} {
 		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.Added(variable) && !r.Added("HTTP_"+variable) {
-			delete(q.head, field) // the client says so itself
+			delete(q.head, field) // sent by the client, so not trusted
 		}
 	}
 	script, _ := r.Var("SCRIPT_NAME")

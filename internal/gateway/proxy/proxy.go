@@ -31,25 +31,27 @@ type Config struct {
 	ForwardedVars func(context.Context) [][2]string
 }
 
-// To is one server of http-to: KIND:ADDRESS, where the kind is uwsgi when there is none.
+// UpstreamConfig is one value of http-to or http-fallback. Target is PROTOCOL:ADDRESS, where the protocol defaults to
+// uwsgi. Where is the file:line of the option.
 type UpstreamConfig struct{ Target, Where string }
 
-// peers are the servers that requests are passed on to.
+// Proxy forwards requests to upstreams and tracks their health. Create its groups and actions before serving; after
+// that it is safe for concurrent use.
 type Proxy struct {
 	connectTimeout time.Duration
-	timeout        time.Duration // without a byte, either way
-	harakiri       time.Duration // for all of a request, with every server that is asked; 0: any
+	timeout        time.Duration // max time for one read or write
+	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
 	pooled         *http.Transport
-	fresh          *http.Transport // the same with a new connection for each request
+	fresh          *http.Transport // like pooled, but with a new connection for each request
 	warn           func(message string, facts ...any)
 	forwardedVars  func(context.Context) [][2]string
 	retried        retries
-	known          map[string]*upstream // by address; it does not change once requests come
-	crews          []*crew              // neither do these
+	known          map[string]*upstream // configured upstreams by address; read-only while serving
+	crews          []*crew              // read-only while serving
 
 	mu   sync.Mutex
-	down map[string]time.Time // addresses that could not be reached, and when
+	down map[string]time.Time // time of the last failure, by upstream address
 }
 
 // New returns a Proxy that buffers request bodies in s and logs retries through warn.
@@ -67,8 +69,8 @@ func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *P
 			if err != nil {
 				return nil, err
 			}
-			conn.head.Store(-1)           // the transport has a bound of its own
-			conn.timeout += p.timeout / 4 // and is the first to give up: it would ask again where the connection fails
+			conn.head.Store(-1)           // http.Transport limits the header size itself
+			conn.timeout += p.timeout / 4 // let the transport time out first: it would retry after a connection error
 			return conn, nil
 		},
 		DisableCompression:     true,
@@ -83,13 +85,13 @@ func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *P
 	return p
 }
 
-// addrKey is where the address of a backend stands in the context of a dial.
+// addrKey is the context key that passes the upstream address to the dialer.
 type addrKey struct{}
 
 // Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
 func (p *Proxy) Close() {
 	p.pooled.CloseIdleConnections()
-	p.fresh.CloseIdleConnections() // those that were dialed for a client who left meanwhile
+	p.fresh.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
 
 // Actions returns the routing actions of this package by name.
@@ -111,7 +113,7 @@ func (p *Proxy) Actions() map[string]router.Builder {
 	}
 }
 
-// protocol is how a backend is spoken to.
+// protocol is the wire protocol of an upstream.
 type protocol int
 
 const (
@@ -129,7 +131,7 @@ func IsProtocol(name string) bool {
 	return ok
 }
 
-// target is one application behind us, on one address or several.
+// Group is a set of interchangeable upstreams that speak the same protocol.
 type Group struct {
 	peers    *Proxy
 	protocol protocol
@@ -138,7 +140,8 @@ type Group struct {
 	turn     atomic.Uint32
 }
 
-// target reads KIND:ADDRESS, or http://ADDRESS; without a kind it is uwsgi.
+// ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or http://ADDRESS. The protocol defaults to
+// uwsgi, and the address may be followed by ",MODIFIER1,MODIFIER2".
 func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	t := &Group{peers: p}
 	kind, rest, ok := strings.Cut(text, ":")
@@ -160,7 +163,8 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	return t, nil
 }
 
-// httpTo joins the addresses of an option that are not ours; nil without any.
+// NewGroup combines the values of an option such as http-to into one Group. It skips addresses for which isSelf returns
+// true, and returns nil if none remain.
 func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr string) bool) (*Group, error) {
 	var all *Group
 	for _, one := range to {
@@ -169,12 +173,12 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr stri
 			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
 		}
 		switch {
-		case ours(t.addrs[0]): // we answer at once
+		case ours(t.addrs[0]): // this node serves the request directly
 			delete(p.known, t.addrs[0])
 		case all == nil:
 			all = t
 		case all.protocol != t.protocol:
-			return nil, fmt.Errorf("%s: %s: all servers must speak the same protocol", one.Where, option)
+			return nil, fmt.Errorf("%s: %s: all upstreams must use the same protocol", one.Where, option)
 		default:
 			all.addrs = append(all.addrs, t.addrs...)
 		}
@@ -195,7 +199,7 @@ func (p *Proxy) isDown(addr string) bool {
 	return ok
 }
 
-// reach dials and remembers who could not be reached.
+// dialUpstream connects to an upstream, and marks it as down if that fails.
 func (p *Proxy) reach(r *router.Request, addr string) (*dialogue, error) {
 	d, err := p.dial(r.Context(), addr)
 	if err == nil {
@@ -207,7 +211,7 @@ func (p *Proxy) reach(r *router.Request, addr string) (*dialogue, error) {
 func (p *Proxy) failed(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	const most = 1024 // addresses may come from requests
+	const most = 1024 // bound the map, because addresses may come from requests
 	if len(p.down) >= most {
 		maps.DeleteFunc(p.down, func(_ string, at time.Time) bool { return time.Since(at) > downFor })
 	}
@@ -216,7 +220,7 @@ func (p *Proxy) failed(addr string) {
 	}
 }
 
-// plainAction is fcgi:ADDRESS and scgi:ADDRESS.
+// scriptProtocolAction builds the routing actions fcgi:ADDRESS and scgi:ADDRESS.
 func (p *Proxy) plainAction(kind protocol) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		addr, err := p.address(args, s)
@@ -237,7 +241,8 @@ func (p *Proxy) plainAction(kind protocol) router.Builder {
 	}
 }
 
-// address checks an address as far as it is known.
+// compileAddr compiles the address argument of an action. A constant address is validated and registered for
+// statistics.
 func (p *Proxy) address(addr string, s *router.Scope) (router.Text, error) {
 	text := s.Text(addr)
 	if constant, ok := text.Constant(); ok {

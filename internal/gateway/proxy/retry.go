@@ -11,33 +11,36 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// unanswered says that a backend has not begun to answer, so that another one may.
+// noResponseError reports that an upstream failed before its response started, so the request may be eligible for a
+// retry.
 type unanswered struct {
 	error
-	asked bool // it may have seen the request, and done something
+	asked bool // the upstream may have received and processed the request
 }
 
 func (u unanswered) Unwrap() error { return u.error }
 
-// unanswered is why a backend gave no answer. It is asked last for a while.
+// noResponse wraps err in a noResponseError and marks the upstream as down, so that it is tried last for a while.
 func (p *Proxy) unanswered(r *router.Request, addr string, err error, asked bool) error {
 	err = relay.UpstreamError(r.Context(), addr, err)
 	if e, ok := errors.AsType[*router.Error](err); ok && e.Status >= http.StatusInternalServerError && r.Context().Err() == nil {
-		p.failed(addr) // else it is the client's fault
+		p.failed(addr) // otherwise the client caused the failure
 	}
 	return unanswered{err, asked}
 }
 
-// stop is a server that a request may be passed on to.
+// Candidate is one upstream that a request may be forwarded to.
 type Candidate struct {
 	group *Group
 	addr  string
 }
 
-// serve passes the request on to the next address, and to another one where the first does not answer.
+// Serve forwards the request to the next upstream of the group in round-robin order, and retries on the others where
+// that is safe.
 func (t *Group) Serve(r *router.Request) { t.peers.Serve(r, t.Candidates()) }
 
-// serve passes the request on to the first server, and to another one where that does not answer.
+// Serve forwards the request to the first candidate. If there is no response, it tries the next one, provided that the
+// request was not delivered or can safely be repeated. There must be at least one candidate.
 func (p *Proxy) Serve(r *router.Request, stops []Candidate) {
 	var body *spool.Payload
 	var err error
@@ -59,12 +62,12 @@ func (p *Proxy) Serve(r *router.Request, stops []Candidate) {
 			break
 		}
 		p.retried.count(err)
-		p.warn("another server is asked", "err", err, "attempt", i+1, "next", stops[i+1].addr, "uri", r.HTTP.RequestURI)
+		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", stops[i+1].addr, "uri", r.HTTP.RequestURI)
 	}
 	r.Abort(err)
 }
 
-// retries are the times that another server was asked, by what was wrong with the one before.
+// retryCounters counts retries by the cause of the failed attempt.
 type retries struct{ unreached, late, broken atomic.Uint64 }
 
 func (n *retries) count(err error) {
@@ -80,7 +83,7 @@ func (n *retries) count(err error) {
 	}
 }
 
-// stops is the addresses in turn, those last that did not answer a moment ago.
+// Candidates returns the upstreams of the group in round-robin order, with recently failed ones last.
 func (t *Group) Candidates() []Candidate {
 	if len(t.addrs) == 1 {
 		return []Candidate{{t, t.addrs[0]}}
@@ -105,7 +108,7 @@ func (t *Group) ask(r *router.Request, addr string) error {
 	return t.peers.askUWSGI(r, addr, t.m1, t.m2, "")
 }
 
-// idempotent are the methods that may be carried out twice (RFC 9110, 9.2.2).
+// idempotentMethods are the methods that are safe to repeat (RFC 9110, section 9.2.2).
 var idempotent = []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete}
 
 func isIdempotent(r *router.Request) bool {
@@ -113,11 +116,12 @@ func isIdempotent(r *router.Request) bool {
 	return slices.Contains(idempotent, method)
 }
 
-// keep reads a body that may have to be sent more than once: all that are read to their end before any backend is asked.
-// Others go to the backend as they come, and only to one that takes the connection; they are nil.
+// bufferForRetry returns a replayable copy of the request body, if the body would be read in full before forwarding
+// anyway. It returns nil for a body that is streamed; such a request can be retried only if the connection attempt
+// fails.
 func (t *Group) keep(r *router.Request) (*spool.Payload, error) {
 	if t.protocol == protocolHTTP {
-		r.Bound(t.peers.harakiri, "http-harakiri") // which the body has to come in, too
+		r.Bound(t.peers.harakiri, "http-harakiri") // the limit also covers reading the body
 		if err := t.peers.spool.Measure(r); err != nil {
 			return nil, err
 		}
@@ -129,7 +133,8 @@ func (t *Group) keep(r *router.Request) (*spool.Payload, error) {
 	return t.peers.spool.Load(r)
 }
 
-// again says whether another backend may be asked after this error.
+// canRetry reports whether the request may be sent to another upstream after err. That is so if it was never delivered,
+// or if it is idempotent and its body is buffered.
 func canRetry(l *spool.Payload, r *router.Request, err error) bool {
 	var u unanswered
 	if !errors.As(err, &u) || r.Context().Err() != nil {
@@ -138,7 +143,7 @@ func canRetry(l *spool.Payload, r *router.Request, err error) bool {
 	return !u.asked || l != nil && isIdempotent(r)
 }
 
-// upFirst puts servers last that did not answer a moment ago.
+// HealthyFirst returns the candidates with recently failed upstreams moved to the end.
 func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 	var up, down []Candidate
 	for _, s := range all {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Servers that were down once, and are not asked any more, do not keep others from being remembered.
+// Expired entries in a full table of failed upstreams do not prevent new failures from being recorded.
 func TestManyWereDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{}, nil, nil)
@@ -16,7 +16,7 @@ func TestManyWereDown(t *testing.T) {
 		}
 		time.Sleep(downFor + time.Second)
 		if p.failed("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
-			t.Error("a server that has just failed is not remembered")
+			t.Error("a new failure was not recorded")
 		}
 	})
 }

@@ -15,17 +15,18 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/spool"
 )
 
-// timed is a connection on which no read and no write takes longer than timeout.
+// timeoutConn is an upstream connection that applies a timeout to every read and write, and limits the size of the
+// response headers.
 type timed struct {
 	net.Conn
-	timeout time.Duration // 0: any time
-	head    atomic.Int64  // bytes that may still come before the head must be complete; below 0: no bound
+	timeout time.Duration // 0 means no timeout
+	head    atomic.Int64  // bytes left before the response headers must be complete; negative means no limit
 
 	mu   sync.Mutex
-	idle bool // the server waits for the client, as we do, and may be silent as long
+	idle bool // the gateway is waiting for request body from the client, so the read timeout is suspended
 }
 
-// listen begins the time that the server has to say something.
+// resetReadDeadline restarts the read timeout, or clears it while the gateway is waiting for the client.
 func (c *timed) listen() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -33,7 +34,7 @@ func (c *timed) listen() {
 	case c.idle:
 		c.Conn.SetReadDeadline(time.Time{})
 	case c.timeout > 0:
-		c.Conn.SetReadDeadline(time.Now().Add(c.timeout)) // a closed connection has its error at the next read
+		c.Conn.SetReadDeadline(time.Now().Add(c.timeout)) // on a closed connection, the next read reports the error
 	}
 }
 
@@ -44,7 +45,8 @@ func (c *timed) setIdle(idle bool) {
 	c.listen()
 }
 
-// upload is the body of a request on its way from a client to the server behind conn.
+// uploadReader reads a request body that is being streamed to an upstream. It suspends the read timeout of the upstream
+// connection while it waits for the client.
 type upload struct {
 	io.Reader
 	conn *timed
@@ -78,7 +80,7 @@ func (c *timed) Read(p []byte) (int, error) {
 }
 
 func (c *timed) Write(p []byte) (int, error) {
-	c.Conn.SetDeadline(time.Now().Add(c.timeout)) // who is asked gets the time anew
+	c.Conn.SetDeadline(time.Now().Add(c.timeout)) // every write also restarts the read timeout
 	n, err := c.Conn.Write(p)
 	if err != nil {
 		err = relay.AnnotateTimeout(err, "http-timeout", c.timeout)
@@ -86,18 +88,19 @@ func (c *timed) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// dialogue is one request to one backend, on a connection that nobody else uses.
+// roundTrip is one request to one upstream over a dedicated connection.
 type dialogue struct {
 	conn  *timed
 	in    *bufio.Reader
 	load  *spool.Payload
 	addr  string
-	began time.Time   // to connect
-	stop  func() bool // of watching the client
-	sent  chan error  // nil: the body went with the head
+	began time.Time   // when dialing started
+	stop  func() bool // stops closing the connection on context cancellation
+	sent  chan error  // result of sendBody; nil if the body was sent together with the headers
 }
 
-// dial connects to a backend. The connection breaks when the client leaves.
+// dial connects to an upstream. The connection is closed when ctx is canceled, for example because the client
+// disconnected.
 func (p *Proxy) dial(ctx context.Context, addr string) (*dialogue, error) {
 	began := time.Now()
 	conn, err := p.connect(ctx, addr)
@@ -109,7 +112,7 @@ func (p *Proxy) dial(ctx context.Context, addr string) (*dialogue, error) {
 	return d, nil
 }
 
-// watch breaks the connection when the context ends.
+// closeOnCancel arranges for the connection to be closed when ctx is canceled.
 func (d *dialogue) watch(ctx context.Context) {
 	d.stop = context.AfterFunc(ctx, func() { d.conn.Close() })
 }
@@ -127,14 +130,15 @@ func (p *Proxy) connect(ctx context.Context, addr string) (*timed, error) {
 	return c, nil
 }
 
-// send writes the head and the body. A small body goes with the head; a larger one on its own, since some
-// backends answer before they have read it. body wraps the connection where the protocol frames bodies.
+// send writes the request headers and body to the upstream. A small body goes in the same write as the headers. A large
+// one is sent from a goroutine, because some upstreams respond before they have read it. The body function wraps the
+// connection in the framing of the protocol.
 func (d *dialogue) send(head []byte, l *spool.Payload, body func(io.Writer) io.WriteCloser) error {
 	d.load = l
 	if l.Length <= spool.MaxInMemory {
 		framed := &appender{head}
 		w := body(framed)
-		io.Copy(w, l) // an appender takes everything
+		io.Copy(w, l) // appendWriter cannot fail
 		w.Close()
 		_, err := d.conn.Write(framed.b)
 		return err
@@ -147,7 +151,7 @@ func (d *dialogue) send(head []byte, l *spool.Payload, body func(io.Writer) io.W
 	return nil
 }
 
-// appender collects what is written.
+// appendWriter is an io.Writer that appends to a byte slice.
 type appender struct{ b []byte }
 
 func (a *appender) Write(p []byte) (int, error) {
@@ -155,15 +159,16 @@ func (a *appender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// plainBody is the body of a protocol that does not frame it.
+// unframedBody returns a body writer for protocols that send the request body without framing.
 func plainBody(w io.Writer) io.WriteCloser { return unframed{w} }
 
 type unframed struct{ io.Writer }
 
 func (unframed) Close() error { return nil }
 
-// sendBody ends in close, which waits for it. When the client fails, the backend must not take what it has
-// for the whole.
+// sendBody streams the request body to the upstream and reports the result on d.sent; close waits for it. If reading
+// from the client fails, sendBody closes the connection so that the upstream does not accept a truncated body as
+// complete.
 func (d *dialogue) sendBody(w io.WriteCloser) {
 	source := &noting{r: io.LimitReader(upload{d.load, d.conn}, d.load.Length)}
 	n, err := io.Copy(struct{ io.Writer }{w}, source)
@@ -178,10 +183,10 @@ func (d *dialogue) sendBody(w io.WriteCloser) {
 	if err == nil {
 		w.Close()
 	}
-	d.sent <- nil // a backend that stopped listening may have answered all the same
+	d.sent <- nil // an upstream that stopped reading may still have sent a response
 }
 
-// noting remembers whether reading failed, to tell it from writing.
+// errTrackingReader records read errors, so that a failed io.Copy can be attributed to the reader or the writer.
 type noting struct {
 	r   io.Reader
 	err error
@@ -195,10 +200,11 @@ func (n *noting) Read(p []byte) (int, error) {
 	return k, err
 }
 
-// headRead says that the head of the answer is complete.
+// headersDone lifts the header size limit once the response headers have been read.
 func (d *dialogue) headRead() { d.conn.head.Store(-1) }
 
-// cause is why reading the answer failed: the client's body, if that failed first.
+// rootCause explains a failure to read the response. If reading the client's request body failed first, it returns that
+// error instead.
 func (d *dialogue) cause(err error) error {
 	if d.sent != nil {
 		select {
@@ -211,18 +217,18 @@ func (d *dialogue) cause(err error) error {
 		}
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("it closed the connection in the middle of its answer (%w)", err)
+		return fmt.Errorf("connection closed before the response was complete: %w", err)
 	}
 	return err
 }
 
-// close ends the dialogue and whatever runs for it.
+// close closes the connection, waits for the goroutine that sends the body, and releases the body.
 func (d *dialogue) close() {
 	d.stop()
 	d.conn.Close()
 	if d.sent != nil {
 		if len(d.sent) == 0 {
-			d.load.Cancel() // it may wait for the client
+			d.load.Cancel() // sendBody may be blocked reading from the client
 		}
 		<-d.sent
 	}

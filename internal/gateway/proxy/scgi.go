@@ -8,8 +8,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-
-// askSCGI passes a request on in SCGI.
+// forwardSCGI forwards a request over SCGI.
 func (p *Proxy) askSCGI(r *router.Request, addr string) error {
 	return p.askScript(r, addr, func(d *dialogue, l *spool.Payload) (*bufio.Reader, error) {
 		return d.in, d.send(scgi.AppendRequest(nil, l.Length, r.Vars()), l, plainBody)

@@ -13,14 +13,14 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// BackendStats counts since the start.
+// RetryStats counts, since startup, the requests that were retried on another upstream.
 type RetryStats struct {
-	Retried uint64 // times that another server was asked, since one did not answer
+	Retried uint64 // total of the counters below
 
-	Unreached, Late, Broken uint64 // of these: there was no connection; no answer in time; none that made sense, or only an end
+	Unreached, Late, Broken uint64 // retries after a failed connection, a timeout, and an invalid or missing response
 }
 
-// Stats are the counters now.
+// Stats returns the current retry counters. It is safe for concurrent use.
 func (p *Proxy) Stats() RetryStats {
 	n := &p.retried
 	s := RetryStats{Unreached: n.unreached.Load(), Late: n.late.Load(), Broken: n.broken.Load()}
@@ -28,42 +28,46 @@ func (p *Proxy) Stats() RetryStats {
 	return s
 }
 
-// Upstream is a server behind, as the ini names it.
+// UpstreamStatus is the health and the request counters of one configured upstream.
 type UpstreamStatus struct {
 	Address          string
-	Up               bool // it was not out of reach a moment ago
+	Up               bool // false if it failed within the last two seconds
 	Answered, Failed uint64
 }
 
-// upstream is Upstream while it is counted.
+// upstreamCounters holds the live counters behind an UpstreamStatus.
 type upstream struct {
 	answered, failed atomic.Uint64
-	took             func(time.Duration) // nil: nobody wants to know
+	took             func(time.Duration) // latency callback, or nil
 }
 
-// Timed has every answer of the servers that the ini names timed, from the connection to its head: by gives, for an
-// address, what is told. Nobody may be served yet.
+// ObserveLatency calls observer once for each configured upstream. The function that observer returns receives the
+// latency of each response, measured from dialing to the end of the headers. ObserveLatency must be called before any
+// request is served.
 func (p *Proxy) ObserveLatency(by func(addr string) func(took time.Duration)) {
 	for addr, u := range p.known {
 		u.took = by(addr)
 	}
 }
 
-// answers takes note that the head of an answer is there.
+// recordLatency reports the time since start to the upstream's latency callback. It is called when the response headers
+// have arrived.
 func (p *Proxy) answers(addr string, began time.Time) {
 	if u := p.known[addr]; u != nil && u.took != nil {
 		u.took(time.Since(began))
 	}
 }
 
-// know has the answers of a server counted. Nobody may be served yet: those whose names requests make up are not counted.
+// register enables statistics for an upstream. It must be called before any request is served, so addresses that come
+// from requests are not tracked.
 func (p *Proxy) know(addr string) {
 	if p.known[addr] == nil {
 		p.known[addr] = new(upstream)
 	}
 }
 
-// tally counts what came of asking a server, unless the client is to blame.
+// recordResult counts a response or a failure of the upstream at addr, and returns err. Failures caused by the client
+// or by a full spool are not counted.
 func (p *Proxy) tally(r *router.Request, addr string, err error) error {
 	u := p.known[addr]
 	switch e, ok := errors.AsType[*router.Error](err); {
@@ -76,7 +80,7 @@ func (p *Proxy) tally(r *router.Request, addr string, err error) error {
 	return err
 }
 
-// Upstreams are the servers that the ini names, by their addresses.
+// Upstreams returns the status of the configured upstreams, sorted by address.
 func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
 	for _, addr := range slices.Sorted(maps.Keys(p.known)) {

@@ -13,28 +13,29 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// tunnel goes on in another protocol, such as WebSocket: what either end sends, the other gets, until one of
-// them closes or the gateway stops. It returns when both connections are closed and nothing runs for them.
+// tunnel relays a connection that was upgraded to another protocol, such as WebSocket. It copies data in both
+// directions until either side closes or the gateway shuts down. When it returns, both connections are closed and its
+// goroutine has exited.
 func tunnel(r *router.Request, d *dialogue, resp *http.Response) error {
 	if upgradeOf(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
-		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("it answers 101 without an Upgrade"))
+		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("101 response has no Upgrade header"))
 	}
-	if d.sent != nil { // two would read the client's connection
+	if d.sent != nil { // sendBody and the tunnel must not both read from the client
 		select {
 		case err := <-d.sent:
-			d.sent <- err // close waits for it
+			d.sent <- err // put it back, because close waits for it
 		case <-time.After(time.Second):
-			return relay.UpstreamError(r.Context(), d.addr, errors.New("it answers 101 before it has the request's body"))
+			return relay.UpstreamError(r.Context(), d.addr, errors.New("101 response arrived before the request body was sent"))
 		}
 	}
 	client, buf, err := r.Hijack(http.StatusSwitchingProtocols)
 	if err != nil {
-		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("it answers 101, and the client's connection cannot go on: %w", err))
+		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
 	}
 	defer client.Close()
-	defer context.AfterFunc(r.Context(), func() { client.Close() })() // also where it does not read
+	defer context.AfterFunc(r.Context(), func() { client.Close() })() // also unblocks a write to a client that is not reading
 	backend := d.conn.Conn
-	d.conn.timeout = 0 // the deadlines of requests are over
+	d.conn.timeout = 0 // request timeouts do not apply to a tunnel
 	if d.stop() {
 		r.Deadline(0)
 		d.watch(r.Context())
@@ -55,11 +56,11 @@ func tunnel(r *router.Request, d *dialogue, resp *http.Response) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		io.Copy(backend, buf) // an end of either connection ends both
+		io.Copy(backend, buf) // when either side closes, close both
 		backend.Close()
 		client.Close()
 	}()
-	io.Copy(client, d.in) // what the backend has sent with its head first
+	io.Copy(client, d.in) // starts with the bytes that were buffered with the headers
 	backend.Close()
 	client.Close()
 	<-done

@@ -14,16 +14,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// modifiers reads MODIFIER1,MODIFIER2[,APPID].
+// parseModifiers parses MODIFIER1,MODIFIER2[,APPID].
 func modifiers(args string) (m1, m2 uint8, app string, err error) {
 	parts := strings.SplitN(args, ",", 3)
 	if len(parts) < 2 {
-		return 0, 0, "", errors.New("it needs ADDRESS,MODIFIER1,MODIFIER2")
+		return 0, 0, "", errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
 	}
 	one, err1 := strconv.ParseUint(parts[0], 10, 8)
 	two, err2 := strconv.ParseUint(parts[1], 10, 8)
 	if err1 != nil || err2 != nil {
-		return 0, 0, "", fmt.Errorf("%s,%s: modifiers are numbers up to 255", parts[0], parts[1])
+		return 0, 0, "", fmt.Errorf("invalid modifiers %s,%s: expected numbers from 0 to 255", parts[0], parts[1])
 	}
 	if len(parts) == 3 {
 		app = parts[2]
@@ -31,11 +31,12 @@ func modifiers(args string) (m1, m2 uint8, app string, err error) {
 	return uint8(one), uint8(two), app, nil
 }
 
-// uwsgiAction is uwsgi:ADDRESS,MODIFIER1,MODIFIER2[,APPID]; without an address it chooses the handler here.
+// uwsgiAction builds the routing action uwsgi:ADDRESS,MODIFIER1,MODIFIER2[,APPID]. With an empty address, it only sets
+// the modifiers, which select a local handler.
 func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error) {
 	addr, rest, ok := strings.Cut(args, ",")
 	if !ok {
-		return nil, errors.New("it needs ADDRESS,MODIFIER1,MODIFIER2")
+		return nil, errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
 	}
 	m1, m2, app, err := modifiers(rest)
 	if err != nil {
@@ -64,8 +65,8 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 	}, nil
 }
 
-// askUWSGI passes a request on in the uwsgi protocol. The error is nil once the client has the answer, or as
-// much of it as it wanted.
+// forwardUWSGI forwards a request over the uwsgi protocol. It returns nil once the response has been relayed, even if
+// the client disconnected early.
 func (p *Proxy) askUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
 	r.Bound(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
@@ -89,7 +90,7 @@ func (p *Proxy) askUWSGI(r *router.Request, addr string, m1, m2 uint8, app strin
 	return p.exchange(r, d, packet, l)
 }
 
-// exchange sends a request and relays an answer in HTTP.
+// sendAndRelay sends an encoded request to the upstream and relays its HTTP response to the client.
 func (p *Proxy) exchange(r *router.Request, d *dialogue, head []byte, l *spool.Payload) error {
 	sendErr := d.send(head, l, plainBody)
 	resp, err := readAnswer(d.in, r.HTTP.Method)
@@ -110,7 +111,7 @@ func (p *Proxy) exchange(r *router.Request, d *dialogue, head []byte, l *spool.P
 	return nil
 }
 
-// readAnswer reads the head of an HTTP answer, and passes over those that only say that one will come.
+// readResponse reads the headers of an HTTP response, skipping 1xx responses other than 101.
 func readAnswer(in *bufio.Reader, method string) (*http.Response, error) {
 	for {
 		resp, err := http.ReadResponse(in, &http.Request{Method: method})
@@ -121,12 +122,12 @@ func readAnswer(in *bufio.Reader, method string) (*http.Response, error) {
 			return resp, nil
 		}
 		if resp.StatusCode < 100 {
-			return nil, fmt.Errorf("its status is %d", resp.StatusCode)
+			return nil, fmt.Errorf("invalid response status %d", resp.StatusCode)
 		}
 	}
 }
 
-// phrase is what stands behind the status.
+// reasonPhrase returns the text after the status code in the status line.
 func phrase(resp *http.Response) string {
 	_, text, _ := strings.Cut(resp.Status, " ")
 	return text

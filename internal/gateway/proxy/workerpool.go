@@ -16,35 +16,37 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Own is what a Mount says of an application that this node keeps running: in one process, or in several that do the same.
+// ManagedApp describes an application whose worker processes this node starts and restarts.
 type ManagedApp struct {
-	More  []string // addresses of the second process and those after it
-	Ready string   // a path that a process has to answer well before it gets requests; empty: it has to listen
+	More  []string // addresses of the second and later workers
+	Ready string   // URL path for the readiness check; if empty, a worker is ready once it accepts connections
 }
 
-// crew is the processes of one application. They come and go, and a request goes to one that is ready: it waits for one if
-// there is none.
+// workerPool balances requests across the worker processes of one managed application. A request goes to a ready
+// worker, and waits if there is none.
 type crew struct {
 	*Group
 	ready string
 
 	mu      sync.Mutex
 	members []*member
-	changed chan struct{} // closes when a request may find what it waits for
+	changed chan struct{} // closed and replaced when a worker becomes ready or finishes draining
 }
 
-// member is one process after the other that listens at an address. What can change belongs to the lock of the crew.
+// worker is one socket address of an application; the process that listens there may be restarted. Its mutable fields
+// are guarded by workerPool.mu.
 type member struct {
 	addr    string
-	up      bool          // it was ready, and nobody has had reason to doubt it
-	is      identity      // of the socket when it was
-	why     error         // it is not up
-	leaving bool          // nobody new goes there
-	running int           // requests
-	doubt   chan struct{} // wakes who finds out whether it is ready
+	up      bool          // passed its readiness check and has not failed since
+	is      identity      // identity of the socket at that check
+	why     error         // why the worker is not ready
+	leaving bool          // about to be replaced; gets no new requests
+	running int           // number of requests in flight
+	doubt   chan struct{} // signals the readiness checker to probe again
 }
 
-// identity tells the socket of one process from that of the next, which may get the same inode.
+// socketID identifies a Unix socket file across worker restarts. It includes the ctime, because a new socket may reuse
+// the inode.
 type identity struct {
 	inode   uint64
 	changed syscall.Timespec
@@ -56,11 +58,13 @@ func identityOf(addr string) identity {
 	if err != nil {
 		return identity{}
 	}
-	s, _ := info.Sys().(*syscall.Stat_t) // Linux has it
+	s, _ := info.Sys().(*syscall.Stat_t) // always this type on Linux
 	return identity{s.Ino, s.Ctim}
 }
 
-// newCrew is the processes behind a target that this node runs.
+// Manage returns a handler that balances requests across the workers of a managed application. The group holds the
+// address of the first worker. Call Manage before serving; requests wait until [Proxy.RunReadinessChecks] finds a ready
+// worker.
 func (p *Proxy) Manage(t *Group, own ManagedApp) func(*router.Request) {
 	c := &crew{Group: t, ready: own.Ready, changed: make(chan struct{})}
 	t.addrs = append(t.addrs, own.More...)
@@ -72,14 +76,14 @@ func (p *Proxy) Manage(t *Group, own ManagedApp) func(*router.Request) {
 	return c.serve
 }
 
-// wake is called with the lock held.
+// broadcast wakes all goroutines that wait for a change in the pool. The caller must hold the pool's mutex.
 func (c *crew) wake() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// serve passes the request on to a process that is ready, and to another one where the first does not answer. Each process
-// gets to see a request once: one that kills them does not kill them all over again.
+// serve forwards the request to a ready worker, and retries on another one if there is no response. The request is
+// delivered at most as often as there are workers, so one that crashes workers cannot keep crashing their replacements.
 func (c *crew) serve(r *router.Request) {
 	body, err := c.keep(r)
 	if err != nil {
@@ -110,17 +114,18 @@ func (c *crew) serve(r *router.Request) {
 			return
 		}
 		c.peers.retried.count(err)
-		c.peers.warn("another process is asked", "err", err, "uri", r.HTTP.RequestURI)
+		c.peers.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", r.HTTP.RequestURI)
 	}
 }
 
-// visit has a process answer that was entered. It is left also when the answer breaks off, which is a panic.
+// forwardTo forwards the request to an acquired worker and then releases the worker. The release is deferred because an
+// aborted response panics.
 func (c *crew) visit(r *router.Request, m *member) (err error) {
 	defer func() { c.leave(m, err) }()
 	return c.peers.tally(r, m.addr, c.ask(r, m.addr))
 }
 
-// enter waits for a process that is ready, and counts the request there.
+// acquire waits for a ready worker and increments its count of in-flight requests.
 func (c *crew) enter(ctx context.Context) (*member, error) {
 	for {
 		c.mu.Lock()
@@ -136,20 +141,21 @@ func (c *crew) enter(ctx context.Context) (*member, error) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("no process of it was ready in time: %w", cmp.Or(why, errNotSeen))
+			return nil, fmt.Errorf("no application worker became ready in time: %w", cmp.Or(why, errNotSeen))
 		}
 	}
 }
 
-var errNotSeen = errors.New("it is about to be exchanged")
+var errNotSeen = errors.New("worker is being restarted")
 
-// free is the process that is ready and has least to do; of equals the next in turn.
+// leastLoaded returns the ready worker with the fewest in-flight requests, or nil if none is ready. Ties are broken
+// round robin. The caller must hold the pool's mutex.
 func (c *crew) free() (best *member) {
 	first := int(c.turn.Add(1))
 	for i := range c.members {
 		m := c.members[(first+i)%len(c.members)]
-		if m.up && c.ready != "" && identityOf(m.addr) != m.is { // another process by now
-			m.suspect(errors.New("it was started again"))
+		if m.up && c.ready != "" && identityOf(m.addr) != m.is { // a new process owns the socket
+			m.suspect(errors.New("worker was restarted and has not passed its readiness check yet"))
 		}
 		if m.up && !m.leaving && (best == nil || m.running < best.running) {
 			best = m
@@ -166,7 +172,7 @@ func (m *member) suspect(why error) {
 	}
 }
 
-// leave takes note that a request is over.
+// release records that a request to the worker has finished. A worker that did not respond is marked as not ready.
 func (c *crew) leave(m *member, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -179,7 +185,7 @@ func (c *crew) leave(m *member, err error) {
 	}
 }
 
-// attend finds out whether a process is ready, as long as there is doubt.
+// monitor probes a worker until it is ready, and again whenever it is marked as not ready, until ctx is canceled.
 func (c *crew) attend(ctx context.Context, m *member) {
 	const often, seldom = 10 * time.Millisecond, time.Second
 	for since := time.Now(); ctx.Err() == nil; {
@@ -199,14 +205,14 @@ func (c *crew) attend(ctx context.Context, m *member) {
 			since = time.Now()
 			continue
 		}
-		select { // the longer it takes, the less a moment more matters
+		select { // back off in proportion to the time already waited
 		case <-time.After(min(max(time.Since(since)/10, often), seldom)):
 		case <-ctx.Done():
 		}
 	}
 }
 
-// look asks a process whether it is ready.
+// probe performs one readiness check on the worker at addr.
 func (c *crew) look(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(context.WithValue(ctx, addrKey{}, addr), c.peers.connectTimeout)
 	defer cancel()
@@ -227,14 +233,15 @@ func (c *crew) look(ctx context.Context, addr string) error {
 		return err
 	}
 	defer resp.Body.Close()
-	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) //nolint:errcheck // programs complain of who does not listen
+	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) //nolint:errcheck // some servers log an error if the response is not read
 	if resp.StatusCode >= http.StatusBadRequest {
-		return fmt.Errorf("%s is answered %s", c.ready, resp.Status)
+		return fmt.Errorf("readiness check %s returned %s", c.ready, resp.Status)
 	}
 	return nil
 }
 
-// Attend finds out which processes of the applications of this node are ready, until ctx ends. Their requests wait for it.
+// RunReadinessChecks probes the workers of all managed applications until ctx is canceled. It calls ready once the
+// checks have started. Requests to these applications block until a worker passes its check.
 func (p *Proxy) RunReadinessChecks(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	for _, c := range p.crews {
@@ -247,7 +254,7 @@ func (p *Proxy) RunReadinessChecks(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// Ready says whether the process of an application that listens at addr gets requests.
+// Ready reports whether the worker that listens at addr is receiving requests.
 func (p *Proxy) Ready(addr string) bool {
 	c, m := p.memberAt(addr)
 	if m == nil {
@@ -258,7 +265,7 @@ func (p *Proxy) Ready(addr string) bool {
 	return m.up && !m.leaving && (c.ready == "" || identityOf(m.addr) == m.is)
 }
 
-// memberAt is nil where no process of an application listens at addr.
+// findWorker returns the worker that listens at addr and its pool, or nil if there is none.
 func (p *Proxy) memberAt(addr string) (*crew, *member) {
 	for _, c := range p.crews {
 		for _, m := range c.members {
@@ -270,9 +277,9 @@ func (p *Proxy) memberAt(addr string) (*crew, *member) {
 	return nil, nil
 }
 
-// Exchange has swap exchange the process of an application that listens at addr for another one. Before, its requests have
-// as long to end as at the end of the gateway, and new ones go to other processes, or wait. It returns when the new one is
-// ready, with an error if it is not within http-timeout.
+// ReplaceWorker restarts the worker at addr without dropping requests. It gives in-flight requests up to grace to
+// finish, while new requests go to other workers or wait. It then calls restart and waits for the new process to become
+// ready. It returns an error if that takes longer than http-timeout. If addr is not a worker, it only calls restart.
 func (p *Proxy) ReplaceWorker(ctx context.Context, addr string, grace time.Duration, swap func()) error {
 	if c, m := p.memberAt(addr); m != nil {
 		return c.exchange(ctx, m, grace, swap)
@@ -286,7 +293,7 @@ func (c *crew) exchange(ctx context.Context, m *member, grace time.Duration, swa
 	m.leaving = true
 	c.mu.Unlock()
 	c.await(ctx, grace, func() bool { return m.running == 0 })
-	c.peers.Close() // some programs wait for them to end
+	c.peers.Close() // some servers do not exit while keep-alive connections are open
 	if ctx.Err() == nil {
 		swap()
 	}
@@ -297,12 +304,13 @@ func (c *crew) exchange(ctx context.Context, m *member, grace time.Duration, swa
 	if !c.await(ctx, c.peers.timeout, func() bool { return m.up }) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return fmt.Errorf("the new process is not ready: %w", cmp.Or(ctx.Err(), m.why))
+		return fmt.Errorf("restarted worker did not become ready: %w", cmp.Or(ctx.Err(), m.why))
 	}
 	return nil
 }
 
-// await waits until something holds that is asked with the lock held; false when it does not in time.
+// waitFor blocks until cond, which is called with the mutex held, returns true. It returns false if the timeout expires
+// or ctx is canceled first.
 func (c *crew) await(ctx context.Context, most time.Duration, holds func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()

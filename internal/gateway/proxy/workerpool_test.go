@@ -20,11 +20,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// worker is a process of an application as the gateway sees it: it listens on a unix socket, and answers with its name.
+// fakeWorker simulates a worker process: it listens on a Unix socket and responds with its name.
 type worker struct {
 	ready   atomic.Bool
-	entered chan string   // the paths of requests that wait in it
-	leave   chan struct{} // lets one of them go on
+	entered chan string   // receives the path of each request that blocks
+	leave   chan struct{} // unblocks one such request
 	server  *http.Server
 }
 
@@ -44,11 +44,11 @@ func enlist(t *testing.T, path, name string) *worker {
 			w.entered <- r.URL.Path
 			<-w.leave
 		case !w.ready.Load():
-			t.Errorf("%s gets %s before it is ready", name, r.URL.Path)
+			t.Errorf("worker %s received %s before it was ready", name, r.URL.Path)
 		}
 		io.WriteString(rw, name)
 	})}
-	go w.server.Serve(l) //nolint:errcheck // Close ends it
+	go w.server.Serve(l) //nolint:errcheck // returns on Close
 	t.Cleanup(func() { w.server.Close() })
 	return w
 }
@@ -66,7 +66,8 @@ func managedSite(t *testing.T, addr string, app ManagedApp) (*router.Router, *Pr
 	return gatewaytest.NewRouter(t, router.Menu{Handler: p.Manage(group, app)}, router.Config{}, log), p
 }
 
-// crewOf is a gateway before an application with processes at a and b below dir, which are looked after until the test ends.
+// startPool serves an application with workers at dir/a and dir/b, and runs readiness checks until the test ends. It
+// returns the proxy and a function that sends a request and returns "STATUS BODY".
 func crewOf(t *testing.T, dir, ready string) (*Proxy, func(method, path string) string) {
 	t.Helper()
 	site, p := managedSite(t, dir+"/a", ManagedApp{More: []string{dir + "/b"}, Ready: ready})
@@ -88,8 +89,8 @@ func crewOf(t *testing.T, dir, ready string) (*Proxy, func(method, path string) 
 	}
 }
 
-// Requests wait until a process is ready, and go to one that is. Who dies with a request leaves it to another one, if it may
-// be asked for again, and the next process on its socket has to be ready anew.
+// Requests wait for a ready worker and go only to ready workers. If a worker dies, an idempotent request is retried on
+// another one, and the restarted worker must pass the readiness check again.
 func TestRequestsWaitForAProcess(t *testing.T) {
 	dir := t.TempDir()
 	p, send := crewOf(t, dir, "/ready")
@@ -98,19 +99,19 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 	a := enlist(t, dir+"/a", "a")
 	a.ready.Store(true)
 	if got := <-early; got != "200 a" {
-		t.Fatalf("a request that came before any process is answered %q, want 200 a", got)
+		t.Fatalf("request sent before any worker started: got %q, want 200 a", got)
 	}
 	b := enlist(t, dir+"/b", "b")
 	if got := send("GET", "/"); got != "200 a" {
-		t.Errorf("while b is not ready the answer is %q", got)
+		t.Errorf("got %q while b is not ready, want 200 a", got)
 	}
 	if !p.Ready(dir+"/a") || p.Ready(dir+"/b") || p.Ready(dir+"/c") {
-		t.Error("of a, b and c not a alone is said to be ready")
+		t.Error("Ready must be true for a and false for b and c")
 	}
 	b.ready.Store(true)
 	for until := time.Now().Add(20 * time.Second); send("GET", "/") != "200 b"; {
 		if time.Now().After(until) {
-			t.Fatal("b is ready and gets nothing")
+			t.Fatal("worker b is ready but receives no requests")
 		}
 	}
 	workers, names := []*worker{a, b}, []string{"a", "b"}
@@ -124,20 +125,20 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 			dead, other = 1, 0
 		}
 		workers[dead].server.Close()
-		want := "502 Bad Gateway" // it may have been carried out
+		want := "502 Bad Gateway" // not retried, because it may have been processed
 		if again {
 			<-workers[other].entered
 			workers[other].leave <- struct{}{}
 			want = "200 " + names[other]
 		}
 		if got := <-answer; got != want {
-			t.Errorf("a %s whose process died is answered %q, want %q", method, got, want)
+			t.Errorf("%s request whose worker died: got %q, want %q", method, got, want)
 		}
 		close(workers[dead].leave)
 		next := enlist(t, dir+"/"+names[dead], names[dead])
 		for range 20 {
 			if got := send("GET", "/"); got != "200 "+names[other] {
-				t.Errorf("while another process starts again the answer is %q", got)
+				t.Errorf("got %q while the other worker restarts", got)
 			}
 		}
 		next.ready.Store(true)
@@ -146,7 +147,7 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 	}
 }
 
-// A process is exchanged when its last request has its answer, and meanwhile the other one gets the new ones.
+// A worker is restarted only after its last request has finished. Meanwhile the other worker gets all new requests.
 func TestExchange(t *testing.T) {
 	dir := t.TempDir()
 	p, send := crewOf(t, dir, "")
@@ -156,7 +157,7 @@ func TestExchange(t *testing.T) {
 	for seen := map[string]bool{}; !seen["200 a"] || !seen["200 b"]; seen[send("GET", "/")] = true {
 	}
 	held := make(chan string, 2)
-	for range 2 { // the one with less to do gets the second
+	for range 2 { // least-loaded balancing gives each worker one request
 		go func() { held <- send("GET", "/wait") }()
 	}
 	<-a.entered
@@ -172,19 +173,19 @@ func TestExchange(t *testing.T) {
 	}()
 	var wg sync.WaitGroup
 	for !p.leaves(dir + "/a") {
-		time.Sleep(time.Millisecond) // until the exchange has begun
+		time.Sleep(time.Millisecond) // wait for draining to start
 	}
 	for range 10 {
 		wg.Go(func() {
 			if got := send("GET", "/"); got != "200 b" {
-				t.Errorf("while a is about to go the answer is %q, want 200 b", got)
+				t.Errorf("got %q while a is draining, want 200 b", got)
 			}
 		})
 	}
 	wg.Wait()
 	select {
 	case <-swapped:
-		t.Fatal("a was exchanged before its request had its answer")
+		t.Fatal("worker a was restarted before its request finished")
 	default:
 	}
 	a.leave <- struct{}{}
@@ -194,22 +195,22 @@ func TestExchange(t *testing.T) {
 	b.leave <- struct{}{}
 	for range 2 {
 		if got := <-held; got != "200 a" && got != "200 b" {
-			t.Errorf("a request that ran during the exchange is answered %q", got)
+			t.Errorf("request in flight during the restart: got %q", got)
 		}
 	}
 	for until := time.Now().Add(20 * time.Second); send("GET", "/") != "200 next"; {
 		if time.Now().After(until) {
-			t.Fatal("the new process gets nothing")
+			t.Fatal("the restarted worker receives no requests")
 		}
 	}
 }
 
-// breaking is a ResponseWriter that takes nothing.
+// abortingWriter is a ResponseWriter that aborts the handler on the first write.
 type breaking struct{ http.ResponseWriter }
 
 func (breaking) Write([]byte) (int, error) { panic(http.ErrAbortHandler) }
 
-// A process whose answer breaks off has one request less to do.
+// An aborted response still decrements the worker's count of in-flight requests.
 func TestLeavingInTheMiddle(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "body") }))
 	defer server.Close()
@@ -219,13 +220,13 @@ func TestLeavingInTheMiddle(t *testing.T) {
 	func() {
 		defer func() {
 			if recover() == nil {
-				t.Error("the answer does not break off")
+				t.Error("the response was not aborted")
 			}
 		}()
 		site.ServeHTTP(breaking{httptest.NewRecorder()}, httptest.NewRequest("GET", "/", nil))
 	}()
 	if m.running != 0 {
-		t.Errorf("%d requests are counted afterwards", m.running)
+		t.Errorf("%d requests still counted as in flight, want 0", m.running)
 	}
 }
 
@@ -241,9 +242,9 @@ func (p *Proxy) leaves(addr string) bool {
 	return false
 }
 
-// Kept connections of one server are never those of another.
+// Different Unix sockets never share pooled connections.
 func TestPoolNamesDiffer(t *testing.T) {
 	if a, b := poolName("/run/app-a.b"), poolName("/run/app-a-b"); a == b {
-		t.Errorf("two sockets share the connections of %s", a)
+		t.Errorf("two sockets have the same pool key %s", a)
 	}
 }

@@ -13,16 +13,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// readCGIHead reads the head of a script's answer (RFC 3875, 6): Status gives the status, Location alone makes
-// it 302.
+// ReadCGIHeader parses the headers of a CGI response (RFC 3875, section 6). The status comes from the Status header or
+// an HTTP status line. Without either it is 302 if there is a Location header, and 200 otherwise.
 func ReadCGIHeader(in *bufio.Reader) (status int, phrase string, head http.Header, err error) {
 	if first, _ := in.Peek(len("HTTP/")); string(first) == "HTTP/" {
-		line, err := in.ReadSlice('\n') // a script that writes its own status line
+		line, err := in.ReadSlice('\n') // the script wrote its own status line
 		if err != nil {
 			return 0, "", nil, errScriptHead
 		}
 		_, text, _ := strings.Cut(strings.TrimRight(string(line), "\r\n"), " ")
-		if strings.Contains(text, "\r") { // refused, as it is in the headers below
+		if strings.Contains(text, "\r") { // a bare CR is rejected here as it is in headers
 			return 0, "", nil, errScriptHead
 		}
 		if status, phrase, err = router.ParseStatus(text); err != nil {
@@ -49,20 +49,22 @@ func ReadCGIHeader(in *bufio.Reader) (status int, phrase string, head http.Heade
 	return status, phrase, head, nil
 }
 
-var errScriptHead = errors.New("the answer does not begin with headers")
+var errScriptHead = errors.New("response does not start with valid CGI headers")
 
-// contentLength is what the head says of the body; -1 when it says nothing, or nonsense.
+// contentLength returns the value of the Content-Length header and normalizes the header. If it is missing or invalid,
+// contentLength removes it and returns -1.
 func contentLength(head http.Header) int64 {
 	n, err := strconv.ParseInt(head.Get("Content-Length"), 10, 64)
 	if err != nil || n < 0 {
 		delete(head, "Content-Length")
 		return -1
 	}
-	head["Content-Length"] = []string{strconv.FormatInt(n, 10)} // one, without a sign
+	head["Content-Length"] = []string{strconv.FormatInt(n, 10)} // a single value, without a sign
 	return n
 }
 
-// relayScript relays the answer of a script, whose end is the end of rest, or its Content-Length.
+// CGIResponse streams a CGI response to the client. The body ends after Content-Length bytes, or at EOF if there is no
+// such header.
 func CGIResponse(r *router.Request, status int, phrase string, head http.Header, rest io.Reader) error {
 	length := contentLength(head)
 	if length >= 0 {
@@ -71,7 +73,7 @@ func CGIResponse(r *router.Request, status int, phrase string, head http.Header,
 	return Response(r, status, phrase, head, rest, length)
 }
 
-// exactly reads as much as was promised; less is an error.
+// fixedLengthReader reads exactly a given number of bytes, and returns io.ErrUnexpectedEOF if the source ends early.
 type exactly struct {
 	r    io.Reader
 	left int64

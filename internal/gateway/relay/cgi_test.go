@@ -10,7 +10,7 @@ import (
 func FuzzCGIHead(f *testing.F) {
 	f.Add("Status: 404 Not Found\nLocation: x\n\nbody")
 	f.Add("HTTP/1.1 200 OK\r\n\r\n")
-	f.Add("HTTP/1.1 200 O\rK\n\n") // a phrase of two lines, to some
+	f.Add("HTTP/1.1 200 O\rK\n\n") // some parsers treat a bare CR as a line break
 	f.Add("Content-Length: -1\n\n")
 	f.Add("Content-Length: +5\nContent-Length: 7\n\n")
 	f.Fuzz(func(t *testing.T, text string) {
@@ -19,17 +19,17 @@ func FuzzCGIHead(f *testing.F) {
 			return
 		}
 		if status < 200 || status > 999 || phrase != "" && strings.ContainsAny(phrase, "\r\n") || head["Status"] != nil {
-			t.Errorf("readCGIHead(%q) = %d %q %v", text, status, phrase, head)
+			t.Errorf("ReadCGIHeader(%q) = %d %q %v", text, status, phrase, head)
 		}
 		for _, lines := range head {
 			for _, line := range lines {
 				if strings.ContainsAny(line, "\r\n") {
-					t.Errorf("readCGIHead(%q) has a header of two lines: %q", text, line)
+					t.Errorf("ReadCGIHeader(%q) returned a header with a line break: %q", text, line)
 				}
 			}
 		}
 		if n := contentLength(head); len(head["Content-Length"]) > 1 || n >= 0 && head.Get("Content-Length") != strconv.FormatInt(n, 10) {
-			t.Errorf("readCGIHead(%q) has the lengths %q", text, head["Content-Length"])
+			t.Errorf("ReadCGIHeader(%q) left Content-Length %q", text, head["Content-Length"])
 		}
 	})
 }

@@ -11,24 +11,25 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// errHead says that a backend's answer begins with more than anybody reads.
-var ErrHeaderTooLarge = errors.New("the head of the answer is too long")
+// ErrHeaderTooLarge is returned when the response headers of an upstream or script exceed MaxHeaderBytes.
+var ErrHeaderTooLarge = errors.New("response headers are too large")
 
-// mostHead is how long the head of a backend's answer may be.
+// MaxHeaderBytes is the max size of the response headers of an upstream or script.
 const MaxHeaderBytes = 256 << 10
 
-// over names the option whose time is over, if that is what has happened.
+// AnnotateTimeout adds the name and value of the responsible option to a timeout error. It returns other errors
+// unchanged.
 func AnnotateTimeout(err error, option string, limit time.Duration) error {
 	if !spool.IsTimeout(err) {
 		return err
 	}
-	return fmt.Errorf("the %s of %s are over: %w", limit, option, err)
+	return fmt.Errorf("%s exceeded (%s): %w", option, limit, err)
 }
 
-// backendError is why a backend gave no answer, with the status that says so: 504 if it took too long, else
-// 502. A client that sent too much is its own fault.
+// UpstreamError wraps the failure of an upstream or script in an error that carries the HTTP status for the client: 504
+// for a timeout, otherwise 502. Errors that the client caused, such as an oversized body, keep their 4xx status.
 func UpstreamError(ctx context.Context, addr string, err error) error {
-	err = fmt.Errorf("backend %s: %w", addr, err)
+	err = fmt.Errorf("upstream %s: %w", addr, err)
 	var long *http.MaxBytesError
 	client, known := errors.AsType[*router.Error](err)
 	switch {

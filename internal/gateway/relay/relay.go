@@ -13,7 +13,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// relay gives a backend's answer to the client, piece by piece. rest is where the body comes from.
+// Response streams an upstream response to the client, without its hop-by-hop headers. length is the size of the body
+// in bytes, or -1 if unknown. Response returns only errors from reading the body; a client disconnect is not an error.
 func Response(r *router.Request, status int, phrase string, head http.Header, rest io.Reader, length int64) error {
 	httpmsg.DropHopByHop(head)
 	r.Head(status, phrase)
@@ -24,14 +25,16 @@ func Response(r *router.Request, status int, phrase string, head http.Header, re
 	if r.HTTP.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		return nil
 	}
-	// Other statuses have no body, as a rule, and keep their Content-Length: 0. HTTP/1.0 has to be told a length where there is one.
+	// Flush the headers early only for 2xx responses to HTTP/1.1 clients. Other statuses usually have no body and
+	// should keep Content-Length: 0, and HTTP/1.0 clients need a length where one can be computed.
 	if length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasCome(rest) {
-		r.Flush() // an event stream opens with its head, long before there is an event
+		r.Flush() // an event stream may send its headers long before its first event
 	}
 	return pump(r, rest, length < 0)
 }
 
-// hasCome says that some of a script's body came with its head, and can leave with it.
+// hasBufferedData reports whether part of the body has already been read with the headers, so that both can be sent
+// together.
 func hasCome(body io.Reader) bool {
 	in, ok := body.(*bufio.Reader)
 	return ok && in.Buffered() > 0
@@ -39,8 +42,8 @@ func hasCome(body io.Reader) bool {
 
 var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}
 
-// pump copies a body. When nobody knows its end, it may be a stream of events: each piece is sent at once.
-// The error is that of reading; a client that is gone ends it without one.
+// copyBody copies a response body to the client. If flush is true, it flushes after every read, because a body of
+// unknown length may be an event stream. It returns only read errors, and nil if the client disconnects.
 func pump(r *router.Request, src io.Reader, stream bool) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)

@@ -1,5 +1,5 @@
-// Package scgi is the wire format of SCGI: the variables as a netstring, then the request's body. The answer
-// is that of a CGI script. It knows nothing of connections.
+// Package scgi encodes and decodes SCGI requests: a netstring of variables, followed by the request body. Responses use
+// the CGI format. The package does not manage connections.
 package scgi
 
 import (
@@ -10,18 +10,18 @@ import (
 	"strings"
 )
 
-// ErrMalformed says that the bytes are no SCGI request.
+// ErrMalformed is returned for data that is not a valid SCGI request.
 var ErrMalformed = errors.New("scgi: malformed request")
 
-// AppendRequest appends the head of a request to dst. length is that of the body, in bytes. Bytes of zero
-// cannot be told in SCGI and are left out.
+// AppendRequest appends the headers of a request to dst. length is the size of the body in bytes. NUL bytes cannot be
+// encoded in SCGI and are dropped.
 func AppendRequest(dst []byte, length int64, vars iter.Seq2[string, string]) []byte {
 	var block []byte
 	add := func(name, value string) {
 		block = append(append(block, strings.ReplaceAll(name, "\x00", "")...), 0)
 		block = append(append(block, strings.ReplaceAll(value, "\x00", "")...), 0)
 	}
-	add("CONTENT_LENGTH", strconv.FormatInt(length, 10)) // first, by the specification
+	add("CONTENT_LENGTH", strconv.FormatInt(length, 10)) // the specification requires this to be first
 	add("SCGI", "1")
 	for name, value := range vars {
 		if name != "CONTENT_LENGTH" && name != "SCGI" && name != "" {
@@ -34,7 +34,8 @@ func AppendRequest(dst []byte, length int64, vars iter.Seq2[string, string]) []b
 	return append(dst, ',')
 }
 
-// ParseRequest takes the head of a request apart, calls add for each variable, and gives what follows it.
+// ParseRequest decodes the headers of a request and calls add for each variable. It returns the bytes after the
+// headers.
 func ParseRequest(b []byte, add func(name, value string)) (body []byte, err error) {
 	digits, rest, ok := bytes.Cut(b, []byte(":"))
 	n, err := strconv.ParseUint(string(digits), 10, 31)

@@ -14,56 +14,56 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// timedBody is the body of a request, from a client that must not stop in the middle of it for longer than
-// timeout.
+// Body is a request body with a read timeout: the client must not pause for longer than Timeout. It also supports
+// reading ahead; see [Spool.Measure].
 type Body struct {
 	io.ReadCloser
 	Control  *http.ResponseController
 	Timeout  time.Duration
-	Received *atomic.Uint64 // bytes of all bodies on an address
-	HTTP2    bool           // of HTTP/2, where a deadline that passes ends the body, also while nobody reads
-	ahead    *ahead         // nil: nothing was read before a server was asked
+	Received *atomic.Uint64 // counts the body bytes read on this listener
+	HTTP2    bool           // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
+	ahead    *ahead         // nil if nothing was read ahead
 
 	mu             sync.Mutex
 	ended          bool
-	all            bool      // it was read to its end
-	duplex         bool      // what is left of it is ours to deal with
-	until          time.Time // the request's deadline; zero: none
-	ExpectContinue bool      // the client sends it once it is told to; net/http, which knows only its own body, would wait for it
+	all            bool      // the body was read to EOF
+	duplex         bool      // full duplex is enabled, so net/http does not drain the rest of the body
+	until          time.Time // deadline of the whole request; zero means none
+	ExpectContinue bool      // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
 }
 
-// Until is the deadline of the request, from now on.
+// Until sets the deadline of the whole request. It applies to later reads; the zero time means no deadline.
 func (b *Body) Until(t time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.until = t
 }
 
-// overlap lets the answer begin before all of the body is read, and be read further. net/http then leaves what
-// is left unread where the next request would begin.
+// EnableFullDuplex allows the body to be read after the response has started. net/http then no longer drains the body,
+// so unread bytes would be parsed as the next request; see [Body.Unread].
 func (b *Body) EnableFullDuplex() {
 	if b.Control.EnableFullDuplex() == nil {
 		b.duplex = true
 	}
 }
 
-// unread says that the connection cannot go on, since the rest of the body stands in the way.
+// Unread reports whether unread body bytes may remain on the connection, in which case it cannot be reused.
 func (b *Body) Unread() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return (b.duplex || b.ExpectContinue) && !b.all
 }
 
-var errBodyEnded = errors.New("the request is over")
+var errBodyEnded = errors.New("request body was canceled")
 
-// receive reads what comes from the client.
+// readFromClient reads from the underlying body with the timeout applied.
 func (b *Body) receive(p []byte) (int, error) {
 	b.mu.Lock()
 	if b.ended {
 		b.mu.Unlock()
 		return 0, errBodyEnded
 	}
-	deadline := time.Now().Add(b.Timeout) // a connection without deadlines waits for ever
+	deadline := time.Now().Add(b.Timeout) // without a deadline the read could block forever
 	if !b.until.IsZero() && b.until.Before(deadline) {
 		deadline = b.until
 	}
@@ -75,12 +75,13 @@ func (b *Body) receive(p []byte) (int, error) {
 	defer b.mu.Unlock()
 	b.all = b.all || errors.Is(err, io.EOF)
 	if b.all || b.HTTP2 && !b.ended {
-		b.Control.SetReadDeadline(time.Time{}) // the connection may wait for its next request
+		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
 	return n, err
 }
 
-// cancel ends a Read that waits for the client, and all later ones.
+// Cancel interrupts a Read that is blocked on the client and makes all later reads fail. It is safe to call
+// concurrently with Read.
 func (b *Body) Cancel() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -90,21 +91,23 @@ func (b *Body) Cancel() {
 	}
 }
 
-// errBodyLate says that the client did not send its body in time.
-var errBodyLate = errors.New("the client stopped in the middle of its request")
+// errBodyTimeout is returned when the client does not send its request body in time.
+var errBodyLate = errors.New("timed out reading the request body from the client")
 
-// bodyError is what the client did wrong while it sent its body.
+// BodyError wraps an error from reading the request body with the matching HTTP status: 408 for a timeout and 400 for a
+// truncated body.
 func BodyError(err error) error {
 	if IsTimeout(err) {
 		return &router.Error{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyLate, err)}
 	}
-	err = fmt.Errorf("read the request's body: %w", err)
+	err = fmt.Errorf("read request body: %w", err)
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return &router.Error{Status: http.StatusBadRequest, Err: err}
 	}
 	return err
 }
 
+// IsTimeout reports whether err is an expired deadline or a network timeout.
 func IsTimeout(err error) bool {
 	var t net.Error
 	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()

@@ -11,7 +11,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// load is the body of a request on its way to a backend that wants to know its length first.
+// Payload is a request body of known length, ready to be sent to an upstream or script. Close releases its temporary
+// file, if any. Cancel interrupts a Read that is blocked on the client.
 type Payload struct {
 	io.Reader
 	Length int64
@@ -19,8 +20,9 @@ type Payload struct {
 	Cancel func()
 }
 
-// loadOf is the request's body, and its length. A client that sends it in chunks is waited for until the end, and so
-// is a small body: nobody who has only a few workers is to spend one on a slow client, and who answers early does not stop it.
+// Load returns the request body together with its length. A chunked body is read to the end to learn its length. A
+// small body is also read in full, so that a slow client does not occupy an upstream worker and an early response does
+// not interrupt the upload. A large body of known length is streamed. The caller must close the Payload.
 func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	body := r.HTTP.Body
 	l := &Payload{Reader: body, Length: r.HTTP.ContentLength, Close: func() {}, Cancel: func() {}}
@@ -52,7 +54,7 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 	return l, nil
 }
 
-// keep reads the body until its end, into memory or the spool.
+// buffer reads body to EOF, into memory or, if it is large, into a temporary file.
 func (l *Payload) keep(body io.Reader, s *Spool) error {
 	var start bytes.Buffer
 	n, err := io.CopyN(&start, body, MaxInMemory)
@@ -65,9 +67,9 @@ func (l *Payload) keep(body io.Reader, s *Spool) error {
 	}
 	file, err := os.CreateTemp("", "cohort-body-*")
 	if err != nil {
-		return fmt.Errorf("keep the request's body: %w", err)
+		return fmt.Errorf("create temporary file for request body: %w", err)
 	}
-	os.Remove(file.Name()) // it lives as long as it is open
+	os.Remove(file.Name()) // the file exists until it is closed
 	kept := s.begin(file, l.Cancel)
 	l.Length, err = io.Copy(kept, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
 	if err == nil && l.Length > s.limit {
@@ -84,13 +86,14 @@ func (l *Payload) keep(body io.Reader, s *Spool) error {
 	return nil
 }
 
-// rewind has the request begin with its body anew.
+// Rewind resets the body of r to the start of the payload, for another attempt. The payload must be fully buffered.
+// Rewind does nothing on a nil Payload.
 func (l *Payload) Rewind(r *router.Request) {
 	if l == nil || r.HTTP.Body == http.NoBody {
 		return
 	}
-	l.Reader.(io.Seeker).Seek(0, io.SeekStart) // in memory or in a file, it can
-	r.HTTP = r.HTTP.WithContext(r.Context())   // the server has its own, with the client's body
+	l.Reader.(io.Seeker).Seek(0, io.SeekStart) // cannot fail for a buffer or a temporary file
+	r.HTTP = r.HTTP.WithContext(r.Context())   // shallow copy: net/http keeps the original request and body
 	r.HTTP.Body, r.HTTP.ContentLength = io.NopCloser(l.Reader), l.Length
 	if l.Length == 0 {
 		r.HTTP.Body = http.NoBody

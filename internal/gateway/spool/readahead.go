@@ -12,12 +12,14 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Some HTTP servers take a body in chunks for an empty one. So one whose length nobody told is read and measured before
-// the server is asked, if it is short and comes soon. Any other goes on in chunks, with what was read of it first.
+// Some HTTP servers treat a chunked request body as empty. The gateway therefore reads ahead: if a body of unknown
+// length is short and arrives quickly, it is forwarded with a Content-Length. Any other body is forwarded chunked,
+// starting with the bytes already read.
 
-const MaxReadAhead = 1 << 20 // of one body
+const MaxReadAhead = 1 << 20 // max bytes of one body that are read ahead
 
-// measure tells the length of a short body.
+// Measure reads ahead in a chunked request body. If the body ends within MaxReadAhead bytes and ReadAheadTimeout,
+// Measure replaces it with a buffered copy and sets the content length of the request.
 func (s *Spool) Measure(r *router.Request) error {
 	body, ok := r.HTTP.Body.(*Body)
 	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isTalk(r) {
@@ -32,7 +34,7 @@ func (s *Spool) Measure(r *router.Request) error {
 		return nil
 	}
 	all := body.ahead.start.Bytes()
-	r.HTTP = r.HTTP.WithContext(r.Context()) // the server has its own, with the client's body
+	r.HTTP = r.HTTP.WithContext(r.Context()) // shallow copy: net/http keeps the original request and body
 	r.HTTP.Body, r.HTTP.ContentLength = io.NopCloser(bytes.NewReader(all)), int64(len(all))
 	if len(all) == 0 {
 		r.HTTP.Body = http.NoBody
@@ -41,30 +43,31 @@ func (s *Spool) Measure(r *router.Request) error {
 	return nil
 }
 
-// isTalk says that client and server speak in turns, each within one body.
+// isStreamingRPC reports whether the request is a gRPC or Connect call. These can stream in both directions, so reading
+// ahead would block them.
 func isTalk(r *router.Request) bool {
 	kind, _ := r.Var("CONTENT_TYPE")
 	kind = strings.ToLower(kind)
 	return strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+")
 }
 
-// ahead is what was read of a body before anybody asked for it.
+// readAheadState holds the part of a body that was read before any consumer requested it.
 type ahead struct {
 	start   bytes.Buffer
-	piece   []byte   // for the next read
-	late    *reading // the last one, where it was not waited for; nil: it was
-	taken   bool     // Read has had what that brought
-	release func()   // nil: there is nothing to give back
+	piece   []byte   // buffer for the next read
+	late    *reading // read that was still in flight at the timeout, or nil
+	taken   bool     // Read has consumed the result of pending
+	release func()   // frees the read-ahead slot; nil if none is held
 }
 
-// reading is a read that goes on beside who has begun it.
+// pendingRead is a read from the client that runs in its own goroutine.
 type reading struct {
-	done chan struct{} // closed when the rest is there
+	done chan struct{} // closed when n and err are set
 	n    int
 	err  error
 }
 
-// readAhead says whether it has read all of the body.
+// readAhead buffers the start of the body, and reports whether it reached EOF.
 func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 	a := b.ahead
 	enough := time.NewTimer(s.ReadAheadTimeout)
@@ -93,7 +96,8 @@ func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 	return false, nil
 }
 
-// enter takes a place in room, unless it has one.
+// acquireSlot takes a slot from the semaphore without blocking, unless a already holds one. It reports whether a holds
+// a slot.
 func (a *ahead) enter(room chan struct{}) bool {
 	if a.release != nil {
 		return true
@@ -107,7 +111,7 @@ func (a *ahead) enter(room chan struct{}) bool {
 	}
 }
 
-// Read gives what was read ahead first.
+// Read returns any bytes that were read ahead, and then reads from the client.
 func (b *Body) Read(p []byte) (int, error) {
 	a := b.ahead
 	if a == nil {
@@ -118,7 +122,7 @@ func (b *Body) Read(p []byte) (int, error) {
 		a.taken = true
 		a.start.Write(a.piece[:a.late.n])
 		if a.late.n == 0 {
-			return 0, a.late.err // else the next read has it again
+			return 0, a.late.err // if there is data, the next read returns the error again
 		}
 	}
 	if a.start.Len() > 0 {
@@ -127,7 +131,8 @@ func (b *Body) Read(p []byte) (int, error) {
 	return b.receive(p)
 }
 
-// settle is for the end of the request: what it has begun to read ends with it. Somebody else may be in Read still, and ends, too.
+// Finish must be called when the request is done. It stops a pending read-ahead and frees its slot. A concurrent Read
+// that waits for the read-ahead returns too.
 func (b *Body) Finish() {
 	a := b.ahead
 	if a == nil {

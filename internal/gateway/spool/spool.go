@@ -18,55 +18,57 @@ import (
 )
 
 const (
-	MaxInMemory = 64 << 10        // of a body whose length nobody told; the rest goes to a file
-	mostSpool   = 1 << 30         // of all such files together, unless limit-post lets a single body have more
-	SlowAfter   = time.Second     // without so much as inMemory
-	stalled     = 5 * time.Second // the same
+	MaxInMemory = 64 << 10        // max bytes of a body that are buffered in memory; the rest of a chunked body goes to a file
+	mostSpool   = 1 << 30         // total size of all temporary files, unless limit-post allows a larger single body
+	SlowAfter   = time.Second     // an upload is slow if it takes longer than this for MaxInMemory bytes
+	stalled     = 5 * time.Second // an upload is stalled if it takes longer than this for MaxInMemory bytes
 )
 
-// spool is the room for bodies whose length nobody told. All requests share it: the disk is everybody's, or it is memory.
+// Spool buffers request bodies of unknown length. All requests share one size budget, because the temporary directory
+// is shared and may be backed by memory. A Spool is safe for concurrent use; do not change its fields while it is in
+// use.
 type Spool struct {
-	limit    int64 // of one body
-	Capacity int64 // of all that are there
+	limit    int64 // max size of one body, in bytes
+	Capacity int64 // max total size of all temporary files, in bytes
 
-	readAheadSlots   chan struct{} // has a place for each that is longer than inMemory
-	ReadAheadTimeout time.Duration // for all of one: its client may send the rest only when it has seen some of the answer
+	readAheadSlots   chan struct{} // semaphore for read-aheads that exceed MaxInMemory
+	ReadAheadTimeout time.Duration // max duration of a read-ahead; the client may be waiting for the response before it sends more
 
 	mu     sync.Mutex
 	taken  int64
-	coming []*spooled // that are not complete
+	coming []*spooled // bodies that are still being received
 }
 
 // New returns an empty Spool. limit is the max size of one body in bytes; 0 means 1 GiB.
 func New(limit int64) *Spool {
 	return &Spool{
 		limit:            cmp.Or(limit, mostSpool),
-		Capacity:         max(limit, mostSpool) + 1, // the byte that makes one too long
+		Capacity:         max(limit, mostSpool) + 1, // one extra byte, to detect a body that exceeds the limit
 		readAheadSlots:   make(chan struct{}, 256),
 		ReadAheadTimeout: 5 * time.Second,
 	}
 }
 
-// errNoRoom says that other requests have filled the spool.
-var ErrFull = errors.New("the bodies that are kept until their length is known take too much room together; a greater limit-post gives them more")
+// ErrFull is returned when the bodies of other requests have used up the capacity of the spool.
+var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
 
-// errOutpaced is for a client that holds room which a quicker one can use.
-var errOutpaced = &router.Error{Status: http.StatusRequestTimeout, Err: errors.New("the body came so slowly that its room was given to another one")}
+// errEvicted is returned for a slow upload that was aborted to free space for a faster one.
+var errOutpaced = &router.Error{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
 
-// spooled is a body in a file without a name.
+// spoolFile is a request body stored in an unlinked temporary file.
 type spooled struct {
 	spool  *Spool
 	file   *os.File
-	cancel func() // ends a Read that waits for the client
+	cancel func() // interrupts a Read that is blocked on the client
 
-	// These are the spool's, under its mutex.
+	// The remaining fields are guarded by spool.mu.
 	size  int64
-	noted int64     // the size at grown
-	grown time.Time // when it had got another inMemory
-	ended bool      // it had to make room
+	noted int64     // size at progressAt
+	grown time.Time // when the body last grew by MaxInMemory bytes
+	ended bool      // aborted to free space for another body
 }
 
-// begin has room for a body that comes.
+// add registers a new upload that is written to file.
 func (s *Spool) begin(file *os.File, cancel func()) *spooled {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,8 +77,8 @@ func (s *Spool) begin(file *os.File, cancel func()) *spooled {
 	return b
 }
 
-// take gives b room for n more bytes. Where there is none, slow is who has lost its own: it is to be canceled, and then b may
-// ask again.
+// reserve reserves n more bytes for b. If the spool is full, it evicts a slower upload and returns it instead; the
+// caller must cancel that upload and try again.
 func (s *Spool) take(b *spooled, n int64) (slow *spooled, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,8 +102,9 @@ func (s *Spool) take(b *spooled, n int64) (slow *spooled, err error) {
 	return nil, nil
 }
 
-// slowest is who has to leave where b finds no room: who has got least lately, so that nobody can keep others out by
-// sending a byte now and then. A large body that comes quickly must not end all the small ones that are slower, unless they stall.
+// slowest chooses the upload to abort when there is no space for b; it may be b itself. It picks the upload that has
+// gone longest without real progress, so that a client cannot hold space by trickling bytes. A smaller upload is chosen
+// only if it has stalled, so that one large, fast upload cannot abort all the small, slow ones.
 func (s *Spool) slowest(b *spooled, now time.Time) *spooled {
 	slow := b
 	for _, o := range s.coming {
@@ -113,14 +116,14 @@ func (s *Spool) slowest(b *spooled, now time.Time) *spooled {
 	return slow
 }
 
-// free takes b out of a locked spool.
+// free releases the space of b. The caller must hold s.mu.
 func (s *Spool) free(b *spooled) {
 	s.arrived(b)
 	s.taken -= b.size
 	b.size = 0
 }
 
-// arrived says of a locked spool that b need not come any more: it keeps its room.
+// markComplete removes b from the eviction candidates; b keeps its space. The caller must hold s.mu.
 func (s *Spool) arrived(b *spooled) {
 	s.coming = slices.DeleteFunc(s.coming, func(o *spooled) bool { return o == b })
 }
@@ -138,7 +141,8 @@ func (b *spooled) Write(p []byte) (int, error) {
 	}
 }
 
-// end is told what came of reading the body, and says what comes of the request.
+// finish marks the upload as complete. It returns errEvicted if the upload was evicted, and otherwise err, the result
+// of reading the body.
 func (b *spooled) end(err error) error {
 	b.spool.mu.Lock()
 	defer b.spool.mu.Unlock()

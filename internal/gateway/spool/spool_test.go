@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Who has to make room for whom.
+// Covers which upload is evicted when the spool is full.
 func TestSlowestBody(t *testing.T) {
 	for name, tt := range map[string]struct {
-		other, own int64         // bytes that are there
-		quiet      time.Duration // since the other one got some
-		want       bool          // it makes room
+		other, own int64         // bytes already spooled
+		quiet      time.Duration // time since the other upload made progress; negative means that it trickles for that long
+		want       bool          // the other upload is evicted
 	}{
-		"a larger one that is slower":       {600 << 10, 300 << 10, SlowAfter + 1, true},
-		"a smaller one that is slower":      {300 << 10, 600 << 10, SlowAfter + 1, false},
-		"a smaller one that has stalled":    {300 << 10, 600 << 10, stalled + 1, true},
-		"a larger one that is as quick":     {600 << 10, 300 << 10, SlowAfter, false},
-		"one that gets a byte now and then": {300 << 10, 600 << 10, -stalled - 1, true},
+		"larger, slow upload":     {600 << 10, 300 << 10, SlowAfter + 1, true},
+		"smaller, slow upload":    {300 << 10, 600 << 10, SlowAfter + 1, false},
+		"smaller, stalled upload": {300 << 10, 600 << 10, stalled + 1, true},
+		"larger, fast upload":     {600 << 10, 300 << 10, SlowAfter, false},
+		"trickling upload":        {300 << 10, 600 << 10, -stalled - 1, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &Spool{Capacity: 900 << 10}
@@ -34,10 +34,10 @@ func TestSlowestBody(t *testing.T) {
 			s.take(own, tt.own)
 			slow, err := s.take(own, 1)
 			if (slow == other) != tt.want || errors.Is(err, ErrFull) == tt.want {
-				t.Errorf("%s makes room: %v, %v, want %v", name, slow == other, err, tt.want)
+				t.Errorf("%s: evicted = %v, %v, want %v", name, slow == other, err, tt.want)
 			}
 			if _, err := s.take(other, 0); errors.Is(err, errOutpaced) != tt.want {
-				t.Errorf("%s goes on with %v", name, err)
+				t.Errorf("%s: next reservation returned %v", name, err)
 			}
 		})
 	}

@@ -12,11 +12,12 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// staticAction is static:PATH and static-next:PATH, one file with all that static files have.
+// staticAction builds the routing actions static:PATH and static-next:PATH. They serve one file with full static file
+// handling, including conditional and range requests.
 func (srv *Server) staticAction(missing func(*router.Request, error) router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		if args == "" {
-			return nil, errors.New("it needs the path of a file")
+			return nil, errors.New("missing argument: expected the path of a file")
 		}
 		fileName := s.FileName(args)
 		return func(r *router.Request) router.Verdict {
@@ -34,27 +35,28 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 	}
 }
 
-// notThere is what becomes of a request for a missing file; uWSGI closes the connection.
+// notFound fails a request for a missing file with status 404. uWSGI closes the connection instead.
 func notThere(r *router.Request, err error) router.Verdict {
 	return r.Fail(&router.Error{Status: http.StatusNotFound, Err: err})
 }
 
 func goOn(*router.Request, error) router.Verdict { return router.Next }
 
-// sending is what file: and its kin know beside the file.
+// fileSender holds the parsed arguments of a file:, sendfile: or fastfile: action.
 type sending struct {
 	server   *Server
 	name     func(*router.Request) (string, error)
 	status   router.Text
 	kind     string
-	byName   bool // mime=1: the type that belongs to the name, if there is one
+	byName   bool // mime=1: derive the content type from the file name, if possible
 	noLength bool
 	bare     bool // no_headers=1
-	direct   bool // sendfile: and fastfile:, past the filters
+	direct   bool // sendfile: and fastfile: bypass response transformations
 	missing  func(*router.Request, error) router.Verdict
 }
 
-// fileAction is file:, sendfile: and fastfile:, which send a file without looking at what the client has.
+// fileAction builds the routing actions file:, sendfile: and fastfile:. They always send the whole file, ignoring
+// conditional and range headers.
 func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		keys, err := s.Keys(args, "filename", "status", "content_type", "mime", "nocl", "no_cl", "no_content_length", "no_headers")
@@ -62,7 +64,7 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 			return nil, err
 		}
 		if keys["filename"] == "" {
-			return nil, errors.New("it needs filename=")
+			return nil, errors.New("missing argument filename=")
 		}
 		f := &sending{
 			server: srv, name: s.FileName(keys["filename"]), status: s.Text(keys["status"]), kind: "text/html",
@@ -102,7 +104,7 @@ func (f *sending) run(r *router.Request) router.Verdict {
 	}
 	s.copy(span{0, file.info.Size()})
 	if f.noLength {
-		r.Flush() // or the length is known after all
+		r.Flush() // otherwise a Content-Length would be computed after all
 	}
 	return router.Break
 }
@@ -130,8 +132,8 @@ func (f *sending) head(r *router.Request, file *stored) error {
 	return nil
 }
 
-// expiresAction is expires:filename=|unix=,value=, an Expires line: the file's last change or the time given,
-// and value seconds.
+// expiresAction builds the routing action expires:filename=|unix=,value=. It sets the Expires header to value seconds
+// after the file's modification time or the given Unix time.
 func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, error) {
 	keys, err := s.Keys(args, "filename", "file", "unix", "value")
 	if err != nil {
@@ -152,7 +154,7 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 			file := srv.memory.find(place{name: pathutil.Abs(path)}, nil, false)
 			file.close()
 			if file.err != nil {
-				return router.Next // the answer says soon enough that there is no file
+				return router.Next // the handler reports the missing file
 			}
 			at = file.info.ModTime()
 		}
@@ -162,5 +164,5 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 	}, nil
 }
 
-// length is a number as a line of a head.
+// lengthHeader formats n as the value of a Content-Length header.
 func length(n int) []string { return []string{strconv.Itoa(n)} }

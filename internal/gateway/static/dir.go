@@ -14,24 +14,24 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 )
 
-// recheck is how long it may take until a change on disk is seen.
+// recheckInterval is the max time before a change on disk is noticed.
 const recheck = time.Second
 
-// folder is a directory that files are served from, and nothing outside of it. It need not be there yet, and
-// may be replaced: a new release is often a link that points elsewhere.
+// rootDir is a directory that confines file lookups. It may not exist yet, and it may be replaced at run time, for
+// example when a deployment switches a symlink to a new release.
 type folder struct {
 	path string
 
 	mu      sync.Mutex
 	root    *os.Root
 	info    os.FileInfo
-	file    bool   // it is none, and stands for itself only
-	real    string // path without links
+	file    bool   // path is a single file, not a directory
+	real    string // path with symlinks resolved
 	checked time.Time
 }
 
-// open gives the directory as it is now, or was a moment ago. One that was replaced is closed by the
-// garbage collector, once nobody reads from it.
+// open returns a handle for the directory, checking at most once per recheckInterval whether it was replaced. The
+// garbage collector closes a replaced handle once no request uses it.
 func (d *folder) open(now time.Time) (root *os.Root, real string, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -60,11 +60,11 @@ func (d *folder) open(now time.Time) (root *os.Root, real string, err error) {
 	return d.root, d.real, nil
 }
 
-// errOutside says that a name leads out of the directory.
-var errOutside = errors.New("security: the file is outside of the directory")
+// errOutsideRoot is returned for a name that resolves to a path outside the root directory.
+var errOutside = errors.New("security: path escapes the static directory")
 
-// openFile opens a file below the directory for reading. It follows links as long as they stay below, or
-// below one of the safe directories. Nothing is waited for: a pipe opens at once, and is no regular file.
+// openFile opens a file under the directory for reading. It follows symlinks as long as they stay inside the directory
+// or one of the safe directories. It uses O_NONBLOCK so that opening a FIFO cannot hang; the caller rejects such files.
 func (d *folder) openFile(name string, safe []*folder, now time.Time) (*os.File, error) {
 	root, real, err := d.open(now)
 	if err != nil {
@@ -81,7 +81,8 @@ func (d *folder) openFile(name string, safe []*folder, now time.Time) (*os.File,
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
 		return f, err
 	}
-	// The name climbs, or a link is absolute or leads outside: what counts is where it ends.
+	// os.Root rejected a "..", an absolute symlink or a symlink that leaves the directory. Allow it if the final target
+	// is in a permitted directory.
 	target, linkErr := filepath.EvalSymlinks(filepath.Join(d.path, name))
 	if linkErr != nil {
 		return nil, linkErr
@@ -101,7 +102,7 @@ func (d *folder) openFile(name string, safe []*folder, now time.Time) (*os.File,
 	return nil, fmt.Errorf("%w %s: %q", errOutside, d.path, name)
 }
 
-// relative makes a name out of the rest of a URL's path.
+// relativeName turns the remainder of a URL path into a relative file name.
 func relative(name string) string {
 	name = strings.TrimLeft(name, "/")
 	if name == "" {

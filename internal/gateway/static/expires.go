@@ -8,24 +8,24 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// What the test of an Expires looks at.
+// Values of Expires.Option. Each selects what Expires.Pattern is matched against.
 const (
-	expiresFile     = "static-expires"           // regular expression for the file's path
-	expiresURI      = "static-expires-uri"       // for REQUEST_URI
-	expiresPathInfo = "static-expires-path-info" // for PATH_INFO
-	expiresType     = "static-expires-type"      // a content type
+	expiresFile     = "static-expires"           // regular expression on the file path
+	expiresURI      = "static-expires-uri"       // regular expression on REQUEST_URI
+	expiresPathInfo = "static-expires-path-info" // regular expression on PATH_INFO
+	expiresType     = "static-expires-type"      // exact content type
 )
 
-// Expires gives files an Expires line. The first one that fits counts.
+// Expires is a rule that adds an Expires header to matching files. The first matching rule applies.
 type Expires struct {
-	Of      string // name of the option, without -mtime
+	Of      string // option name, without the -mtime suffix
 	Test    string
 	Seconds int
-	Mtime   bool // from the file's last change on, not from now
+	Mtime   bool // count Seconds from the file's modification time instead of from now
 	Where   string
 }
 
-// expiry is an Expires, compiled.
+// expiresRule is an Expires with its pattern compiled.
 type expiry struct {
 	Expires
 	match func(string) bool
@@ -42,7 +42,7 @@ func (e Expires) compile() (expiry, error) {
 			err = fmt.Errorf("%s: %w", e.Where, err)
 		}
 	default:
-		err = fmt.Errorf("%s: files do not expire by %q", e.Where, e.Of)
+		err = fmt.Errorf("%s: unknown expires option %q", e.Where, e.Of)
 	}
 	return x, err
 }

@@ -17,21 +17,21 @@ import (
 	"time"
 )
 
-// Small files are kept in memory, with the lines of their heads.
+// Files of up to MaxCachedFileSize bytes are cached in memory, together with their header values.
 const (
 	MaxCachedFileSize = 64 << 10
 	defaultCache      = 32 << 20
-	entryCost         = 512 // what an entry takes beside the file's bytes, about
+	entryCost         = 512 // approximate memory overhead of a cache entry, in bytes
 )
 
-// stored is a file as it was when it was last looked at. It is never changed.
+// fileEntry is the immutable result of a file lookup: the metadata and contents of the file, or an error.
 type stored struct {
 	info os.FileInfo
-	data []byte // nil: it is not small, and is in open
+	data []byte // contents; nil for a large file, which is read from open
 	open *os.File
 	at   place
-	real string // where the name leads to, when it does not tell a content type
-	err  error  // why there is no file
+	real string // symlink target, resolved only if the name has no extension
+	err  error  // why the lookup failed
 
 	etag         string
 	etagLine     []string
@@ -45,13 +45,13 @@ func (s *stored) close() {
 	}
 }
 
-// place is where a file is asked for: a name below a folder, or a path when there is none.
+// fileLocation identifies a file: a name relative to a root directory, or a full path if the directory is nil.
 type place struct {
 	folder *folder
 	name   string
 }
 
-// path is where that is on this machine.
+// path returns the file system path of the location.
 func (p place) path() string {
 	switch {
 	case p.folder == nil:
@@ -62,7 +62,7 @@ func (p place) path() string {
 	return p.folder.path + "/" + relative(p.name)
 }
 
-// memory keeps small files, and for a moment what is not there.
+// fileCache is a size-limited cache of small files and of some failed lookups.
 type memory struct {
 	limit int64
 	now   func() time.Time
@@ -72,7 +72,7 @@ type memory struct {
 	bytes int64
 }
 
-// held is a stored file, and when it was last compared with the one on disk.
+// cacheEntry is a cached file and the time at which it was last compared with the disk.
 type held struct {
 	*stored
 	checked atomic.Int64
@@ -83,8 +83,8 @@ func newMemory(limit int64) *memory {
 	return &memory{limit: limit, now: time.Now, files: map[place]*held{}}
 }
 
-// find gives the file at p. Who gets one that is open closes it. That a file is missing is remembered too when
-// missing says so: not for names that clients make up.
+// lookup returns the file at p, from the cache if possible. The caller must close the result. If cacheMiss is true, a
+// failed lookup is cached too; it must be false for names that clients choose freely.
 func (m *memory) find(p place, safe []*folder, missing bool) *stored {
 	now := m.now()
 	m.mu.RLock()
@@ -104,7 +104,7 @@ func (m *memory) find(p place, safe []*folder, missing bool) *stored {
 	return s
 }
 
-// sameFile tells a file from one that was put in its place, or changed.
+// sameFile reports whether a and b describe the same file with the same size and modification time.
 func sameFile(a, b os.FileInfo) bool {
 	return a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size() && os.SameFile(a, b)
 }
@@ -120,7 +120,7 @@ func (m *memory) keep(p place, s *stored, now time.Time) {
 	if s.open != nil || cost > m.limit {
 		return
 	}
-	for other, h := range m.files { // in no order: whatever is asked for often is back soon
+	for other, h := range m.files { // evict in random order; a popular file is soon cached again
 		if m.bytes+cost <= m.limit {
 			break
 		}
@@ -134,11 +134,11 @@ func (m *memory) keep(p place, s *stored, now time.Time) {
 }
 
 var (
-	errDirectory  = errors.New("it is a directory")
-	errNotRegular = errors.New("it is no regular file")
+	errDirectory  = errors.New("is a directory")
+	errNotRegular = errors.New("not a regular file")
 )
 
-// readFile opens the file and reads it when it is small.
+// readFile opens the file at p and, if it is small, reads it into memory.
 func readFile(p place, safe []*folder, now time.Time) *stored {
 	var f *os.File
 	var err error
@@ -169,13 +169,13 @@ func readFile(p place, safe []*folder, now time.Time) *stored {
 	if s.err == nil {
 		s.lines()
 		if filepath.Ext(p.name) == "" {
-			s.real, _ = filepath.EvalSymlinks(p.path()) // without it the type stays unknown
+			s.real, _ = filepath.EvalSymlinks(p.path()) // on error the content type stays unknown
 		}
 	}
 	return s
 }
 
-// readAll reads a file of the size it had a moment ago. One that is being written may be shorter by now.
+// readAll reads exactly size bytes from f. It returns fs.ErrInvalid if the file was truncated after its size was taken.
 func readAll(f *os.File, size int64) ([]byte, error) {
 	data := make([]byte, size)
 	n, err := io.ReadFull(f, data)

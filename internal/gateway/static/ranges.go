@@ -11,23 +11,23 @@ import (
 	"time"
 )
 
-// span is a part of a file.
+// byteRange is a contiguous range of bytes in a file.
 type span struct{ from, length int64 }
 
 func (s span) contentRange(size int64) string {
 	return fmt.Sprintf("bytes %d-%d/%d", s.from, s.from+s.length-1, size)
 }
 
-// mostSpans bounds how much work a short request makes.
+// maxRanges limits the ranges in one request, so that a small request cannot cause a lot of work.
 const mostSpans = 16
 
 var (
-	errNoRange     = errors.New("not a range of bytes")
-	errUnsatisfied = errors.New("no range is in the file")
+	errNoRange     = errors.New("invalid byte range")
+	errUnsatisfied = errors.New("no requested range overlaps the file")
 )
 
-// parseRange reads a Range header for a file of the size. What is no list of byte ranges is errNoRange, to be
-// passed over; a list that has nothing within the file is errUnsatisfied.
+// parseRange parses a Range header for a file of the given size. It returns errInvalidRange if the header should be
+// ignored, and errUnsatisfiable if no range overlaps the file.
 func parseRange(header string, size int64) ([]span, error) {
 	unit, list, ok := strings.Cut(header, "=")
 	if !ok || !strings.EqualFold(strings.TrimSpace(unit), "bytes") {
@@ -61,7 +61,7 @@ func parseRange(header string, size int64) ([]span, error) {
 	return spans, nil
 }
 
-// parseSpan reads "0-499", "500-" or "-500".
+// parseRangeSpec parses one range, such as "0-499", "500-" or "-500".
 func parseSpan(item string, size int64) (s span, within bool, err error) {
 	first, last, ok := strings.Cut(item, "-")
 	if !ok {
@@ -92,7 +92,8 @@ func parseSpan(item string, size int64) (s span, within bool, err error) {
 	return span{from, to - from + 1}, from < size, nil
 }
 
-// digits reads a number without a sign; one too large for an int64 is beyond any file.
+// parseOffset parses an unsigned decimal number. A value that overflows int64 is clamped, because it is beyond the end
+// of any file.
 func digits(text string) (int64, error) {
 	if text == "" || strings.Trim(text, "0123456789") != "" {
 		return 0, errNoRange
@@ -104,7 +105,7 @@ func digits(text string) (int64, error) {
 	return n, nil
 }
 
-// ranges is what the client wants of the file, and the status for that.
+// requestedRanges returns the byte ranges to send and the matching status: 200, 206 or 416.
 func (s *serving) ranges() ([]span, int) {
 	header, ok := field(s.request, "Range")
 	if !ok || s.request.HTTP.Method != http.MethodGet || !s.ifRange() {
@@ -122,13 +123,13 @@ func (s *serving) ranges() ([]span, int) {
 	for _, part := range spans {
 		sum += part.length
 	}
-	if sum > size { // parts that overlap: the whole is less
+	if sum > size { // overlapping ranges; sending the whole file is cheaper
 		return nil, http.StatusOK
 	}
 	return spans, http.StatusPartialContent
 }
 
-// ifRange says whether the client's part is of the file as it is now.
+// ifRangeMatches reports whether the If-Range header is absent or matches the current file.
 func (s *serving) ifRange() bool {
 	condition, ok := field(s.request, "If-Range")
 	if !ok {
@@ -150,7 +151,7 @@ func (s *serving) unsatisfied() {
 	s.request.Unfiltered()
 }
 
-// sendParts answers with one part as it is, with several as multipart/byteranges.
+// sendRanges sends a single range directly, and several as multipart/byteranges.
 func (s *serving) sendParts(parts []span) {
 	head, size := s.request.Header(), s.file.info.Size()
 	if len(parts) == 1 {
@@ -174,7 +175,7 @@ func (s *serving) sendParts(parts []span) {
 	head["Content-Length"] = []string{strconv.FormatInt(total, 10)}
 	s.request.Unfiltered()
 	for i, part := range parts {
-		s.request.WriteString(heads[i]) // the client is gone; there is nobody to tell
+		s.request.WriteString(heads[i]) // a write error only means that the client disconnected
 		s.copy(part)
 	}
 	s.request.WriteString("\r\n--" + boundary + "--\r\n")
@@ -182,6 +183,6 @@ func (s *serving) sendParts(parts []span) {
 
 func newBoundary() string {
 	var b [12]byte
-	rand.Read(b[:]) // it never fails
+	rand.Read(b[:]) // cannot fail
 	return hex.EncodeToString(b[:])
 }

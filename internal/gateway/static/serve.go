@@ -9,19 +9,19 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// serving is one file on its way to one client: what its head says, and which bytes go.
+// fileResponse is the state of serving one file to one client.
 type serving struct {
 	file     *stored
 	request  *router.Request
-	plain    place  // of the file that was asked for; what goes may be its compressed neighbour
-	varies   bool   // it may have such a neighbour
-	kind     string // Content-Type; empty: unknown, and not told
-	encoding string // Content-Encoding of a compressed neighbour
-	tag      string // its ETag
+	plain    place  // the requested file; a precompressed variant may be sent instead
+	varies   bool   // the file may have precompressed variants
+	kind     string // Content-Type; omitted if empty
+	encoding string // Content-Encoding of the selected variant
+	tag      string // ETag of the file that is sent
 }
 
-// serveFile answers with a file as RFC 9110 has it: conditions first, then ranges. The body does not pass the
-// filters.
+// serveFile responds with a file, evaluating preconditions and then ranges as RFC 9110 requires. The body bypasses
+// response transformations.
 func (srv *Server) serveFile(r *router.Request, file *stored) {
 	r.By = router.ByFile
 	s := serving{file: file, request: r, plain: file.at, kind: srv.kindOf(file), tag: file.etag}
@@ -53,7 +53,7 @@ func (srv *Server) serveFile(r *router.Request, file *stored) {
 	}
 }
 
-// head writes what all answers about the file have in common.
+// setHeaders sets the headers that all responses for the file share.
 func (s *serving) head(srv *Server, status int) {
 	head := s.request.Header()
 	if s.encoding != "" {
@@ -80,7 +80,8 @@ var (
 	bytesUnit      = []string{"bytes"}
 )
 
-// condition looks at If-Match and its kin in the order of RFC 9110, 13.2.2. The status is 200, 304 or 412.
+// checkPreconditions evaluates the conditional request headers in the order of RFC 9110, section 13.2.2. It returns
+// status 200, 304 or 412.
 func (s *serving) condition() int {
 	r := s.request
 	modified := s.file.info.ModTime().Truncate(time.Second)
@@ -105,7 +106,7 @@ func (s *serving) condition() int {
 	return http.StatusOK
 }
 
-// field is a header of the request as the client sent it.
+// requestHeader returns a header as the client sent it, with multiple lines joined by commas.
 func field(r *router.Request, name string) (value string, ok bool) {
 	lines, ok := r.HTTP.Header[name]
 	if len(lines) == 1 {
@@ -114,7 +115,7 @@ func field(r *router.Request, name string) (value string, ok bool) {
 	return strings.Join(lines, ", "), ok
 }
 
-// matchesTag says whether a list of entity tags has the tag. A weak one is not equal in a strong comparison.
+// matchesETag reports whether a list of entity tags contains tag. In a strong comparison, a weak tag never matches.
 func matchesTag(list, tag string, strong bool) bool {
 	for item := range strings.SplitSeq(list, ",") {
 		item = strings.TrimSpace(item)
@@ -129,7 +130,7 @@ func matchesTag(list, tag string, strong bool) bool {
 	return false
 }
 
-// delegate leaves it to the server in front to send the file.
+// delegateToProxy sets X-Accel-Redirect or X-Sendfile, so that the reverse proxy sends the file.
 func (s *serving) delegate(mode string) {
 	head := s.request.Header()
 	if mode == modeNginx {
@@ -139,7 +140,7 @@ func (s *serving) delegate(mode string) {
 	}
 }
 
-// sendAll gives the file to the client.
+// sendAll sends the whole file.
 func (s *serving) sendAll() {
 	if s.file.data != nil && s.request.HTTP.Method != http.MethodHead {
 		s.request.Whole(s.file.data)
@@ -148,7 +149,7 @@ func (s *serving) sendAll() {
 	s.send(span{0, s.file.info.Size()})
 }
 
-// send gives a span of the file to the client.
+// send sends one range of the file, bypassing response transformations.
 func (s *serving) send(part span) {
 	s.request.Unfiltered()
 	s.copy(part)
@@ -160,7 +161,7 @@ func (s *serving) copy(part span) {
 		return
 	}
 	if s.file.data != nil {
-		r.Write(s.file.data[part.from : part.from+part.length]) // the client is gone; there is nobody to tell
+		r.Write(s.file.data[part.from : part.from+part.length]) // a write error only means that the client disconnected
 		return
 	}
 	if _, err := s.file.open.Seek(part.from, io.SeekStart); err != nil {
@@ -169,6 +170,6 @@ func (s *serving) copy(part span) {
 	}
 	n, err := r.ReadFrom(&io.LimitedReader{R: s.file.open, N: part.length})
 	if err == nil && n < part.length && !r.Dropped() {
-		r.Abort(io.ErrUnexpectedEOF) // it became shorter meanwhile
+		r.Abort(io.ErrUnexpectedEOF) // the file was truncated while it was being sent
 	}
 }

@@ -12,7 +12,7 @@ import (
 // Server serves static files. It is safe for concurrent use.
 type Server struct {
 	types  router.Types
-	kinds  map[string][]string // Content-Type lines by their value
+	kinds  map[string][]string // preallocated Content-Type header values
 	files  *files
 	memory *memory
 	warn   func(message string, attrs ...any)
@@ -66,7 +66,7 @@ func (srv *Server) DirHandler(path string) func(*router.Request) {
 	}
 }
 
-// kindOf is the content type that belongs to a file's name, or to the name of what it is a link to.
+// contentType returns the content type for the name of a file or, failing that, for the name of its symlink target.
 func (srv *Server) kindOf(file *stored) string {
 	if kind := srv.types.Of(file.at.name); kind != "" {
 		return kind
@@ -74,7 +74,7 @@ func (srv *Server) kindOf(file *stored) string {
 	return srv.types.Of(file.real)
 }
 
-// kindLine is a Content-Type line, made once for those that are known.
+// contentTypeHeader returns a content type as a header value. Values for known types are preallocated.
 func (srv *Server) kindLine(kind string) []string {
 	if line, ok := srv.kinds[kind]; ok {
 		return line
@@ -82,10 +82,10 @@ func (srv *Server) kindLine(kind string) []string {
 	return []string{kind}
 }
 
-// mostDocroots bounds how many directories are remembered that requests name.
+// maxDocroots limits the number of cached DOCUMENT_ROOT directories, because requests can name any number of them.
 const mostDocroots = 256
 
-// folderOf is the folder of a DOCUMENT_ROOT.
+// docroot returns the cached rootDir for a DOCUMENT_ROOT value.
 func (srv *Server) folderOf(dir string) *folder {
 	dir = pathutil.Abs(dir)
 	srv.mu.Lock()

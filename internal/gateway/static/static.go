@@ -17,42 +17,42 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// How fileserve-mode has files sent.
+// Values of fileserve-mode, which delegates sending files to a reverse proxy.
 const (
 	modeSendfile = "x-sendfile"
 	modeNginx    = "nginx"
 )
 
-// Static says which files are served without being asked for by a rule, and how files are served at all.
+// Config specifies which files are served without a routing rule, and how all static files are served.
 type Config struct {
-	Check      []string // check-static: directories that the path is looked up in
+	Check      []string // check-static: directories in which the request path is looked up
 	Maps       []Map    // static-map and static-map2
-	Docroot    bool     // check-static-docroot: DOCUMENT_ROOT too
-	SkipExt    []string // static-skip-ext: what ends so is no file
-	Index      []string // static-index: what a directory is answered with
-	Safe       []string // static-safe: directories that links may lead to
-	WholeFiles bool     // honour-range = no: never answer with a part of a file
+	Docroot    bool     // check-static-docroot: also look in DOCUMENT_ROOT
+	SkipExt    []string // static-skip-ext: path suffixes that are never served as files
+	Index      []string // static-index: file names to try for a directory
+	Safe       []string // static-safe: directories that symlinks may point into
+	WholeFiles bool     // honour-range = no: ignore Range headers
 	Mode       string   // fileserve-mode: "", "x-sendfile" or "nginx"
 	Expires    []Expires
 	Gzip       Compressed
-	Cache      int64 // bytes of small files that are kept in memory; 0: 32 MiB; below 0: none
+	Cache      int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
 }
 
-// StaticMap gives the paths under a prefix to a directory, or one path to a file.
+// Map maps the URL paths under a prefix to a directory, or one path to a file.
 type Map struct {
 	Prefix string
 	Dir    string
-	Whole  bool // static-map2: the prefix is part of the name, too
+	Whole  bool // static-map2: keep the prefix in the file name
 	Where  string
 }
 
-// Compressed says for which files a compressed neighbour, NAME.br, NAME.zst or NAME.gz, is sent instead to
-// clients that take it.
+// Precompressed selects the files for which a precompressed variant (NAME.br, NAME.zst or NAME.gz) is sent to clients
+// that accept it.
 type Compressed struct {
 	All     bool
-	Dirs    []string // below these
-	Exts    []string // ending so
-	Regexes []string // whose path matches
+	Dirs    []string // files under these directories
+	Exts    []string // files with these suffixes
+	Regexes []string // files whose path matches
 }
 
 // Validate reports every configuration error in s.
@@ -60,28 +60,28 @@ func (s Config) Validate() error {
 	var mistakes []error
 	for _, m := range s.Maps {
 		if !strings.HasPrefix(m.Prefix, "/") || m.Dir == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: a map is /PREFIX=DIRECTORY", m.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: invalid static map: expected /PREFIX=DIRECTORY", m.Where))
 		}
 	}
 	if s.Mode != "" && s.Mode != modeSendfile && s.Mode != modeNginx {
-		mistakes = append(mistakes, fmt.Errorf("fileserve-mode: %q is neither x-sendfile nor nginx", s.Mode))
+		mistakes = append(mistakes, fmt.Errorf("fileserve-mode: invalid value %q: expected x-sendfile or nginx", s.Mode))
 	}
 	_, err := s.compile()
 	return errors.Join(append(mistakes, err)...)
 }
 
-// files is a Static, ready to serve.
+// compiledConfig is a Config with its directories and patterns prepared for serving.
 type files struct {
 	Config
 	checks  []*folder
 	maps    []fileMap
 	safe    []*folder
-	any     bool // there is something to look up before the handler
+	any     bool // at least one directory is configured for lookups
 	gzip    []func(path string) bool
 	expires []expiry
 }
 
-// fileMap is a StaticMap. Its directory may turn out to be a file.
+// compiledMap is a prepared Map. Its root may be a single file.
 type fileMap struct {
 	prefix string
 	folder *folder
@@ -93,7 +93,7 @@ func (s Config) compile() (*files, error) {
 	for _, dir := range s.Check {
 		f.checks = append(f.checks, &folder{path: pathutil.Abs(dir)})
 	}
-	for _, whole := range []bool{false, true} { // static-map2 comes after static-map
+	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
 		for _, m := range s.Maps {
 			if m.Whole == whole {
 				f.maps = append(f.maps, fileMap{strings.TrimSuffix(m.Prefix, "/"), &folder{path: pathutil.Abs(m.Dir)}, whole})
@@ -118,8 +118,8 @@ func (s Config) compile() (*files, error) {
 	return f, errors.Join(mistakes...)
 }
 
-// static answers with a file when the options say that there is one. It goes by the path that the client
-// asked for: a rewrite does not reach files, as in uWSGI.
+// TryServe serves a GET or HEAD request from the configured directories, and reports whether it responded. It uses the
+// path that the client requested: as in uWSGI, rewrites do not affect static files.
 func (srv *Server) TryServe(r *router.Request) bool {
 	f := srv.files
 	if !f.any || r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead {
@@ -153,16 +153,16 @@ func (srv *Server) TryServe(r *router.Request) bool {
 	return false
 }
 
-// oneSlash sends a client to the same path without doubled slashes, so that a file has one address.
+// redirectToCleanPath redirects to the same path without repeated slashes, so that each file has only one URL.
 func oneSlash(r *router.Request, asked string) {
 	to := url.URL{Path: router.MergeSlashes(asked)}
 	to.RawQuery, _ = r.Var("QUERY_STRING")
 	r.Head(http.StatusMovedPermanently, "")
 	r.Header().Set("Location", to.String())
-	r.WriteString("Moved Permanently") // the client is gone; there is nobody to tell
+	r.WriteString("Moved Permanently") // a write error only means that the client disconnected
 }
 
-// tryFile answers with the file at p, or the index of the directory at p.
+// tryFile serves the file at p, or the index file if p is a directory. It reports whether it responded.
 func (srv *Server) tryFile(r *router.Request, p place) bool {
 	file := srv.lookUp(r, p)
 	if file == nil {
@@ -177,7 +177,7 @@ func (srv *Server) tryFile(r *router.Request, p place) bool {
 	return true
 }
 
-// lookUp finds the file, or nil.
+// findFile returns the file at p or the index file of the directory at p, or nil if there is none.
 func (srv *Server) lookUp(r *router.Request, p place) *stored {
 	file := srv.memory.find(p, srv.files.safe, false)
 	switch {
@@ -190,12 +190,12 @@ func (srv *Server) lookUp(r *router.Request, p place) *stored {
 			}
 		}
 	case errors.Is(file.err, errOutside):
-		srv.warn("security: a path leads out of its directory", "err", file.err)
+		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
 	return nil
 }
 
-// compressed says whether the file at p may have compressed neighbours.
+// mayHaveVariants reports whether precompressed variants are enabled for the file at p.
 func (f *files) compressed(p place) bool {
 	g := &f.Gzip
 	if g.All || len(g.Exts)+len(g.Dirs)+len(f.gzip) == 0 {
@@ -207,10 +207,10 @@ func (f *files) compressed(p place) bool {
 		slices.ContainsFunc(f.gzip, func(match func(string) bool) bool { return match(name) })
 }
 
-// variants are the neighbours that are looked for, the one preferred first.
+// variants lists the precompressed formats in order of preference.
 var variants = []struct{ coding, suffix string }{{"br", ".br"}, {"zstd", ".zst"}, {"gzip", ".gz"}}
 
-// pickVariant exchanges the file for the compressed neighbour that the client likes best.
+// pickVariant replaces the file with the existing precompressed variant that Accept-Encoding ranks highest, if any.
 func (srv *Server) pickVariant(s *serving) {
 	accepted, given := field(s.request, "Accept-Encoding")
 	if !given {

@@ -73,7 +73,7 @@ func TestStaticPaths(t *testing.T) {
 		"/s/sub/deep":         none,
 		"/s/none":             none,
 		"/s":                  none,
-		"/sa.txt":             none, // uWSGI's prefixes end anywhere
+		"/sa.txt":             none, // unlike in uWSGI, a prefix matches only whole segments
 		"/s/a.txt/":           none,
 		"/s/a.txt/x":          none,
 		"/s/x.php":            none,
@@ -104,7 +104,7 @@ func TestStaticPaths(t *testing.T) {
 		}
 	}
 	if kind := gatewaytest.Do(site, "GET", "/one.ico").Header().Get("Content-Type"); kind != "image/vnd.microsoft.icon" {
-		t.Errorf("the one file has the type %q", kind)
+		t.Errorf("single-file map has Content-Type %q", kind)
 	}
 	for _, method := range []string{"POST", "PUT", "DELETE", "OPTIONS"} {
 		if got := gatewaytest.Do(site, method, "/s/a.txt"); got.Code != 404 {
@@ -116,7 +116,7 @@ func TestStaticPaths(t *testing.T) {
 	}
 }
 
-// Rules come first and see the request; a rewrite does not reach files.
+// Routing rules run before static files, but a rewrite does not change which file is served.
 func TestStaticAndRules(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "a"})
 	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: dir}}},
@@ -125,13 +125,14 @@ func TestStaticAndRules(t *testing.T) {
 		t.Errorf("deny = %d, want 403", got.Code)
 	}
 	if got := gatewaytest.Do(site, "GET", "/s/a.txt"); got.Body.String() != "a" || got.Header().Get("X-R")+got.Header().Get("X-Late") != "11" {
-		t.Errorf("answer %q %v, want the rules' headers", got.Body, got.Header())
+		t.Errorf("response %q %v, want the rules' headers", got.Body, got.Header())
 	}
 	if got := gatewaytest.Do(site, "GET", "/x"); got.Code != 404 {
 		t.Errorf("rewritten = %d, want 404", got.Code)
 	}
 }
 
+// Modified, new and deleted files, and a replaced directory, are noticed after recheckInterval.
 func TestStaticChanges(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"one/f": "1", "two/f": "2", "now": "-> one"})
 	site, srv := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: filepath.Join(dir, "now")}}})
@@ -175,7 +176,7 @@ func TestStaticMemoryIsBounded(t *testing.T) {
 		gatewaytest.Do(site, "GET", fmt.Sprintf("/none%d", i))
 	}
 	if srv.memory.bytes > 10_000 || srv.memory.bytes < 5000 || len(srv.memory.files) > 10 {
-		t.Errorf("%d bytes in %d entries are kept, want 10000 at most", srv.memory.bytes, len(srv.memory.files))
+		t.Errorf("%d bytes in %d entries are cached, want 10000 at most", srv.memory.bytes, len(srv.memory.files))
 	}
 }
 
@@ -190,31 +191,31 @@ func TestConditions(t *testing.T) {
 		headers []string
 		want    int
 	}{
-		"none":                          {nil, 200},
-		"same tag":                      {[]string{"If-None-Match: " + tag}, 304},
-		"weakly the same":               {[]string{"If-None-Match: \"x\", W/" + tag}, 304},
-		"any tag":                       {[]string{"If-None-Match: *"}, 304},
-		"another tag":                   {[]string{`If-None-Match: "x"`}, 200},
-		"the tag counts, not the date":  {[]string{`If-None-Match: "x"`, "If-Modified-Since: " + date}, 200},
-		"not modified":                  {[]string{"If-Modified-Since: " + date}, 304},
-		"modified":                      {[]string{"If-Modified-Since: " + before}, 200},
-		"no date":                       {[]string{"If-Modified-Since: yesterday"}, 200},
-		"must be this":                  {[]string{"If-Match: " + tag}, 200},
-		"must be another":               {[]string{`If-Match: "x"`}, 412},
-		"must be this, weakly":          {[]string{"If-Match: W/" + tag}, 412},
-		"must be old":                   {[]string{"If-Unmodified-Since: " + before}, 412},
-		"is old":                        {[]string{"If-Unmodified-Since: " + date}, 200},
-		"304 before 206":                {[]string{"If-None-Match: " + tag, "Range: bytes=0-1"}, 304},
-		"a part if it is still the one": {[]string{"If-Range: " + tag, "Range: bytes=0-1"}, 206},
-		"by date":                       {[]string{"If-Range: " + date, "Range: bytes=0-1"}, 206},
-		"or the whole":                  {[]string{`If-Range: "x"`, "Range: bytes=0-1"}, 200},
+		"none":                        {nil, 200},
+		"same tag":                    {[]string{"If-None-Match: " + tag}, 304},
+		"weak tag":                    {[]string{"If-None-Match: \"x\", W/" + tag}, 304},
+		"any tag":                     {[]string{"If-None-Match: *"}, 304},
+		"another tag":                 {[]string{`If-None-Match: "x"`}, 200},
+		"tag overrides date":          {[]string{`If-None-Match: "x"`, "If-Modified-Since: " + date}, 200},
+		"not modified":                {[]string{"If-Modified-Since: " + date}, 304},
+		"modified":                    {[]string{"If-Modified-Since: " + before}, 200},
+		"invalid date":                {[]string{"If-Modified-Since: yesterday"}, 200},
+		"If-Match same":               {[]string{"If-Match: " + tag}, 200},
+		"If-Match different":          {[]string{`If-Match: "x"`}, 412},
+		"If-Match weak":               {[]string{"If-Match: W/" + tag}, 412},
+		"If-Unmodified-Since earlier": {[]string{"If-Unmodified-Since: " + before}, 412},
+		"If-Unmodified-Since same":    {[]string{"If-Unmodified-Since: " + date}, 200},
+		"304 before 206":              {[]string{"If-None-Match: " + tag, "Range: bytes=0-1"}, 304},
+		"If-Range same tag":           {[]string{"If-Range: " + tag, "Range: bytes=0-1"}, 206},
+		"If-Range same date":          {[]string{"If-Range: " + date, "Range: bytes=0-1"}, 206},
+		"If-Range different tag":      {[]string{`If-Range: "x"`, "Range: bytes=0-1"}, 200},
 	} {
 		got := gatewaytest.Do(site, "GET", "/f", tt.headers...)
 		if got.Code != tt.want {
 			t.Errorf("%s: %d, want %d", name, got.Code, tt.want)
 		}
 		if head := got.Header(); got.Code == 304 && (got.Body.Len() > 0 || head.Get("Etag") != tag || head.Get("Last-Modified") != date || head["Content-Length"] != nil) {
-			t.Errorf("%s: head %v, body %q", name, head, got.Body)
+			t.Errorf("%s: headers %v, body %q", name, head, got.Body)
 		}
 	}
 }
@@ -237,7 +238,7 @@ func TestRanges(t *testing.T) {
 		"bytes=5-2":                   "200 0123456789abcdef ",
 		"bytes=x":                     "200 0123456789abcdef ",
 		"bytes=":                      "200 0123456789abcdef ",
-		"bytes=0-9,0-9":               "200 0123456789abcdef ", // more than the whole
+		"bytes=0-9,0-9":               "200 0123456789abcdef ", // the ranges add up to more than the file
 		"bytes=99999999999999999999-": "416  bytes */16",
 	} {
 		got := gatewaytest.Do(site, "GET", "/f", "Range: "+header)
@@ -246,7 +247,7 @@ func TestRanges(t *testing.T) {
 		}
 	}
 	if got := gatewaytest.Do(site, "GET", "/empty", "Range: bytes=0-"); got.Code != 416 {
-		t.Errorf("a range of nothing = %d, want 416", got.Code)
+		t.Errorf("range of an empty file = %d, want 416", got.Code)
 	}
 	if got := gatewaytest.Do(site, "HEAD", "/f", "Range: bytes=0-1"); got.Code != 200 {
 		t.Errorf("HEAD with a range = %d, want 200", got.Code)
@@ -255,7 +256,7 @@ func TestRanges(t *testing.T) {
 		got := gatewaytest.Do(site, "GET", file, "Range: bytes=0-1, 4-4,-2")
 		kind, params, err := mime.ParseMediaType(got.Header().Get("Content-Type"))
 		if got.Code != 206 || kind != "multipart/byteranges" || err != nil || got.Header().Get("Content-Length") != fmt.Sprint(got.Body.Len()) {
-			t.Fatalf("answer %d %v", got.Code, got.Header())
+			t.Fatalf("response %d %v", got.Code, got.Header())
 		}
 		var all []string
 		parts := multipart.NewReader(got.Body, params["boundary"])
@@ -289,7 +290,7 @@ func FuzzRange(f *testing.F) {
 		}
 		spans, err := parseRange(header, size)
 		if err == nil && len(spans) == 0 {
-			t.Errorf("parseRange(%q, %d) is nothing and no error", header, size)
+			t.Errorf("parseRange(%q, %d) returned no ranges and no error", header, size)
 		}
 		for _, s := range spans {
 			if s.from < 0 || s.length <= 0 || s.from+s.length > size || s.from+s.length < 0 {
@@ -325,7 +326,7 @@ func TestVariants(t *testing.T) {
 	}
 	plain, packed := gatewaytest.Do(site, "GET", "/x.css"), gatewaytest.Do(site, "GET", "/x.css", "Accept-Encoding: br")
 	if plain.Header().Get("Etag") == packed.Header().Get("Etag") {
-		t.Error("two representations have one tag")
+		t.Error("plain and compressed variants have the same ETag")
 	}
 }
 
@@ -409,7 +410,7 @@ func TestFileActions(t *testing.T) {
 		t.Errorf("expires: gives %q", got)
 	}
 	if got := gatewaytest.Do(site, "GET", "/nocl").Header(); got["Content-Length"] != nil {
-		t.Errorf("nocl: head %v", got)
+		t.Errorf("nocl: headers %v", got)
 	}
 	if got := gatewaytest.Do(site, "GET", "/static/big").Body.Len(); got != 300000 {
 		t.Errorf("big: %d bytes", got)
@@ -429,7 +430,7 @@ func TestFolderIsNoWayOut(t *testing.T) {
 			info, _ := f.Stat()
 			f.Close()
 			if !info.IsDir() {
-				t.Errorf("openFile(%q) opens something", name)
+				t.Errorf("openFile(%q) opened a file outside the root", name)
 			}
 		}
 	}
@@ -443,11 +444,11 @@ func TestFolderIsNoWayOut(t *testing.T) {
 	}
 }
 
-// Whatever path a client asks for, no file outside of the directory is sent.
+// No request path can reach a file outside the directory.
 func FuzzStaticPath(f *testing.F) {
 	dir := gatewaytest.WriteTree(f, map[string]string{"www/a": "a", "www/sub/b": "b", "www/out": "-> ../secret", "www/up": "-> ..", "secret": "SECRET", "plain/a": "a"})
 	site, _ := newSite(f, Config{Index: []string{"a"}, Maps: []Map{{Prefix: "/", Dir: filepath.Join(dir, "www")}}},
-		"route = ^/file(/.*) file:filename="+dir+"/plain$1") // a rule follows links, as whoever wrote it can see
+		"route = ^/file(/.*) file:filename="+dir+"/plain$1") // file: follows symlinks by design, so it gets a directory without any
 	for _, seed := range []string{"/a", "/../secret", "/%2e%2e/secret", "/up/secret", "/sub/..%2f..%2fsecret", "/file/../secret", "/file/up/secret"} {
 		f.Add(seed)
 	}

@@ -11,11 +11,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// xmlDir is xmldir:DIRECTORY, a listing of files and directories in the form of uWSGI's router_xmldir. One
-// that cannot be read is a 404. Times are in UTC.
+// xmlDirAction builds the routing action xmldir:DIRECTORY, which lists a directory in the XML format of uWSGI's
+// router_xmldir plugin. Times are in UTC. An unreadable directory results in 404.
 func (srv *Server) xmlDir(args string, s *router.Scope) (router.Action, error) {
 	if args == "" {
-		return nil, fmt.Errorf("it needs a directory")
+		return nil, fmt.Errorf("missing argument: expected a directory")
 	}
 	fileName := s.FileName(args)
 	return func(r *router.Request) router.Verdict {
@@ -33,7 +33,7 @@ func (srv *Server) xmlDir(args string, s *router.Scope) (router.Action, error) {
 		head := r.Header()
 		head["Content-Type"] = []string{"application/xml"}
 		head["Content-Length"] = length(len(body))
-		r.Write(body) // the client is gone; there is nobody to tell
+		r.Write(body) // a write error only means that the client disconnected
 		return router.Break
 	}, nil
 }
@@ -44,7 +44,7 @@ func listing(path string, entries []os.DirEntry) []byte {
 	for _, e := range entries {
 		info, err := e.Info()
 		if err != nil {
-			continue // it went away meanwhile
+			continue // removed since ReadDir
 		}
 		tag := ""
 		switch {
@@ -64,6 +64,6 @@ func listing(path string, entries []os.DirEntry) []byte {
 
 func escapeXML(text string) string {
 	var b bytes.Buffer
-	xml.EscapeText(&b, []byte(text)) // a Buffer takes everything
+	xml.EscapeText(&b, []byte(text)) // writing to a bytes.Buffer cannot fail
 	return b.String()
 }

@@ -11,45 +11,47 @@ import (
 	"time"
 )
 
-// Pool is who has announced himself.
+// Pool is the set of subscribed servers, by host name. It is safe for concurrent use; set its exported fields before
+// the first call.
 type Pool struct {
-	Keys   *Keys         // nil: everybody is believed
-	Silent time.Duration // who says nothing for so long is gone
-	Skew   time.Duration // most that the clock of who signs may be off
+	Keys   *Keys         // public keys for verification; nil accepts unsigned packets
+	Silent time.Duration // time after its last announcement at which a server is dropped
+	Skew   time.Duration // max difference between a signed timestamp and the local clock
 
 	mu    sync.Mutex
-	hosts map[string][]*member // by Server.Host
+	hosts map[string][]*member // keyed by Server.Host
 	count int
-	swept time.Time       // when all who were silent were last left out
-	gone  map[place]int64 // times of the last packets of those who are gone, as long as these could come again
+	swept time.Time       // last time that expired servers of all hosts were removed
+	gone  map[place]int64 // last timestamp of each removed server, kept while its packets could be replayed
 }
 
-// place is a server by its host and address.
+// serverKey identifies a subscription by host name and server address.
 type place struct{ host, address string }
 
 type member struct {
 	Server
 	seen   time.Time
-	time   int64 // of the last packet
+	time   int64 // timestamp of the last packet
 	credit int
 }
 
-// mostServers bounds what strangers can have remembered.
+// maxServers limits the memory that unauthenticated senders can make the pool use.
 const mostServers = 10000
 
-// Take takes a packet in, and says whether that has changed who is there.
+// Apply adds, refreshes or removes the server that a packet names, and reports whether the set of servers changed. If
+// Keys is set, it rejects packets that are unsigned, too old or replayed.
 func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
 	if p.Keys != nil {
 		if err := p.Keys.check(packet); err != nil {
-			return false, fmt.Errorf("it is not believed: %w", err)
+			return false, fmt.Errorf("verify signature: %w", err)
 		}
 		if off := now.Sub(time.Unix(packet.Time, 0)).Abs(); off > p.Skew {
-			return false, fmt.Errorf("it is %s off the time here: it is an old one, or a clock is wrong", off.Truncate(time.Second))
+			return false, fmt.Errorf("timestamp is %s off the local clock: the packet is old, or a clock is wrong", off.Truncate(time.Second))
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.count >= mostServers && now.Sub(p.swept) >= time.Second { // it takes a while, and strangers can send many packets
+	if p.count >= mostServers && now.Sub(p.swept) >= time.Second { // rate limited: a sweep is slow, and an attacker can send many packets
 		p.sweep(now)
 	}
 	p.forget(packet.Host, now)
@@ -61,7 +63,7 @@ func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
 	case i < 0 && packet.Leaves:
 		return false, nil
 	case i < 0 && p.count >= mostServers:
-		return false, errors.New("too many are there already")
+		return false, errors.New("too many subscribed servers")
 	case i < 0:
 		delete(p.gone, at)
 		p.add(&member{Server: packet.Server, seen: now, time: packet.Time})
@@ -69,7 +71,7 @@ func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
 	case p.Keys != nil && packet.Time <= all[i].time:
 		return false, errSeen
 	case packet.Leaves:
-		p.miss(at, all[i].time, now) // and not that of the farewell: who starts again at once may announce himself in the same second
+		p.miss(at, all[i].time, now) // not the timestamp of this packet: a restarted server may subscribe again in the same second
 		p.set(packet.Host, slices.Delete(slices.Clone(all), i, i+1))
 		return true, nil
 	}
@@ -78,10 +80,11 @@ func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
 	return false, nil
 }
 
-// errSeen says that somebody sends a packet again.
-var errSeen = errors.New("it was seen before")
+// errReplayed is returned for a signed packet that is not newer than the last one from its server.
+var errSeen = errors.New("replayed packet: its timestamp is not newer than the last one")
 
-// miss remembers who is gone: his packets must not bring him back, as long as they count.
+// addTombstone remembers the last timestamp of a removed server, so that a replayed packet cannot add it again.
+// Tombstones expire when such packets become too old to be accepted.
 func (p *Pool) miss(at place, last int64, now time.Time) {
 	if p.Keys == nil {
 		return
@@ -106,7 +109,7 @@ func (p *Pool) set(host string, all []*member) {
 	}
 }
 
-// forget leaves those out that have said nothing for too long.
+// expire removes the servers of a host that have not announced themselves in time.
 func (p *Pool) forget(host string, now time.Time) {
 	silent := func(m *member) bool { return now.Sub(m.seen) > p.Silent }
 	all := p.hosts[host]
@@ -121,7 +124,7 @@ func (p *Pool) forget(host string, now time.Time) {
 	p.set(host, slices.DeleteFunc(slices.Clone(all), silent))
 }
 
-// sweep forgets the silent ones of all hosts.
+// sweep removes the expired servers of all hosts.
 func (p *Pool) sweep(now time.Time) {
 	p.swept = now
 	for host := range p.hosts {
@@ -129,8 +132,8 @@ func (p *Pool) sweep(now time.Time) {
 	}
 }
 
-// For is the servers of a host as clients name it, with or without a port. The first one is whose turn it is, by their
-// weights; the others may be asked in its place.
+// Lookup returns the servers for the value of a Host header, trying it first with and then without its port. The first
+// server is chosen by weighted round robin; the others are alternatives for retries.
 func (p *Pool) For(host string, now time.Time) []Server {
 	host = strings.ToLower(host)
 	p.mu.Lock()
@@ -147,7 +150,8 @@ func (p *Pool) For(host string, now time.Time) []Server {
 	if len(all) == 0 {
 		return nil
 	}
-	// Smooth weighted round robin, as nginx has it: who has the most credit pays for all.
+	// Smooth weighted round robin, as in nginx: every server gains its weight in credit, and the one with the most
+	// credit is chosen and pays the total.
 	next, total := 0, 0
 	for i, m := range all {
 		m.credit += m.Weight
@@ -164,7 +168,7 @@ func (p *Pool) For(host string, now time.Time) []Server {
 	return servers
 }
 
-// All is everybody who is there, by host and address.
+// All returns every subscribed server, sorted by host.
 func (p *Pool) All(now time.Time) []Server {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,7 +182,7 @@ func (p *Pool) All(now time.Time) []Server {
 	return servers
 }
 
-// Resume goes on with those that another pool has had. They have to say again that they are there.
+// Resume adds servers taken over from another pool. They expire as usual unless they announce themselves again.
 func (p *Pool) Resume(servers []Server, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

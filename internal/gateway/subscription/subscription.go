@@ -1,5 +1,6 @@
-// Package subscription is how applications tell a router that they are there, as uWSGI's subscribe-to does it (its
-// core/subscription.c): a datagram for each name of a host, again and again. It knows nothing of sockets.
+// Package subscription implements uWSGI's subscription protocol (subscribe-to; core/subscription.c). An application
+// registers with a router by periodically sending one datagram for each host name that it serves. The package does not
+// manage sockets.
 package subscription
 
 import (
@@ -16,33 +17,33 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
-// modifier is the modifier1 of these packets. Their modifier2 says whether somebody comes or goes.
+// modifier is the modifier1 of subscription packets. Their modifier2 is 0 to subscribe and 1 to unsubscribe.
 const modifier = 224
 
-// Server is an application that gets the requests for a host.
+// Server is an application that has subscribed to the requests for a host.
 type Server struct {
-	Host    string `json:"host"`    // in small letters, with a port where clients name one
-	Address string `json:"address"` // it speaks the uwsgi protocol there
-	Weight  int    `json:"weight"`  // of all requests for the host it gets its share by this; 1 or more
+	Host    string `json:"host"`    // lowercase; may include a port
+	Address string `json:"address"` // address at which it serves the uwsgi protocol
+	Weight  int    `json:"weight"`  // relative share of the host's requests; at least 1
 
 	Modifier1 uint8 `json:"modifier1,omitempty"`
 	Modifier2 uint8 `json:"modifier2,omitempty"`
 }
 
-// Packet says that a server is there, or that it goes.
+// Packet is a subscribe or unsubscribe message.
 type Packet struct {
 	Server
 	Leaves bool
-	Time   int64 // Unix seconds, of a packet with a signature; it grows from one to the next
+	Time   int64 // timestamp of a signed packet in Unix seconds; must increase with each packet
 
 	signed    []byte
 	signature []byte
 }
 
-// ErrMalformed says that the bytes are no such packet.
+// ErrMalformed is returned for data that is not a valid subscription packet.
 var ErrMalformed = errors.New("subscription: malformed packet")
 
-// Parse reads a packet.
+// Parse decodes a packet. It does not verify the signature.
 func Parse(b []byte) (Packet, error) {
 	if len(b) < uwsgi.HeaderSize {
 		return Packet{}, ErrMalformed
@@ -74,7 +75,7 @@ func Parse(b []byte) (Packet, error) {
 			p.Modifier2 = uint8(number(value, 8))
 		case "unix":
 			p.Time = number(value, 63)
-		case "sign": // the last one
+		case "sign": // must be the last variable
 			p.signature = []byte(value)
 			p.signed = body[:max(0, len(body)-len("sign")-len(value)-4)]
 		}
@@ -86,7 +87,7 @@ func Parse(b []byte) (Packet, error) {
 	return p, nil
 }
 
-// Append appends the packet to dst, with a signature where there is a key.
+// Append appends the encoded packet to dst. The packet is signed unless key is nil.
 func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 	leaves := uint8(0)
 	if p.Leaves {
@@ -126,15 +127,15 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 	return append(dst, b...), err
 }
 
-// digests are the names that uWSGI, or OpenSSL, gives to hash functions.
+// digests maps the OpenSSL digest names that uWSGI accepts to hash functions.
 var digests = map[string]crypto.Hash{"SHA1": crypto.SHA1, "SHA256": crypto.SHA256, "SHA384": crypto.SHA384, "SHA512": crypto.SHA512}
 
-// cutDigest reads DIGEST:PATH.
+// cutDigest parses DIGEST:PATH.
 func cutDigest(text string) (crypto.Hash, string, error) {
 	name, path, _ := strings.Cut(text, ":")
 	hash, ok := digests[strings.ToUpper(name)]
 	if !ok || path == "" {
-		return 0, "", fmt.Errorf("%q is not DIGEST:PATH, with SHA1, SHA256, SHA384 or SHA512", text)
+		return 0, "", fmt.Errorf("invalid value %q: expected DIGEST:PATH, where DIGEST is SHA1, SHA256, SHA384 or SHA512", text)
 	}
 	return hash, path, nil
 }
@@ -145,13 +146,13 @@ func digest(hash crypto.Hash, text []byte) []byte {
 	return h.Sum(nil)
 }
 
-// Key signs packets.
+// Key is an RSA private key and a digest for signing packets.
 type Key struct {
 	hash    crypto.Hash
 	private *rsa.PrivateKey
 }
 
-// ReadKey reads DIGEST:FILE, where the file has a private RSA key as PEM.
+// ReadKey loads a signing key given as DIGEST:FILE. The file must contain an unencrypted RSA private key in PEM format.
 func ReadKey(text string) (*Key, error) {
 	hash, path, err := cutDigest(text)
 	if err != nil {
@@ -163,7 +164,7 @@ func ReadKey(text string) (*Key, error) {
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return nil, fmt.Errorf("%s has no key as PEM", path)
+		return nil, fmt.Errorf("%s contains no PEM-encoded key", path)
 	}
 	if key, err := x509.ParsePKCS1PrivateKey(block.Bytes); err == nil {
 		return &Key{hash, key}, nil
@@ -172,21 +173,21 @@ func ReadKey(text string) (*Key, error) {
 	if private, ok := key.(*rsa.PrivateKey); ok {
 		return &Key{hash, private}, nil
 	}
-	return nil, fmt.Errorf("%s has no RSA key without a passphrase: %w", path, err)
+	return nil, fmt.Errorf("%s contains no unencrypted RSA private key: %w", path, err)
 }
 
 func (k *Key) sign(text []byte) ([]byte, error) {
 	return rsa.SignPKCS1v15(nil, k.private, k.hash, digest(k.hash, text))
 }
 
-// Keys is a directory with the public keys of those who may announce themselves: HOST.pem, with _ for all but letters, digits,
-// and . - _.
+// Keys is a directory of public keys for verifying packets. The key for a host is in HOST.pem, where every character of
+// the host other than a letter, a digit, ".", "-" or "_" is replaced by "_".
 type Keys struct {
 	hash crypto.Hash
 	dir  string
 }
 
-// ParseKeys reads DIGEST:DIRECTORY.
+// ParseKeys parses DIGEST:DIRECTORY and checks that the directory exists.
 func ParseKeys(text string) (*Keys, error) {
 	hash, dir, err := cutDigest(text)
 	if err != nil {
@@ -195,15 +196,15 @@ func ParseKeys(text string) (*Keys, error) {
 	if info, err := os.Stat(dir); err != nil {
 		return nil, err
 	} else if !info.IsDir() {
-		return nil, fmt.Errorf("%s is no directory", dir)
+		return nil, fmt.Errorf("%s is not a directory", dir)
 	}
 	return &Keys{hash, dir}, nil
 }
 
-// check says whether whoever has the key of the host has signed the packet.
+// verify checks the packet's signature against the public key of its host.
 func (k *Keys) check(p Packet) error {
 	if len(p.signature) == 0 {
-		return errors.New("it has no signature")
+		return errors.New("packet has no signature")
 	}
 	b, err := os.ReadFile(k.dir + "/" + fileName(p.Host) + ".pem")
 	if err != nil {
@@ -211,12 +212,12 @@ func (k *Keys) check(p Packet) error {
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return fmt.Errorf("%s.pem has no key", fileName(p.Host))
+		return fmt.Errorf("%s.pem contains no PEM-encoded key", fileName(p.Host))
 	}
 	key, err := x509.ParsePKIXPublicKey(block.Bytes)
 	public, ok := key.(*rsa.PublicKey)
 	if !ok {
-		return fmt.Errorf("%s.pem has no public RSA key: %w", fileName(p.Host), err)
+		return fmt.Errorf("%s.pem contains no RSA public key: %w", fileName(p.Host), err)
 	}
 	return rsa.VerifyPKCS1v15(public, k.hash, digest(k.hash, p.signed), p.signature)
 }

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// recorded is what uWSGI 2.0.21 sends for subscribe-to = HOST:PORT:example.com.
+// recorded is the packet that uWSGI 2.0.21 sends for subscribe-to = HOST:PORT:example.com.
 const recorded = "\xe0\x66\x00\x00\x03\x00key\x0b\x00example.com\x07\x00address\x0f\x00127.0.0.1:19112\x09\x00modifier1\x01\x000\x09\x00modifier2\x01\x000" +
 	"\x05\x00cores\x01\x001\x04\x00load\x01\x000\x06\x00weight\x01\x003"
 
@@ -30,11 +30,11 @@ func TestPacketsOfUWSGI(t *testing.T) {
 	}
 	p, err = Parse([]byte(strings.Replace(recorded, "\x66\x00\x00", "\x66\x00\x01", 1)))
 	if err != nil || !p.Leaves {
-		t.Errorf("who leaves is %+v, %v", p, err)
+		t.Errorf("unsubscribe packet = %+v, %v", p, err)
 	}
 	for i := range recorded {
 		if p, err := Parse([]byte(recorded[:i])); err == nil {
-			t.Fatalf("%d of %d bytes are taken for %+v", i, len(recorded), p)
+			t.Fatalf("%d of %d bytes were accepted as %+v", i, len(recorded), p)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestTurns(t *testing.T) {
 		}
 		got[servers[0].Address]++
 		if servers[0].Address == last && last != "c:1" {
-			t.Fatalf("%s is asked twice in a row", last)
+			t.Fatalf("%s was chosen twice in a row", last)
 		}
 		last = servers[0].Address
 	}
@@ -73,21 +73,21 @@ func TestTurns(t *testing.T) {
 		t.Errorf("servers of another host: %v", servers)
 	}
 
-	// Who leaves is gone at once, and who says nothing a little later.
+	// An unsubscribed server is removed immediately, and a silent one when it expires.
 	announce(t, p, at(10), Packet{Server: Server{Host: "x.org", Address: "a:1", Weight: 1}})
 	announce(t, p, at(11), Packet{Server: Server{Host: "x.org", Address: "c:1"}, Leaves: true})
 	if servers := p.For("x.org", at(12)); len(servers) != 2 {
-		t.Errorf("one has left, and there are %v", servers)
+		t.Errorf("after an unsubscribe, servers = %v", servers)
 	}
 	if servers := p.For("x.org", at(18)); len(servers) != 1 || servers[0].Address != "a:1" {
-		t.Errorf("one is silent, and there are %v", servers)
+		t.Errorf("after one expired, servers = %v", servers)
 	}
 	if all := p.All(at(28)); len(all) != 0 || p.count != 0 {
-		t.Errorf("all are silent, and there are %v, %d", all, p.count)
+		t.Errorf("after all expired, servers = %v, %d", all, p.count)
 	}
 }
 
-// Strangers cannot have everything remembered.
+// The pool rejects new servers once it is full.
 func TestMostServers(t *testing.T) {
 	p := &Pool{Silent: time.Hour}
 	for i := range mostServers + 1 {
@@ -98,7 +98,7 @@ func TestMostServers(t *testing.T) {
 	}
 }
 
-// Those who have gone silent make room, whatever hosts they were for.
+// Expired servers of any host free their places in a full pool.
 func TestSilentMakeRoom(t *testing.T) {
 	p := &Pool{Silent: 17 * time.Second}
 	for i := range mostServers {
@@ -106,15 +106,15 @@ func TestSilentMakeRoom(t *testing.T) {
 	}
 	late := Packet{Server: Server{Host: "x.org", Address: "a:1"}}
 	if _, err := p.Take(late, at(17)); err == nil {
-		t.Error("one more is taken while all are there")
+		t.Error("a full pool accepted another server")
 	}
 	announce(t, p, at(18), late)
 	if all := p.All(at(18)); len(all) != 1 {
-		t.Errorf("%d are there, want 1", len(all))
+		t.Errorf("%d servers subscribed, want 1", len(all))
 	}
 }
 
-// keys makes a key for signing, and a directory with its public half.
+// newKeys generates a signing key and a directory that holds its public key.
 func keys(t *testing.T, host string) (*Key, *Keys) {
 	t.Helper()
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -157,16 +157,16 @@ func TestSignatures(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		packet Packet
-		want   string // of the error
+		want   string // substring of the error
 	}{
 		{"unsigned", packet("x.org:80", now.Unix(), nil), "no signature"},
-		{"another's key", packet("x.org:80", now.Unix(), other), "verification"},
+		{"wrong key", packet("x.org:80", now.Unix(), other), "verification"},
 		{"changed", forged, "verification"},
 		{"a host without a key", packet("y.org", now.Unix(), key), "no such file"},
-		{"an old one", packet("x.org:80", now.Unix()-100, key), "1m40s off"},
-		{"a good one", packet("x.org:80", now.Unix(), key), ""},
-		{"the same again", packet("x.org:80", now.Unix(), key), "seen before"},
-		{"the next", packet("x.org:80", now.Unix()+1, key), ""},
+		{"old timestamp", packet("x.org:80", now.Unix()-100, key), "1m40s off"},
+		{"valid", packet("x.org:80", now.Unix(), key), ""},
+		{"replayed", packet("x.org:80", now.Unix(), key), "replayed"},
+		{"newer timestamp", packet("x.org:80", now.Unix()+1, key), ""},
 	} {
 		if _, err := p.Take(tt.packet, now); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
@@ -174,25 +174,25 @@ func TestSignatures(t *testing.T) {
 	}
 }
 
-// Whoever has recorded packets cannot bring back a server that is gone.
+// Replaying captured packets cannot bring back a server that was removed.
 func TestReplaysOfThoseWhoLeft(t *testing.T) {
 	key, public := keys(t, "x.org")
 	p := &Pool{Keys: public, Silent: 17 * time.Second, Skew: time.Minute}
 	for _, tt := range []struct {
 		now, time int // in seconds
 		leaves    bool
-		want      string // of the error
+		want      string // substring of the error
 		there     int
 	}{
 		{0, 0, false, "", 1},
 		{1, 1, true, "", 0},
-		{2, 0, false, "seen before", 0},
+		{2, 0, false, "replayed", 0},
 		{2, 1, true, "", 0},
 		{3, 3, false, "", 1},
-		{30, 3, false, "seen before", 0}, // it has said nothing for too long
+		{30, 3, false, "replayed", 0}, // the subscription has expired
 		{31, 31, false, "", 1},
 		{32, 32, true, "", 0},
-		{93, 32, false, "off the time here", 0},
+		{93, 32, false, "off the local clock", 0},
 		{94, 94, false, "", 1},
 	} {
 		b, err := Packet{Server: Server{Host: "x.org", Address: "a:1"}, Time: at(tt.time).Unix(), Leaves: tt.leaves}.Append(nil, key)
@@ -205,11 +205,11 @@ func TestReplaysOfThoseWhoLeft(t *testing.T) {
 		}
 		_, err = p.Take(packet, at(tt.now))
 		if there := len(p.All(at(tt.now))); there != tt.there || (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%+v: %v, and %d are there", tt, err, there)
+			t.Errorf("%+v: %v, and %d servers subscribed", tt, err, there)
 		}
 	}
 	if len(p.gone) != 0 {
-		t.Errorf("%v is kept for longer than a packet counts", p.gone)
+		t.Errorf("tombstones %v did not expire", p.gone)
 	}
 }
 
@@ -222,11 +222,11 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := p.Append(nil, nil)
 		if err != nil {
-			return // the names fill more than a packet
+			return // the values do not fit into one packet
 		}
 		if q, err := Parse(again); err != nil || q.Server != p.Server || q.Leaves != p.Leaves {
 			t.Errorf("%+v is sent as %+v, %v", p, q, err)
 		}
-		(&Pool{Silent: time.Minute}).Take(p, time.Now()) //nolint:errcheck // whatever it says
+		(&Pool{Silent: time.Minute}).Take(p, time.Now()) //nolint:errcheck // only checks for panics
 	})
 }

@@ -11,47 +11,47 @@ import (
 	"strconv"
 )
 
-// Item is one of a cache of uWSGI's.
+// Item is one entry of a uWSGI cache.
 type Item struct {
 	Key     string
 	Value   []byte
-	Number  bool  // Value is a number of cache math: 8 bytes, the lowest first
-	Expires int64 // in Unix seconds; 0: never
+	Number  bool  // Value is a counter for cache math: 8 bytes, little-endian
+	Expires int64 // Unix seconds; 0 means never
 }
 
-// Modifiers of a request for all of a cache, and of the answer.
+// Modifiers of the cache dump request and its response.
 const (
 	cacheServer   = 111
 	cacheDump     = 6
 	cacheSnapshot = 7
 )
 
-// AppendSnapshotRequest appends a request for the cache of that name; "" is the first one there.
+// AppendSnapshotRequest appends a request for a dump of the named cache. An empty name selects the default cache.
 func AppendSnapshotRequest(dst []byte, cache string) []byte {
 	dst = append(dst, cacheServer, 0, 0, cacheDump)
 	binary.LittleEndian.PutUint16(dst[len(dst)-3:], uint16(len(cache)))
 	return append(dst, cache...)
 }
 
-// itemHead is what stands before the key of each item: struct uwsgi_cache_item of uWSGI 2.0 on 64 bits. Its fields have 8
-// bytes each.
+// itemHeaderSize is the size of struct uwsgi_cache_item in 64-bit uWSGI 2.0, which precedes each key. Each of its
+// fields takes 8 bytes.
 const itemHead = 88
 
 const flagMath = 0x10
 
-// placed is an item whose value is yet to come.
+// itemSlot is an item from the dump's item table, with the location of its value, which has not been read yet.
 type placed struct {
 	Item
-	at, size uint64 // in the bytes of values
+	at, size uint64 // first block and length in bytes of the value
 }
 
-// ReadSnapshot reads a cache to the end of r: the memory of uWSGI as it is, first all places of items, used or not, and then
-// blocks with their values. keySize is that of the cache there, since the answer does not tell. most bounds the bytes that
-// are kept at once. A snapshot that is cut, or that is not what it says, gives an error and no items.
+// ReadSnapshot reads a cache dump until EOF. The dump is a raw copy of uWSGI's memory: a table of all item slots, used
+// or not, followed by the value blocks. keySize must be the keysize of the remote cache, which the dump does not
+// include. maxBytes limits the memory used. A truncated or inconsistent dump results in an error and no items.
 func ReadSnapshot(r io.Reader, keySize, most int) ([]Item, error) {
 	var items, blockSize uint64
 	h, err := ReadPacket(r, func(name, value string) {
-		n, _ := strconv.ParseUint(value, 10, 32) // 0 is refused below
+		n, _ := strconv.ParseUint(value, 10, 32) // on error n is 0, which is rejected below
 		switch name {
 		case "items":
 			items = n
@@ -63,15 +63,15 @@ func ReadSnapshot(r io.Reader, keySize, most int) ([]Item, error) {
 	case err != nil:
 		return nil, err
 	case h.Modifier1 != cacheServer || h.Modifier2 != cacheSnapshot || items == 0 || blockSize == 0:
-		return nil, errors.New("uwsgi: the answer is no snapshot of a cache")
+		return nil, errors.New("uwsgi: response is not a cache dump")
 	}
 	place := uint64(itemHead + keySize)
 	if items*place > uint64(most) {
-		return nil, fmt.Errorf("uwsgi: %d items with keys of %d bytes are more than %d bytes", items, keySize, most)
+		return nil, fmt.Errorf("uwsgi: cache dump of %d items with %d-byte keys exceeds the limit of %d bytes", items, keySize, most)
 	}
-	var table bytes.Buffer // grows with what comes, not with what was announced
+	var table bytes.Buffer // grows with the data received, not with the announced size
 	if _, err := io.CopyN(&table, r, int64(items*place)); err != nil {
-		return nil, fmt.Errorf("uwsgi: the snapshot is cut off: %w", err)
+		return nil, fmt.Errorf("uwsgi: cache dump is truncated: %w", err)
 	}
 	found, err := takePlaces(table.Bytes(), int(place))
 	if err != nil {
@@ -86,14 +86,14 @@ func takePlaces(table []byte, place int) (found []placed, err error) {
 		field := func(i int) uint64 { return binary.LittleEndian.Uint64(p[8*i:]) }
 		flags, keyLen, hash, size, block, expires := field(0), field(1), field(2), field(3), field(4), field(5)
 		if keyLen == 0 && size == 0 && hash == 0 && expires == 0 {
-			continue // free
+			continue // unused slot
 		}
 		if keyLen == 0 || keyLen > uint64(place-itemHead) || size == 0 || size > 1<<32 || block > 1<<30 || expires > 1<<40 {
-			return nil, errors.New("uwsgi: the snapshot has an item that cannot be: is keysize what it is there?")
+			return nil, errors.New("uwsgi: cache dump has an invalid item; check that keysize matches the remote cache")
 		}
 		key := string(p[itemHead : itemHead+keyLen])
 		if seen[key] {
-			return nil, fmt.Errorf("uwsgi: the snapshot has %q twice", key)
+			return nil, fmt.Errorf("uwsgi: cache dump has duplicate key %q", key)
 		}
 		seen[key] = true
 		found = append(found, placed{Item{Key: key, Number: flags&flagMath != 0 && size == 8, Expires: int64(expires)}, block, size})
@@ -101,7 +101,7 @@ func takePlaces(table []byte, place int) (found []placed, err error) {
 	return found, nil
 }
 
-// readValues reads the blocks, and keeps what belongs to an item.
+// readValues reads the value blocks and returns the items with their values filled in.
 func readValues(r io.Reader, found []placed, items, blockSize, most uint64) ([]Item, error) {
 	slices.SortFunc(found, func(a, b placed) int { return cmp.Compare(a.at, b.at) })
 	var out []Item
@@ -109,7 +109,7 @@ func readValues(r io.Reader, found []placed, items, blockSize, most uint64) ([]I
 	for _, f := range found {
 		at := f.at * blockSize
 		if kept += f.size; at < read || kept > most {
-			return nil, fmt.Errorf("uwsgi: the value of %q lies in another one, or all are too long", f.Key)
+			return nil, fmt.Errorf("uwsgi: value of %q overlaps another value, or the cache dump is too large", f.Key)
 		}
 		var value bytes.Buffer
 		_, err := io.CopyN(io.Discard, r, int64(at-read))
@@ -117,7 +117,7 @@ func readValues(r io.Reader, found []placed, items, blockSize, most uint64) ([]I
 			_, err = io.CopyN(&value, r, int64(f.size))
 		}
 		if err != nil {
-			return nil, fmt.Errorf("uwsgi: the snapshot is cut off before the end of %q: %w", f.Key, err)
+			return nil, fmt.Errorf("uwsgi: cache dump is truncated in the value of %q: %w", f.Key, err)
 		}
 		read = at + f.size
 		f.Value = value.Bytes()
@@ -125,10 +125,10 @@ func readValues(r io.Reader, found []placed, items, blockSize, most uint64) ([]I
 	}
 	rest, err := io.Copy(io.Discard, r)
 	if err != nil {
-		return nil, fmt.Errorf("uwsgi: read the end of the snapshot: %w", err)
+		return nil, fmt.Errorf("uwsgi: read end of cache dump: %w", err)
 	}
 	if read += uint64(rest); read%blockSize != 0 || read/blockSize < items {
-		return nil, fmt.Errorf("uwsgi: the snapshot has %d bytes of values, which are no %d blocks of %d or more: it is cut off, or keysize is another one there", read, items, blockSize)
+		return nil, fmt.Errorf("uwsgi: cache dump has %d bytes of values, expected at least %d whole blocks of %d bytes: it is truncated, or keysize does not match the remote cache", read, items, blockSize)
 	}
 	return out, nil
 }

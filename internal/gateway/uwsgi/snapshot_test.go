@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// snapshot is what uWSGI 2.0.21 answers for a cache of 4 items with keys of 8 bytes and blocks of 16.
+// snapshot returns the dump that uWSGI 2.0.21 sends for a cache with 4 items, 8-byte keys and 16-byte blocks.
 func snapshot(change func(table []byte)) []byte {
 	b, _ := AppendPacket(nil, 111, 7, func(yield func(string, string) bool) { _ = yield("items", "4") && yield("blocksize", "16") })
 	table := make([]byte, 4*(itemHead+8))
@@ -43,7 +43,7 @@ func TestSnapshot(t *testing.T) {
 	}
 	for n := range whole {
 		if got, err := ReadSnapshot(bytes.NewReader(whole[:n]), 8, 1<<20); err == nil || got != nil {
-			t.Fatalf("%d of %d bytes are taken for a snapshot: %v", n, len(whole), got)
+			t.Fatalf("%d of %d bytes were accepted as a snapshot: %v", n, len(whole), got)
 		}
 	}
 	set := func(item, field int, value uint64) []byte {
@@ -55,16 +55,16 @@ func TestSnapshot(t *testing.T) {
 		most    int
 		want    string
 	}{
-		"a longer key than there is room": {set(3, 1, 9), 8, 1 << 20, "cannot be"},
-		"a value without a key":           {set(3, 1, 0), 8, 1 << 20, "cannot be"},
-		"an endless value":                {set(3, 3, 1<<63), 8, 1 << 20, "cannot be"},
-		"a value behind the end":          {set(3, 4, 4), 8, 1 << 20, "cut off"},
-		"a long value":                    {set(3, 3, 1<<30), 8, 1 << 20, "too long"},
-		"a value in another one":          {set(3, 4, 2), 8, 1 << 20, "lies in another"},
-		"another keysize":                 {whole, 16, 1 << 20, "keysize"},
-		"more than wanted":                {whole, 8, 300, "more than 300 bytes"},
-		"another answer":                  {[]byte("HTTP/1.1 404 Not Found\r\n\r\n"), 8, 1 << 20, "uwsgi: "},
-		"more at the end":                 {append(slices.Clone(whole), 1), 8, 1 << 20, "no 4 blocks"},
+		"key longer than keysize": {set(3, 1, 9), 8, 1 << 20, "invalid item"},
+		"a value without a key":   {set(3, 1, 0), 8, 1 << 20, "invalid item"},
+		"value size overflow":     {set(3, 3, 1<<63), 8, 1 << 20, "invalid item"},
+		"a value past the end":    {set(3, 4, 4), 8, 1 << 20, "truncated"},
+		"a long value":            {set(3, 3, 1<<30), 8, 1 << 20, "too large"},
+		"overlapping values":      {set(3, 4, 2), 8, 1 << 20, "overlaps"},
+		"another keysize":         {whole, 16, 1 << 20, "keysize"},
+		"over the size limit":     {whole, 8, 300, "limit of 300 bytes"},
+		"HTTP response":           {[]byte("HTTP/1.1 404 Not Found\r\n\r\n"), 8, 1 << 20, "uwsgi: "},
+		"trailing bytes":          {append(slices.Clone(whole), 1), 8, 1 << 20, "4 whole blocks"},
 	} {
 		if got, err := ReadSnapshot(bytes.NewReader(tt.bytes), tt.keySize, tt.most); err == nil || got != nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, %v, want an error with %q", name, got, err, tt.want)

@@ -1,5 +1,5 @@
-// Package uwsgi is the wire format of uWSGI's own protocol: a packet of variables, then the request's body. The
-// answer is plain HTTP. It knows nothing of connections.
+// Package uwsgi encodes and decodes the uwsgi protocol: a packet of variables, followed by the request body. Responses
+// are plain HTTP. The package does not manage connections.
 package uwsgi
 
 import (
@@ -10,36 +10,36 @@ import (
 	"iter"
 )
 
-// HeaderSize is the length of the header that a packet begins with.
+// HeaderSize is the size of a packet header in bytes.
 const HeaderSize = 4
 
-// MaxVars is the most bytes that the variables of one packet can take.
+// MaxVars is the max encoded size of the variables in one packet, in bytes.
 const MaxVars = 1<<16 - 1
 
-// Ping is the modifier1 of an empty packet that asks whether somebody is there. The answer is the same with a modifier2
-// of 1.
+// Ping is the modifier1 of an empty packet that checks whether a server is alive. The reply is the same packet with
+// modifier2 set to 1.
 const Ping = 100
 
 var (
-	// ErrTooLong says that the variables do not fit into a packet.
-	ErrTooLong = errors.New("uwsgi: the variables are longer than 65535 bytes")
-	// ErrMalformed says that the bytes are no variables.
+	// ErrTooLong is returned when the variables do not fit into one packet.
+	ErrTooLong = errors.New("uwsgi: variables exceed the packet limit of 65535 bytes")
+	// ErrMalformed is returned for data that is not a valid list of variables.
 	ErrMalformed = errors.New("uwsgi: malformed variables")
 )
 
-// Header is what a packet begins with. Modifier1 chooses the handler.
+// Header is the fixed-size header of a packet. Modifier1 selects the request handler.
 type Header struct {
 	Modifier1, Modifier2 uint8
-	Size                 int // of the variables, in bytes
+	Size                 int // size of the variables in bytes
 }
 
-// ParseHeader reads the first HeaderSize bytes of a packet.
+// ParseHeader decodes a packet header.
 func ParseHeader(b [HeaderSize]byte) Header {
 	return Header{Modifier1: b[0], Size: int(binary.LittleEndian.Uint16(b[1:3])), Modifier2: b[3]}
 }
 
-// AppendPacket appends a packet to dst: the header and the variables. Of two with one name receivers take the
-// last.
+// AppendPacket appends a packet with the given variables to dst. It returns ErrTooLong if they exceed MaxVars bytes. If
+// a name occurs twice, receivers use the last value.
 func AppendPacket(dst []byte, modifier1, modifier2 uint8, vars iter.Seq2[string, string]) ([]byte, error) {
 	start := len(dst)
 	dst = append(dst, modifier1, 0, 0, modifier2)
@@ -56,21 +56,21 @@ func AppendPacket(dst []byte, modifier1, modifier2 uint8, vars iter.Seq2[string,
 	return dst, nil
 }
 
-// ReadPacket reads one packet, and calls add for each variable, in their order. What add gets is its own.
+// ReadPacket reads one packet and calls add for each variable in order. add may retain its arguments.
 func ReadPacket(r io.Reader, add func(name, value string)) (Header, error) {
 	var head [HeaderSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return Header{}, fmt.Errorf("uwsgi: read a packet's header: %w", err)
+		return Header{}, fmt.Errorf("uwsgi: read packet header: %w", err)
 	}
 	h := ParseHeader(head)
 	vars := make([]byte, h.Size)
 	if _, err := io.ReadFull(r, vars); err != nil {
-		return h, fmt.Errorf("uwsgi: read the variables: %w", err)
+		return h, fmt.Errorf("uwsgi: read packet variables: %w", err)
 	}
 	return h, ParseVars(vars, add)
 }
 
-// ParseVars takes the variables of a packet apart.
+// ParseVars decodes the variables of a packet and calls add for each.
 func ParseVars(b []byte, add func(name, value string)) error {
 	for len(b) > 0 {
 		name, rest, ok := field(b)
@@ -87,7 +87,7 @@ func ParseVars(b []byte, add func(name, value string)) error {
 	return nil
 }
 
-// field reads a length in two bytes and as many bytes.
+// cutString splits off a string that is prefixed by its 16-bit little-endian length.
 func field(b []byte) (text, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return nil, nil, false

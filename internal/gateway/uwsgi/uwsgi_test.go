@@ -56,7 +56,7 @@ func TestCut(t *testing.T) {
 		}
 	}
 	if err := ParseVars([]byte("\x01\x00A\x05\x00b"), func(string, string) {}); !errors.Is(err, ErrMalformed) {
-		t.Errorf("a value that is cut: %v", err)
+		t.Errorf("truncated value: %v", err)
 	}
 }
 
