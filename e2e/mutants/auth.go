@@ -56,8 +56,8 @@ func ofTheLogins() []mutant {
 		},
 		{
 			"clients may go on with HTTP/2 to the server behind the rules",
-			one("internal/gateway/proxy/http.go", "	if carriesRequests(q.head.Get(\"Upgrade\")) {", "	if false {"),
-			suite{pkg: "./internal/gateway", run: "TestNoUpgradeToHTTP"},
+			one("internal/gateway/proxy/http.go", "	if upgradeBypassesRules(q.header.Get(\"Upgrade\")) {", "	if false {"),
+			suite{pkg: "./internal/gateway", run: "TestUpgradeToHTTP2IsNotForwarded"},
 		},
 		{
 			"a back end that cannot tell lets in",

@@ -334,7 +334,7 @@ func ofTheDoors() []mutant {
 		{
 			"control bytes in a path are let pass",
 			one("internal/gateway/gateway.go", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return true\n", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return false\n"),
-			suite{pkg: "./internal/gateway", run: "TestRefusals"},
+			suite{pkg: "./internal/gateway", run: "TestGatewayRejectsInvalidRequests"},
 		},
 	}
 }

@@ -19,11 +19,11 @@ import (
 )
 
 // A script and its children are killed when the client disconnects or the script produces no output in time.
-func TestCGIIsKilled(t *testing.T) {
+func TestCGIScriptIsKilledOnDisconnectOrTimeout(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"run.sh": "#!/bin/sh\ntrap '' TERM\nsh -c 'trap \"\" TERM; echo $$ >child; while :; do sleep 1; done' &\nwhile ! test -s child; do sleep 0.01; done\nprintf 'X-A: b\\n\\nbegun\\n'\nwait\n",
 	})
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Modifier1, cfg.CGI = 9, cgi.Config{Dirs: []cgi.Dir{{Path: dir}}}
 	for name, timeout := range map[string]time.Duration{"client disconnects": time.Hour, "no output": 100 * time.Millisecond} {
 		os.Remove(filepath.Join(dir, "child"))
@@ -31,7 +31,7 @@ func TestCGIIsKilled(t *testing.T) {
 		if timeout < time.Second {
 			cfg.CGI.Timeout = 5 * time.Second // long enough for the script to start on a slow machine
 		}
-		site, _ := origins(t, cfg)
+		site, _ := newSite(t, cfg)
 		g, addr := start(t, cfg, site)
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
@@ -54,7 +54,7 @@ func TestCGIIsKilled(t *testing.T) {
 		if err != nil || bad != nil {
 			t.Fatalf("%v, %v", err, bad)
 		}
-		for deadline := time.Now().Add(time.Minute); !gone(pid); time.Sleep(time.Millisecond) {
+		for deadline := time.Now().Add(time.Minute); !hasExited(pid); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s: child process %d of the script is still running", name, pid)
 			}

@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 )
 
-func TestCGIPaths(t *testing.T) {
+func TestCGIResolvesScriptFromPath(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"cgi/a.sh": gatewaytest.PrintPathsScript, "cgi/sub/b.sh": gatewaytest.PrintPathsScript, "cgi/idx.sh": gatewaytest.PrintPathsScript, "cgi/plain": "no", "cgi/x.txtx": "Content-Type: text/plain\n\nfrom cat",
 		"cgi/out.sh": "-> ../out.sh", "cgi/in.sh": "-> a.sh", "out.sh": gatewaytest.PrintPathsScript, "one.sh": gatewaytest.PrintPathsScript, "more/c.sh": gatewaytest.PrintPathsScript,
@@ -32,7 +32,7 @@ func TestCGIPaths(t *testing.T) {
 		},
 		Index: []string{"idx.sh"}, Helpers: []cgi.Helper{{Ext: ".txtx", Command: "/bin/cat"}},
 	}, Mounts: []Mount{{Prefix: "/m", Target: "cgi:" + filepath.Join(dir, "cgi")}, {Prefix: "/m/f", Target: "static:" + filepath.Join(dir, "more")}}}
-	site, _ := origins(t, cfg, "route = ^/(m|notfound) setmodifier1:0", "route = ^/dav setmodifier1:35", "route = ^/action cgi:"+dir+"/one.sh",
+	site, _ := newSite(t, cfg, "route = ^/(m|notfound) setmodifier1:0", "route = ^/dav setmodifier1:35", "route = ^/action cgi:"+dir+"/one.sh",
 		"route = ^/noaction cgi:"+dir+"/${QUERY_STRING}", "route = ^/helper cgihelper:/bin/cat "+dir+"/cgi/x.txtx")
 	root := filepath.Join(dir, "cgi")
 	for target, want := range map[string]string{
@@ -74,7 +74,7 @@ func TestCGIPaths(t *testing.T) {
 		t.Errorf("Location %q", got)
 	}
 	cfg.CGI.AllowedExt = []string{".txtx"}
-	site, _ = origins(t, cfg)
+	site, _ = newSite(t, cfg)
 	if got := gatewaytest.Do(site, "GET", "/cgi/a.sh"); got.Code != 403 {
 		t.Errorf("not allowed = %d, want 403", got.Code)
 	}
@@ -82,19 +82,19 @@ func TestCGIPaths(t *testing.T) {
 
 // A script sees EOF on stdin after Content-Length bytes, and a script that ignores its input does not block the
 // response.
-func TestCGIBodies(t *testing.T) {
+func TestCGIScriptReceivesRequestBody(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"count.sh":  "#!/bin/sh\nn=$(wc -c | tr -d ' ')\nprintf \"X-A: b\\n\\n$CONTENT_LENGTH $n\"\n",
 		"ignore.sh": "#!/bin/sh\nprintf 'X-A: b\\n\\nignored'\n",
 	})
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Modifier1, cfg.CGI.Dirs = 9, []cgi.Dir{{Path: dir}}
-	site, _ := origins(t, cfg)
+	site, _ := newSite(t, cfg)
 	_, addr := start(t, cfg, site)
 	for _, size := range []int64{0, 5, 100_000, 5 << 20} {
 		for _, known := range []bool{true, false} {
 			for _, script := range []string{"count", "ignore"} {
-				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+addr+"/"+script+".sh", io.LimitReader(endless{}, size))
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+addr+"/"+script+".sh", io.LimitReader(infiniteReader{}, size))
 				if known {
 					req.ContentLength = size
 				}
@@ -124,11 +124,11 @@ func TestCGIBodies(t *testing.T) {
 
 // A script that starts its response before reading stdin still gets the body, even if the client waits for 100
 // Continue.
-func TestCGIAnswersFirst(t *testing.T) {
+func TestCGIScriptMayRespondBeforeReadingBody(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{"early.sh": "#!/bin/sh\nprintf 'X-A: b\\n\\n'\nwc -c\n"})
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Modifier1, cfg.CGI.Dirs = 9, []cgi.Dir{{Path: dir}}
-	site, _ := origins(t, cfg)
+	site, _ := newSite(t, cfg)
 	_, addr := start(t, cfg, site)
 	for _, size := range []int{5, 200_000} {
 		c, err := net.Dial("tcp", addr)
@@ -141,7 +141,7 @@ func TestCGIAnswersFirst(t *testing.T) {
 		if _, err := in.Peek(1); err != nil { // 100 Continue, or the response headers
 			t.Fatal(err)
 		}
-		go io.Copy(c, io.LimitReader(endless{}, int64(size)))
+		go io.Copy(c, io.LimitReader(infiniteReader{}, int64(size)))
 		if all, _ := io.ReadAll(in); !strings.Contains(string(all), "200 OK") || !strings.Contains(string(all), strconv.Itoa(size)+"\n") {
 			t.Errorf("%d bytes: got %q", size, all)
 		}
@@ -150,7 +150,7 @@ func TestCGIAnswersFirst(t *testing.T) {
 }
 
 // hasExited reports whether a process no longer exists or is a zombie.
-func gone(pid int) bool {
+func hasExited(pid int) bool {
 	if err := syscall.Kill(pid, 0); errors.Is(err, syscall.ESRCH) {
 		return true
 	}

@@ -71,45 +71,45 @@ type Listen struct {
 
 // Check reports every configuration error in c.
 func (c Config) Check() error {
-	var mistakes []error
+	var errs []error
 	for name, value := range map[string]int64{
 		"http header timeout": int64(c.HeaderTimeout), "http idle timeout": int64(c.IdleTimeout), "http stop grace": int64(c.StopGrace),
 		"http header size": int64(c.MaxHeader), "limit-post": c.LimitPost, "max-vars": int64(c.MaxVars), "socket-timeout": int64(c.SocketTimeout),
 		"http-connect-timeout": int64(c.ConnectTimeout), "http-timeout": int64(c.Timeout), "cgi-timeout": int64(c.CGI.Timeout),
 	} {
 		if value < 0 {
-			mistakes = append(mistakes, fmt.Errorf("%s: %d must not be negative", name, value))
+			errs = append(errs, fmt.Errorf("%s: %d must not be negative", name, value))
 		}
 	}
 	places := map[string]string{}
 	for _, l := range c.Listen {
 		if err := l.check(); err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: %w", l.Where, err))
+			errs = append(errs, fmt.Errorf("%s: %w", l.Where, err))
 		}
 		if first, ok := places[l.Addr]; ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: address %s is already configured at %s", l.Where, l.Addr, first))
+			errs = append(errs, fmt.Errorf("%s: address %s is already configured at %s", l.Where, l.Addr, first))
 		}
 		places[l.Addr] = l.Where
 	}
 	for _, s := range c.Subscribe {
-		if s.Server.Address == "" && c.socket() == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: subscribing to a router requires a uwsgi protocol listener: add socket = HOST:PORT", s.Where))
+		if s.Server.Address == "" && c.uwsgiAddr() == "" {
+			errs = append(errs, fmt.Errorf("%s: subscribing to a router requires a uwsgi protocol listener: add socket = HOST:PORT", s.Where))
 		}
 	}
-	_, err := c.names()
-	mistakes = append(mistakes, c.checkCertificates(false), err, c.SNIDir.check(), c.Static.Validate(), c.CGI.Validate())
-	return errors.Join(mistakes...)
+	_, err := c.compileSNI()
+	errs = append(errs, c.checkCertificates(false), err, c.SNIDir.check(), c.Static.Validate(), c.CGI.Validate())
+	return errors.Join(errs...)
 }
 
 // CheckCertValidity reports certificates that have expired or are not valid yet. These are not configuration errors:
 // the node starts and serves them anyway.
 func (c Config) Dated() error { return c.checkCertificates(true) }
 
-func (c Config) checkCertificates(dated bool) error {
-	var wrong []error
+func (c Config) checkCertificates(validity bool) error {
+	var errs []error
 	check := func(t TLS, where string) {
-		if _, err := t.load(time.Now()); err != nil && errors.Is(err, errDated) == dated {
-			wrong = append(wrong, fmt.Errorf("%s: %w", where, err))
+		if _, err := t.load(time.Now()); err != nil && errors.Is(err, errCertValidity) == validity {
+			errs = append(errs, fmt.Errorf("%s: %w", where, err))
 		}
 	}
 	for _, l := range c.Listen {
@@ -120,11 +120,11 @@ func (c Config) checkCertificates(dated bool) error {
 	for _, s := range c.SNI {
 		check(s.TLS, s.Where)
 	}
-	return errors.Join(wrong...)
+	return errors.Join(errs...)
 }
 
 // uwsgiAddr returns the address of the first listener that speaks the uwsgi protocol, or "" if there is none.
-func (c Config) socket() string {
+func (c Config) uwsgiAddr() string {
 	for _, l := range c.Listen {
 		if l.Front == WireUWSGI {
 			return l.Addr

@@ -24,43 +24,43 @@ import (
 //
 // net/http serves the requests of a connection one at a time, so the phrase needs no lock: the handler sets it before
 // it writes the headers, and the headers are sent before the next request starts.
-type conn struct {
-	net.Conn                      // the TLS connection on an HTTPS listener
-	listen   *Listen              // the listener that accepted it
-	leaving  *atomic.Bool         // the gateway is shutting down; close after each response
-	received *atomic.Uint64       // counts request body bytes
-	secure   *tls.Conn            // nil for plaintext
-	shaken   *tls.ConnectionState // nil until the TLS handshake has succeeded
-	packet   *packet              // nil if the client speaks HTTP
-	timeout  time.Duration        // max time for one write to the client
-	until    time.Time            // current write deadline
-	fixed    bool                 // a handler has set the write deadline
-	phrase   string               // reason phrase for the next status line; "" keeps the default
-	out      writer
-	body     spool.Body
-	last     atomic.Bool // no further request may be read, because a body was left unread
-	lined    atomic.Bool // the request line of the current request is complete
+type clientConn struct {
+	net.Conn                              // the TLS connection on an HTTPS listener
+	listener         *Listen              // the listener that accepted it
+	shuttingDown     *atomic.Bool         // the gateway is shutting down; close after each response
+	received         *atomic.Uint64       // counts request body bytes
+	tlsConn          *tls.Conn            // nil for plaintext
+	tlsState         *tls.ConnectionState // nil until the TLS handshake has succeeded
+	uwsgi            *uwsgiRequest        // nil if the client speaks HTTP
+	timeout          time.Duration        // max time for one write to the client
+	writeDeadline    time.Time            // current write deadline
+	explicitDeadline bool                 // a handler has set the write deadline
+	phrase           string               // reason phrase for the next status line; "" keeps the default
+	out              responseWriter
+	body             spool.Body
+	noReuse          atomic.Bool // no further request may be read, because a body was left unread
+	sawRequestLine   atomic.Bool // the request line of the current request is complete
 
-	patience patience
+	readDeadline lazyReadDeadline
 
-	stage http.ConnState // accessed only by trackConnState
+	state http.ConnState // accessed only by trackConnState
 
-	held *[]byte // start of a response that is buffered to be sent in one write
-	hold int     // bytes still missing from that response
+	coalesceBuf  *[]byte // start of a response that is buffered to be sent in one write
+	coalesceLeft int     // bytes still missing from that response
 }
 
 // coalesceBuffers pools the buffers in which responses are collected for a single write.
-var heads = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); return &b }}
+var coalesceBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); return &b }}
 
 // beginRequest resets c for a new request and returns the ResponseWriter for it.
-func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	c.phrase = ""
-	c.lined.Store(false)
+	c.sawRequestLine.Store(false)
 	c.body = spool.Body{}
-	c.out = writer{ResponseWriter: w, conn: c}
+	c.out = responseWriter{ResponseWriter: w, conn: c}
 	if r.Body != nil && r.Body != http.NoBody {
-		asks := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
-		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: asks}
+		expectsContinue := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
+		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: expectsContinue}
 		r.Body = &c.body
 		c.SetReadDeadline(time.Now().Add(c.timeout)) // net/http drains any body that the handler leaves unread
 	}
@@ -69,41 +69,41 @@ func (c *conn) begin(w http.ResponseWriter, r *http.Request) http.ResponseWriter
 
 // endRequest is called after the handler has returned. It marks the connection as not reusable if part of the body is
 // unread.
-func (c *conn) end(r *http.Request) {
+func (c *clientConn) endRequest(r *http.Request) {
 	c.body.Finish()
 	if r.Body == &c.body && c.body.Unread() {
-		c.last.Store(true)
+		c.noReuse.Store(true)
 	}
 }
 
 // Close closes the connection. If the client may still be sending, Close lingers first, because closing a socket with
 // unread data sends a TCP reset, which can discard the response before the client reads it.
-func (c *conn) Close() error {
-	if c.last.Load() && c.CloseWrite() == nil {
+func (c *clientConn) Close() error {
+	if c.noReuse.Load() && c.CloseWrite() == nil {
 		c.linger()
 	}
 	return c.Conn.Close()
 }
 
 const (
-	lingering = 5 * time.Second        // total time to linger while the client keeps sending
-	pausing   = time.Second            // time to linger when the client sends nothing
-	hurried   = 500 * time.Millisecond // total time to linger during shutdown
+	lingerMax        = 5 * time.Second        // total time to linger while the client keeps sending
+	lingerIdle       = time.Second            // time to linger when the client sends nothing
+	lingerAtShutdown = 500 * time.Millisecond // total time to linger during shutdown
 )
 
 // linger discards incoming data until the client closes the connection or the linger time is up.
-func (c *conn) linger() {
+func (c *clientConn) linger() {
 	buf := make([]byte, 4<<10)
-	for began := time.Now(); ; {
-		most := lingering
-		if c.leaving.Load() {
-			most = hurried
+	for start := time.Now(); ; {
+		limit := lingerMax
+		if c.shuttingDown.Load() {
+			limit = lingerAtShutdown
 		}
-		left := most - time.Since(began)
+		left := limit - time.Since(start)
 		if left <= 0 {
 			return
 		}
-		c.Conn.SetReadDeadline(time.Now().Add(min(left, pausing)))
+		c.Conn.SetReadDeadline(time.Now().Add(min(left, lingerIdle)))
 		if _, err := c.Conn.Read(buf); err != nil {
 			return
 		}
@@ -111,27 +111,27 @@ func (c *conn) linger() {
 }
 
 // handshake performs the TLS handshake. It is called from Read, so the read deadline set by net/http applies.
-func (c *conn) shake() error {
-	c.Conn.SetWriteDeadline(time.Now().Add(beforeRequest))
-	err := c.secure.Handshake()
-	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && isText(plain.RecordHeader[:]) {
-		io.WriteString(plain.Conn, badRequest+"This address accepts only HTTPS requests\n")
+func (c *clientConn) handshake() error {
+	c.Conn.SetWriteDeadline(time.Now().Add(handshakeWriteTimeout))
+	err := c.tlsConn.Handshake()
+	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && isPrintableASCII(plain.RecordHeader[:]) {
+		io.WriteString(plain.Conn, badRequestHeader+"This address accepts only HTTPS requests\n")
 	}
 	if err != nil {
 		return io.EOF // on any other error net/http would write a response
 	}
 	c.Conn.SetWriteDeadline(time.Time{})
-	state := c.secure.ConnectionState()
-	c.shaken = &state
+	state := c.tlsConn.ConnectionState()
+	c.tlsState = &state
 	return nil
 }
 
 // badRequestHeader starts a raw 400 response to input that is not a request in the listener's protocol.
-const badRequest = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
+const badRequestHeader = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
 
 // isPrintableASCII reports whether p is printable ASCII. This distinguishes an HTTP request line from a TLS record or a
 // uwsgi packet.
-func isText(p []byte) bool {
+func isPrintableASCII(p []byte) bool {
 	for _, b := range p {
 		if b < ' ' || b > '~' {
 			return false
@@ -142,93 +142,93 @@ func isText(p []byte) bool {
 
 // Read returns request bytes to net/http. It notes when the request line is complete, so that Write can distinguish an
 // oversized URI (414) from oversized headers (431).
-func (c *conn) Read(p []byte) (int, error) {
-	if c.last.Load() {
+func (c *clientConn) Read(p []byte) (int, error) {
+	if c.noReuse.Load() {
 		return 0, io.EOF // the remaining bytes are body data, not a request
 	}
-	if c.secure != nil && c.shaken == nil {
-		if err := c.shake(); err != nil {
+	if c.tlsConn != nil && c.tlsState == nil {
+		if err := c.handshake(); err != nil {
 			return 0, err
 		}
 	}
 	n, err := c.readRequest(p)
-	if !c.lined.Load() && bytes.IndexByte(p[:n], '\n') >= 0 {
-		c.lined.Store(true)
+	if !c.sawRequestLine.Load() && bytes.IndexByte(p[:n], '\n') >= 0 {
+		c.sawRequestLine.Store(true)
 	}
 	return n, err
 }
 
 // readRequest reads the request as HTTP, translating it if the client speaks the uwsgi protocol.
-func (c *conn) readRequest(p []byte) (int, error) {
-	if c.packet == nil || c.packet.passed {
+func (c *clientConn) readRequest(p []byte) (int, error) {
+	if c.uwsgi == nil || c.uwsgi.headersRead {
 		return c.read(p)
 	}
 	return c.readPacket(p)
 }
 
 // send writes to the client with the write timeout applied.
-func (c *conn) send(p []byte) (int, error) {
-	c.extend()
+func (c *clientConn) send(p []byte) (int, error) {
+	c.extendWriteDeadline()
 	return c.Conn.Write(p)
 }
 
 // extendWriteDeadline moves the write deadline forward. To save timer updates, it does so only after a quarter of the
 // timeout has passed.
-func (c *conn) extend() {
+func (c *clientConn) extendWriteDeadline() {
 	now := time.Now()
-	if !c.fixed && c.until.Sub(now) < c.timeout*3/4 {
-		c.until = now.Add(c.timeout)
-		c.Conn.SetWriteDeadline(c.until) // without a deadline a write could block forever
+	if !c.explicitDeadline && c.writeDeadline.Sub(now) < c.timeout*3/4 {
+		c.writeDeadline = now.Add(c.timeout)
+		c.Conn.SetWriteDeadline(c.writeDeadline) // without a deadline a write could block forever
 	}
 }
 
 // SetWriteDeadline sets an explicit deadline that replaces the rolling write timeout. Handlers call it, and net/http
 // calls it with the zero time after each response.
-func (c *conn) SetWriteDeadline(t time.Time) error {
-	c.until, c.fixed = t, !t.IsZero()
+func (c *clientConn) SetWriteDeadline(t time.Time) error {
+	c.writeDeadline, c.explicitDeadline = t, !t.IsZero()
 	return c.Conn.SetWriteDeadline(t)
 }
 
 // handshakeWriteTimeout limits writes that happen before the first request, such as the TLS handshake.
-const beforeRequest = 5 * time.Second
+const handshakeWriteTimeout = 5 * time.Second
 
 // Write sends response bytes to the client. It replaces the reason phrase if one was set, and turns the 431 response of
 // net/http into 414 if the request line itself was too long.
-func (c *conn) Write(p []byte) (int, error) {
-	if c.hold > 0 {
-		return c.gather(p)
+func (c *clientConn) Write(p []byte) (int, error) {
+	if c.coalesceLeft > 0 {
+		return c.coalesce(p)
 	}
-	if !c.lined.Load() && bytes.HasPrefix(p, []byte(tooLarge)) {
+	if !c.sawRequestLine.Load() && bytes.HasPrefix(p, []byte(statusLine431)) {
 		c.phrase = ""
-		if _, err := c.send(bytes.Replace(p, []byte(tooLarge), []byte("HTTP/1.1 414 Request-URI Too Long"), 1)); err != nil {
+		if _, err := c.send(bytes.Replace(p, []byte(statusLine431), []byte("HTTP/1.1 414 Request-URI Too Long"), 1)); err != nil {
 			return 0, err
 		}
 		return len(p), nil
 	}
-	return c.write(p)
+	return c.writeWithPhrase(p)
 }
 
 // statusLine431 is the status line that net/http sends when the request line and headers exceed MaxHeaderBytes.
-const tooLarge = "HTTP/1.1 431 Request Header Fields Too Large"
+const statusLine431 = "HTTP/1.1 431 Request Header Fields Too Large"
 
 // coalesce buffers the start of a response until the rest arrives, and then sends it in one write. net/http would use
 // two system calls for a response that exceeds its 4 KiB buffer.
-func (c *conn) gather(p []byte) (int, error) {
-	if c.held == nil {
+func (c *clientConn) coalesce(p []byte) (int, error) {
+	if c.coalesceBuf == nil {
 		end := bytes.Index(p, []byte("\r\n\r\n"))
-		c.hold += end + 4 // until now it counted only the body
-		if end < 0 || len(p) >= c.hold {
-			c.hold = 0
-			return c.write(p)
+		c.coalesceLeft += end + 4 // until now it counted only the body
+		if end < 0 || len(p) >= c.coalesceLeft {
+			c.coalesceLeft = 0
+			return c.writeWithPhrase(p)
 		}
-		c.held = heads.Get().(*[]byte)
+		c.coalesceBuf = coalesceBuffers.Get().(*[]byte)
 	}
-	*c.held = append(*c.held, p...)
-	if c.hold -= len(p); c.hold > 0 {
+	*c.coalesceBuf = append(*c.coalesceBuf, p...)
+	if c.coalesceLeft -= len(p); c.coalesceLeft > 0 {
 		return len(p), nil
 	}
-	_, err := c.write(*c.held)
-	c.release()
+	_, err := c.writeWithPhrase(*c.coalesceBuf)
+	c.releaseBuffer()
 	if err != nil {
 		return 0, err
 	}
@@ -236,16 +236,16 @@ func (c *conn) gather(p []byte) (int, error) {
 }
 
 // releaseBuffer discards the buffered response and returns the buffer to the pool.
-func (c *conn) release() {
-	c.hold = 0
-	if c.held != nil {
-		*c.held = (*c.held)[:0]
-		heads.Put(c.held)
-		c.held = nil
+func (c *clientConn) releaseBuffer() {
+	c.coalesceLeft = 0
+	if c.coalesceBuf != nil {
+		*c.coalesceBuf = (*c.coalesceBuf)[:0]
+		coalesceBuffers.Put(c.coalesceBuf)
+		c.coalesceBuf = nil
 	}
 }
 
-func (c *conn) write(p []byte) (int, error) {
+func (c *clientConn) writeWithPhrase(p []byte) (int, error) {
 	if c.phrase == "" || !bytes.HasPrefix(p, []byte("HTTP/1.")) {
 		return c.send(p)
 	}
@@ -257,7 +257,7 @@ func (c *conn) write(p []byte) (int, error) {
 	if bytes.Equal(p[9:upToStatus], []byte("100")) { // 100 Continue; the phrase is for the final response
 		return c.send(p)
 	}
-	c.extend()
+	c.extendWriteDeadline()
 	line := append(append(append([]byte{}, p[:upToStatus]...), ' '), c.phrase...)
 	c.phrase = ""
 	buffers := net.Buffers{line, p[end:]}
@@ -271,18 +271,18 @@ func (c *conn) write(p []byte) (int, error) {
 // ReadFrom lets net/http use sendfile; the headers have already been sent. A regular file is sent in chunks, each under
 // a fresh write deadline. Any other source is copied through Write, so that time spent waiting for the source does not
 // count against the client.
-func (c *conn) ReadFrom(src io.Reader) (int64, error) {
+func (c *clientConn) ReadFrom(src io.Reader) (int64, error) {
 	l, ok := src.(*io.LimitedReader)
 	if !ok {
 		l = &io.LimitedReader{R: src, N: 1<<63 - 1}
 	}
-	if _, direct := c.Conn.(io.ReaderFrom); !direct || !isFile(l.R) {
+	if _, direct := c.Conn.(io.ReaderFrom); !direct || !isRegularFile(l.R) {
 		return io.Copy(struct{ io.Writer }{c}, l)
 	}
 	var sent int64
 	for l.N > 0 {
-		c.extend()
-		part := &io.LimitedReader{R: l.R, N: min(l.N, filePart)} // sendfile needs the file inside a single LimitedReader
+		c.extendWriteDeadline()
+		part := &io.LimitedReader{R: l.R, N: min(l.N, sendfileChunk)} // sendfile needs the file inside a single LimitedReader
 		n, err := io.Copy(c.Conn, part)
 		sent, l.N = sent+n, l.N-n
 		if err != nil || part.N > 0 {
@@ -293,10 +293,10 @@ func (c *conn) ReadFrom(src io.Reader) (int64, error) {
 }
 
 // sendfileChunk is the number of bytes of a file that are sent under one write deadline.
-const filePart = 64 << 10
+const sendfileChunk = 64 << 10
 
 // isRegularFile reports whether src is a regular file, which unlike a pipe never blocks its reader.
-func isFile(src io.Reader) bool {
+func isRegularFile(src io.Reader) bool {
 	file, ok := src.(fs.File) // not *os.File, because io.Copy wraps the file
 	if !ok {
 		return false
@@ -307,8 +307,8 @@ func isFile(src io.Reader) bool {
 
 // CloseWrite half-closes the connection, so that the client can still read the response. net/http calls it when the
 // client may still be sending, so it also makes Close linger.
-func (c *conn) CloseWrite() error {
-	c.last.Store(true)
+func (c *clientConn) CloseWrite() error {
+	c.noReuse.Store(true)
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
@@ -316,85 +316,89 @@ func (c *conn) CloseWrite() error {
 }
 
 // clientListener is a net.Listener that wraps each accepted connection in a clientConn.
-type wrapper struct {
+type clientListener struct {
 	net.Listener
-	listen   *Listen
-	tls      *tls.Config    // nil for plaintext
-	timeout  time.Duration  // read and write timeout of each connection
-	meet     time.Duration  // max time to wait for the PROXY protocol header; 0 disables the protocol
-	leaving  *atomic.Bool   // the shutdown flag of the gateway
-	received *atomic.Uint64 // counts request body bytes on this listener
+	config            *Listen
+	tls               *tls.Config    // nil for plaintext
+	timeout           time.Duration  // read and write timeout of each connection
+	proxyProtoTimeout time.Duration  // max time to wait for the PROXY protocol header; 0 disables the protocol
+	shuttingDown      *atomic.Bool   // the shutdown flag of the gateway
+	received          *atomic.Uint64 // counts request body bytes on this listener
 
 	modifier1, modifier2 uint8 // defaults from Config, for protocols without modifiers
 }
 
-func (l wrapper) Accept() (net.Conn, error) {
+func (l clientListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	if l.meet > 0 && l.listen.Front == "" {
-		c = &introduced{Conn: c, patience: l.meet}
+	if l.proxyProtoTimeout > 0 && l.config.Front == "" {
+		c = &proxyProtoConn{Conn: c, timeout: l.proxyProtoTimeout}
 	}
-	if l.listen.Front == WireSCGI || l.listen.Front == WireFastCGI {
-		c = &wired{Conn: c, wire: l.listen.Front, modifier1: l.modifier1, modifier2: l.modifier2}
+	if l.config.Front == WireSCGI || l.config.Front == WireFastCGI {
+		c = &transcodingConn{Conn: c, protocol: l.config.Front, modifier1: l.modifier1, modifier2: l.modifier2}
 	}
 	if l.tls == nil {
-		plain := &conn{Conn: c, listen: l.listen, timeout: l.timeout, leaving: l.leaving, received: l.received}
-		if l.listen.Front != "" {
-			plain.packet = new(packet)
+		plain := &clientConn{Conn: c, listener: l.config, timeout: l.timeout, shuttingDown: l.shuttingDown, received: l.received}
+		if l.config.Front != "" {
+			plain.uwsgi = new(uwsgiRequest)
 		}
 		return plain, nil
 	}
 	secure := tls.Server(c, l.tls)
-	return &conn{Conn: secure, listen: l.listen, timeout: l.timeout, secure: secure, leaving: l.leaving, received: l.received}, nil
+	return &clientConn{Conn: secure, listener: l.config, timeout: l.timeout, tlsConn: secure, shuttingDown: l.shuttingDown, received: l.received}, nil
 }
 
 // responseWriter adds custom reason phrases to the ResponseWriter of net/http. Each clientConn has one and reuses it
 // for every request.
-type writer struct {
+type responseWriter struct {
 	http.ResponseWriter
-	conn *conn
+	conn *clientConn
 }
 
 // WriteHeader sends the response headers. It adds "Connection: close" if the connection is known not to be reused.
-func (w *writer) WriteHeader(status int) {
-	if status < http.StatusOK && w.conn.packet != nil {
+func (w *responseWriter) WriteHeader(status int) {
+	if status < http.StatusOK && w.conn.uwsgi != nil {
 		return // a reverse proxy would treat a 1xx response as the final one
 	}
-	if status >= http.StatusOK && (w.conn.body.Unread() || w.conn.leaving.Load()) {
+	if status >= http.StatusOK && (w.conn.body.Unread() || w.conn.shuttingDown.Load()) {
 		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {
-		w.conn.lined.Store(true) // this 431 comes from a handler and must not become 414
+		w.conn.sawRequestLine.Store(true) // this 431 comes from a handler and must not become 414
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
 // SetPhrase sets the reason phrase of this response. Line breaks are removed from it.
-func (w *writer) SetPhrase(phrase string) {
+func (w *responseWriter) SetPhrase(phrase string) {
 	w.conn.phrase = router.OneLine(phrase)
 }
 
 // Told returns the variables that a reverse proxy sent over the uwsgi protocol, or nil for an HTTP request.
-func (w *writer) Told() *router.Told {
-	if w.conn.packet == nil {
+func (w *responseWriter) Told() *router.Told {
+	if w.conn.uwsgi == nil {
 		return nil
 	}
-	return &w.conn.packet.told
+	return &w.conn.uwsgi.forwarded
 }
 
 // Whole announces a body of n bytes that should be sent in the same write as the headers.
-func (w *writer) Whole(n int) {
-	w.conn.release()
-	w.conn.hold = n
+func (w *responseWriter) Whole(n int) {
+	w.conn.releaseBuffer()
+	w.conn.coalesceLeft = n
 }
 
 // Unwrap returns the underlying ResponseWriter, for http.ResponseController.
-func (w *writer) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteString implements io.StringWriter, which avoids copying the string.
-func (w *writer) WriteString(text string) (int, error) { return io.WriteString(w.ResponseWriter, text) }
+func (w *responseWriter) WriteString(text string) (int, error) {
+	return io.WriteString(w.ResponseWriter, text)
+}
 
 // ReadFrom implements io.ReaderFrom, so that net/http can use sendfile.
-func (w *writer) ReadFrom(src io.Reader) (int64, error) { return io.Copy(w.ResponseWriter, src) }
+func (w *responseWriter) ReadFrom(src io.Reader) (int64, error) {
+	return io.Copy(w.ResponseWriter, src)
+}

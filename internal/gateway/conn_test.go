@@ -21,38 +21,38 @@ import (
 )
 
 // writeRecorder is a connection that records each write.
-type recorder struct {
+type writeRecorder struct {
 	net.Conn
 	writes []string
 }
 
-func (r *recorder) Write(p []byte) (int, error) {
+func (r *writeRecorder) Write(p []byte) (int, error) {
 	r.writes = append(r.writes, string(p))
 	return len(p), nil
 }
 
-func (r *recorder) SetWriteDeadline(time.Time) error { return nil }
+func (r *writeRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 // A response that net/http writes in several pieces is sent in one write, and keeps its custom reason phrase.
-func TestWholeAnswers(t *testing.T) {
-	head := "HTTP/1.1 200 OK\r\nContent-Length: 5000\r\n\r\n"
+func TestConnCoalescesResponseIntoOneWrite(t *testing.T) {
+	header := "HTTP/1.1 200 OK\r\nContent-Length: 5000\r\n\r\n"
 	body := strings.Repeat("x", 5000)
 	for name, tt := range map[string]struct {
 		pieces []string
 		phrase string
 		writes int
 	}{
-		"two pieces":            {[]string{head + body[:4000], body[4000:]}, "", 1},
-		"three pieces":          {[]string{head + body[:100], body[100:200], body[200:]}, "", 1},
-		"one piece":             {[]string{head + body}, "", 1},
-		"with a phrase":         {[]string{head + body[:4000], body[4000:]}, "Fine", 1},
+		"two pieces":            {[]string{header + body[:4000], body[4000:]}, "", 1},
+		"three pieces":          {[]string{header + body[:100], body[100:200], body[200:]}, "", 1},
+		"one piece":             {[]string{header + body}, "", 1},
+		"with a phrase":         {[]string{header + body[:4000], body[4000:]}, "Fine", 1},
 		"no headers":            {[]string{body[:4000], body[4000:]}, "", 2},
-		"longer than announced": {[]string{head + body[:4000], body[4000:], "more"}, "", 2},
+		"longer than announced": {[]string{header + body[:4000], body[4000:], "more"}, "", 2},
 	} {
-		to := &recorder{}
-		c := &conn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
-		c.lined.Store(true)
-		(&writer{conn: c}).Whole(len(body))
+		to := &writeRecorder{}
+		c := &clientConn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
+		c.sawRequestLine.Store(true)
+		(&responseWriter{conn: c}).Whole(len(body))
 		for _, piece := range tt.pieces {
 			if n, err := c.Write([]byte(piece)); n != len(piece) || err != nil {
 				t.Errorf("%s: Write = %d, %v", name, n, err)
@@ -71,10 +71,10 @@ func TestWholeAnswers(t *testing.T) {
 	}
 }
 
-func TestLimits(t *testing.T) {
-	cfg := loopback()
+func TestGatewayEnforcesRequestLimits(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.MaxHeader, cfg.MaxVars, cfg.LimitPost = 4096, 10, 100
-	site, _ := origins(t, cfg, "route = ^/read cgi:/bin/cat", "route = ^/431 return:431", "route-run = return:200")
+	site, _ := newSite(t, cfg, "route = ^/read cgi:/bin/cat", "route = ^/431 return:431", "route-run = return:200")
 	_, addr := start(t, cfg, site)
 	chunked := func(n int) string {
 		return fmt.Sprintf("POST /read HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", n, strings.Repeat("a", n))
@@ -94,17 +94,17 @@ func TestLimits(t *testing.T) {
 		"another version":        {"GET / HTTP/3.7\r\nHost: x\r\n\r\n", "505"},
 		"space before colon":     {"GET / HTTP/1.1\r\nHost: x\r\nX : y\r\n\r\n", "400"},
 	} {
-		if got := talk(t, "tcp", addr, tt.request); !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") && !strings.HasPrefix(got, "HTTP/1.0 "+tt.want+" ") {
+		if got := rawRequest(t, "tcp", addr, tt.request); !strings.HasPrefix(got, "HTTP/1.1 "+tt.want+" ") && !strings.HasPrefix(got, "HTTP/1.0 "+tt.want+" ") {
 			t.Errorf("%s: got %.100q, want %s", name, got, tt.want)
 		}
 	}
 }
 
 // A connection serves several requests, HEAD responses have no body, and Expect gets 100 Continue.
-func TestKeepAlive(t *testing.T) {
-	site, _ := origins(t, loopback(), "route = ^/echo cgi:/bin/cat", "route-run = return:200")
-	_, addr := start(t, loopback(), site)
-	got := talk(t, "tcp", addr, "HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+func TestKeepAliveServesSeveralRequests(t *testing.T) {
+	site, _ := newSite(t, loopbackConfig(), "route = ^/echo cgi:/bin/cat", "route-run = return:200")
+	_, addr := start(t, loopbackConfig(), site)
+	got := rawRequest(t, "tcp", addr, "HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200 OK\r\n") != 3 || strings.Count(got, "\r\n\r\nOK") != 2 || !strings.HasSuffix(got, "\r\n\r\nOK") {
 		t.Errorf("three requests: got %q", got)
 	}
@@ -126,19 +126,19 @@ func TestKeepAlive(t *testing.T) {
 }
 
 // A client that waits for 100 Continue receives a final error response immediately.
-func TestRefusedBeforeTheBody(t *testing.T) {
-	_, addr := start(t, loopback(), rules(t, "return:403"))
-	got := talk(t, "tcp", addr, "PUT / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1000\r\n\r\n")
+func TestExpectContinueGetsErrorResponseImmediately(t *testing.T) {
+	_, addr := start(t, loopbackConfig(), routerWith(t, "return:403"))
+	got := rawRequest(t, "tcp", addr, "PUT / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1000\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 403 Forbidden\r\n") || !strings.Contains(got, "Connection: close\r\n") {
 		t.Errorf("before sending the body, got %q", got)
 	}
 }
 
 // A client that uploads a large body before reading still receives the error response that was sent early.
-func TestRefusedUpload(t *testing.T) {
-	cfg := loopback()
+func TestRejectedUploadStillReceivesResponse(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.LimitPost = 64 << 20
-	site, _ := origins(t, cfg, "route = ^/early http:"+early(t), "route-run = return:401")
+	site, _ := newSite(t, cfg, "route = ^/early http:"+earlyResponseUpstream(t), "route-run = return:401")
 	_, addr := start(t, cfg, site)
 	for request, want := range map[string]string{"/rule 33554432": "401 ", "/early 33554432": "403 ", "/limit 99999999": "413 "} {
 		path, length, _ := strings.Cut(request, " ")
@@ -147,7 +147,7 @@ func TestRefusedUpload(t *testing.T) {
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %s\r\n\r\n", path, length)
-		_, sent := io.CopyN(c, endless{}, 32<<20)
+		_, sent := io.CopyN(c, infiniteReader{}, 32<<20)
 		got, err := io.ReadAll(c)
 		if !strings.HasPrefix(string(got), "HTTP/1.1 "+want) || sent != nil || err != nil {
 			t.Errorf("%s: got %q, %v, %v; want %s", path, got, sent, err, want)
@@ -156,8 +156,8 @@ func TestRefusedUpload(t *testing.T) {
 }
 
 // The gateway times out a client that stalls while sending its headers or body, or while reading the response.
-func TestSlowClients(t *testing.T) {
-	cfg := loopback()
+func TestStalledClientsTimeOut(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.SocketTimeout = 50 * time.Millisecond
 	ended := make(chan struct{}, 3)
 	site := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -172,7 +172,7 @@ func TestSlowClients(t *testing.T) {
 	hasty := cfg
 	hasty.HeaderTimeout = time.Second
 	_, addr := start(t, hasty, site)
-	if got := talk(t, "tcp", addr, "GET / HT"); got != "" && !strings.HasPrefix(got, "HTTP/1.1 40") {
+	if got := rawRequest(t, "tcp", addr, "GET / HT"); got != "" && !strings.HasPrefix(got, "HTTP/1.1 40") {
 		t.Errorf("incomplete headers: got %q", got)
 	}
 	g, addr := start(t, cfg, site)
@@ -187,12 +187,12 @@ func TestSlowClients(t *testing.T) {
 		c.Close()
 	}
 	g.running.Wait()
-	settled(t, before)
+	waitForGoroutines(t, before)
 }
 
 // socket-timeout does not cancel a fully received request that has a slow handler, even when limit-post is set.
-func TestLongAnswerBesideLimitPost(t *testing.T) {
-	cfg := loopback()
+func TestSlowHandlerIsNotCanceledWithLimitPost(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.SocketTimeout, cfg.LimitPost = 20*time.Millisecond, 100
 	_, addr := start(t, cfg, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
@@ -202,15 +202,15 @@ func TestLongAnswerBesideLimitPost(t *testing.T) {
 			io.WriteString(w, "all is well")
 		}
 	}))
-	if got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "all is well") {
+	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "all is well") {
 		t.Errorf("response %q", got)
 	}
 }
 
 // The write timeout also applies to the second response on a connection, although net/http clears the deadline between
 // responses.
-func TestSlowSecondAnswer(t *testing.T) {
-	cfg := loopback()
+func TestWriteTimeoutAppliesToSecondResponse(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.SocketTimeout = time.Second
 	ended := make(chan error, 1)
 	_, addr := start(t, cfg, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -238,27 +238,27 @@ func TestSlowSecondAnswer(t *testing.T) {
 }
 
 // A handler can set a write deadline that is shorter than the timeout.
-func TestDeadlineOfHandlers(t *testing.T) {
+func TestHandlerCanShortenWriteDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := waiter(t)
+		c, _, _ := idleConn(t)
 		c.timeout = time.Minute
 		c.SetWriteDeadline(time.Now().Add(time.Second))
-		began := time.Now()
-		if _, err := c.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != time.Second {
-			t.Errorf("Write = %v after %v, want a deadline after 1s", err, time.Since(began))
+		start := time.Now()
+		if _, err := c.Write([]byte("x")); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != time.Second {
+			t.Errorf("Write = %v after %v, want a deadline after 1s", err, time.Since(start))
 		}
 	})
 }
 
 // readerFromConn is a connection that implements io.ReaderFrom, as TCP connections do.
-type direct struct{ net.Conn }
+type readerFromConn struct{ net.Conn }
 
-func (d direct) ReadFrom(src io.Reader) (int64, error) {
+func (d readerFromConn) ReadFrom(src io.Reader) (int64, error) {
 	return io.Copy(struct{ io.Writer }{d.Conn}, src)
 }
 
 // A client that reads slowly but steadily receives the whole file.
-func TestSlowReaderOfFiles(t *testing.T) {
+func TestSlowReaderReceivesWholeFile(t *testing.T) {
 	const size = 1 << 20
 	dir := gatewaytest.WriteTree(t, map[string]string{"big": strings.Repeat("x", size)})
 	synctest.Test(t, func(t *testing.T) {
@@ -268,7 +268,7 @@ func TestSlowReaderOfFiles(t *testing.T) {
 		ours, theirs := net.Pipe()
 		go func() {
 			defer ours.Close()
-			(&conn{Conn: direct{ours}, timeout: time.Second}).ReadFrom(&io.LimitedReader{R: file, N: size})
+			(&clientConn{Conn: readerFromConn{ours}, timeout: time.Second}).ReadFrom(&io.LimitedReader{R: file, N: size})
 		}()
 		got := 0
 		for buf := make([]byte, 16<<10); err == nil; time.Sleep(100 * time.Millisecond) {
@@ -283,7 +283,7 @@ func TestSlowReaderOfFiles(t *testing.T) {
 }
 
 // silentUpstream returns the address of a listener that never accepts or responds.
-func deadEnd(t testing.TB) string {
+func silentUpstream(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -314,7 +314,7 @@ func BenchmarkRequests(b *testing.B) {
 		"ten rules + static": ten,
 	} {
 		b.Run(name, func(b *testing.B) {
-			site, _ := origins(b, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/s", Dir: dir}}}}, rules...)
+			site, _ := newSite(b, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/s", Dir: dir}}}}, rules...)
 			benchmark(b, site)
 		})
 	}
@@ -322,10 +322,10 @@ func BenchmarkRequests(b *testing.B) {
 
 // benchmark sends requests over one in-memory connection, to measure net/http and the gateway without the kernel.
 func benchmark(b *testing.B, site http.Handler) {
-	g := New(Config{}, site, quiet)
-	ends := &pipes{conns: make(chan net.Conn, 1), closed: make(chan struct{})}
-	server := g.server(b.Context(), false)
-	go server.Serve(wrapper{ends, &Listen{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
+	g := New(Config{}, site, discardLog)
+	ends := &pipeListener{conns: make(chan net.Conn, 1), closed: make(chan struct{})}
+	server := g.newServer(b.Context(), false)
+	go server.Serve(clientListener{ends, &Listen{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
 	defer server.Close()
 	mine, theirs := net.Pipe()
 	ends.conns <- theirs
@@ -336,12 +336,12 @@ func benchmark(b *testing.B, site http.Handler) {
 		if _, err := mine.Write(request); err != nil {
 			b.Fatal(err)
 		}
-		readAnswerOf(b, mine, buf)
+		discardResponse(b, mine, buf)
 	}
 }
 
 // discardResponse reads one response that has a Content-Length.
-func readAnswerOf(b *testing.B, c net.Conn, buf []byte) {
+func discardResponse(b *testing.B, c net.Conn, buf []byte) {
 	n, size := 0, -1
 	for {
 		k, err := c.Read(buf[n:])
@@ -364,12 +364,12 @@ func readAnswerOf(b *testing.B, c net.Conn, buf []byte) {
 }
 
 // pipeListener is a net.Listener for in-memory connections.
-type pipes struct {
+type pipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
 }
 
-func (p *pipes) Accept() (net.Conn, error) {
+func (p *pipeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.conns:
 		return c, nil
@@ -378,9 +378,9 @@ func (p *pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (p *pipes) Close() error {
+func (p *pipeListener) Close() error {
 	close(p.closed)
 	return nil
 }
 
-func (p *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "memory", Net: "unix"} }
+func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "memory", Net: "unix"} }

@@ -13,7 +13,7 @@ import (
 )
 
 // fullBacklogAddr returns the address of a listener whose accept queue is full, so that connection attempts hang.
-func crowded(t *testing.T) string {
+func fullBacklogAddr(t *testing.T) string {
 	t.Helper()
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -43,13 +43,13 @@ func crowded(t *testing.T) string {
 	return addr
 }
 
-func TestConnectTimeout(t *testing.T) {
-	full := crowded(t)
+func TestUpstreamConnectTimeoutGets504(t *testing.T) {
+	full := fullBacklogAddr(t)
 	for _, action := range []string{"http:", "proxy:", "fcgi:"} {
-		cfg := loopback()
+		cfg := loopbackConfig()
 		cfg.ConnectTimeout = 100 * time.Millisecond
-		log := new(journal)
-		site, _ := logged(t, cfg, router.Config{}, log.logger(), "route-run = "+action+full)
+		log := new(logBuffer)
+		site, _ := newSiteWith(t, cfg, router.Config{}, log.logger(), "route-run = "+action+full)
 		if got := gatewaytest.Do(site, "GET", "/").Code; got != 504 || !strings.Contains(log.String(), "http-connect-timeout exceeded (100ms)") {
 			t.Errorf("%s: %d; log: %s; want 504 and the timeout option in the log", action, got, log)
 		}

@@ -8,30 +8,30 @@ import (
 )
 
 const (
-	silence   = time.Second // at shutdown, time that a new connection gets to send its first request
-	drainLook = 2 * time.Millisecond
-	farewell  = 100 * time.Millisecond
-	linger    = 250 * time.Millisecond // at shutdown, time that a keep-alive connection gets to send one last request
-	looks     = 5                      // consecutive polls without a keep-alive connection that end that wait early
+	firstRequestTimeout = time.Second // at shutdown, time that a new connection gets to send its first request
+	drainPollInterval   = 2 * time.Millisecond
+	goAwayTimeout       = 100 * time.Millisecond
+	keepAliveGrace      = 250 * time.Millisecond // at shutdown, time that a keep-alive connection gets to send one last request
+	quietPolls          = 5                      // consecutive polls without a keep-alive connection that end that wait early
 
-	endPatience = 15 * time.Second // max time to wait for aborted requests to return
+	abortedRequestTimeout = 15 * time.Second // max time to wait for aborted requests to return
 )
 
 // shutdown lets in-flight requests finish and aborts those that outlast the grace period. The listeners are already
 // closed, and every client that connected before then gets a response. http.Server.Shutdown is not enough, because it
 // drops a request that has been read but not yet started.
-func (g *Gateway) stop(plain, secure *http.Server, cut context.CancelFunc) {
-	g.leaving.Store(true)
-	if g.kept.Load() { // only useful if a new binary will serve the client's next request
-		g.sayGoodbye()
+func (g *Gateway) shutdown(plain, secure *http.Server, abort context.CancelFunc) {
+	g.shuttingDown.Store(true)
+	if g.keepSockets.Load() { // only useful if a new binary will serve the client's next request
+		g.retireKeepAlives()
 	}
 	plain.SetKeepAlivesEnabled(false) // closes idle connections
 	secure.SetKeepAlivesEnabled(false)
 	if !g.drain() {
-		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "connections", g.open.Load(), "grace", g.cfg.StopGrace)
-		cut()
+		g.log.Warn("shutdown grace period expired; aborting in-flight requests", "connections", g.openConns.Load(), "grace", g.cfg.StopGrace)
+		abort()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), farewell)
+	ctx, cancel := context.WithTimeout(context.Background(), goAwayTimeout)
 	defer cancel()
 	secure.Shutdown(ctx) // sends GOAWAY to HTTP/2 clients; all accepted streams have been served
 	plain.Close()        // the error can only come from a listener, and those are closed
@@ -49,21 +49,21 @@ func (g *Gateway) awaitRequests() {
 	}()
 	select {
 	case <-done:
-	case <-time.After(endPatience):
-		g.log.Error("abandoning requests that did not stop at shutdown; check for a hung file system", "connections", g.open.Load())
+	case <-time.After(abortedRequestTimeout):
+		g.log.Error("abandoning requests that did not stop at shutdown; check for a hung file system", "connections", g.openConns.Load())
 	}
 }
 
 // retireKeepAlives waits briefly for keep-alive clients to send one more request, whose response carries "Connection:
 // close". Closing an idle connection instead can race with a new request: the client cannot know whether it was
 // processed, and most clients do not retry.
-func (g *Gateway) sayGoodbye() {
-	began := time.Now()
-	tick := time.NewTicker(drainLook)
+func (g *Gateway) retireKeepAlives() {
+	start := time.Now()
+	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
-	for quiet := 0; quiet < looks && time.Since(began) < linger; <-tick.C {
+	for quiet := 0; quiet < quietPolls && time.Since(start) < keepAliveGrace; <-tick.C {
 		quiet++ // poll several times: a client that got its headers before shutdown is about to become idle
-		if g.idle.Load()+g.busy.Load() > 0 {
+		if g.idleConns.Load()+g.activeConns.Load() > 0 {
 			quiet = 0
 		}
 	}
@@ -71,12 +71,12 @@ func (g *Gateway) sayGoodbye() {
 
 // drain waits until all requests have completed. It returns false if the grace period expires first.
 func (g *Gateway) drain() bool {
-	began := time.Now()
-	tick := time.NewTicker(drainLook)
+	start := time.Now()
+	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
-	for g.busy.Load() > 0 || g.fresh.Load() > 0 && time.Since(began) < silence {
-		if time.Since(began) > g.cfg.StopGrace {
-			return g.busy.Load() == 0
+	for g.activeConns.Load() > 0 || g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout {
+		if time.Since(start) > g.cfg.StopGrace {
+			return g.activeConns.Load() == 0
 		}
 		<-tick.C
 	}
@@ -85,30 +85,30 @@ func (g *Gateway) drain() bool {
 
 // trackConnState is the http.Server.ConnState hook that maintains the connection counters. Calls for one connection
 // never overlap.
-func (g *Gateway) count(nc net.Conn, state http.ConnState) {
-	c := nc.(*conn)
-	was := c.stage
-	switch c.stage = state; state { // increment before decrementing, so that drain never sees a transient zero
+func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
+	c := nc.(*clientConn)
+	was := c.state
+	switch c.state = state; state { // increment before decrementing, so that drain never sees a transient zero
 	case http.StateNew:
-		g.open.Add(1)
-		g.fresh.Add(1)
+		g.openConns.Add(1)
+		g.newConns.Add(1)
 		g.conns.Add(1)
 		return // there is no previous state: StateNew is the zero value
 	case http.StateActive:
-		g.busy.Add(1)
+		g.activeConns.Add(1)
 	case http.StateIdle:
-		g.idle.Add(1)
+		g.idleConns.Add(1)
 	}
 	switch was {
 	case http.StateIdle:
-		g.idle.Add(-1)
+		g.idleConns.Add(-1)
 	case http.StateNew:
-		g.fresh.Add(-1)
+		g.newConns.Add(-1)
 	case http.StateActive:
-		g.busy.Add(-1)
+		g.activeConns.Add(-1)
 	}
 	if state == http.StateClosed || state == http.StateHijacked {
-		g.open.Add(-1)
+		g.openConns.Add(-1)
 		g.conns.Done()
 	}
 }

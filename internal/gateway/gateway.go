@@ -29,21 +29,21 @@ type Gateway struct {
 	cfg     Config
 	handler http.Handler
 	log     *slog.Logger
-	names   names // one matcher per entry of cfg.SNI
+	sni     sniMatchers // one matcher per entry of cfg.SNI
 
-	kept     atomic.Bool         // Run leaves the sockets bound when it returns
-	sockets  map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
-	conns    sync.WaitGroup      // counts open connections
-	running  sync.WaitGroup      // counts running handlers, including those with hijacked connections
-	refused  atomic.Uint64
-	received []atomic.Uint64 // request body bytes per listener, in Config order
-	open     atomic.Int64
-	fresh    atomic.Int64 // open connections that have not sent a request yet
-	busy     atomic.Int64 // open connections with a request in flight
-	idle     atomic.Int64 // open connections that wait for their next request
-	leaving  atomic.Bool  // close each connection after its current response
-	addrs    atomic.Pointer[[]net.Addr]
-	bound    atomic.Pointer[[]net.Listener] // in Config order
+	keepSockets  atomic.Bool         // Run leaves the sockets bound when it returns
+	sockets      map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
+	conns        sync.WaitGroup      // counts open connections
+	running      sync.WaitGroup      // counts running handlers, including those with hijacked connections
+	refused      atomic.Uint64
+	received     []atomic.Uint64 // request body bytes per listener, in Config order
+	openConns    atomic.Int64
+	newConns     atomic.Int64 // open connections that have not sent a request yet
+	activeConns  atomic.Int64 // open connections with a request in flight
+	idleConns    atomic.Int64 // open connections that wait for their next request
+	shuttingDown atomic.Bool  // close each connection after its current response
+	addrs        atomic.Pointer[[]net.Addr]
+	bound        atomic.Pointer[[]net.Listener] // in Config order
 }
 
 // New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
@@ -59,7 +59,7 @@ type Stats struct {
 
 // Stats returns the current counters. It is safe for concurrent use.
 func (g *Gateway) Stats() Stats {
-	return Stats{Connections: g.open.Load(), Refused: g.refused.Load()}
+	return Stats{Connections: g.openConns.Load(), Refused: g.refused.Load()}
 }
 
 // Addrs returns the bound addresses in Config order, or nil before they are bound. Port 0 is replaced by the port that
@@ -83,12 +83,12 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	if err != nil {
 		return errors.Join(err, closeAll(listeners))
 	}
-	requests, cut := context.WithCancel(context.WithoutCancel(ctx))
-	defer cut()
-	plain, secure := g.server(requests, false), g.server(requests, true)
-	var meet time.Duration
+	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	plain, secure := g.newServer(requests, false), g.newServer(requests, true)
+	var proxyProtoTimeout time.Duration
 	if g.cfg.Introduced {
-		meet = g.cfg.HeaderTimeout
+		proxyProtoTimeout = g.cfg.HeaderTimeout
 	}
 	var serving sync.WaitGroup
 	failed := make(chan error, len(listeners))
@@ -98,7 +98,7 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 			server = secure
 		}
 		serving.Go(func() {
-			if err := server.Serve(wrapper{l, &g.cfg.Listen[i], configs[i], g.cfg.SocketTimeout, meet, &g.leaving, &g.received[i], g.cfg.Modifier1, g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {
+			if err := server.Serve(clientListener{l, &g.cfg.Listen[i], configs[i], g.cfg.SocketTimeout, proxyProtoTimeout, &g.shuttingDown, &g.received[i], g.cfg.Modifier1, g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {
 				failed <- fmt.Errorf("gateway: serve %s: %w", l.Addr(), err)
 			}
 		})
@@ -109,13 +109,13 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 		err = nil
 	case err = <-failed:
 	}
-	if g.kept.Load() {
-		err = errors.Join(err, g.keep(listeners))
+	if g.keepSockets.Load() {
+		err = errors.Join(err, g.dupListeners(listeners))
 	}
 	closeAll(listeners) // a failed listener is already closed
 	serving.Wait()      // no connections are accepted after this
-	g.stop(plain, secure, cut)
-	cut() // closes tunnels, which never finish on their own
+	g.shutdown(plain, secure, abort)
+	abort() // closes tunnels, which never finish on their own
 	g.awaitRequests()
 	return err
 }
@@ -123,34 +123,34 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 // tlsConfigs returns the TLS configuration of each listener, with nil for plaintext listeners.
 func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 	configs := make([]*tls.Config, len(g.cfg.Listen))
-	var mistakes []error
+	var errs []error
 	var err error
-	if g.names, err = g.cfg.names(); err != nil {
+	if g.sni, err = g.cfg.compileSNI(); err != nil {
 		return nil, err
 	}
 	for i, l := range g.cfg.Listen {
 		if l.TLS == nil {
 			continue
 		}
-		choose, err := g.choose(*l.TLS)
+		choose, err := g.configForClient(*l.TLS)
 		if err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: %w", l.Where, err))
+			errs = append(errs, fmt.Errorf("%s: %w", l.Where, err))
 			continue
 		}
 		configs[i] = &tls.Config{GetConfigForClient: choose}
 	}
-	return configs, errors.Join(mistakes...)
+	return configs, errors.Join(errs...)
 }
 
 // newServer returns an http.Server whose request contexts derive from requests. TLS is terminated in clientConn, so the
 // server sees only plaintext. HTTP/2 is therefore enabled as "unencrypted", and only on the server for TLS listeners.
-func (g *Gateway) server(requests context.Context, secure bool) *http.Server {
+func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(secure)
 	return &http.Server{
 		Protocols:                    protocols,
-		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: mostStreams},
+		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
 		Handler:                      http.HandlerFunc(g.serve),
 		ReadHeaderTimeout:            g.cfg.HeaderTimeout,
 		IdleTimeout:                  g.cfg.IdleTimeout,
@@ -159,13 +159,13 @@ func (g *Gateway) server(requests context.Context, secure bool) *http.Server {
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		BaseContext:                  func(net.Listener) context.Context { return requests },
 		ConnContext:                  func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
-		ConnState:                    g.count,
+		ConnState:                    g.trackConnState,
 	}
 }
 
 // maxConcurrentStreams limits the concurrent HTTP/2 requests on one connection. It also bounds a client that resets its
 // streams immediately (the rapid reset attack).
-const mostStreams = 100
+const maxConcurrentStreams = 100
 
 func closeAll(listeners []net.Listener) error {
 	for _, l := range listeners {
@@ -178,19 +178,19 @@ func closeAll(listeners []net.Listener) error {
 func (g *Gateway) listen(ctx context.Context) ([]net.Listener, error) {
 	var listeners []net.Listener
 	var addrs []net.Addr
-	var mistakes []error
+	var errs []error
 	for _, l := range g.cfg.Listen {
 		listener, err := g.bind(ctx, l)
 		if err != nil {
-			mistakes = append(mistakes, err)
+			errs = append(errs, err)
 			continue
 		}
 		listeners, addrs = append(listeners, listener), append(addrs, listener.Addr())
 	}
-	g.dropUnused()
-	if len(mistakes) > 0 {
+	g.closeUnusedSockets()
+	if len(errs) > 0 {
 		closeAll(listeners)
-		return nil, errors.Join(mistakes...)
+		return nil, errors.Join(errs...)
 	}
 	g.addrs.Store(&addrs)
 	g.bound.Store(&listeners)
@@ -205,26 +205,26 @@ type connKey struct{}
 
 // serve rejects invalid and oversized requests, and passes the rest to the handler.
 func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
-	c, ours := r.Context().Value(connKey{}).(*conn)
-	if ours && c.shaken != nil {
-		r.TLS = c.shaken
+	c, ours := r.Context().Value(connKey{}).(*clientConn)
+	if ours && c.tlsState != nil {
+		r.TLS = c.tlsState
 	}
 	switch {
 	case r.ProtoMajor > 1 && (r.TLS == nil || r.TLS.NegotiatedProtocol != "h2"):
-		g.refuse(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
+		g.reject(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
 		return
-	case ours && g.misdirected(r, c.listen.TLS):
-		g.refuse(w, r, http.StatusMisdirectedRequest)
+	case ours && g.isMisdirected(r, c.listener.TLS):
+		g.reject(w, r, http.StatusMisdirectedRequest)
 		return
-	case !g.cfg.AllowControl && hasControl(r.RequestURI):
+	case !g.cfg.AllowControl && hasControlChar(r.RequestURI):
 		// Regular expression engines disagree on whether a path that ends in %0a matches ^/private$.
-		g.refuse(w, r, http.StatusBadRequest)
+		g.reject(w, r, http.StatusBadRequest)
 		return
-	case g.cfg.MaxVars > 0 && tooMany(r.Header, g.cfg.MaxVars):
-		g.refuse(w, r, http.StatusRequestHeaderFieldsTooLarge)
+	case g.cfg.MaxVars > 0 && tooManyHeaders(r.Header, g.cfg.MaxVars):
+		g.reject(w, r, http.StatusRequestHeaderFieldsTooLarge)
 		return
 	case g.cfg.LimitPost > 0 && r.ContentLength > g.cfg.LimitPost:
-		g.refuse(w, r, http.StatusRequestEntityTooLarge)
+		g.reject(w, r, http.StatusRequestEntityTooLarge)
 		return
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
@@ -232,24 +232,24 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:
-		s := newStream(w, r, g.cfg.SocketTimeout, c.received)
+		s := newHTTP2Writer(w, r, g.cfg.SocketTimeout, c.received)
 		w = s
-		defer s.end()
+		defer s.endRequest()
 	default:
-		w = c.begin(w, r)
-		defer c.end(r)
+		w = c.beginRequest(w, r)
+		defer c.endRequest(r)
 	}
 	g.running.Add(1)
 	defer g.running.Done()
-	if ours && c.listen.ToHTTPS {
-		toHTTPS(w, r, c.listen.Port)
+	if ours && c.listener.ToHTTPS {
+		redirectToHTTPS(w, r, c.listener.Port)
 		return
 	}
 	g.handler.ServeHTTP(w, r)
 }
 
 // redirectToHTTPS responds with a 301 redirect to the same URL over HTTPS.
-func toHTTPS(w http.ResponseWriter, r *http.Request, port string) {
+func redirectToHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {
 		host = strings.Trim(r.Host, "[]")
@@ -273,18 +273,18 @@ func toHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 }
 
 // tooManyHeaders reports whether the request has more than limit header lines.
-func tooMany(head http.Header, most int) bool {
-	if len(head) > most {
+func tooManyHeaders(header http.Header, limit int) bool {
+	if len(header) > limit {
 		return true
 	}
 	n := 0
-	for _, lines := range head {
+	for _, lines := range header {
 		n += len(lines)
 	}
-	return n > most
+	return n > limit
 }
 
-func (g *Gateway) refuse(w http.ResponseWriter, r *http.Request, status int) {
+func (g *Gateway) reject(w http.ResponseWriter, r *http.Request, status int) {
 	g.refused.Add(1)
 	g.log.Debug("request rejected before routing", "status", status, "uri", r.RequestURI, "client", r.RemoteAddr)
 	if r.ProtoMajor == 1 {
@@ -294,7 +294,7 @@ func (g *Gateway) refuse(w http.ResponseWriter, r *http.Request, status int) {
 }
 
 // hasControlChar reports whether the path of a request target contains a percent-encoded control character.
-func hasControl(target string) bool {
+func hasControlChar(target string) bool {
 	path, _, _ := strings.Cut(target, "?")
 	if strings.IndexByte(path, '%') < 0 {
 		return false // net/http rejects unencoded control characters

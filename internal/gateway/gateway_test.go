@@ -20,41 +20,41 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
+var discardLog = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 // start runs a gateway until the test ends, and returns it with its first address.
 func start(t *testing.T, cfg Config, handler http.Handler) (g *Gateway, addr string) {
 	t.Helper()
-	g = New(cfg, handler, quiet)
+	g = New(cfg, handler, discardLog)
 	ctx, stop := context.WithCancel(context.Background())
-	ready, gone := make(chan struct{}), make(chan error, 1)
-	go func() { gone <- g.Run(ctx, func() { close(ready) }) }()
+	ready, done := make(chan struct{}), make(chan error, 1)
+	go func() { done <- g.Run(ctx, func() { close(ready) }) }()
 	t.Cleanup(func() {
 		stop()
-		if err := <-gone; err != nil {
+		if err := <-done; err != nil {
 			t.Errorf("Run = %v", err)
 		}
 	})
 	select {
 	case <-ready:
-	case err := <-gone:
+	case err := <-done:
 		t.Fatalf("Run = %v", err)
 	}
 	return g, g.Addrs()[0].String()
 }
 
-func loopback() Config {
+func loopbackConfig() Config {
 	return Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}
 }
 
 // routerWith returns a router that runs the given actions for every request.
-func rules(t *testing.T, actions ...string) *router.Router {
+func routerWith(t *testing.T, actions ...string) *router.Router {
 	t.Helper()
 	var all []router.Rule
 	for i, action := range actions {
 		all = append(all, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: fmt.Sprintf("app.ini:%d", i+1)})
 	}
-	site, err := router.Compile(all, router.Core(), quiet)
+	site, err := router.Compile(all, router.Core(), discardLog)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func rules(t *testing.T, actions ...string) *router.Router {
 }
 
 // rawRequest sends text on a new connection and returns everything received until the server closes it.
-func talk(t *testing.T, network, addr, text string) string {
+func rawRequest(t *testing.T, network, addr, text string) string {
 	t.Helper()
 	c, err := net.Dial(network, addr)
 	if err != nil {
@@ -78,9 +78,9 @@ func talk(t *testing.T, network, addr, text string) string {
 	return string(all)
 }
 
-func TestDefaultAnswer(t *testing.T) {
-	_, addr := start(t, loopback(), rules(t))
-	got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+func TestUnhandledRequestGets404(t *testing.T) {
+	_, addr := start(t, loopbackConfig(), routerWith(t))
+	got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 	for _, want := range []string{"HTTP/1.1 404 Not Found\r\n", "\r\nConnection: close\r\n", "\r\nContent-Type: text/plain\r\n", "\r\n\r\nNot Found"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("response %q lacks %q", got, want)
@@ -89,8 +89,8 @@ func TestDefaultAnswer(t *testing.T) {
 }
 
 // A reason phrase set by a rule appears in each response on a keep-alive connection.
-func TestPhrases(t *testing.T) {
-	_, addr := start(t, loopback(), rules(t, "clearheaders:202 Custom Text", "send:${QUERY_STRING}", "break:"))
+func TestCustomReasonPhraseOnKeepAliveConnection(t *testing.T) {
+	_, addr := start(t, loopbackConfig(), routerWith(t, "clearheaders:202 Custom Text", "send:${QUERY_STRING}", "break:"))
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
@@ -111,18 +111,18 @@ func TestPhrases(t *testing.T) {
 	}
 }
 
-func TestPhraseIsOneLine(t *testing.T) {
-	_, addr := start(t, Config{Listen: loopback().Listen, AllowControl: true}, rules(t, "clearheaders:200 A${PATH_INFO}", "break:"))
-	got := talk(t, "tcp", addr, "GET /b%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+func TestReasonPhraseCannotInjectHeaders(t *testing.T) {
+	_, addr := start(t, Config{Listen: loopbackConfig().Listen, AllowControl: true}, routerWith(t, "clearheaders:200 A${PATH_INFO}", "break:"))
+	got := rawRequest(t, "tcp", addr, "GET /b%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 200 A/b  X-Evil: 1\r\n") {
 		t.Errorf("response %q, want the path in the status line", got)
 	}
 }
 
-func TestRefusals(t *testing.T) {
-	cfg := loopback()
+func TestGatewayRejectsInvalidRequests(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.LimitPost = 10
-	g, addr := start(t, cfg, rules(t, "return:200"))
+	g, addr := start(t, cfg, routerWith(t, "return:200"))
 	for request, want := range map[string]string{
 		"GET /a%0a HTTP/1.1\r\nHost: x\r\n\r\n":                                                   "400",
 		"GET /a%00b?x HTTP/1.1\r\nHost: x\r\n\r\n":                                                "400",
@@ -136,11 +136,11 @@ func TestRefusals(t *testing.T) {
 		"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 10\r\n\r\n0123456789": "200",
 		"GET /a%20b?%0a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n":                         "200",
 	} {
-		if got := talk(t, "tcp", addr, request); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
+		if got := rawRequest(t, "tcp", addr, request); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
 			t.Errorf("%.60q: got %.60q, want %s", request, got, want)
 		}
 	}
-	if got := talk(t, "tcp", addr, "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nOK") {
+	if got := rawRequest(t, "tcp", addr, "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nOK") {
 		t.Errorf("OPTIONS *: got %q, want the response of the routing rule", got)
 	}
 	if got := g.Stats().Refused; got != 4 {
@@ -148,7 +148,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-func TestUnixSocket(t *testing.T) {
+func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 100))
 	if err := os.Mkdir(deep, 0o700); err != nil {
 		t.Fatal(err)
@@ -156,15 +156,15 @@ func TestUnixSocket(t *testing.T) {
 	for _, path := range []string{filepath.Join(t.TempDir(), "s"), filepath.Join(deep, "long.socket")} {
 		t.Run(fmt.Sprint(len(path)), func(t *testing.T) {
 			t.Chdir(filepath.Dir(path)) // a long path can only be dialed relative to its directory
-			_, addr := start(t, Config{Listen: []Listen{{Addr: path}}}, rules(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
+			_, addr := start(t, Config{Listen: []Listen{{Addr: path}}}, routerWith(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
 			if addr != path {
 				t.Errorf("Addrs() = %q, want %q", addr, path)
 			}
-			got := talk(t, "unix", filepath.Base(path), "GET / HTTP/1.0\r\n\r\n")
+			got := rawRequest(t, "unix", filepath.Base(path), "GET / HTTP/1.0\r\n\r\n")
 			if !strings.HasSuffix(got, "\r\n\r\nunix:") {
 				t.Errorf("response %q, want unix: as the client's address", got)
 			}
-			if err := New(Config{Listen: []Listen{{Addr: path, Where: "b.ini:1"}}}, nil, quiet).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another process") {
+			if err := New(Config{Listen: []Listen{{Addr: path, Where: "b.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another process") {
 				t.Errorf("a second Run = %v, want the socket to be in use", err)
 			}
 		})
@@ -176,17 +176,17 @@ func TestUnixSocket(t *testing.T) {
 
 // With freebind, the gateway can bind an address that the host does not have yet, such as a virtual IP that follows the
 // lord.
-func TestFreebind(t *testing.T) {
+func TestFreebindBindsNonLocalAddress(t *testing.T) {
 	for _, addr := range []string{"203.0.113.7:0", "[2001:db8::7]:0"} { // documentation addresses (RFC 5737 and RFC 3849)
-		start(t, Config{Listen: []Listen{{Addr: addr}}, Freebind: true}, rules(t))
-		if err := New(Config{Listen: []Listen{{Addr: addr, Where: "a.ini:1"}}}, nil, quiet).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "does not have that address") {
+		start(t, Config{Listen: []Listen{{Addr: addr}}, Freebind: true}, routerWith(t))
+		if err := New(Config{Listen: []Listen{{Addr: addr, Where: "a.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "does not have that address") {
 			t.Errorf("Run on %s without freebind = %v", addr, err)
 		}
 	}
 }
 
 // A stale socket left by a killed process is replaced, but a regular file is not.
-func TestDeadSocket(t *testing.T) {
+func TestStaleSocketIsReplacedButFileIsNot(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)
 	if err != nil {
@@ -194,17 +194,17 @@ func TestDeadSocket(t *testing.T) {
 	}
 	l.(*net.UnixListener).SetUnlinkOnClose(false)
 	l.Close()
-	start(t, Config{Listen: []Listen{{Addr: path}}}, rules(t))
+	start(t, Config{Listen: []Listen{{Addr: path}}}, routerWith(t))
 
 	file := filepath.Join(t.TempDir(), "f")
 	os.WriteFile(file, []byte("mine"), 0o600)
-	err = New(Config{Listen: []Listen{{Addr: file, Where: "app.ini:3"}}}, nil, quiet).Run(t.Context(), nil)
+	err = New(Config{Listen: []Listen{{Addr: file, Where: "app.ini:3"}}}, nil, discardLog).Run(t.Context(), nil)
 	if kept, _ := os.ReadFile(file); err == nil || string(kept) != "mine" {
 		t.Errorf("Run on a regular file = %v, file content %q; want an error and the file intact", err, kept)
 	}
 }
 
-func TestListenMistakes(t *testing.T) {
+func TestRunReportsEveryBindError(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -217,7 +217,7 @@ func TestListenMistakes(t *testing.T) {
 		{Addr: filepath.Join(t.TempDir(), "none", "s"), Where: "app.ini:5"},
 		{Addr: "127.0.0.1:0", Where: "app.ini:6"},
 	}}
-	err = New(cfg, nil, quiet).Run(t.Context(), func() { t.Error("ready was called although binding failed") })
+	err = New(cfg, nil, discardLog).Run(t.Context(), func() { t.Error("ready was called although binding failed") })
 	for _, want := range []string{
 		"app.ini:2: cannot listen on " + taken.Addr().String(), "another process is listening there",
 		"app.ini:3: ", "does not have that address",
@@ -230,7 +230,7 @@ func TestListenMistakes(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestConfigCheckReportsEveryError(t *testing.T) {
 	cfg := Config{LimitPost: -1, Listen: []Listen{{Addr: ":80", Where: "a:1"}, {Addr: ":80", Where: "a:2"}, {Addr: "", Where: "a:3"}, {Addr: "h:x", Where: "a:4"}, {Addr: "./s", Where: "a:5"}, {Addr: "@s", Where: "a:6"}}}
 	err := cfg.Check()
 	for _, want := range []string{"limit-post: -1", "a:2: address :80 is already configured at a:1", "a:3: missing address", `a:4: invalid port "x"`} {
@@ -238,13 +238,13 @@ func TestCheck(t *testing.T) {
 			t.Errorf("Check() = %v, want an error containing %q", err, want)
 		}
 	}
-	if err := loopback().Check(); err != nil {
+	if err := loopbackConfig().Check(); err != nil {
 		t.Errorf("Check() = %v", err)
 	}
 }
 
 // runUntil runs a gateway until stop is called. The channel receives the result of Run.
-func runUntil(t *testing.T, g *Gateway) (stop context.CancelFunc, gone <-chan error) {
+func runUntil(t *testing.T, g *Gateway) (stop context.CancelFunc, done <-chan error) {
 	ctx, stop := context.WithCancel(t.Context())
 	ready, ended := make(chan struct{}), make(chan error, 1)
 	go func() { ended <- g.Run(ctx, func() { close(ready) }) }()
@@ -253,7 +253,7 @@ func runUntil(t *testing.T, g *Gateway) (stop context.CancelFunc, gone <-chan er
 }
 
 // At shutdown, an in-flight request may finish within the grace period and is aborted after it.
-func TestStop(t *testing.T) {
+func TestShutdownFinishesOrAbortsRequests(t *testing.T) {
 	for name, tt := range map[string]struct {
 		grace time.Duration
 		want  string
@@ -262,9 +262,9 @@ func TestStop(t *testing.T) {
 		"is aborted": {time.Millisecond, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			began, finish := make(chan struct{}), make(chan struct{})
+			started, finish := make(chan struct{}), make(chan struct{})
 			handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				close(began)
+				close(started)
 				select {
 				case <-finish:
 					io.WriteString(w, "done")
@@ -272,30 +272,30 @@ func TestStop(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			})
-			cfg := loopback()
+			cfg := loopbackConfig()
 			cfg.StopGrace = tt.grace
-			g := New(cfg, handler, quiet)
-			stop, gone := runUntil(t, g)
-			answer := make(chan string, 1)
+			g := New(cfg, handler, discardLog)
+			stop, done := runUntil(t, g)
+			response := make(chan string, 1)
 			go func() {
 				resp, err := http.Get("http://" + g.Addrs()[0].String())
 				if err != nil {
-					answer <- ""
+					response <- ""
 					return
 				}
 				defer resp.Body.Close()
 				body, _ := io.ReadAll(resp.Body)
-				answer <- string(body)
+				response <- string(body)
 			}()
-			<-began
+			<-started
 			stop()
 			if tt.want != "" {
 				close(finish)
 			}
-			if err := <-gone; err != nil {
+			if err := <-done; err != nil {
 				t.Errorf("Run = %v", err)
 			}
-			if got := <-answer; got != tt.want {
+			if got := <-response; got != tt.want {
 				t.Errorf("the request got %q, want %q", got, tt.want)
 			}
 			if n := g.Stats().Connections; n != 0 {
@@ -306,16 +306,16 @@ func TestStop(t *testing.T) {
 }
 
 // Shutdown does not wait forever for a handler that ignores cancellation, such as one blocked on a failed disk.
-func TestStopBesideHungRequest(t *testing.T) {
+func TestShutdownAbandonsHungRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(loopback(), nil, quiet)
+		g := New(loopbackConfig(), nil, discardLog)
 		g.running.Add(1)
 		defer g.running.Done()
 		g.awaitRequests()
 	})
 }
 
-func FuzzControl(f *testing.F) {
+func FuzzHasControlChar(f *testing.F) {
 	f.Add("/a%0a")
 	f.Add("/%%30%7f")
 	f.Fuzz(func(t *testing.T, target string) {
@@ -324,19 +324,19 @@ func FuzzControl(f *testing.F) {
 			return
 		}
 		has := strings.ContainsFunc(req.URL.Path, func(r rune) bool { return r < ' ' || r == 0x7f })
-		if has && !hasControl(req.RequestURI) {
+		if has && !hasControlChar(req.RequestURI) {
 			t.Errorf("hasControlChar(%q) = false for the path %q", target, req.URL.Path)
 		}
 	})
 }
 
 func ExampleNew() {
-	site, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "return:200", Where: "app.ini:3"}}, router.Core(), quiet)
+	site, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "return:200", Where: "app.ini:3"}}, router.Core(), discardLog)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	g := New(Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}, site, quiet)
+	g := New(Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}, site, discardLog)
 	ctx, stop := context.WithCancel(context.Background())
 	err = g.Run(ctx, func() {
 		resp, err := http.Get("http://" + g.Addrs()[0].String())
@@ -357,7 +357,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestToHTTPS(t *testing.T) {
+func TestHTTPListenerRedirectsToHTTPS(t *testing.T) {
 	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", ToHTTPS: true}, {Addr: "127.0.0.1:0", ToHTTPS: true, Port: "8443"}}}
 	g, _ := start(t, cfg, http.NotFoundHandler())
 	for request, want := range map[string][2]string{
@@ -370,7 +370,7 @@ func TestToHTTPS(t *testing.T) {
 		"GET / HTTP/1.0\r\n":                                   {"", ""},
 	} {
 		for i, addr := range g.Addrs() {
-			got := talk(t, "tcp", addr.String(), request+"Connection: close\r\n\r\n")
+			got := rawRequest(t, "tcp", addr.String(), request+"Connection: close\r\n\r\n")
 			status, location := "HTTP/1.1 301 ", "\r\nLocation: "+want[i]+"\r\n"
 			if want[i] == "" {
 				status, location = "HTTP/1.0 400 ", ""
@@ -383,18 +383,18 @@ func TestToHTTPS(t *testing.T) {
 }
 
 // newSite returns a router with all gateway actions and the given rules, each written as "OPTION = VALUE".
-func origins(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
+func newSite(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
 	t.Helper()
-	return logged(t, cfg, router.Config{}, quiet, lines...)
+	return newSiteWith(t, cfg, router.Config{}, discardLog, lines...)
 }
 
 // newSiteWith is like newSite, but also takes a router configuration and a logger.
-func logged(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
+func newSiteWith(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
 	t.Helper()
-	o, err := NewOrigins(cfg, log)
+	h, err := NewOrigins(cfg, log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(o.Close)
-	return gatewaytest.NewRouter(t, o.Menu(), rules, log, lines...), o
+	t.Cleanup(h.Close)
+	return gatewaytest.NewRouter(t, h.Menu(), rules, log, lines...), h
 }

@@ -29,9 +29,9 @@ func TestTunnelsOutliveHarakiri(t *testing.T) {
 		io.WriteString(c, "still there\n")
 	}))
 	defer server.Close()
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Harakiri, cfg.SocketTimeout = limit, limit
-	site, _ := logged(t, cfg, router.Config{Harakiri: 2 * limit}, quiet, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	site, _ := newSiteWith(t, cfg, router.Config{Harakiri: 2 * limit}, discardLog, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, cfg, site)
 	c, err := net.Dial("tcp", addr)
 	if err != nil {

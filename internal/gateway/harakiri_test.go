@@ -19,29 +19,29 @@ import (
 )
 
 // logBuffer collects log output and is safe for concurrent use.
-type journal struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (j *journal) Write(p []byte) (int, error) {
+func (j *logBuffer) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.Write(p)
 }
 
-func (j *journal) String() string {
+func (j *logBuffer) String() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.String()
 }
 
-func (j *journal) logger() *slog.Logger { return slog.New(slog.NewTextHandler(j, nil)) }
+func (j *logBuffer) logger() *slog.Logger { return slog.New(slog.NewTextHandler(j, nil)) }
 
 // An expired deadline aborts only the affected request, and the log names the responsible option.
-func TestDeadlines(t *testing.T) {
+func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 	short, long := 100*time.Millisecond, time.Minute
-	silent, dir := deadEnd(t), t.TempDir()
+	silent, dir := silentUpstream(t), t.TempDir()
 	script := filepath.Join(dir, "sleeps")
 	if err := os.WriteFile(script, []byte("#!/bin/sh\nsleep 600\n"), 0o700); err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func TestDeadlines(t *testing.T) {
 	for name, tt := range map[string]struct {
 		harakiri, whole, silence time.Duration
 		actions                  []string
-		why                      string
+		wantLog                  string
 	}{
 		"harakiri":      {short, long, long, []string{"http:%s", "proxy:%s", "httpdumb:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s", "cgi:" + script}, "the 100ms of harakiri are over"},
 		"http-harakiri": {long, short, long, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "the 100ms of http-harakiri are over"},
@@ -59,29 +59,29 @@ func TestDeadlines(t *testing.T) {
 		for _, action := range tt.actions {
 			t.Run(name+" "+action[:strings.Index(action, ":")], func(t *testing.T) {
 				t.Parallel()
-				cfg := loopback()
+				cfg := loopbackConfig()
 				cfg.Harakiri, cfg.Timeout, cfg.CGI.Timeout = tt.whole, tt.silence, long
 				if strings.Contains(action, "%s") {
 					action = fmt.Sprintf(action, silent)
 				}
-				log := new(journal)
-				site, _ := logged(t, cfg, router.Config{Harakiri: tt.harakiri}, log.logger(), "route = ^/well return:299", "route-run = "+action)
+				log := new(logBuffer)
+				site, _ := newSiteWith(t, cfg, router.Config{Harakiri: tt.harakiri}, log.logger(), "route = ^/well return:299", "route-run = "+action)
 				_, addr := start(t, cfg, site)
 				stuck := make(chan string, 3)
 				for range cap(stuck) {
-					go func() { stuck <- halfTalk(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") }()
+					go func() { stuck <- rawRequestEOF(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") }()
 				}
-				if got := talk(t, "tcp", addr, "GET /well HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 299 ") {
+				if got := rawRequest(t, "tcp", addr, "GET /well HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 299 ") {
 					t.Errorf("concurrent request: got %q", got)
 				}
 				for range cap(stuck) {
 					got := <-stuck
-					if want := map[bool]string{true: "404", false: "504"}[tt.why == ""]; !strings.HasPrefix(got, "HTTP/1.1 "+want) {
+					if want := map[bool]string{true: "404", false: "504"}[tt.wantLog == ""]; !strings.HasPrefix(got, "HTTP/1.1 "+want) {
 						t.Errorf("response %q, want %s", got, want)
 					}
 				}
-				if !strings.Contains(log.String(), tt.why) {
-					t.Errorf("the log lacks %q: %s", tt.why, log)
+				if !strings.Contains(log.String(), tt.wantLog) {
+					t.Errorf("the log lacks %q: %s", tt.wantLog, log)
 				}
 			})
 		}
@@ -89,11 +89,11 @@ func TestDeadlines(t *testing.T) {
 }
 
 // A client cannot outlast harakiri by trickling its request body.
-func TestHarakiriOfBodies(t *testing.T) {
-	cfg := loopback()
+func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
+	cfg := loopbackConfig()
 	for _, framing := range []string{"Content-Length: 100000", "Content-Length: 100", "Transfer-Encoding: chunked"} {
-		log := new(journal)
-		site, _ := logged(t, cfg, router.Config{Harakiri: 100 * time.Millisecond}, log.logger(), "route-run = http:"+echo(t))
+		log := new(logBuffer)
+		site, _ := newSiteWith(t, cfg, router.Config{Harakiri: 100 * time.Millisecond}, log.logger(), "route-run = http:"+echoUpstream(t))
 		_, addr := start(t, cfg, site)
 		c, err := net.Dial("tcp", addr)
 		if err != nil {

@@ -54,7 +54,7 @@ func (l Listen) check() error {
 
 // matchesAddr reports whether a connection to addr would reach this listener, as far as that can be determined without
 // DNS.
-func (l Listen) isAt(addr string) bool {
+func (l Listen) matchesAddr(addr string) bool {
 	kind, address := proxy.SplitAddr(addr)
 	if kind == "unix" || l.isUnix() {
 		return kind == "unix" && l.isUnix() && filepath.Clean(address) == filepath.Clean(l.Addr)
@@ -91,18 +91,18 @@ func (l Listen) open(ctx context.Context, c Config) (net.Listener, error) {
 	if l.isUnix() {
 		listener, err = listenUnix(ctx, l.Addr)
 	} else {
-		how := net.ListenConfig{Control: c.control}
-		listener, err = how.Listen(ctx, "tcp", l.Addr)
+		lc := net.ListenConfig{Control: c.setSocketOptions}
+		listener, err = lc.Listen(ctx, "tcp", l.Addr)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: cannot listen on %s: %w%s", l.Where, l.Addr, cause(err), l.remedy(err))
+		return nil, fmt.Errorf("%s: cannot listen on %s: %w%s", l.Where, l.Addr, unwrapOpError(err), l.remedy(err))
 	}
 	return listener, nil
 }
 
 // setSocketOptions sets SO_REUSEPORT and IP_FREEBIND or IPV6_FREEBIND before a socket is bound, if configured. See
 // socket(7), ip(7) and ipv6(7).
-func (c Config) control(network, _ string, raw syscall.RawConn) error {
+func (c Config) setSocketOptions(network, _ string, raw syscall.RawConn) error {
 	var errs []error
 	err := raw.Control(func(fd uintptr) {
 		if c.ReusePort {
@@ -120,7 +120,7 @@ func (c Config) control(network, _ string, raw syscall.RawConn) error {
 }
 
 // unwrapOpError strips the net.OpError wrapper, whose operation and address the caller's message already includes.
-func cause(err error) error {
+func unwrapOpError(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) {
 		return op.Err
@@ -157,7 +157,7 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if len(path) > 107 {
 		short = fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(path))
 	}
-	if err := removeDead(ctx, short); err != nil {
+	if err := removeStaleSocket(ctx, short); err != nil {
 		return nil, err
 	}
 	listener, err := new(net.ListenConfig).Listen(ctx, "unix", short)
@@ -169,7 +169,7 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 }
 
 // removeStaleSocket removes path if it is a socket that refuses connections. It never removes another kind of file.
-func removeDead(ctx context.Context, path string) error {
+func removeStaleSocket(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	if err != nil || info.Mode().Type() != fs.ModeSocket {
 		return nil // if another kind of file is there, bind reports it
@@ -190,13 +190,13 @@ func removeDead(ctx context.Context, path string) error {
 // unixListener removes its socket file on Close, unless the socket is handed off to a new binary.
 type unixListener struct {
 	net.Listener
-	path string
-	kept bool
+	path      string
+	handedOff bool
 }
 
 func (l *unixListener) Close() error {
 	err := l.Listener.Close()
-	if err == nil && !l.kept {
+	if err == nil && !l.handedOff {
 		os.Remove(l.path) // it may have been removed already
 	}
 	return err

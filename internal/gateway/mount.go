@@ -18,22 +18,22 @@ type Mount struct {
 	Own    *proxy.ManagedApp // set if this node runs the application's processes
 }
 
-type mount struct {
-	prefix string
-	answer func(*router.Request)
+type compiledMount struct {
+	prefix  string
+	handler func(*router.Request)
 }
 
-func (m *mount) serve(r *router.Request, script, rest string) {
+func (m *compiledMount) serve(r *router.Request, script, rest string) {
 	r.AddVar("SCRIPT_NAME", script+m.prefix)
 	r.AddVar("PATH_INFO", rest)
-	m.answer(r)
+	m.handler(r)
 }
 
 // compileMounts builds the handler of each mount, and sorts the mounts so that the longest prefix matches first.
-func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
-	var mounts []mount
+func (h *Origins) compileMounts(all []Mount) ([]compiledMount, error) {
+	var mounts []compiledMount
 	for _, m := range all {
-		answer, err := o.mountTarget(m)
+		handler, err := h.mountTarget(m)
 		if err != nil {
 			return nil, fmt.Errorf("%s: mount: %w", m.Where, err)
 		}
@@ -42,51 +42,51 @@ func (o *Origins) compileMounts(all []Mount) ([]mount, error) {
 		for at < len(mounts) && len(mounts[at].prefix) >= len(prefix) {
 			at++
 		}
-		mounts = append(mounts[:at], append([]mount{{prefix, answer}}, mounts[at:]...)...)
+		mounts = append(mounts[:at], append([]compiledMount{{prefix, handler}}, mounts[at:]...)...)
 	}
 	return mounts, nil
 }
 
-func (o *Origins) mountTarget(m Mount) (func(*router.Request), error) {
+func (h *Origins) mountTarget(m Mount) (func(*router.Request), error) {
 	if !strings.HasPrefix(m.Prefix, "/") {
 		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
 	}
-	kind, what, _ := strings.Cut(m.Target, ":")
+	kind, arg, _ := strings.Cut(m.Target, ":")
 	switch kind {
 	case "static":
-		return o.static.DirHandler(what), nil
+		return h.static.DirHandler(arg), nil
 	case "cgi":
-		return o.cgi.DirHandler(what), nil
+		return h.cgi.DirHandler(arg), nil
 	case kindGo:
-		return o.inside(what)
+		return h.goHandler(arg)
 	}
 	if !proxy.IsProtocol(kind) {
 		return nil, fmt.Errorf("invalid target %q: it must start with http:, uwsgi:, fcgi:, scgi:, cgi: or static:; run an application that needs an interpreter as a daemon", m.Target)
 	}
-	t, err := o.proxy.ParseGroup(m.Target)
+	t, err := h.proxy.ParseGroup(m.Target)
 	if err != nil {
 		return nil, err
 	}
 	if m.Own != nil {
-		return o.proxy.Manage(t, *m.Own), nil
+		return h.proxy.Manage(t, *m.Own), nil
 	}
 	return t.Serve, nil
 }
 
 // defaultApp returns the handler of the mount that default-app names, either by prefix or by its zero-based position in
 // the configuration.
-func (o *Origins) defaultApp() (func(*router.Request), error) {
-	name := o.cfg.DefaultApp
-	if name == "" || o.cfg.NoDefaultApp {
+func (h *Origins) defaultApp() (func(*router.Request), error) {
+	name := h.cfg.DefaultApp
+	if name == "" || h.cfg.NoDefaultApp {
 		return nil, nil
 	}
-	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(o.cfg.Mounts) {
-		name = o.cfg.Mounts[n].Prefix
+	if n, err := strconv.Atoi(name); err == nil && n >= 0 && n < len(h.cfg.Mounts) {
+		name = h.cfg.Mounts[n].Prefix
 	}
-	for _, m := range o.mounts {
+	for _, m := range h.mounts {
 		if m.prefix == strings.TrimSuffix(name, "/") {
-			return m.answer, nil
+			return m.handler, nil
 		}
 	}
-	return nil, fmt.Errorf("%s: default-app: unknown mount %s", o.cfg.DefaultWhere, name)
+	return nil, fmt.Errorf("%s: default-app: unknown mount %s", h.cfg.DefaultWhere, name)
 }

@@ -10,12 +10,12 @@ import (
 )
 
 // A request goes to the mount that SCRIPT_NAME names, else to the longest matching prefix, else to default-app.
-func TestWhichMount(t *testing.T) {
+func TestMountSelectionOrder(t *testing.T) {
 	dirs := map[string]string{}
 	for _, name := range []string{"root", "blog", "shop"} {
 		dirs[name] = gatewaytest.WriteTree(t, map[string]string{"x": name})
 	}
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Mounts = []Mount{{"/shop", "static:" + dirs["shop"], "app.ini:2", nil}, {"/blog/", "static:" + dirs["blog"], "app.ini:3", nil}}
 	for name, tt := range map[string]struct {
 		change func(*Config)
@@ -29,36 +29,36 @@ func TestWhichMount(t *testing.T) {
 	} {
 		changed := cfg
 		tt.change(&changed)
-		site, _ := origins(t, changed, "route-run = setscriptname:${HTTP_SCRIPT}")
-		for asked, want := range tt.want {
-			script, path, ok := strings.Cut(asked, " ")
+		site, _ := newSite(t, changed, "route-run = setscriptname:${HTTP_SCRIPT}")
+		for request, want := range tt.want {
+			script, path, ok := strings.Cut(request, " ")
 			if !ok {
-				script, path = "", asked
+				script, path = "", request
 			}
 			if got := gatewaytest.Do(site, "GET", path, "Script: "+script).Body.String(); got != want {
-				t.Errorf("%s: %s: got %q, want %q", name, asked, got, want)
+				t.Errorf("%s: %s: got %q, want %q", name, request, got, want)
 			}
 		}
 	}
 	cfg.DefaultApp, cfg.DefaultWhere = "2", "app.ini:4"
-	if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
+	if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
 		t.Errorf("default-app = 2: %v", err)
 	}
 }
 
-func TestMountMistakes(t *testing.T) {
+func TestInvalidMountsAreReportedWithLocation(t *testing.T) {
 	for target, want := range map[string]string{
 		"app.py":      "as a daemon",
 		"http:":       "missing upstream address",
 		"uwsgi:h:1,1": "MODIFIER1,MODIFIER2",
 	} {
-		_, err := NewOrigins(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, quiet)
+		_, err := NewOrigins(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, discardLog)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "a.ini:3: ") {
 			t.Errorf("mount = /x=%s: %v, want an error containing %q", target, err, want)
 		}
 	}
 	cfg := Config{
-		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Gzip: static.Compressed{Regexes: []string{"("}}, Expires: []static.Expires{{Of: "static-expires", Test: "(", Where: "a.ini:2"}}},
+		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Gzip: static.Precompressed{Regexes: []string{"("}}, Expires: []static.Expires{{Of: "static-expires", Test: "(", Where: "a.ini:2"}}},
 		CGI:    cgi.Config{Dirs: []cgi.Dir{{Mount: "x", Path: "/d", Where: "a.ini:4"}}},
 	}
 	err := cfg.Check()

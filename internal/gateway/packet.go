@@ -17,15 +17,15 @@ import (
 
 // uwsgiRequest is the state of reading one uwsgi protocol request from a reverse proxy. The request is presented to
 // net/http as HTTP/1.0, so the response is not chunked and ends when the connection closes, as reverse proxies expect.
-type packet struct {
-	raw    []byte // packet bytes received so far
-	text   []byte // translated HTTP headers that net/http has not read yet
-	told   router.Told
-	passed bool // net/http has read all headers; the rest is the body
+type uwsgiRequest struct {
+	raw         []byte // packet bytes received so far
+	text        []byte // translated HTTP headers that net/http has not read yet
+	forwarded   router.Told
+	headersRead bool // net/http has read all headers; the rest is the body
 }
 
 // bytesMissing returns how many more bytes are needed to complete the packet header or, once that is known, the packet.
-func (k *packet) missing() int {
+func (k *uwsgiRequest) bytesMissing() int {
 	if len(k.raw) < uwsgi.HeaderSize {
 		return uwsgi.HeaderSize - len(k.raw)
 	}
@@ -34,51 +34,51 @@ func (k *packet) missing() int {
 
 // readPacket reads a uwsgi packet and returns it as HTTP request headers. It can be called again after a read deadline
 // has expired.
-func (c *conn) readPacket(p []byte) (int, error) {
-	k := c.packet
+func (c *clientConn) readPacket(p []byte) (int, error) {
+	k := c.uwsgi
 	for k.text == nil {
-		if most := k.missing(); most > 0 {
-			n, err := c.read(p[:min(most, len(p))])
-			if k.raw = append(k.raw, p[:n]...); errors.Is(err, errNoWire) {
-				return 0, c.refusePacket("This address expects the protocol " + string(c.listen.Front))
+		if missing := k.bytesMissing(); missing > 0 {
+			n, err := c.read(p[:min(missing, len(p))])
+			if k.raw = append(k.raw, p[:n]...); errors.Is(err, errWrongProtocol) {
+				return 0, c.rejectPacket("This address expects the protocol " + string(c.listener.Front))
 			}
 			if err != nil {
 				return 0, err
 			}
-			if len(k.raw) == uwsgi.HeaderSize && isText(k.raw) {
-				return 0, c.refusePacket("This address expects the uwsgi protocol, not HTTP")
+			if len(k.raw) == uwsgi.HeaderSize && isPrintableASCII(k.raw) {
+				return 0, c.rejectPacket("This address expects the uwsgi protocol, not HTTP")
 			}
 			continue
 		}
-		head := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(k.raw))
-		if head.Modifier1 == uwsgi.Ping && head.Size == 0 {
+		header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(k.raw))
+		if header.Modifier1 == uwsgi.Ping && header.Size == 0 {
 			c.send([]byte{uwsgi.Ping, 0, 0, 1})
 			return 0, io.EOF
 		}
 		var err error
-		if k.text, k.told.Vars, err = asHTTP(k.raw[uwsgi.HeaderSize:]); err != nil {
-			return 0, c.refusePacket(err.Error())
+		if k.text, k.forwarded.Vars, err = packetToHTTP(k.raw[uwsgi.HeaderSize:]); err != nil {
+			return 0, c.rejectPacket(err.Error())
 		}
-		k.told.Modifier1, k.told.Modifier2, k.raw = head.Modifier1, head.Modifier2, nil
+		k.forwarded.Modifier1, k.forwarded.Modifier2, k.raw = header.Modifier1, header.Modifier2, nil
 	}
 	n := copy(p, k.text)
 	k.text = k.text[n:]
-	k.passed = len(k.text) == 0
+	k.headersRead = len(k.text) == 0
 	return n, nil
 }
 
 // rejectPacket sends a 400 response with the given reason and returns io.EOF, so that net/http closes the connection.
-func (c *conn) refusePacket(why string) error {
-	c.send([]byte(badRequest + why + "\n"))
-	c.last.Store(true) // linger on close: unread data would reset the connection and discard the response
+func (c *clientConn) rejectPacket(reason string) error {
+	c.send([]byte(badRequestHeader + reason + "\n"))
+	c.noReuse.Store(true) // linger on close: unread data would reset the connection and discard the response
 	return io.EOF
 }
 
-var errNoRequest = errors.New("uwsgi packet contains no variables")
+var errEmptyPacket = errors.New("uwsgi packet contains no variables")
 
 // packetToHTTP splits the variables of a uwsgi packet into an HTTP/1.0 request line with headers, and the remaining
 // forwarded variables. If a name occurs twice, the last value wins.
-func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
+func packetToHTTP(raw []byte) (request []byte, forwarded [][2]string, err error) {
 	var vars [][2]string
 	at := map[string]int{}
 	err = uwsgi.ParseVars(raw, func(name, value string) {
@@ -93,7 +93,7 @@ func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 	case err != nil:
 		return nil, nil, err
 	case len(vars) == 0:
-		return nil, nil, errNoRequest
+		return nil, nil, errEmptyPacket
 	}
 	value := func(name string) string {
 		if i, ok := at[name]; ok {
@@ -101,25 +101,25 @@ func asHTTP(raw []byte) (head []byte, told [][2]string, err error) {
 		}
 		return ""
 	}
-	head = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n", cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), uriOf(value))))
+	request = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n", cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), rebuildURI(value))))
 	for _, v := range vars {
 		name, value := v[0], v[1]
 		if err := checkVar(name, value); err != nil {
 			return nil, nil, err
 		}
-		switch header, kind := headerOf(name); {
-		case kind == ofRequest && (value != "" || strings.HasPrefix(name, "HTTP_")):
-			head = httpmsg.AppendHeader(head, header, value)
-		case kind == ofConnection, kind == noHeader && name != "REQUEST_METHOD" && name != "REQUEST_URI":
-			told = append(told, v)
+		switch header, kind := classifyVar(name); {
+		case kind == endToEndHeader && (value != "" || strings.HasPrefix(name, "HTTP_")):
+			request = httpmsg.AppendHeader(request, header, value)
+		case kind == hopByHopHeader, kind == notAHeader && name != "REQUEST_METHOD" && name != "REQUEST_URI":
+			forwarded = append(forwarded, v)
 		}
 	}
-	return append(head, "\r\n"...), told, nil
+	return append(request, "\r\n"...), forwarded, nil
 }
 
 // rebuildURI reconstructs the request URI from SCRIPT_NAME, PATH_INFO and QUERY_STRING, for packets without
 // REQUEST_URI.
-func uriOf(value func(name string) string) string {
+func rebuildURI(value func(name string) string) string {
 	path := (&url.URL{Path: value("SCRIPT_NAME") + value("PATH_INFO")}).EscapedPath()
 	if query := value("QUERY_STRING"); query != "" {
 		path += "?" + query
@@ -142,31 +142,31 @@ func checkVar(name, value string) error {
 
 // How a uwsgi variable maps to an HTTP header.
 const (
-	noHeader     = iota
-	ofRequest    // an end-to-end header, which is passed to net/http
-	ofConnection // applies only between the client and the reverse proxy, so it is hidden from net/http
-	misspelt     // dropped, because other programs might confuse it with a different header
+	notAHeader      = iota
+	endToEndHeader  // an end-to-end header, which is passed to net/http
+	hopByHopHeader  // applies only between the client and the reverse proxy, so it is hidden from net/http
+	ambiguousHeader // dropped, because other programs might confuse it with a different header
 )
 
-func headerOf(name string) (header string, kind int) {
+func classifyVar(name string) (header string, kind int) {
 	if !strings.HasPrefix(strings.ToUpper(name), "HTTP_") && name != "CONTENT_TYPE" && name != "CONTENT_LENGTH" {
-		return "", noHeader
+		return "", notAHeader
 	}
 	header, ok := httpmsg.HeaderName(name)
 	switch {
 	case !ok, strings.ToUpper(name) != name, strings.Contains(name, "-"), name == "HTTP_CONTENT_TYPE", name == "HTTP_CONTENT_LENGTH":
-		return "", misspelt
+		return "", ambiguousHeader
 	case header == "Expect", slices.Contains(httpmsg.HopByHop, header):
-		return header, ofConnection
+		return header, hopByHopHeader
 	}
-	return header, ofRequest
+	return header, endToEndHeader
 }
 
 // forwardedVars returns the variables that a reverse proxy sent with the request that has the context ctx. It returns
 // nil for a request that arrived over HTTP.
 func forwardedVars(ctx context.Context) [][2]string {
-	if c, ok := ctx.Value(connKey{}).(*conn); ok && c.packet != nil {
-		return c.packet.told.Vars
+	if c, ok := ctx.Value(connKey{}).(*clientConn); ok && c.uwsgi != nil {
+		return c.uwsgi.forwarded.Vars
 	}
 	return nil
 }

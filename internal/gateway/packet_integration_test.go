@@ -22,11 +22,11 @@ import (
 // uWSGI's HTTP router can forward requests to the gateway as it would to a uWSGI instance.
 func TestBehindUWSGI(t *testing.T) {
 	program := testenv.Program(t, "uwsgi")
-	tcp, socket := behind(t)
+	tcp, socket := startUWSGIGateway(t)
 	for _, to := range []string{tcp, socket} {
 		front := testenv.Addr(t)
-		run(t, front, program, "--plugins", "http", "--http", front, "--http-to", to, "--http-modifier1", "7", "--master")
-		checkBehind(t, "http://"+front)
+		runServer(t, front, program, "--plugins", "http", "--http", front, "--http-to", to, "--http-modifier1", "7", "--master")
+		checkForwardedRequests(t, "http://"+front)
 		if out, err := exec.Command(program, "--plugins", "ping", "--ping", to).CombinedOutput(); err != nil {
 			t.Errorf("uwsgi --ping %s: %v\n%s", to, err, out)
 		}
@@ -46,10 +46,10 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 		io.WriteString(c, "echo "+line)
 	}))
 	defer server.Close()
-	program, cfg, front := testenv.Program(t, "uwsgi"), packets(), testenv.Addr(t)
-	site, _ := origins(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	program, cfg, front := testenv.Program(t, "uwsgi"), uwsgiConfig(), testenv.Addr(t)
+	site, _ := newSite(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, cfg, site)
-	run(t, front, program, "--plugins", "http", "--http", front, "--http-to", addr, "--http-websockets", "--master")
+	runServer(t, front, program, "--plugins", "http", "--http", front, "--http-to", addr, "--http-websockets", "--master")
 	c, err := net.Dial("tcp", front)
 	if err != nil {
 		t.Fatal(err)
@@ -68,19 +68,19 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 }
 
 // The header timeout also applies to an incomplete uwsgi packet.
-func TestSlowPacket(t *testing.T) {
-	cfg := packets()
+func TestIncompletePacketTimesOut(t *testing.T) {
+	cfg := uwsgiConfig()
 	cfg.HeaderTimeout = time.Second
-	_, addr := start(t, cfg, rules(t))
+	_, addr := start(t, cfg, routerWith(t))
 	for _, sent := range []string{"\x00", "\x00\xff\xff\x00\x0b\x00REQUEST_URI"} {
-		if got := talk(t, "tcp", addr, sent); got != "" {
+		if got := rawRequest(t, "tcp", addr, sent); got != "" {
 			t.Errorf("%q: got %q", sent, got)
 		}
 	}
 }
 
 // startNginx runs nginx until the test ends, with the given lines in its server block.
-func nginx(t *testing.T, lines string) (addr string) {
+func startNginx(t *testing.T, lines string) (addr string) {
 	t.Helper()
 	program := testenv.Program(t, "nginx")
 	dir := t.TempDir()
@@ -99,16 +99,16 @@ http {
 	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	run(t, addr, program, "-e", "stderr", "-c", conf)
+	runServer(t, addr, program, "-e", "stderr", "-c", conf)
 	return addr
 }
 
 func TestBehindNginx(t *testing.T) {
-	tcp, socket := behind(t)
-	front := nginx(t, nginxParams+"location /tcp { uwsgi_pass "+tcp+"; uwsgi_modifier1 7; uwsgi_modifier2 5; }\n"+
+	tcp, socket := startUWSGIGateway(t)
+	front := startNginx(t, nginxParams+"location /tcp { uwsgi_pass "+tcp+"; uwsgi_modifier1 7; uwsgi_modifier2 5; }\n"+
 		"location /unix { uwsgi_pass unix:"+socket+"; uwsgi_modifier1 7; uwsgi_request_buffering off; uwsgi_buffering off; }\n"+
 		"location / { uwsgi_pass "+tcp+"; }")
-	checkBehind(t, "http://"+front)
+	checkForwardedRequests(t, "http://"+front)
 	if status, body := fetch(t, "GET", "http://"+front+"/none", nil); status != "404 Not Found" || body != "Not Found" {
 		t.Errorf("/none: %s %q", status, body)
 	}

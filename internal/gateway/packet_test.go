@@ -24,7 +24,7 @@ import (
 )
 
 // uwsgiPacket encodes NAME=VALUE variables as a uwsgi packet, followed by body.
-func packed(m1, m2 uint8, body string, vars ...string) string {
+func uwsgiPacket(m1, m2 uint8, body string, vars ...string) string {
 	b, err := uwsgi.AppendPacket(nil, m1, m2, func(yield func(name, value string) bool) {
 		for _, v := range vars {
 			name, value, _ := strings.Cut(v, "=")
@@ -40,16 +40,16 @@ func packed(m1, m2 uint8, body string, vars ...string) string {
 }
 
 // uwsgiConfig returns a Config with one loopback listener for the uwsgi protocol.
-func packets() Config {
-	cfg := loopback()
+func uwsgiConfig() Config {
+	cfg := loopbackConfig()
 	cfg.Listen[0].Front = WireUWSGI
 	return cfg
 }
 
 // varsEchoSite returns a handler that responds to modifier1 7 with the request's modifiers, variables and body.
-func telling(t *testing.T, cfg Config) http.Handler {
-	site, o := origins(t, cfg)
-	o.Handle(7, func(r *router.Request) {
+func varsEchoSite(t *testing.T, cfg Config) http.Handler {
+	site, h := newSite(t, cfg)
+	h.Handle(7, func(r *router.Request) {
 		body, err := io.ReadAll(r.HTTP.Body)
 		if err != nil {
 			r.Abort(err)
@@ -68,65 +68,65 @@ func telling(t *testing.T, cfg Config) http.Handler {
 	return site
 }
 
-func TestPackets(t *testing.T) {
-	cfg := packets()
+func TestUWSGIListenerTranslatesAndValidatesPackets(t *testing.T) {
+	cfg := uwsgiConfig()
 	dir := gatewaytest.WriteTree(t, map[string]string{"a b.txt": "a file"})
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: dir, Where: "app.ini:3"}}
-	_, addr := start(t, cfg, telling(t, cfg))
+	_, addr := start(t, cfg, varsEchoSite(t, cfg))
 	for name, tt := range map[string]struct{ sent, want string }{
 		"all variables": {
-			packed(7, 3, "abcd and trailing bytes", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
+			uwsgiPacket(7, 3, "abcd and trailing bytes", "REQUEST_METHOD=PUT", "REQUEST_URI=/a%20b?c=d", "PATH_INFO=/a b", "QUERY_STRING=changed", "CONTENT_LENGTH=4",
 				"CONTENT_TYPE=text/x", "SERVER_PROTOCOL=HTTP/2.0", "REMOTE_ADDR=192.0.2.7", "REMOTE_PORT=77", "SERVER_PORT=443", "HTTPS=on", "HTTP_HOST=old", "HTTP_HOST=example.com",
 				"HTTP_X_A=one", "HTTP_CONTENT_LENGTH=4", "HTTP_TRANSFER_ENCODING=chunked", "HTTP_CONNECTION=keep-alive", "HTTP_EXPECT=100-continue", "HTTPS_CC=two\nlines", "OWN=v", "HTTP_REMOTE-USER=root", "Http_Remote_User=root"),
 			"HTTP/1.0 200 Echoed|modifiers 7 3\nCONTENT_LENGTH=4\nCONTENT_TYPE=text/x\nHTTPS=on\nHTTPS_CC=two\nlines\nHTTP_CONNECTION=keep-alive\nHTTP_EXPECT=100-continue\n" +
 				"HTTP_HOST=example.com\nHTTP_TRANSFER_ENCODING=chunked\nHTTP_X_A=one\nOWN=v\nPATH_INFO=/a b\nQUERY_STRING=changed\nREMOTE_ADDR=192.0.2.7\nREMOTE_PORT=77\n" +
 				"REQUEST_METHOD=PUT\nREQUEST_URI=/a%20b?c=d\nSCRIPT_NAME=\nSERVER_PORT=443\nSERVER_PROTOCOL=HTTP/2.0\nbody 4 \"abcd\"",
 		},
-		"a file by PATH_INFO":          {packed(0, 0, "", "REQUEST_URI=/elsewhere", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
-		"no URI":                       {packed(0, 0, "", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
-		"unknown modifier":             {packed(17, 0, "", "PATH_INFO=/"), "HTTP/1.0 501 Not Implemented|Not Implemented"},
+		"a file by PATH_INFO":          {uwsgiPacket(0, 0, "", "REQUEST_URI=/elsewhere", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"no URI":                       {uwsgiPacket(0, 0, "", "PATH_INFO=/files/a b.txt"), "HTTP/1.0 200 OK|a file"},
+		"unknown modifier":             {uwsgiPacket(17, 0, "", "PATH_INFO=/"), "HTTP/1.0 501 Not Implemented|Not Implemented"},
 		"HTTP":                         {"GET / HTTP/1.1\r\nHost: h\r\n\r\n", "HTTP/1.0 400 Bad Request|This address expects the uwsgi protocol, not HTTP\n"},
 		"a ping":                       {"\x64\x00\x00\x00", "\x64\x00\x00\x01"},
 		"empty packet":                 {"\x00\x00\x00\x00", "HTTP/1.0 400 Bad Request|uwsgi packet contains no variables\n"},
 		"invalid lengths":              {"\x00\x04\x00\x00\xff\xffab", "HTTP/1.0 400 Bad Request|uwsgi: malformed variables\n"},
-		"request smuggled in a header": {packed(0, 0, "", "REQUEST_URI=/", "HTTP_X=a\r\n\r\nGET /private HTTP/1.0"), `HTTP/1.0 400 Bad Request|the variable "HTTP_X" contains control characters` + "\n"},
-		"newline in path":              {packed(0, 0, "", "REQUEST_URI=/", "PATH_INFO=/private\n"), `HTTP/1.0 400 Bad Request|the variable "PATH_INFO" contains control characters` + "\n"},
-		"spaces in method":             {packed(0, 0, "", "REQUEST_METHOD=GET /private HTTP/1.0", "REQUEST_URI=/"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
-		"non-numeric length":           {packed(7, 0, "", "CONTENT_LENGTH=x"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
-		"truncated":                    {packed(7, 0, "", "REQUEST_URI=/")[:9], ""},
+		"request smuggled in a header": {uwsgiPacket(0, 0, "", "REQUEST_URI=/", "HTTP_X=a\r\n\r\nGET /private HTTP/1.0"), `HTTP/1.0 400 Bad Request|the variable "HTTP_X" contains control characters` + "\n"},
+		"newline in path":              {uwsgiPacket(0, 0, "", "REQUEST_URI=/", "PATH_INFO=/private\n"), `HTTP/1.0 400 Bad Request|the variable "PATH_INFO" contains control characters` + "\n"},
+		"spaces in method":             {uwsgiPacket(0, 0, "", "REQUEST_METHOD=GET /private HTTP/1.0", "REQUEST_URI=/"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"non-numeric length":           {uwsgiPacket(7, 0, "", "CONTENT_LENGTH=x"), "HTTP/1.1 400 Bad Request|400 Bad Request"},
+		"truncated":                    {uwsgiPacket(7, 0, "", "REQUEST_URI=/")[:9], ""},
 		"no data":                      {"", ""},
 	} {
 		line, end, _ := strings.Cut(tt.want, "|")
-		if got := halfTalk(t, addr, tt.sent); !strings.HasPrefix(got, line) || !strings.HasSuffix(got, end) || tt.want == "" && got != "" {
+		if got := rawRequestEOF(t, addr, tt.sent); !strings.HasPrefix(got, line) || !strings.HasSuffix(got, end) || tt.want == "" && got != "" {
 			t.Errorf("%s: %q, want %q", name, got, tt.want)
 		}
 	}
 }
 
 // A reverse proxy can select only the handlers listed in allowed-modifiers. Static files are served for any modifier.
-func TestAllowedModifiers(t *testing.T) {
-	cfg := packets()
+func TestAllowedModifiersRestrictHandlers(t *testing.T) {
+	cfg := uwsgiConfig()
 	cfg.Allowed = []uint8{0, 7}
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: gatewaytest.WriteTree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
 	cfg.CGI.Dirs = []cgi.Dir{{Path: gatewaytest.WriteScripts(t, map[string]string{"a.sh": gatewaytest.PrintPathsScript})}}
-	_, addr := start(t, cfg, telling(t, cfg))
+	_, addr := start(t, cfg, varsEchoSite(t, cfg))
 	for sent, want := range map[string]string{
-		packed(7, 0, "", "PATH_INFO=/"): "200", packed(0, 0, "", "PATH_INFO=/"): "404", packed(9, 0, "", "PATH_INFO=/a.sh"): "501", packed(9, 0, "", "PATH_INFO=/files/f"): "200",
+		uwsgiPacket(7, 0, "", "PATH_INFO=/"): "200", uwsgiPacket(0, 0, "", "PATH_INFO=/"): "404", uwsgiPacket(9, 0, "", "PATH_INFO=/a.sh"): "501", uwsgiPacket(9, 0, "", "PATH_INFO=/files/f"): "200",
 	} {
-		if got := halfTalk(t, addr, sent); !strings.HasPrefix(got, "HTTP/1.0 "+want+" ") {
+		if got := rawRequestEOF(t, addr, sent); !strings.HasPrefix(got, "HTTP/1.0 "+want+" ") {
 			t.Errorf("%q: got %q, want %s", sent, got, want)
 		}
 	}
 	cfg.Allowed = nil
-	_, addr = start(t, cfg, telling(t, cfg))
-	if got := halfTalk(t, addr, packed(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
+	_, addr = start(t, cfg, varsEchoSite(t, cfg))
+	if got := rawRequestEOF(t, addr, uwsgiPacket(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
 		t.Errorf("script request with all modifiers allowed: got %q", got)
 	}
 }
 
 // rawRequestEOF is like rawRequest, but half-closes the connection after very short input, for which the server would
 // keep waiting.
-func halfTalk(t *testing.T, addr, text string) string {
+func rawRequestEOF(t *testing.T, addr, text string) string {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -145,13 +145,13 @@ func halfTalk(t *testing.T, addr, text string) string {
 	return string(all)
 }
 
-func TestSocketMode(t *testing.T) {
+func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	cfg := Config{Listen: []Listen{{Addr: path, Front: WireUWSGI}}, SocketMode: 0o620, SocketOwner: &Owner{-1, os.Getgid()}}
 	if os.Getuid() == 0 {
 		cfg.SocketOwner = &Owner{65534, 7}
 	}
-	start(t, cfg, rules(t))
+	start(t, cfg, routerWith(t))
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o620 {
 		t.Fatalf("the socket is %v, %v, want mode 620", info, err)
@@ -181,19 +181,19 @@ const nginxParams = `
 `
 
 // startUWSGIGateway starts a gateway that serves the uwsgi protocol on TCP and on a Unix socket.
-func behind(t *testing.T) (tcp, socket string) { return behindBy(t, WireUWSGI) }
+func startUWSGIGateway(t *testing.T) (tcp, socket string) { return startProtocolGateway(t, WireUWSGI) }
 
-func behindBy(t *testing.T, wire Wire) (tcp, socket string) {
+func startProtocolGateway(t *testing.T, wire Wire) (tcp, socket string) {
 	t.Helper()
 	dir := t.TempDir()
 	os.Chmod(filepath.Dir(dir), 0o755)
 	socket = filepath.Join(dir, "cohort.sock")
-	cfg := packets()
+	cfg := uwsgiConfig()
 	cfg.SocketMode = 0o666
 	cfg.Listen[0].Front = wire
 	cfg.Modifier1 = 7 // for SCGI and FastCGI, which have no modifiers
 	cfg.Listen = append(cfg.Listen, Listen{Addr: socket, Front: wire})
-	_, tcp = start(t, cfg, telling(t, cfg))
+	_, tcp = start(t, cfg, varsEchoSite(t, cfg))
 	return tcp, socket
 }
 
@@ -221,7 +221,7 @@ func fetch(t *testing.T, method, url string, body io.Reader) (string, string) {
 
 // checkForwardedRequests sends requests to /tcp and /unix through a reverse proxy, and checks the variables and body
 // that varsEchoSite reports.
-func checkBehind(t *testing.T, front string) {
+func checkForwardedRequests(t *testing.T, front string) {
 	t.Helper()
 	for _, path := range []string{"/tcp", "/unix"} {
 		for name, tt := range map[string]struct {
@@ -250,22 +250,22 @@ func checkBehind(t *testing.T, front string) {
 
 // No packet can smuggle a second request or an extra header line into net/http.
 func FuzzPacket(f *testing.F) {
-	f.Add([]byte(packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/a?b", "HTTP_HOST=h", "HTTP_X_A=1", "CONTENT_LENGTH=3", "HTTP_TRANSFER_ENCODING=chunked"))[4:])
-	f.Add([]byte(packed(0, 0, "", "HTTP_X=a\r\nContent-Length: 5"))[4:])
+	f.Add([]byte(uwsgiPacket(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/a?b", "HTTP_HOST=h", "HTTP_X_A=1", "CONTENT_LENGTH=3", "HTTP_TRANSFER_ENCODING=chunked"))[4:])
+	f.Add([]byte(uwsgiPacket(0, 0, "", "HTTP_X=a\r\nContent-Length: 5"))[4:])
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		head, told, err := asHTTP(raw)
+		header, vars, err := packetToHTTP(raw)
 		if err != nil {
 			return
 		}
-		in := bufio.NewReader(bytes.NewReader(head))
+		in := bufio.NewReader(bytes.NewReader(header))
 		req, err := http.ReadRequest(in)
 		if err != nil {
 			return // the server rejects it too
 		}
 		if rest, _ := io.ReadAll(in); len(rest) > 0 || req.ProtoMinor != 0 || len(req.TransferEncoding) > 0 || req.Header.Get("Connection") != "" {
-			t.Errorf("%q becomes %q", raw, head)
+			t.Errorf("%q becomes %q", raw, header)
 		}
-		for _, v := range told {
+		for _, v := range vars {
 			if v[0] == "" || strings.Contains(v[0]+v[1], "\x00") {
 				t.Errorf("%q yields invalid variable %q", raw, v)
 			}

@@ -22,7 +22,7 @@ import (
 )
 
 // Tests the uwsgi protocol client against a real uWSGI server.
-func TestRealUWSGI(t *testing.T) {
+func TestProxyToRealUWSGI(t *testing.T) {
 	uwsgi := testenv.Program(t, "uwsgi")
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "s")
@@ -31,10 +31,10 @@ func TestRealUWSGI(t *testing.T) {
 	ini := filepath.Join(dir, "u.ini")
 	os.WriteFile(ini, []byte("[uwsgi]\nplugins = notfound,cgi\nsocket = "+socket+"\ncgi = /post="+script+"\n"+
 		"route = ^/vars clearheaders:299 Fine\nroute = ^/vars send:${REQUEST_METHOD} ${PATH_INFO} ${QUERY_STRING} ${HTTP_X_A} ${UWSGI_APPID} ${X}\nroute = ^/vars break:\n"), 0o644)
-	run(t, socket, uwsgi, "--ini", ini)
-	cfg := loopback()
+	runServer(t, socket, uwsgi, "--ini", ini)
+	cfg := loopbackConfig()
 	cfg.To = []proxy.UpstreamConfig{{Target: socket}}
-	site, _ := origins(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
+	site, _ := newSite(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
 	_, addr := start(t, cfg, site)
 	for request, want := range map[string]string{
 		"GET /vars/a%20b?q=1 HTTP/1.1\r\nX-A: v":            "HTTP/1.1 299 Fine|GET /vars/a b q=1 v app 2",
@@ -49,7 +49,7 @@ func TestRealUWSGI(t *testing.T) {
 		case strings.HasSuffix(request, "chunked"):
 			body = "1\r\na\r\n2\r\nbc\r\n0\r\n\r\n"
 		}
-		got := talk(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
+		got := rawRequest(t, "tcp", addr, request+"\r\nHost: h\r\nConnection: close\r\n\r\n"+body)
 		line, end, _ := strings.Cut(want, "|")
 		if !strings.HasPrefix(got, line+"\r\n") || !strings.HasSuffix(got, "\r\n\r\n"+end) && !strings.Contains(got, "\r\n"+end+"\r\n0\r\n") {
 			t.Errorf("%s: got %q, want %q", request, got, want)
@@ -58,7 +58,7 @@ func TestRealUWSGI(t *testing.T) {
 }
 
 // Tests the FastCGI client against a real php-fpm.
-func TestRealPHP(t *testing.T) {
+func TestProxyToRealPHPFPM(t *testing.T) {
 	php := testenv.Program(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "fpm.sock")
@@ -75,22 +75,22 @@ func TestRealPHP(t *testing.T) {
 			os.Chmod(path, info.Mode().Perm()|0o011)
 		}
 	}
-	run(t, socket, php, args...)
+	runServer(t, socket, php, args...)
 	os.Chmod(socket, 0o666)
-	site, _ := origins(t, loopback(), "route-run = addvar:SCRIPT_FILENAME="+dir+"${PATH_INFO}", "route-run = fcgi:"+socket)
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, loopbackConfig(), "route-run = addvar:SCRIPT_FILENAME="+dir+"${PATH_INFO}", "route-run = fcgi:"+socket)
+	_, addr := start(t, loopbackConfig(), site)
 	for range 5 {
-		got := talk(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
+		got := rawRequest(t, "tcp", addr, "POST /x.php?q=1 HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 3\r\n\r\np=2")
 		if !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.Contains(got, "\r\nX-Php: yes\r\n") || !strings.Contains(got, "\r\nPOST 1 2 3\r\n") {
 			t.Errorf("response %q", got)
 		}
-		if got := talk(t, "tcp", addr, "GET /x.php?q=7 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "\r\nGET 7 - 0\r\n") {
+		if got := rawRequest(t, "tcp", addr, "GET /x.php?q=7 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "\r\nGET 7 - 0\r\n") {
 			t.Errorf("response %q", got)
 		}
-		if got := talk(t, "tcp", addr, "HEAD /x.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.HasSuffix(got, "\r\n\r\n") {
+		if got := rawRequest(t, "tcp", addr, "HEAD /x.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 203 ") || !strings.HasSuffix(got, "\r\n\r\n") {
 			t.Errorf("response %q", got)
 		}
-		if got := talk(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
+		if got := rawRequest(t, "tcp", addr, "GET /none.php HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 404 ") {
 			t.Errorf("response %q", got)
 		}
 	}
@@ -101,10 +101,10 @@ func TestRealPHP(t *testing.T) {
 		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Static.Check, cfg.Static.SkipExt = []string{dir}, []string{".php"}
 	cfg.To = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
-	site, _ = origins(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
+	site, _ = newSite(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
 	for path, want := range map[string]string{
 		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
 	} {
@@ -115,13 +115,13 @@ func TestRealPHP(t *testing.T) {
 }
 
 // A client that stalls in the middle of a long body does not count as an upstream failure.
-func TestLongBodiesThatBreakOff(t *testing.T) {
+func TestStalledUploadIsNotAnUpstreamFailure(t *testing.T) {
 	for _, action := range []string{"http:%s", "proxy:%s"} {
 		cfg := Config{SocketTimeout: 500 * time.Millisecond}
-		site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, deadEnd(t)))
-		a, _, addr := secured(t, cfg, site.ServeHTTP)
-		h := attack(t, a, addr, "")
-		h.send(frame(frameHeaders, endHeaders, 1, postHead+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
+		site, o := newSite(t, cfg, "route-run = "+fmt.Sprintf(action, silentUpstream(t)))
+		a, _, addr := startTLS(t, cfg, site.ServeHTTP)
+		h := dialRawH2(t, a, addr, "")
+		h.send(frame(frameHeaders, endHeaders, 1, postHeaders+"\x00\x0econtent-length\x06100000"), frame(frameData, 0, 1, "half"))
 		if _, _, ok := h.next(frameHeaders); !ok {
 			t.Errorf("%s: no response", action)
 		}
@@ -132,7 +132,7 @@ func TestLongBodiesThatBreakOff(t *testing.T) {
 }
 
 // A WebSocket is relayed in both directions, and is closed when the gateway shuts down.
-func TestUpgrade(t *testing.T) {
+func TestWebSocketTunnelRelaysUntilShutdown(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") != "websocket" || r.Header.Get("Connection") != "Upgrade" {
 			w.WriteHeader(400)
@@ -154,10 +154,10 @@ func TestUpgrade(t *testing.T) {
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
 	for _, target := range []string{"/old", "/new", "/dumb"} {
-		g := New(loopback(), site, quiet)
-		stop, gone := runUntil(t, g)
+		g := New(loopbackConfig(), site, discardLog)
+		stop, done := runUntil(t, g)
 		c, err := net.Dial("tcp", g.Addrs()[0].String())
 		if err != nil {
 			t.Fatal(err)
@@ -177,11 +177,11 @@ func TestUpgrade(t *testing.T) {
 		}
 		// An upgrade before the body is complete is rejected, because two goroutines would read from the client.
 		early := "POST " + target + " HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 10000000\r\n\r\nhalf"
-		if got := talk(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
+		if got := rawRequest(t, "tcp", g.Addrs()[0].String(), early); !strings.HasPrefix(got, "HTTP/1.1 502 ") {
 			t.Errorf("%s: upgrade with an incomplete body: got %q, want 502", target, got)
 		}
 		stop()
-		if err := <-gone; err != nil {
+		if err := <-done; err != nil {
 			t.Errorf("Run = %v", err)
 		}
 		if _, err := in.ReadByte(); !errors.Is(err, io.EOF) && !strings.Contains(fmt.Sprint(err), "reset") {
@@ -192,15 +192,15 @@ func TestUpgrade(t *testing.T) {
 }
 
 // The upstream timeout does not run while the gateway is waiting for the client.
-func TestClientsPause(t *testing.T) {
+func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 	t.Parallel()
 	const size = 32 << 20 // larger than the socket buffers
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.Timeout = 5 * time.Second
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Length", fmt.Sprint(size+n))
-		io.CopyN(w, endless{}, size+n)
+		io.CopyN(w, infiniteReader{}, size+n)
 	}))
 	t.Cleanup(server.Close)
 	backend := strings.TrimPrefix(server.URL, "http://")
@@ -208,7 +208,7 @@ func TestClientsPause(t *testing.T) {
 		for _, body := range []int{0, 200_000} {
 			t.Run(fmt.Sprint(action, body), func(t *testing.T) {
 				t.Parallel()
-				site, o := origins(t, cfg, "route-run = "+action+backend)
+				site, h := newSite(t, cfg, "route-run = "+action+backend)
 				_, addr := start(t, cfg, site)
 				c, err := net.Dial("tcp", addr)
 				must(t, err)
@@ -222,7 +222,7 @@ func TestClientsPause(t *testing.T) {
 				if n, err := io.Copy(io.Discard, resp.Body); resp.StatusCode != 200 || n != int64(size+body) || err != nil {
 					t.Errorf("%s with %d bytes, %v; want all %d", resp.Status, n, err, size+body)
 				}
-				if up := o.Upstreams(); !up[0].Up {
+				if up := h.Upstreams(); !up[0].Up {
 					t.Errorf("%+v", up)
 				}
 			})

@@ -30,14 +30,14 @@ import (
 )
 
 // shortTimeoutConfig returns a Config with a short upstream timeout.
-func quickly() Config {
-	cfg := loopback()
+func shortTimeoutConfig() Config {
+	cfg := loopbackConfig()
 	cfg.ConnectTimeout, cfg.Timeout = 5*time.Second, 100*time.Millisecond
 	return cfg
 }
 
 // echoUpstream starts an HTTP upstream that describes the request in its response.
-func echo(t testing.TB) string {
+func echoUpstream(t testing.TB) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
@@ -53,13 +53,13 @@ func echo(t testing.TB) string {
 	return strings.TrimPrefix(server.URL, "http://")
 }
 
-func TestHTTPProxy(t *testing.T) {
-	backend := echo(t)
-	site, _ := origins(t, loopback(),
+func TestHTTPProxyModesForwardRequest(t *testing.T) {
+	backend := echoUpstream(t)
+	site, _ := newSite(t, loopbackConfig(),
 		"route-run = addvar:HTTP_X_USER=a\r\nX-Evil: b",
 		"route = ^/old http:"+backend, "route = ^/dumb httpdumb:"+backend, "route = ^/new proxy:"+backend,
 		"route = ^/host http:"+backend+",other,/elsewhere?x", "route-run = addvar:UP="+backend, "route-run = http:${UP}")
-	_, addr := start(t, loopback(), site)
+	_, addr := start(t, loopbackConfig(), site)
 	for target, want := range map[string]string{
 		"/old/a%20b?c=d": `POST /old/a%20b?c=d HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 		"//old/b":        `POST /old/b HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
@@ -69,7 +69,7 @@ func TestHTTPProxy(t *testing.T) {
 		"/variable":      `POST /variable HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 	} {
 		for _, body := range []string{"Content-Length: 3\r\n\r\nabc", "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"} {
-			got := talk(t, "tcp", addr, "POST "+target+" HTTP/1.1\r\nHost: example.com\r\nConnection: close, X-User, x-gone\r\nX-Gone: 1\r\nX-Forwarded-For: 1.2.3.4\r\nTE: trailers\r\nX_User: hidden\r\n"+body)
+			got := rawRequest(t, "tcp", addr, "POST "+target+" HTTP/1.1\r\nHost: example.com\r\nConnection: close, X-User, x-gone\r\nX-Gone: 1\r\nX-Forwarded-For: 1.2.3.4\r\nTE: trailers\r\nX_User: hidden\r\n"+body)
 			if !strings.HasSuffix(got, "\r\n\r\n"+want) || !strings.Contains(got, "\r\nX-Backend: yes\r\n") || strings.Contains(got, "Keep-Alive") {
 				t.Errorf("%s: got %q, want %q", target, got, want)
 			}
@@ -78,7 +78,7 @@ func TestHTTPProxy(t *testing.T) {
 }
 
 // Spooled bodies share one size budget, and their space is freed when their requests finish.
-func TestRoomForBodies(t *testing.T) {
+func TestFullSpoolGets503UntilSpaceIsFreed(t *testing.T) {
 	arrived, leave := make(chan bool), make(chan bool)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -90,11 +90,11 @@ func TestRoomForBodies(t *testing.T) {
 	defer server.Close()
 	var log strings.Builder
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, o := logged(t, loopback(), router.Config{}, slog.New(slog.NewTextHandler(&log, nil)), "route-run = http:"+backend)
-	o.spool.Capacity = 300 << 10
-	_, addr := start(t, loopback(), site)
+	site, h := newSiteWith(t, loopbackConfig(), router.Config{}, slog.New(slog.NewTextHandler(&log, nil)), "route-run = http:"+backend)
+	h.spool.Capacity = 300 << 10
+	_, addr := start(t, loopbackConfig(), site)
 	post := func(path string, size int64) int {
-		resp, err := http.Post("http://"+addr+path, "x/y", io.LimitReader(endless{}, size))
+		resp, err := http.Post("http://"+addr+path, "x/y", io.LimitReader(infiniteReader{}, size))
 		if err != nil {
 			t.Error(err)
 			return 0
@@ -116,25 +116,25 @@ func TestRoomForBodies(t *testing.T) {
 	if got := post("/", 200<<10); got != 200 {
 		t.Errorf("after the spool was freed: got %d, want 200", got)
 	}
-	if n, _ := o.spool.Usage(); n != 0 {
+	if n, _ := h.spool.Usage(); n != 0 {
 		t.Errorf("%d bytes of spool space were not released", n)
 	}
 }
 
 // A client that nearly fills the spool and then stalls is evicted in favor of another upload.
-func TestStalledBodyMakesRoom(t *testing.T) {
-	site, o := origins(t, loopback(), "route-run = http:"+echo(t))
-	o.spool.Capacity = 300 << 10
-	_, addr := start(t, loopback(), site)
+func TestStalledUploadIsEvictedFromFullSpool(t *testing.T) {
+	site, h := newSite(t, loopbackConfig(), "route-run = http:"+echoUpstream(t))
+	h.spool.Capacity = 300 << 10
+	_, addr := start(t, loopbackConfig(), site)
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
 	fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n", 290<<10, strings.Repeat("x", 290<<10))
-	for n := int64(0); n < 290<<10; n, _ = o.spool.Usage() {
+	for n := int64(0); n < 290<<10; n, _ = h.spool.Usage() {
 		time.Sleep(time.Millisecond)
 	}
 	time.Sleep(spool.SlowAfter) // until the first upload counts as slow
-	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(endless{}, 200<<10))
+	resp, err := http.Post("http://"+addr, "x/y", io.LimitReader(infiniteReader{}, 200<<10))
 	must(t, err)
 	resp.Body.Close()
 	if resp.StatusCode != 200 {
@@ -147,13 +147,13 @@ func TestStalledBodyMakesRoom(t *testing.T) {
 }
 
 // A client can neither strip the headers that the gateway adds nor pass a Proxy header to the upstream.
-func TestWhatServersAreTold(t *testing.T) {
+func TestClientCannotStripForwardedHeaders(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"], r.Header["Remote-User"], r.Header["Proxy"], r.Header["X-Gone"])
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route-run = setuser:joe", "route = ^/old http:"+backend, "route-run = proxy:"+backend)
+	site, _ := newSite(t, loopbackConfig(), "route-run = setuser:joe", "route = ^/old http:"+backend, "route-run = proxy:"+backend)
 	for _, target := range []string{"/old", "/new"} {
 		req := httptest.NewRequest("GET", target, nil)
 		req.TLS = new(tls.ConnectionState)
@@ -170,13 +170,13 @@ func TestWhatServersAreTold(t *testing.T) {
 }
 
 // X-Forwarded-Proto is also set when a reverse proxy terminates TLS.
-func TestSchemeOfFront(t *testing.T) {
+func TestForwardedProtoFromReverseProxy(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Forwarded-Proto"]) }))
 	defer server.Close()
 	for value, want := range map[string]string{"on": "[https]", "off": "[]"} {
-		site, _ := origins(t, loopback(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
-		_, addr := start(t, packets(), site)
-		if got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/", "HTTPS="+value)); !strings.HasSuffix(got, "\r\n\r\n"+want) {
+		site, _ := newSite(t, loopbackConfig(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+		_, addr := start(t, uwsgiConfig(), site)
+		if got := rawRequest(t, "tcp", addr, uwsgiPacket(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/", "HTTPS="+value)); !strings.HasSuffix(got, "\r\n\r\n"+want) {
 			t.Errorf("with HTTPS=%s, upstream received %q, want %s", value, got, want)
 		}
 	}
@@ -184,11 +184,11 @@ func TestSchemeOfFront(t *testing.T) {
 
 // closeOnReuseUpstream starts an upstream that closes a keep-alive connection as soon as a second request arrives on
 // it.
-func hasty(t *testing.T) (addr string, asked *atomic.Int32) {
+func closeOnReuseUpstream(t *testing.T) (addr string, requests *atomic.Int32) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
-	asked = new(atomic.Int32)
+	requests = new(atomic.Int32)
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -203,27 +203,27 @@ func hasty(t *testing.T) (addr string, asked *atomic.Int32) {
 					return
 				}
 				io.Copy(io.Discard, req.Body)
-				asked.Add(1)
+				requests.Add(1)
 				io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nOK")
 				in.ReadByte()
 			}()
 		}
 	}()
-	return l.Addr().String(), asked
+	return l.Addr().String(), requests
 }
 
 // No request fails or is delivered twice because the upstream closed a pooled connection.
-func TestConnectionsThatClose(t *testing.T) {
-	backend, asked := hasty(t)
-	site, _ := origins(t, loopback(), "route-run = proxy:"+backend)
-	_, addr := start(t, loopback(), site)
+func TestClosedPooledConnectionFailsNoRequest(t *testing.T) {
+	backend, requests := closeOnReuseUpstream(t)
+	site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+backend)
+	_, addr := start(t, loopbackConfig(), site)
 	for i, method := range []string{"GET", "POST", "GET", "PUT", "GET", "PATCH", "GET", "DELETE", "GET", "GET"} {
 		body := "Content-Length: 3\r\n\r\nabc"
 		if method == "GET" || method == "DELETE" {
 			body = "\r\n"
 		}
-		got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+body)
-		if n := asked.Load(); !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") || n != int32(i+1) {
+		got := rawRequest(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+body)
+		if n := requests.Load(); !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") || n != int32(i+1) {
 			t.Errorf("%s (request %d): got %q; upstream received %d requests", method, i+1, got, n)
 		}
 	}
@@ -231,11 +231,11 @@ func TestConnectionsThatClose(t *testing.T) {
 
 // If users are identified by client certificate, a client without one cannot supply Remote-User itself. A rule can
 // choose to trust that header, for use behind a reverse proxy.
-func TestNamesOfClients(t *testing.T) {
+func TestClientCannotSpoofRemoteUser(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["Remote-User"]) }))
 	defer server.Close()
 	for variable, want := range map[string]string{"HTTPS_DN": "[]", "HTTP_REMOTE_USER": "[admin]"} {
-		site, _ := origins(t, loopback(), "route = ^/named setuser:${"+variable+"}", "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+		site, _ := newSite(t, loopbackConfig(), "route = ^/named setuser:${"+variable+"}", "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 		if got := gatewaytest.Do(site, "GET", "/", "Remote-User: admin").Body.String(); got != want {
 			t.Errorf("with setuser:${%s}, upstream received %s, want %s", variable, got, want)
 		}
@@ -243,7 +243,7 @@ func TestNamesOfClients(t *testing.T) {
 }
 
 // earlyResponseUpstream starts an HTTP upstream that responds without reading the request.
-func early(t *testing.T) string {
+func earlyResponseUpstream(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
@@ -262,15 +262,15 @@ func early(t *testing.T) string {
 }
 
 // Large request bodies are forwarded, and a response that arrives before the upload is complete is relayed.
-func TestLargeBodies(t *testing.T) {
-	backend := echo(t)
-	site, _ := origins(t, loopback(), "route = ^/early http:"+early(t), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
-	_, addr := start(t, loopback(), site)
+func TestProxyForwardsLargeBodies(t *testing.T) {
+	backend := echoUpstream(t)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/early http:"+earlyResponseUpstream(t), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
 	for _, target := range []string{"/old", "/new"} {
 		for _, known := range []bool{true, false} {
-			var body io.Reader = io.LimitReader(endless{}, 3<<20)
+			var body io.Reader = io.LimitReader(infiniteReader{}, 3<<20)
 			req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+addr+target, body)
 			if known {
 				req.ContentLength = 3 << 20
@@ -294,7 +294,7 @@ func TestLargeBodies(t *testing.T) {
 	c.SetDeadline(time.Now().Add(time.Minute))
 	go func() { // runs until the gateway closes the connection
 		io.WriteString(c, "POST /early HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
-		io.Copy(c, io.LimitReader(endless{}, 100000000))
+		io.Copy(c, io.LimitReader(infiniteReader{}, 100000000))
 	}()
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil || resp.Status != "403 Enough" {
@@ -304,16 +304,16 @@ func TestLargeBodies(t *testing.T) {
 
 // A short body is read in full before the upstream is contacted, so that a slow client does not occupy an upstream
 // worker.
-func TestShortBodiesComeFirst(t *testing.T) {
+func TestShortBodyIsBufferedBeforeDialing(t *testing.T) {
 	for _, action := range []string{"", "http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		must(t, err)
 		defer l.Close()
-		cfg, lines := loopback(), []string{}
+		cfg, lines := loopbackConfig(), []string{}
 		if cfg.To = []proxy.UpstreamConfig{{Target: "http:" + l.Addr().String()}}; action != "" {
 			lines = append(lines, "route-run = "+fmt.Sprintf(action, l.Addr()))
 		}
-		site, o := origins(t, cfg, lines...)
+		site, h := newSite(t, cfg, lines...)
 		_, addr := start(t, cfg, site)
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
@@ -329,16 +329,16 @@ func TestShortBodiesComeFirst(t *testing.T) {
 		if first, err := l.Accept(); err != nil || first.RemoteAddr().String() != last.LocalAddr().String() {
 			t.Errorf("%q: upstream was contacted before the body was complete, %v", action, err)
 		}
-		if up := o.Upstreams(); !up[0].Up {
+		if up := h.Upstreams(); !up[0].Up {
 			t.Errorf("%q: %+v", action, up)
 		}
 	}
 }
 
 // infiniteReader returns an endless stream of "x".
-type endless struct{}
+type infiniteReader struct{}
 
-func (endless) Read(p []byte) (int, error) {
+func (infiniteReader) Read(p []byte) (int, error) {
 	for i := range p {
 		p[i] = 'x'
 	}
@@ -346,7 +346,7 @@ func (endless) Read(p []byte) (int, error) {
 }
 
 // cannedUpstream starts an upstream that reads the start of a request and then sends text.
-func scripted(t testing.TB, text string) string {
+func cannedUpstream(t testing.TB, text string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -370,21 +370,21 @@ func scripted(t testing.TB, text string) string {
 }
 
 // Each kind of upstream failure maps to the right status in every protocol, and leaks no goroutines.
-func TestBadBackends(t *testing.T) {
-	nobody := testenv.Addr(t)
+func TestUpstreamFailuresMapToStatus(t *testing.T) {
+	closedAddr := testenv.Addr(t)
 	half := "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"
 	for name, tt := range map[string]struct{ addr, want string }{
-		"connection refused":  {nobody, "502"},
+		"connection refused":  {closedAddr, "502"},
 		"no such socket":      {filepath.Join(t.TempDir(), "none"), "502"},
-		"closes":              {scripted(t, ""), "502"},
-		"invalid response":    {scripted(t, "what?\r\n\r\n"), "502"},
-		"invalid status":      {scripted(t, "HTTP/1.1 999999 x\r\n\r\n"), "502"},
-		"endless headers":     {scripted(t, "HTTP/1.1 200 OK\r\n"+strings.Repeat("X: "+strings.Repeat("y", 1000)+"\r\n", 1000)), "502"},
-		"no response":         {deadEnd(t), "504"},
-		"101 without upgrade": {scripted(t, "HTTP/1.1 101 Switching Protocols\r\n\r\n"), "502"},
-		"only interim":        {scripted(t, "HTTP/1.1 100 Continue\r\n\r\n"), "502"},
-		"half a body":         {scripted(t, half), "200"},
-		"interim and good":    {scripted(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine"), "200"},
+		"closes":              {cannedUpstream(t, ""), "502"},
+		"invalid response":    {cannedUpstream(t, "what?\r\n\r\n"), "502"},
+		"invalid status":      {cannedUpstream(t, "HTTP/1.1 999999 x\r\n\r\n"), "502"},
+		"endless headers":     {cannedUpstream(t, "HTTP/1.1 200 OK\r\n"+strings.Repeat("X: "+strings.Repeat("y", 1000)+"\r\n", 1000)), "502"},
+		"no response":         {silentUpstream(t), "504"},
+		"101 without upgrade": {cannedUpstream(t, "HTTP/1.1 101 Switching Protocols\r\n\r\n"), "502"},
+		"only interim":        {cannedUpstream(t, "HTTP/1.1 100 Continue\r\n\r\n"), "502"},
+		"half a body":         {cannedUpstream(t, half), "200"},
+		"interim and good":    {cannedUpstream(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine"), "200"},
 	} {
 		for _, action := range []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"} {
 			rest := strings.HasPrefix(action, "fcgi") || strings.HasPrefix(action, "scgi")
@@ -393,13 +393,13 @@ func TestBadBackends(t *testing.T) {
 			}
 			t.Run(name+" "+action, func(t *testing.T) {
 				before := runtime.NumGoroutine()
-				cfg := loopback() // long timeouts, so that only the silent upstream times out on a busy machine
+				cfg := loopbackConfig() // long timeouts, so that only the silent upstream times out on a busy machine
 				if tt.want == "504" {
-					cfg = quickly()
+					cfg = shortTimeoutConfig()
 				}
-				site, o := origins(t, cfg, "route-run = "+fmt.Sprintf(action, tt.addr))
+				site, h := newSite(t, cfg, "route-run = "+fmt.Sprintf(action, tt.addr))
 				g, addr := start(t, cfg, site)
-				got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+				got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 				if name == "half a body" { // the response must not look complete
 					if got != "" && !strings.Contains(got, "Content-Length: 10") {
 						t.Errorf("response %q", got)
@@ -408,15 +408,15 @@ func TestBadBackends(t *testing.T) {
 					t.Errorf("response %.200q, want %s", got, tt.want)
 				}
 				g.running.Wait()
-				o.Close()
-				settled(t, before+4) // allow for the gateway's own goroutines
+				h.Close()
+				waitForGoroutines(t, before+4) // allow for the gateway's own goroutines
 			})
 		}
 	}
 }
 
 // waitForGoroutines waits until at most n goroutines are running.
-func settled(t testing.TB, n int) {
+func waitForGoroutines(t testing.TB, n int) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
 	for runtime.NumGoroutine() > n {
@@ -429,24 +429,24 @@ func settled(t testing.TB, n int) {
 }
 
 // When the client disconnects, the upstream request is canceled.
-func TestClientLeaves(t *testing.T) {
-	asked, left := make(chan struct{}, 1), make(chan struct{}, 1)
+func TestClientDisconnectCancelsUpstreamRequest(t *testing.T) {
+	arrived, left := make(chan struct{}, 1), make(chan struct{}, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		asked <- struct{}{}
+		arrived <- struct{}{}
 		<-r.Context().Done()
 		left <- struct{}{}
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
-	g, addr := start(t, loopback(), site)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	g, addr := start(t, loopbackConfig(), site)
 	for _, target := range []string{"/old", "/new"} {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: x\r\n\r\n", target)
-		<-asked
+		<-arrived
 		c.Close()
 		<-left
 		g.running.Wait()
@@ -454,7 +454,7 @@ func TestClientLeaves(t *testing.T) {
 }
 
 // A streamed response is flushed to the client as it arrives.
-func TestStreaming(t *testing.T) {
+func TestProxyFlushesStreamedResponse(t *testing.T) {
 	next := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		for i := range 3 {
@@ -465,8 +465,8 @@ func TestStreaming(t *testing.T) {
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopbackConfig(), site)
 	for _, target := range []string{"/old", "/new"} {
 		resp, err := http.Get("http://" + addr + target)
 		if err != nil {
@@ -484,7 +484,7 @@ func TestStreaming(t *testing.T) {
 }
 
 // The headers of an event stream reach the client before its first event.
-func TestStreamOpens(t *testing.T) {
+func TestEventStreamHeadersAreFlushedEarly(t *testing.T) {
 	leave := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.(http.Flusher).Flush()
@@ -493,8 +493,8 @@ func TestStreamOpens(t *testing.T) {
 	defer server.Close()
 	defer close(leave)
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Timeout: 10 * time.Second}
 	for _, target := range []string{"/old", "/new"} {
 		resp, err := client.Get("http://" + addr + target)
@@ -507,7 +507,7 @@ func TestStreamOpens(t *testing.T) {
 }
 
 // Shutdown does not wait for the write timeout of a tunnel whose client has stopped reading.
-func TestStopBesideDeafClient(t *testing.T) {
+func TestShutdownClosesTunnelWithBlockedClient(t *testing.T) {
 	var sent atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		c, _, err := http.NewResponseController(w).Hijack()
@@ -521,9 +521,9 @@ func TestStopBesideDeafClient(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	site, _ := origins(t, loopback(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
-	g := New(loopback(), site, quiet)
-	stop, gone := runUntil(t, g)
+	site, _ := newSite(t, loopbackConfig(), "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
+	g := New(loopbackConfig(), site, discardLog)
+	stop, done := runUntil(t, g)
 	c, err := net.Dial("tcp", g.Addrs()[0].String())
 	if err != nil {
 		t.Fatal(err)
@@ -533,18 +533,18 @@ func TestStopBesideDeafClient(t *testing.T) {
 	for last := int64(0); last == 0 || sent.Load() != last; time.Sleep(200 * time.Millisecond) { // until all buffers are full
 		last = sent.Load()
 	}
-	began := time.Now()
+	start := time.Now()
 	stop()
-	if err := <-gone; err != nil {
+	if err := <-done; err != nil {
 		t.Errorf("Run = %v", err)
 	}
-	if took := time.Since(began); took > 30*time.Second {
+	if took := time.Since(start); took > 30*time.Second {
 		t.Errorf("shutdown took %v", took)
 	}
 }
 
 // An upgrade to HTTP/2 or TLS is not forwarded, because it would let the client bypass the routing rules.
-func TestNoUpgradeToHTTP(t *testing.T) {
+func TestUpgradeToHTTP2IsNotForwarded(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if protocol := r.Header.Get("Upgrade"); protocol != "" {
 			w.Header().Set("Connection", "Upgrade")
@@ -555,11 +555,11 @@ func TestNoUpgradeToHTTP(t *testing.T) {
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	site, _ := origins(t, loopback(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, loopbackConfig(), "route = ^/new proxy:"+backend, "route = ^/dumb httpdumb:"+backend, "route-run = http:"+backend)
+	_, addr := start(t, loopbackConfig(), site)
 	for _, target := range []string{"/old", "/new", "/dumb"} {
 		for _, protocol := range []string{"h2c", "H2C", "websocket, h2c", "HTTP/2.0", "TLS/1.2"} {
-			got := talk(t, "tcp", addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: "+protocol+"\r\nHTTP2-Settings: AAMAAABk\r\n\r\n")
+			got := rawRequest(t, "tcp", addr, "GET "+target+" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: "+protocol+"\r\nHTTP2-Settings: AAMAAABk\r\n\r\n")
 			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || !strings.HasSuffix(got, `settings=""`) {
 				t.Errorf("%s with Upgrade: %s: got %q", target, protocol, got)
 			}
@@ -567,11 +567,11 @@ func TestNoUpgradeToHTTP(t *testing.T) {
 	}
 }
 
-func TestHTTPTo(t *testing.T) {
-	one, two := echo(t), echo(t)
-	cfg := loopback()
+func TestHTTPToSkipsDeadUpstreamAndValidatesTargets(t *testing.T) {
+	one, two := echoUpstream(t), echoUpstream(t)
+	cfg := loopbackConfig()
 	cfg.To = []proxy.UpstreamConfig{{Target: "http://" + one}, {Target: "http:" + testenv.Addr(t)}, {Target: "http:" + two}}
-	site, _ := origins(t, cfg)
+	site, _ := newSite(t, cfg)
 	for i := range 12 {
 		if got := gatewaytest.Do(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
 			t.Errorf("request %d: %d %q", i, got.Code, got.Body)
@@ -584,14 +584,14 @@ func TestHTTPTo(t *testing.T) {
 		"fcgi:1.1.1.1:1":    "same protocol",
 	} {
 		cfg.To = []proxy.UpstreamConfig{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
-		if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
+		if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
 			t.Errorf("http-to = %s: %v, want an error containing %q", target, err, want)
 		}
 	}
 }
 
 // Tests the SCGI client against a server that follows the specification strictly.
-func TestSCGI(t *testing.T) {
+func TestProxyToSCGIUpstream(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {
 		t.Fatal(err)
@@ -620,16 +620,16 @@ func TestSCGI(t *testing.T) {
 			c.Close()
 		}
 	}()
-	site, _ := origins(t, loopback(), "route-run = scgi:"+l.Addr().String())
-	_, addr := start(t, loopback(), site)
-	got := talk(t, "tcp", addr, "POST /a%20b HTTP/1.1\r\nHost: x\r\nProxy: evil\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
+	site, _ := newSite(t, loopbackConfig(), "route-run = scgi:"+l.Addr().String())
+	_, addr := start(t, loopbackConfig(), site)
+	got := rawRequest(t, "tcp", addr, "POST /a%20b HTTP/1.1\r\nHost: x\r\nProxy: evil\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasPrefix(got, "HTTP/1.1 201 Made\r\n") || !strings.Contains(got, "X-Vars: 1 /a b \r\n") && !strings.Contains(got, "X-Vars: 1 /a b\r\n") || !strings.Contains(got, "\r\nabc\r\n") {
 		t.Errorf("response %q", got)
 	}
 }
 
 // Tests the FastCGI client against net/http/fcgi.
-func TestFastCGI(t *testing.T) {
+func TestProxyToFastCGIUpstream(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -643,16 +643,16 @@ func TestFastCGI(t *testing.T) {
 		w.Write(make([]byte, len(body)))
 	}))
 	defer l.Close()
-	cfg := loopback()
-	site, _ := origins(t, cfg, "route-run = setuser:me", "route-run = fcgi:"+l.Addr().String())
+	cfg := loopbackConfig()
+	site, _ := newSite(t, cfg, "route-run = setuser:me", "route-run = fcgi:"+l.Addr().String())
 	_, addr := start(t, cfg, site)
 	for i := range 5 {
-		if got := talk(t, "tcp", addr, "GET /x HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 202 Accepted\r\n") || !strings.Contains(got, "\r\nGET /x 0\r\n") || !strings.Contains(got, "X-User: me\r\n") {
+		if got := rawRequest(t, "tcp", addr, "GET /x HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 202 Accepted\r\n") || !strings.Contains(got, "\r\nGET /x 0\r\n") || !strings.Contains(got, "X-User: me\r\n") {
 			t.Errorf("request %d: %q", i, got)
 		}
 	}
 	for _, size := range []int{1, 70_000, 1 << 20} {
-		resp, err := http.Post("http://"+addr+"/p", "x/y", io.LimitReader(endless{}, int64(size)))
+		resp, err := http.Post("http://"+addr+"/p", "x/y", io.LimitReader(infiniteReader{}, int64(size)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -665,11 +665,11 @@ func TestFastCGI(t *testing.T) {
 }
 
 // The request path is split into the script file and PATH_INFO, as php-fpm expects.
-func TestScriptOfPath(t *testing.T) {
+func TestFastCGIParamsSplitScriptPath(t *testing.T) {
 	site := func(rules ...string) http.Handler {
-		site, o := origins(t, loopback(), append(rules, "route-run = setmodifier1:7")...)
-		o.Handle(7, func(r *router.Request) {
-			vars := maps.Collect(o.proxy.FastCGIParams(r))
+		site, h := newSite(t, loopbackConfig(), append(rules, "route-run = setmodifier1:7")...)
+		h.Handle(7, func(r *router.Request) {
+			vars := maps.Collect(h.proxy.FastCGIParams(r))
 			fmt.Fprintf(r, "%s %s %s", vars["SCRIPT_FILENAME"], vars["SCRIPT_NAME"], vars["PATH_INFO"])
 		})
 		return site
@@ -694,15 +694,15 @@ func TestScriptOfPath(t *testing.T) {
 		}
 	}
 	// nginx sends DOCUMENT_ROOT for every application, even one without scripts, so index.php is not appended.
-	_, addr := start(t, packets(), site())
-	got := talk(t, "tcp", addr, packed(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/x/", "PATH_INFO=/x/", "DOCUMENT_ROOT=/srv"))
+	_, addr := start(t, uwsgiConfig(), site())
+	got := rawRequest(t, "tcp", addr, uwsgiPacket(0, 0, "", "REQUEST_METHOD=GET", "REQUEST_URI=/x/", "PATH_INFO=/x/", "DOCUMENT_ROOT=/srv"))
 	if want := "/srv/x/  /x/"; !strings.HasSuffix(got, "\r\n\r\n"+want) {
 		t.Errorf("behind nginx /x/ is %q, want %s", got, want)
 	}
 }
 
 // runServer runs an external program until the test ends, and waits until it accepts connections on socket.
-func run(t testing.TB, socket string, name string, args ...string) {
+func runServer(t testing.TB, socket string, name string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(name, args...)
 	log := &strings.Builder{}

@@ -16,25 +16,25 @@ import (
 )
 
 // A request that gets no response is retried on another upstream, unless repeating it is unsafe.
-func TestRetry(t *testing.T) {
+func TestRetryOnlyWhenSafe(t *testing.T) {
 	var first, second atomic.Int64
-	good := counted(t, &second, nil)
+	good := countingUpstream(t, &second, nil)
 	long := strings.Repeat("x", 100_000)
 	for name, tt := range map[string]struct {
-		bad   string
-		why   proxy.RetryStats
-		again map[string]bool // whether a retry is expected, by request
+		bad       string
+		wantStats proxy.RetryStats
+		retried   map[string]bool // whether a retry is expected, by request
 	}{
 		"dead": {testenv.Addr(t), proxy.RetryStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
 		"closes": {
-			counted(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
+			countingUpstream(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
 			proxy.RetryStats{Retried: 1, Broken: 1},
 			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
 		},
-		"slow":             {deadEnd(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
-		"invalid response": {scripted(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"slow":             {silentUpstream(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"invalid response": {cannedUpstream(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
 	} {
-		for request, again := range tt.again {
+		for request, again := range tt.retried {
 			method, body, _ := strings.Cut(request, " ")
 			chunks, chunked := strings.CutPrefix(body, "chunked ")
 			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
@@ -42,24 +42,24 @@ func TestRetry(t *testing.T) {
 				body, framed = chunks, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(chunks), chunks)
 			}
 			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
-				cfg := loopback()
+				cfg := loopbackConfig()
 				if name == "slow" { // the other cases keep the long default, for busy machines
 					cfg.Timeout = 5 * time.Second
 				}
 				cfg.To = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // round robin starts with the second upstream
-				log := new(journal)
-				site, o := logged(t, cfg, router.Config{}, log.logger())
+				log := new(logBuffer)
+				site, h := newSiteWith(t, cfg, router.Config{}, log.logger())
 				_, addr := start(t, cfg, site)
 				before := second.Load()
-				got := talk(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
+				got := rawRequest(t, "tcp", addr, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
 				if fine := strings.HasPrefix(got, "HTTP/1.1 200 "); fine != again || fine != (second.Load() == before+1) {
 					t.Errorf("response %.300q, second upstream got %d requests; want retry: %v", got, second.Load()-before, again)
 				}
 				if want := fmt.Sprintf("%s %d %.5s", method, len(body), body); again && method != "HEAD" && !strings.Contains(got, want) {
 					t.Errorf("response %.300q, want %s", got, want)
 				}
-				if told := strings.Contains(log.String(), "upstream did not respond; retrying on the next one") && strings.Contains(log.String(), "attempt=1"); told != again || o.Stats() != map[bool]proxy.RetryStats{true: tt.why}[again] {
-					t.Errorf("%+v; log: %s", o.Stats(), log)
+				if loggedRetry := strings.Contains(log.String(), "upstream did not respond; retrying on the next one") && strings.Contains(log.String(), "attempt=1"); loggedRetry != again || h.Stats() != map[bool]proxy.RetryStats{true: tt.wantStats}[again] {
+					t.Errorf("%+v; log: %s", h.Stats(), log)
 				}
 			})
 		}

@@ -21,12 +21,12 @@ import (
 
 // countingUpstream starts an upstream that counts requests and echoes the start of the body. It calls hook, if not nil,
 // before responding.
-func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *http.Request)) string {
+func countingUpstream(t *testing.T, requests *atomic.Int64, hook func(http.ResponseWriter, *http.Request)) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked.Add(1)
+		requests.Add(1)
 		body, _ := io.ReadAll(r.Body)
-		if how != nil {
-			how(w, r)
+		if hook != nil {
+			hook(w, r)
 		}
 		fmt.Fprintf(w, "%s %d %.5s", r.Method, len(body), body)
 	}))
@@ -35,9 +35,9 @@ func counted(t *testing.T, asked *atomic.Int64, how func(http.ResponseWriter, *h
 }
 
 // http-fallback is used only when no other upstream responds, and may use a different protocol.
-func TestFallback(t *testing.T) {
-	var asked, last atomic.Int64
-	dead, good := testenv.Addr(t), counted(t, &asked, nil)
+func TestFallbackIsUsedWhenNoUpstreamResponds(t *testing.T) {
+	var requests, last atomic.Int64
+	dead, good := testenv.Addr(t), countingUpstream(t, &requests, nil)
 	for name, tt := range map[string]struct {
 		to   []proxy.UpstreamConfig
 		last int64
@@ -49,11 +49,11 @@ func TestFallback(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			last.Store(0)
-			cfg := loopback()
-			cfg.To, cfg.Fallback = tt.to, []proxy.UpstreamConfig{{Target: "http:" + counted(t, &last, nil)}}
-			site, _ := logged(t, cfg, router.Config{}, new(journal).logger())
+			cfg := loopbackConfig()
+			cfg.To, cfg.Fallback = tt.to, []proxy.UpstreamConfig{{Target: "http:" + countingUpstream(t, &last, nil)}}
+			site, _ := newSiteWith(t, cfg, router.Config{}, new(logBuffer).logger())
 			_, addr := start(t, cfg, site)
-			got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+			got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 			if !strings.HasPrefix(got, "HTTP/1.1 200 ") || last.Load() != tt.last {
 				t.Errorf("response %.300q, fallback got %d requests, want %d", got, last.Load(), tt.last)
 			}
@@ -62,7 +62,7 @@ func TestFallback(t *testing.T) {
 }
 
 // Retries also work for the uwsgi protocol, which needs the body length in advance.
-func TestRetryOfPackets(t *testing.T) {
+func TestRetryResendsBodyOverUWSGI(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -88,9 +88,9 @@ func TestRetryOfPackets(t *testing.T) {
 	}()
 	for _, n := range []int{0, 3, 70_000} { // buffered in memory and in a file
 		for _, chunked := range []bool{true, false} {
-			cfg := loopback()
+			cfg := loopbackConfig()
 			cfg.To = []proxy.UpstreamConfig{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
-			site, _ := origins(t, cfg)
+			site, _ := newSite(t, cfg)
 			_, addr := start(t, cfg, site)
 			body := strings.Repeat("x", n)
 			framed := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", n, body)
@@ -100,7 +100,7 @@ func TestRetryOfPackets(t *testing.T) {
 					framed = "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
 				}
 			}
-			got := talk(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
+			got := rawRequest(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"+framed)
 			if want := fmt.Sprintf("%d %.5s", n, body); !strings.Contains(got, want) {
 				t.Errorf("%d bytes, chunked %v: %.300q, want %s", n, chunked, got, want)
 			}
@@ -109,41 +109,41 @@ func TestRetryOfPackets(t *testing.T) {
 }
 
 // Requests that are blocked on an upstream neither delay other requests nor leak goroutines.
-func TestStuckRequestsAreAlone(t *testing.T) {
+func TestBlockedRequestsDoNotDelayOthers(t *testing.T) {
 	before := runtime.NumGoroutine()
 	free := make(chan struct{})
-	var asked atomic.Int64
-	backend := counted(t, &asked, func(_ http.ResponseWriter, r *http.Request) {
+	var requests atomic.Int64
+	backend := countingUpstream(t, &requests, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/stuck" {
 			<-free
 		}
 	})
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}, {Target: "http:" + testenv.Addr(t)}}
-	site, o := origins(t, cfg)
+	site, h := newSite(t, cfg)
 	g, addr := start(t, cfg, site)
 	const many = 50
 	var stuck sync.WaitGroup
 	for range many {
-		stuck.Go(func() { halfTalk(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") })
+		stuck.Go(func() { rawRequestEOF(t, addr, "GET /stuck HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n") })
 	}
-	for asked.Load() < many {
+	for requests.Load() < many {
 		time.Sleep(time.Millisecond)
 	}
 	for i := range many {
-		if got := talk(t, "tcp", addr, "GET /fine HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
+		if got := rawRequest(t, "tcp", addr, "GET /fine HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
 			t.Fatalf("request %d while others are blocked: %q", i, got)
 		}
 	}
 	close(free)
 	stuck.Wait()
 	g.running.Wait()
-	o.Close()
-	settled(t, before+8) // allow for the gateway and the upstream's open connections
+	h.Close()
+	waitForGoroutines(t, before+8) // allow for the gateway and the upstream's open connections
 }
 
 // In uWSGI, http-to commonly points at the instance's own socket. The gateway must not proxy to itself.
-func TestHTTPToOneself(t *testing.T) {
+func TestHTTPToSkipsOwnAddress(t *testing.T) {
 	for _, tt := range []struct {
 		listen, to string
 		ours       bool
@@ -160,8 +160,8 @@ func TestHTTPToOneself(t *testing.T) {
 		{"/run/app.sock", "127.0.0.1:3031", false},
 	} {
 		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []proxy.UpstreamConfig{{Target: tt.to}}}
-		if _, o := origins(t, cfg); (o.to == nil) != tt.ours {
-			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, o.to == nil, tt.ours)
+		if _, h := newSite(t, cfg); (h.httpTo == nil) != tt.ours {
+			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, h.httpTo == nil, tt.ours)
 		}
 	}
 }

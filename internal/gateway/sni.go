@@ -22,19 +22,19 @@ type SNI struct {
 }
 
 // sniMatchers holds a server name matcher for each entry of Config.SNI.
-type names []func(name string) bool
+type sniMatchers []func(name string) bool
 
 // compileSNI returns the matchers for c.SNI, and reports every invalid name.
-func (c Config) names() (names, error) {
-	all := make(names, len(c.SNI))
-	var mistakes []error
+func (c Config) compileSNI() (sniMatchers, error) {
+	all := make(sniMatchers, len(c.SNI))
+	var errs []error
 	for i, s := range c.SNI {
 		var err error
 		if all[i], err = s.compile(); err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: %w", s.Where, err))
+			errs = append(errs, fmt.Errorf("%s: %w", s.Where, err))
 		}
 	}
-	return all, errors.Join(mistakes...)
+	return all, errors.Join(errs...)
 }
 
 func (s SNI) compile() (func(name string) bool, error) {
@@ -54,30 +54,30 @@ func (s SNI) compile() (func(name string) bool, error) {
 }
 
 // normalizeHost lowercases a host name and removes a trailing dot.
-func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+func normalizeHost(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
 // find returns the index of the first SNI entry that matches a normalized name, or -1.
-func (n names) find(name string) int {
+func (n sniMatchers) find(name string) int {
 	return slices.IndexFunc(n, func(matches func(string) bool) bool { return name != "" && matches(name) })
 }
 
 // configForClient returns the tls.Config.GetConfigForClient callback for a listener. The callback tries the SNI
 // entries, then sni-dir, then the listener's own certificate.
-func (g *Gateway) choose(own TLS) (func(*tls.ClientHelloInfo) (*tls.Config, error), error) {
-	certificate, err := newCertificates(own, g.log)
-	err = undated(err)
-	named := make([]*certificates, len(g.cfg.SNI))
+func (g *Gateway) configForClient(listenerTLS TLS) (func(*tls.ClientHelloInfo) (*tls.Config, error), error) {
+	certificate, err := newCertReloader(listenerTLS, g.log)
+	err = ignoreValidityError(err)
+	named := make([]*certReloader, len(g.cfg.SNI))
 	for i, s := range g.cfg.SNI {
-		s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, own.ClientCA)
-		var mistake error
-		if named[i], mistake = newCertificates(s.TLS, g.log); undated(mistake) != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, mistake))
+		s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, listenerTLS.ClientCA)
+		var loadErr error
+		if named[i], loadErr = newCertReloader(s.TLS, g.log); ignoreValidityError(loadErr) != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, loadErr))
 		}
 	}
-	files := &found{SNIDir: g.cfg.SNIDir, authorities: own.ClientCA, log: g.log, names: map[string]*certificates{}}
+	files := &sniDirCache{SNIDir: g.cfg.SNIDir, clientCA: listenerTLS.ClientCA, log: g.log, names: map[string]*certReloader{}}
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		name := plainName(hello.ServerName)
-		if i := g.names.find(name); i >= 0 {
+		name := normalizeHost(hello.ServerName)
+		if i := g.sni.find(name); i >= 0 {
 			return named[i].current(hello)
 		}
 		if config := files.current(name); config != nil {
@@ -89,30 +89,30 @@ func (g *Gateway) choose(own TLS) (func(*tls.ClientHelloInfo) (*tls.Config, erro
 
 // isMisdirected reports whether the Host of a request requires a client certificate that the TLS handshake did not
 // verify. That happens when the handshake was for another server name with a different client CA, or none.
-func (g *Gateway) misdirected(r *http.Request, own *TLS) bool {
-	insists := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
-	if r.TLS == nil || own == nil || !insists(SNI{TLS: *own}) && !slices.ContainsFunc(g.cfg.SNI, insists) {
+func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
+	requiresCert := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
+	if r.TLS == nil || listenerTLS == nil || !requiresCert(SNI{TLS: *listenerTLS}) && !slices.ContainsFunc(g.cfg.SNI, requiresCert) {
 		return false
 	}
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {
 		host = r.Host
 	}
-	asked, met := plainName(host), plainName(r.TLS.ServerName)
-	if asked == met {
+	requested, negotiated := normalizeHost(host), normalizeHost(r.TLS.ServerName)
+	if requested == negotiated {
 		return false
 	}
-	wanted := g.authorities(asked, own)
-	return strings.HasPrefix(wanted, "!") && wanted != g.authorities(met, own)
+	wanted := g.clientCAFor(requested, listenerTLS)
+	return strings.HasPrefix(wanted, "!") && wanted != g.clientCAFor(negotiated, listenerTLS)
 }
 
 // clientCAFor returns the ClientCA setting that applies to a server name, including any "!" prefix.
-func (g *Gateway) authorities(name string, own *TLS) string {
-	if i := g.names.find(name); i >= 0 {
-		return cmp.Or(g.cfg.SNI[i].TLS.ClientCA, own.ClientCA)
+func (g *Gateway) clientCAFor(name string, listenerTLS *TLS) string {
+	if i := g.sni.find(name); i >= 0 {
+		return cmp.Or(g.cfg.SNI[i].TLS.ClientCA, listenerTLS.ClientCA)
 	}
-	if t, ok := g.cfg.SNIDir.of(name, own.ClientCA); ok {
+	if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok {
 		return t.ClientCA
 	}
-	return own.ClientCA
+	return listenerTLS.ClientCA
 }

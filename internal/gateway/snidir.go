@@ -24,7 +24,7 @@ func (d SNIDir) check() error {
 	if d.Path == "" {
 		return nil
 	}
-	_, err := suites(d.Ciphers)
+	_, err := parseCiphers(d.Ciphers)
 	if info, statErr := os.Stat(d.Path); statErr != nil {
 		err = errors.Join(err, fmt.Errorf("cannot read sni-dir: %w", statErr))
 	} else if !info.IsDir() {
@@ -38,51 +38,51 @@ func (d SNIDir) check() error {
 
 // file returns the path of the file for a server name, or "" if the name is invalid. The name comes from the client and
 // must not escape the directory.
-func (d SNIDir) file(name, ending string) string {
+func (d SNIDir) file(name, ext string) string {
 	isOther := func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	}
 	if d.Path == "" || name == "" || name[0] == '.' || len(name) > 253 || strings.IndexFunc(name, isOther) >= 0 {
 		return ""
 	}
-	return filepath.Join(d.Path, name+ending)
+	return filepath.Join(d.Path, name+ext)
 }
 
 // lookup returns the TLS settings for a server name, if its certificate and key exist. Without a NAME.ca file, the
 // client CAs of the listener apply. The listener always determines whether a client certificate is required.
-func (d SNIDir) of(name, authorities string) (t TLS, ok bool) {
-	t = TLS{Cert: d.file(name, ".crt"), Key: d.file(name, ".key"), Ciphers: d.Ciphers, ClientCA: authorities}
-	if t.Cert == "" || !isThere(t.Cert) || !isThere(t.Key) {
+func (d SNIDir) lookup(name, clientCA string) (t TLS, ok bool) {
+	t = TLS{Cert: d.file(name, ".crt"), Key: d.file(name, ".key"), Ciphers: d.Ciphers, ClientCA: clientCA}
+	if t.Cert == "" || !fileExists(t.Cert) || !fileExists(t.Key) {
 		return TLS{}, false
 	}
-	if own := d.file(name, ".ca"); isThere(own) {
-		if t.ClientCA = own; strings.HasPrefix(authorities, "!") {
+	if own := d.file(name, ".ca"); fileExists(own) {
+		if t.ClientCA = own; strings.HasPrefix(clientCA, "!") {
 			t.ClientCA = "!" + own
 		}
 	}
 	return t, true
 }
 
-func isThere(file string) bool {
+func fileExists(file string) bool {
 	_, err := os.Stat(file)
 	return err == nil
 }
 
 // sniDirCache holds the certificates that one listener has loaded from an SNIDir. Only names with files get an entry,
 // so clients cannot make it grow without bound.
-type found struct {
+type sniDirCache struct {
 	SNIDir
-	authorities string
-	log         *slog.Logger
+	clientCA string
+	log      *slog.Logger
 
 	mu    sync.Mutex
-	names map[string]*certificates
+	names map[string]*certReloader
 }
 
 // current returns the TLS configuration for a server name, or nil if the directory has no valid certificate and key for
 // it.
-func (f *found) current(name string) *tls.Config {
-	t, ok := f.of(name, f.authorities)
+func (f *sniDirCache) current(name string) *tls.Config {
+	t, ok := f.lookup(name, f.clientCA)
 	if !ok {
 		return nil
 	}
@@ -90,14 +90,14 @@ func (f *found) current(name string) *tls.Config {
 	c := f.names[name]
 	if c == nil || c.TLS != t {
 		var err error
-		if c, err = newCertificates(t, f.log); err != nil {
+		if c, err = newCertReloader(t, f.log); err != nil {
 			f.log.Warn("failed to load certificate from sni-dir", "name", name, "err", err) // loading is retried on later handshakes
 		}
 		f.names[name] = c
 	}
 	f.mu.Unlock()
 	config, _ := c.current(nil) // cannot fail
-	if config == nil || t.dated(config.Certificates[0].Leaf, time.Now()) != nil {
+	if config == nil || t.checkValidity(config.Certificates[0].Leaf, time.Now()) != nil {
 		return nil
 	}
 	return config

@@ -16,11 +16,11 @@ import (
 )
 
 // Encoding a path differently does not bypass a rule that matches it.
-func TestNoWayRoundARule(t *testing.T) {
-	cfg := loopback()
+func TestPathEncodingCannotBypassRule(t *testing.T) {
+	cfg := loopbackConfig()
 	dir := gatewaytest.WriteTree(t, map[string]string{"private/x": "secret", "public/y": "y"})
 	cfg.Static.Maps = []static.Map{{Prefix: "/", Dir: dir, Where: "app.ini:2"}}
-	site, _ := origins(t, cfg, "route = ^/private return:403")
+	site, _ := newSite(t, cfg, "route = ^/private return:403")
 	for _, target := range []string{"/private/x", "/public/%2e%2e/private/x", "/public%2f..%2fprivate/x", "/public/.%2E/private/x", "/%70rivate/x", "//private/x", "/%2fprivate/x", "/.//private/x"} {
 		got := gatewaytest.Do(site, "GET", target+"?q=1")
 		if to := got.Header().Get("Location"); got.Code == 301 && to == "/private/x?q=1" {
@@ -31,9 +31,9 @@ func TestNoWayRoundARule(t *testing.T) {
 		}
 	}
 	for _, to := range []string{"http:", "uwsgi:", "fcgi:", "scgi:"} {
-		cfg := loopback()
+		cfg := loopbackConfig()
 		cfg.To = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // a request that passes the rule gets 502
-		site, _ := origins(t, cfg, "route = ^/private return:403")
+		site, _ := newSite(t, cfg, "route = ^/private return:403")
 		for _, target := range []string{"//private/x", "/%2fprivate/x", "/.//private/x", "///private//x"} {
 			if got := gatewaytest.Do(site, "GET", target); got.Code != 403 {
 				t.Errorf("upstream %s, path %s: got %d", to, target, got.Code)
@@ -43,24 +43,24 @@ func TestNoWayRoundARule(t *testing.T) {
 			t.Errorf("upstream %s, ambiguous path: got %d", to, got.Code)
 		}
 	}
-	front := packets()
+	front := uwsgiConfig()
 	front.Static = cfg.Static
-	site, _ = origins(t, front, "route = ^/private return:403")
+	site, _ = newSite(t, front, "route = ^/private return:403")
 	_, addr := start(t, front, site)
-	if got := halfTalk(t, addr, packed(0, 0, "", "REQUEST_URI=/x", "PATH_INFO=/public/../private/x")); !strings.HasPrefix(got, "HTTP/1.0 403 ") {
+	if got := rawRequestEOF(t, addr, uwsgiPacket(0, 0, "", "REQUEST_URI=/x", "PATH_INFO=/public/../private/x")); !strings.HasPrefix(got, "HTTP/1.0 403 ") {
 		t.Errorf("dot segments in a uwsgi packet: %q", got)
 	}
 }
 
 // Cached files and files sent with sendfile arrive intact over one keep-alive connection.
-func TestStaticOverTheWire(t *testing.T) {
+func TestStaticFilesArriveIntactOverTCP(t *testing.T) {
 	files := map[string]string{}
 	sizes := []int{0, 1, 2047, 2049, 3800, 3900, 4095, 4096, 4097, 10000, 16384, 20000, static.MaxCachedFileSize, static.MaxCachedFileSize + 1, 3 << 20}
 	for _, n := range sizes {
 		files[fmt.Sprint(n)] = strings.Repeat("x", n)
 	}
-	site, _ := origins(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}}}, "route = ^/4096 addheader:X-Y: z")
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}}}, "route = ^/4096 addheader:X-Y: z")
+	_, addr := start(t, loopbackConfig(), site)
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1}}
 	defer client.CloseIdleConnections()
 	for range 2 {
@@ -79,10 +79,10 @@ func TestStaticOverTheWire(t *testing.T) {
 }
 
 // If a file is truncated while it is being sent, the connection is aborted so that the client notices.
-func TestFileShrinks(t *testing.T) {
+func TestTruncatedFileAbortsConnection(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"f": strings.Repeat("x", 8<<20)})
-	site, _ := origins(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: dir}}}})
-	_, addr := start(t, loopback(), site)
+	site, _ := newSite(t, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/", Dir: dir}}}})
+	_, addr := start(t, loopbackConfig(), site)
 	resp, err := http.Get("http://" + addr + "/f")
 	if err != nil {
 		t.Fatal(err)

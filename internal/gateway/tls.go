@@ -32,20 +32,20 @@ var ciphers = map[string]uint16{
 }
 
 var (
-	cipherGroups = strings.Fields("ALL DEFAULT HIGH SECURE ECDHE EECDH kEECDH kECDHE AESGCM ECDHE+AESGCM EECDH+AESGCM @STRENGTH")
-	cipherNever  = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
+	cipherGroups    = strings.Fields("ALL DEFAULT HIGH SECURE ECDHE EECDH kEECDH kECDHE AESGCM ECDHE+AESGCM EECDH+AESGCM @STRENGTH")
+	disabledCiphers = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
 )
 
 // parseCiphers parses an OpenSSL cipher list. Group names such as HIGH select the defaults, and exclusions are accepted
 // only for ciphers that are never enabled anyway.
-func suites(list string) ([]uint16, error) {
+func parseCiphers(list string) ([]uint16, error) {
 	var ids []uint16
 	for _, word := range strings.FieldsFunc(list, func(c rune) bool { return c == ':' || c == ' ' }) {
 		out, less := strings.CutPrefix(word, "!")
 		switch id, known := ciphers[word]; {
 		case known:
 			ids = append(ids, id)
-		case slices.Contains(cipherGroups, word), less && slices.Contains(cipherNever, out):
+		case slices.Contains(cipherGroups, word), less && slices.Contains(disabledCiphers, out):
 		default:
 			return nil, fmt.Errorf("ciphers: %q is unsupported or insecure: use HIGH, or any of %s", word, strings.Join(sortedNames(ciphers), " "))
 		}
@@ -64,23 +64,23 @@ func sortedNames[V any](m map[string]V) []string {
 
 // errCertValidity marks a certificate that has expired or is not valid yet. Such a certificate is still served at
 // startup, so that it does not prevent the rest of the node from running.
-var errDated = errors.New("clients will reject it")
+var errCertValidity = errors.New("clients will reject it")
 
 // ignoreValidityError returns nil if err is errCertValidity, which the configuration check has already reported.
-func undated(err error) error {
-	if errors.Is(err, errDated) {
+func ignoreValidityError(err error) error {
+	if errors.Is(err, errCertValidity) {
 		return nil
 	}
 	return err
 }
 
 // checkValidity returns an error that wraps errCertValidity if now is outside the certificate's validity period.
-func (t TLS) dated(leaf *x509.Certificate, now time.Time) error {
+func (t TLS) checkValidity(leaf *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(leaf.NotAfter):
-		return fmt.Errorf("certificate %s expired on %s: %w", t.Cert, leaf.NotAfter.UTC().Format(time.DateTime), errDated)
+		return fmt.Errorf("certificate %s expired on %s: %w", t.Cert, leaf.NotAfter.UTC().Format(time.DateTime), errCertValidity)
 	case now.Before(leaf.NotBefore):
-		return fmt.Errorf("certificate %s is not valid until %s: %w", t.Cert, leaf.NotBefore.UTC().Format(time.DateTime), errDated)
+		return fmt.Errorf("certificate %s is not valid until %s: %w", t.Cert, leaf.NotBefore.UTC().Format(time.DateTime), errCertValidity)
 	}
 	return nil
 }
@@ -99,12 +99,12 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 		return nil, fmt.Errorf("certificate %s, key %s: %w", t.Cert, t.Key, err)
 	}
 	c := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1", "http/1.0"}}
-	if c.CipherSuites, err = suites(t.Ciphers); err != nil {
+	if c.CipherSuites, err = parseCiphers(t.Ciphers); err != nil {
 		return nil, err
 	}
 	file, must := strings.CutPrefix(t.ClientCA, "!")
 	if file == "" {
-		return c, t.dated(pair.Leaf, now)
+		return c, t.checkValidity(pair.Leaf, now)
 	}
 	pem, err := os.ReadFile(file)
 	if err != nil {
@@ -118,35 +118,35 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	if must {
 		c.ClientAuth = tls.RequireAndVerifyClientCert
 	}
-	return c, t.dated(pair.Leaf, now)
+	return c, t.checkValidity(pair.Leaf, now)
 }
 
 // certReloader serves a certificate and reloads it when its files change. While the new files are invalid or do not
 // match, it keeps serving the previous certificate.
-type certificates struct {
+type certReloader struct {
 	TLS
 	log *slog.Logger
 
-	mu      sync.Mutex
-	checked time.Time
-	stamps  []stamp // versions of the files behind config
-	config  *tls.Config
-	failure string // last reload error, or "" if the reload succeeded
+	mu       sync.Mutex
+	checked  time.Time
+	versions []fileVersion // versions of the files behind config
+	config   *tls.Config
+	failure  string // last reload error, or "" if the reload succeeded
 }
 
 // certRecheckInterval is the minimum time between two checks of the certificate files.
 const certRecheckInterval = time.Second
 
 // fileVersion identifies a version of a file by its modification time and size.
-type stamp struct {
+type fileVersion struct {
 	modified int64
 	size     int64
-	young    bool // modified so recently that it could change again within the same mtime tick
+	recent   bool // modified so recently that it could change again within the same mtime tick
 }
 
-func newCertificates(t TLS, log *slog.Logger) (*certificates, error) {
-	c := &certificates{TLS: t, log: log, checked: time.Now()}
-	err := c.refresh()
+func newCertReloader(t TLS, log *slog.Logger) (*certReloader, error) {
+	c := &certReloader{TLS: t, log: log, checked: time.Now()}
+	err := c.reload()
 	if err != nil {
 		c.failure = err.Error()
 	}
@@ -155,23 +155,23 @@ func newCertificates(t TLS, log *slog.Logger) (*certificates, error) {
 
 // reload reads the files. After a success they are not read again until they change. After a failure they are read on
 // every check, because fixing file permissions does not change the fileVersion.
-func (c *certificates) refresh() error {
-	stamps := c.look() // stat before reading, so that a concurrent change is noticed on the next check
+func (c *certReloader) reload() error {
+	stamps := c.statFiles() // stat before reading, so that a concurrent change is noticed on the next check
 	config, err := c.load(c.checked)
 	if err == nil {
 		c.failure = ""
 	}
-	if err == nil || c.config == nil && errors.Is(err, errDated) {
-		c.stamps, c.config = stamps, config
+	if err == nil || c.config == nil && errors.Is(err, errCertValidity) {
+		c.versions, c.config = stamps, config
 	}
 	return err
 }
 
-func (c *certificates) look() (stamps []stamp) {
+func (c *certReloader) statFiles() (stamps []fileVersion) {
 	for _, file := range []string{c.Cert, c.Key, strings.TrimPrefix(c.ClientCA, "!")} {
-		var s stamp
+		var s fileVersion
 		if info, err := os.Stat(file); err == nil {
-			s = stamp{info.ModTime().UnixNano(), info.Size(), time.Since(info.ModTime()) < 100*time.Millisecond}
+			s = fileVersion{info.ModTime().UnixNano(), info.Size(), time.Since(info.ModTime()) < 100*time.Millisecond}
 		}
 		stamps = append(stamps, s)
 	}
@@ -180,7 +180,7 @@ func (c *certificates) look() (stamps []stamp) {
 
 // current returns the TLS configuration to serve, for tls.Config.GetConfigForClient. It checks the files for changes at
 // most once per second.
-func (c *certificates) current(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (c *certReloader) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
@@ -188,10 +188,10 @@ func (c *certificates) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return c.config, nil
 	}
 	c.checked = now
-	if slices.Equal(c.look(), c.stamps) {
+	if slices.Equal(c.statFiles(), c.versions) {
 		return c.config, nil
 	}
-	if err := c.refresh(); err == nil {
+	if err := c.reload(); err == nil {
 		c.log.Info("TLS certificate reloaded", "file", c.Cert, "not_after", c.config.Certificates[0].Leaf.NotAfter)
 	} else if err.Error() != c.failure {
 		c.failure = err.Error()

@@ -27,19 +27,19 @@ import (
 )
 
 // testCA is a directory that holds ca.crt, ca.key and the certificates signed with them.
-type authority string
+type testCA string
 
-func newAuthority(t *testing.T) authority {
+func newTestCA(t *testing.T) testCA {
 	t.Helper()
-	a := authority(t.TempDir())
+	a := testCA(t.TempDir())
 	a.openssl(t, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2", "-subj", "/CN=Test CA",
 		"-keyout", a.file("ca.key"), "-out", a.file("ca.crt"))
 	return a
 }
 
-func (a authority) file(name string) string { return filepath.Join(string(a), name) }
+func (a testCA) file(name string) string { return filepath.Join(string(a), name) }
 
-func (a authority) openssl(t *testing.T, args ...string) string {
+func (a testCA) openssl(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(testenv.Program(t, "openssl"), args...).CombinedOutput()
 	if err != nil {
@@ -49,7 +49,7 @@ func (a authority) openssl(t *testing.T, args ...string) string {
 }
 
 // sign creates NAME.crt and NAME.key for a subject.
-func (a authority) sign(t *testing.T, name, subject string) {
+func (a testCA) sign(t *testing.T, name, subject string) {
 	t.Helper()
 	must(t, os.WriteFile(a.file("ext"), []byte("subjectAltName=DNS:localhost,IP:127.0.0.1\n"), 0o600))
 	a.openssl(t, "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-utf8", "-multivalue-rdn", "-subj", subject,
@@ -59,12 +59,12 @@ func (a authority) sign(t *testing.T, name, subject string) {
 }
 
 // listen returns a TLS listener configuration that uses the certificate NAME.
-func (a authority) listen(name, ciphers, clientCA string) Listen {
+func (a testCA) listen(name, ciphers, clientCA string) Listen {
 	return Listen{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &TLS{Cert: a.file(name + ".crt"), Key: a.file(name + ".key"), Ciphers: ciphers, ClientCA: clientCA}}
 }
 
 // client returns a client configuration that trusts the CA. It offers HTTP/2 unless other protocols are given.
-func (a authority) client(t *testing.T, protocols ...string) *tls.Config {
+func (a testCA) client(t *testing.T, protocols ...string) *tls.Config {
 	t.Helper()
 	text, err := os.ReadFile(a.file("ca.crt"))
 	must(t, err)
@@ -83,26 +83,26 @@ func tlsRules(t *testing.T) *router.Router {
 		{Table: "route", Kind: router.Match, Test: "^/no", Action: "break:403 Not Today", Where: "app.ini:1"},
 		{Table: "route", Kind: router.Run, Action: "send:${HTTPS} ${REQUEST_SCHEME} ${SERVER_PROTOCOL} ${HTTPS_DN}", Where: "app.ini:2"},
 	}
-	site, err := router.New(all, router.Config{}, router.Core(), quiet)
+	site, err := router.New(all, router.Config{}, router.Core(), discardLog)
 	must(t, err)
 	return site
 }
 
 // curl runs curl and returns its output, followed by the status and HTTP version.
-func (a authority) curl(t *testing.T, args ...string) string {
+func (a testCA) curl(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append([]string{"-sS", "-m", "60", "--cacert", a.file("ca.crt"), "-w", " [%{http_code} %{http_version}]"}, args...)
 	out, _ := exec.Command(testenv.Program(t, "curl"), args...).CombinedOutput() // failures show in the output
 	return strings.TrimSpace(string(out))
 }
 
-func TestHTTPS(t *testing.T) {
-	a := newAuthority(t)
+func TestHTTPSNegotiatesVersionsAndClientCerts(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	a.sign(t, "client", `/C=DE/O=A\/B+OU=x/CN=Zoë/emailAddress=a@b/UID=u1/DC=z`)
-	open, asks, wants := a.listen("server", "", ""), a.listen("server", "HIGH:!aNULL", a.file("ca.crt")), a.listen("server", "", "!"+a.file("ca.crt"))
+	open, optional, wants := a.listen("server", "", ""), a.listen("server", "HIGH:!aNULL", a.file("ca.crt")), a.listen("server", "", "!"+a.file("ca.crt"))
 	weak := a.listen("server", "ECDHE-ECDSA-AES256-GCM-SHA384", "")
-	g, _ := start(t, Config{Listen: []Listen{open, asks, wants, weak}}, tlsRules(t))
+	g, _ := start(t, Config{Listen: []Listen{open, optional, wants, weak}}, tlsRules(t))
 	at := func(i int) string {
 		return "https://" + strings.Replace(g.Addrs()[i].String(), "127.0.0.1", "localhost", 1) + "/"
 	}
@@ -151,11 +151,11 @@ func TestHTTPS(t *testing.T) {
 }
 
 // With ExportCert, the client certificate is available as HTTPS_CC.
-func TestHTTPSCertificateOfClient(t *testing.T) {
-	a := newAuthority(t)
+func TestClientCertificateIsExportedAsVariable(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	a.sign(t, "client", "/CN=some one")
-	site, err := router.New([]router.Rule{{Table: "route", Kind: router.Run, Action: "send:${HTTPS_CC}", Where: "app.ini:1"}}, router.Config{ExportCert: true}, router.Core(), quiet)
+	site, err := router.New([]router.Rule{{Table: "route", Kind: router.Run, Action: "send:${HTTPS_CC}", Where: "app.ini:1"}}, router.Config{ExportCert: true}, router.Core(), discardLog)
 	must(t, err)
 	_, addr := start(t, Config{Listen: []Listen{a.listen("server", "", a.file("ca.crt"))}}, site)
 	want, err := os.ReadFile(a.file("client.crt"))
@@ -166,8 +166,8 @@ func TestHTTPSCertificateOfClient(t *testing.T) {
 	}
 }
 
-func TestTLSMistakes(t *testing.T) {
-	a := newAuthority(t)
+func TestCheckReportsTLSErrors(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	a.sign(t, "other", "/CN=other")
 	past := a.selfSigned(t, "past", time.Now().Add(-time.Hour))
@@ -196,14 +196,14 @@ func TestTLSMistakes(t *testing.T) {
 }
 
 // An expired certificate is reported, but the gateway still starts and serves it.
-func TestExpiredCertificate(t *testing.T) {
-	a := newAuthority(t)
+func TestExpiredCertificateIsReportedButServed(t *testing.T) {
+	a := newTestCA(t)
 	past := a.selfSigned(t, "past", time.Now().Add(-time.Hour))
 	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &past}}}
 	if err, want := cfg.Dated(), fmt.Sprintf("app.ini:2: certificate %s expired on ", past.Cert); err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("CheckCertValidity = %v, want %s", err, want)
 	}
-	_, addr := start(t, cfg, rules(t, "return:200"))
+	_, addr := start(t, cfg, routerWith(t, "return:200"))
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer client.CloseIdleConnections()
 	if r, err := client.Get("https://" + addr); err != nil || r.StatusCode != http.StatusOK {
@@ -213,7 +213,7 @@ func TestExpiredCertificate(t *testing.T) {
 
 // selfSigned creates a self-signed certificate with the given expiry. Unlike the openssl command, it accepts a time in
 // the past.
-func (a authority) selfSigned(t *testing.T, name string, until time.Time) TLS {
+func (a testCA) selfSigned(t *testing.T, name string, until time.Time) TLS {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -229,11 +229,11 @@ func (a authority) selfSigned(t *testing.T, name string, until time.Time) TLS {
 }
 
 // A replaced certificate is served without a restart, but only once its key matches.
-func TestCertificateIsReadAgain(t *testing.T) {
-	a := newAuthority(t)
+func TestChangedCertificateIsReloaded(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=first")
 	a.sign(t, "next", "/CN=second")
-	_, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}}, rules(t))
+	_, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}}, routerWith(t))
 	served := func() string {
 		c, err := tls.Dial("tcp", addr, a.client(t))
 		must(t, err)
@@ -251,9 +251,9 @@ func TestCertificateIsReadAgain(t *testing.T) {
 	}
 	exchange(".crt")
 	// A reloader keeps its configuration when the key does not match.
-	c, err := newCertificates(TLS{Cert: a.file("next.crt"), Key: a.file("next.key")}, quiet)
+	c, err := newCertReloader(TLS{Cert: a.file("next.crt"), Key: a.file("next.key")}, discardLog)
 	must(t, err)
-	c.Key, c.checked, c.stamps = a.file("server.key"), time.Time{}, nil
+	c.Key, c.checked, c.versions = a.file("server.key"), time.Time{}, nil
 	if kept, _ := c.current(nil); kept != c.config || kept == nil || c.failure == "" {
 		t.Errorf("current = %p with a mismatched key, want the previous configuration", kept)
 	}
@@ -269,8 +269,8 @@ func TestCertificateIsReadAgain(t *testing.T) {
 }
 
 // A failed load is retried even if size and mtime are unchanged, as they are after fixing permissions or the clock.
-func TestCertificateIsTriedAgain(t *testing.T) {
-	a := newAuthority(t)
+func TestFailedCertificateLoadIsRetried(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	key, err := os.ReadFile(a.file("server.key"))
 	must(t, err)
@@ -280,23 +280,23 @@ func TestCertificateIsTriedAgain(t *testing.T) {
 		must(t, os.Chtimes(a.file("server.key"), lastHour, lastHour))
 	}
 	must(t, os.Chtimes(a.file("server.crt"), lastHour, lastHour))
-	log := new(journal)
+	log := new(logBuffer)
 	files := TLS{Cert: a.file("server.crt"), Key: a.file("server.key")}
-	old, err := newCertificates(files, log.logger())
+	old, err := newCertReloader(files, log.logger())
 	must(t, err)
 	first := old.config
 	put(bytes.Repeat([]byte("x"), len(key)))
-	young, err := newCertificates(files, log.logger())
+	young, err := newCertReloader(files, log.logger())
 	if err == nil {
 		t.Fatal("an invalid key was accepted")
 	}
-	look := func(c *certificates) *tls.Config {
+	reload := func(c *certReloader) *tls.Config {
 		c.checked = time.Time{}
 		config, _ := c.current(nil)
 		return config
 	}
 	for range 3 {
-		if look(old) != first || look(young) != nil {
+		if reload(old) != first || reload(young) != nil {
 			t.Error("an invalid key was accepted")
 		}
 	}
@@ -304,16 +304,16 @@ func TestCertificateIsTriedAgain(t *testing.T) {
 		t.Errorf("reload failure was logged %d times, want 1: %s", n, log)
 	}
 	put(key)
-	if got := look(old); got == first || look(young) == nil {
+	if got := reload(old); got == first || reload(young) == nil {
 		t.Error("repaired files were not loaded")
 	}
 }
 
 // The header timeout also closes a connection that never starts the TLS handshake.
-func TestSlowHandshake(t *testing.T) {
-	a := newAuthority(t)
+func TestStalledTLSHandshakeTimesOut(t *testing.T) {
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
-	g, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}, HeaderTimeout: 50 * time.Millisecond}, rules(t))
+	g, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}, HeaderTimeout: 50 * time.Millisecond}, routerWith(t))
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
@@ -330,8 +330,8 @@ func TestSlowHandshake(t *testing.T) {
 
 // Clients get the certificate for their server name. They cannot use another name's connection to reach a site that
 // requires a client certificate.
-func TestSNI(t *testing.T) {
-	a := newAuthority(t)
+func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
+	a := newTestCA(t)
 	for _, name := range []string{"server", "shop", "wild", "many", "staff"} {
 		a.sign(t, name, "/CN="+name)
 	}
@@ -346,10 +346,10 @@ func TestSNI(t *testing.T) {
 		}
 	}
 	must(t, cfg.Check())
-	_, addr := start(t, cfg, rules(t, "return:299"))
+	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	mine, err := tls.LoadX509KeyPair(a.file("server.crt"), a.file("server.key"))
 	must(t, err)
-	visit := func(name, host string) (certificate, answer string) {
+	visit := func(name, host string) (certificate, status string) {
 		c, err := tls.Dial("tcp", addr, &tls.Config{ServerName: name, InsecureSkipVerify: true, Certificates: []tls.Certificate{mine}})
 		must(t, err)
 		defer c.Close()
@@ -358,7 +358,7 @@ func TestSNI(t *testing.T) {
 		must(t, err)
 		return c.ConnectionState().PeerCertificates[0].Subject.CommonName, string(all[:12])
 	}
-	for _, tt := range []struct{ name, host, certificate, answer string }{
+	for _, tt := range []struct{ name, host, certificate, status string }{
 		{"", "x", "server", "HTTP/1.1 299"},
 		{"other.example", "x", "server", "HTTP/1.1 299"},
 		{"SHOP.example", "x", "shop", "HTTP/1.1 299"},
@@ -370,8 +370,8 @@ func TestSNI(t *testing.T) {
 		{"", "Staff.Example.:443", "server", "HTTP/1.1 421"},
 		{"staff.example", "shop.example", "staff", "HTTP/1.1 299"},
 	} {
-		if certificate, answer := visit(tt.name, tt.host); certificate != tt.certificate || answer != tt.answer {
-			t.Errorf("SNI %q, Host %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, answer, tt.certificate, tt.answer)
+		if certificate, status := visit(tt.name, tt.host); certificate != tt.certificate || status != tt.status {
+			t.Errorf("SNI %q, Host %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, status, tt.certificate, tt.status)
 		}
 	}
 	for _, s := range []SNI{{Name: ""}, {Name: "a b"}, {Name: "a.*.b"}, {Name: "(", Regexp: true}, {Name: "x", TLS: TLS{Cert: "none", Key: "none"}}} {
@@ -386,7 +386,7 @@ func TestSNI(t *testing.T) {
 
 // served connects with the given server name and requests host. It returns the common name of the server certificate
 // and the response status.
-func (a authority) served(t *testing.T, addr, name, host string, mine ...tls.Certificate) (certificate, status string) {
+func (a testCA) served(t *testing.T, addr, name, host string, mine ...tls.Certificate) (certificate, status string) {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, &tls.Config{ServerName: name, InsecureSkipVerify: true, Certificates: mine})
 	must(t, err)
@@ -400,8 +400,8 @@ func (a authority) served(t *testing.T, addr, name, host string, mine ...tls.Cer
 }
 
 // A certificate in sni-dir is served as soon as its files exist, and a server name cannot escape the directory.
-func TestSNIDir(t *testing.T) {
-	a := newAuthority(t)
+func TestSNIDirLoadsCertificatesOnDemand(t *testing.T) {
+	a := newTestCA(t)
 	for _, name := range []string{"server", "shop.example", "late.example"} {
 		a.sign(t, name, "/CN="+name)
 	}
@@ -416,7 +416,7 @@ func TestSNIDir(t *testing.T) {
 	put("shop.example.key", "shop.example.key")
 	cfg := Config{Listen: []Listen{a.listen("server", "", "")}, SNIDir: SNIDir{Path: dir, Where: "app.ini:3"}}
 	must(t, cfg.Check())
-	_, addr := start(t, cfg, rules(t, "return:299"))
+	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	want := func(name, certificate string) {
 		t.Helper()
 		if got, status := a.served(t, addr, name, "x"); got != certificate || status != "299" {
@@ -443,16 +443,16 @@ func TestSNIDir(t *testing.T) {
 	}
 	must(t, os.Remove(filepath.Join(dir, "shop.example.crt")))
 	want("shop.example", "server")
-	for _, wrong := range []SNIDir{{Path: a.file("none")}, {Path: a.file("server.crt")}, {Path: dir, Ciphers: "RC4"}} {
-		if (Config{SNIDir: wrong}).Check() == nil {
-			t.Errorf("Check accepted invalid %+v", wrong)
+	for _, invalid := range []SNIDir{{Path: a.file("none")}, {Path: a.file("server.crt")}, {Path: dir, Ciphers: "RC4"}} {
+		if (Config{SNIDir: invalid}).Check() == nil {
+			t.Errorf("Check accepted invalid %+v", invalid)
 		}
 	}
 }
 
 // A client certificate that one site's CA accepts does not give access to a site with a different CA.
-func TestAuthoritiesOfNames(t *testing.T) {
-	a, other := newAuthority(t), newAuthority(t)
+func TestClientCAOfOneNameDoesNotAdmitToAnother(t *testing.T) {
+	a, other := newTestCA(t), newTestCA(t)
 	a.sign(t, "server", "/CN=server")
 	a.sign(t, "mine", "/CN=mine")
 	other.sign(t, "theirs", "/CN=theirs")
@@ -462,13 +462,13 @@ func TestAuthoritiesOfNames(t *testing.T) {
 		must(t, os.Symlink(from, filepath.Join(dir, to)))
 	}
 	cfg := Config{Listen: []Listen{a.listen("server", "", "!"+a.file("ca.crt"))}, SNIDir: SNIDir{Path: dir}}
-	_, addr := start(t, cfg, rules(t, "return:299"))
+	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	mine, err := tls.LoadX509KeyPair(a.file("mine.crt"), a.file("mine.key"))
 	must(t, err)
 	theirs, err := tls.LoadX509KeyPair(other.file("theirs.crt"), other.file("theirs.key"))
 	must(t, err)
 	for _, tt := range []struct {
-		who        tls.Certificate
+		clientCert tls.Certificate
 		name, host string
 		want       string
 	}{
@@ -480,7 +480,7 @@ func TestAuthoritiesOfNames(t *testing.T) {
 		{mine, "guests.example", "guests.example", "rejected"},
 		{tls.Certificate{}, "guests.example", "guests.example", "rejected"},
 	} {
-		if _, got := a.served(t, addr, tt.name, tt.host, tt.who); got != tt.want {
+		if _, got := a.served(t, addr, tt.name, tt.host, tt.clientCert); got != tt.want {
 			t.Errorf("SNI %q, Host %q: %s, want %s", tt.name, tt.host, got, tt.want)
 		}
 	}

@@ -22,7 +22,7 @@ func newSite(t *testing.T, cfg Config, lines ...string) *router.Router {
 }
 
 // Covers cgi-from-docroot, symlinks into safe directories, and unset variables.
-func TestCGIOptions(t *testing.T) {
+func TestDocrootSafeDirsAndUnsetVariables(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{
 		"www/a.sh": gatewaytest.PrintPathsScript, "www/safe.sh": "-> ../safe/b.sh", "www/sub": "-> ../safe", "www/near.sh": "-> ../safer/c.sh",
 		"safe/b.sh": gatewaytest.PrintPathsScript, "safer/c.sh": gatewaytest.PrintPathsScript, "env.sh": "#!/bin/sh\nprintf \"\\n$HTTP_X_A|$HTTP_X_B|$SCRIPT_NAME\"\n",
@@ -47,7 +47,7 @@ func TestCGIOptions(t *testing.T) {
 	}
 }
 
-func TestCGIAnswers(t *testing.T) {
+func TestScriptOutputBecomesResponse(t *testing.T) {
 	for name, tt := range map[string]struct{ script, want string }{
 		"status":           {`printf 'Status: 418 Teapot\nX-A: b\n\nbody'`, "418 b body"},
 		"location":         {`printf 'Location: /there\n\n'`, "302  "},
@@ -76,7 +76,7 @@ func TestCGIAnswers(t *testing.T) {
 }
 
 // A script that produces no output results in 504, and one that cannot be started in 502.
-func TestCGIFailures(t *testing.T) {
+func TestScriptFailuresMapToStatus(t *testing.T) {
 	dir := gatewaytest.WriteScripts(t, map[string]string{"silent.sh": "#!/bin/sh\nexec sleep 3600\n", "noexec.sh": "#!/no/such/program\n"})
 	cfg := Config{Dirs: []Dir{{Path: dir}}, Timeout: 50 * time.Millisecond}
 	site := newSite(t, cfg)

@@ -22,30 +22,30 @@ import (
 )
 
 // inheritedEnv lists the environment variables of this process that are passed on to scripts.
-var kept = []string{"PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ"}
+var inheritedEnv = []string{"PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ"}
 
 const defaultPath = "/usr/local/bin:/usr/bin:/bin"
 
 // execute runs a script in its own process group and relays its response. The group is killed if the client disconnects
 // or the script produces no output within the timeout. execute returns after the script has exited.
-func (s *Handler) execute(r *router.Request, c *script) {
-	l, err := s.spool.Load(r)
+func (h *Handler) execute(r *router.Request, c *resolvedScript) {
+	body, err := h.spool.Load(r)
 	if err != nil {
 		r.Abort(err)
 		return
 	}
-	defer l.Close()
-	p, err := s.start(r, c, l)
+	defer body.Close()
+	p, err := h.start(r, c, body)
 	if err != nil {
 		r.Abort(&router.Error{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", c.file, err)})
 		return
 	}
 	unwatch := context.AfterFunc(r.Context(), p.kill)
-	relayed := p.relay(r, s.Timeout)
+	relayed := p.relay(r, h.Timeout)
 	if relayed != nil || r.Dropped() {
 		p.kill()
 	}
-	p.wait(r, l)
+	p.wait(r, body)
 	unwatch()
 	if relayed != nil {
 		r.Abort(relay.UpstreamError(r.Context(), c.file, relayed))
@@ -53,35 +53,35 @@ func (s *Handler) execute(r *router.Request, c *script) {
 }
 
 // scriptProcess is a running CGI script.
-type process struct {
-	cmd *exec.Cmd
-	out *os.File
-	in  *os.File      // nil if the request has no body
-	fed chan struct{} // closed when the request body has been written to stdin
+type scriptProcess struct {
+	cmd       *exec.Cmd
+	stdout    *os.File
+	stdin     *os.File      // nil if the request has no body
+	stdinDone chan struct{} // closed when the request body has been written to stdin
 
 	mu     sync.Mutex
 	reaped bool // after Wait, the process group ID may have been reused
 }
 
-func (s *Handler) start(r *router.Request, c *script, l *spool.Payload) (*process, error) {
-	p := &process{fed: make(chan struct{})}
+func (h *Handler) start(r *router.Request, c *resolvedScript, body *spool.Payload) (*scriptProcess, error) {
+	p := &scriptProcess{stdinDone: make(chan struct{})}
 	p.cmd = exec.Command(c.file)
-	if c.with != "" {
-		p.cmd = exec.Command(c.with, c.file)
+	if c.interpreter != "" {
+		p.cmd = exec.Command(c.interpreter, c.file)
 	}
 	p.cmd.Dir = filepath.Dir(c.file)
-	p.cmd.Env = s.environment(r, c)
+	p.cmd.Env = h.environment(r, c)
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	p.cmd.Stderr = &complaints{s.log, c.file}
+	p.cmd.Stderr = &stderrLogger{h.log, c.file}
 	p.cmd.WaitDelay = time.Second // a child of the script may keep stderr open
 	out, outEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	p.cmd.Stdout, p.out = outEnd, out
+	p.cmd.Stdout, p.stdout = outEnd, out
 	var inEnd *os.File
-	if l.Length > 0 {
-		if inEnd, p.in, err = os.Pipe(); err != nil {
+	if body.Length > 0 {
+		if inEnd, p.stdin, err = os.Pipe(); err != nil {
 			out.Close()
 			outEnd.Close()
 			return nil, err
@@ -95,27 +95,27 @@ func (s *Handler) start(r *router.Request, c *script, l *spool.Payload) (*proces
 	}
 	if err != nil {
 		out.Close()
-		if p.in != nil {
-			p.in.Close()
+		if p.stdin != nil {
+			p.stdin.Close()
 		}
 		return nil, err
 	}
-	p.feed(l)
+	p.writeStdin(body)
 	return p, nil
 }
 
 // writeStdin starts copying the request body to the script's stdin. Unlike uWSGI, it closes stdin afterwards, so that
 // the script sees EOF.
-func (p *process) feed(l *spool.Payload) {
-	if p.in == nil {
-		close(p.fed)
+func (p *scriptProcess) writeStdin(body *spool.Payload) {
+	if p.stdin == nil {
+		close(p.stdinDone)
 		return
 	}
 	go func() {
-		defer close(p.fed)
-		defer p.in.Close()
-		n, err := io.Copy(p.in, io.LimitReader(l, l.Length))
-		if err == nil && n < l.Length {
+		defer close(p.stdinDone)
+		defer p.stdin.Close()
+		n, err := io.Copy(p.stdin, io.LimitReader(body, body.Length))
+		if err == nil && n < body.Length {
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
@@ -124,24 +124,24 @@ func (p *process) feed(l *spool.Payload) {
 	}()
 }
 
-func (p *process) relay(r *router.Request, timeout time.Duration) error {
-	in := bufio.NewReader(&patient{f: p.out, timeout: timeout, left: relay.MaxHeaderBytes})
-	status, phrase, head, err := relay.ReadCGIHeader(in)
+func (p *scriptProcess) relay(r *router.Request, timeout time.Duration) error {
+	in := bufio.NewReader(&timeoutReader{f: p.stdout, timeout: timeout, left: relay.MaxHeaderBytes})
+	status, phrase, header, err := relay.ReadCGIHeader(in)
 	if err != nil {
 		return err
 	}
-	return relay.CGIResponse(r, status, phrase, head, &patient{f: p.out, in: in, timeout: timeout, left: -1})
+	return relay.CGIResponse(r, status, phrase, header, &timeoutReader{f: p.stdout, in: in, timeout: timeout, left: -1})
 }
 
 // timeoutReader reads from a pipe with a timeout on each read and an optional size limit.
-type patient struct {
+type timeoutReader struct {
 	f       *os.File
 	in      io.Reader // reader to use instead of f, if not nil
 	timeout time.Duration
 	left    int // bytes that may still be read; negative means no limit
 }
 
-func (p *patient) Read(b []byte) (int, error) {
+func (p *timeoutReader) Read(b []byte) (int, error) {
 	if p.left == 0 {
 		return 0, relay.ErrHeaderTooLarge
 	}
@@ -160,7 +160,7 @@ func (p *patient) Read(b []byte) (int, error) {
 }
 
 // kill sends SIGKILL to the script's process group, unless the script has already been reaped.
-func (p *process) kill() {
+func (p *scriptProcess) kill() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.reaped {
@@ -169,17 +169,17 @@ func (p *process) kill() {
 }
 
 // wait blocks until the script has exited and the goroutine that writes its stdin has finished.
-func (p *process) wait(r *router.Request, l *spool.Payload) {
-	p.out.Close()
-	if p.in != nil {
-		p.in.Close() // unblocks the writer if the script does not read its input
+func (p *scriptProcess) wait(r *router.Request, body *spool.Payload) {
+	p.stdout.Close()
+	if p.stdin != nil {
+		p.stdin.Close() // unblocks the writer if the script does not read its input
 		select {
-		case <-p.fed:
+		case <-p.stdinDone:
 		default:
-			l.Cancel()
+			body.Cancel()
 		}
 	}
-	<-p.fed
+	<-p.stdinDone
 	err := p.cmd.Wait()
 	p.mu.Lock()
 	p.reaped = true
@@ -191,14 +191,14 @@ func (p *process) wait(r *router.Request, l *spool.Payload) {
 }
 
 // environment returns the environment variables for a script.
-func (s *Handler) environment(r *router.Request, c *script) []string {
+func (h *Handler) environment(r *router.Request, c *resolvedScript) []string {
 	vars := map[string]string{"PATH": defaultPath}
-	for _, name := range kept {
+	for _, name := range inheritedEnv {
 		if value, ok := os.LookupEnv(name); ok {
 			vars[name] = value
 		}
 	}
-	for _, v := range s.Env {
+	for _, v := range h.Env {
 		name, value, _ := strings.Cut(v, "=")
 		vars[name] = value
 	}
@@ -213,31 +213,31 @@ func (s *Handler) environment(r *router.Request, c *script) []string {
 	vars["SCRIPT_NAME"] = c.name
 	vars["REDIRECT_STATUS"] = "200" // php-cgi refuses to run without it
 	vars["SERVER_SOFTWARE"] = "cohort"
-	if c.info != "" {
-		vars["PATH_INFO"] = c.info
-		vars["PATH_TRANSLATED"] = c.root + c.info
+	if c.pathInfo != "" {
+		vars["PATH_INFO"] = c.pathInfo
+		vars["PATH_TRANSLATED"] = c.root + c.pathInfo
 	}
-	for _, name := range s.Unset {
+	for _, name := range h.Unset {
 		delete(vars, name)
 	}
 	env := make([]string, 0, len(vars))
 	for name, value := range vars {
-		if !hasZero(name) && !hasZero(value) {
+		if !hasNUL(name) && !hasNUL(value) {
 			env = append(env, name+"="+value)
 		}
 	}
 	return env
 }
 
-func hasZero(text string) bool { return strings.IndexByte(text, 0) >= 0 }
+func hasNUL(text string) bool { return strings.IndexByte(text, 0) >= 0 }
 
 // stderrLogger logs what a script writes to stderr.
-type complaints struct {
+type stderrLogger struct {
 	log    *slog.Logger
 	script string
 }
 
-func (c *complaints) Write(p []byte) (int, error) {
+func (c *stderrLogger) Write(p []byte) (int, error) {
 	c.log.Warn("CGI script wrote to stderr", "script", c.script, "text", fmt.Sprintf("%.1000s", p))
 	return len(p), nil
 }

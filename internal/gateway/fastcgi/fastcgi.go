@@ -11,46 +11,46 @@ import (
 )
 
 // RecordType is the type of a FastCGI record.
-type Kind uint8
+type RecordType uint8
 
 const (
-	BeginRequest Kind = 1
-	AbortRequest Kind = 2
-	EndRequest   Kind = 3
-	Params       Kind = 4
-	Stdin        Kind = 5
-	Stdout       Kind = 6
-	Stderr       Kind = 7
+	BeginRequest RecordType = 1
+	AbortRequest RecordType = 2
+	EndRequest   RecordType = 3
+	Params       RecordType = 4
+	Stdin        RecordType = 5
+	Stdout       RecordType = 6
+	Stderr       RecordType = 7
 )
 
 const (
-	version   = 1
-	headSize  = HeadSize
-	responder = 1
-	keepConn  = 1
-	requestID = 1
+	version    = 1
+	headerSize = HeaderSize
+	responder  = 1
+	keepConn   = 1
+	requestID  = 1
 
 	// MaxContent is the max content length of one record, in bytes.
 	MaxContent = 1<<16 - 1
 )
 
 // HeaderSize is the size of a record header in bytes.
-const HeadSize = 8
+const HeaderSize = 8
 
 // Header is the fixed-size header of a record.
-type Head struct {
-	Kind    Kind
+type Header struct {
+	Type    RecordType
 	Request uint16
 	Length  int // content length in bytes
 	Padding int // bytes of padding after the content
 }
 
 // ParseHeader decodes a record header. It returns ErrMalformed if the protocol version is not 1.
-func ParseHead(b [HeadSize]byte) (Head, error) {
+func ParseHeader(b [HeaderSize]byte) (Header, error) {
 	if b[0] != version {
-		return Head{}, ErrMalformed
+		return Header{}, ErrMalformed
 	}
-	return Head{Kind(b[1]), binary.BigEndian.Uint16(b[2:]), int(binary.BigEndian.Uint16(b[4:])), int(b[6])}, nil
+	return Header{RecordType(b[1]), binary.BigEndian.Uint16(b[2:]), int(binary.BigEndian.Uint16(b[4:])), int(b[6])}, nil
 }
 
 // IsResponder reports whether the content of a BeginRequest record selects the responder role, as opposed to authorizer
@@ -58,10 +58,10 @@ func ParseHead(b [HeadSize]byte) (Head, error) {
 func IsResponder(begin []byte) bool { return len(begin) >= 2 && begin[0] == 0 && begin[1] == responder }
 
 // AppendStdout appends p to dst as Stdout records of the given request. Use AppendEnd to complete the response.
-func AppendAnswer(dst []byte, request uint16, p []byte) []byte {
+func AppendStdout(dst []byte, request uint16, p []byte) []byte {
 	for len(p) > 0 {
 		n := min(len(p), MaxContent)
-		dst = appendOf(dst, request, Stdout, p[:n])
+		dst = appendRecordFor(dst, request, Stdout, p[:n])
 		p = p[n:]
 	}
 	return dst
@@ -69,10 +69,10 @@ func AppendAnswer(dst []byte, request uint16, p []byte) []byte {
 
 // AppendEnd appends the records that complete a response: an empty Stdout and an EndRequest.
 func AppendEnd(dst []byte, request uint16) []byte {
-	return appendOf(appendOf(dst, request, Stdout, nil), request, EndRequest, make([]byte, 8))
+	return appendRecordFor(appendRecordFor(dst, request, Stdout, nil), request, EndRequest, make([]byte, 8))
 }
 
-func appendOf(dst []byte, request uint16, kind Kind, content []byte) []byte {
+func appendRecordFor(dst []byte, request uint16, kind RecordType, content []byte) []byte {
 	at := len(dst)
 	dst = AppendRecord(dst, kind, content)
 	binary.BigEndian.PutUint16(dst[at+2:], request)
@@ -86,12 +86,12 @@ var ErrMalformed = errors.New("fastcgi: malformed record")
 var ErrRefused = errors.New("fastcgi: the application refused the request")
 
 // AppendRecord appends one record to dst. The content must not exceed MaxContent bytes.
-func AppendRecord(dst []byte, kind Kind, content []byte) []byte {
-	dst = appendHead(dst, kind, len(content))
+func AppendRecord(dst []byte, kind RecordType, content []byte) []byte {
+	dst = appendHeader(dst, kind, len(content))
 	return append(dst, content...)
 }
 
-func appendHead(dst []byte, kind Kind, length int) []byte {
+func appendHeader(dst []byte, kind RecordType, length int) []byte {
 	dst = append(dst, version, byte(kind), 0, requestID)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(length))
 	return append(dst, 0, 0) // no padding
@@ -159,14 +159,14 @@ func parseLength(b []byte) (n uint32, rest []byte, ok bool) {
 }
 
 // BodyWriter writes a request body to W as Stdin records.
-type Body struct{ W io.Writer }
+type BodyWriter struct{ W io.Writer }
 
 // Write sends p as one or more records.
-func (b Body) Write(p []byte) (int, error) {
+func (b BodyWriter) Write(p []byte) (int, error) {
 	sent := 0
 	for len(p) > 0 {
 		n := min(len(p), MaxContent)
-		if _, err := b.W.Write(AppendRecord(make([]byte, 0, headSize+n), Stdin, p[:n])); err != nil {
+		if _, err := b.W.Write(AppendRecord(make([]byte, 0, headerSize+n), Stdin, p[:n])); err != nil {
 			return sent, err
 		}
 		sent += n
@@ -176,14 +176,14 @@ func (b Body) Write(p []byte) (int, error) {
 }
 
 // Close writes the empty record that ends the body. It does not close W.
-func (b Body) Close() error {
+func (b BodyWriter) Close() error {
 	_, err := b.W.Write(AppendRecord(nil, Stdin, nil))
 	return err
 }
 
 // ResponseReader reads the Stdout stream of one request, and returns io.EOF after the EndRequest record. The content of
 // Stderr records is passed to Errors.
-type Answer struct {
+type ResponseReader struct {
 	R      io.Reader // should be buffered
 	Errors func(line []byte)
 
@@ -194,11 +194,11 @@ type Answer struct {
 }
 
 // Ended reports whether the whole response has been read, so that the connection can be reused.
-func (a *Answer) Ended() bool { return a.ended }
+func (a *ResponseReader) Ended() bool { return a.ended }
 
 // Read reads from the Stdout stream. It returns io.ErrUnexpectedEOF if the connection ends before the EndRequest
 // record.
-func (a *Answer) Read(p []byte) (int, error) {
+func (a *ResponseReader) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
@@ -213,37 +213,37 @@ func (a *Answer) Read(p []byte) (int, error) {
 	n, err := a.R.Read(p[:min(len(p), a.left)])
 	a.left -= n
 	if a.left == 0 && err == nil {
-		err = a.skip()
+		err = a.skipPadding()
 	}
-	return n, unexpected(err)
+	return n, noEOF(err)
 }
 
 // next reads the next record. For a Stdout record it reads only the header and leaves the content to Read.
-func (a *Answer) next() error {
-	var head [headSize]byte
-	if _, err := io.ReadFull(a.R, head[:]); err != nil {
-		return unexpected(err)
+func (a *ResponseReader) next() error {
+	var header [headerSize]byte
+	if _, err := io.ReadFull(a.R, header[:]); err != nil {
+		return noEOF(err)
 	}
-	h, err := ParseHead(head)
+	h, err := ParseHeader(header)
 	if err != nil || h.Request != requestID && h.Request != 0 {
 		return ErrMalformed
 	}
 	length := h.Length
 	a.padding = h.Padding
-	if h.Kind == Stdout {
+	if h.Type == Stdout {
 		if a.left = length; length == 0 {
-			return a.skip()
+			return a.skipPadding()
 		}
 		return nil
 	}
 	content := make([]byte, length)
 	if _, err := io.ReadFull(a.R, content); err != nil {
-		return unexpected(err)
+		return noEOF(err)
 	}
-	if err := a.skip(); err != nil {
+	if err := a.skipPadding(); err != nil {
 		return err
 	}
-	switch h.Kind {
+	switch h.Type {
 	case Stderr:
 		if length > 0 && a.Errors != nil {
 			a.Errors(content)
@@ -254,7 +254,7 @@ func (a *Answer) next() error {
 	return nil // ignore other record types
 }
 
-func (a *Answer) end(content []byte) error {
+func (a *ResponseReader) end(content []byte) error {
 	if len(content) < 8 {
 		return ErrMalformed
 	}
@@ -266,14 +266,14 @@ func (a *Answer) end(content []byte) error {
 	return nil
 }
 
-func (a *Answer) skip() error {
+func (a *ResponseReader) skipPadding() error {
 	_, err := io.CopyN(io.Discard, a.R, int64(a.padding))
 	a.padding = 0
-	return unexpected(err)
+	return noEOF(err)
 }
 
 // noEOF converts io.EOF to io.ErrUnexpectedEOF, for reads in the middle of a response.
-func unexpected(err error) error {
+func noEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestRequest(t *testing.T) {
+func TestAppendRequestSplitsLongRecords(t *testing.T) {
 	long := strings.Repeat("v", 100_000)
 	b := AppendRequest(nil, true, func(yield func(string, string) bool) {
 		_ = yield("A", "b") && yield("LONG", long)
@@ -23,7 +23,7 @@ func TestRequest(t *testing.T) {
 		t.Errorf("ParsePairs = %d pairs, %v", len(seen), err)
 	}
 	var out bytes.Buffer
-	body := Body{&out}
+	body := BodyWriter{&out}
 	body.Write(make([]byte, MaxContent+1))
 	body.Close()
 	if out.Len() != MaxContent+1+3*8 {
@@ -32,28 +32,28 @@ func TestRequest(t *testing.T) {
 }
 
 // encodeRecords encodes pairs of record type and content as padded records.
-func answer(records ...any) []byte {
+func encodeRecords(records ...any) []byte {
 	var b []byte
 	for i := 0; i < len(records); i += 2 {
 		content := []byte(records[i+1].(string))
-		b = append(b, 1, byte(records[i].(Kind)), 0, 1, byte(len(content)>>8), byte(len(content)), 3, 0)
+		b = append(b, 1, byte(records[i].(RecordType)), 0, 1, byte(len(content)>>8), byte(len(content)), 3, 0)
 		b = append(append(b, content...), 0, 0, 0)
 	}
 	return b
 }
 
-const done = "\x00\x00\x00\x07\x00\x00\x00\x00"
+const endRequestBody = "\x00\x00\x00\x07\x00\x00\x00\x00"
 
-func TestAnswer(t *testing.T) {
-	var said []string
-	whole := answer(Stdout, "Content-Type: x\n\n", Stderr, "oops", Stdout, "body", Stdout, "", EndRequest, done)
-	a := &Answer{R: bytes.NewReader(whole), Errors: func(line []byte) { said = append(said, string(line)) }}
+func TestResponseReaderParsesAndRejectsRecords(t *testing.T) {
+	var stderr []string
+	whole := encodeRecords(Stdout, "Content-Type: x\n\n", Stderr, "oops", Stdout, "body", Stdout, "", EndRequest, endRequestBody)
+	a := &ResponseReader{R: bytes.NewReader(whole), Errors: func(line []byte) { stderr = append(stderr, string(line)) }}
 	got, err := io.ReadAll(a)
-	if string(got) != "Content-Type: x\n\nbody" || err != nil || !a.Ended() || a.Status != 7 || fmt.Sprint(said) != "[oops]" {
-		t.Errorf("response %q, %v, ended %v, status %d, errors %q", got, err, a.Ended(), a.Status, said)
+	if string(got) != "Content-Type: x\n\nbody" || err != nil || !a.Ended() || a.Status != 7 || fmt.Sprint(stderr) != "[oops]" {
+		t.Errorf("response %q, %v, ended %v, status %d, errors %q", got, err, a.Ended(), a.Status, stderr)
 	}
 	for n := range whole {
-		a := &Answer{R: bytes.NewReader(whole[:n])}
+		a := &ResponseReader{R: bytes.NewReader(whole[:n])}
 		if _, err := io.ReadAll(a); !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("%d bytes of a response: %v", n, err)
 		}
@@ -62,21 +62,21 @@ func TestAnswer(t *testing.T) {
 		stream []byte
 		want   error
 	}{
-		"refused":          {answer(EndRequest, "\x00\x00\x00\x00\x02\x00\x00\x00"), ErrRefused},
-		"short EndRequest": {answer(EndRequest, "\x00"), ErrMalformed},
-		"another version":  {append([]byte{2}, answer(Stdout, "x")[1:]...), ErrMalformed},
+		"refused":          {encodeRecords(EndRequest, "\x00\x00\x00\x00\x02\x00\x00\x00"), ErrRefused},
+		"short EndRequest": {encodeRecords(EndRequest, "\x00"), ErrMalformed},
+		"another version":  {append([]byte{2}, encodeRecords(Stdout, "x")[1:]...), ErrMalformed},
 		"HTTP":             {[]byte("HTTP/1.1 200 OK\r\n\r\n"), ErrMalformed},
 	} {
-		if _, err := io.ReadAll(&Answer{R: bytes.NewReader(tt.stream)}); !errors.Is(err, tt.want) {
+		if _, err := io.ReadAll(&ResponseReader{R: bytes.NewReader(tt.stream)}); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)
 		}
 	}
 }
 
-func FuzzAnswer(f *testing.F) {
-	f.Add(answer(Stdout, "x", EndRequest, done))
+func FuzzResponseReader(f *testing.F) {
+	f.Add(encodeRecords(Stdout, "x", EndRequest, endRequestBody))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		a := &Answer{R: bytes.NewReader(b), Errors: func([]byte) {}}
+		a := &ResponseReader{R: bytes.NewReader(b), Errors: func([]byte) {}}
 		got, err := io.ReadAll(a)
 		if len(got) > len(b) || err == nil && !a.Ended() {
 			t.Errorf("%d bytes of %d, %v", len(got), len(b), err)

@@ -15,14 +15,14 @@ var HopByHop = []string{"Connection", "Keep-Alive", "Proxy-Connection", "Te", "T
 var ConnectionClose = []string{"close"}
 
 // DropHopByHop removes the hop-by-hop headers, including any that the Connection header lists.
-func DropHopByHop(head http.Header) {
-	for _, line := range head["Connection"] {
+func DropHopByHop(header http.Header) {
+	for _, line := range header["Connection"] {
 		for name := range strings.SplitSeq(line, ",") {
-			delete(head, textproto.CanonicalMIMEHeaderKey(strings.TrimSpace(name)))
+			delete(header, textproto.CanonicalMIMEHeaderKey(strings.TrimSpace(name)))
 		}
 	}
 	for _, name := range HopByHop {
-		delete(head, name)
+		delete(header, name)
 	}
 }
 

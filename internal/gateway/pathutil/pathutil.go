@@ -22,12 +22,12 @@ func Abs(dir string) string {
 func CutPrefix(urlPath, prefix string) (rest string, ok bool) {
 	rest, ok = strings.CutPrefix(urlPath, prefix)
 	if !ok && strings.Contains(urlPath, "//") {
-		rest, ok = underSlashes(urlPath, router.MergeSlashes(prefix))
+		rest, ok = cutPrefixMergingSlashes(urlPath, router.MergeSlashes(prefix))
 	}
 	return rest, ok && (rest == "" || rest[0] == '/')
 }
 
-func underSlashes(urlPath, prefix string) (rest string, ok bool) {
+func cutPrefixMergingSlashes(urlPath, prefix string) (rest string, ok bool) {
 	for _, c := range []byte(prefix) {
 		if urlPath == "" || urlPath[0] != c {
 			return "", false

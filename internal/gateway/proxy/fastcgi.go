@@ -15,14 +15,14 @@ import (
 )
 
 // fastCGIBody returns a writer that frames the request body as FastCGI Stdin records.
-func fcgiBody(w io.Writer) io.WriteCloser { return fastcgi.Body{W: w} }
+func fastCGIBody(w io.Writer) io.WriteCloser { return fastcgi.BodyWriter{W: w} }
 
 // forwardFastCGI forwards a request over FastCGI on a new connection. Connections are not kept alive, because an idle
 // one would occupy an upstream worker, and php-fpm may have only a few.
-func (p *Proxy) askFCGI(r *router.Request, addr string) error {
-	return p.askScript(r, addr, func(d *dialogue, l *spool.Payload) (*bufio.Reader, error) {
-		err := d.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), l, fcgiBody)
-		return bufio.NewReader(&fastcgi.Answer{R: d.in, Errors: func(line []byte) {
+func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
+	return p.forwardScript(r, addr, func(rt *roundTrip, l *spool.Payload) (*bufio.Reader, error) {
+		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), l, fastCGIBody)
+		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
 			r.Note(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
 		}}), err
 	})
@@ -30,30 +30,30 @@ func (p *Proxy) askFCGI(r *router.Request, addr string) error {
 
 // forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
 // returns the reader for the response, even if writing failed.
-func (p *Proxy) askScript(r *router.Request, addr string, send func(*dialogue, *spool.Payload) (*bufio.Reader, error)) error {
+func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
 	r.Bound(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
-	d, err := p.reach(r, addr)
+	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		l.Close()
 		return err
 	}
-	defer d.close()
-	in, sendErr := send(d, l)
+	defer rt.close()
+	in, sendErr := send(rt, l)
 	status, phrase, lines, err := relay.ReadCGIHeader(in)
 	if err != nil {
 		if sendErr != nil {
 			err = sendErr
 		}
-		return p.unanswered(r, addr, d.cause(err), true)
+		return p.noResponse(r, addr, rt.rootCause(err), true)
 	}
-	d.headRead()
-	p.answers(addr, d.began)
+	rt.headersDone()
+	p.recordLatency(addr, rt.start)
 	if err := relay.CGIResponse(r, status, phrase, lines, in); err != nil {
-		return relay.UpstreamError(r.Context(), addr, d.cause(err))
+		return relay.UpstreamError(r.Context(), addr, rt.rootCause(err))
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 	path := name + info
 	if script, rest, ok := splitPHP(path); ok {
 		name, info = script, rest
-	} else if strings.HasSuffix(path, "/") && !p.isFromFront(r, root) {
+	} else if strings.HasSuffix(path, "/") && !p.isForwardedDocroot(r, root) {
 		name, info = path+"index.php", ""
 	} else {
 		return map[string]string{"SCRIPT_FILENAME": root + path}
@@ -103,15 +103,15 @@ func (p *Proxy) scriptVars(r *router.Request) map[string]string {
 
 // splitPHP splits a path after the first segment that ends in .php.
 func splitPHP(path string) (script, rest string, ok bool) {
-	const ending = ".php"
-	if i := strings.Index(path, ending+"/"); i >= 0 {
-		return path[:i+len(ending)], path[i+len(ending):], true
+	const ext = ".php"
+	if i := strings.Index(path, ext+"/"); i >= 0 {
+		return path[:i+len(ext)], path[i+len(ext):], true
 	}
-	return path, "", strings.HasSuffix(path, ending)
+	return path, "", strings.HasSuffix(path, ext)
 }
 
 // isForwardedDocroot reports whether root is a DOCUMENT_ROOT sent by a reverse proxy. nginx sends one for every
 // application, including those that have no index.php and handle directory paths themselves.
-func (p *Proxy) isFromFront(r *router.Request, root string) bool {
+func (p *Proxy) isForwardedDocroot(r *router.Request, root string) bool {
 	return slices.Contains(p.forwardedVars(r.HTTP.Context()), [2]string{"DOCUMENT_ROOT", root})
 }

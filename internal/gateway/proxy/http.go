@@ -22,26 +22,26 @@ import (
 )
 
 // httpMode selects the HTTP version and header handling for an HTTP upstream.
-type dialect int
+type httpMode int
 
 const (
-	oldHTTP  dialect = iota // action http: HTTP/1.0 with one connection per request, as in uWSGI
-	dumbHTTP                // action httpdumb: the client's HTTP version and headers
-	newHTTP                 // action proxy: HTTP/1.1 with connection pooling
+	modeHTTP10      httpMode = iota // action http: HTTP/1.0 with one connection per request, as in uWSGI
+	modePassthrough                 // action httpdumb: the client's HTTP version and headers
+	modePooled                      // action proxy: HTTP/1.1 with connection pooling
 )
 
 // httpAction builds the routing action http:ADDRESS[,HOST[,URL]] or, depending on the mode, httpdumb: or proxy:.
-func (p *Proxy) httpAction(d dialect) router.Builder {
+func (p *Proxy) httpAction(mode httpMode) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		parts := append(strings.SplitN(args, ",", 3), "", "")
-		addr, err := p.address(parts[0], s)
+		addr, err := p.compileAddr(parts[0], s)
 		if err != nil {
 			return nil, err
 		}
 		host, target := s.Text(parts[1]), s.Text(parts[2])
 		return func(r *router.Request) router.Verdict {
 			to := addr.Expand(r)
-			if err := p.tally(r, to, p.askHTTP(r, to, d, host.Expand(r), target.Expand(r))); err != nil {
+			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target.Expand(r))); err != nil {
 				r.Abort(err)
 			}
 			return router.Break
@@ -51,41 +51,41 @@ func (p *Proxy) httpAction(d dialect) router.Builder {
 
 // rejectConnectAction rejects the httpconnect: action at configuration time, because it would turn the gateway into an
 // open proxy.
-func refuseConnect(string, *router.Scope) (router.Action, error) {
+func rejectConnectAction(string, *router.Scope) (router.Action, error) {
 	return nil, errors.New("CONNECT tunnels are not supported, because they would let clients reach any address that this host can reach; use http: with the address of the upstream")
 }
 
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
 // returns nil once the response has been relayed, even if the client disconnected early.
-func (p *Proxy) askHTTP(r *router.Request, addr string, d dialect, host, target string) error {
+func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
 	r.Bound(p.harakiri, "http-harakiri")
-	q := newHTTPRequest(r, d, host, target)
-	if d == newHTTP && q.upgrade == "" {
-		return p.askPooled(r, addr, q)
+	q := newUpstreamRequest(r, mode, host, target)
+	if mode == modePooled && q.upgrade == "" {
+		return p.forwardPooled(r, addr, q)
 	}
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err
 	}
-	q.length(r, l)
-	link, err := p.reach(r, addr)
+	q.setContentLength(r, l)
+	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		l.Close()
 		return err
 	}
-	defer link.close()
-	return p.exchange(r, link, q.bytes(), l)
+	defer rt.close()
+	return p.sendAndRelay(r, rt, q.bytes(), l)
 }
 
 // upstreamRequest is the request line and headers that are sent to an HTTP upstream.
-type httpRequest struct {
+type upstreamRequest struct {
 	method, target, version, host string
-	head                          http.Header
+	header                        http.Header
 	upgrade                       string // protocol that the client wants to upgrade to, if any
 }
 
-func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequest {
-	q := &httpRequest{host: host, target: target, version: "HTTP/1.0", head: http.Header{}}
+func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *upstreamRequest {
+	q := &upstreamRequest{host: host, target: target, version: "HTTP/1.0", header: http.Header{}}
 	q.method, _ = r.Var("REQUEST_METHOD")
 	if q.target == "" {
 		q.target, _ = r.Var("REQUEST_URI")
@@ -96,21 +96,21 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 	q.target = httpmsg.EscapeTarget(q.target)
 	for name, value := range r.Vars() {
 		if field, ok := httpmsg.HeaderName(name); ok {
-			q.head[field] = []string{httpmsg.SanitizeValue(value)}
+			q.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
 	if q.host == "" {
-		q.host = q.head.Get("Host")
+		q.host = q.header.Get("Host")
 	}
-	delete(q.head, "Host")
-	delete(q.head, "Expect") // the gateway sends 100 Continue itself
-	if carriesRequests(q.head.Get("Upgrade")) {
-		delete(q.head, "Upgrade")
-		delete(q.head, "Http2-Settings")
+	delete(q.header, "Host")
+	delete(q.header, "Expect") // the gateway sends 100 Continue itself
+	if upgradeBypassesRules(q.header.Get("Upgrade")) {
+		delete(q.header, "Upgrade")
+		delete(q.header, "Http2-Settings")
 	}
-	if d == dumbHTTP {
-		if q.head["Connection"] != nil { // the upstream would strip any other header that Connection lists
-			q.head["Connection"] = []string{strings.Join(slices.DeleteFunc(strings.Split(q.head.Get("Connection"), ","), func(name string) bool {
+	if mode == modePassthrough {
+		if q.header["Connection"] != nil { // the upstream would strip any other header that Connection lists
+			q.header["Connection"] = []string{strings.Join(slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
 				return !slices.Contains([]string{"close", "keep-alive", "upgrade"}, strings.ToLower(strings.TrimSpace(name)))
 			}), ",")}
 		}
@@ -119,27 +119,27 @@ func newHTTPRequest(r *router.Request, d dialect, host, target string) *httpRequ
 			q.version = "HTTP/1.1"
 		}
 	} else {
-		q.upgrade = upgradeOf(q.head)
-		q.head["Connection"] = slices.DeleteFunc(strings.Split(q.head.Get("Connection"), ","), func(name string) bool {
+		q.upgrade = upgradeProtocol(q.header)
+		q.header["Connection"] = slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
 			// A client must not be able to strip a header that a rule has set.
 			return r.Added("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
 		})
-		httpmsg.DropHopByHop(q.head)
-		q.head["Connection"] = httpmsg.ConnectionClose
+		httpmsg.DropHopByHop(q.header)
+		q.header["Connection"] = httpmsg.ConnectionClose
 	}
 	// Add these headers last, so that a client cannot strip them by listing them in Connection (CVE-2022-31813).
-	q.forwarded(r)
-	q.identify(r)
+	q.setForwardedHeaders(r)
+	q.setUserHeaders(r)
 	if q.upgrade != "" {
 		q.version = "HTTP/1.1"
-		q.head["Connection"], q.head["Upgrade"] = []string{"Upgrade"}, []string{q.upgrade}
+		q.header["Connection"], q.header["Upgrade"] = []string{"Upgrade"}, []string{q.upgrade}
 	}
 	return q
 }
 
 // upgradeBypassesRules reports whether an Upgrade header lists a protocol that carries further HTTP requests, such as
 // h2c or TLS (RFC 9110, section 7.8). Such requests would reach the upstream without passing the routing rules.
-func carriesRequests(protocols string) bool {
+func upgradeBypassesRules(protocols string) bool {
 	for name := range strings.SplitSeq(strings.ToLower(protocols), ",") {
 		name, _, _ = strings.Cut(strings.TrimSpace(name), "/")
 		if slices.Contains([]string{"h2c", "h2", "http", "tls"}, name) {
@@ -151,10 +151,10 @@ func carriesRequests(protocols string) bool {
 
 // upgradeProtocol returns the protocol of an upgrade request or response, such as "websocket", or "" if there is no
 // upgrade.
-func upgradeOf(head http.Header) string {
-	for item := range strings.SplitSeq(head.Get("Connection"), ",") {
+func upgradeProtocol(header http.Header) string {
+	for item := range strings.SplitSeq(header.Get("Connection"), ",") {
 		if strings.EqualFold(strings.TrimSpace(item), "upgrade") {
-			return head.Get("Upgrade")
+			return header.Get("Upgrade")
 		}
 	}
 	return ""
@@ -162,41 +162,41 @@ func upgradeOf(head http.Header) string {
 
 // setForwardedHeaders appends the client address to X-Forwarded-For. It also sets X-Forwarded-Proto if the client used
 // TLS, either to this gateway or to a reverse proxy.
-func (q *httpRequest) forwarded(r *router.Request) {
+func (q *upstreamRequest) setForwardedHeaders(r *router.Request) {
 	if https, _ := r.Var("HTTPS"); r.HTTP.TLS != nil || strings.EqualFold(https, "on") {
-		q.head["X-Forwarded-Proto"] = []string{"https"}
+		q.header["X-Forwarded-Proto"] = []string{"https"}
 	}
 	client, _ := r.Var("REMOTE_ADDR")
 	if client == "" || client == "unix:" {
 		return
 	}
-	if before := q.head.Get("X-Forwarded-For"); before != "" {
+	if before := q.header.Get("X-Forwarded-For"); before != "" {
 		client = before + ", " + client
 	}
-	q.head["X-Forwarded-For"] = []string{client}
+	q.header["X-Forwarded-For"] = []string{client}
 }
 
 // setContentLength replaces any Transfer-Encoding with the length of the body.
-func (q *httpRequest) length(r *router.Request, l *spool.Payload) {
-	delete(q.head, "Transfer-Encoding")
-	_, said := r.Var("CONTENT_LENGTH")
-	if said || l.Length > 0 {
-		q.head["Content-Length"] = []string{fmt.Sprint(l.Length)}
+func (q *upstreamRequest) setContentLength(r *router.Request, l *spool.Payload) {
+	delete(q.header, "Transfer-Encoding")
+	_, declared := r.Var("CONTENT_LENGTH")
+	if declared || l.Length > 0 {
+		q.header["Content-Length"] = []string{fmt.Sprint(l.Length)}
 	}
 }
 
 // setUserHeaders passes the authenticated user and groups to the upstream as Remote-User and Remote-Groups, unless a
 // rule has set those headers. The other protocols send the variables directly.
-func (q *httpRequest) identify(r *router.Request) {
+func (q *upstreamRequest) setUserHeaders(r *router.Request) {
 	for variable, field := range map[string]string{"REMOTE_USER": "Remote-User", "REMOTE_GROUPS": "Remote-Groups"} {
 		if value, ok := r.Var(variable); ok && !r.Added("HTTP_"+variable) {
-			q.head[field] = []string{httpmsg.SanitizeValue(value)}
+			q.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
 }
 
 // bytes returns the request line and headers in wire format.
-func (q *httpRequest) bytes() []byte {
+func (q *upstreamRequest) bytes() []byte {
 	b := make([]byte, 0, 512)
 	b = append(b, httpmsg.EscapeTarget(q.method)...)
 	b = append(b, ' ')
@@ -207,7 +207,7 @@ func (q *httpRequest) bytes() []byte {
 	if q.host != "" {
 		b = httpmsg.AppendHeader(b, "Host", q.host)
 	}
-	for name, lines := range q.head {
+	for name, lines := range q.header {
 		for _, line := range lines {
 			b = httpmsg.AppendHeader(b, name, line)
 		}
@@ -222,45 +222,45 @@ func (p *Proxy) transport(req *http.Request) *http.Transport {
 	if req.Body == nil && slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, req.Method) {
 		return p.pooled
 	}
-	return p.fresh
+	return p.unpooled
 }
 
 // forwardPooled forwards a request through http.Transport, reusing a connection where that is safe.
-func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error {
+func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest) error {
 	ctx := context.WithValue(r.Context(), addrKey{}, addr)
 	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
 	if err != nil {
 		return &router.Error{Status: http.StatusBadRequest, Err: err}
 	}
-	to.Scheme, to.Host = "http", poolName(addr)
+	to.Scheme, to.Host = "http", poolKey(addr)
 	req := &http.Request{
-		Method: q.method, Host: q.host, Header: q.head, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
+		Method: q.method, Host: q.host, Header: q.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
 	}
 	for _, name := range []string{"Connection", "Content-Length"} {
-		delete(q.head, name)
+		delete(q.header, name)
 	}
-	if _, ok := q.head["User-Agent"]; !ok {
-		q.head["User-Agent"] = nil // suppresses the default User-Agent of net/http
+	if _, ok := q.header["User-Agent"]; !ok {
+		q.header["User-Agent"] = nil // suppresses the default User-Agent of net/http
 	}
-	if req.Body, err = p.lend(r); err != nil {
+	if req.Body, err = p.transportBody(r); err != nil {
 		return err
 	}
 	req.ContentLength = r.HTTP.ContentLength
-	if body, ok := req.Body.(*lent); ok {
-		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.goesTo})
-		defer body.giveBack()
+	if body, ok := req.Body.(*borrowedBody); ok {
+		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.gotConn})
+		defer body.reclaim()
 	}
-	began := time.Now()
+	start := time.Now()
 	resp, err := p.transport(req).RoundTrip(req.WithContext(ctx))
 	if err != nil {
-		return p.unanswered(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isConnect(err))
+		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode < http.StatusOK {
-		return p.unanswered(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
+		return p.noResponse(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
-	p.answers(addr, began)
-	if err := relay.Response(r, resp.StatusCode, phrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
+	p.recordLatency(addr, start)
+	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
 		return relay.UpstreamError(r.Context(), addr, err)
 	}
 	return nil
@@ -268,7 +268,7 @@ func (p *Proxy) askPooled(r *router.Request, addr string, q *httpRequest) error 
 
 // poolKey returns the host:port under which http.Transport pools connections to addr. A Unix socket gets a unique
 // synthetic name.
-func poolName(addr string) string {
+func poolKey(addr string) string {
 	if kind, _ := SplitAddr(addr); kind == "tcp" {
 		return addr
 	}
@@ -277,7 +277,7 @@ func poolName(addr string) string {
 
 // transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load];
 // a larger one is streamed.
-func (p *Proxy) lend(r *router.Request) (io.ReadCloser, error) {
+func (p *Proxy) transportBody(r *router.Request) (io.ReadCloser, error) {
 	if err := p.spool.Measure(r); err != nil {
 		return nil, err
 	}
@@ -292,33 +292,35 @@ func (p *Proxy) lend(r *router.Request) (io.ReadCloser, error) {
 	if timed, ok := body.(*spool.Body); ok {
 		timed.EnableFullDuplex()
 	}
-	return newLent(body), nil
+	return newBorrowedBody(body), nil
 }
 
 // borrowedBody is a request body that is being read by http.Transport. The transport may keep reading after RoundTrip
 // has returned, so the handler must call reclaim before it returns.
-type lent struct {
+type borrowedBody struct {
 	io.Reader
 	body   io.ReadCloser
 	once   sync.Once
 	closed chan struct{}
 }
 
-func newLent(body io.ReadCloser) *lent {
-	return &lent{Reader: body, body: body, closed: make(chan struct{})}
+func newBorrowedBody(body io.ReadCloser) *borrowedBody {
+	return &borrowedBody{Reader: body, body: body, closed: make(chan struct{})}
 }
 
 // gotConn is the httptrace hook that learns which upstream connection the body is sent on.
-func (l *lent) goesTo(to httptrace.GotConnInfo) { l.Reader = upload{l.body, to.Conn.(*timed)} }
+func (l *borrowedBody) gotConn(to httptrace.GotConnInfo) {
+	l.Reader = uploadReader{l.body, to.Conn.(*timeoutConn)}
+}
 
 // Close records that the transport has finished reading. The underlying body belongs to the HTTP server and stays open.
-func (l *lent) Close() error {
+func (l *borrowedBody) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return nil
 }
 
 // reclaim interrupts any read in progress and waits until the transport has closed the body.
-func (l *lent) giveBack() {
+func (l *borrowedBody) reclaim() {
 	select {
 	case <-l.closed:
 		return
@@ -331,7 +333,7 @@ func (l *lent) giveBack() {
 }
 
 // isDialError reports whether err is a failure to connect, in which case the upstream cannot have received the request.
-func isConnect(err error) bool {
+func isDialError(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
@@ -339,14 +341,14 @@ func isConnect(err error) bool {
 // LocalRequest builds the request for an in-process handler. It looks like one that an HTTP upstream would receive: it
 // has the path and headers set by routing rules, and the client's address and authenticated user.
 func LocalRequest(r *router.Request) *http.Request {
-	q := newHTTPRequest(r, newHTTP, "", "")
-	delete(q.head, "Connection")
+	q := newUpstreamRequest(r, modePooled, "", "")
+	delete(q.header, "Connection")
 	if q.upgrade != "" {
-		q.head["Connection"] = []string{"Upgrade"}
+		q.header["Connection"] = []string{"Upgrade"}
 	}
 	for _, field := range []string{"Remote-User", "Remote-Groups"} {
 		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.Added(variable) && !r.Added("HTTP_"+variable) {
-			delete(q.head, field) // sent by the client, so not trusted
+			delete(q.header, field) // sent by the client, so not trusted
 		}
 	}
 	script, _ := r.Var("SCRIPT_NAME")
@@ -354,10 +356,10 @@ func LocalRequest(r *router.Request) *http.Request {
 	query, _ := r.Var("QUERY_STRING")
 	in := new(http.Request)
 	*in = *r.HTTP
-	in.Method, in.Host, in.Header = q.method, q.host, q.head
+	in.Method, in.Host, in.Header = q.method, q.host, q.header
 	in.URL = &url.URL{Path: script + path, RawQuery: query}
-	if asked := r.HTTP.URL; asked != nil && asked.Path == in.URL.Path {
-		in.URL.RawPath = asked.RawPath
+	if original := r.HTTP.URL; original != nil && original.Path == in.URL.Path {
+		in.URL.RawPath = original.RawPath
 	}
 	return in
 }

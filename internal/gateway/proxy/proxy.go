@@ -43,22 +43,22 @@ type Proxy struct {
 	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
 	pooled         *http.Transport
-	fresh          *http.Transport // like pooled, but with a new connection for each request
-	warn           func(message string, facts ...any)
+	unpooled       *http.Transport // like pooled, but with a new connection for each request
+	warn           func(message string, attrs ...any)
 	forwardedVars  func(context.Context) [][2]string
-	retried        retries
-	known          map[string]*upstream // configured upstreams by address; read-only while serving
-	crews          []*crew              // read-only while serving
+	retried        retryCounters
+	counters       map[string]*upstreamCounters // configured upstreams by address; read-only while serving
+	pools          []*workerPool                // read-only while serving
 
 	mu   sync.Mutex
 	down map[string]time.Time // time of the last failure, by upstream address
 }
 
 // New returns a Proxy that buffers request bodies in s and logs retries through warn.
-func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *Proxy {
+func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *Proxy {
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri,
-		spool: s, warn: warn, known: map[string]*upstream{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
+		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 	}
 	p.pooled = &http.Transport{
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
@@ -69,8 +69,8 @@ func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *P
 			if err != nil {
 				return nil, err
 			}
-			conn.head.Store(-1)           // http.Transport limits the header size itself
-			conn.timeout += p.timeout / 4 // let the transport time out first: it would retry after a connection error
+			conn.headerBytesLeft.Store(-1) // http.Transport limits the header size itself
+			conn.timeout += p.timeout / 4  // let the transport time out first: it would retry after a connection error
 			return conn, nil
 		},
 		DisableCompression:     true,
@@ -80,8 +80,8 @@ func New(cfg Config, s *spool.Spool, warn func(message string, facts ...any)) *P
 		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
 		ExpectContinueTimeout:  time.Second,
 	}
-	p.fresh = p.pooled.Clone()
-	p.fresh.DisableKeepAlives = true
+	p.unpooled = p.pooled.Clone()
+	p.unpooled.DisableKeepAlives = true
 	return p
 }
 
@@ -91,25 +91,25 @@ type addrKey struct{}
 // Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
 func (p *Proxy) Close() {
 	p.pooled.CloseIdleConnections()
-	p.fresh.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
+	p.unpooled.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
 
 // Actions returns the routing actions of this package by name.
 func (p *Proxy) Actions() map[string]router.Builder {
 	return map[string]router.Builder{
-		"http":             p.httpAction(oldHTTP),
-		"proxyhttp":        p.httpAction(oldHTTP),
-		"httpdumb":         p.httpAction(dumbHTTP),
-		"proxyhttpdumb":    p.httpAction(dumbHTTP),
-		"proxy":            p.httpAction(newHTTP),
-		"httpconnect":      refuseConnect,
-		"proxyhttpconnect": refuseConnect,
+		"http":             p.httpAction(modeHTTP10),
+		"proxyhttp":        p.httpAction(modeHTTP10),
+		"httpdumb":         p.httpAction(modePassthrough),
+		"proxyhttpdumb":    p.httpAction(modePassthrough),
+		"proxy":            p.httpAction(modePooled),
+		"httpconnect":      rejectConnectAction,
+		"proxyhttpconnect": rejectConnectAction,
 		"uwsgi":            p.uwsgiAction,
 		"proxyuwsgi":       p.uwsgiAction,
-		"fcgi":             p.plainAction(protocolFCGI),
-		"proxyfcgi":        p.plainAction(protocolFCGI),
-		"scgi":             p.plainAction(protocolSCGI),
-		"proxyscgi":        p.plainAction(protocolSCGI),
+		"fcgi":             p.scriptProtocolAction(protocolFCGI),
+		"proxyfcgi":        p.scriptProtocolAction(protocolFCGI),
+		"scgi":             p.scriptProtocolAction(protocolSCGI),
+		"proxyscgi":        p.scriptProtocolAction(protocolSCGI),
 	}
 }
 
@@ -133,17 +133,17 @@ func IsProtocol(name string) bool {
 
 // Group is a set of interchangeable upstreams that speak the same protocol.
 type Group struct {
-	peers    *Proxy
-	protocol protocol
-	addrs    []string
-	m1, m2   uint8
-	turn     atomic.Uint32
+	proxy                *Proxy
+	protocol             protocol
+	addrs                []string
+	modifier1, modifier2 uint8
+	next                 atomic.Uint32
 }
 
 // ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or http://ADDRESS. The protocol defaults to
 // uwsgi, and the address may be followed by ",MODIFIER1,MODIFIER2".
 func (p *Proxy) ParseGroup(text string) (*Group, error) {
-	t := &Group{peers: p}
+	t := &Group{proxy: p}
 	kind, rest, ok := strings.Cut(text, ":")
 	if known, is := protocols[kind]; ok && is {
 		t.protocol, text = known, strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
@@ -151,7 +151,7 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	addr, args, more := strings.Cut(text, ",")
 	if more {
 		var err error
-		if t.m1, t.m2, _, err = modifiers(args); err != nil {
+		if t.modifier1, t.modifier2, _, err = parseModifiers(args); err != nil {
 			return nil, err
 		}
 	}
@@ -159,13 +159,13 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 		return nil, err
 	}
 	t.addrs = []string{addr}
-	p.know(addr)
+	p.register(addr)
 	return t, nil
 }
 
 // NewGroup combines the values of an option such as http-to into one Group. It skips addresses for which isSelf returns
 // true, and returns nil if none remain.
-func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr string) bool) (*Group, error) {
+func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr string) bool) (*Group, error) {
 	var all *Group
 	for _, one := range to {
 		t, err := p.ParseGroup(one.Target)
@@ -173,8 +173,8 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr stri
 			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
 		}
 		switch {
-		case ours(t.addrs[0]): // this node serves the request directly
-			delete(p.known, t.addrs[0])
+		case isSelf(t.addrs[0]): // this node serves the request directly
+			delete(p.counters, t.addrs[0])
 		case all == nil:
 			all = t
 		case all.protocol != t.protocol:
@@ -186,13 +186,13 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, ours func(addr stri
 	return all, nil
 }
 
-const downFor = 2 * time.Second
+const downDuration = 2 * time.Second
 
 func (p *Proxy) isDown(addr string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at, ok := p.down[addr]
-	if ok && time.Since(at) > downFor {
+	if ok && time.Since(at) > downDuration {
 		delete(p.down, addr)
 		return false
 	}
@@ -200,40 +200,40 @@ func (p *Proxy) isDown(addr string) bool {
 }
 
 // dialUpstream connects to an upstream, and marks it as down if that fails.
-func (p *Proxy) reach(r *router.Request, addr string) (*dialogue, error) {
-	d, err := p.dial(r.Context(), addr)
+func (p *Proxy) dialUpstream(r *router.Request, addr string) (*roundTrip, error) {
+	rt, err := p.dial(r.Context(), addr)
 	if err == nil {
-		return d, nil
+		return rt, nil
 	}
-	return nil, p.unanswered(r, addr, err, false)
+	return nil, p.noResponse(r, addr, err, false)
 }
 
-func (p *Proxy) failed(addr string) {
+func (p *Proxy) markDown(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	const most = 1024 // bound the map, because addresses may come from requests
-	if len(p.down) >= most {
-		maps.DeleteFunc(p.down, func(_ string, at time.Time) bool { return time.Since(at) > downFor })
+	const maxEntries = 1024 // bound the map, because addresses may come from requests
+	if len(p.down) >= maxEntries {
+		maps.DeleteFunc(p.down, func(_ string, at time.Time) bool { return time.Since(at) > downDuration })
 	}
-	if len(p.down) < most {
+	if len(p.down) < maxEntries {
 		p.down[addr] = time.Now()
 	}
 }
 
 // scriptProtocolAction builds the routing actions fcgi:ADDRESS and scgi:ADDRESS.
-func (p *Proxy) plainAction(kind protocol) router.Builder {
+func (p *Proxy) scriptProtocolAction(kind protocol) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
-		addr, err := p.address(args, s)
+		addr, err := p.compileAddr(args, s)
 		if err != nil {
 			return nil, err
 		}
 		return func(r *router.Request) router.Verdict {
-			ask := p.askFCGI
+			forward := p.forwardFastCGI
 			if kind == protocolSCGI {
-				ask = p.askSCGI
+				forward = p.forwardSCGI
 			}
 			to := addr.Expand(r)
-			if err := p.tally(r, to, ask(r, to)); err != nil {
+			if err := p.recordResult(r, to, forward(r, to)); err != nil {
 				r.Abort(err)
 			}
 			return router.Break
@@ -243,13 +243,13 @@ func (p *Proxy) plainAction(kind protocol) router.Builder {
 
 // compileAddr compiles the address argument of an action. A constant address is validated and registered for
 // statistics.
-func (p *Proxy) address(addr string, s *router.Scope) (router.Text, error) {
+func (p *Proxy) compileAddr(addr string, s *router.Scope) (router.Text, error) {
 	text := s.Text(addr)
 	if constant, ok := text.Constant(); ok {
 		if err := CheckAddr(constant); err != nil {
 			return text, err
 		}
-		p.know(constant)
+		p.register(constant)
 	}
 	return text, nil
 }

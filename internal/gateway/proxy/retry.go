@@ -13,20 +13,20 @@ import (
 
 // noResponseError reports that an upstream failed before its response started, so the request may be eligible for a
 // retry.
-type unanswered struct {
+type noResponseError struct {
 	error
-	asked bool // the upstream may have received and processed the request
+	delivered bool // the upstream may have received and processed the request
 }
 
-func (u unanswered) Unwrap() error { return u.error }
+func (u noResponseError) Unwrap() error { return u.error }
 
 // noResponse wraps err in a noResponseError and marks the upstream as down, so that it is tried last for a while.
-func (p *Proxy) unanswered(r *router.Request, addr string, err error, asked bool) error {
+func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered bool) error {
 	err = relay.UpstreamError(r.Context(), addr, err)
 	if e, ok := errors.AsType[*router.Error](err); ok && e.Status >= http.StatusInternalServerError && r.Context().Err() == nil {
-		p.failed(addr) // otherwise the client caused the failure
+		p.markDown(addr) // otherwise the client caused the failure
 	}
-	return unanswered{err, asked}
+	return noResponseError{err, delivered}
 }
 
 // Candidate is one upstream that a request may be forwarded to.
@@ -37,15 +37,15 @@ type Candidate struct {
 
 // Serve forwards the request to the next upstream of the group in round-robin order, and retries on the others where
 // that is safe.
-func (t *Group) Serve(r *router.Request) { t.peers.Serve(r, t.Candidates()) }
+func (t *Group) Serve(r *router.Request) { t.proxy.Serve(r, t.Candidates()) }
 
 // Serve forwards the request to the first candidate. If there is no response, it tries the next one, provided that the
 // request was not delivered or can safely be repeated. There must be at least one candidate.
-func (p *Proxy) Serve(r *router.Request, stops []Candidate) {
+func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 	var body *spool.Payload
 	var err error
-	if len(stops) > 1 {
-		if body, err = stops[0].group.keep(r); err != nil {
+	if len(candidates) > 1 {
+		if body, err = candidates[0].group.bufferForRetry(r); err != nil {
 			r.Abort(err)
 			return
 		}
@@ -53,33 +53,33 @@ func (p *Proxy) Serve(r *router.Request, stops []Candidate) {
 			defer body.Close()
 		}
 	}
-	for i, s := range stops {
+	for i, s := range candidates {
 		body.Rewind(r)
-		if err = p.tally(r, s.addr, s.group.ask(r, s.addr)); err == nil {
+		if err = p.recordResult(r, s.addr, s.group.forward(r, s.addr)); err == nil {
 			return
 		}
-		if i == len(stops)-1 || !canRetry(body, r, err) {
+		if i == len(candidates)-1 || !canRetry(body, r, err) {
 			break
 		}
 		p.retried.count(err)
-		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", stops[i+1].addr, "uri", r.HTTP.RequestURI)
+		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr, "uri", r.HTTP.RequestURI)
 	}
 	r.Abort(err)
 }
 
 // retryCounters counts retries by the cause of the failed attempt.
-type retries struct{ unreached, late, broken atomic.Uint64 }
+type retryCounters struct{ connectFailures, timeouts, badResponses atomic.Uint64 }
 
-func (n *retries) count(err error) {
-	u, _ := errors.AsType[unanswered](err)
+func (n *retryCounters) count(err error) {
+	u, _ := errors.AsType[noResponseError](err)
 	e, ok := errors.AsType[*router.Error](err)
 	switch {
-	case !u.asked:
-		n.unreached.Add(1)
+	case !u.delivered:
+		n.connectFailures.Add(1)
 	case ok && e.Status == http.StatusGatewayTimeout:
-		n.late.Add(1)
+		n.timeouts.Add(1)
 	default:
-		n.broken.Add(1)
+		n.badResponses.Add(1)
 	}
 }
 
@@ -88,41 +88,41 @@ func (t *Group) Candidates() []Candidate {
 	if len(t.addrs) == 1 {
 		return []Candidate{{t, t.addrs[0]}}
 	}
-	first := int(t.turn.Add(1))
+	first := int(t.next.Add(1))
 	all := make([]Candidate, len(t.addrs))
 	for i := range all {
 		all[i] = Candidate{t, t.addrs[(first+i)%len(t.addrs)]}
 	}
-	return t.peers.HealthyFirst(all)
+	return t.proxy.HealthyFirst(all)
 }
 
-func (t *Group) ask(r *router.Request, addr string) error {
+func (t *Group) forward(r *router.Request, addr string) error {
 	switch t.protocol {
 	case protocolHTTP:
-		return t.peers.askHTTP(r, addr, newHTTP, "", "")
+		return t.proxy.forwardHTTP(r, addr, modePooled, "", "")
 	case protocolFCGI:
-		return t.peers.askFCGI(r, addr)
+		return t.proxy.forwardFastCGI(r, addr)
 	case protocolSCGI:
-		return t.peers.askSCGI(r, addr)
+		return t.proxy.forwardSCGI(r, addr)
 	}
-	return t.peers.askUWSGI(r, addr, t.m1, t.m2, "")
+	return t.proxy.forwardUWSGI(r, addr, t.modifier1, t.modifier2, "")
 }
 
 // idempotentMethods are the methods that are safe to repeat (RFC 9110, section 9.2.2).
-var idempotent = []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete}
+var idempotentMethods = []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete}
 
 func isIdempotent(r *router.Request) bool {
 	method, _ := r.Var("REQUEST_METHOD")
-	return slices.Contains(idempotent, method)
+	return slices.Contains(idempotentMethods, method)
 }
 
 // bufferForRetry returns a replayable copy of the request body, if the body would be read in full before forwarding
 // anyway. It returns nil for a body that is streamed; such a request can be retried only if the connection attempt
 // fails.
-func (t *Group) keep(r *router.Request) (*spool.Payload, error) {
+func (t *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 	if t.protocol == protocolHTTP {
-		r.Bound(t.peers.harakiri, "http-harakiri") // the limit also covers reading the body
-		if err := t.peers.spool.Measure(r); err != nil {
+		r.Bound(t.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
+		if err := t.proxy.spool.Measure(r); err != nil {
 			return nil, err
 		}
 	}
@@ -130,17 +130,17 @@ func (t *Group) keep(r *router.Request) (*spool.Payload, error) {
 	if length > spool.MaxInMemory || length < 0 && t.protocol == protocolHTTP {
 		return nil, nil
 	}
-	return t.peers.spool.Load(r)
+	return t.proxy.spool.Load(r)
 }
 
 // canRetry reports whether the request may be sent to another upstream after err. That is so if it was never delivered,
 // or if it is idempotent and its body is buffered.
 func canRetry(l *spool.Payload, r *router.Request, err error) bool {
-	var u unanswered
+	var u noResponseError
 	if !errors.As(err, &u) || r.Context().Err() != nil {
 		return false
 	}
-	return !u.asked || l != nil && isIdempotent(r)
+	return !u.delivered || l != nil && isIdempotent(r)
 }
 
 // HealthyFirst returns the candidates with recently failed upstreams moved to the end.
@@ -158,5 +158,5 @@ func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 
 // UWSGICandidate returns a Candidate for an upstream that is not in the configuration and speaks the uwsgi protocol.
 func (p *Proxy) UWSGICandidate(addr string, modifier1, modifier2 uint8) Candidate {
-	return Candidate{&Group{peers: p, m1: modifier1, m2: modifier2}, addr}
+	return Candidate{&Group{proxy: p, modifier1: modifier1, modifier2: modifier2}, addr}
 }

@@ -8,14 +8,14 @@ import (
 )
 
 // Expired entries in a full table of failed upstreams do not prevent new failures from being recorded.
-func TestManyWereDown(t *testing.T) {
+func TestMarkDownEvictsExpiredEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{}, nil, nil)
 		for i := range 2000 {
-			p.failed(fmt.Sprint("10.0.0.1:", i))
+			p.markDown(fmt.Sprint("10.0.0.1:", i))
 		}
-		time.Sleep(downFor + time.Second)
-		if p.failed("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
+		time.Sleep(downDuration + time.Second)
+		if p.markDown("10.0.0.2:80"); !p.isDown("10.0.0.2:80") {
 			t.Error("a new failure was not recorded")
 		}
 	})

@@ -9,8 +9,8 @@ import (
 )
 
 // forwardSCGI forwards a request over SCGI.
-func (p *Proxy) askSCGI(r *router.Request, addr string) error {
-	return p.askScript(r, addr, func(d *dialogue, l *spool.Payload) (*bufio.Reader, error) {
-		return d.in, d.send(scgi.AppendRequest(nil, l.Length, r.Vars()), l, plainBody)
+func (p *Proxy) forwardSCGI(r *router.Request, addr string) error {
+	return p.forwardScript(r, addr, func(rt *roundTrip, l *spool.Payload) (*bufio.Reader, error) {
+		return rt.in, rt.send(scgi.AppendRequest(nil, l.Length, r.Vars()), l, unframedBody)
 	})
 }

@@ -23,7 +23,7 @@ type RetryStats struct {
 // Stats returns the current retry counters. It is safe for concurrent use.
 func (p *Proxy) Stats() RetryStats {
 	n := &p.retried
-	s := RetryStats{Unreached: n.unreached.Load(), Late: n.late.Load(), Broken: n.broken.Load()}
+	s := RetryStats{Unreached: n.connectFailures.Load(), Late: n.timeouts.Load(), Broken: n.badResponses.Load()}
 	s.Retried = s.Unreached + s.Late + s.Broken
 	return s
 }
@@ -36,44 +36,44 @@ type UpstreamStatus struct {
 }
 
 // upstreamCounters holds the live counters behind an UpstreamStatus.
-type upstream struct {
-	answered, failed atomic.Uint64
-	took             func(time.Duration) // latency callback, or nil
+type upstreamCounters struct {
+	responses, failed atomic.Uint64
+	observeLatency    func(time.Duration) // latency callback, or nil
 }
 
 // ObserveLatency calls observer once for each configured upstream. The function that observer returns receives the
 // latency of each response, measured from dialing to the end of the headers. ObserveLatency must be called before any
 // request is served.
-func (p *Proxy) ObserveLatency(by func(addr string) func(took time.Duration)) {
-	for addr, u := range p.known {
-		u.took = by(addr)
+func (p *Proxy) ObserveLatency(observer func(addr string) func(took time.Duration)) {
+	for addr, u := range p.counters {
+		u.observeLatency = observer(addr)
 	}
 }
 
 // recordLatency reports the time since start to the upstream's latency callback. It is called when the response headers
 // have arrived.
-func (p *Proxy) answers(addr string, began time.Time) {
-	if u := p.known[addr]; u != nil && u.took != nil {
-		u.took(time.Since(began))
+func (p *Proxy) recordLatency(addr string, start time.Time) {
+	if u := p.counters[addr]; u != nil && u.observeLatency != nil {
+		u.observeLatency(time.Since(start))
 	}
 }
 
 // register enables statistics for an upstream. It must be called before any request is served, so addresses that come
 // from requests are not tracked.
-func (p *Proxy) know(addr string) {
-	if p.known[addr] == nil {
-		p.known[addr] = new(upstream)
+func (p *Proxy) register(addr string) {
+	if p.counters[addr] == nil {
+		p.counters[addr] = new(upstreamCounters)
 	}
 }
 
 // recordResult counts a response or a failure of the upstream at addr, and returns err. Failures caused by the client
 // or by a full spool are not counted.
-func (p *Proxy) tally(r *router.Request, addr string, err error) error {
-	u := p.known[addr]
+func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
+	u := p.counters[addr]
 	switch e, ok := errors.AsType[*router.Error](err); {
 	case u == nil, errors.Is(err, spool.ErrFull):
 	case err == nil:
-		u.answered.Add(1)
+		u.responses.Add(1)
 	case ok && e.Status >= http.StatusInternalServerError && !errors.Is(r.Context().Err(), context.Canceled):
 		u.failed.Add(1)
 	}
@@ -83,9 +83,9 @@ func (p *Proxy) tally(r *router.Request, addr string, err error) error {
 // Upstreams returns the status of the configured upstreams, sorted by address.
 func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
-	for _, addr := range slices.Sorted(maps.Keys(p.known)) {
-		u := p.known[addr]
-		all = append(all, UpstreamStatus{addr, !p.isDown(addr), u.answered.Load(), u.failed.Load()})
+	for _, addr := range slices.Sorted(maps.Keys(p.counters)) {
+		u := p.counters[addr]
+		all = append(all, UpstreamStatus{addr, !p.isDown(addr), u.responses.Load(), u.failed.Load()})
 	}
 	return all
 }

@@ -16,41 +16,41 @@ import (
 // tunnel relays a connection that was upgraded to another protocol, such as WebSocket. It copies data in both
 // directions until either side closes or the gateway shuts down. When it returns, both connections are closed and its
 // goroutine has exited.
-func tunnel(r *router.Request, d *dialogue, resp *http.Response) error {
-	if upgradeOf(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
-		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("101 response has no Upgrade header"))
+func tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
+	if upgradeProtocol(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
+		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("101 response has no Upgrade header"))
 	}
-	if d.sent != nil { // sendBody and the tunnel must not both read from the client
+	if rt.sent != nil { // sendBody and the tunnel must not both read from the client
 		select {
-		case err := <-d.sent:
-			d.sent <- err // put it back, because close waits for it
+		case err := <-rt.sent:
+			rt.sent <- err // put it back, because close waits for it
 		case <-time.After(time.Second):
-			return relay.UpstreamError(r.Context(), d.addr, errors.New("101 response arrived before the request body was sent"))
+			return relay.UpstreamError(r.Context(), rt.addr, errors.New("101 response arrived before the request body was sent"))
 		}
 	}
 	client, buf, err := r.Hijack(http.StatusSwitchingProtocols)
 	if err != nil {
-		return relay.UpstreamError(r.Context(), d.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
+		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
 	}
 	defer client.Close()
 	defer context.AfterFunc(r.Context(), func() { client.Close() })() // also unblocks a write to a client that is not reading
-	backend := d.conn.Conn
-	d.conn.timeout = 0 // request timeouts do not apply to a tunnel
-	if d.stop() {
+	backend := rt.conn.Conn
+	rt.conn.timeout = 0 // request timeouts do not apply to a tunnel
+	if rt.stopCloseOnCancel() {
 		r.Deadline(0)
-		d.watch(r.Context())
+		rt.closeOnCancel(r.Context())
 	}
 	backend.SetDeadline(time.Time{})
 	client.SetDeadline(time.Time{})
 
 	resp.Body = nil
-	head := fmt.Appendf(nil, "HTTP/1.1 101 %s\r\n", httpmsg.SanitizeValue(phrase(resp)))
+	header := fmt.Appendf(nil, "HTTP/1.1 101 %s\r\n", httpmsg.SanitizeValue(reasonPhrase(resp)))
 	for name, lines := range resp.Header {
 		for _, line := range lines {
-			head = httpmsg.AppendHeader(head, name, line)
+			header = httpmsg.AppendHeader(header, name, line)
 		}
 	}
-	if _, err := client.Write(append(head, "\r\n"...)); err != nil {
+	if _, err := client.Write(append(header, "\r\n"...)); err != nil {
 		return nil
 	}
 	done := make(chan struct{})
@@ -60,7 +60,7 @@ func tunnel(r *router.Request, d *dialogue, resp *http.Response) error {
 		backend.Close()
 		client.Close()
 	}()
-	io.Copy(client, d.in) // starts with the bytes that were buffered with the headers
+	io.Copy(client, rt.in) // starts with the bytes that were buffered with the headers
 	backend.Close()
 	client.Close()
 	<-done

@@ -15,7 +15,7 @@ import (
 )
 
 // parseModifiers parses MODIFIER1,MODIFIER2[,APPID].
-func modifiers(args string) (m1, m2 uint8, app string, err error) {
+func parseModifiers(args string) (m1, m2 uint8, app string, err error) {
 	parts := strings.SplitN(args, ",", 3)
 	if len(parts) < 2 {
 		return 0, 0, "", errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
@@ -38,7 +38,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 	if !ok {
 		return nil, errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
 	}
-	m1, m2, app, err := modifiers(rest)
+	m1, m2, app, err := parseModifiers(rest)
 	if err != nil {
 		return nil, err
 	}
@@ -52,13 +52,13 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 			return router.Continue
 		}, nil
 	}
-	addrText, err := p.address(addr, s)
+	addrText, err := p.compileAddr(addr, s)
 	if err != nil {
 		return nil, err
 	}
 	return func(r *router.Request) router.Verdict {
 		to := addrText.Expand(r)
-		if err := p.tally(r, to, p.askUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
+		if err := p.recordResult(r, to, p.forwardUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
 			r.Abort(err)
 		}
 		return router.Break
@@ -67,7 +67,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 
 // forwardUWSGI forwards a request over the uwsgi protocol. It returns nil once the response has been relayed, even if
 // the client disconnected early.
-func (p *Proxy) askUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
+func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
 	r.Bound(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
 	if err != nil {
@@ -81,38 +81,38 @@ func (p *Proxy) askUWSGI(r *router.Request, addr string, m1, m2 uint8, app strin
 		l.Close()
 		return &router.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
-	d, err := p.reach(r, addr)
+	rt, err := p.dialUpstream(r, addr)
 	if err != nil {
 		l.Close()
 		return err
 	}
-	defer d.close()
-	return p.exchange(r, d, packet, l)
+	defer rt.close()
+	return p.sendAndRelay(r, rt, packet, l)
 }
 
 // sendAndRelay sends an encoded request to the upstream and relays its HTTP response to the client.
-func (p *Proxy) exchange(r *router.Request, d *dialogue, head []byte, l *spool.Payload) error {
-	sendErr := d.send(head, l, plainBody)
-	resp, err := readAnswer(d.in, r.HTTP.Method)
+func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l *spool.Payload) error {
+	sendErr := rt.send(header, l, unframedBody)
+	resp, err := readResponse(rt.in, r.HTTP.Method)
 	if err != nil {
 		if sendErr != nil {
 			err = sendErr
 		}
-		return p.unanswered(r, d.addr, d.cause(err), true)
+		return p.noResponse(r, rt.addr, rt.rootCause(err), true)
 	}
-	d.headRead()
-	p.answers(d.addr, d.began)
+	rt.headersDone()
+	p.recordLatency(rt.addr, rt.start)
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		return tunnel(r, d, resp)
+		return tunnel(r, rt, resp)
 	}
-	if err := relay.Response(r, resp.StatusCode, phrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
-		return relay.UpstreamError(r.Context(), d.addr, d.cause(err))
+	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
+		return relay.UpstreamError(r.Context(), rt.addr, rt.rootCause(err))
 	}
 	return nil
 }
 
 // readResponse reads the headers of an HTTP response, skipping 1xx responses other than 101.
-func readAnswer(in *bufio.Reader, method string) (*http.Response, error) {
+func readResponse(in *bufio.Reader, method string) (*http.Response, error) {
 	for {
 		resp, err := http.ReadResponse(in, &http.Request{Method: method})
 		if err != nil {
@@ -128,7 +128,7 @@ func readAnswer(in *bufio.Reader, method string) (*http.Response, error) {
 }
 
 // reasonPhrase returns the text after the status code in the status line.
-func phrase(resp *http.Response) string {
+func reasonPhrase(resp *http.Response) string {
 	_, text, _ := strings.Cut(resp.Status, " ")
 	return text
 }

@@ -21,20 +21,20 @@ import (
 )
 
 // fakeWorker simulates a worker process: it listens on a Unix socket and responds with its name.
-type worker struct {
+type fakeWorker struct {
 	ready   atomic.Bool
 	entered chan string   // receives the path of each request that blocks
-	leave   chan struct{} // unblocks one such request
+	unblock chan struct{} // unblocks one such request
 	server  *http.Server
 }
 
-func enlist(t *testing.T, path, name string) *worker {
+func startFakeWorker(t *testing.T, path, name string) *fakeWorker {
 	t.Helper()
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &worker{entered: make(chan string, 100), leave: make(chan struct{})}
+	w := &fakeWorker{entered: make(chan string, 100), unblock: make(chan struct{})}
 	w.server = &http.Server{Handler: http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/ready" && !w.ready.Load():
@@ -42,7 +42,7 @@ func enlist(t *testing.T, path, name string) *worker {
 			return
 		case strings.HasPrefix(r.URL.Path, "/wait"):
 			w.entered <- r.URL.Path
-			<-w.leave
+			<-w.unblock
 		case !w.ready.Load():
 			t.Errorf("worker %s received %s before it was ready", name, r.URL.Path)
 		}
@@ -68,7 +68,7 @@ func managedSite(t *testing.T, addr string, app ManagedApp) (*router.Router, *Pr
 
 // startPool serves an application with workers at dir/a and dir/b, and runs readiness checks until the test ends. It
 // returns the proxy and a function that sends a request and returns "STATUS BODY".
-func crewOf(t *testing.T, dir, ready string) (*Proxy, func(method, path string) string) {
+func startPool(t *testing.T, dir, ready string) (*Proxy, func(method, path string) string) {
 	t.Helper()
 	site, p := managedSite(t, dir+"/a", ManagedApp{More: []string{dir + "/b"}, Ready: ready})
 	front := httptest.NewServer(site)
@@ -91,17 +91,17 @@ func crewOf(t *testing.T, dir, ready string) (*Proxy, func(method, path string) 
 
 // Requests wait for a ready worker and go only to ready workers. If a worker dies, an idempotent request is retried on
 // another one, and the restarted worker must pass the readiness check again.
-func TestRequestsWaitForAProcess(t *testing.T) {
+func TestWorkerPoolWaitsForReadyWorker(t *testing.T) {
 	dir := t.TempDir()
-	p, send := crewOf(t, dir, "/ready")
+	p, send := startPool(t, dir, "/ready")
 	early := make(chan string)
 	go func() { early <- send("GET", "/") }()
-	a := enlist(t, dir+"/a", "a")
+	a := startFakeWorker(t, dir+"/a", "a")
 	a.ready.Store(true)
 	if got := <-early; got != "200 a" {
 		t.Fatalf("request sent before any worker started: got %q, want 200 a", got)
 	}
-	b := enlist(t, dir+"/b", "b")
+	b := startFakeWorker(t, dir+"/b", "b")
 	if got := send("GET", "/"); got != "200 a" {
 		t.Errorf("got %q while b is not ready, want 200 a", got)
 	}
@@ -114,10 +114,10 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 			t.Fatal("worker b is ready but receives no requests")
 		}
 	}
-	workers, names := []*worker{a, b}, []string{"a", "b"}
+	workers, names := []*fakeWorker{a, b}, []string{"a", "b"}
 	for method, again := range map[string]bool{"GET": true, "POST": false} {
-		answer := make(chan string, 1)
-		go func() { answer <- send(method, "/wait") }()
+		response := make(chan string, 1)
+		go func() { response <- send(method, "/wait") }()
 		dead, other := 0, 1
 		select {
 		case <-a.entered:
@@ -128,14 +128,14 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 		want := "502 Bad Gateway" // not retried, because it may have been processed
 		if again {
 			<-workers[other].entered
-			workers[other].leave <- struct{}{}
+			workers[other].unblock <- struct{}{}
 			want = "200 " + names[other]
 		}
-		if got := <-answer; got != want {
+		if got := <-response; got != want {
 			t.Errorf("%s request whose worker died: got %q, want %q", method, got, want)
 		}
-		close(workers[dead].leave)
-		next := enlist(t, dir+"/"+names[dead], names[dead])
+		close(workers[dead].unblock)
+		next := startFakeWorker(t, dir+"/"+names[dead], names[dead])
 		for range 20 {
 			if got := send("GET", "/"); got != "200 "+names[other] {
 				t.Errorf("got %q while the other worker restarts", got)
@@ -148,10 +148,10 @@ func TestRequestsWaitForAProcess(t *testing.T) {
 }
 
 // A worker is restarted only after its last request has finished. Meanwhile the other worker gets all new requests.
-func TestExchange(t *testing.T) {
+func TestReplaceWorkerDrainsFirst(t *testing.T) {
 	dir := t.TempDir()
-	p, send := crewOf(t, dir, "")
-	a, b := enlist(t, dir+"/a", "a"), enlist(t, dir+"/b", "b")
+	p, send := startPool(t, dir, "")
+	a, b := startFakeWorker(t, dir+"/a", "a"), startFakeWorker(t, dir+"/b", "b")
 	a.ready.Store(true)
 	b.ready.Store(true)
 	for seen := map[string]bool{}; !seen["200 a"] || !seen["200 b"]; seen[send("GET", "/")] = true {
@@ -166,13 +166,13 @@ func TestExchange(t *testing.T) {
 	go func() {
 		done <- p.ReplaceWorker(t.Context(), filepath.Join(dir, "a"), 10*time.Second, func() {
 			a.server.Close()
-			next := enlist(t, dir+"/a", "next")
+			next := startFakeWorker(t, dir+"/a", "next")
 			next.ready.Store(true)
 			close(swapped)
 		})
 	}()
 	var wg sync.WaitGroup
-	for !p.leaves(dir + "/a") {
+	for !p.isDraining(dir + "/a") {
 		time.Sleep(time.Millisecond) // wait for draining to start
 	}
 	for range 10 {
@@ -188,11 +188,11 @@ func TestExchange(t *testing.T) {
 		t.Fatal("worker a was restarted before its request finished")
 	default:
 	}
-	a.leave <- struct{}{}
+	a.unblock <- struct{}{}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	b.leave <- struct{}{}
+	b.unblock <- struct{}{}
 	for range 2 {
 		if got := <-held; got != "200 a" && got != "200 b" {
 			t.Errorf("request in flight during the restart: got %q", got)
@@ -206,45 +206,45 @@ func TestExchange(t *testing.T) {
 }
 
 // abortingWriter is a ResponseWriter that aborts the handler on the first write.
-type breaking struct{ http.ResponseWriter }
+type abortingWriter struct{ http.ResponseWriter }
 
-func (breaking) Write([]byte) (int, error) { panic(http.ErrAbortHandler) }
+func (abortingWriter) Write([]byte) (int, error) { panic(http.ErrAbortHandler) }
 
 // An aborted response still decrements the worker's count of in-flight requests.
-func TestLeavingInTheMiddle(t *testing.T) {
+func TestAbortedResponseReleasesWorker(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "body") }))
 	defer server.Close()
 	site, p := managedSite(t, server.Listener.Addr().String(), ManagedApp{})
-	m := p.crews[0].members[0]
-	m.up = true
+	w := p.pools[0].workers[0]
+	w.ready = true
 	func() {
 		defer func() {
 			if recover() == nil {
 				t.Error("the response was not aborted")
 			}
 		}()
-		site.ServeHTTP(breaking{httptest.NewRecorder()}, httptest.NewRequest("GET", "/", nil))
+		site.ServeHTTP(abortingWriter{httptest.NewRecorder()}, httptest.NewRequest("GET", "/", nil))
 	}()
-	if m.running != 0 {
-		t.Errorf("%d requests still counted as in flight, want 0", m.running)
+	if w.inFlight != 0 {
+		t.Errorf("%d requests still counted as in flight, want 0", w.inFlight)
 	}
 }
 
-func (p *Proxy) leaves(addr string) bool {
-	c := p.crews[0]
+func (p *Proxy) isDraining(addr string) bool {
+	c := p.pools[0]
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, m := range c.members {
-		if m.addr == addr {
-			return m.leaving
+	for _, w := range c.workers {
+		if w.addr == addr {
+			return w.draining
 		}
 	}
 	return false
 }
 
 // Different Unix sockets never share pooled connections.
-func TestPoolNamesDiffer(t *testing.T) {
-	if a, b := poolName("/run/app-a.b"), poolName("/run/app-a-b"); a == b {
+func TestPoolKeysDifferPerSocket(t *testing.T) {
+	if a, b := poolKey("/run/app-a.b"), poolKey("/run/app-a-b"); a == b {
 		t.Errorf("two sockets have the same pool key %s", a)
 	}
 }

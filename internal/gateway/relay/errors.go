@@ -30,10 +30,10 @@ func AnnotateTimeout(err error, option string, limit time.Duration) error {
 // for a timeout, otherwise 502. Errors that the client caused, such as an oversized body, keep their 4xx status.
 func UpstreamError(ctx context.Context, addr string, err error) error {
 	err = fmt.Errorf("upstream %s: %w", addr, err)
-	var long *http.MaxBytesError
+	var tooLarge *http.MaxBytesError
 	client, known := errors.AsType[*router.Error](err)
 	switch {
-	case errors.As(err, &long):
+	case errors.As(err, &tooLarge):
 		return err
 	case known && client.Status < http.StatusInternalServerError:
 		return &router.Error{Status: client.Status, Err: err}

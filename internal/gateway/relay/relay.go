@@ -15,27 +15,27 @@ import (
 
 // Response streams an upstream response to the client, without its hop-by-hop headers. length is the size of the body
 // in bytes, or -1 if unknown. Response returns only errors from reading the body; a client disconnect is not an error.
-func Response(r *router.Request, status int, phrase string, head http.Header, rest io.Reader, length int64) error {
-	httpmsg.DropHopByHop(head)
+func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64) error {
+	httpmsg.DropHopByHop(header)
 	r.Head(status, phrase)
-	own := r.Header()
-	for name, lines := range head {
-		own[name] = lines
+	out := r.Header()
+	for name, lines := range header {
+		out[name] = lines
 	}
 	if r.HTTP.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		return nil
 	}
 	// Flush the headers early only for 2xx responses to HTTP/1.1 clients. Other statuses usually have no body and
 	// should keep Content-Length: 0, and HTTP/1.0 clients need a length where one can be computed.
-	if length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasCome(rest) {
+	if length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasBufferedData(body) {
 		r.Flush() // an event stream may send its headers long before its first event
 	}
-	return pump(r, rest, length < 0)
+	return copyBody(r, body, length < 0)
 }
 
 // hasBufferedData reports whether part of the body has already been read with the headers, so that both can be sent
 // together.
-func hasCome(body io.Reader) bool {
+func hasBufferedData(body io.Reader) bool {
 	in, ok := body.(*bufio.Reader)
 	return ok && in.Buffered() > 0
 }
@@ -44,7 +44,7 @@ var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return 
 
 // copyBody copies a response body to the client. If flush is true, it flushes after every read, because a body of
 // unknown length may be an event stream. It returns only read errors, and nil if the client disconnects.
-func pump(r *router.Request, src io.Reader, stream bool) error {
+func copyBody(r *router.Request, src io.Reader, flush bool) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
 	for !r.Dropped() {
@@ -53,7 +53,7 @@ func pump(r *router.Request, src io.Reader, stream bool) error {
 			if _, err := r.Write((*buf)[:n]); err != nil {
 				return nil
 			}
-			if stream && err == nil {
+			if flush && err == nil {
 				r.Flush()
 			}
 		}

@@ -10,7 +10,7 @@ func vars(yield func(string, string) bool) {
 }
 
 // Uses the example from the SCGI specification.
-func TestRequest(t *testing.T) {
+func TestRequestMatchesSpecificationExample(t *testing.T) {
 	got := string(AppendRequest(nil, 27, vars))
 	want := "70:CONTENT_LENGTH\x0027\x00SCGI\x001\x00REQUEST_METHOD\x00POST\x00REQUEST_URI\x00/deepthought\x00,"
 	if got != want {

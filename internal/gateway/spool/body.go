@@ -20,15 +20,15 @@ type Body struct {
 	io.ReadCloser
 	Control  *http.ResponseController
 	Timeout  time.Duration
-	Received *atomic.Uint64 // counts the body bytes read on this listener
-	HTTP2    bool           // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
-	ahead    *ahead         // nil if nothing was read ahead
+	Received *atomic.Uint64  // counts the body bytes read on this listener
+	HTTP2    bool            // in HTTP/2 an expired deadline aborts the body even when no Read is in progress
+	ahead    *readAheadState // nil if nothing was read ahead
 
 	mu             sync.Mutex
-	ended          bool
-	all            bool      // the body was read to EOF
+	canceled       bool
+	sawEOF         bool      // the body was read to EOF
 	duplex         bool      // full duplex is enabled, so net/http does not drain the rest of the body
-	until          time.Time // deadline of the whole request; zero means none
+	deadline       time.Time // deadline of the whole request; zero means none
 	ExpectContinue bool      // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
 }
 
@@ -36,7 +36,7 @@ type Body struct {
 func (b *Body) Until(t time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.until = t
+	b.deadline = t
 }
 
 // EnableFullDuplex allows the body to be read after the response has started. net/http then no longer drains the body,
@@ -51,21 +51,21 @@ func (b *Body) EnableFullDuplex() {
 func (b *Body) Unread() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return (b.duplex || b.ExpectContinue) && !b.all
+	return (b.duplex || b.ExpectContinue) && !b.sawEOF
 }
 
-var errBodyEnded = errors.New("request body was canceled")
+var errBodyCanceled = errors.New("request body was canceled")
 
 // readFromClient reads from the underlying body with the timeout applied.
-func (b *Body) receive(p []byte) (int, error) {
+func (b *Body) readFromClient(p []byte) (int, error) {
 	b.mu.Lock()
-	if b.ended {
+	if b.canceled {
 		b.mu.Unlock()
-		return 0, errBodyEnded
+		return 0, errBodyCanceled
 	}
 	deadline := time.Now().Add(b.Timeout) // without a deadline the read could block forever
-	if !b.until.IsZero() && b.until.Before(deadline) {
-		deadline = b.until
+	if !b.deadline.IsZero() && b.deadline.Before(deadline) {
+		deadline = b.deadline
 	}
 	b.Control.SetReadDeadline(deadline)
 	b.mu.Unlock()
@@ -73,8 +73,8 @@ func (b *Body) receive(p []byte) (int, error) {
 	b.Received.Add(uint64(n))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.all = b.all || errors.Is(err, io.EOF)
-	if b.all || b.HTTP2 && !b.ended {
+	b.sawEOF = b.sawEOF || errors.Is(err, io.EOF)
+	if b.sawEOF || b.HTTP2 && !b.canceled {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
 	return n, err
@@ -85,20 +85,20 @@ func (b *Body) receive(p []byte) (int, error) {
 func (b *Body) Cancel() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.ended = true
-	if !b.all {
+	b.canceled = true
+	if !b.sawEOF {
 		b.Control.SetReadDeadline(time.Unix(1, 0))
 	}
 }
 
 // errBodyTimeout is returned when the client does not send its request body in time.
-var errBodyLate = errors.New("timed out reading the request body from the client")
+var errBodyTimeout = errors.New("timed out reading the request body from the client")
 
 // BodyError wraps an error from reading the request body with the matching HTTP status: 408 for a timeout and 400 for a
 // truncated body.
 func BodyError(err error) error {
 	if IsTimeout(err) {
-		return &router.Error{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyLate, err)}
+		return &router.Error{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyTimeout, err)}
 	}
 	err = fmt.Errorf("read request body: %w", err)
 	if errors.Is(err, io.ErrUnexpectedEOF) {

@@ -47,7 +47,7 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 		l.Reader = bytes.NewReader(small)
 		return l, nil
 	}
-	if err := l.keep(body, s); err != nil {
+	if err := l.buffer(body, s); err != nil {
 		return nil, err
 	}
 	r.AddVar("CONTENT_LENGTH", fmt.Sprint(l.Length))
@@ -55,7 +55,7 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 }
 
 // buffer reads body to EOF, into memory or, if it is large, into a temporary file.
-func (l *Payload) keep(body io.Reader, s *Spool) error {
+func (l *Payload) buffer(body io.Reader, s *Spool) error {
 	var start bytes.Buffer
 	n, err := io.CopyN(&start, body, MaxInMemory)
 	if errors.Is(err, io.EOF) {
@@ -70,19 +70,19 @@ func (l *Payload) keep(body io.Reader, s *Spool) error {
 		return fmt.Errorf("create temporary file for request body: %w", err)
 	}
 	os.Remove(file.Name()) // the file exists until it is closed
-	kept := s.begin(file, l.Cancel)
-	l.Length, err = io.Copy(kept, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
+	spooled := s.add(file, l.Cancel)
+	l.Length, err = io.Copy(spooled, io.MultiReader(&start, io.LimitReader(body, s.limit+1-n)))
 	if err == nil && l.Length > s.limit {
 		err = &http.MaxBytesError{Limit: s.limit}
 	}
-	if err = kept.end(err); err == nil {
+	if err = spooled.finish(err); err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		kept.close()
+		spooled.close()
 		return BodyError(err)
 	}
-	l.Reader, l.Close = file, kept.close
+	l.Reader, l.Close = file, spooled.close
 	return nil
 }
 

@@ -22,10 +22,10 @@ const MaxReadAhead = 1 << 20 // max bytes of one body that are read ahead
 // Measure replaces it with a buffered copy and sets the content length of the request.
 func (s *Spool) Measure(r *router.Request) error {
 	body, ok := r.HTTP.Body.(*Body)
-	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isTalk(r) {
+	if !ok || r.HTTP.ContentLength >= 0 || body.ahead != nil || isStreamingRPC(r) {
 		return nil
 	}
-	body.ahead = &ahead{piece: make([]byte, 8<<10)}
+	body.ahead = &readAheadState{scratch: make([]byte, 8<<10)}
 	whole, err := body.readAhead(s)
 	if err != nil {
 		return BodyError(err)
@@ -33,7 +33,7 @@ func (s *Spool) Measure(r *router.Request) error {
 	if !whole {
 		return nil
 	}
-	all := body.ahead.start.Bytes()
+	all := body.ahead.buffered.Bytes()
 	r.HTTP = r.HTTP.WithContext(r.Context()) // shallow copy: net/http keeps the original request and body
 	r.HTTP.Body, r.HTTP.ContentLength = io.NopCloser(bytes.NewReader(all)), int64(len(all))
 	if len(all) == 0 {
@@ -45,23 +45,23 @@ func (s *Spool) Measure(r *router.Request) error {
 
 // isStreamingRPC reports whether the request is a gRPC or Connect call. These can stream in both directions, so reading
 // ahead would block them.
-func isTalk(r *router.Request) bool {
+func isStreamingRPC(r *router.Request) bool {
 	kind, _ := r.Var("CONTENT_TYPE")
 	kind = strings.ToLower(kind)
 	return strings.HasPrefix(kind, "application/grpc") || strings.HasPrefix(kind, "application/connect+")
 }
 
 // readAheadState holds the part of a body that was read before any consumer requested it.
-type ahead struct {
-	start   bytes.Buffer
-	piece   []byte   // buffer for the next read
-	late    *reading // read that was still in flight at the timeout, or nil
-	taken   bool     // Read has consumed the result of pending
-	release func()   // frees the read-ahead slot; nil if none is held
+type readAheadState struct {
+	buffered        bytes.Buffer
+	scratch         []byte       // buffer for the next read
+	pending         *pendingRead // read that was still in flight at the timeout, or nil
+	pendingConsumed bool         // Read has consumed the result of pending
+	release         func()       // frees the read-ahead slot; nil if none is held
 }
 
 // pendingRead is a read from the client that runs in its own goroutine.
-type reading struct {
+type pendingRead struct {
 	done chan struct{} // closed when n and err are set
 	n    int
 	err  error
@@ -70,25 +70,25 @@ type reading struct {
 // readAhead buffers the start of the body, and reports whether it reached EOF.
 func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 	a := b.ahead
-	enough := time.NewTimer(s.ReadAheadTimeout)
-	defer enough.Stop()
-	for a.start.Len() < MaxInMemory || a.start.Len() < MaxReadAhead && a.enter(s.readAheadSlots) {
-		next := &reading{done: make(chan struct{})}
+	timeout := time.NewTimer(s.ReadAheadTimeout)
+	defer timeout.Stop()
+	for a.buffered.Len() < MaxInMemory || a.buffered.Len() < MaxReadAhead && a.acquireSlot(s.readAheadSlots) {
+		next := &pendingRead{done: make(chan struct{})}
 		go func() {
 			defer close(next.done)
-			next.n, next.err = b.receive(a.piece)
+			next.n, next.err = b.readFromClient(a.scratch)
 		}()
 		select {
 		case <-next.done:
-			a.start.Write(a.piece[:next.n])
+			a.buffered.Write(a.scratch[:next.n])
 			if errors.Is(next.err, io.EOF) {
 				return true, nil
 			}
 			if next.err != nil {
 				return false, next.err
 			}
-		case <-enough.C:
-			a.late = next
+		case <-timeout.C:
+			a.pending = next
 			b.EnableFullDuplex()
 			return false, nil
 		}
@@ -98,13 +98,13 @@ func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 
 // acquireSlot takes a slot from the semaphore without blocking, unless a already holds one. It reports whether a holds
 // a slot.
-func (a *ahead) enter(room chan struct{}) bool {
+func (a *readAheadState) acquireSlot(slots chan struct{}) bool {
 	if a.release != nil {
 		return true
 	}
 	select {
-	case room <- struct{}{}:
-		a.release = func() { <-room }
+	case slots <- struct{}{}:
+		a.release = func() { <-slots }
 		return true
 	default:
 		return false
@@ -115,20 +115,20 @@ func (a *ahead) enter(room chan struct{}) bool {
 func (b *Body) Read(p []byte) (int, error) {
 	a := b.ahead
 	if a == nil {
-		return b.receive(p)
+		return b.readFromClient(p)
 	}
-	if a.start.Len() == 0 && a.late != nil && !a.taken {
-		<-a.late.done
-		a.taken = true
-		a.start.Write(a.piece[:a.late.n])
-		if a.late.n == 0 {
-			return 0, a.late.err // if there is data, the next read returns the error again
+	if a.buffered.Len() == 0 && a.pending != nil && !a.pendingConsumed {
+		<-a.pending.done
+		a.pendingConsumed = true
+		a.buffered.Write(a.scratch[:a.pending.n])
+		if a.pending.n == 0 {
+			return 0, a.pending.err // if there is data, the next read returns the error again
 		}
 	}
-	if a.start.Len() > 0 {
-		return a.start.Read(p)
+	if a.buffered.Len() > 0 {
+		return a.buffered.Read(p)
 	}
-	return b.receive(p)
+	return b.readFromClient(p)
 }
 
 // Finish must be called when the request is done. It stops a pending read-ahead and frees its slot. A concurrent Read
@@ -138,12 +138,12 @@ func (b *Body) Finish() {
 	if a == nil {
 		return
 	}
-	if a.late != nil {
+	if a.pending != nil {
 		select {
-		case <-a.late.done:
+		case <-a.pending.done:
 		default:
 			b.Cancel()
-			<-a.late.done
+			<-a.pending.done
 		}
 	}
 	if a.release != nil {

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	MaxInMemory = 64 << 10        // max bytes of a body that are buffered in memory; the rest of a chunked body goes to a file
-	mostSpool   = 1 << 30         // total size of all temporary files, unless limit-post allows a larger single body
-	SlowAfter   = time.Second     // an upload is slow if it takes longer than this for MaxInMemory bytes
-	stalled     = 5 * time.Second // an upload is stalled if it takes longer than this for MaxInMemory bytes
+	MaxInMemory     = 64 << 10        // max bytes of a body that are buffered in memory; the rest of a chunked body goes to a file
+	defaultCapacity = 1 << 30         // total size of all temporary files, unless limit-post allows a larger single body
+	SlowAfter       = time.Second     // an upload is slow if it takes longer than this for MaxInMemory bytes
+	stalledAfter    = 5 * time.Second // an upload is stalled if it takes longer than this for MaxInMemory bytes
 )
 
 // Spool buffers request bodies of unknown length. All requests share one size budget, because the temporary directory
@@ -34,16 +34,16 @@ type Spool struct {
 	readAheadSlots   chan struct{} // semaphore for read-aheads that exceed MaxInMemory
 	ReadAheadTimeout time.Duration // max duration of a read-ahead; the client may be waiting for the response before it sends more
 
-	mu     sync.Mutex
-	taken  int64
-	coming []*spooled // bodies that are still being received
+	mu      sync.Mutex
+	used    int64
+	uploads []*spoolFile // bodies that are still being received
 }
 
 // New returns an empty Spool. limit is the max size of one body in bytes; 0 means 1 GiB.
 func New(limit int64) *Spool {
 	return &Spool{
-		limit:            cmp.Or(limit, mostSpool),
-		Capacity:         max(limit, mostSpool) + 1, // one extra byte, to detect a body that exceeds the limit
+		limit:            cmp.Or(limit, defaultCapacity),
+		Capacity:         max(limit, defaultCapacity) + 1, // one extra byte, to detect a body that exceeds the limit
 		readAheadSlots:   make(chan struct{}, 256),
 		ReadAheadTimeout: 5 * time.Second,
 	}
@@ -53,51 +53,51 @@ func New(limit int64) *Spool {
 var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
 
 // errEvicted is returned for a slow upload that was aborted to free space for a faster one.
-var errOutpaced = &router.Error{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
+var errEvicted = &router.Error{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
 
 // spoolFile is a request body stored in an unlinked temporary file.
-type spooled struct {
+type spoolFile struct {
 	spool  *Spool
 	file   *os.File
 	cancel func() // interrupts a Read that is blocked on the client
 
 	// The remaining fields are guarded by spool.mu.
-	size  int64
-	noted int64     // size at progressAt
-	grown time.Time // when the body last grew by MaxInMemory bytes
-	ended bool      // aborted to free space for another body
+	size         int64
+	progressSize int64     // size at progressAt
+	progressAt   time.Time // when the body last grew by MaxInMemory bytes
+	evicted      bool      // aborted to free space for another body
 }
 
 // add registers a new upload that is written to file.
-func (s *Spool) begin(file *os.File, cancel func()) *spooled {
+func (s *Spool) add(file *os.File, cancel func()) *spoolFile {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b := &spooled{spool: s, file: file, cancel: cancel, grown: time.Now()}
-	s.coming = append(s.coming, b)
+	b := &spoolFile{spool: s, file: file, cancel: cancel, progressAt: time.Now()}
+	s.uploads = append(s.uploads, b)
 	return b
 }
 
 // reserve reserves n more bytes for b. If the spool is full, it evicts a slower upload and returns it instead; the
 // caller must cancel that upload and try again.
-func (s *Spool) take(b *spooled, n int64) (slow *spooled, err error) {
+func (s *Spool) reserve(b *spoolFile, n int64) (slow *spoolFile, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if b.ended {
-		return nil, errOutpaced
+	if b.evicted {
+		return nil, errEvicted
 	}
-	if s.taken+n > s.Capacity {
+	if s.used+n > s.Capacity {
 		if slow = s.slowest(b, now); slow == b {
 			return nil, &router.Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
 		}
-		slow.ended = true
+		slow.evicted = true
 		s.free(slow)
 		return slow, nil
 	}
-	s.taken += n
+	s.used += n
 	b.size += n
-	if b.size-b.noted >= MaxInMemory {
-		b.noted, b.grown = b.size, now
+	if b.size-b.progressSize >= MaxInMemory {
+		b.progressSize, b.progressAt = b.size, now
 	}
 	return nil, nil
 }
@@ -105,11 +105,11 @@ func (s *Spool) take(b *spooled, n int64) (slow *spooled, err error) {
 // slowest chooses the upload to abort when there is no space for b; it may be b itself. It picks the upload that has
 // gone longest without real progress, so that a client cannot hold space by trickling bytes. A smaller upload is chosen
 // only if it has stalled, so that one large, fast upload cannot abort all the small, slow ones.
-func (s *Spool) slowest(b *spooled, now time.Time) *spooled {
+func (s *Spool) slowest(b *spoolFile, now time.Time) *spoolFile {
 	slow := b
-	for _, o := range s.coming {
-		quiet := now.Sub(o.grown)
-		if (quiet > stalled || quiet > SlowAfter && o.size > b.size) && o.grown.Before(slow.grown) {
+	for _, o := range s.uploads {
+		idle := now.Sub(o.progressAt)
+		if (idle > stalledAfter || idle > SlowAfter && o.size > b.size) && o.progressAt.Before(slow.progressAt) {
 			slow = o
 		}
 	}
@@ -117,20 +117,20 @@ func (s *Spool) slowest(b *spooled, now time.Time) *spooled {
 }
 
 // free releases the space of b. The caller must hold s.mu.
-func (s *Spool) free(b *spooled) {
-	s.arrived(b)
-	s.taken -= b.size
+func (s *Spool) free(b *spoolFile) {
+	s.markComplete(b)
+	s.used -= b.size
 	b.size = 0
 }
 
 // markComplete removes b from the eviction candidates; b keeps its space. The caller must hold s.mu.
-func (s *Spool) arrived(b *spooled) {
-	s.coming = slices.DeleteFunc(s.coming, func(o *spooled) bool { return o == b })
+func (s *Spool) markComplete(b *spoolFile) {
+	s.uploads = slices.DeleteFunc(s.uploads, func(o *spoolFile) bool { return o == b })
 }
 
-func (b *spooled) Write(p []byte) (int, error) {
+func (b *spoolFile) Write(p []byte) (int, error) {
 	for {
-		slow, err := b.spool.take(b, int64(len(p)))
+		slow, err := b.spool.reserve(b, int64(len(p)))
 		if err != nil {
 			return 0, err
 		}
@@ -143,17 +143,17 @@ func (b *spooled) Write(p []byte) (int, error) {
 
 // finish marks the upload as complete. It returns errEvicted if the upload was evicted, and otherwise err, the result
 // of reading the body.
-func (b *spooled) end(err error) error {
+func (b *spoolFile) finish(err error) error {
 	b.spool.mu.Lock()
 	defer b.spool.mu.Unlock()
-	b.spool.arrived(b)
-	if b.ended {
-		return errOutpaced
+	b.spool.markComplete(b)
+	if b.evicted {
+		return errEvicted
 	}
 	return err
 }
 
-func (b *spooled) close() {
+func (b *spoolFile) close() {
 	b.file.Close()
 	b.spool.mu.Lock()
 	defer b.spool.mu.Unlock()
@@ -164,5 +164,5 @@ func (b *spooled) close() {
 func (s *Spool) Usage() (fileBytes int64, readAheadSlots int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.taken, len(s.readAheadSlots)
+	return s.used, len(s.readAheadSlots)
 }

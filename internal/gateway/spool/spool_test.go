@@ -8,7 +8,7 @@ import (
 )
 
 // Covers which upload is evicted when the spool is full.
-func TestSlowestBody(t *testing.T) {
+func TestFullSpoolEvictsSlowestUpload(t *testing.T) {
 	for name, tt := range map[string]struct {
 		other, own int64         // bytes already spooled
 		quiet      time.Duration // time since the other upload made progress; negative means that it trickles for that long
@@ -16,27 +16,27 @@ func TestSlowestBody(t *testing.T) {
 	}{
 		"larger, slow upload":     {600 << 10, 300 << 10, SlowAfter + 1, true},
 		"smaller, slow upload":    {300 << 10, 600 << 10, SlowAfter + 1, false},
-		"smaller, stalled upload": {300 << 10, 600 << 10, stalled + 1, true},
+		"smaller, stalled upload": {300 << 10, 600 << 10, stalledAfter + 1, true},
 		"larger, fast upload":     {600 << 10, 300 << 10, SlowAfter, false},
-		"trickling upload":        {300 << 10, 600 << 10, -stalled - 1, true},
+		"trickling upload":        {300 << 10, 600 << 10, -stalledAfter - 1, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &Spool{Capacity: 900 << 10}
-			other := s.begin(nil, nil)
-			s.take(other, tt.other)
+			other := s.add(nil, nil)
+			s.reserve(other, tt.other)
 			for ; tt.quiet < 0; tt.quiet += time.Second {
 				time.Sleep(time.Second)
-				s.take(other, 1)
+				s.reserve(other, 1)
 				s.Capacity++
 			}
 			time.Sleep(tt.quiet)
-			own := s.begin(nil, nil)
-			s.take(own, tt.own)
-			slow, err := s.take(own, 1)
+			own := s.add(nil, nil)
+			s.reserve(own, tt.own)
+			slow, err := s.reserve(own, 1)
 			if (slow == other) != tt.want || errors.Is(err, ErrFull) == tt.want {
 				t.Errorf("%s: evicted = %v, %v, want %v", name, slow == other, err, tt.want)
 			}
-			if _, err := s.take(other, 0); errors.Is(err, errOutpaced) != tt.want {
+			if _, err := s.reserve(other, 0); errors.Is(err, errEvicted) != tt.want {
 				t.Errorf("%s: next reservation returned %v", name, err)
 			}
 		})

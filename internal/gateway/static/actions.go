@@ -25,7 +25,7 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 			if err != nil {
 				return missing(r, err)
 			}
-			file := srv.lookUp(r, place{name: pathutil.Abs(name)})
+			file := srv.findFile(r, fileLocation{name: pathutil.Abs(name)})
 			if file == nil {
 				return missing(r, fmt.Errorf("%w: %s", fs.ErrNotExist, name))
 			}
@@ -36,23 +36,23 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 }
 
 // notFound fails a request for a missing file with status 404. uWSGI closes the connection instead.
-func notThere(r *router.Request, err error) router.Verdict {
+func notFound(r *router.Request, err error) router.Verdict {
 	return r.Fail(&router.Error{Status: http.StatusNotFound, Err: err})
 }
 
-func goOn(*router.Request, error) router.Verdict { return router.Next }
+func nextRule(*router.Request, error) router.Verdict { return router.Next }
 
 // fileSender holds the parsed arguments of a file:, sendfile: or fastfile: action.
-type sending struct {
-	server   *Server
-	name     func(*router.Request) (string, error)
-	status   router.Text
-	kind     string
-	byName   bool // mime=1: derive the content type from the file name, if possible
-	noLength bool
-	bare     bool // no_headers=1
-	direct   bool // sendfile: and fastfile: bypass response transformations
-	missing  func(*router.Request, error) router.Verdict
+type fileSender struct {
+	server      *Server
+	name        func(*router.Request) (string, error)
+	status      router.Text
+	contentType string
+	byName      bool // mime=1: derive the content type from the file name, if possible
+	noLength    bool
+	noHeaders   bool // no_headers=1
+	unfiltered  bool // sendfile: and fastfile: bypass response transformations
+	missing     func(*router.Request, error) router.Verdict
 }
 
 // fileAction builds the routing actions file:, sendfile: and fastfile:. They always send the whole file, ignoring
@@ -66,13 +66,13 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 		if keys["filename"] == "" {
 			return nil, errors.New("missing argument filename=")
 		}
-		f := &sending{
-			server: srv, name: s.FileName(keys["filename"]), status: s.Text(keys["status"]), kind: "text/html",
+		f := &fileSender{
+			server: srv, name: s.FileName(keys["filename"]), status: s.Text(keys["status"]), contentType: "text/html",
 			byName: keys["mime"] != "", noLength: keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != "",
-			bare: keys["no_headers"] != "", direct: direct, missing: missing,
+			noHeaders: keys["no_headers"] != "", unfiltered: direct, missing: missing,
 		}
 		if keys["content_type"] != "" {
-			f.kind = keys["content_type"]
+			f.contentType = keys["content_type"]
 		}
 		if constant, ok := f.status.Constant(); ok && constant != "" {
 			if _, _, err := router.ParseStatus(constant); err != nil {
@@ -83,33 +83,33 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 	}
 }
 
-func (f *sending) run(r *router.Request) router.Verdict {
+func (f *fileSender) run(r *router.Request) router.Verdict {
 	name, err := f.name(r)
 	if err != nil {
 		return f.missing(r, err)
 	}
-	file := f.server.memory.find(place{name: pathutil.Abs(name)}, nil, false)
+	file := f.server.cache.lookup(fileLocation{name: pathutil.Abs(name)}, nil, false)
 	if file.err != nil {
 		return f.missing(r, file.err)
 	}
 	defer file.close()
-	if !f.bare {
-		if err := f.head(r, file); err != nil {
+	if !f.noHeaders {
+		if err := f.setHeaders(r, file); err != nil {
 			return r.Fail(err)
 		}
 	}
-	s := serving{file: file, request: r}
-	if f.direct {
+	s := fileResponse{file: file, request: r}
+	if f.unfiltered {
 		r.Unfiltered()
 	}
-	s.copy(span{0, file.info.Size()})
+	s.copy(byteRange{0, file.info.Size()})
 	if f.noLength {
 		r.Flush() // otherwise a Content-Length would be computed after all
 	}
 	return router.Break
 }
 
-func (f *sending) head(r *router.Request, file *stored) error {
+func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 	status, phrase := http.StatusOK, ""
 	if text := f.status.Expand(r); text != "" {
 		var err error
@@ -118,16 +118,16 @@ func (f *sending) head(r *router.Request, file *stored) error {
 		}
 	}
 	r.Head(status, phrase)
-	kind := f.kind
+	contentType := f.contentType
 	if f.byName {
-		if t := f.server.kindOf(file); t != "" {
-			kind = t
+		if t := f.server.contentType(file); t != "" {
+			contentType = t
 		}
 	}
-	head := r.Header()
-	head["Content-Type"] = f.server.kindLine(kind)
+	header := r.Header()
+	header["Content-Type"] = f.server.contentTypeHeader(contentType)
 	if !f.noLength {
-		head["Content-Length"] = file.lengthLine
+		header["Content-Length"] = file.lengthHeader
 	}
 	return nil
 }
@@ -151,7 +151,7 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 			if err != nil {
 				return router.Next
 			}
-			file := srv.memory.find(place{name: pathutil.Abs(path)}, nil, false)
+			file := srv.cache.lookup(fileLocation{name: pathutil.Abs(path)}, nil, false)
 			file.close()
 			if file.err != nil {
 				return router.Next // the handler reports the missing file
@@ -165,4 +165,4 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 }
 
 // lengthHeader formats n as the value of a Content-Length header.
-func length(n int) []string { return []string{strconv.Itoa(n)} }
+func lengthHeader(n int) []string { return []string{strconv.Itoa(n)} }

@@ -15,27 +15,27 @@ import (
 )
 
 // recheckInterval is the max time before a change on disk is noticed.
-const recheck = time.Second
+const recheckInterval = time.Second
 
 // rootDir is a directory that confines file lookups. It may not exist yet, and it may be replaced at run time, for
 // example when a deployment switches a symlink to a new release.
-type folder struct {
+type rootDir struct {
 	path string
 
 	mu      sync.Mutex
 	root    *os.Root
 	info    os.FileInfo
-	file    bool   // path is a single file, not a directory
+	isFile  bool   // path is a single file, not a directory
 	real    string // path with symlinks resolved
 	checked time.Time
 }
 
 // open returns a handle for the directory, checking at most once per recheckInterval whether it was replaced. The
 // garbage collector closes a replaced handle once no request uses it.
-func (d *folder) open(now time.Time) (root *os.Root, real string, err error) {
+func (d *rootDir) open(now time.Time) (root *os.Root, real string, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.root != nil && now.Sub(d.checked) < recheck {
+	if d.root != nil && now.Sub(d.checked) < recheckInterval {
 		return d.root, d.real, nil
 	}
 	info, err := os.Stat(d.path)
@@ -45,7 +45,7 @@ func (d *folder) open(now time.Time) (root *os.Root, real string, err error) {
 	}
 	if d.root == nil || !os.SameFile(info, d.info) {
 		dir := d.path
-		if d.file = !info.IsDir(); d.file {
+		if d.isFile = !info.IsDir(); d.isFile {
 			dir = filepath.Dir(d.path)
 		}
 		if d.root, err = os.OpenRoot(dir); err != nil {
@@ -61,22 +61,22 @@ func (d *folder) open(now time.Time) (root *os.Root, real string, err error) {
 }
 
 // errOutsideRoot is returned for a name that resolves to a path outside the root directory.
-var errOutside = errors.New("security: path escapes the static directory")
+var errOutsideRoot = errors.New("security: path escapes the static directory")
 
 // openFile opens a file under the directory for reading. It follows symlinks as long as they stay inside the directory
 // or one of the safe directories. It uses O_NONBLOCK so that opening a FIFO cannot hang; the caller rejects such files.
-func (d *folder) openFile(name string, safe []*folder, now time.Time) (*os.File, error) {
+func (d *rootDir) openFile(name string, safe []*rootDir, now time.Time) (*os.File, error) {
 	root, real, err := d.open(now)
 	if err != nil {
 		return nil, err
 	}
-	if d.file {
+	if d.isFile {
 		if name != "" {
 			return nil, syscall.ENOTDIR
 		}
 		return os.OpenFile(real, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
-	name = relative(name)
+	name = relativeName(name)
 	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) {
 		return f, err
@@ -99,11 +99,11 @@ func (d *folder) openFile(name string, safe []*folder, now time.Time) (*os.File,
 			return root.OpenFile(rest, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 		}
 	}
-	return nil, fmt.Errorf("%w %s: %q", errOutside, d.path, name)
+	return nil, fmt.Errorf("%w %s: %q", errOutsideRoot, d.path, name)
 }
 
 // relativeName turns the remainder of a URL path into a relative file name.
-func relative(name string) string {
+func relativeName(name string) string {
 	name = strings.TrimLeft(name, "/")
 	if name == "" {
 		return "."

@@ -26,17 +26,17 @@ type Expires struct {
 }
 
 // expiresRule is an Expires with its pattern compiled.
-type expiry struct {
+type expiresRule struct {
 	Expires
 	match func(string) bool
 }
 
-func (e Expires) compile() (expiry, error) {
-	x := expiry{Expires: e}
+func (e Expires) compile() (expiresRule, error) {
+	x := expiresRule{Expires: e}
 	var err error
 	switch e.Of {
 	case expiresType:
-		x.match = func(kind string) bool { return kind == e.Test }
+		x.match = func(contentType string) bool { return contentType == e.Test }
 	case expiresFile, expiresURI, expiresPathInfo:
 		if x.match, err = router.Expression(e.Test); err != nil {
 			err = fmt.Errorf("%s: %w", e.Where, err)
@@ -47,29 +47,29 @@ func (e Expires) compile() (expiry, error) {
 	return x, err
 }
 
-func (srv *Server) expires(s *serving, head http.Header) {
-	for i := range srv.files.expires {
-		x := &srv.files.expires[i]
+func (srv *Server) setExpires(s *fileResponse, header http.Header) {
+	for i := range srv.cfg.expires {
+		x := &srv.cfg.expires[i]
 		if !x.match(s.subject(x.Of)) {
 			continue
 		}
-		from := srv.memory.now()
+		from := srv.cache.now()
 		if x.Mtime {
 			from = s.file.info.ModTime()
 		}
-		head["Expires"] = []string{from.Add(time.Duration(x.Seconds) * time.Second).UTC().Format(http.TimeFormat)}
+		header["Expires"] = []string{from.Add(time.Duration(x.Seconds) * time.Second).UTC().Format(http.TimeFormat)}
 		return
 	}
 }
 
-func (s *serving) subject(of string) string {
+func (s *fileResponse) subject(of string) string {
 	switch of {
 	case expiresURI:
 		return s.request.HTTP.RequestURI
 	case expiresPathInfo:
 		return s.request.Asked()
 	case expiresType:
-		return s.kind
+		return s.contentType
 	}
-	return s.plain.path()
+	return s.requested.path()
 }

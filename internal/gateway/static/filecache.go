@@ -20,86 +20,86 @@ import (
 // Files of up to MaxCachedFileSize bytes are cached in memory, together with their header values.
 const (
 	MaxCachedFileSize = 64 << 10
-	defaultCache      = 32 << 20
+	defaultCacheBytes = 32 << 20
 	entryCost         = 512 // approximate memory overhead of a cache entry, in bytes
 )
 
 // fileEntry is the immutable result of a file lookup: the metadata and contents of the file, or an error.
-type stored struct {
-	info os.FileInfo
-	data []byte // contents; nil for a large file, which is read from open
-	open *os.File
-	at   place
-	real string // symlink target, resolved only if the name has no extension
-	err  error  // why the lookup failed
+type fileEntry struct {
+	info       os.FileInfo
+	data       []byte // contents; nil for a large file, which is read from open
+	open       *os.File
+	location   fileLocation
+	linkTarget string // symlink target, resolved only if the name has no extension
+	err        error  // why the lookup failed
 
-	etag         string
-	etagLine     []string
-	lengthLine   []string
-	modifiedLine []string
+	etag           string
+	etagHeader     []string
+	lengthHeader   []string
+	modifiedHeader []string
 }
 
-func (s *stored) close() {
+func (s *fileEntry) close() {
 	if s.open != nil {
 		s.open.Close()
 	}
 }
 
 // fileLocation identifies a file: a name relative to a root directory, or a full path if the directory is nil.
-type place struct {
-	folder *folder
-	name   string
+type fileLocation struct {
+	root *rootDir
+	name string
 }
 
 // path returns the file system path of the location.
-func (p place) path() string {
+func (p fileLocation) path() string {
 	switch {
-	case p.folder == nil:
+	case p.root == nil:
 		return p.name
 	case strings.Trim(p.name, "/") == "":
-		return p.folder.path
+		return p.root.path
 	}
-	return p.folder.path + "/" + relative(p.name)
+	return p.root.path + "/" + relativeName(p.name)
 }
 
 // fileCache is a size-limited cache of small files and of some failed lookups.
-type memory struct {
+type fileCache struct {
 	limit int64
 	now   func() time.Time
 
 	mu    sync.RWMutex
-	files map[place]*held
+	files map[fileLocation]*cacheEntry
 	bytes int64
 }
 
 // cacheEntry is a cached file and the time at which it was last compared with the disk.
-type held struct {
-	*stored
+type cacheEntry struct {
+	*fileEntry
 	checked atomic.Int64
 	cost    int64
 }
 
-func newMemory(limit int64) *memory {
-	return &memory{limit: limit, now: time.Now, files: map[place]*held{}}
+func newFileCache(limit int64) *fileCache {
+	return &fileCache{limit: limit, now: time.Now, files: map[fileLocation]*cacheEntry{}}
 }
 
 // lookup returns the file at p, from the cache if possible. The caller must close the result. If cacheMiss is true, a
 // failed lookup is cached too; it must be false for names that clients choose freely.
-func (m *memory) find(p place, safe []*folder, missing bool) *stored {
+func (m *fileCache) lookup(p fileLocation, safe []*rootDir, cacheMiss bool) *fileEntry {
 	now := m.now()
 	m.mu.RLock()
 	h := m.files[p]
 	m.mu.RUnlock()
-	if h != nil && now.UnixNano()-h.checked.Load() < int64(recheck) {
-		return h.stored
+	if h != nil && now.UnixNano()-h.checked.Load() < int64(recheckInterval) {
+		return h.fileEntry
 	}
 	s := readFile(p, safe, now)
 	if h != nil && h.err == nil && s.err == nil && s.data != nil && sameFile(h.info, s.info) && bytes.Equal(h.data, s.data) {
 		h.checked.Store(now.UnixNano())
-		return h.stored
+		return h.fileEntry
 	}
-	if s.err == nil || missing || errors.Is(s.err, errDirectory) {
-		m.keep(p, s, now)
+	if s.err == nil || cacheMiss || errors.Is(s.err, errDirectory) {
+		m.store(p, s, now)
 	}
 	return s
 }
@@ -109,7 +109,7 @@ func sameFile(a, b os.FileInfo) bool {
 	return a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size() && os.SameFile(a, b)
 }
 
-func (m *memory) keep(p place, s *stored, now time.Time) {
+func (m *fileCache) store(p fileLocation, s *fileEntry, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if old := m.files[p]; old != nil {
@@ -127,7 +127,7 @@ func (m *memory) keep(p place, s *stored, now time.Time) {
 		m.bytes -= h.cost
 		delete(m.files, other)
 	}
-	h := &held{stored: s, cost: cost}
+	h := &cacheEntry{fileEntry: s, cost: cost}
 	h.checked.Store(now.UnixNano())
 	m.files[p] = h
 	m.bytes += cost
@@ -139,18 +139,18 @@ var (
 )
 
 // readFile opens the file at p and, if it is small, reads it into memory.
-func readFile(p place, safe []*folder, now time.Time) *stored {
+func readFile(p fileLocation, safe []*rootDir, now time.Time) *fileEntry {
 	var f *os.File
 	var err error
-	if p.folder != nil {
-		f, err = p.folder.openFile(p.name, safe, now)
+	if p.root != nil {
+		f, err = p.root.openFile(p.name, safe, now)
 	} else {
 		f, err = os.OpenFile(p.name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	}
 	if err != nil {
-		return &stored{err: err}
+		return &fileEntry{err: err}
 	}
-	s := &stored{open: f, at: p}
+	s := &fileEntry{open: f, location: p}
 	s.info, s.err = f.Stat()
 	switch {
 	case s.err != nil:
@@ -167,9 +167,9 @@ func readFile(p place, safe []*folder, now time.Time) *stored {
 		s.open = nil
 	}
 	if s.err == nil {
-		s.lines()
+		s.formatHeaders()
 		if filepath.Ext(p.name) == "" {
-			s.real, _ = filepath.EvalSymlinks(p.path()) // on error the content type stays unknown
+			s.linkTarget, _ = filepath.EvalSymlinks(p.path()) // on error the content type stays unknown
 		}
 	}
 	return s
@@ -185,9 +185,9 @@ func readAll(f *os.File, size int64) ([]byte, error) {
 	return data[:n], err
 }
 
-func (s *stored) lines() {
+func (s *fileEntry) formatHeaders() {
 	s.etag = `"` + strconv.FormatInt(s.info.ModTime().UnixNano(), 36) + "-" + strconv.FormatInt(s.info.Size(), 36) + `"`
-	s.etagLine = []string{s.etag}
-	s.lengthLine = []string{strconv.FormatInt(s.info.Size(), 10)}
-	s.modifiedLine = []string{s.info.ModTime().UTC().Format(http.TimeFormat)}
+	s.etagHeader = []string{s.etag}
+	s.lengthHeader = []string{strconv.FormatInt(s.info.Size(), 10)}
+	s.modifiedHeader = []string{s.info.ModTime().UTC().Format(http.TimeFormat)}
 }

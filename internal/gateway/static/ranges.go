@@ -12,35 +12,35 @@ import (
 )
 
 // byteRange is a contiguous range of bytes in a file.
-type span struct{ from, length int64 }
+type byteRange struct{ from, length int64 }
 
-func (s span) contentRange(size int64) string {
+func (s byteRange) contentRange(size int64) string {
 	return fmt.Sprintf("bytes %d-%d/%d", s.from, s.from+s.length-1, size)
 }
 
 // maxRanges limits the ranges in one request, so that a small request cannot cause a lot of work.
-const mostSpans = 16
+const maxRanges = 16
 
 var (
-	errNoRange     = errors.New("invalid byte range")
-	errUnsatisfied = errors.New("no requested range overlaps the file")
+	errInvalidRange  = errors.New("invalid byte range")
+	errUnsatisfiable = errors.New("no requested range overlaps the file")
 )
 
 // parseRange parses a Range header for a file of the given size. It returns errInvalidRange if the header should be
 // ignored, and errUnsatisfiable if no range overlaps the file.
-func parseRange(header string, size int64) ([]span, error) {
+func parseRange(header string, size int64) ([]byteRange, error) {
 	unit, list, ok := strings.Cut(header, "=")
 	if !ok || !strings.EqualFold(strings.TrimSpace(unit), "bytes") {
-		return nil, errNoRange
+		return nil, errInvalidRange
 	}
-	var spans []span
+	var spans []byteRange
 	some := false
 	for item := range strings.SplitSeq(list, ",") {
 		item = strings.Trim(item, " \t")
 		if item == "" {
 			continue
 		}
-		s, within, err := parseSpan(item, size)
+		s, within, err := parseRangeSpec(item, size)
 		if err != nil {
 			return nil, err
 		}
@@ -48,55 +48,55 @@ func parseRange(header string, size int64) ([]span, error) {
 		if within {
 			spans = append(spans, s)
 		}
-		if len(spans) > mostSpans {
-			return nil, errNoRange
+		if len(spans) > maxRanges {
+			return nil, errInvalidRange
 		}
 	}
 	switch {
 	case !some:
-		return nil, errNoRange
+		return nil, errInvalidRange
 	case len(spans) == 0:
-		return nil, errUnsatisfied
+		return nil, errUnsatisfiable
 	}
 	return spans, nil
 }
 
 // parseRangeSpec parses one range, such as "0-499", "500-" or "-500".
-func parseSpan(item string, size int64) (s span, within bool, err error) {
+func parseRangeSpec(item string, size int64) (s byteRange, within bool, err error) {
 	first, last, ok := strings.Cut(item, "-")
 	if !ok {
-		return span{}, false, errNoRange
+		return byteRange{}, false, errInvalidRange
 	}
 	if first == "" {
-		n, err := digits(last)
+		n, err := parseOffset(last)
 		if err != nil {
-			return span{}, false, err
+			return byteRange{}, false, err
 		}
 		n = min(n, size)
-		return span{size - n, n}, n > 0, nil
+		return byteRange{size - n, n}, n > 0, nil
 	}
-	from, err := digits(first)
+	from, err := parseOffset(first)
 	if err != nil {
-		return span{}, false, err
+		return byteRange{}, false, err
 	}
 	to := size - 1
 	if last != "" {
-		if to, err = digits(last); err != nil {
-			return span{}, false, err
+		if to, err = parseOffset(last); err != nil {
+			return byteRange{}, false, err
 		}
 		if to < from {
-			return span{}, false, errNoRange
+			return byteRange{}, false, errInvalidRange
 		}
 		to = min(to, size-1)
 	}
-	return span{from, to - from + 1}, from < size, nil
+	return byteRange{from, to - from + 1}, from < size, nil
 }
 
 // parseOffset parses an unsigned decimal number. A value that overflows int64 is clamped, because it is beyond the end
 // of any file.
-func digits(text string) (int64, error) {
+func parseOffset(text string) (int64, error) {
 	if text == "" || strings.Trim(text, "0123456789") != "" {
-		return 0, errNoRange
+		return 0, errInvalidRange
 	}
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
@@ -106,15 +106,15 @@ func digits(text string) (int64, error) {
 }
 
 // requestedRanges returns the byte ranges to send and the matching status: 200, 206 or 416.
-func (s *serving) ranges() ([]span, int) {
-	header, ok := field(s.request, "Range")
-	if !ok || s.request.HTTP.Method != http.MethodGet || !s.ifRange() {
+func (s *fileResponse) requestedRanges() ([]byteRange, int) {
+	header, ok := requestHeader(s.request, "Range")
+	if !ok || s.request.HTTP.Method != http.MethodGet || !s.ifRangeMatches() {
 		return nil, http.StatusOK
 	}
 	size := s.file.info.Size()
 	spans, err := parseRange(header, size)
 	switch {
-	case errors.Is(err, errUnsatisfied):
+	case errors.Is(err, errUnsatisfiable):
 		return nil, http.StatusRequestedRangeNotSatisfiable
 	case err != nil:
 		return nil, http.StatusOK
@@ -130,52 +130,52 @@ func (s *serving) ranges() ([]span, int) {
 }
 
 // ifRangeMatches reports whether the If-Range header is absent or matches the current file.
-func (s *serving) ifRange() bool {
-	condition, ok := field(s.request, "If-Range")
+func (s *fileResponse) ifRangeMatches() bool {
+	condition, ok := requestHeader(s.request, "If-Range")
 	if !ok {
 		return true
 	}
 	if strings.HasPrefix(condition, `"`) {
-		return condition == s.tag
+		return condition == s.etag
 	}
 	t, err := http.ParseTime(condition)
 	return err == nil && s.file.info.ModTime().Truncate(time.Second).Equal(t)
 }
 
-func (s *serving) unsatisfied() {
-	head := s.request.Header()
-	delete(head, "Content-Type")
-	delete(head, "Content-Encoding")
-	head["Content-Range"] = []string{fmt.Sprintf("bytes */%d", s.file.info.Size())}
-	head["Content-Length"] = []string{"0"}
+func (s *fileResponse) setUnsatisfiable() {
+	header := s.request.Header()
+	delete(header, "Content-Type")
+	delete(header, "Content-Encoding")
+	header["Content-Range"] = []string{fmt.Sprintf("bytes */%d", s.file.info.Size())}
+	header["Content-Length"] = []string{"0"}
 	s.request.Unfiltered()
 }
 
 // sendRanges sends a single range directly, and several as multipart/byteranges.
-func (s *serving) sendParts(parts []span) {
-	head, size := s.request.Header(), s.file.info.Size()
+func (s *fileResponse) sendRanges(parts []byteRange) {
+	header, size := s.request.Header(), s.file.info.Size()
 	if len(parts) == 1 {
-		head["Content-Range"] = []string{parts[0].contentRange(size)}
-		head["Content-Length"] = []string{strconv.FormatInt(parts[0].length, 10)}
+		header["Content-Range"] = []string{parts[0].contentRange(size)}
+		header["Content-Length"] = []string{strconv.FormatInt(parts[0].length, 10)}
 		s.send(parts[0])
 		return
 	}
 	boundary := newBoundary()
-	heads := make([]string, len(parts))
+	partHeaders := make([]string, len(parts))
 	total := int64(len("\r\n--" + boundary + "--\r\n"))
 	for i, part := range parts {
-		heads[i] = "\r\n--" + boundary + "\r\n"
-		if s.kind != "" {
-			heads[i] += "Content-Type: " + s.kind + "\r\n"
+		partHeaders[i] = "\r\n--" + boundary + "\r\n"
+		if s.contentType != "" {
+			partHeaders[i] += "Content-Type: " + s.contentType + "\r\n"
 		}
-		heads[i] += "Content-Range: " + part.contentRange(size) + "\r\n\r\n"
-		total += int64(len(heads[i])) + part.length
+		partHeaders[i] += "Content-Range: " + part.contentRange(size) + "\r\n\r\n"
+		total += int64(len(partHeaders[i])) + part.length
 	}
-	head["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
-	head["Content-Length"] = []string{strconv.FormatInt(total, 10)}
+	header["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
+	header["Content-Length"] = []string{strconv.FormatInt(total, 10)}
 	s.request.Unfiltered()
 	for i, part := range parts {
-		s.request.WriteString(heads[i]) // a write error only means that the client disconnected
+		s.request.WriteString(partHeaders[i]) // a write error only means that the client disconnected
 		s.copy(part)
 	}
 	s.request.WriteString("\r\n--" + boundary + "--\r\n")

@@ -10,69 +10,69 @@ import (
 )
 
 // fileResponse is the state of serving one file to one client.
-type serving struct {
-	file     *stored
-	request  *router.Request
-	plain    place  // the requested file; a precompressed variant may be sent instead
-	varies   bool   // the file may have precompressed variants
-	kind     string // Content-Type; omitted if empty
-	encoding string // Content-Encoding of the selected variant
-	tag      string // ETag of the file that is sent
+type fileResponse struct {
+	file        *fileEntry
+	request     *router.Request
+	requested   fileLocation // the requested file; a precompressed variant may be sent instead
+	varies      bool         // the file may have precompressed variants
+	contentType string       // Content-Type; omitted if empty
+	encoding    string       // Content-Encoding of the selected variant
+	etag        string       // ETag of the file that is sent
 }
 
 // serveFile responds with a file, evaluating preconditions and then ranges as RFC 9110 requires. The body bypasses
 // response transformations.
-func (srv *Server) serveFile(r *router.Request, file *stored) {
+func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	r.By = router.ByFile
-	s := serving{file: file, request: r, plain: file.at, kind: srv.kindOf(file), tag: file.etag}
-	if s.varies = srv.files.compressed(s.plain); s.varies {
+	s := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
+	if s.varies = srv.cfg.mayHaveVariants(s.requested); s.varies {
 		srv.pickVariant(&s)
 	}
 	defer s.file.close()
-	status := s.condition()
-	var parts []span
-	if status == http.StatusOK && !srv.files.WholeFiles {
-		parts, status = s.ranges()
+	status := s.checkPreconditions()
+	var parts []byteRange
+	if status == http.StatusOK && !srv.cfg.WholeFiles {
+		parts, status = s.requestedRanges()
 	}
 	r.Head(status, "")
-	s.head(srv, status)
+	s.setHeaders(srv, status)
 	switch {
 	case status == http.StatusNotModified:
 		r.Unfiltered()
 	case status == http.StatusPreconditionFailed:
 		r.Header().Del("Content-Length")
 	case status == http.StatusRequestedRangeNotSatisfiable:
-		s.unsatisfied()
-	case srv.files.Mode != "":
-		s.delegate(srv.files.Mode)
+		s.setUnsatisfiable()
+	case srv.cfg.Mode != "":
+		s.delegateToProxy(srv.cfg.Mode)
 	case status == http.StatusPartialContent:
-		s.sendParts(parts)
+		s.sendRanges(parts)
 	default:
-		r.Header()["Content-Length"] = s.file.lengthLine
+		r.Header()["Content-Length"] = s.file.lengthHeader
 		s.sendAll()
 	}
 }
 
 // setHeaders sets the headers that all responses for the file share.
-func (s *serving) head(srv *Server, status int) {
-	head := s.request.Header()
+func (s *fileResponse) setHeaders(srv *Server, status int) {
+	header := s.request.Header()
 	if s.encoding != "" {
-		head["Content-Encoding"] = []string{s.encoding}
-		head["Etag"] = []string{s.tag}
+		header["Content-Encoding"] = []string{s.encoding}
+		header["Etag"] = []string{s.etag}
 	} else {
-		head["Etag"] = s.file.etagLine
+		header["Etag"] = s.file.etagHeader
 	}
 	if s.varies {
-		head["Vary"] = acceptEncoding
+		header["Vary"] = acceptEncoding
 	}
-	if s.kind != "" && status != http.StatusNotModified {
-		head["Content-Type"] = srv.kindLine(s.kind)
+	if s.contentType != "" && status != http.StatusNotModified {
+		header["Content-Type"] = srv.contentTypeHeader(s.contentType)
 	}
-	if !srv.files.WholeFiles {
-		head["Accept-Ranges"] = bytesUnit
+	if !srv.cfg.WholeFiles {
+		header["Accept-Ranges"] = bytesUnit
 	}
-	head["Last-Modified"] = s.file.modifiedLine
-	srv.expires(s, head)
+	header["Last-Modified"] = s.file.modifiedHeader
+	srv.setExpires(s, header)
 }
 
 var (
@@ -82,23 +82,23 @@ var (
 
 // checkPreconditions evaluates the conditional request headers in the order of RFC 9110, section 13.2.2. It returns
 // status 200, 304 or 412.
-func (s *serving) condition() int {
+func (s *fileResponse) checkPreconditions() int {
 	r := s.request
 	modified := s.file.info.ModTime().Truncate(time.Second)
-	if list, ok := field(r, "If-Match"); ok {
-		if !matchesTag(list, s.tag, true) {
+	if list, ok := requestHeader(r, "If-Match"); ok {
+		if !matchesETag(list, s.etag, true) {
 			return http.StatusPreconditionFailed
 		}
-	} else if date, ok := field(r, "If-Unmodified-Since"); ok {
+	} else if date, ok := requestHeader(r, "If-Unmodified-Since"); ok {
 		if t, err := http.ParseTime(date); err == nil && modified.After(t) {
 			return http.StatusPreconditionFailed
 		}
 	}
-	if list, ok := field(r, "If-None-Match"); ok {
-		if matchesTag(list, s.tag, false) {
+	if list, ok := requestHeader(r, "If-None-Match"); ok {
+		if matchesETag(list, s.etag, false) {
 			return http.StatusNotModified
 		}
-	} else if date, ok := field(r, "If-Modified-Since"); ok {
+	} else if date, ok := requestHeader(r, "If-Modified-Since"); ok {
 		if t, err := http.ParseTime(date); err == nil && !modified.After(t) {
 			return http.StatusNotModified
 		}
@@ -107,7 +107,7 @@ func (s *serving) condition() int {
 }
 
 // requestHeader returns a header as the client sent it, with multiple lines joined by commas.
-func field(r *router.Request, name string) (value string, ok bool) {
+func requestHeader(r *router.Request, name string) (value string, ok bool) {
 	lines, ok := r.HTTP.Header[name]
 	if len(lines) == 1 {
 		return lines[0], true
@@ -116,7 +116,7 @@ func field(r *router.Request, name string) (value string, ok bool) {
 }
 
 // matchesETag reports whether a list of entity tags contains tag. In a strong comparison, a weak tag never matches.
-func matchesTag(list, tag string, strong bool) bool {
+func matchesETag(list, tag string, strong bool) bool {
 	for item := range strings.SplitSeq(list, ",") {
 		item = strings.TrimSpace(item)
 		if item == "*" {
@@ -131,31 +131,31 @@ func matchesTag(list, tag string, strong bool) bool {
 }
 
 // delegateToProxy sets X-Accel-Redirect or X-Sendfile, so that the reverse proxy sends the file.
-func (s *serving) delegate(mode string) {
-	head := s.request.Header()
+func (s *fileResponse) delegateToProxy(mode string) {
+	header := s.request.Header()
 	if mode == modeNginx {
-		head.Set("X-Accel-Redirect", s.file.at.path())
+		header.Set("X-Accel-Redirect", s.file.location.path())
 	} else {
-		head.Set("X-Sendfile", s.file.at.path())
+		header.Set("X-Sendfile", s.file.location.path())
 	}
 }
 
 // sendAll sends the whole file.
-func (s *serving) sendAll() {
+func (s *fileResponse) sendAll() {
 	if s.file.data != nil && s.request.HTTP.Method != http.MethodHead {
 		s.request.Whole(s.file.data)
 		return
 	}
-	s.send(span{0, s.file.info.Size()})
+	s.send(byteRange{0, s.file.info.Size()})
 }
 
 // send sends one range of the file, bypassing response transformations.
-func (s *serving) send(part span) {
+func (s *fileResponse) send(part byteRange) {
 	s.request.Unfiltered()
 	s.copy(part)
 }
 
-func (s *serving) copy(part span) {
+func (s *fileResponse) copy(part byteRange) {
 	r := s.request
 	if r.HTTP.Method == http.MethodHead {
 		return

@@ -11,14 +11,14 @@ import (
 
 // Server serves static files. It is safe for concurrent use.
 type Server struct {
-	types  router.Types
-	kinds  map[string][]string // preallocated Content-Type header values
-	files  *files
-	memory *memory
-	warn   func(message string, attrs ...any)
+	types       router.Types
+	typeHeaders map[string][]string // preallocated Content-Type header values
+	cfg         *compiledConfig
+	cache       *fileCache
+	warn        func(message string, attrs ...any)
 
 	mu       sync.Mutex
-	docroots map[string]*folder
+	docroots map[string]*rootDir
 }
 
 // New returns a Server that looks up content types in types and logs attempts to leave a directory through warn. It
@@ -29,27 +29,27 @@ func New(cfg Config, types router.Types, warn func(message string, attrs ...any)
 		return nil, err
 	}
 	kinds := map[string][]string{}
-	for _, kind := range types {
-		kinds[kind] = []string{kind}
+	for _, contentType := range types {
+		kinds[contentType] = []string{contentType}
 	}
 	return &Server{
-		types: types, kinds: kinds, files: files, memory: newMemory(cmp.Or(cfg.Cache, defaultCache)),
-		warn: warn, docroots: map[string]*folder{},
+		types: types, typeHeaders: kinds, cfg: files, cache: newFileCache(cmp.Or(cfg.Cache, defaultCacheBytes)),
+		warn: warn, docroots: map[string]*rootDir{},
 	}, nil
 }
 
 // Actions returns the routing actions of this package by name.
 func (srv *Server) Actions() map[string]router.Builder {
 	return map[string]router.Builder{
-		"static":        srv.staticAction(notThere),
-		"static-next":   srv.staticAction(goOn),
-		"file":          srv.fileAction(false, notThere),
-		"file-next":     srv.fileAction(false, goOn),
-		"sendfile":      srv.fileAction(true, notThere),
-		"sendfile-next": srv.fileAction(true, goOn),
-		"fastfile":      srv.fileAction(true, notThere),
-		"fastfile-next": srv.fileAction(true, goOn),
-		"xmldir":        srv.xmlDir,
+		"static":        srv.staticAction(notFound),
+		"static-next":   srv.staticAction(nextRule),
+		"file":          srv.fileAction(false, notFound),
+		"file-next":     srv.fileAction(false, nextRule),
+		"sendfile":      srv.fileAction(true, notFound),
+		"sendfile-next": srv.fileAction(true, nextRule),
+		"fastfile":      srv.fileAction(true, notFound),
+		"fastfile-next": srv.fileAction(true, nextRule),
+		"xmldir":        srv.xmlDirAction,
 		"expires":       srv.expiresAction,
 	}
 }
@@ -57,46 +57,46 @@ func (srv *Server) Actions() map[string]router.Builder {
 // DirHandler returns a handler that serves the file that PATH_INFO names under path. It responds with 404 if there is
 // no such file, or if the method is not GET or HEAD.
 func (srv *Server) DirHandler(path string) func(*router.Request) {
-	dir := &folder{path: pathutil.Abs(path)}
+	dir := &rootDir{path: pathutil.Abs(path)}
 	return func(r *router.Request) {
 		rest, _ := r.Var("PATH_INFO")
-		if method := r.HTTP.Method; method != http.MethodGet && method != http.MethodHead || !srv.tryFile(r, place{dir, rest}) {
+		if method := r.HTTP.Method; method != http.MethodGet && method != http.MethodHead || !srv.tryFile(r, fileLocation{dir, rest}) {
 			router.NotFound(r)
 		}
 	}
 }
 
 // contentType returns the content type for the name of a file or, failing that, for the name of its symlink target.
-func (srv *Server) kindOf(file *stored) string {
-	if kind := srv.types.Of(file.at.name); kind != "" {
-		return kind
+func (srv *Server) contentType(file *fileEntry) string {
+	if contentType := srv.types.Of(file.location.name); contentType != "" {
+		return contentType
 	}
-	return srv.types.Of(file.real)
+	return srv.types.Of(file.linkTarget)
 }
 
 // contentTypeHeader returns a content type as a header value. Values for known types are preallocated.
-func (srv *Server) kindLine(kind string) []string {
-	if line, ok := srv.kinds[kind]; ok {
+func (srv *Server) contentTypeHeader(contentType string) []string {
+	if line, ok := srv.typeHeaders[contentType]; ok {
 		return line
 	}
-	return []string{kind}
+	return []string{contentType}
 }
 
 // maxDocroots limits the number of cached DOCUMENT_ROOT directories, because requests can name any number of them.
-const mostDocroots = 256
+const maxDocroots = 256
 
 // docroot returns the cached rootDir for a DOCUMENT_ROOT value.
-func (srv *Server) folderOf(dir string) *folder {
+func (srv *Server) docroot(dir string) *rootDir {
 	dir = pathutil.Abs(dir)
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
 	if d := srv.docroots[dir]; d != nil {
 		return d
 	}
-	if len(srv.docroots) >= mostDocroots {
+	if len(srv.docroots) >= maxDocroots {
 		clear(srv.docroots)
 	}
-	d := &folder{path: dir}
+	d := &rootDir{path: dir}
 	srv.docroots[dir] = d
 	return d
 }

@@ -34,7 +34,7 @@ type Config struct {
 	WholeFiles bool     // honour-range = no: ignore Range headers
 	Mode       string   // fileserve-mode: "", "x-sendfile" or "nginx"
 	Expires    []Expires
-	Gzip       Compressed
+	Gzip       Precompressed
 	Cache      int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
 }
 
@@ -48,7 +48,7 @@ type Map struct {
 
 // Precompressed selects the files for which a precompressed variant (NAME.br, NAME.zst or NAME.gz) is sent to clients
 // that accept it.
-type Compressed struct {
+type Precompressed struct {
 	All     bool
 	Dirs    []string // files under these directories
 	Exts    []string // files with these suffixes
@@ -57,105 +57,105 @@ type Compressed struct {
 
 // Validate reports every configuration error in s.
 func (s Config) Validate() error {
-	var mistakes []error
+	var errs []error
 	for _, m := range s.Maps {
 		if !strings.HasPrefix(m.Prefix, "/") || m.Dir == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: invalid static map: expected /PREFIX=DIRECTORY", m.Where))
+			errs = append(errs, fmt.Errorf("%s: invalid static map: expected /PREFIX=DIRECTORY", m.Where))
 		}
 	}
 	if s.Mode != "" && s.Mode != modeSendfile && s.Mode != modeNginx {
-		mistakes = append(mistakes, fmt.Errorf("fileserve-mode: invalid value %q: expected x-sendfile or nginx", s.Mode))
+		errs = append(errs, fmt.Errorf("fileserve-mode: invalid value %q: expected x-sendfile or nginx", s.Mode))
 	}
 	_, err := s.compile()
-	return errors.Join(append(mistakes, err)...)
+	return errors.Join(append(errs, err)...)
 }
 
 // compiledConfig is a Config with its directories and patterns prepared for serving.
-type files struct {
+type compiledConfig struct {
 	Config
-	checks  []*folder
-	maps    []fileMap
-	safe    []*folder
-	any     bool // at least one directory is configured for lookups
+	checks  []*rootDir
+	maps    []compiledMap
+	safe    []*rootDir
+	hasDirs bool // at least one directory is configured for lookups
 	gzip    []func(path string) bool
-	expires []expiry
+	expires []expiresRule
 }
 
 // compiledMap is a prepared Map. Its root may be a single file.
-type fileMap struct {
+type compiledMap struct {
 	prefix string
-	folder *folder
+	root   *rootDir
 	whole  bool
 }
 
-func (s Config) compile() (*files, error) {
-	f := &files{Config: s}
+func (s Config) compile() (*compiledConfig, error) {
+	f := &compiledConfig{Config: s}
 	for _, dir := range s.Check {
-		f.checks = append(f.checks, &folder{path: pathutil.Abs(dir)})
+		f.checks = append(f.checks, &rootDir{path: pathutil.Abs(dir)})
 	}
 	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
 		for _, m := range s.Maps {
 			if m.Whole == whole {
-				f.maps = append(f.maps, fileMap{strings.TrimSuffix(m.Prefix, "/"), &folder{path: pathutil.Abs(m.Dir)}, whole})
+				f.maps = append(f.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), &rootDir{path: pathutil.Abs(m.Dir)}, whole})
 			}
 		}
 	}
 	for _, dir := range s.Safe {
-		f.safe = append(f.safe, &folder{path: pathutil.Abs(dir)})
+		f.safe = append(f.safe, &rootDir{path: pathutil.Abs(dir)})
 	}
-	var mistakes []error
+	var errs []error
 	for _, source := range s.Gzip.Regexes {
 		match, err := router.Expression(source)
-		mistakes = append(mistakes, err)
+		errs = append(errs, err)
 		f.gzip = append(f.gzip, match)
 	}
 	for _, e := range s.Expires {
 		x, err := e.compile()
-		mistakes = append(mistakes, err)
+		errs = append(errs, err)
 		f.expires = append(f.expires, x)
 	}
-	f.any = len(f.checks)+len(f.maps) > 0 || f.Docroot
-	return f, errors.Join(mistakes...)
+	f.hasDirs = len(f.checks)+len(f.maps) > 0 || f.Docroot
+	return f, errors.Join(errs...)
 }
 
 // TryServe serves a GET or HEAD request from the configured directories, and reports whether it responded. It uses the
 // path that the client requested: as in uWSGI, rewrites do not affect static files.
 func (srv *Server) TryServe(r *router.Request) bool {
-	f := srv.files
-	if !f.any || r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead {
+	f := srv.cfg
+	if !f.hasDirs || r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead {
 		return false
 	}
-	asked := r.Asked()
-	if slices.ContainsFunc(f.SkipExt, func(ext string) bool { return strings.HasSuffix(asked, ext) }) {
+	urlPath := r.Asked()
+	if slices.ContainsFunc(f.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
 		return false
 	}
 	for _, dir := range f.checks {
-		if srv.tryFile(r, place{dir, asked}) {
+		if srv.tryFile(r, fileLocation{dir, urlPath}) {
 			return true
 		}
 	}
 	for i := range f.maps {
 		m := &f.maps[i]
-		rest, ok := pathutil.CutPrefix(asked, m.prefix)
+		rest, ok := pathutil.CutPrefix(urlPath, m.prefix)
 		if !ok {
 			continue
 		}
 		if m.whole {
-			rest = asked
+			rest = urlPath
 		}
-		if srv.tryFile(r, place{m.folder, rest}) {
+		if srv.tryFile(r, fileLocation{m.root, rest}) {
 			return true
 		}
 	}
 	if root, ok := r.Var("DOCUMENT_ROOT"); ok && f.Docroot && root != "" {
-		return srv.tryFile(r, place{srv.folderOf(root), asked})
+		return srv.tryFile(r, fileLocation{srv.docroot(root), urlPath})
 	}
 	return false
 }
 
 // redirectToCleanPath redirects to the same path without repeated slashes, so that each file has only one URL.
-func oneSlash(r *router.Request, asked string) {
-	to := url.URL{Path: router.MergeSlashes(asked)}
+func redirectToCleanPath(r *router.Request, urlPath string) {
+	to := url.URL{Path: router.MergeSlashes(urlPath)}
 	to.RawQuery, _ = r.Var("QUERY_STRING")
 	r.Head(http.StatusMovedPermanently, "")
 	r.Header().Set("Location", to.String())
@@ -163,14 +163,14 @@ func oneSlash(r *router.Request, asked string) {
 }
 
 // tryFile serves the file at p, or the index file if p is a directory. It reports whether it responded.
-func (srv *Server) tryFile(r *router.Request, p place) bool {
-	file := srv.lookUp(r, p)
+func (srv *Server) tryFile(r *router.Request, p fileLocation) bool {
+	file := srv.findFile(r, p)
 	if file == nil {
 		return false
 	}
-	if asked := r.Asked(); strings.Contains(asked, "//") {
+	if urlPath := r.Asked(); strings.Contains(urlPath, "//") {
 		file.close()
-		oneSlash(r, asked)
+		redirectToCleanPath(r, urlPath)
 		return true
 	}
 	srv.serveFile(r, file)
@@ -178,25 +178,25 @@ func (srv *Server) tryFile(r *router.Request, p place) bool {
 }
 
 // findFile returns the file at p or the index file of the directory at p, or nil if there is none.
-func (srv *Server) lookUp(r *router.Request, p place) *stored {
-	file := srv.memory.find(p, srv.files.safe, false)
+func (srv *Server) findFile(r *router.Request, p fileLocation) *fileEntry {
+	file := srv.cache.lookup(p, srv.cfg.safe, false)
 	switch {
 	case file.err == nil:
 		return file
 	case errors.Is(file.err, errDirectory):
-		for _, index := range srv.files.Index {
-			if file := srv.memory.find(place{p.folder, path.Join(p.name, index)}, srv.files.safe, true); file.err == nil {
+		for _, index := range srv.cfg.Index {
+			if file := srv.cache.lookup(fileLocation{p.root, path.Join(p.name, index)}, srv.cfg.safe, true); file.err == nil {
 				return file
 			}
 		}
-	case errors.Is(file.err, errOutside):
+	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}
 	return nil
 }
 
 // mayHaveVariants reports whether precompressed variants are enabled for the file at p.
-func (f *files) compressed(p place) bool {
+func (f *compiledConfig) mayHaveVariants(p fileLocation) bool {
 	g := &f.Gzip
 	if g.All || len(g.Exts)+len(g.Dirs)+len(f.gzip) == 0 {
 		return g.All
@@ -211,20 +211,20 @@ func (f *files) compressed(p place) bool {
 var variants = []struct{ coding, suffix string }{{"br", ".br"}, {"zstd", ".zst"}, {"gzip", ".gz"}}
 
 // pickVariant replaces the file with the existing precompressed variant that Accept-Encoding ranks highest, if any.
-func (srv *Server) pickVariant(s *serving) {
-	accepted, given := field(s.request, "Accept-Encoding")
+func (srv *Server) pickVariant(s *fileResponse) {
+	accepted, given := requestHeader(s.request, "Accept-Encoding")
 	if !given {
 		return
 	}
 	best := 0
-	var chosen *stored
+	var chosen *fileEntry
 	for _, v := range variants {
 		q := router.Quality(accepted, given, v.coding)
 		if q <= best {
 			continue
 		}
-		p := place{s.plain.folder, s.plain.name + v.suffix}
-		file := srv.memory.find(p, srv.files.safe, true)
+		p := fileLocation{s.requested.root, s.requested.name + v.suffix}
+		file := srv.cache.lookup(p, srv.cfg.safe, true)
 		if file.err != nil {
 			continue
 		}
@@ -235,6 +235,6 @@ func (srv *Server) pickVariant(s *serving) {
 	}
 	if chosen != nil {
 		s.file.close()
-		s.file, s.tag = chosen, chosen.etag
+		s.file, s.etag = chosen, chosen.etag
 	}
 }

@@ -37,7 +37,7 @@ func newSite(t testing.TB, cfg Config, lines ...string) (*router.Router, *Server
 	return gatewaytest.NewRouter(t, router.Menu{Actions: srv.Actions(), Handler: handler}, router.Config{}, log, lines...), srv
 }
 
-func TestStaticPaths(t *testing.T) {
+func TestServerResolvesPathsInsideRoots(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{
 		"www/a.txt": "a", "www/sub/index.html": "index", "www/sub/deep/b": "b", "www/none/x": "x", "www/c d": "blank", "www/x.php": "source",
 		"www/in": "-> a.txt", "www/abs": "-> DIR/www/a.txt", "www/out": "-> ../secret", "www/absout": "-> DIR/secret",
@@ -103,8 +103,8 @@ func TestStaticPaths(t *testing.T) {
 			t.Errorf("GET %s = %d %q, want %q", target, got.Code, got.Body, want)
 		}
 	}
-	if kind := gatewaytest.Do(site, "GET", "/one.ico").Header().Get("Content-Type"); kind != "image/vnd.microsoft.icon" {
-		t.Errorf("single-file map has Content-Type %q", kind)
+	if contentType := gatewaytest.Do(site, "GET", "/one.ico").Header().Get("Content-Type"); contentType != "image/vnd.microsoft.icon" {
+		t.Errorf("single-file map has Content-Type %q", contentType)
 	}
 	for _, method := range []string{"POST", "PUT", "DELETE", "OPTIONS"} {
 		if got := gatewaytest.Do(site, method, "/s/a.txt"); got.Code != 404 {
@@ -117,7 +117,7 @@ func TestStaticPaths(t *testing.T) {
 }
 
 // Routing rules run before static files, but a rewrite does not change which file is served.
-func TestStaticAndRules(t *testing.T) {
+func TestRulesRunBeforeStaticFiles(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "a"})
 	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: dir}}},
 		"route = ^/s/deny return:403", "route = ^/s addheader:X-R: 1", "route = ^/x rewrite:/s/a.txt", "response-route-run = addheader:X-Late: 1")
@@ -133,11 +133,11 @@ func TestStaticAndRules(t *testing.T) {
 }
 
 // Modified, new and deleted files, and a replaced directory, are noticed after recheckInterval.
-func TestStaticChanges(t *testing.T) {
+func TestServerNoticesChangesOnDisk(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"one/f": "1", "two/f": "2", "now": "-> one"})
 	site, srv := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: filepath.Join(dir, "now")}}})
 	now := time.Now()
-	srv.memory.now = func() time.Time { return now }
+	srv.cache.now = func() time.Time { return now }
 	want := func(what, target, want string) {
 		t.Helper()
 		now = now.Add(2 * time.Second)
@@ -163,7 +163,7 @@ func TestStaticChanges(t *testing.T) {
 	want("small again", "/s/f", "small")
 }
 
-func TestStaticMemoryIsBounded(t *testing.T) {
+func TestFileCacheIsBounded(t *testing.T) {
 	files := map[string]string{}
 	for i := range 50 {
 		files[fmt.Sprint(i)] = strings.Repeat("x", 1000)
@@ -175,12 +175,12 @@ func TestStaticMemoryIsBounded(t *testing.T) {
 		}
 		gatewaytest.Do(site, "GET", fmt.Sprintf("/none%d", i))
 	}
-	if srv.memory.bytes > 10_000 || srv.memory.bytes < 5000 || len(srv.memory.files) > 10 {
-		t.Errorf("%d bytes in %d entries are cached, want 10000 at most", srv.memory.bytes, len(srv.memory.files))
+	if srv.cache.bytes > 10_000 || srv.cache.bytes < 5000 || len(srv.cache.files) > 10 {
+		t.Errorf("%d bytes in %d entries are cached, want 10000 at most", srv.cache.bytes, len(srv.cache.files))
 	}
 }
 
-func TestConditions(t *testing.T) {
+func TestConditionalRequests(t *testing.T) {
 	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, map[string]string{"f": "0123456789"})}}})
 	tag := gatewaytest.Do(site, "GET", "/f").Header().Get("Etag")
 	if len(tag) < 5 {
@@ -214,13 +214,13 @@ func TestConditions(t *testing.T) {
 		if got.Code != tt.want {
 			t.Errorf("%s: %d, want %d", name, got.Code, tt.want)
 		}
-		if head := got.Header(); got.Code == 304 && (got.Body.Len() > 0 || head.Get("Etag") != tag || head.Get("Last-Modified") != date || head["Content-Length"] != nil) {
-			t.Errorf("%s: headers %v, body %q", name, head, got.Body)
+		if header := got.Header(); got.Code == 304 && (got.Body.Len() > 0 || header.Get("Etag") != tag || header.Get("Last-Modified") != date || header["Content-Length"] != nil) {
+			t.Errorf("%s: headers %v, body %q", name, header, got.Body)
 		}
 	}
 }
 
-func TestRanges(t *testing.T) {
+func TestRangeRequests(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"f": "0123456789abcdef", "large.txt": strings.Repeat("0123456789", MaxCachedFileSize/5), "empty": ""})
 	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}})
 	for header, want := range map[string]string{
@@ -254,8 +254,8 @@ func TestRanges(t *testing.T) {
 	}
 	for _, file := range []string{"/f", "/large.txt"} {
 		got := gatewaytest.Do(site, "GET", file, "Range: bytes=0-1, 4-4,-2")
-		kind, params, err := mime.ParseMediaType(got.Header().Get("Content-Type"))
-		if got.Code != 206 || kind != "multipart/byteranges" || err != nil || got.Header().Get("Content-Length") != fmt.Sprint(got.Body.Len()) {
+		contentType, params, err := mime.ParseMediaType(got.Header().Get("Content-Type"))
+		if got.Code != 206 || contentType != "multipart/byteranges" || err != nil || got.Header().Get("Content-Length") != fmt.Sprint(got.Body.Len()) {
 			t.Fatalf("response %d %v", got.Code, got.Header())
 		}
 		var all []string
@@ -300,11 +300,11 @@ func FuzzRange(f *testing.F) {
 	})
 }
 
-func TestVariants(t *testing.T) {
+func TestPrecompressedVariantSelection(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{
 		"x.css": "plain", "x.css.gz": "G", "x.css.br": "B", "x.css.zst": "Z", "y.css": "plain y", "z.txt": "plain z", "z.txt.gz": "G", "sub/w": "w", "sub/w.gz": "G",
 	})
-	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}, Gzip: Compressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}})
+	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}, Gzip: Precompressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}})
 	for _, tt := range []struct{ target, accept, body, coding, vary string }{
 		{"/x.css", "gzip, br", "B", "br", "Accept-Encoding"},
 		{"/x.css", "gzip, br;q=0.5", "G", "gzip", "Accept-Encoding"},
@@ -316,12 +316,12 @@ func TestVariants(t *testing.T) {
 		{"/sub/w", "gzip", "G", "gzip", "Accept-Encoding"},
 	} {
 		got := gatewaytest.Do(site, "GET", tt.target, "Accept-Encoding: "+tt.accept)
-		head := got.Header()
-		if got.Body.String() != tt.body || head.Get("Content-Encoding") != tt.coding || head.Get("Vary") != tt.vary || head.Get("Content-Length") != fmt.Sprint(len(tt.body)) {
-			t.Errorf("%s for %q: %q %v", tt.target, tt.accept, got.Body, head)
+		header := got.Header()
+		if got.Body.String() != tt.body || header.Get("Content-Encoding") != tt.coding || header.Get("Vary") != tt.vary || header.Get("Content-Length") != fmt.Sprint(len(tt.body)) {
+			t.Errorf("%s for %q: %q %v", tt.target, tt.accept, got.Body, header)
 		}
-		if strings.HasSuffix(tt.target, ".css") && head.Get("Content-Type") != "text/css" {
-			t.Errorf("%s has type %q", tt.target, head.Get("Content-Type"))
+		if strings.HasSuffix(tt.target, ".css") && header.Get("Content-Type") != "text/css" {
+			t.Errorf("%s has type %q", tt.target, header.Get("Content-Type"))
 		}
 	}
 	plain, packed := gatewaytest.Do(site, "GET", "/x.css"), gatewaytest.Do(site, "GET", "/x.css", "Accept-Encoding: br")
@@ -330,7 +330,7 @@ func TestVariants(t *testing.T) {
 	}
 }
 
-func TestExpires(t *testing.T) {
+func TestExpiresRulesSetHeader(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "a", "b.html": "b", "c.png": "c", "d.css": "d", "e": "e"})
 	now := time.Date(2024, 5, 6, 7, 8, 9, 0, time.UTC)
 	site, srv := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: dir}}, Expires: []Expires{
@@ -340,7 +340,7 @@ func TestExpires(t *testing.T) {
 		{Of: expiresURI, Test: `\?x$`, Seconds: 20},
 		{Of: expiresPathInfo, Test: `^/s/d`, Seconds: 30, Mtime: true},
 	}})
-	srv.memory.now = func() time.Time { return now }
+	srv.cache.now = func() time.Time { return now }
 	for target, want := range map[string]string{
 		"/s/a.txt":  "Mon, 06 May 2024 07:09:09 GMT",
 		"/s/b.html": "Wed, 01 Jan 2020 00:01:00 GMT",
@@ -355,7 +355,7 @@ func TestExpires(t *testing.T) {
 	}
 }
 
-func TestFileServeMode(t *testing.T) {
+func TestFileServeModeDelegatesToProxy(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "a"})
 	for mode, header := range map[string]string{"nginx": "X-Accel-Redirect", "x-sendfile": "X-Sendfile"} {
 		site, _ := newSite(t, Config{Mode: mode, Maps: []Map{{Prefix: "/s", Dir: dir}}})
@@ -421,9 +421,9 @@ func TestFileActions(t *testing.T) {
 	}
 }
 
-func TestFolderIsNoWayOut(t *testing.T) {
+func TestRootDirRejectsEscapingNames(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"www/a": "a", "secret": "s"})
-	d := &folder{path: filepath.Join(dir, "www")}
+	d := &rootDir{path: filepath.Join(dir, "www")}
 	for _, name := range []string{"../secret", "/../secret", "a/../../secret", "/etc/passwd\x00", "..", "a/.."} {
 		f, err := d.openFile(name, nil, time.Now())
 		if err == nil {
@@ -439,7 +439,7 @@ func TestFolderIsNoWayOut(t *testing.T) {
 	} else {
 		f.Close()
 	}
-	if _, err := (&folder{path: filepath.Join(dir, "none")}).openFile("a", nil, time.Now()); !os.IsNotExist(err) && !strings.Contains(fmt.Sprint(err), fs.ErrNotExist.Error()) {
+	if _, err := (&rootDir{path: filepath.Join(dir, "none")}).openFile("a", nil, time.Now()); !os.IsNotExist(err) && !strings.Contains(fmt.Sprint(err), fs.ErrNotExist.Error()) {
 		t.Errorf("openFile without the directory = %v", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 // xmlDirAction builds the routing action xmldir:DIRECTORY, which lists a directory in the XML format of uWSGI's
 // router_xmldir plugin. Times are in UTC. An unreadable directory results in 404.
-func (srv *Server) xmlDir(args string, s *router.Scope) (router.Action, error) {
+func (srv *Server) xmlDirAction(args string, s *router.Scope) (router.Action, error) {
 	if args == "" {
 		return nil, fmt.Errorf("missing argument: expected a directory")
 	}
@@ -21,24 +21,24 @@ func (srv *Server) xmlDir(args string, s *router.Scope) (router.Action, error) {
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
-			return notThere(r, err)
+			return notFound(r, err)
 		}
 		entries, err := os.ReadDir(name)
 		if err != nil {
-			return notThere(r, err)
+			return notFound(r, err)
 		}
 		path, _ := r.Var("PATH_INFO")
-		body := listing(path, entries)
+		body := xmlListing(path, entries)
 		r.Head(http.StatusOK, "")
-		head := r.Header()
-		head["Content-Type"] = []string{"application/xml"}
-		head["Content-Length"] = length(len(body))
+		header := r.Header()
+		header["Content-Type"] = []string{"application/xml"}
+		header["Content-Length"] = lengthHeader(len(body))
 		r.Write(body) // a write error only means that the client disconnected
 		return router.Break
 	}, nil
 }
 
-func listing(path string, entries []os.DirEntry) []byte {
+func xmlListing(path string, entries []os.DirEntry) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "<?xml version=\"1.0\"?>\n<index path=\"%s\">\n", escapeXML(path))
 	for _, e := range entries {

@@ -14,21 +14,21 @@ import (
 // Pool is the set of subscribed servers, by host name. It is safe for concurrent use; set its exported fields before
 // the first call.
 type Pool struct {
-	Keys   *Keys         // public keys for verification; nil accepts unsigned packets
-	Silent time.Duration // time after its last announcement at which a server is dropped
-	Skew   time.Duration // max difference between a signed timestamp and the local clock
+	Keys         *Keys         // public keys for verification; nil accepts unsigned packets
+	Expiry       time.Duration // time after its last announcement at which a server is dropped
+	MaxClockSkew time.Duration // max difference between a signed timestamp and the local clock
 
-	mu    sync.Mutex
-	hosts map[string][]*member // keyed by Server.Host
-	count int
-	swept time.Time       // last time that expired servers of all hosts were removed
-	gone  map[place]int64 // last timestamp of each removed server, kept while its packets could be replayed
+	mu         sync.Mutex
+	hosts      map[string][]*poolEntry // keyed by Server.Host
+	count      int
+	swept      time.Time           // last time that expired servers of all hosts were removed
+	tombstones map[serverKey]int64 // last timestamp of each removed server, kept while its packets could be replayed
 }
 
 // serverKey identifies a subscription by host name and server address.
-type place struct{ host, address string }
+type serverKey struct{ host, address string }
 
-type member struct {
+type poolEntry struct {
 	Server
 	seen   time.Time
 	time   int64 // timestamp of the last packet
@@ -36,42 +36,42 @@ type member struct {
 }
 
 // maxServers limits the memory that unauthenticated senders can make the pool use.
-const mostServers = 10000
+const maxServers = 10000
 
 // Apply adds, refreshes or removes the server that a packet names, and reports whether the set of servers changed. If
 // Keys is set, it rejects packets that are unsigned, too old or replayed.
-func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
+func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 	if p.Keys != nil {
-		if err := p.Keys.check(packet); err != nil {
+		if err := p.Keys.verify(packet); err != nil {
 			return false, fmt.Errorf("verify signature: %w", err)
 		}
-		if off := now.Sub(time.Unix(packet.Time, 0)).Abs(); off > p.Skew {
+		if off := now.Sub(time.Unix(packet.Time, 0)).Abs(); off > p.MaxClockSkew {
 			return false, fmt.Errorf("timestamp is %s off the local clock: the packet is old, or a clock is wrong", off.Truncate(time.Second))
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.count >= mostServers && now.Sub(p.swept) >= time.Second { // rate limited: a sweep is slow, and an attacker can send many packets
+	if p.count >= maxServers && now.Sub(p.swept) >= time.Second { // rate limited: a sweep is slow, and an attacker can send many packets
 		p.sweep(now)
 	}
-	p.forget(packet.Host, now)
-	all, at := p.hosts[packet.Host], place{packet.Host, packet.Address}
-	i := slices.IndexFunc(all, func(m *member) bool { return m.Address == packet.Address })
+	p.expire(packet.Host, now)
+	all, at := p.hosts[packet.Host], serverKey{packet.Host, packet.Address}
+	i := slices.IndexFunc(all, func(m *poolEntry) bool { return m.Address == packet.Address })
 	switch {
-	case i < 0 && p.Keys != nil && packet.Time <= p.gone[at]:
-		return false, errSeen
-	case i < 0 && packet.Leaves:
+	case i < 0 && p.Keys != nil && packet.Time <= p.tombstones[at]:
+		return false, errReplayed
+	case i < 0 && packet.Unsubscribe:
 		return false, nil
-	case i < 0 && p.count >= mostServers:
+	case i < 0 && p.count >= maxServers:
 		return false, errors.New("too many subscribed servers")
 	case i < 0:
-		delete(p.gone, at)
-		p.add(&member{Server: packet.Server, seen: now, time: packet.Time})
+		delete(p.tombstones, at)
+		p.add(&poolEntry{Server: packet.Server, seen: now, time: packet.Time})
 		return true, nil
 	case p.Keys != nil && packet.Time <= all[i].time:
-		return false, errSeen
-	case packet.Leaves:
-		p.miss(at, all[i].time, now) // not the timestamp of this packet: a restarted server may subscribe again in the same second
+		return false, errReplayed
+	case packet.Unsubscribe:
+		p.addTombstone(at, all[i].time, now) // not the timestamp of this packet: a restarted server may subscribe again in the same second
 		p.set(packet.Host, slices.Delete(slices.Clone(all), i, i+1))
 		return true, nil
 	}
@@ -81,26 +81,26 @@ func (p *Pool) Take(packet Packet, now time.Time) (changed bool, err error) {
 }
 
 // errReplayed is returned for a signed packet that is not newer than the last one from its server.
-var errSeen = errors.New("replayed packet: its timestamp is not newer than the last one")
+var errReplayed = errors.New("replayed packet: its timestamp is not newer than the last one")
 
 // addTombstone remembers the last timestamp of a removed server, so that a replayed packet cannot add it again.
 // Tombstones expire when such packets become too old to be accepted.
-func (p *Pool) miss(at place, last int64, now time.Time) {
+func (p *Pool) addTombstone(at serverKey, last int64, now time.Time) {
 	if p.Keys == nil {
 		return
 	}
-	if p.gone == nil {
-		p.gone = map[place]int64{}
+	if p.tombstones == nil {
+		p.tombstones = map[serverKey]int64{}
 	}
-	p.gone[at] = last
-	maps.DeleteFunc(p.gone, func(_ place, last int64) bool { return now.Sub(time.Unix(last, 0)) > p.Skew })
+	p.tombstones[at] = last
+	maps.DeleteFunc(p.tombstones, func(_ serverKey, last int64) bool { return now.Sub(time.Unix(last, 0)) > p.MaxClockSkew })
 }
 
-func (p *Pool) add(m *member) { p.set(m.Host, append(slices.Clone(p.hosts[m.Host]), m)) }
+func (p *Pool) add(m *poolEntry) { p.set(m.Host, append(slices.Clone(p.hosts[m.Host]), m)) }
 
-func (p *Pool) set(host string, all []*member) {
+func (p *Pool) set(host string, all []*poolEntry) {
 	if p.hosts == nil {
-		p.hosts = map[string][]*member{}
+		p.hosts = map[string][]*poolEntry{}
 	}
 	p.count += len(all) - len(p.hosts[host])
 	p.hosts[host] = all
@@ -110,41 +110,41 @@ func (p *Pool) set(host string, all []*member) {
 }
 
 // expire removes the servers of a host that have not announced themselves in time.
-func (p *Pool) forget(host string, now time.Time) {
-	silent := func(m *member) bool { return now.Sub(m.seen) > p.Silent }
+func (p *Pool) expire(host string, now time.Time) {
+	expired := func(m *poolEntry) bool { return now.Sub(m.seen) > p.Expiry }
 	all := p.hosts[host]
-	if !slices.ContainsFunc(all, silent) {
+	if !slices.ContainsFunc(all, expired) {
 		return
 	}
 	for _, m := range all {
-		if silent(m) {
-			p.miss(place{host, m.Address}, m.time, now)
+		if expired(m) {
+			p.addTombstone(serverKey{host, m.Address}, m.time, now)
 		}
 	}
-	p.set(host, slices.DeleteFunc(slices.Clone(all), silent))
+	p.set(host, slices.DeleteFunc(slices.Clone(all), expired))
 }
 
 // sweep removes the expired servers of all hosts.
 func (p *Pool) sweep(now time.Time) {
 	p.swept = now
 	for host := range p.hosts {
-		p.forget(host, now)
+		p.expire(host, now)
 	}
 }
 
 // Lookup returns the servers for the value of a Host header, trying it first with and then without its port. The first
 // server is chosen by weighted round robin; the others are alternatives for retries.
-func (p *Pool) For(host string, now time.Time) []Server {
+func (p *Pool) Lookup(host string, now time.Time) []Server {
 	host = strings.ToLower(host)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.forget(host, now); len(p.hosts[host]) == 0 {
+	if p.expire(host, now); len(p.hosts[host]) == 0 {
 		name, _, err := net.SplitHostPort(host)
 		if err != nil {
 			return nil
 		}
 		host = name
-		p.forget(host, now)
+		p.expire(host, now)
 	}
 	all := p.hosts[host]
 	if len(all) == 0 {
@@ -187,6 +187,6 @@ func (p *Pool) Resume(servers []Server, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range servers {
-		p.add(&member{Server: s, seen: now})
+		p.add(&poolEntry{Server: s, seen: now})
 	}
 }

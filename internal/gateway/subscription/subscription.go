@@ -33,8 +33,8 @@ type Server struct {
 // Packet is a subscribe or unsubscribe message.
 type Packet struct {
 	Server
-	Leaves bool
-	Time   int64 // timestamp of a signed packet in Unix seconds; must increase with each packet
+	Unsubscribe bool
+	Time        int64 // timestamp of a signed packet in Unix seconds; must increase with each packet
 
 	signed    []byte
 	signature []byte
@@ -48,16 +48,16 @@ func Parse(b []byte) (Packet, error) {
 	if len(b) < uwsgi.HeaderSize {
 		return Packet{}, ErrMalformed
 	}
-	head, body := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(b)), b[uwsgi.HeaderSize:]
-	if head.Modifier1 != modifier || head.Modifier2 > 1 || head.Size != len(body) {
+	header, body := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(b)), b[uwsgi.HeaderSize:]
+	if header.Modifier1 != modifier || header.Modifier2 > 1 || header.Size != len(body) {
 		return Packet{}, ErrMalformed
 	}
-	p := Packet{Leaves: head.Modifier2 == 1, signed: body}
-	var mistake error
+	p := Packet{Unsubscribe: header.Modifier2 == 1, signed: body}
+	var numberErr error
 	number := func(value string, bits int) int64 {
 		n, err := strconv.ParseUint(value, 10, bits)
 		if err != nil {
-			mistake = ErrMalformed
+			numberErr = ErrMalformed
 		}
 		return int64(n)
 	}
@@ -81,7 +81,7 @@ func Parse(b []byte) (Packet, error) {
 		}
 	})
 	p.Weight = max(p.Weight, 1)
-	if err != nil || mistake != nil || p.Host == "" || p.Address == "" || len(p.Host) > 255 || len(p.Address) > 255 {
+	if err != nil || numberErr != nil || p.Host == "" || p.Address == "" || len(p.Host) > 255 || len(p.Address) > 255 {
 		return Packet{}, ErrMalformed
 	}
 	return p, nil
@@ -89,9 +89,9 @@ func Parse(b []byte) (Packet, error) {
 
 // Append appends the encoded packet to dst. The packet is signed unless key is nil.
 func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
-	leaves := uint8(0)
-	if p.Leaves {
-		leaves = 1
+	unsubscribe := uint8(0)
+	if p.Unsubscribe {
+		unsubscribe = 1
 	}
 	vars := [][2]string{
 		{"key", p.Host},
@@ -103,7 +103,7 @@ func (p Packet) Append(dst []byte, key *Key) ([]byte, error) {
 		{"weight", strconv.Itoa(max(p.Weight, 1))},
 	}
 	pack := func() ([]byte, error) {
-		return uwsgi.AppendPacket(nil, modifier, leaves, func(yield func(string, string) bool) {
+		return uwsgi.AppendPacket(nil, modifier, unsubscribe, func(yield func(string, string) bool) {
 			for _, v := range vars {
 				if !yield(v[0], v[1]) {
 					return
@@ -202,7 +202,7 @@ func ParseKeys(text string) (*Keys, error) {
 }
 
 // verify checks the packet's signature against the public key of its host.
-func (k *Keys) check(p Packet) error {
+func (k *Keys) verify(p Packet) error {
 	if len(p.signature) == 0 {
 		return errors.New("packet has no signature")
 	}

@@ -19,17 +19,17 @@ import (
 const recorded = "\xe0\x66\x00\x00\x03\x00key\x0b\x00example.com\x07\x00address\x0f\x00127.0.0.1:19112\x09\x00modifier1\x01\x000\x09\x00modifier2\x01\x000" +
 	"\x05\x00cores\x01\x001\x04\x00load\x01\x000\x06\x00weight\x01\x003"
 
-func TestPacketsOfUWSGI(t *testing.T) {
+func TestPacketFormatMatchesUWSGI(t *testing.T) {
 	p, err := Parse([]byte(recorded))
 	want := Server{Host: "example.com", Address: "127.0.0.1:19112", Weight: 3}
-	if err != nil || p.Server != want || p.Leaves {
+	if err != nil || p.Server != want || p.Unsubscribe {
 		t.Errorf("Parse = %+v, %v, want %+v", p, err, want)
 	}
 	if b, err := p.Append(nil, nil); string(b) != recorded || err != nil {
 		t.Errorf("Append = %q, %v, want %q", b, err, recorded)
 	}
 	p, err = Parse([]byte(strings.Replace(recorded, "\x66\x00\x00", "\x66\x00\x01", 1)))
-	if err != nil || !p.Leaves {
+	if err != nil || !p.Unsubscribe {
 		t.Errorf("unsubscribe packet = %+v, %v", p, err)
 	}
 	for i := range recorded {
@@ -43,20 +43,20 @@ func at(seconds int) time.Time { return time.Unix(1e9+int64(seconds), 0) }
 
 func announce(t *testing.T, p *Pool, now time.Time, packet Packet) {
 	t.Helper()
-	if _, err := p.Take(packet, now); err != nil {
+	if _, err := p.Apply(packet, now); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestTurns(t *testing.T) {
-	p := &Pool{Silent: 17 * time.Second}
+func TestPoolBalancesByWeightAndExpiresServers(t *testing.T) {
+	p := &Pool{Expiry: 17 * time.Second}
 	for address, weight := range map[string]int{"a:1": 1, "b:1": 2, "c:1": 3} {
 		announce(t, p, at(0), Packet{Server: Server{Host: "x.org", Address: address, Weight: weight}})
 	}
 	got := map[string]int{}
 	last := ""
 	for range 600 {
-		servers := p.For("X.org:8080", at(1))
+		servers := p.Lookup("X.org:8080", at(1))
 		if len(servers) != 3 {
 			t.Fatalf("servers %v", servers)
 		}
@@ -69,17 +69,17 @@ func TestTurns(t *testing.T) {
 	if got["a:1"] != 100 || got["b:1"] != 200 || got["c:1"] != 300 {
 		t.Errorf("the shares are %v, want 100, 200, 300", got)
 	}
-	if servers := p.For("y.org", at(1)); servers != nil {
+	if servers := p.Lookup("y.org", at(1)); servers != nil {
 		t.Errorf("servers of another host: %v", servers)
 	}
 
 	// An unsubscribed server is removed immediately, and a silent one when it expires.
 	announce(t, p, at(10), Packet{Server: Server{Host: "x.org", Address: "a:1", Weight: 1}})
-	announce(t, p, at(11), Packet{Server: Server{Host: "x.org", Address: "c:1"}, Leaves: true})
-	if servers := p.For("x.org", at(12)); len(servers) != 2 {
+	announce(t, p, at(11), Packet{Server: Server{Host: "x.org", Address: "c:1"}, Unsubscribe: true})
+	if servers := p.Lookup("x.org", at(12)); len(servers) != 2 {
 		t.Errorf("after an unsubscribe, servers = %v", servers)
 	}
-	if servers := p.For("x.org", at(18)); len(servers) != 1 || servers[0].Address != "a:1" {
+	if servers := p.Lookup("x.org", at(18)); len(servers) != 1 || servers[0].Address != "a:1" {
 		t.Errorf("after one expired, servers = %v", servers)
 	}
 	if all := p.All(at(28)); len(all) != 0 || p.count != 0 {
@@ -88,24 +88,24 @@ func TestTurns(t *testing.T) {
 }
 
 // The pool rejects new servers once it is full.
-func TestMostServers(t *testing.T) {
-	p := &Pool{Silent: time.Hour}
-	for i := range mostServers + 1 {
-		_, err := p.Take(Packet{Server: Server{Host: string(rune('a'+i%26)) + ".org", Address: time.Duration(i).String()}}, at(0))
-		if (err != nil) != (i == mostServers) {
+func TestFullPoolRejectsNewServers(t *testing.T) {
+	p := &Pool{Expiry: time.Hour}
+	for i := range maxServers + 1 {
+		_, err := p.Apply(Packet{Server: Server{Host: string(rune('a'+i%26)) + ".org", Address: time.Duration(i).String()}}, at(0))
+		if (err != nil) != (i == maxServers) {
 			t.Fatalf("server %d: %v", i, err)
 		}
 	}
 }
 
 // Expired servers of any host free their places in a full pool.
-func TestSilentMakeRoom(t *testing.T) {
-	p := &Pool{Silent: 17 * time.Second}
-	for i := range mostServers {
+func TestFullPoolEvictsExpiredServers(t *testing.T) {
+	p := &Pool{Expiry: 17 * time.Second}
+	for i := range maxServers {
 		announce(t, p, at(0), Packet{Server: Server{Host: fmt.Sprint(i, ".org"), Address: "a:1"}})
 	}
 	late := Packet{Server: Server{Host: "x.org", Address: "a:1"}}
-	if _, err := p.Take(late, at(17)); err == nil {
+	if _, err := p.Apply(late, at(17)); err == nil {
 		t.Error("a full pool accepted another server")
 	}
 	announce(t, p, at(18), late)
@@ -115,7 +115,7 @@ func TestSilentMakeRoom(t *testing.T) {
 }
 
 // newKeys generates a signing key and a directory that holds its public key.
-func keys(t *testing.T, host string) (*Key, *Keys) {
+func newKeys(t *testing.T, host string) (*Key, *Keys) {
 	t.Helper()
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -136,9 +136,9 @@ func keys(t *testing.T, host string) (*Key, *Keys) {
 	return &Key{crypto.SHA256, private}, public
 }
 
-func TestSignatures(t *testing.T) {
-	key, public := keys(t, "x.org:80")
-	other, _ := keys(t, "x.org:80")
+func TestPoolVerifiesSignatures(t *testing.T) {
+	key, public := newKeys(t, "x.org:80")
+	other, _ := newKeys(t, "x.org:80")
 	packet := func(host string, time int64, by *Key) Packet {
 		b, err := Packet{Server: Server{Host: host, Address: "a:1"}, Time: time}.Append(nil, by)
 		if err != nil {
@@ -150,7 +150,7 @@ func TestSignatures(t *testing.T) {
 		}
 		return p
 	}
-	p := &Pool{Keys: public, Silent: time.Minute, Skew: time.Minute}
+	p := &Pool{Keys: public, Expiry: time.Minute, MaxClockSkew: time.Minute}
 	now := at(0)
 	forged := packet("x.org:80", now.Unix(), key)
 	forged.signed = bytes.Replace(forged.signed, []byte("a:1"), []byte("b:1"), 1)
@@ -168,16 +168,16 @@ func TestSignatures(t *testing.T) {
 		{"replayed", packet("x.org:80", now.Unix(), key), "replayed"},
 		{"newer timestamp", packet("x.org:80", now.Unix()+1, key), ""},
 	} {
-		if _, err := p.Take(tt.packet, now); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if _, err := p.Apply(tt.packet, now); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
 		}
 	}
 }
 
 // Replaying captured packets cannot bring back a server that was removed.
-func TestReplaysOfThoseWhoLeft(t *testing.T) {
-	key, public := keys(t, "x.org")
-	p := &Pool{Keys: public, Silent: 17 * time.Second, Skew: time.Minute}
+func TestReplayCannotRestoreRemovedServer(t *testing.T) {
+	key, public := newKeys(t, "x.org")
+	p := &Pool{Keys: public, Expiry: 17 * time.Second, MaxClockSkew: time.Minute}
 	for _, tt := range []struct {
 		now, time int // in seconds
 		leaves    bool
@@ -195,7 +195,7 @@ func TestReplaysOfThoseWhoLeft(t *testing.T) {
 		{93, 32, false, "off the local clock", 0},
 		{94, 94, false, "", 1},
 	} {
-		b, err := Packet{Server: Server{Host: "x.org", Address: "a:1"}, Time: at(tt.time).Unix(), Leaves: tt.leaves}.Append(nil, key)
+		b, err := Packet{Server: Server{Host: "x.org", Address: "a:1"}, Time: at(tt.time).Unix(), Unsubscribe: tt.leaves}.Append(nil, key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -203,13 +203,13 @@ func TestReplaysOfThoseWhoLeft(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = p.Take(packet, at(tt.now))
+		_, err = p.Apply(packet, at(tt.now))
 		if there := len(p.All(at(tt.now))); there != tt.there || (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: %v, and %d servers subscribed", tt, err, there)
 		}
 	}
-	if len(p.gone) != 0 {
-		t.Errorf("tombstones %v did not expire", p.gone)
+	if len(p.tombstones) != 0 {
+		t.Errorf("tombstones %v did not expire", p.tombstones)
 	}
 }
 
@@ -224,9 +224,9 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return // the values do not fit into one packet
 		}
-		if q, err := Parse(again); err != nil || q.Server != p.Server || q.Leaves != p.Leaves {
+		if q, err := Parse(again); err != nil || q.Server != p.Server || q.Unsubscribe != p.Unsubscribe {
 			t.Errorf("%+v is sent as %+v, %v", p, q, err)
 		}
-		(&Pool{Silent: time.Minute}).Take(p, time.Now()) //nolint:errcheck // only checks for panics
+		(&Pool{Expiry: time.Minute}).Apply(p, time.Now()) //nolint:errcheck // only checks for panics
 	})
 }

@@ -11,13 +11,13 @@ import (
 // snapshot returns the dump that uWSGI 2.0.21 sends for a cache with 4 items, 8-byte keys and 16-byte blocks.
 func snapshot(change func(table []byte)) []byte {
 	b, _ := AppendPacket(nil, 111, 7, func(yield func(string, string) bool) { _ = yield("items", "4") && yield("blocksize", "16") })
-	table := make([]byte, 4*(itemHead+8))
+	table := make([]byte, 4*(itemHeaderSize+8))
 	put := func(i int, key string, fields ...uint64) {
-		p := table[i*(itemHead+8):]
+		p := table[i*(itemHeaderSize+8):]
 		for j, f := range fields {
 			binary.LittleEndian.PutUint64(p[8*j:], f)
 		}
-		copy(p[itemHead:], key)
+		copy(p[itemHeaderSize:], key)
 	}
 	put(3, "hello", 0, 5, 178056679, 5, 3, 0)
 	put(2, "n", 562, 1, 177611, 8, 2, 1797547334)
@@ -32,7 +32,7 @@ func snapshot(change func(table []byte)) []byte {
 	return append(b, blocks...)
 }
 
-func TestSnapshot(t *testing.T) {
+func TestReadSnapshotParsesAndValidatesDump(t *testing.T) {
 	whole := snapshot(nil)
 	got, err := ReadSnapshot(bytes.NewReader(whole), 8, 1<<20)
 	want := []Item{{"n", []byte{4, 0, 0, 0, 0, 0, 0, 0}, true, 1797547334}, {"hello", []byte("world"), false, 0}}
@@ -47,13 +47,13 @@ func TestSnapshot(t *testing.T) {
 		}
 	}
 	set := func(item, field int, value uint64) []byte {
-		return snapshot(func(table []byte) { binary.LittleEndian.PutUint64(table[item*(itemHead+8)+8*field:], value) })
+		return snapshot(func(table []byte) { binary.LittleEndian.PutUint64(table[item*(itemHeaderSize+8)+8*field:], value) })
 	}
 	for name, tt := range map[string]struct {
-		bytes   []byte
-		keySize int
-		most    int
-		want    string
+		bytes    []byte
+		keySize  int
+		maxBytes int
+		want     string
 	}{
 		"key longer than keysize": {set(3, 1, 9), 8, 1 << 20, "invalid item"},
 		"a value without a key":   {set(3, 1, 0), 8, 1 << 20, "invalid item"},
@@ -66,7 +66,7 @@ func TestSnapshot(t *testing.T) {
 		"HTTP response":           {[]byte("HTTP/1.1 404 Not Found\r\n\r\n"), 8, 1 << 20, "uwsgi: "},
 		"trailing bytes":          {append(slices.Clone(whole), 1), 8, 1 << 20, "4 whole blocks"},
 	} {
-		if got, err := ReadSnapshot(bytes.NewReader(tt.bytes), tt.keySize, tt.most); err == nil || got != nil || !strings.Contains(err.Error(), tt.want) {
+		if got, err := ReadSnapshot(bytes.NewReader(tt.bytes), tt.keySize, tt.maxBytes); err == nil || got != nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, %v, want an error with %q", name, got, err, tt.want)
 		}
 	}

@@ -58,11 +58,11 @@ func AppendPacket(dst []byte, modifier1, modifier2 uint8, vars iter.Seq2[string,
 
 // ReadPacket reads one packet and calls add for each variable in order. add may retain its arguments.
 func ReadPacket(r io.Reader, add func(name, value string)) (Header, error) {
-	var head [HeaderSize]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+	var header [HeaderSize]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return Header{}, fmt.Errorf("uwsgi: read packet header: %w", err)
 	}
-	h := ParseHeader(head)
+	h := ParseHeader(header)
 	vars := make([]byte, h.Size)
 	if _, err := io.ReadFull(r, vars); err != nil {
 		return h, fmt.Errorf("uwsgi: read packet variables: %w", err)
@@ -73,11 +73,11 @@ func ReadPacket(r io.Reader, add func(name, value string)) (Header, error) {
 // ParseVars decodes the variables of a packet and calls add for each.
 func ParseVars(b []byte, add func(name, value string)) error {
 	for len(b) > 0 {
-		name, rest, ok := field(b)
+		name, rest, ok := cutString(b)
 		if !ok {
 			return ErrMalformed
 		}
-		value, rest, ok := field(rest)
+		value, rest, ok := cutString(rest)
 		if !ok {
 			return ErrMalformed
 		}
@@ -88,7 +88,7 @@ func ParseVars(b []byte, add func(name, value string)) error {
 }
 
 // cutString splits off a string that is prefixed by its 16-bit little-endian length.
-func field(b []byte) (text, rest []byte, ok bool) {
+func cutString(b []byte) (text, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return nil, nil, false
 	}

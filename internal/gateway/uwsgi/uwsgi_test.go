@@ -22,7 +22,7 @@ func seq(pairs []pair) iter.Seq2[string, string] {
 	}
 }
 
-func TestPacket(t *testing.T) {
+func TestPacketRoundTrip(t *testing.T) {
 	pairs := []pair{{"REQUEST_METHOD", "GET"}, {"EMPTY", ""}, {"X", "1"}, {"X", "2"}}
 	b, err := AppendPacket([]byte("before"), 9, 3, seq(pairs))
 	if err != nil {
@@ -39,7 +39,7 @@ func TestPacket(t *testing.T) {
 	}
 }
 
-func TestTooLong(t *testing.T) {
+func TestAppendPacketRejectsOversizedVars(t *testing.T) {
 	for size, want := range map[int]error{MaxVars - 5: nil, MaxVars - 4: ErrTooLong, 1 << 20: ErrTooLong} {
 		b, err := AppendPacket(nil, 0, 0, seq([]pair{{"X", strings.Repeat("a", size)}}))
 		if !errors.Is(err, want) || err != nil && len(b) > 0 {
@@ -48,7 +48,7 @@ func TestTooLong(t *testing.T) {
 	}
 }
 
-func TestCut(t *testing.T) {
+func TestReadPacketRejectsTruncatedInput(t *testing.T) {
 	whole, _ := AppendPacket(nil, 0, 0, seq([]pair{{"A", "b"}, {"C", "d"}}))
 	for n := range whole {
 		if _, err := ReadPacket(bytes.NewReader(whole[:n]), func(string, string) {}); !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {

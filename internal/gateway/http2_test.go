@@ -33,36 +33,36 @@ const (
 )
 
 func frame(kind, flags byte, stream uint32, payload string) []byte {
-	head := binary.BigEndian.AppendUint32(nil, uint32(len(payload)))[1:]
-	head = append(head, kind, flags)
-	return append(binary.BigEndian.AppendUint32(head, stream), payload...)
+	header := binary.BigEndian.AppendUint32(nil, uint32(len(payload)))[1:]
+	header = append(header, kind, flags)
+	return append(binary.BigEndian.AppendUint32(header, stream), payload...)
 }
 
 // HPACK-encoded request headers (RFC 7541): the method, :scheme https, :path / and :authority localhost.
 const (
-	getHead  = "\x82\x87\x84\x41\x09localhost"
-	postHead = "\x83\x87\x84\x41\x09localhost"
+	getHeaders  = "\x82\x87\x84\x41\x09localhost"
+	postHeaders = "\x83\x87\x84\x41\x09localhost"
 )
 
 // rawH2Conn is an HTTP/2 client connection that sends hand-written frames.
-type hostile struct {
+type rawH2Conn struct {
 	*tls.Conn
 	t *testing.T
 }
 
 // dialRawH2 connects to a gateway and sends the HTTP/2 preface with the given SETTINGS payload.
-func attack(t *testing.T, a authority, addr, settings string, protocols ...string) *hostile {
+func dialRawH2(t *testing.T, a testCA, addr, settings string, protocols ...string) *rawH2Conn {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, a.client(t, protocols...))
 	must(t, err)
 	t.Cleanup(func() { c.Close() })
 	c.SetDeadline(time.Now().Add(30 * time.Second))
-	h := &hostile{c, t}
+	h := &rawH2Conn{c, t}
 	h.send([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), frame(frameSettings, 0, 0, settings))
 	return h
 }
 
-func (h *hostile) send(frames ...[]byte) {
+func (h *rawH2Conn) send(frames ...[]byte) {
 	h.t.Helper()
 	_, err := h.Write(bytes.Join(frames, nil))
 	must(h.t, err)
@@ -70,26 +70,26 @@ func (h *hostile) send(frames ...[]byte) {
 
 // next skips to the next frame of the given type and returns its stream ID and payload. ok is false if the connection
 // ends first.
-func (h *hostile) next(kind byte) (stream uint32, payload []byte, ok bool) {
+func (h *rawH2Conn) next(kind byte) (stream uint32, payload []byte, ok bool) {
 	for {
-		var head [9]byte
-		if _, err := io.ReadFull(h, head[:]); err != nil {
+		var header [9]byte
+		if _, err := io.ReadFull(h, header[:]); err != nil {
 			return 0, nil, false
 		}
-		payload = make([]byte, int(head[0])<<16|int(head[1])<<8|int(head[2]))
+		payload = make([]byte, int(header[0])<<16|int(header[1])<<8|int(header[2]))
 		if _, err := io.ReadFull(h, payload); err != nil {
 			return 0, nil, false
 		}
-		if head[3] == kind {
-			return binary.BigEndian.Uint32(head[5:]), payload, true
+		if header[3] == kind {
+			return binary.BigEndian.Uint32(header[5:]), payload, true
 		}
 	}
 }
 
 // startTLS runs a gateway with one TLS listener until the test ends.
-func secured(t *testing.T, cfg Config, handler http.HandlerFunc) (a authority, g *Gateway, addr string) {
+func startTLS(t *testing.T, cfg Config, handler http.HandlerFunc) (a testCA, g *Gateway, addr string) {
 	t.Helper()
-	a = newAuthority(t)
+	a = newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	cfg.Listen = []Listen{a.listen("server", "", "")}
 	g, addr = start(t, cfg, handler)
@@ -97,21 +97,21 @@ func secured(t *testing.T, cfg Config, handler http.HandlerFunc) (a authority, g
 }
 
 // A rapid reset attack cannot run more handlers than the stream limit, and the connection is closed.
-func TestRapidReset(t *testing.T) {
-	var runs, most atomic.Int64
+func TestHTTP2RapidResetIsBounded(t *testing.T) {
+	var runs, peak atomic.Int64
 	release := make(chan struct{})
-	a, _, addr := secured(t, Config{}, func(http.ResponseWriter, *http.Request) {
+	a, _, addr := startTLS(t, Config{}, func(http.ResponseWriter, *http.Request) {
 		now := runs.Add(1)
-		for seen := most.Load(); now > seen && !most.CompareAndSwap(seen, now); seen = most.Load() {
+		for seen := peak.Load(); now > seen && !peak.CompareAndSwap(seen, now); seen = peak.Load() {
 		}
 		<-release // like a handler that ignores cancellation
 		runs.Add(-1)
 	})
 	defer close(release)
-	h := attack(t, a, addr, "")
+	h := dialRawH2(t, a, addr, "")
 	go func() {
 		for id := uint32(1); id < 20000; id += 2 {
-			if _, err := h.Write(append(frame(frameHeaders, endStream|endHeaders, id, getHead), frame(frameReset, 0, id, "\x00\x00\x00\x08")...)); err != nil {
+			if _, err := h.Write(append(frame(frameHeaders, endStream|endHeaders, id, getHeaders), frame(frameReset, 0, id, "\x00\x00\x00\x08")...)); err != nil {
 				return
 			}
 		}
@@ -120,17 +120,17 @@ func TestRapidReset(t *testing.T) {
 	if _, payload, ok := h.next(frameGoAway); !ok || payload[7] != enhanceYourCalm {
 		t.Errorf("GOAWAY %x, %v, want one with the error 11", payload, ok)
 	}
-	if most.Load() > mostStreams {
-		t.Errorf("%d requests run at once, want %d at most", most.Load(), mostStreams)
+	if peak.Load() > maxConcurrentStreams {
+		t.Errorf("%d requests run at once, want %d at most", peak.Load(), maxConcurrentStreams)
 	}
 }
 
 // An endless sequence of CONTINUATION frames is cut off at the header size limit.
-func TestEndlessHead(t *testing.T) {
-	var asked atomic.Int64
-	a, _, addr := secured(t, Config{MaxHeader: 16 << 10}, func(http.ResponseWriter, *http.Request) { asked.Add(1) })
-	h := attack(t, a, addr, "")
-	h.send(frame(frameHeaders, endStream, 1, getHead))
+func TestHTTP2ContinuationFloodIsBounded(t *testing.T) {
+	var requests atomic.Int64
+	a, _, addr := startTLS(t, Config{MaxHeader: 16 << 10}, func(http.ResponseWriter, *http.Request) { requests.Add(1) })
+	h := dialRawH2(t, a, addr, "")
+	h.send(frame(frameHeaders, endStream, 1, getHeaders))
 	field := "\x00\x01x\x7f\x81\x0f" + strings.Repeat("v", 2000+126) // the literal header field "x: vvv..."
 	sent := 0
 	for ; sent < 64<<20; sent += len(field) {
@@ -138,8 +138,8 @@ func TestEndlessHead(t *testing.T) {
 			break
 		}
 	}
-	if sent >= 64<<20 || asked.Load() > 0 {
-		t.Errorf("server accepted %d header bytes and ran %d handlers", sent, asked.Load())
+	if sent >= 64<<20 || requests.Load() > 0 {
+		t.Errorf("server accepted %d header bytes and ran %d handlers", sent, requests.Load())
 	}
 	args := []string{"--http2", "https://" + strings.Replace(addr, "127.0.0.1", "localhost", 1)}
 	for range 18 { // over the limit, but within one frame
@@ -151,9 +151,9 @@ func TestEndlessHead(t *testing.T) {
 }
 
 // socket-timeout applies to an HTTP/2 client that stalls while sending its body or reading the response.
-func TestSlowStreams(t *testing.T) {
+func TestHTTP2StalledStreamsTimeOut(t *testing.T) {
 	ended := make(chan error, 1)
-	a, g, addr := secured(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
+	a, g, addr := startTLS(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
 		switch r.Method {
 		case "POST":
 			_, err := io.ReadAll(r.Body)
@@ -164,12 +164,12 @@ func TestSlowStreams(t *testing.T) {
 		}
 	})
 	before := runtime.NumGoroutine()
-	h := attack(t, a, addr, "\x00\x04\x00\x00\x00\x00") // initial window size 0 blocks the response
-	h.send(frame(frameHeaders, endHeaders, 1, postHead), frame(frameData, 0, 1, "some"))
+	h := dialRawH2(t, a, addr, "\x00\x04\x00\x00\x00\x00") // initial window size 0 blocks the response
+	h.send(frame(frameHeaders, endHeaders, 1, postHeaders), frame(frameData, 0, 1, "some"))
 	if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("reading half a body = %v, want %v", err, os.ErrDeadlineExceeded)
 	}
-	h.send(frame(frameHeaders, endStream|endHeaders, 3, getHead))
+	h.send(frame(frameHeaders, endStream|endHeaders, 3, getHeaders))
 	if err := <-ended; err == nil {
 		t.Error("write to a client that does not read succeeded, want a timeout")
 	}
@@ -178,17 +178,17 @@ func TestSlowStreams(t *testing.T) {
 	}
 	g.running.Wait()
 	h.Close()
-	settled(t, before)
+	waitForGoroutines(t, before)
 }
 
 // An HTTP/2 client may pause reading for as long as an HTTP/1.1 client.
-func TestPauseOfStreams(t *testing.T) {
+func TestHTTP2ClientMayPauseReading(t *testing.T) {
 	t.Parallel()
 	const size = 32 << 20 // larger than the socket buffers
-	a, _, addr := secured(t, Config{}, func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, size)) })
-	h := attack(t, a, addr, "\x00\x04\x7f\xff\xff\xff")
-	h.send(frame(8, 0, 0, "\x7f\x00\x00\x00"), frame(frameHeaders, endStream|endHeaders, 1, getHead)) // also enlarge the connection window
-	time.Sleep(6 * time.Second)                                                                       // longer than the handshake write timeout
+	a, _, addr := startTLS(t, Config{}, func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, size)) })
+	h := dialRawH2(t, a, addr, "\x00\x04\x7f\xff\xff\xff")
+	h.send(frame(8, 0, 0, "\x7f\x00\x00\x00"), frame(frameHeaders, endStream|endHeaders, 1, getHeaders)) // also enlarge the connection window
+	time.Sleep(6 * time.Second)                                                                          // longer than the handshake write timeout
 	for got := 0; got < size; {
 		_, payload, ok := h.next(frameData)
 		if !ok {
@@ -199,26 +199,26 @@ func TestPauseOfStreams(t *testing.T) {
 }
 
 // The write timeout also applies to data that is still buffered when the handler returns.
-func TestSlowEndOfStream(t *testing.T) {
-	a, g, addr := secured(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "some") })
+func TestHTTP2BufferedResponseTimesOut(t *testing.T) {
+	a, g, addr := startTLS(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "some") })
 	before := runtime.NumGoroutine()
-	h := attack(t, a, addr, "\x00\x04\x00\x00\x00\x00")
-	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHead))
+	h := dialRawH2(t, a, addr, "\x00\x04\x00\x00\x00\x00")
+	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHeaders))
 	if stream, _, ok := h.next(frameReset); !ok || stream != 1 {
 		t.Errorf("reset of stream %d, %v, want 1", stream, ok)
 	}
-	for end := time.Now().Add(10 * time.Second); g.busy.Load() > 0; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(10 * time.Second); g.activeConns.Load() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the request is still in flight")
 		}
 	}
 	h.Close()
-	settled(t, before)
+	waitForGoroutines(t, before)
 }
 
 // The write timeout does not run between two writes of a handler.
-func TestPatientStream(t *testing.T) {
-	a, _, addr := secured(t, Config{SocketTimeout: time.Second}, func(w http.ResponseWriter, _ *http.Request) {
+func TestHTTP2HandlerMayPauseBetweenWrites(t *testing.T) {
+	a, _, addr := startTLS(t, Config{SocketTimeout: time.Second}, func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, "one ")
 		http.NewResponseController(w).Flush()
 		time.Sleep(2 * time.Second) // longer than socket-timeout
@@ -230,9 +230,9 @@ func TestPatientStream(t *testing.T) {
 }
 
 // The read timeout does not run between two reads of a handler, when it is the client that waits.
-func TestPatientUpload(t *testing.T) {
+func TestHTTP2HandlerMayPauseBetweenReads(t *testing.T) {
 	t.Parallel()
-	a, _, addr := secured(t, Config{SocketTimeout: 5 * time.Second}, func(w http.ResponseWriter, r *http.Request) {
+	a, _, addr := startTLS(t, Config{SocketTimeout: 5 * time.Second}, func(w http.ResponseWriter, r *http.Request) {
 		some, _ := io.CopyN(io.Discard, r.Body, 1000)
 		time.Sleep(6 * time.Second)
 		rest, err := io.Copy(io.Discard, r.Body)
@@ -245,40 +245,40 @@ func TestPatientUpload(t *testing.T) {
 }
 
 // A client that negotiated HTTP/1.1 cannot switch to HTTP/2, which could smuggle requests past a reverse proxy.
-func TestUnagreedHTTP2(t *testing.T) {
-	var asked atomic.Int64
-	a, g, addr := secured(t, Config{}, func(http.ResponseWriter, *http.Request) { asked.Add(1) })
-	h := attack(t, a, addr, "", "http/1.1")
-	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHead))
-	if _, _, ok := h.next(frameHeaders); !ok || asked.Load() > 0 || g.Stats().Refused != 1 {
-		t.Errorf("response %v, %d handlers run, %d refused, want one refused", ok, asked.Load(), g.Stats().Refused)
+func TestHTTP2WithoutALPNIsRejected(t *testing.T) {
+	var requests atomic.Int64
+	a, g, addr := startTLS(t, Config{}, func(http.ResponseWriter, *http.Request) { requests.Add(1) })
+	h := dialRawH2(t, a, addr, "", "http/1.1")
+	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHeaders))
+	if _, _, ok := h.next(frameHeaders); !ok || requests.Load() > 0 || g.Stats().Refused != 1 {
+		t.Errorf("response %v, %d handlers run, %d refused, want one refused", ok, requests.Load(), g.Stats().Refused)
 	}
-	_, clear := start(t, loopback(), http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
-	if got := talk(t, "tcp", clear, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 ") || asked.Load() > 1 {
+	_, clear := start(t, loopbackConfig(), http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))
+	if got := rawRequest(t, "tcp", clear, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 ") || requests.Load() > 1 {
 		t.Errorf("cleartext HTTP/2 = %q", got)
 	}
 }
 
 // A Content-Length without a body is forwarded as 0, so that the upstream does not wait for the body.
-func TestLengthOfNothing(t *testing.T) {
-	cfg := packets()
-	_, backend := start(t, cfg, telling(t, cfg))
-	site, _ := origins(t, Config{}, "route-run = uwsgi:"+backend+",7,0")
-	a, _, addr := secured(t, Config{}, site.ServeHTTP)
-	h := attack(t, a, addr, "")
-	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHead+"\x00\x0econtent-length\x03100"))
+func TestHTTP2ContentLengthWithoutBodyBecomesZero(t *testing.T) {
+	cfg := uwsgiConfig()
+	_, backend := start(t, cfg, varsEchoSite(t, cfg))
+	site, _ := newSite(t, Config{}, "route-run = uwsgi:"+backend+",7,0")
+	a, _, addr := startTLS(t, Config{}, site.ServeHTTP)
+	h := dialRawH2(t, a, addr, "")
+	h.send(frame(frameHeaders, endStream|endHeaders, 1, postHeaders+"\x00\x0econtent-length\x03100"))
 	if _, payload, ok := h.next(frameData); !ok || !strings.Contains(string(payload), "\nCONTENT_LENGTH=0\n") {
 		t.Errorf("upstream received %q", payload)
 	}
 }
 
 // Streams on one connection are served concurrently, and their responses do not get mixed up.
-func TestStreamsSideBySide(t *testing.T) {
+func TestHTTP2StreamsRunConcurrently(t *testing.T) {
 	all := make(chan struct{})
 	var there sync.WaitGroup
 	there.Add(50)
 	go func() { there.Wait(); close(all) }()
-	a, g, addr := secured(t, Config{}, func(w http.ResponseWriter, r *http.Request) {
+	a, g, addr := startTLS(t, Config{}, func(w http.ResponseWriter, r *http.Request) {
 		there.Done()
 		<-all
 		w.Header().Set("Connection", "close")
@@ -310,18 +310,18 @@ func TestStreamsSideBySide(t *testing.T) {
 }
 
 // At shutdown, the gateway completes in-flight HTTP/2 requests and then sends GOAWAY.
-func TestStopWithStreams(t *testing.T) {
+func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
-	a := newAuthority(t)
+	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	g := New(Config{Listen: []Listen{a.listen("server", "", "")}}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		close(begun)
 		<-finish
 		io.WriteString(w, "done")
-	}), quiet)
-	stop, gone := runUntil(t, g)
-	h := attack(t, a, g.Addrs()[0].String(), "")
-	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHead))
+	}), discardLog)
+	stop, done := runUntil(t, g)
+	h := dialRawH2(t, a, g.Addrs()[0].String(), "")
+	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHeaders))
 	<-begun
 	stop()
 	close(finish)
@@ -331,7 +331,7 @@ func TestStopWithStreams(t *testing.T) {
 	if _, payload, ok := h.next(frameGoAway); !ok || binary.BigEndian.Uint32(payload[4:]) != 0 {
 		t.Errorf("GOAWAY %x, %v, want one without an error", payload, ok)
 	}
-	if err := <-gone; err != nil {
+	if err := <-done; err != nil {
 		t.Errorf("Run = %v", err)
 	}
 }

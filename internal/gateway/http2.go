@@ -12,19 +12,19 @@ import (
 
 // http2Writer is the ResponseWriter for an HTTP/2 request. Streams share a connection, so it applies the write timeout
 // per stream, where clientConn does so per connection.
-type stream struct {
+type http2Writer struct {
 	http.ResponseWriter
-	control *http.ResponseController
-	timeout time.Duration
-	headed  bool
-	body    *spool.Body // nil if the request has no body
+	control     *http.ResponseController
+	timeout     time.Duration
+	wroteHeader bool
+	body        *spool.Body // nil if the request has no body
 }
 
-func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, received *atomic.Uint64) *stream {
+func newHTTP2Writer(w http.ResponseWriter, r *http.Request, timeout time.Duration, received *atomic.Uint64) *http2Writer {
 	if r.ContentLength >= 0 && r.Header["Content-Length"] != nil { // net/http keeps the header even if the body is empty or the header is repeated
 		r.Header["Content-Length"] = []string{strconv.FormatInt(r.ContentLength, 10)}
 	}
-	s := &stream{ResponseWriter: w, control: http.NewResponseController(w), timeout: timeout}
+	s := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: timeout}
 	if r.Body != nil && r.Body != http.NoBody {
 		s.body = &spool.Body{ReadCloser: r.Body, Control: s.control, Timeout: timeout, Received: received, HTTP2: true}
 		r.Body = s.body
@@ -34,11 +34,11 @@ func newStream(w http.ResponseWriter, r *http.Request, timeout time.Duration, re
 
 // endRequest is called after the handler has returned. It sets a deadline for sending the buffered rest of the
 // response.
-func (s *stream) end() {
+func (s *http2Writer) endRequest() {
 	if s.body != nil {
 		s.body.Finish()
 	}
-	if !s.headed {
+	if !s.wroteHeader {
 		s.WriteHeader(http.StatusOK)
 	}
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
@@ -46,8 +46,8 @@ func (s *stream) end() {
 
 // WriteHeader removes the hop-by-hop headers of HTTP/1.x and sends the rest. "Connection: close" would make net/http
 // close the connection for all streams.
-func (s *stream) WriteHeader(status int) {
-	s.headed = s.headed || status >= http.StatusOK
+func (s *http2Writer) WriteHeader(status int) {
+	s.wroteHeader = s.wroteHeader || status >= http.StatusOK
 	for _, name := range httpmsg.HopByHop {
 		if name != "Trailer" {
 			delete(s.Header(), name)
@@ -57,15 +57,15 @@ func (s *stream) WriteHeader(status int) {
 }
 
 // http2WriteChunk is the number of bytes that are written under one deadline.
-const streamPart = 64 << 10
+const http2WriteChunk = 64 << 10
 
-func (s *stream) Write(p []byte) (n int, err error) {
-	if !s.headed {
+func (s *http2Writer) Write(p []byte) (n int, err error) {
+	if !s.wroteHeader {
 		s.WriteHeader(http.StatusOK)
 	}
 	for {
-		part := p[n:min(n+streamPart, len(p))]
-		k, err := s.timed(func() (int, error) { return s.ResponseWriter.Write(part) })
+		part := p[n:min(n+http2WriteChunk, len(p))]
+		k, err := s.withDeadline(func() (int, error) { return s.ResponseWriter.Write(part) })
 		if n += k; err != nil || n == len(p) {
 			return n, err
 		}
@@ -73,18 +73,18 @@ func (s *stream) Write(p []byte) (n int, err error) {
 }
 
 // FlushError flushes the response with the write timeout applied. It is called by http.ResponseController.
-func (s *stream) FlushError() error {
-	_, err := s.timed(func() (int, error) { return 0, s.control.Flush() })
+func (s *http2Writer) FlushError() error {
+	_, err := s.withDeadline(func() (int, error) { return 0, s.control.Flush() })
 	return err
 }
 
 // withDeadline calls write under the write timeout. It clears the deadline afterwards, because an expired deadline
 // resets the stream even when no write is in progress.
-func (s *stream) timed(write func() (int, error)) (int, error) {
+func (s *http2Writer) withDeadline(write func() (int, error)) (int, error) {
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
 	defer s.control.SetWriteDeadline(time.Time{})
 	return write()
 }
 
 // Unwrap returns the underlying ResponseWriter, for http.ResponseController.
-func (s *stream) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+func (s *http2Writer) Unwrap() http.ResponseWriter { return s.ResponseWriter }

@@ -10,7 +10,7 @@ import (
 )
 
 // maxSnapshotBytes limits the memory used for a cache dump from a uWSGI server.
-const mostSnapshot = 1 << 30
+const maxSnapshotBytes = 1 << 30
 
 // FetchCache downloads all items of a cache from the uWSGI server at addr. An empty name selects its default cache.
 // keySize must be the keysize of the remote cache. FetchCache never returns a partial result.
@@ -25,7 +25,7 @@ func FetchCache(ctx context.Context, addr, cache string, keySize int) ([]uwsgi.I
 	if _, err := conn.Write(uwsgi.AppendSnapshotRequest(nil, cache)); err != nil {
 		return nil, fmt.Errorf("request cache dump from %s: %w", addr, err)
 	}
-	items, err := uwsgi.ReadSnapshot(conn, keySize, mostSnapshot)
+	items, err := uwsgi.ReadSnapshot(conn, keySize, maxSnapshotBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read cache dump from %s: %w", addr, err)
 	}

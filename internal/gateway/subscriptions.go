@@ -35,20 +35,20 @@ type Subscribe struct {
 }
 
 func (s Subscriptions) pool() subscription.Pool {
-	return subscription.Pool{Keys: s.Keys, Silent: cmp.Or(s.Silent, 17*time.Second), Skew: cmp.Or(s.Skew, 5*time.Minute)}
+	return subscription.Pool{Keys: s.Keys, Expiry: cmp.Or(s.Silent, 17*time.Second), MaxClockSkew: cmp.Or(s.Skew, 5*time.Minute)}
 }
 
 // ListenForSubscriptions runs the subscription server until ctx is canceled. It calls ready once the UDP socket is
 // bound.
-func (o *Origins) Listen(ctx context.Context, ready func()) error {
-	s := o.cfg.Subscriptions
+func (h *Origins) Listen(ctx context.Context, ready func()) error {
+	s := h.cfg.Subscriptions
 	conn, err := new(net.ListenConfig).ListenPacket(ctx, "udp", s.Addr)
 	if err != nil {
-		return fmt.Errorf("%s: cannot listen for subscriptions on %s: %w", s.Where, s.Addr, cause(err))
+		return fmt.Errorf("%s: cannot listen for subscriptions on %s: %w", s.Where, s.Addr, unwrapOpError(err))
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	o.log.Info("listening for subscriptions", "addr", conn.LocalAddr().String())
+	h.log.Info("listening for subscriptions", "addr", conn.LocalAddr().String())
 	ready()
 	for buffer := make([]byte, 64<<10); ; {
 		n, from, err := conn.ReadFrom(buffer)
@@ -56,15 +56,15 @@ func (o *Origins) Listen(ctx context.Context, ready func()) error {
 			return nil
 		}
 		if err == nil {
-			err = o.announced(buffer[:n])
+			err = h.applySubscription(buffer[:n])
 		}
 		if err != nil {
-			o.warn("subscription packet rejected", "from", from, "err", err)
+			h.warn("subscription packet rejected", "from", from, "err", err)
 		}
 	}
 }
 
-func (o *Origins) announced(packet []byte) error {
+func (h *Origins) applySubscription(packet []byte) error {
 	p, err := subscription.Parse(packet)
 	if err != nil {
 		return err
@@ -72,64 +72,64 @@ func (o *Origins) announced(packet []byte) error {
 	if err := proxy.CheckAddr(p.Address); err != nil {
 		return err
 	}
-	if o.ours(p.Address) {
+	if h.isOwnAddr(p.Address) {
 		return fmt.Errorf("%s is an address of this node, which would cause a proxy loop", p.Address)
 	}
-	changed, err := o.subscribed.Take(p, time.Now())
+	changed, err := h.subscribers.Apply(p, time.Now())
 	if err != nil {
 		return fmt.Errorf("%s for %s: %w", p.Address, p.Host, err)
 	}
 	if changed {
-		o.log.Info("subscription changed", "host", p.Host, "server", p.Address, "unsubscribed", p.Leaves)
+		h.log.Info("subscription changed", "host", p.Host, "server", p.Address, "unsubscribed", p.Unsubscribe)
 	}
 	return nil
 }
 
 // Subscribers returns the upstreams that are currently subscribed.
-func (o *Origins) Subscribed() []subscription.Server { return o.subscribed.All(time.Now()) }
+func (h *Origins) Subscribed() []subscription.Server { return h.subscribers.All(time.Now()) }
 
 // RestoreSubscribers adds the subscribed upstreams of the previous binary after an upgrade. It must be called before
 // any request is served.
-func (o *Origins) Resume(servers []subscription.Server) { o.subscribed.Resume(servers, time.Now()) }
+func (h *Origins) Resume(servers []subscription.Server) { h.subscribers.Resume(servers, time.Now()) }
 
 // candidates returns the upstreams to try for a request, in order: the subscribers for its host or else those of
 // http-to, and then those of http-fallback.
-func (o *Origins) stops(r *router.Request) (all []proxy.Candidate) {
-	if o.cfg.Subscriptions.Addr != "" {
+func (h *Origins) candidates(r *router.Request) (all []proxy.Candidate) {
+	if h.cfg.Subscriptions.Addr != "" {
 		host, _ := r.Var("HTTP_HOST")
-		servers := o.subscribed.For(host, time.Now())
-		if len(servers) == 0 && o.cfg.Subscriptions.Fallback != "" {
-			servers = o.subscribed.For(o.cfg.Subscriptions.Fallback, time.Now())
+		servers := h.subscribers.Lookup(host, time.Now())
+		if len(servers) == 0 && h.cfg.Subscriptions.Fallback != "" {
+			servers = h.subscribers.Lookup(h.cfg.Subscriptions.Fallback, time.Now())
 		}
 		for _, s := range servers {
-			all = append(all, o.proxy.UWSGICandidate(s.Address, s.Modifier1, s.Modifier2))
+			all = append(all, h.proxy.UWSGICandidate(s.Address, s.Modifier1, s.Modifier2))
 		}
-		all = o.proxy.HealthyFirst(all)
+		all = h.proxy.HealthyFirst(all)
 	}
-	if len(all) == 0 && o.to != nil {
-		all = o.to.Candidates()
+	if len(all) == 0 && h.httpTo != nil {
+		all = h.httpTo.Candidates()
 	}
-	if o.last != nil {
-		all = append(all, o.last.Candidates()...)
+	if h.httpFallback != nil {
+		all = append(all, h.httpFallback.Candidates()...)
 	}
 	return all
 }
 
 // Announce periodically subscribes this node to the configured routers until ctx is canceled. It then unsubscribes,
 // unless staySubscribed returns true, as it does during an upgrade.
-func (o *Origins) Announce(ctx context.Context, ready func(), stays func() bool) error {
+func (h *Origins) Announce(ctx context.Context, ready func(), staySubscribed func() bool) error {
 	ready()
 	var wg sync.WaitGroup
-	for _, s := range o.cfg.Subscribe {
-		s.Server.Address = cmp.Or(s.Server.Address, o.cfg.socket())
-		wg.Go(func() { o.announce(ctx, s, stays) })
+	for _, s := range h.cfg.Subscribe {
+		s.Server.Address = cmp.Or(s.Server.Address, h.cfg.uwsgiAddr())
+		wg.Go(func() { h.announce(ctx, s, staySubscribed) })
 	}
 	wg.Wait()
 	return nil
 }
 
-func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) {
-	tick := time.NewTicker(cmp.Or(o.cfg.SubscribeFreq, 10*time.Second))
+func (h *Origins) announce(ctx context.Context, s Subscribe, staySubscribed func() bool) {
+	tick := time.NewTicker(cmp.Or(h.cfg.SubscribeFreq, 10*time.Second))
 	defer tick.Stop()
 	var router net.Conn // reused to unsubscribe, so that shutdown does not wait for DNS
 	for {
@@ -142,7 +142,7 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 			err = s.send(router, false)
 		}
 		if err != nil && ctx.Err() == nil {
-			o.warn("failed to send subscription to router", "router", s.Router, "host", s.Server.Host, "err", err)
+			h.warn("failed to send subscription to router", "router", s.Router, "host", s.Server.Host, "err", err)
 		}
 		select {
 		case <-tick.C:
@@ -150,7 +150,7 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 		case <-ctx.Done():
 		}
 		if router != nil {
-			if !stays() {
+			if !staySubscribed() {
 				s.send(router, true) //nolint:errcheck // if this is lost, the subscription expires anyway
 			}
 			router.Close()
@@ -159,9 +159,9 @@ func (o *Origins) announce(ctx context.Context, s Subscribe, stays func() bool) 
 	}
 }
 
-func (s Subscribe) send(router net.Conn, leaves bool) error {
-	p := subscription.Packet{Server: s.Server, Leaves: leaves, Time: time.Now().Unix()}
-	if leaves {
+func (s Subscribe) send(router net.Conn, unsubscribe bool) error {
+	p := subscription.Packet{Server: s.Server, Unsubscribe: unsubscribe, Time: time.Now().Unix()}
+	if unsubscribe {
 		p.Time++ // timestamps must increase, even within one second
 	}
 	if host, port, err := net.SplitHostPort(p.Address); err == nil && (host == "" || net.ParseIP(host).IsUnspecified()) {
@@ -176,7 +176,7 @@ func (s Subscribe) send(router net.Conn, leaves bool) error {
 }
 
 // failNoUpstream responds with 503 because no upstream has subscribed for the request's host.
-func nobody(r *router.Request) {
+func failNoUpstream(r *router.Request) {
 	host, _ := r.Var("HTTP_HOST")
 	r.Fail(&router.Error{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("no upstream has subscribed for host %.100q", host)})
 }

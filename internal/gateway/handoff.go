@@ -12,7 +12,7 @@ import (
 
 // KeepSockets makes Run leave the listening sockets bound when it returns, for an in-place upgrade. New clients then
 // wait in the accept queue for the binary that receives [Gateway.Sockets]. In-flight requests are drained as usual.
-func (g *Gateway) Keep() { g.kept.Store(true) }
+func (g *Gateway) Keep() { g.keepSockets.Store(true) }
 
 // Sockets returns the listening sockets by address. Call it after Run has returned following KeepSockets. The caller
 // owns the files.
@@ -30,7 +30,7 @@ func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.
 	if err != nil {
 		return nil, err
 	}
-	err = g.keep(listeners)
+	err = g.dupListeners(listeners)
 	closeAll(listeners)
 	return g.sockets, err
 }
@@ -42,7 +42,7 @@ func Try(ctx context.Context, cfg Config, kept []Listen) error {
 	closeAll(listeners) //nolint:errcheck // cannot fail
 	for _, l := range kept {
 		if l.isPath() {
-			err = errors.Join(err, cfg.tryPermit(l))
+			err = errors.Join(err, cfg.tryPermissions(l))
 		}
 	}
 	return err
@@ -54,13 +54,13 @@ func (l Listen) IsGone() bool {
 	return l.isPath() && errors.Is(err, os.ErrNotExist)
 }
 
-func (c Config) tryPermit(l Listen) error {
+func (c Config) tryPermissions(l Listen) error {
 	before, err := os.Stat(l.Addr)
 	if err == nil {
 		was := before.Sys().(*syscall.Stat_t)
-		err = c.permit(l.Addr)
+		err = c.applyPermissions(l.Addr)
 		back := Config{SocketMode: before.Mode().Perm(), SocketOwner: &Owner{int(was.Uid), int(was.Gid)}}
-		err = errors.Join(err, back.permit(l.Addr)) // restore the old mode and owner; a no-op if they did not change
+		err = errors.Join(err, back.applyPermissions(l.Addr)) // restore the old mode and owner; a no-op if they did not change
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", l.Where, err)
@@ -70,11 +70,11 @@ func (c Config) tryPermit(l Listen) error {
 
 // dupListeners stores duplicates of the listeners' file descriptors in g.sockets, so that the sockets stay bound when
 // the listeners are closed.
-func (g *Gateway) keep(listeners []net.Listener) error {
+func (g *Gateway) dupListeners(listeners []net.Listener) error {
 	g.sockets = map[string]*os.File{}
 	for i, l := range listeners {
 		if u, ok := l.(*unixListener); ok {
-			u.kept = true
+			u.handedOff = true
 			l = u.Listener
 		}
 		f, err := l.(interface{ File() (*os.File, error) }).File() // both TCP and Unix listeners have this method
@@ -88,18 +88,18 @@ func (g *Gateway) keep(listeners []net.Listener) error {
 
 // bind returns a listener for l, inherited or new, and applies the configured mode and owner to a Unix socket.
 func (g *Gateway) bind(ctx context.Context, l Listen) (net.Listener, error) {
-	listener, err := g.take(ctx, l)
+	listener, err := g.inheritOrOpen(ctx, l)
 	if err != nil || !l.isPath() {
 		return listener, err
 	}
-	if err := g.cfg.permit(l.Addr); err != nil {
+	if err := g.cfg.applyPermissions(l.Addr); err != nil {
 		listener.Close()
 		return nil, fmt.Errorf("%s: %w", l.Where, err)
 	}
 	return listener, nil
 }
 
-func (g *Gateway) take(ctx context.Context, l Listen) (net.Listener, error) {
+func (g *Gateway) inheritOrOpen(ctx context.Context, l Listen) (net.Listener, error) {
 	f := g.sockets[l.Addr]
 	if f == nil {
 		return l.open(ctx, g.cfg)
@@ -121,7 +121,7 @@ func (g *Gateway) take(ctx context.Context, l Listen) (net.Listener, error) {
 }
 
 // closeUnusedSockets closes the inherited sockets that the Config does not list.
-func (g *Gateway) dropUnused() {
+func (g *Gateway) closeUnusedSockets() {
 	for addr, f := range g.sockets {
 		f.Close()
 		if (Listen{Addr: addr}).isPath() {

@@ -13,7 +13,7 @@ import (
 )
 
 // Reading ahead does not block a client that waits for part of the response before it sends more of its body.
-func TestTalk(t *testing.T) {
+func TestReadAheadDoesNotBlockBidirectionalStream(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).EnableFullDuplex()
 		for in := bufio.NewReader(r.Body); ; {
@@ -26,10 +26,10 @@ func TestTalk(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	site, o := origins(t, loopback(), "route-run = proxy:"+strings.TrimPrefix(server.URL, "http://"))
-	_, addr := start(t, loopback(), site)
+	site, h := newSite(t, loopbackConfig(), "route-run = proxy:"+strings.TrimPrefix(server.URL, "http://"))
+	_, addr := start(t, loopbackConfig(), site)
 	for kind, enough := range map[string]time.Duration{"application/grpc": time.Hour, "text/plain": 10 * time.Millisecond} {
-		o.spool.ReadAheadTimeout = enough
+		h.spool.ReadAheadTimeout = enough
 		c, err := net.Dial("tcp", addr)
 		must(t, err)
 		defer c.Close()
@@ -37,9 +37,9 @@ func TestTalk(t *testing.T) {
 		fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: %s\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n0\n\r\n", kind)
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		must(t, err)
-		answer := bufio.NewReader(resp.Body)
+		handler := bufio.NewReader(resp.Body)
 		for i := range 3 {
-			if got, err := answer.ReadString('\n'); got != fmt.Sprintf("you said %d\n", i) {
+			if got, err := handler.ReadString('\n'); got != fmt.Sprintf("you said %d\n", i) {
 				t.Fatalf("%s: %q, %v", kind, got, err)
 			}
 			fmt.Fprintf(c, "2\r\n%d\n\r\n", i+1)
@@ -48,11 +48,11 @@ func TestTalk(t *testing.T) {
 }
 
 // If the upstream is unreachable, the 502 response does not wait for a client that has paused its upload.
-func TestPauseWithoutServer(t *testing.T) {
-	site, o := origins(t, loopback(), "route-run = proxy:127.0.0.1:1")
-	o.spool.ReadAheadTimeout = 10 * time.Millisecond
-	_, addr := start(t, loopback(), site)
-	got := talk(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
+func TestPausedUploadGets502WhenUpstreamIsDown(t *testing.T) {
+	site, h := newSite(t, loopbackConfig(), "route-run = proxy:127.0.0.1:1")
+	h.spool.ReadAheadTimeout = 10 * time.Millisecond
+	_, addr := start(t, loopbackConfig(), site)
+	got := rawRequest(t, "tcp", addr, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {
 		t.Errorf("response %q", got)
 	}
@@ -60,7 +60,7 @@ func TestPauseWithoutServer(t *testing.T) {
 
 // The 502 response does not wait for a paused upload when the upstream closes the connection either. For methods that
 // rarely have a body, such as GET, net/http waits for the first body byte.
-func TestPauseBeforeServerThatCloses(t *testing.T) {
+func TestPausedUploadGets502WhenUpstreamCloses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer l.Close()
@@ -73,10 +73,10 @@ func TestPauseBeforeServerThatCloses(t *testing.T) {
 			c.Close()
 		}
 	}()
-	site, o := origins(t, loopback(), "route-run = proxy:"+l.Addr().String())
-	o.spool.ReadAheadTimeout = 10 * time.Millisecond
-	_, addr := start(t, loopback(), site)
-	got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+	site, h := newSite(t, loopbackConfig(), "route-run = proxy:"+l.Addr().String())
+	h.spool.ReadAheadTimeout = 10 * time.Millisecond
+	_, addr := start(t, loopbackConfig(), site)
+	got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 502 ") {
 		t.Errorf("response %q", got)
 	}

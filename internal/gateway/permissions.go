@@ -22,7 +22,7 @@ func ParseOwner(text string) (*Owner, error) {
 	if name+group == "" {
 		return nil, errors.New("expected USER, USER:GROUP or :GROUP")
 	}
-	uid, err := idOf(name, func() (string, error) {
+	uid, err := resolveID(name, func() (string, error) {
 		u, err := user.Lookup(name)
 		if err != nil {
 			return "", fmt.Errorf("unknown user %q", name)
@@ -32,7 +32,7 @@ func ParseOwner(text string) (*Owner, error) {
 	if err != nil {
 		return nil, err
 	}
-	gid, err := idOf(group, func() (string, error) {
+	gid, err := resolveID(group, func() (string, error) {
 		g, err := user.LookupGroup(group)
 		if err != nil {
 			return "", fmt.Errorf("unknown group %q", group)
@@ -43,7 +43,7 @@ func ParseOwner(text string) (*Owner, error) {
 }
 
 // resolveID returns the numeric ID of a user or group given by name or number, or -1 for an empty name.
-func idOf(name string, lookUp func() (string, error)) (int, error) {
+func resolveID(name string, lookUp func() (string, error)) (int, error) {
 	if name == "" {
 		return -1, nil
 	}
@@ -57,7 +57,7 @@ func idOf(name string, lookUp func() (string, error)) (int, error) {
 }
 
 // applyPermissions sets the configured mode and owner on a Unix socket.
-func (c Config) permit(path string) error {
+func (c Config) applyPermissions(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return err
@@ -67,8 +67,8 @@ func (c Config) permit(path string) error {
 			return fmt.Errorf("chmod-socket: %w", err)
 		}
 	}
-	o, is := c.SocketOwner, info.Sys().(*syscall.Stat_t)
-	if o == nil || (o.UID < 0 || o.UID == int(is.Uid)) && (o.GID < 0 || o.GID == int(is.Gid)) {
+	h, stat := c.SocketOwner, info.Sys().(*syscall.Stat_t)
+	if h == nil || (h.UID < 0 || h.UID == int(stat.Uid)) && (h.GID < 0 || h.GID == int(stat.Gid)) {
 		return nil
 	}
 	err = os.Chown(path, c.SocketOwner.UID, c.SocketOwner.GID)

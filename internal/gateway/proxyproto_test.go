@@ -8,12 +8,12 @@ import (
 )
 
 // Covers the header formats of HAProxy's specification, and invalid headers.
-func TestIntroduction(t *testing.T) {
+func TestParseProxyHeader(t *testing.T) {
 	second := func(command, family byte, rest string) string {
-		return string(secondVersion) + string([]byte{command, family, 0, byte(len(rest))}) + rest
+		return string(proxyV2Signature) + string([]byte{command, family, 0, byte(len(rest))}) + rest
 	}
 	four, six := "\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50", " \x01\x0d\xb8"+strings.Repeat("\x00", 11)+"\x07"+strings.Repeat("\x00", 16)+"\x00\x4d\x00\x50"
-	for said, want := range map[string]string{
+	for data, want := range map[string]string{
 		"PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\n":     "192.0.2.7:77",
 		"PROXY TCP6 2001:db8::7 ::1 77 80\r\n":        "[2001:db8::7]:77",
 		"PROXY UNKNOWN\r\n":                           "no address",
@@ -32,34 +32,34 @@ func TestIntroduction(t *testing.T) {
 		"PROXY TCP4 192.0.2.7\r\n":                    "refused",
 		"PROXY " + strings.Repeat("x", 110):           "refused",
 	} {
-		for cut := range len(said) {
-			if client, size, err := introduction([]byte(said[:cut])); want != "refused" && (size != 0 || err != nil) {
-				t.Errorf("parseProxyHeader(%q) = %v, %d, %v; want size 0 for an incomplete header", said[:cut], client, size, err)
+		for n := range len(data) {
+			if client, size, err := parseProxyHeader([]byte(data[:n])); want != "refused" && (size != 0 || err != nil) {
+				t.Errorf("parseProxyHeader(%q) = %v, %d, %v; want size 0 for an incomplete header", data[:n], client, size, err)
 			}
 		}
-		client, size, err := introduction([]byte(said + "GET"))
+		client, size, err := parseProxyHeader([]byte(data + "GET"))
 		got := client.String()
 		switch {
 		case err != nil:
 			got = "refused"
-		case size != len(said):
-			t.Errorf("parseProxyHeader(%q) ends at %d", said, size)
+		case size != len(data):
+			t.Errorf("parseProxyHeader(%q) ends at %d", data, size)
 		case !client.IsValid():
 			got = "no address"
 		}
 		if got != want {
-			t.Errorf("parseProxyHeader(%q) = %s, want %s", said, got, want)
+			t.Errorf("parseProxyHeader(%q) = %s, want %s", data, got, want)
 		}
 	}
 }
 
-func FuzzIntroduction(f *testing.F) {
+func FuzzParseProxyHeader(f *testing.F) {
 	f.Add([]byte("PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\nGET"))
-	f.Add(append(bytes.Clone(secondVersion), "\x21\x11\x00\x0c\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50"...))
-	f.Fuzz(func(t *testing.T, said []byte) {
-		client, size, err := introduction(said)
-		if size < 0 || size > len(said) || size > longestIntroduction || (size == 0 || err != nil) && client != (netip.AddrPort{}) {
-			t.Errorf("parseProxyHeader(%q) = %v, %d, %v", said, client, size, err)
+	f.Add(append(bytes.Clone(proxyV2Signature), "\x21\x11\x00\x0c\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50"...))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		client, size, err := parseProxyHeader(data)
+		if size < 0 || size > len(data) || size > maxProxyHeaderBytes || (size == 0 || err != nil) && client != (netip.AddrPort{}) {
+			t.Errorf("parseProxyHeader(%q) = %v, %d, %v", data, client, size, err)
 		}
 	})
 }

@@ -13,13 +13,13 @@ import (
 )
 
 // A handler of the host application sees the request as modified by the routing rules.
-func TestHandlersInside(t *testing.T) {
-	cfg := loopback()
+func TestGoHandlerSeesRewrittenRequest(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.Handlers = map[string]http.Handler{"/shop": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprintf(w, "%s %s?%s for %q by %s from %s, body %q", r.Method, r.URL.Path, r.URL.RawQuery, r.Header.Get("Remote-User"), r.Header.Get("X-Rule"), r.Host, body)
 	})}
-	site, _ := origins(t, cfg, "route = ^/shop/login addvar:REMOTE_USER=alice", "route-run = addvar:HTTP_X_RULE=a rule", "route = ^/shop/old rewrite:/shop/new?x=y")
+	site, _ := newSite(t, cfg, "route = ^/shop/login addvar:REMOTE_USER=alice", "route-run = addvar:HTTP_X_RULE=a rule", "route = ^/shop/old rewrite:/shop/new?x=y")
 	for path, want := range map[string]string{
 		"/shop/login?a=b": `POST /shop/login?a=b for "alice" by a rule from x, body "abc"`,
 		"/shop":           `POST /shop? for "" by a rule from x, body "abc"`,
@@ -27,8 +27,8 @@ func TestHandlersInside(t *testing.T) {
 		"/shop/a%20b":     `POST /shop/a b? for "" by a rule from x, body "abc"`,
 		"/shopping":       "Not Found",
 	} {
-		_, addr := start(t, loopback(), site)
-		got := talk(t, "tcp", addr, "POST "+path+" HTTP/1.1\r\nHost: x\r\nRemote-User: root\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
+		_, addr := start(t, loopbackConfig(), site)
+		got := rawRequest(t, "tcp", addr, "POST "+path+" HTTP/1.1\r\nHost: x\r\nRemote-User: root\r\nConnection: close\r\nContent-Length: 3\r\n\r\nabc")
 		if !strings.HasSuffix(got, want) || !strings.Contains(got, "\r\nContent-Type: text/plain") {
 			t.Errorf("%s: got %q, want text/plain and %s", path, got, want)
 		}
@@ -36,14 +36,14 @@ func TestHandlersInside(t *testing.T) {
 }
 
 // A handler that a configured mount refers to is served there, and no longer at its registered prefix.
-func TestHandlersMountedElsewhere(t *testing.T) {
-	cfg := loopback()
+func TestMountMovesGoHandler(t *testing.T) {
+	cfg := loopbackConfig()
 	say := func(text string) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, text) })
 	}
 	cfg.Handlers = map[string]http.Handler{"/shop": say("shop"), "/blog/": say("blog"), "/": say("home")}
 	cfg.Mounts = []Mount{{"/store", "go:shop", "app.ini:2", nil}, {"/news", "go:/blog", "app.ini:3", nil}}
-	site, _ := origins(t, cfg)
+	site, _ := newSite(t, cfg)
 	for path, want := range map[string]string{"/store/x": "shop", "/news": "blog", "/shop": "home", "/blog": "home", "/": "home"} {
 		if got := gatewaytest.Do(site, "GET", path).Body.String(); got != want {
 			t.Errorf("%s: got %q, want %q", path, got, want)
@@ -54,14 +54,14 @@ func TestHandlersMountedElsewhere(t *testing.T) {
 		if handlers != "" {
 			cfg.Handlers[handlers] = say("")
 		}
-		if _, err := NewOrigins(cfg, quiet); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("with handlers %q: %v, want %s", handlers, err, want)
 		}
 	}
 }
 
 // A Go handler gets the same ResponseWriter behavior as under net/http.
-func TestAnswersFromInside(t *testing.T) {
+func TestGoHandlerResponsesMatchNetHTTP(t *testing.T) {
 	for name, tt := range map[string]struct {
 		do    http.HandlerFunc
 		wants []string
@@ -87,10 +87,10 @@ func TestAnswersFromInside(t *testing.T) {
 			fmt.Fprintf(conn, "%s after %s", line, r.Header.Get("Upgrade"))
 		}, []string{"hello\n after chat"}},
 	} {
-		cfg := loopback()
+		cfg := loopbackConfig()
 		cfg.Handlers = map[string]http.Handler{"/": tt.do}
-		site, _ := origins(t, cfg)
-		_, addr := start(t, loopback(), site)
+		site, _ := newSite(t, cfg)
+		_, addr := start(t, loopbackConfig(), site)
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)

@@ -14,48 +14,48 @@ import (
 )
 
 // gatewayRun is one run of a gateway, standing in for one binary in a series of upgrades.
-type program struct {
+type gatewayRun struct {
 	t    *testing.T
 	g    *Gateway
 	stop context.CancelFunc
-	gone chan error
+	done chan error
 }
 
-func begin(t *testing.T, sockets map[string]*os.File, handler http.HandlerFunc, addrs ...string) *program {
+func startRun(t *testing.T, sockets map[string]*os.File, handler http.HandlerFunc, addrs ...string) *gatewayRun {
 	t.Helper()
 	cfg := Config{}
 	for _, a := range addrs {
 		cfg.Listen = append(cfg.Listen, Listen{Addr: a, Where: "app.ini:1"})
 	}
-	p := &program{t: t, g: New(cfg, handler, quiet), gone: make(chan error, 1)}
+	p := &gatewayRun{t: t, g: New(cfg, handler, discardLog), done: make(chan error, 1)}
 	p.g.Adopt(sockets)
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	ready := make(chan struct{})
-	go func() { p.gone <- p.g.Run(ctx, func() { close(ready) }) }()
+	go func() { p.done <- p.g.Run(ctx, func() { close(ready) }) }()
 	select {
 	case <-ready:
-	case err := <-p.gone:
+	case err := <-p.done:
 		t.Fatalf("Run = %v", err)
 	}
 	return p
 }
 
-func (p *program) end() {
+func (p *gatewayRun) shutdown() {
 	p.t.Helper()
 	p.stop()
-	if err := <-p.gone; err != nil {
+	if err := <-p.done; err != nil {
 		p.t.Errorf("Run = %v", err)
 	}
 }
 
 // Sockets are handed from one gateway to the next: in-flight requests finish, and clients that connect in between wait.
-func TestSocketsGoFromProgramToProgram(t *testing.T) {
+func TestSocketHandoffLosesNoConnections(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "http.sock")
 	hidden := "@" + path
 	begun, finish := make(chan struct{}), make(chan struct{})
 	begins := sync.OnceFunc(func() { close(begun) })
-	first := begin(t, nil, func(w http.ResponseWriter, _ *http.Request) {
+	first := startRun(t, nil, func(w http.ResponseWriter, _ *http.Request) {
 		begins()
 		<-finish
 		io.WriteString(w, "first")
@@ -63,7 +63,7 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	tcp := first.g.Addrs()[0].String()
 
 	slow := make(chan string, 1)
-	go func() { slow <- talk(t, "unix", path, "GET / HTTP/1.0\r\n\r\n") }()
+	go func() { slow <- rawRequest(t, "unix", path, "GET / HTTP/1.0\r\n\r\n") }()
 	<-begun
 	first.g.Keep()
 	first.stop()
@@ -80,7 +80,7 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 		waiting[addr] = c
 	}
 	close(finish)
-	first.end()
+	first.shutdown()
 	if got := <-slow; got[len(got)-5:] != "first" {
 		t.Errorf("in-flight request got %q, want it finished", got)
 	}
@@ -89,7 +89,7 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	if len(sockets) != 3 {
 		t.Fatalf("%d sockets, want 3", len(sockets))
 	}
-	second := begin(t, sockets, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "second") }, "127.0.0.1:0", path, hidden)
+	second := startRun(t, sockets, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "second") }, "127.0.0.1:0", path, hidden)
 	if now := second.g.Addrs()[0].String(); now != tcp {
 		t.Errorf("the second gateway listens on %s, want %s", now, tcp)
 	}
@@ -104,10 +104,10 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 		}
 	}
 	second.g.Keep()
-	second.end()
+	second.shutdown()
 
 	// The third gateway adopts only one address, so the others are released and the socket file is removed.
-	third := begin(t, second.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, hidden)
+	third := startRun(t, second.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, hidden)
 	if _, err := os.Lstat(path); !os.IsNotExist(err) {
 		t.Errorf("unused socket file was not removed: %v", err)
 	}
@@ -116,20 +116,20 @@ func TestSocketsGoFromProgramToProgram(t *testing.T) {
 	} else {
 		l.Close()
 	}
-	third.end()
+	third.shutdown()
 }
 
 // The last gateway removes the socket file, although it did not create it.
 func TestAdoptedSocketIsRemoved(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "http.sock")
-	first := begin(t, nil, func(http.ResponseWriter, *http.Request) {}, path)
+	first := startRun(t, nil, func(http.ResponseWriter, *http.Request) {}, path)
 	first.g.Keep()
-	first.end()
+	first.shutdown()
 	if _, err := os.Lstat(path); err != nil {
 		t.Errorf("socket file is missing between two runs: %v", err)
 	}
-	second := begin(t, first.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, path)
-	second.end()
+	second := startRun(t, first.g.Sockets(), func(http.ResponseWriter, *http.Request) {}, path)
+	second.shutdown()
 	if _, err := os.Lstat(path); !os.IsNotExist(err) {
 		t.Errorf("after the last run: %v, want the socket file removed", err)
 	}

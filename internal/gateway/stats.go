@@ -11,12 +11,12 @@ import (
 // ListenerIndex returns the index in Config.Listen of the listener that accepted the request with the context ctx, or
 // -1 if the request did not come through this gateway.
 func (g *Gateway) CameIn(ctx context.Context) int {
-	c, ok := ctx.Value(connKey{}).(*conn)
+	c, ok := ctx.Value(connKey{}).(*clientConn)
 	if !ok {
 		return -1
 	}
 	for i := range g.cfg.Listen {
-		if c.listen == &g.cfg.Listen[i] {
+		if c.listener == &g.cfg.Listen[i] {
 			return i
 		}
 	}
@@ -36,13 +36,13 @@ func (g *Gateway) Queues() []Queue {
 	}
 	for i, l := range *listeners {
 		if tcp, ok := l.(*net.TCPListener); ok {
-			all[i] = queueOf(tcp)
+			all[i] = acceptQueueOf(tcp)
 		}
 	}
 	return all
 }
 
-func queueOf(l *net.TCPListener) (q Queue) {
+func acceptQueueOf(l *net.TCPListener) (q Queue) {
 	raw, err := l.SyscallConn()
 	if err != nil {
 		return q

@@ -8,20 +8,20 @@ import (
 )
 
 // nginx can forward the same requests over SCGI and FastCGI.
-func TestWires(t *testing.T) {
+func TestSCGIAndFastCGIListenersBehindNginx(t *testing.T) {
 	for wire, name := range map[Wire]string{WireSCGI: "scgi", WireFastCGI: "fastcgi"} {
 		t.Run(name, func(t *testing.T) {
-			tcp, socket := behindBy(t, wire)
-			front := nginx(t, strings.ReplaceAll(nginxParams, "uwsgi_param", name+"_param")+
+			tcp, socket := startProtocolGateway(t, wire)
+			front := startNginx(t, strings.ReplaceAll(nginxParams, "uwsgi_param", name+"_param")+
 				"location /tcp { "+name+"_pass "+tcp+"; }\n"+
 				"location /unix { "+name+"_pass unix:"+socket+"; "+name+"_request_buffering off; "+name+"_buffering off; }\n")
-			checkBehind(t, "http://"+front)
+			checkForwardedRequests(t, "http://"+front)
 			for range 200 { // repeated, because a lost end of the response is intermittent
 				if status, body := fetch(t, "POST", "http://"+front+"/tcp", strings.NewReader("abc")); status != "200 Echoed" || !strings.Contains(body, `body 3 "abc"`) {
 					t.Fatalf("repeated request: %s %q", status, body)
 				}
 			}
-			if got := talk(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address expects the protocol "+name+"\n") {
+			if got := rawRequest(t, "tcp", tcp, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.Contains(got, "This address expects the protocol "+name+"\n") {
 				t.Errorf("HTTP client got %q", got)
 			}
 		})

@@ -26,35 +26,35 @@ const (
 
 // transcodingConn makes an SCGI or FastCGI connection look like a uwsgi protocol connection. Read returns a uwsgi
 // packet followed by the body, and Write accepts an HTTP response.
-type wired struct {
+type transcodingConn struct {
 	net.Conn
-	wire Wire
+	protocol Wire
 
 	raw  []byte // received bytes that are not a complete record yet
 	next []byte // translated bytes that Read has not returned yet
 	vars []byte // FastCGI params received so far
 
-	request  uint16 // FastCGI request ID
-	headed   bool   // all variables have been read; the rest is the body
-	answered bool   // the status line has been written
-	ended    bool
+	requestID   uint16 // FastCGI request ID
+	headersRead bool   // all variables have been read; the rest is the body
+	wroteStatus bool   // the status line has been written
+	ended       bool
 
 	modifier1, modifier2 uint8 // applied to every request, because SCGI and FastCGI have no modifiers
 }
 
 // errWrongProtocol is returned when the client does not speak the protocol of the listener.
-var errNoWire = errors.New("gateway: client does not use the listener's protocol")
+var errWrongProtocol = errors.New("gateway: client does not use the listener's protocol")
 
 // Read returns the request as a uwsgi packet followed by the body. It can be called again after a read deadline has
 // expired.
-func (w *wired) Read(p []byte) (int, error) {
+func (w *transcodingConn) Read(p []byte) (int, error) {
 	for len(w.next) == 0 {
-		if w.wire == WireSCGI && w.headed {
+		if w.protocol == WireSCGI && w.headersRead {
 			return w.Conn.Read(p)
 		}
-		take := w.takeRecord
-		if w.wire == WireSCGI {
-			take = w.takeHead
+		take := w.readFastCGIRecord
+		if w.protocol == WireSCGI {
+			take = w.readSCGIHeader
 		}
 		if err := take(); err != nil {
 			return 0, err
@@ -66,7 +66,7 @@ func (w *wired) Read(p []byte) (int, error) {
 }
 
 // fill reads until exactly n bytes are buffered.
-func (w *wired) fill(n int) error {
+func (w *transcodingConn) fill(n int) error {
 	for len(w.raw) < n {
 		have := len(w.raw)
 		w.raw = slices.Grow(w.raw, n-have)
@@ -80,31 +80,31 @@ func (w *wired) fill(n int) error {
 }
 
 // minSCGIHeaderBytes is a lower bound on the size of SCGI request headers, which always start with CONTENT_LENGTH.
-const shortest = 16
+const minSCGIHeaderBytes = 16
 
 // readSCGIHeader reads the headers of an SCGI request and queues them as a uwsgi packet.
-func (w *wired) takeHead() error {
-	if err := w.fill(shortest); err != nil {
+func (w *transcodingConn) readSCGIHeader() error {
+	if err := w.fill(minSCGIHeaderBytes); err != nil {
 		return err
 	}
-	digits, _, ok := bytes.Cut(w.raw[:shortest], []byte(":"))
+	digits, _, ok := bytes.Cut(w.raw[:minSCGIHeaderBytes], []byte(":"))
 	length, err := strconv.Atoi(string(digits))
 	if !ok || err != nil || length < 0 || length > 2*uwsgi.MaxVars {
-		return errNoWire
+		return errWrongProtocol
 	}
 	if err := w.fill(len(digits) + 1 + length + 1); err != nil {
 		return err
 	}
 	var vars [][2]string
 	if _, err := scgi.ParseRequest(w.raw, func(name, value string) { vars = append(vars, [2]string{name, value}) }); err != nil {
-		return errNoWire
+		return errWrongProtocol
 	}
-	return w.pack(vars)
+	return w.queuePacket(vars)
 }
 
 // queuePacket encodes the variables as a uwsgi packet for Read to return.
-func (w *wired) pack(vars [][2]string) (err error) {
-	w.headed, w.raw, w.vars = true, nil, nil
+func (w *transcodingConn) queuePacket(vars [][2]string) (err error) {
+	w.headersRead, w.raw, w.vars = true, nil, nil
 	w.next, err = uwsgi.AppendPacket(nil, w.modifier1, w.modifier2, func(yield func(string, string) bool) {
 		for _, v := range vars {
 			if v[0] != "SCGI" && !yield(v[0], v[1]) {
@@ -117,41 +117,41 @@ func (w *wired) pack(vars [][2]string) (err error) {
 
 // readFastCGIRecord reads and processes one FastCGI record. Only one request per connection is served, because the
 // response closes the connection.
-func (w *wired) takeRecord() error {
-	if err := w.fill(fastcgi.HeadSize); err != nil {
+func (w *transcodingConn) readFastCGIRecord() error {
+	if err := w.fill(fastcgi.HeaderSize); err != nil {
 		return err
 	}
-	head, err := fastcgi.ParseHead([fastcgi.HeadSize]byte(w.raw))
+	header, err := fastcgi.ParseHeader([fastcgi.HeaderSize]byte(w.raw))
 	if err != nil {
-		return errNoWire
+		return errWrongProtocol
 	}
-	if err := w.fill(fastcgi.HeadSize + head.Length + head.Padding); err != nil {
+	if err := w.fill(fastcgi.HeaderSize + header.Length + header.Padding); err != nil {
 		return err
 	}
-	content := w.raw[fastcgi.HeadSize:][:head.Length]
+	content := w.raw[fastcgi.HeaderSize:][:header.Length]
 	w.raw = nil
-	switch head.Kind {
+	switch header.Type {
 	case fastcgi.BeginRequest:
 		if !fastcgi.IsResponder(content) {
 			return fastcgi.ErrRefused // in the authorizer role, a normal response would grant access
 		}
-		w.request = head.Request
+		w.requestID = header.Request
 	case fastcgi.AbortRequest:
 		return io.EOF
 	case fastcgi.Stdin:
-		if w.headed {
+		if w.headersRead {
 			w.next = content
 		}
 	case fastcgi.Params:
 		if w.vars = append(w.vars, content...); len(w.vars) > 2*uwsgi.MaxVars {
 			return uwsgi.ErrTooLong
 		}
-		if len(content) == 0 && !w.headed {
+		if len(content) == 0 && !w.headersRead {
 			var vars [][2]string
 			if err := fastcgi.ParsePairs(w.vars, func(name, value string) { vars = append(vars, [2]string{name, value}) }); err != nil {
 				return err
 			}
-			return w.pack(vars)
+			return w.queuePacket(vars)
 		}
 	}
 	return nil
@@ -159,18 +159,18 @@ func (w *wired) takeRecord() error {
 
 // Write sends part of the response. It converts the HTTP status line to a CGI Status header, and frames the data as
 // records for FastCGI.
-func (w *wired) Write(p []byte) (int, error) {
-	if !w.headed {
+func (w *transcodingConn) Write(p []byte) (int, error) {
+	if !w.headersRead {
 		return w.Conn.Write(p) // an error response for a client that speaks HTTP
 	}
 	const version = len("HTTP/1.1 ")
 	out := p
-	if !w.answered && len(p) > version && bytes.HasPrefix(p, []byte("HTTP/1.")) {
+	if !w.wroteStatus && len(p) > version && bytes.HasPrefix(p, []byte("HTTP/1.")) {
 		out = append([]byte("Status: "), p[version:]...)
 	}
-	w.answered = true
-	if w.wire == WireFastCGI {
-		out = fastcgi.AppendAnswer(nil, w.request, out)
+	w.wroteStatus = true
+	if w.protocol == WireFastCGI {
+		out = fastcgi.AppendStdout(nil, w.requestID, out)
 	}
 	if _, err := w.Conn.Write(out); err != nil {
 		return 0, err
@@ -179,16 +179,16 @@ func (w *wired) Write(p []byte) (int, error) {
 }
 
 // endResponse sends the FastCGI records that complete the response, once. It does nothing for SCGI.
-func (w *wired) end() {
-	if w.wire == WireFastCGI && w.headed && !w.ended {
+func (w *transcodingConn) endResponse() {
+	if w.protocol == WireFastCGI && w.headersRead && !w.ended {
 		w.ended = true
-		w.Conn.Write(fastcgi.AppendEnd(nil, w.request)) //nolint:errcheck // closing the connection also ends the response
+		w.Conn.Write(fastcgi.AppendEnd(nil, w.requestID)) //nolint:errcheck // closing the connection also ends the response
 	}
 }
 
 // CloseWrite completes the response and half-closes the connection.
-func (w *wired) CloseWrite() error {
-	w.end()
+func (w *transcodingConn) CloseWrite() error {
+	w.endResponse()
 	if half, ok := w.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
@@ -197,10 +197,10 @@ func (w *wired) CloseWrite() error {
 
 // Close completes the response and closes the connection. For FastCGI it first drains the input: the final empty Stdin
 // record may be unread, and closing with unread data would reset the connection and discard the response.
-func (w *wired) Close() error {
-	if w.wire == WireFastCGI && w.headed && w.CloseWrite() == nil {
-		w.Conn.SetReadDeadline(time.Now().Add(hurried)) //nolint:errcheck // fails only if the connection is already closed
-		io.CopyN(io.Discard, w.Conn, 1<<20)             //nolint:errcheck // best effort
+func (w *transcodingConn) Close() error {
+	if w.protocol == WireFastCGI && w.headersRead && w.CloseWrite() == nil {
+		w.Conn.SetReadDeadline(time.Now().Add(lingerAtShutdown)) //nolint:errcheck // fails only if the connection is already closed
+		io.CopyN(io.Discard, w.Conn, 1<<20)                      //nolint:errcheck // best effort
 	}
 	return w.Conn.Close()
 }

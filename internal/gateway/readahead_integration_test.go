@@ -19,7 +19,7 @@ import (
 
 // A short chunked body reaches an HTTP upstream with a Content-Length, which some servers need. A longer body arrives
 // intact.
-func TestLengthOfChunks(t *testing.T) {
+func TestShortChunkedBodyGetsContentLength(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		sum := sha256.New()
 		io.Copy(sum, r.Body)
@@ -27,11 +27,11 @@ func TestLengthOfChunks(t *testing.T) {
 	}))
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
-	cfg := loopback()
+	cfg := loopbackConfig()
 	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
-	site, o := origins(t, cfg, "route = ^/action proxy:"+backend)
+	site, h := newSite(t, cfg, "route = ^/action proxy:"+backend)
 	_, addr := start(t, cfg, site)
-	a, _, secure := secured(t, cfg, site.ServeHTTP)
+	a, _, secure := startTLS(t, cfg, site.ServeHTTP)
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: true}}
 	defer client.CloseIdleConnections()
 	all := make([]byte, 3<<20)
@@ -64,7 +64,7 @@ func TestLengthOfChunks(t *testing.T) {
 			}
 		}
 	}
-	if _, n := o.spool.Usage(); n != 0 {
+	if _, n := h.spool.Usage(); n != 0 {
 		t.Errorf("%d read-ahead slots were not released", n)
 	}
 }

@@ -16,23 +16,23 @@ import (
 )
 
 // A request watcher can determine which listener accepted a request and what produced the response.
-func TestCameIn(t *testing.T) {
-	cfg := loopback()
+func TestListenerIndexIdentifiesListener(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "file"), []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	cfg.Static.Check = []string{dir}
-	site, _ := origins(t, cfg, "route = ^/rule return:200")
-	seen := &seeing{done: make(chan string, 1)}
+	site, _ := newSite(t, cfg, "route = ^/rule return:200")
+	seen := &listenerWatcher{done: make(chan string, 1)}
 	site.Watch(seen)
 	g, addr := start(t, cfg, site)
 	seen.gateway = g
 	for _, tt := range []struct{ network, addr, path, want string }{
 		{"tcp", addr, "/file", "0 file"}, {"unix", cfg.Listen[1].Addr, "/rule", "1 rules"}, {"tcp", addr, "/nothing", "0 handler"},
 	} {
-		talk(t, tt.network, tt.addr, "GET "+tt.path+" HTTP/1.0\r\n\r\n")
+		rawRequest(t, tt.network, tt.addr, "GET "+tt.path+" HTTP/1.0\r\n\r\n")
 		if got := <-seen.done; got != tt.want {
 			t.Errorf("%s on %s is %q, want %q", tt.path, tt.addr, got, tt.want)
 		}
@@ -47,31 +47,31 @@ func TestCameIn(t *testing.T) {
 }
 
 // listenerWatcher is a router.Watcher that reports the listener index and response source of each request.
-type seeing struct {
+type listenerWatcher struct {
 	gateway *Gateway
 	done    chan string
 }
 
-func (s *seeing) Begin(*router.Request) {}
+func (s *listenerWatcher) Begin(*router.Request) {}
 
-func (s *seeing) End(r *router.Request) {
+func (s *listenerWatcher) End(r *router.Request) {
 	at := s.gateway.CameIn(r.Context())
 	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.Origin]string{router.ByHandler: "handler", router.ByRules: "rules", router.ByFile: "file"}[r.By]
 }
 
 // Request body bytes are counted per listener, for both fixed-length and chunked bodies.
-func TestReceived(t *testing.T) {
-	cfg := loopback()
+func TestBytesReceivedCountsPerListener(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
-	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + echo(t)}}
-	site, _ := origins(t, cfg)
+	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + echoUpstream(t)}}
+	site, _ := newSite(t, cfg)
 	g, addr := start(t, cfg, site)
 	for _, tt := range []struct{ network, addr, text string }{
 		{"tcp", addr, "GET / HTTP/1.0\r\n\r\n"},
 		{"tcp", addr, "POST / HTTP/1.0\r\nContent-Length: 5\r\n\r\nhello"},
 		{"unix", cfg.Listen[1].Addr, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n"},
 	} {
-		if got := talk(t, tt.network, tt.addr, tt.text); !strings.Contains(got, " 200 ") {
+		if got := rawRequest(t, tt.network, tt.addr, tt.text); !strings.Contains(got, " 200 ") {
 			t.Errorf("%q: got %q", tt.text, got)
 		}
 	}
@@ -81,14 +81,14 @@ func TestReceived(t *testing.T) {
 }
 
 // Only configured upstreams have statistics, because requests can name any number of other addresses.
-func TestUpstreams(t *testing.T) {
-	backend, dead := echo(t), testenv.Addr(t)
-	cfg := loopback()
+func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
+	backend, dead := echoUpstream(t), testenv.Addr(t)
+	cfg := loopbackConfig()
 	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
 	cfg.Mounts = []Mount{{Prefix: "/dead", Target: "http:" + dead}}
-	site, o := origins(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
+	site, h := newSite(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
 	timed := map[string]int{}
-	o.Timed(func(addr string) func(time.Duration) {
+	h.Timed(func(addr string) func(time.Duration) {
 		return func(took time.Duration) {
 			if took > 0 {
 				timed[addr]++
@@ -102,7 +102,7 @@ func TestUpstreams(t *testing.T) {
 	}
 	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Answered: 3}, {Address: dead, Failed: 2}}
 	slices.SortFunc(want, func(a, b proxy.UpstreamStatus) int { return strings.Compare(a.Address, b.Address) })
-	if got := o.Upstreams(); !slices.Equal(got, want) {
+	if got := h.Upstreams(); !slices.Equal(got, want) {
 		t.Errorf("upstreams %+v, want %+v", got, want)
 	}
 	if len(timed) != 1 || timed[backend] != 3 {
@@ -111,7 +111,7 @@ func TestUpstreams(t *testing.T) {
 }
 
 // OpenListener applies the same socket permissions and error messages as the gateway's listeners.
-func TestOpen(t *testing.T) {
+func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 	cfg := Config{SocketMode: 0o660}
 	path := filepath.Join(t.TempDir(), "stats")
 	l, err := cfg.Open(t.Context(), Listen{Addr: path, Where: "app.ini:4"})

@@ -10,36 +10,36 @@ import (
 )
 
 // deadlineCounter is a connection that counts calls to SetReadDeadline.
-type counting struct {
+type deadlineCounter struct {
 	net.Conn
 	set int
 }
 
-func (c *counting) SetReadDeadline(t time.Time) error {
+func (c *deadlineCounter) SetReadDeadline(t time.Time) error {
 	c.set++
 	return c.Conn.SetReadDeadline(t)
 }
 
 // idleConn returns a clientConn whose peer sends nothing, together with its counter and the peer.
-func waiter(t *testing.T) (*conn, *counting, net.Conn) {
+func idleConn(t *testing.T) (*clientConn, *deadlineCounter, net.Conn) {
 	ours, theirs := net.Pipe()
 	t.Cleanup(func() { ours.Close(); theirs.Close() })
-	below := &counting{Conn: ours}
-	return &conn{Conn: below}, below, theirs
+	below := &deadlineCounter{Conn: ours}
+	return &clientConn{Conn: below}, below, theirs
 }
 
 // timeUntilTimeout reads from c and returns how long the read took to time out.
-func waits(t *testing.T, c *conn) time.Duration {
+func timeUntilTimeout(t *testing.T, c *clientConn) time.Duration {
 	t.Helper()
-	began := time.Now()
+	start := time.Now()
 	if n, err := c.Read(make([]byte, 1)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("Read = %d, %v; want a timeout", n, err)
 	}
-	return time.Since(began)
+	return time.Since(start)
 }
 
 // A read times out at the most recently requested deadline, regardless of earlier ones.
-func TestPatience(t *testing.T) {
+func TestLazyReadDeadlineUsesLatestDeadline(t *testing.T) {
 	const never = -1 // no deadline
 	for name, deadlines := range map[string][]time.Duration{
 		"one":                        {5 * time.Second},
@@ -55,7 +55,7 @@ func TestPatience(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, _, _ := waiter(t)
+				c, _, _ := idleConn(t)
 				for _, d := range deadlines {
 					at := time.Now().Add(d)
 					if d == never {
@@ -65,7 +65,7 @@ func TestPatience(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if got, want := waits(t, c), deadlines[len(deadlines)-1]; got != want {
+				if got, want := timeUntilTimeout(t, c), deadlines[len(deadlines)-1]; got != want {
 					t.Errorf("read timed out after %v, want %v", got, want)
 				}
 			})
@@ -75,9 +75,9 @@ func TestPatience(t *testing.T) {
 
 // Setting a deadline in the past interrupts a blocked read, which net/http relies on. A read without a deadline never
 // times out.
-func TestPatienceWhileReading(t *testing.T) {
+func TestLazyReadDeadlineInterruptsBlockedRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _, theirs := waiter(t)
+		c, _, theirs := idleConn(t)
 		for range 100 {
 			c.SetReadDeadline(time.Now().Add(time.Second))
 			c.SetReadDeadline(time.Time{})
@@ -106,9 +106,9 @@ func TestPatienceWhileReading(t *testing.T) {
 }
 
 // The six deadlines that net/http sets per request cause only two updates on the connection.
-func TestPatienceIsCheap(t *testing.T) {
+func TestLazyReadDeadlineSkipsMostUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, below, _ := waiter(t)
+		c, below, _ := idleConn(t)
 		for i := range 100 {
 			c.SetReadDeadline(time.Now().Add(time.Minute)) // idle
 			c.SetReadDeadline(time.Time{})

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	activatedPrefix = "fd:" // marks an address that a service manager has bound
-	firstActivated  = 3     // SD_LISTEN_FDS_START in sd_listen_fds(3)
-	mostActivated   = 1000
+	activatedPrefix     = "fd:" // marks an address that a service manager has bound
+	listenFDsStart      = 3     // SD_LISTEN_FDS_START in sd_listen_fds(3)
+	maxActivatedSockets = 1000
 )
 
 // isActivated reports whether the address names a socket inherited through systemd socket activation.
@@ -31,8 +31,8 @@ func Activated() map[string]*os.File {
 	}
 	sockets := map[string]*os.File{}
 	for i, addr := range activatedAddrs(count, names) {
-		unix.CloseOnExec(firstActivated + i)
-		sockets[addr] = os.NewFile(uintptr(firstActivated+i), addr)
+		unix.CloseOnExec(listenFDsStart + i)
+		sockets[addr] = os.NewFile(uintptr(listenFDsStart+i), addr)
 	}
 	return sockets
 }
@@ -41,7 +41,7 @@ func Activated() map[string]*os.File {
 // sockets the same name, so the second one becomes NAME.2, and so on.
 func activatedAddrs(count, names string) []string {
 	n, err := strconv.Atoi(count)
-	if err != nil || n < 1 || n > mostActivated {
+	if err != nil || n < 1 || n > maxActivatedSockets {
 		return nil
 	}
 	all, seen := make([]string, n), map[string]int{}

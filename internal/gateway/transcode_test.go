@@ -16,24 +16,24 @@ import (
 )
 
 // http-var applies only to requests that arrive over HTTP, while remap-modifier applies to every protocol.
-func TestVarsAndModifiers(t *testing.T) {
-	cfg := loopback()
+func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
+	cfg := loopbackConfig()
 	cfg.Listen = append(cfg.Listen, Listen{Addr: testenv.Addr(t), Front: WireUWSGI})
 	cfg.Modifier1, cfg.Remap = 3, map[uint8]uint8{3: 7, 0: 7}
-	site, o := logged(t, cfg, router.Config{Vars: [][2]string{{"SITE", "shop"}}}, new(journal).logger())
-	o.Handle(7, func(r *router.Request) {
+	site, h := newSiteWith(t, cfg, router.Config{Vars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
+	h.Handle(7, func(r *router.Request) {
 		site, _ := r.Var("SITE")
 		r.WriteString("site " + site + ".") //nolint:errcheck // the test checks what the client receives
 	})
 	g, addr := start(t, cfg, site)
-	if got := talk(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
+	if got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasSuffix(got, "site shop.") {
 		t.Errorf("by HTTP: %q", got)
 	}
 	packet, err := uwsgi.AppendPacket(nil, 0, 0, func(yield func(string, string) bool) { yield("REQUEST_URI", "/") })
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := talk(t, "tcp", g.Addrs()[1].String(), string(packet)); !strings.HasSuffix(got, "site .") {
+	if got := rawRequest(t, "tcp", g.Addrs()[1].String(), string(packet)); !strings.HasSuffix(got, "site .") {
 		t.Errorf("by a packet: %q", got)
 	}
 }
@@ -52,7 +52,7 @@ func (c *recordedConn) SetWriteDeadline(time.Time) error { return nil }
 
 // Arbitrary input yields either a valid uwsgi packet and body or an error, and the output size is proportional to the
 // input.
-func FuzzWires(f *testing.F) {
+func FuzzTranscodingConn(f *testing.F) {
 	vars := func(yield func(string, string) bool) {
 		_ = yield("CONTENT_LENGTH", "3") && yield("REQUEST_METHOD", "POST") && yield("REQUEST_URI", "/")
 	}
@@ -64,7 +64,7 @@ func FuzzWires(f *testing.F) {
 			wire = WireFastCGI
 		}
 		client := &recordedConn{in: bytes.NewReader(b)}
-		w := &wired{Conn: client, wire: wire}
+		w := &transcodingConn{Conn: client, protocol: wire}
 		got, _ := io.ReadAll(w)
 		if len(got) > 2*len(b)+uwsgi.HeaderSize {
 			t.Errorf("%d bytes become %d", len(b), len(got))

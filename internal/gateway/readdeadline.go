@@ -11,47 +11,47 @@ import (
 // request, nearly always to a later time, and each update locks the poller and resets a timer. The real deadline is
 // therefore updated only when it moves earlier. If it fires too early, the reader sets the requested deadline and
 // retries.
-type patience struct {
-	mu   sync.Mutex
-	want time.Time // most recently requested deadline; zero means none
-	set  time.Time // deadline set on the connection; zero means none
+type lazyReadDeadline struct {
+	mu        sync.Mutex
+	requested time.Time // most recently requested deadline; zero means none
+	applied   time.Time // deadline set on the connection; zero means none
 }
 
 // placeholderDeadline is set when an expired deadline is to be cleared. It is short enough that the next requested
 // deadline is usually later and needs no update.
-const checkAgain = 4 * time.Second
+const placeholderDeadline = 4 * time.Second
 
 // SetReadDeadline records the read deadline, and applies it lazily on plaintext connections. See lazyReadDeadline.
-func (c *conn) SetReadDeadline(t time.Time) error {
-	if c.secure != nil {
+func (c *clientConn) SetReadDeadline(t time.Time) error {
+	if c.tlsConn != nil {
 		return c.Conn.SetReadDeadline(t)
 	}
-	p := &c.patience
+	p := &c.readDeadline
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.want = t
+	p.requested = t
 	now := time.Now()
-	ahead := p.set.After(now)
+	ahead := p.applied.After(now)
 	switch {
-	case ahead && (t.IsZero() || !t.Before(p.set)), p.set.IsZero() && t.IsZero():
+	case ahead && (t.IsZero() || !t.Before(p.applied)), p.applied.IsZero() && t.IsZero():
 		return nil
 	case t.IsZero():
-		t = now.Add(checkAgain)
+		t = now.Add(placeholderDeadline)
 	}
-	p.set = t
+	p.applied = t
 	return c.Conn.SetReadDeadline(t)
 }
 
 // SetDeadline sets the read and write deadlines.
-func (c *conn) SetDeadline(t time.Time) error {
+func (c *clientConn) SetDeadline(t time.Time) error {
 	return errors.Join(c.SetWriteDeadline(t), c.SetReadDeadline(t))
 }
 
 // read reads from the connection, and retries if a deadline expired earlier than the requested one.
-func (c *conn) read(p []byte) (int, error) {
+func (c *clientConn) read(p []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(p)
-		if err == nil || n > 0 || c.secure != nil || !errors.Is(err, os.ErrDeadlineExceeded) || !c.tooEarly() {
+		if err == nil || n > 0 || c.tlsConn != nil || !errors.Is(err, os.ErrDeadlineExceeded) || !c.rearmIfEarly() {
 			return n, err
 		}
 	}
@@ -59,13 +59,13 @@ func (c *conn) read(p []byte) (int, error) {
 
 // rearmIfEarly reports whether the deadline that just expired was earlier than the requested one. If so, it sets the
 // requested deadline.
-func (c *conn) tooEarly() bool {
-	p := &c.patience
+func (c *clientConn) rearmIfEarly() bool {
+	p := &c.readDeadline
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.want.IsZero() && !p.want.After(time.Now()) {
+	if !p.requested.IsZero() && !p.requested.After(time.Now()) {
 		return false
 	}
-	p.set = p.want
-	return c.Conn.SetReadDeadline(p.want) == nil
+	p.applied = p.requested
+	return c.Conn.SetReadDeadline(p.requested) == nil
 }
