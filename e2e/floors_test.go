@@ -183,6 +183,9 @@ func checkFile(t *testing.T, path, room string) {
 			}
 			continue
 		}
+		if room == "." && what == "golang.org/x/net/webdav" {
+			continue // its LockSystem is part of the public API
+		}
 		for prefix, home := range outside {
 			if strings.HasPrefix(what, prefix) && room != home && !strings.HasPrefix(room, home+"/") && !test {
 				t.Errorf("%s imports %s, which lives in %q", path, what, home)

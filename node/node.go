@@ -101,6 +101,8 @@ type Node struct {
 	shares  *webdav.Server // nil if no WebDAV share is configured
 	locks   *lock.Cluster  // WebDAV lock service; nil for a standalone node
 
+	lockManager lock.Manager // locks, or the local WebDAV locks of a standalone node
+
 	// Operations.
 	adminServer *adminServer
 	alarms      *alarmService

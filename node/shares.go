@@ -2,29 +2,21 @@ package node
 
 import (
 	"context"
-	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/webdav"
-	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/router"
 )
 
 // openShares has the gateway give the requests of WebDAV's modifier to the shares, if there are any.
 func (n *Node) openShares() (err error) {
+	n.lockManager = n.newLockManager()
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
-	d := webdav.Deps{Locks: n.locks, Alike: true, Kind: n.origins.Kind, Log: n.log.With("part", "webdav")}
-	if n.locks == nil {
-		file := ""
-		if !n.deps.Memory {
-			file = filepath.Join(n.cfg.Data, "webdav-locks")
-		}
-		d.Locks, d.Alike = lock.NewLocal(file), false
-	}
+	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.origins.Kind, Log: n.log.With("part", "webdav")}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
 		n.origins.Handle(gateway.ModifierWebDAV, n.serveShare)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -13,21 +15,44 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// lockSystem adapts a lock.Manager to the LockSystem interface of golang.org/x/net/webdav.
-type lockSystem struct{ *davRequest }
+// LockSystem is the lock interface of golang.org/x/net/webdav.
+type LockSystem = webdav.LockSystem
+
+// lockSystem adapts a lock.Manager to LockSystem. All its clients count as the anonymous user.
+type lockSystem struct {
+	locks   lock.Manager
+	lockKey func(name string) string // maps a resource name to its path in locks
+	href    func(name string) string // maps a resource name to the URL path shown as the lock root
+}
+
+// NewLockSystem returns a LockSystem that stores its locks in locks, separately from those of other namespaces and of
+// shares.
+func NewLockSystem(locks lock.Manager, namespace string) LockSystem {
+	// The keys of shares start with a slash. Escaping keeps one namespace from being an ancestor of another.
+	top := "app:" + url.PathEscape(namespace)
+	return lockSystem{
+		locks:   locks,
+		lockKey: func(name string) string { return path.Join(top, name) },
+		href:    func(name string) string { return string(appendEscaped(nil, path.Join("/", name))) },
+	}
+}
 
 // LockSystem returns the locks of the share with the given prefix, for use by a golang.org/x/net/webdav Handler that
-// serves the same files. All clients of that Handler count as the anonymous user.
-func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
-	m, _ := s.mountOf(Mount{Prefix: prefix}.prefix())
-	if m == nil {
+// serves the same files. It returns an error if there is no such share or its directory cannot be opened.
+func (s *Server) LockSystem(prefix string) (LockSystem, error) {
+	m, rest := s.mountOf(Mount{Prefix: prefix}.prefix())
+	if m == nil || rest != "" {
 		return nil, fmt.Errorf("no WebDAV share has the prefix %q", prefix)
 	}
 	t, err := m.open()
 	if err != nil {
 		return nil, err
 	}
-	return lockSystem{&davRequest{s: s, m: m, t: t}}, nil
+	return lockSystem{
+		locks:   s.deps.Locks,
+		lockKey: (&davRequest{s: s, m: m, t: t}).lockKey,
+		href:    func(name string) string { return m.href(name, false) },
+	}, nil
 }
 
 // acquire takes a write lease, with the same timeout as a request to a share. The LockSystem interface provides no
@@ -35,7 +60,7 @@ func (s *Server) LockSystem(prefix string) (webdav.LockSystem, error) {
 func (s lockSystem) acquire(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), writeWaitTimeout)
 	defer cancel()
-	return s.s.deps.Locks.Hold(ctx, c)
+	return s.locks.Hold(ctx, c)
 }
 
 // Confirm implements webdav.LockSystem. Each name must be covered by a lock whose token is in conditions.
@@ -64,7 +89,7 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		return nil, webdav.ErrConfirmationFailed
 	}
 	for _, t := range c.Targets {
-		if !slices.ContainsFunc(s.s.deps.Locks.List(t.Path, false), func(l lock.Lock) bool { return slices.Contains(c.Tokens, l.Token) }) {
+		if !slices.ContainsFunc(s.locks.List(t.Path, false), func(l lock.Lock) bool { return slices.Contains(c.Tokens, l.Token) }) {
 			release()
 			return nil, webdav.ErrConfirmationFailed
 		}
@@ -79,13 +104,13 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	if err != nil {
 		return "", err
 	}
-	l := lock.Lock{Token: newToken(), Path: s.lockKey(name), Href: s.m.href(name, false), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lockTTL(d.Duration)}
+	l := lock.Lock{Token: newToken(), Path: s.lockKey(name), Href: s.href(name), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lockTTL(d.Duration)}
 	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Need: lock.AccessLock}}})
 	if err != nil {
 		return "", err
 	}
 	defer release()
-	_, err = s.s.deps.Locks.Create(context.Background(), l)
+	_, err = s.locks.Create(context.Background(), l)
 	var conflict *lock.ConflictError
 	if errors.As(err, &conflict) {
 		return "", webdav.ErrLocked
@@ -103,10 +128,10 @@ func lockTTL(d time.Duration) time.Duration {
 
 // find returns the lock with the given token, at any path.
 func (s lockSystem) find(token string) (l lock.Lock, err error) {
-	if err := s.s.deps.Locks.Sync(context.Background()); err != nil {
+	if err := s.locks.Sync(context.Background()); err != nil {
 		return l, err
 	}
-	all := s.s.deps.Locks.List(s.lockKey(root), true)
+	all := s.locks.List(s.lockKey(root), true)
 	i := slices.IndexFunc(all, func(l lock.Lock) bool { return l.Token == token })
 	if i < 0 {
 		return l, webdav.ErrNoSuchLock
@@ -118,7 +143,7 @@ func (s lockSystem) find(token string) (l lock.Lock, err error) {
 func (s lockSystem) Refresh(_ time.Time, token string, d time.Duration) (details webdav.LockDetails, err error) {
 	l, err := s.find(token)
 	if err == nil {
-		l, err = s.s.deps.Locks.Refresh(context.Background(), token, l.Path, "", lockTTL(d))
+		l, err = s.locks.Refresh(context.Background(), token, l.Path, "", lockTTL(d))
 	}
 	name := "/" + strings.TrimPrefix(strings.TrimPrefix(l.Path, s.lockKey(root)), "/")
 	return webdav.LockDetails{Root: name, Duration: l.TTL, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, toXNetError(err)
@@ -128,7 +153,7 @@ func (s lockSystem) Refresh(_ time.Time, token string, d time.Duration) (details
 func (s lockSystem) Unlock(_ time.Time, token string) error {
 	l, err := s.find(token)
 	if err == nil {
-		err = s.s.deps.Locks.Unlock(context.Background(), token, l.Path, "")
+		err = s.locks.Unlock(context.Background(), token, l.Path, "")
 	}
 	return toXNetError(err)
 }

@@ -71,4 +71,7 @@ func TestLockSystemSharesLocksWithServer(t *testing.T) {
 	if _, err := s.LockSystem("/other"); err == nil {
 		t.Error("LockSystem succeeded for an unknown prefix")
 	}
+	if _, err := s.LockSystem("/dav/d"); err == nil {
+		t.Error("LockSystem succeeded for a path inside a share")
+	}
 }
