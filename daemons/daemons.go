@@ -1,26 +1,34 @@
-// Package daemons runs external programs so that none outlives its right to run.
+// Package daemons supervises external programs so that none outlives its node or the lease that allows it to run. It
+// exists for cohort's own use and carries no compatibility promise.
 //
-// Each legion epoch, and each daemon of no legion, gets a guardian: the same binary started again, in a session of its
-// own, that starts the programs, takes their output and restarts them. The guardian knows until when the lease holds and
-// ends everything by itself when that time comes, when the node tells it to, and when the node's end of the control
-// channel closes. Nothing needs the node to be alive: kill -9 and SIGSTOP of the node leave no orphan and no second copy.
+// Each legion epoch, and each daemon that belongs to no legion, gets a guardian: a watchdog process that starts the
+// programs, collects their output and restarts them. The guardian is the cohort binary, re-executed in its own session.
+// It knows when the lease expires, and stops everything when that time approaches, when the node requests it, or when
+// the node's end of the control socket closes. None of this needs the node to be alive, so SIGKILL or SIGSTOP of the
+// node leaves neither an orphan nor a second copy of a singleton daemon.
 //
-// Importing this package is enough to make a process that was started as a guardian one: it never comes as far as main.
+// This package is the node's side. [Start] starts a guardian and returns a handle on it. [Supervisor] runs the daemons
+// that belong to no legion, [JobRunner] runs one-off commands, and [Sweep] cleans up after previous runs of the node.
+// The guardian process itself is in internal/guardian. Importing this package is enough to link it: a process that was
+// started as a guardian runs from an init function and never reaches main.
 //
-// Start starts a guardian and returns the node's handle on it; Supervisor does so for daemons of no legion; Runner runs
-// commands once; Sweep ends what earlier lives of this node left behind. A Guardian owns its goroutines; all have ended when
-// Down closes.
+// # Enforcing the deadline
 //
-// Who kills whom. The guardian kills at D-K, where D is the end of the lease and K the kill time; the handle in the node
-// does the same on its own (two killers, so that either may be stopped); a kernel timer kills a stopped guardian at
-// D-K/2. With a guardian the kernel kills the pid namespace that its daemons live in. Where there is none (see Isolation),
-// and of hooks, it kills the programs that the guardian itself forked and that kept their credentials. A guardian that is
-// killed leaves its orphans to the node, which ends them before Down closes.
+// Let D be the expiry of the lease and K the kill time (Timing.Kill). The guardian kills its programs at D-K. The
+// handle in the node independently does the same, so either process may be paused. At D-K/2 a kernel timer kills a
+// paused guardian.
 //
-// Not covered, outside of a pid namespace: node and guardian both stopped or killed while a program that put itself into
-// the background runs on (until the next Sweep); and, where no cgroup v2 can be written and the guardian itself was
-// killed, a program that has both emptied its environment and begun a session of its own, away from its parent: nothing
-// marks it any more.
+// When a guardian dies, the kernel kills the PID namespace in which its daemons run. For hooks, and for daemons without
+// a namespace (see [Isolation]), the kernel kills only the guardian's direct children that kept their credentials. The
+// remaining orphans are reparented to the node, which kills them before [Guardian.Down] is closed.
+//
+// # Limitations
+//
+// Two cases are not covered outside a PID namespace:
+//   - If the node and the guardian are both paused or killed, a program that daemonized itself keeps running until the
+//     next Sweep.
+//   - If the guardian is killed and no cgroup v2 is writable, a program that has cleared its environment, started its
+//     own session and left its parent may carry nothing that identifies it.
 package daemons
 
 import (
@@ -30,10 +38,12 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// Exits are how often a daemon has ended, by how, as long as this program of the node has looked.
+// ExitCounts counts a daemon's exits by cause: exit code 0, another exit code, or a signal. The counts restart at zero
+// after an upgrade.
 type Exits struct{ Good, Failed, Killed uint64 }
 
-// record counts what has ended between two reports: whoever was started again had ended, and whoever rests has too.
+// record counts the exits that happened between two status reports. Each restart implies one exit, and so does a state
+// in which the daemon is no longer running.
 func (e *Exits) record(before, after Status) {
 	exitCount := func(s Status) int {
 		if s.LastExit != "" && (s.State == Backoff || s.State == Stopped || s.State == Failed) {
@@ -52,17 +62,17 @@ func (e *Exits) record(before, after Status) {
 	}
 }
 
-// Status is one daemon as its guardian last told.
+// Status is the state of one daemon, as last reported by its guardian.
 type Status struct {
 	Name, Command string
 	Legion        string
 	Epoch         uint64
 	State         State
-	PID           int       // 0: none
-	Isolated      bool      // in a pid namespace, where its pid is another one
-	Since         time.Time // when State began
+	PID           int       // 0 if no process is running
+	Isolated      bool      // runs in a PID namespace, where it sees a different PID
+	Since         time.Time // when the daemon entered State
 	Restarts      int
 	Exits         Exits
-	LastExit      string   // how it last ended: "exit status 1", "signal: killed"
-	LastLines     []string // the end of its output
+	LastExit      string   // for example "exit status 1" or "signal: killed"
+	LastLines     []string // most recent lines of output
 }

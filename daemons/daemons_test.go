@@ -34,7 +34,7 @@ func TestLineRingKeepsLastLines(t *testing.T) {
 	}
 }
 
-// Each end of a daemon counts once, also when it was started again before anybody looked.
+// Each exit is counted once, even if the daemon was restarted between two reports.
 func TestExitCountsRecordEachExitOnce(t *testing.T) {
 	var e Exits
 	last := Status{State: Starting}

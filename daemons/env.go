@@ -7,8 +7,8 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// inheritableEnv is what programs get of the node's environment: not what systemd told the node alone, no secret of ours, and
-// nothing that is set anew for each program.
+// inheritableEnv returns the part of the node's environment that is passed to child programs. It removes systemd's
+// variables for the node, cohort's secrets, and the variables that the guardian sets for each program.
 func inheritableEnv(env []string) []string {
 	out := make([]string, 0, len(env))
 	for _, v := range env {
@@ -35,7 +35,7 @@ func isSecretName(name string) bool {
 	return false
 }
 
-// Quote is a word as a shell reads it.
+// ShellQuote quotes word, if necessary, so that a POSIX shell reads it as a single literal argument.
 func Quote(word string) string {
 	isSafe := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-+=:,@", r)

@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// A node runs one daemon of a legion as long as it holds the lease.
+// This example runs one daemon of a legion for as long as the node holds the lease.
 func Example() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -35,7 +35,7 @@ func Example() {
 	for {
 		select {
 		case <-time.After(500 * time.Millisecond):
-			guardian.Extend(clock.System{}.Now()) // each time a renewal was confirmed
+			guardian.Extend(clock.System{}.Now()) // after each confirmed renewal
 		case <-ctx.Done():
 			guardian.Stop(0)
 			<-guardian.Down()

@@ -13,8 +13,8 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// A state file decides what is killed at the next start: what is taken for one has a mark that can be looked for, and
-// says the same when it is written again.
+// A state file determines what is killed at the next start. Any file that is accepted must have a usable token and must
+// survive a round trip.
 func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"Token":"0123456789abcdef","PID":12,"Start":3,"Legion":"blue","Epoch":7,"Leaf":"/sys/fs/cgroup/` + proc.CgroupPrefix + `1","UnlordHooks":["true"],"EndsIn":5}`))
 	f.Add([]byte(`{"Token":"0123456789abcdef"}{}`))

@@ -52,7 +52,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 			return true
 		})
 		g.Stop(5 * time.Second)
-		g.Abort() // hurries; nothing runs twice
+		g.Abort() // shortens the shutdown; nothing runs twice
 		g.Stop(0)
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		awaitClosed(t, "down", g.Down(), longTimeout)
@@ -76,7 +76,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 	})
 }
 
-// A planned stop may take longer than a lease, as long as the node goes on renewing.
+// A graceful stop may take longer than one lease, as long as the node keeps renewing.
 func TestSlowStopCompletesWhileLeaseIsRenewed(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -90,7 +90,7 @@ func TestSlowStopCompletesWhileLeaseIsRenewed(t *testing.T) {
 	}
 }
 
-// slowStopSpec is a daemon that needs more than a lease to stop.
+// slowStopSpec returns a Spec whose daemon needs more than one lease to stop.
 func (f *fixture) slowStopSpec() Charge {
 	c := f.leasedSpec(fmt.Sprintf("trap 'sleep 8.5; echo clean >> %s; exit' TERM; echo up >> %s; while :; do sleep 0.05; done", f.path("clean"), f.path("up")))
 	c.Timing.StopGrace = longTimeout
@@ -98,7 +98,7 @@ func (f *fixture) slowStopSpec() Charge {
 	return c
 }
 
-// The same without renewals is killed before the lease ends.
+// Without renewals, a daemon that stops slowly is killed before the lease expires.
 func TestSlowStopIsKilledWithoutRenewals(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -112,7 +112,7 @@ func TestSlowStopIsKilledWithoutRenewals(t *testing.T) {
 	}
 }
 
-// Who stops the guardian by hand, or systemd with KillMode=control-group, gets an orderly end.
+// SIGTERM to the guardian, from an operator or from systemd with KillMode=control-group, causes a graceful stop.
 func TestGuardianStopsGracefullyOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -120,7 +120,7 @@ func TestGuardianStopsGracefullyOnSIGTERM(t *testing.T) {
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	f.awaitRunning("sleep 1000", 1)
-	g.process.Signal(unix.SIGHUP) // means nothing
+	g.process.Signal(unix.SIGHUP) // ignored
 	g.process.Signal(unix.SIGTERM)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if got := g.Outcome(); got != (End{Undone: true}) || g.Reason() != "stop" || len(f.lines("undone")) != 1 {
@@ -128,13 +128,13 @@ func TestGuardianStopsGracefullyOnSIGTERM(t *testing.T) {
 	}
 }
 
-// What the guardian does to itself must not reach its programs.
+// The guardian's own OOM score, priority, limits and signal settings must not be inherited by its programs.
 func TestDaemonsDoNotInheritGuardianHardening(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	const show = "cat /proc/self/oom_score_adj; nice; ulimit -n; ulimit -c; ulimit -l; grep -E '^(SigIgn|SigBlk|THP_enabled)' /proc/self/status; pwd"
 	caught := make(chan os.Signal, 1)
-	signal.Notify(caught, unix.SIGHUP) // as the node does, also where the tests run under nohup
+	signal.Notify(caught, unix.SIGHUP) // as the node does; matters when the tests run under nohup
 	defer signal.Stop(caught)
 	want, err := exec.Command("sh", "-c", show).Output()
 	if err != nil {
@@ -142,7 +142,7 @@ func TestDaemonsDoNotInheritGuardianHardening(t *testing.T) {
 	}
 	g := f.startGuardian(f.spec(show+"; sleep 1000", "echo $(ls /proc/self/fd); readlink /proc/self/fd/0; sleep 1000"), startOptions{}, testLog(t))
 	await(t, "its descriptors", longTimeout, func() bool { return len(g.Lines("d1", 10)) == 2 })
-	if got := strings.Join(g.Lines("d1", 10), ", "); got != "0 1 2 3, /dev/null" { // 3 is of ls
+	if got := strings.Join(g.Lines("d1", 10), ", "); got != "0 1 2 3, /dev/null" { // ls itself opens 3
 		t.Errorf("a daemon has the descriptors %s", got)
 	}
 	n := strings.Count(string(want), "\n")
@@ -184,15 +184,15 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 	})
 }
 
-// Clients have taken all descriptors of the node when its guardian is killed: what that one ran in the background is found and
-// killed all the same.
+// The guardian is killed while client connections use all of the node's descriptors. The node must still find and kill
+// the background processes.
 func TestNodeCleansUpWhenOutOfFileDescriptors(t *testing.T) {
 	f := newFixture(t)
 	c := f.spec("sleep 3000 & exec sleep 1000")
-	c.Daemons[0].Isolate = IsolateOff // a pid namespace would end it
+	c.Daemons[0].Isolate = IsolateOff // a PID namespace would kill it without the node
 	starve := occupyLowFDs(t)
 	g := f.startGuardian(c, startOptions{noCgroup: true}, testLog(t))
-	await(t, "the one in the background", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // and not the shell that is to start it
+	await(t, "the one in the background", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // exact match excludes the parent shell
 	release := starve()
 	g.process.Signal(unix.SIGKILL)
 	awaitClosed(t, "down", g.Down(), longTimeout)
@@ -202,7 +202,8 @@ func TestNodeCleansUpWhenOutOfFileDescriptors(t *testing.T) {
 	}
 }
 
-// The same where unshare is forbidden, as in Docker. The test has a process of its own, which is never allowed it again.
+// Cleanup without free descriptors also works where unshare is forbidden, as in Docker. The test runs in a subprocess,
+// because a seccomp filter cannot be removed.
 func TestNodeCleansUpWhenUnshareIsForbidden(t *testing.T) {
 	const inside = "COHORT_TEST_NO_UNSHARE"
 	if os.Getenv(inside) == "" {
@@ -217,15 +218,15 @@ func TestNodeCleansUpWhenUnshareIsForbidden(t *testing.T) {
 	TestNodeCleansUpWhenOutOfFileDescriptors(t)
 }
 
-// forbidUnshare has the kernel answer EPERM to it on all threads, and in all children.
+// forbidUnshare installs a seccomp filter that makes unshare fail with EPERM in all threads and children.
 func forbidUnshare(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // or only root may do the next
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // required for seccomp without root
 		t.Fatal(err)
 	}
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the system call
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_UNSHARE, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
@@ -240,7 +241,8 @@ func forbidUnshare(t *testing.T) {
 	}
 }
 
-// occupyLowFDs has clients take the lowest ones. With starve no other is free, whatever this process closes.
+// occupyLowFDs fills the lowest descriptors with sockets. Calling starve then lowers RLIMIT_NOFILE so that no
+// descriptor is free, whatever else this process closes.
 func occupyLowFDs(t *testing.T) (starve func() (release func())) {
 	last := 0
 	for range 20 {
@@ -272,7 +274,7 @@ func occupyLowFDs(t *testing.T) (starve func() (release func())) {
 	}
 }
 
-// A guardian that is stopped alone is harmless: the handle kills by itself at the kill time.
+// If only the guardian is paused, the node's handle kills the daemons at the kill time.
 func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -291,7 +293,7 @@ func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
 		if left := f.liveProcesses(); len(left) != 0 || p.last(t) >= last.Boot+testTiming.Lease {
 			t.Errorf("%d programs live, last beat %v before the end of the lease", len(left), last.Boot+testTiming.Lease-p.last(t))
 		}
-		// When the kernel's timer was first there is time left for the undo.
+		// If the kernel timer fired first, there may have been time for the unlord hook.
 		if cleanedUp := len(f.lines("undone")); cleanedUp > 1 || g.Outcome().Undone != (cleanedUp == 1) {
 			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), cleanedUp)
 		}
@@ -316,7 +318,7 @@ func TestStopKillsDaemonThatKeepsForking(t *testing.T) {
 		f := newFixture(t)
 		g := f.startGuardian(f.spec("trap '' TERM; i=0; while [ $i -lt 200 ]; do (trap '' TERM; setsid sleep 1000) & i=$((i+1)); done; wait"), opt, testLog(t))
 		await(t, "some children", longTimeout, func() bool { return f.countContaining("sleep 1000") >= 20 })
-		g.Stop(10 * time.Millisecond) // while it forks
+		g.Stop(10 * time.Millisecond) // while the daemon is still forking
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d programs live", len(left))
@@ -357,7 +359,7 @@ func TestFailedUnlordHookDoesNotSkipLaterHooks(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.leasedSpec("sleep 1000")
-	c.Timing.Lease = 10 * time.Second // for the hooks
+	c.Timing.Lease = 10 * time.Second // leave time for the hooks
 	c.UnlordHooks = []string{"exit 1", "(setsid sleep 1000 &); echo second >> " + f.path("hooks")}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
@@ -371,7 +373,8 @@ func TestFailedUnlordHookDoesNotSkipLaterHooks(t *testing.T) {
 	}
 }
 
-// A lease may leave less time than an unlord hook needs, or none: what the lord hook has done must not stay for that.
+// An unlord hook that needs more time than the lease leaves must still run, so that the lord hook's changes are
+// reverted.
 func TestUnlordHookRunsAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -389,7 +392,7 @@ func TestUnlordHookRunsAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
-// The soft deadline is final: renewals that come back later do not keep a daemon alive that ignores TERM.
+// The soft deadline is final: later renewals do not keep alive a daemon that ignores SIGTERM.
 func TestSoftDeadlineIsFinal(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -425,20 +428,20 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		if g.Reason() != "deadline" {
 			t.Errorf("reason %q", g.Reason())
 		}
-		// The hook may be killed when it has written its line and has not ended.
+		// The hook may be killed after writing its line but before exiting.
 		if n := len(f.lines("undone")); n > 1 || g.Outcome().Undone && n == 0 {
 			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), len(f.lines("undone")))
 		}
 	})
 }
 
-// A guardian that did not get to run past its soft deadline reads the renewals that came meanwhile, and goes on.
+// A guardian that was paused past its soft deadline applies the renewals that arrived meanwhile, and continues.
 func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	p := newHeartbeatFile(t)
 	c := f.leasedSpec(p.command())
-	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 10*time.Second, 6*time.Second, time.Second // time to wake it before it is killed
+	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 10*time.Second, 6*time.Second, time.Second // time to resume before the kill
 	n := f.startNode(c, false, 20*time.Millisecond)
 	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.guardian.Signal(unix.SIGSTOP)
@@ -454,7 +457,7 @@ func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	}
 }
 
-// A lease that is too short at the start starts nothing, and there is nothing to undo.
+// If too little of the lease is left at the start, nothing runs, not even the unlord hooks.
 func TestNothingStartsWhenLeaseIsTooShort(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -462,7 +465,7 @@ func TestNothingStartsWhenLeaseIsTooShort(t *testing.T) {
 	c.LordHooks = []string{"echo hook >> " + f.path("ran")}
 	c.UnlordHooks = c.LordHooks
 	back := testTiming.Lease - testTiming.Soft - deadline.StartMargin/2
-	c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout // there is time for the guardian to say so
+	c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout // leave time for the guardian's report
 	c.Since = clock.Reading{Boot: c.Since.Boot - back, Mono: c.Since.Mono - back, Raw: c.Since.Raw - back}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitClosed(t, "down", g.Down(), longTimeout)
@@ -474,7 +477,7 @@ func TestNothingStartsWhenLeaseIsTooShort(t *testing.T) {
 func TestRestartKillsLeftoverProcesses(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
-		// Leaves a process behind each time: there must never be two.
+		// Each run leaves a background process. There must never be two of them.
 		g := f.startGuardian(f.spec("(setsid sleep 1000 &); sleep 0.05; echo run >> "+f.path("runs")+"; exit 5"), opt, testLog(t))
 		await(t, "third start", longTimeout, func() bool {
 			if n := f.countExact("sleep 1000"); n > 1 {
@@ -511,7 +514,7 @@ func TestDaemonOutputIsCaptured(t *testing.T) {
 	}
 }
 
-// blockedHandler is a log on a disk that hangs.
+// blockedHandler is a slog.Handler that blocks on daemon output, like a log on a stalled disk.
 type blockedHandler struct {
 	slog.Handler
 	until chan struct{}
@@ -534,13 +537,13 @@ func TestOutputIsDroppedWhenLogBlocks(t *testing.T) {
 	await(t, "1 MB of output", longTimeout, func() bool { return len(f.lines("done")) == 1 })
 	await(t, "lines dropped, for nothing can be logged", longTimeout, func() bool { return g.Dropped() > 0 })
 	g.Stop(0)
-	awaitClosed(t, "ended", g.Ended(), longTimeout) // the news is not behind the lines
+	awaitClosed(t, "ended", g.Ended(), longTimeout) // the notification must not queue behind the output
 	close(h.until)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 }
 
-// Daemons that end at once are started all the time, so a stop of the guardian hits the middle of a start. Whatever
-// happens, nothing beats after the lease.
+// Short-lived daemons are restarted constantly, so pausing the guardian interrupts a start. No daemon may write a
+// heartbeat after the lease has expired.
 func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -620,7 +623,7 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 	if _, err := fmt.Fscan(out, &pid); err != nil {
 		t.Fatal(err)
 	}
-	cpu := func() int { // ticks
+	cpu := func() int { // user time in clock ticks
 		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		words := strings.Fields(string(b))
 		if len(words) < 15 {
@@ -655,8 +658,8 @@ func rssAnon(t *testing.T, pid int) (kb int) {
 	return kb
 }
 
-// There are two killers (R13, R35): the node at the kill time, the kernel's timer half a kill time later. With so long
-// a kill time the node is first, however busy the machine is.
+// A paused guardian is killed by the node at the kill time (R13), or by the kernel timer half a kill time later (R35).
+// With this long a kill time the node is first even on a busy machine.
 func TestNodeKillsPausedGuardian(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -14,7 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Guardian is the node's handle on a guardian. None of its methods waits for the guardian.
+// Guardian is the node's handle on a guardian process. Its methods are safe for concurrent use, and none of them waits
+// for the guardian to respond. All goroutines of the handle have finished when Down is closed.
 type Guardian struct {
 	spec               Charge
 	opt                startOptions
@@ -24,15 +25,15 @@ type Guardian struct {
 	token              string
 	cgroup             proc.Cgroup
 	stateFile          string
-	lines              chan protocol.Message // output on its way to the log
+	lines              chan protocol.Message // output and log messages waiting to be logged
 	sendReady          chan struct{}
 	rearm              chan struct{}
 	ended              chan struct{}
 	down               chan struct{}
-	dropped            atomic.Uint64 // lines, here or in the guardian
-	supportsJobs       bool          // it was started by a program that knows jobs
-	restartsAtAdoption int           // how often its daemon had been when an earlier program handed it on
-	tree               proc.Tree     // for run alone
+	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
+	supportsJobs       bool          // the guardian's binary understands job messages
+	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
+	tree               proc.Tree     // used only by the run goroutine
 	handoff            handoffIO
 
 	mu           sync.Mutex
@@ -40,16 +41,17 @@ type Guardian struct {
 	unsent       []protocol.Message
 	status       []Status
 	output       map[string]*lineRing
-	jobs         map[uint64]chan Outcome // who waits for them; nil: nothing more will be heard
+	jobs         map[uint64]chan Outcome // pending results by job ID; nil once no more results can arrive
 	changed      chan struct{}
 	reason       deadline.Reason
 	result       End
 	reportedDown bool
 	killNow      bool
-	stopDeadline time.Time // a planned stop that takes longer is cut short
+	stopDeadline time.Time // when a graceful stop is escalated to Kill
 }
 
-// Extend tells of a newer renewal, which was sent at since.
+// Extend moves the lease deadline after a confirmed renewal. since is the time at which that renewal was sent. A
+// renewal that is not newer than the current one is ignored.
 func (g *Guardian) Extend(since clock.Reading) {
 	g.mu.Lock()
 	newer := g.deadline.Extend(since, g.clock.Now())
@@ -59,8 +61,9 @@ func (g *Guardian) Extend(since clock.Reading) {
 	}
 }
 
-// Stop ends everything to plan: stop signals, SIGKILL to what is left after grace or its own shorter one, unlord hooks.
-// The lease must go on being renewed meanwhile. grace 0 is the charge's stop grace.
+// Stop begins a graceful shutdown. The guardian sends each daemon its stop signal, sends SIGKILL after grace (or the
+// daemon's own StopGrace, if shorter), and then runs the unlord hooks. The caller must keep renewing the lease
+// meanwhile. A grace of 0 means the Spec's Timing.StopGrace.
 func (g *Guardian) Stop(grace time.Duration) {
 	if grace <= 0 {
 		grace = g.spec.Timing.StopGrace
@@ -74,11 +77,12 @@ func (g *Guardian) Stop(grace time.Duration) {
 	g.send(protocol.Message{Kind: protocol.KindStop, Grace: grace})
 }
 
-// Abort ends everything now: TERM, KILL after the crash grace and never later than the kill time, unlord hooks.
+// Abort begins an urgent shutdown. The guardian sends the stop signals, sends SIGKILL after Timing.Grace but never
+// later than the kill time, and then runs the unlord hooks.
 func (g *Guardian) Abort() { g.send(protocol.Message{Kind: protocol.KindAbort}) }
 
-// Kill kills everything, the guardian included, whether or not that one is able to do anything. It happens by itself at
-// the kill time.
+// Kill sends SIGKILL to the guardian and everything it started. It works even if the guardian is paused or hung. The
+// handle does this automatically at the kill time.
 func (g *Guardian) Kill() {
 	g.mu.Lock()
 	g.killNow = true
@@ -86,46 +90,46 @@ func (g *Guardian) Kill() {
 	notify(g.rearm)
 }
 
-// SetVoters says where the ticket goes when this process is dead.
+// SetVoters updates the addresses to which the guardian sends its release ticket if the node dies.
 func (g *Guardian) SetVoters(addrs []string) {
 	g.send(protocol.Message{Kind: protocol.KindVoters, Voters: slices.Clone(addrs)})
 }
 
-// Ended closes when the guardian has begun to end for good, whoever began it. The epoch is over then: it will not take
-// another renewal.
+// Ended returns a channel that is closed when the guardian begins to shut down, for any reason. The shutdown is
+// irreversible: the epoch is over, and no renewal can revive it.
 func (g *Guardian) Ended() <-chan struct{} { return g.ended }
 
-// Down closes when nothing that the guardian has started lives any more.
+// Down returns a channel that is closed when the guardian and every process it started have exited.
 func (g *Guardian) Down() <-chan struct{} { return g.down }
 
-// Outcome is how it ended, once Down is closed.
+// Outcome returns the result of the shutdown. It is valid once Down is closed.
 func (g *Guardian) Outcome() End {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.result
 }
 
-// Reason is why it ended, in words; empty while it has not.
+// Reason returns the cause of the shutdown as text, or "" if the shutdown has not begun.
 func (g *Guardian) Reason() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.reason.String()
 }
 
-// PID is the guardian's.
+// PID returns the process ID of the guardian.
 func (g *Guardian) PID() int { return g.process.Pid }
 
-// Dropped counts lines of output that were too many to keep.
+// Dropped returns the number of output lines that were discarded because the node or its log could not keep up.
 func (g *Guardian) Dropped() uint64 { return g.dropped.Load() }
 
-// Changed closes at the next change of any Status.
+// Changed returns a channel that is closed at the next change of any daemon's Status.
 func (g *Guardian) Changed() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.changed
 }
 
-// Status is where each daemon stands, in the order of the charge.
+// Status returns the status of each daemon, in the order of Spec.Daemons.
 func (g *Guardian) Status() []Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -136,7 +140,7 @@ func (g *Guardian) Status() []Status {
 	return out
 }
 
-// Lines is up to n of the last lines of a daemon's output.
+// Lines returns up to n of the most recent output lines of the named daemon, oldest first.
 func (g *Guardian) Lines(name string, n int) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -150,8 +154,8 @@ func (g *Guardian) lastLines(name string, n int) []string {
 	return nil
 }
 
-// send queues m. Of what only the newest counts, only the newest is kept, so a guardian that does not read costs nothing.
-// Jobs all count, by their ids.
+// send queues m for the guardian. It replaces a queued message with the same kind and job ID, so the queue stays small
+// even if the guardian stops reading.
 func (g *Guardian) send(m protocol.Message) {
 	g.mu.Lock()
 	g.unsent = slices.DeleteFunc(g.unsent, func(old protocol.Message) bool { return old.Kind == m.Kind && old.JobID == m.JobID })

@@ -20,12 +20,12 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Handoff is a guardian on its way from one program of a node to the next, in the same process: the guardian stays this
-// process's child, and does not notice.
+// Handoff carries a guardian from the previous binary to the new one during an in-place upgrade. The node keeps its PID
+// across exec, so the guardian remains its child and is unaffected.
 type Handoff struct {
-	State   []byte   // for Adopt; it holds the charge with its ticket, so it is as secret as that
-	Control *os.File // the channel to the guardian. When the last copy is closed, the guardian takes the node for dead
-	Jobs    bool     // the guardian knows jobs, which an older one takes for nonsense
+	State   []byte   // opaque input for Adopt; secret, because it contains the release ticket
+	Control *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
+	Jobs    bool     // false for older guardians, which treat a job message as a protocol error
 }
 
 var (
@@ -33,22 +33,23 @@ var (
 	errInvalidHandoffState = errors.New("daemons: not the state of a guardian")
 )
 
-// handoffIO is what a Guardian needs beside itself to be handed on.
+// handoffIO holds the descriptors and partial I/O that a Guardian needs in order to be detached for an upgrade.
 type handoffIO struct {
 	conn      *net.UnixConn
-	pidfd     *os.File      // a pidfd of the guardian's process
-	detaching chan struct{} // closed when it is to be handed on
-	detached  chan struct{} // closed when nobody of this program touches it any more
+	pidfd     *os.File      // refers to the guardian process
+	detaching chan struct{} // closed when Detach is called
+	detached  chan struct{} // closed when the handle's goroutines have finished
 	once      sync.Once
-	unparsed  []byte // of what was read: a message that is not whole yet. Belongs to read, then to Leave
-	unsent    []byte // the rest of the message that was being written, and what was to follow. Belongs to write, then to Leave
+	unparsed  []byte // incomplete frame read so far; owned by readLoop, then by Detach
+	unsent    []byte // rest of a partly written frame and the frames after it; owned by writeLoop, then by Detach
 }
 
-// longAgo is a deadline that ends what waits.
+// longAgo is a deadline in the past, used to interrupt blocked I/O.
 var longAgo = time.Unix(1, 0)
 
-// Leave hands a guardian on: this handle is over, without a word to the guardian, and neither Ended nor Down is closed.
-// It fails, and changes nothing, when the guardian ends already.
+// Detach gives up this handle so that the new binary can adopt the guardian after an upgrade. The guardian is not
+// notified, and neither Ended nor Down is closed. If the guardian is already shutting down, Detach returns an error and
+// changes nothing.
 func (g *Guardian) Leave() (*Handoff, error) {
 	p := &g.handoff
 	g.mu.Lock()
@@ -57,20 +58,20 @@ func (g *Guardian) Leave() (*Handoff, error) {
 	if ending {
 		return nil, errShuttingDown
 	}
-	err := p.pidfd.SetReadDeadline(time.Time{}) // can awaitExit be called off at all?
+	err := p.pidfd.SetReadDeadline(time.Time{}) // check that awaitExit can be interrupted
 	if err != nil {
 		return nil, fmt.Errorf("daemons: hand a guardian on: %w", err)
 	}
-	control, err := p.conn.File() // before anything else: without a copy, the end of run would close the channel
+	control, err := p.conn.File() // duplicate the socket first: run closes conn when it returns
 	if err != nil {
 		return nil, fmt.Errorf("daemons: hand a guardian on: %w", err)
 	}
 	p.once.Do(func() { close(p.detaching) })
-	p.conn.SetDeadline(longAgo)      //nolint:errcheck // an open socket has deadlines
-	p.pidfd.SetReadDeadline(longAgo) //nolint:errcheck // as before
+	p.conn.SetDeadline(longAgo)      //nolint:errcheck // an open socket supports deadlines
+	p.pidfd.SetReadDeadline(longAgo) //nolint:errcheck // checked above
 	select {
 	case <-p.detached:
-	case <-g.down: // it died meanwhile
+	case <-g.down: // the guardian exited meanwhile
 		control.Close()
 		return nil, errShuttingDown
 	}
@@ -82,7 +83,7 @@ func (g *Guardian) Leave() (*Handoff, error) {
 	return &Handoff{state, control, g.supportsJobs}, nil
 }
 
-// awaitExit waits for the end of the guardian's process and reaps it; false when it is handed on before that.
+// awaitExit waits for the guardian process to exit and reaps it. It returns false if the handle is detached first.
 func (g *Guardian) awaitExit() bool {
 	raw, err := g.handoff.pidfd.SyscallConn()
 	if err == nil {
@@ -91,7 +92,7 @@ func (g *Guardian) awaitExit() bool {
 	if err != nil && g.isDetaching() {
 		return false
 	}
-	g.process.Wait() //nolint:errcheck // that it is gone is all we need
+	g.process.Wait() //nolint:errcheck // the exit status is not needed
 	return true
 }
 
@@ -104,29 +105,29 @@ func (g *Guardian) isDetaching() bool {
 	}
 }
 
-// openPidfd makes what awaitExit waits on. Not a blocking wait: that could not be called off.
+// openPidfd opens the pidfd on which awaitExit waits. Unlike a blocking wait system call, that wait can be interrupted.
 func (g *Guardian) openPidfd() error {
 	fd, err := unix.PidfdOpen(g.process.Pid, 0)
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
-	unix.SetNonblock(fd, true) //nolint:errcheck // cannot fail; it makes Go wait for it as for a socket
+	unix.SetNonblock(fd, true) //nolint:errcheck // cannot fail; makes the runtime poller handle the descriptor
 	g.handoff.pidfd = os.NewFile(uintptr(fd), "guardian")
 	return nil
 }
 
-// procAttrStateVersion is what a state begins with in which daemons have a Manner. Others are written so that earlier programs can
-// read them, too.
+// procAttrStateVersion is the version byte of a handoff state in which some daemon has a ProcAttr. Other states use
+// protocol.Version, so that older binaries can still read them.
 const procAttrStateVersion = protocol.Version + 1
 
-// handoffState is a handle as it travels.
+// handoffState is the part of a Guardian handle that is serialized into Handoff.State for an upgrade.
 type handoffState struct {
 	assignment protocol.Assignment
 	pid        int
 	startTime  uint64
 	since      clock.Reading
 	status     []Status
-	lines      [][]string // the last ones of each daemon
+	lines      [][]string // most recent output of each daemon
 	dropped    uint64
 	unparsed   []byte
 	unsent     []byte
@@ -160,7 +161,7 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 	}
 }
 
-// encodeHandoffState is read when nobody touches the handle any more.
+// encodeHandoffState serializes the handle. The handle's goroutines must have finished.
 func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -197,9 +198,9 @@ func parseHandoffState(b []byte) (*handoffState, error) {
 	return e, nil
 }
 
-// Adopt is the handle on a guardian that an earlier program of this process has left. It may have ended since: then that
-// is what the handle tells. What the log gets of an epoch names it. The control channel is closed in any case, but for the
-// handle's own copy.
+// Adopt returns a handle on a guardian that the previous binary detached before an in-place upgrade. If the guardian
+// has exited since, the handle reports that as usual. Log records of a legion's guardian get legion and epoch
+// attributes. Adopt always closes h.Control; the handle uses a duplicate.
 func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	defer h.Control.Close()
 	e, err := parseHandoffState(h.State)
@@ -214,8 +215,8 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
 	g.handoff.conn, g.supportsJobs = conn, h.Jobs
-	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // the earlier program may not have come to it
-	go g.run(conn, e.unsent)                                                                 // closes down when all that it started has ended
+	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
+	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
 	return g, nil
 }
 
@@ -264,13 +265,13 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	return g, unixConn, nil
 }
 
-// Legion is whose epoch it runs; empty for daemons of no legion.
+// Legion returns the name of the guardian's legion, or "" if its daemons belong to none.
 func (g *Guardian) Legion() string { return g.spec.Legion }
 
-// Epoch is the epoch that it runs.
+// Epoch returns the legion epoch for which the guardian was started.
 func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
-// Runs says whether the guardian runs what c asks for: the same daemons and hooks.
+// MatchesSpec reports whether the guardian runs the same daemons and hooks as c.
 func (g *Guardian) Runs(c Charge) bool {
 	if normalizeSpec(&c) != nil {
 		return false
@@ -278,7 +279,7 @@ func (g *Guardian) Runs(c Charge) bool {
 	return bytes.Equal(configFingerprint(&g.spec), configFingerprint(&c))
 }
 
-// configFingerprint is the part of a charge that an ini decides.
+// configFingerprint encodes the fields of c that come from the configuration file, for comparison.
 func configFingerprint(c *Charge) []byte {
 	o := protocol.Assignment{Spec: Charge{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
 	w := protocol.Codec{}
@@ -286,10 +287,12 @@ func configFingerprint(c *Charge) []byte {
 	return w.Buf
 }
 
-// Inherited are the children that this process has had before it started any: those of an earlier program of its own.
+// InheritedChildren returns the PIDs of this process's children. Called before any child is started, it lists those
+// that the previous binary left at an in-place upgrade.
 func Inherited() []int { return proc.Children(os.Getpid()) }
 
-// Bury reaps children that nobody has a handle on, when they end. It returns when all have, or ctx ends.
+// ReapChildren waits for the given child processes to exit and reaps them. No other code may wait for them. It returns
+// when all are reaped or ctx is canceled.
 func Bury(ctx context.Context, children []int) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()

@@ -22,7 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// handoffChain is a guardian that goes from one program to the next; what is over at the end of the test is the last handle.
+// handoffChain passes one guardian through simulated upgrades. The test's cleanup kills it through the latest handle.
 type handoffChain struct {
 	*Guardian
 	f   *fixture
@@ -43,7 +43,7 @@ func (f *fixture) startHandoffChain(c Charge, opt startOptions) *handoffChain {
 	return r
 }
 
-// detach is the end of one program.
+// detach does what the previous binary does in an upgrade.
 func (r *handoffChain) detach() *Handoff {
 	r.f.t.Helper()
 	h, err := r.Leave()
@@ -53,7 +53,7 @@ func (r *handoffChain) detach() *Handoff {
 	return h
 }
 
-// adopt is the beginning of the next.
+// adopt does what the new binary does in an upgrade.
 func (r *handoffChain) adopt(h *Handoff) {
 	r.f.t.Helper()
 	g, err := Adopt(*h, "", r.log)
@@ -78,8 +78,8 @@ func (r *handoffChain) awaitRunning() {
 	})
 }
 
-// Ten programs one after the other, and the daemons do not notice: no end of the channel, renewals go on, and what the
-// last program is told is what its own guardian would have told.
+// Daemons are unaffected by ten upgrades in a row: the control socket stays open, renewals continue, and the last
+// handle reports the same as if it had started the guardian.
 func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -96,7 +96,7 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 		before, guardian := r.pids(), r.PID()
 		for i := range 10 {
 			h := r.detach()
-			// What comes in between waits in the channel.
+			// Output written while no handle exists waits in the socket.
 			fmt.Fprintf(input, "line%d\n", i)
 			r.adopt(h)
 			r.Extend(clock.System{}.Now())
@@ -125,32 +125,32 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 	})
 }
 
-// Nobody adopts it: the last copy of the channel is closed, and that is the end of the node.
+// If a detached guardian is not adopted, closing the last copy of its socket counts as the death of the node.
 func TestUnadoptedGuardianShutsDown(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.leasedSpec("sleep 1000")
-	c.Timing.Lease = 10 * time.Second // for the hook
+	c.Timing.Lease = 10 * time.Second // leave time for the hook
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
 	h := r.detach()
 	children := []int{r.PID()}
 	h.Control.Close()
-	Bury(t.Context(), children) // nobody else reaps it
+	Bury(t.Context(), children) // no handle is left to reap it
 	f.awaitNone(0)
 	if len(f.lines("undone")) != 1 {
 		t.Errorf("undone %d times, want once", len(f.lines("undone")))
 	}
-	close(r.down) // for the cleanup: this handle is over for good
+	close(r.down) // unblock the cleanup; a detached handle never closes down
 }
 
-// It dies while one program is gone and the next has not begun: the next ends what it has left.
+// If the guardian dies during an upgrade, the new binary kills the processes that it left.
 func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.leasedSpec("setsid -w sleep 1000", "trap '' TERM; while :; do sleep 0.05; done")
-	c.Timing.Lease = 10 * time.Second // for the hook
+	c.Timing.Lease = 10 * time.Second // leave time for the hook
 	c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 	r := f.startHandoffChain(c, startOptions{})
 	r.awaitRunning()
@@ -165,7 +165,7 @@ func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	}
 }
 
-// A guardian that is stopped when it is adopted still is killed in time: the second killer has moved along.
+// A guardian that is paused when it is adopted is still killed in time, because the new handle enforces the deadline.
 func TestAdoptedGuardianIsKilledInTime(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -181,7 +181,8 @@ func TestAdoptedGuardianIsKilledInTime(t *testing.T) {
 	}
 }
 
-// The deadline comes while nobody is there: the guardian keeps it by itself, and says so to whoever comes.
+// If the deadline passes while no handle exists, the guardian enforces it alone and reports that to the adopting
+// handle.
 func TestGuardianEnforcesDeadlineDuringUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -212,14 +213,14 @@ func TestStoppingGuardianCannotBeDetached(t *testing.T) {
 	}
 }
 
-// A guardian that reads nothing has part of a message; the next program writes the rest of it.
+// A paused guardian has received only part of a message at the upgrade. The new binary writes the rest.
 func TestPartialWriteIsCompletedAfterUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	r := f.startHandoffChain(f.spec("sleep 1000"), startOptions{})
 	r.awaitRunning()
 	unix.Kill(r.PID(), unix.SIGSTOP)
-	voters := slices.Repeat([]string{strings.Repeat("x", 1000)}, 900) // more than fits into the channel
+	voters := slices.Repeat([]string{strings.Repeat("x", 1000)}, 900) // more than the socket buffer holds
 	r.SetVoters(voters)
 	await(t, "the message is being written", longTimeout, func() bool {
 		r.Guardian.mu.Lock()
@@ -286,7 +287,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 	r.adopt(h)
 }
 
-// Daemons that are as they were go on; what changed or is gone is stopped before anything new begins.
+// Unchanged daemons keep running across an upgrade. Changed and removed ones are stopped before anything new starts.
 func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -350,7 +351,7 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	}
 }
 
-// The next program gets all that runs, also while one after the other is exchanged.
+// The new binary receives all running daemons, even if the upgrade interrupts a rolling restart.
 func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -389,7 +390,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	}
 }
 
-// A node that lives already does not end because a process cannot be started now.
+// After an upgrade, a daemon that cannot be started does not shut the node down.
 func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
 	for living, want := range map[bool]error{true: context.Canceled, false: os.ErrNotExist} {
 		s := NewSupervisor([]Daemon{{Name: "a", Command: "sleep 1000"}}, "n1", 1, t.TempDir(), filepath.Join(t.TempDir(), "gone"), testLog(t))
@@ -408,7 +409,7 @@ func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
 	}
 }
 
-// A new ini may have no daemon left: that is no end of the node.
+// A reloaded configuration may have no daemons. That must not shut the node down.
 func TestSupervisorWithoutDaemonsRunsUntilCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -14,13 +14,14 @@ import (
 )
 
 var (
-	// ErrNotLord says that a job of a legion did not run, or was ended, because this node is not lord.
+	// ErrNotLord means that a legion's job did not run, or was stopped, because this node is not the lord.
 	ErrNotLord = errors.New("daemons: this node is not the legion's lord")
-	// ErrNextLord is an ErrNotLord of a job that did not begin at all: the next lord may run it.
+	// ErrDeferredToNextLord wraps ErrNotLord for a job that never started, so the next lord may run it.
 	ErrNextLord = fmt.Errorf("%w, and the job did not begin", ErrNotLord)
-	// ErrNotBegun says that a job did not run because another program is taking over: that one may run it.
+	// ErrUpgrading means that a job was not started because an in-place upgrade is in progress. The new binary may run
+	// it.
 	ErrNotBegun = errors.New("daemons: not begun, another program of this node takes over")
-	// ErrGoesOn says that a job still runs while another program takes over, which logs how it ends.
+	// ErrStillRunning means that a job continues across an in-place upgrade. The new binary logs its result.
 	ErrGoesOn = errors.New("daemons: goes on, and another program of this node takes over")
 
 	errJobInterrupted  = errors.New("daemons: the job was ended before its end")
@@ -29,23 +30,24 @@ var (
 	errInvalidCommand  = errors.New("daemons: the command is empty, has a zero byte or is too long")
 )
 
-// Runner runs jobs: those of a legion under the guardian of its epoch, so that they end with the lease and before the
-// next lord begins, and each other one under a guardian of its own.
+// JobRunner runs one-off commands. A legion's job runs under the guardian of the current epoch, so it is stopped with
+// the lease and before the next lord starts. Every other job gets its own guardian. Run is safe for concurrent use.
 type Runner struct {
 	spec         Charge
 	binary       string
 	lordGuardian func(legion string) *Guardian
 	log          *slog.Logger
 
-	adopted      []*Guardian // of an earlier program; Serve takes them
+	adopted      []*Guardian // job guardians from the previous binary, owned by Serve
 	detachOnExit atomic.Bool
 
 	mu       sync.Mutex
 	handoffs []*Handoff
 }
 
-// NewRunner prepares to run jobs. Of c it takes what all guardians of jobs have in common: node, boot, state directory,
-// environment and stop grace. lord is the guardian of the epoch in which this node is a legion's lord now, nil if it is not.
+// NewJobRunner returns a JobRunner. It takes the node name, incarnation, state directory, environment and stop grace
+// from c. lordGuardian must return the guardian of a legion's current epoch, or nil if this node is not that legion's
+// lord.
 func NewRunner(c Charge, binary string, lordGuardian func(legion string) *Guardian, log *slog.Logger) *Runner {
 	own := Charge{
 		Node: c.Node, Boot: c.Boot, StateDir: c.StateDir, Env: c.Env, Forever: true,
@@ -54,7 +56,8 @@ func NewRunner(c Charge, binary string, lordGuardian func(legion string) *Guardi
 	return &Runner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
 }
 
-// Run runs a job and returns when it has ended and nothing of it is left. At the end of ctx it is stopped as a daemon is.
+// Run runs j and returns once all of its processes have exited. If ctx is canceled, the job gets SIGTERM, and SIGKILL
+// after the stop grace.
 func (r *Runner) Run(ctx context.Context, j Job) Outcome {
 	if r.detachOnExit.Load() {
 		return notStarted(ErrNotBegun)
@@ -94,9 +97,9 @@ func (r *Runner) runAsLord(ctx context.Context, j Job) Outcome {
 	return o
 }
 
-// runUnder has a guardian run the job.
+// runUnder submits j to the guardian g and waits for the result.
 func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
-	id := rand.Uint64() // not a number that an earlier program has given to another job
+	id := rand.Uint64() // random, to avoid the IDs of jobs that the previous binary started
 	result := g.submitJob(id, j)
 	select {
 	case o := <-result:
@@ -107,7 +110,7 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 		return Outcome{Code: -1, Err: ErrGoesOn}
 	}
 	if j.Legion == "" {
-		g.Stop(0) // which also ends it should the guardian stand still; that of a legion has a lease
+		g.Stop(0) // also kills a paused guardian; for a legion's guardian the lease does that
 	} else {
 		g.send(protocol.Message{Kind: protocol.KindJobStop, JobID: id})
 	}
@@ -120,7 +123,7 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 
 func notStarted(err error) Outcome { return Outcome{Code: -1, Err: err} }
 
-// validate refuses what a guardian could not be told.
+// validateJob rejects a job that cannot be sent to a guardian or executed.
 func validateJob(j *Job) error {
 	text := j.Name + j.Command + strings.Join(j.Env, "")
 	if strings.TrimSpace(j.Command) == "" || strings.Contains(text, "\x00") || len(text) > protocol.MaxFrameSize/2 {
@@ -129,21 +132,23 @@ func validateJob(j *Job) error {
 	return nil
 }
 
-// Adopt gives Serve a guardian that an earlier program of this process has started for a job.
+// Adopt takes ownership of a job's guardian that the previous binary started. Call it before Serve.
 func (r *Runner) Adopt(g *Guardian) { r.adopted = append(r.adopted, g) }
 
-// Keep makes all jobs go on when their contexts end, for another program to adopt, and begins no more. Handoffs are what
-// it needs; jobs of a legion are handed on with its guardian.
+// PrepareHandoff prepares for an in-place upgrade: no new job is started, and running jobs continue when their contexts
+// are canceled. Handoffs then returns their guardians. A legion's jobs are handed off with the legion's guardian.
 func (r *Runner) Keep() { r.detachOnExit.Store(true) }
 
-// Handoffs are there once all calls of Run, and Serve, have returned after Keep.
+// Handoffs returns the detached guardians. The list is complete once Serve and all calls of Run have returned after
+// PrepareHandoff.
 func (r *Runner) Handoffs() []*Handoff {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.handoffs
 }
 
-// Serve stops the jobs of an earlier program when ctx ends, unless they are to be kept. Others belong to their callers.
+// Serve blocks until ctx is canceled. It then stops the adopted jobs, or detaches them after PrepareHandoff. Other jobs
+// are controlled by the context passed to Run.
 func (r *Runner) Serve(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
@@ -160,7 +165,7 @@ func (r *Runner) Serve(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// detach hands a guardian on; false when it ends already.
+// detach detaches g and records its handoff. It returns false if g is already shutting down.
 func (r *Runner) detach(g *Guardian) bool {
 	h, err := g.Leave()
 	if err != nil {
@@ -172,10 +177,10 @@ func (r *Runner) detach(g *Guardian) bool {
 	return true
 }
 
-// TakesJobs says whether jobs can run under it.
+// SupportsJobs reports whether the guardian can run jobs. One that an older binary started may not.
 func (g *Guardian) TakesJobs() bool { return g.supportsJobs }
 
-// submitJob gives the guardian a job. What comes, once, is how that ended.
+// submitJob sends a job to the guardian. The returned channel receives exactly one result.
 func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
 	result := make(chan Outcome, 1)
 	g.mu.Lock()
@@ -196,7 +201,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
 	return result
 }
 
-// deliverJobResult passes on how a job ended, or logs it when an earlier program began it.
+// deliverJobResult passes a job's result to the waiting caller, or logs it if the previous binary started the job.
 func (g *Guardian) deliverJobResult(m protocol.Message) {
 	g.mu.Lock()
 	result := g.jobs[m.JobID]
@@ -219,7 +224,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	result <- o
 }
 
-// failPendingJobs tells all who wait for a job that this handle will not hear of it.
+// failPendingJobs completes all pending jobs with err, because this handle will receive no more results.
 func (g *Guardian) failPendingJobs(err error) {
 	g.mu.Lock()
 	jobs := g.jobs

@@ -20,10 +20,10 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// ignoreSIGTERM ignores SIGTERM.
+// ignoreSIGTERM is a command that runs until it gets SIGKILL.
 const ignoreSIGTERM = "trap '' TERM; while :; do sleep 0.05; done"
 
-// runner runs jobs, those of a legion under lord.
+// runner returns a job runner that runs legion jobs under the guardian lord.
 func (f *fixture) runner(lord *Guardian) *Runner {
 	return NewRunner(f.spec(), "", func(string) *Guardian { return lord }, testLog(f.t))
 }
@@ -59,7 +59,7 @@ func TestJobResults(t *testing.T) {
 			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.Limited != tt.want.Limited {
 				t.Errorf("Run(%+v) = %+v, want %+v", tt.job, got, tt.want)
 			}
-			slices.Sort(got.Tail) // of two pipes
+			slices.Sort(got.Tail) // the order of stdout and stderr is undefined
 			slices.Sort(tt.want.Tail)
 			if !slices.Equal(got.Tail, tt.want.Tail) {
 				t.Errorf("its last lines are %q, want %q", got.Tail, tt.want.Tail)
@@ -71,12 +71,12 @@ func TestJobResults(t *testing.T) {
 	}
 }
 
-// What a job has put into the background ends with it.
+// A job's background processes are killed when the job exits.
 func TestJobLeavesNothingBehind(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		c := f.spec("sleep 2000")
-		c.Legion = "blue" // for ever: no lease is looked at
+		c.Legion = "blue" // the Spec has no lease
 		g := f.startGuardian(c, opt, testLog(t))
 		o := f.runner(g).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "(setsid sleep 1000 &); sleep 999 & echo done"})
 		if o.Code != 0 || o.Err != nil || !slices.Equal(o.Tail, []string{"done"}) {
@@ -85,7 +85,7 @@ func TestJobLeavesNothingBehind(t *testing.T) {
 		if n := f.countContaining("sleep 1000") + f.countContaining("sleep 999"); n > 0 {
 			t.Errorf("%d programs of the job live", n)
 		}
-		f.awaitRunning("sleep 2000", 1) // the daemon beside it is not touched
+		f.awaitRunning("sleep 2000", 1) // the guardian's daemon is unaffected
 	})
 }
 
@@ -107,7 +107,7 @@ func TestJobStopsWhenContextIsCanceled(t *testing.T) {
 	}
 }
 
-// The guardian of a job stands still when the node is to end: neither the job nor the node goes on for ever.
+// A job's guardian is paused when the node shuts down. The job must still be killed, and Run must return.
 func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	f := newFixture(t)
 	r := f.runner(nil)
@@ -117,7 +117,7 @@ func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { o = r.Run(ctx, Job{Name: "once", Command: "exec sleep 1000"}) })
 	f.awaitRunning("sleep 1000", 1)
-	unix.Kill(f.liveProcesses()[0].PPID, unix.SIGSTOP) // its guardian
+	unix.Kill(f.liveProcesses()[0].PPID, unix.SIGSTOP) // the job's guardian
 	cancel()
 	wg.Wait()
 	if len(f.liveProcesses()) > 0 || !errors.Is(o.Err, context.Canceled) {
@@ -125,7 +125,7 @@ func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	}
 }
 
-// A job that waits for a lord hook which then fails did not begin, and is the next lord's.
+// A job that waits for a lord hook which then fails has not started, so the next lord may run it.
 func TestJobIsDeferredWhenLordHookFails(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -137,7 +137,7 @@ func TestJobIsDeferredWhenLordHookFails(t *testing.T) {
 	}
 }
 
-// Several at once, each with its own end.
+// Concurrent jobs under one guardian each get their own exit code and output.
 func TestConcurrentJobsGetTheirOwnResults(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -156,7 +156,7 @@ func TestConcurrentJobsGetTheirOwnResults(t *testing.T) {
 	wg.Wait()
 }
 
-// A lord's job begins when the lord hooks are done, and does not outlive the lease.
+// A legion's job starts after the lord hooks and does not outlive the lease.
 func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -191,7 +191,7 @@ func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 	})
 }
 
-// kill -9 of the node ends its jobs.
+// SIGKILL of the node kills its jobs.
 func TestJobExitsWhenNodeIsKilled(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -202,7 +202,7 @@ func TestJobExitsWhenNodeIsKilled(t *testing.T) {
 	})
 }
 
-// The next lord is not told to begin before the last one's jobs are gone.
+// The release ticket, which lets the next lord start, is sent only after all jobs have exited.
 func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -229,7 +229,7 @@ func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 	})
 }
 
-// A job goes on while one program of the node makes way for another, which hears how it ends.
+// A job keeps running across an upgrade, and the new binary logs its result.
 func TestJobSurvivesUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -273,7 +273,7 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	}
 }
 
-// The end of the next program ends what it has adopted.
+// Shutting down the new binary stops the jobs that it adopted.
 func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -300,7 +300,7 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	}
 }
 
-// A guardian of an older version takes jobs for nonsense and would end the epoch: it is not told of any.
+// An older guardian would treat a job message as a protocol error and end the epoch, so none is sent to it.
 func TestJobIsRejectedByGuardianWithoutJobSupport(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -1,12 +1,12 @@
 package daemons
 
-// maxBufferedLines is how much of a program's output is kept.
+// maxBufferedLines is the number of output lines that the node keeps for each program.
 const maxBufferedLines = 1000
 
-// lineRing keeps the last lines.
+// lineRing is a ring buffer of a program's most recent output lines.
 type lineRing struct {
 	lines []string
-	next  int // where the next one goes once lines is full
+	next  int // index to overwrite next once lines is full
 }
 
 func (r *lineRing) add(line string) {
@@ -18,7 +18,7 @@ func (r *lineRing) add(line string) {
 	r.next = (r.next + 1) % maxBufferedLines
 }
 
-// last is up to n lines, oldest first.
+// last returns up to n of the most recent lines, oldest first.
 func (r *lineRing) last(n int) []string {
 	n = max(0, min(n, len(r.lines)))
 	out := make([]string, 0, n)

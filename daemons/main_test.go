@@ -29,7 +29,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// TestMain makes the test binary a daemon that writes beats, or a node that can be killed.
+// TestMain lets the test binary act as a daemon that writes heartbeats, or as a node that tests can kill.
 func TestMain(m *testing.M) {
 	switch {
 	case len(os.Args) == 3 && os.Args[1] == "beat":
@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// execUntagged becomes a program that nothing marks any more.
+// execUntagged executes a program without the environment tag and the rlimit tag.
 func execUntagged(words []string) {
 	var l unix.Rlimit
 	err := unix.Getrlimit(unix.RLIMIT_RTTIME, &l)
@@ -59,21 +59,21 @@ func execUntagged(words []string) {
 	panic(errors.Join(err, missing, syscall.Exec(path, words, nil)))
 }
 
-// A headless program must begin on the thread that it is to lose.
+// In headless mode, main must run on the main thread, because that is the thread it has to exit.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == "headless" {
 		runtime.LockOSThread()
 	}
 }
 
-// beatWithoutMainThread beats on another thread than the first, which ends.
+// beatWithoutMainThread writes heartbeats from another thread and exits the main thread.
 func beatWithoutMainThread(path string) {
 	go writeHeartbeats(path, -1)
-	unix.Syscall(unix.SYS_EXIT, 0, 0, 0) //nolint:errcheck // of the thread, not of the process
+	unix.Syscall(unix.SYS_EXIT, 0, 0, 0) //nolint:errcheck // exits only this thread
 }
 
-// writeHeartbeats writes CLOCK_BOOTTIME into a shared mapping every millisecond: the mapping tells when it last lived, whoever
-// killed it and however. It ends after so many beats; a negative number is for ever.
+// writeHeartbeats writes CLOCK_BOOTTIME to a shared mapping every millisecond, so the file shows when the process was
+// last alive, however it was killed. It returns after the given number of beats, or never if that is negative.
 func writeHeartbeats(path string, beats int) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -89,7 +89,7 @@ func writeHeartbeats(path string, beats int) {
 	}
 }
 
-// heartbeatFile is a file for beats and the command that writes them.
+// heartbeatFile is a file in which a test daemon records when it was last alive.
 type heartbeatFile struct{ path string }
 
 func newHeartbeatFile(t *testing.T) heartbeatFile {
@@ -102,7 +102,7 @@ func newHeartbeatFile(t *testing.T) heartbeatFile {
 
 func (p heartbeatFile) command() string { return os.Args[0] + " beat " + p.path }
 
-// shortLivedCommand is command for a program that ends by itself soon after it has begun, however slowly it begins.
+// shortLivedCommand is like command, but the program exits shortly after its first heartbeat, however slowly it starts.
 func (p heartbeatFile) shortLivedCommand() string { return os.Args[0] + " flutter " + p.path }
 
 func (p heartbeatFile) last(t *testing.T) time.Duration {
@@ -113,7 +113,8 @@ func (p heartbeatFile) last(t *testing.T) time.Duration {
 	return time.Duration(binary.NativeEndian.Uint64(b))
 }
 
-// fixture is one test's programs: they carry a variable by which they are found, wherever they have got to.
+// fixture tracks the processes of one test. They carry a unique environment variable, so they can be found even after
+// they daemonize.
 type fixture struct {
 	t         *testing.T
 	envMarker string
@@ -130,7 +131,7 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// spec is for ever; lease makes it end.
+// spec returns a Spec without a lease that runs commands as daemons d0, d1 and so on.
 func (f *fixture) spec(commands ...string) Charge {
 	c := Charge{Node: "n1", Forever: true, StateDir: filepath.Join(f.dir, "state"), Env: append(os.Environ(), f.envMarker), Timing: testTiming}
 	for i, command := range commands {
@@ -147,7 +148,7 @@ func (f *fixture) leasedSpec(commands ...string) Charge {
 
 func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 
-// liveProcesses is the programs that still run.
+// liveProcesses returns the test's running programs.
 func (f *fixture) liveProcesses() []proc.Process {
 	all, err := proc.List()
 	if err != nil {
@@ -171,7 +172,7 @@ func isExecHelper(pid int) bool {
 	return err == nil && strings.HasPrefix(string(b), guardian.ExecHelperName)
 }
 
-// countContaining is how many programs run with this in their command line.
+// countContaining counts the running programs whose command line contains text.
 func (f *fixture) countContaining(text string) int {
 	n := 0
 	for _, p := range f.liveProcesses() {
@@ -183,7 +184,7 @@ func (f *fixture) countContaining(text string) int {
 	return n
 }
 
-// countExact is how many programs run as exactly this.
+// countExact counts the running programs whose command line is exactly command.
 func (f *fixture) countExact(command string) int {
 	n := 0
 	for _, p := range f.liveProcesses() {
@@ -195,11 +196,11 @@ func (f *fixture) countExact(command string) int {
 }
 
 func commandOf(pid int) string {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // gone: none
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // empty if the process has exited
 	return strings.TrimSuffix(strings.ReplaceAll(string(b), "\x00", " "), " ")
 }
 
-// lines is the content of a file that programs append to.
+// lines returns the words in a file to which the test's programs append.
 func (f *fixture) lines(name string) []string {
 	b, err := os.ReadFile(f.path(name))
 	if err != nil {
@@ -208,7 +209,7 @@ func (f *fixture) lines(name string) []string {
 	return strings.Fields(string(b))
 }
 
-// await polls for something that real processes must bring about.
+// await polls cond until it is true and returns the time that took. It fails the test after limit.
 func await(t *testing.T, what string, limit time.Duration, cond func() bool) time.Duration {
 	t.Helper()
 	startedAt := time.Now()
@@ -221,7 +222,8 @@ func await(t *testing.T, what string, limit time.Duration, cond func() bool) tim
 	return time.Since(startedAt)
 }
 
-// awaitRenewed is await while the lease is renewed, so that a slow machine starts too. It returns the last renewal.
+// awaitRenewed is like await, but keeps renewing the lease so that slow machines do not reach the deadline. It returns
+// the time of the last renewal.
 func awaitRenewed(t *testing.T, g *Guardian, what string, cond func() bool) (last clock.Reading) {
 	t.Helper()
 	await(t, what, longTimeout, func() bool {
@@ -232,7 +234,7 @@ func awaitRenewed(t *testing.T, g *Guardian, what string, cond func() bool) (las
 	return last
 }
 
-// longTimeout is for what comes at once on an idle machine.
+// longTimeout bounds waits for events that are immediate on an idle machine.
 const longTimeout = 20 * time.Second
 
 func (f *fixture) awaitRunning(what string, n int) {
@@ -254,7 +256,7 @@ func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Durati
 	}
 }
 
-// startGuardian starts a guardian in this process.
+// startGuardian starts a guardian with the test process as its node.
 func (f *fixture) startGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	f.t.Helper()
 	g, err := start(c, opt, log)
@@ -281,7 +283,7 @@ func testLog(t *testing.T) *slog.Logger {
 	return slog.New(slog.NewTextHandler(testWriter{t}, nil))
 }
 
-// bufferLog writes into b, which may be read when the guardian is down.
+// bufferLog returns a logger that writes to b. Read b only after the guardian is down.
 func bufferLog(b *strings.Builder) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
 
 type testWriter struct{ t *testing.T }
@@ -291,7 +293,7 @@ func (w testWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// withAndWithoutCgroup runs a test as on machines with and without a cgroup that can be written.
+// withAndWithoutCgroup runs test twice: with a writable cgroup v2 and without one.
 func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions)) {
 	t.Run("leaf", func(t *testing.T) {
 		l, err := proc.NewCgroup("try-" + newToken()[:8])
@@ -308,15 +310,15 @@ func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions
 	})
 }
 
-// nodeConfig is what a test tells its node.
+// nodeConfig is the input that a test sends to nodeMain.
 type nodeConfig struct {
 	Spec     Charge
 	NoCgroup bool
-	Renew    time.Duration // extends the lease that often; 0: never
-	Job      *Job          // run once the guardian is there
+	Renew    time.Duration // renewal interval; 0 means never
+	Job      *Job          // run after the guardian has started
 }
 
-// nodeMain is a node that only has one guardian. It obeys words on stdin and tells what happens on stdout.
+// nodeMain is a minimal node with one guardian. It reads commands from stdin and prints events to stdout.
 func nodeMain() {
 	in := bufio.NewReader(os.Stdin)
 	first, err := in.ReadBytes('\n')
@@ -371,7 +373,7 @@ func nodeMain() {
 	fmt.Printf("down %+v\n", g.Outcome())
 }
 
-// nodeProcess is a test's handle on nodeMain.
+// nodeProcess is a test's handle on a subprocess that runs nodeMain.
 type nodeProcess struct {
 	t        *testing.T
 	cmd      *exec.Cmd
@@ -414,7 +416,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	f.t.Cleanup(func() {
 		n.signal(unix.SIGKILL)
 		n.guardian.Signal(unix.SIGCONT)
-		for range n.events { //nolint:revive // until it is gone
+		for range n.events { //nolint:revive // drain until the process exits
 		}
 		cmd.Wait()
 		await(f.t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
@@ -432,7 +434,7 @@ func (f *fixture) startNodeWith(o nodeConfig) *nodeProcess {
 	return n
 }
 
-// await is the next thing the node tells, which must begin with word.
+// await returns the node's next event, which must start with word.
 func (n *nodeProcess) await(word string) string {
 	n.t.Helper()
 	select {
@@ -451,15 +453,15 @@ func (n *nodeProcess) signal(sig syscall.Signal) { n.cmd.Process.Signal(sig) }
 
 func (n *nodeProcess) send(word string) { fmt.Fprintln(n.in, word) }
 
-// stateOf is one daemon's state, with the pid.
+// stateOf returns the state and PID of the named daemon.
 func stateOf(g *Guardian, name string) (State, int) {
 	all := g.Status()
 	i := slices.IndexFunc(all, func(s Status) bool { return s.Name == name })
 	return all[i].State, all[i].PID
 }
 
-// testTiming is a lease that tests can wait for: after 3.5 s without a renewal daemons are asked to end, after 4 s they are killed,
-// and after 6 s the kernel kills the guardian. What is left is for a machine that stands still.
+// testTiming is a lease short enough for tests to wait for. Without a renewal, daemons get their stop signal after 3.5s
+// and SIGKILL after 4s, and the kernel kills the guardian after 6s. The rest is margin for an overloaded machine.
 var testTiming = Timing{
 	Lease: 8 * time.Second, Soft: 4500 * time.Millisecond, Kill: 4 * time.Second,
 	Grace: 300 * time.Millisecond, StopGrace: 2 * time.Second, Wait: 8200 * time.Millisecond,

@@ -14,7 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// run owns everything about one guardian until nothing of it is left, or it is handed on.
+// run owns the handle's goroutines. It returns when the guardian has exited and its processes are cleaned up, or when
+// the handle is detached.
 func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 	var wg sync.WaitGroup
 	exited := make(chan struct{})
@@ -44,7 +45,8 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 	}
 }
 
-// writeLoop sends what is queued. It waits for a guardian that does not read, and ends with it.
+// writeLoop writes first and then all queued messages to the control socket. It blocks while the guardian does not
+// read, and returns when the guardian exits or the handle is detached.
 func (g *Guardian) writeLoop(conn *net.UnixConn, first []byte, exited <-chan struct{}) {
 	g.writeFrame(conn, first)
 	for {
@@ -52,7 +54,7 @@ func (g *Guardian) writeLoop(conn *net.UnixConn, first []byte, exited <-chan str
 		case <-exited:
 			return
 		case <-g.handoff.detaching:
-			g.writeQueued(conn) // nobody says again what a job is
+			g.writeQueued(conn) // job messages are never sent again, so they must not be lost
 			return
 		case <-g.sendReady:
 			g.writeQueued(conn)
@@ -75,7 +77,8 @@ func (g *Guardian) writeQueued(conn *net.UnixConn) {
 	}
 }
 
-// writeFrame writes one frame. When the guardian is handed on meanwhile, the next program writes the rest and what was to follow.
+// writeFrame writes one frame to the control socket. If Detach interrupts the write, the remainder and all later frames
+// are saved for the new binary to send.
 func (g *Guardian) writeFrame(conn *net.UnixConn, b []byte) {
 	if len(g.handoff.unsent) > 0 {
 		if g.isDetaching() {
@@ -83,12 +86,12 @@ func (g *Guardian) writeFrame(conn *net.UnixConn, b []byte) {
 		}
 		return
 	}
-	if n, err := conn.Write(b); err != nil { // the end of the channel is seen elsewhere
+	if n, err := conn.Write(b); err != nil { // a closed socket is detected by readLoop and awaitExit
 		g.handoff.unsent = b[n:]
 	}
 }
 
-// readLoop takes what the guardian tells, until its end is closed.
+// readLoop handles messages from the guardian until the control socket is closed or the handle is detached.
 func (g *Guardian) readLoop(conn *net.UnixConn) {
 	in := protocol.FrameParser{Buf: g.handoff.unparsed}
 	defer func() { g.handoff.unparsed = in.Buf }()
@@ -114,7 +117,8 @@ func (g *Guardian) readLoop(conn *net.UnixConn) {
 	}
 }
 
-// handleMessage takes in one message. It does not wait: a slow log must not keep the news of an end away.
+// handleMessage processes one message from the guardian. It drops output instead of blocking, so that a slow log cannot
+// delay the notification of a shutdown.
 func (g *Guardian) handleMessage(m protocol.Message) {
 	switch m.Kind {
 	case protocol.KindLine, protocol.KindLog:
@@ -152,7 +156,8 @@ func (g *Guardian) bufferLine(m protocol.Message) {
 	r.add(m.Text)
 }
 
-// logLines writes output and notes to the log, as fast as that takes them.
+// logLines writes program output and the guardian's log messages to the node's log, and reports dropped lines at most
+// once per second.
 func (g *Guardian) logLines() {
 	var reported uint64
 	var reportedAt time.Time
@@ -200,12 +205,12 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	}
 	level := slog.LevelInfo
 	if r.State == Backoff || r.State == Failed {
-		level = slog.LevelWarn // it ended by itself
+		level = slog.LevelWarn // the daemon exited unexpectedly
 	}
 	g.log.Log(context.Background(), level, "daemon changed", attrs...)
 }
 
-// notifyChanged is called with the lock held.
+// notifyChanged wakes the callers that wait on Changed. g.mu must be held.
 func (g *Guardian) notifyChanged() {
 	close(g.changed)
 	g.changed = make(chan struct{})
@@ -224,7 +229,8 @@ func (g *Guardian) markShuttingDown(reason deadline.Reason) {
 	}
 }
 
-// enforceDeadline is the second killer. It returns when the guardian is gone.
+// enforceDeadline kills the guardian and its processes at the kill time, after an overdue Stop, or on Kill. It backs up
+// the guardian's own deadline handling. It returns when the guardian has exited or the handle is detached.
 func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -252,7 +258,7 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 	}
 }
 
-// nextKillCheck is how long to wait before asking again whether to kill.
+// nextKillCheck reports whether the guardian must be killed now, and how long to wait before checking again.
 func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -271,7 +277,8 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 	return next, kill || !g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0
 }
 
-// cleanUp ends what a lost guardian has left behind, and undoes what it could not.
+// cleanUp runs after the guardian process has exited. It kills any processes that a crashed guardian left, runs
+// outstanding unlord hooks, and removes the cgroup and the state file.
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
 	reportedDown := g.reportedDown
@@ -285,7 +292,7 @@ func (g *Guardian) cleanUp() {
 	if !reportedDown {
 		g.markShuttingDown(deadline.Lost)
 		g.log.Error("guardian lost, ending what it ran", "pid", g.process.Pid)
-		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // ends only when all is gone
+		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
 		g.recoverLost()
 	}
 	if err := g.cgroup.Remove(); err != nil {
@@ -299,7 +306,8 @@ func (g *Guardian) cleanUp() {
 	}
 }
 
-// recoverLost finds out what a lost guardian has left undone, and has another one do it as long as the lease allows.
+// recoverLost marks the daemons of a crashed guardian as failed. If the lease leaves enough time, it runs the unlord
+// hooks under a new guardian.
 func (g *Guardian) recoverLost() {
 	cleanedUp := len(g.spec.UnlordHooks) == 0
 	g.mu.Lock()
@@ -318,8 +326,9 @@ func (g *Guardian) recoverLost() {
 	g.mu.Unlock()
 }
 
-// runLateUnlordHooks runs unlord hooks for which the lease had no time left: the machine stood still, or they take longer. Another node may
-// rule by now, and an address that both have harms more than a hook beside its daemons. It is the same after a crash, see Sweep.
+// runLateUnlordHooks runs the unlord hooks that did not finish within the lease, because the machine was paused or the
+// hooks are slow. Another node may already be lord, but an IP address configured on both nodes does more harm than a
+// hook that overlaps with the new lord's daemons. Sweep makes the same choice after a crash.
 func (g *Guardian) runLateUnlordHooks() {
 	g.mu.Lock()
 	c, d, cleanedUp := g.spec, g.deadline, g.result.Undone
@@ -336,8 +345,8 @@ func (g *Guardian) runLateUnlordHooks() {
 	g.result.Undone = cleanedUp
 }
 
-// runUnlordHooks runs the unlord hooks of a charge under a guardian of their own. Its state file takes the place of the old one, so
-// a death in the middle of it leaves one note and not two.
+// runUnlordHooks runs the unlord hooks of c under a new guardian and reports whether all succeeded. The new guardian's
+// state file replaces the old one, so a crash meanwhile leaves one state file and not two.
 func runUnlordHooks(c Charge, since clock.Reading, opt startOptions, log *slog.Logger) bool {
 	c.Daemons, c.LordHooks, c.Ticket, c.Since = nil, nil, nil, since
 	opt.unlordOnly = true

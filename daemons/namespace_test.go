@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// requirePIDNamespaces is for tests where a user like this one gets a pid namespace. What holds there has a test of its own.
+// requirePIDNamespaces reports a missing prerequisite if the current user cannot create a PID namespace.
 func requirePIDNamespaces(t *testing.T) {
 	t.Helper()
 	if err := guardian.ProbePIDNamespace("/proc/self/exe"); err != nil {
@@ -28,7 +28,7 @@ func requirePIDNamespaces(t *testing.T) {
 	}
 }
 
-// withoutSysAdmin runs start on a thread whose children lack the capability for namespaces.
+// withoutSysAdmin runs start on a thread whose children lack CAP_SYS_ADMIN, which namespaces require.
 func withoutSysAdmin(t *testing.T, start func()) {
 	t.Helper()
 	withoutCapability(t, unix.CAP_SYS_ADMIN, start)
@@ -39,9 +39,9 @@ func withoutCapability(t *testing.T, capability uintptr, start func()) {
 	t.Helper()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with this goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
 		err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0)
-		if err == nil || os.Getuid() != 0 { // others have nothing to give up
+		if err == nil || os.Getuid() != 0 { // only root has the capability to begin with
 			err = nil
 			start()
 		}
@@ -52,7 +52,7 @@ func withoutCapability(t *testing.T, capability uintptr, start func()) {
 	}
 }
 
-// findInit is the init of a guardian's namespace.
+// findInit returns the init process of a guardian's PID namespace.
 func findInit(t *testing.T, guardian int) (p proc.Process, found bool) {
 	t.Helper()
 	for _, pid := range proc.Children(guardian) {
@@ -63,7 +63,7 @@ func findInit(t *testing.T, guardian int) (p proc.Process, found bool) {
 	return proc.Process{}, false
 }
 
-// withIsolation sets how the daemons of a charge are isolated.
+// withIsolation sets the isolation mode of all daemons in c.
 func withIsolation(c Charge, how Isolation) Charge {
 	for i := range c.Daemons {
 		c.Daemons[i].Isolate = how
@@ -71,8 +71,8 @@ func withIsolation(c Charge, how Isolation) Charge {
 	return c
 }
 
-// Node and guardian killed at once: nobody of ours is left to do anything. In a namespace the kernel takes along even
-// what put itself into the background; without one that lives until the node sweeps.
+// The node and the guardian are killed at once, so neither can clean up. In a PID namespace the kernel also kills
+// daemonized processes. Without one, they survive until the next sweep.
 func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 	for name, how := range map[string]Isolation{"isolated": IsolateAuto, "not isolated": IsolateOff} {
 		t.Run(name, func(t *testing.T) {
@@ -83,18 +83,18 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 				f := newFixture(t)
 				p := newHeartbeatFile(t)
 				c := withIsolation(f.leasedSpec("(setsid sh -c '"+p.command()+"; true' &); exec sleep 1000"), how)
-				c.Timing.Lease = longTimeout // nothing ends by itself
+				c.Timing.Lease = longTimeout // keep the lease from expiring
 				n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 				f.awaitRunning("sleep 1000", 1)
 				await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
-				n.signal(unix.SIGSTOP) // or it would end what the guardian left
+				n.signal(unix.SIGSTOP) // otherwise the node would clean up after the guardian
 				n.guardian.Signal(unix.SIGKILL)
 				killed := clock.System{}.Now().Boot
 				n.signal(unix.SIGKILL)
 				if how != IsolateOff {
 					took := f.awaitNone(longTimeout)
 					t.Logf("last beat %v after SIGKILL, all gone %v after", p.last(t)-killed, took)
-					if p.last(t) > killed+testTiming.Kill/2 { // what is left of a lease when the fuse is through
+					if p.last(t) > killed+testTiming.Kill/2 { // the lease that remains when the kill timer fires
 						t.Errorf("last beat %v after node and guardian were killed", p.last(t)-killed)
 					}
 				} else {
@@ -109,7 +109,8 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 	}
 }
 
-// Node and guardian both stopped: the kernel's timer kills the guardian, and with it what is in the background.
+// With the node and the guardian both paused, the kernel timer kills the guardian, and with it the daemonized processes
+// in its namespace.
 func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
 	requirePIDNamespaces(t)
 	t.Parallel()
@@ -134,7 +135,7 @@ func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
 	}
 }
 
-// Hooks run on the machine, daemons inside; a daemon is told of by the pid that the machine knows.
+// Hooks run in the host's PID namespace and daemons in their own. Status reports a daemon's host PID.
 func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 	requirePIDNamespaces(t)
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
@@ -186,7 +187,7 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 	})
 }
 
-// What daemons have left behind gets its TERM and its time as without a namespace, and Down waits for all of it.
+// With or without a namespace, background processes get SIGTERM and the grace period, and Down waits for all of them.
 func TestStopWaitsForBackgroundProcesses(t *testing.T) {
 	for name, how := range map[string]Isolation{"isolated": IsolateAuto, "not isolated": IsolateOff} {
 		t.Run(name, func(t *testing.T) {
@@ -223,7 +224,7 @@ func isGone(pid int) bool {
 	return err != nil
 }
 
-// An init that somebody kills takes all daemons along; they are started again in a new namespace.
+// Killing init kills all daemons. They are restarted in a new namespace.
 func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 	requirePIDNamespaces(t)
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
@@ -243,10 +244,10 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 			t.Fatal("no init")
 		}
 		for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1} {
-			first.Signal(sig) // mean nothing
+			first.Signal(sig) // ignored
 		}
 		before := f.liveProcesses()
-		unix.Kill(before[0].PID, unix.SIGSTOP) // nor does it help to be stopped
+		unix.Kill(before[0].PID, unix.SIGSTOP) // a paused process is killed too
 		first.Signal(unix.SIGKILL)
 		await(t, "all gone", longTimeout, func() bool {
 			for _, p := range before {
@@ -274,7 +275,7 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 	})
 }
 
-// An init that is killed while all ends hurries the end and nothing else.
+// Killing init during a shutdown only makes the shutdown faster.
 func TestShutdownCompletesWhenInitIsKilled(t *testing.T) {
 	requirePIDNamespaces(t)
 	t.Parallel()
@@ -291,7 +292,7 @@ func TestShutdownCompletesWhenInitIsKilled(t *testing.T) {
 	}
 }
 
-// What daemons leave behind and ends by itself does not stay as a zombie.
+// Orphans that exit inside the namespace do not remain as zombies.
 func TestInitReapsOrphans(t *testing.T) {
 	requirePIDNamespaces(t)
 	t.Parallel()
@@ -308,7 +309,7 @@ func TestInitReapsOrphans(t *testing.T) {
 	}
 }
 
-// Whoever uses a pidfile means the machine's pids.
+// A pidfile must contain a host PID, so such a daemon turns isolation off.
 func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -332,7 +333,7 @@ func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 	}
 }
 
-// Where no namespace may be made all goes on as without, and the log says so once.
+// If namespaces are not permitted, daemons run without one, and that is logged once.
 func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -380,7 +381,7 @@ func TestRequiredIsolationRejectsPidfileDaemon(t *testing.T) {
 	}
 }
 
-// Who begins an epoch with hooks only, or ends it before any daemon, needs no namespace.
+// A guardian that runs only hooks creates no namespace.
 func TestNoInitWithoutDaemons(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -395,7 +396,7 @@ func TestNoInitWithoutDaemons(t *testing.T) {
 	awaitClosed(t, "down", g.Down(), longTimeout)
 }
 
-// A program whose first thread has ended looks like a dead one, and is not.
+// A process whose main thread has exited appears as a zombie in /proc, but is still running and must be killed.
 func TestKillTerminatesProcessWhoseMainThreadExited(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -19,8 +19,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The four forms of a command of which uWSGI leaves three behind when its master is killed: core/daemons.c sets
-// PDEATHSIG on the shell only, and changed credentials clear it.
+// Daemons exit when the node is killed, however they were started. uWSGI leaves most of these forms running:
+// core/daemons.c sets PDEATHSIG only on the shell, and a change of credentials clears it.
 func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 	for name, command := range map[string]func(t *testing.T) (command, shows string){
 		"exec in a shell": func(*testing.T) (string, string) { return "exec sleep 1000", "sleep 1000" },
@@ -58,8 +58,8 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 	}
 }
 
-// A frozen node renews no more. The guardian ends everything before the lease does, and the node hears of it when it
-// thaws; lease, not node, decides.
+// A paused node stops renewing. The guardian kills everything before the lease expires, and the node learns of that
+// when it resumes.
 func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -67,7 +67,7 @@ func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 		n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; while :; do sleep 0.05; done"), opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
 		await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
-		// Longer than a lease: it is renewed.
+		// The daemon runs for longer than one lease, because the lease is renewed.
 		renewed := p.last(t) + testTiming.Lease
 		await(t, "beats after a lease's time", longTimeout, func() bool { return p.last(t) > renewed })
 		n.signal(unix.SIGSTOP)
@@ -85,7 +85,7 @@ func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 	})
 }
 
-// Node and guardian both stopped: the kernel's timer kills the guardian, and with it the programs that it forked.
+// With the node and the guardian both paused, the kernel timer kills the guardian, and with it its direct children.
 func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -105,7 +105,8 @@ func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	n.await("down")
 }
 
-// kill -9 of the node while a lord hook runs: the hook ends, what it did is undone once, and only then the ticket goes out.
+// The node is killed during a lord hook. The hook is killed, the unlord hook runs once, and only then is the ticket
+// sent.
 func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -150,7 +151,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 	})
 }
 
-// Two daemons, one of which ignores SIGTERM: one ticket, after the death of the second.
+// Of two daemons, one ignores SIGTERM. Exactly one ticket is sent, after both have exited.
 func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -178,13 +179,13 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 	})
 }
 
-// No ticket may go out while the node may be alive with a newer renewal, and none when the undo failed.
+// No ticket may be sent if the node may be alive with a newer renewal, or if an unlord hook failed.
 func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 	for name, tt := range map[string]struct {
 		unlord string
 		end    func(f *fixture, n *nodeProcess)
 	}{
-		// The node stands still past the deadline, and dies while the guardian undoes the hooks.
+		// The node is paused past the deadline, and dies while the unlord hook runs.
 		"deadline": {"cd $DIR; echo 1 >> undoing; until test -e dead; do sleep 0.01; done", func(f *fixture, n *nodeProcess) {
 			n.signal(unix.SIGSTOP)
 			await(n.t, "hooks are undone", longTimeout, func() bool { return len(f.lines("undoing")) == 1 })
@@ -201,8 +202,8 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 			f := newFixture(t)
 			v := fakevoter.NewVoter(t, func(int64) string { return "applied" })
 			c := f.leasedSpec("sleep 1000")
-			// Between the two deadlines is time for the hooks however busy the machine is: past the second one nobody would be
-			// left to undo anything.
+			// Leave ample time between the soft deadline and the kill time, even for a busy machine. After the kill
+			// time no process would be left to run the hooks.
 			c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout
 			c.UnlordHooks = []string{strings.ReplaceAll(tt.unlord, "$DIR", f.dir)}
 			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
@@ -221,7 +222,7 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 	}
 }
 
-// Output must never make a program wait, whoever does not read it.
+// A program must never block on its output, even if the node does not read it.
 func TestOutputDoesNotBlockWhenNodeIsPaused(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -235,7 +236,7 @@ func TestOutputDoesNotBlockWhenNodeIsPaused(t *testing.T) {
 	n.await("down")
 }
 
-// Guardian stopped, node killed, guardian killed: only the next start of the node can end what is left.
+// The guardian is paused, and then both the node and the guardian are killed. Only the next sweep can clean up.
 func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -264,7 +265,7 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 	})
 }
 
-// The same for a program that has written over its environment, where nothing but its second mark tells whose it is.
+// The sweep also finds a process that has cleared its environment, by its rlimit tag.
 func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -293,12 +294,12 @@ func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	}
 }
 
-// A restart right after kill -9: the guardian is still at it, and is left to finish.
+// The node restarts right after SIGKILL. The sweep lets the old guardian finish its shutdown.
 func TestSweepLetsGuardianFinish(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.leasedSpec("trap '' TERM; while :; do sleep 0.05; done")
-	c.Timing.Lease = 10 * time.Second // for the hook
+	c.Timing.Lease = 10 * time.Second // leave time for the hook
 	c.UnlordHooks = []string{"sleep 2; echo undone >> " + f.path("undone")}
 	n := f.startNode(c, false, 50*time.Millisecond)
 	f.awaitRunning("trap", 1)
@@ -312,7 +313,7 @@ func TestSweepLetsGuardianFinish(t *testing.T) {
 	}
 }
 
-// A stopped guardian of a dead node is killed with all it runs.
+// The sweep kills a paused guardian of a dead node, with all its processes.
 func TestSweepKillsPausedGuardian(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -323,7 +324,7 @@ func TestSweepKillsPausedGuardian(t *testing.T) {
 		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
 		await(t, "node gone", longTimeout, func() bool { return !alivePid(n.cmd.Process.Pid) })
-		for range 2 { // what cannot be undone is tried again each time
+		for range 2 { // a failed unlord hook is retried by every sweep
 			got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
 			if err != nil || len(got) != 1 || got[0].Undone {
 				t.Errorf("Sweep = %+v, %v; want one that is not undone", got, err)
@@ -348,7 +349,7 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	if _, err := os.Stat(dir + "/x" + stateFileSuffix + ".broken"); err != nil {
 		t.Error(err)
 	}
-	// After a reboot the pid is somebody else's: here, ours.
+	// After a reboot the PID belongs to another process, in this case the test itself.
 	self, err := proc.Stat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)

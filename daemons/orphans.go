@@ -16,15 +16,16 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
-// orphanReapInterval is how long a dead process that nobody waits for may count against the limit of processes.
+// orphanReapInterval is the longest time for which an orphaned zombie counts against the process limit.
 const orphanReapInterval = 10 * time.Second
 
-// BuryOrphans reaps what has come down to this process and ended, until ctx ends or end is called: what scripts and the commands
-// of alarms leave in the background. It comes here because a process with guardians is a subreaper, or is the first of its
-// container.
+// ReapOrphans periodically reaps exited orphans that were reparented to this process, such as background processes of
+// scripts and alarm commands. It runs until ctx is canceled or stop is called. The node receives orphans because it is
+// a subreaper once it has started a guardian, or because it is PID 1 of a container.
 //
-// It leaves alone what package os has started and nobody has waited for yet, and all in this process's own group, which a C
-// library may have started. It must not run while guardians are between two programs: then nobody has a handle on them.
+// It skips children that package os started and that have not been waited for, and children in this process's own
+// process group, which a C library may have started. It must not run while guardians are detached for an upgrade,
+// because no pidfd protects them then.
 func BuryOrphans(ctx context.Context) (stop func()) { return reapOrphansEvery(ctx, orphanReapInterval) }
 
 func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
@@ -48,7 +49,7 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 	}
 }
 
-// zombieOrphans are the dead children that nobody in this process can wait for.
+// zombieOrphans returns the zombie children that no code in this process can wait for.
 func zombieOrphans() (pids []int) {
 	self := os.Getpid()
 	var dead []proc.Process
@@ -60,14 +61,14 @@ func zombieOrphans() (pids []int) {
 	if len(dead) == 0 {
 		return nil
 	}
-	held, err := pidsWithPidfd() // after the look: a child has had its handle since before it ran
+	held, err := pidsWithPidfd() // after the scan: a child has its pidfd before it runs
 	if err != nil {
-		return nil // then it is for the next time
+		return nil // try again at the next interval
 	}
 	for _, p := range dead {
 		group, err := unix.Getpgid(p.PID)
 		now, statErr := proc.Stat(p.PID)
-		// If somebody has waited for it meanwhile, the pid may be another's.
+		// Check the process again: if it was reaped meanwhile, its PID may have been reused.
 		if err == nil && statErr == nil && now == p && !held[p.PID] && group != unix.Getpgrp() {
 			pids = append(pids, p.PID)
 		}
@@ -77,10 +78,10 @@ func zombieOrphans() (pids []int) {
 
 var errPidfdsNotVisible = errors.New("daemons: the handles on processes cannot be seen")
 
-// pidsWithPidfd is every process that something in this one has a pidfd of. Package os opens one with each child that it starts, in
-// the same system call, and closes it when the child was waited for or nobody can do that any more.
+// pidsWithPidfd returns the PIDs for which this process holds a pidfd. Package os opens one in the system call that
+// starts a child, and closes it when the child has been waited for or its os.Process is released.
 func pidsWithPidfd() (map[int]bool, error) {
-	self, err := os.FindProcess(os.Getpid()) // has a handle, too: if that is not found, others are not either
+	self, err := os.FindProcess(os.Getpid()) // opens a known pidfd, to verify that the scan works
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +94,7 @@ func pidsWithPidfd() (map[int]bool, error) {
 	for _, file := range files {
 		name := file.Name()
 		if kind, err := os.Readlink("/proc/self/fd/" + name); err != nil || !strings.Contains(kind, "pidfd") {
-			continue // closed, or one of many connections
+			continue // closed meanwhile, or not a pidfd
 		}
 		b, err := os.ReadFile("/proc/self/fdinfo/" + name)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -113,9 +114,10 @@ func pidsWithPidfd() (map[int]bool, error) {
 
 func init() { primePidfdCheck() }
 
-// primePidfdCheck has package os find out what it wants to know before it starts its first process. It does that with a child that
-// shares our memory and, unlike others, our handlers of signals: one for all of the terminal, as Ctrl-C is, or for all of a service
-// crashes both (syscall.doCheckClonePidfd in Go 1.26). Here it gets none.
+// primePidfdCheck triggers package os's one-time test for pidfd support while all signals are blocked. That test
+// (syscall.doCheckClonePidfd in Go 1.26) clones a child that shares this process's memory and, unlike other children,
+// its signal handlers. A signal sent to the whole process group or service at that moment, such as Ctrl-C, would crash
+// both.
 func primePidfdCheck() {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -126,8 +128,8 @@ func primePidfdCheck() {
 	if unix.PthreadSigmask(unix.SIG_SETMASK, &all, &before) != nil {
 		return
 	}
-	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) //nolint:errcheck // it has just worked
+	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) //nolint:errcheck // the same call just succeeded
 	if p, err := os.FindProcess(os.Getpid()); err == nil {
-		p.Release() //nolint:errcheck // nothing was asked of it
+		p.Release() //nolint:errcheck // the handle was not used
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
-// What a command leaves in the background is reaped when it has ended, also in a session of its own. What this process has
-// started itself keeps its exit code for whoever waits for it, however late. The test has a process of its own: others in this
-// one leave guardians without a handle.
+// A command's background processes are reaped after they exit, even in their own session. Children started through
+// package os keep their exit code for Wait, however late it is called. The test runs in a subprocess, because other
+// tests leave detached guardians that it would reap.
 func TestReapOrphansSkipsChildrenStartedByOS(t *testing.T) {
 	const inside = "COHORT_TEST_ORPHANS"
 	if os.Getenv(inside) == "" {

@@ -51,7 +51,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		if second == first {
 			t.Errorf("pid %d again, want another", second)
 		}
-		await(t, "alone", longTimeout, func() bool { return len(f.liveProcesses()) == 1 }) // the process that put it into the background ends last
+		await(t, "alone", longTimeout, func() bool { return len(f.liveProcesses()) == 1 }) // the launcher may exit later
 		if s := g.Status()[0]; s.Restarts != 1 {
 			t.Errorf("Status = %+v, want one restart", s)
 		}
@@ -63,7 +63,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 	})
 }
 
-// daemonizeCommand is a command that puts a program into the background and writes a pidfile.
+// daemonizeCommand returns a command that runs program in the background and writes a pidfile.
 func (f *fixture) daemonizeCommand(program string) string {
 	return fmt.Sprintf("setsid sh -c 'echo $$ > %s; %s' >/dev/null 2>&1 &", f.path("pid"), program)
 }
@@ -82,11 +82,11 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 		}
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		c := f.spec()
-		// Like many programs, it does not start when its pidfile names a living process.
+		// Like many programs, this one refuses to start if its pidfile exists.
 		c.Daemons = []Daemon{{Name: "smart", Command: "test ! -e " + f.path("pid") + " || exit 1; " + f.daemonizeCommand("exec sleep 999"), Pidfile: f.path("pid")}}
 		g := f.startGuardian(c, opt, testLog(t))
 		await(t, "running", longTimeout, func() bool { s, pid := stateOf(g, "smart"); return s == Running && pid != other.PID })
-		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600) // again, while it runs
+		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600) // overwrite it while the daemon runs
 		_, pid := stateOf(g, "smart")
 		unix.Kill(pid, unix.SIGKILL)
 		await(t, "running again", longTimeout, func() bool {
@@ -108,7 +108,7 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 	})
 }
 
-// The master is killed and its worker, which carries no mark, lives on: it is ended before the program is started again.
+// The master process is killed and its untagged worker survives. The worker must be killed before the restart.
 func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -134,7 +134,7 @@ func TestPidfileDaemonWorkersAreKilledBeforeRestart(t *testing.T) {
 	})
 }
 
-// workers are found by their command line: nothing else tells whose they are.
+// workers returns the worker processes, identified by their command line because they have no tag.
 func workers(g *Guardian) []proc.Process {
 	return slices.DeleteFunc(proc.Descendants(g.PID()), func(p proc.Process) bool { return p.IsZombie() || commandOf(p.PID) != "sleep 1000" })
 }
@@ -143,7 +143,7 @@ func TestPidfileDaemonSuccessorIsAdopted(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	c := f.spec()
-	// On USR2 it starts a successor, which writes the pidfile, and ends.
+	// On SIGUSR2 the program starts a successor, which rewrites the pidfile, and then exits.
 	program := f.path("program")
 	os.WriteFile(program, []byte("#!/bin/sh\ntrap 'setsid "+program+" & sleep 3; exit 0' USR2\necho $$ > "+f.path("pid")+"\nwhile :; do sleep 0.02; done\n"), 0o755)
 	c.Daemons = []Daemon{{Name: "smart", Command: "setsid " + program + " >/dev/null 2>&1 &", Pidfile: f.path("pid")}}
@@ -187,7 +187,7 @@ func TestPidfileDaemonFailsWithoutPidfile(t *testing.T) {
 	})
 }
 
-// A smart program on its way into the background is stopped all the same.
+// A program that has not written its pidfile yet is still stopped.
 func TestPidfileDaemonIsStoppedWhileStarting(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -196,7 +196,7 @@ func TestPidfileDaemonIsStoppedWhileStarting(t *testing.T) {
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	await(t, "in the background", longTimeout, func() bool { return f.countExact("sleep 1000") == 1 })
 	g.Stop(time.Minute)
-	awaitClosed(t, "down", g.Down(), longTimeout) // by TERM, before the grace is over
+	awaitClosed(t, "down", g.Down(), longTimeout) // by SIGTERM, long before the grace period expires
 	if n := len(f.liveProcesses()); n != 0 {
 		t.Errorf("%d live", n)
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A program gets a user, its groups, a directory and variables of its own; and dies with its guardian all the same, which the
-// kernel forgets when credentials change.
+// A program gets its own user, groups, directory and environment. It is still killed with its guardian, although
+// changing credentials clears the parent-death signal.
 func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Missing(t, "only root may make a program another user's")
@@ -53,7 +53,7 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	})
 }
 
-// States without a Manner are as earlier programs write and read them; those with one say so.
+// A handoff state without ProcAttr uses the format of older binaries. One with ProcAttr has its own version byte.
 func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 	for _, m := range []Manner{{}, {Dir: "/x"}, {Env: []string{"A=b"}}, {As: &syscall.Credential{Uid: 1, Gid: 2, Groups: []uint32{3}}}} {
 		g := newHandle(Charge{Daemons: []Daemon{{Name: "a", Command: "b", Manner: m}}}, startOptions{}, testLog(t))
@@ -76,15 +76,15 @@ func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 	}
 }
 
-// A daemon of another user could not be signalled without CAP_KILL: it is not started, or ended with its cgroup.
+// Without CAP_KILL, a daemon of another user cannot be signaled. It is either killed through its cgroup or not started.
 func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "only root can become somebody else")
 	}
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
-		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a pid namespace would end it
-		c.Legion, c.Epoch = "web", 1                              // beside the next lord's it would be one too many
+		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a PID namespace could kill it
+		c.Legion, c.Epoch = "web", 1                              // a singleton must not overlap with the next lord's
 		c.Daemons[0].Manner.As = &syscall.Credential{Uid: 65534, Gid: 65534}
 		var g *Guardian
 		var err error

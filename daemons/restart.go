@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// Turns has turn stand around the exchange of each daemon of a group: stop returns when the old process is gone, and a new
-// one is started by itself. turn returns when that does its work; after an error the rest of the group stays as it is. Call
-// it before Run.
+// SetRestartWrapper sets a function that is called for each daemon of a rolling restart. wrapper must call stop, which
+// returns once the old process has exited; the Supervisor then starts a new one. wrapper should return when the new
+// process is ready. If it returns an error, the rest of the group is not restarted. Call SetRestartWrapper before Run.
 func (s *Supervisor) Turns(wrapper func(ctx context.Context, d Daemon, stop func()) error) {
 	s.restartWrapper = wrapper
 }
 
-// Exchange puts a new process in the place of each one of a group, one after the other.
+// RollingRestart restarts the daemons of a group one at a time. Concurrent rolling restarts are serialized.
 func (s *Supervisor) Exchange(ctx context.Context, group string) error {
 	var indexes []int
 	for i, d := range s.daemons {
@@ -38,8 +38,8 @@ func (s *Supervisor) restartInOrder(ctx context.Context, indexes []int) error {
 	return nil
 }
 
-// stopForRestart ends a daemon as it runs now. Who keeps it starts it again, as the ini has it; the next program does where this one has
-// just handed it on.
+// stopForRestart stops the current guardian of daemon i and waits for it. supervise then starts the daemon with the
+// current configuration. If the guardian was just detached for an upgrade, the new binary does that instead.
 func (s *Supervisor) stopForRestart(i int) {
 	s.mu.Lock()
 	g := s.guardians[i]
@@ -53,7 +53,7 @@ func (s *Supervisor) stopForRestart(i int) {
 	}
 }
 
-// restartOutdated exchanges what an earlier program has left running as it was in its ini.
+// restartOutdated does a rolling restart, group by group, of the adopted daemons whose configuration has changed.
 func (s *Supervisor) restartOutdated(ctx context.Context) {
 	for len(s.outdated) > 0 {
 		group := s.daemons[s.outdated[0]].Group

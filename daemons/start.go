@@ -24,16 +24,17 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// startOptions are for tests and for Sweep.
+// startOptions are variations of Start for tests and for running only the unlord hooks.
 type startOptions struct {
-	binary     string // the binary
-	noCgroup   bool   // as on a machine without a writable cgroup v2
-	unlordOnly bool   // the unlord hooks only
-	stateFile  string // instead of one named after the token
+	binary     string // executable to run as the guardian; empty means this one
+	noCgroup   bool   // behave as if no cgroup v2 were writable
+	unlordOnly bool   // run only the unlord hooks
+	stateFile  string // overrides the path derived from the token
 }
 
-// Start starts a guardian with its charge. self is the binary to start, empty for this one. Output of the programs goes to
-// log, a record a line: message "daemon output" with daemon, stream and line.
+// Start starts a guardian process that runs c, and returns the handle on it. binary is the executable to run as the
+// guardian; empty means the current one. Each line of program output is logged as "daemon output" with the attributes
+// daemon, stream and line.
 func Start(c Charge, binary string, log *slog.Logger) (*Guardian, error) {
 	return start(c, startOptions{binary: binary}, log)
 }
@@ -60,7 +61,7 @@ func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	}
 	if err != nil {
 		if conn != nil {
-			conn.Close() // it was not told anything yet and just goes
+			conn.Close() // the guardian has no assignment yet, so it just exits
 			g.process.Wait()
 			g.handoff.pidfd.Close()
 		}
@@ -68,11 +69,11 @@ func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
 	g.handoff.conn = conn
-	go g.run(conn, first) // closes down when all that it started has ended
+	go g.run(conn, first) // closes down once everything has exited
 	return g, nil
 }
 
-// normalize fills in what was left out and checks what the guardian relies on.
+// normalizeSpec fills in the defaults of c and validates what the guardian relies on.
 func normalizeSpec(c *Charge) error {
 	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
 	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
@@ -129,7 +130,7 @@ func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	return g
 }
 
-// newHandle is a handle on nothing yet.
+// newHandle returns a Guardian that is not yet connected to a process.
 func newHandle(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	g := &Guardian{
 		spec: c, opt: opt, log: log, clock: clock.System{},
@@ -156,9 +157,10 @@ func newToken() string {
 	return hex.EncodeToString(b[:])
 }
 
-// fork starts the process. It is told nothing yet, so it runs nothing.
+// fork starts the guardian process and returns the control socket. The guardian runs nothing until it receives its
+// assignment.
 func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
-	// Orphans of a guardian that is killed come to us.
+	// Become a subreaper, so that the orphans of a killed guardian are reparented to the node.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, os.NewSyscallError("become subreaper", err)
 	}
@@ -187,19 +189,20 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 		conn.Close()
 		return nil, err
 	}
-	p, err := proc.Stat(g.process.Pid) // not waited for yet, so the pid is its own
+	p, err := proc.Stat(g.process.Pid) // not reaped yet, so the PID cannot have been reused
 	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
 	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
 }
 
-// checkCanKill says whether the guardian can end what is to run as another user. Its process is asked, for capabilities may change
-// with exec. Who cannot become another user starts nothing that would have to be ended.
+// checkCanKill verifies that the guardian can kill daemons that run as another user. If it cannot, that is an error for
+// a legion's daemon and a warning otherwise. The capabilities are read from the guardian process, because exec may
+// change them. A guardian without CAP_SETUID passes, because it cannot start such a daemon at all.
 func (g *Guardian) checkCanKill() error {
 	if g.cgroup.CanKill() || !proc.HasCapability(g.process.Pid, unix.CAP_SETUID) || proc.HasCapability(g.process.Pid, unix.CAP_KILL) {
 		return nil
 	}
 	if mode, _ := g.spec.Isolation(); mode != IsolateOff && proc.HasCapability(g.process.Pid, unix.CAP_SYS_ADMIN) {
-		return nil // it ends with its pid namespace
+		return nil // the daemon is killed with its PID namespace
 	}
 	for _, d := range g.spec.Daemons {
 		credential := d.Manner.As
@@ -207,7 +210,7 @@ func (g *Guardian) checkCanKill() error {
 			continue
 		}
 		err := fmt.Errorf("daemon %s is to run as user %d, and nobody here could end it: add CAP_KILL, or a cgroup v2 that can be written", d.Name, credential.Uid)
-		if g.spec.Legion != "" { // it would live beside the next lord's
+		if g.spec.Legion != "" { // it would overlap with the next lord's copy
 			return err
 		}
 		g.log.Warn("a daemon may outlive the node", "err", err)
@@ -215,7 +218,8 @@ func (g *Guardian) checkCanKill() error {
 	return nil
 }
 
-// guardianEnv keeps a guardian small; what its programs get travels with the charge.
+// guardianEnv returns the environment of the guardian process, tuned for low memory use. The environment of its
+// programs is sent in the assignment.
 func guardianEnv(env []string) []string {
 	out := []string{"GOMAXPROCS=2", "GOGC=20"}
 	for _, name := range []string{"GOCOVERDIR", "GORACE"} { // for tests
@@ -226,7 +230,7 @@ func guardianEnv(env []string) []string {
 	return out
 }
 
-// writeStateFile writes the state file.
+// writeStateFile records the guardian on disk, so that Sweep can find it after a crash.
 func (g *Guardian) writeStateFile() error {
 	if g.stateFile == "" {
 		return nil
@@ -234,7 +238,7 @@ func (g *Guardian) writeStateFile() error {
 	if err := os.MkdirAll(filepath.Dir(g.stateFile), 0o700); err != nil {
 		return err
 	}
-	path, err := filepath.Abs(g.stateFile) // the guardian removes it, whatever becomes of our directory
+	path, err := filepath.Abs(g.stateFile) // the guardian removes the file, even if the node has changed directory
 	if err != nil {
 		return err
 	}
@@ -252,7 +256,8 @@ func (g *Guardian) writeStateFile() error {
 	return n.write(g.stateFile)
 }
 
-// removeCgroupAndStateFile removes the leaf and the state file. One that was there before says what is still to be undone, and stays.
+// removeCgroupAndStateFile cleans up after a failed start. It keeps a state file that existed before, because that file
+// records unlord hooks that still have to run.
 func (g *Guardian) removeCgroupAndStateFile() error {
 	err := g.cgroup.Remove()
 	if g.stateFile != "" && !g.opt.unlordOnly {
@@ -263,7 +268,7 @@ func (g *Guardian) removeCgroupAndStateFile() error {
 	return err
 }
 
-// CheckIsolation says why daemons of no legion could not be started in a pid namespace, if one of them must be.
+// CheckIsolation returns an error if a daemon that belongs to no legion requires a PID namespace and cannot get one.
 func CheckIsolation(all []Daemon) error {
 	for _, d := range all {
 		if d.Legion == "" && d.Isolate == IsolateOn {
@@ -273,7 +278,7 @@ func CheckIsolation(all []Daemon) error {
 	return nil
 }
 
-// checkIsolation says whether the daemons can be isolated, if they must be.
+// checkIsolation returns an error if c requires a PID namespace and cannot get one.
 func checkIsolation(c *Charge, binary string) error {
 	mode, err := c.Isolation()
 	if err == nil && mode == IsolateOn {

@@ -13,13 +13,14 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
-// stateFile is the state file of one guardian: it is there before the guardian may start anything, and goes when everything is
-// down and undone. It has no secrets; the ticket is not in it.
+// stateFile is the on-disk record of one guardian, which Sweep reads after a crash. It is written before the guardian
+// may start anything, and removed once all processes have exited and the unlord hooks have succeeded. It contains no
+// secrets; in particular, it omits the release ticket.
 type stateFile struct {
 	Token           string        `json:"Token"`
 	PID             int           `json:"PID"`    // of the guardian
-	StartTime       uint64        `json:"Start"`  // of the guardian, see process
-	KernelBootID    string        `json:"Kernel"` // the kernel's boot id: after a reboot the pid says nothing
+	StartTime       uint64        `json:"Start"`  // of the guardian; see proc.Process
+	KernelBootID    string        `json:"Kernel"` // PID and StartTime are meaningless after a reboot
 	Legion          string        `json:"Legion"`
 	Epoch           uint64        `json:"Epoch"`
 	Node            string        `json:"Node"`
@@ -27,14 +28,14 @@ type stateFile struct {
 	Cgroup          proc.Cgroup   `json:"Leaf"`
 	UnlordHooks     []string      `json:"UnlordHooks,omitempty"`
 	HookTimeout     time.Duration `json:"HookTimeout,omitempty"`
-	ShutdownTimeout time.Duration `json:"EndsIn"` // how long the guardian takes at most once its node is dead
+	ShutdownTimeout time.Duration `json:"EndsIn"` // longest time the guardian needs after the node dies
 }
 
 const stateFileSuffix = ".guardian"
 
-// kernelBootID is different after each start of the machine.
+// kernelBootID returns an ID that changes at every boot of the machine.
 func kernelBootID() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it: empty on both sides, and the pid decides
+	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if unreadable, all IDs are empty and the PID alone decides
 	return strings.TrimSpace(string(b))
 }
 
@@ -43,7 +44,7 @@ func (n *stateFile) write(path string) error {
 	if err != nil {
 		return err
 	}
-	if len(n.UnlordHooks) > 0 { // a machine that was lost runs them at its next start
+	if len(n.UnlordHooks) > 0 { // sync, so that the hooks still run after a power failure
 		return atomicfile.Write(path, b)
 	}
 	if err := os.WriteFile(path+".new", b, 0o600); err != nil {
@@ -67,11 +68,12 @@ func readStateFile(path string) (*stateFile, error) {
 	return n, nil
 }
 
-// errInvalidStateFile says that a file is no state file. Those without unlord hooks are not synced, so this is what a power failure may
-// leave, after which nothing lives anyway.
+// errInvalidStateFile means that a state file is corrupt. A power failure can cause this, because files without unlord
+// hooks are not synced; no process survives it, so nothing is lost.
 var errInvalidStateFile = errors.New("daemons: not a guardian's state file")
 
-// listStateFiles is the paths of all state files in dir, one that was never finished excepted: it names nothing that was started.
+// listStateFiles returns the paths of the state files in dir. It skips temporary files: a guardian starts nothing until
+// its state file is complete.
 func listStateFiles(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {

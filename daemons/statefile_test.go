@@ -11,7 +11,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// What is to be undone after a power loss waits for the disk. Nothing else does: a lordship waits for it.
+// A state file with unlord hooks is synced, so that they run after a power failure. Others are not, because the sync
+// would delay the start of an epoch.
 func TestStateFileIsSyncedOnlyWithUnlordHooks(t *testing.T) {
 	t.Parallel()
 	for _, hooks := range [][]string{nil, {"true"}} {
@@ -22,11 +23,11 @@ func TestStateFileIsSyncedOnlyWithUnlordHooks(t *testing.T) {
 		if err := n.write(path); err != nil {
 			t.Fatal(err)
 		}
-		// The directory is opened, without a name, for its sync.
+		// Syncing the directory shows as an open event without a name.
 		if got, want := slices.Equal(events(), []string{"open x.guardian.new", "name x.guardian", "open "}), len(hooks) > 0; got != want {
 			t.Errorf("hooks %q: the directory was synced: %v, want %v", hooks, got, want)
 		}
-		if err := os.Symlink(os.DevNull, path+".new"); err != nil { // which cannot be synced
+		if err := os.Symlink(os.DevNull, path+".new"); err != nil { // fsync fails on /dev/null
 			t.Fatal(err)
 		}
 		if err := n.write(path); (err != nil) != (len(hooks) > 0) {

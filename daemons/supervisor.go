@@ -13,10 +13,11 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// nodeDeathGrace is what daemons of no legion get when the node dies: nobody waits for their lease.
+// nodeDeathGrace is the time from the stop signal to SIGKILL for daemons without a legion when the node dies. It can be
+// generous because no other node is waiting for a lease.
 const nodeDeathGrace = 2 * time.Second
 
-// Supervisor runs the daemons that belong to no legion, each under a guardian of its own.
+// Supervisor runs the daemons that belong to no legion, each under its own guardian, and replaces guardians that die.
 type Supervisor struct {
 	daemons     []Daemon
 	node        string
@@ -25,25 +26,25 @@ type Supervisor struct {
 	binary      string
 	log         *slog.Logger
 
-	restartWrapper func(ctx context.Context, d Daemon, stop func()) error // see Turns
-	onRequiredExit func(Status)                                           // see Lost
+	restartWrapper func(ctx context.Context, d Daemon, stop func()) error // see SetRestartWrapper
+	onRequiredExit func(Status)                                           // see OnRequiredExit
 
-	upgraded     bool        // an earlier program of this node has run
-	adopted      []*Guardian // by it; Run takes them
-	detachOnExit atomic.Bool // the end of Run leaves all as it is
+	upgraded     bool        // this binary took over from a previous one
+	adopted      []*Guardian // guardians of the previous binary, consumed by Run
+	detachOnExit atomic.Bool // see PrepareHandoff
 
 	stopping atomic.Bool // see Stopping
 
-	restartMu sync.Mutex // held while daemons are exchanged
+	restartMu sync.Mutex // held during a rolling restart
 
 	mu        sync.Mutex
-	guardians []*Guardian // by daemon; nil before its first start
-	outdated  []int       // daemons whose guardian runs them as they were in an earlier ini
+	guardians []*Guardian // indexed like daemons; nil before the first start
+	outdated  []int       // adopted daemons that still run with the previous configuration
 	handoffs  []*Handoff
 }
 
-// NewSupervisor prepares to run those of the daemons that have no legion. stateDir is where Sweep will look; self is the
-// binary, empty for this one.
+// NewSupervisor returns a Supervisor for those daemons that have no legion. stateDir is the directory of the state
+// files that Sweep reads. binary is the executable to run as the guardian; empty means the current one.
 func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, binary string, log *slog.Logger) *Supervisor {
 	s := &Supervisor{node: node, incarnation: incarnation, stateDir: stateDir, binary: binary, log: log}
 	s.restartWrapper = func(_ context.Context, _ Daemon, stop func()) error { stop(); return nil }
@@ -56,29 +57,32 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 	return s
 }
 
-// Adopt gives Run guardians that an earlier program of this process has left. Daemons that still are as the guardian
-// runs them go on; those of a group that are in the ini, but not as they run, are exchanged one after the other. Other
-// guardians are stopped, before anything else is started. What cannot be started then is tried again, and does not end Run.
+// Adopt passes in the guardians that the previous binary detached. Call it before Run.
+//
+// Daemons with an unchanged configuration keep running. Changed daemons that belong to a group get a rolling restart.
+// All other guardians are stopped before anything new is started. After Adopt, a daemon that fails to start is retried
+// instead of failing Run.
 func (s *Supervisor) Adopt(guardians []*Guardian) { s.upgraded, s.adopted = true, guardians }
 
-// Keep makes the end of Run leave all daemons running, for another program to adopt: Handoffs are what it needs.
+// PrepareHandoff makes Run detach the guardians instead of stopping them when its context is canceled, so that the new
+// binary can adopt them. See Handoffs.
 func (s *Supervisor) Keep() { s.detachOnExit.Store(true) }
 
-// Handoffs are there once Run has ended after Keep.
+// Handoffs returns the detached guardians. The list is complete once Run has returned after PrepareHandoff.
 func (s *Supervisor) Handoffs() []*Handoff {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.handoffs
 }
 
-// Run keeps the daemons running until ctx ends, then stops them all at once and returns when they are gone, unless they
-// are to be kept.
+// Run keeps the daemons running until ctx is canceled. It then stops them concurrently and waits for them to exit,
+// unless PrepareHandoff was called. It may call ready more than once.
 func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wg sync.WaitGroup
 	if s.assignAdopted() {
-		ready() // the gateway need not wait for what is being stopped
+		ready() // the gateway need not wait for removed daemons to stop
 	}
 	s.stopUnassigned()
 	for i := range s.daemons {
@@ -94,12 +98,13 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 	}
 	ready()
 	wg.Go(func() { s.restartOutdated(ctx) })
-	<-ctx.Done() // also where a new ini has no daemons left
+	<-ctx.Done() // block even if the configuration has no daemons
 	wg.Wait()
 	return nil
 }
 
-// assignAdopted sorts what was adopted. It says whether some of that has to be stopped first.
+// assignAdopted matches the adopted guardians to the configured daemons. It reports whether any are left over and must
+// be stopped.
 func (s *Supervisor) assignAdopted() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,10 +129,11 @@ func (s *Supervisor) assignAdopted() bool {
 	return len(s.adopted) > 0
 }
 
-// Stopping says whether daemons of an earlier ini are still being stopped, which the end of Run waits for.
+// Stopping reports whether daemons of the previous configuration are still being stopped. Run cannot return until they
+// have exited.
 func (s *Supervisor) Stopping() bool { return s.stopping.Load() }
 
-// stopUnassigned ends what is not in the ini any more, or not as it was.
+// stopUnassigned stops the adopted daemons that were removed from the configuration or changed, and waits for them.
 func (s *Supervisor) stopUnassigned() {
 	s.stopping.Store(true)
 	defer s.stopping.Store(false)
@@ -141,7 +147,7 @@ func (s *Supervisor) stopUnassigned() {
 	s.adopted = nil
 }
 
-// ensureGuardian is the one that was adopted for a daemon, or a new one.
+// ensureGuardian returns the adopted guardian of daemon i, or starts a new one.
 func (s *Supervisor) ensureGuardian(i int) (*Guardian, error) {
 	s.mu.Lock()
 	g := s.guardians[i]
@@ -152,7 +158,7 @@ func (s *Supervisor) ensureGuardian(i int) (*Guardian, error) {
 	return s.start(i)
 }
 
-// detach hands a guardian on; false when it ends already.
+// detach detaches g and records its handoff. It returns false if g is already shutting down.
 func (s *Supervisor) detach(g *Guardian) bool {
 	h, err := g.Leave()
 	if err != nil {
@@ -165,7 +171,8 @@ func (s *Supervisor) detach(g *Guardian) bool {
 	return true
 }
 
-// supervise starts the guardian again when it was lost, or could not be started: then it is nil.
+// supervise keeps a guardian running for daemon i until ctx is canceled, and replaces it with backoff when it exits. g
+// is nil if the first start failed.
 func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 	for failures := 0; ; failures++ {
 		if g != nil {
@@ -190,7 +197,7 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 	}
 }
 
-// awaitGuardian returns when a guardian is gone, or handed on. At the end of ctx it is either.
+// awaitGuardian waits until g is down. If ctx is canceled first, it detaches g, or stops it and waits.
 func (s *Supervisor) awaitGuardian(ctx context.Context, i int, g *Guardian) {
 	s.watchStatus(ctx, i, g)
 	if ctx.Err() != nil {
@@ -202,7 +209,8 @@ func (s *Supervisor) awaitGuardian(ctx context.Context, i int, g *Guardian) {
 	<-g.Down()
 }
 
-// watchStatus returns when the guardian ends, or ctx.
+// watchStatus checks each status change of g for the exit of a required daemon, until g begins to shut down or ctx is
+// canceled.
 func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 	for {
 		changed := g.Changed()
@@ -217,7 +225,7 @@ func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 	}
 }
 
-// Lost has lost called when a vital daemon has ended by itself. Call it before Run.
+// OnRequiredExit sets the function that is called when a required daemon exits unexpectedly. Call it before Run.
 func (s *Supervisor) Lost(callback func(Status)) { s.onRequiredExit = callback }
 
 func (s *Supervisor) checkRequired(i int, g *Guardian) {
@@ -256,7 +264,7 @@ func (s *Supervisor) stop(i int) {
 	}
 }
 
-// Status is where each daemon stands.
+// Status returns the status of each daemon that has a guardian.
 func (s *Supervisor) Status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,7 +277,7 @@ func (s *Supervisor) Status() []Status {
 	return out
 }
 
-// Guardians are the handles, in the order of the daemons, without those that could not be started yet.
+// Guardians returns the current guardians in configuration order, omitting daemons that have not been started yet.
 func (s *Supervisor) Guardians() []*Guardian {
 	s.mu.Lock()
 	defer s.mu.Unlock()

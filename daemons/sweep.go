@@ -15,24 +15,26 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 )
 
-// sweepMargin is what a guardian gets beyond the time that it may take.
+// sweepMargin is added to a leftover guardian's shutdown timeout before Sweep kills it.
 const sweepMargin = 500 * time.Millisecond
 
-// maxConcurrentUnlordHooks is how many guardians may run unlord hooks at a time: each is a process.
+// maxConcurrentUnlordHooks limits how many guardian processes Sweep starts at a time to run unlord hooks.
 const maxConcurrentUnlordHooks = 4
 
-// Swept is an epoch of an earlier life of this node of which nothing is left now.
+// SweptEpoch identifies an epoch from a previous run of this node whose processes have all exited.
 type Swept struct {
 	Legion string
 	Epoch  uint64
 	Boot   uint64
-	Undone bool // false: an unlord hook failed, and will be tried again at the next start
+	Undone bool // false if an unlord hook failed; it is retried at the next start
 }
 
-// Sweep ends whatever guardians of earlier boots of this node have left behind, and waits until it is gone; unlord hooks
-// that did not run are run, once for all epochs of a legion that have the same. It must be called with the data directory
-// locked: then each state file in stateDir is a dead node's, but for those of this boot; 0 is none. A guardian that is ending by
-// itself is given the time that it may take.
+// Sweep kills the processes that guardians of previous runs of this node left behind, and waits until they have exited.
+// A guardian that is already shutting down gets its full shutdown timeout first. Sweep then runs outstanding unlord
+// hooks, once for all epochs of a legion that have identical hooks.
+//
+// The data directory must be locked, which guarantees that every state file in stateDir belongs to a dead node or to
+// the current incarnation. Files of the given incarnation are skipped; pass 0 if there is none.
 func Sweep(ctx context.Context, stateDir string, incarnation uint64, binary string, log *slog.Logger) ([]Swept, error) {
 	return sweep(ctx, stateDir, incarnation, startOptions{binary: binary}, log)
 }
@@ -49,7 +51,7 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 	}
 	var wg sync.WaitGroup
 	semaphore := make(chan struct{}, maxConcurrentUnlordHooks)
-	for _, group := range groupByUnlordHooks(all) { // no legion waits for what another has left
+	for _, group := range groupByUnlordHooks(all) { // concurrently, so that one legion does not delay another
 		wg.Go(func() {
 			left := killGroup(ctx, group, log)
 			semaphore <- struct{}{}
@@ -73,18 +75,18 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 	return out, errors.Join(errs...)
 }
 
-// sweepEntry is a state file, and what came of it.
+// sweepEntry is one state file found by Sweep, with the result of cleaning up after it.
 type sweepEntry struct {
 	Swept
 	path  string
-	state *stateFile // nil: it is not of an earlier boot, or nothing can be learnt from it
+	state *stateFile // nil if the file is unusable or belongs to the current incarnation
 	err   error
 }
 
 func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	n, err := readStateFile(l.path)
 	switch {
-	case errors.Is(err, os.ErrNotExist): // the guardian came to its end itself
+	case errors.Is(err, os.ErrNotExist): // the guardian finished and removed the file
 		return nil
 	case errors.Is(err, errInvalidStateFile):
 		log.Error("state file cannot be read, put aside", "err", err)
@@ -98,7 +100,7 @@ func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	return nil
 }
 
-// killGroup ends what the guardians of a group have left running, and gives those whose work is still to be undone.
+// killGroup kills the leftover processes of each entry, and returns the entries whose unlord hooks still have to run.
 func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sweepEntry {
 	var wg sync.WaitGroup
 	for _, l := range group {
@@ -118,14 +120,14 @@ func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 		if err := r.KillUntilEmpty(ctx, log); err != nil {
 			return err
 		}
-		n.Cgroup.Remove() //nolint:errcheck // empty, and in nobody's way
+		n.Cgroup.Remove() //nolint:errcheck // a leftover empty cgroup is harmless
 	}
 	_, err := os.Stat(l.path)
-	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian came to its end itself, and undid what there was
+	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
 	return nil
 }
 
-// groupByUnlordHooks puts those together that have the same unlord hooks to run.
+// groupByUnlordHooks groups the entries that have the same legion and unlord hooks.
 func groupByUnlordHooks(all []sweepEntry) map[string][]*sweepEntry {
 	groups := map[string][]*sweepEntry{}
 	for i := range all {
@@ -137,8 +139,9 @@ func groupByUnlordHooks(all []sweepEntry) map[string][]*sweepEntry {
 	return groups
 }
 
-// cleanUpGroup runs the unlord hooks of a group once, for its newest epoch. There is one machine to undo them on: what takes an
-// address away would fail for all the others, and their files would stay for ever.
+// cleanUpGroup runs the unlord hooks once, for the newest epoch of the group, and on success removes all its state
+// files. All epochs changed the same machine, so a hook that removes an IP address would fail on a second run, and the
+// other state files would never be removed.
 func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, log *slog.Logger) {
 	if len(group) == 0 {
 		return

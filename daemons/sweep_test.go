@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// writeStaleStateFiles writes the state files of lordships that a machine had before it was lost, with what is to undo them.
+// writeStaleStateFiles writes the state files of epochs from before a reboot, each with the given unlord hook.
 func writeStaleStateFiles(t *testing.T, dir, legion string, epochs int, hook string) {
 	t.Helper()
 	for i := range epochs {
@@ -21,7 +21,7 @@ func writeStaleStateFiles(t *testing.T, dir, legion string, epochs int, hook str
 	}
 }
 
-// A hook that takes an address away works once, for whichever lordship it runs.
+// A hook that removes an IP address succeeds only once, so it must run once for all epochs.
 func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -65,7 +65,7 @@ func TestSweepLimitsConcurrentUnlordHooks(t *testing.T) {
 	}
 }
 
-// Where no guardian can be started what is to be undone is not forgotten.
+// If no guardian can be started to run the unlord hooks, the state files are kept.
 func TestSweepKeepsStateFilesWhenHooksCannotRun(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

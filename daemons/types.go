@@ -9,23 +9,23 @@ import (
 
 // Types that the node and the guardian process share. Package protocol documents their fields.
 type (
-	// Charge describes what one guardian runs: the daemons, hooks and lease of one epoch.
+	// Spec describes what one guardian runs: the daemons, hooks and lease of one epoch.
 	Charge = protocol.Charge
 	// Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.
 	Timing = protocol.Timing
 	// Daemon describes an external program that a guardian keeps running.
 	Daemon = protocol.Daemon
-	// Manner holds the working directory, extra environment and credentials of a daemon.
+	// ProcAttr holds the working directory, extra environment and credentials of a daemon.
 	Manner = protocol.Manner
 	// Isolation selects whether daemons run in their own PID namespace.
 	Isolation = protocol.Isolation
 	// State is the lifecycle state of a daemon.
 	State = protocol.State
-	// End reports how the hooks fared after a guardian has shut down.
+	// GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
 	End = protocol.End
 	// Job describes a command that runs once.
 	Job = protocol.Job
-	// Outcome reports how a Job exited.
+	// JobResult reports how a Job exited.
 	Outcome = protocol.Outcome
 )
 

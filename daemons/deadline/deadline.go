@@ -1,5 +1,6 @@
-// Package deadline is what a guardian decides of its lease from the clocks alone: when it may start something, when all
-// must end, and how long that may take. The simulation of package legion keeps to the same.
+// Package deadline computes a guardian's lease decisions from clock readings alone: whether it may start a program,
+// when it must stop and kill its programs, and how much grace they get. The simulation in package legion uses the same
+// code.
 package deadline
 
 import (
@@ -8,53 +9,54 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// StartMargin is how much more than the soft time must be left for anything to be started.
+// StartMargin is the minimum time before the soft deadline at which a program may still be started.
 const StartMargin = 200 * time.Millisecond
 
-// Timing is the times of one grant.
+// Timing holds the durations of one lease grant.
 type Timing struct {
-	Lease     time.Duration // L: a renewal sent at t holds until t+L
-	Soft      time.Duration // G: this long before the end all is stopped
-	Kill      time.Duration // K: this long before the end all is killed
-	Grace     time.Duration // TERM to KILL when the node died or gave up; 500 ms
-	StopGrace time.Duration // TERM to KILL when all goes to plan; 10 s
-	Wait      time.Duration // W: a ticket is repeated this long at most; a little more than Lease
+	Lease     time.Duration // L: a renewal sent at t is valid until t+L
+	Soft      time.Duration // G: programs get their stop signal this long before expiry
+	Kill      time.Duration // K: programs get SIGKILL this long before expiry
+	Grace     time.Duration // stop signal to SIGKILL when the node died or aborted; default 500ms
+	StopGrace time.Duration // stop signal to SIGKILL in a graceful stop; default 10s
+	Wait      time.Duration // W: how long a release ticket is retried; slightly more than Lease
 }
 
-// Deadline is what a guardian knows of its lease.
+// Deadline is a guardian's view of its lease.
 type Deadline struct {
 	Timing  Timing
-	Since   clock.Reading // when the newest renewal that counts was sent
-	Forever bool          // of no legion: there is no lease
+	Since   clock.Reading // when the newest accepted renewal was sent
+	Forever bool          // there is no lease, because the daemons belong to no legion
 }
 
-// Left is the time until the lease ends, on the fastest clock.
+// Remaining returns the time until the lease expires, measured on whichever clock has advanced most.
 func (d Deadline) Left(now clock.Reading) time.Duration {
 	return d.Timing.Lease - now.Longest(d.Since)
 }
 
-// MayStart says whether a program may be started now.
+// MayStart reports whether enough of the lease is left to start a program.
 func (d Deadline) MayStart(now clock.Reading) bool {
 	return d.Forever || d.Left(now) >= d.Timing.Soft+StartMargin
 }
 
-// Over says that the soft deadline has passed.
+// SoftExpired reports whether the soft deadline has passed, after which programs must be stopped.
 func (d Deadline) Over(now clock.Reading) bool {
 	return !d.Forever && d.Left(now) <= d.Timing.Soft
 }
 
-// ToKill is the time until everything must be killed; not to be asked of a deadline that lasts for ever.
+// UntilKill returns the time until all programs must be killed. It is meaningless if Forever is set.
 func (d Deadline) ToKill(now clock.Reading) time.Duration {
 	return d.Left(now) - d.Timing.Kill
 }
 
-// MustKill says that the kill time has come.
+// MustKill reports whether the kill time has been reached.
 func (d Deadline) MustKill(now clock.Reading) bool {
 	return !d.Forever && d.ToKill(now) <= 0
 }
 
-// Extend takes a newer renewal. An older one changes nothing: pushes may be late, and a lease never shrinks. Neither does
-// one from the future count, whose sender cannot have read this machine's clocks.
+// Extend applies a renewal that was sent at since, and reports whether it was accepted. An older renewal is ignored,
+// because messages may be delayed and a lease never shrinks. So is one from the future, which cannot be a reading of
+// this machine's clocks.
 func (d *Deadline) Extend(since, now clock.Reading) bool {
 	newer := since.Boot >= d.Since.Boot && since.Raw >= d.Since.Raw && since != d.Since
 	if !newer || since.Boot > now.Boot || since.Raw > now.Raw {
@@ -64,8 +66,9 @@ func (d *Deadline) Extend(since, now clock.Reading) bool {
 	return true
 }
 
-// Nap is how far ahead a timer may be armed. Timers know no raw clock, so a timer that must keep to the faster of two
-// clocks is armed in steps: three quarters of the way while there is time, and 100 ms at most in the last part.
+// TimerInterval returns how far ahead to arm a timer for a deadline that is left away. Timers cannot use
+// CLOCK_MONOTONIC_RAW, so following the faster of two clocks takes several steps: three quarters of the remaining time
+// at first, and at most 100ms near the end.
 func Nap(left time.Duration, nearEnd bool) time.Duration {
 	const step = 100 * time.Millisecond
 	switch {
@@ -77,17 +80,17 @@ func Nap(left time.Duration, nearEnd bool) time.Duration {
 	return max(step, left*3/4)
 }
 
-// Reason is why a guardian ends.
+// Reason is the cause of a guardian's shutdown. The values are part of the wire format.
 type Reason uint8
 
 const (
-	Stop   Reason = iota + 1 // to plan
-	Abort                    // the node gave the epoch up
-	Passed                   // the lease is running out
-	Orphan                   // the node is dead
+	Stop   Reason = iota + 1 // graceful stop
+	Abort                    // the node gave up the epoch
+	Passed                   // the soft deadline passed
+	Orphan                   // the node died
 	Hook                     // a lord hook failed
-	Broken                   // what came from the node made no sense
-	Lost                     // the guardian itself is gone; only the node's handle says so
+	Broken                   // the node sent a malformed message
+	Lost                     // the guardian died; set only by the node's handle
 )
 
 var reasonNames = [...]string{"", "stop", "abort", "deadline", "node died", "lord hook failed", "broken channel", "guardian lost"}
@@ -99,14 +102,14 @@ func (r Reason) String() string {
 	return "unknown"
 }
 
-// Grace is how long programs have from their stop signal to SIGKILL. Ends that were not planned stay clear of the kill
-// time; when unlord hooks are to follow, these get a part of what little time there is.
+// Grace returns the time that programs get between their stop signal and SIGKILL. For an unplanned shutdown the result
+// never extends past the kill time, and part of the remaining time is reserved for unlord hooks, if there are any.
 func Grace(reason Reason, d Deadline, now clock.Reading, requested time.Duration, hasUnlordHooks bool) time.Duration {
 	t := d.Timing
 	grace := t.Grace
 	switch reason {
 	case Stop:
-		return requested // the node goes on renewing; the kill time bounds it all the same
+		return requested // the node keeps renewing; if it stops, the kill time still applies
 	case Passed:
 		grace = t.Soft - t.Kill
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// at is a moment on clocks that all agree.
+// at returns a reading in which all clocks show d.
 func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, Raw: d} }
 
 func TestDeadlineThresholds(t *testing.T) {
@@ -93,7 +93,7 @@ func TestGraceDependsOnReasonAndTimeLeft(t *testing.T) {
 	timing := Timing{Lease: 5000 * ms, Soft: 1500 * ms, Kill: 1000 * ms, Grace: 500 * ms}
 	for name, tt := range map[string]struct {
 		reason  Reason
-		age     time.Duration // of the renewal
+		age     time.Duration // time since the renewal
 		hooks   bool
 		forever bool
 		want    time.Duration

@@ -19,13 +19,13 @@ import (
 const (
 	pollInterval       = 100 * time.Millisecond
 	defaultWaitTimeout = time.Minute
-	pipeWriteTimeout   = time.Second      // that a pipe may be, before its reader gets nothing
-	fileTimeout        = 30 * time.Second // that a file system may take for one file, before the node goes on without it: disks that sleep take half
-	httpTimeout        = 10 * time.Second // of a URL
-	maxResponseBytes   = 1 << 20          // bytes that are read of it
+	pipeWriteTimeout   = time.Second      // how long a write to a full FIFO may block
+	fileTimeout        = 30 * time.Second // for one file operation; a sleeping disk needs about half of this to spin up
+	httpTimeout        = 10 * time.Second // for the request of an http or https hook
+	maxResponseBytes   = 1 << 20          // how much of the response body is read
 )
 
-// Exit is the error of a hook that ends the node: the code that its process is to end with.
+// ExitError is returned by the exit hook. Its value is the exit code with which the node must shut down.
 type Exit int
 
 // Error implements error.
@@ -44,7 +44,7 @@ func checkExitCode(args string) error {
 }
 
 func exitNode(_ context.Context, _ Doer, s Step) error {
-	n, _ := strconv.Atoi(s.Args) // nothing is 0
+	n, _ := strconv.Atoi(s.Args) // no argument means 0
 	return Exit(n)
 }
 
@@ -60,7 +60,7 @@ func checkURL(args string) error {
 	return nil
 }
 
-// httpGet asks for a URL. An answer from 400 on is a failure, as it is for curl -f.
+// httpGet sends a GET request to the step's URL. As with curl -f, a status of 400 or above is a failure.
 func httpGet(ctx context.Context, d Doer, s Step) error {
 	timeout := httpTimeout
 	if d.Limit > 0 {
@@ -78,21 +78,21 @@ func httpGet(ctx context.Context, d Doer, s Step) error {
 		return err
 	}
 	defer resp.Body.Close()
-	io.CopyN(io.Discard, resp.Body, maxResponseBytes) //nolint:errcheck // the status is the answer
+	io.CopyN(io.Discard, resp.Body, maxResponseBytes) //nolint:errcheck // only the status matters
 	if resp.StatusCode >= http.StatusBadRequest {
 		return errors.New(resp.Status)
 	}
 	return nil
 }
 
-// waitAction waits until a thing is as it should be.
+// waitAction returns a handler that polls until cond is true for the step's argument.
 func waitAction(cond func(name string) bool) func(context.Context, Doer, Step) error {
 	return func(ctx context.Context, d Doer, s Step) error {
 		return d.poll(ctx, func() bool { return cond(s.Args) })
 	}
 }
 
-// writeFIFOWhenOpen waits for a reader of the pipe.
+// writeFIFOWhenOpen waits until the FIFO has a reader and then writes the text to it.
 func writeFIFOWhenOpen(ctx context.Context, d Doer, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	var err error
@@ -106,7 +106,7 @@ func writeFIFOWhenOpen(ctx context.Context, d Doer, s Step) error {
 	return err
 }
 
-// poll asks again and again, as long as the Doer has patience.
+// poll calls cond repeatedly until it returns true, the wait timeout expires or ctx is canceled.
 func (d Doer) poll(ctx context.Context, cond func() bool) error {
 	timeout := defaultWaitTimeout
 	if d.Patience > 0 {
@@ -142,16 +142,16 @@ func isDir(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-// isMountPoint says whether a directory is on another file system than the one above it.
+// isMountPoint reports whether a directory is on a different file system than its parent.
 func isMountPoint(name string) bool {
 	var dir, parent syscall.Stat_t
 	if syscall.Stat(name, &dir) != nil || syscall.Stat(filepath.Join(name, ".."), &parent) != nil {
 		return false
 	}
-	return dir.Dev != parent.Dev || dir.Ino == parent.Ino // the root is above itself
+	return dir.Dev != parent.Dev || dir.Ino == parent.Ino // the root directory is its own parent
 }
 
-// acceptsConnections says whether somebody takes connections at an address, or at the path of a unix socket.
+// acceptsConnections reports whether a server is listening on a TCP address or Unix socket path.
 func acceptsConnections(addr string) bool {
 	network := "tcp"
 	if _, _, err := net.SplitHostPort(addr); err != nil || strings.Contains(addr, "/") {

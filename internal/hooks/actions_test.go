@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// What each of the handlers that wait takes for there, and what not.
+// Each wait_for handler succeeds for an argument that meets its condition, and times out for one that does not.
 func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
@@ -50,7 +50,7 @@ func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 	}
 }
 
-// A pipe gets its text when its reader comes, and nobody is waited for longer than a minute.
+// spinningfifo writes as soon as the FIFO has a reader, and gives up after a minute without one.
 func TestSpinningFIFOWaitsForReader(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
@@ -79,7 +79,7 @@ func TestSpinningFIFOWaitsForReader(t *testing.T) {
 	})
 }
 
-// A reader that does not read keeps no hook waiting: that of the end would keep the node.
+// A FIFO reader that never reads must not block the hook, because an exit hook would then block shutdown.
 func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
@@ -104,7 +104,7 @@ func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	}
 }
 
-// A URL whose server refuses, or never answers, is a failure.
+// An http hook fails if the server returns an error status or never responds.
 func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
 	requests := make(chan string, 3)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

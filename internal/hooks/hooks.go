@@ -1,6 +1,6 @@
-// Package hooks does what an ini asks for at points of a node's life: uWSGI's hooks and its exec options.
+// Package hooks runs the actions configured for the phases of a node's lifecycle: uWSGI's hook-* and exec-* options.
 //
-// Steps are done one after the other by the caller of Run. The first one that fails ends them.
+// Steps run sequentially in the caller's goroutine, and stop at the first failure.
 package hooks
 
 import (
@@ -19,37 +19,38 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// Step is one thing to do.
+// Step is one configured hook action.
 type Step struct {
-	Option string // that asked for it, for messages
-	Where  string // file:line
-	Do     string // a name of the menu
+	Option string // name of the configuration option, for messages
+	Where  string // file:line in the configuration
+	Do     string // name of the handler; see Handlers
 	Args   string
 }
 
-// Plan is what is done when.
+// Plan lists the steps for each phase of the node's lifecycle.
 type Plan struct {
 	Asap    []Step // before anything else
-	AsRoot  []Step // before the rights of root are given away
-	AsUser  []Step // after that
+	AsRoot  []Step // before root privileges are dropped
+	AsUser  []Step // after root privileges are dropped
 	PreApp  []Step // before any daemon is started
-	PostApp []Step // when those of no legion have been, before clients are let in
-	Serving []Step // when clients are
-	Exit    []Step // when the last request is answered and all daemons are gone
+	PostApp []Step // after daemons without a legion have started, before requests are accepted
+	Serving []Step // once requests are accepted
+	Exit    []Step // after the last response is sent and all daemons have exited
 	Touch   []Touch
 
-	SkipExit  bool          // without Exit
-	ExitLimit time.Duration // for each command of Exit
-	Patience  time.Duration // of wait_for_file and its kin; 0: a minute
+	SkipExit  bool          // do not run the Exit steps
+	ExitLimit time.Duration // timeout of each Exit command
+	Patience  time.Duration // timeout of the wait_for handlers; 0 means one minute
 }
 
-// Touch is a step for a file that is touched.
+// Touch is a step that runs when a file changes.
 type Touch struct {
 	File string
 	Step Step
 }
 
-// Moves are the steps at the start that change the directory, which a later program of the same process does again.
+// ChdirSteps returns only the startup steps that change the working directory. The new binary repeats them after an
+// in-place upgrade.
 func (p Plan) Moves() Plan {
 	moves := func(steps []Step) []Step {
 		return slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Do != "cd" && s.Do != "chdir" })
@@ -57,24 +58,24 @@ func (p Plan) Moves() Plan {
 	return Plan{Asap: moves(p.Asap), AsRoot: moves(p.AsRoot), AsUser: moves(p.AsUser)}
 }
 
-// Doer does steps.
+// Runner executes hook steps.
 type Doer struct {
 	Run      func(context.Context, daemons.Job) daemons.Outcome
 	Log      *slog.Logger
-	Limit    time.Duration                 // for each command; 0: none
-	Env      []string                      // of commands, added
-	Patience time.Duration                 // of wait_for_file and its kin; 0: a minute
-	Alarm    func(name, text string) error // raises one; nil before there is a node
+	Limit    time.Duration                 // timeout of each command; 0 means none
+	Env      []string                      // additional environment of commands
+	Patience time.Duration                 // timeout of the wait_for handlers; 0 means one minute
+	Alarm    func(name, text string) error // raises an alarm; nil before the node exists
 }
 
-// actionHandler does one kind of step. check refuses what it could not do.
+// actionHandler validates and runs one kind of hook step, such as exec or mkdir.
 type actionHandler struct {
 	checkArgs  func(args string) error
 	run        func(ctx context.Context, d Doer, s Step) error
-	checkPhase func(phase string) error // refuses points of a node's life; nil: none
+	checkPhase func(phase string) error // rejects phases in which the handler cannot run; nil allows all
 }
 
-// handlers is every handler a hook can name.
+// handlers maps the HANDLER in a hook's HANDLER:ARGS value to its implementation.
 var handlers = map[string]actionHandler{
 	"exec":         {requireArgs, runCommand, nil},
 	"safeexec":     {requireArgs, runCommandIgnoringFailure, nil},
@@ -107,7 +108,7 @@ var handlers = map[string]actionHandler{
 	"wait_for_interface":  {requireArgs, waitAction(isInterfaceUp), nil},
 }
 
-// Check says what is wrong with a step.
+// Check returns an error if the step's handler is unknown, not allowed in its phase, or given invalid arguments.
 func (s Step) Check() error {
 	h, ok := handlers[s.Do]
 	if !ok {
@@ -121,10 +122,10 @@ func (s Step) Check() error {
 	return h.checkArgs(s.Args)
 }
 
-// Handlers are the names of the menu.
+// Handlers returns the sorted names of all hook handlers.
 func Handlers() []string { return slices.Sorted(maps.Keys(handlers)) }
 
-// requireEarlyPhase is for what changes the process under everybody.
+// requireEarlyPhase restricts handlers that change process-wide state to the phases before the node starts.
 func requireEarlyPhase(phase string) error {
 	if !isEarlyPhase(phase) {
 		return errors.New("the node runs by then: only hook-asap, hook-as-root and hook-as-user can do that")
@@ -178,7 +179,7 @@ func checkPutenvArgs(args string) error {
 	return nil
 }
 
-// Do does the steps in their order. The error names the one that failed, and those behind it are not done.
+// Run executes steps in order and stops at the first failure. The error identifies the failed step.
 func (d Doer) Do(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
 		if err := handlers[s.Do].run(ctx, d, s); err != nil {
@@ -188,7 +189,7 @@ func (d Doer) Do(ctx context.Context, steps []Step) error {
 	return nil
 }
 
-// configText is what the ini says.
+// configText returns the step as it is written in the configuration.
 func (s Step) configText() string {
 	if strings.HasPrefix(s.Option, "hook-") {
 		return s.Do + ":" + s.Args
@@ -202,7 +203,7 @@ func runCommand(ctx context.Context, d Doer, s Step) error {
 		return nil
 	}
 	if errors.Is(o.Err, daemons.ErrNotBegun) {
-		return o.Err // the caller leaves it to the next program
+		return o.Err // the caller defers the step to the new binary
 	}
 	if len(o.Tail) > 0 {
 		return fmt.Errorf("%v; it said: %s", o, o.Tail[len(o.Tail)-1])
@@ -226,7 +227,8 @@ func logText(_ context.Context, d Doer, s Step) error {
 	return nil
 }
 
-// writeFileAction writes the text behind the first space, and an end, to a file that it makes if there is none.
+// writeFileAction returns a handler for the arguments "FILE TEXT" that writes TEXT and suffix to FILE, creating it if
+// necessary.
 func writeFileAction(flag int, suffix string) func(context.Context, Doer, Step) error {
 	return func(_ context.Context, _ Doer, s Step) error {
 		name, text, _ := strings.Cut(s.Args, " ")
@@ -234,8 +236,8 @@ func writeFileAction(flag int, suffix string) func(context.Context, Doer, Step) 
 	}
 }
 
-// withFileTimeout does something with a file. One on a server that is gone, or a pipe that nobody reads, keeps neither the node nor
-// its end: what is done then is left behind.
+// withFileTimeout runs a file operation and abandons it after fileTimeout. An unreachable network file system or a FIFO
+// without a reader must not block the node's startup or shutdown.
 func withFileTimeout(do func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- do() }()
@@ -247,7 +249,7 @@ func withFileTimeout(do func() error) error {
 	}
 }
 
-// writeFIFO does not wait for a reader: without one it does nothing.
+// writeFIFO writes to a FIFO without waiting for a reader. If there is none, it does nothing.
 func writeFIFO(_ context.Context, _ Doer, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	err := writeText(name, text, os.O_WRONLY|syscall.O_NONBLOCK)
@@ -262,7 +264,7 @@ func writeText(name, text string, flag int) error {
 	if err != nil {
 		return err
 	}
-	f.SetWriteDeadline(time.Now().Add(pipeWriteTimeout)) //nolint:errcheck // only pipes have one, whose readers may not read
+	f.SetWriteDeadline(time.Now().Add(pipeWriteTimeout)) //nolint:errcheck // fails for regular files; only pipes need a deadline
 	_, err = f.WriteString(text)
 	return errors.Join(err, f.Close())
 }

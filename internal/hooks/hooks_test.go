@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// What each handler makes of a file that holds "old", and of one that is not there.
+// Each file handler is applied to a file that contains "old" and to a missing file.
 func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 	for _, tt := range []struct{ do, args, old, none string }{
 		{"write", "F new text", "new text", "new text"},
@@ -25,7 +25,7 @@ func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 		{"unlink", "F", "gone", "fails"},
 		{"mkdir", "F", "fails", "a directory"},
 		{"chmod", "F 200", "old -w-------", "fails"},
-		{"writefifo", "F new", "new", "fails"}, // a file here, so it is written over
+		{"writefifo", "F new", "new", "fails"}, // a regular file is simply overwritten
 	} {
 		for fileExists, want := range map[bool]string{true: tt.old, false: tt.none} {
 			path := filepath.Join(t.TempDir(), "f")
@@ -54,7 +54,7 @@ func describeFile(path string, err error) string {
 	case info.IsDir():
 		return "a directory"
 	}
-	text, _ := os.ReadFile(path) // root reads all
+	text, _ := os.ReadFile(path) // root can read a write-only file
 	if mode := info.Mode().String()[1:]; mode == "-w-------" {
 		return "old " + mode
 	}
@@ -68,7 +68,8 @@ func TestPutenvSetsVariable(t *testing.T) {
 	}
 }
 
-// The first step that fails ends them and is named, with what it said last; safeexec may fail.
+// The first failed step stops the sequence, and the error names it with its last line of output. A safeexec failure is
+// ignored.
 func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	var ran []string
 	d := Doer{Log: slog.New(slog.DiscardHandler), Limit: 5, Run: func(_ context.Context, j daemons.Job) daemons.Outcome {
@@ -91,7 +92,7 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	}
 }
 
-// What the next program is to do has neither been done nor failed, and whoever asked for it has to know.
+// A command that is deferred to the new binary has neither run nor failed, and the caller must be able to detect that.
 func TestRunnerReturnsErrUpgradingFromCommands(t *testing.T) {
 	d := Doer{Log: slog.New(slog.DiscardHandler), Run: func(context.Context, daemons.Job) daemons.Outcome {
 		return daemons.Outcome{Code: -1, Err: daemons.ErrNotBegun}
@@ -103,7 +104,7 @@ func TestRunnerReturnsErrUpgradingFromCommands(t *testing.T) {
 	}
 }
 
-// Neither the start nor the end of a node waits for a file system that is gone.
+// An unreachable file system must not block startup or shutdown.
 func TestFileActionTimesOutOnHungFileSystem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gone := make(chan error)

@@ -1,7 +1,8 @@
-// Package mule has messages handled beside requests, by programs that fetch one after the other, or by functions.
+// Package mule implements the message queue of uWSGI-style mules: workers that process messages in the background,
+// outside of requests. A mule is an external program that fetches messages from a socket, or a Go function.
 //
-// Each message goes to one of them, once. It is in memory until then, and whoever has taken it when he dies has taken it
-// with him.
+// Each message is delivered to at most one mule. The queue is in memory only, and a message is lost if its mule dies
+// after receiving it.
 package mule
 
 import (
@@ -17,25 +18,26 @@ import (
 	"time"
 )
 
-// Longest is how many bytes a message may have, as in uWSGI (core/mule.c).
+// MaxMessageSize is the size limit of a message in bytes, as in uWSGI (core/mule.c).
 const Longest = 64 << 10
 
-// ErrFull says that as many messages wait as may. None is thrown out for a new one.
+// ErrFull means that the queue is at capacity. Queued messages are never evicted to make space.
 var ErrFull = errors.New("the queue is full")
 
-// Queue is the messages that wait.
+// Queue is a bounded queue of mule messages. It is safe for concurrent use.
 type Queue struct {
 	messages chan []byte
-	pending  atomic.Int64 // sent, and not done with
+	pending  atomic.Int64 // messages sent but not yet handled or delivered
 
 	mu          sync.Mutex
-	undelivered [][]byte // taken, and given to nobody
+	undelivered [][]byte // dequeued by Deliver but not received by any mule
 }
 
-// New makes a queue for so many messages.
+// New returns a queue with capacity for size messages.
 func New(size int) *Queue { return &Queue{messages: make(chan []byte, size)} }
 
-// Send has somebody get a copy of the message. It does not wait: when it is ErrFull, nothing was done.
+// Send queues a copy of message without blocking. It returns ErrFull if the queue is full, and another error if the
+// message is empty or too large.
 func (q *Queue) Send(message []byte) error {
 	if len(message) == 0 || len(message) > Longest {
 		return fmt.Errorf("a message has 1 to %d bytes, and this one %d", Longest, len(message))
@@ -50,7 +52,7 @@ func (q *Queue) Send(message []byte) error {
 	}
 }
 
-// Settle waits until all messages are done with, or ctx ends. It says how many are not.
+// WaitIdle waits until all messages have been handled or ctx is canceled. It returns the number still pending.
 func (q *Queue) Settle(ctx context.Context) int {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -63,7 +65,7 @@ func (q *Queue) Settle(ctx context.Context) int {
 	return int(q.pending.Load())
 }
 
-// Rest takes out what waits. Nobody may send or fetch any more.
+// TakeRemaining removes and returns the undelivered messages. All senders and consumers must have stopped.
 func (q *Queue) Rest() [][]byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -75,8 +77,8 @@ func (q *Queue) Rest() [][]byte {
 	return rest
 }
 
-// Work has f called for each message, by as many goroutines as there are workers, until ctx ends and each has returned. A
-// message on which f panics is done with.
+// RunWorkers calls f for each message, from the given number of goroutines. It returns when ctx is canceled and all
+// calls have returned. If f panics, the panic is logged and the message is dropped.
 func (q *Queue) Work(ctx context.Context, workers int, f func(context.Context, []byte), log *slog.Logger) {
 	var wg sync.WaitGroup
 	for range workers {
@@ -104,13 +106,14 @@ func (q *Queue) handle(ctx context.Context, m []byte, f func(context.Context, []
 	f(ctx, m)
 }
 
-// writeTimeout is how long a program may take to read a message. The kernel takes all of it, as a rule.
+// writeTimeout limits how long a mule may take to read a message. Normally the whole message fits into the socket
+// buffer.
 const writeTimeout = 5 * time.Second
 
-// Deliver gives each message to the next program that connects to l, until ctx ends: the program reads until the end of the
-// connection. One that has died while it waited gets nothing.
+// Deliver sends each message to the next mule that connects to l, until ctx is canceled. A connection carries one
+// message, which the mule reads until EOF. If a mule has died while waiting, the message goes to the next one.
 func (q *Queue) Deliver(ctx context.Context, l *net.UnixListener) {
-	defer context.AfterFunc(ctx, func() { l.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // an open socket has deadlines
+	defer context.AfterFunc(ctx, func() { l.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // an open socket supports deadlines
 	for {
 		select {
 		case m := <-q.messages:
@@ -131,13 +134,13 @@ func deliverOne(ctx context.Context, l *net.UnixListener, m []byte) bool {
 	for ctx.Err() == nil {
 		conn, err := l.Accept()
 		if err != nil {
-			select { // out of files, perhaps
+			select { // probably out of file descriptors; retry
 			case <-time.After(50 * time.Millisecond):
 			case <-ctx.Done():
 			}
 			continue
 		}
-		conn.SetDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // as before
+		conn.SetDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // an open socket supports deadlines
 		_, err = conn.Write(m)
 		conn.Close()
 		if err == nil {

@@ -17,7 +17,8 @@ import (
 
 var discardLog = slog.New(slog.DiscardHandler)
 
-// A farm of functions: each message goes to one of them, a full queue refuses, and a panic costs its own message only.
+// With function mules, each message is handled once, a full queue rejects new messages, and a panic loses only its own
+// message.
 func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(3)
@@ -71,8 +72,8 @@ func TestSendRejectsEmptyAndOversizedMessages(t *testing.T) {
 	}
 }
 
-// Programs fetch: each message goes to one, one that left while it waited gets none, and what nobody fetched is there in the
-// end.
+// With external mules, each message goes to one client, a client that disconnected while waiting gets none, and
+// undelivered messages can be taken back at the end.
 func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 	path := t.TempDir() + "/m"
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})

@@ -10,14 +10,15 @@ import (
 	"time"
 )
 
-// Voter is a cluster port that answers tickets.
+// Voter is a TCP server that records the release tickets it receives and sends scripted replies.
 type Voter struct {
 	Addr     string
 	Tickets  chan []byte
 	Requests atomic.Int64
-	reply    func(n int64) string // to the n-th ticket, from 1; empty: the connection is closed without
+	reply    func(n int64) string // reply to the n-th ticket, counted from 1; "" closes the connection instead
 }
 
+// NewVoter starts a Voter on a loopback port. It is closed when the test finishes.
 func NewVoter(t *testing.T, reply func(n int64) string) *Voter {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -7,19 +7,21 @@ import (
 	"strings"
 )
 
-// shellMetachars need a shell; exec must not be put before a line with one of commandSeparators, which may be more than one command.
+// A command line that contains one of shellMetachars needs a shell. One that contains one of commandSeparators may
+// consist of several commands, so it must not be prefixed with exec.
 const (
 	shellMetachars    = "|&;<>()$`\\\"'*?[]#~{}\n\r"
 	commandSeparators = "|&;()`\n\r"
 )
 
-// commandArgv is what to execute for a command line. A line with nothing for a shell in it is executed directly, and a simple
-// command that does need the shell replaces it, so that signals and exit codes are the program's own.
+// commandArgv returns the executable and arguments for a command line. A line without shell syntax is executed
+// directly. A simple command that needs the shell is prefixed with exec, so that the program itself receives signals
+// and determines the exit code.
 func commandArgv(line string, find func(name string) string) (path string, args []string) {
-	words := strings.FieldsFunc(line, func(c rune) bool { return c == ' ' || c == '\t' }) // to a shell other blanks are letters
+	words := strings.FieldsFunc(line, func(c rune) bool { return c == ' ' || c == '\t' }) // the shell splits only on these
 	program := ""
 	if len(words) > 0 {
-		program = find(words[0]) // nothing: a shell's own word, an assignment, or a mistake that the shell will name
+		program = find(words[0]) // empty for a builtin, an assignment, or a typo that the shell will report
 	}
 	if program == "" {
 		return "/bin/sh", []string{"sh", "-c", line}
@@ -33,7 +35,8 @@ func commandArgv(line string, find func(name string) string) (path string, args 
 	return "/bin/sh", []string{"sh", "-c", line}
 }
 
-// lookPath looks for an executable file on a PATH. Unlike the shell it takes no empty entry for the working directory.
+// lookPath searches path for an executable file and returns "" if there is none. Unlike the shell, it does not treat an
+// empty entry as the working directory.
 func lookPath(name, path string) string {
 	isExecutable := func(file string) bool {
 		info, err := os.Stat(file)
@@ -53,7 +56,7 @@ func lookPath(name, path string) string {
 	return ""
 }
 
-// mergeEnv is env with the variables of more in the place of its own.
+// mergeEnv returns env with overrides added, replacing variables of the same name.
 func mergeEnv(env, overrides []string) []string {
 	out := make([]string, 0, len(env)+len(overrides)+1)
 	for _, v := range env {

@@ -63,7 +63,7 @@ func TestLookPathFindsOnlyExecutableFiles(t *testing.T) {
 	}
 }
 
-// Whoever writes the ini decides what is executed; a line that is split here is split as the shell would.
+// A command line is either split exactly as the shell would split it, or passed to the shell intact.
 func FuzzCommandArgv(f *testing.F) {
 	for _, line := range []string{"memcached -p 1", "a=b c", "sh -c 'x y'", "x;y", "x >&2", "\n", "x\\ y", "echo a\u00a0b", "exec 'a'"} {
 		f.Add(line)

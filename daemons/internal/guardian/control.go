@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// readControl takes in all that the node has sent.
+// readControl reads and handles all pending messages from the node, without blocking.
 func (g *guardianProcess) readControl() {
 	for !g.eof {
 		n, err := unix.Read(g.control, g.buf[:])
@@ -25,7 +25,7 @@ func (g *guardianProcess) readControl() {
 			return
 		case err != nil || n == 0:
 			g.eof = true
-			g.out = sendQueue{} // nobody will read it
+			g.out = sendQueue{} // the node is dead; discard queued messages
 			return
 		}
 		g.in.Buf = append(g.in.Buf, g.buf[:n]...)
@@ -44,7 +44,7 @@ func (g *guardianProcess) readControl() {
 	}
 }
 
-// handleMessage does what the node says.
+// handleMessage applies one message from the node.
 func (g *guardianProcess) handleMessage(m *protocol.Message) {
 	switch m.Kind {
 	case protocol.KindAssign:
@@ -70,9 +70,9 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 	}
 }
 
-// extend moves the deadline. The end of an epoch is final: once the soft deadline was seen to pass, or anything but a
-// planned stop is under way, later renewals change nothing. A renewal that waited in the channel while this process did not
-// get to run does count.
+// extend moves the lease deadline after a renewal. Once the guardian has seen the soft deadline pass, or any shutdown
+// other than a graceful stop has begun, renewals are ignored. A renewal that waited in the socket while the guardian
+// was paused still counts.
 func (g *guardianProcess) extend(m *protocol.Message) {
 	now := g.clock.Now()
 	ended := g.phase >= phaseStopping && g.reason != deadline.Stop
@@ -84,7 +84,8 @@ func (g *guardianProcess) extend(m *protocol.Message) {
 	}
 }
 
-// armKillTimer lets the kernel kill this guardian half a kill time after it should have killed everything itself.
+// armKillTimer sets the kernel timer to kill this guardian Timing.Kill/2 after the guardian should have killed its
+// programs.
 func (g *guardianProcess) armKillTimer() {
 	if g.deadline.Forever {
 		return
@@ -95,7 +96,7 @@ func (g *guardianProcess) armKillTimer() {
 	}
 }
 
-// acceptAssignment accepts the charge.
+// acceptAssignment stores what the node wants this guardian to run and enters the lord hook phase.
 func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	g.assignment, g.cgroup = a, proc.Cgroup(a.Cgroup)
 	c := &g.assignment.Spec
@@ -107,7 +108,7 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	if c.Legion != "" {
 		g.env = append(g.env, protocol.EnvLegion+"="+c.Legion, fmt.Sprintf("%s=%d", protocol.EnvEpoch, c.Epoch))
 	}
-	g.namespace.mode, _ = c.Isolation() // Start has refused what does not fit
+	g.namespace.mode, _ = c.Isolation() // the node has already rejected conflicting settings
 	for i, d := range c.Daemons {
 		g.daemons = append(g.daemons, newDaemonRunner(i, d))
 	}
@@ -120,15 +121,17 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	}
 }
 
-// finishShutdown is the last thing: nothing of the epoch lives any more.
+// finishShutdown runs after all processes of the epoch have exited. It removes the cgroup and the state file, and
+// reports the result to the node or, if the node is dead, sends the release ticket.
 //
-// The ticket says that the node is dead and this epoch is over. It goes out only when the node is dead, all is reaped and
-// all is undone; never when the deadline ended the epoch, since then the node may be alive with a newer one.
+// The ticket asserts that the node is dead and the epoch is over. It is sent only if the node is dead, all children are
+// reaped and the unlord hooks succeeded. It is never sent if the deadline passed while the node was alive, because the
+// node may hold a newer renewal.
 func (g *guardianProcess) finishShutdown() {
 	g.killTimer.stop()
-	g.cgroup.Remove() //nolint:errcheck // Sweep tries again
+	g.cgroup.Remove() //nolint:errcheck // the node or Sweep tries again
 	if g.result.Undone && g.assignment.StateFile != "" {
-		os.Remove(g.assignment.StateFile) //nolint:errcheck // a Sweep that finds it finds nothing alive
+		os.Remove(g.assignment.StateFile) //nolint:errcheck // Sweep handles a leftover file
 	}
 	if !g.eof {
 		g.reportChanges()

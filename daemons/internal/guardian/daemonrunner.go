@@ -16,28 +16,28 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// hookTag marks what hooks start, and with more behind it what a job does; daemons are marked by their place in the charge.
+// hookTag is the process tag of hooks and the prefix of the tags of jobs. A daemon's tag is its index in the Spec.
 const hookTag = "/hook"
 
-// pidfilePollInterval is how often a pidfile is read while its program is on its way into the background.
+// pidfilePollInterval is how often the guardian reads the pidfile of a program that is daemonizing itself.
 const pidfilePollInterval = 20 * time.Millisecond
 
-// daemonRunner keeps one daemon running inside the guardian.
+// daemonRunner is the state machine that starts, restarts and stops one daemon inside the guardian.
 type daemonRunner struct {
 	index int
 	spec  protocol.Daemon
 	state protocol.State
 
-	child    *childProcess // the last start, as long as its process lives
-	pid      int           // the process that is the daemon; for smart ones the launcher until the pidfile names another
-	pidfd    int           // of an adopted process; its end may be somebody else's to reap
-	sessions []int         // that the last start opened, and those of all that was adopted since: workers outlive their master
-	isolated bool          // the last start was into a pid namespace
+	child    *childProcess // the most recently spawned child, until it exits
+	pid      int           // the daemon's main process; with a pidfile, the launcher until the file names another
+	pidfd    int           // of a process adopted from the pidfile, which may not be the guardian's child
+	sessions []int         // of the last child and of processes adopted since; finds workers that outlive their master
+	isolated bool          // the last child was started in a PID namespace
 
-	startedAt time.Duration // boot time of the last start
-	until     time.Duration // boot time: of the next start, or the end of the wait for a pidfile
-	nextPoll  time.Duration // boot time of the next look at the pidfile
-	killAt    time.Duration // boot time of SIGKILL when stopping
+	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
+	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
+	nextPoll  time.Duration // when to read the pidfile again
+	killAt    time.Duration // when to send SIGKILL during a stop
 	failures  int
 	starts    int
 	lastExit  string
@@ -63,7 +63,7 @@ func (k *daemonRunner) report() protocol.DaemonReport {
 	return protocol.DaemonReport{State: k.state, PID: k.pid, Restarts: max(k.starts-1, 0), LastExit: k.lastExit, Isolated: k.isolated && k.pid != 0}
 }
 
-// step does what is due while the guardian serves.
+// step advances the daemon's state machine during phaseRunning.
 func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	switch k.state {
 	case protocol.Waiting, protocol.Backoff:
@@ -79,7 +79,7 @@ func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	}
 }
 
-// start starts the program, unless the last one or something of it still lives: that is ended first.
+// start spawns the daemon. If processes of the previous start are still alive, it kills them and tries again later.
 func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	switch ready, err := g.ensureNamespace(); {
 	case err != nil:
@@ -108,7 +108,8 @@ func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	k.setState(protocol.Starting)
 }
 
-// stepStarting waits for the program to be there: executed, and for a smart one named by its pidfile.
+// stepStarting moves the daemon to Running once exec has succeeded or, if it uses a pidfile, once that file names one
+// of the guardian's descendants.
 func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 	switch {
 	case !k.usesPidfile():
@@ -126,7 +127,8 @@ func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 	}
 }
 
-// adoptFromPidfile takes the process that the pidfile names if it is below this guardian: nobody else's process can be.
+// adoptFromPidfile makes the process named in the pidfile the daemon's main process, and reports whether it did. It
+// accepts only descendants of the guardian, which rules out unrelated processes.
 func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	pid, err := proc.ReadPidfile(k.spec.Pidfile)
 	if err != nil || k.child != nil && k.child.pid == pid && !k.child.execFinished() {
@@ -149,8 +151,8 @@ func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	return true
 }
 
-// removeStalePidfile takes a pidfile away that an earlier copy has left. A process that it names and that is not below this
-// guardian is a stranger and is never touched.
+// removeStalePidfile removes the pidfile of a previous start and reports whether the daemon may be started. If the file
+// names a process that is not a descendant of the guardian, that process is never signaled.
 func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 	pid, err := proc.ReadPidfile(k.spec.Pidfile)
 	if errors.Is(err, os.ErrNotExist) {
@@ -162,8 +164,8 @@ func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 	}
 	if p, err := proc.Stat(pid); pid > 0 && err == nil && !p.IsZombie() {
 		if proc.IsDescendant(p, g.self) {
-			p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
-			return false           // a copy that nothing marks any more; there must not be two
+			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
+			return false           // an untagged previous copy is still alive; never run two
 		}
 		g.sendLog(k.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which is not ours and is left alone", true)
 	}
@@ -174,12 +176,12 @@ func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 	return true
 }
 
-// onChildExit takes note of a child's end.
+// onChildExit updates the daemon's state if the reaped child pid belongs to it.
 func (k *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
 	launched := k.child != nil && k.child.pid == pid
 	failed := ""
 	if launched {
-		g.readBarriers() // what the stage told came before its end
+		g.readBarriers() // read any error that the exec helper reported before it exited
 		failed = k.child.execError
 		g.closeBarrier(k.child)
 		k.child = nil
@@ -194,19 +196,19 @@ func (k *daemonRunner) onChildExit(g *guardianProcess, pid int, ws unix.WaitStat
 	case failed == execTooLate:
 		k.lastExit = ""
 		k.starts--
-		k.scheduleStart(now, 0, protocol.Waiting) // the lease was too short; nobody's fault
+		k.scheduleStart(now, 0, protocol.Waiting) // too little lease was left; not a failure
 	case failed != "":
 		k.onDaemonExit(g, now, failed)
 	case launched && k.usesPidfile() && k.state == protocol.Starting && ws.Exited() && ws.ExitStatus() == 0:
-		k.pid = 0 // it is in the background, and the pidfile will tell where
+		k.pid = 0 // the launcher daemonized; the pidfile will name the real process
 		k.nextPoll = now.Boot
 	default:
 		k.onDaemonExit(g, now, formatWaitStatus(ws))
 	}
 }
 
-// onDaemonExit deals with the end of the process that was the daemon. A smart one may have handed over to another process of its
-// own, as programs do that replace their binary.
+// onDaemonExit handles the exit of the daemon's main process. A daemon with a pidfile may have handed over to a
+// successor, as programs that upgrade their own binary do; the successor is then adopted.
 func (k *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitReason string) {
 	if k.pidfd >= 0 {
 		exitReason = cmp.Or(exitReason, "ended")
@@ -224,7 +226,7 @@ func (k *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 	}
 }
 
-// backOff waits before the next start.
+// backOff records a failure, kills the daemon's remaining processes and schedules a restart with exponential backoff.
 func (k *daemonRunner) backOff(g *guardianProcess, now clock.Reading, exitReason string) {
 	if k.starts > 0 && now.Boot-k.startedAt >= protocol.StableUptime {
 		k.failures = 0
@@ -249,16 +251,16 @@ func (k *daemonRunner) closePidfd() {
 	}
 }
 
-// stop sends the stop signal. It reaches the group that a plain daemon leads, and of a smart one the process it named.
+// stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
 func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 	k.killAt = now.Boot + k.spec.StopGrace
 	if k.usesPidfile() && k.state == protocol.Starting {
-		k.adoptFromPidfile(g) // the signal is for the program rather than for what launched it
+		k.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
 	}
 	switch {
 	case k.pidfd >= 0:
-		unix.PidfdSendSignal(k.pidfd, k.spec.StopSignal, nil, 0) //nolint:errcheck // gone already
-		unix.PidfdSendSignal(k.pidfd, unix.SIGCONT, nil, 0)      //nolint:errcheck // gone already
+		unix.PidfdSendSignal(k.pidfd, k.spec.StopSignal, nil, 0) //nolint:errcheck // the process may have exited
+		unix.PidfdSendSignal(k.pidfd, unix.SIGCONT, nil, 0)      //nolint:errcheck // the process may have exited
 	case k.pid != 0:
 		g.closeBarrier(k.child)
 		signalGroup(k.pid, k.spec.StopSignal)
@@ -270,7 +272,7 @@ func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 	k.setState(protocol.Stopping)
 }
 
-// stepStopping kills what did not stop in its own time.
+// stepStopping kills the daemon once its grace period has expired.
 func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 	if k.pidfd >= 0 && proc.IsReadable(k.pidfd) {
 		k.onDaemonExit(g, now, "")
@@ -281,18 +283,18 @@ func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 	g.killTagged(k.tag())
 	k.killAt = now.Boot + killRetryInterval
 	if k.pidfd >= 0 {
-		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) //nolint:errcheck // gone already
+		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) //nolint:errcheck // the process may have exited
 		return
 	}
 	signalGroup(k.pid, unix.SIGKILL)
 }
 
-// nextWakeup is the time until step has something to do.
+// nextWakeup returns the time until step has work to do.
 func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch k.state {
 	case protocol.Backoff, protocol.Waiting:
 		if !g.deadline.MayStart(now) {
-			return time.Hour // a renewal wakes us
+			return time.Hour // the next renewal wakes the event loop
 		}
 		return k.until - now.Boot
 	case protocol.Starting:
@@ -303,8 +305,8 @@ func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 	return time.Hour
 }
 
-// killTagged kills what one daemon, hook or job has started and that still lives, and counts it: by mark, which is inherited,
-// by session, and by descent from either.
+// killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number. It selects
+// processes by inherited tag, by session, and by descent from a process selected either way.
 func (g *guardianProcess) killTagged(tag string) int {
 	var sessions []int
 	for _, k := range g.daemons {
@@ -326,7 +328,7 @@ func (g *guardianProcess) killTagged(tag string) int {
 		matched[p.PID] = true
 		if !p.IsZombie() {
 			count++
-			p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
+			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
 		}
 	}
 	return count

@@ -15,31 +15,31 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// The way from "may this start?" to a running program is closed in three steps, since the guardian may be stopped between
-// any two of its instructions:
+// The guardian may be paused between any two instructions, including between checking the lease and starting a program.
+// Programs are therefore started in three steps:
+//   - The guardian checks the deadline and forks. The child is the exec helper: this binary again, which waits on a
+//     socket called the barrier.
+//   - The guardian moves the child into the cgroup, reads the control socket, checks the deadline again, and sends an
+//     execPermit with the current deadline. If the guardian dies before that, the helper reads EOF and exits.
+//   - The helper checks that the guardian is alive, compares the clocks with the permit, and immediately calls execve.
 //
-//  1. the guardian asks its deadline and forks; the child is this binary again, the stage, and waits at a socket;
-//  2. the guardian puts the child into the cgroup leaf, reads its control channel once more, asks again and sends "go"
-//     with the deadline as it is then; if the guardian dies here, the stage reads the end of the file and goes away;
-//  3. the stage looks whether the guardian is still there and asks the clocks itself, and the next thing it does is execve.
-//
-// So a guardian that is stopped after its check and goes on after the deadline starts nothing. What remains is a stop of
-// the stage between its last look at the clock and execve: then the program begins late but inside the guardian's tree,
-// which both killers end at the kill time, before anybody else may be lord.
+// A guardian that is paused after its check and resumes after the deadline thus starts nothing. The helper itself can
+// still be paused between its check and execve. The program then starts late, but inside the guardian's process tree,
+// which both the guardian and the node kill at the kill time, before another node can become lord.
 const (
 	ProcessName    = "cohort-guardian"
 	ExecHelperName = "cohort-stage"
-	controlFD      = 3 // of both: the control channel, or the barrier
+	controlFD      = 3 // the guardian's control socket, or the helper's barrier
 	exitTooLate    = 75
 	exitExecFailed = 127
-	execTooLate    = "late" // what the stage tells when its time for a start is over
+	execTooLate    = "late" // reported by the helper when its permit has expired
 )
 
-// execPermit is what the stage needs to know.
+// execPermit is the message with which the guardian allows the exec helper to execute its program.
 type execPermit struct {
 	since       clock.Reading
-	maxAge      time.Duration // no start when more than this has passed since then; negative: no limit
-	oomScoreAdj int64         // oom_score_adj and niceness of programs: the guardian changed its own
+	maxAge      time.Duration // the permit expires this long after since; negative means never
+	oomScoreAdj int64         // this and nice restore the values from before harden
 	nice        int64
 	keepOOM     bool
 }
@@ -66,17 +66,18 @@ func decodeExecPermit(b []byte) execPermit {
 	}
 }
 
-// late says that the time for a start is over.
+// expired reports whether it is too late to start the program.
 func (p execPermit) expired(now clock.Reading) bool {
 	return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge
 }
 
-// execHelperMain waits for the guardian's go and becomes the program. It returns only if it did not.
+// execHelperMain is the main function of the exec helper. It waits for the guardian's permit and executes the program.
+// It returns an exit code only if the program was not executed.
 func execHelperMain(args []string) int {
-	runtime.LockOSThread() // niceness belongs to a thread
+	runtime.LockOSThread() // the nice value is per thread
 	syscall.CloseOnExec(controlFD)
-	// The kernel takes direct children along with a guardian that is killed. This belongs to the guardian's thread that
-	// forks, which ends with the process only. Programs that fork or change credentials lose it.
+	// Have the kernel kill this process when the guardian dies. The setting is tied to the guardian's forking thread,
+	// which lives as long as the guardian. It is not inherited across fork, and is cleared when credentials change.
 	dieWithParent()
 	b := make([]byte, execPermitSize)
 	n, err := readFull(controlFD, b)
@@ -92,12 +93,12 @@ func execHelperMain(args []string) int {
 		reportExecError(err.Error())
 		return exitExecFailed
 	}
-	dieWithParent() // who changes credentials loses it
+	dieWithParent() // changing credentials cleared the setting
 	env := os.Environ()
 	proc.SetRlimitTag(env)
 	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, proc.LookupEnv(env, "PATH")) })
 	if proc.IsReadable(controlFD) {
-		return exitTooLate // the guardian died, perhaps before the kernel was asked to take us along
+		return exitTooLate // EOF: the guardian died, possibly before dieWithParent took effect
 	}
 	if p.expired(clock.System{}.Now()) {
 		reportExecError(execTooLate)
@@ -112,7 +113,7 @@ func dieWithParent() {
 }
 
 func reportExecError(text string) {
-	unix.Write(controlFD, []byte(text)) //nolint:errcheck // nobody may be there any more
+	unix.Write(controlFD, []byte(text)) //nolint:errcheck // the guardian may have exited
 }
 
 func readFull(fd int, b []byte) (n int, err error) {

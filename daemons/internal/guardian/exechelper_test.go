@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// at is a moment on clocks that all agree.
+// at returns a reading in which all clocks show d.
 func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, Raw: d} }
 
 func TestExecPermitRoundTripAndExpiry(t *testing.T) {
@@ -26,7 +26,7 @@ func TestExecPermitRoundTripAndExpiry(t *testing.T) {
 	}
 }
 
-// Of two programs with one brand both would be ended with the one.
+// If two programs had the same rlimit tag, killing one would also kill the other.
 func TestRlimitTagsAreDistinct(t *testing.T) {
 	marks := []string{hookTag, initTag}
 	for i := range protocol.MaxDaemons {

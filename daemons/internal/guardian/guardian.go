@@ -1,4 +1,11 @@
-// Package guardian implements the guardian process.
+// Package guardian implements the guardian: the watchdog process that runs the daemons, hooks and jobs of one epoch and
+// kills them before the lease expires. Package daemons starts it and describes the guarantees.
+//
+// The package's init function takes over any process whose argv[0] names one of three roles: the guardian, the exec
+// helper that becomes a program, or the init process of the daemons' PID namespace.
+//
+// The guardian is a single-threaded poll loop. It communicates with the node over a Unix socket, using package
+// protocol, and treats EOF on that socket as the death of the node.
 package guardian
 
 import (
@@ -20,15 +27,15 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// A process that was started to be a guardian, the init of its daemons, or to become a program under it, never comes as far as
-// main. A program, or a test, that had to ask for that and forgot would start itself again and again.
+// init runs the guardian, the exec helper or the namespace init instead of main if argv[0] names one of them. This is
+// automatic because a host application or test that forgot an explicit call would re-execute itself endlessly.
 func init() {
 	if len(os.Args) > 0 && (os.Args[0] == ProcessName || os.Args[0] == ExecHelperName || os.Args[0] == initProcessName) {
 		os.Exit(run())
 	}
 }
 
-// run is all that a guardian does. Its result is the exit code.
+// run is the main function of all three roles. It returns the exit code.
 func run() int {
 	runtime.LockOSThread()
 	switch os.Args[0] {
@@ -55,8 +62,8 @@ func run() int {
 	return 0
 }
 
-// closeInheritedFDs closes what the node has got from whoever started it: it would be open until the last daemon is gone.
-// Everything that Go itself opens is closed on exec.
+// closeInheritedFDs closes descriptors that the node inherited from its parent, which would otherwise stay open until
+// the last daemon exits. They are the ones without FD_CLOEXEC, which Go sets on everything that it opens.
 func closeInheritedFDs() {
 	entries, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -73,30 +80,30 @@ func closeInheritedFDs() {
 	}
 }
 
-// lifecyclePhase is how far a guardian has come. It only ever goes forward.
+// lifecyclePhase is a stage in the life of the guardian. The phase only ever increases.
 type lifecyclePhase uint8
 
 const (
-	phaseNew         lifecyclePhase = iota // not told yet what to run
-	phaseLordHooks                         // lord hooks, one after the other
-	phaseRunning                           // daemons
-	phaseStopping                          // for good: signals sent, waiting for the last child
-	phaseUnlordHooks                       // unlord hooks
-	phaseFinalKill                         // ends what those left behind
-	phaseDown                              // nothing is left; telling so
+	phaseNew         lifecyclePhase = iota // waiting for the assignment
+	phaseLordHooks                         // running the lord hooks in order
+	phaseRunning                           // running daemons and jobs
+	phaseStopping                          // stop signals sent; waiting for the last child
+	phaseUnlordHooks                       // running the unlord hooks
+	phaseFinalKill                         // killing what the unlord hooks left behind
+	phaseDown                              // no children left; reporting that to the node
 	phaseExit
 )
 
-// guardianProcess is the guardian. One goroutine on one thread does everything, so nothing here needs a lock and the order of things
-// on waking is the order of lines in turn.
+// guardianProcess is the state of the guardian's event loop. A single goroutine, locked to one thread, does all the
+// work, so no locks are needed and events are handled in the order of the calls in runOnce.
 type guardianProcess struct {
 	clock      clock.Clock
 	self       int
-	control    int // the channel to the node
+	control    int // socket to the node
 	timerFD    int // a timerfd on CLOCK_BOOTTIME
-	wakeFD     int // an eventfd, written when a signal came
+	wakeFD     int // an eventfd, written when a signal arrives
 	devNull    int
-	gotSIGTERM atomic.Bool // SIGTERM came
+	gotSIGTERM atomic.Bool // set on SIGTERM or SIGINT
 	in         protocol.FrameParser
 	out        sendQueue
 	eof        bool // the node is dead
@@ -109,10 +116,10 @@ type guardianProcess struct {
 
 	phase           lifecyclePhase
 	reason          deadline.Reason
-	started         bool // something may have been started, so there is something to undo
-	noTicket        bool // the deadline passed while the node was there, and may have a newer one
+	started         bool // a hook or daemon may have started, so the unlord hooks must run
+	noTicket        bool // withhold the release ticket: the node may hold a newer renewal
 	killAt          time.Duration
-	orphansSignaled bool // what daemons left behind has got its TERM
+	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
 	childless       bool
 	result          protocol.End
 
@@ -122,7 +129,7 @@ type guardianProcess struct {
 	pendingExecs []*childProcess
 	pipes        []*outputPipe
 	fds          []unix.PollFd
-	buf          [16 << 10]byte // of whatever is being read
+	buf          [16 << 10]byte // shared read buffer
 
 	oomScoreAdj int64
 	oomChanged  bool
@@ -148,24 +155,25 @@ func newGuardianProcess(control int) (*guardianProcess, error) {
 		return nil, os.NewSyscallError("become subreaper", err)
 	}
 	signals := make(chan os.Signal, 16)
-	// Handlers, not SIG_IGN: programs would inherit the latter.
+	// Install handlers instead of ignoring these signals, because child programs would inherit SIG_IGN.
 	signal.Notify(signals, unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGQUIT)
-	go g.forwardSignals(signals) // ends with the process
+	go g.forwardSignals(signals) // runs until the process exits
 	return g, nil
 }
 
-// forwardSignals turns signals into something that poll waits for.
+// forwardSignals wakes the poll loop through the eventfd whenever a signal arrives.
 func (g *guardianProcess) forwardSignals(signals <-chan os.Signal) {
 	one := []byte{1, 0, 0, 0, 0, 0, 0, 0}
 	for s := range signals {
 		if s == unix.SIGTERM || s == unix.SIGINT {
 			g.gotSIGTERM.Store(true)
 		}
-		unix.Write(g.wakeFD, one) //nolint:errcheck // full means that it will wake anyway
+		unix.Write(g.wakeFD, one) //nolint:errcheck // if the counter is full, the loop wakes anyway
 	}
 }
 
-// harden makes the guardian hard to stop, as far as it is allowed to. None of it is needed for the promise.
+// harden protects the guardian from the OOM killer, CPU starvation, swapping and ptrace, as far as its privileges
+// allow. The lease guarantee does not depend on any of this.
 func (g *guardianProcess) harden() {
 	setProcessName(ProcessName)
 	if b, err := os.ReadFile("/proc/self/oom_score_adj"); err == nil {
@@ -173,22 +181,22 @@ func (g *guardianProcess) harden() {
 		g.oomChanged = g.oomScoreAdj > -900 && os.WriteFile("/proc/self/oom_score_adj", []byte("-900"), 0) == nil
 	}
 	if raw, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
-		g.nice = 20 - raw // the system call answers 1 to 40
+		g.nice = 20 - raw // the system call returns 20-nice, from 1 to 40
 	}
 	if tasks, err := os.ReadDir("/proc/self/task"); err == nil && g.nice > -10 {
 		for _, task := range tasks {
 			if tid, err := strconv.Atoi(task.Name()); err == nil {
-				unix.Setpriority(unix.PRIO_PROCESS, tid, -10) //nolint:errcheck // only when allowed
+				unix.Setpriority(unix.PRIO_PROCESS, tid, -10) //nolint:errcheck // best effort; needs privileges
 			}
 		}
 	}
-	// ONFAULT locks what is in use; without it the whole reserved heap would be filled.
-	unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT) //nolint:errcheck // only when allowed
-	unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)                         //nolint:errcheck // last: /proc/self is root's from here on
+	// MCL_ONFAULT locks only pages in use. Without it, the whole reserved heap would be populated.
+	unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT) //nolint:errcheck // best effort; needs privileges
+	unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)                         //nolint:errcheck // must be last: it makes root the owner of /proc/self
 }
 
-// runOnce waits for something to happen and deals with it. The clock is asked before the channel is drained: what came while
-// this process slept, or stood still, counts.
+// runOnce is one iteration of the event loop. It reads the clock before the control socket, so that renewals that
+// arrived while the guardian was asleep or paused are applied before the deadline is checked.
 func (g *guardianProcess) runOnce() {
 	g.waitForEvent()
 	now := g.clock.Now()
@@ -200,7 +208,7 @@ func (g *guardianProcess) runOnce() {
 	g.flush()
 }
 
-// waitForEvent waits for the channel, a signal, output, or the timer.
+// waitForEvent blocks until there is a control message, a signal, program output or a timer expiry.
 func (g *guardianProcess) waitForEvent() {
 	g.armWakeTimer(g.clock.Now())
 	fds := append(g.fds[:0], unix.PollFd{Fd: int32(g.timerFD), Events: unix.POLLIN}, unix.PollFd{Fd: int32(g.wakeFD), Events: unix.POLLIN})
@@ -223,13 +231,13 @@ func (g *guardianProcess) waitForEvent() {
 		fds = append(fds, unix.PollFd{Fd: int32(t.fd), Events: unix.POLLIN})
 	}
 	g.fds = fds
-	unix.Poll(fds, -1) //nolint:errcheck // EINTR: something happened
+	unix.Poll(fds, -1) //nolint:errcheck // EINTR is just another wakeup
 	var b [8]byte
-	unix.Read(g.wakeFD, b[:])  //nolint:errcheck // empties it
-	unix.Read(g.timerFD, b[:]) //nolint:errcheck // empties it
+	unix.Read(g.wakeFD, b[:])  //nolint:errcheck // resets the counter
+	unix.Read(g.timerFD, b[:]) //nolint:errcheck // resets the counter
 }
 
-// armWakeTimer sets the timer to the next thing that is due.
+// armWakeTimer sets the timerfd to the next scheduled action or lease deadline.
 func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 	next := g.nextWakeup(now)
 	if g.phase > phaseNew && g.phase < phaseDown && !g.deadline.Forever {
@@ -247,7 +255,8 @@ func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 	unix.TimerfdSettime(g.timerFD, 0, &spec, nil) //nolint:errcheck // cannot fail with these values
 }
 
-// reap takes in all that has ended. There is one place that waits, so nobody takes another's child away.
+// reap collects all exited children and dispatches their statuses. It is the guardian's only call of wait, so no status
+// can be consumed elsewhere.
 func (g *guardianProcess) reap() {
 	for {
 		var ws unix.WaitStatus

@@ -10,12 +10,12 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// hookSequence is hook commands, run one after the other.
+// hookSequence runs a list of lord or unlord hook commands, one at a time.
 type hookSequence struct {
 	commands        []string
 	label           string
 	timeout         time.Duration
-	continueOnError bool // a failed one does not keep the rest from running
+	continueOnError bool // run the remaining hooks after one has failed
 
 	next     int
 	current  *childProcess
@@ -26,7 +26,8 @@ type hookSequence struct {
 	failed   bool
 }
 
-// step goes on with the hooks: done when none is left to run, ok as long as none has failed.
+// step collects a finished hook, enforces the timeout and starts the next hook. done reports that no hook is left to
+// run, and ok that none has failed.
 func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) (done, ok bool) {
 	if h.current != nil && h.exited {
 		h.finish(g)
@@ -50,10 +51,10 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 	return h.current == nil && (h.failed || h.next == len(h.commands)), !h.failed
 }
 
-// finish takes note of how the current hook ended.
+// finish records the result of the current hook.
 func (h *hookSequence) finish(g *guardianProcess) {
 	if h.current.execError == execTooLate && !h.continueOnError {
-		h.next-- // the lease was too short just then; the next renewal lets it start
+		h.next-- // too little lease was left; retry after the next renewal
 		h.current = nil
 		return
 	}
@@ -66,14 +67,14 @@ func (h *hookSequence) finish(g *guardianProcess) {
 	h.current = nil
 }
 
-// onChildExit takes note of a child's end.
+// onChildExit records the wait status if pid is the current hook.
 func (h *hookSequence) onChildExit(pid int, ws unix.WaitStatus) {
 	if h.current != nil && h.current.pid == pid {
 		h.exited, h.status = true, ws
 	}
 }
 
-// stop ends the current hook and starts no more.
+// stop sends SIGTERM to the current hook and skips the remaining ones.
 func (h *hookSequence) stop(g *guardianProcess) {
 	h.next = len(h.commands)
 	if h.current != nil && !h.exited {
@@ -83,7 +84,7 @@ func (h *hookSequence) stop(g *guardianProcess) {
 	}
 }
 
-// name is the tag of the current hook, or of the one about to start.
+// name returns the log label of the current hook, or of the next one if none is running.
 func (h *hookSequence) name() string {
 	i := h.next
 	if h.current == nil {
@@ -92,7 +93,7 @@ func (h *hookSequence) name() string {
 	return fmt.Sprintf("%s %d", h.label, i)
 }
 
-// nextWakeup is the time until the current hook has had its time.
+// nextWakeup returns the time until the current hook times out.
 func (h *hookSequence) nextWakeup(now clock.Reading) time.Duration {
 	if h.current == nil || h.timedOut {
 		return time.Second

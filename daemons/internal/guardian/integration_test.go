@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// A guardian takes deadlines of its own epoch only: a newer one of another says nothing about its lease.
+// A guardian accepts only renewals of its own epoch. A renewal of another epoch does not extend its lease.
 func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
 	now := clock.System{}.Now()
 	before := now
@@ -36,7 +36,7 @@ func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
 	}
 }
 
-// An init that does not come up is not tried again and again.
+// If init exits before it is ready, auto mode continues without a namespace instead of retrying.
 func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
 	for _, mode := range []protocol.Isolation{protocol.IsolateAuto, protocol.IsolateOn} {
 		t.Run(mode.String(), func(t *testing.T) {
@@ -58,7 +58,7 @@ func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
 	}
 }
 
-// startExecHelper is a program at the barrier.
+// startExecHelper starts an exec helper, which then waits for its permit on barrier.
 func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -82,13 +82,13 @@ func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 	return pid, pair[0]
 }
 
-// A guardian that is stopped between its check and the start must start nothing after the deadline: the program itself,
-// before it is one, looks at the clock.
+// A guardian that is paused between its check and the start must start nothing after the deadline, so the exec helper
+// checks the clock itself.
 func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 	since := clock.System{}.Now()
 	for name, tt := range map[string]struct {
 		permit *execPermit
-		stop   time.Duration // stopped that long before it may look
+		stop   time.Duration // pause the helper this long before its check
 		gone   bool          // the guardian died meanwhile
 		want   int
 	}{
@@ -134,10 +134,10 @@ func TestGuardianRefusesManualStart(t *testing.T) {
 	}
 }
 
-// longTimeout is for what comes at once on an idle machine.
+// longTimeout bounds waits for events that are immediate on an idle machine.
 const longTimeout = 20 * time.Second
 
-// await polls for something that real processes must bring about.
+// await polls cond until it is true and returns the time that took. It fails the test after limit.
 func await(t *testing.T, what string, limit time.Duration, cond func() bool) time.Duration {
 	t.Helper()
 	startedAt := time.Now()

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// killTimer is a kernel timer that kills this process unless it is wound up again: SIGKILL reaches a stopped process too, and
-// the clock goes on during suspend.
+// killTimer is a POSIX timer that sends SIGKILL to this process unless it is rearmed in time. SIGKILL also reaches a
+// paused process, and CLOCK_BOOTTIME keeps counting while the machine is suspended.
 type killTimer struct {
 	id      int32
 	created bool
@@ -23,7 +23,7 @@ type sigevent struct {
 	_      [64 - unsafe.Sizeof(uintptr(0)) - 8]byte
 }
 
-// arm lets the fuse burn for d from now. It makes the timer when there is none.
+// arm sets the timer to fire after d, creating it on first use.
 func (t *killTimer) arm(d time.Duration) error {
 	if !t.created {
 		event := sigevent{signal: int32(unix.SIGKILL)} // notify 0 is SIGEV_SIGNAL: the whole process
@@ -36,7 +36,7 @@ func (t *killTimer) arm(d time.Duration) error {
 	return t.set(max(d, time.Millisecond))
 }
 
-// stop puts the fuse out.
+// stop disarms the timer.
 func (t *killTimer) stop() {
 	if t.created {
 		t.set(0) //nolint:errcheck // the timer exists

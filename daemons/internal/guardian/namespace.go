@@ -21,26 +21,26 @@ const (
 	initTag         = "/init"
 )
 
-// pidNamespace is the pid namespace of a guardian's daemons. Its first process, the init, only waits. When the init dies the
-// kernel kills all that is inside, wherever it has got to, and reports the init's death when all of it is gone; and the
-// init dies with the guardian. The guardian itself stays outside: there its pid is the one that the node and Sweep know.
+// pidNamespace is the PID namespace that a guardian's daemons share. Its init process only waits, and dies with the
+// guardian. When init dies, the kernel kills every process in the namespace and reports init's exit only after all of
+// them are gone. The guardian stays outside, so it keeps the PID that the node and Sweep know.
 type pidNamespace struct {
 	mode       protocol.Isolation
-	initPID    int  // pid of the init; 0: there is none
-	ready      bool // the kernel will kill it with us
-	killed     bool // by us
+	initPID    int  // 0 if there is no init process
+	ready      bool // init has set its parent-death signal
+	killed     bool // the guardian killed init deliberately
 	initErr    error
-	initSocket int // the channel on which it tells that it is ready, and sees the end if we die before that
-	outerFD    int // descriptors of the two namespaces
+	initSocket int // init writes one byte when ready, and reads EOF if the guardian dies first
+	outerFD    int // this and innerFD refer to the guardian's and the daemons' namespace
 	innerFD    int
-	inside     bool // this thread's children are born inside
+	inside     bool // children of this thread are created in the daemons' namespace
 }
 
-// errInitFailed says that a namespace was made in vain.
+// errInitFailed means that the namespace's init process exited before it was ready.
 var errInitFailed = errors.New("its init cannot run")
 
-// ensureNamespace says whether daemons may be started: their namespace has an init that will end with this guardian, or there is to
-// be no namespace. It makes one for the first daemon.
+// ensureNamespace creates the PID namespace on first use and reports whether daemons may be started: either init is set
+// to die with the guardian, or no namespace is used. In auto mode a failure turns isolation off.
 func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 	s := &g.namespace
 	if s.mode == protocol.IsolateOff {
@@ -65,7 +65,8 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 	return true, nil
 }
 
-// setForChildren has this thread, and no other one forks, fork inside or outside from now on.
+// setForChildren selects whether future children are created inside the namespace. The setting is per thread, and only
+// this thread forks.
 func (s *pidNamespace) setForChildren(inside bool) error {
 	if s.inside == inside {
 		return nil
@@ -81,10 +82,10 @@ func (s *pidNamespace) setForChildren(inside bool) error {
 	return nil
 }
 
-// createNamespace makes the namespace and its init.
+// createNamespace creates the PID namespace and starts its init process.
 func (g *guardianProcess) createNamespace() error {
 	s := &g.namespace
-	if err := s.setForChildren(false); err != nil { // a namespace can only be made from our own
+	if err := s.setForChildren(false); err != nil { // unshare requires the guardian's own namespace
 		return err
 	}
 	if s.outerFD == 0 {
@@ -94,7 +95,7 @@ func (g *guardianProcess) createNamespace() error {
 		}
 		s.outerFD = fd
 	}
-	if err := unix.Setns(s.outerFD, unix.CLONE_NEWPID); err != nil { // changes nothing; before there is no way back
+	if err := unix.Setns(s.outerFD, unix.CLONE_NEWPID); err != nil { // no-op that proves setns is allowed; unshare could not be undone otherwise
 		return os.NewSyscallError("setns", err)
 	}
 	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
@@ -106,17 +107,17 @@ func (g *guardianProcess) createNamespace() error {
 	}
 	fd, err := unix.Open("/proc/thread-self/ns/pid_for_children", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		s.kill() // reaped like any child
+		s.kill() // reap collects it later
 		s.close()
 		return os.NewSyscallError("open namespace", err)
 	}
 	s.innerFD = fd
-	g.cgroup.Add(s.initPID) //nolint:errcheck // the daemons' own add tells
+	g.cgroup.Add(s.initPID) //nolint:errcheck // a failure is reported when the first daemon is added
 	return nil
 }
 
-// forkInit starts the init: the first child in a new namespace. It has no session of its own: the guardian's tells whose it
-// is, to a node that has lost the guardian.
+// forkInit starts the init process as the first child in the new namespace. init stays in the guardian's session, which
+// lets the node identify it after the guardian has died.
 func (g *guardianProcess) forkInit() error {
 	life, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -137,16 +138,16 @@ func (g *guardianProcess) forkInit() error {
 	return nil
 }
 
-// kill kills the init, and so all that is inside.
+// kill sends SIGKILL to init, which kills every process in the namespace.
 func (s *pidNamespace) kill() {
 	if s.initPID != 0 {
 		s.killed = true
-		unix.Kill(s.initPID, unix.SIGKILL) //nolint:errcheck // ours and not reaped, so it is there
+		unix.Kill(s.initPID, unix.SIGKILL) //nolint:errcheck // an unreaped child always exists
 	}
 }
 
-// onChildExit takes note of a child's end. With the init's everything inside is gone and reaped; the next daemon that starts
-// gets a new namespace.
+// onChildExit releases the namespace if pid is its init process. All processes inside have been reaped by then. The
+// next daemon start creates a new namespace.
 func (s *pidNamespace) onChildExit(g *guardianProcess, pid int) {
 	if s.initPID == 0 || s.initPID != pid {
 		return
@@ -170,7 +171,7 @@ func (s *pidNamespace) close() {
 	s.initPID, s.initSocket, s.innerFD = 0, 0, 0
 }
 
-// onlyInitLeft says that of all that this guardian has started only the init is left.
+// onlyInitLeft reports whether init is the guardian's only remaining descendant.
 func (s *pidNamespace) onlyInitLeft(self int) bool {
 	if s.initPID == 0 {
 		return false
@@ -179,8 +180,9 @@ func (s *pidNamespace) onlyInitLeft(self int) bool {
 	return len(left) == 1 && left[0].PID == s.initPID
 }
 
-// initMain is the first process of a pid namespace. It returns when the guardian died before the kernel could be asked
-// to end them together. With an argument it only tries whether there could be one.
+// initMain is the main function of PID 1 in the daemons' namespace. It returns only if the guardian died before the
+// parent-death signal was set. With an argument, it only tests whether a PID namespace can be created, and returns the
+// errno.
 func initMain(args []string) int {
 	runtime.LockOSThread()
 	if len(args) > 1 {
@@ -190,26 +192,28 @@ func initMain(args []string) int {
 	}
 	setProcessName(initProcessName)
 	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // cannot fail with these values
-	// Nobody inside can kill an init, but the handlers that Go has installed would end it. With SIGCHLD ignored the kernel
-	// reaps the orphans that come to it.
+	// Processes in the namespace cannot kill PID 1, except through signals for which it has a handler, as the Go
+	// runtime does. Ignoring all signals prevents that. Ignoring SIGCHLD also makes the kernel reap the orphans that
+	// init inherits.
 	signal.Ignore()
 	offsetPIDs()
-	unix.Write(controlFD, []byte{0})     //nolint:errcheck // ready
-	readFull(controlFD, make([]byte, 1)) //nolint:errcheck // nobody ever writes: this is the end
+	unix.Write(controlFD, []byte{0})     //nolint:errcheck // signals readiness
+	readFull(controlFD, make([]byte, 1)) //nolint:errcheck // blocks until EOF; the guardian never writes
 	return 0
 }
 
-// offsetPIDs has the kernel count from the middle on. A pidfile that a daemon writes by itself names a process by its number
-// in here. Outside, low numbers are those of the machine's own processes, and the guardian's and the node's in a container:
-// a script that signals what such a file names should rather find nobody.
+// offsetPIDs makes the namespace allocate PIDs from the middle of the range. A daemon that writes its own pidfile
+// records its PID inside the namespace. On the host, low PIDs belong to system processes or, in a container, to the
+// node and the guardian. A script that signals the PID from such a file should preferably find no process.
 func offsetPIDs() {
-	b, _ := os.ReadFile("/proc/sys/kernel/pid_max") // with an error it stays as it is
+	b, _ := os.ReadFile("/proc/sys/kernel/pid_max") // on error, keep the default numbering
 	if pidMax, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(pidMax/2)), 0) //nolint:errcheck // only when allowed
+		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(pidMax/2)), 0) //nolint:errcheck // best effort; needs privileges
 	}
 }
 
-// ProbePIDNamespace says whether a guardian may make pid namespaces. Another process tries: capabilities may change with exec.
+// ProbePIDNamespace returns an error if a guardian started from binary could not create a PID namespace. The test runs
+// in a child process, because exec may change capabilities.
 func ProbePIDNamespace(binary string) error {
 	p, err := os.StartProcess(binary, []string{initProcessName, "try"}, &os.ProcAttr{Env: []string{"GOMAXPROCS=1"}})
 	if err != nil {

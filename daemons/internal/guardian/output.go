@@ -10,20 +10,20 @@ import (
 )
 
 const (
-	maxLineBytes   = 4096      // longer lines are cut
-	maxReadPerPipe = 32 << 10  // read from one program before the others and the deadline have their turn
-	maxQueuedBytes = 128 << 10 // for the node; above it, lines are counted and not kept
+	maxLineBytes   = 4096      // longer output lines are split
+	maxReadPerPipe = 32 << 10  // bytes per loop iteration, so that one program cannot delay the others or the deadline
+	maxQueuedBytes = 128 << 10 // above this backlog for the node, output lines are counted and dropped
 )
 
-// outputPipe is one output stream of a program.
+// outputPipe is the guardian's read end of a program's stdout or stderr.
 type outputPipe struct {
 	fd             int
 	source, stream string
-	partial        []byte    // of a line that has not ended
-	tail           *[]string // of a job: the last lines of both its streams
+	partial        []byte    // incomplete last line
+	tail           *[]string // for a job, the most recent lines of both streams
 }
 
-// newOutputPipe makes a pipe for a program and returns the program's end.
+// newOutputPipe creates and registers an output pipe, and returns the write end for the program.
 func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 	var p [2]int
 	if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
@@ -34,7 +34,8 @@ func (g *guardianProcess) newOutputPipe(source, stream string) (int, error) {
 	return p[1], nil
 }
 
-// readOutput moves output on. It reads whether or not anybody listens, so no program ever waits for the node.
+// readOutput reads pending program output and queues it for the node. It reads even if the node is dead or slow, so
+// that no program blocks on a full pipe.
 func (g *guardianProcess) readOutput() {
 	kept := g.pipes[:0]
 	for _, t := range g.pipes {
@@ -63,7 +64,7 @@ func (g *guardianProcess) readOutput() {
 	g.pipes = kept
 }
 
-// withTail has the lines of a job kept on their way.
+// withTail wraps emit so that a job's most recent lines are also kept for its result.
 func (t *outputPipe) withTail(emit func(source, stream string, text []byte)) func(source, stream string, text []byte) {
 	if t.tail == nil {
 		return emit
@@ -75,7 +76,7 @@ func (t *outputPipe) withTail(emit func(source, stream string, text []byte)) fun
 	}
 }
 
-// splitLines takes lines out of what was read.
+// splitLines calls emit for each complete line in b, and buffers an incomplete last line.
 func (t *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []byte)) {
 	for len(b) > 0 {
 		i := bytes.IndexByte(b, '\n')
@@ -101,7 +102,7 @@ func (t *outputPipe) splitLines(b []byte, emit func(tag, stream string, text []b
 	}
 }
 
-// flushPartial tells the last line, which had no end.
+// flushPartial emits a final line that has no trailing newline.
 func (t *outputPipe) flushPartial(emit func(tag, stream string, text []byte)) {
 	if len(t.partial) > 0 {
 		emit(t.source, t.stream, t.partial)
@@ -109,7 +110,7 @@ func (t *outputPipe) flushPartial(emit func(tag, stream string, text []byte)) {
 	}
 }
 
-// sendQueue is what the node has not taken yet.
+// sendQueue buffers encoded messages until the node reads them.
 type sendQueue struct {
 	buf     []byte
 	dropped uint64
@@ -117,7 +118,7 @@ type sendQueue struct {
 
 func (o *sendQueue) pending() bool { return len(o.buf) > 0 }
 
-// push queues what has to arrive: there is little of it.
+// push queues a message that must not be dropped. Such messages are rare and small.
 func (o *sendQueue) push(m *protocol.Message) {
 	b, err := protocol.AppendFrame(o.buf, m)
 	if err == nil {
@@ -125,7 +126,7 @@ func (o *sendQueue) push(m *protocol.Message) {
 	}
 }
 
-// dropIfFull says that the node does not keep up; what may be lost is only counted then.
+// dropIfFull reports whether the queue is over its limit. If so, it counts one dropped message.
 func (o *sendQueue) dropIfFull() bool {
 	if len(o.buf) <= maxQueuedBytes {
 		return false
@@ -134,7 +135,7 @@ func (o *sendQueue) dropIfFull() bool {
 	return true
 }
 
-// pushOrDrop queues what is lost when the node does not read.
+// pushOrDrop queues a message, or drops it if the node is not keeping up.
 func (o *sendQueue) pushOrDrop(m *protocol.Message) {
 	if o.dropIfFull() {
 		return
@@ -152,14 +153,14 @@ func (g *guardianProcess) sendLine(source, stream string, text []byte) {
 	}
 }
 
-// sendLog writes to the node's log.
+// sendLog queues a message for the node's log.
 func (g *guardianProcess) sendLog(source, text string, warn bool) {
 	if !g.eof {
 		g.out.pushOrDrop(&protocol.Message{Kind: protocol.KindLog, Source: source, Text: text, Warn: warn})
 	}
 }
 
-// flush gives the node what it takes without waiting.
+// flush writes as much of the send queue to the node as possible without blocking.
 func (g *guardianProcess) flush() {
 	for !g.eof && len(g.out.buf) > 0 {
 		n, err := unix.Write(g.control, g.out.buf)
@@ -169,7 +170,7 @@ func (g *guardianProcess) flush() {
 		case err == unix.EAGAIN:
 			return
 		case err != nil:
-			g.out.buf = nil // the end of the channel is seen by drain
+			g.out.buf = nil // readControl detects the closed socket
 			return
 		}
 		g.out.buf = append(g.out.buf[:0], g.out.buf[n:]...)

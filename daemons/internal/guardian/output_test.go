@@ -40,7 +40,7 @@ func TestOutputPipeSplitsLines(t *testing.T) {
 	}
 }
 
-// Output arrives in pieces of any size. Nothing of it is lost but line ends, and no line is longer than may be.
+// However the output is chunked, only line endings are removed and no line exceeds maxLineBytes.
 func FuzzSplitLines(f *testing.F) {
 	f.Add([]byte("one\r\ntwo\n\nthree"), uint(3), uint(1))
 	f.Add([]byte("xy\n"), uint(100), uint(maxLineBytes))

@@ -12,10 +12,10 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// killRetryInterval is the pause between two looks for what still has to be killed.
+// killRetryInterval is the delay between scans for processes that still have to be killed.
 const killRetryInterval = 10 * time.Millisecond
 
-// step does what is due.
+// step advances the guardian's state machine and reports daemon changes to the node.
 func (g *guardianProcess) step(now clock.Reading) {
 	if g.phase == phaseNew {
 		if g.eof || g.gotSIGTERM.Load() {
@@ -43,7 +43,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	case phaseDown:
 		switch {
 		case g.eof:
-			g.finishShutdown() // the node died before it could take the news
+			g.finishShutdown() // the node died before it read the final report
 		case !g.out.pending():
 			g.phase = phaseExit
 		}
@@ -51,7 +51,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	g.reportChanges()
 }
 
-// checkShutdown looks for reasons to end.
+// checkShutdown begins a shutdown if the soft deadline has passed, the node has died, or SIGTERM was received.
 func (g *guardianProcess) checkShutdown(now clock.Reading) {
 	if g.deadline.Over(now) {
 		g.noTicket = g.noTicket || !g.eof
@@ -67,10 +67,10 @@ func (g *guardianProcess) checkShutdown(now clock.Reading) {
 	}
 }
 
-// beginShutdown begins the end, or hurries one that has begun. It never makes an end slower.
+// beginShutdown starts the shutdown, or shortens one that is in progress. It never postpones the time of SIGKILL.
 func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace time.Duration) {
 	if g.phase == phaseNew {
-		g.phase = phaseExit // never told to run anything
+		g.phase = phaseExit // no assignment was received
 	}
 	if g.phase >= phaseDown {
 		return
@@ -92,7 +92,7 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 		}
 	}
 	if first || reason != deadline.Stop {
-		g.reason = reason // a stop to plan that comes later does not make it one: renewals would count again
+		g.reason = reason // a later graceful stop must not replace the reason: renewals would count again
 	}
 	g.noTicket = g.noTicket || reason == deadline.Broken
 	g.killAt = min(g.killAt, killAt)
@@ -106,7 +106,7 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 
 func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	if !g.started && !g.deadline.MayStart(now) {
-		return // nothing was started, and perhaps nothing ever will be
+		return // too little lease is left; wait for a renewal or the deadline
 	}
 	g.started = true
 	switch done, ok := g.hooks.step(g, now, false); {
@@ -121,7 +121,7 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	}
 }
 
-// stepStopping waits until the last child is reaped, and helps.
+// stepStopping waits for the last child to be reaped, and escalates to SIGKILL when the grace period expires.
 func (g *guardianProcess) stepStopping(now clock.Reading) {
 	alive := slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
 	for _, k := range g.daemons {
@@ -137,21 +137,21 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 	case g.namespace.onlyInitLeft(g.self):
 		g.namespace.kill()
 	case !g.orphansSignaled:
-		// What daemons and hooks have left behind: asked once, then killed with the rest.
+		// Send SIGTERM once to the background processes that daemons and hooks left. They get SIGKILL at killAt.
 		g.orphansSignaled = true
 		for _, p := range proc.Descendants(g.self) {
 			if p.PID == g.namespace.initPID {
 				continue
 			}
-			p.Signal(unix.SIGTERM) //nolint:errcheck // gone already
-			p.Signal(unix.SIGCONT) //nolint:errcheck // gone already
+			p.Signal(unix.SIGTERM) //nolint:errcheck // the process may have exited
+			p.Signal(unix.SIGCONT) //nolint:errcheck // the process may have exited
 		}
 	}
 }
 
-// onAllReaped goes on when everything that ran is reaped.
+// onAllReaped runs when no child is left. It starts the unlord hooks if they are needed and time remains.
 func (g *guardianProcess) onAllReaped(now clock.Reading) {
-	g.armKillTimer() // as far as the lease allows again: the killing had shortened it
+	g.armKillTimer() // killAll may have shortened the timer
 	hooks := g.assignment.Spec.UnlordHooks
 	switch {
 	case !g.started || len(hooks) == 0:
@@ -168,7 +168,7 @@ func (g *guardianProcess) onAllReaped(now clock.Reading) {
 	}
 }
 
-// stepUnlordHooks runs the unlord hooks, all of them, until the kill time at the latest.
+// stepUnlordHooks runs all unlord hooks, even after a failure, but not past the kill time.
 func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
 	done, ok := g.hooks.step(g, now, true)
 	if !ok {
@@ -198,24 +198,24 @@ func (g *guardianProcess) enterDown() {
 	g.finishShutdown()
 }
 
-// killAll kills everything that this guardian has ever started and that still lives. It is called again until wait says
-// that there is no child left: as a subreaper the guardian inherits every orphan below it, and the init of a namespace
-// ends after all that is inside, so then there is none at all.
+// killAll sends SIGKILL to every live descendant of the guardian. It is called repeatedly until wait returns ECHILD.
+// That proves that none is left: as a subreaper the guardian inherits all orphans, and the init of a namespace exits
+// only after every process inside it.
 func (g *guardianProcess) killAll() {
 	if !g.deadline.Forever {
-		// A guardian that kills is not stopped; while it waits for a program in an uninterruptible sleep the fuse must not
-		// take it away. Should it be stopped now, the fuse still burns.
-		g.killTimer.arm(g.deadline.Timing.Kill / 2) //nolint:errcheck // noted when it was first wound
+		// The guardian is evidently running, so push the kill timer back: it must not fire while the guardian waits for
+		// a process in uninterruptible sleep. The timer still fires if the guardian is paused from now on.
+		g.killTimer.arm(g.deadline.Timing.Kill / 2) //nolint:errcheck // armKillTimer has already logged a failure
 	}
-	g.cgroup.Kill() //nolint:errcheck // then by tree
+	g.cgroup.Kill() //nolint:errcheck // the tree walk below is the fallback
 	for _, p := range proc.Descendants(g.self) {
 		if !p.IsZombie() {
-			p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
+			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
 		}
 	}
 }
 
-// nextWakeup is the time until something of ours other than the lease is due.
+// nextWakeup returns the time until the next scheduled action, not counting lease deadlines.
 func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	next := time.Hour
 	switch g.phase {
@@ -235,7 +235,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 			}
 		}
 		if g.namespace.initPID != 0 && !alive {
-			next = 0 // nobody tells us of the ends of what the init has inherited
+			next = 0 // poll: the guardian gets no SIGCHLD for orphans that init inherited
 		}
 		next = max(next, killRetryInterval)
 	case phaseFinalKill, phaseDown:
@@ -247,7 +247,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	return next
 }
 
-// reportChanges tells the node which daemons have changed.
+// reportChanges sends the node the state of each daemon that has changed.
 func (g *guardianProcess) reportChanges() {
 	for _, k := range g.daemons {
 		if k.changed && !g.eof && len(g.out.buf) < 2*maxQueuedBytes {

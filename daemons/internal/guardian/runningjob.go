@@ -13,38 +13,39 @@ import (
 )
 
 const (
-	// outputDrainTimeout is how long a job that has ended is waited for whose output somebody else still holds.
+	// outputDrainTimeout is how long the guardian waits for EOF on an exited job's output pipes, which another process
+	// may still hold open.
 	outputDrainTimeout = time.Second
 )
 
-// runningJob is a job inside its guardian. Like hooks it is outside of the daemons' pid namespace, since it is there to signal
-// what runs on the machine; and like daemons it waits for the lord hooks.
+// runningJob is the guardian's state for one job. Like a daemon, a job starts only after the lord hooks. Like a hook,
+// it runs outside the daemons' PID namespace, because jobs often signal other processes on the machine.
 type runningJob struct {
 	id  uint64
 	job protocol.Job
 
-	child        *childProcess // nil: not started yet
+	child        *childProcess // nil until the job is started
 	pipes        []*outputPipe
 	tail         []string
-	startedAt    time.Duration // boot time
+	startedAt    time.Duration // on CLOCK_BOOTTIME
 	duration     time.Duration
-	killAt       time.Duration // boot time of the next SIGKILL, when it is being stopped
+	killAt       time.Duration // when to send the next SIGKILL during a stop, on CLOCK_BOOTTIME
 	status       unix.WaitStatus
-	exited       bool // its own process
+	exited       bool // the job's main process has exited
 	stopping     bool
 	timedOut     bool
-	scannedEmpty bool // nothing of it was left when it was looked for
-	reported     bool // the node knows, and nothing of it is left
+	scannedEmpty bool // the last scan found no process of the job
+	reported     bool // the result is queued for the node, and no process is left
 }
 
 func (e *runningJob) tag() string { return fmt.Sprintf("%s/%x", hookTag, e.id) }
 
-// stepJobs goes on with all jobs. A guardian that was started for one alone ends with it.
+// stepJobs advances all jobs. A guardian that was started for a single job shuts down when that job is done.
 func (g *guardianProcess) stepJobs(now clock.Reading) {
 	if len(g.jobs) == 0 {
 		return
 	}
-	for _, e := range g.jobs { // to start one reads the channel, so there may be more afterwards
+	for _, e := range g.jobs { // spawn reads the control socket, so g.jobs may grow during the loop
 		e.step(g, now)
 	}
 	g.jobs = slices.DeleteFunc(g.jobs, func(e *runningJob) bool { return e.reported })
@@ -65,7 +66,7 @@ func (e *runningJob) step(g *guardianProcess, now clock.Reading) {
 		e.killAt = now.Boot + killRetryInterval
 	case e.stopping:
 	case !e.child.execFinished():
-		e.startedAt = now.Boot // it is on its way to its program
+		e.startedAt = now.Boot // the timeout starts only after exec
 	case e.job.Limit > 0 && now.Boot >= e.startedAt+e.job.Limit:
 		e.timedOut = true
 		e.stop(g, now)
@@ -96,12 +97,12 @@ func (e *runningJob) start(g *guardianProcess, now clock.Reading) {
 	}
 }
 
-// mayStartJobs says whether jobs may be started.
+// mayStartJobs reports whether the lord hooks have finished and enough of the lease is left to start a job.
 func (g *guardianProcess) mayStartJobs(now clock.Reading) bool {
 	return g.phase == phaseRunning && g.deadline.MayStart(now)
 }
 
-// stop asks it to end. What is left after the grace is killed.
+// stop sends SIGTERM to the job's process group. step kills what is left after the stop grace.
 func (e *runningJob) stop(g *guardianProcess, now clock.Reading) {
 	if e.stopping {
 		return
@@ -116,22 +117,22 @@ func (e *runningJob) stop(g *guardianProcess, now clock.Reading) {
 
 func (e *runningJob) isRunning() bool { return e.child != nil && !e.exited }
 
-// onChildExit takes note of a child's end.
+// onChildExit records the wait status if pid is the job's main process.
 func (e *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
 	if !e.isRunning() || e.child.pid != pid {
 		return
 	}
-	g.readBarriers() // what the stage told came before its end
+	g.readBarriers() // read any error that the exec helper reported before it exited
 	g.closeBarrier(e.child)
 	if e.child.execError == execTooLate && !e.stopping {
-		e.child = nil // the lease was too short just then; the next renewal lets it start
+		e.child = nil // too little lease was left; retry after the next renewal
 		return
 	}
 	e.exited, e.status, e.duration = true, ws, g.clock.Now().Boot-e.startedAt
 }
 
-// finish ends what the job has left behind, takes the rest of its output and tells the node. It looks twice: a process that
-// becomes another program has no environment for a moment, and so no mark.
+// finish kills the processes that the job left behind, drains its output and reports the result to the node. It
+// requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
 func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	if left := g.killTagged(e.tag()); left > 0 || !e.scannedEmpty && !g.childless {
 		e.scannedEmpty = left == 0
@@ -163,14 +164,14 @@ func (e *runningJob) reportResult(g *guardianProcess, o protocol.Outcome, errTex
 	g.out.push(&protocol.Message{Kind: protocol.KindJobExited, JobID: e.id, Source: e.job.Name, Text: errText, JobResult: o})
 }
 
-// nextWakeup is the time until step has something to do.
+// nextWakeup returns the time until step has work to do.
 func (e *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch {
 	case e.exited:
 		return killRetryInterval
 	case e.child == nil && g.mayStartJobs(now):
 		return 0
-	case e.child == nil: // a renewal or the end of a hook wakes us
+	case e.child == nil: // a renewal or the exit of a hook wakes the event loop
 	case e.stopping:
 		return e.killAt - now.Boot
 	case e.job.Limit > 0 && e.child.execFinished():

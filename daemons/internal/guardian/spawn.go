@@ -13,18 +13,18 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-// childProcess is a program on its way: forked, and perhaps not yet executed.
+// childProcess is a forked child of the guardian. It starts as the exec helper and then executes its program.
 type childProcess struct {
 	pid       int
-	barrier   int    // the guardian's end; -1 once the program runs or never will
-	execError string // what the stage told instead of becoming the program
+	barrier   int    // socket to the exec helper; -1 once exec has succeeded or failed
+	execError string // why the helper did not execute the program
 }
 
-// execFinished is true once the stage is a program or has given up.
+// execFinished reports whether the exec helper has executed the program or given up.
 func (l *childProcess) execFinished() bool { return l.barrier < 0 }
 
-// spawn starts a command behind the barrier; see the stage for the order of things. An unlord hook may be started while
-// the guardian is ending, until the kill time.
+// spawn starts a command through the exec helper; see exechelper.go for the protocol. Unlike other commands, an unlord
+// hook may be started during shutdown, until the kill time.
 func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, source string, unlordHook bool) (*childProcess, error) {
 	if err := g.namespace.setForChildren(!strings.HasPrefix(tag, hookTag) && g.namespace.initPID != 0); err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, sourc
 	pid, err := syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, attr.Args()...), &syscall.ProcAttr{
 		Env:   env,
 		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr), uintptr(pair[1])},
-		Sys:   &syscall.SysProcAttr{Setsid: true}, // not Pdeathsig: Go compares pids of two namespaces then
+		Sys:   &syscall.SysProcAttr{Setsid: true}, // no Pdeathsig: Go's parent check would compare PIDs of different namespaces
 	})
 	unix.Close(pair[1])
 	if err != nil {
@@ -61,7 +61,7 @@ func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, sourc
 		g.sendLog(source, "cgroup cannot be used, killing by tree: "+err.Error(), true)
 		g.cgroup = ""
 	}
-	g.readControl() // a stop or an end of the channel that came meanwhile counts
+	g.readControl() // honor a stop request or EOF that arrived during the fork
 	now := g.clock.Now()
 	p := execPermit{since: g.deadline.Since, maxAge: -1, oomScoreAdj: g.oomScoreAdj, nice: int64(g.nice), keepOOM: !g.oomChanged}
 	switch t := g.deadline.Timing; {
@@ -72,16 +72,16 @@ func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, sourc
 		p.maxAge = t.Lease - t.Soft - deadline.StartMargin
 	}
 	if !unlordHook && (g.eof || g.phase >= phaseStopping) || p.expired(now) {
-		g.closeBarrier(l) // the stage sees the end of the file and goes away
+		g.closeBarrier(l) // the helper reads EOF and exits
 		l.execError = execTooLate
 		return l, nil
 	}
-	unix.Write(l.barrier, p.encode()) //nolint:errcheck // a dead stage is noticed when it is reaped
+	unix.Write(l.barrier, p.encode()) //nolint:errcheck // a dead helper is noticed when it is reaped
 	g.pendingExecs = append(g.pendingExecs, l)
 	return l, nil
 }
 
-// closeBarrier closes the barrier: a stage that still waits there gives up.
+// closeBarrier closes the socket to the exec helper. A helper that is still waiting for its permit then exits.
 func (g *guardianProcess) closeBarrier(l *childProcess) {
 	if l != nil && l.barrier >= 0 {
 		unix.Close(l.barrier)
@@ -89,7 +89,7 @@ func (g *guardianProcess) closeBarrier(l *childProcess) {
 	}
 }
 
-// readBarriers reads what stages tell: nothing and the end when they have become their program.
+// readBarriers reads the results of pending execs. EOF without any data means that exec succeeded.
 func (g *guardianProcess) readBarriers() {
 	kept := g.pendingExecs[:0]
 	for _, l := range g.pendingExecs {
@@ -104,7 +104,7 @@ func (g *guardianProcess) readBarriers() {
 			continue
 		case n > 0:
 			l.execError += string(b[:n])
-			kept = append(kept, l) // the end comes next
+			kept = append(kept, l) // EOF follows
 			continue
 		}
 		g.closeBarrier(l)
@@ -113,11 +113,13 @@ func (g *guardianProcess) readBarriers() {
 	g.pendingExecs = kept
 }
 
-// signalGroup signals the process group that a child of ours leads. The child is not reaped yet, so the number is its own.
+// signalGroup signals the process group led by the child pid. The child must not have been reaped, so that its PID
+// cannot have been reused.
 func signalGroup(pid int, sig unix.Signal) {
-	unix.Kill(-pid, sig) //nolint:errcheck // gone already
+	unix.Kill(-pid, sig) //nolint:errcheck // the process may have exited
 }
 
+// formatWaitStatus describes how a process exited, in the format of os.ProcessState.
 func formatWaitStatus(ws unix.WaitStatus) string {
 	if ws.Signaled() {
 		return protocol.ExitSignalPrefix + ws.Signal().String()

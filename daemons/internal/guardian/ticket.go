@@ -12,17 +12,19 @@ import (
 	"time"
 )
 
-// ticketFrameType is the first byte of the one request that the cluster port takes outside TLS: a guardian has no identity.
+// ticketFrameType is the first byte of a release ticket request. It is the only request that the cluster port accepts
+// without TLS, because a guardian has no certificate.
 //
-//	'T' | length 2, big endian | ticket          answer: length 2 | text
+//	request: 'T' | length (2 bytes, big endian) | ticket
+//	reply:   length (2 bytes, big endian) | text
 const (
 	ticketFrameType     = 'T'
 	ticketRetryInterval = 100 * time.Millisecond
-	ticketReplyTimeout  = 3 * time.Second // for one answer; a voter may wait for its log that long
+	ticketReplyTimeout  = 3 * time.Second // a voter may need this long to commit the release
 )
 
-// broadcastTicket gives the ticket to all voters, again and again until one of them says that it is applied or ctx ends.
-// Given once only, it would be lost in an election.
+// broadcastTicket sends the release ticket to all voters, and retries until one replies that it was applied or ctx is
+// canceled. A ticket that was sent only once could be lost during a raft election.
 func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (applied bool) {
 	ctx, done := context.WithCancel(ctx)
 	defer done()
@@ -47,12 +49,12 @@ func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (appli
 	return len(acks) > 0
 }
 
-// isApplied says whether an answer ends the matter: "applied", or its first letter.
+// isApplied reports whether a voter's reply confirms the release: "applied", or "A" for short.
 func isApplied(reply string) bool {
 	return reply == "A" || strings.EqualFold(reply, "applied")
 }
 
-// sendTicket gives the ticket to one voter.
+// sendTicket sends the release ticket to one voter and returns its reply.
 func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ticketReplyTimeout)
 	defer cancel()

@@ -13,12 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Cgroup is a cgroup v2 directory that holds what one guardian has started, and not the guardian; empty: there is none.
+// Cgroup is the path of a cgroup v2 directory that contains the processes started by one guardian, but not the guardian
+// itself. The empty Cgroup means that there is none; its methods do nothing.
 type Cgroup string
 
+// CgroupPrefix starts the name of every cgroup that cohort creates.
 const CgroupPrefix = "cohort-"
 
-// NewCgroup makes a leaf below this process's own cgroup, as far as that is allowed.
+// NewCgroup creates a cgroup below this process's own. It fails if cgroup v2 is not mounted or not writable.
 func NewCgroup(name string) (Cgroup, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -39,8 +41,9 @@ func NewCgroup(name string) (Cgroup, error) {
 	return Cgroup(dir), nil
 }
 
-// findOwnCgroup is the directory of this process's cgroup, from the texts of mountinfo and cgroup; see proc(5) and cgroups(7).
-// The v2 hierarchy may be mounted anywhere, for example at /sys/fs/cgroup/unified, and only in part.
+// findOwnCgroup returns the directory of this process's cgroup, given the contents of /proc/self/mountinfo and
+// /proc/self/cgroup; see proc(5) and cgroups(7). The v2 hierarchy may be mounted anywhere, for example at
+// /sys/fs/cgroup/unified, and the mount may cover only a subtree.
 func findOwnCgroup(mountinfo, cgroup string) string {
 	path, found := "", false
 	for line := range strings.Lines(cgroup) {
@@ -66,12 +69,12 @@ func findOwnCgroup(mountinfo, cgroup string) string {
 	return ""
 }
 
-// unescapeMountinfo turns mountinfo's octal escapes back: \040 is a space.
+// unescapeMountinfo decodes the octal escapes in a mountinfo field, such as \040 for a space.
 func unescapeMountinfo(s string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
 }
 
-// Add moves a process into the leaf.
+// Add moves a process into the cgroup.
 func (c Cgroup) Add(pid int) error {
 	if c == "" {
 		return nil
@@ -79,7 +82,8 @@ func (c Cgroup) Add(pid int) error {
 	return os.WriteFile(filepath.Join(string(c), "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
 }
 
-// Kill ends everything in the leaf at once. Kernels before 5.14 cannot; there the tree is walked.
+// Kill kills all processes in the cgroup at once. It fails on kernels before 5.14, so callers also walk the process
+// tree.
 func (c Cgroup) Kill() error {
 	if c == "" {
 		return nil
@@ -87,13 +91,13 @@ func (c Cgroup) Kill() error {
 	return os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0)
 }
 
-// CanKill says whether kill works, for whoever was added: that takes leave to move processes out of the group above.
+// CanKill reports whether both Add and Kill are permitted. Add needs write access to the parent's cgroup.procs.
 func (c Cgroup) CanKill() bool {
 	return c != "" && unix.Access(filepath.Join(string(c), "cgroup.kill"), unix.W_OK) == nil &&
 		unix.Access(filepath.Join(filepath.Dir(string(c)), "cgroup.procs"), unix.W_OK) == nil
 }
 
-// processes is who is in the leaf, those below it included.
+// processes lists the members of the cgroup and of its descendants.
 func (c Cgroup) processes() []Process {
 	if c == "" {
 		return nil
@@ -116,7 +120,7 @@ func (c Cgroup) processes() []Process {
 	return out
 }
 
-// Remove takes the empty leaf away, and groups that a program has made in it.
+// Remove deletes the empty cgroup and any child cgroups that a program created in it.
 func (c Cgroup) Remove() error {
 	if c == "" {
 		return nil
@@ -130,7 +134,7 @@ func (c Cgroup) Remove() error {
 			err = errors.Join(err, Cgroup(filepath.Join(string(c), e.Name())).Remove())
 		}
 	}
-	// Newer kernels take a dead process out of its cgroup a moment after they report its death.
+	// Newer kernels remove a dead process from its cgroup shortly after they report its exit, so retry on EBUSY.
 	removed := os.Remove(string(c))
 	for tries := 0; errors.Is(removed, unix.EBUSY) && tries < 50; tries++ {
 		time.Sleep(2 * time.Millisecond)

@@ -11,11 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotPidfile says that what stands there is no file with a pid in it.
+// ErrNotPidfile means that a path is not a regular file that contains a valid PID.
 var ErrNotPidfile = errors.New("daemons: not a pidfile")
 
-// ReadPidfile reads a pid. The file is a stranger's as long as nothing proves otherwise: no link is followed, nothing but
-// a regular file is read (opening a fifo would block), and not more than a pid needs.
+// ReadPidfile returns the PID in a pidfile, which is always greater than 1. The file is untrusted: ReadPidfile follows
+// no symlink, reads only regular files (a FIFO would block), and reads at most 64 bytes.
 func ReadPidfile(path string) (pid int, err error) {
 	f, err := openPidfile(path)
 	if err != nil {
@@ -49,8 +49,8 @@ func openPidfile(path string) (*os.File, error) {
 	return f, nil
 }
 
-// RemovePidfile takes a stale pidfile away so that the program does not take it for a running copy of itself. The file
-// goes only if it still is what was read; anything but a regular file stays.
+// RemovePidfile removes a stale pidfile, so that the program does not mistake it for a running copy of itself. It fails
+// if the path is not a regular file, was replaced meanwhile, or names a process other than pid.
 func RemovePidfile(path string, pid int) error {
 	f, err := openPidfile(path)
 	if errors.Is(err, os.ErrNotExist) {

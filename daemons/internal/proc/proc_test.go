@@ -74,7 +74,7 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ReadPidfile(path); !errors.Is(err, ErrNotPidfile) { // and does not hang
+	if _, err := ReadPidfile(path); !errors.Is(err, ErrNotPidfile) { // must not block
 		t.Errorf("readPidfile of a fifo: %v, want %v", err, ErrNotPidfile)
 	}
 	if err := RemovePidfile(path, 7); err == nil {
@@ -82,7 +82,7 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	}
 }
 
-// Memory and time are those of the whole tree: what a child has used counts when it was waited for.
+// Usage covers the whole tree, including the CPU time of children that have been waited for.
 func TestUsageIncludesReapedChildren(t *testing.T) {
 	resident, before := Usage(os.Getpid())
 	if resident < 1<<20 {
@@ -90,14 +90,14 @@ func TestUsageIncludesReapedChildren(t *testing.T) {
 	}
 	var used time.Duration
 	gone := 0
-	for used < 10*clockTick { // however fast the machine is
+	for used < 10*clockTick { // repeat as often as a fast machine needs
 		cmd := exec.Command("sh", "-c", "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done")
 		if err := cmd.Run(); err != nil {
 			t.Fatal(err)
 		}
 		used, gone = used+cmd.ProcessState.UserTime(), cmd.Process.Pid
 	}
-	if _, after := Usage(os.Getpid()); after-before < used-5*clockTick { // each of the numbers is cut to whole ticks
+	if _, after := Usage(os.Getpid()); after-before < used-5*clockTick { // each counter is truncated to whole ticks
 		t.Errorf("children have used %v, and the tree %v more than before", used, after-before)
 	}
 	if resident, cpu := Usage(gone); resident != 0 || cpu != 0 {
@@ -105,8 +105,7 @@ func TestUsageIncludesReapedChildren(t *testing.T) {
 	}
 }
 
-// A pidfile is whatever a program, or somebody else, has written there: what comes out can be signalled and is
-// never a group, this process's init or everybody.
+// A pidfile is untrusted input. The PID read from it must never denote a process group, init or all processes.
 func FuzzPidfile(f *testing.F) {
 	for _, text := range []string{"123\n", "-1", "0", "1", " 99 \x00", "99999999999999999999", "+5", "0x10"} {
 		f.Add([]byte(text))
@@ -123,7 +122,7 @@ func FuzzPidfile(f *testing.F) {
 	})
 }
 
-// A process chooses its own name, which stands in the middle of its stat.
+// A process chooses its own name, which appears in the middle of its stat line and must not affect parsing.
 func FuzzParseStat(f *testing.F) {
 	const rest = " S 12 34 56 0 -1 4194304 100 0 0 0 1 2 0 0 20 0 7 0 4711 0 0 18446744073709551615"
 	f.Add("sh")

@@ -1,4 +1,5 @@
-// Package proc inspects and kills Linux processes through /proc, pidfds and cgroup v2.
+// Package proc inspects and kills Linux processes through /proc, pidfds and cgroup v2. Both the node and the guardian
+// use it.
 package proc
 
 import (
@@ -12,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is one line of /proc: enough to tell it from a later process with the same pid.
+// Process is a snapshot of /proc/PID/stat. StartTime distinguishes the process from a later one that reuses its PID.
 type Process struct {
 	PID, PPID, Session int
 	State              byte // R S D T Z ..., see proc(5)
@@ -20,7 +21,8 @@ type Process struct {
 	StartTime          uint64 // clock ticks since the machine started
 }
 
-// IsZombie says that nothing of it runs any more; it waits to be reaped. The first thread may be dead before the others.
+// IsZombie reports whether all threads of p have exited, so that it only waits to be reaped. State alone is not enough,
+// because the main thread may exit before the others.
 func (p Process) IsZombie() bool { return (p.State == 'Z' || p.State == 'X') && p.Threads <= 1 }
 
 // Stat reads /proc/PID/stat.
@@ -32,7 +34,8 @@ func Stat(pid int) (Process, error) {
 	return parseStat(pid, b)
 }
 
-// parseStat starts after the last parenthesis: a program may be called "a) Z 1 (b".
+// parseStat parses the contents of /proc/PID/stat. It starts after the last parenthesis, because the command name can
+// contain anything, such as "a) Z 1 (b".
 func parseStat(pid int, b []byte) (Process, error) {
 	rest := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 	if len(rest) < 20 {
@@ -47,7 +50,8 @@ func parseStat(pid int, b []byte) (Process, error) {
 	return p, errors.Join(errs[:]...)
 }
 
-// List is all processes that can be seen.
+// List returns all processes that are visible in /proc. It fails if descriptors or memory run out, instead of returning
+// an incomplete list.
 func List() ([]Process, error) {
 	dir, err := os.Open("/proc")
 	if err != nil {
@@ -68,15 +72,15 @@ func List() ([]Process, error) {
 		switch {
 		case err == nil:
 			all = append(all, p)
-		case errors.Is(err, unix.EMFILE), errors.Is(err, unix.ENFILE), errors.Is(err, unix.ENOMEM): // else it is gone, or hidden
+		case errors.Is(err, unix.EMFILE), errors.Is(err, unix.ENFILE), errors.Is(err, unix.ENOMEM): // other errors mean that the process exited or is hidden
 			return nil, err
 		}
 	}
 	return all, nil
 }
 
-// Children lists pid's children from the children file of each of its threads. A kernel without those files makes it
-// look at every process.
+// Children returns the PIDs of pid's children, read from /proc/PID/task/*/children. On a kernel without those files it
+// scans all processes.
 func Children(pid int) []int {
 	tasks, err := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task")
 	if err != nil {
@@ -105,7 +109,7 @@ func hasChildrenFiles() bool {
 
 func childrenByParent(pid int) []int {
 	var out []int
-	all, _ := List() // whoever must find all looks again
+	all, _ := List() // callers that need every child scan repeatedly
 	for _, p := range all {
 		if p.PPID == pid {
 			out = append(out, p.PID)
@@ -114,15 +118,15 @@ func childrenByParent(pid int) []int {
 	return out
 }
 
-// Descendants is everything below root, parents first, the dead included. A process that is reparented while we look may
-// be missed; whoever must find all looks again until there is none.
+// Descendants returns all descendants of root, including zombies, with parents before their children. It may miss a
+// process that is reparented during the scan, so callers that need all of them repeat it until the result is empty.
 func Descendants(root int) []Process {
 	var out []Process
 	seen := map[int]bool{root: true}
 	for queue := []int{root}; len(queue) > 0; queue = queue[1:] {
 		for _, pid := range Children(queue[0]) {
 			p, err := Stat(pid)
-			// The pid may be another process's by now: then its parent is none of ours.
+			// If the PID was reused meanwhile, the new process's parent is not in the tree.
 			if err != nil || seen[pid] || !seen[p.PPID] {
 				continue
 			}
@@ -134,9 +138,9 @@ func Descendants(root int) []Process {
 	return out
 }
 
-// IsDescendant says whether p is below root.
+// IsDescendant reports whether p is a descendant of root.
 func IsDescendant(p Process, root int) bool {
-	for range 1000 { // no tree is that deep; a loop made of reused pids would be endless
+	for range 1000 { // bounded, because reused PIDs could form a cycle
 		if p.PPID == root {
 			return true
 		}
@@ -149,8 +153,7 @@ func IsDescendant(p Process, root int) bool {
 	return false
 }
 
-// Signal sends sig to p and never to a later process with its pid: it holds the process first, then looks whether it is
-// the one that was meant.
+// Signal sends sig to p. It uses a pidfd, so it never signals a later process that reuses the PID.
 func (p Process) Signal(sig unix.Signal) error {
 	fd, err := p.OpenPidfd()
 	if err != nil {
@@ -160,7 +163,7 @@ func (p Process) Signal(sig unix.Signal) error {
 	return unix.PidfdSendSignal(fd, sig, nil, 0)
 }
 
-// OpenPidfd opens a pidfd for p.
+// OpenPidfd opens a pidfd for p. It returns ESRCH if the PID now belongs to another process.
 func (p Process) OpenPidfd() (fd int, err error) {
 	fd, err = unix.PidfdOpen(p.PID, 0)
 	if err != nil {
@@ -177,18 +180,18 @@ func (p Process) OpenPidfd() (fd int, err error) {
 	return fd, nil
 }
 
-// PIDNamespaceDepth is how many pid namespaces a process is in, that of /proc included.
+// PIDNamespaceDepth returns the number of nested PID namespaces that contain the process, counting that of /proc.
 func PIDNamespaceDepth(pid int) int {
 	return len(strings.Fields(statusField(pid, "NSpid")))
 }
 
-// HasCapability says whether a process has a capability.
+// HasCapability reports whether the process has capability in its effective set.
 func HasCapability(pid, capability int) bool {
-	set, _ := strconv.ParseUint(statusField(pid, "CapEff"), 16, 64) // gone: none
+	set, _ := strconv.ParseUint(statusField(pid, "CapEff"), 16, 64) // an exited process has none
 	return set>>capability&1 == 1
 }
 
-// statusField is a line of /proc/PID/status, empty for a process that is gone.
+// statusField returns one field of /proc/PID/status, or "" if the process has exited.
 func statusField(pid int, name string) string {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
 	_, rest, _ := strings.Cut(string(b), "\n"+name+":")
@@ -196,13 +199,14 @@ func statusField(pid int, name string) string {
 	return strings.TrimSpace(line)
 }
 
-// IsAlive says whether pid is still the process that started then.
+// IsAlive reports whether the process with the given PID and start time is still running.
 func IsAlive(pid int, start uint64) bool {
 	p, err := Stat(pid)
 	return err == nil && p.StartTime == start && !p.IsZombie()
 }
 
-// IsReadable says whether a descriptor has something to read: the end of a pidfd's process, or of a channel.
+// IsReadable polls fd without blocking. A pidfd is readable when its process has exited, and a socket when it has data
+// or is at EOF.
 func IsReadable(fd int) bool {
 	fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	n, err := unix.Poll(fds, 0)

@@ -11,24 +11,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a guardian starts carries two marks, which are inherited. The first is a variable with the guardian's token and behind it
-// which daemon, hook or job it is. But programs write their title over their environment, and without CAP_SYS_PTRACE nobody sees
-// that of another user. So there is a brand, too: a limit that everybody may read, and that nobody ever reaches.
+// Every process that a guardian starts carries two inherited tags. The environment tag holds the guardian's token,
+// followed by a suffix that identifies the daemon, hook or job. It is not always readable: programs overwrite their
+// environment to set a process title, and reading another user's requires CAP_SYS_PTRACE. The rlimit tag therefore
+// encodes the same information in a resource limit that is world-readable and too large ever to be reached.
 
-// rlimitTagBits is how many bits of a brand say which daemon, hook or job it is.
+// rlimitTagBits is the number of low bits of an rlimit tag that identify the daemon, hook or job.
 const rlimitTagBits = 30
 
-// rlimitTag is how many microseconds a process of realtime scheduling may run without a pause: some 150,000 years.
+// RlimitTag returns the RLIMIT_RTTIME value that encodes token and tag. That limit is the CPU time, in microseconds,
+// that a real-time process may use without blocking; the value is about 150,000 years.
 func RlimitTag(token, tag string) uint64 {
 	sum := func(s string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(s))) }
 	return 1<<62 | sum(token)<<rlimitTagBits | sum(tag)>>(32-rlimitTagBits)
 }
 
-// SetRlimitTag gives this process the brand that belongs to its first mark, unless it may only take less time than that.
+// SetRlimitTag gives this process the rlimit tag that corresponds to the environment tag in env. It does nothing if a
+// real RLIMIT_RTTIME limit is in force.
 func SetRlimitTag(env []string) {
 	token, tag, found := strings.Cut(LookupEnv(env, EnvTag), "/")
 	var l unix.Rlimit
-	if !found || unix.Getrlimit(unix.RLIMIT_RTTIME, &l) != nil || l.Cur < 1<<62 { // somebody wants it to hold
+	if !found || unix.Getrlimit(unix.RLIMIT_RTTIME, &l) != nil || l.Cur < 1<<62 { // keep a limit that the operator set
 		return
 	}
 	if l.Cur = RlimitTag(token, "/"+tag); l.Cur <= l.Max {
@@ -36,10 +39,11 @@ func SetRlimitTag(env []string) {
 	}
 }
 
-// HasTag says whether p was started by the guardian with this token, as what this mark says; empty is anything.
+// HasTag reports whether p was started by the guardian with this token, for the daemon, hook or job that tag
+// identifies. An empty tag matches all of them.
 func (p Process) HasTag(token, tag string) bool {
 	dir := "/proc/" + strconv.Itoa(p.PID)
-	b, _ := os.ReadFile(dir + "/environ") // hidden: the brand tells
+	b, _ := os.ReadFile(dir + "/environ") // if unreadable, fall back to the rlimit tag
 	b = append([]byte{0}, b...)
 	if name := "\x00" + EnvTag + "="; bytes.Contains(b, []byte(name)) {
 		if tag != "" {
@@ -47,20 +51,19 @@ func (p Process) HasTag(token, tag string) bool {
 		}
 		return bytes.Contains(b, []byte(name+token+tag))
 	}
-	b, _ = os.ReadFile(dir + "/limits") // gone: it has none
+	b, _ = os.ReadFile(dir + "/limits") // an exited process has no tag
 	_, rest, _ := strings.Cut(string(b), "\nMax realtime timeout ")
 	soft, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
 	got, err := strconv.ParseUint(soft, 10, 64)
 	want := RlimitTag(token, tag)
 	ours := err == nil && (got == want || tag == "" && got>>rlimitTagBits == want>>rlimitTagBits)
-	return ours && !errors.Is(p.Signal(0), unix.EPERM) // what sudo has started nobody here can end: to wait for it would not end either
+	return ours && !errors.Is(p.Signal(0), unix.EPERM) // skip what cannot be killed (started by sudo), or the caller would wait forever
 }
 
-// Variables that programs find in their environment. The mark tells Sweep whose child a process is.
-const (
-	EnvTag = "COHORT_GUARDIAN"
-)
+// EnvTag is the environment variable that holds the environment tag.
+const EnvTag = "COHORT_GUARDIAN"
 
+// LookupEnv returns the value of name in a list of NAME=value entries, or "" if it is absent.
 func LookupEnv(env []string, name string) string {
 	for _, v := range env {
 		if rest, ok := strings.CutPrefix(v, name+"="); ok {

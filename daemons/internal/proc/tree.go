@@ -13,29 +13,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Tree is what one guardian has started, seen from outside of it.
+// Tree identifies a guardian and the processes that it started, so that the node can find and kill them without the
+// guardian's help. It is not safe for concurrent use.
 type Tree struct {
-	PID       int // the guardian
+	PID       int // of the guardian
 	StartTime uint64
 	Cgroup    Cgroup
 	Token     string
-	Sessions  []int          // of its programs, as it last told, and of itself when it is gone
-	killed    map[int]uint64 // processes that were found to be its, by start time
+	Sessions  []int          // of the programs as last reported, and of the guardian once it has exited
+	killed    map[int]uint64 // start times, by PID, of the processes that were sent SIGKILL
 }
 
-// withSpareFDs runs f on a thread with descriptors of its own, of which it gives back some. Clients may have taken all that this process
-// can have, and whoever cannot look at processes must not find that there are none. f uses nothing that is open, and logs nothing.
+// withSpareFDs runs f on a thread with a private descriptor table in which some slots are free. Client connections may
+// have exhausted the process's descriptors, and a failure to read /proc must not be mistaken for "no processes left". f
+// must not use descriptors that are already open, and so must not log.
 func withSpareFDs(f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		runtime.LockOSThread()
-		if unix.Gettid() == unix.Getpid() { // of this one /proc shows the descriptors as the whole process's
+		if unix.Gettid() == unix.Getpid() { // not on the main thread: /proc shows its table as the process's
 			defer runtime.UnlockOSThread()
 			withSpareFDs(f)
 			return
 		}
-		if unshareFDTable() == nil { // the thread ends with this function: it is never unlocked
+		if unshareFDTable() == nil { // the thread is never unlocked, so it exits with this goroutine
 			freeFDs(10)
 		}
 		f()
@@ -43,8 +45,8 @@ func withSpareFDs(f func()) {
 	<-done
 }
 
-// unshareFDTable gives this thread a copy of the process's descriptors. Containers without CAP_SYS_ADMIN may not call unshare,
-// but they may close a range of descriptors, here an empty one, in a copy.
+// unshareFDTable gives this thread a private copy of the descriptor table. Containers without CAP_SYS_ADMIN often
+// forbid unshare, but close_range on an empty range with CLOSE_RANGE_UNSHARE has the same effect.
 func unshareFDTable() error {
 	err := unix.Unshare(unix.CLONE_FILES)
 	if err != nil {
@@ -53,8 +55,8 @@ func unshareFDTable() error {
 	return err
 }
 
-// freeFDs sees to n free descriptors on this thread. It closes sockets and nothing else: the runtime has descriptors that any
-// of its threads may use.
+// freeFDs ensures that n descriptors are free in this thread's private table. It closes only sockets, because the Go
+// runtime may use its own descriptors from any thread.
 func freeFDs(n int) {
 	var s unix.Stat_t
 	for fd := 3; n > 0; fd++ {
@@ -65,29 +67,30 @@ func freeFDs(n int) {
 	}
 }
 
-// KillAll kills all that the guardian has started, then the guardian. It is stopped first: then it starts nothing more, and
-// as the subreaper of what we kill it keeps orphans from getting away.
+// KillAll kills the guardian's descendants and then the guardian. It first pauses the guardian with SIGSTOP, so that
+// the guardian starts nothing new but, as their subreaper, still keeps orphans inside the tree.
 func (t *Tree) KillAll() { withSpareFDs(t.killAllOnThisThread) }
 
 func (t *Tree) killAllOnThisThread() {
 	guardian := Process{PID: t.PID, StartTime: t.StartTime}
 	fd, err := guardian.OpenPidfd()
 	if err != nil {
-		return // gone; clear finds the rest
+		return // the guardian has exited; KillUntilEmpty finds the rest
 	}
 	defer unix.Close(fd)
-	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) //nolint:errcheck // gone already
-	t.Cgroup.Kill()                                //nolint:errcheck // then by tree
+	unix.PidfdSendSignal(fd, unix.SIGSTOP, nil, 0) //nolint:errcheck // the process may have exited
+	t.Cgroup.Kill()                                //nolint:errcheck // the tree walk below is the fallback
 	for range 50 {
 		alive := slices.DeleteFunc(Descendants(t.PID), Process.IsZombie)
 		t.kill(alive)
-		// The init of its daemons, alone in its session, stays until they are reaped, and a stopped guardian does not do that.
+		// Do not wait for the namespace's init, the only descendant in the guardian's session. It cannot exit until the
+		// daemons are reaped, which a paused guardian does not do.
 		if !slices.ContainsFunc(alive, func(p Process) bool { return p.Session != t.PID }) {
 			break
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
-	unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) //nolint:errcheck // gone already
+	unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) //nolint:errcheck // the process may have exited
 }
 
 func (t *Tree) kill(ps []Process) {
@@ -96,12 +99,12 @@ func (t *Tree) kill(ps []Process) {
 	}
 	for _, p := range ps {
 		t.killed[p.PID] = p.StartTime
-		p.Signal(unix.SIGKILL) //nolint:errcheck // gone already
+		p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
 	}
 }
 
-// find is what of it still runs: in its leaf, with its mark, in a session of its programs when it has come down to us, and
-// whatever is below any of these.
+// find returns the live processes of the tree: members of its cgroup, processes with its tag, descendants of this
+// process in one of its sessions, and all descendants of those.
 func (t *Tree) find() ([]Process, error) {
 	self := os.Getpid()
 	inTree := map[int]bool{}
@@ -134,20 +137,21 @@ func (t *Tree) find() ([]Process, error) {
 	return slices.DeleteFunc(all, func(p Process) bool { return !inTree[p.PID] || p.IsZombie() }), nil
 }
 
-// killOnce looks once, and kills what it finds.
+// killOnce scans for the tree's processes once and sends them SIGKILL.
 func (t *Tree) killOnce() (found []Process, err error) {
 	withSpareFDs(func() {
-		t.reapOrphans() // an init ends when all that was inside is reaped
+		t.reapOrphans() // a namespace's init exits only after its members are reaped
 		if found, err = t.find(); len(found) > 0 {
-			t.Cgroup.Kill() //nolint:errcheck // then one by one
+			t.Cgroup.Kill() //nolint:errcheck // each process is also killed individually
 			t.kill(found)
 		}
 	})
 	return found, err
 }
 
-// KillUntilEmpty kills until nothing is left, however long that takes: a process in an uninterruptible sleep still is a second copy.
-// Two looks must find nothing, since a process can be born behind the back of one.
+// KillUntilEmpty kills the tree's processes until none is left or ctx is canceled. It has no timeout, because a process
+// in uninterruptible sleep still counts as a running copy of the daemon. Two consecutive scans must be empty, because
+// one scan can miss a process that is forked while it runs.
 func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 	pause := 2 * time.Millisecond
 	nextLog := time.Now().Add(5 * time.Second)
@@ -177,8 +181,9 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// reapOrphans reaps what has come down to this process. It waits for known orphans and what is in another pid namespace, for
-// nothing of our own is: other children have their own waiters.
+// reapOrphans reaps the tree's zombies that were reparented to this process. It waits only for known orphans and for
+// processes in a nested PID namespace, where the node never starts children itself. Other children are reaped by the
+// code that started them.
 func (t *Tree) reapOrphans() {
 	self := os.Getpid()
 	depth := PIDNamespaceDepth(self)
@@ -188,18 +193,19 @@ func (t *Tree) reapOrphans() {
 			continue
 		}
 		if start, ok := t.killed[pid]; ok && start == p.StartTime || slices.Contains(t.Sessions, p.Session) || PIDNamespaceDepth(pid) > depth {
-			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // reaped already
+			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
 		}
 	}
 }
 
-// AwaitGuardian waits for a guardian whose node is dead. One that is stopped or takes too long is killed with all it runs; one
-// that has removed its state file is done, and may go on sending its ticket.
+// AwaitGuardian waits for the guardian of a dead node to finish its shutdown. If the guardian is paused or exceeds
+// timeout, it is killed with all its descendants. A guardian that has removed its state file counts as finished, and
+// may continue to send its release ticket.
 func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout time.Duration, log *slog.Logger) error {
 	guardian := Process{PID: t.PID, StartTime: t.StartTime}
 	fd, err := guardian.OpenPidfd()
 	if err != nil {
-		return nil //nolint:nilerr // gone
+		return nil //nolint:nilerr // the guardian has already exited
 	}
 	defer unix.Close(fd)
 	for end := time.Now().Add(timeout); ; {
@@ -213,7 +219,7 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 			t.KillAll()
 		}
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		unix.Poll(fds, 20) //nolint:errcheck // looks again
+		unix.Poll(fds, 20) //nolint:errcheck // the loop checks again
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}

@@ -5,10 +5,11 @@ import "time"
 const (
 	minRestartDelay = 200 * time.Millisecond
 	maxRestartDelay = 30 * time.Second
-	StableUptime    = 10 * time.Second // a program that ran this long starts afresh
+	StableUptime    = 10 * time.Second // a program that ran this long has its failure count reset
 )
 
-// RestartDelay is the pause before the next start after so many failures in a row, 20 % up or down; chance is in [0,1).
+// RestartDelay returns the exponential backoff before the next start, given the number of consecutive failures. jitter,
+// in [0,1), varies the result by up to 20% in either direction.
 func RestartDelay(failures int, jitter float64) time.Duration {
 	delay := maxRestartDelay
 	if failures < 8 {

@@ -11,74 +11,76 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// A frame on the control channel, numbers big endian:
+// A frame on the control socket has this layout:
 //
-//	length 4 (of what follows) | version 1 | kind 1 | fields
+//	length of the rest (4 bytes, big endian) | version (1 byte) | kind (1 byte) | fields
 //
-// Fields are varints and strings with a varint length, in the order in which message.Transcode names them.
+// Fields are varints and varint-prefixed strings, in the order of Message.Transcode. A guardian keeps running across an
+// in-place upgrade of the node, so the encoding must stay compatible.
 const (
 	Version         = 1
 	MaxFrameSize    = 1 << 20
-	MaxDaemons      = 1000 // of one guardian
+	MaxDaemons      = 1000 // per guardian
 	frameHeaderSize = 4
 )
 
+// Kind is the type of a Message. The values are part of the wire format.
 type Kind uint8
 
 const (
 	KindAssign       Kind = iota + 1 // node to guardian: what to run
-	KindExtend                       // a newer renewal was confirmed
-	KindStop                         // end to plan
-	KindAbort                        // end now
-	KindVoters                       // where tickets go
-	KindState                        // guardian to node: a daemon changed
-	KindLine                         // a line of output
-	KindDropped                      // so many lines were not told
-	KindLog                          // something for the node's log
-	KindShuttingDown                 // it began to end
-	KindDown                         // everything is gone
+	KindExtend                       // a newer lease renewal was confirmed
+	KindStop                         // shut down gracefully
+	KindAbort                        // shut down urgently
+	KindVoters                       // new addresses for the release ticket
+	KindState                        // guardian to node: a daemon's state changed
+	KindLine                         // a line of program output
+	KindDropped                      // number of output lines that were dropped
+	KindLog                          // a message for the node's log
+	KindShuttingDown                 // the shutdown has begun
+	KindDown                         // all processes have exited
 
-	// Only guardians that a program with jobs has started know these; see Handoff.Jobs.
-	KindJob       // node to guardian: run this once
-	KindJobStop   // end it
-	KindJobExited // guardian to node: how it ended
+	// Guardians started by older binaries do not understand the job messages; see daemons.Handoff.
+	KindJob       // node to guardian: run a job
+	KindJobStop   // stop a job
+	KindJobExited // guardian to node: a job's result
 )
 
-// errMalformedFrame says that bytes are not a message.
+// errMalformedFrame means that the bytes received are not a valid message.
 var errMalformedFrame = errors.New("daemons: broken message")
 
-// Message is one frame; which fields count depends on its kind.
+// Message is one message between the node and a guardian. Kind determines which other fields are used.
 type Message struct {
 	Kind        Kind
-	Assignment  Assignment      // charge
-	Epoch       uint64          // extend
-	Since       clock.Reading   // extend
-	Grace       time.Duration   // stop
-	Voters      []string        // voters
-	Source      string          // line, note, job ended: which daemon, hook or job
-	Stream      string          // line
-	Text        string          // line, note; job ended: why it did not run, or cut
-	Warn        bool            // note
-	Count       uint64          // dropped
-	DaemonIndex int             // state: its place in the charge
-	Report      DaemonReport    // state
-	Reason      deadline.Reason // ended
-	Result      End             // down
-	JobID       uint64          // of a job
-	Job         Job             // job
-	JobResult   Outcome         // job ended
+	Assignment  Assignment      // KindAssign
+	Epoch       uint64          // KindExtend
+	Since       clock.Reading   // KindExtend
+	Grace       time.Duration   // KindStop
+	Voters      []string        // KindVoters
+	Source      string          // KindLine, KindLog, KindJobExited: name of the daemon, hook or job
+	Stream      string          // KindLine: "stdout" or "stderr"
+	Text        string          // KindLine, KindLog; for KindJobExited, why the job did not complete
+	Warn        bool            // KindLog
+	Count       uint64          // KindDropped
+	DaemonIndex int             // KindState: index in Spec.Daemons
+	Report      DaemonReport    // KindState
+	Reason      deadline.Reason // KindShuttingDown
+	Result      End             // KindDown
+	JobID       uint64          // all job messages
+	Job         Job             // KindJob
+	JobResult   Outcome         // KindJobExited
 }
 
-// Assignment is a charge as it travels, with what the node has prepared for it.
+// Assignment is the first message to a guardian: the Spec to run, and the resources that the node has prepared for it.
 type Assignment struct {
 	Spec       Charge
-	Token      string // the mark of everything this guardian starts
-	Cgroup     string // cgroup directory, empty for none
+	Token      string // random tag for every process that this guardian starts
+	Cgroup     string // cgroup directory; empty if there is none
 	StateFile  string
-	UnlordOnly bool // only the unlord hooks, and at once
+	UnlordOnly bool // run only the unlord hooks, immediately
 }
 
-// DaemonReport is one daemon's state as it travels.
+// DaemonReport is the state of one daemon, as the guardian sends it to the node.
 type DaemonReport struct {
 	State    State
 	PID      int
@@ -87,7 +89,7 @@ type DaemonReport struct {
 	Isolated bool
 }
 
-// Transcode walks over the message's fields, to write them or to read them.
+// Transcode encodes or decodes the fields of m, depending on the direction of c. Kind must already be set.
 func (m *Message) Transcode(c *Codec) {
 	switch m.Kind {
 	case KindAssign:
@@ -148,6 +150,7 @@ func (m *Message) Transcode(c *Codec) {
 	}
 }
 
+// Transcode encodes or decodes the fields of a, depending on the direction of c.
 func (a *Assignment) Transcode(c *Codec) {
 	spec := &a.Spec
 	c.Text(&spec.Legion)
@@ -196,11 +199,13 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.bool(&a.UnlordOnly)
 }
 
-// Codec writes or reads fields; one walk serves both, so the two cannot differ.
+// Codec is a bidirectional binary codec. Each method appends its argument to Buf or, if Decoding is set, consumes a
+// value from Buf into its argument. One function thus defines both directions of a format, so they cannot diverge. The
+// first error is kept in Err.
 type Codec struct {
 	Buf          []byte
 	Decoding     bool
-	OmitProcAttr bool // daemons have no Manner
+	OmitProcAttr bool // use the older format, in which daemons have no ProcAttr
 	Err          error
 }
 
@@ -211,6 +216,7 @@ func (c *Codec) fail() {
 	c.Buf = nil
 }
 
+// Uint64 transcodes an unsigned varint.
 func (c *Codec) Uint64(v *uint64) {
 	if !c.Decoding {
 		c.Buf = binary.AppendUvarint(c.Buf, *v)
@@ -224,12 +230,14 @@ func (c *Codec) Uint64(v *uint64) {
 	*v, c.Buf = n, c.Buf[size:]
 }
 
+// Int64 transcodes a zigzag-encoded varint.
 func (c *Codec) Int64(v *int64) {
 	u := uint64(*v)<<1 ^ uint64(*v>>63)
 	c.Uint64(&u)
 	*v = int64(u>>1) ^ -int64(u&1)
 }
 
+// Int transcodes an int like Int64.
 func (c *Codec) Int(v *int) {
 	n := int64(*v)
 	c.Int64(&n)
@@ -248,6 +256,7 @@ func (c *Codec) duration(v *time.Duration) {
 	*v = time.Duration(n)
 }
 
+// ClockReading transcodes the three clocks of a reading, in nanoseconds.
 func (c *Codec) ClockReading(v *clock.Reading) {
 	c.duration(&v.Boot)
 	c.duration(&v.Mono)
@@ -266,6 +275,7 @@ func (c *Codec) bool(v *bool) {
 	*v = n == 1
 }
 
+// Text transcodes a length-prefixed string.
 func (c *Codec) Text(v *string) {
 	n := c.length(len(*v))
 	if !c.Decoding {
@@ -277,7 +287,8 @@ func (c *Codec) Text(v *string) {
 	}
 }
 
-// length is a count of things of at least one byte each, so a lying one cannot make the reader allocate.
+// length transcodes an element count. Every element takes at least one byte, so a count above the remaining input is
+// rejected before it can cause a large allocation.
 func (c *Codec) length(n int) int {
 	u := uint64(n)
 	c.Uint64(&u)
@@ -288,6 +299,7 @@ func (c *Codec) length(n int) int {
 	return int(u)
 }
 
+// Texts transcodes a length-prefixed list of strings.
 func (c *Codec) Texts(v *[]string) {
 	n := c.length(len(*v))
 	if c.Decoding {
@@ -301,7 +313,7 @@ func (c *Codec) Texts(v *[]string) {
 	}
 }
 
-// AppendFrame appends m to b.
+// AppendFrame appends the frame for m to b. If the message exceeds MaxFrameSize, it returns b unchanged and an error.
 func AppendFrame(b []byte, m *Message) ([]byte, error) {
 	start := len(b)
 	c := Codec{Buf: append(b, 0, 0, 0, 0, Version, byte(m.Kind))}
@@ -317,7 +329,7 @@ func AppendFrame(b []byte, m *Message) ([]byte, error) {
 	return c.Buf, nil
 }
 
-// parseMessage reads what follows a frame's length.
+// parseMessage decodes a frame without its length prefix.
 func parseMessage(b []byte) (Message, error) {
 	if len(b) < 2 || b[0] != Version {
 		return Message{}, errMalformedFrame
@@ -334,10 +346,10 @@ func parseMessage(b []byte) (Message, error) {
 	return m, nil
 }
 
-// FrameParser takes a stream apart.
+// FrameParser splits a byte stream into messages. The caller appends received bytes to Buf.
 type FrameParser struct{ Buf []byte }
 
-// Next is the next whole message; ok is false when more bytes are needed.
+// Next removes and returns the next complete message. ok is false if more bytes are needed.
 func (f *FrameParser) Next() (m Message, ok bool, err error) {
 	if len(f.Buf) < frameHeaderSize {
 		return m, false, nil
@@ -352,7 +364,7 @@ func (f *FrameParser) Next() (m Message, ok bool, err error) {
 	m, err = parseMessage(f.Buf[frameHeaderSize : frameHeaderSize+int(size)])
 	f.Buf = f.Buf[frameHeaderSize+int(size):]
 	if len(f.Buf) == 0 {
-		f.Buf = nil // lets go of a large charge
+		f.Buf = nil // release the memory of a large assignment
 	}
 	return m, err == nil, err
 }

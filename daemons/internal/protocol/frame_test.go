@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// sampleMessages is one of each kind.
+// sampleMessages returns at least one message of each kind.
 func sampleMessages() []Message {
 	r := clock.Reading{Boot: 5 * time.Hour, Mono: 4 * time.Hour, Raw: 3 * time.Hour}
 	return []Message{
@@ -63,7 +63,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	}
 	var in FrameParser
 	var got []Message
-	for _, b := range stream { // in the smallest pieces there are
+	for _, b := range stream { // one byte at a time
 		in.Buf = append(in.Buf, b)
 		m, ok, err := in.Next()
 		if err != nil {
@@ -149,8 +149,8 @@ func FuzzParseMessage(f *testing.F) {
 	})
 }
 
-// A channel between a node and its guardian is taken apart alike, in whatever pieces it arrives, and what it
-// announces makes neither of them set memory aside before it is there.
+// A stream parses to the same messages however it is chunked, and a length prefix causes no allocation before the data
+// has arrived.
 func FuzzFrameParser(f *testing.F) {
 	var stream []byte
 	for _, m := range sampleMessages() {

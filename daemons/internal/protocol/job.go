@@ -6,26 +6,27 @@ import (
 	"time"
 )
 
-// Job is a command that runs once. Nothing that it has started outlives it, the node, or for one of a legion the lordship.
+// Job describes a command that runs once. No process that it starts outlives the job, the node or, for a legion's job,
+// the lease.
 type Job struct {
-	Name    string        // tag of its log lines
-	Command string        // as Daemon.Command
-	Legion  string        // empty: on this node; else it may run only while this node is the legion's lord, and is ended with its lease
-	Env     []string      // NAME=value, added
-	Limit   time.Duration // after it the command is stopped as a daemon is; 0: none
+	Name    string        // labels its output in the log
+	Command string        // interpreted like Daemon.Command
+	Legion  string        // if set, the job runs only while this node is that legion's lord
+	Env     []string      // additional NAME=value entries
+	Limit   time.Duration // the job is stopped after this long; 0 means no timeout
 }
 
-// Outcome is how a job ended.
+// JobResult reports how a Job exited.
 type Outcome struct {
-	Code    int            // exit code; -1 when a signal ended it or it did not run
-	Signal  syscall.Signal // that ended it
-	Limited bool           // it ran into its Limit
+	Code    int            // exit code; -1 if the job was killed by a signal or did not run
+	Signal  syscall.Signal // the signal that killed it, if any
+	Limited bool           // the job exceeded its timeout
 	Took    time.Duration
-	Tail    []string // its last lines
-	Err     error    // why it did not run, or was not left to end
+	Tail    []string // last lines of output
+	Err     error    // why the job did not run or was interrupted
 }
 
-// String says how it ended, in words.
+// String describes the result for logs, for example "exit status 1".
 func (o Outcome) String() string {
 	how := fmt.Sprintf("exit status %d", o.Code)
 	switch {
@@ -40,8 +41,8 @@ func (o Outcome) String() string {
 	return how
 }
 
-// JobInterrupted is what the guardian tells of a job that it ended before the job's own end.
+// JobInterrupted is the Text of a KindJobExited message for a job that the guardian stopped before it completed.
 const JobInterrupted = "cut"
 
-// JobNotStarted is what it tells of a legion's job that it was to end before it had started it.
+// JobNotStarted is the Text of a KindJobExited message for a legion's job that was canceled before it started.
 const JobNotStarted = "not begun"

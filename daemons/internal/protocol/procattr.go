@@ -9,13 +9,14 @@ import (
 	"syscall"
 )
 
-// Manner is how a program is started, beside its command. The zero value is as the node itself runs.
+// ProcAttr holds the attributes with which a program is started. With the zero value, the program inherits the node's.
 type Manner struct {
-	Dir string              // where it begins
-	Env []string            // NAME=value, added
-	As  *syscall.Credential // who it is; nil: who the node is. The node has to be root for it
+	Dir string              // working directory
+	Env []string            // additional NAME=value entries
+	As  *syscall.Credential // user and groups, which requires root; nil means those of the node
 }
 
+// IsZero reports whether no attribute is set.
 func (m *Manner) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.As == nil }
 
 func (m *Manner) transcode(c *Codec) {
@@ -28,7 +29,7 @@ func (m *Manner) transcode(c *Codec) {
 	}
 }
 
-// formatCredential is the credential as text: UID:GID:GROUP:GROUP.
+// formatCredential returns the credential as UID:GID[:GROUP...], or "" if there is none.
 func (m *Manner) formatCredential() string {
 	if m.As == nil {
 		return ""
@@ -63,10 +64,11 @@ func (m *Manner) parseCredential(text string) error {
 	return nil
 }
 
-// Args tell a stage of it; see assume.
+// Args encodes the directory and credential as arguments for the exec helper; see ApplyProcAttr.
 func (m *Manner) Args() []string { return []string{m.Dir, m.formatCredential()} }
 
-// ApplyProcAttr makes this process begin as the words say. As in uWSGI the directory need not be open to the new user.
+// ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
+// directory is changed first, so it need not be accessible to the new user.
 func ApplyProcAttr(args []string) error {
 	var m Manner
 	if len(args) != 2 || m.parseCredential(args[1]) != nil {

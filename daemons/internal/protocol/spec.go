@@ -1,4 +1,5 @@
-// Package protocol defines the types and messages that the node and its guardian processes exchange.
+// Package protocol defines what the node and its guardian processes share: the description of what to run, the messages
+// on the control socket and their encoding, and the defaults that both sides apply.
 package protocol
 
 import (
@@ -10,35 +11,35 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// Timing is the times of one grant. A guardian never uses the numbers of an ini.
+// Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.
 type Timing = deadline.Timing
 
-// Charge is what one guardian is to run.
+// Spec describes what one guardian runs: the daemons, hooks and lease of one epoch.
 type Charge struct {
-	Legion      string // empty: of no legion
+	Legion      string // empty for daemons and jobs without a legion
 	Epoch       uint64 // the fencing token
 	Node        string
-	Boot        uint64 // of the node's process, kept for Sweep
+	Boot        uint64 // identifies this start of the node; recorded for Sweep
 	Daemons     []Daemon
-	LordHooks   []string // run before the daemons, in order; a failing one ends the epoch
-	UnlordHooks []string // run once when the daemons are gone
+	LordHooks   []string // run in order before the daemons; a failure ends the epoch
+	UnlordHooks []string // run once after the daemons have exited
 	HookTimeout time.Duration
 	Timing      Timing
-	Since       clock.Reading // when the renewal was sent that the lease counts from
-	Forever     bool          // no deadline
-	Ticket      []byte        // sent to the voters when the node is dead and everything is down
-	Voters      []string      // their addresses
-	StateDir    string        // where Sweep will look; empty: nothing is noted
-	Env         []string      // of the programs; nil: this process's
+	Since       clock.Reading // when the renewal that the lease counts from was sent
+	Forever     bool          // there is no lease, and so no deadline
+	Ticket      []byte        // release ticket, sent to the voters after the node has died and all processes have exited
+	Voters      []string      // addresses of the voters
+	StateDir    string        // directory for the state file; if empty, none is written
+	Env         []string      // environment of the programs; nil means the node's
 }
 
-// End is how a guardian ended.
+// GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
 type End struct {
-	HookFailed bool // a lord hook failed or took too long
-	Undone     bool // no lord hook's work is left: the unlord hooks ran well, or there was nothing to undo
+	HookFailed bool // a lord hook failed or timed out
+	Undone     bool // the lord hooks' effects were reverted: the unlord hooks succeeded or were not needed
 }
 
-// Defaults of a Charge and of a Daemon.
+// Defaults for zero fields of Spec and Daemon.
 const (
 	DefaultGrace       = 500 * time.Millisecond
 	DefaultStopGrace   = 10 * time.Second
@@ -46,37 +47,37 @@ const (
 	DefaultFreq        = 10
 )
 
-// Daemon is one external program that is kept running.
+// Daemon describes an external program that a guardian keeps running.
 type Daemon struct {
-	Name       string         // tag of its log lines, from its command when the ini gives none
-	Command    string         // run by /bin/sh -c, or directly when no character in it needs a shell
-	Legion     string         // empty: on every node; else only where this legion's lord is
-	Pidfile    string         // smart: the program puts itself into the background and writes this file
-	Freq       int            // smart: checks, one a second, until a missing pid counts as a failed start; 10
-	StopSignal syscall.Signal // SIGTERM
-	StopGrace  time.Duration  // StopSignal to SIGKILL; 10 s
+	Name       string         // labels its output in the log; defaults to the command
+	Command    string         // run by /bin/sh -c, or directly if it contains no shell syntax
+	Legion     string         // if set, the daemon runs only on that legion's lord; otherwise on every node
+	Pidfile    string         // if set, the program daemonizes itself and writes its PID here (uWSGI's smart daemon)
+	Freq       int            // seconds to wait for Pidfile before the start counts as failed; default 10
+	StopSignal syscall.Signal // default SIGTERM
+	StopGrace  time.Duration  // time from StopSignal to SIGKILL; default 10s
 	Isolate    Isolation
 	Manner     Manner
-	Touch      []string // of no legion: files; when one is touched a new process takes its place
-	Vital      bool     // of no legion: when it ends by itself the node is to stop; see Supervisor.Lost
-	Group      string   // daemons of one group do the same, and are exchanged one after the other; empty: it stands alone
-	Where      string   // file:line, for messages
+	Touch      []string // files whose change restarts the daemon; only without Legion
+	Vital      bool     // the node shuts down if the daemon exits; only without Legion
+	Group      string   // interchangeable daemons share a group and are restarted one at a time
+	Where      string   // file:line in the configuration, for messages
 }
 
-// Isolation says whether daemons live in a pid namespace of their own. It does not reach hooks: they signal what runs
-// on the machine.
+// Isolation selects whether daemons run in their own PID namespace. It does not apply to hooks, which often signal
+// other processes on the machine.
 type Isolation uint8
 
-// The three answers.
+// Values of Isolation.
 const (
-	IsolateAuto Isolation = iota // where it is allowed and no daemon of the guardian has a pidfile
+	IsolateAuto Isolation = iota // isolate if permitted and no daemon of the guardian has a pidfile
 	IsolateOff
-	IsolateOn // Start fails where it is not allowed
+	IsolateOn // starting the guardian fails if isolation is not permitted
 )
 
 var isolationNames = [...]string{"auto", "off", "on"}
 
-// String is the answer's name.
+// String returns "auto", "off" or "on".
 func (i Isolation) String() string {
 	if int(i) < len(isolationNames) {
 		return isolationNames[i]
@@ -84,8 +85,9 @@ func (i Isolation) String() string {
 	return "unknown"
 }
 
-// Isolation is what the daemons of a charge ask for together: they share one namespace. A pid that is written inside
-// means another process outside, so whoever uses pidfiles stays out.
+// Isolation combines the settings of all daemons in c, which share one namespace. A daemon with a pidfile turns
+// isolation off, because a PID written inside a namespace denotes a different process outside. It returns an error if
+// the settings conflict.
 func (c *Charge) Isolation() (Isolation, error) {
 	on, off := false, false
 	for _, d := range c.Daemons {
@@ -103,8 +105,9 @@ func (c *Charge) Isolation() (Isolation, error) {
 	return IsolateAuto, nil
 }
 
-const EnvEpoch = "COHORT_EPOCH"
-
-const EnvLegion = "COHORT_LEGION"
-
-const EnvNode = "COHORT_NODE"
+// Environment variables that the guardian sets for its programs.
+const (
+EnvEpoch = "COHORT_EPOCH"
+EnvLegion = "COHORT_LEGION"
+EnvNode = "COHORT_NODE"
+)

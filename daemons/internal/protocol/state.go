@@ -1,22 +1,22 @@
 package protocol
 
-// State is where a daemon stands.
+// State is the lifecycle state of a daemon.
 type State uint8
 
-// The states of a daemon.
+// Values of State. They are part of the wire format.
 const (
-	Waiting  State = iota // for the lord hooks before it, or for a lease that is long enough
-	Backoff               // it ended, and is not to be started again yet
-	Starting              // not yet in its program, or not yet in the background
+	Waiting  State = iota // waiting for the lord hooks, or for enough remaining lease
+	Backoff               // exited; waiting for the restart delay
+	Starting              // forked, but not yet executed or not yet daemonized
 	Running
 	Stopping
 	Stopped
-	Failed // its guardian was lost
+	Failed // its guardian died
 )
 
 var stateNames = [...]string{"waiting", "backoff", "starting", "running", "stopping", "stopped", "failed"}
 
-// String is the state's name.
+// String returns the name of the state in lower case.
 func (s State) String() string {
 	if int(s) < len(stateNames) {
 		return stateNames[s]
@@ -24,15 +24,14 @@ func (s State) String() string {
 	return "unknown"
 }
 
-// MarshalText is the state's name, for JSON.
+// MarshalText encodes the state as its name.
 func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// formatWaitStatus says how a process ended, in the words of os.ProcessState.
-// What formatWaitStatus begins with, and what it is when all is well.
+// Values of DaemonReport.LastExit that the node interprets. They follow the format of os.ProcessState.
 const (
 	ExitSignalPrefix = "signal: "
 	ExitSuccess      = "exit status 0"
 )
 
-// TailLines is how many lines of output a Status shows.
+// TailLines is the number of recent output lines in a daemon's status and in a job's result.
 const TailLines = 20

@@ -1,4 +1,4 @@
-// Command tiny is the smallest node that has a guardian: to measure what a guardian costs.
+// Command tiny is a minimal node that starts one guardian. Tests use it to measure the guardian's memory use.
 package main
 
 import (
