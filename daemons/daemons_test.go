@@ -14,7 +14,7 @@ func TestInheritableEnvDropsSecretsAndSystemdVariables(t *testing.T) {
 	})
 	want := []string{"PATH=/bin", "COHORT_COLOUR=blue", "MY_SECRET=kept", "EMPTY="}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("inherit: -want +got\n%s", diff)
+		t.Errorf("inheritableEnv: -want +got\n%s", diff)
 	}
 }
 
@@ -30,7 +30,7 @@ func TestLineRingKeepsLastLines(t *testing.T) {
 		t.Errorf("last(3) = %q, want %q", got, want)
 	}
 	if got := len(r.last(1 << 20)); got != maxBufferedLines {
-		t.Errorf("it keeps %d lines, want %d", got, maxBufferedLines)
+		t.Errorf("ring keeps %d lines, want %d", got, maxBufferedLines)
 	}
 }
 
@@ -51,14 +51,14 @@ func TestExitCountsRecordEachExitOnce(t *testing.T) {
 		last = now
 	}
 	if want := (Exits{Good: 1, Failed: 1, Killed: 2}); e != want {
-		t.Errorf("counted were %+v, want %+v", e, want)
+		t.Errorf("exit counts = %+v, want %+v", e, want)
 	}
 }
 
 func TestShellQuote(t *testing.T) {
 	for word, want := range map[string]string{"/tmp/a-b_c.1": "/tmp/a-b_c.1", "a b": "'a b'", "it's": `'it'\''s'`, "": "''", "$x": "'$x'", "%": "'%'"} {
 		if got := Quote(word); got != want {
-			t.Errorf("Quote(%q) = %s, want %s", word, got, want)
+			t.Errorf("ShellQuote(%q) = %s, want %s", word, got, want)
 		}
 	}
 }

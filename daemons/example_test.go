@@ -17,7 +17,7 @@ func Example() {
 	defer stop()
 	log := slog.Default()
 	if _, err := daemons.Sweep(ctx, "/var/lib/cohort/guardians", 42, "", log); err != nil {
-		log.Error("what an earlier life left cannot be ended", "err", err)
+		log.Error("failed to clean up after the previous run", "err", err)
 		return
 	}
 	guardian, err := daemons.Start(daemons.Charge{
@@ -29,7 +29,7 @@ func Example() {
 		StateDir: "/var/lib/cohort/guardians",
 	}, "", log)
 	if err != nil {
-		log.Error("no guardian", "err", err)
+		log.Error("failed to start guardian", "err", err)
 		return
 	}
 	for {

@@ -29,7 +29,7 @@ func FuzzStateFile(f *testing.F) {
 			return
 		}
 		if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") {
-			t.Fatalf("%q was taken with the mark %q", b, n.Token)
+			t.Fatalf("%q was accepted with the invalid token %q", b, n.Token)
 		}
 		if err := n.write(path); err != nil {
 			t.Fatal(err)

@@ -41,7 +41,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 		g := f.startGuardian(c, opt, testLog(t))
 		await(t, "the last daemon up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
 		if got := strings.Join(f.lines("hooks"), " "); got != "one two" {
-			t.Errorf("before the daemons ran the hooks %q, want one two", got)
+			t.Errorf("hooks run before the daemons: %q, want one two", got)
 		}
 		await(t, "all running", longTimeout, func() bool {
 			for _, s := range g.Status() {
@@ -57,7 +57,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live", len(left))
+			t.Errorf("%d processes are still alive", len(left))
 		}
 		if got := strings.Join(f.lines("hooks"), " "); got != "one two three four" {
 			t.Errorf("hooks %q, want each once", got)
@@ -86,7 +86,7 @@ func TestSlowStopCompletesWhileLeaseIsRenewed(t *testing.T) {
 	n.await("ended stop")
 	n.await("down {HookFailed:false Undone:true}")
 	if got := f.lines("clean"); len(got) != 1 {
-		t.Errorf("the daemon came to its own end %d times, want once", len(got))
+		t.Errorf("daemon exited cleanly %d times, want once", len(got))
 	}
 }
 
@@ -168,7 +168,7 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live although the guardian is down", len(left))
+			t.Errorf("%d processes are still alive although the guardian is down", len(left))
 		}
 		if got, cleanedUp := g.Outcome(), f.lines("undone"); !got.Undone || len(cleanedUp) != 1 {
 			t.Errorf("Outcome = %+v, undone %d times; want undone once", got, len(cleanedUp))
@@ -178,7 +178,7 @@ func TestNodeCleansUpAfterKilledGuardian(t *testing.T) {
 		}
 		for _, p := range proc.Descendants(os.Getpid()) {
 			if before[p.PID] {
-				t.Errorf("process %d of it is still to be reaped", p.PID)
+				t.Errorf("process %d was not reaped", p.PID)
 			}
 		}
 	})
@@ -192,13 +192,13 @@ func TestNodeCleansUpWhenOutOfFileDescriptors(t *testing.T) {
 	c.Daemons[0].Isolate = IsolateOff // a PID namespace would kill it without the node
 	starve := occupyLowFDs(t)
 	g := f.startGuardian(c, startOptions{noCgroup: true}, testLog(t))
-	await(t, "the one in the background", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // exact match excludes the parent shell
+	await(t, "the background process", longTimeout, func() bool { return f.countExact("sleep 3000") == 1 }) // exact match excludes the parent shell
 	release := starve()
 	g.process.Signal(unix.SIGKILL)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	release()
 	if left := f.liveProcesses(); len(left) != 0 {
-		t.Errorf("%d programs live although the guardian is down", len(left))
+		t.Errorf("%d processes are still alive although the guardian is down", len(left))
 	}
 }
 
@@ -282,7 +282,7 @@ func TestPausedGuardianIsKilledBeforeLeaseExpires(t *testing.T) {
 		c := f.leasedSpec(p.command(), "(setsid sleep 1000 &); exec sleep 999")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 		g := f.startGuardian(c, opt, testLog(t))
-		awaitRenewed(t, g, "beats", func() bool { return f.countContaining("sleep 1000") == 1 && p.last(t) > 0 })
+		awaitRenewed(t, g, "heartbeats", func() bool { return f.countContaining("sleep 1000") == 1 && p.last(t) > 0 })
 		g.Extend(clock.System{}.Now())
 		g.process.Signal(unix.SIGSTOP)
 		last := clock.System{}.Now()
@@ -308,7 +308,7 @@ func TestKillTerminatesAllDescendants(t *testing.T) {
 		g.Kill()
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live", len(left))
+			t.Errorf("%d processes are still alive", len(left))
 		}
 	})
 }
@@ -321,16 +321,16 @@ func TestStopKillsDaemonThatKeepsForking(t *testing.T) {
 		g.Stop(10 * time.Millisecond) // while the daemon is still forking
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live", len(left))
+			t.Errorf("%d processes are still alive", len(left))
 		}
 	})
 }
 
 func TestFailedLordHookRunsUnlordHooksAndNoDaemon(t *testing.T) {
 	for name, hook := range map[string]string{
-		"exit code": "exit 3",
-		"no such":   "/no/such/hook",
-		"too long":  "trap '' TERM; while :; do sleep 0.05; done",
+		"nonzero exit code":  "exit 3",
+		"missing executable": "/no/such/hook",
+		"too long":           "trap '' TERM; while :; do sleep 0.05; done",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -346,7 +346,7 @@ func TestFailedLordHookRunsUnlordHooksAndNoDaemon(t *testing.T) {
 				t.Errorf("Outcome = %+v, want a failed hook, undone", got)
 			}
 			if got := strings.Join(f.lines("hooks"), " "); got != "undone" {
-				t.Errorf("hooks ran: %q, want only the undo", got)
+				t.Errorf("hooks ran: %q, want only the unlord hook", got)
 			}
 			if s := g.Status()[0]; s.PID != 0 || s.Restarts != 0 || s.State != Stopped {
 				t.Errorf("the daemon is %+v, want never started", s)
@@ -369,7 +369,7 @@ func TestFailedUnlordHookDoesNotSkipLaterHooks(t *testing.T) {
 		t.Errorf("Outcome = %+v, second hook ran %d times; want not undone, once", g.Outcome(), len(f.lines("hooks")))
 	}
 	if left := f.liveProcesses(); len(left) != 0 {
-		t.Errorf("%d programs of a hook live", len(left))
+		t.Errorf("%d hook processes are still alive", len(left))
 	}
 }
 
@@ -385,7 +385,7 @@ func TestUnlordHookRunsAfterLeaseExpiry(t *testing.T) {
 	awaitRenewed(t, g, "running", func() bool { return f.countContaining("sleep 1000") == 1 })
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if got, ran := g.Outcome(), len(f.lines("hooks")); !got.Undone || ran != 1 {
-		t.Errorf("Outcome = %+v, the hook came to its end %d times; want undone, once", got, ran)
+		t.Errorf("Outcome = %+v, hook completed %d times; want undone, once", got, ran)
 	}
 	if notes, err := listStateFiles(c.StateDir); err != nil || len(notes) != 0 {
 		t.Errorf("state files %v, %v; want none", notes, err)
@@ -400,7 +400,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		c := f.leasedSpec("trap '' TERM; while :; do "+p.command()+"; done", "sleep 1000")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
 		g := f.startGuardian(c, opt, testLog(t))
-		since := awaitRenewed(t, g, "beats", func() bool { return p.last(t) > 0 })
+		since := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		end := since.Boot + testTiming.Lease
 		if now := (clock.System{}).Now(); now.Longest(since) < testTiming.Lease-testTiming.Soft {
@@ -443,7 +443,7 @@ func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	c := f.leasedSpec(p.command())
 	c.Timing.Lease, c.Timing.Soft, c.Timing.Kill = 10*time.Second, 6*time.Second, time.Second // time to resume before the kill
 	n := f.startNode(c, false, 20*time.Millisecond)
-	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.guardian.Signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	past := stopped + c.Timing.Lease - c.Timing.Soft + 200*time.Millisecond
@@ -452,7 +452,7 @@ func TestResumedGuardianAppliesQueuedRenewals(t *testing.T) {
 	await(t, "beats after the old lease", longTimeout, func() bool { return p.last(t) > stopped+c.Timing.Lease })
 	select {
 	case s := <-n.events:
-		t.Errorf("node told %q, want the epoch to go on", s)
+		t.Errorf("node printed %q, want the epoch to continue", s)
 	default:
 	}
 }
@@ -481,7 +481,7 @@ func TestRestartKillsLeftoverProcesses(t *testing.T) {
 		g := f.startGuardian(f.spec("(setsid sleep 1000 &); sleep 0.05; echo run >> "+f.path("runs")+"; exit 5"), opt, testLog(t))
 		await(t, "third start", longTimeout, func() bool {
 			if n := f.countExact("sleep 1000"); n > 1 {
-				t.Fatalf("%d copies of what is left behind", n)
+				t.Fatalf("%d copies of the background process", n)
 			}
 			return len(f.lines("runs")) >= 3
 		})
@@ -535,7 +535,7 @@ func TestOutputIsDroppedWhenLogBlocks(t *testing.T) {
 	h := blockedHandler{until: make(chan struct{})}
 	g := f.startGuardian(f.spec("yes | head -c 1000000; echo done > "+f.path("done")+"; sleep 1000"), startOptions{}, slog.New(h))
 	await(t, "1 MB of output", longTimeout, func() bool { return len(f.lines("done")) == 1 })
-	await(t, "lines dropped, for nothing can be logged", longTimeout, func() bool { return g.Dropped() > 0 })
+	await(t, "lines dropped while the log blocks", longTimeout, func() bool { return g.Dropped() > 0 })
 	g.Stop(0)
 	awaitClosed(t, "ended", g.Ended(), longTimeout) // the notification must not queue behind the output
 	close(h.until)
@@ -553,7 +553,7 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 		commands = append(commands, p.shortLivedCommand())
 	}
 	n := f.startNode(f.leasedSpec(commands...), true, 50*time.Millisecond)
-	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
 	for alive := true; alive; {
@@ -575,13 +575,13 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 func TestStartRejectsInvalidSpec(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(c *Charge){
-		"empty command":    func(c *Charge) { c.Daemons[0].Command = " " },
-		"NUL in a hook":    func(c *Charge) { c.LordHooks = []string{"a\x00b"} },
-		"numbers":          func(c *Charge) { c.Timing.Soft = c.Timing.Lease },
-		"long ticket":      func(c *Charge) { c.Ticket = make([]byte, 1<<16) },
-		"too many daemons": func(c *Charge) { c.Daemons = make([]Daemon, protocol.MaxDaemons+1) },
-		"state directory":  func(c *Charge) { c.StateDir = "/dev/null/x" },
-		"environment":      func(c *Charge) { c.Env = []string{strings.Repeat("x", protocol.MaxFrameSize)} },
+		"empty command":       func(c *Charge) { c.Daemons[0].Command = " " },
+		"NUL in a hook":       func(c *Charge) { c.LordHooks = []string{"a\x00b"} },
+		"inconsistent timing": func(c *Charge) { c.Timing.Soft = c.Timing.Lease },
+		"long ticket":         func(c *Charge) { c.Ticket = make([]byte, 1<<16) },
+		"too many daemons":    func(c *Charge) { c.Daemons = make([]Daemon, protocol.MaxDaemons+1) },
+		"state directory":     func(c *Charge) { c.StateDir = "/dev/null/x" },
+		"environment":         func(c *Charge) { c.Env = []string{strings.Repeat("x", protocol.MaxFrameSize)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -589,13 +589,13 @@ func TestStartRejectsInvalidSpec(t *testing.T) {
 			change(&c)
 			if g, err := Start(c, "", testLog(t)); err == nil {
 				g.Kill()
-				t.Error("Start took it")
+				t.Error("Start accepted the invalid spec")
 			}
 		})
 	}
 	f := newFixture(t)
 	if _, err := Start(f.spec("true"), "/no/such/binary", testLog(t)); err == nil {
-		t.Error("Start with a binary that is not there")
+		t.Error("Start succeeded with a missing binary")
 	}
 }
 
@@ -632,7 +632,7 @@ func TestGuardianMemoryStaysSmall(t *testing.T) {
 		user, _ := strconv.Atoi(words[13])
 		return user
 	}
-	await(t, "a good deal of output", longTimeout, func() bool { return len(proc.Children(pid)) >= 3 && cpu() > 20 })
+	await(t, "the guardian to process plenty of output", longTimeout, func() bool { return len(proc.Children(pid)) >= 3 && cpu() > 20 })
 	if p, found := findInit(t, pid); found {
 		kb := rssAnon(t, p.PID)
 		t.Logf("RssAnon of the init: %d kB", kb)
@@ -670,10 +670,10 @@ func TestNodeKillsPausedGuardian(t *testing.T) {
 	last := awaitRenewed(t, g, "up", func() bool { return f.countContaining("sleep 1000") == 1 })
 	g.process.Signal(unix.SIGSTOP)
 	awaitClosed(t, "down", g.Down(), longTimeout)
-	if !strings.Contains(log.String(), "killing a guardian and all it runs") {
+	if !strings.Contains(log.String(), "killing guardian and all its processes") {
 		t.Errorf("the guardian died %v after the last renewal, and the node had not killed it:\n%s", clock.System{}.Now().Longest(last), log.String())
 	}
 	if left := f.liveProcesses(); len(left) != 0 {
-		t.Errorf("%d programs live", len(left))
+		t.Errorf("%d processes are still alive", len(left))
 	}
 }

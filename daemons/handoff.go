@@ -29,8 +29,8 @@ type Handoff struct {
 }
 
 var (
-	errShuttingDown        = errors.New("daemons: the guardian ends, and cannot be handed on")
-	errInvalidHandoffState = errors.New("daemons: not the state of a guardian")
+	errShuttingDown        = errors.New("daemons: cannot detach a guardian that is shutting down")
+	errInvalidHandoffState = errors.New("daemons: invalid guardian handoff state")
 )
 
 // handoffIO holds the descriptors and partial I/O that a Guardian needs in order to be detached for an upgrade.
@@ -60,11 +60,11 @@ func (g *Guardian) Leave() (*Handoff, error) {
 	}
 	err := p.pidfd.SetReadDeadline(time.Time{}) // check that awaitExit can be interrupted
 	if err != nil {
-		return nil, fmt.Errorf("daemons: hand a guardian on: %w", err)
+		return nil, fmt.Errorf("daemons: detach guardian: %w", err)
 	}
 	control, err := p.conn.File() // duplicate the socket first: run closes conn when it returns
 	if err != nil {
-		return nil, fmt.Errorf("daemons: hand a guardian on: %w", err)
+		return nil, fmt.Errorf("daemons: detach guardian: %w", err)
 	}
 	p.once.Do(func() { close(p.detaching) })
 	p.conn.SetDeadline(longAgo)      //nolint:errcheck // an open socket supports deadlines
@@ -226,7 +226,7 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 		return nil, nil, err
 	}
 	if p.StartTime != e.startTime || p.PPID != os.Getpid() {
-		return nil, nil, errors.New("its pid is another process's")
+		return nil, nil, errors.New("its PID now belongs to another process")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, nil, os.NewSyscallError("become subreaper", err)
@@ -260,7 +260,7 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	if !ok {
 		g.handoff.pidfd.Close()
 		conn.Close()
-		return nil, nil, errors.New("its channel is no socket")
+		return nil, nil, errors.New("its control descriptor is not a Unix socket")
 	}
 	return g, unixConn, nil
 }

@@ -38,7 +38,7 @@ func (f *fixture) startHandoffChain(c Charge, opt startOptions) *handoffChain {
 	}
 	f.t.Cleanup(func() {
 		r.Kill()
-		awaitClosed(f.t, "down at the end of the test", r.Down(), longTimeout)
+		awaitClosed(f.t, "guardian down during cleanup", r.Down(), longTimeout)
 	})
 	return r
 }
@@ -103,7 +103,7 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 		}
 		awaitRenewed(t, r.Guardian, "all lines", func() bool { return len(r.Lines("d1", 99)) == 11 })
 		if got := strings.Join(r.Lines("d1", 3), " "); got != "line7 line8 line9" {
-			t.Errorf("last lines %q, want those that came between the programs", got)
+			t.Errorf("last lines %q, want those written during the upgrades", got)
 		}
 		if got := r.pids(); !slices.Equal(got, before) || r.PID() != guardian {
 			t.Errorf("daemons %v under %d, want %v under %d", got, r.PID(), before, guardian)
@@ -112,12 +112,12 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 			r.Extend(clock.System{}.Now())
 		}
 		if s := r.Status()[0]; s.State != Running || s.Legion != "blue" || s.Epoch != 7 || s.Command != "sleep 1000" {
-			t.Errorf("a lease later it is %+v, want it running", s)
+			t.Errorf("status after one lease = %+v, want running", s)
 		}
 		r.Stop(0)
 		awaitRenewed(t, r.Guardian, "down", func() bool { return isClosed(r.Down()) })
 		if got := r.Outcome(); got != (End{Undone: true}) || r.Reason() != "stop" || len(f.lines("undone")) != 1 {
-			t.Errorf("Outcome = %+v, %q, undone %d times; want one end to plan", got, r.Reason(), len(f.lines("undone")))
+			t.Errorf("Outcome = %+v, %q, undone %d times; want one graceful stop", got, r.Reason(), len(f.lines("undone")))
 		}
 		if left, _ := filepath.Glob(filepath.Join(c.StateDir, "*")); len(left) != 0 {
 			t.Errorf("left behind: %v", left)
@@ -161,7 +161,7 @@ func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	awaitClosed(t, "ended", r.Ended(), longTimeout)
 	awaitClosed(t, "down", r.Down(), longTimeout)
 	if n := len(f.liveProcesses()); n != 0 || r.Reason() != "guardian lost" || r.Outcome() != (End{Undone: true}) || len(f.lines("undone")) != 1 {
-		t.Errorf("%d live, reason %q, outcome %+v, undone %v; want all ended and undone", n, r.Reason(), r.Outcome(), f.lines("undone"))
+		t.Errorf("%d alive, reason %q, outcome %+v, undone %v; want all killed and undone", n, r.Reason(), r.Outcome(), f.lines("undone"))
 	}
 }
 
@@ -177,7 +177,7 @@ func TestAdoptedGuardianIsKilledInTime(t *testing.T) {
 	r.adopt(h)
 	awaitClosed(t, "down", r.Down(), longTimeout)
 	if n := len(f.liveProcesses()); n != 0 {
-		t.Errorf("%d live, want none", n)
+		t.Errorf("%d processes are still alive, want none", n)
 	}
 }
 
@@ -205,11 +205,11 @@ func TestStoppingGuardianCannotBeDetached(t *testing.T) {
 	f.awaitRunning("while", 1)
 	g.Stop(0)
 	if h, err := g.Leave(); err == nil {
-		t.Errorf("Leave = %v, want an error: it is stopping", h)
+		t.Errorf("Detach of a stopping guardian = %v, want an error", h)
 	}
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if _, err := g.Leave(); err == nil {
-		t.Error("Leave succeeded after the end")
+		t.Error("Detach succeeded after the guardian exited")
 	}
 }
 
@@ -237,7 +237,7 @@ func TestPartialWriteIsCompletedAfterUpgrade(t *testing.T) {
 	r.Stop(0)
 	awaitClosed(t, "down", r.Down(), longTimeout)
 	if r.Reason() != "stop" {
-		t.Errorf("reason %q, want a stop that came behind the whole message", r.Reason())
+		t.Errorf("reason %q, want the stop that followed the completed message", r.Reason())
 	}
 }
 
@@ -258,13 +258,13 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 		return c.Buf
 	}
 	for name, state := range map[string][]byte{
-		"nothing":         nil,
-		"another version": append([]byte{protocol.Version + 1}, h.State[1:]...),
-		"half of it":      h.State[:len(h.State)/2],
-		"more than that":  append(bytes.Clone(h.State), 0),
-		"another start":   remake(func(o *handoffState) { o.startTime++ }),
-		"another process": remake(func(o *handoffState) { o.pid = os.Getpid() }),
-		"nobody":          remake(func(o *handoffState) { o.pid = 1 << 30 }),
+		"nothing":          nil,
+		"another version":  append([]byte{protocol.Version + 1}, h.State[1:]...),
+		"truncated":        h.State[:len(h.State)/2],
+		"trailing byte":    append(bytes.Clone(h.State), 0),
+		"wrong start time": remake(func(o *handoffState) { o.startTime++ }),
+		"another process":  remake(func(o *handoffState) { o.pid = os.Getpid() }),
+		"no such process":  remake(func(o *handoffState) { o.pid = 1 << 30 }),
 	} {
 		control, err := os.Open(os.DevNull)
 		if err != nil {
@@ -274,7 +274,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 			t.Errorf("%s: adopted %v", name, g)
 		}
 		if control.Close() == nil {
-			t.Errorf("%s: the channel was left open", name)
+			t.Errorf("%s: control descriptor was left open", name)
 		}
 	}
 	null, err := os.Open(os.DevNull)
@@ -282,7 +282,7 @@ func TestAdoptRejectsInvalidHandoff(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Adopt(Handoff{State: h.State, Control: null}, "", r.log); err == nil {
-		t.Error("adopted with a file for a channel")
+		t.Error("Adopt accepted a control descriptor that is not a socket")
 	}
 	r.adopt(h)
 }
@@ -329,7 +329,7 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 		guardians = append(guardians, g)
 	}
 	if len(guardians) != 3 {
-		t.Fatalf("%d guardians are handed on, want 3", len(guardians))
+		t.Fatalf("%d guardians were detached, want 3", len(guardians))
 	}
 	changed := changes
 	changed.Command = "sleep 2000"
@@ -340,13 +340,13 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	}
 	for _, name := range []string{"changes", "goes"} {
 		if alivePid(before[name]) {
-			t.Errorf("the old %s lives", name)
+			t.Errorf("old daemon %s is still alive", name)
 		}
 	}
 	stop()
 	for name, pid := range after {
 		if alivePid(pid) {
-			t.Errorf("%s lives after the end", name)
+			t.Errorf("%s is still alive after shutdown", name)
 		}
 	}
 }
@@ -362,7 +362,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	s.Turns(func(_ context.Context, d Daemon, stop func()) error {
 		s.Keep()
 		cancel()
-		await(t, "both are handed on", longTimeout, func() bool { return len(s.Handoffs()) == 2 })
+		await(t, "both guardians detached", longTimeout, func() bool { return len(s.Handoffs()) == 2 })
 		stop()
 		return nil
 	})
@@ -372,7 +372,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 		return len(s.Status()) == 2 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.State != Running })
 	})
 	if err := s.Exchange(ctx, "a"); !errors.Is(err, context.Canceled) {
-		t.Errorf("Exchange = %v, want that it was called off", err)
+		t.Errorf("RollingRestart = %v, want context.Canceled", err)
 	}
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -383,7 +383,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st := g.Status()[0]; st.State != Running {
-			t.Errorf("%s is handed on as %v", st.Name, st.State)
+			t.Errorf("%s was detached in state %v", st.Name, st.State)
 		}
 		g.Stop(0)
 		<-g.Down()
@@ -392,9 +392,9 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 
 // After an upgrade, a daemon that cannot be started does not shut the node down.
 func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
-	for living, want := range map[bool]error{true: context.Canceled, false: os.ErrNotExist} {
+	for upgraded, want := range map[bool]error{true: context.Canceled, false: os.ErrNotExist} {
 		s := NewSupervisor([]Daemon{{Name: "a", Command: "sleep 1000"}}, "n1", 1, t.TempDir(), filepath.Join(t.TempDir(), "gone"), testLog(t))
-		if living {
+		if upgraded {
 			s.Adopt(nil)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -403,7 +403,7 @@ func TestSupervisorRetriesFailedStartOnlyAfterUpgrade(t *testing.T) {
 			err = ctx.Err()
 		}
 		if !errors.Is(err, want) {
-			t.Errorf("living %t: Run = %v, want %v", living, err, want)
+			t.Errorf("upgraded %t: Run = %v, want %v", upgraded, err, want)
 		}
 		cancel()
 	}
@@ -417,7 +417,7 @@ func TestSupervisorWithoutDaemonsRunsUntilCanceled(t *testing.T) {
 	go func() { done <- NewSupervisor(nil, "n1", 1, t.TempDir(), "", testLog(t)).Run(ctx, func() {}) }()
 	select {
 	case err := <-done:
-		t.Errorf("Run ended by itself: %v", err)
+		t.Errorf("Run returned before it was canceled: %v", err)
 	case <-time.After(50 * time.Millisecond):
 		cancel()
 		<-done

@@ -17,17 +17,17 @@ var (
 	// ErrNotLord means that a legion's job did not run, or was stopped, because this node is not the lord.
 	ErrNotLord = errors.New("daemons: this node is not the legion's lord")
 	// ErrDeferredToNextLord wraps ErrNotLord for a job that never started, so the next lord may run it.
-	ErrNextLord = fmt.Errorf("%w, and the job did not begin", ErrNotLord)
+	ErrNextLord = fmt.Errorf("%w, so the job was not started", ErrNotLord)
 	// ErrUpgrading means that a job was not started because an in-place upgrade is in progress. The new binary may run
 	// it.
-	ErrNotBegun = errors.New("daemons: not begun, another program of this node takes over")
+	ErrNotBegun = errors.New("daemons: job not started because the node is upgrading or reloading")
 	// ErrStillRunning means that a job continues across an in-place upgrade. The new binary logs its result.
-	ErrGoesOn = errors.New("daemons: goes on, and another program of this node takes over")
+	ErrGoesOn = errors.New("daemons: job is still running while the node upgrades or reloads")
 
-	errJobInterrupted  = errors.New("daemons: the job was ended before its end")
-	errGuardianGone    = errors.New("daemons: the guardian of the job is gone")
-	errJobsUnsupported = errors.New("daemons: the guardian of this lordship was started by an older cohort, which knows no such commands; `cohort step-down` begins another")
-	errInvalidCommand  = errors.New("daemons: the command is empty, has a zero byte or is too long")
+	errJobInterrupted  = errors.New("daemons: job was interrupted")
+	errGuardianGone    = errors.New("daemons: the job's guardian exited before reporting a result")
+	errJobsUnsupported = errors.New("daemons: the legion's guardian was started by an older cohort version that cannot run jobs; run `cohort step-down` to start a new one")
+	errInvalidCommand  = errors.New("daemons: command is empty, contains a NUL byte or is too long")
 )
 
 // JobRunner runs one-off commands. A legion's job runs under the guardian of the current epoch, so it is stopped with
@@ -218,7 +218,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 		o.Err = errors.New("daemons: " + m.Text)
 	}
 	if result == nil {
-		g.log.Info("command ended that an earlier program of this node began", "command", m.Source, "how", o.String(), "took", o.Took)
+		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", o.String(), "duration", o.Took)
 		return
 	}
 	result <- o

@@ -33,7 +33,7 @@ func TestJobResults(t *testing.T) {
 		job  Job
 		want Outcome
 	}{
-		"its output and environment": {
+		"output and environment": {
 			Job{Command: "echo $COHORT_NODE $WHAT; echo second >&2", Env: []string{"WHAT=a b"}},
 			Outcome{Tail: []string{"n1 a b", "second"}},
 		},
@@ -44,8 +44,8 @@ func TestJobResults(t *testing.T) {
 		"a failure":         {Job{Command: "exit 3"}, Outcome{Code: 3}},
 		"a signal":          {Job{Command: "kill -USR1 $$"}, Outcome{Code: -1, Signal: unix.SIGUSR1}},
 		"no such program":   {Job{Command: "/nowhere/at/all 2>/dev/null"}, Outcome{Code: 127}},
-		"its time is up":    {Job{Command: "exec sleep 1000", Limit: 50 * time.Millisecond}, Outcome{Code: -1, Signal: unix.SIGTERM, Limited: true}},
-		"deaf to SIGTERM":   {Job{Command: ignoreSIGTERM, Limit: 2 * time.Second}, Outcome{Code: -1, Signal: unix.SIGKILL, Limited: true}},
+		"timeout":           {Job{Command: "exec sleep 1000", Limit: 50 * time.Millisecond}, Outcome{Code: -1, Signal: unix.SIGTERM, Limited: true}},
+		"ignores SIGTERM":   {Job{Command: ignoreSIGTERM, Limit: 2 * time.Second}, Outcome{Code: -1, Signal: unix.SIGKILL, Limited: true}},
 		"no command at all": {Job{Command: " "}, Outcome{Code: -1, Err: errInvalidCommand}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestJobResults(t *testing.T) {
 			tt.job.Name = "once"
 			got := f.runner(nil).Run(t.Context(), tt.job)
 			if left := f.liveProcesses(); len(left) > 0 {
-				t.Errorf("%d programs live", len(left))
+				t.Errorf("%d processes are still alive", len(left))
 			}
 			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.Limited != tt.want.Limited {
 				t.Errorf("Run(%+v) = %+v, want %+v", tt.job, got, tt.want)
@@ -62,10 +62,10 @@ func TestJobResults(t *testing.T) {
 			slices.Sort(got.Tail) // the order of stdout and stderr is undefined
 			slices.Sort(tt.want.Tail)
 			if !slices.Equal(got.Tail, tt.want.Tail) {
-				t.Errorf("its last lines are %q, want %q", got.Tail, tt.want.Tail)
+				t.Errorf("Tail = %q, want %q", got.Tail, tt.want.Tail)
 			}
 			if left, _ := listStateFiles(f.spec().StateDir); len(left) != 0 {
-				t.Errorf("state files %q stay", left)
+				t.Errorf("state files %q remain", left)
 			}
 		})
 	}
@@ -83,7 +83,7 @@ func TestJobLeavesNothingBehind(t *testing.T) {
 			t.Errorf("Run = %+v", o)
 		}
 		if n := f.countContaining("sleep 1000") + f.countContaining("sleep 999"); n > 0 {
-			t.Errorf("%d programs of the job live", n)
+			t.Errorf("%d job processes are still alive", n)
 		}
 		f.awaitRunning("sleep 2000", 1) // the guardian's daemon is unaffected
 	})
@@ -133,7 +133,7 @@ func TestJobIsDeferredWhenLordHookFails(t *testing.T) {
 	c.Legion, c.LordHooks = "blue", []string{"sleep 3; false"}
 	o := f.runner(f.startGuardian(c, startOptions{}, testLog(t))).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo >> " + f.path("ran")})
 	if !errors.Is(o.Err, ErrNextLord) || len(f.lines("ran")) > 0 {
-		t.Errorf("Run = %+v, want ErrNextLord; it ran %d times", o, len(f.lines("ran")))
+		t.Errorf("Run = %+v, want ErrDeferredToNextLord; job ran %d times", o, len(f.lines("ran")))
 	}
 }
 
@@ -170,10 +170,10 @@ func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 		wg.Go(func() {
 			o = r.Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo $COHORT_LEGION:$COHORT_EPOCH >> " + f.path("order") + "; trap '' TERM; " + p.command() + "; true"})
 		})
-		last := awaitRenewed(t, g, "beats", func() bool { return p.last(t) > 0 })
+		last := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		wg.Wait()
 		if now := (clock.System{}).Now(); now.Longest(last) >= testTiming.Lease || p.last(t) >= last.Boot+testTiming.Lease {
-			t.Errorf("it lived %v after the last renewal, the lease is %v", now.Longest(last), testTiming.Lease)
+			t.Errorf("job was alive %v after the last renewal, lease is %v", now.Longest(last), testTiming.Lease)
 		}
 		if !errors.Is(o.Err, ErrNotLord) {
 			t.Errorf("Run = %+v, want ErrNotLord", o)
@@ -183,7 +183,7 @@ func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 		}
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if o := r.Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, ErrNotLord) {
-			t.Errorf("after the end Run = %+v, want ErrNotLord", o)
+			t.Errorf("Run after the epoch = %+v, want ErrNotLord", o)
 		}
 		if o := f.runner(nil).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, ErrNotLord) {
 			t.Errorf("without an epoch Run = %+v, want ErrNotLord", o)
@@ -224,7 +224,7 @@ func TestTicketIsSentAfterLastJobExits(t *testing.T) {
 			t.Fatal("no ticket")
 		}
 		if early.Load() {
-			t.Error("the ticket went out while something lived")
+			t.Error("ticket was sent while a process was alive")
 		}
 	})
 }
@@ -246,10 +246,10 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	cancel()
 	wg.Wait()
 	if !errors.Is(o.Err, ErrGoesOn) || len(r.Handoffs()) != 1 {
-		t.Fatalf("Run = %+v with %d handoffs, want one that goes on", o, len(r.Handoffs()))
+		t.Fatalf("Run = %+v with %d handoffs, want ErrStillRunning and one handoff", o, len(r.Handoffs()))
 	}
 	if o := r.Run(t.Context(), Job{Name: "once", Command: "true"}); !errors.Is(o.Err, ErrNotBegun) {
-		t.Errorf("a later Run = %+v, want ErrNotBegun", o)
+		t.Errorf("later Run = %+v, want ErrUpgrading", o)
 	}
 	var logged strings.Builder
 	g, err := Adopt(*r.Handoffs()[0], "", bufferLog(&logged))
@@ -262,9 +262,9 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	if err := os.WriteFile(f.path("go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	awaitClosed(t, "down by itself", g.Down(), longTimeout)
-	if !strings.Contains(logged.String(), `how="exit status 4"`) {
-		t.Errorf("the next program logs %s, want exit status 4", logged.String())
+	awaitClosed(t, "guardian to exit after its job", g.Down(), longTimeout)
+	if !strings.Contains(logged.String(), `result="exit status 4"`) {
+		t.Errorf("new binary logged %s, want exit status 4", logged.String())
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	cancel()
@@ -296,7 +296,7 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 		t.Error(err)
 	}
 	if n := len(f.liveProcesses()); n > 0 {
-		t.Errorf("%d programs live", n)
+		t.Errorf("%d processes are still alive", n)
 	}
 }
 
@@ -312,7 +312,7 @@ func TestJobIsRejectedByGuardianWithoutJobSupport(t *testing.T) {
 	h.Jobs = false
 	relay.adopt(h)
 	if o := f.runner(relay.Guardian).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, errJobsUnsupported) {
-		t.Errorf("Run = %+v, want errNoJobs", o)
+		t.Errorf("Run = %+v, want errJobsUnsupported", o)
 	}
 	relay.awaitRunning()
 }

@@ -108,7 +108,7 @@ func (p heartbeatFile) shortLivedCommand() string { return os.Args[0] + " flutte
 func (p heartbeatFile) last(t *testing.T) time.Duration {
 	b, err := os.ReadFile(p.path)
 	if err != nil || len(b) < 8 {
-		t.Fatalf("beats: %v, %d bytes", err, len(b))
+		t.Fatalf("read heartbeat file: %v, %d bytes", err, len(b))
 	}
 	return time.Duration(binary.NativeEndian.Uint64(b))
 }
@@ -215,7 +215,7 @@ func await(t *testing.T, what string, limit time.Duration, cond func() bool) tim
 	startedAt := time.Now()
 	for !cond() {
 		if time.Since(startedAt) > limit {
-			t.Fatalf("after %v still not: %s", limit, what)
+			t.Fatalf("timed out after %v waiting for: %s", limit, what)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -244,7 +244,7 @@ func (f *fixture) awaitRunning(what string, n int) {
 
 func (f *fixture) awaitNone(limit time.Duration) time.Duration {
 	f.t.Helper()
-	return await(f.t, "all programs gone", limit, func() bool { return len(f.liveProcesses()) == 0 })
+	return await(f.t, "all processes to exit", limit, func() bool { return len(f.liveProcesses()) == 0 })
 }
 
 func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Duration) {
@@ -252,7 +252,7 @@ func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Durati
 	select {
 	case <-c:
 	case <-time.After(limit):
-		t.Fatalf("after %v still not: %s", limit, what)
+		t.Fatalf("timed out after %v waiting for: %s", limit, what)
 	}
 }
 
@@ -265,7 +265,7 @@ func (f *fixture) startGuardian(c Charge, opt startOptions, log *slog.Logger) *G
 	}
 	f.t.Cleanup(func() {
 		g.Kill()
-		awaitClosed(f.t, "down at the end of the test", g.Down(), longTimeout)
+		awaitClosed(f.t, "guardian down during cleanup", g.Down(), longTimeout)
 	})
 	return g
 }
@@ -295,16 +295,16 @@ func (w testWriter) Write(b []byte) (int, error) {
 
 // withAndWithoutCgroup runs test twice: with a writable cgroup v2 and without one.
 func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions)) {
-	t.Run("leaf", func(t *testing.T) {
+	t.Run("cgroup", func(t *testing.T) {
 		l, err := proc.NewCgroup("try-" + newToken()[:8])
 		if err != nil {
-			t.Skipf("no writable cgroup v2, which is up to the machine: %v", err)
+			t.Skipf("no writable cgroup v2 on this machine: %v", err)
 		}
 		l.Remove()
 		t.Parallel()
 		test(t, startOptions{})
 	})
-	t.Run("tree", func(t *testing.T) {
+	t.Run("no cgroup", func(t *testing.T) {
 		t.Parallel()
 		test(t, startOptions{noCgroup: true})
 	})
@@ -440,11 +440,11 @@ func (n *nodeProcess) await(word string) string {
 	select {
 	case s, ok := <-n.events:
 		if !ok || !strings.HasPrefix(s, word) {
-			n.t.Fatalf("node told %q, want %s", s, word)
+			n.t.Fatalf("node printed %q, want %s", s, word)
 		}
 		return s
 	case <-time.After(longTimeout):
-		n.t.Fatalf("node did not tell %s", word)
+		n.t.Fatalf("node did not print %s", word)
 	}
 	return ""
 }

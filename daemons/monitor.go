@@ -70,7 +70,7 @@ func (g *Guardian) writeQueued(conn *net.UnixConn) {
 	for _, m := range queue {
 		b, err := protocol.AppendFrame(nil, &m)
 		if err != nil {
-			g.log.Error("guardian cannot be told", "err", err)
+			g.log.Error("failed to encode message for guardian", "err", err)
 			continue
 		}
 		g.writeFrame(conn, b)
@@ -102,7 +102,7 @@ func (g *Guardian) readLoop(conn *net.UnixConn) {
 		for {
 			m, ok, parseErr := in.Next()
 			if parseErr != nil {
-				g.log.Error("guardian told nonsense, killing it", "err", parseErr)
+				g.log.Error("guardian sent a malformed message; killing it", "err", parseErr)
 				g.Kill()
 				return
 			}
@@ -170,9 +170,9 @@ func (g *Guardian) logLines() {
 		case m.Kind == protocol.KindLine:
 			g.log.Info("daemon output", "daemon", m.Source, "stream", m.Stream, "line", m.Text)
 		case m.Warn:
-			g.log.Warn("guardian", "of", m.Source, "note", m.Text)
+			g.log.Warn("guardian event", "source", m.Source, "detail", m.Text)
 		default:
-			g.log.Info("guardian", "of", m.Source, "note", m.Text)
+			g.log.Info("guardian event", "source", m.Source, "detail", m.Text)
 		}
 	}
 }
@@ -207,7 +207,7 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	if r.State == Backoff || r.State == Failed {
 		level = slog.LevelWarn // the daemon exited unexpectedly
 	}
-	g.log.Log(context.Background(), level, "daemon changed", attrs...)
+	g.log.Log(context.Background(), level, "daemon state changed", attrs...)
 }
 
 // notifyChanged wakes the callers that wait on Changed. g.mu must be held.
@@ -224,7 +224,7 @@ func (g *Guardian) markShuttingDown(reason deadline.Reason) {
 	}
 	g.mu.Unlock()
 	if first {
-		g.log.Debug("guardian ends", "reason", reason.String())
+		g.log.Debug("guardian is shutting down", "reason", reason.String())
 		close(g.ended)
 	}
 }
@@ -239,7 +239,7 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 		next, kill := g.nextKillCheck()
 		if kill && !killed {
 			killed = true
-			g.log.Warn("killing a guardian and all it runs", "pid", g.process.Pid)
+			g.log.Warn("killing guardian and all its processes", "pid", g.process.Pid)
 			g.tree.KillAll()
 			continue
 		}
@@ -291,17 +291,17 @@ func (g *Guardian) cleanUp() {
 	g.mu.Unlock()
 	if !reportedDown {
 		g.markShuttingDown(deadline.Lost)
-		g.log.Error("guardian lost, ending what it ran", "pid", g.process.Pid)
+		g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
 		g.recoverLost()
 	}
 	if err := g.cgroup.Remove(); err != nil {
-		g.log.Warn("cgroup stays", "err", err)
+		g.log.Warn("failed to remove cgroup", "err", err)
 	}
 	g.runLateUnlordHooks()
 	if g.stateFile != "" && g.Outcome().Undone {
 		if err := os.Remove(g.stateFile); err != nil && !errors.Is(err, os.ErrNotExist) {
-			g.log.Warn("state file stays", "err", err)
+			g.log.Warn("failed to remove guardian state file", "err", err)
 		}
 	}
 }
@@ -336,7 +336,7 @@ func (g *Guardian) runLateUnlordHooks() {
 	if cleanedUp || g.opt.unlordOnly || c.Forever || d.ToKill(g.clock.Now()) > deadline.StartMargin {
 		return
 	}
-	g.log.Warn("unlord hooks run after the end of the lease")
+	g.log.Warn("running unlord hooks after the lease expired")
 	g.opt.stateFile = g.stateFile
 	c.Forever, c.Timing = true, Timing{}
 	cleanedUp = runUnlordHooks(c, clock.Reading{}, g.opt, g.log)
@@ -352,7 +352,7 @@ func runUnlordHooks(c Charge, since clock.Reading, opt startOptions, log *slog.L
 	opt.unlordOnly = true
 	g, err := start(c, opt, log)
 	if err != nil {
-		log.Error("unlord hooks cannot be run", "err", err)
+		log.Error("failed to run unlord hooks", "err", err)
 		return false
 	}
 	<-g.Down()

@@ -24,7 +24,7 @@ import (
 func requirePIDNamespaces(t *testing.T) {
 	t.Helper()
 	if err := guardian.ProbePIDNamespace("/proc/self/exe"); err != nil {
-		testenv.Missing(t, fmt.Sprintf("no pid namespaces here: %v", err))
+		testenv.Missing(t, fmt.Sprintf("cannot create a PID namespace: %v", err))
 	}
 }
 
@@ -86,7 +86,7 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 				c.Timing.Lease = longTimeout // keep the lease from expiring
 				n := f.startNode(c, opt.noCgroup, 50*time.Millisecond)
 				f.awaitRunning("sleep 1000", 1)
-				await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+				await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 				n.signal(unix.SIGSTOP) // otherwise the node would clean up after the guardian
 				n.guardian.Signal(unix.SIGKILL)
 				killed := clock.System{}.Now().Boot
@@ -98,8 +98,8 @@ func TestBackgroundProcessDiesWithGuardianOnlyWhenIsolated(t *testing.T) {
 						t.Errorf("last beat %v after node and guardian were killed", p.last(t)-killed)
 					}
 				} else {
-					await(t, "beats go on", longTimeout, func() bool { return p.last(t) > killed+300*time.Millisecond })
-					await(t, "the direct child ends", longTimeout, func() bool { return f.countContaining("sleep 1000") == 0 })
+					await(t, "heartbeats to continue", longTimeout, func() bool { return p.last(t) > killed+300*time.Millisecond })
+					await(t, "the direct child to exit", longTimeout, func() bool { return f.countContaining("sleep 1000") == 0 })
 				}
 				if got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t)); err != nil || len(got) != 1 || len(f.liveProcesses()) != 0 {
 					t.Errorf("Sweep = %+v, %v; %d programs live", got, err, len(f.liveProcesses()))
@@ -118,7 +118,7 @@ func TestKillTimerKillsIsolatedBackgroundProcess(t *testing.T) {
 	p := newHeartbeatFile(t)
 	n := f.startNode(f.leasedSpec("(setsid sh -c '"+p.command()+"; true' &); exec sleep 1000"), false, 50*time.Millisecond)
 	f.awaitRunning("sleep 1000", 1)
-	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
@@ -161,10 +161,10 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 		}
 		s := g.Status()[0]
 		if d := f.lines("daemon"); d[1] == host || d[0] == fmt.Sprint(s.PID) || !s.Isolated {
-			t.Errorf("the daemon says pid and namespace %q, the machine %d and %s, isolated: %v", d, s.PID, host, s.Isolated)
+			t.Errorf("daemon sees PID and namespace %q, host sees %d and %s, isolated: %v", d, s.PID, host, s.Isolated)
 		}
 		if f.liveProcesses()[0].PID != s.PID {
-			t.Errorf("Status has pid %d, the machine %d", s.PID, f.liveProcesses()[0].PID)
+			t.Errorf("Status has PID %d, want host PID %d", s.PID, f.liveProcesses()[0].PID)
 		}
 		text, err := os.ReadFile("/proc/sys/kernel/pid_max")
 		if err != nil {
@@ -172,17 +172,17 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 		}
 		pidMax, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 		if inner, _ := strconv.Atoi(f.lines("daemon")[0]); unix.Access("/proc/sys/kernel/ns_last_pid", unix.W_OK) == nil && inner < pidMax/2 {
-			t.Errorf("the daemon's pid %d inside may well be another process's outside, where there are up to %d", inner, pidMax)
+			t.Errorf("daemon's namespace PID %d is in the lower half of pid_max %d", inner, pidMax)
 		}
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		for _, hook := range []string{"lord", "unlord"} {
 			if h := f.lines(hook); len(h) != 3 || h[1] != host || h[2] != host {
-				t.Errorf("the %s hook says pid and namespaces %q, want %s", hook, h, host)
+				t.Errorf("%s hook sees PID and namespaces %q, want %s", hook, h, host)
 			}
 		}
 		if unrelated.Wait() == nil || !g.Outcome().Undone {
-			t.Errorf("the unlord hook could not signal a process of the machine: %+v", g.Outcome())
+			t.Errorf("unlord hook could not signal a host process: %+v", g.Outcome())
 		}
 	})
 }
@@ -209,10 +209,10 @@ func TestStopWaitsForBackgroundProcesses(t *testing.T) {
 				awaitClosed(t, "down", g.Down(), longTimeout)
 				t.Logf("down after %v", time.Since(took))
 				if n := len(f.liveProcesses()); n != 0 || len(f.lines("clean")) != 1 || len(f.lines("undone")) != 1 {
-					t.Errorf("%d live, %d came to their own end, undone %d times; want 0, 1, 1", n, len(f.lines("clean")), len(f.lines("undone")))
+					t.Errorf("%d alive, %d exited cleanly, unlord hook ran %d times; want 0, 1, 1", n, len(f.lines("clean")), len(f.lines("undone")))
 				}
 				if !isGone(g.PID()) {
-					t.Error("the guardian is still there")
+					t.Error("the guardian process still exists")
 				}
 			})
 		})
@@ -270,7 +270,7 @@ func TestDaemonsRestartWhenInitIsKilled(t *testing.T) {
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d live", n)
+			t.Errorf("%d processes are still alive", n)
 		}
 	})
 }
@@ -303,9 +303,9 @@ func TestInitReapsOrphans(t *testing.T) {
 	if !found {
 		t.Fatal("no init")
 	}
-	await(t, "nothing below the init", longTimeout, func() bool { return len(proc.Children(p.PID)) == 0 })
+	await(t, "init to have no children", longTimeout, func() bool { return len(proc.Children(p.PID)) == 0 })
 	if !proc.IsAlive(p.PID, p.StartTime) {
-		t.Error("the init is gone")
+		t.Error("init has exited")
 	}
 }
 
@@ -326,10 +326,10 @@ func TestPidfileDaemonDisablesIsolation(t *testing.T) {
 		}
 	}
 	if pid, err := proc.ReadPidfile(f.path("pid")); err != nil || pid != g.Status()[1].PID {
-		t.Errorf("the pidfile says %d, %v; Status %d", pid, err, g.Status()[1].PID)
+		t.Errorf("pidfile contains %d, %v; Status has %d", pid, err, g.Status()[1].PID)
 	}
 	if _, found := findInit(t, g.PID()); found {
-		t.Error("there is an init")
+		t.Error("unexpected init process")
 	}
 }
 
@@ -351,14 +351,14 @@ func TestIsolationFallsBackWithoutCapSysAdmin(t *testing.T) {
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d live", n)
+			t.Errorf("%d processes are still alive", n)
 		}
-		if n := strings.Count(log.String(), "no pid namespace for the daemons"); n != 1 {
-			t.Errorf("the log says so %d times, want once:\n%s", n, log.String())
+		if n := strings.Count(log.String(), "PID namespace unavailable"); n != 1 {
+			t.Errorf("fallback was logged %d times, want once:\n%s", n, log.String())
 		}
 		withoutSysAdmin(t, func() {
 			if g, err := start(withIsolation(c, IsolateOn), opt, testLog(t)); err == nil || !strings.Contains(err.Error(), "daemon-pid-namespace") {
-				t.Errorf("a guardian that must have a namespace: %v", err)
+				t.Errorf("start with required isolation = %v, want a daemon-pid-namespace error", err)
 				if err == nil {
 					g.Kill()
 				}
@@ -390,7 +390,7 @@ func TestNoInitWithoutDaemons(t *testing.T) {
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
 	if _, found := findInit(t, g.PID()); found {
-		t.Error("there is an init")
+		t.Error("unexpected init process")
 	}
 	g.Stop(0)
 	awaitClosed(t, "down", g.Down(), longTimeout)
@@ -402,7 +402,7 @@ func TestKillTerminatesProcessWhoseMainThreadExited(t *testing.T) {
 	f := newFixture(t)
 	p := newHeartbeatFile(t)
 	g := f.startGuardian(withIsolation(f.spec("(setsid "+os.Args[0]+" headless "+p.path+" &); exec sleep 1000"), IsolateOff), startOptions{noCgroup: true}, testLog(t))
-	await(t, "beats without a first thread", longTimeout, func() bool {
+	await(t, "heartbeats after the main thread exited", longTimeout, func() bool {
 		for _, q := range proc.Descendants(g.PID()) {
 			if q.State == 'Z' && q.Threads > 1 {
 				return p.last(t) > 0

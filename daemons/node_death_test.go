@@ -31,7 +31,7 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 		"other credentials": func(t *testing.T) (string, string) {
 			testenv.Program(t, "memcached")
 			if os.Getuid() != 0 {
-				testenv.Missing(t, "only root can become somebody else")
+				testenv.Missing(t, "changing user requires root")
 			}
 			port := fmt.Sprintf("-p %d", testenv.Port(t))
 			return "exec memcached -u nobody -l 127.0.0.1 " + port, port
@@ -51,7 +51,7 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 				await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 				t.Logf("all gone %v after SIGKILL of the node", took.Round(time.Millisecond))
 				if left, _ := listStateFiles(f.spec().StateDir); len(left) != 0 {
-					t.Errorf("state files %q stay although nothing is left", left)
+					t.Errorf("state files %q remain although all processes exited", left)
 				}
 			})
 		})
@@ -66,10 +66,10 @@ func TestDaemonsExitWhenNodeIsPaused(t *testing.T) {
 		p := newHeartbeatFile(t)
 		n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; while :; do sleep 0.05; done"), opt.noCgroup, 50*time.Millisecond)
 		f.awaitRunning("trap", 1)
-		await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+		await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 		// The daemon runs for longer than one lease, because the lease is renewed.
 		renewed := p.last(t) + testTiming.Lease
-		await(t, "beats after a lease's time", longTimeout, func() bool { return p.last(t) > renewed })
+		await(t, "heartbeats after one lease period", longTimeout, func() bool { return p.last(t) > renewed })
 		n.signal(unix.SIGSTOP)
 		stopped := clock.System{}.Now().Boot
 		f.awaitNone(longTimeout)
@@ -92,7 +92,7 @@ func TestKillTimerFiresWhenNodeAndGuardianArePaused(t *testing.T) {
 	p := newHeartbeatFile(t)
 	n := f.startNode(f.leasedSpec(p.command(), "trap '' TERM; exec sleep 1000"), false, 50*time.Millisecond)
 	f.awaitRunning("sleep 1000", 1)
-	await(t, "beats", longTimeout, func() bool { return p.last(t) > 0 })
+	await(t, "heartbeats", longTimeout, func() bool { return p.last(t) > 0 })
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGSTOP)
 	stopped := clock.System{}.Now().Boot
@@ -113,7 +113,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 		var early atomic.Value
 		v := fakevoter.NewVoter(t, func(n int64) string {
 			if left := f.liveProcesses(); len(left) > 0 {
-				early.Store(fmt.Sprintf("%d programs live", len(left)))
+				early.Store(fmt.Sprintf("%d processes are still alive", len(left)))
 			}
 			if cleanedUp := f.lines("undone"); len(cleanedUp) != 1 {
 				early.Store(fmt.Sprintf("undone %d times", len(cleanedUp)))
@@ -140,7 +140,7 @@ func TestTicketFollowsCleanupWhenNodeDiesDuringLordHook(t *testing.T) {
 		}
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if what := early.Load(); what != nil {
-			t.Errorf("a ticket came when %v", what)
+			t.Errorf("ticket was sent too early: %v", what)
 		}
 		if n := v.Requests.Load(); n != 3 {
 			t.Errorf("%d tickets, want none after the one that was applied", n)
@@ -174,7 +174,7 @@ func TestTicketIsSentAfterLastDaemonExits(t *testing.T) {
 		}
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		if early.Load() || v.Requests.Load() != 1 {
-			t.Errorf("%d tickets, while a daemon lived: %v; want 1 and none", v.Requests.Load(), early.Load())
+			t.Errorf("%d tickets, sent while a daemon was alive: %v; want 1 and false", v.Requests.Load(), early.Load())
 		}
 	})
 }
@@ -188,14 +188,14 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 		// The node is paused past the deadline, and dies while the unlord hook runs.
 		"deadline": {"cd $DIR; echo 1 >> undoing; until test -e dead; do sleep 0.01; done", func(f *fixture, n *nodeProcess) {
 			n.signal(unix.SIGSTOP)
-			await(n.t, "hooks are undone", longTimeout, func() bool { return len(f.lines("undoing")) == 1 })
+			await(n.t, "the unlord hook to start", longTimeout, func() bool { return len(f.lines("undoing")) == 1 })
 			n.signal(unix.SIGKILL)
 			n.cmd.Process.Wait()
 			os.WriteFile(f.path("dead"), nil, 0o600)
 		}},
-		"undo failed":  {"exit 1", func(_ *fixture, n *nodeProcess) { n.signal(unix.SIGKILL) }},
-		"stop to plan": {"true", func(_ *fixture, n *nodeProcess) { n.send("stop"); n.await("ended stop"); n.await("down") }},
-		"abort":        {"true", func(_ *fixture, n *nodeProcess) { n.send("abort"); n.await("ended abort"); n.await("down") }},
+		"unlord hook failed": {"exit 1", func(_ *fixture, n *nodeProcess) { n.signal(unix.SIGKILL) }},
+		"graceful stop":      {"true", func(_ *fixture, n *nodeProcess) { n.send("stop"); n.await("ended stop"); n.await("down") }},
+		"abort":              {"true", func(_ *fixture, n *nodeProcess) { n.send("abort"); n.await("ended abort"); n.await("down") }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -215,8 +215,8 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 				t.Error("a ticket was sent")
 			}
 			left, err := listStateFiles(c.StateDir)
-			if want := name == "undo failed"; err != nil || (len(left) > 0) != want {
-				t.Errorf("state files %q, %v; one stays exactly when there is something left to undo", left, err)
+			if want := name == "unlord hook failed"; err != nil || (len(left) > 0) != want {
+				t.Errorf("state files %q, %v; want one only if an unlord hook failed", left, err)
 			}
 		})
 	}
@@ -250,7 +250,7 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 		await(t, "guardian gone", longTimeout, func() bool { return !proc.IsAlive(n.guardian.PID, n.guardian.StartTime) })
 		got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live after the sweep", len(left))
+			t.Errorf("%d processes are still alive after the sweep", len(left))
 		}
 		want := Swept{Legion: "blue", Epoch: 7, Boot: 42, Undone: true}
 		if err != nil || len(got) != 1 || got[0] != want {
@@ -280,7 +280,7 @@ func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 			return p.IsZombie() || !strings.HasPrefix(commandOf(p.PID), "sh -c while") || !strings.HasSuffix(commandOf(p.PID), f.envMarker)
 		})
 	}
-	await(t, "the one without an environment", longTimeout, func() bool { return len(hidden()) == 1 })
+	await(t, "the process without an environment", longTimeout, func() bool { return len(hidden()) == 1 })
 	n.guardian.Signal(unix.SIGSTOP)
 	n.signal(unix.SIGKILL)
 	n.guardian.Signal(unix.SIGKILL)
@@ -289,7 +289,7 @@ func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 		t.Errorf("Sweep = %+v, %v; want one", got, err)
 	}
 	for _, p := range hidden() {
-		t.Error("it lives after the sweep")
+		t.Error("process survived the sweep")
 		p.Signal(unix.SIGKILL)
 	}
 }
@@ -331,7 +331,7 @@ func TestSweepKillsPausedGuardian(t *testing.T) {
 			}
 		}
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live after the sweep", len(left))
+			t.Errorf("%d processes are still alive after the sweep", len(left))
 		}
 	})
 }
@@ -344,7 +344,7 @@ func TestSweepHandlesMissingCorruptAndPreRebootState(t *testing.T) {
 	}
 	os.WriteFile(dir+"/x"+stateFileSuffix, []byte("{"), 0o600)
 	if got, err := Sweep(t.Context(), dir, 1, "", testLog(t)); err != nil || len(got) != 0 {
-		t.Errorf("Sweep of a broken file = %+v, %v; want it put aside", got, err)
+		t.Errorf("Sweep of a corrupt file = %+v, %v; want it renamed", got, err)
 	}
 	if _, err := os.Stat(dir + "/x" + stateFileSuffix + ".broken"); err != nil {
 		t.Error(err)

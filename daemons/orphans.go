@@ -76,7 +76,7 @@ func zombieOrphans() (pids []int) {
 	return pids
 }
 
-var errPidfdsNotVisible = errors.New("daemons: the handles on processes cannot be seen")
+var errPidfdsNotVisible = errors.New("daemons: pidfds are not visible in /proc/self/fdinfo")
 
 // pidsWithPidfd returns the PIDs for which this process holds a pidfd. Package os opens one in the system call that
 // starts a child, and closes it when the child has been waited for or its os.Process is released.

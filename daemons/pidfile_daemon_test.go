@@ -39,7 +39,7 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		}
 		first := running()
 		if b, _ := proc.ReadPidfile(f.path("pid")); b != first {
-			t.Errorf("running as %d, pidfile says %d", first, b)
+			t.Errorf("running as %d, but pidfile contains %d", first, b)
 		}
 		unix.Kill(first, unix.SIGKILL)
 		took := await(t, "death noticed", longTimeout, func() bool {
@@ -51,14 +51,14 @@ func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
 		if second == first {
 			t.Errorf("pid %d again, want another", second)
 		}
-		await(t, "alone", longTimeout, func() bool { return len(f.liveProcesses()) == 1 }) // the launcher may exit later
+		await(t, "exactly one process", longTimeout, func() bool { return len(f.liveProcesses()) == 1 }) // the launcher may exit later
 		if s := g.Status()[0]; s.Restarts != 1 {
 			t.Errorf("Status = %+v, want one restart", s)
 		}
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d live", n)
+			t.Errorf("%d processes are still alive", n)
 		}
 	})
 }
@@ -94,16 +94,16 @@ func TestStalePidfileDoesNotAffectUnrelatedProcess(t *testing.T) {
 			return s == Running && now != pid
 		})
 		if _, now := stateOf(g, "smart"); now == other.PID {
-			t.Error("the stranger was adopted")
+			t.Error("the unrelated process was adopted")
 		}
 		os.WriteFile(f.path("pid"), fmt.Append(nil, other.PID, "\n"), 0o600)
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if !proc.IsAlive(other.PID, other.StartTime) {
-			t.Error("the stranger was killed")
+			t.Error("the unrelated process was killed")
 		}
 		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d live", n)
+			t.Errorf("%d processes are still alive", n)
 		}
 	})
 }
@@ -198,7 +198,7 @@ func TestPidfileDaemonIsStoppedWhileStarting(t *testing.T) {
 	g.Stop(time.Minute)
 	awaitClosed(t, "down", g.Down(), longTimeout) // by SIGTERM, long before the grace period expires
 	if n := len(f.liveProcesses()); n != 0 {
-		t.Errorf("%d live", n)
+		t.Errorf("%d processes are still alive", n)
 	}
 }
 
@@ -240,7 +240,7 @@ func TestSupervisorReplacesLostGuardian(t *testing.T) {
 	}
 	for _, pid := range pids {
 		if alivePid(pid) {
-			t.Errorf("daemon %d lives", pid)
+			t.Errorf("daemon %d is still alive", pid)
 		}
 	}
 	if left, err := listStateFiles(f.path("state")); err != nil || len(left) != 0 {
@@ -253,7 +253,7 @@ func TestSupervisorFailsWhenDaemonCannotStart(t *testing.T) {
 	f := newFixture(t)
 	s := NewSupervisor([]Daemon{{Name: "a", Command: "sleep 1000"}, {Name: "b", Command: " "}}, "n1", 1, f.path("state"), "", testLog(t))
 	if err := s.Run(t.Context(), func() { t.Error("ready") }); err == nil {
-		t.Error("Run of a daemon that cannot be started: no error")
+		t.Error("Run succeeded although a daemon cannot be started")
 	}
 	if st := s.Status(); len(st) != 1 || st[0].State != Stopped {
 		t.Errorf("Status = %+v, want the first one stopped", st)

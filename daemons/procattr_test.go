@@ -23,7 +23,7 @@ import (
 // changing credentials clears the parent-death signal.
 func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "only root may make a program another user's")
+		testenv.Missing(t, "starting a program as another user requires root")
 	}
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		nobody, err := user.Lookup("nobody")
@@ -36,11 +36,11 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 		c.Daemons[0].Manner = Manner{Dir: "/usr", Env: []string{"COLOUR=blue", "X="}, As: &syscall.Credential{Uid: uint32(uid), Gid: 12, Groups: []uint32{34, 56}}}
 		c.Daemons[1].Manner = Manner{Dir: "/does/not/exist"}
 		g := f.startGuardian(c, opt, testLog(t))
-		await(t, "what it is", longTimeout, func() bool { return len(g.Lines("d0", 10)) == 4 })
+		await(t, "the daemon's identity output", longTimeout, func() bool { return len(g.Lines("d0", 10)) == 4 })
 		if got := strings.Join(g.Lines("d0", 10), ", "); got != nobody.Uid+", 12 34 56, /usr, blue" {
-			t.Errorf("it is %s", got)
+			t.Errorf("daemon's user, groups, directory and variable = %s", got)
 		}
-		await(t, "the reason why the other one does not run", longTimeout, func() bool {
+		await(t, "the chdir error of the second daemon", longTimeout, func() bool {
 			s := g.Status()[1]
 			return s.State == Backoff && strings.Contains(s.LastExit, "/does/not/exist")
 		})
@@ -48,7 +48,7 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 		g.Kill()
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if left := f.liveProcesses(); len(left) != 0 {
-			t.Errorf("%d programs live", len(left))
+			t.Errorf("%d processes are still alive", len(left))
 		}
 	})
 }
@@ -79,7 +79,7 @@ func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 // Without CAP_KILL, a daemon of another user cannot be signaled. It is either killed through its cgroup or not started.
 func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "changing user requires root")
 	}
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
@@ -106,7 +106,7 @@ func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 		g.Stop(0)
 		awaitClosed(t, "down", g.Down(), longTimeout)
 		if n := len(f.liveProcesses()); n != 0 {
-			t.Errorf("%d live", n)
+			t.Errorf("%d processes are still alive", n)
 		}
 	})
 }
@@ -139,11 +139,11 @@ func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 	await(t, "a new process", longTimeout, func() bool { return s.Status()[2].State == Running })
 	select {
 	case d := <-lost:
-		t.Fatalf("%s is said to have ended by itself", d.Name)
+		t.Fatalf("%s was reported as an unexpected exit", d.Name)
 	default:
 	}
 	syscall.Kill(s.Status()[2].PID, syscall.SIGTERM)
 	if d := <-lost; d.Name != "vital" || d.LastExit != "signal: terminated" {
-		t.Errorf("lost: %+v, want the one that was killed", d)
+		t.Errorf("reported exit of %+v, want the killed daemon", d)
 	}
 }

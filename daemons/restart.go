@@ -32,7 +32,7 @@ func (s *Supervisor) restartInOrder(ctx context.Context, indexes []int) error {
 			return ctx.Err()
 		}
 		if err := s.restartWrapper(ctx, s.daemons[i], func() { s.stopForRestart(i) }); err != nil {
-			return fmt.Errorf("%s was exchanged, and %d more are not: %w", s.daemons[i].Name, len(indexes)-n-1, err)
+			return fmt.Errorf("rolling restart failed at %s, leaving %d more not restarted: %w", s.daemons[i].Name, len(indexes)-n-1, err)
 		}
 	}
 	return nil
@@ -66,7 +66,7 @@ func (s *Supervisor) restartOutdated(ctx context.Context) {
 			return true
 		})
 		if err := s.restartInOrder(ctx, batch); err != nil && ctx.Err() == nil {
-			s.log.Error("an application does not run as the ini has it now", "app", group, "err", err)
+			s.log.Error("failed to restart application with the new configuration", "app", group, "err", err)
 		}
 	}
 }

@@ -92,15 +92,15 @@ func normalizeSpec(c *Charge) error {
 	t := c.Timing
 	switch {
 	case len(c.Daemons) > protocol.MaxDaemons:
-		return fmt.Errorf("%d daemons are more than one guardian takes", len(c.Daemons))
+		return fmt.Errorf("too many daemons for one guardian: %d", len(c.Daemons))
 	case len(c.Ticket) > 1<<16-1:
-		return errors.New("ticket is too long")
+		return errors.New("release ticket is too long")
 	case !c.Forever && (t.Kill <= 0 || t.Soft <= t.Kill || t.Lease <= t.Soft+deadline.StartMargin):
-		return fmt.Errorf("lease %v, soft deadline %v and kill time %v before its end do not fit", t.Lease, t.Soft, t.Kill)
+		return fmt.Errorf("inconsistent timing: lease %v, soft deadline %v and kill time %v before expiry", t.Lease, t.Soft, t.Kill)
 	}
 	for _, text := range append(append(slices.Clone(c.LordHooks), c.UnlordHooks...), daemonCommands(c)...) {
 		if strings.TrimSpace(text) == "" || strings.Contains(text, "\x00") {
-			return fmt.Errorf("cannot run the command %q", text)
+			return fmt.Errorf("command %q is empty or contains a NUL byte", text)
 		}
 	}
 	return nil
@@ -120,7 +120,7 @@ func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 	if !opt.noCgroup {
 		var err error
 		if g.cgroup, err = proc.NewCgroup(g.token[:16]); err != nil {
-			log.Debug("no cgroup for daemons, they are found by tree", "err", err)
+			log.Debug("cgroup unavailable; tracking daemons by process tree", "err", err)
 		}
 	}
 	g.stateFile = opt.stateFile
@@ -209,7 +209,7 @@ func (g *Guardian) checkCanKill() error {
 		if credential == nil || int(credential.Uid) == os.Geteuid() {
 			continue
 		}
-		err := fmt.Errorf("daemon %s is to run as user %d, and nobody here could end it: add CAP_KILL, or a cgroup v2 that can be written", d.Name, credential.Uid)
+		err := fmt.Errorf("daemon %s runs as user %d, whose processes cohort cannot kill: add CAP_KILL or provide a writable cgroup v2", d.Name, credential.Uid)
 		if g.spec.Legion != "" { // it would overlap with the next lord's copy
 			return err
 		}
@@ -285,7 +285,7 @@ func checkIsolation(c *Charge, binary string) error {
 		err = guardian.ProbePIDNamespace(binary)
 	}
 	if err != nil {
-		return fmt.Errorf("daemon-pid-namespace = on: %w (it takes CAP_SYS_ADMIN and no pidfile; auto goes on without)", err)
+		return fmt.Errorf("daemon-pid-namespace = on: %w (it requires CAP_SYS_ADMIN and no pidfile; use auto to fall back to no namespace)", err)
 	}
 	return nil
 }

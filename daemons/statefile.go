@@ -70,7 +70,7 @@ func readStateFile(path string) (*stateFile, error) {
 
 // errInvalidStateFile means that a state file is corrupt. A power failure can cause this, because files without unlord
 // hooks are not synced; no process survives it, so nothing is lost.
-var errInvalidStateFile = errors.New("daemons: not a guardian's state file")
+var errInvalidStateFile = errors.New("daemons: invalid guardian state file")
 
 // listStateFiles returns the paths of the state files in dir. It skips temporary files: a guardian starts nothing until
 // its state file is complete.

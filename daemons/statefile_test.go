@@ -31,7 +31,7 @@ func TestStateFileIsSyncedOnlyWithUnlordHooks(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := n.write(path); (err != nil) != (len(hooks) > 0) {
-			t.Errorf("hooks %q: written to what cannot be synced: %v", hooks, err)
+			t.Errorf("hooks %q: write to a file that cannot be synced = %v", hooks, err)
 		}
 	}
 }

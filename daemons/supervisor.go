@@ -88,7 +88,7 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) error {
 	for i := range s.daemons {
 		g, err := s.ensureGuardian(i)
 		if err != nil && s.upgraded {
-			s.log.Error("guardian cannot be started", "daemon", s.daemons[i].Name, "err", err)
+			s.log.Error("failed to start guardian", "daemon", s.daemons[i].Name, "err", err)
 		} else if err != nil {
 			cancel()
 			wg.Wait()
@@ -138,7 +138,7 @@ func (s *Supervisor) stopUnassigned() {
 	s.stopping.Store(true)
 	defer s.stopping.Store(false)
 	for _, g := range s.adopted {
-		s.log.Info("daemon is not to run any more as it did, stopping it", "daemon", g.Status()[0].Name)
+		s.log.Info("daemon was changed or removed in the configuration; stopping it", "daemon", g.Status()[0].Name)
 		g.Stop(0)
 	}
 	for _, g := range s.adopted {
@@ -162,7 +162,7 @@ func (s *Supervisor) ensureGuardian(i int) (*Guardian, error) {
 func (s *Supervisor) detach(g *Guardian) bool {
 	h, err := g.Leave()
 	if err != nil {
-		s.log.Warn("daemon not kept", "err", err)
+		s.log.Warn("cannot keep daemon running across the upgrade", "err", err)
 		return false
 	}
 	s.mu.Lock()
@@ -192,7 +192,7 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 		}
 		var err error
 		if g, err = s.start(i); err != nil {
-			s.log.Error("guardian cannot be started", "daemon", s.daemons[i].Name, "err", err)
+			s.log.Error("failed to start guardian", "daemon", s.daemons[i].Name, "err", err)
 		}
 	}
 }

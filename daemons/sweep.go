@@ -89,7 +89,7 @@ func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	case errors.Is(err, os.ErrNotExist): // the guardian finished and removed the file
 		return nil
 	case errors.Is(err, errInvalidStateFile):
-		log.Error("state file cannot be read, put aside", "err", err)
+		log.Error("invalid guardian state file; renaming it to .broken", "err", err)
 		return os.Rename(l.path, l.path+".broken")
 	case err != nil:
 		return err
@@ -153,7 +153,7 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 	cleanedUp := newest.runUnlordHooks(opt, log)
 	for _, l := range group {
 		l.Undone = cleanedUp
-		log.Info("swept what an earlier life left", "legion", l.Legion, "epoch", l.Epoch, "undone", cleanedUp)
+		log.Info("cleaned up after the previous run", "legion", l.Legion, "epoch", l.Epoch, "unlord_hooks_ok", cleanedUp)
 		if !cleanedUp {
 			continue
 		}

@@ -34,7 +34,7 @@ func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 	}
 	for _, s := range got {
 		if s.Undone != (s.Legion == "blue") || s.Epoch == 0 || s.Boot != 42 {
-			t.Errorf("Sweep tells %+v; what blue left is undone, what red left is not", s)
+			t.Errorf("Sweep returned %+v; want Undone for blue only", s)
 		}
 	}
 	if cleanedUp, failed := f.lines("undone"), f.lines("failed"); len(cleanedUp) != 1 || cleanedUp[0] != "50" || len(failed) != 1 || failed[0] != "3" {
@@ -71,7 +71,7 @@ func TestSweepKeepsStateFilesWhenHooksCannotRun(t *testing.T) {
 	dir := t.TempDir()
 	writeStaleStateFiles(t, dir, "blue", 2, "true")
 	if got, err := Sweep(t.Context(), dir, 1, "/none", testLog(t)); err != nil || len(got) != 2 || got[0].Undone || got[1].Undone {
-		t.Errorf("Sweep without a program = %+v, %v; want two that are not undone", got, err)
+		t.Errorf("Sweep without a guardian binary = %+v, %v; want two epochs that are not undone", got, err)
 	}
 	if left, err := listStateFiles(dir); err != nil || len(left) != 2 {
 		t.Errorf("state files %q, %v; want both", left, err)

@@ -93,7 +93,7 @@ const (
 	Lost                     // the guardian died; set only by the node's handle
 )
 
-var reasonNames = [...]string{"", "stop", "abort", "deadline", "node died", "lord hook failed", "broken channel", "guardian lost"}
+var reasonNames = [...]string{"", "stop", "abort", "deadline", "node died", "lord hook failed", "protocol error", "guardian lost"}
 
 func (r Reason) String() string {
 	if int(r) < len(reasonNames) {

@@ -31,7 +31,7 @@ func TestDeadlineThresholds(t *testing.T) {
 				t.Errorf("MayStart = %v, want %v", got, tt.mayStart)
 			}
 			if got := d.Over(tt.now); got != tt.over {
-				t.Errorf("Over = %v, want %v", got, tt.over)
+				t.Errorf("SoftExpired = %v, want %v", got, tt.over)
 			}
 			if got := d.MustKill(tt.now); got != tt.mustKill {
 				t.Errorf("MustKill = %v, want %v", got, tt.mustKill)
@@ -40,7 +40,7 @@ func TestDeadlineThresholds(t *testing.T) {
 	}
 	forever := Deadline{Timing: timing, Forever: true}
 	if !forever.MayStart(at(time.Hour)) || forever.Over(at(time.Hour)) || forever.MustKill(at(time.Hour)) {
-		t.Error("a deadline that lasts for ever has ended")
+		t.Error("a deadline without a lease expired")
 	}
 }
 
@@ -50,13 +50,13 @@ func TestExtendAcceptsOnlyNewerRenewals(t *testing.T) {
 		since clock.Reading
 		want  bool
 	}{
-		"newer":            {at(12 * time.Second), true},
-		"older":            {at(9 * time.Second), false},
-		"the same":         {at(10 * time.Second), false},
-		"from the future":  {at(21 * time.Second), false},
-		"clocks disagree":  {clock.Reading{Boot: 12 * time.Second, Mono: 12 * time.Second, Raw: 9 * time.Second}, false},
-		"at this moment":   {now, true},
-		"only raw went on": {clock.Reading{Boot: 10 * time.Second, Mono: 10 * time.Second, Raw: 11 * time.Second}, true},
+		"newer":                   {at(12 * time.Second), true},
+		"older":                   {at(9 * time.Second), false},
+		"the same":                {at(10 * time.Second), false},
+		"from the future":         {at(21 * time.Second), false},
+		"clocks disagree":         {clock.Reading{Boot: 12 * time.Second, Mono: 12 * time.Second, Raw: 9 * time.Second}, false},
+		"at this moment":          {now, true},
+		"only raw clock advanced": {clock.Reading{Boot: 10 * time.Second, Mono: 10 * time.Second, Raw: 11 * time.Second}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := Deadline{Since: at(10 * time.Second)}
@@ -83,7 +83,7 @@ func TestTimerIntervalShortensNearDeadline(t *testing.T) {
 		{4000 * ms, true, 100 * ms},
 	} {
 		if got := Nap(tt.left, tt.nearEnd); got != tt.want {
-			t.Errorf("Nap(%v, %v) = %v, want %v", tt.left, tt.nearEnd, got, tt.want)
+			t.Errorf("TimerInterval(%v, %v) = %v, want %v", tt.left, tt.nearEnd, got, tt.want)
 		}
 	}
 }
@@ -98,12 +98,12 @@ func TestGraceDependsOnReasonAndTimeLeft(t *testing.T) {
 		forever bool
 		want    time.Duration
 	}{
-		"planned: as asked":               {reason: Stop, age: 3000 * ms, want: 10000 * ms},
+		"graceful: as requested":          {reason: Stop, age: 3000 * ms, want: 10000 * ms},
 		"deadline: until the kill time":   {reason: Passed, age: 3500 * ms, want: 500 * ms},
 		"deadline: the hooks get half":    {reason: Passed, age: 3500 * ms, hooks: true, want: 250 * ms},
 		"deadline, seen late":             {reason: Passed, age: 3900 * ms, want: 100 * ms},
 		"deadline, seen late, with hooks": {reason: Passed, age: 3900 * ms, hooks: true, want: 0},
-		"deadline, seen after all":        {reason: Passed, age: 9000 * ms, want: 0},
+		"deadline, seen after expiry":     {reason: Passed, age: 9000 * ms, want: 0},
 		"node died":                       {reason: Orphan, age: 500 * ms, hooks: true, want: 500 * ms},
 		"node died near the end":          {reason: Orphan, age: 3700 * ms, want: 300 * ms},
 		"aborted":                         {reason: Abort, age: 500 * ms, want: 500 * ms},

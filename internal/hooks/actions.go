@@ -30,7 +30,7 @@ type Exit int
 
 // Error implements error.
 func (e Exit) Error() string {
-	return fmt.Sprintf("the node ends with %d, as this hook wants it", int(e))
+	return fmt.Sprintf("hook requested shutdown with exit code %d", int(e))
 }
 
 func checkExitCode(args string) error {
@@ -38,7 +38,7 @@ func checkExitCode(args string) error {
 		return nil
 	}
 	if n, err := strconv.Atoi(args); err != nil || n < 0 || n > 255 {
-		return errors.New("it wants a CODE from 0 to 255, or nothing")
+		return errors.New("expected an exit code from 0 to 255, or no argument")
 	}
 	return nil
 }
@@ -55,7 +55,7 @@ func raiseAlarm(_ context.Context, d Doer, s Step) error {
 
 func checkURL(args string) error {
 	if u, err := url.Parse("http:" + args); err != nil || u.Host == "" {
-		return errors.New("it wants a URL, such as http://127.0.0.1:8000/ready")
+		return errors.New("expected a URL, such as http://127.0.0.1:8000/ready")
 	}
 	return nil
 }
@@ -116,7 +116,7 @@ func (d Doer) poll(ctx context.Context, cond func() bool) error {
 	defer tick.Stop()
 	for end := time.Now().Add(timeout); !cond(); {
 		if !time.Now().Before(end) {
-			return fmt.Errorf("waited %v in vain", timeout)
+			return fmt.Errorf("timed out after %v", timeout)
 		}
 		select {
 		case <-tick.C:

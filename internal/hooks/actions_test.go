@@ -44,8 +44,8 @@ func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.present}}); err != nil {
 			t.Errorf("%s:%s: %v", tt.do, tt.present, err)
 		}
-		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.absent}}); err == nil || !strings.Contains(err.Error(), "waited 1ns in vain") {
-			t.Errorf("%s:%s: %v, want that it waits in vain", tt.do, tt.absent, err)
+		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.absent}}); err == nil || !strings.Contains(err.Error(), "timed out after 1ns") {
+			t.Errorf("%s:%s: %v, want a timeout", tt.do, tt.absent, err)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	select {
 	case err := <-done:
 		if err == nil {
-			t.Error("a pipe has taken more than it has room for")
+			t.Error("write beyond the FIFO's capacity succeeded")
 		}
 	case <-time.After(time.Minute):
-		t.Fatal("the hook waits for the reader")
+		t.Fatal("hook is still blocked on the full FIFO")
 	}
 }
 
@@ -137,6 +137,6 @@ func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
 		t.Errorf("/never: %q", err)
 	}
 	if first, second := <-requests, <-requests; first != "GET /yes?a=b" || second != "GET /no" {
-		t.Errorf("the server was asked for %q and %q", first, second)
+		t.Errorf("server got requests %q and %q", first, second)
 	}
 }

@@ -112,7 +112,7 @@ var handlers = map[string]actionHandler{
 func (s Step) Check() error {
 	h, ok := handlers[s.Do]
 	if !ok {
-		return errors.New("no hook can do that: there are " + strings.Join(Handlers(), ", "))
+		return errors.New("unknown hook handler; valid handlers are " + strings.Join(Handlers(), ", "))
 	}
 	if h.checkPhase != nil {
 		if err := h.checkPhase(strings.TrimPrefix(s.Option, "hook-")); err != nil {
@@ -128,21 +128,21 @@ func Handlers() []string { return slices.Sorted(maps.Keys(handlers)) }
 // requireEarlyPhase restricts handlers that change process-wide state to the phases before the node starts.
 func requireEarlyPhase(phase string) error {
 	if !isEarlyPhase(phase) {
-		return errors.New("the node runs by then: only hook-asap, hook-as-root and hook-as-user can do that")
+		return errors.New("this handler is allowed only before the node starts: in hook-asap, hook-as-root or hook-as-user")
 	}
 	return nil
 }
 
 func requireRunningNode(phase string) error {
 	if isEarlyPhase(phase) {
-		return errors.New("there are no alarms yet: hook-pre-app is the first that can do that")
+		return errors.New("alarms are not available in this phase; use hook-pre-app or later")
 	}
 	return nil
 }
 
 func rejectExitPhase(phase string) error {
 	if phase == "as-user-atexit" {
-		return errors.New("the node ends already")
+		return errors.New("exit is not allowed here: the node is already shutting down")
 	}
 	return nil
 }
@@ -155,14 +155,14 @@ func acceptAnyArgs(string) error { return nil }
 
 func requireArgs(args string) error {
 	if strings.TrimSpace(args) == "" {
-		return errors.New("nothing stands behind the colon")
+		return errors.New("missing argument after the colon")
 	}
 	return nil
 }
 
 func requireTwoArgs(args string) error {
 	if _, _, found := strings.Cut(args, " "); !found {
-		return errors.New("it wants FILE TEXT")
+		return errors.New("expected FILE TEXT")
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func checkChmodArgs(args string) error {
 
 func checkPutenvArgs(args string) error {
 	if name, _, found := strings.Cut(args, "="); !found || name == "" {
-		return errors.New("it wants NAME=VALUE")
+		return errors.New("expected NAME=VALUE")
 	}
 	return nil
 }
@@ -206,7 +206,7 @@ func runCommand(ctx context.Context, d Doer, s Step) error {
 		return o.Err // the caller defers the step to the new binary
 	}
 	if len(o.Tail) > 0 {
-		return fmt.Errorf("%v; it said: %s", o, o.Tail[len(o.Tail)-1])
+		return fmt.Errorf("%v; last output: %s", o, o.Tail[len(o.Tail)-1])
 	}
 	return errors.New(o.String())
 }
@@ -217,7 +217,7 @@ func runCommandIgnoringFailure(ctx context.Context, d Doer, s Step) error {
 		return err
 	}
 	if err != nil {
-		d.Log.Warn("command failed, which safeexec allows", "option", s.Option, "where", s.Where, "err", err)
+		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Where, "err", err)
 	}
 	return ctx.Err()
 }
@@ -245,7 +245,7 @@ func withFileTimeout(do func() error) error {
 	case err := <-done:
 		return err
 	case <-time.After(fileTimeout):
-		return fmt.Errorf("it has taken %v: does its file system answer, and who reads it if it is a pipe?", fileTimeout)
+		return fmt.Errorf("file operation timed out after %v: check that the file system responds and, for a FIFO, that it has a reader", fileTimeout)
 	}
 }
 
@@ -289,7 +289,7 @@ func parseChmodArgs(args string) (name string, mode os.FileMode, err error) {
 	name, digits, _ := strings.Cut(args, " ")
 	n, err := strconv.ParseUint(strings.TrimSpace(digits), 8, 32)
 	if err != nil || n > 0o777 {
-		return "", 0, errors.New("it wants FILE MODE, such as 640")
+		return "", 0, errors.New("expected FILE MODE, with an octal mode such as 640")
 	}
 	return name, os.FileMode(n), nil
 }

@@ -37,7 +37,7 @@ func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 			s := Step{Do: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
 			err := errors.Join(s.Check(), Doer{}.Do(t.Context(), []Step{s}))
 			if got := describeFile(path, err); got != want {
-				t.Errorf("%s:%s with the file there: %v, gives %q (%v), want %q", tt.do, tt.args, fileExists, got, err, want)
+				t.Errorf("%s:%s (file exists: %v) gives %q (%v), want %q", tt.do, tt.args, fileExists, got, err, want)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	d := Doer{Log: slog.New(slog.DiscardHandler), Limit: 5, Run: func(_ context.Context, j daemons.Job) daemons.Outcome {
 		ran = append(ran, j.Command)
 		if j.Limit != 5 || j.Name != "exec-asap" {
-			t.Errorf("the job is %+v", j)
+			t.Errorf("unexpected job %+v", j)
 		}
 		if j.Command == "bad" {
 			return daemons.Outcome{Code: 3, Tail: []string{"first", "no such user"}}
@@ -87,8 +87,8 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	if got := strings.Join(ran, " "); got != "one bad bad" {
 		t.Errorf("ran %q, want one and the two bad ones", got)
 	}
-	if err == nil || err.Error() != "x.ini:7: exec-asap = bad: exit status 3; it said: no such user" {
-		t.Errorf("Do = %v", err)
+	if err == nil || err.Error() != "x.ini:7: exec-asap = bad: exit status 3; last output: no such user" {
+		t.Errorf("Run = %v", err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestRunnerReturnsErrUpgradingFromCommands(t *testing.T) {
 	}}
 	for _, do := range []string{"exec", "safeexec"} {
 		if err := d.Do(t.Context(), []Step{{Do: do, Args: "true"}}); !errors.Is(err, daemons.ErrNotBegun) {
-			t.Errorf("Do(%s) = %v, want ErrNotBegun", do, err)
+			t.Errorf("Run(%s) = %v, want ErrUpgrading", do, err)
 		}
 	}
 }
@@ -110,7 +110,7 @@ func TestFileActionTimesOutOnHungFileSystem(t *testing.T) {
 		gone := make(chan error)
 		defer close(gone)
 		if err := withFileTimeout(func() error { return <-gone }); err == nil {
-			t.Error("what hangs was done")
+			t.Error("a hung operation reported success")
 		}
 	})
 }

@@ -22,7 +22,7 @@ import (
 const Longest = 64 << 10
 
 // ErrFull means that the queue is at capacity. Queued messages are never evicted to make space.
-var ErrFull = errors.New("the queue is full")
+var ErrFull = errors.New("mule queue is full")
 
 // Queue is a bounded queue of mule messages. It is safe for concurrent use.
 type Queue struct {
@@ -40,7 +40,7 @@ func New(size int) *Queue { return &Queue{messages: make(chan []byte, size)} }
 // message is empty or too large.
 func (q *Queue) Send(message []byte) error {
 	if len(message) == 0 || len(message) > Longest {
-		return fmt.Errorf("a message has 1 to %d bytes, and this one %d", Longest, len(message))
+		return fmt.Errorf("mule message must have 1 to %d bytes, got %d", Longest, len(message))
 	}
 	q.pending.Add(1)
 	select {
@@ -100,7 +100,7 @@ func (q *Queue) handle(ctx context.Context, m []byte, f func(context.Context, []
 	defer q.pending.Add(-1)
 	defer func() {
 		if panicValue := recover(); panicValue != nil {
-			log.Error("a function failed, and its message is lost", "panic", panicValue, "stack", string(debug.Stack()))
+			log.Error("mule function panicked; message dropped", "panic", panicValue, "stack", string(debug.Stack()))
 		}
 	}()
 	f(ctx, m)

@@ -40,7 +40,7 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 		}()
 		for _, m := range []string{"bad", "1", "2", "3", "4"} {
 			if err := q.Send([]byte(m)); err != nil {
-				t.Errorf("Send(%s) = %v while 2 are at work and 3 may wait", m, err)
+				t.Errorf("Send(%s) = %v with 2 busy workers and capacity 3", m, err)
 			}
 			synctest.Wait()
 		}
@@ -120,7 +120,7 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 	for range all {
 		m := <-got
 		if !want[m] {
-			t.Errorf("a program got %.20q, which is not left", m)
+			t.Errorf("client got unexpected or duplicate message %.20q", m)
 		}
 		delete(want, m)
 	}
@@ -132,11 +132,11 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 	expiring, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if n := q.Settle(expiring); n != 2 {
-		t.Errorf("%d messages are open, want 2", n)
+		t.Errorf("%d messages are pending, want 2", n)
 	}
 	stop()
 	<-done
 	if rest := q.Rest(); len(rest) != 2 || string(rest[0]) != "a" || string(rest[1]) != "b" {
-		t.Errorf("the rest is %q, want a and b", rest)
+		t.Errorf("remaining messages = %q, want a and b", rest)
 	}
 }

@@ -42,7 +42,7 @@ func TestCommandArgvUsesShellOnlyWhenNeeded(t *testing.T) {
 		t.Run(line, func(t *testing.T) {
 			path, args := commandArgv(line, find)
 			if diff := cmp.Diff(want, append([]string{path}, args...)); diff != "" {
-				t.Errorf("argv(%q): -want +got\n%s", line, diff)
+				t.Errorf("commandArgv(%q): -want +got\n%s", line, diff)
 			}
 		})
 	}
@@ -58,7 +58,7 @@ func TestLookPathFindsOnlyExecutableFiles(t *testing.T) {
 		filepath.Join(dir, "yes"): filepath.Join(dir, "yes"), filepath.Join(dir, "no"): "",
 	} {
 		if got := lookPath(name, ":/nonexistent:"+dir); got != want {
-			t.Errorf("findProgram(%q) = %q, want %q", name, got, want)
+			t.Errorf("lookPath(%q) = %q, want %q", name, got, want)
 		}
 	}
 }
@@ -76,14 +76,14 @@ func FuzzCommandArgv(f *testing.F) {
 			return "/usr/bin/" + name
 		})
 		if len(args) == 0 || path == "" {
-			t.Fatalf("argv(%q) = %q, %q", line, path, args)
+			t.Fatalf("commandArgv(%q) = %q, %q", line, path, args)
 		}
 		if path != "/bin/sh" || args[0] != "sh" {
 			if strings.ContainsAny(line, shellMetachars) || strings.Join(args, "") != strings.NewReplacer(" ", "", "\t", "").Replace(line) {
-				t.Errorf("argv(%q) = %q, %q", line, path, args)
+				t.Errorf("commandArgv(%q) = %q, %q", line, path, args)
 			}
 		} else if len(args) == 3 && args[1] == "-c" && args[2] != line && args[2] != "exec "+line {
-			t.Errorf("argv(%q) has the shell run %q", line, args[2])
+			t.Errorf("commandArgv(%q) passes %q to the shell", line, args[2])
 		}
 	})
 }

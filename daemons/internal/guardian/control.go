@@ -92,7 +92,7 @@ func (g *guardianProcess) armKillTimer() {
 	}
 	left := g.deadline.ToKill(g.clock.Now()) + g.deadline.Timing.Kill/2
 	if err := g.killTimer.arm(left); err != nil {
-		g.sendLog("", "no kernel timer: "+err.Error(), true)
+		g.sendLog("", "failed to arm the kernel kill timer: "+err.Error(), true)
 	}
 }
 

@@ -93,7 +93,7 @@ func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		return
 	}
 	if k.usesPidfile() && !k.removeStalePidfile(g) {
-		k.backOff(g, now, "pidfile cannot be used")
+		k.backOff(g, now, "cannot clear stale pidfile")
 		return
 	}
 	l, err := g.spawn(k.spec.Command, k.spec.Manner, k.tag(), k.spec.Name, false)
@@ -120,7 +120,7 @@ func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 	case k.adoptFromPidfile(g):
 		k.setState(protocol.Running)
 	case now.Boot >= k.until:
-		g.sendLog(k.spec.Name, "wrote no pidfile with a pid of its own", true)
+		g.sendLog(k.spec.Name, "timed out waiting for a pidfile that names one of the daemon's processes", true)
 		k.backOff(g, now, "no pidfile")
 	default:
 		k.nextPoll = now.Boot + pidfilePollInterval
@@ -167,7 +167,7 @@ func (k *daemonRunner) removeStalePidfile(g *guardianProcess) bool {
 			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
 			return false           // an untagged previous copy is still alive; never run two
 		}
-		g.sendLog(k.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which is not ours and is left alone", true)
+		g.sendLog(k.spec.Name, "stale pidfile names process "+strconv.Itoa(pid)+", which this guardian did not start; not signaling it", true)
 	}
 	if err := proc.RemovePidfile(k.spec.Pidfile, pid); err != nil {
 		g.sendLog(k.spec.Name, err.Error(), true)
@@ -220,7 +220,7 @@ func (k *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 		k.lastExit = exitReason
 		k.setState(protocol.Stopped)
 	case k.usesPidfile() && k.state == protocol.Running && k.adoptFromPidfile(g):
-		g.sendLog(k.spec.Name, "goes on as process "+strconv.Itoa(k.pid), false)
+		g.sendLog(k.spec.Name, "daemon handed over to new process "+strconv.Itoa(k.pid), false)
 	default:
 		k.backOff(g, now, exitReason)
 	}

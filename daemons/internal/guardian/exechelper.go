@@ -27,9 +27,9 @@ import (
 // still be paused between its check and execve. The program then starts late, but inside the guardian's process tree,
 // which both the guardian and the node kill at the kill time, before another node can become lord.
 const (
-	ProcessName    = "cohort-guardian"
-	ExecHelperName = "cohort-stage"
-	controlFD      = 3 // the guardian's control socket, or the helper's barrier
+	ProcessName    = "cohort-guardian" // argv[0] of the guardian
+	ExecHelperName = "cohort-stage"    // argv[0] of the exec helper
+	controlFD      = 3                 // the guardian's control socket, or the helper's barrier
 	exitTooLate    = 75
 	exitExecFailed = 127
 	execTooLate    = "late" // reported by the helper when its permit has expired

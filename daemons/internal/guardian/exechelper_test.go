@@ -15,14 +15,14 @@ func at(d time.Duration) clock.Reading { return clock.Reading{Boot: d, Mono: d, 
 func TestExecPermitRoundTripAndExpiry(t *testing.T) {
 	p := execPermit{since: clock.Reading{Boot: 1, Mono: 2, Raw: 3}, maxAge: -1, oomScoreAdj: -900, nice: -10, keepOOM: true}
 	if got := decodeExecPermit(p.encode()); got != p {
-		t.Errorf("decodePass(encode(%+v)) = %+v", p, got)
+		t.Errorf("decodeExecPermit(encode(%+v)) = %+v", p, got)
 	}
 	if p.expired(at(time.Hour)) {
-		t.Error("without a limit it is never too late")
+		t.Error("a permit without maxAge expired")
 	}
 	p = execPermit{since: at(time.Second), maxAge: time.Second}
 	if p.expired(at(2*time.Second)) || !p.expired(at(2*time.Second+1)) {
-		t.Error("the limit is not where it should be")
+		t.Error("the permit does not expire exactly after maxAge")
 	}
 }
 
@@ -36,7 +36,7 @@ func TestRlimitTagsAreDistinct(t *testing.T) {
 	for _, tag := range marks {
 		b := proc.RlimitTag("0123456789abcdef", tag)
 		if other, taken := seen[b]; taken || b>>62 != 1 {
-			t.Errorf("%s has the brand %x, as %q has", tag, b, other)
+			t.Errorf("%s has rlimit tag %x, which is out of range or shared with %q", tag, b, other)
 		}
 		seen[b] = tag
 	}

@@ -46,7 +46,7 @@ func run() int {
 	}
 	syscall.CloseOnExec(controlFD)
 	if domain, err := unix.GetsockoptInt(controlFD, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_UNIX {
-		fmt.Fprintln(os.Stderr, ProcessName+" is started by a node and by nobody else")
+		fmt.Fprintln(os.Stderr, ProcessName+" is an internal process and can only be started by a node")
 		return 2
 	}
 	closeInheritedFDs()

@@ -34,7 +34,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 	}
 	if h.current != nil && now.Boot >= h.killAt && !h.timedOut {
 		h.timedOut = true
-		g.sendLog(h.name(), "takes too long, killed", true)
+		g.sendLog(h.name(), "hook timed out; killing it", true)
 		g.killTagged(hookTag)
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
@@ -42,7 +42,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 		l, err := g.spawn(h.commands[h.next], protocol.Manner{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
-			g.sendLog(h.name(), "cannot be started: "+err.Error(), true)
+			g.sendLog(h.name(), "failed to start: "+err.Error(), true)
 			h.failed = true
 			continue
 		}

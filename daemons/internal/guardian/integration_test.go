@@ -28,11 +28,11 @@ func TestExtendIgnoresRenewalOfOtherEpoch(t *testing.T) {
 	g.assignment.Spec.Epoch = 7
 	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 8, Since: now})
 	if g.deadline.Since != before {
-		t.Error("a deadline of epoch 8 counts for epoch 7")
+		t.Error("a renewal of epoch 8 extended epoch 7")
 	}
 	g.extend(&protocol.Message{Kind: protocol.KindExtend, Epoch: 7, Since: now})
 	if g.deadline.Since != now {
-		t.Error("a deadline of its own epoch does not count")
+		t.Error("a renewal of the guardian's own epoch was ignored")
 	}
 }
 
@@ -49,10 +49,10 @@ func TestFailedInitDisablesIsolationOnlyInAutoMode(t *testing.T) {
 			g.namespace.onChildExit(g, 42)
 			ready, err := g.ensureNamespace()
 			if want := mode == protocol.IsolateAuto; ready != want || (err == nil) != want {
-				t.Errorf("settle = %v, %v; want to go on without: %v", ready, err, want)
+				t.Errorf("ensureNamespace = %v, %v; want fallback without a namespace: %v", ready, err, want)
 			}
 			if mode == protocol.IsolateAuto && (g.namespace.mode != protocol.IsolateOff || !g.out.pending()) {
-				t.Errorf("the mode is %v, and somebody was told: %v", g.namespace.mode, g.out.pending())
+				t.Errorf("mode = %v, log message queued: %v; want off and true", g.namespace.mode, g.out.pending())
 			}
 		})
 	}
@@ -92,12 +92,12 @@ func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 		gone   bool          // the guardian died meanwhile
 		want   int
 	}{
-		"in time":       {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
-		"no limit":      {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
-		"too late":      {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
-		"guardian died": {nil, 0, true, exitTooLate},
-		"stopped past":  {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
-		"died after go": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
+		"in time":                        {&execPermit{since: since, maxAge: time.Hour, keepOOM: true}, 0, false, 42},
+		"no limit":                       {&execPermit{since: since, maxAge: -1, keepOOM: true}, 0, false, 42},
+		"too late":                       {&execPermit{since: since, maxAge: 0, keepOOM: true}, 0, false, exitTooLate},
+		"guardian died":                  {nil, 0, true, exitTooLate},
+		"paused past the deadline":       {&execPermit{since: since, maxAge: 50 * time.Millisecond, keepOOM: true}, 50 * time.Millisecond, false, exitTooLate},
+		"guardian died after the permit": {&execPermit{since: since, maxAge: -1, keepOOM: true}, time.Millisecond, true, exitTooLate},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -119,7 +119,7 @@ func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 			}
 			var ws unix.WaitStatus
 			if _, err := unix.Wait4(pid, &ws, 0, nil); err != nil || ws.ExitStatus() != tt.want {
-				t.Errorf("ended with %d, %v; want %d", ws.ExitStatus(), err, tt.want)
+				t.Errorf("exit code %d, %v; want %d", ws.ExitStatus(), err, tt.want)
 			}
 		})
 	}
@@ -130,7 +130,7 @@ func TestGuardianRefusesManualStart(t *testing.T) {
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Args = []string{ProcessName}
 	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "started by a node") {
-		t.Errorf("a guardian started by hand: %v, %q", err, out)
+		t.Errorf("manually started guardian: %v, %q; want it to refuse", err, out)
 	}
 }
 
@@ -143,7 +143,7 @@ func await(t *testing.T, what string, limit time.Duration, cond func() bool) tim
 	startedAt := time.Now()
 	for !cond() {
 		if time.Since(startedAt) > limit {
-			t.Fatalf("after %v still not: %s", limit, what)
+			t.Fatalf("timed out after %v waiting for: %s", limit, what)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}

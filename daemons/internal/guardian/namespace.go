@@ -37,7 +37,7 @@ type pidNamespace struct {
 }
 
 // errInitFailed means that the namespace's init process exited before it was ready.
-var errInitFailed = errors.New("its init cannot run")
+var errInitFailed = errors.New("init process of the PID namespace failed to start")
 
 // ensureNamespace creates the PID namespace on first use and reports whether daemons may be started: either init is set
 // to die with the guardian, or no namespace is used. In auto mode a failure turns isolation off.
@@ -61,7 +61,7 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 		return false, err
 	}
 	s.mode = protocol.IsolateOff
-	g.sendLog("", "no pid namespace for the daemons, they are found by tree: "+err.Error(), false)
+	g.sendLog("", "PID namespace unavailable; tracking daemons by process tree: "+err.Error(), false)
 	return true, nil
 }
 
@@ -157,7 +157,7 @@ func (s *pidNamespace) onChildExit(g *guardianProcess, pid int) {
 	case !s.ready:
 		s.initErr = errInitFailed
 	default:
-		g.sendLog("", "the init of the daemons' pid namespace was killed, and so were they", true)
+		g.sendLog("", "init process of the PID namespace was killed, which killed all daemons in it", true)
 	}
 	s.close()
 	s.setForChildren(false) //nolint:errcheck // the next fork tries again

@@ -13,17 +13,17 @@ func TestOutputPipeSplitsLines(t *testing.T) {
 		reads []string
 		want  []string
 	}{
-		"lines":                    {[]string{"one\ntwo\n"}, []string{"one", "two"}},
-		"in pieces":                {[]string{"o", "ne\nt", "wo\n"}, []string{"one", "two"}},
-		"no end":                   {[]string{"one\ntwo"}, []string{"one", "two"}},
-		"empty lines":              {[]string{"\n\n"}, []string{"", ""}},
-		"carriage return":          {[]string{"one\r\n"}, []string{"one"}},
-		"as long as may be":        {[]string{long + "\nb\n"}, []string{long, "b"}},
-		"too long is cut":          {[]string{long + "y\nb\n"}, []string{long, "y", "b"}},
-		"too long, in pieces":      {[]string{long[:maxLineBytes-1], "xy", "\n"}, []string{long, "y"}},
-		"nothing":                  {[]string{""}, nil},
-		"twice as long as may be":  {[]string{long + long + "\n"}, []string{long, long}},
-		"bytes that are not UTF-8": {[]string{"\xff\x00\n"}, []string{"\xff\x00"}},
+		"lines":                      {[]string{"one\ntwo\n"}, []string{"one", "two"}},
+		"split across reads":         {[]string{"o", "ne\nt", "wo\n"}, []string{"one", "two"}},
+		"no final newline":           {[]string{"one\ntwo"}, []string{"one", "two"}},
+		"empty lines":                {[]string{"\n\n"}, []string{"", ""}},
+		"carriage return":            {[]string{"one\r\n"}, []string{"one"}},
+		"maximum length":             {[]string{long + "\nb\n"}, []string{long, "b"}},
+		"overlong line is split":     {[]string{long + "y\nb\n"}, []string{long, "y", "b"}},
+		"overlong line across reads": {[]string{long[:maxLineBytes-1], "xy", "\n"}, []string{long, "y"}},
+		"nothing":                    {[]string{""}, nil},
+		"twice the maximum length":   {[]string{long + long + "\n"}, []string{long, long}},
+		"bytes that are not UTF-8":   {[]string{"\xff\x00\n"}, []string{"\xff\x00"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var got []string
@@ -54,7 +54,7 @@ func FuzzSplitLines(f *testing.F) {
 		tap := &outputPipe{}
 		keep := func(_, _ string, line []byte) {
 			if len(line) > maxLineBytes {
-				t.Fatalf("a line of %d bytes", len(line))
+				t.Fatalf("got an overlong line of %d bytes", len(line))
 			}
 			got = append(got, line...)
 		}

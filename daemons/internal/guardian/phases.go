@@ -158,7 +158,7 @@ func (g *guardianProcess) onAllReaped(now clock.Reading) {
 		g.result.Undone = true
 		g.enterDown()
 	case g.deadline.MustKill(now):
-		g.sendLog("", "no time left for the unlord hooks", true)
+		g.sendLog("", "not enough lease time left to run unlord hooks", true)
 		g.enterDown()
 	default:
 		g.phase = phaseUnlordHooks

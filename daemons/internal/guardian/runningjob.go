@@ -88,7 +88,7 @@ func (e *runningJob) start(g *guardianProcess, now clock.Reading) {
 	before := len(g.pipes)
 	l, err := g.spawn(e.job.Command, protocol.Manner{Env: e.job.Env}, e.tag(), e.job.Name, false)
 	if err != nil {
-		e.reportResult(g, protocol.Outcome{Code: -1}, "cannot be started: "+err.Error())
+		e.reportResult(g, protocol.Outcome{Code: -1}, "failed to start: "+err.Error())
 		return
 	}
 	e.child, e.startedAt, e.pipes = l, now.Boot, slices.Clone(g.pipes[before:])

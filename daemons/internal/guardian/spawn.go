@@ -58,7 +58,7 @@ func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, sourc
 	l := &childProcess{pid: pid, barrier: pair[0]}
 	unix.SetNonblock(l.barrier, true) //nolint:errcheck // cannot fail on a socket
 	if err := g.cgroup.Add(pid); err != nil {
-		g.sendLog(source, "cgroup cannot be used, killing by tree: "+err.Error(), true)
+		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
 		g.cgroup = ""
 	}
 	g.readControl() // honor a stop request or EOF that arrived during the fork

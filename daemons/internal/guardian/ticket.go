@@ -71,11 +71,11 @@ func sendTicket(ctx context.Context, addr string, ticket []byte) (reply string, 
 	}
 	var header [2]byte
 	if _, err := io.ReadFull(conn, header[:]); err != nil {
-		return "", fmt.Errorf("answer to ticket: %w", errors.Join(err, ctx.Err()))
+		return "", fmt.Errorf("read ticket reply: %w", errors.Join(err, ctx.Err()))
 	}
 	text := make([]byte, binary.BigEndian.Uint16(header[:]))
 	if _, err := io.ReadFull(conn, text); err != nil {
-		return "", fmt.Errorf("answer to ticket: %w", errors.Join(err, ctx.Err()))
+		return "", fmt.Errorf("read ticket reply: %w", errors.Join(err, ctx.Err()))
 	}
 	return string(text), nil
 }

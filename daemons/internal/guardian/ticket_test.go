@@ -17,13 +17,13 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Error("the ticket was not applied")
 		}
 		if n := later.Requests.Load(); n != 4 {
-			t.Errorf("the voter was asked %d times, want 4", n)
+			t.Errorf("voter got %d requests, want 4", n)
 		}
 		if got := <-later.Tickets; string(got) != "ticket" {
 			t.Errorf("the voter got %q", got)
 		}
 	})
-	t.Run("a silent voter holds up nobody", func(t *testing.T) {
+	t.Run("unresponsive voter does not delay the rest", func(t *testing.T) {
 		t.Parallel()
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -36,7 +36,7 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Errorf("applied only after %v", time.Since(startedAt))
 		}
 	})
-	t.Run("ends with its time", func(t *testing.T) {
+	t.Run("stops when context is canceled", func(t *testing.T) {
 		t.Parallel()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -50,10 +50,10 @@ func TestBroadcastTicket(t *testing.T) {
 			t.Error("a refused ticket counts as applied")
 		}
 		if n := refuses.Requests.Load(); n < 2 {
-			t.Errorf("asked %d times, want it repeated", n)
+			t.Errorf("voter got %d requests, want a retry", n)
 		}
 	})
 	if broadcastTicket(t.Context(), nil, []byte("ticket")) {
-		t.Error("applied by nobody")
+		t.Error("ticket counts as applied without any voter")
 	}
 }

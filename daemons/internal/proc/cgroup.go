@@ -32,7 +32,7 @@ func NewCgroup(name string) (Cgroup, error) {
 	}
 	parent := findOwnCgroup(string(mounts), string(own))
 	if parent == "" {
-		return "", errors.New("daemons: no cgroup v2 here")
+		return "", errors.New("daemons: cgroup v2 is not available")
 	}
 	dir := filepath.Join(parent, CgroupPrefix+name)
 	if err := os.Mkdir(dir, 0o755); err != nil {

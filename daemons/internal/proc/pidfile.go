@@ -49,7 +49,7 @@ func openPidfile(path string) (*os.File, error) {
 	return f, nil
 }
 
-// RemovePidfile removes a stale pidfile, so that the program does not mistake it for a running copy of itself. It fails
+// RemovePidfile removes a stale pidfile, so that the program does not confuse it with a running copy of itself. It fails
 // if the path is not a regular file, was replaced meanwhile, or names a process other than pid.
 func RemovePidfile(path string, pid int) error {
 	f, err := openPidfile(path)

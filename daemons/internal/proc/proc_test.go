@@ -28,17 +28,17 @@ func TestParseStat(t *testing.T) {
 
 func TestFindOwnCgroup(t *testing.T) {
 	for name, tt := range map[string]struct{ mountinfo, cgroup, want string }{
-		"plain":         {"31 23 0:28 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw\n", "0::/system.slice/cohort.service\n", "/sys/fs/cgroup/system.slice/cohort.service"},
-		"hybrid":        {"31 23 0:28 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n42 31 0:39 / /sys/fs/cgroup/unified rw,relatime shared:4 - cgroup2 cgroup2 rw\n", "3:cpu:/x\n0::/\n", "/sys/fs/cgroup/unified"},
-		"only v1":       {"32 31 0:29 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n", "1:cpu:/\n", ""},
-		"part of it":    {"31 23 0:28 /docker/abc /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/docker/abc/x\n", "/sys/fs/cgroup/x"},
-		"another part":  {"31 23 0:28 /docker/ab /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/docker/abc\n", ""},
-		"space in path": {`31 23 0:28 / /mnt/c\040g rw - cgroup2 cgroup2 rw` + "\n", "0::/\n", "/mnt/c g"},
-		"nothing":       {"", "", ""},
+		"plain":                 {"31 23 0:28 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw\n", "0::/system.slice/cohort.service\n", "/sys/fs/cgroup/system.slice/cohort.service"},
+		"hybrid":                {"31 23 0:28 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n42 31 0:39 / /sys/fs/cgroup/unified rw,relatime shared:4 - cgroup2 cgroup2 rw\n", "3:cpu:/x\n0::/\n", "/sys/fs/cgroup/unified"},
+		"only v1":               {"32 31 0:29 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n", "1:cpu:/\n", ""},
+		"subtree mounted":       {"31 23 0:28 /docker/abc /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/docker/abc/x\n", "/sys/fs/cgroup/x"},
+		"other subtree mounted": {"31 23 0:28 /docker/ab /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/docker/abc\n", ""},
+		"space in path":         {`31 23 0:28 / /mnt/c\040g rw - cgroup2 cgroup2 rw` + "\n", "0::/\n", "/mnt/c g"},
+		"nothing":               {"", "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := findOwnCgroup(tt.mountinfo, tt.cgroup); got != tt.want {
-				t.Errorf("ownCgroup = %q, want %q", got, tt.want)
+				t.Errorf("findOwnCgroup = %q, want %q", got, tt.want)
 			}
 		})
 	}
@@ -51,7 +51,7 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 		os.WriteFile(path, []byte(text), 0o600)
 		pid, err := ReadPidfile(path)
 		if pid != want || (err == nil) != (want != 0) {
-			t.Errorf("readPidfile(%q) = %d, %v; want %d", text, pid, err, want)
+			t.Errorf("ReadPidfile(%q) = %d, %v; want %d", text, pid, err, want)
 		}
 	}
 	os.WriteFile(path, []byte("5"), 0o600)
@@ -68,14 +68,14 @@ func TestPidfileReadAndRemoveRejectUnsafeFiles(t *testing.T) {
 	os.WriteFile(target, []byte("7"), 0o600)
 	os.Symlink(target, path)
 	if pid, err := ReadPidfile(path); err == nil {
-		t.Errorf("readPidfile followed a link to %d", pid)
+		t.Errorf("ReadPidfile followed a symlink and returned %d", pid)
 	}
 	os.Remove(path)
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ReadPidfile(path); !errors.Is(err, ErrNotPidfile) { // must not block
-		t.Errorf("readPidfile of a fifo: %v, want %v", err, ErrNotPidfile)
+		t.Errorf("ReadPidfile of a FIFO: %v, want %v", err, ErrNotPidfile)
 	}
 	if err := RemovePidfile(path, 7); err == nil {
 		t.Error("a fifo was removed")
@@ -98,10 +98,10 @@ func TestUsageIncludesReapedChildren(t *testing.T) {
 		used, gone = used+cmd.ProcessState.UserTime(), cmd.Process.Pid
 	}
 	if _, after := Usage(os.Getpid()); after-before < used-5*clockTick { // each counter is truncated to whole ticks
-		t.Errorf("children have used %v, and the tree %v more than before", used, after-before)
+		t.Errorf("children used %v of CPU, but Usage grew by only %v", used, after-before)
 	}
 	if resident, cpu := Usage(gone); resident != 0 || cpu != 0 {
-		t.Errorf("a process that is gone uses %d bytes and %v", resident, cpu)
+		t.Errorf("Usage of an exited process = %d bytes and %v, want zeros", resident, cpu)
 	}
 }
 
@@ -117,7 +117,7 @@ func FuzzPidfile(f *testing.F) {
 		}
 		pid, err := ReadPidfile(path)
 		if err == nil && (pid <= 1 || !bytes.Contains(b, []byte(strconv.Itoa(pid)))) {
-			t.Errorf("readPidfile of %q = %d", b, pid)
+			t.Errorf("ReadPidfile of %q = %d", b, pid)
 		}
 	})
 }

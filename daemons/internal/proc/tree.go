@@ -165,9 +165,9 @@ func (t *Tree) KillUntilEmpty(ctx context.Context, log *slog.Logger) error {
 		if time.Now().After(nextLog) {
 			nextLog = time.Now().Add(5 * time.Second)
 			if err != nil {
-				log.Error("cannot look for what is left", "err", err)
+				log.Error("failed to scan for leftover processes", "err", err)
 			} else {
-				log.Error("a process does not die", "pid", found[0].PID, "state", string(rune(found[0].State)))
+				log.Error("process is still alive after SIGKILL", "pid", found[0].PID, "state", string(rune(found[0].State)))
 			}
 		}
 		select {
@@ -215,7 +215,7 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 		}
 		p, err := Stat(t.PID)
 		if err == nil && (p.State == 'T' || p.State == 't') || time.Now().After(end) {
-			log.Warn("killing a guardian of an earlier life", "pid", t.PID)
+			log.Warn("killing guardian left by the previous run", "pid", t.PID)
 			t.KillAll()
 		}
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}

@@ -47,7 +47,7 @@ const (
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
-var errMalformedFrame = errors.New("daemons: broken message")
+var errMalformedFrame = errors.New("daemons: malformed control message")
 
 // Message is one message between the node and a guardian. Kind determines which other fields are used.
 type Message struct {

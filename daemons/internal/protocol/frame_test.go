@@ -76,7 +76,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	want := sampleMessages()
 	for i := range want {
 		if i >= len(got) {
-			t.Fatalf("%d messages came, want %d", len(got), len(want))
+			t.Fatalf("parsed %d messages, want %d", len(got), len(want))
 		}
 		if diff := cmp.Diff(want[i], got[i], compareMessages); diff != "" {
 			if want[i].Kind != KindAssign {
@@ -85,7 +85,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 		}
 	}
 	if diff := cmp.Diff(want[0].Assignment, got[0].Assignment, compareMessages); diff != "" {
-		t.Errorf("charge: -want +got\n%s", diff)
+		t.Errorf("assignment: -want +got\n%s", diff)
 	}
 }
 
@@ -102,12 +102,12 @@ func TestFrameParserRejectsMalformedFrames(t *testing.T) {
 	longer := append(bytes.Clone(good), 0)
 	binary.BigEndian.PutUint32(longer, uint32(len(longer)-frameHeaderSize))
 	for name, b := range map[string][]byte{
-		"another version":  change(4, 9),
-		"unknown kind":     change(5, 99),
-		"too long":         {0xff, 0xff, 0xff, 0xff},
-		"no kind":          {0, 0, 0, 1, Version},
-		"bytes left over":  longer,
-		"count of daemons": {0, 0, 0, 9, Version, byte(KindVoters), 0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0},
+		"another version":     change(4, 9),
+		"unknown kind":        change(5, 99),
+		"too long":            {0xff, 0xff, 0xff, 0xff},
+		"no kind":             {0, 0, 0, 1, Version},
+		"bytes left over":     longer,
+		"count exceeds input": {0, 0, 0, 9, Version, byte(KindVoters), 0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := FrameParser{Buf: b}
@@ -118,7 +118,7 @@ func TestFrameParserRejectsMalformedFrames(t *testing.T) {
 	}
 	big := Message{Kind: KindLine, Text: strings.Repeat("x", MaxFrameSize)}
 	if b, err := AppendFrame([]byte("kept"), &big); err == nil || string(b) != "kept" {
-		t.Errorf("a message that is too long: %v, and %d bytes", err, len(b))
+		t.Errorf("AppendFrame of an oversized message = %v with %d bytes, want an error and the input unchanged", err, len(b))
 	}
 }
 
@@ -137,11 +137,11 @@ func FuzzParseMessage(f *testing.F) {
 		}
 		again, err := AppendFrame(nil, &m)
 		if err != nil {
-			t.Fatalf("what was read cannot be written: %v", err)
+			t.Fatalf("re-encode parsed message: %v", err)
 		}
 		m2, err := parseMessage(again[frameHeaderSize:])
 		if err != nil {
-			t.Fatalf("what was written cannot be read: %v", err)
+			t.Fatalf("parse re-encoded message: %v", err)
 		}
 		if diff := cmp.Diff(m, m2, compareMessages); diff != "" {
 			t.Fatalf("-first +second\n%s", diff)

@@ -36,7 +36,7 @@ func (o Outcome) String() string {
 		how = "signal: " + o.Signal.String()
 	}
 	if o.Limited {
-		how += ", after its time was up"
+		how += " (timed out)"
 	}
 	return how
 }

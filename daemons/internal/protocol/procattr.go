@@ -42,7 +42,7 @@ func (m *Manner) formatCredential() string {
 	return strings.Join(text, ":")
 }
 
-var errBadCredential = errors.New("daemons: not the numbers of a user and its groups")
+var errBadCredential = errors.New("daemons: invalid credential, want UID:GID[:GROUP...]")
 
 func (m *Manner) parseCredential(text string) error {
 	m.As = nil

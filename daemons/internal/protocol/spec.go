@@ -96,7 +96,7 @@ func (c *Charge) Isolation() (Isolation, error) {
 	}
 	switch {
 	case on && off:
-		return IsolateOff, errors.New("a daemon with a pidfile cannot be in a pid namespace, and one beside it must be")
+		return IsolateOff, errors.New("one daemon requires a PID namespace, but a daemon under the same guardian has a pidfile or disables it")
 	case on:
 		return IsolateOn, nil
 	case off:
@@ -107,7 +107,7 @@ func (c *Charge) Isolation() (Isolation, error) {
 
 // Environment variables that the guardian sets for its programs.
 const (
-EnvEpoch = "COHORT_EPOCH"
-EnvLegion = "COHORT_LEGION"
-EnvNode = "COHORT_NODE"
+	EnvEpoch  = "COHORT_EPOCH"
+	EnvLegion = "COHORT_LEGION"
+	EnvNode   = "COHORT_NODE"
 )

@@ -20,7 +20,7 @@ func TestSpecIsolationCombinesDaemonSettings(t *testing.T) {
 		want    Isolation
 		bad     bool
 	}{
-		"nothing said":              {daemons: []Daemon{plain, plain}, want: IsolateAuto},
+		"defaults":                  {daemons: []Daemon{plain, plain}, want: IsolateAuto},
 		"no daemons":                {want: IsolateAuto},
 		"off":                       {daemons: []Daemon{off}, want: IsolateOff},
 		"on":                        {daemons: []Daemon{on}, want: IsolateOn},
@@ -31,7 +31,7 @@ func TestSpecIsolationCombinesDaemonSettings(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := Charge{Daemons: tt.daemons}
 			if got, err := c.Isolation(); (err != nil) != tt.bad || !tt.bad && got != tt.want {
-				t.Errorf("isolation = %v, %v; want %v, a mistake: %v", got, err, tt.want, tt.bad)
+				t.Errorf("Isolation = %v, %v; want %v, error: %v", got, err, tt.want, tt.bad)
 			}
 		})
 	}
