@@ -73,13 +73,13 @@ func (c *Cache) math(ctx context.Context, verb, key string, by int64, expires ti
 
 func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
 	r.Cache = c.name
-	runs := c.node.runs.Load()
-	if runs == nil {
+	running := c.node.running.Load()
+	if running == nil {
 		return api.CacheAnswer{}, fmt.Errorf("%s %s: %w: the node does not run yet", r.Verb, r.Key, ErrNoQuorum)
 	}
-	a, err := runs.Cache(ctx, r)
-	var failed *api.Error
-	if errors.As(err, &failed) && failed.Kind == api.NoQuorum {
+	a, err := running.Cache(ctx, r)
+	var apiErr *api.Error
+	if errors.As(err, &apiErr) && apiErr.Kind == api.NoQuorum {
 		err = fmt.Errorf("%w: %w", ErrNoQuorum, err)
 	}
 	if err != nil {

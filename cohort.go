@@ -27,10 +27,10 @@ import (
 type Node struct {
 	Log *slog.Logger // where it logs; nil: slog.Default(), whatever log-json says
 
-	cfg   *config.Config
-	deps  node.Deps
-	ready chan struct{}
-	runs  atomic.Pointer[node.Node]
+	cfg     *config.Config
+	deps    node.Deps
+	ready   chan struct{}
+	running atomic.Pointer[node.Node]
 }
 
 // New reads what `cohort run` would: a file and options that win over it, each of which may be left out.
@@ -48,14 +48,14 @@ func New(args ...string) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	settled, err := procsetup.Apply(context.Background(), cfg, false, slog.Default())
+	process, err := procsetup.Apply(context.Background(), cfg, false, slog.Default())
 	if err != nil {
 		return nil, err
 	}
 	n := &Node{cfg: cfg, ready: make(chan struct{})}
-	n.deps.Process = settled
-	n.deps.Around.Handlers = map[string]http.Handler{}
-	n.deps.Around.Actions = map[string]router.Builder{}
+	n.deps.Process = process
+	n.deps.Embedding.Handlers = map[string]http.Handler{}
+	n.deps.Embedding.Actions = map[string]router.Builder{}
 	return n, nil
 }
 
@@ -64,19 +64,21 @@ func New(args ...string) (*Node, error) {
 //
 // h gets the path as a whole, and what an HTTP server behind the node would get: the headers that rules have set, and in
 // Remote-User who has logged in. No client can set that one.
-func (n *Node) Handle(prefix string, h http.Handler) { n.deps.Around.Handlers[prefix] = h }
+func (n *Node) Handle(prefix string, h http.Handler) { n.deps.Embedding.Handlers[prefix] = h }
 
 // RegisterAction lets rules of the ini name what build makes: route = ^/shop NAME:ARGS. build is called once for each such
 // rule, with its ARGS, before the node serves anybody; its error is a mistake of the ini, and told with the place of the rule.
 // What it makes is called for each request that comes to the rule, by many goroutines at once. Run refuses a name that
 // cohort's own actions have.
-func (n *Node) RegisterAction(name string, build router.Builder) { n.deps.Around.Actions[name] = build }
+func (n *Node) RegisterAction(name string, build router.Builder) {
+	n.deps.Embedding.Actions[name] = build
+}
 
 // OnExit has f called when the node ends, after the last request has its answer and before caches are gone and lordship is
 // handed over. Functions are called one after the other, in the order of OnExit. The context of each ends after five
 // seconds, and then the node ends without it.
 func (n *Node) OnExit(f func(context.Context)) {
-	n.deps.Around.Exit = append(n.deps.Around.Exit, f)
+	n.deps.Embedding.OnExit = append(n.deps.Embedding.OnExit, f)
 }
 
 // Run runs the node until ctx ends, and hands over what it leads before it returns: nil, if that is why it ended. It can be
@@ -86,12 +88,12 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.Log == nil {
 		n.deps.Log = slog.Default()
 	}
-	runs, err := node.New(n.cfg, n.deps)
+	running, err := node.New(n.cfg, n.deps)
 	if err != nil {
 		return err
 	}
-	n.runs.Store(runs)
-	return runs.Run(ctx, func() { close(n.ready) })
+	n.running.Store(running)
+	return running.Run(ctx, func() { close(n.ready) })
 }
 
 // Ready is closed once the node answers requests. It does not wait for a quorum.

@@ -25,8 +25,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// begin runs a node until the test ends, and gives a client that reaches it.
-func begin(t *testing.T, ini string, prepare func(*Node)) *http.Client {
+// startNode runs a node until the test ends, and gives a client that reaches it.
+func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "app") // names of unix sockets are short
 	if err != nil {
@@ -64,10 +64,10 @@ func begin(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 }
 
 // A handler answers those whom the ini lets pass, and counts in a cache that rules see too.
-func TestRulesStandBeforeHandlers(t *testing.T) {
+func TestRulesRunBeforeHandlers(t *testing.T) {
 	var last []string
 	t.Run("node", func(t *testing.T) {
-		client := begin(t, `
+		client := startNode(t, `
 cache2 = name=visits,items=100
 route = ^/shop basicauth:shop,alice:secret
 route = ^/visits cache:key=alice,name=visits
@@ -85,7 +85,7 @@ mount = /news=go:blog
 				})
 			}
 		})
-		ask := func(path, password string) string {
+		get := func(path, password string) string {
 			req, _ := http.NewRequest("GET", "http://x"+path, nil)
 			if password != "" {
 				req.SetBasicAuth("alice", password)
@@ -107,7 +107,7 @@ mount = /news=go:blog
 			{"/news/today", "", "200 /today"},
 			{"/blog", "", "404 "},
 		} {
-			if got := ask(tt.path, tt.password); !strings.HasPrefix(got, tt.want) {
+			if got := get(tt.path, tt.password); !strings.HasPrefix(got, tt.want) {
 				t.Errorf("%s with password %q is answered %q, want %q", tt.path, tt.password, got, tt.want)
 			}
 		}
@@ -117,7 +117,7 @@ mount = /news=go:blog
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestInvalidConfigAndCallsBeforeRunFail(t *testing.T) {
 	if _, err := New("--http-sokcet", ":80"); err == nil || !strings.Contains(err.Error(), "http-socket") {
 		t.Errorf("New = %v, want it to know the name that was meant", err)
 	}
@@ -146,8 +146,8 @@ var testKeys = sync.OnceValue(func() *cluster.Keys {
 	return k
 })
 
-// three runs a cluster in virtual time.
-func three(t *testing.T, prepare func(i int, n *Node), test func(net *memnet.Net, all []*Node)) {
+// runCluster runs a cluster in virtual time.
+func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memnet.Net, all []*Node)) {
 	testKeys()
 	synctest.Test(t, func(t *testing.T) {
 		mem := memnet.New(t)
@@ -164,8 +164,8 @@ func three(t *testing.T, prepare func(i int, n *Node), test func(net *memnet.Net
 			}
 			n.Log = slog.New(slog.DiscardHandler)
 			n.deps = node.Deps{
-				Network: mem.Host(fmt.Sprint("n", i+1), ip), Clock: memnet.NewClock(1, time.Duration(i)*time.Hour), Keys: testKeys(), Memory: true, Guard: nothing{},
-				ID: cluster.NewIdentity(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1), 1), Around: n.deps.Around,
+				Network: mem.Host(fmt.Sprint("n", i+1), ip), Clock: memnet.NewClock(1, time.Duration(i)*time.Hour), Keys: testKeys(), Memory: true, WorkloadStarter: noopStarter{},
+				ID: cluster.NewIdentity(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1), 1), Embedding: n.deps.Embedding,
 			}
 			prepare(i, n)
 			all = append(all, n)
@@ -182,40 +182,40 @@ func three(t *testing.T, prepare func(i int, n *Node), test func(net *memnet.Net
 		}
 		test(mem, all)
 		mem.Heal()
-		asked := time.Now()
+		stoppedAt := time.Now()
 		stop()
 		running.Wait()
-		if took := time.Since(asked); took > 30*time.Second {
+		if took := time.Since(stoppedAt); took > 30*time.Second {
 			t.Errorf("the nodes took %v to end", took)
 		}
 		time.Sleep(2 * time.Hour) // for functions of a test that go on
 	})
 }
 
-// nothing is the guardian of a legion that has no daemons and no hooks.
-type nothing struct{}
+// noopStarter is the guardian of a legion that has no daemons and no hooks.
+type noopStarter struct{}
 
-func (nothing) Start(legion.Charge) (legion.Ward, error) {
-	return &empty{gone: make(chan struct{})}, nil
+func (noopStarter) Start(legion.Charge) (legion.Ward, error) {
+	return &noopWorkload{gone: make(chan struct{})}, nil
 }
 
-type empty struct {
+type noopWorkload struct {
 	once sync.Once
 	gone chan struct{}
 }
 
-func (w *empty) end()                    { w.once.Do(func() { close(w.gone) }) }
-func (w *empty) Extend(clock.Reading)    {}
-func (w *empty) Stop(time.Duration)      { w.end() }
-func (w *empty) Abort()                  { w.end() }
-func (w *empty) Kill()                   { w.end() }
-func (w *empty) Ended() <-chan struct{}  { return w.gone }
-func (w *empty) Down() <-chan struct{}   { return w.gone }
-func (w *empty) Outcome() legion.Outcome { return legion.Outcome{Undone: true} }
+func (w *noopWorkload) finish()                 { w.once.Do(func() { close(w.gone) }) }
+func (w *noopWorkload) Extend(clock.Reading)    {}
+func (w *noopWorkload) Stop(time.Duration)      { w.finish() }
+func (w *noopWorkload) Abort()                  { w.finish() }
+func (w *noopWorkload) Kill()                   { w.finish() }
+func (w *noopWorkload) Ended() <-chan struct{}  { return w.gone }
+func (w *noopWorkload) Down() <-chan struct{}   { return w.gone }
+func (w *noopWorkload) Outcome() legion.Outcome { return legion.Outcome{Undone: true} }
 
 // One counter over three nodes: no number is answered twice, and none is left out.
-func TestOneCounterOverThreeNodes(t *testing.T) {
-	three(t, func(int, *Node) {}, func(_ *memnet.Net, all []*Node) {
+func TestIncIsLinearizableAcrossNodes(t *testing.T) {
+	runCluster(t, func(int, *Node) {}, func(_ *memnet.Net, all []*Node) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		const each = 50
@@ -271,27 +271,27 @@ func TestOneCounterOverThreeNodes(t *testing.T) {
 }
 
 // The context of one lordship ends before that of the next begins: handed over, cut off, and back.
-func TestLordshipsDoNotOverlap(t *testing.T) {
+func TestOnLordContextsDoNotOverlap(t *testing.T) {
 	var mu sync.Mutex
-	var reigns []string
+	var lordships []string
 	var last uint64
-	ruling := 0
-	three(t, func(i int, n *Node) {
+	activeLords := 0
+	runCluster(t, func(i int, n *Node) {
 		n.Legion("blue").OnLord(func(ctx context.Context) {
 			epoch := n.Legion("blue").Epoch()
 			mu.Lock()
-			if ruling++; ruling > 1 {
+			if activeLords++; activeLords > 1 {
 				t.Errorf("n%d begins while another one rules", i+1)
 			}
 			if epoch <= last {
 				t.Errorf("n%d rules with epoch %d after epoch %d", i+1, epoch, last)
 			}
 			last = epoch
-			reigns = append(reigns, fmt.Sprint("n", i+1))
+			lordships = append(lordships, fmt.Sprint("n", i+1))
 			mu.Unlock()
 			<-ctx.Done()
 			mu.Lock()
-			ruling--
+			activeLords--
 			mu.Unlock()
 		})
 	}, func(net *memnet.Net, all []*Node) {
@@ -299,7 +299,7 @@ func TestLordshipsDoNotOverlap(t *testing.T) {
 			t.Helper()
 			for until := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 				mu.Lock()
-				all := slices.Clone(reigns)
+				all := slices.Clone(lordships)
 				mu.Unlock()
 				if len(all) == n {
 					return
@@ -318,17 +318,17 @@ func TestLordshipsDoNotOverlap(t *testing.T) {
 		net.Heal()
 		wait(3)
 	})
-	if want := []string{"n3", "n2", "n3"}; !slices.Equal(reigns, want) {
-		t.Errorf("reigns %q, want %q", reigns, want)
+	if want := []string{"n3", "n2", "n3"}; !slices.Equal(lordships, want) {
+		t.Errorf("reigns %q, want %q", lordships, want)
 	}
 }
 
 // A node ends without functions that do not.
-func TestFunctionsThatDoNotEnd(t *testing.T) {
-	begun := make([]bool, 3)
-	three(t, func(i int, n *Node) {
+func TestShutdownAbandonsHungCallbacks(t *testing.T) {
+	started := make([]bool, 3)
+	runCluster(t, func(i int, n *Node) {
 		n.Legion("blue").OnLord(func(context.Context) {
-			begun[i] = true
+			started[i] = true
 			time.Sleep(time.Hour)
 		})
 		n.OnExit(func(context.Context) { time.Sleep(time.Hour) })
@@ -338,13 +338,13 @@ func TestFunctionsThatDoNotEnd(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 	})
-	if !begun[2] {
+	if !started[2] {
 		t.Error("nothing ran on the lord")
 	}
 }
 
 // docs/applications.md shows the programs of examples and the ini of examples/shop as they are.
-func TestPageShowsTheProgram(t *testing.T) {
+func TestApplicationsPageMatchesExamples(t *testing.T) {
 	page, err := os.ReadFile("docs/applications.md")
 	if err != nil {
 		t.Fatal(err)
@@ -365,7 +365,7 @@ func TestPageShowsTheProgram(t *testing.T) {
 
 // An action of the program is one of the menu: it has the text of its rule and the variables of the request, and decides
 // whether a request goes on. Its mistakes are those of the ini.
-func TestActionsOfTheProgram(t *testing.T) {
+func TestRegisteredActionRunsInRules(t *testing.T) {
 	register := func(name string) func(*Node) {
 		return func(n *Node) {
 			n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Buyer")) }))
@@ -373,18 +373,18 @@ func TestActionsOfTheProgram(t *testing.T) {
 				if args == "" {
 					return nil, errors.New("who may buy?")
 				}
-				who := s.Text(args)
+				buyer := s.Text(args)
 				return func(r *router.Request) router.Verdict {
-					if who.Expand(r) == "mallory" {
+					if buyer.Expand(r) == "mallory" {
 						return r.Fail(&router.Error{Status: http.StatusForbidden, Err: errors.New("not mallory")})
 					}
-					r.AddVar("HTTP_BUYER", who.Expand(r))
+					r.AddVar("HTTP_BUYER", buyer.Expand(r))
 					return router.Next
 				}, nil
 			})
 		}
 	}
-	client := begin(t, "route = ^/shop/(.*) buyer:$1\n", register("buyer"))
+	client := startNode(t, "route = ^/shop/(.*) buyer:$1\n", register("buyer"))
 	for path, want := range map[string]string{"/shop/alice": "200 alice", "/shop/mallory": "403 Forbidden", "/news": "200 "} {
 		res, err := client.Get("http://x" + path)
 		if err != nil {
@@ -410,36 +410,36 @@ func TestActionsOfTheProgram(t *testing.T) {
 }
 
 // The program's end says why: 0 when it was asked to end, 1 where the node cannot run, 2 for a mistake of the ini.
-func TestMainEnds(t *testing.T) {
-	over, cancel := context.WithCancel(t.Context())
+func TestMainExitCodes(t *testing.T) {
+	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	silent := func(n *Node) { n.Log = slog.New(slog.DiscardHandler) }
 	for name, tt := range map[string]struct {
 		args    []string
 		prepare func(*Node)
 		code    int
-		told    string
+		stderr  string
 	}{
 		"asked to end": {nil, silent, 0, ""},
 		"no legion":    {nil, func(n *Node) { silent(n); n.Legion("blue").OnLord(func(context.Context) {}) }, 1, "no such legion"},
 		"a mistake":    {[]string{"--http-sokcet", ":80"}, func(*Node) { t.Error("prepare was called") }, 2, "http-socket"},
 	} {
-		var told strings.Builder
-		code := run(over, append([]string{"--node", "n1", "--data", t.TempDir()}, tt.args...), tt.prepare, &told)
-		if code != tt.code || !strings.Contains(told.String(), tt.told) || tt.told == "" && told.Len() > 0 {
-			t.Errorf("%s: run = %d and says %q, want %d and %q", name, code, &told, tt.code, tt.told)
+		var stderr strings.Builder
+		code := run(cancelled, append([]string{"--node", "n1", "--data", t.TempDir()}, tt.args...), tt.prepare, &stderr)
+		if code != tt.code || !strings.Contains(stderr.String(), tt.stderr) || tt.stderr == "" && stderr.Len() > 0 {
+			t.Errorf("%s: run = %d and says %q, want %d and %q", name, code, &stderr, tt.code, tt.stderr)
 		}
 	}
 }
 
 // Messages of rules and of the program are handled beside requests, also those that wait when the node is told to end.
-func TestMules(t *testing.T) {
+func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 	var mu sync.Mutex
 	var got []string
 	hold := make(chan struct{})
 	t.Run("node", func(t *testing.T) {
 		var own *Node
-		client := begin(t, "route = ^/buy/(.*) mule:mail to $1\nroute-run = return:200\n", func(n *Node) {
+		client := startNode(t, "route = ^/buy/(.*) mule:mail to $1\nroute-run = return:200\n", func(n *Node) {
 			own = n
 			n.Mule("mail").Work(2, func(_ context.Context, message []byte) {
 				<-hold
@@ -448,8 +448,8 @@ func TestMules(t *testing.T) {
 				got = append(got, string(message))
 			})
 		})
-		for _, who := range []string{"alice", "bob", "carol"} {
-			res, err := client.Get("http://x/buy/" + who)
+		for _, buyer := range []string{"alice", "bob", "carol"} {
+			res, err := client.Get("http://x/buy/" + buyer)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -485,8 +485,8 @@ func TestMules(t *testing.T) {
 }
 
 // Groups of a pattern are those of the request that it matched, however many there are at once.
-func TestGroupsBelongToTheirRequest(t *testing.T) {
-	client := begin(t, `
+func TestCaptureGroupsAreIsolatedBetweenRequests(t *testing.T) {
+	client := startNode(t, `
 route-if = regexp:${PATH_INFO};^/if/(.+)$ addvar:HTTP_GROUP=$1
 route = ^/if/(.+)$ addvar:HTTP_AGAIN=$1
 `, func(n *Node) {

@@ -28,17 +28,17 @@ func Example() {
 	}
 	node.Log = slog.New(slog.DiscardHandler)
 	ctx, stop := context.WithCancel(context.Background())
-	ended := make(chan error)
-	go func() { ended <- node.Run(ctx) }()
+	done := make(chan error)
+	go func() { done <- node.Run(ctx) }()
 	<-node.Ready()
 
-	within, cancel := context.WithTimeout(ctx, 10*time.Second)
+	opCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for range 2 {
-		fmt.Println(node.Cache("numbers").Inc(within, "tickets", 1, 0))
+		fmt.Println(node.Cache("numbers").Inc(opCtx, "tickets", 1, 0))
 	}
 	stop()
-	fmt.Println("ended:", <-ended)
+	fmt.Println("ended:", <-done)
 	// Output:
 	// 1 <nil>
 	// 2 <nil>

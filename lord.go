@@ -19,16 +19,16 @@ func (n *Node) Legion(name string) *Legion { return &Legion{n, name} }
 // IsLord says whether this node is lord at this very moment, by its clock. The answer may be old by the time it is used:
 // what takes longer belongs into OnLord.
 func (l *Legion) IsLord() bool {
-	at := l.at()
-	return at != nil && at.IsLord()
+	current := l.resolve()
+	return current != nil && current.IsLord()
 }
 
 // Epoch numbers this node's lordship; 0 if it is not lord. Each lordship has a greater one than all before it, on any node:
 // a store that refuses smaller epochs than it has seen is safe from whoever wakes up late. In OnLord, look at the context
 // after it: if it has not ended, the epoch is that of its lordship.
 func (l *Legion) Epoch() uint64 {
-	if at := l.at(); at != nil {
-		if _, epoch, ok := at.Lordship(); ok {
+	if current := l.resolve(); current != nil {
+		if _, epoch, ok := current.Lordship(); ok {
 			return epoch
 		}
 	}
@@ -43,13 +43,13 @@ func (l *Legion) Epoch() uint64 {
 // A machine that stands still cannot end a context. What must not happen twice even then needs Epoch, or a daemon of the
 // legion, which is killed in time whatever this program does.
 func (l *Legion) OnLord(f func(context.Context)) {
-	lords := &l.node.deps.Around.Lords
-	*lords = append(*lords, node.Lord{Legion: l.name, Run: f})
+	lords := &l.node.deps.Embedding.Lords
+	*lords = append(*lords, node.LordFunc{Legion: l.name, Run: f})
 }
 
-func (l *Legion) at() *legion.Legion {
-	if runs := l.node.runs.Load(); runs != nil {
-		return runs.Legion(l.name)
+func (l *Legion) resolve() *legion.Legion {
+	if running := l.node.running.Load(); running != nil {
+		return running.Legion(l.name)
 	}
 	return nil
 }

@@ -21,15 +21,15 @@ func Main(prepare func(*Node)) {
 	os.Exit(run(ctx, os.Args[1:], prepare, os.Stderr))
 }
 
-func run(ctx context.Context, args []string, prepare func(*Node), told io.Writer) int {
+func run(ctx context.Context, args []string, prepare func(*Node), stderr io.Writer) int {
 	n, err := New(args...)
 	if err != nil {
-		fmt.Fprintln(told, err)
+		fmt.Fprintln(stderr, err)
 		return 2
 	}
 	prepare(n)
 	if err := n.Run(ctx); err != nil {
-		fmt.Fprintln(told, err)
+		fmt.Fprintln(stderr, err)
 		return 1
 	}
 	return 0

@@ -27,16 +27,16 @@ func (n *Node) Mule(name string) *Mule { return &Mule{n, name} }
 // Work has f called for each message, in so many goroutines: more than one are what uWSGI calls a farm. The context ends
 // when the node ends without waiting any longer. Up to 100 messages may wait.
 func (m *Mule) Work(goroutines int, f func(ctx context.Context, message []byte)) {
-	mules := &m.node.deps.Around.Mules
-	*mules = append(*mules, node.Mule{Name: m.name, Workers: max(goroutines, 1), Run: f})
+	mules := &m.node.deps.Embedding.Mules
+	*mules = append(*mules, node.MuleFunc{Name: m.name, Workers: max(goroutines, 1), Run: f})
 }
 
 // Send has the message handled: 1 byte to 64 KiB, which are copied. It does not wait. After ErrFull or another error nobody
 // gets it.
 func (m *Mule) Send(message []byte) error {
-	runs := m.node.runs.Load()
-	if runs == nil {
+	running := m.node.running.Load()
+	if running == nil {
 		return errors.New("the node does not run yet")
 	}
-	return runs.Send(m.name, message)
+	return running.Send(m.name, message)
 }

@@ -30,7 +30,7 @@ type lazyLockSystem struct {
 }
 
 func (l lazyLockSystem) resolve() (webdav.LockSystem, error) {
-	running := l.node.runs.Load()
+	running := l.node.running.Load()
 	if running == nil {
 		return nil, fmt.Errorf("use WebDAV locks %q: node is not running", l.name)
 	}

@@ -49,7 +49,7 @@ func wantDAV(t *testing.T, h http.Handler, status int, request, body string, hea
 func TestWebDAVLockOnOneNodeBlocksWriteOnAnother(t *testing.T) {
 	fs := &countingFS{FileSystem: webdav.NewMemFS()}
 	var handlers []http.Handler
-	three(t, func(_ int, n *Node) {
+	runCluster(t, func(_ int, n *Node) {
 		handlers = append(handlers, &webdav.Handler{FileSystem: fs, LockSystem: n.WebDAVLockSystem("files")})
 	}, func(_ *memnet.Net, all []*Node) {
 		time.Sleep(30 * time.Second) // for the election
@@ -89,7 +89,7 @@ func TestWebDAVLockOnOneNodeBlocksWriteOnAnother(t *testing.T) {
 func TestWebDAVLockSystemOnStandaloneNode(t *testing.T) {
 	var node *Node
 	details := webdav.LockDetails{Root: "/f", Duration: time.Minute, ZeroDepth: true}
-	client := begin(t, "http-socket-modifier1 = 35\nwebdav-mount = /docs="+t.TempDir(), func(n *Node) {
+	client := startNode(t, "http-socket-modifier1 = 35\nwebdav-mount = /docs="+t.TempDir(), func(n *Node) {
 		node = n
 		if _, err := n.WebDAVLockSystem("files").Create(time.Now(), details); err == nil {
 			t.Error("Create before Run succeeded, want an error")

@@ -59,24 +59,24 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 
 func (s *adminServer) export(*upgrade.Handoff) error { return nil }
 
-// admin is a node in the words of the API.
-type admin struct{ n *Node }
+// adminAPI is a node in the words of the API.
+type adminAPI struct{ n *Node }
 
 // Admin is what other programs may ask of the node. Nobody may use it before Run has called up.
-func (n *Node) Admin() api.Node { return admin{n} }
+func (n *Node) Admin() api.Node { return adminAPI{n} }
 
 // Ask asks the node for its status as another program does, through its admin socket.
 func (n *Node) Ask(ctx context.Context) (api.Status, error) {
 	return api.NewClient(n.cfg.Data).Status(ctx)
 }
 
-func (a admin) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
+func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
 	return a.n.caches.Do(ctx, r)
 }
 
 // Drain hands over every legion this node holds, then the leadership of both groups. It returns once the
 // others have them, or ctx ends.
-func (a admin) Drain(ctx context.Context, on bool) error {
+func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	n := a.n
 	n.setDraining(on)
 	for _, l := range n.legions {
@@ -86,18 +86,18 @@ func (a admin) Drain(ctx context.Context, on bool) error {
 		return nil
 	}
 	for _, l := range n.legions {
-		if err := notLord(ctx, l); err != nil {
+		if err := waitUntilNotLord(ctx, l); err != nil {
 			return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("the drain goes on; legion %s was not handed over in time: %v", l.Name(), err)}
 		}
 	}
-	a.leadNothing(ctx)
+	a.transferLeadership(ctx)
 	return nil
 }
 
 // Forget gives up the seats of a node that is gone for good, by its name or id.
-func (a admin) Forget(ctx context.Context, node string) error {
-	alive := a.n.alive()
-	found, lives := false, false
+func (a adminAPI) Forget(ctx context.Context, node string) error {
+	alive := a.n.aliveMembers()
+	found, isAlive := false, false
 	for _, g := range []*cachefsm.Group{a.n.control, a.n.cache} {
 		voters, others := g.Members()
 		for _, id := range append(voters, others...) {
@@ -105,25 +105,25 @@ func (a admin) Forget(ctx context.Context, node string) error {
 				continue
 			}
 			if _, ok := alive[id]; ok || id == a.n.id.ID {
-				lives = true // or what was under its name before is meant
+				isAlive = true // or what was under its name before is meant
 				continue
 			}
 			found = true
 			if err := g.Forget(ctx, id); err != nil {
-				return notForgotten(node, err)
+				return forgetError(node, err)
 			}
 		}
 	}
 	switch {
 	case found:
 		return nil
-	case lives:
-		return notForgotten(node, errors.New("it is alive"))
+	case isAlive:
+		return forgetError(node, errors.New("it is alive"))
 	}
 	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no node %s has a vote here", node)}
 }
 
-func notForgotten(node string, err error) error {
+func forgetError(node string, err error) error {
 	kind := api.Conflict
 	if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
 		kind = api.NoQuorum
@@ -131,7 +131,7 @@ func notForgotten(node string, err error) error {
 	return &api.Error{Kind: kind, Text: fmt.Sprintf("%s is not forgotten: %v", node, err)}
 }
 
-func notLord(ctx context.Context, l *legion.Legion) error {
+func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
 	for {
 		changed := l.Changed()
 		if l.View().Lord != l.View().Self && !l.IsLord() { // the view learns of a new lord a little later
@@ -145,15 +145,15 @@ func notLord(ctx context.Context, l *legion.Legion) error {
 	}
 }
 
-// leadNothing gives the leadership of both groups to any other voter. Where that fails the next election does it.
-func (a admin) leadNothing(ctx context.Context) {
+// transferLeadership gives the leadership of both groups to any other voter. Where that fails the next election does it.
+func (a adminAPI) transferLeadership(ctx context.Context) {
 	n := a.n
 	for _, g := range []*cachefsm.Group{n.control, n.cache} {
 		if _, leads := g.Leading(); !leads {
 			continue
 		}
 		voters, _ := g.Members()
-		alive := n.alive()
+		alive := n.aliveMembers()
 		for _, id := range voters {
 			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id) == nil {
 				break
@@ -162,7 +162,7 @@ func (a admin) leadNothing(ctx context.Context) {
 	}
 }
 
-func (a admin) StepDown(ctx context.Context, name string) error {
+func (a adminAPI) StepDown(ctx context.Context, name string) error {
 	l := a.n.legion(name)
 	if l == nil {
 		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no legion %q on this node", name)}
@@ -178,7 +178,7 @@ func (a admin) StepDown(ctx context.Context, name string) error {
 }
 
 // Backup returns the replicated state as a tar archive; see backup.Create.
-func (a admin) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
+func (a adminAPI) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
 	n := a.n
 	dir := ""
 	if !n.deps.Memory {

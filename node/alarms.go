@@ -41,26 +41,26 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 }
 
 const (
-	// lastAlarms is how long a node that ends waits for those who are to hear of alarms.
-	lastAlarms = 2 * time.Second
-	// lastAlarmsOfProgram is the same when another program goes on: clients wait meanwhile.
-	lastAlarmsOfProgram = 200 * time.Millisecond
+	// alarmFlushTimeout is how long a node that ends waits for those who are to hear of alarms.
+	alarmFlushTimeout = 2 * time.Second
+	// alarmFlushTimeoutOnUpgrade is the same when another program goes on: clients wait meanwhile.
+	alarmFlushTimeoutOnUpgrade = 200 * time.Millisecond
 )
 
-func (a *alarmService) tellAlarms(ctx context.Context, ready func()) error {
+func (a *alarmService) run(ctx context.Context, ready func()) error {
 	return a.Run(ctx, ready, func() time.Duration {
 		if a.upgrading() {
-			return lastAlarmsOfProgram
+			return alarmFlushTimeoutOnUpgrade
 		}
-		return lastAlarms
+		return alarmFlushTimeout
 	})
 }
 
-// alarmMenu has the action alarm:, and hears of requests that have failed.
-func (a *alarmService) alarmMenu() router.Menu {
+// registry has the action alarm:, and hears of requests that have failed.
+func (a *alarmService) registry() router.Menu {
 	m := router.Menu{Actions: map[string]router.Builder{"alarm": a.alarmAction}}
 	if len(a.cfg.Alarms) > 0 {
-		m.Troubled = a.troubled
+		m.Troubled = a.reportRequestError
 	}
 	return m
 }
@@ -76,7 +76,7 @@ func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action,
 	}
 	name, text := s.Text(h.Alarm), s.Text(h.Text)
 	return func(r *router.Request) router.Verdict {
-		e := report.Event{Kind: "rule", Text: text.Expand(r), Own: true, Request: asked(r)}
+		e := report.Event{Kind: "rule", Text: text.Expand(r), Own: true, Request: requestReport(r)}
 		if err := a.Raise(name.Expand(r), e); err != nil {
 			r.Log().Warn("alarm not raised", "err", err)
 		}
@@ -84,9 +84,9 @@ func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action,
 	}, nil
 }
 
-// troubled tells of a request that has failed.
-func (a *alarmService) troubled(r *router.Request, t router.Trouble) {
-	e := report.Event{Kind: alarm.ServerError, Where: t.Where, Request: asked(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
+// reportRequestError tells of a request that has failed.
+func (a *alarmService) reportRequestError(r *router.Request, t router.Trouble) {
+	e := report.Event{Kind: alarm.ServerError, Where: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
 	switch {
 	case t.Panic:
 		e.Kind, e.Text = alarm.Panic, t.Err.Error()
@@ -102,10 +102,10 @@ func (a *alarmService) troubled(r *router.Request, t router.Trouble) {
 	a.Publish(e)
 }
 
-// toldHeaders help to find out what happened, and are no secrets.
-var toldHeaders = []string{"User-Agent", "Referer", "Content-Type", "X-Request-Id", "Traceparent"}
+// reportedHeaders help to find out what happened, and are no secrets.
+var reportedHeaders = []string{"User-Agent", "Referer", "Content-Type", "X-Request-Id", "Traceparent"}
 
-func asked(r *router.Request) *report.Request {
+func requestReport(r *router.Request) *report.Request {
 	uri, _ := r.Var("REQUEST_URI")
 	client, _ := r.Var("REMOTE_ADDR")
 	scheme := "http://"
@@ -113,7 +113,7 @@ func asked(r *router.Request) *report.Request {
 		scheme = "https://"
 	}
 	out := &report.Request{Method: r.HTTP.Method, URL: scheme + r.HTTP.Host + uri, Client: client, Header: map[string]string{}}
-	for _, name := range toldHeaders {
+	for _, name := range reportedHeaders {
 		if value := r.HTTP.Header.Get(name); value != "" {
 			out.Header[name] = value
 		}
@@ -121,8 +121,8 @@ func asked(r *router.Request) *report.Request {
 	return out
 }
 
-// alarmStatus is where the alarms stand, in the words of the API.
-func (a *alarmService) alarmStatus() []api.Alarm {
+// status is where the alarms stand, in the words of the API.
+func (a *alarmService) status() []api.Alarm {
 	out := []api.Alarm{}
 	for _, s := range a.Status() {
 		out = append(out, api.Alarm{
@@ -134,7 +134,7 @@ func (a *alarmService) alarmStatus() []api.Alarm {
 }
 
 // RaiseAlarm raises an alarm for another program.
-func (a admin) RaiseAlarm(_ context.Context, name, text string) error {
+func (a adminAPI) RaiseAlarm(_ context.Context, name, text string) error {
 	if strings.TrimSpace(text) == "" {
 		return &api.Error{Kind: api.BadRequest, Text: "the text is missing"}
 	}
@@ -142,7 +142,7 @@ func (a admin) RaiseAlarm(_ context.Context, name, text string) error {
 }
 
 // TestAlarm tells by an alarm that it works.
-func (a admin) TestAlarm(ctx context.Context, name string) error {
+func (a adminAPI) TestAlarm(ctx context.Context, name string) error {
 	return alarmError(a.n.alarms.Test(ctx, name))
 }
 
@@ -160,14 +160,14 @@ func alarmError(err error) error {
 // for one that is lost.
 func (a *alarmService) resume(h *upgrade.Handoff) error {
 	for _, f := range a.cfg.Files {
-		if err := a.takeAlarmFile(f, h); err != nil {
+		if err := a.openFD(f, h); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (a *alarmService) takeAlarmFile(f alarm.File, h *upgrade.Handoff) error {
+func (a *alarmService) openFD(f alarm.File, h *upgrade.Handoff) error {
 	if !h.HasAlarmFile(f.FD) {
 		err := f.Check()
 		switch {
@@ -183,8 +183,8 @@ func (a *alarmService) takeAlarmFile(f alarm.File, h *upgrade.Handoff) error {
 	return nil
 }
 
-// heedFiles raises the alarms of alarm-fd.
-func (a *alarmService) heedFiles(ctx context.Context, ready func()) error {
+// watchFDs raises the alarms of alarm-fd.
+func (a *alarmService) watchFDs(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	for _, f := range a.files {
 		wg.Go(func() {
@@ -201,7 +201,7 @@ func (a *alarmService) heedFiles(ctx context.Context, ready func()) error {
 
 func (a *alarmService) export(h *upgrade.Handoff) error {
 	for _, f := range a.files {
-		h.Alarms = append(h.Alarms, f.FD)
+		h.AlarmFDs = append(h.AlarmFDs, f.FD)
 	}
 	return nil
 }

@@ -15,25 +15,25 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// diary is what nodes log.
-type diary struct {
+// alarmLog is what nodes log.
+type alarmLog struct {
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (d *diary) Write(p []byte) (int, error) {
+func (d *alarmLog) Write(p []byte) (int, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.b.Write(p)
 }
 
 // alarms are the lines that alarms of a node have written, as "alarm kind text".
-func (d *diary) alarms(node string) (lines []string) {
+func (d *alarmLog) alarms(node string) (lines []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for line := range strings.Lines(d.b.String()) {
-		if _, said, ok := strings.Cut(line, "msg=alarm node="+node+" part=alarms alarm="); ok {
-			lines = append(lines, strings.TrimSpace(said))
+		if _, text, ok := strings.Cut(line, "msg=alarm node="+node+" part=alarms alarm="); ok {
+			lines = append(lines, strings.TrimSpace(text))
 		}
 	}
 	return lines
@@ -53,7 +53,7 @@ func withAlarm(t *testing.T, c *config.Config, name, kinds string) {
 }
 
 // wantAlarms looks that each text is in one line.
-func (d *diary) wantAlarms(t *testing.T, node string, want ...string) {
+func (d *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
 	t.Helper()
 	got := strings.Join(d.alarms(node), "\n")
 	for _, w := range want {
@@ -64,54 +64,54 @@ func (d *diary) wantAlarms(t *testing.T, node string, want ...string) {
 }
 
 // Of three nodes one dies, then another: the last one tells of it, once each time.
-func TestAlarmsOfACluster(t *testing.T) {
-	bubble(t, func(w *world) {
-		said := &diary{}
-		w.log = slog.New(slog.NewTextHandler(said, nil))
+func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.rules = func(c *config.Config) {
 			withAlarm(t, c, "ops", "all")
 			c.Alarm.Hooks = []alarm.Hook{{Legion: "blue", Kind: "lord", Alarm: "ops", Text: "long live the lord"}}
 		}
-		all := w.ready(3)
+		all := w.startReady(3)
 		time.Sleep(5 * time.Second)
-		said.wantAlarms(t, "n3", "node n1 is there", "node n2 is there", "this node is lord of blue", "long live the lord")
+		log.wantAlarms(t, "n3", "node n1 is there", "node n2 is there", "this node is lord of blue", "long live the lord")
 		all[2].kill()
 		w.wantLord(time.Minute, all[1])
 		time.Sleep(5 * time.Second)
-		said.wantAlarms(t, "n2", "node n1 is there", "node n3 is there", "node n3 cannot be reached any more")
-		if got := strings.Join(said.alarms("n2"), "\n"); strings.Contains(got, "quorum-lost") || !strings.Contains(got, "this node is lord of blue") {
+		log.wantAlarms(t, "n2", "node n1 is there", "node n3 is there", "node n3 cannot be reached any more")
+		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "quorum-lost") || !strings.Contains(got, "this node is lord of blue") {
 			t.Errorf("as the next lord n2 says\n%s", got)
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		said.wantAlarms(t, "n2", "node n1 cannot be reached any more", "nobody leads the control group", "nobody leads the cache group")
+		log.wantAlarms(t, "n2", "node n1 cannot be reached any more", "nobody leads the control group", "nobody leads the cache group")
 	})
 }
 
 // Another program that goes on as the node has no news of what it found.
-func TestAlarmsOfAnUpgrade(t *testing.T) {
-	bubble(t, func(w *world) {
-		said := &diary{}
-		w.log = slog.New(slog.NewTextHandler(said, nil))
+func TestUpgradeRaisesNoAlarms(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.rules = func(c *config.Config) { withAlarm(t, c, "ops", "all") }
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		time.Sleep(5 * time.Second)
-		before := said.alarms("n3")
+		before := log.alarms("n3")
 		if len(before) != 3 {
 			t.Errorf("before the upgrade the alarms are %q, want two nodes and the lord", before)
 		}
 		all[2].upgrade(300 * time.Millisecond)
 		time.Sleep(20 * time.Second)
-		if after := said.alarms("n3")[len(before):]; len(after) > 0 {
+		if after := log.alarms("n3")[len(before):]; len(after) > 0 {
 			t.Errorf("after an upgrade the alarms are\n%s", strings.Join(after, "\n"))
 		}
 	})
 }
 
-func TestAlarmsOfANode(t *testing.T) {
-	bubble(t, func(w *world) {
-		said := &diary{}
-		w.log = slog.New(slog.NewTextHandler(said, nil))
+func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.expect = 1
 		w.rules = func(c *config.Config) {
 			withAlarm(t, c, "errors", "errors,unlord")
@@ -123,19 +123,19 @@ func TestAlarmsOfANode(t *testing.T) {
 				{Table: "route", Test: "^/says", Action: "alarm:quiet somebody asks for ${PATH_INFO}", Where: "page.ini:3"},
 			}
 		}
-		node := w.ready(1)[0]
+		node := w.startReady(1)[0]
 		site := node.running().Handler()
 		for _, path := range []string{"/4xx", "/5xx?password=welcome", "/5xx", "/5xx", "/says", "/says"} {
 			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "http://shop"+path, nil))
 		}
 		synctest.Wait()
-		said.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?password=[hidden] from 192.0.2.1]"`, `quiet kind=rule text="somebody asks for /says"`, "quiet kind=log ")
-		if all := said.alarms("n1"); len(all) != 3 {
+		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?password=[hidden] from 192.0.2.1]"`, `quiet kind=rule text="somebody asks for /says"`, "quiet kind=log ")
+		if all := log.alarms("n1"); len(all) != 3 {
 			t.Errorf("of six requests and one line %d alarms came", len(all))
 		}
 		time.Sleep(10 * time.Second)
-		said.wantAlarms(t, "n1", "503 Service Unavailable (repeated 2 times)", "asks for /says (repeated once)")
+		log.wantAlarms(t, "n1", "503 Service Unavailable (repeated 2 times)", "asks for /says (repeated once)")
 		node.stop()
-		said.wantAlarms(t, "n1", "this node is lord of blue no more") // the alarms end after the legions
+		log.wantAlarms(t, "n1", "this node is lord of blue no more") // the alarms end after the legions
 	})
 }

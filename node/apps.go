@@ -6,11 +6,11 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// exchange puts a new process in the place of one of an application, while requests go elsewhere or wait.
-func (n *Node) exchange(ctx context.Context, d daemons.Daemon, stop func()) error {
+// replaceWorker puts a new process in the place of one of an application, while requests go elsewhere or wait.
+func (n *Node) replaceWorker(ctx context.Context, d daemons.Daemon, stop func()) error {
 	if app, socket := n.appOf(d.Name); socket != "" {
 		n.log.Info("a new process takes the place of an old one", "app", app, "daemon", d.Name)
-		return n.origins.Exchange(ctx, socket, stop)
+		return n.handlers.Exchange(ctx, socket, stop)
 	}
 	stop()
 	return nil
@@ -26,8 +26,8 @@ func (n *Node) appOf(daemon string) (name, socket string) {
 	return "", ""
 }
 
-// ready says whether a daemon does its work: of an application, whether it gets requests.
-func (n *Node) ready(d daemons.Status) bool {
+// daemonReady says whether a daemon does its work: of an application, whether it gets requests.
+func (n *Node) daemonReady(d daemons.Status) bool {
 	_, socket := n.appOf(d.Name)
-	return d.State == daemons.Running && (socket == "" || n.origins.Ready(socket))
+	return d.State == daemons.Running && (socket == "" || n.handlers.Ready(socket))
 }

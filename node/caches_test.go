@@ -9,10 +9,10 @@ import (
 )
 
 // A cache that has left the ini keeps its items on all nodes, until somebody clears it.
-func TestClearACacheOfEarlier(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestClearWorksOnUnconfiguredCache(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
-		n := w.ready(1)[0].running()
+		n := w.startReady(1)[0].running()
 		for _, o := range [][]byte{cache.Define(cache.Spec{Name: "old", Items: 10}), cache.Set("old", "k", []byte("v"), 0)} {
 			if r, err := n.cache.Do(w.t.Context(), o); err != nil || r.Code != op.OK {
 				w.t.Fatal(r, err)

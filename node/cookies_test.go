@@ -18,12 +18,12 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// anybody lets everybody in as root.
-type anybody struct{ auth.Common }
+// acceptAllAuthenticator lets everybody in as root.
+type acceptAllAuthenticator struct{ auth.Common }
 
-func (anybody) Scheme() string    { return "Negotiate" }
-func (anybody) Challenge() string { return "Negotiate" }
-func (anybody) Authenticate(context.Context, auth.Credentials) auth.Result {
+func (acceptAllAuthenticator) Scheme() string    { return "Negotiate" }
+func (acceptAllAuthenticator) Challenge() string { return "Negotiate" }
+func (acceptAllAuthenticator) Authenticate(context.Context, auth.Credentials) auth.Result {
 	return auth.Result{Outcome: auth.Accept, User: "root"}
 }
 
@@ -32,19 +32,19 @@ func cookieOf(t *testing.T, key []byte, rule string) string {
 	t.Helper()
 	stack := auth.New(auth.Config{})
 	stack.KeepCookies(key)
-	menu := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) {
-		return anybody{auth.Common{Cookie: time.Minute}}, nil
+	registry := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) {
+		return acceptAllAuthenticator{auth.Common{Cookie: time.Minute}}, nil
 	}})
 	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: rule, Where: "cookies_test.go"}}
-	r, err := router.Compile(rules, router.Core().With(menu), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	r, err := router.Compile(rules, router.Core().With(registry), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
+	resp, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = "127.0.0.1:5"
 	req.Header.Set("Authorization", "Negotiate dG9rZW4=")
-	r.ServeHTTP(answer, req)
-	cookie, _, _ := strings.Cut(answer.Header().Get("Set-Cookie"), ";")
+	r.ServeHTTP(resp, req)
+	cookie, _, _ := strings.Cut(resp.Header().Get("Set-Cookie"), ";")
 	if cookie == "" {
 		t.Fatal("no cookie was given")
 	}
@@ -52,7 +52,7 @@ func cookieOf(t *testing.T, key []byte, rule string) string {
 }
 
 // A cookie counts on all nodes, whose secret is what makes it. Where there is none everybody could make one.
-func TestCookiesCountOnAllNodes(t *testing.T) {
+func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 	kt := keytab.New()
 	if err := kt.AddEntry("HTTP/localhost", "TEST.LOCAL", "of the service", time.Now(), 1, 18); err != nil {
 		t.Fatal(err)
@@ -63,25 +63,25 @@ func TestCookiesCountOnAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	rule := "spnego:HTTP@localhost,cookie=60,keytab=" + path
-	bubble(t, func(w *world) {
+	runSim(t, func(w *simCluster) {
 		w.rules = func(c *config.Config) {
 			for _, action := range []string{rule, "return:200"} {
 				c.Rules = append(c.Rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "cookies_test.go"})
 			}
 		}
-		all := w.start(3, func(b *box) {
+		all := w.start(3, func(b *simMachine) {
 			if b.name == "n3" {
 				b.cfg.Cluster.Secret = ""
 			}
 		})
 		cookie := cookieOf(w.t, testKeys().Derive("login cookies"), rule)
 		for i, want := range []int{200, 200, 401} {
-			answer, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
+			resp, req := httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil)
 			req.RemoteAddr = "127.0.0.1:5"
 			req.Header.Set("Cookie", cookie)
-			all[i].running().Handler().ServeHTTP(answer, req)
-			if answer.Code != want {
-				w.t.Errorf("%s answers %d, want %d", all[i].name, answer.Code, want)
+			all[i].running().Handler().ServeHTTP(resp, req)
+			if resp.Code != want {
+				w.t.Errorf("%s answers %d, want %d", all[i].name, resp.Code, want)
 			}
 		}
 	})

@@ -18,7 +18,7 @@ import (
 )
 
 // counters returns the counters of all components, sorted by name. The names appear in `cohort status` and as metric labels.
-func (a admin) counters() []api.Counter {
+func (a adminAPI) counters() []api.Counter {
 	n := a.n
 	all := []api.Counter{}
 	add := func(prefix string, values map[string]uint64) {
@@ -34,10 +34,10 @@ func (a admin) counters() []api.Counter {
 	add("tickets", ticketCounters(n.tickets.Stats()))
 	add("rules", routerCounters(n.router.Stats()))
 	add("gateway", gatewayCounters(n.gateway.Stats()))
-	add("backends", backendCounters(n.origins.Stats()))
+	add("backends", backendCounters(n.handlers.Stats()))
 	add("auth.throttle", throttleCounters(n.auth.Throttled()))
-	if n.failures != nil {
-		add("auth.cluster", loginFailureCounters(n.failures.Stats()))
+	if n.loginFailures != nil {
+		add("auth.cluster", loginFailureCounters(n.loginFailures.Stats()))
 	}
 	if n.locks != nil {
 		add("locks", lockCounters(n.locks.Stats()))
@@ -133,7 +133,7 @@ func throttleCounters(s auth.ThrottleStats) map[string]uint64 {
 
 func loginFailureCounters(s cachesvc.LoginFailureStats) map[string]uint64 {
 	return map[string]uint64{
-		"told":    s.Told,
+		"told":    s.Committed,
 		"dropped": s.Dropped,
 		"lost":    s.Lost,
 	}

@@ -18,18 +18,18 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 )
 
-// errands are all runs of jobs on all machines.
-type errands struct {
-	*world
-	took time.Duration
+// jobRecorder are all runs of jobs on all machines.
+type jobRecorder struct {
+	*simCluster
+	duration time.Duration
 
 	mu   sync.Mutex
 	runs map[string][]string // "job scheduled" -> "machine at a time"
 }
 
 // withJobs gives machines that are made from now on the jobs of these lines, all of the legion blue.
-func (w *world) withJobs(lines ...string) *errands {
-	e := &errands{world: w, runs: map[string][]string{}}
+func (w *simCluster) withJobs(lines ...string) *jobRecorder {
+	e := &jobRecorder{simCluster: w, runs: map[string][]string{}}
 	w.rules = func(c *config.Config) {
 		for i, line := range lines {
 			s, command, err := cron.ParseLine(line)
@@ -43,7 +43,7 @@ func (w *world) withJobs(lines ...string) *errands {
 	return e
 }
 
-func (e *errands) run(b *box, ctx context.Context, o cron.Order) cron.Outcome {
+func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome {
 	scheduled := ""
 	for _, v := range o.Env {
 		if text, ok := strings.CutPrefix(v, "COHORT_SCHEDULED="); ok {
@@ -56,23 +56,23 @@ func (e *errands) run(b *box, ctx context.Context, o cron.Order) cron.Outcome {
 		e.runs[key] = append(e.runs[key], fmt.Sprintf("%s at %v", b.name, e.now()))
 		e.mu.Unlock()
 	}
-	began := time.Now()
+	start := time.Now()
 	select {
-	case <-time.After(e.took):
-		return cron.Outcome{Took: e.took, Tail: []string{"said on " + b.name}}
+	case <-time.After(e.duration):
+		return cron.Outcome{Took: e.duration, Tail: []string{"said on " + b.name}}
 	case <-ctx.Done():
-		return cron.Outcome{Signal: syscall.SIGTERM, Took: time.Since(began)}
+		return cron.Outcome{Signal: syscall.SIGTERM, Took: time.Since(start)}
 	}
 }
 
-// TestJobsOfALegionRunOnce has 1,000 times at which a job is due, while the lord changes again and again, just when they
+// TestLegionCronJobsRunAtMostOnceAcrossFailovers has 1,000 times at which a job is due, while the lord changes again and again, just when they
 // begin too: to plan, and by its death. None runs twice. None is lost, but for one whose lord died in the moment
 // between the others' word that it may begin and its beginning.
-func TestJobsOfALegionRunOnce(t *testing.T) {
+func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 	const jobs, times, apart = 100, 10, 20 * time.Second
-	bubble(t, func(w *world) {
+	runSim(t, func(w *simCluster) {
 		e := w.withJobs(slices.Repeat([]string{fmt.Sprintf("@every %v x", apart)}, jobs)...)
-		all := w.ready(3)
+		all := w.startReady(3)
 		rng := rand.New(rand.NewPCG(1, 2))
 		first := time.Now().UTC().Truncate(apart).Add(2 * apart)
 		var deaths []time.Time
@@ -112,7 +112,7 @@ func TestJobsOfALegionRunOnce(t *testing.T) {
 				w.t.Errorf("%s never ran", key)
 			}
 		}
-		lords := w.lives.epochs()
+		lords := w.workloads.epochs()
 		w.t.Logf("%d times, %d lords, %d died, %d lost with a lord", jobs*times, lords, len(deaths), lost)
 		if lords < times {
 			w.t.Errorf("%d lords in %d times: that shows nothing", lords, times)
@@ -121,7 +121,7 @@ func TestJobsOfALegionRunOnce(t *testing.T) {
 }
 
 // moveLord gives the lordship to another machine, or lets it change by itself.
-func (e *errands) moveLord(rng *rand.Rand) {
+func (e *jobRecorder) moveLord(rng *rand.Rand) {
 	live := e.live()
 	next := live[rng.IntN(len(live))]
 	for i, b := range live {
@@ -133,7 +133,7 @@ func (e *errands) moveLord(rng *rand.Rand) {
 	}
 }
 
-func (e *errands) killLord() {
+func (e *jobRecorder) killLord() {
 	for _, b := range e.live() {
 		if b.isLord() {
 			b.kill()
@@ -143,31 +143,31 @@ func (e *errands) killLord() {
 }
 
 // The runs of a job are known on all nodes, wherever its lord was.
-func TestHistoryOfAJobOfALegion(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		e := w.withJobs("@every 5s x")
-		all := w.ready(3)
+		all := w.startReady(3)
 		time.Sleep(6 * time.Second)
 		all[0].blue().SetValor(100)
 		w.wantLord(5*time.Second, all[0])
 		time.Sleep(6 * time.Second)
 		for _, b := range all {
-			runs, err := admin{b.running()}.CronRuns(w.t.Context(), "job0")
+			runs, err := adminAPI{b.running()}.CronRuns(w.t.Context(), "job0")
 			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Good || !slices.Equal(runs[0].Lines, []string{"said on n1"}) {
 				w.t.Errorf("%s knows %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
 			}
 		}
 		var failed *api.Error
-		if _, err := (admin{all[1].running()}).CronRun(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Text, "that is n1") {
+		if _, err := (adminAPI{all[1].running()}).CronRun(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Text, "that is n1") {
 			w.t.Errorf("run where the lord is not: %v", err)
 		}
-		if _, err := (admin{all[0].running()}).CronRun(w.t.Context(), "job0"); err != nil {
+		if _, err := (adminAPI{all[0].running()}).CronRun(w.t.Context(), "job0"); err != nil {
 			w.t.Errorf("run where the lord is: %v", err)
 		}
-		if _, err := (admin{all[0].running()}).CronRuns(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
+		if _, err := (adminAPI{all[0].running()}).CronRuns(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
 			w.t.Errorf("runs of no job: %v", err)
 		}
-		if s := (admin{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].Last == nil || s[0].Next.IsZero() {
+		if s := (adminAPI{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].Last == nil || s[0].Next.IsZero() {
 			w.t.Errorf("status: %+v", s)
 		}
 		e.mu.Lock()
@@ -181,14 +181,14 @@ func TestHistoryOfAJobOfALegion(t *testing.T) {
 }
 
 // A node that would pass over what the others agree on keeps the jobs of legions waiting, until it is upgraded.
-func TestJobsWaitForOldNodes(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestLegionCronJobsWaitForOutdatedNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		e := w.withJobs("@every 5s x")
-		all := w.ready(3)
+		all := w.startReady(3)
 		speak := func(protocol uint8) {
 			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = protocol })
 		}
-		speak(jobsSince - 1)
+		speak(cronProtocol - 1)
 		time.Sleep(5 * time.Second)
 		e.mu.Lock()
 		clear(e.runs)
@@ -199,7 +199,7 @@ func TestJobsWaitForOldNodes(t *testing.T) {
 			w.t.Errorf("with a node of an earlier version jobs ran: %v", e.runs)
 		}
 		e.mu.Unlock()
-		speak(jobsSince)
+		speak(cronProtocol)
 		time.Sleep(10 * time.Second)
 		e.mu.Lock()
 		defer e.mu.Unlock()

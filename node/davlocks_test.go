@@ -23,8 +23,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// sharing has all machines serve one directory.
-func sharing(w *world) {
+// enableWebDAV has all machines serve one directory.
+func enableWebDAV(w *simCluster) {
 	dir := w.t.TempDir()
 	w.rules = func(c *config.Config) {
 		c.WebDAV = webdav.Config{Mounts: []webdav.Mount{{Prefix: "/", Dir: dir, Where: "davlocks_test.go"}}, Sync: "none"}
@@ -36,38 +36,38 @@ const lockInfo = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><loc
 
 // dav sends a request: METHOD PATH, lines of its head, and behind an empty one its body. The status is 0 when the node died
 // meanwhile.
-func (b *box) dav(request string) (status int, token string) {
+func (b *simMachine) dav(request string) (status int, token string) {
 	n := b.running()
 	if n == nil {
 		return 0, ""
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	head, body, _ := strings.Cut(request, "\n\n")
-	lines := strings.Split(head, "\n")
+	header, body, _ := strings.Cut(request, "\n\n")
+	lines := strings.Split(header, "\n")
 	method, path, _ := strings.Cut(lines[0], " ")
 	r := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body))
 	for _, line := range lines[1:] {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Set(name, value)
 	}
-	answer := httptest.NewRecorder()
-	n.Handler().ServeHTTP(answer, r)
+	resp := httptest.NewRecorder()
+	n.Handler().ServeHTTP(resp, r)
 	if b.running() != n {
 		return 0, ""
 	}
-	return answer.Code, answer.Header().Get("Lock-Token")
+	return resp.Code, resp.Header().Get("Lock-Token")
 }
 
 // lockLeader waits until one node leads those who agree on locks.
-func (w *world) lockLeader() (b *box) {
+func (w *simCluster) lockLeader() (b *simMachine) {
 	w.t.Helper()
 	w.eventually(20*time.Second, "somebody leads", func() bool { b = w.leader("cache"); return b != nil })
 	return b
 }
 
 // wantDAV sends a request, and again as long as it is answered 503.
-func (w *world) wantDAV(b *box, want int, request string) (token string) {
+func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token string) {
 	w.t.Helper()
 	for {
 		status, token := b.dav(request)
@@ -83,10 +83,10 @@ func (w *world) wantDAV(b *box, want int, request string) (token string) {
 }
 
 // Of all who lock at once one wins, wherever they ask; and the others know it, wherever they ask next.
-func TestOneLockOfManyIsGranted(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3)
+func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3)
 		for round := range 35 {
 			path := fmt.Sprint("/f", round%7)
 			var won atomic.Pointer[string]
@@ -118,10 +118,10 @@ func TestOneLockOfManyIsGranted(t *testing.T) {
 }
 
 // A write is refused wherever it is tried, from the moment on in which the lock was answered.
-func TestALockIsKnownEverywhereAtOnce(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3)
+func TestLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3)
 		w.wantDAV(all[0], 201, "MKCOL /d")
 		for round := range 30 {
 			token := w.wantDAV(all[round%3], 200, "LOCK /d\n\n"+lockInfo)
@@ -135,12 +135,12 @@ func TestALockIsKnownEverywhereAtOnce(t *testing.T) {
 }
 
 // Who looks on his own node misses locks of the last moment, but nobody gets a second one.
-func TestLocksAreLookedForHere(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
+func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
 		share := w.rules
 		w.rules = func(c *config.Config) { share(c); c.WebDAV.LockCheck = "local" }
-		all := w.ready(3)
+		all := w.startReady(3)
 		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+lockInfo)
 		w.wantDAV(all[1], 423, "LOCK /f\n\n"+lockInfo)
 		time.Sleep(time.Second)
@@ -156,14 +156,14 @@ func TestLocksAreLookedForHere(t *testing.T) {
 }
 
 // What somebody holds on a node that was cut off is his until he knows that he has lost it.
-func TestNobodyGetsWhatIsHeldElsewhere(t *testing.T) {
-	for _, who := range []string{"the leader", "another"} {
-		t.Run(who, func(t *testing.T) {
-			bubble(t, func(w *world) {
-				sharing(w)
-				all := w.ready(3)
+func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
+	for _, client := range []string{"the leader", "another"} {
+		t.Run(client, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				enableWebDAV(w)
+				all := w.startReady(3)
 				holder := w.lockLeader()
-				if who == "another" {
+				if client == "another" {
 					holder = w.others(holder)[0]
 				}
 				var lost atomic.Int64
@@ -192,10 +192,10 @@ func TestNobodyGetsWhatIsHeldElsewhere(t *testing.T) {
 }
 
 // A lock that was on its way when its node was cut off does not come to be while somebody else writes there.
-func TestALateLockIsRefused(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		w.ready(3)
+func TestDelayedLockIsFencedOff(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		w.startReady(3)
 		rest := w.others(w.lockLeader())
 		slow := rest[0].running().locks
 		late := lock.Lock{Token: "late", Path: "//f", TTL: time.Hour}
@@ -224,10 +224,10 @@ func TestALateLockIsRefused(t *testing.T) {
 }
 
 // What takes long is not lost with a leader.
-func TestHoldsOutliveTheirLeader(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		w.ready(3)
+func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		w.startReady(3)
 		led := w.lockLeader()
 		rest := w.others(led)
 		var lost atomic.Bool
@@ -243,9 +243,9 @@ func TestHoldsOutliveTheirLeader(t *testing.T) {
 			w.t.Fatalf("held twice: %v, lost %v", err, lost.Load())
 		}
 		release()
-		began := time.Now()
+		start := time.Now()
 		w.wantDAV(rest[1], 201, "PUT /f\n\nx")
-		if took := time.Since(began); took > time.Second {
+		if took := time.Since(start); took > time.Second {
 			w.t.Errorf("what was given back is free after %v", took)
 		}
 	})
@@ -253,8 +253,8 @@ func TestHoldsOutliveTheirLeader(t *testing.T) {
 
 // lockHistory is what clients were told who lock files, write them and give them back, again and again.
 type lockHistory struct {
-	w       *world
-	over    atomic.Bool
+	w       *simCluster
+	stopped atomic.Bool
 	clients sync.WaitGroup
 
 	mu      sync.Mutex
@@ -262,31 +262,31 @@ type lockHistory struct {
 	locked  int
 }
 
-// lockers starts clients. The first error ends nothing: what follows from it tells more.
-func (w *world) lockers(n int, seed uint64) *lockHistory {
+// startLockClients starts clients. The first error ends nothing: what follows from it tells more.
+func (w *simCluster) startLockClients(n int, seed uint64) *lockHistory {
 	h := &lockHistory{w: w, holders: map[string]int{}}
-	for who := range n {
-		h.clients.Go(func() { h.client(who, rand.New(rand.NewPCG(seed, uint64(who)))) })
+	for client := range n {
+		h.clients.Go(func() { h.client(client, rand.New(rand.NewPCG(seed, uint64(client)))) })
 	}
 	return h
 }
 
 func (h *lockHistory) stop() {
 	h.w.t.Helper()
-	h.over.Store(true)
+	h.stopped.Store(true)
 	h.clients.Wait()
 	if h.w.t.Logf("%d locks", h.locked); h.locked < 10 {
 		h.w.t.Errorf("%d locks were granted in all", h.locked)
 	}
 }
 
-func (h *lockHistory) enter(path string, who int) {
+func (h *lockHistory) enter(path string, client int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if other, ok := h.holders[path]; ok {
-		h.w.t.Errorf("at %v: %s is locked by %d and by %d", h.w.now(), path, other, who)
+		h.w.t.Errorf("at %v: %s is locked by %d and by %d", h.w.now(), path, other, client)
 	}
-	h.holders[path] = who
+	h.holders[path] = client
 	h.locked++
 }
 
@@ -298,7 +298,7 @@ func (h *lockHistory) leave(path string) {
 
 // client works on some node each time. What it is told by a node that died, or had no quorum, it asks again; a lock of which
 // it was not told stays, and there are other files.
-func (h *lockHistory) client(who int, rng *rand.Rand) {
+func (h *lockHistory) client(client int, rng *rand.Rand) {
 	all := h.w.all()
 	ask := func(request string) (int, string) {
 		for i := rng.IntN(len(all)); ; i++ {
@@ -309,22 +309,22 @@ func (h *lockHistory) client(who int, rng *rand.Rand) {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
-	for !h.over.Load() {
+	for !h.stopped.Load() {
 		path := fmt.Sprint("/f", rng.IntN(6))
 		status, token := ask("LOCK " + path + "\nTimeout: Second-3600\n\n" + lockInfo)
 		if status == http.StatusLocked {
 			time.Sleep(100 * time.Millisecond)
 			continue
 		}
-		h.enter(path, who)
+		h.enter(path, client)
 		if status, _ := ask("PUT " + path + "\nIf: (" + token + ")\n\nx"); status != http.StatusNoContent {
-			h.w.t.Errorf("at %v: %d cannot write %s, which it has locked: %d", h.w.now(), who, path, status)
+			h.w.t.Errorf("at %v: %d cannot write %s, which it has locked: %d", h.w.now(), client, path, status)
 		}
 		if status, _ := ask("PUT " + path + "\n\nx"); status != http.StatusLocked {
-			h.w.t.Errorf("at %v: %s is written without the token of %d: %d", h.w.now(), path, who, status)
+			h.w.t.Errorf("at %v: %s is written without the token of %d: %d", h.w.now(), path, client, status)
 		}
 		if status, _ := ask("LOCK " + path + "\nTimeout: Second-3600\nIf: (" + token + ")"); status != http.StatusOK {
-			h.w.t.Errorf("at %v: %d has lost the lock of %s: %d", h.w.now(), who, path, status)
+			h.w.t.Errorf("at %v: %d has lost the lock of %s: %d", h.w.now(), client, path, status)
 		}
 		h.leave(path)
 		ask("UNLOCK " + path + "\nLock-Token: " + token) // a second one may find nothing
@@ -332,19 +332,19 @@ func (h *lockHistory) client(who int, rng *rand.Rand) {
 }
 
 // While leaders die no lock is lost and none is granted twice.
-func TestLocksOutliveTheirLeaders(t *testing.T) {
-	for name, befall := range map[string]func(b *box){
-		"killed":  func(b *box) { b.kill(); time.Sleep(5 * time.Second); b.start() },
-		"stopped": func(b *box) { b.stop(); time.Sleep(time.Second); b.start() },
+func TestLocksSurviveLeaderFailures(t *testing.T) {
+	for name, inject := range map[string]func(b *simMachine){
+		"killed":  func(b *simMachine) { b.kill(); time.Sleep(5 * time.Second); b.start() },
+		"stopped": func(b *simMachine) { b.stop(); time.Sleep(time.Second); b.start() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
-				sharing(w)
-				w.ready(3, withDisk)
-				h := w.lockers(4, 1)
+			runSim(t, func(w *simCluster) {
+				enableWebDAV(w)
+				w.startReady(3, withDisk)
+				h := w.startLockClients(4, 1)
 				for range 2 {
 					time.Sleep(4 * time.Second)
-					befall(w.lockLeader())
+					inject(w.lockLeader())
 				}
 				time.Sleep(10 * time.Second)
 				h.stop()
@@ -354,20 +354,20 @@ func TestLocksOutliveTheirLeaders(t *testing.T) {
 }
 
 // Nor whatever else befalls a cluster.
-func TestLocksHoldUnderRandomFaults(t *testing.T) {
+func TestLocksStayExclusiveUnderRandomFaults(t *testing.T) {
 	for s := range uint64(*seeds/5 + 1) {
 		t.Run(fmt.Sprint("seed ", s+1), func(t *testing.T) {
-			bubble(t, func(w *world) {
-				sharing(w)
-				s := newSchedule(w, s+1)
+			runSim(t, func(w *simCluster) {
+				enableWebDAV(w)
+				s := newFaultSchedule(w, s+1)
 				s.net.Seed(s.rng.Uint64())
-				s.all = s.ready(3, withDisk)
-				h := w.lockers(4, s.rng.Uint64())
+				s.all = s.startReady(3, withDisk)
+				h := w.startLockClients(4, s.rng.Uint64())
 				for until := time.Now().Add(*faults); time.Now().Before(until); {
 					s.sleep(0, 3*time.Second)
-					s.fault()
+					s.injectFault()
 				}
-				s.calm()
+				s.healAll()
 				time.Sleep(10 * time.Second)
 				h.stop()
 			})
@@ -375,18 +375,18 @@ func TestLocksHoldUnderRandomFaults(t *testing.T) {
 	}
 }
 
-func TestAMinorityLocksAndWritesNothing(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3)
+func TestMinorityRejectsLocksAndWrites(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3)
 		w.wantDAV(all[0], 201, "PUT /f\n\nx")
 		token := w.wantDAV(all[1], 200, "LOCK /f\n\n"+lockInfo)
 		w.net.Isolate("n1")
-		began := time.Now()
+		start := time.Now()
 		for _, request := range []string{"PUT /f\nIf: (" + token + ")\n\ny", "PUT /g\n\nx", "LOCK /g\n\n" + lockInfo, "DELETE /f", "UNLOCK /f\nLock-Token: " + token, "MKCOL /d"} {
 			w.wantDAV(all[0], 503, request)
 		}
-		if took := time.Since(began); took > 45*time.Second {
+		if took := time.Since(start); took > 45*time.Second {
 			w.t.Errorf("six refusals take %v", took)
 		}
 		w.wantDAV(all[0], 200, "GET /f")
@@ -399,10 +399,10 @@ func TestAMinorityLocksAndWritesNothing(t *testing.T) {
 }
 
 // A lock ends when its time is over, no earlier and little later, whoever leads meanwhile.
-func TestLocksExpireOverLeaders(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3, withDisk)
+func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3, withDisk)
 		w.wantDAV(all[0], 201, "LOCK /f\nTimeout: Second-30\n\n"+lockInfo)
 		granted := time.Now()
 		led := w.lockLeader()
@@ -418,13 +418,13 @@ func TestLocksExpireOverLeaders(t *testing.T) {
 	})
 }
 
-func TestLocksAreKeptWhenAllRestart(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3, withDisk)
+func TestLocksSurviveFullRestart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3, withDisk)
 		token := w.wantDAV(all[0], 201, "LOCK /f\n\n"+lockInfo)
-		each(all, (*box).kill)
-		each(all, func(b *box) { <-b.done })
+		inParallel(all, (*simMachine).kill)
+		inParallel(all, func(b *simMachine) { <-b.done })
 		for _, b := range all {
 			b.start()
 		}
@@ -436,11 +436,11 @@ func TestLocksAreKeptWhenAllRestart(t *testing.T) {
 	})
 }
 
-func TestLocksAreInBackups(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
+func TestLocksSurviveBackupAndRestore(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
 		w.expect = 1
-		b := w.ready(1, withDisk)[0]
+		b := w.startReady(1, withDisk)[0]
 		token := w.wantDAV(b, 201, "LOCK /f\n\n"+lockInfo)
 		archive := w.backupOf(b)
 		b.stop()
@@ -456,25 +456,25 @@ func TestLocksAreInBackups(t *testing.T) {
 }
 
 // A Handler of golang.org/x/net/webdav beside one node has the locks of all.
-func TestOtherHandlersHaveTheSameLocks(t *testing.T) {
-	bubble(t, func(w *world) {
-		sharing(w)
-		all := w.ready(3)
+func TestXNetHandlerSharesClusterLocks(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		enableWebDAV(w)
+		all := w.startReady(3)
 		locks, err := all[0].running().shares.LockSystem("/")
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		handler := &xwebdav.Handler{FileSystem: xwebdav.NewMemFS(), LockSystem: locks}
-		theirs := func(want int, method, body string, head ...string) (token string) {
+		theirs := func(want int, method, body string, header ...string) (token string) {
 			r := httptest.NewRequestWithContext(w.t.Context(), method, "/f", strings.NewReader(body))
-			for i := 0; i < len(head); i += 2 {
-				r.Header.Set(head[i], head[i+1])
+			for i := 0; i < len(header); i += 2 {
+				r.Header.Set(header[i], header[i+1])
 			}
-			answer := httptest.NewRecorder()
-			if handler.ServeHTTP(answer, r); answer.Code != want {
-				w.t.Errorf("x/net: %s: status %d, want %d", method, answer.Code, want)
+			resp := httptest.NewRecorder()
+			if handler.ServeHTTP(resp, r); resp.Code != want {
+				w.t.Errorf("x/net: %s: status %d, want %d", method, resp.Code, want)
 			}
-			return answer.Header().Get("Lock-Token")
+			return resp.Header().Get("Lock-Token")
 		}
 		token := w.wantDAV(all[1], 201, "LOCK /f\n\n"+lockInfo)
 		theirs(423, "PUT", "x")

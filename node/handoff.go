@@ -29,9 +29,9 @@ type fileHolder interface {
 	dupFiles(h *upgrade.Handoff) error
 }
 
-// keeper is a statefulComponent whose normal shutdown would release something that must outlive the binary, such as a
+// resourceKeeper is a statefulComponent whose normal shutdown would release something that must outlive the binary, such as a
 // lease, a process or a socket.
-type keeper interface {
+type resourceKeeper interface {
 	// keep makes the next shutdown preserve these resources. It cannot fail and cannot be undone.
 	keep()
 }
@@ -64,7 +64,7 @@ func (u *upgrader) keep() error {
 	}
 	u.handoff = h
 	for _, c := range slices.Backward(all) { // cron must stop scheduling before the job runner stops accepting jobs
-		if c, ok := c.(keeper); ok {
+		if c, ok := c.(resourceKeeper); ok {
 			c.keep()
 		}
 	}
@@ -76,7 +76,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	n, h := u.n, u.handoff
 	u.handoff = nil
 	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
-	h.Began, h.Stopped, h.Draining, h.Ending = n.began, u.stopped, n.draining.Load(), n.lost.Load()
+	h.Started, h.StopBegan, h.Draining, h.Ending = n.started, u.stopBegan, n.draining.Load(), n.requiredDaemonExited.Load()
 	h.SetNext(next, n.cfg.Texts)
 	for _, c := range n.statefulComponents() {
 		if err := c.export(h); err != nil {
@@ -84,7 +84,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 			return nil, err
 		}
 	}
-	h.Left = n.deps.Clock.Now()
+	h.StopFinished = n.deps.Clock.Now()
 	return h, nil
 }
 
@@ -182,7 +182,7 @@ type raftState struct{ n *Node }
 func (s raftState) resume(h *upgrade.Handoff) error { return s.n.openGroups(h) }
 
 func (s raftState) export(h *upgrade.Handoff) error {
-	h.Control, h.Cache = s.n.control.Sequence(), s.n.cache.Sequence()
+	h.ControlSeq, h.CacheSeq = s.n.control.Sequence(), s.n.cache.Sequence()
 	return nil
 }
 
@@ -192,33 +192,33 @@ type supervisorState struct{ n *Node }
 func (s supervisorState) resume(h *upgrade.Handoff) error {
 	n := s.n
 	hasOwn := slices.ContainsFunc(n.cfg.Daemons, func(d daemons.Daemon) bool { return d.Legion == "" })
-	if !hasOwn && len(n.upgrader.ownAdopted) == 0 {
+	if !hasOwn && len(n.upgrader.adoptedDaemons) == 0 {
 		return nil
 	}
-	n.own = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Boot(), n.guardianDir(), n.deps.Binary, n.log)
+	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Boot(), n.guardianDir(), n.deps.Binary, n.log)
 	if h != nil {
-		n.own.Adopt(n.upgrader.ownAdopted)
+		n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
-	n.own.Turns(n.exchange)
-	n.own.Lost(func(d daemons.Status) {
+	n.supervisor.Turns(n.replaceWorker)
+	n.supervisor.Lost(func(d daemons.Status) {
 		n.log.Error("a daemon has ended that the node does not go on without, stopping", "daemon", d.Name, "exit", d.LastExit)
-		n.lost.Store(true) // if an upgrade is in progress, the new binary must shut down too
-		n.leave()
+		n.requiredDaemonExited.Store(true) // if an upgrade is in progress, the new binary must shut down too
+		n.shutdown()
 	})
 	return nil
 }
 
 func (s supervisorState) keep() {
-	if s.n.own != nil {
-		s.n.own.Keep()
+	if s.n.supervisor != nil {
+		s.n.supervisor.Keep()
 	}
 }
 
 func (s supervisorState) export(h *upgrade.Handoff) error {
-	if s.n.own == nil {
+	if s.n.supervisor == nil {
 		return nil
 	}
-	return exportGuardians(&h.Guardians, s.n.own.Handoffs())
+	return exportGuardians(&h.Guardians, s.n.supervisor.Handoffs())
 }
 
 // gatewayState carries the listening sockets and the subscribed upstreams across an upgrade.
@@ -227,7 +227,7 @@ type gatewayState struct{ n *Node }
 func (s gatewayState) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		s.n.gateway.Adopt(h.TakeSockets())
-		s.n.origins.Resume(h.Subscribed)
+		s.n.handlers.Resume(h.Subscribed)
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (s gatewayState) export(h *upgrade.Handoff) error {
 		}
 		h.HTTP[addr] = fd
 	}
-	h.Subscribed = s.n.origins.Subscribed()
+	h.Subscribed = s.n.handlers.Subscribed()
 	return nil
 }
 
@@ -279,7 +279,7 @@ func (s legionState) export(h *upgrade.Handoff) error {
 		if state.Epoch == 0 {
 			continue
 		}
-		g, err := n.upgrader.relay.Leave(l.Name(), state.Epoch)
+		g, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
 			n.log.Warn("lordship is not handed on", "legion", l.Name(), "epoch", state.Epoch, "err", err)
 			state.Over, state.Epoch = state.Epoch, 0

@@ -28,8 +28,8 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 	common := daemons.Charge{
 		Node: n.cfg.Node, Boot: n.id.Boot(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
 	}
-	js.runner = daemons.NewRunner(common, n.deps.Binary, js.comingGuardian, n.log)
-	for _, g := range n.upgrader.jobsAdopted {
+	js.runner = daemons.NewRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log)
+	for _, g := range n.upgrader.adoptedJobs {
 		js.runner.Adopt(g)
 	}
 	common.Timing.StopGrace = time.Second // they have had all of their time
@@ -52,9 +52,9 @@ func (js *jobService) export(h *upgrade.Handoff) error {
 	return exportGuardians(&h.Jobs, js.runner.Handoffs())
 }
 
-// legionHook runs a hook that every member of a legion has. None goes on when another program takes over, as other commands
+// runLegionHook runs a hook that every member of a legion has. None goes on when another program takes over, as other commands
 // do: the legion waits for it, and hands nothing on before.
-func (js *jobService) legionHook(ctx context.Context, command string, env []string) error {
+func (js *jobService) runLegionHook(ctx context.Context, command string, env []string) error {
 	o := js.legionHooks.Run(ctx, daemons.Job{Name: "legion hook", Command: command, Env: env})
 	if o.Err == nil && o.Code != 0 {
 		return errors.New(o.String())
@@ -72,7 +72,7 @@ func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 	if !ok {
 		return nil
 	}
-	for _, g := range js.n.guards.all() {
+	for _, g := range js.n.guardians.all() {
 		if g.Legion() == name && g.Epoch() == epoch {
 			return g
 		}
@@ -80,21 +80,21 @@ func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 	return nil
 }
 
-// comingGuardian is lordGuardian that waits where the lordship has just begun: what is asked of this lord then must not be
+// awaitLordGuardian is lordGuardian that waits where the lordship has just begun: what is asked of this lord then must not be
 // left to the next.
-func (js *jobService) comingGuardian(name string) *daemons.Guardian {
+func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 	for {
 		g, l := js.lordGuardian(name), js.n.legion(name)
-		if g != nil || l == nil || js.n.deps.Guard != nil {
+		if g != nil || l == nil || js.n.deps.WorkloadStarter != nil {
 			return g
 		}
-		reign, _, ok := l.Lordship()
+		lordCtx, _, ok := l.Lordship()
 		if !ok {
 			return nil
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
-		case <-reign.Done():
+		case <-lordCtx.Done():
 			return nil
 		}
 	}
@@ -110,11 +110,11 @@ func (js *jobService) hasJobs(legion string) bool {
 	return slices.ContainsFunc(js.n.cfg.Crons, func(j cron.Job) bool { return j.Legion == legion })
 }
 
-// startAndExit does what comes before all daemons, and at the end what comes after them. Neither is for a program that
+// runStartAndExitHooks does what comes before all daemons, and at the end what comes after them. Neither is for a program that
 // follows or is followed by another one of this node.
-func (js *jobService) startAndExit(ctx context.Context, ready func()) error {
+func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) error {
 	n := js.n
-	do := js.doer()
+	do := js.hookRunner()
 	if n.upgrader.resumed == nil {
 		if err := do.Do(ctx, n.cfg.Phases.PreApp); err != nil {
 			return err
@@ -134,10 +134,10 @@ func (js *jobService) startAndExit(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// doing is a part that does steps and is ready when they are done.
-func (js *jobService) doing(steps []hooks.Step) func(ctx context.Context, ready func()) error {
+// hookComponent is a part that does steps and is ready when they are done.
+func (js *jobService) hookComponent(steps []hooks.Step) func(ctx context.Context, ready func()) error {
 	return func(ctx context.Context, ready func()) error {
-		if err := js.doer().Do(ctx, steps); err != nil {
+		if err := js.hookRunner().Do(ctx, steps); err != nil {
 			return err
 		}
 		ready()
@@ -146,8 +146,8 @@ func (js *jobService) doing(steps []hooks.Step) func(ctx context.Context, ready 
 	}
 }
 
-// doer does steps once there is a node.
-func (js *jobService) doer() hooks.Doer {
+// hookRunner does steps once there is a node.
+func (js *jobService) hookRunner() hooks.Doer {
 	n := js.n
 	return hooks.Doer{Run: js.runner.Run, Log: n.log, Patience: n.cfg.Phases.Patience, Alarm: func(name, text string) error {
 		return n.alarms.Raise(name, report.Event{Kind: "hook", Text: text})

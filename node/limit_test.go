@@ -29,7 +29,7 @@ func oneStepLimit(limit, seconds int) func(*config.Config) {
 }
 
 // get asks a node's rules once; 0 when its process died meanwhile.
-func (b *box) get(path string) (status int) {
+func (b *simMachine) get(path string) (status int) {
 	n := b.running()
 	if n == nil {
 		return 0
@@ -37,25 +37,25 @@ func (b *box) get(path string) (status int) {
 	// Clients give up after a while; rules have a deadline of their own before that.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	answer := httptest.NewRecorder()
-	n.Handler().ServeHTTP(answer, httptest.NewRequestWithContext(ctx, "GET", path, nil))
+	resp := httptest.NewRecorder()
+	n.Handler().ServeHTTP(resp, httptest.NewRequestWithContext(ctx, "GET", path, nil))
 	if b.running() != n {
 		return 0
 	}
-	return answer.Code
+	return resp.Code
 }
 
-func TestExactlyTheLimitPassesOverThreeNodes(t *testing.T) {
+func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 	const limit, callers, requests = 500, 64, 20
-	for name, befall := range map[string]func(w *world){
-		"in peace":                        func(*world) {},
-		"while the cache's leader dies":   func(w *world) { w.leader("cache").kill() },
-		"while the cache's leader is cut": func(w *world) { w.net.Isolate(w.leader("cache").name) },
+	for name, inject := range map[string]func(w *simCluster){
+		"in peace":                        func(*simCluster) {},
+		"while the cache's leader dies":   func(w *simCluster) { w.leader("cache").kill() },
+		"while the cache's leader is cut": func(w *simCluster) { w.net.Isolate(w.leader("cache").name) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.rules = oneStepLimit(limit, 60)
-				all := w.ready(3)
+				all := w.startReady(3)
 				var passed, blocked, failed atomic.Int64
 				var callersDone sync.WaitGroup
 				for i := range callers {
@@ -76,7 +76,7 @@ func TestExactlyTheLimitPassesOverThreeNodes(t *testing.T) {
 					})
 				}
 				time.Sleep(55 * time.Millisecond)
-				befall(w)
+				inject(w)
 				callersDone.Wait()
 				w.t.Logf("%d passed, %d blocked, %d failed", passed.Load(), blocked.Load(), failed.Load())
 				if sum := passed.Load() + blocked.Load() + failed.Load(); sum != callers*requests {
@@ -93,18 +93,18 @@ func TestExactlyTheLimitPassesOverThreeNodes(t *testing.T) {
 	}
 }
 
-func TestAWindowEndsAlthoughOnlyBlockedRequestsCome(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestRejectedRequestsDoNotExtendRateWindow(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.rules = oneStepLimit(10, 20)
-		all := w.ready(3)
-		began := time.Now()
-		for i := 0; time.Since(began) < 19*time.Second; i++ {
+		all := w.startReady(3)
+		start := time.Now()
+		for i := 0; time.Since(start) < 19*time.Second; i++ {
 			want := http.StatusOK
 			if i >= 10 {
 				want = http.StatusServiceUnavailable
 			}
 			if got := all[i%3].get("/k"); got != want {
-				w.t.Fatalf("request %d after %v: %d, want %d", i+1, time.Since(began), got, want)
+				w.t.Fatalf("request %d after %v: %d, want %d", i+1, time.Since(start), got, want)
 			}
 			if i >= 10 {
 				time.Sleep(300 * time.Millisecond)

@@ -18,7 +18,7 @@ import (
 )
 
 // authStatus is what the rules that ask who clients are have said, in the words of the API.
-func (a admin) authStatus() []api.Auth {
+func (a adminAPI) authStatus() []api.Auth {
 	n := a.n
 	places := map[auth.Label][]string{}
 	for where, what := range n.router.Offered(nil) {
@@ -49,7 +49,7 @@ func serverStatus(all []auth.Server) (out []api.AuthServer) {
 }
 
 // AuthTest has the rules judge a login that no client has sent.
-func (a admin) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, error) {
+func (a adminAPI) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, error) {
 	n := a.n
 	c := auth.Credentials{User: r.User, Password: string(r.Password), Remote: r.Client, Secure: true}
 	if err := c.Check(); err != nil {
@@ -78,10 +78,10 @@ func (a admin) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, er
 }
 
 // rulesFor are the rules that a login is tried on: those that a request would come to, or the one that is named.
-func (a admin) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
+func (a adminAPI) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
 	n := a.n
 	if strings.HasPrefix(r.Route, "/") || strings.Contains(r.Route, "://") {
-		req, err := requestFor(r)
+		req, err := buildTestRequest(r)
 		if err != nil {
 			return nil, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("%q is neither a path nor a URL: %v", r.Route, err)}
 		}
@@ -103,8 +103,8 @@ func (a admin) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
 	return nil, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%d rules are called %q: name one by its place, %s, or a path", len(places), r.Route, strings.Join(places, ", "))}
 }
 
-// requestFor is a request that such a client would send.
-func requestFor(r api.AuthTest) (*http.Request, error) {
+// buildTestRequest is a request that such a client would send.
+func buildTestRequest(r api.AuthTest) (*http.Request, error) {
 	u, err := url.ParseRequestURI(r.Route) // to which //a is a path, as to the gateway, and no host
 	if err != nil {
 		return nil, err
@@ -123,17 +123,17 @@ func requestFor(r api.AuthTest) (*http.Request, error) {
 	return req, nil
 }
 
-// shareFailures has failed logins counted with the other nodes, where there are any.
-func (n *Node) shareFailures() {
+// shareLoginFailures has failed logins counted with the other nodes, where there are any.
+func (n *Node) shareLoginFailures() {
 	if n.cluster == nil || !n.cfg.Throttle.Cluster {
 		return
 	}
 	nodes := func() int {
 		voters, others := n.cache.Members()
-		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.alive())) // which has at least this one
+		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.aliveMembers())) // which has at least this one
 	}
-	n.failures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("part", "failed logins"))
-	n.auth.Share(n.keys.Derive("failed logins"), n.failures)
+	n.loginFailures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("part", "failed logins"))
+	n.auth.Share(n.keys.Derive("failed logins"), n.loginFailures)
 }
 
 // sharedReplays is nil in a cluster of one.

@@ -13,7 +13,7 @@ import (
 )
 
 // A login is tried on the rules that a request like the one that is named would come to.
-func TestAuthTestAsksTheRulesOfTheRoute(t *testing.T) {
+func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	cfg := &config.Config{Node: "n1", Data: t.TempDir()}
 	for i, rule := range []router.Rule{
 		{Kind: router.Match, Test: "^/a", Action: "basicauth-next:A,u:1"},
@@ -48,21 +48,21 @@ func TestAuthTestAsksTheRulesOfTheRoute(t *testing.T) {
 		{"http://[/", "", "", api.BadRequest},
 		{"/a", "somewhere", "", api.BadRequest},
 	} {
-		answer, err := (admin{n}).AuthTest(context.Background(), api.AuthTest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
+		resp, err := (adminAPI{n}).AuthTest(context.Background(), api.AuthTest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
 		got := ""
-		for _, r := range answer.Rules {
+		for _, r := range resp.Rules {
 			got += strings.Trim(strings.TrimPrefix(r.Challenge, "Basic realm="), `"`)
 		}
-		var said *api.Error
-		errors.As(err, &said)
-		if got != tt.want || (err == nil) != (tt.kind == "") || err != nil && (said == nil || said.Kind != tt.kind) {
+		var apiErr *api.Error
+		errors.As(err, &apiErr)
+		if got != tt.want || (err == nil) != (tt.kind == "") || err != nil && (apiErr == nil || apiErr.Kind != tt.kind) {
 			t.Errorf("AuthTest of %q from %q asks %q, %v; want %q, %q", tt.route, tt.client, got, err, tt.want, tt.kind)
 		}
-		if err == nil && (answer.LetIn || answer.Status != 0) {
-			t.Errorf("AuthTest of %q = %+v, want that it goes on as nobody", tt.route, answer)
+		if err == nil && (resp.LetIn || resp.Status != 0) {
+			t.Errorf("AuthTest of %q = %+v, want that it goes on as nobody", tt.route, resp)
 		}
 	}
-	if all := (admin{n}).authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
+	if all := (adminAPI{n}).authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
 		t.Errorf("the status has %+v", all)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// lead makes a node lead a group.
-func (w *world) lead(group string, to *box) {
+// makeLeader makes a node lead a group.
+func (w *simCluster) makeLeader(group string, to *simMachine) {
 	w.t.Helper()
 	w.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
 		led := w.leader(group)
@@ -25,8 +25,8 @@ func (w *world) lead(group string, to *box) {
 	})
 }
 
-func TestNobodyRulesWithoutAnnouncements(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestNoLordWithoutAnnouncements(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 2
 		for i := range 3 {
 			w.add(i + 1)
@@ -36,7 +36,7 @@ func TestNobodyRulesWithoutAnnouncements(t *testing.T) {
 			b.start()
 		}
 		w.eventually(20*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
-		w.wantNobody(20*time.Second, w.all()...)
+		w.wantNoLord(20*time.Second, w.all()...)
 		w.mustInc(w.box(1), "healthy")
 		for _, b := range w.all() {
 			if e := b.epoch(); e != 0 {
@@ -49,18 +49,18 @@ func TestNobodyRulesWithoutAnnouncements(t *testing.T) {
 
 		w.dropAnnouncements(true)
 		w.eventually(15*time.Second, "the lord that nobody votes for any more stops", func() bool { return !w.box(3).isLord() })
-		w.wantNobody(20*time.Second, w.all()...)
+		w.wantNoLord(20*time.Second, w.all()...)
 		w.mustInc(w.box(1), "healthy")
 	})
 }
 
-func TestAChangedValorMovesTheLord(t *testing.T) {
+func TestValorChangeMovesLordship(t *testing.T) {
 	// The delay is for nodes that come and go, and this one has been well for longer.
 	for name, delay := range map[string]time.Duration{"without a preempt delay": 0, "with one": 10 * time.Second} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.legion.PreemptDelay = delay
-				all := w.ready(3)
+				all := w.startReady(3)
 				first := all[2].epoch()
 				time.Sleep(20 * time.Second)
 				all[0].blue().SetValor(100)
@@ -68,78 +68,78 @@ func TestAChangedValorMovesTheLord(t *testing.T) {
 				if e := all[0].epoch(); e <= first {
 					w.t.Errorf("epoch %d after %d, want a greater one", e, first)
 				}
-				w.wantSteady(10*time.Second, all[0])
+				w.wantStableLord(10*time.Second, all[0])
 			})
 		})
 	}
 }
 
-func TestAStrongerNodeThatComesTakesOverAfterThePreemptDelay(t *testing.T) {
+func TestHigherValorPreemptsAfterDelay(t *testing.T) {
 	for name, delay := range map[string]time.Duration{"at once": 0, "after 10 seconds": 10 * time.Second} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.legion.PreemptDelay = delay
-				all := w.ready(3)
+				all := w.startReady(3)
 				late := w.add(4)
 				late.start()
 				if delay > 0 {
-					w.wantSteady(delay, all[2])
+					w.wantStableLord(delay, all[2])
 				}
 				w.wantLord(5*time.Second, late)
-				w.wantSteady(10*time.Second, late)
+				w.wantStableLord(10*time.Second, late)
 			})
 		})
 	}
 }
 
-func TestAnotherLegionSecretNeverRulesNorVotes(t *testing.T) {
+func TestWrongLegionSecretCannotVoteOrBecomeLord(t *testing.T) {
 	for name, leads := range map[string]bool{"as the raft leader": true, "as a follower": false} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.legion.Quorum = 2
 				w.add(1)
 				w.add(2)
-				stranger := w.add(3, legionSecret("another secret"))
+				outsider := w.add(3, legionSecret("another secret"))
 				for _, b := range w.all() {
 					b.start()
 				}
 				w.eventually(20*time.Second, "the control group has a leader", func() bool { return w.leader("control") != nil })
 				if leads {
-					w.lead("control", stranger)
+					w.makeLeader("control", outsider)
 				}
 				w.wantLord(10*time.Second, w.box(2))
 				if v := w.box(2).blue().View(); v.Votes != 2 {
 					w.t.Errorf("the lord has %d votes, want 2: its own and n1's", v.Votes)
 				}
-				w.wantSteady(15*time.Second, w.box(2))
+				w.wantStableLord(15*time.Second, w.box(2))
 
 				// Without n1 one vote is left, of two that are needed; the stranger's does not count.
 				w.box(1).stop()
 				w.eventually(15*time.Second, "the lord without a quorum stops", func() bool { return !w.box(2).isLord() })
-				w.wantNobody(20*time.Second, w.box(2), stranger)
+				w.wantNoLord(20*time.Second, w.box(2), outsider)
 			})
 		})
 	}
 }
 
 // A node that was reloaded with another secret of the legion leads the group: it cannot name a lord, and others must not wait for it.
-func TestAnotherLegionSecretSinceAReload(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestFailoverWhenLeaderReloadsWithOtherLegionSecret(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 2
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		legionSecret("another secret")(all[0])
 		all[0].upgrade(200 * time.Millisecond)
-		w.lead("control", all[0])
-		w.wantSteady(20*time.Second, all[2])
-		if err := (admin{all[2].running()}).Drain(w.t.Context(), true); err != nil {
+		w.makeLeader("control", all[0])
+		w.wantStableLord(20*time.Second, all[2])
+		if err := (adminAPI{all[2].running()}).Drain(w.t.Context(), true); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantLord(20*time.Second, all[1])
 	})
 }
 
-func TestAnArbiterVotesAndNeverRules(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestArbiterVotesButNeverBecomesLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 2
 		arbiter := w.add(1, valor(0))
 		candidate := w.add(2)
@@ -157,18 +157,18 @@ func TestAnArbiterVotesAndNeverRules(t *testing.T) {
 		w.box(3).start()
 		time.Sleep(10 * time.Second)
 		candidate.crash()
-		w.wantNobody(20*time.Second, arbiter, w.box(3))
+		w.wantNoLord(20*time.Second, arbiter, w.box(3))
 		w.mustInc(arbiter, "healthy")
 	})
 }
 
-func TestNobodyRulesBelowTheQuorum(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestNoLordBelowLegionQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 3
-		all := w.ready(3)
+		all := w.startReady(3)
 		all[0].crash()
 		w.eventually(20*time.Second, "the lord without a quorum stops", func() bool { return !all[2].isLord() })
-		w.wantNobody(20*time.Second, all[1:]...)
+		w.wantNoLord(20*time.Second, all[1:]...)
 		w.net.Heal()
 		all[0].start()
 		w.wantLord(20*time.Second, all[2])

@@ -25,20 +25,20 @@ func (src monitorSource) Upgrading() bool { return src.n.upgrader.pending() }
 func (src monitorSource) Snapshot() monitor.Snapshot {
 	n := src.n
 	s := monitor.Snapshot{
-		Leaders: map[string]bool{"control": n.control.Leader() != "", "cache": n.cache.Leader() != ""},
-		Nodes:   map[string]string{}, Legions: map[string]monitor.LegionSnapshot{}, Full: map[string]gateway.Queue{}, Down: map[string]bool{},
+		HasLeader: map[string]bool{"control": n.control.Leader() != "", "cache": n.cache.Leader() != ""},
+		Nodes:     map[string]string{}, Legions: map[string]monitor.LegionSnapshot{}, FullQueues: map[string]gateway.Queue{}, DownUpstreams: map[string]bool{},
 	}
 	for i, q := range n.gateway.Queues() {
 		if q.Most > 0 && q.Waiting >= q.Most {
-			s.Full[n.cfg.Gateway.Listen[i].Addr] = q
+			s.FullQueues[n.cfg.Gateway.Listen[i].Addr] = q
 		}
 	}
-	for _, u := range n.origins.Upstreams() {
+	for _, u := range n.handlers.Upstreams() {
 		if !u.Up {
-			s.Down[u.Address] = true
+			s.DownUpstreams[u.Address] = true
 		}
 	}
-	for id, m := range n.alive() {
+	for id, m := range n.aliveMembers() {
 		if id != n.id.ID {
 			s.Nodes[id] = m.Name
 		}
@@ -63,15 +63,15 @@ func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
 	if len(t.All) == 0 {
 		return
 	}
-	told := n.stats.told()
-	numbers := told.Numbers()
-	for _, m := range told.Metrics {
+	snapshot := n.stats.snapshot()
+	values := snapshot.Numbers()
+	for _, m := range snapshot.Metrics {
 		if !m.Told {
-			delete(numbers, m.Name)
+			delete(values, m.Name)
 		}
 	}
 	value := func(metric string) (int64, bool) {
-		v, ok := numbers[metric]
+		v, ok := values[metric]
 		return v, ok
 	}
 	raise := func(name string, e report.Event) {

@@ -22,7 +22,7 @@ import (
 // themselves are ordinary daemons.
 type muleService struct {
 	processes []config.Mule // mules that are external programs
-	funcs     []Mule        // mules that are functions of the host application
+	funcs     []MuleFunc    // mules that are functions of the host application
 	upgrading func() bool
 	log       *slog.Logger
 
@@ -30,14 +30,14 @@ type muleService struct {
 	sockets map[string]*net.UnixListener // by mule name
 }
 
-// Mule is what a function of the program around does with messages, in so many goroutines at once.
-type Mule struct {
+// MuleFunc is what a function of the program around does with messages, in so many goroutines at once.
+type MuleFunc struct {
 	Name    string
 	Workers int
 	Run     func(context.Context, []byte)
 }
 
-func newMuleService(processes []config.Mule, funcs []Mule, upgrading func() bool, log *slog.Logger) (*muleService, error) {
+func newMuleService(processes []config.Mule, funcs []MuleFunc, upgrading func() bool, log *slog.Logger) (*muleService, error) {
 	ms := &muleService{
 		processes: processes, funcs: funcs, upgrading: upgrading, log: log,
 		queues: map[string]*mule.Queue{}, sockets: map[string]*net.UnixListener{},
@@ -86,10 +86,10 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 	return nil
 }
 
-func listenMule(path string, left *os.File) (*net.UnixListener, error) {
-	if left != nil {
-		defer left.Close()
-		if l, err := net.FileListener(left); err == nil {
+func listenMule(path string, inherited *os.File) (*net.UnixListener, error) {
+	if inherited != nil {
+		defer inherited.Close()
+		if l, err := net.FileListener(inherited); err == nil {
 			if l, ok := l.(*net.UnixListener); ok {
 				return l, nil
 			}
@@ -101,9 +101,9 @@ func listenMule(path string, left *os.File) (*net.UnixListener, error) {
 	return net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 }
 
-// serveMules hands out messages until ctx ends. What waits then is for the next program, if there is one; else it has a few
+// run hands out messages until ctx ends. What waits then is for the next program, if there is one; else it has a few
 // seconds to find somebody.
-func (ms *muleService) serveMules(ctx context.Context, ready func()) error {
+func (ms *muleService) run(ctx context.Context, ready func()) error {
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	var wg sync.WaitGroup
@@ -116,7 +116,7 @@ func (ms *muleService) serveMules(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
 	if !ms.upgrading() {
-		last, cancel := context.WithTimeout(work, aroundLimit)
+		last, cancel := context.WithTimeout(work, callbackTimeout)
 		defer cancel()
 		for name, q := range ms.queues {
 			if left := q.Settle(last); left > 0 {
@@ -125,8 +125,8 @@ func (ms *muleService) serveMules(ctx context.Context, ready func()) error {
 		}
 	}
 	stop()
-	if !endsWith(ctx, wg.Wait) {
-		ms.log.Error("a function that handles messages did not end in time, and the node ends without it", "limit", aroundLimit)
+	if !runOrAbandon(ctx, wg.Wait) {
+		ms.log.Error("a function that handles messages did not end in time, and the node ends without it", "limit", callbackTimeout)
 	}
 	return nil
 }
@@ -147,8 +147,8 @@ func (ms *muleService) dupFiles(h *upgrade.Handoff) error {
 	return nil
 }
 
-// mostLeft is how many bytes of messages go to the next program. A handoff that is too long would be refused as a whole.
-const mostLeft = 64 << 20
+// maxHandoffMessageBytes is how many bytes of messages go to the next program. A handoff that is too long would be refused as a whole.
+const maxHandoffMessageBytes = 64 << 20
 
 // export leaves what waits to the next program.
 func (ms *muleService) export(h *upgrade.Handoff) error {
@@ -157,7 +157,7 @@ func (ms *muleService) export(h *upgrade.Handoff) error {
 	for name, q := range ms.queues {
 		lost := 0
 		for _, m := range q.Rest() {
-			if size+len(m) > mostLeft {
+			if size+len(m) > maxHandoffMessageBytes {
 				lost++
 				continue
 			}
@@ -171,7 +171,7 @@ func (ms *muleService) export(h *upgrade.Handoff) error {
 	return nil
 }
 
-func (ms *muleService) closeMules() {
+func (ms *muleService) close() {
 	for _, l := range ms.sockets {
 		l.Close()
 	}

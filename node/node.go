@@ -36,70 +36,70 @@ import (
 
 // Deps is what the world gives to a node. The zero value is the real world.
 type Deps struct {
-	Log     *slog.Logger
-	Version string
-	Network cluster.Network   // nil: the machine's, with the admin socket in the data directory
-	Clock   clock.Clock       // nil: the kernel's clocks
-	Keys    *cluster.Keys     // nil: derived from the secret, which takes a moment
-	Guard   legion.Guard      // nil: guardian processes
-	Job     runJob            // nil: processes too
-	Binary  string            // what a guardian runs; empty: this program
-	ID      *cluster.Identity // nil: the one in the data directory
-	Memory  bool              // keep nothing on disk: for clusters inside a test
-	Args    []string          // the ini and what followed it: what a new program would run with
-	Handoff *upgrade.Handoff  // of an earlier program of this process; see Inherit
-	Process procsetup.State   // of Settle, if that was called
-	Around  Around            // of the Go program that has this node inside, if there is one
+	Log             *slog.Logger
+	Version         string
+	Network         cluster.Network   // nil: the machine's, with the admin socket in the data directory
+	Clock           clock.Clock       // nil: the kernel's clocks
+	Keys            *cluster.Keys     // nil: derived from the secret, which takes a moment
+	WorkloadStarter legion.Guard      // nil: guardian processes
+	RunJob          cronRunFunc       // nil: processes too
+	Binary          string            // what a guardian runs; empty: this program
+	ID              *cluster.Identity // nil: the one in the data directory
+	Memory          bool              // keep nothing on disk: for clusters inside a test
+	Args            []string          // the ini and what followed it: what a new program would run with
+	Handoff         *upgrade.Handoff  // of an earlier program of this process; see Inherit
+	Process         procsetup.State   // of Settle, if that was called
+	Embedding       Embedding         // of the Go program that has this node inside, if there is one
 
 	Requests io.Writer    // where the lines of requests go; nil: to the log
 	Reopen   func() error // opens the files of logs anew; nil: there are none
 	Rotate   func() error // the same, once they are put aside
 }
 
-// runJob runs a command of cron to its end.
-type runJob = func(context.Context, cron.Order) cron.Outcome
+// cronRunFunc runs a command of cron to its end.
+type cronRunFunc = func(context.Context, cron.Order) cron.Outcome
 
 // Exit is the error of a node that a hook has ended: the code that its process is to end with.
 type Exit = hooks.Exit
 
 // Node is one member of a cluster, or a standalone server. It does nothing until Run is called.
 type Node struct {
-	cfg   *config.Config
-	deps  Deps
-	log   *slog.Logger
-	began clock.Reading // start of this incarnation
+	cfg     *config.Config
+	deps    Deps
+	log     *slog.Logger
+	started clock.Reading // start of this incarnation
 
 	// Cluster membership and replicated state.
-	id        *cluster.Identity
-	keys      *cluster.Keys
-	cluster   *cluster.Cluster // nil for a standalone node
-	bootstrap *bootstrap.Bootstrapper
-	control   *cachefsm.Group // raft group for leases
-	cache     *cachefsm.Group // raft group for caches and WebDAV locks
-	lords     *lord.Table
-	held      *davlock.Table
-	caches    *cachesvc.Service
-	numbers   *cachesvc.SharedMetrics // nil if no metric is shared
-	failures  *cachesvc.LoginFailures // nil if failed logins are counted per node
+	id            *cluster.Identity
+	keys          *cluster.Keys
+	cluster       *cluster.Cluster // nil for a standalone node
+	bootstrap     *bootstrap.Bootstrapper
+	control       *cachefsm.Group // raft group for leases
+	cache         *cachefsm.Group // raft group for caches and WebDAV locks
+	leases        *lord.Table
+	lockState     *davlock.Table
+	caches        *cachesvc.Service
+	sharedMetrics *cachesvc.SharedMetrics // nil if no metric is shared
+	loginFailures *cachesvc.LoginFailures // nil if failed logins are counted per node
 
 	// Leader election and processes.
-	legions []*legion.Legion
-	tickets *legion.Tickets
-	guards  *guards
-	own     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
-	unclean []string            // legions whose lord hooks from the previous run could not be undone by the sweep
-	jobs    *jobService
-	crons   *cronService
-	touches *touchService
-	mules   *muleService
+	legions        []*legion.Legion
+	tickets        *legion.Tickets
+	guardians      *guardianSet
+	supervisor     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
+	uncleanLegions []string            // legions whose lord hooks from the previous run could not be undone by the sweep
+	jobs           *jobService
+	crons          *cronService
+	touches        *touchService
+	mules          *muleService
 
 	// Request handling.
-	gateway *gateway.Gateway
-	router  *router.Router
-	origins *gateway.Origins
-	auth    *auth.Stack    // state shared by all authentication rules
-	shares  *webdav.Server // nil if no WebDAV share is configured
-	locks   *lock.Cluster  // WebDAV lock service; nil for a standalone node
+	gateway  *gateway.Gateway
+	router   *router.Router
+	handlers *gateway.Origins
+	auth     *auth.Stack    // state shared by all authentication rules
+	shares   *webdav.Server // nil if no WebDAV share is configured
+	locks    *lock.Cluster  // WebDAV lock service; nil for a standalone node
 
 	lockManager lock.Manager // locks, or the local WebDAV locks of a standalone node
 
@@ -110,13 +110,13 @@ type Node struct {
 	upgrader    *upgrader
 
 	// Lifecycle.
-	leave    context.CancelFunc // stops all components
-	draining atomic.Bool
-	opened   atomic.Bool // all components are built, so the host application may call the node
-	up       atomic.Bool // all components are ready
-	ending   atomic.Bool
-	exit     atomic.Pointer[Exit] // exit code requested by a hook
-	lost     atomic.Bool          // a required daemon has exited
+	shutdown             context.CancelFunc // stops all components
+	draining             atomic.Bool
+	opened               atomic.Bool // all components are built, so the host application may call the node
+	up                   atomic.Bool // all components are ready
+	stopping             atomic.Bool
+	exit                 atomic.Pointer[Exit] // exit code requested by a hook
+	requiredDaemonExited atomic.Bool          // a required daemon has exited
 }
 
 // New checks what can be checked without touching anything, and prepares a node.
@@ -127,19 +127,19 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
 	}
-	n := &Node{cfg: cfg, deps: deps, began: deps.Clock.Now()}
+	n := &Node{cfg: cfg, deps: deps, started: deps.Clock.Now()}
 	n.upgrader = &upgrader{n: n}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
-	n.adminServer = &adminServer{dir: cfg.Data, node: admin{n}}
+	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("part", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
-	if err := n.checkAround(); err != nil {
+	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}
 	var err error
-	if n.origins, err = gateway.NewOrigins(n.withHandlers(cfg.Gateway), n.log.With("part", "gateway")); err != nil {
+	if n.handlers, err = gateway.NewOrigins(n.withHandlers(cfg.Gateway), n.log.With("part", "gateway")); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
@@ -148,10 +148,10 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if err = n.openShares(); err != nil {
 		return nil, err
 	}
-	if n.mules, err = newMuleService(cfg.Mules, deps.Around.Mules, n.upgrader.pending, n.log); err != nil {
+	if n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log); err != nil {
 		return nil, err
 	}
-	if n.router, err = n.rules(); err != nil {
+	if n.router, err = n.compileRules(); err != nil {
 		return nil, err
 	}
 	for _, text := range n.router.Notices() {
@@ -159,7 +159,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("part", "gateway"))
 	n.gateway.Adopt(deps.Process.Sockets())
-	n.stats.watch()
+	n.stats.observeRequests()
 	return n, nil
 }
 
@@ -192,26 +192,26 @@ func (n *Node) Run(ctx context.Context, up func()) error {
 	if err := n.open(); err != nil {
 		return err
 	}
-	return n.live(ctx, up)
+	return n.runOpened(ctx, up)
 }
 
-// live is Run once everything is open.
-func (n *Node) live(ctx context.Context, up func()) error {
+// runOpened is Run once everything is open.
+func (n *Node) runOpened(ctx context.Context, up func()) error {
 	defer n.close()
 	n.opened.Store(true)
-	ctx, n.leave = context.WithCancel(ctx)
-	defer n.leave()
-	defer context.AfterFunc(ctx, func() { n.ending.Store(true) })()
-	if n.deps.Guard == nil { // else nothing makes this process a subreaper
+	ctx, n.shutdown = context.WithCancel(ctx)
+	defer n.shutdown()
+	defer context.AfterFunc(ctx, func() { n.stopping.Store(true) })()
+	if n.deps.WorkloadStarter == nil { // else nothing makes this process a subreaper
 		defer daemons.BuryOrphans(ctx)()
 	}
-	err := runParts(ctx, n.log, n.parts(), func() {
+	err := runComponents(ctx, n.log, n.components(), func() {
 		n.up.Store(true)
 		up()
 		if n.upgrader.resumed != nil {
-			n.upgrader.wentOn()
+			n.upgrader.reportResumed()
 			if n.upgrader.resumed.Ending {
-				n.leave()
+				n.shutdown()
 			}
 		}
 	})
@@ -234,10 +234,10 @@ func (n *Node) live(ctx context.Context, up func()) error {
 
 // open takes the data directory and builds every part, without starting any.
 func (n *Node) open() (err error) {
-	n.guards = newGuards(n)
-	n.upgrader.relay = n.guards
-	if n.deps.Guard != nil {
-		n.upgrader.relay, _ = n.deps.Guard.(relay)
+	n.guardians = newGuardianSet(n)
+	n.upgrader.transferer = n.guardians
+	if n.deps.WorkloadStarter != nil {
+		n.upgrader.transferer, _ = n.deps.WorkloadStarter.(workloadTransferer)
 	}
 	if h := n.deps.Handoff; h != nil {
 		if err := n.upgrader.resume(h); err != nil {
@@ -259,8 +259,8 @@ func (n *Node) open() (err error) {
 			return err
 		}
 	}
-	n.joinLocks()
-	n.shareFailures()
+	n.openLockService()
+	n.shareLoginFailures()
 	if n.cfg.Cluster.Secret != "" { // without one the keys are everybody's
 		n.auth.KeepCookies(n.keys.Derive("login cookies"))
 	}
@@ -279,7 +279,7 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 
 // close gives back what open took. A part that ran has closed what is its own.
 func (n *Node) close() {
-	n.mules.closeMules()
+	n.mules.close()
 	if n.cluster != nil {
 		if err := n.cluster.Close(); err != nil {
 			n.log.Warn("port not closed", "err", err)
@@ -299,80 +299,80 @@ func (n *Node) close() {
 	}
 }
 
-// parts is everything that lives, in the order it starts; it stops in reverse, so a lord's daemons are gone
+// components is everything that lives, in the order it starts; it stops in reverse, so a lord's daemons are gone
 // before its lease is given back, and the lease before the node says farewell. The legions start as soon as they
 // can: when a program was replaced, a lease waits.
-func (n *Node) parts() (parts []part) {
+func (n *Node) components() (components []component) {
 	add := func(wanted bool, name string, run func(ctx context.Context, ready func()) error) {
 		if wanted {
-			parts = append(parts, part{name, run})
+			components = append(components, component{name, run})
 		}
 	}
 	first := n.upgrader.resumed == nil // no earlier program was this node
 	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Phases
 
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
-	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.insisting(n.stats.serveStats))
-	add(n.cfg.Stats.Pages != "", "metrics", n.upgrader.insisting(n.stats.servePages))
+	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.withRetry(n.stats.serveStats))
+	add(n.cfg.Stats.Pages != "", "metrics", n.upgrader.withRetry(n.stats.serveMetrics))
 	add(n.cfg.Stats.Pushes(), "pushers", n.stats.pushStats)
-	add(alarms, "alarms", n.alarms.tellAlarms)
+	add(alarms, "alarms", n.alarms.run)
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)
 	add(true, "new clusters", n.bootstrap.Run)
 	// Behind the groups: its vote counts while hooks of an earlier boot still run. Else no guardian process was ever noted here, or
 	// all are known.
-	add(first && n.deps.Guard == nil && !n.deps.Memory, "sweep", n.sweep)
+	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)
 	add(n.locks != nil, "locks", n.locks.Run)
 	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "lookout", newMonitor(n).Run)
 	add(n.cluster != nil && !n.cfg.Cluster.Client, "inis", n.bootstrap.WatchExpect)
-	add(len(n.alarms.files) > 0, "files of alarms", n.alarms.heedFiles)
-	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.jobs.startAndExit)
+	add(len(n.alarms.files) > 0, "files of alarms", n.alarms.watchFDs)
+	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.jobs.runStartAndExitHooks)
 	for _, l := range n.legions {
 		add(true, "legion "+l.Name(), l.Run)
 	}
-	add(len(n.upgrader.dismissed()) > 0, "dismissed legions", n.upgrader.dismiss)
-	add(true, "balance", n.balance)
-	add(len(n.cfg.Apps) > 0, "applications", n.origins.Attend)
-	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.insisting(n.origins.Listen))
-	add(n.own != nil, "daemons", n.own.Run)
+	add(len(n.upgrader.removedLegions()) > 0, "dismissed legions", n.upgrader.stopRemovedLegions)
+	add(true, "balance", n.balanceLeadership)
+	add(len(n.cfg.Apps) > 0, "applications", n.handlers.Attend)
+	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.Listen))
+	add(n.supervisor != nil, "daemons", n.supervisor.Run)
 	add(true, "commands", n.jobs.runner.Serve)
 	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)
 	add(n.jobs.watcher != nil, "touch", n.jobs.watcher.Run)
-	add(n.touches.wishes != nil, "wishes", n.touches.wishes.Run)
-	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.touches.answerTouches)
+	add(n.touches.watcher != nil, "wishes", n.touches.watcher.Run)
+	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.touches.runClusterTouches)
 	add(true, "caches", n.caches.Run)
-	add(n.failures != nil, "failed logins", n.failures.Run)
-	add(n.numbers != nil, "metrics of the cluster", n.numbers.Run)
+	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
+	add(n.sharedMetrics != nil, "metrics of the cluster", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "caches of others", n.importCaches)
 	add(len(n.cfg.Pages.Presets) > 0, "cache items", n.preloadCaches)
-	add(n.shares != nil, "webdav", n.tendShares)
-	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.doing(phases.PostApp))
-	add(len(n.mules.queues) > 0, "mules", n.mules.serveMules)
-	parts = append(parts, embedder{n}.aroundParts()...)
-	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.serveClients) // an earlier program may have listened
-	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribed", n.subscribe)        // it says farewell before the gateway stops
-	add(first && len(phases.Serving) > 0, "accepting", n.jobs.doing(phases.Serving))
-	return parts
+	add(n.shares != nil, "webdav", n.maintainShares)
+	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
+	add(len(n.mules.queues) > 0, "mules", n.mules.run)
+	components = append(components, callbackRunner{n}.components()...)
+	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway)        // an earlier program may have listened
+	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribed", n.announceSubscriptions) // it says farewell before the gateway stops
+	add(first && len(phases.Serving) > 0, "accepting", n.jobs.hookComponent(phases.Serving))
+	return components
 }
 
-// serveClients ends when the last client has its answer, and what served them is closed.
-func (n *Node) serveClients(ctx context.Context, ready func()) error {
-	defer n.origins.Close()
-	defer endsWith(ctx, func() { n.auth.Close() }) // a login may wait for the file of a password
+// runGateway ends when the last client has its answer, and what served them is closed.
+func (n *Node) runGateway(ctx context.Context, ready func()) error {
+	defer n.handlers.Close()
+	defer runOrAbandon(ctx, func() { n.auth.Close() }) // a login may wait for the file of a password
 	return n.gateway.Run(ctx, ready)
 }
 
-// subscribe tells other routers of this node. A program that takes the place of this one does so, too.
-func (n *Node) subscribe(ctx context.Context, ready func()) error {
-	return n.origins.Announce(ctx, ready, func() bool { return n.upgrader.pending() })
+// announceSubscriptions tells other routers of this node. A program that takes the place of this one does so, too.
+func (n *Node) announceSubscriptions(ctx context.Context, ready func()) error {
+	return n.handlers.Announce(ctx, ready, func() bool { return n.upgrader.pending() })
 }
 
 // sweep ends what an earlier boot of this node left running, before any legion, daemon or command of this boot may start.
 func (n *Node) sweep(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { daemons.Bury(ctx, n.upgrader.disowned) })
+	wg.Go(func() { daemons.Bury(ctx, n.upgrader.orphanPIDs) })
 	swept, err := daemons.Sweep(ctx, n.guardianDir(), n.id.Boot(), n.deps.Binary, n.log)
 	if err != nil {
 		return fmt.Errorf("end what an earlier run left: %w", err)
@@ -380,7 +380,7 @@ func (n *Node) sweep(ctx context.Context, ready func()) error {
 	for _, s := range swept {
 		log := n.log.With("legion", s.Legion, "epoch", s.Epoch)
 		if !s.Undone {
-			n.unclean = append(n.unclean, s.Legion)
+			n.uncleanLegions = append(n.uncleanLegions, s.Legion)
 			log.Error("an unlord hook failed again: the lease of an earlier run has to run out, and what it did may be there still")
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 
 // docs/parity.md has a row for everything that rules can name, and for nothing else but what it says is not
 // there.
-func TestParityPageIsWhole(t *testing.T) {
+func TestParityPageListsAllRuleNames(t *testing.T) {
 	text, err := os.ReadFile("../docs/parity.md")
 	if err != nil {
 		t.Fatal(err)
@@ -21,7 +21,7 @@ func TestParityPageIsWhole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	actions, conditions, vars := n.menu().Names()
+	actions, conditions, vars := n.registry().Names()
 	var options []string // of the configuration: the pages of files and programs tell of both
 	for _, o := range config.Options() {
 		options = append(append(options, o.Name), o.Aliases...)
@@ -41,19 +41,19 @@ func TestParityPageIsWhole(t *testing.T) {
 		}
 	}
 	compare := func(what string, names []string, headings ...string) {
-		var told []string
+		var documented []string
 		for _, h := range headings {
 			if len(page[h]) == 0 {
 				t.Errorf("the page has nothing under %q", h)
 			}
-			told = append(told, page[h]...)
+			documented = append(documented, page[h]...)
 		}
 		for _, name := range names {
-			if !slices.Contains(told, name) {
+			if !slices.Contains(documented, name) {
 				t.Errorf("the page lacks the %s %s", what, name)
 			}
 		}
-		for _, name := range told {
+		for _, name := range documented {
 			if !slices.Contains(names, name) && !slices.Contains(options, name) {
 				t.Errorf("the page names the %s %s, which is not there", what, name)
 			}

@@ -11,14 +11,14 @@ import (
 	"github.com/cohortd/cohort/internal/bootstrap"
 )
 
-var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuiet")
+var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuietClusterLogsNothing")
 
 // An ini that was changed on one node alone is told of on all, once.
-func TestAnotherExpectation(t *testing.T) {
-	bubble(t, func(w *world) {
-		log := new(logLines)
+func TestClusterExpectMismatchIsLoggedOnce(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
 		w.log = slog.New(slog.NewTextHandler(log, nil))
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		all[1].cfg.Cluster.Expect = 5
 		all[1].upgrade(200 * time.Millisecond)
 		time.Sleep(bootstrap.ReloadGrace)
@@ -39,16 +39,16 @@ func TestAnotherExpectation(t *testing.T) {
 }
 
 // Where nothing is wrong nothing happens: no safeguard fires, nobody is elected, and the log is silent.
-func TestQuiet(t *testing.T) {
-	bubble(t, func(w *world) {
-		log := new(logLines)
+func TestQuietClusterLogsNothing(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
 		w.log = slog.New(slog.NewTextHandler(log, nil))
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		time.Sleep(time.Minute)
 		log.take()
 		for range *quietFor / time.Minute {
 			w.count(all[0], "n")
-			w.wantSteady(time.Minute, all[2])
+			w.wantStableLord(time.Minute, all[2])
 		}
 		if text := log.take(); text != "" {
 			t.Errorf("the nodes said\n%s", text)
@@ -58,13 +58,13 @@ func TestQuiet(t *testing.T) {
 
 // A cluster that is stopped as a whole does not complain that the others have gone: neither when they go with it, nor when they
 // went just before.
-func TestQuietEnd(t *testing.T) {
+func TestQuietShutdownLogsNoWarnings(t *testing.T) {
 	for _, before := range []time.Duration{0, 2 * time.Second} {
 		t.Run(before.String(), func(t *testing.T) {
-			bubble(t, func(w *world) {
-				log := new(logLines)
+			runSim(t, func(w *simCluster) {
+				log := new(logBuffer)
 				w.log = slog.New(slog.NewTextHandler(log, nil))
-				all := w.ready(3)
+				all := w.startReady(3)
 				if before > 0 {
 					for _, b := range all {
 						w.net.Isolate(b.name)

@@ -16,49 +16,49 @@ var (
 	seed   = flag.Uint64("seed", 0, "run this schedule only, and print what it does")
 )
 
-// TestNothingBreaksUnderRandomFaults throws faults at a cluster under load for a while. All the time nobody
+// TestInvariantsHoldUnderRandomFaults throws faults at a cluster under load for a while. All the time nobody
 // else than the lord rules and nothing of two epochs lives; in the end all are one cluster again, and every
 // acknowledged increment is there.
-func TestNothingBreaksUnderRandomFaults(t *testing.T) {
+func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	first, last := uint64(1), uint64(*seeds)
 	if *seed > 0 {
 		first, last = *seed, *seed
 	}
 	for s := first; s <= last; s++ {
 		t.Run(fmt.Sprint("seed ", s), func(t *testing.T) {
-			bubble(t, func(w *world) { newSchedule(w, s).run() })
+			runSim(t, func(w *simCluster) { newFaultSchedule(w, s).run() })
 		})
 	}
 }
 
-// schedule is one course of faults.
-type schedule struct {
-	*world
+// faultSchedule is one course of faults.
+type faultSchedule struct {
+	*simCluster
 	rng     *rand.Rand
-	all     []*box
+	all     []*simMachine
 	address int
 }
 
-func newSchedule(w *world, seed uint64) *schedule {
-	return &schedule{world: w, rng: rand.New(rand.NewPCG(seed, 7))}
+func newFaultSchedule(w *simCluster, seed uint64) *faultSchedule {
+	return &faultSchedule{simCluster: w, rng: rand.New(rand.NewPCG(seed, 7))}
 }
 
-func (s *schedule) run() {
+func (s *faultSchedule) run() {
 	n := 3
 	if s.rng.IntN(3) == 0 {
 		n = 5
 	}
 	s.net.Seed(s.rng.Uint64())
 	s.expect, s.legion.Quorum = n, 1+s.rng.IntN(2)
-	s.all = s.ready(n, withDisk, func(b *box) {
+	s.all = s.startReady(n, withDisk, func(b *simMachine) {
 		b.clock.SetRate(0.99 + 0.02*s.rng.Float64())
 	})
 	stop := s.flood(2*n, "n", s.all...)
 	for until := time.Now().Add(*faults); time.Now().Before(until); {
 		s.sleep(0, 3*time.Second)
-		s.fault()
+		s.injectFault()
 	}
-	s.calm()
+	s.healAll()
 	s.eventually(40*time.Second, "one cluster with one lord again", func() bool {
 		return len(s.lords()) == 1 && s.allVote()
 	})
@@ -66,7 +66,7 @@ func (s *schedule) run() {
 	t := stop()
 	s.t.Log(t)
 	for _, b := range s.all {
-		t.check(s.world, s.count(b, "n"))
+		t.check(s.simCluster, s.count(b, "n"))
 	}
 	if s.t.Failed() {
 		s.t.Logf("to see it again: go test ./node -run RandomFaults -seed N -v\n%s", s.state())
@@ -74,7 +74,7 @@ func (s *schedule) run() {
 }
 
 // allVote says whether all machines have a vote in both groups, and nobody else.
-func (s *schedule) allVote() bool {
+func (s *faultSchedule) allVote() bool {
 	for _, b := range s.all {
 		n := b.running()
 		control, _ := n.control.Members()
@@ -91,19 +91,19 @@ func (s *schedule) allVote() bool {
 	return true
 }
 
-// say tells what is done, when somebody looks at one schedule.
-func (s *schedule) say(what string, args ...any) {
+// logf tells what is done, when somebody looks at one schedule.
+func (s *faultSchedule) logf(what string, args ...any) {
 	if *seed > 0 {
 		s.t.Logf("at %v: %s", s.now(), fmt.Sprintf(what, args...))
 	}
 }
 
-func (s *schedule) sleep(least, most time.Duration) {
-	time.Sleep(least + time.Duration(s.rng.Int64N(int64(most-least))))
+func (s *faultSchedule) sleep(lower, upper time.Duration) {
+	time.Sleep(lower + time.Duration(s.rng.Int64N(int64(upper-lower))))
 }
 
 // victim is some machine; half of the time the one that matters most.
-func (s *schedule) victim() *box {
+func (s *faultSchedule) victim() *simMachine {
 	switch s.rng.IntN(4) {
 	case 0:
 		for _, b := range s.all {
@@ -119,43 +119,43 @@ func (s *schedule) victim() *box {
 	return s.all[s.rng.IntN(len(s.all))]
 }
 
-// fault does one thing that should not matter.
-func (s *schedule) fault() {
+// injectFault does one thing that should not matter.
+func (s *faultSchedule) injectFault() {
 	b, other := s.victim(), s.all[s.rng.IntN(len(s.all))]
 	switch k := s.rng.IntN(16); {
 	case b.running() == nil:
-		s.revive(b)
+		s.restart(b)
 	case k < 3:
-		s.say("%s is killed", b.name)
+		s.logf("%s is killed", b.name)
 		b.kill()
 		if s.rng.IntN(2) == 0 {
 			s.sleep(0, 400*time.Millisecond)
-			s.revive(b)
+			s.restart(b)
 		}
 	case k < 4:
-		s.say("%s is lost", b.name)
+		s.logf("%s is lost", b.name)
 		b.crash()
 	case k < 5:
-		s.say("%s is stopped", b.name)
+		s.logf("%s is stopped", b.name)
 		b.stop()
 	case k < 6:
-		s.say("%s is cut off", b.name)
+		s.logf("%s is cut off", b.name)
 		s.net.Isolate(b.name)
 	case k < 7 && other != b:
-		s.say("%s and %s are cut", b.name, other.name)
+		s.logf("%s and %s are cut", b.name, other.name)
 		s.net.Cut(b.name, other.name)
 	case k < 9 && other != b:
-		s.say("nothing goes from %s to %s", b.name, other.name)
+		s.logf("nothing goes from %s to %s", b.name, other.name)
 		s.net.CutOneWay(b.name, other.name)
 	case k < 11:
-		s.say("all cables are mended")
+		s.logf("all cables are mended")
 		s.net.Heal()
 	case k < 12:
 		s.pause(b)
 	case k < 13:
-		s.change(b)
+		s.adminAction(b)
 	case k < 14:
-		s.say("announcements are dropped %t", k%2 == 0)
+		s.logf("announcements are dropped %t", k%2 == 0)
 		s.dropAnnouncements(s.rng.IntN(2) == 0)
 	case k < 15:
 		s.net.Loss(0.3 * s.rng.Float64())
@@ -165,62 +165,62 @@ func (s *schedule) fault() {
 	}
 }
 
-// revive switches a machine on again, now and then at another address.
-func (s *schedule) revive(b *box) {
+// restart switches a machine on again, now and then at another address.
+func (s *faultSchedule) restart(b *simMachine) {
 	if s.rng.IntN(4) == 0 {
 		s.address++
 		b.unplug()
 		b.ip = fmt.Sprintf("10.1.0.%d", s.address)
 	}
-	s.say("%s starts at %s", b.name, b.ip)
+	s.logf("%s starts at %s", b.name, b.ip)
 	b.start()
 }
 
 // pause keeps a node's process from doing anything that counts time, while its guardians go on.
-func (s *schedule) pause(b *box) {
-	s.say("%s is paused", b.name)
+func (s *faultSchedule) pause(b *simMachine) {
+	s.logf("%s is paused", b.name)
 	b.pause()
 	s.sleep(50*time.Millisecond, 8*time.Second)
-	s.say("%s goes on", b.name)
+	s.logf("%s goes on", b.name)
 	b.resume()
 }
 
-// change is what an operator may ask for.
-func (s *schedule) change(b *box) {
+// adminAction is what an operator may ask for.
+func (s *faultSchedule) adminAction(b *simMachine) {
 	n, l := b.running(), b.blue()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
 	switch s.rng.IntN(4) {
 	case 0:
-		s.say("%s gets another valor", b.name)
+		s.logf("%s gets another valor", b.name)
 		l.SetValor(int64(s.rng.IntN(60)))
 	case 1:
-		s.say("%s is drained", b.name)
-		_ = admin{n}.Drain(ctx, true) // what it came to, the invariants tell
+		s.logf("%s is drained", b.name)
+		_ = adminAPI{n}.Drain(ctx, true) // what it came to, the invariants tell
 	case 2:
-		_ = admin{n}.Drain(ctx, false)
+		_ = adminAPI{n}.Drain(ctx, false)
 	default:
-		s.say("%s steps down", b.name)
-		_ = admin{n}.StepDown(ctx, "blue")
+		s.logf("%s steps down", b.name)
+		_ = adminAPI{n}.StepDown(ctx, "blue")
 	}
 }
 
 // loseDisk takes the disk away from a machine, if all others are well: the cluster bears one such loss at a
 // time.
-func (s *schedule) loseDisk(b *box) {
+func (s *faultSchedule) loseDisk(b *simMachine) {
 	if len(s.live()) < len(s.all) || !s.allVote() {
 		return
 	}
-	s.say("%s loses its disk", b.name)
+	s.logf("%s loses its disk", b.name)
 	b.kill()
 	<-b.done
 	withDisk(b)
 	b.start()
 }
 
-// calm ends all faults.
-func (s *schedule) calm() {
-	s.say("all faults end")
+// healAll ends all faults.
+func (s *faultSchedule) healAll() {
+	s.logf("all faults end")
 	s.net.Heal()
 	s.net.Loss(0)
 	s.dropAnnouncements(false)
@@ -228,7 +228,7 @@ func (s *schedule) calm() {
 		if b.running() == nil {
 			b.start()
 		}
-		_ = admin{b.running()}.Drain(context.Background(), false) // nothing to wait for
+		_ = adminAPI{b.running()}.Drain(context.Background(), false) // nothing to wait for
 		b.blue().SetValor(int64(10 * (i + 1)))
 	}
 }

@@ -21,10 +21,10 @@ var today = time.Date(2026, 11, 23, 3, 0, 0, 0, time.UTC)
 // A survivor is recovered while the lord that it cannot reach still rules, in an epoch that it has never heard of (R28):
 // it rules only when that lease is over, in a greater epoch.
 // Machines with empty disks join it, the old lord never again.
-func TestRecoveredWhileTheOldLordStillRules(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 1
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
@@ -32,11 +32,11 @@ func TestRecoveredWhileTheOldLordStillRules(t *testing.T) {
 		<-all[0].done
 		time.Sleep(30 * time.Second)
 		for range 2 {
-			ruler := w.ruler()
-			if err := ruler.blue().StepDown(w.t.Context()); err != nil {
+			current := w.currentLord()
+			if err := current.blue().StepDown(w.t.Context()); err != nil {
 				w.t.Fatal(err)
 			}
-			w.eventually(20*time.Second, "another rules", func() bool { now := w.ruler(); return now != nil && now != ruler })
+			w.eventually(20*time.Second, "another rules", func() bool { now := w.currentLord(); return now != nil && now != current })
 		}
 		w.wantLord(20*time.Second, all[2])
 		epoch := all[2].epoch()
@@ -51,20 +51,20 @@ func TestRecoveredWhileTheOldLordStillRules(t *testing.T) {
 		if err != nil || now.Cluster == before.Cluster || now.ID != all[0].id || now.Cache.Index != before.Cache.Index {
 			w.t.Fatalf("recovered %+v, %v; was %+v", now, err, before)
 		}
-		began := time.Now()
+		start := time.Now()
 		if !all[2].isLord() {
 			w.t.Fatal("the old lord rules no more: there is nothing to see")
 		}
 		all[0].start()
 		w.wantLord(20*time.Second, all[0]) // and never two: the world watches
-		if took, least := time.Since(began), lord.Defaults().Wait(); took < least {
-			w.t.Errorf("it ruled after %v, want %v at least", took, least)
+		if took, lower := time.Since(start), lord.Defaults().Wait(); took < lower {
+			w.t.Errorf("it ruled after %v, want %v at least", took, lower)
 		}
 		if now := all[0].epoch(); now <= epoch {
 			w.t.Errorf("epoch %d after %d", now, epoch)
 		}
 		w.net.Heal()
-		w.wantNobody(10*time.Second, all[2])
+		w.wantNoLord(10*time.Second, all[2])
 		w.wantNoWrite(all[2])
 		all[2].kill()
 		for _, b := range all[1:] {
@@ -80,8 +80,8 @@ func TestRecoveredWhileTheOldLordStillRules(t *testing.T) {
 	})
 }
 
-// ruler is the node that says that it rules, nil if none does.
-func (w *world) ruler() *box {
+// currentLord is the node that says that it rules, nil if none does.
+func (w *simCluster) currentLord() *simMachine {
 	for _, b := range w.all() {
 		if b.isLord() {
 			return b
@@ -91,9 +91,9 @@ func (w *world) ruler() *box {
 }
 
 // backupOf is what a node gives.
-func (w *world) backupOf(b *box) []byte {
+func (w *simCluster) backupOf(b *simMachine) []byte {
 	w.t.Helper()
-	size, r, err := admin{b.running()}.Backup(w.t.Context(), false)
+	size, r, err := adminAPI{b.running()}.Backup(w.t.Context(), false)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -106,10 +106,10 @@ func (w *world) backupOf(b *box) []byte {
 }
 
 // A power loss in the midst of either leaves two groups that do not belong together.
-func TestHalfwayRecovered(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestInterruptedRecoveryBlocksStart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
-		b := w.ready(1, withDisk)[0]
+		b := w.startReady(1, withDisk)[0]
 		b.stop()
 		<-b.done
 		if err := markInterrupted(b.cfg.Data, "cohort recover --yes"); err != nil {
@@ -127,10 +127,10 @@ func TestHalfwayRecovered(t *testing.T) {
 	})
 }
 
-func TestRestoredTwice(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 1
-		all := w.ready(3, withDisk)
+		all := w.startReady(3, withDisk)
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
@@ -140,7 +140,7 @@ func TestRestoredTwice(t *testing.T) {
 		}
 		clusters := map[string]bool{all[0].running().control.ClusterID(): true}
 		for _, at := range []time.Time{today, today.Add(time.Minute)} {
-			each(all, (*box).stop)
+			inParallel(all, (*simMachine).stop)
 			for _, b := range all {
 				<-b.done
 				withDisk(b)
@@ -175,17 +175,17 @@ func TestRestoredTwice(t *testing.T) {
 	})
 }
 
-func TestBackupWithoutAQuorum(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestBackupWithoutQuorumRequiresStale(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		all[0].kill()
 		all[1].kill()
-		_, _, err := admin{all[2].running()}.Backup(w.t.Context(), false)
+		_, _, err := adminAPI{all[2].running()}.Backup(w.t.Context(), false)
 		var e *api.Error
 		if !errors.As(err, &e) || e.Kind != api.NoQuorum {
 			w.t.Errorf("Backup = %v, want that there is no quorum", err)
 		}
-		if size, r, err := (admin{all[2].running()}).Backup(w.t.Context(), true); err != nil || size == 0 {
+		if size, r, err := (adminAPI{all[2].running()}).Backup(w.t.Context(), true); err != nil || size == 0 {
 			w.t.Errorf("a stale one: %d bytes, %v", size, err)
 		} else {
 			r.Close()
@@ -194,10 +194,10 @@ func TestBackupWithoutAQuorum(t *testing.T) {
 }
 
 // Whatever was changed or cut off in the state is noticed, and leaves nothing behind.
-func TestDamagedBackup(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestCorruptBackupIsRejected(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
-		all := w.ready(1, withDisk)
+		all := w.startReady(1, withDisk)
 		w.mustInc(all[0], "n")
 		good := w.backupOf(all[0])
 		about, err := backup.Read(bytes.NewReader(good), nil)

@@ -9,9 +9,9 @@ import (
 
 // Not for the race detector: when the address of a member changes, raft 1.7.3 writes it under a lock and reads the id beside it without
 // one (replication.go, updateLastAppended). The id is the same before and after.
-func TestANodeIsRenamedInTheLog(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestNodeRenameIsReplicated(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		all[0].stop()
 		all[0].cfg.Node, all[0].cfg.Cluster.Node = "other", "other"
 		all[0].start()

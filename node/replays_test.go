@@ -13,11 +13,11 @@ import (
 func token(i int) [32]byte { return sha256.Sum256(fmt.Append(nil, i)) }
 
 // Of all nodes that are shown a token one is the first, whoever leads, dies or is cut off meanwhile.
-func TestATokenCountsOnOneNode(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		counts := 5 * time.Minute
-		asks := func(b *box, i int) (bool, error) {
+		asks := func(b *simMachine, i int) (bool, error) {
 			return b.running().sharedReplays().First(w.t.Context(), token(i), time.Now().Add(counts))
 		}
 		for i := range 20 {

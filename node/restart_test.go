@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// each does the same to all machines at once.
-func each(all []*box, do func(b *box)) {
+// inParallel does the same to all machines at once.
+func inParallel(all []*simMachine, do func(b *simMachine)) {
 	var wg sync.WaitGroup
 	for _, b := range all {
 		wg.Go(func() { do(b) })
@@ -21,11 +21,11 @@ func each(all []*box, do func(b *box)) {
 	wg.Wait()
 }
 
-func TestEverythingIsKeptWhenAllStopAndStartAtOtherAddresses(t *testing.T) {
-	for name, off := range map[string]func(*box){"stopped": (*box).stop, "killed": (*box).kill} {
+func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
+	for name, off := range map[string]func(*simMachine){"stopped": (*simMachine).stop, "killed": (*simMachine).kill} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
-				all := w.ready(3, withDisk)
+			runSim(t, func(w *simCluster) {
+				all := w.startReady(3, withDisk)
 				for range 7 {
 					w.mustInc(all[0], "n")
 				}
@@ -36,8 +36,8 @@ func TestEverythingIsKeptWhenAllStopAndStartAtOtherAddresses(t *testing.T) {
 					for _, b := range all {
 						ids = append(ids, b.id)
 					}
-					each(all, off)
-					each(all, func(b *box) { <-b.done })
+					inParallel(all, off)
+					inParallel(all, func(b *simMachine) { <-b.done })
 					for i, b := range all {
 						b.unplug()
 						b.ip = fmt.Sprintf("10.0.%d.%d", round+1, i+1)
@@ -69,12 +69,12 @@ func TestEverythingIsKeptWhenAllStopAndStartAtOtherAddresses(t *testing.T) {
 	}
 }
 
-func TestANodeThatLostItsDataComesBackAsANewOne(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		stop := w.flood(16, "n", all...)
 		time.Sleep(3 * time.Second)
-		for _, b := range []*box{all[1], all[0], all[2]} { // each once, so nothing of the first disks is left
+		for _, b := range []*simMachine{all[1], all[0], all[2]} { // each once, so nothing of the first disks is left
 			old, boots := b.id, b.running().id.Counter
 			b.kill()
 			<-b.done
@@ -104,17 +104,17 @@ func TestANodeThatLostItsDataComesBackAsANewOne(t *testing.T) {
 }
 
 // Nobody who remembers the lost one goes on running: its name must stand in the log.
-func TestADiskLostWhileAllWereDownLeavesNoVoteBehind(t *testing.T) {
+func TestDiskLossDuringOutageRemovesOldVoter(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		t.Run(fmt.Sprint(n, " machines"), func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.expect = n
-				all := w.ready(n, withDisk)
+				all := w.startReady(n, withDisk)
 				lost := all[n-1]
 				old := lost.id
 				lost.kill()
 				<-lost.done
-				each(all[:n-1], (*box).stop)
+				inParallel(all[:n-1], (*simMachine).stop)
 				withDisk(lost)
 				for _, b := range all {
 					b.start()
@@ -131,13 +131,13 @@ func TestADiskLostWhileAllWereDownLeavesNoVoteBehind(t *testing.T) {
 
 func memberIDs(voters, others []string) []string { return append(slices.Clone(voters), others...) }
 
-func TestAMinorityAfterARestartTakesNoWrite(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestMinorityRejectsWritesAfterRestart(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		w.mustInc(all[0], "n")
-		each(all, (*box).stop)
+		inParallel(all, (*simMachine).stop)
 		all[2].start()
-		w.wantNobody(30*time.Second, all[2])
+		w.wantNoLord(30*time.Second, all[2])
 		w.wantNoWrite(all[2])
 		all[0].start()
 		w.wantLord(15*time.Second, all[2])
@@ -149,14 +149,14 @@ func TestAMinorityAfterARestartTakesNoWrite(t *testing.T) {
 
 // A member that was away for long is sent the log as soon as it answers: two of three are a majority again, whoever is
 // lost next.
-func TestWhoComesBackCountsAtOnce(t *testing.T) {
+func TestRejoinedVoterCatchesUpImmediately(t *testing.T) {
 	for _, away := range []time.Duration{10 * time.Second, 10 * time.Minute} {
 		t.Run(away.String(), func(t *testing.T) {
-			bubble(t, func(w *world) {
-				all := w.ready(3, withDisk)
+			runSim(t, func(w *simCluster) {
+				all := w.startReady(3, withDisk)
 				w.mustInc(all[1], "n")
-				w.lead("control", all[1])
-				w.lead("cache", all[1])
+				w.makeLeader("control", all[1])
+				w.makeLeader("cache", all[1])
 				all[0].kill()
 				<-all[0].done
 				time.Sleep(away)
@@ -168,21 +168,21 @@ func TestWhoComesBackCountsAtOnce(t *testing.T) {
 				if took := time.Since(cut); took > defaultControlTimeout {
 					w.t.Errorf("an increment took %v, want at most %v", took, defaultControlTimeout)
 				}
-				w.eventually(elsewhere()-time.Since(cut), "another rules", all[1].isLord)
+				w.eventually(failoverBound()-time.Since(cut), "another rules", all[1].isLord)
 			})
 		})
 	}
 }
 
 // The strongest comes back after long and rules again: the one between stops what it runs once, and not for nothing.
-func TestAReturnCostsOneChange(t *testing.T) {
+func TestReturningLordCausesOneHandover(t *testing.T) {
 	for _, away := range []time.Duration{3 * time.Second, 10 * time.Minute} {
 		t.Run(away.String(), func(t *testing.T) {
-			bubble(t, func(w *world) {
-				all := w.ready(3, withDisk)
+			runSim(t, func(w *simCluster) {
+				all := w.startReady(3, withDisk)
 				all[2].kill()
 				<-all[2].done
-				w.wantLord(elsewhere()+time.Second, all[1])
+				w.wantLord(failoverBound()+time.Second, all[1])
 				time.Sleep(away)
 				changes := all[0].blue().Stats().LordChanges
 				all[2].start()
@@ -197,14 +197,14 @@ func TestAReturnCostsOneChange(t *testing.T) {
 }
 
 // A machine is lost for good, and another one, of another name, takes its place.
-func TestForgetALostNode(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3)
+func TestForgetRemovesDeadVoter(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
 		all[0].kill()
 		<-all[0].done
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
-		ask := admin{all[1].running()}
+		ask := adminAPI{all[1].running()}
 		if err := ask.Forget(ctx, "n3"); kindOf(err) != api.Conflict {
 			w.t.Errorf("a node that is alive was forgotten: %v", err)
 		}
@@ -222,7 +222,7 @@ func TestForgetALostNode(t *testing.T) {
 		w.eventually(5*time.Second, "three vote", func() bool { return w.voters(all[1], all[2], fourth) == 3 })
 		all[2].kill()
 		<-all[2].done
-		w.eventually(elsewhere(), "two of three go on", func() bool {
+		w.eventually(failoverBound(), "two of three go on", func() bool {
 			_, err := all[1].inc("n")
 			return err == nil
 		})

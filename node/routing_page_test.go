@@ -17,20 +17,20 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// example is one ini of a page, with the files it names and what is done with it.
-type example struct {
+// pageExample is one ini of a page, with the files it names and what is done with it.
+type pageExample struct {
 	heading string
 	ini     string
 	files   map[string]string // below /srv
-	steps   []step
+	steps   []consoleStep
 }
 
-// step is a command behind "$ " and what it prints; a line "..." is any lines of the head, and the body too when
+// consoleStep is a command behind "$ " and what it prints; a line "..." is any lines of the head, and the body too when
 // nothing follows it.
-type step struct{ command, want string }
+type consoleStep struct{ command, want string }
 
-// examples reads the fenced blocks of a page: ini, text PATH, console.
-func examples(t *testing.T, page string) (all []example) {
+// parseExamples reads the fenced blocks of a page: ini, text PATH, console.
+func parseExamples(t *testing.T, page string) (all []pageExample) {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	if err != nil {
@@ -57,10 +57,10 @@ func examples(t *testing.T, page string) (all []example) {
 	return all
 }
 
-func addBlock(t *testing.T, all []example, heading, kind, block string) []example {
+func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pageExample {
 	t.Helper()
 	if kind == "ini" {
-		return append(all, example{heading: heading, ini: block, files: map[string]string{}})
+		return append(all, pageExample{heading: heading, ini: block, files: map[string]string{}})
 	}
 	if len(all) == 0 {
 		t.Fatalf("a block of %q before the first ini", kind)
@@ -75,14 +75,14 @@ func addBlock(t *testing.T, all []example, heading, kind, block string) []exampl
 	}
 	for _, part := range strings.Split("\n"+block, "\n$ ")[1:] {
 		command, want, _ := strings.Cut(part, "\n")
-		last.steps = append(last.steps, step{command, strings.TrimRight(want, "\n")})
+		last.steps = append(last.steps, consoleStep{command, strings.TrimRight(want, "\n")})
 	}
 	return all
 }
 
 // Every example of the page does what stands there, on a node of its own, in virtual time.
-func TestRoutingPage(t *testing.T) {
-	for i, e := range examples(t, "../docs/routing.md") {
+func TestRoutingPageExamplesWork(t *testing.T) {
+	for i, e := range parseExamples(t, "../docs/routing.md") {
 		t.Run(fmt.Sprintf("%d %s", i+1, e.heading), func(t *testing.T) {
 			dir := t.TempDir()
 			for name, text := range e.files {
@@ -101,7 +101,7 @@ func TestRoutingPage(t *testing.T) {
 			if len(e.steps) == 0 {
 				t.Fatal("the example does nothing")
 			}
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				defer regexp2.StopTimeoutClock() // which a pattern of the page may have started
 				w.expect = 1
 				w.rules = func(c *config.Config) {
@@ -109,11 +109,11 @@ func TestRoutingPage(t *testing.T) {
 					c.Gateway.Listen = nil
 					c.Caches = append(page.Caches, c.Caches...)
 				}
-				site := w.ready(1)[0].running().Handler()
+				site := w.startReady(1)[0].running().Handler()
 				time.Sleep(time.Second) // for what is put into caches at the start
 				for _, s := range e.steps {
-					got := perform(w.t, site, s.command)
-					if !printed(got, s.want) {
+					got := runCommand(w.t, site, s.command)
+					if !matchesOutput(got, s.want) {
 						w.t.Fatalf("$ %s\n%s\n\nwant:\n%s", s.command, got, s.want)
 					}
 				}
@@ -122,8 +122,8 @@ func TestRoutingPage(t *testing.T) {
 	}
 }
 
-// perform does what curl and sleep do, as far as the pages use them.
-func perform(t *testing.T, site http.Handler, command string) string {
+// runCommand does what curl and sleep do, as far as the pages use them.
+func runCommand(t *testing.T, site http.Handler, command string) string {
 	t.Helper()
 	words := shellWords(command)
 	if words[0] == "sleep" {
@@ -168,7 +168,7 @@ func perform(t *testing.T, site http.Handler, command string) string {
 		}
 		i++
 	}
-	w := &phrased{ResponseRecorder: httptest.NewRecorder()}
+	w := &phraseRecorder{ResponseRecorder: httptest.NewRecorder()}
 	site.ServeHTTP(w, req)
 	body := strings.TrimRight(strings.ReplaceAll(w.Body.String(), "\r\n", "\n"), "\n")
 	if !withHead {
@@ -177,18 +177,18 @@ func perform(t *testing.T, site http.Handler, command string) string {
 	if w.phrase == "" {
 		w.phrase = http.StatusText(w.Code)
 	}
-	var head strings.Builder
-	w.Result().Header.Write(&head)
-	return strings.TrimRight(fmt.Sprintf("HTTP/1.1 %d %s\n%s\n%s", w.Code, w.phrase, strings.ReplaceAll(head.String(), "\r\n", "\n"), body), "\n")
+	var header strings.Builder
+	w.Result().Header.Write(&header)
+	return strings.TrimRight(fmt.Sprintf("HTTP/1.1 %d %s\n%s\n%s", w.Code, w.phrase, strings.ReplaceAll(header.String(), "\r\n", "\n"), body), "\n")
 }
 
-// phrased remembers the text behind the status.
-type phrased struct {
+// phraseRecorder remembers the text behind the status.
+type phraseRecorder struct {
 	*httptest.ResponseRecorder
 	phrase string
 }
 
-func (p *phrased) SetPhrase(phrase string) { p.phrase = phrase }
+func (p *phraseRecorder) SetPhrase(phrase string) { p.phrase = phrase }
 
 // shellWords splits a command at blanks outside of single quotes.
 func shellWords(command string) (words []string) {
@@ -198,9 +198,9 @@ func shellWords(command string) (words []string) {
 	return words
 }
 
-// printed says whether got is what want shows. In a head the order does not count, and a line "..." leaves
+// matchesOutput says whether got is what want shows. In a head the order does not count, and a line "..." leaves
 // others out.
-func printed(got, want string) bool {
+func matchesOutput(got, want string) bool {
 	if !strings.HasPrefix(want, "HTTP/") {
 		return got == want
 	}

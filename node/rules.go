@@ -9,26 +9,26 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// rules compiles everything a request goes through.
-func (n *Node) rules() (*router.Router, error) {
-	menu, err := n.withActions(n.menu())
+// compileRules compiles everything a request goes through.
+func (n *Node) compileRules() (*router.Router, error) {
+	registry, err := n.withActions(n.registry())
 	if err != nil {
 		return nil, err
 	}
 	specs := n.caches.RuleSpecs()
 	if check := n.cfg.Pages.Check; check != nil {
-		handler := menu.Handler
+		handler := registry.Handler
 		if handler == nil {
 			handler = router.NotFound
 		}
-		menu.Handler, _ = routercache.Check(n.caches, specs, menu.Types, check.Cache, handler) // CheckWith says why not
+		registry.Handler, _ = routercache.Check(n.caches, specs, registry.Types, check.Cache, handler) // CheckWith says why not
 	}
 	cfg := n.cfg.Router
 	cfg.Lines = n.deps.Requests
-	if n.numbers = cachesvc.NewSharedMetrics(cfg.Metrics, n.log); n.numbers != nil {
-		cfg.Shared = n.numbers
+	if n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log); n.sharedMetrics != nil {
+		cfg.Shared = n.sharedMetrics
 	}
-	t, err := router.New(n.cfg.Rules, cfg, menu, n.log.With("part", "rules"))
+	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("part", "rules"))
 	return t, errors.Join(n.cfg.Pages.CheckWith(specs), err)
 }
 

@@ -16,10 +16,10 @@ func (n *Node) openShares() (err error) {
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
-	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.origins.Kind, Log: n.log.With("part", "webdav")}
+	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.handlers.Kind, Log: n.log.With("part", "webdav")}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
-		n.origins.Handle(gateway.ModifierWebDAV, n.serveShare)
+		n.handlers.Handle(gateway.ModifierWebDAV, n.serveShare)
 	}
 	return err
 }
@@ -32,10 +32,10 @@ func (n *Node) serveShare(r *router.Request) {
 	n.shares.Serve(r, r.HTTP, script+path, user)
 }
 
-// tendShares removes what an earlier program was writing when it ended, and counts what is used of quotas. Nobody waits for it.
-func (n *Node) tendShares(ctx context.Context, ready func()) error {
+// maintainShares removes what an earlier program was writing when it ended, and counts what is used of quotas. Nobody waits for it.
+func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 	ready()
-	endsWith(ctx, func() {
+	runOrAbandon(ctx, func() {
 		var sweep sync.WaitGroup
 		sweep.Go(func() {
 			n.shares.Sweep(ctx)

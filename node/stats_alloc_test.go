@@ -10,20 +10,20 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// nowhere is a ResponseWriter that costs nothing.
-type nowhere struct{ head http.Header }
+// discardWriter is a ResponseWriter that costs nothing.
+type discardWriter struct{ header http.Header }
 
-func (n *nowhere) Header() http.Header         { return n.head }
-func (n *nowhere) WriteHeader(int)             {}
-func (n *nowhere) Write(p []byte) (int, error) { return len(p), nil }
+func (n *discardWriter) Header() http.Header         { return n.header }
+func (n *discardWriter) WriteHeader(int)             {}
+func (n *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // A request allocates no more since it is counted.
-func TestWatchersAllocateNothing(t *testing.T) {
-	n, err := New(&config.Config{Rules: run("return:200")}, Deps{})
+func TestRequestObserverDoesNotAllocate(t *testing.T) {
+	n, err := New(&config.Config{Rules: rulesFromActions("return:200")}, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, req := &nowhere{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
+	w, req := &discardWriter{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
 	allocs := func() float64 { return testing.AllocsPerRun(200, func() { n.Handler().ServeHTTP(w, req) }) }
 	watched := allocs()
 	n.router.Watch(nil)
@@ -35,17 +35,17 @@ func TestWatchersAllocateNothing(t *testing.T) {
 	}
 }
 
-func BenchmarkWatching(b *testing.B) {
+func BenchmarkRequestObserver(b *testing.B) {
 	for name, counted := range map[string]bool{"counted": true, "bare": false} {
 		b.Run(name, func(b *testing.B) {
-			n, err := New(&config.Config{Rules: run("return:200")}, Deps{})
+			n, err := New(&config.Config{Rules: rulesFromActions("return:200")}, Deps{})
 			if err != nil {
 				b.Fatal(err)
 			}
 			if !counted {
 				n.router.Watch(nil)
 			}
-			w, req := &nowhere{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
+			w, req := &discardWriter{http.Header{}}, httptest.NewRequest(http.MethodGet, "/", nil)
 			b.ReportAllocs()
 			for b.Loop() {
 				n.Handler().ServeHTTP(w, req)

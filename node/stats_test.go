@@ -22,17 +22,17 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// ask asks a node on a page of its own, or where clients come in.
-func ask(site http.Handler, path string) *httptest.ResponseRecorder {
+// httpGet asks a node on a page of its own, or where clients come in.
+func httpGet(site http.Handler, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	site.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 	return w
 }
 
 // metric are the lines of a node's metrics that begin so.
-func metric(b *box, begins string) string {
+func metric(b *simMachine, begins string) string {
 	var found []string
-	for line := range strings.Lines(ask(b.running().stats.pages(), "/metrics").Body.String()) {
+	for line := range strings.Lines(httpGet(b.running().stats.httpHandler(), "/metrics").Body.String()) {
 		if strings.HasPrefix(line, begins) {
 			found = append(found, strings.TrimSpace(line))
 		}
@@ -40,7 +40,7 @@ func metric(b *box, begins string) string {
 	return strings.Join(found, "\n")
 }
 
-func run(actions ...string) (rules []router.Rule) {
+func rulesFromActions(actions ...string) (rules []router.Rule) {
 	for i, action := range actions {
 		rule := router.Rule{Table: "route", Kind: router.Run, Action: action, Where: fmt.Sprintf("a.ini:%d", i+1)}
 		if path, rest, ok := strings.Cut(action, " "); ok {
@@ -53,7 +53,7 @@ func run(actions ...string) (rules []router.Rule) {
 
 // Whoever connects to the stats server is told of commands, but not of the passwords in them.
 func TestStatsHidePasswords(t *testing.T) {
-	bubble(t, func(w *world) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
 		w.rules = func(c *config.Config) {
 			schedule, command, err := cron.ParseLine("0 12 * * * backup --password welcome1 ftp://joe:welcome2@example.com/")
@@ -62,7 +62,7 @@ func TestStatsHidePasswords(t *testing.T) {
 			}
 			c.Crons = []cron.Job{{Name: "backup", Command: command, Schedule: schedule, Zone: time.UTC}}
 		}
-		text, err := stats.Config{}.JSON(w.ready(1)[0].running().stats.told())
+		text, err := stats.Config{}.JSON(w.startReady(1)[0].running().stats.snapshot())
 		if err != nil || !strings.Contains(string(text), "backup --password") || strings.Contains(string(text), "welcome") {
 			w.t.Errorf("%v, %s", err, text)
 		}
@@ -70,29 +70,29 @@ func TestStatsHidePasswords(t *testing.T) {
 }
 
 // Who asks whether a node is well is no client: it is in no counter and not in the log.
-func TestProbesAreNoRequests(t *testing.T) {
-	bubble(t, func(w *world) {
-		var lines logLines
+func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		var lines logBuffer
 		w.log = slog.New(slog.NewTextHandler(&lines, nil))
 		w.expect = 1
 		w.rules = func(c *config.Config) {
-			c.Rules, c.Router.LogFormat = run("^/ping$ health:", "^/probe donotcount:", "return:200"), "served %(uri)"
+			c.Rules, c.Router.LogFormat = rulesFromActions("^/ping$ health:", "^/probe donotcount:", "return:200"), "served %(uri)"
 		}
-		b := w.ready(1)[0]
-		w.eventually(time.Second, "clients may come", func() bool { return b.running().unready() == "" })
-		site, pages := b.running().Handler(), b.running().stats.pages()
+		b := w.startReady(1)[0]
+		w.eventually(time.Second, "clients may come", func() bool { return b.running().notReadyReason() == "" })
+		site, pages := b.running().Handler(), b.running().stats.httpHandler()
 		for range 3 {
-			ask(site, "/")
+			httpGet(site, "/")
 		}
 		const want = `cohort_http_requests_total{code="200",listener="none",method="GET"} 3`
 		for range 1000 {
 			for _, path := range []string{"/ping", "/probe/of/an/application"} {
-				if got := ask(site, path); got.Code != 200 {
+				if got := httpGet(site, path); got.Code != 200 {
 					w.t.Fatalf("%s: %d", path, got.Code)
 				}
 			}
 			for _, path := range []string{"/livez", "/readyz"} {
-				if got := ask(pages, path); got.Code != 200 {
+				if got := httpGet(pages, path); got.Code != 200 {
 					w.t.Fatalf("%s: %d", path, got.Code)
 				}
 			}
@@ -110,26 +110,26 @@ func TestProbesAreNoRequests(t *testing.T) {
 	})
 }
 
-// logLines is a log that a test reads.
-type logLines struct {
+// logBuffer is a log that a test reads.
+type logBuffer struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
-func (l *logLines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *logLines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
 // take gives what was said since it was last asked.
-func (l *logLines) take() string {
+func (l *logBuffer) take() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer l.text.Reset()
@@ -137,41 +137,41 @@ func (l *logLines) take() string {
 }
 
 // A drained node wants no clients, and says why to those who run it.
-func TestReadiness(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestReadinessFailsWhileDrained(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
-		w.rules = func(c *config.Config) { c.Rules = run("health:") }
-		b := w.ready(1)[0]
+		w.rules = func(c *config.Config) { c.Rules = rulesFromActions("health:") }
+		b := w.startReady(1)[0]
 		n := b.running()
-		w.eventually(time.Second, "clients may come", func() bool { return n.unready() == "" })
+		w.eventually(time.Second, "clients may come", func() bool { return n.notReadyReason() == "" })
 		for _, drained := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
-			if err := (admin{n}).Drain(ctx, drained); err != nil {
+			if err := (adminAPI{n}).Drain(ctx, drained); err != nil {
 				w.t.Fatal(err)
 			}
 			cancel()
-			status, why := 200, "ok\n"
+			status, reason := 200, "ok\n"
 			if drained {
-				status, why = 503, "the node is drained\n"
+				status, reason = 503, "the node is drained\n"
 			}
-			if got := ask(n.stats.pages(), "/readyz"); got.Code != status || got.Body.String() != why {
+			if got := httpGet(n.stats.httpHandler(), "/readyz"); got.Code != status || got.Body.String() != reason {
 				w.t.Errorf("drained %t: %d %q", drained, got.Code, got.Body)
 			}
-			if got := ask(n.Handler(), "/"); got.Code != status || strings.Contains(got.Body.String(), "drained") {
+			if got := httpGet(n.Handler(), "/"); got.Code != status || strings.Contains(got.Body.String(), "drained") {
 				w.t.Errorf("drained %t: health: answers %d %q", drained, got.Code, got.Body)
 			}
 		}
 		b.stop()
-		if n.unready() != "the node is stopping" {
-			w.t.Errorf("a stopped node says %q", n.unready())
+		if n.notReadyReason() != "the node is stopping" {
+			w.t.Errorf("a stopped node says %q", n.notReadyReason())
 		}
 	})
 }
 
 // What a node tells is what is: its legion, caches with hits and misses, groups.
-func TestWhatANodeTells(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3)
+func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
 		w.mustInc(all[0], "there")
 		for _, key := range []string{"there", "there", "nowhere"} {
 			if _, err := all[0].running().caches.Get(w.t.Context(), "c", key, true); err != nil {
@@ -179,14 +179,14 @@ func TestWhatANodeTells(t *testing.T) {
 			}
 		}
 		w.eventually(time.Second, "all know who rules", func() bool {
-			return !slices.ContainsFunc(all, func(b *box) bool { return b.blue().View().Lord != all[2].id })
+			return !slices.ContainsFunc(all, func(b *simMachine) bool { return b.blue().View().Lord != all[2].id })
 		})
 		for _, b := range all {
-			text, err := stats.Config{}.JSON(b.running().stats.told())
+			text, err := stats.Config{}.JSON(b.running().stats.snapshot())
 			if err != nil {
 				w.t.Fatal(err)
 			}
-			var told struct {
+			var parsed struct {
 				Caches  []struct{ Items, Hits, Miss int }
 				Legions []struct {
 					Checksum   uint32
@@ -200,13 +200,13 @@ func TestWhatANodeTells(t *testing.T) {
 					}
 				}
 			}
-			if err := json.Unmarshal(text, &told); err != nil || len(told.Caches) != 1 || len(told.Legions) != 1 {
+			if err := json.Unmarshal(text, &parsed); err != nil || len(parsed.Caches) != 1 || len(parsed.Legions) != 1 {
 				w.t.Fatalf("%v: %s", err, text)
 			}
-			if c := told.Caches[0]; b == all[0] && (c.Items != 1 || c.Hits != 2 || c.Miss != 1) {
+			if c := parsed.Caches[0]; b == all[0] && (c.Items != 1 || c.Hits != 2 || c.Miss != 1) {
 				w.t.Errorf("%s: cache %+v", b.name, c)
 			}
-			l, now := told.Legions[0], time.Now().Unix()
+			l, now := parsed.Legions[0], time.Now().Unix()
 			if (l.IAmTheLord != 0) != (b == all[2]) || l.IAmTheLord > now || l.LordValor != 30 || len(l.Members) != 2 || len(l.Nodes) != 2 || l.Checksum == 0 || l.Checksum != l.Members[1].Checksum {
 				w.t.Errorf("%s: legion %+v", b.name, l)
 			}
@@ -226,27 +226,27 @@ func TestWhatANodeTells(t *testing.T) {
 }
 
 // A number of the cluster is the same on all nodes, loses nothing while there is no quorum, and is told once.
-func TestMetricsOfTheCluster(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.rules = func(c *config.Config) {
 			c.Router.Metrics = []router.MetricSpec{{Name: "hits", Shared: true}, {Name: "own"}}
-			c.Rules = run("^/set metricset:hits,100", "^/half metricdiv:hits,2", "^/$ metricinc:hits", "^/$ metricinc:own", "send:${metric[hits]}", "break:")
+			c.Rules = rulesFromActions("^/set metricset:hits,100", "^/half metricdiv:hits,2", "^/$ metricinc:hits", "^/$ metricinc:own", "send:${metric[hits]}", "break:")
 		}
-		all := w.ready(3)
+		all := w.startReady(3)
 		everywhere := func(want string) {
 			w.t.Helper()
 			w.eventually(20*time.Second, "the metric is "+want, func() bool {
 				for _, b := range all {
-					if ask(b.running().Handler(), "/read").Body.String() != want {
+					if httpGet(b.running().Handler(), "/read").Body.String() != want {
 						return false
 					}
 				}
 				return true
 			})
 		}
-		hit := func(b *box, times int) {
+		hit := func(b *simMachine, times int) {
 			for range times {
-				ask(b.running().Handler(), "/")
+				httpGet(b.running().Handler(), "/")
 			}
 		}
 		for _, b := range all {
@@ -259,43 +259,43 @@ func TestMetricsOfTheCluster(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		w.net.Heal()
 		everywhere("37")
-		ask(all[1].running().Handler(), "/set")
-		ask(all[1].running().Handler(), "/half")
+		httpGet(all[1].running().Handler(), "/set")
+		httpGet(all[1].running().Handler(), "/half")
 		hit(all[1], 1)
 		everywhere("51")
-		told, own := "", ""
+		sharedLines, own := "", ""
 		for _, b := range all {
-			told += metric(b, `cohort_metric{name="hits",scope="cluster"} 51`)
+			sharedLines += metric(b, `cohort_metric{name="hits",scope="cluster"} 51`)
 			own += metric(b, `cohort_metric{name="own",scope="node"} 1`)
 		}
-		if strings.Count(told, "cohort_metric") != 1 || strings.Count(own, "cohort_metric") != 3 {
-			w.t.Errorf("want the shared one once, and three of their own:\n%s\n%s", told, own)
+		if strings.Count(sharedLines, "cohort_metric") != 1 || strings.Count(own, "cohort_metric") != 3 {
+			w.t.Errorf("want the shared one once, and three of their own:\n%s\n%s", sharedLines, own)
 		}
 	})
 }
 
 // What happens on a node moves its numbers: requests by their names, jobs, alarms.
-func TestNumbersMove(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 1
 		e := w.withJobs("@every 1m save")
-		e.took = 2 * time.Second
+		e.duration = 2 * time.Second
 		withJobs := w.rules
 		var lost atomic.Uint64
 		w.rules = func(c *config.Config) {
 			withJobs(c)
 			c.Logs.Files.Lost = &lost
-			c.Rules = run("^/shop countas:shop", "^/shop/dear return:503", "^/other countas:other", "return:200")
+			c.Rules = rulesFromActions("^/shop countas:shop", "^/shop/dear return:503", "^/other countas:other", "return:200")
 			withAlarm(w.t, c, "ops", "panic")
 		}
-		b := w.ready(1)[0]
-		w.eventually(time.Second, "clients may come", func() bool { return b.running().unready() == "" })
+		b := w.startReady(1)[0]
+		w.eventually(time.Second, "clients may come", func() bool { return b.running().notReadyReason() == "" })
 		const held = "cohort_cache_bytes"
 		if got, want := metric(b, held), held+`{cache="c",scope="cluster"} 0`; got != want {
 			w.t.Errorf("an empty cache has %s, want %s", got, want)
 		}
 		for _, path := range []string{"/", "/shop", "/shop/dear", "/shop/dear"} {
-			ask(b.running().Handler(), path)
+			httpGet(b.running().Handler(), path)
 		}
 		if err := b.running().alarms.Raise("ops", report.Event{Kind: "hook", Text: "x"}); err != nil {
 			w.t.Error(err)
@@ -307,7 +307,7 @@ func TestNumbersMove(t *testing.T) {
 		if after := metric(b, agreed); after == before {
 			w.t.Errorf("a change of a cache leaves %s", after)
 		}
-		time.Sleep(time.Until(w.began.Add(150 * time.Second))) // half a minute after the third job
+		time.Sleep(time.Until(w.startTime.Add(150 * time.Second))) // half a minute after the third job
 		for begins, want := range map[string]string{
 			"cohort_route_requests_total": `cohort_route_requests_total{code="200",route="shop"} 1
 cohort_route_requests_total{code="503",route="shop"} 2`,
@@ -328,25 +328,25 @@ cohort_route_request_duration_seconds_count{route="shop"} 3`,
 }
 
 // A daemon that has ended shows for how long it has rested, until it is started again.
-func TestRestingDaemons(t *testing.T) {
+func TestDaemonStatsReportBackoffTime(t *testing.T) {
 	now := time.Now()
 	for state, want := range map[daemons.State]time.Duration{daemons.Backoff: 3 * time.Second, daemons.Running: 0, daemons.Stopped: 0} {
-		if got := daemonTold(daemons.Status{State: state, Since: now.Add(-3 * time.Second)}, now).Rested; got != want {
+		if got := daemonStats(daemons.Status{State: state, Since: now.Add(-3 * time.Second)}, now).Rested; got != want {
 			t.Errorf("a daemon that is %s for 3s has rested %v, want %v", state, got, want)
 		}
 	}
 }
 
 // Names are series of metrics, so no client can have a part in them, and there are not too many.
-func TestCountAs(t *testing.T) {
+func TestCountAsValidatesNames(t *testing.T) {
 	for args, good := range map[string]bool{"shop": true, "": false, "a b": false, "${REMOTE_ADDR}": false, strings.Repeat("x", 101): false} {
 		if _, err := (&statsService{}).countAs(args, nil); (err == nil) != good {
 			t.Errorf("countas:%s: %v", args, err)
 		}
 	}
 	n := &statsService{}
-	for i := range mostRoutes + 1 {
-		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < mostRoutes) {
+	for i := range maxRouteNames + 1 {
+		if _, err := n.countAs(fmt.Sprint(i), nil); (err == nil) != (i < maxRouteNames) {
 			t.Fatalf("name %d: %v", i+1, err)
 		}
 	}

@@ -16,15 +16,15 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-func (a admin) Status() api.Status {
+func (a adminAPI) Status() api.Status {
 	n := a.n
 	s := api.Status{
-		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Boot: n.id.Counter, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.began.Boot, Upgrade: n.upgrader.upgradeStatus(),
-		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), Waiting: n.bootstrap.Waiting(), Unjoined: a.unjoined(), Address: n.addrOf(), HTTP: n.HTTP(), Draining: n.draining.Load(),
-		Members: a.members(), Groups: []api.Group{a.group(n.control, "control"), a.group(n.cache, "cache")},
-		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.crons.cronStatus(), Caches: a.cacheStatus(), Auth: a.authStatus(), Alarms: n.alarms.alarmStatus(), Counters: a.counters(),
+		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Boot: n.id.Counter, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
+		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), Waiting: n.bootstrap.WaitReason(), Unjoined: a.joinFailures(), Address: n.advertisedAddr(), HTTP: n.HTTP(), Draining: n.draining.Load(),
+		Members: a.members(), Groups: []api.Group{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
+		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.crons.status(), Caches: a.cacheStatus(), Auth: a.authStatus(), Alarms: n.alarms.status(), Counters: a.counters(),
 	}
-	for _, server := range n.origins.Subscribed() {
+	for _, server := range n.handlers.Subscribed() {
 		s.Servers = append(s.Servers, api.Subscribed{Host: server.Host, Address: server.Address, Weight: server.Weight})
 	}
 	for _, l := range n.legions {
@@ -36,36 +36,36 @@ func (a admin) Status() api.Status {
 
 // allDaemons are those of lordships, and those of the node.
 func (n *Node) allDaemons() (all []daemons.Status) {
-	for _, g := range n.guards.all() {
+	for _, g := range n.guardians.all() {
 		all = append(all, g.Status()...)
 	}
-	if n.own != nil {
-		all = append(all, n.own.Status()...)
+	if n.supervisor != nil {
+		all = append(all, n.supervisor.Status()...)
 	}
 	return all
 }
 
-// unjoined are the addresses where nobody could be joined, in words that say what to mend.
-func (a admin) unjoined() []api.Unjoined {
+// joinFailures are the addresses where nobody could be joined, in words that say what to mend.
+func (a adminAPI) joinFailures() []api.Unjoined {
 	if a.n.cluster == nil {
 		return nil
 	}
 	var out []api.Unjoined
 	for _, u := range a.n.cluster.Unjoined() {
-		why := u.Err.Error()
+		reason := u.Err.Error()
 		var dial *net.OpError
 		switch {
 		case errors.Is(u.Err, cluster.ErrSecret):
-			why = "another cluster-secret or cluster-name is there"
+			reason = "another cluster-secret or cluster-name is there"
 		case errors.As(u.Err, &dial):
-			why = dial.Err.Error() // the rest is the address again
+			reason = dial.Err.Error() // the rest is the address again
 		}
-		out = append(out, api.Unjoined{Address: u.Addr, Why: why})
+		out = append(out, api.Unjoined{Address: u.Addr, Why: reason})
 	}
 	return out
 }
 
-func (a admin) members() []api.Member {
+func (a adminAPI) members() []api.Member {
 	n := a.n
 	voters, _ := n.control.Members()
 	out := []api.Member{}
@@ -90,27 +90,27 @@ func (a admin) members() []api.Member {
 	return out
 }
 
-func (a admin) group(g *cachefsm.Group, name string) api.Group {
+func (a adminAPI) groupStatus(g *cachefsm.Group, name string) api.Group {
 	n := a.n
 	st := g.Stats()
 	voters, others := g.Members()
-	out := api.Group{Name: name, Term: st.Term, Applied: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.names(voters), Others: n.names(others)}
+	out := api.Group{Name: name, Term: st.Term, Applied: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), Others: n.nodeNames(others)}
 	if leader := g.Leader(); leader != "" {
-		out.Leader = n.name(leader)
+		out.Leader = n.nodeName(leader)
 	}
 	return out
 }
 
-func (n *Node) names(ids []string) []string {
+func (n *Node) nodeNames(ids []string) []string {
 	out := []string{}
 	for _, id := range ids {
-		out = append(out, n.name(id))
+		out = append(out, n.nodeName(id))
 	}
 	slices.Sort(out)
 	return out
 }
 
-func (a admin) legionStatus(l *legion.Legion) api.Legion {
+func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 	n := a.n
 	v := l.View()
 	out := api.Legion{
@@ -119,38 +119,38 @@ func (a admin) legionStatus(l *legion.Legion) api.Legion {
 	}
 	// Without a leader nobody hears that a lease has ended: then only a lord who says so himself is one.
 	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (n.control.Leader() != "" || m.Alive && m.Lord) {
-		out.Lord = n.name(v.Lord)
+		out.Lord = n.nodeName(v.Lord)
 	}
 	if _, epoch, ok := l.Lordship(); ok { // the view may be a moment behind
 		out.Lord, out.Epoch = n.cfg.Node, epoch
 	}
 	if out.Lord == "" {
-		out.Reason = a.whyNobody(v)
+		out.Reason = a.noLordReason(v)
 	}
 	for _, m := range v.Members {
 		vote := ""
 		if m.Vote != "" {
-			vote = n.name(m.Vote)
+			vote = n.nodeName(m.Vote)
 		}
 		out.Members = append(out.Members, api.LegionMember{
-			Node: n.name(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
+			Node: n.nodeName(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
 		})
 	}
 	return out
 }
 
-// whyNobody says what stands between a legion and its lord.
-func (a admin) whyNobody(v *legion.View) string {
+// noLordReason says what stands between a legion and its lord.
+func (a adminAPI) noLordReason(v *legion.View) string {
 	n := a.n
 	switch {
-	case n.bootstrap.Waiting() != "":
+	case n.bootstrap.WaitReason() != "":
 		return "there is no cluster yet"
 	case n.control.Leader() == "":
 		return "the control group has no leader: more than half of the voters must run and reach each other"
 	case v.Best == "":
 		return "no member may rule: all are arbiters, drained, suspended, or not heard of"
 	case !v.Quorate():
-		return fmt.Sprintf("%s has %d of the %d votes that it takes", n.name(v.Best), v.Votes, v.Quorum)
+		return fmt.Sprintf("%s has %d of the %d votes that it takes", n.nodeName(v.Best), v.Votes, v.Quorum)
 	case v.Phase == lord.Vacant:
 		return "a lord is being named"
 	default:
@@ -170,7 +170,7 @@ func daemonStatus(all []daemons.Status) []api.Daemon {
 }
 
 // cacheStatus is what cacheInfos are in the words of the API.
-func (a admin) cacheStatus() []api.Cache {
+func (a adminAPI) cacheStatus() []api.Cache {
 	out := []api.Cache{}
 	for i, scope := range a.n.caches.Infos() {
 		out = append(out, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, Limit: i.Spec.Items})

@@ -7,16 +7,16 @@ import (
 )
 
 // A node that starts without the others belongs to its cluster all the same, and says where it looks for them.
-func TestStatusOfTheOnlyOneThatIsBack(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, withDisk)
+func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
 		id := ""
 		w.eventually(10*time.Second, "the first knows which cluster it is in", func() bool {
 			id = all[0].running().id.Cluster()
 			return id != ""
 		})
-		each(all, (*box).kill)
-		each(all, func(b *box) { <-b.done })
+		inParallel(all, (*simMachine).kill)
+		inParallel(all, func(b *simMachine) { <-b.done })
 		all[0].start()
 		w.eventually(20*time.Second, "it tells of the two that are gone", func() bool { return len(all[0].running().Admin().Status().Unjoined) == 2 })
 		s := all[0].running().Admin().Status()
@@ -27,17 +27,17 @@ func TestStatusOfTheOnlyOneThatIsBack(t *testing.T) {
 }
 
 // Without a majority nobody hears that the lease of a lord that died has ended; it has all the same.
-func TestStatusAfterTheLordAndTheQuorumDied(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3)
+func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
 		n := all[0].running()
 		if s := n.Admin().Status().Legions[0]; s.Lord != "n3" {
 			t.Errorf("%+v, want n3 as lord", s)
 		}
-		each(all[1:], (*box).kill)
+		inParallel(all[1:], (*simMachine).kill)
 		w.eventually(10*time.Second, "nobody is shown as lord", func() bool { return n.Admin().Status().Legions[0].Lord == "" })
-		if why := n.Admin().Status().Legions[0].Reason; !strings.Contains(why, "has no leader") {
-			t.Errorf("reason %q, want that the group has no leader", why)
+		if reason := n.Admin().Status().Legions[0].Reason; !strings.Contains(reason, "has no leader") {
+			t.Errorf("reason %q, want that the group has no leader", reason)
 		}
 	})
 }

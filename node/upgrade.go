@@ -20,11 +20,11 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// settlePatience is how long an upgrade waits for lordship that is just beginning or ending.
-const settlePatience = 15 * time.Second
+// idleTimeout is how long an upgrade waits for lordship that is just beginning or ending.
+const idleTimeout = 15 * time.Second
 
-// relay is a Guard whose wards can go from one program of the node to the next.
-type relay interface {
+// workloadTransferer is a Guard whose wards can go from one program of the node to the next.
+type workloadTransferer interface {
 	legion.Guard
 	Leave(legion string, epoch uint64) (*daemons.Handoff, error)
 	Adopt(h daemons.Handoff) (ward legion.Ward, legion string, epoch uint64, err error)
@@ -33,25 +33,25 @@ type relay interface {
 // upgrader orchestrates in-place upgrades and reloads. It holds the state of both directions: the handoff that this binary
 // was started with, and the one that it prepares for the next binary.
 type upgrader struct {
-	n     *Node
-	relay relay // nil if guardians cannot be handed over
+	n          *Node
+	transferer workloadTransferer // nil if guardians cannot be handed over
 
 	// Outgoing upgrade.
 	inProgress sync.Mutex                     // held from the start of an upgrade until it fails
 	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
-	stopped    clock.Reading                  // when the components were told to stop
+	stopBegan  clock.Reading                  // when the components were told to stop
 	handoff    *upgrade.Handoff               // the part that is collected before the components stop
 
 	// Incoming upgrade.
-	resumed     *upgrade.Handoff // from the previous binary; nil on a cold start
-	count       int              // number of upgrades in this incarnation
-	adopted     []adoptedWard
-	retired     []string            // legions whose adopted epoch ends because its daemons or hooks were reconfigured
-	ownAdopted  []*daemons.Guardian // guardians of daemons that belong to no legion
-	jobsAdopted []*daemons.Guardian // guardians of jobs that belong to no legion
-	dismissing  atomic.Int32        // adopted epochs of removed legions that are still stopping
-	disowned    []int               // pids of inherited guardians that could not be adopted; they must be reaped
-	lastStatus  atomic.Pointer[api.Upgrade]
+	resumed        *upgrade.Handoff // from the previous binary; nil on a cold start
+	count          int              // number of upgrades in this incarnation
+	adopted        []adoptedWorkload
+	changedLegions []string            // legions whose adopted epoch ends because its daemons or hooks were reconfigured
+	adoptedDaemons []*daemons.Guardian // guardians of daemons that belong to no legion
+	adoptedJobs    []*daemons.Guardian // guardians of jobs that belong to no legion
+	stoppingEpochs atomic.Int32        // adopted epochs of removed legions that are still stopping
+	orphanPIDs     []int               // pids of inherited guardians that could not be adopted; they must be reaped
+	lastStatus     atomic.Pointer[api.Upgrade]
 }
 
 // pending reports whether the node is stopping for an upgrade rather than for good.
@@ -64,8 +64,8 @@ var errUpgrading = &api.Error{Kind: api.Conflict, Text: "an upgrade is under way
 // Once another program is to go on, the answer is daemons.ErrNotBegun: that one has to read it again.
 func (n *Node) Reload(ctx context.Context) error {
 	for !n.upgrader.pending() {
-		if n.upgrader.stops() == "" {
-			if _, err := (admin{n}).Upgrade(ctx, api.UpgradeRequest{Reload: true}); !errors.Is(err, errUpgrading) {
+		if n.upgrader.stoppingDaemonsReason() == "" {
+			if _, err := (adminAPI{n}).Upgrade(ctx, api.UpgradeRequest{Reload: true}); !errors.Is(err, errUpgrading) {
 				return err
 			}
 		}
@@ -79,7 +79,7 @@ func (n *Node) Reload(ctx context.Context) error {
 }
 
 // Upgrade has another program go on as this node. Once it has answered without an error, Run is about to end.
-func (a admin) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading, error) {
+func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading, error) {
 	n := a.n
 	if !n.upgrader.inProgress.TryLock() {
 		return api.Upgrading{}, errUpgrading
@@ -94,9 +94,9 @@ func (a admin) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading
 	} else {
 		n.log.Info("another program takes over", "version", to, "binary", next.Name())
 	}
-	n.upgrader.stopped = n.deps.Clock.Now()
+	n.upgrader.stopBegan = n.deps.Clock.Now()
 	n.upgrader.next.Store(next)
-	n.leave() // upgrading stays locked: there is nothing more to begin
+	n.shutdown() // upgrading stays locked: there is nothing more to begin
 	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
@@ -116,7 +116,7 @@ func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upg
 		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
 	}
 	if err == nil {
-		err = u.settle(ctx)
+		err = u.waitUntilIdle(ctx)
 	}
 	if err == nil {
 		err = u.keep()
@@ -128,55 +128,55 @@ func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upg
 	return next, version, nil
 }
 
-// settle waits until nothing is under way that only this program can finish.
-func (u *upgrader) settle(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, settlePatience)
+// waitUntilIdle waits until nothing is under way that only this program can finish.
+func (u *upgrader) waitUntilIdle(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		why := u.busy()
-		if why == "" {
+		reason := u.busyReason()
+		if reason == "" {
 			return nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return errors.New(why)
+			return errors.New(reason)
 		}
 	}
 }
 
-func (u *upgrader) busy() string {
+func (u *upgrader) busyReason() string {
 	n := u.n
 	switch {
 	case !n.up.Load():
 		return "the node is just starting"
-	case n.ending.Load():
+	case n.stopping.Load():
 		return "the node is stopping"
 	case n.control.ClusterID() == "" && n.id.Cluster() == "":
 		return "the node is in no cluster yet"
 	}
-	if why := u.stops(); why != "" {
-		return why
+	if reason := u.stoppingDaemonsReason(); reason != "" {
+		return reason
 	}
 	for _, l := range n.legions {
-		if why := l.View().Busy(); why != "" {
-			return fmt.Sprintf("legion %s: %s", l.Name(), why)
+		if reason := l.View().Busy(); reason != "" {
+			return fmt.Sprintf("legion %s: %s", l.Name(), reason)
 		}
 	}
-	if n.lordships(n.id.ID) > 0 && n.control.Leader() == "" {
+	if n.lordCount(n.id.ID) > 0 && n.control.Leader() == "" {
 		return "the control group has no leader: a lease could not be renewed in time"
 	}
 	return ""
 }
 
-// stops says which daemons are being stopped, in the time that the ini gives them.
-func (u *upgrader) stops() string {
+// stoppingDaemonsReason says which daemons are being stopped, in the time that the ini gives them.
+func (u *upgrader) stoppingDaemonsReason() string {
 	switch {
-	case u.dismissing.Load() > 0:
+	case u.stoppingEpochs.Load() > 0:
 		return "the daemons of a legion that left the ini are being stopped"
-	case u.n.own != nil && u.n.own.Stopping():
+	case u.n.supervisor != nil && u.n.supervisor.Stopping():
 		return "daemons that left the ini, or changed in it, are being stopped"
 	}
 	return ""
@@ -186,23 +186,23 @@ func (u *upgrader) stops() string {
 // hangs on the files that are closed now ends by itself.
 func (u *upgrader) resume(h *upgrade.Handoff) error {
 	err := h.Err()
-	if err == nil && u.relay == nil {
+	if err == nil && u.transferer == nil {
 		err = errors.New("this program knows nothing of guardians")
 	}
 	if err == nil {
-		err = u.adopt(h)
+		err = u.adoptGuardians(h)
 	}
 	if err == nil {
 		err = u.resumeIdentity(h)
 	}
 	if err != nil {
-		u.disown()
+		u.releaseAdopted()
 		h.Close()
 		return err
 	}
-	u.resumed, u.count, u.n.began = h, h.Count, h.Began
+	u.resumed, u.count, u.n.started = h, h.Count, h.Started
 	u.n.draining.Store(h.Draining)
-	u.dismissing.Store(int32(len(u.dismissed())))
+	u.stoppingEpochs.Store(int32(len(u.removedLegions())))
 	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version})
 	return nil
 }
@@ -218,15 +218,15 @@ func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 	return nil
 }
 
-// disown lets go of all guardians that were adopted, which takes this node for dead then.
-func (u *upgrader) disown() {
+// releaseAdopted lets go of all guardians that were adopted, which takes this node for dead then.
+func (u *upgrader) releaseAdopted() {
 	var all []*daemons.Handoff
 	for _, w := range u.adopted {
-		if g, err := u.relay.Leave(w.legion, w.epoch); err == nil {
+		if g, err := u.transferer.Leave(w.legion, w.epoch); err == nil {
 			all = append(all, g)
 		}
 	}
-	for _, own := range slices.Concat(u.ownAdopted, u.jobsAdopted) {
+	for _, own := range slices.Concat(u.adoptedDaemons, u.adoptedJobs) {
 		if g, err := own.Leave(); err == nil {
 			all = append(all, g)
 		}
@@ -236,18 +236,18 @@ func (u *upgrader) disown() {
 			g.Control.Close()
 		}
 	}
-	u.adopted, u.ownAdopted, u.jobsAdopted, u.disowned = nil, nil, nil, daemons.Inherited()
+	u.adopted, u.adoptedDaemons, u.adoptedJobs, u.orphanPIDs = nil, nil, nil, daemons.Inherited()
 }
 
-// adoptedWard is what one epoch runs, from an earlier program.
-type adoptedWard struct {
+// adoptedWorkload is what one epoch runs, from an earlier program.
+type adoptedWorkload struct {
 	legion.Ward
 	legion string
 	epoch  uint64
 }
 
-// adopt makes handles of all guardians, and looks that each has its epoch and each epoch one.
-func (u *upgrader) adopt(h *upgrade.Handoff) error {
+// adoptGuardians makes handles of all guardians, and looks that each has its epoch and each epoch one.
+func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 	want := map[string]uint64{}
 	for name, l := range h.Legions {
 		if l.Epoch != 0 {
@@ -255,10 +255,10 @@ func (u *upgrader) adopt(h *upgrade.Handoff) error {
 		}
 	}
 	for i := range h.Guardians {
-		if w, name, epoch, err := u.relay.Adopt(h.Guardians[i].Take()); err != nil {
+		if w, name, epoch, err := u.transferer.Adopt(h.Guardians[i].Take()); err != nil {
 			return err
 		} else if name != "" {
-			u.adopted = append(u.adopted, adoptedWard{w, name, epoch})
+			u.adopted = append(u.adopted, adoptedWorkload{w, name, epoch})
 			if want[name] != epoch {
 				return fmt.Errorf("a guardian runs epoch %d of legion %s, and the handoff has %d", epoch, name, want[name])
 			}
@@ -271,8 +271,8 @@ func (u *upgrader) adopt(h *upgrade.Handoff) error {
 	return u.adoptJobs(h)
 }
 
-// wardOf is what an earlier program has left for a legion; nil if that is nothing.
-func (u *upgrader) wardOf(name string) legion.Ward {
+// adoptedFor is what an earlier program has left for a legion; nil if that is nothing.
+func (u *upgrader) adoptedFor(name string) legion.Ward {
 	for _, w := range u.adopted {
 		if w.legion == name {
 			return w.Ward
@@ -281,17 +281,17 @@ func (u *upgrader) wardOf(name string) legion.Ward {
 	return nil
 }
 
-// dismissed are epochs of legions that the ini does not have any more.
-func (u *upgrader) dismissed() []adoptedWard {
-	return slices.DeleteFunc(slices.Clone(u.adopted), func(w adoptedWard) bool {
+// removedLegions are epochs of legions that the ini does not have any more.
+func (u *upgrader) removedLegions() []adoptedWorkload {
+	return slices.DeleteFunc(slices.Clone(u.adopted), func(w adoptedWorkload) bool {
 		return slices.ContainsFunc(u.n.cfg.Legions, func(l legion.Config) bool { return l.Name == w.legion })
 	})
 }
 
-// dismiss ends them to plan and gives the leases back. Nobody renews these any more, so it takes no longer than that allows.
-func (u *upgrader) dismiss(ctx context.Context, ready func()) error {
+// stopRemovedLegions ends them to plan and gives the leases back. Nobody renews these any more, so it takes no longer than that allows.
+func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 	ready()
-	all := u.dismissed()
+	all := u.removedLegions()
 	for _, w := range all {
 		u.n.log.Info("legion is not in the ini any more, stopping what its lord ran", "legion", w.legion, "epoch", w.epoch)
 		w.Stop(0)
@@ -299,15 +299,15 @@ func (u *upgrader) dismiss(ctx context.Context, ready func()) error {
 	for _, w := range all {
 		<-w.Down()
 		if w.Outcome().Undone {
-			u.release(ctx, w.legion, w.epoch)
+			u.releaseLease(ctx, w.legion, w.epoch)
 		}
-		u.dismissing.Add(-1)
+		u.stoppingEpochs.Add(-1)
 	}
 	<-ctx.Done()
 	return nil
 }
 
-func (u *upgrader) release(ctx context.Context, name string, epoch uint64) {
+func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) {
 	cmd := lord.Release(name, epoch, u.n.id.Boot(), lord.Planned)
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // by then it has run out
 	defer cancel()
@@ -322,11 +322,11 @@ func (u *upgrader) release(ctx context.Context, name string, epoch uint64) {
 	}
 }
 
-// upgradeStatus is how the last upgrade went; nil if there was none. It is over when nothing of it is under way any more,
+// status is how the last upgrade went; nil if there was none. It is over when nothing of it is under way any more,
 // and this node takes part in everything again.
-func (u *upgrader) upgradeStatus() *api.Upgrade {
+func (u *upgrader) status() *api.Upgrade {
 	last := u.lastStatus.Load()
-	if last == nil || !last.Ready || u.busy() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
+	if last == nil || !last.Ready || u.busyReason() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
 		return last
 	}
 	now := *last
@@ -334,17 +334,17 @@ func (u *upgrader) upgradeStatus() *api.Upgrade {
 	return &now
 }
 
-// wentOn is the log's and the status's word on how the upgrade went. It comes when all parts are ready.
-func (u *upgrader) wentOn() {
+// reportResumed is the log's and the status's word on how the upgrade went. It comes when all parts are ready.
+func (u *upgrader) reportResumed() {
 	n := u.n
 	h := u.resumed
-	if h.Failed != "" {
-		n.log.Error("the other program could not be started, this one goes on", "err", h.Failed)
+	if h.ExecError != "" {
+		n.log.Error("the other program could not be started, this one goes on", "err", h.ExecError)
 	}
 	now := n.deps.Clock.Now()
-	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.Stopped), Ready: true, Changed: u.retired})
-	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.Longest(h.Stopped), "stopping", h.Left.Longest(h.Stopped),
-		"starting", now.Longest(h.Left), "legions", len(u.adopted)-len(u.dismissed()), "daemons", len(h.Guardians))
+	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.StopBegan), Ready: true, Changed: u.changedLegions})
+	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.Longest(h.StopBegan), "stopping", h.StopFinished.Longest(h.StopBegan),
+		"starting", now.Longest(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }
 
 // adoptJobs takes over the guardians of jobs of no legion.
@@ -354,7 +354,7 @@ func (u *upgrader) adoptJobs(h *upgrade.Handoff) error {
 		if err != nil {
 			return fmt.Errorf("adopt what runs once: %w", err)
 		}
-		u.jobsAdopted = append(u.jobsAdopted, g)
+		u.adoptedJobs = append(u.adoptedJobs, g)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ const (
 )
 
 // protocol is what nodes of this version speak; a node works with those one below and one above.
-const protocol = jobsSince
+const protocol = cronProtocol
 
 // defaultControlTimeout is shorter than the cache group's: the control group is idle, and a lord waits for it.
 const defaultControlTimeout = 500 * time.Millisecond
@@ -65,29 +65,29 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 	if h != nil {
 		c.Resume(h.Peers)
 	}
-	c.SetGossip(gossip{n})
-	c.SetEnding(n.ending.Load)
-	c.HandlePlain(n.takeTicket)
+	c.SetGossip(legionGossip{n})
+	c.SetEnding(n.stopping.Load)
+	c.HandlePlain(n.handleTicket)
 	return nil
 }
 
 func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	var controlSeq, cacheSeq uint64
 	if h != nil {
-		controlSeq, cacheSeq = h.Control, h.Cache
+		controlSeq, cacheSeq = h.ControlSeq, h.CacheSeq
 	}
-	n.lords, n.held = lord.New(), davlock.New()
-	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.lords, controlStream, controlFrames)
+	n.leases, n.lockState = lord.New(), davlock.New()
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.leases, controlStream, controlFrames)
 	if err != nil {
 		return err
 	}
-	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.held), cacheStream, cacheFrames)
+	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState), cacheStream, cacheFrames)
 	if err != nil {
 		return err
 	}
-	n.caches.SetGroup(timed{n.cache, &n.stats.agreed})
-	if n.numbers != nil {
-		n.numbers.SetGroup(n.cache)
+	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
+	if n.sharedMetrics != nil {
+		n.sharedMetrics.SetGroup(n.cache)
 	}
 	if n.cluster != nil {
 		n.cluster.SetStands(func() bool {
@@ -97,7 +97,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	}
 	n.bootstrap = &bootstrap.Bootstrapper{
 		Config: n.cfg.Cluster, Dir: n.cfg.Data, Memory: n.deps.Memory, Identity: n.id, Cluster: n.cluster,
-		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.alive, Names: n.names,
+		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.aliveMembers, Names: n.nodeNames,
 	}
 	n.openTickets()
 	return nil
@@ -107,13 +107,13 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	o := cachefsm.Options{
 		Name: name, ID: n.id.ID, Boot: n.id.Boot(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, Table: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.Kinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
-		Log:   n.log, Called: n.name, Ending: n.ending.Load, Reap: n.cfg.Raft.Reap,
+		Log:   n.log, Called: n.nodeName, Ending: n.stopping.Load, Reap: n.cfg.Raft.Reap,
 	}
 	if !n.deps.Memory {
 		o.Dir = filepath.Join(n.cfg.Data, name)
 	}
 	if n.cluster != nil {
-		o.Streams, o.Links, o.Peers = n.cluster.Streams(stream), links{n.cluster}, peers{n}
+		o.Streams, o.Links, o.Peers = n.cluster.Streams(stream), raftTransport{n.cluster}, raftPeers{n}
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
@@ -128,19 +128,19 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	return g, nil
 }
 
-// links fits the cluster's frames to what a group sends.
-type links struct{ *cluster.Cluster }
+// raftTransport fits the cluster's frames to what a group sends.
+type raftTransport struct{ *cluster.Cluster }
 
-func (l links) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
+func (l raftTransport) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
 	return l.Cluster.Call(ctx, to, cluster.FrameKind(kind), payload)
 }
 
-// peers are the cluster's members in the words of the groups.
-type peers struct{ n *Node }
+// raftPeers are the cluster's members in the words of the groups.
+type raftPeers struct{ n *Node }
 
-func (p peers) Changed() <-chan struct{} { return p.n.cluster.Changed() }
+func (p raftPeers) Changed() <-chan struct{} { return p.n.cluster.Changed() }
 
-func (p peers) Peers() []cachefsm.Peer {
+func (p raftPeers) Peers() []cachefsm.Peer {
 	var out []cachefsm.Peer
 	for _, m := range p.n.cluster.Members() {
 		out = append(out, cachefsm.Peer{ID: m.ID, Name: m.Name, Alive: m.Alive, Client: m.Meta.Client})
@@ -162,15 +162,15 @@ func (p legionPeers) Peers() []legion.Peer {
 	n := p.n
 	voters, _ := n.control.Members()
 	var out []legion.Peer
-	for id, m := range n.alive() {
+	for id, m := range n.aliveMembers() {
 		out = append(out, legion.Peer{ID: id, Name: m.Name, Boot: m.Boot, Alive: true, Voter: slices.Contains(voters, id)})
 	}
 	slices.SortFunc(out, func(a, b legion.Peer) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
-// alive are the members that can be reached as far as is known, this node included, by id.
-func (n *Node) alive() map[string]cluster.Member {
+// aliveMembers are the members that can be reached as far as is known, this node included, by id.
+func (n *Node) aliveMembers() map[string]cluster.Member {
 	out := map[string]cluster.Member{}
 	if n.cluster == nil {
 		out[n.id.ID] = cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Boot: n.id.Boot(), Alive: true}
@@ -184,8 +184,8 @@ func (n *Node) alive() map[string]cluster.Member {
 	return out
 }
 
-// name is what people call a node; its id when it is not known.
-func (n *Node) name(id string) string {
+// nodeName is what people call a node; its id when it is not known.
+func (n *Node) nodeName(id string) string {
 	if id == n.id.ID {
 		return n.cfg.Node
 	}
@@ -202,11 +202,11 @@ func (n *Node) name(id string) string {
 	return id
 }
 
-// gossip hands what the cluster carries to the legion it belongs to. Only the legion can tell: whoever
+// legionGossip hands what the cluster carries to the legion it belongs to. Only the legion can tell: whoever
 // cannot open a message does not know it.
-type gossip struct{ n *Node }
+type legionGossip struct{ n *Node }
 
-func (g gossip) Merge(msg []byte) (key string, news bool) {
+func (g legionGossip) Merge(msg []byte) (key string, news bool) {
 	for _, l := range g.n.legions {
 		if key, news := l.Merge(msg); key != "" {
 			return key, news
@@ -215,7 +215,7 @@ func (g gossip) Merge(msg []byte) (key string, news bool) {
 	return "", false
 }
 
-func (g gossip) State() [][]byte {
+func (g legionGossip) State() [][]byte {
 	var out [][]byte
 	for _, l := range g.n.legions {
 		out = append(out, l.State()...)
@@ -223,20 +223,20 @@ func (g gossip) State() [][]byte {
 	return out
 }
 
-// nobody is the gossip of a cluster of one.
-type nobody struct{}
+// noopGossip is the gossip of a cluster of one.
+type noopGossip struct{}
 
-func (nobody) Spread(string, []byte) {}
+func (noopGossip) Spread(string, []byte) {}
 
-// control is the control group in the words of one legion.
-type control struct {
+// legionControl is the control group in the words of one legion.
+type legionControl struct {
 	*cachefsm.Group
 	node   *Node
 	legion string
 }
 
 // Leading reports whether this node should propose lease commands for the legion; see legion.View.ShouldPropose.
-func (c control) Leading() bool {
+func (c legionControl) Leading() bool {
 	_, leads := c.Group.Leading()
 	l := c.node.legion(c.legion)
 	if l == nil {
@@ -244,13 +244,13 @@ func (c control) Leading() bool {
 	}
 	v, leader := l.View(), legion.Peer{ID: c.Leader()}
 	if !leads {
-		m, alive := c.node.alive()[leader.ID]
+		m, alive := c.node.aliveMembers()[leader.ID]
 		leader.Boot, leader.Alive = m.Boot, alive
 	}
 	return v.ShouldPropose(c.node.id.ID, leads, leader)
 }
 
-func (c control) Do(ctx context.Context, cmd []byte, via string) (op.Result, error) {
+func (c legionControl) Do(ctx context.Context, cmd []byte, via string) (op.Result, error) {
 	if via == "" {
 		return c.Group.Do(ctx, cmd)
 	}
@@ -268,19 +268,19 @@ func (n *Node) legion(name string) *legion.Legion {
 }
 
 func (n *Node) openLegions(h *upgrade.Handoff) error {
-	var guard legion.Guard = n.guards
-	if n.deps.Guard != nil {
-		guard = n.deps.Guard
+	var guard legion.Guard = n.guardians
+	if n.deps.WorkloadStarter != nil {
+		guard = n.deps.WorkloadStarter
 	}
 	for _, cfg := range n.cfg.Legions {
 		d := legion.Deps{
 			ID: n.id.ID, Name: n.cfg.Node, Boot: n.id.Boot(), Clock: n.deps.Clock,
-			Control: control{n.control, n, cfg.Name}, State: n.lords.State, Gossip: nobody{}, Peers: legionPeers{n}, Guard: guard,
-			TicketKey: n.keys.Derive(ticketInfo), Log: n.log,
+			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Guard: guard,
+			TicketKey: n.keys.Derive(ticketKeyLabel), Log: n.log,
 			// Run sweeps before any legion runs, in the first program of a boot.
-			Swept: func() bool { return h == nil && !slices.Contains(n.unclean, cfg.Name) },
+			Swept: func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
 			Since: n.id.Since,
-			Hook:  n.jobs.legionHook,
+			Hook:  n.jobs.runLegionHook,
 		}
 		if n.cluster != nil {
 			d.Gossip = n.cluster
@@ -289,11 +289,11 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			}
 		}
 		if h != nil && h.Legions[cfg.Name] != nil {
-			d.Resume, d.Ward = h.Legions[cfg.Name], n.upgrader.wardOf(cfg.Name)
-			if w, ok := d.Ward.(ward); ok {
-				d.Retire = !n.guards.runs(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.TakesJobs()
+			d.Resume, d.Ward = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
+			if w, ok := d.Ward.(guardianWorkload); ok {
+				d.Retire = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.TakesJobs()
 				if d.Retire {
-					n.upgrader.retired = append(n.upgrader.retired, cfg.Name)
+					n.upgrader.changedLegions = append(n.upgrader.changedLegions, cfg.Name)
 				}
 			}
 		}
@@ -307,7 +307,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		n.legions = append(n.legions, l)
 	}
 	if n.cluster != nil {
-		n.cluster.Handle(scrollFrame, n.giveScroll)
+		n.cluster.Handle(scrollFrame, n.handleScrollRequest)
 	}
 	return nil
 }
@@ -328,25 +328,25 @@ func (n *Node) voterAddresses() []string {
 	return out
 }
 
-// menu is everything a rule can name.
-func (n *Node) menu() router.Menu {
+// registry is everything a rule can name.
+func (n *Node) registry() router.Menu {
 	return router.Core().
 		With(routercache.Menu(n.caches, n.caches.RuleSpecs())).
 		With(auth.Basic(n.auth)).
 		With(radius.Menu(n.auth)).
 		With(ldap.Menu(n.auth)).
-		With(spnego.Menu(n.auth, n.sharedReplays(), n.inTheClear())).
+		With(spnego.Menu(n.auth, n.sharedReplays(), n.plaintextAddrs())).
 		With(remote.Menu()).
 		With(transform.Menu(n.cfg.Gateway.Transformation)).
-		With(n.origins.Menu()).
-		With(n.legionMenu()).
-		With(n.stats.statsMenu()).
-		With(n.alarms.alarmMenu()).
+		With(n.handlers.Menu()).
+		With(n.legionConditions()).
+		With(n.stats.registry()).
+		With(n.alarms.registry()).
 		With(router.Menu{Actions: map[string]router.Builder{"mule": n.mules.muleAction}})
 }
 
-// inTheClear are the addresses where other machines' requests come in without TLS.
-func (n *Node) inTheClear() (addrs []string) {
+// plaintextAddrs are the addresses where other machines' requests come in without TLS.
+func (n *Node) plaintextAddrs() (addrs []string) {
 	for _, l := range n.cfg.Gateway.Listen {
 		if l.TLS == nil && !l.ToHTTPS && !isLocal(l.Addr) {
 			addrs = append(addrs, l.Addr)
@@ -361,8 +361,8 @@ func isLocal(addr string) bool {
 	return err != nil || host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
-// addrOf is the port others use, for messages.
-func (n *Node) addrOf() string {
+// advertisedAddr is the port others use, for messages.
+func (n *Node) advertisedAddr() string {
 	if n.cluster == nil {
 		return ""
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // Only where other machines come in without TLS can somebody listen between.
-func TestInTheClear(t *testing.T) {
+func TestPlaintextAddrsExcludeTLSAndLoopback(t *testing.T) {
 	cfg := &config.Config{}
 	cfg.Gateway.Listen = []gateway.Listen{
 		{Addr: ":8080"},
@@ -27,7 +27,7 @@ func TestInTheClear(t *testing.T) {
 	}
 	n := &Node{cfg: cfg}
 	want := []string{":8080", "10.0.0.1:80", "www.example.org:80", "[2001:db8::1]:80", "0.0.0.0:81"}
-	if got := n.inTheClear(); !slices.Equal(got, want) {
+	if got := n.plaintextAddrs(); !slices.Equal(got, want) {
 		t.Errorf("in the clear are %q, want %q", got, want)
 	}
 }

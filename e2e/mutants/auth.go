@@ -147,7 +147,7 @@ func ofTheLogins() []mutant {
 		{
 			"SPNEGO: the cluster takes a token that was there",
 			one(sharedFile, "case err == nil && res.Code == op.Exists:\n		return false, nil", "case err == nil && res.Code == op.Exists:\n		return true, nil"),
-			nodeTest("TestATokenCountsOnOneNode"),
+			nodeTest("TestKerberosTokenIsAcceptedOnceClusterWide"),
 		},
 		{
 			"SPNEGO: clients say themselves which groups they are in",
@@ -177,12 +177,12 @@ func ofTheLogins() []mutant {
 		{
 			"cookies: without a secret the key is everybody's",
 			one("node/node.go", `if n.cfg.Cluster.Secret != "" {`, "if true {"),
-			nodeTest("TestCookiesCountOnAllNodes"),
+			nodeTest("TestLoginCookieIsValidOnNodesWithSecret"),
 		},
 		{
 			"failed logins are not told to other nodes",
-			one("node/node.go", "	n.shareFailures()\n", ""),
-			nodeTest("TestFailedLoginsAreCountedOverTheCluster"),
+			one("node/node.go", "	n.shareLoginFailures()\n", ""),
+			nodeTest("TestFailedLoginsAreCountedClusterWide"),
 		},
 		{
 			"who has too many failed logins is asked for none the less",

@@ -139,7 +139,7 @@ func ofTheTable() []mutant {
 		{
 			"R12: a lord begins jobs without asking the others",
 			one("node/crons.go", "	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))\n", "	var r op.Result\n	var err error\n"),
-			nodeTest("TestJobsOfALegionRunOnce"),
+			nodeTest("TestLegionCronJobsRunAtMostOnceAcrossFailovers"),
 		},
 		{
 			"R12: a lord that may begin a job no more keeps its time",
@@ -314,18 +314,18 @@ func ofTheGranter() []mutant {
 		},
 		{
 			"R28: a recovery begins no era",
-			one("internal/backup/recovery.go", "r.control.Recover(id, era(at))", "r.control.Recover(id, nil)"),
-			nodeTest("TestRecoveredWhileTheOldLordStillRules"),
+			one("internal/backup/recovery.go", "r.control.Recover(id, eraCommand(at))", "r.control.Recover(id, nil)"),
+			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
 			"R28: a restore begins no era",
-			one("internal/backup/recovery.go", "now.Cluster, era(at))", "now.Cluster, nil)"),
-			nodeTest("TestRestoredTwice"),
+			one("internal/backup/recovery.go", "result.Cluster, eraCommand(at))", "result.Cluster, nil)"),
+			nodeTest("TestEachRestoreCreatesNewClusterAndEra"),
 		},
 		{
 			"a recovered cluster is the same one",
 			one("internal/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
-			nodeTest("TestRecoveredWhileTheOldLordStillRules"),
+			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
 			"the quorum is ignored",
@@ -335,7 +335,7 @@ func ofTheGranter() []mutant {
 		{
 			"the quorum is ignored, in a whole cluster",
 			one(grantFile, "enough := g.best != \"\" && g.votes >= g.quorum", "enough := g.best != \"\""),
-			nodeTest("TestNobodyRulesBelowTheQuorum"),
+			nodeTest("TestNoLordBelowLegionQuorum"),
 		},
 		{
 			"an arbiter rules",

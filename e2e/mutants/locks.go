@@ -8,27 +8,27 @@ func ofTheLocks() []mutant {
 		{
 			"locks: who writes looks on his own node",
 			one("internal/webdav/lock/cluster.go", "	if c.localCheck && claim.writes() {", "	if claim.writes() {"),
-			nodeTest("TestALockIsKnownEverywhereAtOnce"),
+			nodeTest("TestLockIsEnforcedOnAllNodesImmediately"),
 		},
 		{
 			"locks: a new leader does not wait for those who do not answer",
 			one(officeFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
-			nodeTest("TestNobodyGetsWhatIsHeldElsewhere"),
+			nodeTest("TestWriteLeaseIsLostBeforeItIsReassigned"),
 		},
 		{
 			"locks: a new leader does not ask who holds what",
 			one(officeFile, "	o.recoverLeases()\n", ""),
-			nodeTest("TestHoldsOutliveTheirLeader"),
+			nodeTest("TestWriteLeaseSurvivesLeaderFailure"),
 		},
 		{
 			"locks: what nobody gave back is given to others without a fence",
 			one(officeFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
-			nodeTest("TestALateLockIsRefused"),
+			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
 			"locks: a lock is granted whatever the fence",
 			one("cachefsm/davlock/table.go", "	case fence != t.fence:\n		return op.Refused\n	case len", "	case fence < 0:\n		return op.Refused\n	case len"),
-			nodeTest("TestALateLockIsRefused"),
+			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
 			"locks: they end by the clock of each node",

@@ -16,7 +16,7 @@ func ofTheLog() []mutant {
 		{
 			"who comes back waits for the log as long as raft has it wait",
 			one("cachefsm/transport.go", "if !ok || a.term != term", "if true || !ok || a.term != term"),
-			nodeTest("TestWhoComesBackCountsAtOnce"),
+			nodeTest("TestRejoinedVoterCatchesUpImmediately"),
 		},
 		{
 			"a member applies more than the leader has shown to be agreed on",
@@ -101,7 +101,7 @@ func ofTheLog() []mutant {
 		{
 			"a retry is applied again, in a whole cluster",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
-			nodeTest("TestAnIncrementThatIsTriedAgainCountsOnce"),
+			nodeTest("TestRetriedIncrementIsAppliedOnce"),
 		},
 		{
 			"a retry after a snapshot is applied again",
@@ -156,7 +156,7 @@ func ofTheLog() []mutant {
 		{
 			"a minority takes writes, in a whole cluster",
 			one(laneFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
-			nodeTest("TestAMinorityAfterARestartTakesNoWrite"),
+			nodeTest("TestMinorityRejectsWritesAfterRestart"),
 		},
 		{
 			"a change of members may cost the majority",
@@ -166,7 +166,7 @@ func ofTheLog() []mutant {
 		{
 			"names of members are not kept in the log",
 			one("cachefsm/raft.go", "return raft.ServerAddress(id + \" \" + name)", "_ = name\n	return raft.ServerAddress(id)"),
-			nodeTest("TestADiskLostWhileAllWereDownLeavesNoVoteBehind"),
+			nodeTest("TestDiskLossDuringOutageRemovesOldVoter"),
 		},
 		{
 			"a write that failed is acknowledged",
@@ -216,7 +216,7 @@ func ofTheLog() []mutant {
 		{
 			"a cluster begins with fewer nodes than it expects",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if voters[0] != self.ID {"),
-			nodeTest("TestNothingIsFoundedBelowClusterExpect"),
+			nodeTest("TestNoBootstrapBelowClusterExpect"),
 		},
 	}
 }
@@ -309,7 +309,7 @@ func ofTheDoors() []mutant {
 		{
 			"each node counts by itself",
 			one("internal/cachesvc/service.go", "			if s.Node {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
-			nodeTest("TestExactlyTheLimitPassesOverThreeNodes"),
+			nodeTest("TestRateLimitIsExactAcrossThreeNodes"),
 		},
 		{
 			"a rule that cannot count lets the request pass",

@@ -32,19 +32,19 @@ type Manifest struct {
 	Cluster string    `json:"cluster"` // its cluster's id
 	Version string    `json:"version"` // of its program
 	At      time.Time `json:"at"`      // by its wall clock
-	Control Part      `json:"control"`
-	Cache   Part      `json:"cache"`
+	Control GroupInfo `json:"control"`
+	Cache   GroupInfo `json:"cache"`
 }
 
-// Part is one group of a backup.
-type Part struct {
+// GroupInfo is one group of a backup.
+type GroupInfo struct {
 	Index  uint64 `json:"index"` // of the last entry, at most
 	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256"` // hexadecimal
 }
 
-// aboutMost bounds what is read as about.json.
-const aboutMost = 64 << 10
+// maxManifestSize bounds what is read as about.json.
+const maxManifestSize = 64 << 10
 
 // Source is the running node that a backup is taken from.
 type Source struct {
@@ -57,7 +57,7 @@ type Source struct {
 
 // Backup gives all that the cluster has agreed on as a tar file. With stale it is what this node knows, without a quorum.
 func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadCloser, err error) {
-	about := Manifest{Format: Format, Node: src.Node, Version: src.Version, At: time.Now().UTC().Truncate(time.Second)}
+	manifest := Manifest{Format: Format, Node: src.Node, Version: src.Version, At: time.Now().UTC().Truncate(time.Second)}
 	var files []*os.File
 	defer func() {
 		for _, f := range files {
@@ -66,39 +66,39 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 	}()
 	for _, g := range []struct {
 		group *cachefsm.Group
-		part  *Part
-	}{{src.Control, &about.Control}, {src.Cache, &about.Cache}} {
-		f, err := unnamed(src.TempDir)
+		part  *GroupInfo
+	}{{src.Control, &manifest.Control}, {src.Cache, &manifest.Cache}} {
+		f, err := createUnlinkedTemp(src.TempDir)
 		if err != nil {
 			return 0, nil, err
 		}
 		files = append(files, f)
-		if *g.part, err = backUp(ctx, g.group, f, !stale); err != nil {
+		if *g.part, err = dumpGroup(ctx, g.group, f, !stale); err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
 				err = &api.Error{Kind: api.NoQuorum, Text: fmt.Sprintf("%v; what this node knows can be had with --stale", err)}
 			}
 			return 0, nil, err
 		}
 	}
-	about.Cluster = src.Control.ClusterID()
-	return archive(ctx, src.TempDir, about, files[0], files[1])
+	manifest.Cluster = src.Control.ClusterID()
+	return writeArchive(ctx, src.TempDir, manifest, files[0], files[1])
 }
 
-// heeding is a writer that fails once nobody wants what is written any more.
-type heeding struct {
+// ctxWriter is a writer that fails once nobody wants what is written any more.
+type ctxWriter struct {
 	ctx context.Context
 	io.Writer
 }
 
-func (h heeding) Write(b []byte) (int, error) {
+func (h ctxWriter) Write(b []byte) (int, error) {
 	if err := h.ctx.Err(); err != nil {
 		return 0, err
 	}
 	return h.Writer.Write(b)
 }
 
-// unnamed makes a file that is gone when it is closed.
-func unnamed(dir string) (*os.File, error) {
+// createUnlinkedTemp makes a file that is gone when it is closed.
+func createUnlinkedTemp(dir string) (*os.File, error) {
 	f, err := os.CreateTemp(dir, "backup-*")
 	if err != nil {
 		return nil, err
@@ -106,38 +106,38 @@ func unnamed(dir string) (*os.File, error) {
 	return f, os.Remove(f.Name())
 }
 
-// freshWithin is how long a backup waits for a quorum. Writing it takes as long as it takes.
-const freshWithin = 5 * time.Second
+// quorumTimeout is how long a backup waits for a quorum. Writing it takes as long as it takes.
+const quorumTimeout = 5 * time.Second
 
-func backUp(ctx context.Context, g *cachefsm.Group, f *os.File, fresh bool) (p Part, err error) {
-	agreed, cancel := context.WithTimeout(ctx, freshWithin)
+func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable bool) (p GroupInfo, err error) {
+	quorumCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
-	sum := newSum()
-	if p.Index, err = g.Backup(agreed, heeding{ctx, io.MultiWriter(f, sum)}, fresh); err != nil {
+	sum := newDigestWriter()
+	if p.Index, err = g.Backup(quorumCtx, ctxWriter{ctx, io.MultiWriter(f, sum)}, linearizable); err != nil {
 		return p, err
 	}
-	p.Bytes, p.SHA256 = sum.bytes, sum.text()
+	p.Bytes, p.SHA256 = sum.bytes, sum.hexSum()
 	_, err = f.Seek(0, io.SeekStart)
 	return p, err
 }
 
-// archive makes the tar file of the two.
-func archive(ctx context.Context, dir string, about Manifest, control, cache io.Reader) (size int64, r io.ReadCloser, err error) {
-	out, err := unnamed(dir)
+// writeArchive makes the tar file of the two.
+func writeArchive(ctx context.Context, dir string, manifest Manifest, control, cache io.Reader) (size int64, r io.ReadCloser, err error) {
+	out, err := createUnlinkedTemp(dir)
 	if err != nil {
 		return 0, nil, err
 	}
-	head, err := json.MarshalIndent(about, "", "  ")
+	manifestJSON, err := json.MarshalIndent(manifest, "", "  ")
 	if err != nil {
 		return 0, nil, errors.Join(err, out.Close())
 	}
-	w := tar.NewWriter(heeding{ctx, out})
+	w := tar.NewWriter(ctxWriter{ctx, out})
 	for _, file := range []struct {
 		name string
 		size int64
 		from io.Reader
-	}{{"about.json", int64(len(head)), bytes.NewReader(head)}, {"control", about.Control.Bytes, control}, {"cache", about.Cache.Bytes, cache}} {
-		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: file.name, Size: file.size, Mode: 0o600, ModTime: about.At}))
+	}{{"about.json", int64(len(manifestJSON)), bytes.NewReader(manifestJSON)}, {"control", manifest.Control.Bytes, control}, {"cache", manifest.Cache.Bytes, cache}} {
+		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: file.name, Size: file.size, Mode: 0o600, ModTime: manifest.At}))
 		if err == nil {
 			_, err = io.Copy(w, file.from)
 		}
@@ -156,38 +156,38 @@ func archive(ctx context.Context, dir string, about Manifest, control, cache io.
 
 // Read reads a whole backup, and fails if anything of it is missing or changed. use is called with each part,
 // before it is known whether all of it is right; it may be nil.
-func Read(r io.Reader, use func(group string, p Part, body io.Reader) error) (about Manifest, err error) {
+func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
 	t := tar.NewReader(r)
 	h, err := t.Next()
 	if err != nil {
-		return about, fmt.Errorf("this is no backup: %w", err)
+		return manifest, fmt.Errorf("this is no backup: %w", err)
 	}
-	if h.Name != "about.json" || h.Size > aboutMost {
-		return about, fmt.Errorf("this is no backup: it begins with %s", filepath.Base(h.Name))
+	if h.Name != "about.json" || h.Size > maxManifestSize {
+		return manifest, fmt.Errorf("this is no backup: it begins with %s", filepath.Base(h.Name))
 	}
-	if err := json.NewDecoder(t).Decode(&about); err != nil {
-		return about, fmt.Errorf("about.json of the backup: %w", err)
+	if err := json.NewDecoder(t).Decode(&manifest); err != nil {
+		return manifest, fmt.Errorf("about.json of the backup: %w", err)
 	}
-	if about.Format < 1 || about.Format > Format {
-		return about, fmt.Errorf("the backup has format %d, and this program reads up to %d: use cohort %s", about.Format, Format, about.Version)
+	if manifest.Format < 1 || manifest.Format > Format {
+		return manifest, fmt.Errorf("the backup has format %d, and this program reads up to %d: use cohort %s", manifest.Format, Format, manifest.Version)
 	}
-	for name, p := range map[string]Part{"control": about.Control, "cache": about.Cache} {
+	for name, p := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
 		if p.Bytes < 0 {
-			return about, fmt.Errorf("%s of the backup has %d bytes", name, p.Bytes)
+			return manifest, fmt.Errorf("%s of the backup has %d bytes", name, p.Bytes)
 		}
 	}
 	for _, part := range []struct {
 		name string
-		Part
-	}{{"control", about.Control}, {"cache", about.Cache}} {
-		if err := readPart(t, part.name, part.Part, use); err != nil {
-			return about, fmt.Errorf("%s of the backup: %w", part.name, err)
+		GroupInfo
+	}{{"control", manifest.Control}, {"cache", manifest.Cache}} {
+		if err := readGroup(t, part.name, part.GroupInfo, use); err != nil {
+			return manifest, fmt.Errorf("%s of the backup: %w", part.name, err)
 		}
 	}
-	return about, nil
+	return manifest, nil
 }
 
-func readPart(t *tar.Reader, name string, p Part, use func(string, Part, io.Reader) error) error {
+func readGroup(t *tar.Reader, name string, p GroupInfo, use func(string, GroupInfo, io.Reader) error) error {
 	h, err := t.Next()
 	if err == io.EOF { //nolint:errorlint // the reader gives it bare
 		return errors.New("it is missing")
@@ -198,7 +198,7 @@ func readPart(t *tar.Reader, name string, p Part, use func(string, Part, io.Read
 	if h.Name != name || h.Size != p.Bytes {
 		return fmt.Errorf("%s with %d bytes stands in its place, want %d", filepath.Base(h.Name), h.Size, p.Bytes)
 	}
-	sum := newSum()
+	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
 	if use != nil {
 		if err := use(name, p, body); err != nil {
@@ -208,23 +208,23 @@ func readPart(t *tar.Reader, name string, p Part, use func(string, Part, io.Read
 	if _, err := io.Copy(io.Discard, body); err != nil {
 		return err
 	}
-	if sum.text() != p.SHA256 {
+	if sum.hexSum() != p.SHA256 {
 		return errors.New("it was changed: its SHA-256 is another")
 	}
 	return nil
 }
 
-// sum counts and digests what is written to it.
-type sum struct {
+// digestWriter counts and digests what is written to it.
+type digestWriter struct {
 	hash.Hash
 	bytes int64
 }
 
-func newSum() *sum { return &sum{Hash: sha256.New()} }
+func newDigestWriter() *digestWriter { return &digestWriter{Hash: sha256.New()} }
 
-func (s *sum) Write(b []byte) (int, error) {
+func (s *digestWriter) Write(b []byte) (int, error) {
 	s.bytes += int64(len(b))
 	return s.Hash.Write(b)
 }
 
-func (s *sum) text() string { return hex.EncodeToString(s.Sum(nil)) }
+func (s *digestWriter) hexSum() string { return hex.EncodeToString(s.Sum(nil)) }

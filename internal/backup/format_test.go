@@ -10,6 +10,6 @@ import (
 func TestBackupManifestFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "backup-manifest", Manifest{
 		Format: 1, Node: "node-a", Cluster: "cluster-id", Version: "v1.0.0", At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
-		Control: Part{Index: 2, Bytes: 3, SHA256: "aa"}, Cache: Part{Index: 4, Bytes: 5, SHA256: "bb"},
+		Control: GroupInfo{Index: 2, Bytes: 3, SHA256: "aa"}, Cache: GroupInfo{Index: 4, Bytes: 5, SHA256: "bb"},
 	})
 }

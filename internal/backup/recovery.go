@@ -29,23 +29,23 @@ type DataDirInfo struct {
 // eras are counted in minutes since then, so that two restores of one backup have other epochs (R28).
 var firstEra = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-func era(at time.Time) []byte { return lord.Era(uint64(max(at.Sub(firstEra)/time.Minute, 1))) }
+func eraCommand(at time.Time) []byte { return lord.Era(uint64(max(at.Sub(firstEra)/time.Minute, 1))) }
 
-// remains are the data directory of a node that does not run, while it is locked.
-type remains struct {
+// lockedDataDir are the data directory of a node that does not run, while it is locked.
+type lockedDataDir struct {
 	id             *cluster.Identity
 	control, cache *cachefsm.Files
 }
 
-func openRemains(data string) (*remains, error) {
-	id, err := cluster.HoldIdentity(data)
+func lockDataDir(dir string) (*lockedDataDir, error) {
+	id, err := cluster.HoldIdentity(dir)
 	if err != nil {
 		return nil, err
 	}
-	r := &remains{id: id}
-	r.control, err = cachefsm.OpenFiles(filesOf(data, "control", id.ID))
+	r := &lockedDataDir{id: id}
+	r.control, err = cachefsm.OpenFiles(groupOptions(dir, "control", id.ID))
 	if err == nil {
-		r.cache, err = cachefsm.OpenFiles(filesOf(data, "cache", id.ID))
+		r.cache, err = cachefsm.OpenFiles(groupOptions(dir, "cache", id.ID))
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.close())
@@ -53,15 +53,15 @@ func openRemains(data string) (*remains, error) {
 	return r, nil
 }
 
-func filesOf(data, group, id string) cachefsm.Options {
-	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(data, group), Table: cachesvc.StateMachine(cache.New(), davlock.New())}
+func groupOptions(dir, group, id string) cachefsm.Options {
+	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), Table: cachesvc.StateMachine(cache.New(), davlock.New())}
 	if group == "control" {
 		o.Table = lord.New()
 	}
 	return o
 }
 
-func (r *remains) close() error {
+func (r *lockedDataDir) close() error {
 	var errs []error
 	for _, f := range []*cachefsm.Files{r.control, r.cache} {
 		if f != nil {
@@ -71,7 +71,7 @@ func (r *remains) close() error {
 	return errors.Join(append(errs, r.id.Close())...)
 }
 
-func (r *remains) survivor() (s DataDirInfo, err error) {
+func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	s.ID, s.Cluster = r.id.ID, r.id.ClusterID
 	if s.Control, err = r.control.Standing(); err != nil {
 		return s, err
@@ -81,12 +81,12 @@ func (r *remains) survivor() (s DataDirInfo, err error) {
 }
 
 // Inspect tells what a data directory holds. Nothing is changed.
-func Inspect(data string) (s DataDirInfo, err error) {
-	r, err := openRemains(data)
+func Inspect(dir string) (s DataDirInfo, err error) {
+	r, err := lockDataDir(dir)
 	if err != nil {
 		return s, err
 	}
-	s, err = r.survivor()
+	s, err = r.info()
 	return s, errors.Join(err, r.close())
 }
 
@@ -94,62 +94,62 @@ func Inspect(data string) (s DataDirInfo, err error) {
 // cluster than before: nodes of the old one and this one refuse each other, so none can bring old entries back.
 // Legions get no lord until every lease of before has run out. at is the wall clock's time. Interrupted, it must be done
 // again.
-func Recover(data string, at time.Time) (now DataDirInfo, err error) {
-	r, err := openRemains(data)
+func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
+	r, err := lockDataDir(dir)
 	if err != nil {
-		return now, err
+		return result, err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	if _, err := r.survivor(); err != nil {
-		return now, err
+	if _, err := r.info(); err != nil {
+		return result, err
 	}
-	done, err := halfway(data, "cohort recover --yes")
+	done, err := markInProgress(dir, "cohort recover --yes")
 	if err != nil {
-		return now, err
+		return result, err
 	}
 	id := bootstrap.NewClusterID()
-	if err := r.control.Recover(id, era(at)); err != nil {
-		return now, err
+	if err := r.control.Recover(id, eraCommand(at)); err != nil {
+		return result, err
 	}
 	if err := r.cache.Recover("", nil); err != nil {
-		return now, err
+		return result, err
 	}
 	if err := r.id.Recluster(id); err != nil {
-		return now, err
+		return result, err
 	}
 	if err := done(); err != nil {
-		return now, err
+		return result, err
 	}
-	return r.survivor()
+	return r.info()
 }
 
-// halfwayFile is in a data directory that a command was changing when it was interrupted, and has its name. No node may begin with
+// interruptedMarker is in a data directory that a command was changing when it was interrupted, and has its name. No node may begin with
 // one half of it.
 const (
-	halfwayFile = "halfway"
-	restoring   = "cohort restore"
+	interruptedMarker = "halfway"
+	restoreCommand    = "cohort restore"
 )
 
-// halfway notes that a command changes a data directory, until done.
-func halfway(data, command string) (done func() error, err error) {
-	path := filepath.Join(data, halfwayFile)
+// markInProgress notes that a command changes a data directory, until done.
+func markInProgress(dir, command string) (done func() error, err error) {
+	path := filepath.Join(dir, interruptedMarker)
 	return func() error { return os.Remove(path) }, atomicfile.Write(path, []byte(command))
 }
 
 // whole fails for a data directory that a command has left halfway.
-func CheckComplete(data string) error {
-	command, err := os.ReadFile(filepath.Join(data, halfwayFile))
+func CheckComplete(dir string) error {
+	command, err := os.ReadFile(filepath.Join(dir, interruptedMarker))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s is not whole: `%s` was interrupted there, and has to be done again first", data, command)
+	return fmt.Errorf("%s is not whole: `%s` was interrupted there, and has to be done again first", dir, command)
 }
 
-// Restored is what came of a restore.
-type Restored struct {
+// RestoreResult is what came of a restore.
+type RestoreResult struct {
 	ID      string   `json:"id"`      // of the new node
 	Cluster string   `json:"cluster"` // id of the new cluster
 	Backup  Manifest `json:"backup"`
@@ -157,51 +157,51 @@ type Restored struct {
 
 // Restore makes a data directory for a new cluster out of a backup: that of its first node. The directory must not be
 // there, or be empty. at is the wall clock's time.
-func Restore(backup io.Reader, data string, at time.Time) (now Restored, err error) {
-	if command, _ := os.ReadFile(filepath.Join(data, halfwayFile)); string(command) == restoring {
-		if err := empty(data); err != nil {
-			return now, err
+func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, err error) {
+	if command, _ := os.ReadFile(filepath.Join(dir, interruptedMarker)); string(command) == restoreCommand {
+		if err := removeRestoredFiles(dir); err != nil {
+			return result, err
 		}
 	}
-	if found, err := os.ReadDir(data); err == nil && len(found) > 0 {
-		return now, fmt.Errorf("%s is not empty: a backup is restored into a new directory", data)
+	if found, err := os.ReadDir(dir); err == nil && len(found) > 0 {
+		return result, fmt.Errorf("%s is not empty: a backup is restored into a new directory", dir)
 	}
-	id, err := cluster.OpenIdentity(data)
+	id, err := cluster.OpenIdentity(dir)
 	if err != nil {
-		return now, err
+		return result, err
 	}
-	done, err := halfway(data, restoring)
+	done, err := markInProgress(dir, restoreCommand)
 	if err != nil {
-		return now, errors.Join(err, id.Close(), empty(data))
+		return result, errors.Join(err, id.Close(), removeRestoredFiles(dir))
 	}
-	now.ID, now.Cluster = id.ID, bootstrap.NewClusterID()
-	now.Backup, err = Read(backup, func(group string, p Part, body io.Reader) error {
-		o := filesOf(data, group, id.ID)
+	result.ID, result.Cluster = id.ID, bootstrap.NewClusterID()
+	result.Backup, err = Read(backup, func(group string, p GroupInfo, body io.Reader) error {
+		o := groupOptions(dir, group, id.ID)
 		if group == "control" {
-			return cachefsm.Restore(o, body, p.Index, now.Cluster, era(at))
+			return cachefsm.Restore(o, body, p.Index, result.Cluster, eraCommand(at))
 		}
 		return cachefsm.Restore(o, body, p.Index, "", nil)
 	})
-	if err == nil && at.Add(time.Hour).Before(now.Backup.At) { // epochs would go back
-		err = fmt.Errorf("the clock of this machine shows %s, and the backup is of %s: set it first", at.Format(time.DateTime), now.Backup.At.Format(time.DateTime))
+	if err == nil && at.Add(time.Hour).Before(result.Backup.At) { // epochs would go back
+		err = fmt.Errorf("the clock of this machine shows %s, and the backup is of %s: set it first", at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
 	}
 	if err == nil {
-		err = id.SetClusterID(now.Cluster)
+		err = id.SetClusterID(result.Cluster)
 	}
 	if err == nil {
 		err = done()
 	}
 	if err = errors.Join(err, id.Close()); err != nil {
-		return now, errors.Join(err, empty(data))
+		return result, errors.Join(err, removeRestoredFiles(dir))
 	}
-	return now, nil
+	return result, nil
 }
 
-// empty takes away what a restore that failed has made, so that no node can begin with half of it.
-func empty(data string) error {
+// removeRestoredFiles takes away what a restore that failed has made, so that no node can begin with half of it.
+func removeRestoredFiles(dir string) error {
 	var errs []error
-	for _, name := range []string{"identity", "lock", "control", "cache", halfwayFile} {
-		errs = append(errs, os.RemoveAll(filepath.Join(data, name)))
+	for _, name := range []string{"identity", "lock", "control", "cache", interruptedMarker} {
+		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return errors.Join(errs...)
 }

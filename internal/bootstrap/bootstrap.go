@@ -22,9 +22,9 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// foundingFile notes whom this node founds a cluster with, before it does. Only the founder has one, and
+// votersFile notes whom this node founds a cluster with, before it does. Only the founder has one, and
 // only until both groups exist: founding twice with the same voters is founding once.
-const foundingFile = "founding.json"
+const votersFile = "founding.json"
 
 // Bootstrapper brings one node into a cluster. Set all fields before calling a method, and do not change them afterwards.
 type Bootstrapper struct {
@@ -48,23 +48,23 @@ type Bootstrapper struct {
 // again: the data directory decides.
 func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	ready()
-	if err := b.finishFounding(); err != nil {
+	if err := b.resumeInterrupted(); err != nil {
 		return err
 	}
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
-	var wait longWait
+	var wait waitLogger
 	for {
-		wait.tell(b)
+		wait.update(b)
 		var changed <-chan struct{}
 		if b.Cluster != nil {
 			changed = b.Cluster.Changed()
 		}
-		settled, err := b.foundOrJoin(ctx)
+		joined, err := b.step(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
-		if settled {
+		if joined {
 			<-ctx.Done()
 			return nil
 		}
@@ -77,38 +77,38 @@ func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// longWait has the log say what a node without a cluster waits for, once that has stayed the same for a while.
-type longWait struct {
-	why   string
-	since time.Time
-	told  bool
+// waitLogger has the log say what a node without a cluster waits for, once that has stayed the same for a while.
+type waitLogger struct {
+	reason string
+	since  time.Time
+	logged bool
 }
 
-// waitsLong is how long: nodes that start together find each other sooner.
-const waitsLong = 5 * time.Second
+// waitLogDelay is how long: nodes that start together find each other sooner.
+const waitLogDelay = 5 * time.Second
 
-func (w *longWait) tell(b *Bootstrapper) {
-	if why := b.Waiting(); why != w.why {
-		*w = longWait{why: why, since: time.Now()}
+func (w *waitLogger) update(b *Bootstrapper) {
+	if reason := b.WaitReason(); reason != w.reason {
+		*w = waitLogger{reason: reason, since: time.Now()}
 	}
-	if w.why != "" && !w.told && time.Since(w.since) >= waitsLong {
-		b.Log.Warn("no cluster yet", "why", w.why)
-		w.told = true
+	if w.reason != "" && !w.logged && time.Since(w.since) >= waitLogDelay {
+		b.Log.Warn("no cluster yet", "why", w.reason)
+		w.logged = true
 	}
 }
 
-// foundOrJoin takes one step. It says true once this node is in a cluster and the others know.
-func (b *Bootstrapper) foundOrJoin(ctx context.Context) (settled bool, err error) {
-	if err := b.identify(ctx); err != nil {
+// step takes one step. It says true once this node is in a cluster and the others know.
+func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
+	if err := b.syncClusterID(ctx); err != nil {
 		return false, err
 	}
-	fresh := b.Fresh()
-	settled = !fresh && b.Identity.ClusterID != ""
+	fresh := b.IsNew()
+	joined = !fresh && b.Identity.ClusterID != ""
 	if b.Cluster == nil {
 		if fresh {
-			return false, b.found([]string{b.Identity.ID})
+			return false, b.createCluster([]string{b.Identity.ID})
 		}
-		return settled, nil
+		return joined, nil
 	}
 	self, all := b.candidates(fresh)
 	if m := b.Cluster.Self().Meta; m.Fresh != fresh || m.ClusterID != b.Identity.ClusterID || m.Sees != self.Sees {
@@ -116,48 +116,48 @@ func (b *Bootstrapper) foundOrJoin(ctx context.Context) (settled bool, err error
 	}
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
 		b.Log.Info("founding the cluster", "voters", b.Names(voters))
-		return false, b.found(voters)
+		return false, b.createCluster(voters)
 	}
-	return settled, nil
+	return joined, nil
 }
 
 // fresh says that this node is in no cluster: it has no log and nobody has counted it in.
-func (b *Bootstrapper) Fresh() bool {
+func (b *Bootstrapper) IsNew() bool {
 	voters, others := b.Control.Members()
 	return b.Identity.ClusterID == "" && !b.Control.HasState() && len(voters)+len(others) == 0
 }
 
-// identify keeps the id of the cluster: the leader has one agreed, and whoever applies it notes it for good.
-func (b *Bootstrapper) identify(ctx context.Context) error {
-	agreed := b.Control.ClusterID()
-	if _, leads := b.Control.Leading(); agreed == "" && leads {
+// syncClusterID keeps the id of the cluster: the leader has one agreed, and whoever applies it notes it for good.
+func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
+	committed := b.Control.ClusterID()
+	if _, leads := b.Control.Leading(); committed == "" && leads {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		var err error
-		if agreed, err = b.Control.Identify(ctx, NewClusterID()); err != nil {
+		if committed, err = b.Control.Identify(ctx, NewClusterID()); err != nil {
 			return nil //nolint:nilerr // the next leader asks again
 		}
 	}
-	if agreed == "" || agreed == b.Identity.ClusterID {
+	if committed == "" || committed == b.Identity.ClusterID {
 		return nil
 	}
-	b.Log.Info("in the cluster", "cluster", agreed)
-	return b.Identity.SetClusterID(agreed)
+	b.Log.Info("in the cluster", "cluster", committed)
+	return b.Identity.SetClusterID(committed)
 }
 
 // waiting says why this node is in no cluster yet; empty if it is in one, or will be in a moment.
-func (b *Bootstrapper) Waiting() string {
+func (b *Bootstrapper) WaitReason() string {
 	voters, others := b.Control.Members()
 	if b.Cluster == nil || b.Control.ClusterID() != "" || b.Control.HasState() || len(voters)+len(others) > 0 {
 		return ""
 	}
-	return awaits(b.Config, slices.Collect(maps.Values(b.Alive())))
+	return waitReason(b.Config, slices.Collect(maps.Values(b.Alive())))
 }
 
-// awaits is the decision of cachefsm.ShouldBootstrap in words, for nodes that are in no cluster. alive holds this one, too.
-func awaits(cfg cluster.Config, alive []cluster.Member) string {
+// waitReason is the decision of cachefsm.ShouldBootstrap in words, for nodes that are in no cluster. alive holds this one, too.
+func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 	slices.SortFunc(alive, func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) })
-	var here []string
+	var present []string
 	for _, m := range alive {
 		switch {
 		case m.Meta.ClusterID != "":
@@ -167,15 +167,15 @@ func awaits(cfg cluster.Config, alive []cluster.Member) string {
 		case cfg.Expect > 0 && m.Meta.Expect != cfg.Expect:
 			return fmt.Sprintf("cluster-expect is %d here and %d on %s: it must be the same", cfg.Expect, m.Meta.Expect, m.Name)
 		}
-		here = append(here, m.Name)
+		present = append(present, m.Name)
 	}
 	switch {
 	case cfg.MaySplit():
 		return fmt.Sprintf("cluster-expect is %d, and cluster-join has %d addresses: write how many nodes there are", cfg.Expect, len(cfg.Join))
 	case cfg.Client || cfg.Expect == 0:
 		return "this node begins none, and waits for one that others have begun"
-	case len(here) < cfg.Expect:
-		return fmt.Sprintf("it takes %d nodes (cluster-expect); here: %s", cfg.Expect, strings.Join(here, " "))
+	case len(present) < cfg.Expect:
+		return fmt.Sprintf("it takes %d nodes (cluster-expect); here: %s", cfg.Expect, strings.Join(present, " "))
 	}
 	return "the nodes are agreeing on who begins it"
 }
@@ -187,15 +187,15 @@ const ReloadGrace = time.Minute
 // of most of them: it would depend on who leads the control group whether there is a lord, or on every single node.
 func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	ready()
-	here := b.Config.Expect
-	wrong := map[string]int{} // rounds in which it was
+	local := b.Config.Expect
+	mismatches := map[string]int{} // rounds in which it was
 	tick := time.NewTicker(ReloadGrace / 2)
 	defer tick.Stop()
-	look := func(what string, is bool, text string, with ...any) {
+	check := func(what string, is bool, text string, with ...any) {
 		if !is {
-			delete(wrong, what)
-		} else if wrong[what]++; wrong[what] == 3 {
-			b.Log.Warn(text, append(with, "here", here)...)
+			delete(mismatches, what)
+		} else if mismatches[what]++; mismatches[what] == 3 {
+			b.Log.Warn(text, append(with, "here", local)...)
 		}
 	}
 	for {
@@ -205,11 +205,11 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 			return nil
 		}
 		for id, m := range b.Alive() {
-			look(id, !m.Meta.Client && m.Meta.Expect != here && m.Meta.Expect*here != 0, "cluster-expect differs from another node's: make them the same", "other", m.Name, "there", m.Meta.Expect)
+			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0, "cluster-expect differs from another node's: make them the same", "other", m.Name, "there", m.Meta.Expect)
 		}
 		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
-		look("", nodes > 0 && here > nodes, "cluster-expect is more than there are nodes: start the others, or lower it on all, for else one lost node may cost the lord", "nodes", nodes)
+		check("", nodes > 0 && local > nodes, "cluster-expect is more than there are nodes: start the others, or lower it on all, for else one lost node may cost the lord", "nodes", nodes)
 	}
 }
 
@@ -230,28 +230,28 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.Candidate, all []ca
 	return self, all
 }
 
-// found begins both groups with the given voters.
-func (b *Bootstrapper) found(voters []string) error {
+// createCluster begins both groups with the given voters.
+func (b *Bootstrapper) createCluster(voters []string) error {
 	slices.Sort(voters)
 	if !b.Memory {
 		data, err := json.Marshal(voters)
 		if err != nil {
 			return err
 		}
-		if err := atomicfile.Write(filepath.Join(b.Dir, foundingFile), data); err != nil {
+		if err := atomicfile.Write(filepath.Join(b.Dir, votersFile), data); err != nil {
 			return fmt.Errorf("note the founding of the cluster: %w", err)
 		}
 	}
 	return b.bootstrapGroups(voters)
 }
 
-// finishFounding does what a founder that was interrupted had left to do, unless the others have begun
+// resumeInterrupted does what a founder that was interrupted had left to do, unless the others have begun
 // without it: then it joins them like anybody else.
-func (b *Bootstrapper) finishFounding() error {
+func (b *Bootstrapper) resumeInterrupted() error {
 	if b.Memory {
 		return nil
 	}
-	path := filepath.Join(b.Dir, foundingFile)
+	path := filepath.Join(b.Dir, votersFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -262,15 +262,15 @@ func (b *Bootstrapper) finishFounding() error {
 	if b.Identity.ClusterID == "" && !b.Control.HasState() && b.othersHaveCluster() {
 		return os.Remove(path)
 	}
-	voters, err := parseFounding(data)
+	voters, err := parseVoters(data)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
 	return b.bootstrapGroups(voters)
 }
 
-// parseFounding reads the note of a founding. Half a list would found another cluster than the one that was meant.
-func parseFounding(b []byte) (voters []string, err error) {
+// parseVoters reads the note of a founding. Half a list would found another cluster than the one that was meant.
+func parseVoters(b []byte) (voters []string, err error) {
 	if err := json.Unmarshal(b, &voters); err != nil {
 		return nil, err
 	}
@@ -303,7 +303,7 @@ func (b *Bootstrapper) bootstrapGroups(voters []string) error {
 	if b.Memory {
 		return nil
 	}
-	if err := os.Remove(filepath.Join(b.Dir, foundingFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(filepath.Join(b.Dir, votersFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil

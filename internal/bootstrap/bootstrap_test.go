@@ -8,8 +8,8 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// TestAwaits reads what an operator is told of a node that is in no cluster.
-func TestAwaits(t *testing.T) {
+// TestWaitReasonExplainsMissingCluster reads what an operator is told of a node that is in no cluster.
+func TestWaitReasonExplainsMissingCluster(t *testing.T) {
 	of := func(name string, meta cluster.Meta) cluster.Member { return cluster.Member{Name: name, Meta: meta} }
 	n1, n2, n3 := of("n1", cluster.Meta{Expect: 3}), of("n2", cluster.Meta{Expect: 3}), of("n3", cluster.Meta{Expect: 3})
 	for name, tt := range map[string]struct {
@@ -34,20 +34,20 @@ func TestAwaits(t *testing.T) {
 		"begins none":     {cluster.Config{}, []cluster.Member{of("n1", cluster.Meta{})}, "this node begins none, and waits for one that others have begun"},
 		"a client":        {cluster.Config{Client: true}, []cluster.Member{of("web", cluster.Meta{Client: true})}, "this node begins none, and waits for one that others have begun"},
 	} {
-		if got := awaits(tt.cfg, tt.alive); got != tt.want {
+		if got := waitReason(tt.cfg, tt.alive); got != tt.want {
 			t.Errorf("%s: awaits = %q, want %q", name, got, tt.want)
 		}
 	}
 }
 
 // What is read as the note of a founding names at least one node, nobody twice, and is written as it was.
-func FuzzFounding(f *testing.F) {
+func FuzzParseVoters(f *testing.F) {
 	f.Add([]byte(`["00000000-0000-4000-8000-000000000001","00000000-0000-4000-8000-000000000002"]`))
 	for _, damaged := range []string{"", "null", "[]", `["a","a"]`, `["a`, `[""]`, `["a b"]`, `{"a":1}`} {
 		f.Add([]byte(damaged))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		voters, err := parseFounding(b)
+		voters, err := parseVoters(b)
 		if err != nil {
 			return
 		}
@@ -58,7 +58,7 @@ func FuzzFounding(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if again, err := parseFounding(written); err != nil || !slices.Equal(again, voters) {
+		if again, err := parseVoters(written); err != nil || !slices.Equal(again, voters) {
 			t.Errorf("%q is written as %q, and that names %q, %v", b, written, again, err)
 		}
 	})

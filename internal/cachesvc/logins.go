@@ -14,16 +14,16 @@ import (
 
 // failuresCache is where the nodes count failed logins together: a cache of its own in the cache group. No ini can
 // name it, so nothing that users store is in its way, and nothing of it in theirs.
-var failuresCache = cache.Spec{Name: ownCaches + "failures", Items: 100_000, KeySize: len(auth.Key{}), BlockSize: 32}
+var failuresCache = cache.Spec{Name: authCachePrefix + "failures", Items: 100_000, KeySize: len(auth.Key{}), BlockSize: 32}
 
-// ownCaches is how the names of caches begin that no ini can name.
-const ownCaches = "auth/"
+// authCachePrefix is how the names of caches begin that no ini can name.
+const authCachePrefix = "auth/"
 
 const (
-	mostUntold = 2048                   // keys that wait to be told: half of what an entry of the log holds
-	gather     = 150 * time.Millisecond // failures gather so long: many of one client are one op
-	stuckAfter = 2 * time.Second        // by then an op has found a leader, if there is one
-	lastWords  = 500 * time.Millisecond // for what is still to be told when the node ends
+	maxPendingKeys    = 2048                   // keys that wait to be told: half of what an entry of the log holds
+	batchDelay        = 150 * time.Millisecond // failures gather so long: many of one client are one op
+	stallTimeout      = 2 * time.Second        // by then an op has found a leader, if there is one
+	finalFlushTimeout = 500 * time.Millisecond // for what is still to be told when the node ends
 )
 
 // failures is an auth.Shared. Requests leave numbers here and read this node's table, and wait for nobody; the
@@ -37,15 +37,15 @@ type LoginFailures struct {
 	reads sync.Pool     // of ops
 	wake  chan struct{} // has room for one: something waits
 
-	mu     sync.Mutex
-	untold map[auth.Key]number
-	at     time.Duration // the table's time, as last seen
-	moved  time.Time     // when it was seen to be another one than before
+	mu          sync.Mutex
+	pending     map[auth.Key]pendingCount
+	lastTime    time.Duration // the table's time, as last seen
+	lastAdvance time.Time     // when it was seen to be another one than before
 
-	defined atomic.Bool  // the cluster has agreed on the cache
-	since   atomic.Int64 // in Unix nanoseconds, when that was begun which is being told; 0: nothing is
+	defined    atomic.Bool  // the cluster has agreed on the cache
+	flushStart atomic.Int64 // in Unix nanoseconds, when that was begun which is being told; 0: nothing is
 
-	told, dropped, lost atomic.Uint64
+	committed, dropped, lost atomic.Uint64
 }
 
 // group is where they are counted.
@@ -55,14 +55,14 @@ type Group interface {
 	Time() time.Duration // of the table
 }
 
-// number is what is to be added under a key, and until when that is of any use.
-type number struct {
-	n   int64
-	end time.Time
+// pendingCount is what is to be added under a key, and until when that is of any use.
+type pendingCount struct {
+	n       int64
+	expires time.Time
 }
 
 func NewLoginFailures(g Group, nodes func() int, log *slog.Logger) *LoginFailures {
-	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), untold: map[auth.Key]number{}}
+	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), pending: map[auth.Key]pendingCount{}}
 	f.reads.New = func() any {
 		var zeros auth.Key
 		o := cache.Get(failuresCache.Name, string(zeros[:])) // the key stands at its end
@@ -73,7 +73,7 @@ func NewLoginFailures(g Group, nodes func() int, log *slog.Logger) *LoginFailure
 
 // Add implements auth.Shared.
 func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
-	if !f.put(key, ttl) {
+	if !f.enqueue(key, ttl) {
 		f.dropped.Add(1)
 		return
 	}
@@ -83,20 +83,20 @@ func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
 	}
 }
 
-// put says whether there was room.
-func (f *LoginFailures) put(key auth.Key, ttl time.Duration) bool {
+// enqueue says whether there was room.
+func (f *LoginFailures) enqueue(key auth.Key, ttl time.Duration) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	known, ok := f.untold[key]
+	known, ok := f.pending[key]
 	switch {
 	case ok:
-	case len(f.untold) < mostUntold:
-		known.end = time.Now().Add(ttl)
+	case len(f.pending) < maxPendingKeys:
+		known.expires = time.Now().Add(ttl)
 	default:
 		return false
 	}
 	known.n++
-	f.untold[key] = known
+	f.pending[key] = known
 	return true
 }
 
@@ -109,30 +109,30 @@ func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
 	if err != nil || r.Code != op.OK {
 		return 0, 0
 	}
-	left := r.Left - f.behind()
-	if left <= 0 {
+	ttl := r.Left - f.clockLag()
+	if ttl <= 0 {
 		return 0, 0
 	}
-	return r.Num, left
+	return r.Num, ttl
 }
 
-// behind is how long the table's time has stood still, as far as anybody has looked: without a quorum nothing in it
+// clockLag is how long the table's time has stood still, as far as anybody has looked: without a quorum nothing in it
 // would ever end.
-func (f *LoginFailures) behind() time.Duration {
+func (f *LoginFailures) clockLag() time.Duration {
 	at, now := f.group.Time(), time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if at != f.at {
-		f.at, f.moved = at, now
+	if at != f.lastTime {
+		f.lastTime, f.lastAdvance = at, now
 	}
-	return now.Sub(f.moved)
+	return now.Sub(f.lastAdvance)
 }
 
 // Split implements auth.Shared. It comes with each login.
 func (f *LoginFailures) Split() int64 {
-	f.behind()
-	since := f.since.Load()
-	if f.group.Leader() != "" && (since == 0 || time.Since(time.Unix(0, since)) < stuckAfter) {
+	f.clockLag()
+	since := f.flushStart.Load()
+	if f.group.Leader() != "" && (since == 0 || time.Since(time.Unix(0, since)) < stallTimeout) {
 		return 1
 	}
 	return int64(f.nodes())
@@ -141,54 +141,54 @@ func (f *LoginFailures) Split() int64 {
 // run tells the other nodes until ctx ends, and then what is left.
 func (f *LoginFailures) Run(ctx context.Context, ready func()) error {
 	ready()
-	longer, giveUp := outlast(ctx, lastWords)
-	defer giveUp()
+	flushCtx, cancel := withGracePeriod(ctx, finalFlushTimeout)
+	defer cancel()
 	for {
 		select {
 		case <-f.wake:
 		case <-ctx.Done():
-			f.tell(longer)
+			f.flush(flushCtx)
 			return nil
 		}
 		select {
-		case <-time.After(gather):
+		case <-time.After(batchDelay):
 		case <-ctx.Done():
 		}
-		f.tell(longer)
+		f.flush(flushCtx)
 	}
 }
 
-// outlast is a context that ends a while after ctx does.
-func outlast(ctx context.Context, by time.Duration) (longer context.Context, cancel func()) {
-	longer, end := context.WithCancel(context.WithoutCancel(ctx))
+// withGracePeriod is a context that ends a while after ctx does.
+func withGracePeriod(ctx context.Context, by time.Duration) (flushCtx context.Context, cancel func()) {
+	flushCtx, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		select {
 		case <-time.After(by):
 			end()
-		case <-longer.Done():
+		case <-flushCtx.Done():
 		}
 	})
-	return longer, func() { stop(); end() }
+	return flushCtx, func() { stop(); end() }
 }
 
-// tell has everything that has gathered agreed on. Without a quorum it waits for one: the group sends an op again
+// flush has everything that has gathered agreed on. Without a quorum it waits for one: the group sends an op again
 // until it is applied, and applies it once.
-func (f *LoginFailures) tell(ctx context.Context) {
+func (f *LoginFailures) flush(ctx context.Context) {
 	f.mu.Lock()
-	numbers := f.untold
-	f.untold = map[auth.Key]number{}
+	pending := f.pending
+	f.pending = map[auth.Key]pendingCount{}
 	f.mu.Unlock()
-	if len(numbers) == 0 {
+	if len(pending) == 0 {
 		return
 	}
-	f.since.Store(time.Now().UnixNano())
-	defer f.since.Store(0)
+	f.flushStart.Store(time.Now().UnixNano())
+	defer f.flushStart.Store(0)
 	if !f.defined.Load() {
 		f.define(ctx)
 	}
 	var wg sync.WaitGroup
-	for key, what := range numbers { // callers who come at once are one entry of the log
-		wg.Go(func() { f.add(ctx, key, what) })
+	for key, count := range pending { // callers who come at once are one entry of the log
+		wg.Go(func() { f.commit(ctx, key, count) })
 	}
 	wg.Wait()
 }
@@ -204,18 +204,18 @@ func (f *LoginFailures) define(ctx context.Context) {
 	}
 }
 
-func (f *LoginFailures) add(ctx context.Context, key auth.Key, what number) {
-	ttl := time.Until(what.end)
+func (f *LoginFailures) commit(ctx context.Context, key auth.Key, count pendingCount) {
+	ttl := time.Until(count.expires)
 	if ttl <= 0 { // its time has passed while there was no quorum
-		f.lost.Add(uint64(what.n))
+		f.lost.Add(uint64(count.n))
 		return
 	}
-	r, err := f.group.Do(ctx, cache.Math(failuresCache.Name, string(key[:]), cache.Inc, what.n, ttl))
+	r, err := f.group.Do(ctx, cache.Math(failuresCache.Name, string(key[:]), cache.Inc, count.n, ttl))
 	if err == nil && r.Code == op.OK {
-		f.told.Add(uint64(what.n))
+		f.committed.Add(uint64(count.n))
 		return
 	}
-	f.lost.Add(uint64(what.n))
+	f.lost.Add(uint64(count.n))
 	if r.Code == op.NoCache { // the next ones find it again
 		f.defined.Store(false)
 	}
@@ -223,14 +223,14 @@ func (f *LoginFailures) add(ctx context.Context, key auth.Key, what number) {
 
 // LoginFailureStats counts since the start, in failed logins and bans, each by each rule that counts it.
 type LoginFailureStats struct {
-	Told    uint64 // to all nodes
-	Dropped uint64 // since too many others waited
-	Lost    uint64 // since they could not be told in time, or the cache is full
+	Committed uint64 // to all nodes
+	Dropped   uint64 // since too many others waited
+	Lost      uint64 // since they could not be told in time, or the cache is full
 }
 
 // Stats are the counters now.
 func (f *LoginFailures) Stats() LoginFailureStats {
-	return LoginFailureStats{f.told.Load(), f.dropped.Load(), f.lost.Load()}
+	return LoginFailureStats{f.committed.Load(), f.dropped.Load(), f.lost.Load()}
 }
 
 var _ auth.Shared = (*LoginFailures)(nil)

@@ -22,7 +22,7 @@ import (
 )
 
 // No ini can name the cache that failures are counted in.
-func TestTheCacheOfFailuresIsNobodys(t *testing.T) {
+func TestFailuresCacheNameIsReserved(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "node.ini")
 	if err := os.WriteFile(file, []byte("[cohort]\ncache2 = name="+failuresCache.Name+",items=1\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -37,18 +37,18 @@ func TestTheCacheOfFailuresIsNobodys(t *testing.T) {
 
 // slowStore is a table that takes its time, and while it is shut takes for ever.
 type slowStore struct {
-	table *cachefsm.Local
-	took  time.Duration
+	table   *cachefsm.Local
+	latency time.Duration
 
-	still bool // its time stands still
+	frozen bool // its time stands still
 
-	mu   sync.Mutex
-	shut chan struct{} // nil: open
+	mu      sync.Mutex
+	blocked chan struct{} // nil: open
 }
 
 func (s *slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 	s.mu.Lock()
-	shut := s.shut
+	shut := s.blocked
 	s.mu.Unlock()
 	if shut != nil {
 		select {
@@ -57,35 +57,35 @@ func (s *slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 			return op.Result{}, ctx.Err()
 		}
 	}
-	time.Sleep(s.took)
+	time.Sleep(s.latency)
 	return s.table.Do(ctx, o)
 }
 
-func (s *slowStore) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error) {
-	if fresh {
+func (s *slowStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	if linearizable {
 		return op.Result{}, errors.New("a read that asks the others")
 	}
-	return s.table.Read(ctx, o, fresh)
+	return s.table.Read(ctx, o, linearizable)
 }
 
 func (s *slowStore) Leader() string { return "somebody" }
 
 func (s *slowStore) Time() time.Duration {
-	if s.still {
+	if s.frozen {
 		return time.Hour
 	}
 	return time.Duration(time.Now().UnixNano())
 }
 
-func (s *slowStore) close() { s.mu.Lock(); s.shut = make(chan struct{}); s.mu.Unlock() }
+func (s *slowStore) block() { s.mu.Lock(); s.blocked = make(chan struct{}); s.mu.Unlock() }
 
-func (s *slowStore) open() { s.mu.Lock(); close(s.shut); s.shut = nil; s.mu.Unlock() }
+func (s *slowStore) unblock() { s.mu.Lock(); close(s.blocked); s.blocked = nil; s.mu.Unlock() }
 
-// telling runs failures on a store of its own; end waits for its last words.
-func telling(t *testing.T) (f *LoginFailures, s *slowStore, end func()) {
-	still := memnet.NewClock(1, time.Hour) // the machine's own goes on in a bubble
-	still.Pause()
-	s = &slowStore{table: cachefsm.NewLocal(cache.New(), still), took: 5 * time.Millisecond}
+// startLoginFailures runs failures on a store of its own; end waits for its last words.
+func startLoginFailures(t *testing.T) (f *LoginFailures, s *slowStore, end func()) {
+	frozen := memnet.NewClock(1, time.Hour) // the machine's own goes on in a bubble
+	frozen.Pause()
+	s = &slowStore{table: cachefsm.NewLocal(cache.New(), frozen), latency: 5 * time.Millisecond}
 	f = NewLoginFailures(s, func() int { return 3 }, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -99,23 +99,23 @@ func telling(t *testing.T) (f *LoginFailures, s *slowStore, end func()) {
 	return f, s, end
 }
 
-func keyNumber(i int) (k auth.Key) {
+func testKey(i int) (k auth.Key) {
 	binary.BigEndian.PutUint64(k[16:], uint64(i))
 	return k
 }
 
 // Whatever is added at once, by many, is told once, and nobody waits for it.
-func TestNothingIsLostAndNobodyWaits(t *testing.T) {
+func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers, each, keys = 100, 300, 50
-		f, s, end := telling(t)
+		f, s, end := startLoginFailures(t)
 		var adding sync.WaitGroup
 		for i := range callers {
 			adding.Go(func() {
 				for j := range each {
 					before := time.Now()
-					f.Add(keyNumber((i+j)%keys), time.Hour)
-					f.Sum(keyNumber(j % keys))
+					f.Add(testKey((i+j)%keys), time.Hour)
+					f.Sum(testKey(j % keys))
 					if took := time.Since(before); took > 0 {
 						t.Errorf("Add and Sum took %v", took)
 					}
@@ -123,10 +123,10 @@ func TestNothingIsLostAndNobodyWaits(t *testing.T) {
 						time.Sleep(37 * time.Millisecond)
 					}
 					if i == 0 && j == 100 {
-						s.close()
+						s.block()
 					}
 					if i == 0 && j == 200 {
-						s.open()
+						s.unblock()
 					}
 				}
 			})
@@ -135,86 +135,86 @@ func TestNothingIsLostAndNobodyWaits(t *testing.T) {
 		end() // with what the last ones left
 		var sum int64
 		for i := range keys {
-			n, left := f.Sum(keyNumber(i))
-			if sum += n; left <= 0 || left > time.Hour+time.Second {
-				t.Errorf("it is kept for %v more", left)
+			n, ttl := f.Sum(testKey(i))
+			if sum += n; ttl <= 0 || ttl > time.Hour+time.Second {
+				t.Errorf("it is kept for %v more", ttl)
 			}
 		}
-		if got := f.Stats(); sum != callers*each || got != (LoginFailureStats{Told: callers * each}) {
+		if got := f.Stats(); sum != callers*each || got != (LoginFailureStats{Committed: callers * each}) {
 			t.Errorf("the sums are %d, want %d; %+v", sum, callers*each, got)
 		}
 	})
 }
 
 // While nothing can be told memory is bounded, and what is left out is counted. What comes too late is left out too.
-func TestUntoldFailuresAreBounded(t *testing.T) {
+func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, s, end := telling(t)
-		s.close()
-		f.Add(keyNumber(-1), time.Hour)
-		time.Sleep(stuckAfter + time.Second) // it is under way now
+		f, s, end := startLoginFailures(t)
+		s.block()
+		f.Add(testKey(-1), time.Hour)
+		time.Sleep(stallTimeout + time.Second) // it is under way now
 		if got := f.Split(); got != 3 {
 			t.Errorf("Split = %d while nothing can be told, want 3", got)
 		}
-		for i := range mostUntold + 100 {
-			f.Add(keyNumber(i), time.Minute)
+		for i := range maxPendingKeys + 100 {
+			f.Add(testKey(i), time.Minute)
 		}
-		f.Add(keyNumber(0), time.Minute)
-		if len(f.untold) != mostUntold || f.Stats().Dropped != 100 {
-			t.Errorf("%d keys wait, %+v; want %d, and 100 dropped", len(f.untold), f.Stats(), mostUntold)
+		f.Add(testKey(0), time.Minute)
+		if len(f.pending) != maxPendingKeys || f.Stats().Dropped != 100 {
+			t.Errorf("%d keys wait, %+v; want %d, and 100 dropped", len(f.pending), f.Stats(), maxPendingKeys)
 		}
 		time.Sleep(2 * time.Minute)
-		s.open()
+		s.unblock()
 		end()
 		if got := f.Split(); got != 1 {
 			t.Errorf("Split = %d when everything was told, want 1", got)
 		}
-		if n, _ := f.Sum(keyNumber(-1)); n != 1 || f.Stats().Told != 1 || f.Stats().Lost != mostUntold+1 {
+		if n, _ := f.Sum(testKey(-1)); n != 1 || f.Stats().Committed != 1 || f.Stats().Lost != maxPendingKeys+1 {
 			t.Errorf("after the minute %d, %+v; want the long-lived one told alone", n, f.Stats())
 		}
 	})
 }
 
 // Without a quorum the table's time stands still, and what is counted ends all the same.
-func TestCountsEndThoughTimeStandsStill(t *testing.T) {
+func TestLoginFailuresExpireWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, s, _ := telling(t)
-		s.still = true
-		f.Add(keyNumber(1), time.Minute)
+		f, s, _ := startLoginFailures(t)
+		s.frozen = true
+		f.Add(testKey(1), time.Minute)
 		time.Sleep(time.Second)
-		_, first := f.Sum(keyNumber(1))
+		_, first := f.Sum(testKey(1))
 		time.Sleep(50 * time.Second)
-		if n, left := f.Sum(keyNumber(1)); n != 1 || (first-left).Round(time.Second) != 50*time.Second {
-			t.Errorf("after 50 s it is %d for %v, after none it was for %v", n, left, first)
+		if n, ttl := f.Sum(testKey(1)); n != 1 || (first-ttl).Round(time.Second) != 50*time.Second {
+			t.Errorf("after 50 s it is %d for %v, after none it was for %v", n, ttl, first)
 		}
 		time.Sleep(12 * time.Second)
-		if n, left := f.Sum(keyNumber(1)); n != 0 || left != 0 {
-			t.Errorf("after its time it is %d for %v", n, left)
+		if n, ttl := f.Sum(testKey(1)); n != 0 || ttl != 0 {
+			t.Errorf("after its time it is %d for %v", n, ttl)
 		}
 	})
 }
 
 // A node that ends without a quorum does not wait for one for long.
-func TestLastWordsAreShort(t *testing.T) {
+func TestLoginFailuresFinalFlushTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, s, end := telling(t)
-		s.close()
-		f.Add(keyNumber(1), time.Hour)
+		f, s, end := startLoginFailures(t)
+		s.block()
+		f.Add(testKey(1), time.Hour)
 		time.Sleep(time.Second)
-		f.Add(keyNumber(2), time.Hour)
-		began := time.Now()
-		if end(); time.Since(began) > lastWords {
-			t.Errorf("the end took %v, want %v at most", time.Since(began), lastWords)
+		f.Add(testKey(2), time.Hour)
+		start := time.Now()
+		if end(); time.Since(start) > finalFlushTimeout {
+			t.Errorf("the end took %v, want %v at most", time.Since(start), finalFlushTimeout)
 		}
 		if got := f.Stats(); got.Lost != 2 {
 			t.Errorf("%+v, want 2 lost", got)
 		}
-		s.open()
+		s.unblock()
 	})
 }
 
-// BenchmarkCheck is what a login of a client that never failed asks of the table, by the default throttle.
-func BenchmarkCheck(b *testing.B) {
+// BenchmarkLoginFailuresCheck is what a login of a client that never failed asks of the table, by the default throttle.
+func BenchmarkLoginFailuresCheck(b *testing.B) {
 	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Boot: 1, Table: cache.New()})
 	if err != nil {
 		b.Fatal(err)
@@ -225,16 +225,16 @@ func BenchmarkCheck(b *testing.B) {
 	for b.Loop() {
 		f.Split()
 		for i := range 5 {
-			f.Sum(keyNumber(i))
+			f.Sum(testKey(i))
 		}
 	}
 }
 
-// BenchmarkAdd is what a failed login costs the request, three times.
-func BenchmarkAdd(b *testing.B) {
+// BenchmarkLoginFailuresAdd is what a failed login costs the request, three times.
+func BenchmarkLoginFailuresAdd(b *testing.B) {
 	f := NewLoginFailures(nil, nil, slog.New(slog.DiscardHandler))
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
-		f.Add(keyNumber(i%1000), time.Minute)
+		f.Add(testKey(i%1000), time.Minute)
 	}
 }

@@ -14,8 +14,8 @@ import (
 // metricsCache is where the metrics of the cluster are, in the cache group. No ini can name it.
 var metricsCache = cache.Spec{Name: "rules/metrics", Items: 10_000, KeySize: router.LongestMetric, BlockSize: 8}
 
-// mostSteps is how many changes of one metric wait to be told. Additions that follow each other are one.
-const mostSteps = 1024
+// maxPendingUpdates is how many changes of one metric wait to be told. Additions that follow each other are one.
+const maxPendingUpdates = 1024
 
 // numbers is a router.SharedMetrics. As with failed logins requests leave their changes here and wait for nobody, and the
 // goroutine of run has them agreed on, each once and those of one metric in their order. Meanwhile the next ones gather.
@@ -26,19 +26,19 @@ type SharedMetrics struct {
 	wake  chan struct{}     // has room for one: something waits
 
 	mu      sync.Mutex
-	waiting map[string][]change
+	pending map[string][]metricUpdate
 	dropped bool // something was, and the log has it
 }
 
-// change is one change of a metric.
-type change struct {
+// metricUpdate is one change of a metric.
+type metricUpdate struct {
 	op router.MetricOp
 	n  int64
 }
 
 // NewSharedMetrics is nil where no metric is the cluster's.
 func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetrics {
-	s := &SharedMetrics{log: log.With("part", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), waiting: map[string][]change{}}
+	s := &SharedMetrics{log: log.With("part", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), pending: map[string][]metricUpdate{}}
 	for _, spec := range specs {
 		if spec.Shared {
 			s.reads[spec.Name] = cache.Get(metricsCache.Name, spec.Name)
@@ -64,7 +64,7 @@ func (s *SharedMetrics) Change(name string, o router.MetricOp, n int64) {
 	if o == router.MetricDec {
 		o, n = router.MetricInc, -n
 	}
-	if !s.put(name, change{o, n}) {
+	if !s.enqueue(name, metricUpdate{o, n}) {
 		return
 	}
 	select {
@@ -73,18 +73,18 @@ func (s *SharedMetrics) Change(name string, o router.MetricOp, n int64) {
 	}
 }
 
-// put says whether there was room. That ends only when there is no quorum for long, and a rule multiplies or sets.
-func (s *SharedMetrics) put(name string, one change) bool {
+// enqueue says whether there was room. That ends only when there is no quorum for long, and a rule multiplies or sets.
+func (s *SharedMetrics) enqueue(name string, update metricUpdate) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	steps := s.waiting[name]
-	switch last := len(steps) - 1; {
-	case one.op == router.MetricSet:
-		steps = append(steps[:0], one) // whatever it was before
-	case last >= 0 && one.op == router.MetricInc && steps[last].op != router.MetricMul && steps[last].op != router.MetricDiv:
-		steps[last].n += one.n
-	case len(steps) < mostSteps:
-		steps = append(steps, one)
+	updates := s.pending[name]
+	switch last := len(updates) - 1; {
+	case update.op == router.MetricSet:
+		updates = append(updates[:0], update) // whatever it was before
+	case last >= 0 && update.op == router.MetricInc && updates[last].op != router.MetricMul && updates[last].op != router.MetricDiv:
+		updates[last].n += update.n
+	case len(updates) < maxPendingUpdates:
+		updates = append(updates, update)
 	default:
 		if !s.dropped {
 			s.log.Warn("changes of a metric are lost: the cluster has agreed on none for long", "metric", name)
@@ -92,49 +92,49 @@ func (s *SharedMetrics) put(name string, one change) bool {
 		s.dropped = true
 		return false
 	}
-	s.waiting[name] = steps
+	s.pending[name] = updates
 	return true
 }
 
 // run tells the cluster until ctx ends, and then what is left.
 func (s *SharedMetrics) Run(ctx context.Context, ready func()) error {
 	ready()
-	longer, giveUp := outlast(ctx, lastWords)
-	defer giveUp()
+	flushCtx, cancel := withGracePeriod(ctx, finalFlushTimeout)
+	defer cancel()
 	for {
 		select {
 		case <-s.wake:
 		case <-ctx.Done():
-			s.tell(longer)
+			s.flush(flushCtx)
 			return nil
 		}
 		select {
-		case <-time.After(gather):
+		case <-time.After(batchDelay):
 		case <-ctx.Done():
 		}
-		s.tell(longer)
+		s.flush(flushCtx)
 	}
 }
 
-func (s *SharedMetrics) tell(ctx context.Context) {
+func (s *SharedMetrics) flush(ctx context.Context) {
 	s.mu.Lock()
-	waiting := s.waiting
-	s.waiting, s.dropped = map[string][]change{}, false
+	pending := s.pending
+	s.pending, s.dropped = map[string][]metricUpdate{}, false
 	s.mu.Unlock()
 	var wg sync.WaitGroup
-	for name, steps := range waiting { // callers who come at once are one entry of the log
+	for name, updates := range pending { // callers who come at once are one entry of the log
 		wg.Go(func() {
-			for _, one := range steps {
-				s.agree(ctx, one.encode(name))
+			for _, update := range updates {
+				s.commit(ctx, update.encode(name))
 			}
 		})
 	}
 	wg.Wait()
 }
 
-// agree has one change applied, once. Without a quorum it waits for one.
-func (s *SharedMetrics) agree(ctx context.Context, o []byte) {
-	r, err := doIn(ctx, s.group, metricsCache, o)
+// commit has one change applied, once. Without a quorum it waits for one.
+func (s *SharedMetrics) commit(ctx context.Context, o []byte) {
+	r, err := applyWithDefine(ctx, s.group, metricsCache, o)
 	switch {
 	case err != nil:
 		s.log.Warn("the change of a metric may be lost", "err", err)
@@ -143,7 +143,7 @@ func (s *SharedMetrics) agree(ctx context.Context, o []byte) {
 	}
 }
 
-func (c change) encode(name string) []byte {
+func (c metricUpdate) encode(name string) []byte {
 	switch c.op {
 	case router.MetricSet:
 		return cache.Num(metricsCache.Name, name, c.n, 0)

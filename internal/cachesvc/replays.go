@@ -12,11 +12,11 @@ import (
 
 // replaysCache is where the nodes remember together which tokens of Kerberos were shown to one of them: a cache of its own in
 // the cache group, which no ini can name.
-var replaysCache = cache.Spec{Name: ownCaches + "replays", Items: 500_000, KeySize: replayKey, BlockSize: 1}
+var replaysCache = cache.Spec{Name: authCachePrefix + "replays", Items: 500_000, KeySize: replayKeySize, BlockSize: 1}
 
 const (
-	replayKey    = 16              // bytes of the digest that are kept
-	replayWithin = 2 * time.Second // an answer of the cluster comes, or the client is told to try again
+	replayKeySize      = 16              // bytes of the digest that are kept
+	replayCheckTimeout = 2 * time.Second // an answer of the cluster comes, or the client is told to try again
 )
 
 // replays is a spnego.Replays of the whole cluster.
@@ -30,16 +30,16 @@ func NewReplayCache(group Store) *ReplayCache { return &ReplayCache{group: group
 
 // First implements spnego.Replays: of all nodes that ask at once one is the first.
 func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, replayWithin)
+	ctx, cancel := context.WithTimeout(ctx, replayCheckTimeout)
 	defer cancel()
 	if !r.defined.Load() {
 		if res, err := r.group.Do(ctx, cache.Define(replaysCache)); err != nil || res.Code != op.OK {
-			return false, untold(res, err)
+			return false, replayCheckError(res, err)
 		}
 		r.defined.Store(true)
 	}
 	ttl := max(time.Until(until), 0) + time.Second // 0 would be for ever
-	res, err := r.group.Do(ctx, cache.Set(replaysCache.Name, string(key[:replayKey]), []byte{1}, ttl))
+	res, err := r.group.Do(ctx, cache.Set(replaysCache.Name, string(key[:replayKeySize]), []byte{1}, ttl))
 	switch {
 	case err == nil && res.Code == op.OK:
 		return true, nil
@@ -48,10 +48,10 @@ func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) 
 	case err == nil && res.Code == op.NoCache:
 		r.defined.Store(false) // the next one finds it again
 	}
-	return false, untold(res, err)
+	return false, replayCheckError(res, err)
 }
 
-func untold(r op.Result, err error) error {
+func replayCheckError(r op.Result, err error) error {
 	if err != nil {
 		return fmt.Errorf("the other nodes cannot say whether it was there before: %w", err)
 	}

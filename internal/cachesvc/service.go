@@ -26,50 +26,50 @@ import (
 // store is one place caches live in: the cache group, or this node's own memory.
 type Store interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
-	Read(ctx context.Context, op []byte, fresh bool) (op.Result, error)
+	Read(ctx context.Context, op []byte, linearizable bool) (op.Result, error)
 }
 
 // caches sends each operation to where its cache lives, and turns codes into the errors of those who ask.
 type Service struct {
-	specs []cache.Spec           // the first is the default
-	asked map[string]*cacheTally // by name
-	told  map[cache.Spec]bool    // of which compare has warned
-	local *cachefsm.Local
-	group Store // set before anything is served
-	log   *slog.Logger
+	specs  []cache.Spec              // the first is the default
+	usage  map[string]*usageCounters // by name
+	warned map[cache.Spec]bool       // of which compare has warned
+	local  *cachefsm.Local
+	group  Store // set before anything is served
+	log    *slog.Logger
 }
 
-// cacheTally counts what this node has asked of a cache.
-type cacheTally struct {
+// usageCounters counts what this node has asked of a cache.
+type usageCounters struct {
 	hits, misses, full, changes atomic.Uint64
 	changed                     atomic.Int64 // Unix nanoseconds; 0: never
 }
 
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
-	k := &Service{specs: specs, asked: map[string]*cacheTally{}, told: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
+	k := &Service{specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
 	for _, s := range specs {
-		k.asked[s.Name] = new(cacheTally)
+		k.usage[s.Name] = new(usageCounters)
 	}
 	return k
 }
 
 // read is a read that is counted.
-func (c *Service) read(ctx context.Context, s Store, name, key string, fresh bool) (op.Result, error) {
-	r, err := s.Read(ctx, cache.Get(name, key), fresh)
+func (c *Service) read(ctx context.Context, s Store, name, key string, linearizable bool) (op.Result, error) {
+	r, err := s.Read(ctx, cache.Get(name, key), linearizable)
 	switch {
 	case err != nil:
 	case r.Code == op.OK:
-		c.asked[name].hits.Add(1)
+		c.usage[name].hits.Add(1)
 	case r.Code == op.NotFound:
-		c.asked[name].misses.Add(1)
+		c.usage[name].misses.Add(1)
 	}
 	return r, err
 }
 
-// change is a change that is counted.
-func (c *Service) change(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
+// write is a change that is counted.
+func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
 	r, err := s.Do(ctx, o)
-	switch t := c.asked[name]; {
+	switch t := c.usage[name]; {
 	case err != nil:
 	case r.Code == op.OK:
 		t.changes.Add(1)
@@ -92,16 +92,16 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	}
 	// The gateway waits a moment for the cluster, so that a node that joins one answers from its first
 	// request on. Without a quorum it starts all the same, and says 503.
-	patience := time.NewTimer(5 * time.Second)
-	defer patience.Stop()
+	timeout := time.NewTimer(5 * time.Second)
+	defer timeout.Stop()
 	defined := make(chan struct{})
 	go func() {
 		defer close(defined)
-		c.define(ctx)
+		c.defineReplicated(ctx)
 	}()
 	select {
 	case <-defined:
-	case <-patience.C:
+	case <-timeout.C:
 		c.log.Warn("no quorum yet: requests that need a cache are answered 503 until there is one")
 	case <-ctx.Done():
 	}
@@ -110,7 +110,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	for tick := time.NewTicker(time.Minute); ; {
 		select {
 		case <-tick.C:
-			c.compare(ctx)
+			c.warnOnSpecMismatch(ctx)
 		case <-ctx.Done():
 			tick.Stop()
 			return nil
@@ -118,8 +118,8 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// compare warns of caches that another node's ini has made anew with other sizes.
-func (c *Service) compare(ctx context.Context) {
+// warnOnSpecMismatch warns of caches that another node's ini has made anew with other sizes.
+func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 	r, err := c.group.Read(ctx, cache.List(), false)
 	all, ok := cache.ParseList(r.Bytes)
 	if err != nil || !ok {
@@ -132,16 +132,16 @@ func (c *Service) compare(ctx context.Context) {
 			continue
 		}
 		now := all[i].Spec
-		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize; same || c.told[now] {
+		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize; same || c.warned[now] {
 			continue
 		}
-		c.told[now] = true
+		c.warned[now] = true
 		c.log.Warn("a cache is not as this node's ini has it, but as another one's: make them the same", "cache", s.Name,
 			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "here", fmt.Sprintf("%d %d %d", s.Items, s.BlockSize, s.KeySize))
 	}
 }
 
-func (c *Service) define(ctx context.Context) {
+func (c *Service) defineReplicated(ctx context.Context) {
 	for _, s := range c.specs {
 		for !s.Node && ctx.Err() == nil {
 			attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -173,12 +173,12 @@ func (c *Service) find(name string) (Store, string, bool) {
 }
 
 // Get reads an item for a rule.
-func (c *Service) Get(ctx context.Context, name, key string, fresh bool) (routercache.Item, error) {
+func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) (routercache.Item, error) {
 	s, name, ok := c.find(name)
 	if !ok {
 		return routercache.Item{}, nil
 	}
-	r, err := c.read(ctx, s, name, key, fresh)
+	r, err := c.read(ctx, s, name, key, linearizable)
 	if err := ruleError(r, err); err != nil {
 		return routercache.Item{}, err
 	}
@@ -194,7 +194,7 @@ func (c *Service) Set(ctx context.Context, name, key string, value []byte, expir
 	if !ok {
 		return fmt.Errorf("no cache %q", name)
 	}
-	return ruleError(c.change(ctx, s, name, cache.Set(name, key, value, expires)))
+	return ruleError(c.write(ctx, s, name, cache.Set(name, key, value, expires)))
 }
 
 // Update stores an item for a rule, whatever is there.
@@ -203,7 +203,7 @@ func (c *Service) Update(ctx context.Context, name, key string, value []byte, ex
 	if !ok {
 		return fmt.Errorf("no cache %q", name)
 	}
-	return ruleError(c.change(ctx, s, name, cache.Update(name, key, value, expires)))
+	return ruleError(c.write(ctx, s, name, cache.Update(name, key, value, expires)))
 }
 
 // Math changes a number for a rule.
@@ -213,7 +213,7 @@ func (c *Service) Math(ctx context.Context, name, key string, kind routercache.O
 		return 0, fmt.Errorf("no cache %q", name)
 	}
 	kinds := [...]cache.Kind{routercache.Add: cache.Inc, routercache.Subtract: cache.Dec, routercache.Multiply: cache.Mul, routercache.Divide: cache.Div}
-	r, err := c.change(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
+	r, err := c.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
 	return r.Num, ruleError(r, err)
 }
 
@@ -243,7 +243,7 @@ func ruleError(r op.Result, err error) error {
 func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer, error) {
 	s, name, ok := c.find(req.Cache)
 	if !ok {
-		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, ownCaches) { // it may have left the ini: its items stay
+		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // it may have left the ini: its items stay
 			if r, err := c.group.Do(ctx, cache.Clear(name)); err != nil || r.Code == op.OK {
 				return api.CacheAnswer{Found: err == nil}, apiError(err)
 			}
@@ -260,22 +260,22 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer
 		r, err = c.read(ctx, s, name, req.Key, !req.Local)
 	default:
 		var o []byte
-		if o, err = encode(name, req); err == nil {
-			r, err = c.change(ctx, s, name, o)
+		if o, err = encodeRequest(name, req); err == nil {
+			r, err = c.write(ctx, s, name, o)
 		}
 	}
 	if err != nil {
 		return api.CacheAnswer{}, apiError(err)
 	}
-	return answer(req, r)
+	return toResponse(req, r)
 }
 
-func encode(name string, req api.CacheRequest) ([]byte, error) {
-	amount := func(otherwise int64) int64 {
+func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
+	amount := func(fallback int64) int64 {
 		if req.Amount != nil {
 			return *req.Amount
 		}
-		return otherwise
+		return fallback
 	}
 	switch req.Verb {
 	case "set":
@@ -300,7 +300,7 @@ func encode(name string, req api.CacheRequest) ([]byte, error) {
 	return nil, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("no cache operation %q: get, set, update, del, exists, clear, num, inc, dec, mul and div exist", req.Verb)}
 }
 
-func answer(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
+func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 	fail := func(kind api.Kind, text string, args ...any) (api.CacheAnswer, error) {
 		return api.CacheAnswer{}, &api.Error{Kind: kind, Text: fmt.Sprintf(text, args...)}
 	}
@@ -341,10 +341,10 @@ func answer(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 
 // apiError says in the API's words why a group did not answer.
 func apiError(err error) error {
-	var done *api.Error
+	var apiErr *api.Error
 	switch {
-	case errors.As(err, &done):
-		return done
+	case errors.As(err, &apiErr):
+		return apiErr
 	case errors.Is(err, cachefsm.ErrUnknown): // first: an error can be both
 		return &api.Error{Kind: api.NoQuorum, Text: "the quorum was lost while this was under way: it may or may not have happened"}
 	case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
@@ -412,8 +412,8 @@ func (c *Service) Infos() map[cache.Info]string {
 	return out
 }
 
-// doIn has an op applied to a cache that no ini can name, which the first one makes.
-func doIn(ctx context.Context, group Store, spec cache.Spec, o []byte) (op.Result, error) {
+// applyWithDefine has an op applied to a cache that no ini can name, which the first one makes.
+func applyWithDefine(ctx context.Context, group Store, spec cache.Spec, o []byte) (op.Result, error) {
 	r, err := group.Do(ctx, o)
 	if err != nil || r.Code != op.NoCache { // which changes nothing
 		return r, err
@@ -445,7 +445,7 @@ type Usage struct {
 
 // Usage returns the counters of the named cache. They are zero for a cache that only other nodes have configured.
 func (c *Service) Usage(name string) (u Usage) {
-	t := c.asked[name]
+	t := c.usage[name]
 	if t == nil {
 		return u
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
-// busy is a store in which somebody counts whenever it was read.
-type busy struct{ Store }
+// racingStore is a store in which somebody counts whenever it was read.
+type racingStore struct{ Store }
 
-func (b busy) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error) {
-	r, err := b.Store.Read(ctx, o, fresh)
+func (b racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	r, err := b.Store.Read(ctx, o, linearizable)
 	if err == nil {
 		_, err = b.Do(ctx, cache.Math("c", "k", cache.Inc, 1, 0))
 	}
@@ -28,14 +28,14 @@ func (b busy) Read(ctx context.Context, o []byte, fresh bool) (op.Result, error)
 }
 
 // While one node takes over a cache of uWSGI the others count in it already.
-func TestNumbersTakenOverWhileOthersCount(t *testing.T) {
+func TestImportAddsToConcurrentIncrements(t *testing.T) {
 	group := cachefsm.NewLocal(cache.New(), clock.System{})
 	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})); err != nil || r.Code != op.OK {
 		t.Fatal(r, err)
 	}
 	item := uwsgi.Item{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 7)}
 	for range 2 { // the second time it is there
-		if err := fillItem(t.Context(), busy{group}, "c", item, time.Now()); err != nil {
+		if err := storeItem(t.Context(), racingStore{group}, "c", item, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -45,7 +45,7 @@ func TestNumbersTakenOverWhileOthersCount(t *testing.T) {
 }
 
 // Whose ini has other sizes hears of it: the last one to start has the last word.
-func TestCachesOfOtherSizes(t *testing.T) {
+func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 	spec := cache.Spec{Name: "c", Items: 10, BlockSize: 100, KeySize: 50}
 	group := cachefsm.NewLocal(cache.New(), clock.System{})
 	var log strings.Builder
@@ -56,7 +56,7 @@ func TestCachesOfOtherSizes(t *testing.T) {
 		if r, err := group.Do(t.Context(), cache.Define(spec)); err != nil || r.Code != op.OK {
 			t.Fatal(r, err)
 		}
-		c.compare(t.Context())
+		c.warnOnSpecMismatch(t.Context())
 	}
 	if n := strings.Count(log.String(), "items=99"); n != 1 {
 		t.Errorf("the log says it %d times:\n%s", n, &log)
@@ -73,7 +73,7 @@ func FuzzCacheRequest(f *testing.F) {
 		if hasAmount {
 			req.Amount = &amount
 		}
-		o, err := encode(name, req)
+		o, err := encodeRequest(name, req)
 		if err != nil {
 			return
 		}
@@ -84,7 +84,7 @@ func FuzzCacheRequest(f *testing.F) {
 			if r.Code == op.Invalid {
 				t.Fatalf("%+v became %x, which the table does not understand", req, o)
 			}
-			if a, err := answer(req, r); err == nil && r.Code == op.OK && !a.Found {
+			if a, err := toResponse(req, r); err == nil && r.Code == op.OK && !a.Found {
 				t.Errorf("%+v came to %+v and is answered %+v", req, r, a)
 			}
 		}

@@ -38,7 +38,7 @@ func (t TouchCounts) Agreed(ctx context.Context, path string) (int64, error) {
 
 // add counts one more. Without a quorum it waits for one.
 func (t TouchCounts) Add(ctx context.Context, path string) error {
-	r, err := doIn(ctx, t.group, touchedCache, cache.Math(touchedCache.Name, path, cache.Inc, 1, 0))
+	r, err := applyWithDefine(ctx, t.group, touchedCache, cache.Math(touchedCache.Name, path, cache.Inc, 1, 0))
 	if err == nil && r.Code != op.OK {
 		err = fmt.Errorf("the nodes answered: %v", r.Code)
 	}

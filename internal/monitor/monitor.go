@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	lookoutPace   = time.Second
-	leaderless    = 10 // looks without a leader until that is news: elections in good order are over long before
-	loopingEnds   = 5  // ends of a daemon that are a crash loop
-	loopForgotten = 60 // looks without one after which they are forgotten
-	foundAgain    = 10 // looks in which another program finds who was there before
+	pollInterval        = time.Second
+	quorumLostPolls     = 10 // looks without a leader until that is news: elections in good order are over long before
+	crashLoopExits      = 5  // ends of a daemon that are a crash loop
+	crashLoopResetPolls = 60 // looks without one after which they are forgotten
+	upgradeGracePolls   = 10 // looks in which another program finds who was there before
 )
 
 // Source is the node that a Monitor observes.
@@ -47,31 +47,31 @@ type Monitor struct {
 // lookOut tells alarms what has changed around this node. It looks at what the parts show of themselves, so none of them
 // has to know of alarms. It starts before the legions and ends after them: who stops a lord hears that it is one no more.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
-	l := &lookout{resumed: m.Resumed}
+	l := &changeDetector{resumed: m.Resumed}
 	thresholds := &alarm.Thresholds{All: m.Config.Thresholds}
-	tick := time.NewTicker(lookoutPace)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	if !m.Resumed {
-		m.tell([]news{{hook: "setup"}})
+		m.raise([]stateChange{{hook: "setup"}})
 	}
 	ready()
 	for {
 		select {
 		case now := <-tick.C:
-			m.tell(l.changes(m.Source.Snapshot()))
+			m.raise(l.changes(m.Source.Snapshot()))
 			m.Source.CheckThresholds(now, thresholds)
 		case <-ctx.Done():
-			m.tell(l.changes(m.Source.Snapshot()))
+			m.raise(l.changes(m.Source.Snapshot()))
 			if !m.Source.Upgrading() {
-				m.tell([]news{{hook: "death"}})
+				m.raise([]stateChange{{hook: "death"}})
 			}
 			return nil
 		}
 	}
 }
 
-// tell raises the alarms that listen to news, and those that stand in the place of hooks of legions.
-func (m *Monitor) tell(all []news) {
+// raise raises the alarms that listen to news, and those that stand in the place of hooks of legions.
+func (m *Monitor) raise(all []stateChange) {
 	for _, c := range all {
 		if c.event.Kind != "" {
 			m.Alarms.Publish(c.event)
@@ -90,12 +90,12 @@ func (m *Monitor) tell(all []news) {
 
 // Snapshot is how things stand.
 type Snapshot struct {
-	Leaders map[string]bool   // by group: whether somebody leads it
-	Nodes   map[string]string // others that can be reached: names by id
-	Legions map[string]LegionSnapshot
-	Daemons []daemons.Status
-	Full    map[string]gateway.Queue // by address: where no further clients can wait
-	Down    map[string]bool          // servers behind that do not answer
+	HasLeader     map[string]bool   // by group: whether somebody leads it
+	Nodes         map[string]string // others that can be reached: names by id
+	Legions       map[string]LegionSnapshot
+	Daemons       []daemons.Status
+	FullQueues    map[string]gateway.Queue // by address: where no further clients can wait
+	DownUpstreams map[string]bool          // servers behind that do not answer
 }
 
 type LegionSnapshot struct {
@@ -105,88 +105,88 @@ type LegionSnapshot struct {
 	Members      map[string]string // others that are there: names by id
 }
 
-// news is something that has changed.
-type news struct {
+// stateChange is something that has changed.
+type stateChange struct {
 	event        report.Event // without a kind: alarms hear nothing of it
 	legion, hook string       // the hook that a legion has for it; no legion: all of them
 }
 
-// lookout finds out what has changed from one look to the next. It has no clock: looks come at lookoutPace.
-type lookout struct {
+// changeDetector finds out what has changed from one look to the next. It has no clock: looks come at pollInterval.
+type changeDetector struct {
 	resumed bool // another program was there before: what daemons did then is no news
 
-	looks   int
-	last    Snapshot
-	silent  map[string]int // by group: looks without a leader since there was one
-	joined  map[string]bool
-	daemons map[string]ends
+	polls           int
+	last            Snapshot
+	leaderlessPolls map[string]int // by group: looks without a leader since there was one
+	joined          map[string]bool
+	daemons         map[string]exitHistory
 }
 
-// ends are those of one daemon.
-type ends struct {
-	seen   int // as far as was looked at
-	recent int
-	calm   int // looks since the last one
+// exitHistory are those of one daemon.
+type exitHistory struct {
+	seen       int // as far as was looked at
+	recent     int
+	quietPolls int // looks since the last one
 }
 
-func (l *lookout) changes(now Snapshot) (all []news) {
-	l.looks++
-	all = append(all, l.groups(now)...)
-	all = append(all, l.legions(now)...)
+func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
+	l.polls++
+	all = append(all, l.quorumChanges(now)...)
+	all = append(all, l.legionChanges(now)...)
 	for _, id := range slices.Sorted(maps.Keys(now.Nodes)) {
-		if _, was := l.last.Nodes[id]; !was && !l.finding() {
-			all = append(all, news{event: of(alarm.NodeJoined, "node %s is there", now.Nodes[id])})
+		if _, was := l.last.Nodes[id]; !was && !l.inUpgradeGrace() {
+			all = append(all, stateChange{event: newEvent(alarm.NodeJoined, "node %s is there", now.Nodes[id])})
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.last.Nodes)) {
 		if _, is := now.Nodes[id]; !is {
-			all = append(all, news{event: of(alarm.NodeLeft, "node %s cannot be reached any more", l.last.Nodes[id])})
+			all = append(all, stateChange{event: newEvent(alarm.NodeLeft, "node %s cannot be reached any more", l.last.Nodes[id])})
 		}
 	}
-	all = append(all, l.ended(now)...)
-	for _, addr := range slices.Sorted(maps.Keys(now.Full)) {
-		if _, was := l.last.Full[addr]; !was {
-			q := now.Full[addr]
-			all = append(all, news{event: of(alarm.Backlog, "%d connections wait on %s, which has room for %d", q.Waiting, addr, q.Most)})
+	all = append(all, l.daemonExits(now)...)
+	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
+		if _, was := l.last.FullQueues[addr]; !was {
+			q := now.FullQueues[addr]
+			all = append(all, stateChange{event: newEvent(alarm.Backlog, "%d connections wait on %s, which has room for %d", q.Waiting, addr, q.Most)})
 		}
 	}
-	for _, addr := range slices.Sorted(maps.Keys(now.Down)) {
-		if !l.last.Down[addr] && !l.finding() {
-			all = append(all, news{event: of(alarm.ServerDown, "the server %s does not answer", addr)})
+	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {
+		if !l.last.DownUpstreams[addr] && !l.inUpgradeGrace() {
+			all = append(all, stateChange{event: newEvent(alarm.ServerDown, "the server %s does not answer", addr)})
 		}
 	}
 	l.last = now
 	return all
 }
 
-// finding says that who comes was probably there all the time.
-func (l *lookout) finding() bool { return l.resumed && l.looks <= foundAgain }
+// inUpgradeGrace says that who comes was probably there all the time.
+func (l *changeDetector) inUpgradeGrace() bool { return l.resumed && l.polls <= upgradeGracePolls }
 
-func of(kind, format string, args ...any) report.Event {
+func newEvent(kind, format string, args ...any) report.Event {
 	return report.Event{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
-func (l *lookout) groups(now Snapshot) (all []news) {
-	silent := map[string]int{}
-	for _, group := range slices.Sorted(maps.Keys(now.Leaders)) {
-		before, known := l.silent[group]
+func (l *changeDetector) quorumChanges(now Snapshot) (all []stateChange) {
+	leaderless := map[string]int{}
+	for _, group := range slices.Sorted(maps.Keys(now.HasLeader)) {
+		before, known := l.leaderlessPolls[group]
 		switch {
-		case now.Leaders[group]:
-			silent[group] = 0
+		case now.HasLeader[group]:
+			leaderless[group] = 0
 		case !known: // there never was one: the cluster is still to be
 			continue
 		default:
-			silent[group] = before + 1
+			leaderless[group] = before + 1
 		}
-		if silent[group] == leaderless {
-			all = append(all, news{event: of(alarm.QuorumLost, "nobody leads the %s group: more than half of its voters must run and reach each other", group)})
+		if leaderless[group] == quorumLostPolls {
+			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "nobody leads the %s group: more than half of its voters must run and reach each other", group)})
 		}
 	}
-	l.silent = silent
+	l.leaderlessPolls = leaderless
 	return all
 }
 
-func (l *lookout) legions(now Snapshot) (all []news) {
+func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 	if l.joined == nil {
 		l.joined = map[string]bool{}
 	}
@@ -194,22 +194,22 @@ func (l *lookout) legions(now Snapshot) (all []news) {
 		is, was := now.Legions[name], l.last.Legions[name]
 		if is.Quorate && !l.joined[name] {
 			l.joined[name] = true
-			if !l.finding() {
-				all = append(all, news{legion: name, hook: "join"})
+			if !l.inUpgradeGrace() {
+				all = append(all, stateChange{legion: name, hook: "join"})
 			}
 		}
 		for id := range is.Members {
-			if _, known := was.Members[id]; !known && !l.finding() {
-				all = append(all, news{legion: name, hook: "node-joined"})
+			if _, known := was.Members[id]; !known && !l.inUpgradeGrace() {
+				all = append(all, stateChange{legion: name, hook: "node-joined"})
 			}
 		}
 		for id := range was.Members {
 			if _, here := is.Members[id]; !here {
-				all = append(all, news{legion: name, hook: "node-left"})
+				all = append(all, stateChange{legion: name, hook: "node-left"})
 			}
 		}
-		gained := news{of(alarm.Lord, "this node is lord of %s, epoch %d", name, is.Epoch), name, "lord"}
-		lost := news{of(alarm.Unlord, "this node is lord of %s no more", name), name, "unlord"}
+		gained := stateChange{newEvent(alarm.Lord, "this node is lord of %s, epoch %d", name, is.Epoch), name, "lord"}
+		lost := stateChange{newEvent(alarm.Unlord, "this node is lord of %s no more", name), name, "unlord"}
 		if is.Lost > was.Lost && is.Gained > is.Lost { // and lord again since
 			all = append(all, lost)
 		}
@@ -223,10 +223,10 @@ func (l *lookout) legions(now Snapshot) (all []news) {
 	return all
 }
 
-// ended tells of daemons that have ended by themselves. One that does so again and again is told of once more, and then no
+// daemonExits tells of daemons that have ended by themselves. One that does so again and again is told of once more, and then no
 // more until it has been well for a while.
-func (l *lookout) ended(now Snapshot) (all []news) {
-	next := map[string]ends{}
+func (l *changeDetector) daemonExits(now Snapshot) (all []stateChange) {
+	next := map[string]exitHistory{}
 	for _, d := range now.Daemons {
 		key := fmt.Sprint(d.Legion, "/", d.Epoch, "/", d.Name)
 		count := d.Restarts
@@ -237,24 +237,24 @@ func (l *lookout) ended(now Snapshot) (all []news) {
 		if !known && l.resumed {
 			e.seen = count
 		}
-		fresh := count - e.seen
+		added := count - e.seen
 		e.seen = count
-		if fresh <= 0 {
-			if e.calm++; e.calm >= loopForgotten {
+		if added <= 0 {
+			if e.quietPolls++; e.quietPolls >= crashLoopResetPolls {
 				e.recent = 0
 			}
 			next[key] = e
 			continue
 		}
 		before := e.recent
-		e.recent, e.calm = e.recent+fresh, 0
+		e.recent, e.quietPolls = e.recent+added, 0
 		next[key] = e
 		kind, text := alarm.DaemonCrash, fmt.Sprintf("daemon %s ended: %s", d.Name, d.LastExit)
-		if e.recent >= loopingEnds {
+		if e.recent >= crashLoopExits {
 			kind, text = alarm.DaemonLoop, fmt.Sprintf("daemon %s ends again and again, the last time: %s", d.Name, d.LastExit)
 		}
-		if before < loopingEnds {
-			all = append(all, news{event: daemonEvent(kind, text, d)})
+		if before < crashLoopExits {
+			all = append(all, stateChange{event: daemonEvent(kind, text, d)})
 		}
 	}
 	l.daemons = next

@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
-func TestLookout(t *testing.T) {
-	led, silent := Snapshot{Leaders: map[string]bool{"control": true}}, Snapshot{Leaders: map[string]bool{"control": false}}
+func TestChangeDetectorReportsTransitions(t *testing.T) {
+	led, leaderless := Snapshot{HasLeader: map[string]bool{"control": true}}, Snapshot{HasLeader: map[string]bool{"control": false}}
 	among := func(names ...string) Snapshot {
 		s := Snapshot{Nodes: map[string]string{}}
 		for _, name := range names {
@@ -32,45 +32,45 @@ func TestLookout(t *testing.T) {
 		return Snapshot{Daemons: []daemons.Status{{Name: "app", State: state, Restarts: restarts, LastExit: "exit status 1", LastLines: []string{"a", "b", "c", "d"}}}}
 	}
 	queue := func(waiting int) Snapshot {
-		return Snapshot{Full: map[string]gateway.Queue{":80": {Waiting: waiting, Most: 100}}}
+		return Snapshot{FullQueues: map[string]gateway.Queue{":80": {Waiting: waiting, Most: 100}}}
 	}
 	times := func(n int, s Snapshot) []Snapshot { return slices.Repeat([]Snapshot{s}, n) }
 	for name, tt := range map[string]struct {
-		looks   []Snapshot
+		polls   []Snapshot
 		resumed bool
 		want    string // "look kind/hook", with blanks between
 	}{
-		"nothing happens":               {looks: times(5, led)},
-		"a cluster that is still to be": {looks: times(50, silent)},
-		"an election":                   {looks: slices.Concat(times(2, led), times(9, silent), times(2, led), times(9, silent))},
-		"a quorum is lost":              {looks: slices.Concat(times(2, led), times(50, silent)), want: "11 quorum-lost"},
-		"and lost again":                {looks: slices.Concat(times(1, led), times(20, silent), times(1, led), times(20, silent)), want: "10 quorum-lost 31 quorum-lost"},
-		"nodes come and go":             {looks: []Snapshot{among(), among("b", "a"), among("b"), among("b", "c")}, want: "1 node-joined 1 node-joined 2 node-left 3 node-joined"},
-		"a lord":                        {looks: []Snapshot{blue(0, 0, false), blue(0, 0, true), blue(1, 0, true), blue(1, 0, false), blue(1, 1, true)}, want: "1 /join 2 lord/lord 4 unlord/unlord"},
-		"a short lordship":              {looks: []Snapshot{blue(0, 0, false), blue(1, 1, false)}, want: "1 lord/lord 1 unlord/unlord"},
-		"lord again":                    {looks: []Snapshot{blue(1, 0, false), blue(2, 1, false)}, want: "0 lord/lord 1 unlord/unlord 1 lord/lord"},
-		"members":                       {looks: []Snapshot{blue(0, 0, false, "a"), blue(0, 0, false, "b")}, want: "0 /node-joined 1 /node-joined 1 /node-left"},
-		"a crash":                       {looks: []Snapshot{daemon(0, daemons.Running), daemon(0, daemons.Backoff), daemon(1, daemons.Running), daemon(1, daemons.Running)}, want: "1 daemon-crash"},
-		"a crash between two looks":     {looks: []Snapshot{daemon(0, daemons.Running), daemon(1, daemons.Running)}, want: "1 daemon-crash"},
-		"a daemon that is stopped":      {looks: []Snapshot{daemon(1, daemons.Running), daemon(1, daemons.Stopping), daemon(1, daemons.Stopped)}, want: "0 daemon-crash"},
-		"of another program":            {looks: []Snapshot{daemon(7, daemons.Running), daemon(7, daemons.Running), daemon(8, daemons.Running)}, resumed: true, want: "2 daemon-crash"},
-		"after an upgrade":              {looks: slices.Concat(times(1, among()), times(9, among("a")), times(1, among("a", "b"))), resumed: true, want: "10 node-joined"},
-		"members after an upgrade":      {looks: times(12, blue(0, 0, true, "a")), resumed: true},
-		"a server behind":               {looks: []Snapshot{{}, {Down: map[string]bool{"a": true}}, {Down: map[string]bool{"a": true, "b": true}}, {}}, want: "1 upstream-down 2 upstream-down"},
-		"clients are turned away":       {looks: []Snapshot{{}, queue(100), queue(101), {}, queue(100)}, want: "1 backlog 4 backlog"},
+		"nothing happens":               {polls: times(5, led)},
+		"a cluster that is still to be": {polls: times(50, leaderless)},
+		"an election":                   {polls: slices.Concat(times(2, led), times(9, leaderless), times(2, led), times(9, leaderless))},
+		"a quorum is lost":              {polls: slices.Concat(times(2, led), times(50, leaderless)), want: "11 quorum-lost"},
+		"and lost again":                {polls: slices.Concat(times(1, led), times(20, leaderless), times(1, led), times(20, leaderless)), want: "10 quorum-lost 31 quorum-lost"},
+		"nodes come and go":             {polls: []Snapshot{among(), among("b", "a"), among("b"), among("b", "c")}, want: "1 node-joined 1 node-joined 2 node-left 3 node-joined"},
+		"a lord":                        {polls: []Snapshot{blue(0, 0, false), blue(0, 0, true), blue(1, 0, true), blue(1, 0, false), blue(1, 1, true)}, want: "1 /join 2 lord/lord 4 unlord/unlord"},
+		"a short lordship":              {polls: []Snapshot{blue(0, 0, false), blue(1, 1, false)}, want: "1 lord/lord 1 unlord/unlord"},
+		"lord again":                    {polls: []Snapshot{blue(1, 0, false), blue(2, 1, false)}, want: "0 lord/lord 1 unlord/unlord 1 lord/lord"},
+		"members":                       {polls: []Snapshot{blue(0, 0, false, "a"), blue(0, 0, false, "b")}, want: "0 /node-joined 1 /node-joined 1 /node-left"},
+		"a crash":                       {polls: []Snapshot{daemon(0, daemons.Running), daemon(0, daemons.Backoff), daemon(1, daemons.Running), daemon(1, daemons.Running)}, want: "1 daemon-crash"},
+		"a crash between two looks":     {polls: []Snapshot{daemon(0, daemons.Running), daemon(1, daemons.Running)}, want: "1 daemon-crash"},
+		"a daemon that is stopped":      {polls: []Snapshot{daemon(1, daemons.Running), daemon(1, daemons.Stopping), daemon(1, daemons.Stopped)}, want: "0 daemon-crash"},
+		"of another program":            {polls: []Snapshot{daemon(7, daemons.Running), daemon(7, daemons.Running), daemon(8, daemons.Running)}, resumed: true, want: "2 daemon-crash"},
+		"after an upgrade":              {polls: slices.Concat(times(1, among()), times(9, among("a")), times(1, among("a", "b"))), resumed: true, want: "10 node-joined"},
+		"members after an upgrade":      {polls: times(12, blue(0, 0, true, "a")), resumed: true},
+		"a server behind":               {polls: []Snapshot{{}, {DownUpstreams: map[string]bool{"a": true}}, {DownUpstreams: map[string]bool{"a": true, "b": true}}, {}}, want: "1 upstream-down 2 upstream-down"},
+		"clients are turned away":       {polls: []Snapshot{{}, queue(100), queue(101), {}, queue(100)}, want: "1 backlog 4 backlog"},
 		"a crash loop": {
-			looks: []Snapshot{daemon(0, daemons.Running), daemon(2, daemons.Running), daemon(4, daemons.Backoff), daemon(5, daemons.Backoff), daemon(9, daemons.Running)},
+			polls: []Snapshot{daemon(0, daemons.Running), daemon(2, daemons.Running), daemon(4, daemons.Backoff), daemon(5, daemons.Backoff), daemon(9, daemons.Running)},
 			want:  "1 daemon-crash 2 daemon-crashloop",
 		},
 		"a crash loop that was mended": {
-			looks: slices.Concat(times(1, daemon(9, daemons.Running)), times(60, daemon(9, daemons.Running)), times(1, daemon(10, daemons.Running))),
+			polls: slices.Concat(times(1, daemon(9, daemons.Running)), times(60, daemon(9, daemons.Running)), times(1, daemon(10, daemons.Running))),
 			want:  "0 daemon-crashloop 61 daemon-crash",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := &lookout{resumed: tt.resumed}
+			l := &changeDetector{resumed: tt.resumed}
 			var got []string
-			for i, s := range tt.looks {
+			for i, s := range tt.polls {
 				for _, c := range l.changes(s) {
 					what := c.event.Kind
 					if c.hook != "" {

@@ -39,15 +39,15 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if s.dir, err = os.Getwd(); err != nil {
 		return s, err
 	}
-	p, steps, moves := cfg.Process, cfg.Phases, cfg.Phases.Moves()
+	p, steps, chdirSteps := cfg.Process, cfg.Phases, cfg.Phases.Moves()
 	if resumed {
-		steps = moves
+		steps = chdirSteps
 	}
-	if len(moves.Asap)+len(moves.AsRoot)+len(moves.AsUser) > 0 {
-		keepPlaces(cfg)
+	if len(chdirSteps.Asap)+len(chdirSteps.AsRoot)+len(chdirSteps.AsUser) > 0 {
+		makePathsAbsolute(cfg)
 	}
-	doer := startDoer(cfg, log)
-	if err := doer.Do(ctx, steps.Asap); err != nil {
+	runner := newHookRunner(cfg, log)
+	if err := runner.Do(ctx, steps.Asap); err != nil {
 		return s, err
 	}
 	if err := Chdir(cfg); err != nil {
@@ -56,7 +56,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	s.env = map[string]*string{}
 	for _, v := range p.Env {
 		name, value, ok := strings.Cut(v, "=")
-		if _, again := s.env[name]; !again {
+		if _, seen := s.env[name]; !seen {
 			s.env[name] = nil
 			if old, had := os.LookupEnv(name); had {
 				s.env[name] = &old
@@ -76,21 +76,21 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		return s, err
 	}
 	if os.Getuid() == 0 {
-		err = doer.Do(ctx, steps.AsRoot)
+		err = runner.Do(ctx, steps.AsRoot)
 	} else if len(steps.AsRoot) > 0 {
 		log.Warn("the node was not started by root, so what is to be done as root is passed over", "steps", len(steps.AsRoot))
 	}
 	if err == nil && p.Owner != nil {
-		err = s.become(cfg, resumed)
+		err = s.dropPrivileges(cfg, resumed)
 	}
 	if err == nil {
-		err = doer.Do(ctx, steps.AsUser)
+		err = runner.Do(ctx, steps.AsUser)
 	}
 	return s, err
 }
 
-// startDoer does steps before there is a node.
-func startDoer(cfg *config.Config, log *slog.Logger) hooks.Doer {
+// newHookRunner does steps before there is a node.
+func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Doer {
 	common := daemons.Charge{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
 	return hooks.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
 }
@@ -100,15 +100,15 @@ func Chdir(cfg *config.Config) error {
 	if cfg.Process.Dir == "" {
 		return nil
 	}
-	keepPlaces(cfg)
+	makePathsAbsolute(cfg)
 	if err := os.Chdir(cfg.Process.Dir); err != nil {
 		return fmt.Errorf("chdir: %w", err)
 	}
 	return nil
 }
 
-// keepPlaces makes names absolute that were read where the process has started, or that name the place of the node.
-func keepPlaces(cfg *config.Config) {
+// makePathsAbsolute makes names absolute that were read where the process has started, or that name the place of the node.
+func makePathsAbsolute(cfg *config.Config) {
 	files := []*string{&cfg.Data, &cfg.Gateway.SNIDir.Path}
 	add := func(t *gateway.TLS) { files = append(files, &t.Cert, &t.Key, &t.ClientCA) }
 	for i := range cfg.Gateway.Listen {
@@ -120,9 +120,9 @@ func keepPlaces(cfg *config.Config) {
 		add(&cfg.Gateway.SNI[i].TLS)
 	}
 	for _, file := range files {
-		if name, must := strings.CutPrefix(*file, "!"); name != "" {
+		if name, required := strings.CutPrefix(*file, "!"); name != "" {
 			*file = absolute(name)
-			if must {
+			if required {
 				*file = "!" + *file
 			}
 		}
@@ -135,9 +135,9 @@ func CheckAsOwner(cfg *config.Config) error {
 	if cfg.Process.Owner == nil || os.Getuid() != 0 {
 		return nil
 	}
-	o, groups, err := identity(*cfg.Process.Owner)
+	o, groups, err := resolveOwner(*cfg.Process.Owner)
 	if err == nil {
-		err = become(o, append(groups, cfg.Process.Groups...))
+		err = setCredentials(o, append(groups, cfg.Process.Groups...))
 	}
 	if err != nil {
 		return err
@@ -148,9 +148,9 @@ func CheckAsOwner(cfg *config.Config) error {
 	return err
 }
 
-// become binds the sockets, and gives the rights of root away for good.
-func (s *State) become(cfg *config.Config, resumed bool) error {
-	o, groups, err := identity(*cfg.Process.Owner)
+// dropPrivileges binds the sockets, and gives the rights of root away for good.
+func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
+	o, groups, err := resolveOwner(*cfg.Process.Owner)
 	switch {
 	case err != nil:
 		return err
@@ -172,18 +172,18 @@ func (s *State) become(cfg *config.Config, resumed bool) error {
 			return fmt.Errorf("make the data directory: %w", err)
 		}
 	}
-	return become(o, append(groups, cfg.Process.Groups...))
+	return setCredentials(o, append(groups, cfg.Process.Groups...))
 }
 
-func become(o gateway.Owner, groups []int) error {
+func setCredentials(o gateway.Owner, groups []int) error {
 	if err := errors.Join(syscall.Setgroups(groups), syscall.Setgid(o.GID), syscall.Setuid(o.UID)); err != nil {
 		return fmt.Errorf("uid, gid: become user %d of group %d: %w", o.UID, o.GID, err)
 	}
 	return nil
 }
 
-// identity fills in what the ini does not say: the user as it is, and the groups that the user has.
-func identity(o gateway.Owner) (gateway.Owner, []int, error) {
+// resolveOwner fills in what the ini does not say: the user as it is, and the groups that the user has.
+func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 	if o.UID < 0 {
 		o.UID = os.Getuid()
 	}
@@ -248,15 +248,15 @@ func (s State) Abs(path string) string {
 
 // CheckReload says what keeps this process, which has the rights of a running node, from going on as that node with another ini.
 func CheckReload(cfg *config.Config) error {
-	var wrong []error
+	var errs []error
 	if cfg.Process.Owner != nil {
-		o, _, err := identity(*cfg.Process.Owner)
+		o, _, err := resolveOwner(*cfg.Process.Owner)
 		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
 			err = fmt.Errorf("uid, gid: the node runs as user %d of group %d, and to change that takes a restart", os.Getuid(), os.Getgid())
 		}
-		wrong = append(wrong, err)
+		errs = append(errs, err)
 	}
-	return errors.Join(append(wrong, daemons.CheckIsolation(cfg.Daemons))...)
+	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons))...)
 }
 
 func absolute(path string) string {

@@ -22,8 +22,8 @@ import (
 	"github.com/cohortd/cohort/internal/procsetup"
 )
 
-// programPatience is for each question to a new binary.
-const programPatience = 20 * time.Second
+// probeTimeout is for each question to a new binary.
+const probeTimeout = 20 * time.Second
 
 // ProbeEnv is set where a node has a program check the ini that it would go on with: what this process could not do, with the rights
 // that it has now, is a mistake then.
@@ -31,9 +31,9 @@ const ProbeEnv = "COHORT_AS_NEXT"
 
 // program is a program file that is held open: what was asked is what is run, whatever becomes of its name.
 type Binary struct {
-	name  string // as it was given
-	file  int
-	texts map[string][]byte // of the files of its ini, as they were checked
+	name        string // as it was given
+	fd          int
+	configFiles map[string][]byte // of the files of its ini, as they were checked
 }
 
 func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
@@ -53,20 +53,20 @@ func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", name, err)
 	}
-	return &Binary{name: name, file: fd}, nil
+	return &Binary{name: name, fd: fd}, nil
 }
 
 // Name returns the path by which the binary was requested.
 func (b *Binary) Name() string { return b.name }
 
 // path runs the open file.
-func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.file) }
+func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.fd) }
 
-func (b *Binary) Close() { unix.Close(b.file) }
+func (b *Binary) Close() { unix.Close(b.fd) }
 
 // run asks it something, in a directory and with an environment; nil: ours. What it prints is the error, if it fails.
 func (b *Binary) run(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, programPatience)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, b.path(), args...)
 	cmd.Args[0], cmd.Dir, cmd.Env = "cohort", dir, env
@@ -74,11 +74,11 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	if err := cmd.Run(); err != nil {
-		said := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
-		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && said != "" {
-			return nil, errors.New(said) // mistakes of the ini: each line begins with its place
+		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
+		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
+			return nil, errors.New(output) // mistakes of the ini: each line begins with its place
 		}
-		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), said)
+		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), output)
 	}
 	return out.Bytes(), nil
 }
@@ -115,23 +115,23 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is no cohort: `check --json` printed %.200q", b.name, out)
 	}
-	b.texts = r.Texts
-	here := NewConfigProbe(cfg)
-	var moved []error
-	for _, m := range []struct{ what, is, was string }{
-		{"data", process.Abs(r.Data), procsetup.State{}.Abs(here.Data)},
-		{"cluster", r.Cluster, here.Cluster},
-		{"cluster-advertise", r.Advertise, here.Advertise},
-		{"raft-log", cmp.Or(r.RaftLog, here.RaftLog), here.RaftLog}, // earlier versions do not tell
+	b.configFiles = r.Texts
+	current := NewConfigProbe(cfg)
+	var errs []error
+	for _, m := range []struct{ option, next, current string }{
+		{"data", process.Abs(r.Data), procsetup.State{}.Abs(current.Data)},
+		{"cluster", r.Cluster, current.Cluster},
+		{"cluster-advertise", r.Advertise, current.Advertise},
+		{"raft-log", cmp.Or(r.RaftLog, current.RaftLog), current.RaftLog}, // earlier versions do not tell
 	} {
-		if m.is != m.was {
-			moved = append(moved, fmt.Errorf("the ini changes %s from %q to %q, which takes a restart", m.what, m.was, m.is))
+		if m.next != m.current {
+			errs = append(errs, fmt.Errorf("the ini changes %s from %q to %q, which takes a restart", m.option, m.current, m.next))
 		}
 	}
-	if len(moved) > 0 {
-		return errors.Join(moved...)
+	if len(errs) > 0 {
+		return errors.Join(errs...)
 	}
-	return tryAddresses(ctx, cfg, r)
+	return probeListeners(ctx, cfg, r)
 }
 
 // ConfigProbe is where a node is by its ini, for the node whose next program reads it.
@@ -161,8 +161,8 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	}
 }
 
-// tryAddresses binds those that are new, for a moment: a program that could not would end the node.
-func tryAddresses(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
+// probeListeners binds those that are new, for a moment: a program that could not would end the node.
+func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
 	var added, kept []gateway.Listen
 	for _, a := range r.Addresses {
 		l := gateway.Listen{Addr: a.Addr, Where: a.Where}
@@ -178,12 +178,12 @@ func tryAddresses(ctx context.Context, cfg *config.Config, r ConfigProbe) error 
 	if r.Subscriptions == "" || r.Subscriptions == ours {
 		return err
 	}
-	conn, wrong := new(net.ListenConfig).ListenPacket(ctx, "udp", r.Subscriptions)
+	conn, listenErr := new(net.ListenConfig).ListenPacket(ctx, "udp", r.Subscriptions)
 	switch {
-	case wrong == nil:
+	case listenErr == nil:
 		conn.Close()
-	case !errors.Is(wrong, unix.EADDRINUSE) || portOf(r.Subscriptions) != portOf(ours): // else it is this program that has the port
-		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", wrong))
+	case !errors.Is(listenErr, unix.EADDRINUSE) || portOf(r.Subscriptions) != portOf(ours): // else it is this program that has the port
+		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", listenErr))
 	}
 	return err
 }

@@ -20,9 +20,9 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 	reading := func(d time.Duration) clock.Reading { return clock.Reading{Boot: d + 1, Mono: d + 2, Raw: d + 3} }
 	testenv.GoldenJSON(t, "handoff", Handoff{
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Boot: 2,
-		Began: reading(100), Stopped: reading(200), Left: reading(300),
+		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
 		Keys:     []cluster.Root{{Root: []byte("root"), Proof: []byte("proof")}},
-		Draining: true, Control: 3, Cache: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
+		Draining: true, ControlSeq: 3, CacheSeq: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
 		Legions: map[string]*legion.Handoff{"web": {
 			Sequence: 5, Over: 6, Epoch: 7, Seq: 8, Since: reading(400), Stepped: true, SteppedAt: reading(500),
 			Numbers: lord.Numbers{
@@ -33,13 +33,13 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Guardians:  []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true}},
 		Jobs:       []Guardian{{State: []byte("job"), Control: 22, Jobs: true}},
 		Touched:    map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
-		Alarms:     []int{26},
+		AlarmFDs:   []int{26},
 		Wishes:     []syscall.Signal{syscall.SIGHUP},
 		Texts:      map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 		Messages:   map[string][][]byte{"mailer": {[]byte("message")}},
 		Subscribed: []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
 		Lock:       30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
-		Failed: "exec failed", Ending: true,
+		ExecError: "exec failed", Ending: true,
 	})
 }
 

@@ -37,28 +37,28 @@ const Format = 1
 //
 // On the way it is in a sealed memfd that COHORT_HANDOFF names: the format, a digest, and this as JSON.
 type Handoff struct {
-	Version string        `json:"Version"` // of the program that leaves
-	Count   int           `json:"Count"`   // how many programs of this boot have left, that one included
-	Node    string        `json:"Node"`
-	ID      string        `json:"ID"`
-	Boot    uint64        `json:"Boot"`
-	Began   clock.Reading `json:"Began"`   // the boot
-	Stopped clock.Reading `json:"Stopped"` // the program that leaves began to stop
-	Left    clock.Reading `json:"Left"`    // and had stopped
+	Version      string        `json:"Version"` // of the program that leaves
+	Count        int           `json:"Count"`   // how many programs of this boot have left, that one included
+	Node         string        `json:"Node"`
+	ID           string        `json:"ID"`
+	Boot         uint64        `json:"Boot"`
+	Started      clock.Reading `json:"Began"`   // the boot
+	StopBegan    clock.Reading `json:"Stopped"` // the program that leaves began to stop
+	StopFinished clock.Reading `json:"Left"`    // and had stopped
 
-	Keys      []cluster.Root             `json:"Keys"`
-	Draining  bool                       `json:"Draining"`
-	Control   uint64                     `json:"Control"`        // sequence of the group
-	Cache     uint64                     `json:"Cache"`          // the same
-	Peers     []string                   `json:"Peers"`          // where the other nodes are
-	Self      string                     `json:"Self,omitempty"` // the address by which they know this one
-	Legions   map[string]*legion.Handoff `json:"Legions"`
-	Guardians []Guardian                 `json:"Guardians"` // of the epochs in Legions, and of no legion
+	Keys       []cluster.Root             `json:"Keys"`
+	Draining   bool                       `json:"Draining"`
+	ControlSeq uint64                     `json:"Control"`        // sequence of the group
+	CacheSeq   uint64                     `json:"Cache"`          // the same
+	Peers      []string                   `json:"Peers"`          // where the other nodes are
+	Self       string                     `json:"Self,omitempty"` // the address by which they know this one
+	Legions    map[string]*legion.Handoff `json:"Legions"`
+	Guardians  []Guardian                 `json:"Guardians"` // of the epochs in Legions, and of no legion
 
 	// A program that does not know these passes over them: its node ends what Jobs are, as it ends itself.
-	Jobs    []Guardian             `json:"Jobs,omitempty"`    // of commands of no legion that run once
-	Touched map[string]touch.Stamp `json:"Touched,omitempty"` // files that commands wait for, as they were at the last one
-	Alarms  []int                  `json:"Alarms,omitempty"`  // files of alarm-fd
+	Jobs     []Guardian             `json:"Jobs,omitempty"`    // of commands of no legion that run once
+	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // files that commands wait for, as they were at the last one
+	AlarmFDs []int                  `json:"Alarms,omitempty"`  // files of alarm-fd
 
 	Wishes     []syscall.Signal      `json:"Wishes,omitempty"`     // what signals asked for that nobody has done yet
 	Texts      map[string][]byte     `json:"Texts,omitempty"`      // of the files of the ini, as they were when the next program checked them
@@ -73,12 +73,12 @@ type Handoff struct {
 	HTTP  map[string]int `json:"HTTP,omitempty"`  // by address
 	Mules map[string]int `json:"Mules,omitempty"` // by name
 
-	Failed string `json:"Failed"` // why it is the program that leaves that goes on, after all
-	Ending bool   `json:"Ending"` // the next program is to end as soon as it can: this one was told to while it left
+	ExecError string `json:"Failed"` // why it is the program that leaves that goes on, after all
+	Ending    bool   `json:"Ending"` // the next program is to end as soon as it can: this one was told to while it left
 
-	program *Binary           // in the program that leaves: the next
-	texts   map[string][]byte // in the program that leaves: those of its own ini
-	broken  error             // in the next: nothing could be read
+	next          *Binary           // in the program that leaves: the next
+	fallbackFiles map[string][]byte // in the program that leaves: those of its own ini
+	readErr       error             // in the next: nothing could be read
 }
 
 // Guardian is one guardian. See daemons.Handoff.
@@ -94,17 +94,17 @@ func (g *Guardian) Take() daemons.Handoff {
 }
 
 const (
-	handoffEnv   = "COHORT_HANDOFF" // pid:fd, so that nobody else's is taken for ours
-	handoffMagic = "cohort handoff"
-	handoffSeals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
-	mostHandoff  = 256 << 20
+	handoffEnv     = "COHORT_HANDOFF" // pid:fd, so that nobody else's is taken for ours
+	handoffMagic   = "cohort handoff"
+	handoffSeals   = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
+	maxHandoffSize = 256 << 20
 )
 
 // Error is what Run's error says: a Handoff is returned as one.
 func (h *Handoff) Error() string { return "node: another program goes on" }
 
-// files is the numbers of all files that are still owned.
-func (h *Handoff) files() []int {
+// fds is the numbers of all files that are still owned.
+func (h *Handoff) fds() []int {
 	all := []int{h.Lock, h.Admin, h.TCP, h.UDP}
 	for _, fd := range h.HTTP {
 		all = append(all, fd)
@@ -115,21 +115,21 @@ func (h *Handoff) files() []int {
 	for _, g := range slices.Concat(h.Guardians, h.Jobs) {
 		all = append(all, g.Control)
 	}
-	all = append(all, h.Alarms...)
+	all = append(all, h.AlarmFDs...)
 	slices.Sort(all)
 	return slices.DeleteFunc(all, func(fd int) bool { return fd == 0 })
 }
 
 // Close closes what was not taken.
 func (h *Handoff) Close() {
-	for _, fd := range h.files() {
+	for _, fd := range h.fds() {
 		unix.Close(fd)
 	}
-	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.Alarms = 0, 0, 0, 0, nil, nil, nil, nil, nil
+	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.AlarmFDs = 0, 0, 0, 0, nil, nil, nil, nil, nil
 }
 
 // HasAlarmFile says whether an earlier program has left a file of alarm-fd, which it had under the same number.
-func (h *Handoff) HasAlarmFile(fd int) bool { return h != nil && slices.Contains(h.Alarms, fd) }
+func (h *Handoff) HasAlarmFile(fd int) bool { return h != nil && slices.Contains(h.AlarmFDs, fd) }
 
 // give makes the handoff the owner of a file and tells its number, which is 0 for no file.
 func TransferFile(f *os.File) (int, error) {
@@ -183,18 +183,18 @@ func (h *Handoff) Encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return frame(b), nil
+	return addHeader(b), nil
 }
 
-// frame puts the format and the digest before the text.
-func frame(text []byte) []byte {
+// addHeader puts the format and the digest before the text.
+func addHeader(text []byte) []byte {
 	sum := sha256.Sum256(text)
 	return append(append(fmt.Appendf(nil, "%s %d\n", handoffMagic, Format), sum[:]...), text...)
 }
 
 func Decode(b []byte) (*Handoff, error) {
-	head, rest, _ := bytes.Cut(b, []byte("\n"))
-	format, ok := strings.CutPrefix(string(head), handoffMagic+" ")
+	header, rest, _ := bytes.Cut(b, []byte("\n"))
+	format, ok := strings.CutPrefix(string(header), handoffMagic+" ")
 	if !ok {
 		return nil, errors.New("it is no handoff")
 	}
@@ -212,12 +212,12 @@ func Decode(b []byte) (*Handoff, error) {
 	if err := json.Unmarshal(text, h); err != nil {
 		return nil, err
 	}
-	return h, h.check()
+	return h, h.validate()
 }
 
-// check looks for what would do damage. No file may be one of the three that every process has, or named twice.
-func (h *Handoff) check() error {
-	all := h.files()
+// validate looks for what would do damage. No file may be one of the three that every process has, or named twice.
+func (h *Handoff) validate() error {
+	all := h.fds()
 	if len(all) > 0 && all[0] < 3 || len(slices.Compact(slices.Clone(all))) < len(all) {
 		return fmt.Errorf("its files are %v", all)
 	}
@@ -232,8 +232,8 @@ func (h *Handoff) check() error {
 	return nil
 }
 
-// put writes the handoff into a sealed memfd.
-func (h *Handoff) put() (fd int, err error) {
+// writeMemfd writes the handoff into a sealed memfd.
+func (h *Handoff) writeMemfd() (fd int, err error) {
 	b, err := h.Encode()
 	if err != nil {
 		return 0, err
@@ -256,8 +256,8 @@ func (h *Handoff) put() (fd int, err error) {
 	return fd, nil
 }
 
-// get reads a memfd that put made, and closes it.
-func get(fd int) (*Handoff, error) {
+// readMemfd reads a memfd that put made, and closes it.
+func readMemfd(fd int) (*Handoff, error) {
 	seals, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0)
 	if err != nil { // what has no seals is not ours to close
 		return nil, os.NewSyscallError("look at its seals", err)
@@ -271,7 +271,7 @@ func get(fd int) (*Handoff, error) {
 	if err != nil {
 		return nil, err
 	}
-	if info.Size() > mostHandoff {
+	if info.Size() > maxHandoffSize {
 		return nil, fmt.Errorf("it has %d bytes", info.Size())
 	}
 	b := make([]byte, info.Size())
@@ -300,13 +300,13 @@ func Inherit() *Handoff {
 	if err != nil || fd < 3 {
 		fd = -1
 	}
-	h, err := get(fd)
+	h, err := readMemfd(fd)
 	if err == nil {
-		err = setCloseOnExec(h.files(), true)
+		err = setCloseOnExec(h.fds(), true)
 	}
 	if err != nil {
 		closeInherited()
-		return &Handoff{broken: err}
+		return &Handoff{readErr: err}
 	}
 	return h
 }
@@ -344,21 +344,21 @@ func closeInherited() {
 // guardians take the node for dead, as it is.
 func (h *Handoff) Exec() error {
 	defer h.Close()
-	defer h.program.Close()
-	err := h.exec(h.program.path())
+	defer h.next.Close()
+	err := h.exec(h.next.path())
 	// It was looked at before all was stopped, so this is all but impossible. What we are ourselves can run.
-	h.Failed, h.Texts = err.Error(), h.texts
+	h.ExecError, h.Texts = err.Error(), h.fallbackFiles
 	return fmt.Errorf("hand over to another program: %w", errors.Join(err, h.exec("/proc/self/exe")))
 }
 
 func (h *Handoff) exec(path string) error {
-	fd, err := h.put()
+	fd, err := h.writeMemfd()
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
 	env := append(os.Environ(), fmt.Sprintf("%s=%d:%d", handoffEnv, os.Getpid(), fd))
-	fds := append(h.files(), fd)
+	fds := append(h.fds(), fd)
 	syscall.ForkLock.Lock() // nobody may be born in between, with all of our files
 	defer syscall.ForkLock.Unlock()
 	if err = setCloseOnExec(fds, false); err == nil {
@@ -377,8 +377,8 @@ func (h *Handoff) TakeMule(name string) *os.File {
 // SetNext records the binary that Exec runs. current holds the configuration files of the running binary, by path; they
 // are passed on instead of the new ones if Exec has to fall back to the running binary.
 func (h *Handoff) SetNext(next *Binary, current map[string][]byte) {
-	h.program, h.Texts, h.texts = next, next.texts, current
+	h.next, h.Texts, h.fallbackFiles = next, next.configFiles, current
 }
 
 // Err returns the reason why Inherit could not read the handoff, or nil. If it is not nil, all other fields are zero.
-func (h *Handoff) Err() error { return h.broken }
+func (h *Handoff) Err() error { return h.readErr }

@@ -20,11 +20,11 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-func someHandoff() *Handoff {
+func sampleHandoff() *Handoff {
 	now := clock.Reading{Boot: time.Hour, Mono: time.Minute, Raw: time.Second}
 	return &Handoff{
-		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Boot: 7<<32 | 9, Began: now, Stopped: now, Left: now,
-		Keys: []cluster.Root{{Root: []byte("root"), Proof: []byte("proof")}}, Draining: true, Control: 4711, Cache: 1 << 60, Peers: []string{"10.0.0.2:7400"},
+		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Boot: 7<<32 | 9, Started: now, StopBegan: now, StopFinished: now,
+		Keys: []cluster.Root{{Root: []byte("root"), Proof: []byte("proof")}}, Draining: true, ControlSeq: 4711, CacheSeq: 1 << 60, Peers: []string{"10.0.0.2:7400"},
 		Legions: map[string]*legion.Handoff{
 			"blue": {Sequence: 12, Over: 3, Epoch: 1<<40 | 5, Numbers: lord.Defaults(), Seq: 99, Since: now, Present: []string{"n2"}, Heard: []legion.Heard{{At: now, Sealed: []byte{0, 1, 255}}}},
 			"red":  {Over: 3},
@@ -36,36 +36,36 @@ func someHandoff() *Handoff {
 	}
 }
 
-func TestHandoffComesAsItWent(t *testing.T) {
-	h := someHandoff()
-	fd, err := h.put()
+func TestHandoffRoundTripsThroughMemfd(t *testing.T) {
+	h := sampleHandoff()
+	fd, err := h.writeMemfd()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Ftruncate(fd, 1); err == nil {
 		t.Error("what was put can be changed")
 	}
-	got, err := get(fd)
+	got, err := readMemfd(fd)
 	if err != nil || !reflect.DeepEqual(got, h) {
 		t.Errorf("get = %+v, %v; want %+v", got, err, h)
 	}
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
 		t.Error("the memfd was left open: it holds secrets")
 	}
-	if got := h.files(); !slices.Equal(got, []int{5, 6, 7, 8, 9, 10, 11, 12}) {
+	if got := h.fds(); !slices.Equal(got, []int{5, 6, 7, 8, 9, 10, 11, 12}) {
 		t.Errorf("files = %v", got)
 	}
 }
 
-func TestHandoffIsRefused(t *testing.T) {
-	whole, err := someHandoff().Encode()
+func TestDecodeRejectsInvalidHandoff(t *testing.T) {
+	valid, err := sampleHandoff().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	changed := bytes.Clone(whole)
+	changed := bytes.Clone(valid)
 	changed[len(changed)/2] ^= 1
 	encoded := func(change func(*Handoff)) []byte {
-		h := someHandoff()
+		h := sampleHandoff()
 		change(h)
 		b, err := h.Encode()
 		if err != nil {
@@ -79,11 +79,11 @@ func TestHandoffIsRefused(t *testing.T) {
 	}{
 		"nothing":             {nil, "no handoff"},
 		"something else":      {[]byte("ELF and so on"), "no handoff"},
-		"another format":      {append([]byte("cohort handoff 2"), whole[strings.IndexByte(string(whole), '\n'):]...), "format"},
-		"only the head":       {whole[:20], "cut off"},
-		"half":                {whole[:len(whole)/2], "cut off"},
+		"another format":      {append([]byte("cohort handoff 2"), valid[strings.IndexByte(string(valid), '\n'):]...), "format"},
+		"only the head":       {valid[:20], "cut off"},
+		"half":                {valid[:len(valid)/2], "cut off"},
 		"changed":             {changed, "changed"},
-		"more":                {append(bytes.Clone(whole), ' '), "changed"},
+		"more":                {append(bytes.Clone(valid), ' '), "changed"},
 		"standard input":      {encoded(func(h *Handoff) { h.Lock = 0; h.TCP = 1 }), "files"},
 		"a file twice":        {encoded(func(h *Handoff) { h.Lock = h.UDP }), "files"},
 		"a negative file":     {encoded(func(h *Handoff) { h.Admin = -1 }), "files"},
@@ -99,8 +99,8 @@ func TestHandoffIsRefused(t *testing.T) {
 	}
 }
 
-func TestHandoffMustBeSealed(t *testing.T) {
-	b, err := someHandoff().Encode()
+func TestReadMemfdRejectsUnsealedFile(t *testing.T) {
+	b, err := sampleHandoff().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestHandoffMustBeSealed(t *testing.T) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := get(fd); err == nil {
+		if _, err := readMemfd(fd); err == nil {
 			t.Errorf("%s: it was taken", name)
 		}
 	}
@@ -124,19 +124,19 @@ func TestHandoffMustBeSealed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer plain.Close()
-	if _, err := get(int(plain.Fd())); err == nil {
+	if _, err := readMemfd(int(plain.Fd())); err == nil {
 		t.Error("a plain file was taken")
 	}
 	if _, err := plain.Stat(); err != nil {
 		t.Error("what is no memfd of ours was closed")
 	}
-	if _, err := get(-1); err == nil {
+	if _, err := readMemfd(-1); err == nil {
 		t.Error("no file was taken")
 	}
 }
 
 // What another process was given is not ours, and no child is to see it.
-func TestHandoffOfAnotherProcess(t *testing.T) {
+func TestInheritIgnoresHandoffOfOtherProcess(t *testing.T) {
 	t.Setenv(handoffEnv, "1:3")
 	if h := Inherit(); h != nil {
 		t.Errorf("Inherit = %+v, want nothing", h)
@@ -150,17 +150,17 @@ func TestHandoffOfAnotherProcess(t *testing.T) {
 }
 
 func FuzzDecodeHandoff(f *testing.F) {
-	whole, err := someHandoff().Encode()
+	valid, err := sampleHandoff().Encode()
 	if err != nil {
 		f.Fatal(err)
 	}
-	_, text, _ := bytes.Cut(whole, []byte("\n"))
-	f.Add(whole, false)
-	f.Add(whole[:len(whole)/2], false)
+	_, text, _ := bytes.Cut(valid, []byte("\n"))
+	f.Add(valid, false)
+	f.Add(valid[:len(valid)/2], false)
 	f.Add(text[sha256.Size:], true)
 	f.Fuzz(func(t *testing.T, b []byte, framed bool) {
 		if framed { // a digest is hard to guess
-			b = frame(b)
+			b = addHeader(b)
 		}
 		h, err := Decode(b)
 		if err != nil {
@@ -170,7 +170,7 @@ func FuzzDecodeHandoff(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := Decode(again); err != nil || !reflect.DeepEqual(got.files(), h.files()) || got.Boot != h.Boot {
+		if got, err := Decode(again); err != nil || !reflect.DeepEqual(got.fds(), h.fds()) || got.Boot != h.Boot {
 			t.Fatalf("read again %+v, %v; want %+v", got, err, h)
 		}
 	})

@@ -10,32 +10,32 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// guards fits guardian processes to what a legion asks for: a ward for each epoch, with the daemons that the
+// guardianSet fits guardian processes to what a legion asks for: a ward for each epoch, with the daemons that the
 // ini gives the legion.
-type guards struct {
+type guardianSet struct {
 	node *Node
 
 	mu      sync.Mutex
 	running map[*daemons.Guardian]struct{}
 }
 
-func newGuards(n *Node) *guards {
-	return &guards{node: n, running: map[*daemons.Guardian]struct{}{}}
+func newGuardianSet(n *Node) *guardianSet {
+	return &guardianSet{node: n, running: map[*daemons.Guardian]struct{}{}}
 }
 
 // Start starts the guardian of one epoch.
-func (g *guards) Start(c legion.Charge) (legion.Ward, error) {
+func (g *guardianSet) Start(c legion.Charge) (legion.Ward, error) {
 	n := g.node
-	charge := g.charge(c)
+	charge := g.spec(c)
 	guardian, err := daemons.Start(charge, n.deps.Binary, n.log.With("legion", c.Legion, "epoch", c.Epoch))
 	if err != nil {
 		return nil, err
 	}
 	g.add(guardian)
-	return ward{guardian}, nil
+	return guardianWorkload{guardian}, nil
 }
 
-func (g *guards) charge(c legion.Charge) daemons.Charge {
+func (g *guardianSet) spec(c legion.Charge) daemons.Charge {
 	n := g.node
 	charge := daemons.Charge{
 		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Boot: n.id.Boot(), Since: c.Since,
@@ -54,14 +54,14 @@ func (g *guards) charge(c legion.Charge) daemons.Charge {
 	return charge
 }
 
-func (g *guards) add(guardian *daemons.Guardian) {
+func (g *guardianSet) add(guardian *daemons.Guardian) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.running[guardian] = struct{}{}
 }
 
 // Leave hands a guardian on to another program. One that ends instead is waited for.
-func (g *guards) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
+func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
 	for _, guardian := range g.all() {
 		if guardian.Legion() != legion || guardian.Epoch() != epoch {
 			continue
@@ -80,30 +80,30 @@ func (g *guards) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
 }
 
 // Adopt takes over a guardian of an earlier program. That of a daemon of no legion has no ward.
-func (g *guards) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
+func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
 	n := g.node
 	guardian, err := daemons.Adopt(h, n.deps.Binary, n.log)
 	if err != nil {
 		return nil, "", 0, err
 	}
 	if guardian.Legion() == "" {
-		n.upgrader.ownAdopted = append(n.upgrader.ownAdopted, guardian)
+		n.upgrader.adoptedDaemons = append(n.upgrader.adoptedDaemons, guardian)
 		return nil, "", 0, nil
 	}
 	g.add(guardian)
-	return ward{guardian}, guardian.Legion(), guardian.Epoch(), nil
+	return guardianWorkload{guardian}, guardian.Legion(), guardian.Epoch(), nil
 }
 
-// runs says whether a ward runs what the ini has for its legion now.
-func (g *guards) runs(w ward, cfg legion.Config) bool {
+// matchesConfig says whether a ward runs what the ini has for its legion now.
+func (g *guardianSet) matchesConfig(w guardianWorkload, cfg legion.Config) bool {
 	cfg = cfg.WithDefaults()
-	return w.Runs(g.charge(legion.Charge{
+	return w.Runs(g.spec(legion.Charge{
 		Legion: cfg.Name, Numbers: cfg.Numbers, LordHooks: cfg.Lord, UnlordHooks: cfg.Unlord, HookTimeout: cfg.HookTimeout,
 	}))
 }
 
-// tellVoters has every guardian know where the voters are now: when this process is dead nobody else can.
-func (g *guards) tellVoters() {
+// updateVoters has every guardian know where the voters are now: when this process is dead nobody else can.
+func (g *guardianSet) updateVoters() {
 	addrs := g.node.voterAddresses()
 	for _, guardian := range g.all() {
 		guardian.SetVoters(addrs)
@@ -111,7 +111,7 @@ func (g *guards) tellVoters() {
 }
 
 // all are the guardians that have not ended.
-func (g *guards) all() []*daemons.Guardian {
+func (g *guardianSet) all() []*daemons.Guardian {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	maps.DeleteFunc(g.running, func(guardian *daemons.Guardian, _ struct{}) bool {
@@ -125,10 +125,10 @@ func (g *guards) all() []*daemons.Guardian {
 	return slices.Collect(maps.Keys(g.running))
 }
 
-// ward is a guardian in the words of a legion.
-type ward struct{ *daemons.Guardian }
+// guardianWorkload is a guardian in the words of a legion.
+type guardianWorkload struct{ *daemons.Guardian }
 
-func (w ward) Outcome() legion.Outcome {
+func (w guardianWorkload) Outcome() legion.Outcome {
 	o := w.Guardian.Outcome()
 	return legion.Outcome{HookFailed: o.HookFailed, Undone: o.Undone}
 }

@@ -37,54 +37,54 @@ var testKeys = sync.OnceValue(func() *cluster.Keys {
 	return k
 })
 
-// world is a network in memory and the machines on it. All the time it checks what must always hold: at most
+// simCluster is a network in memory and the machines on it. All the time it checks what must always hold: at most
 // one lord, and never anything alive of two epochs (see lives).
-type world struct {
-	t     *testing.T
-	net   *memnet.Net
-	log   *slog.Logger
-	began time.Time
-	lives *lives
-	runs  sync.WaitGroup
-	disks []string
+type simCluster struct {
+	t         *testing.T
+	net       *memnet.Net
+	log       *slog.Logger
+	startTime time.Time
+	workloads *workloadLog
+	runs      sync.WaitGroup
+	disks     []string
 
 	mu    sync.Mutex
-	boxes []*box // by number, which begins with 1; changed by the test's goroutine only
+	boxes []*simMachine // by number, which begins with 1; changed by the test's goroutine only
 
-	expect   int           // cluster-expect of machines made from now on
-	pace     time.Duration // between two increments of a caller
-	patience time.Duration // of a caller with one increment
-	legion   legion.Config
-	rules    func(*config.Config)
-	job      func(b *box, ctx context.Context, o cron.Order) cron.Outcome // runs the machines' jobs
+	expect     int           // cluster-expect of machines made from now on
+	opInterval time.Duration // between two increments of a caller
+	opTimeout  time.Duration // of a caller with one increment
+	legion     legion.Config
+	rules      func(*config.Config)
+	job        func(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome // runs the machines' jobs
 }
 
-// bubble runs a test in virtual time.
-func bubble(t *testing.T, f func(w *world)) {
+// runSim runs a test in virtual time.
+func runSim(t *testing.T, f func(w *simCluster)) {
 	t.Helper()
 	t.Parallel()
 	testKeys()
-	synctest.Test(t, func(t *testing.T) { f(newWorld(t)) })
+	synctest.Test(t, func(t *testing.T) { f(newSimCluster(t)) })
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{t: t, net: memnet.New(t), began: time.Now(), expect: 3, pace: 250 * time.Millisecond, patience: 2 * time.Second, log: slog.New(slog.DiscardHandler)}
+func newSimCluster(t *testing.T) *simCluster {
+	w := &simCluster{t: t, net: memnet.New(t), startTime: time.Now(), expect: 3, opInterval: 250 * time.Millisecond, opTimeout: 2 * time.Second, log: slog.New(slog.DiscardHandler)}
 	if *logs {
 		w.log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelInfo}))
 	}
 	w.net.Delay(200*time.Microsecond, 300*time.Microsecond)
 	w.legion = legion.Default()
 	w.legion.Name, w.legion.Secret, w.legion.PreemptDelay = "blue", "a secret of the legion", 0
-	w.lives = &lives{w: w, alive: map[string]map[*life]bool{}}
+	w.workloads = &workloadLog{w: w, alive: map[string]map[*fakeGuardian]bool{}}
 	ctx, stop := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
-	watching.Go(func() { w.watch(ctx) })
+	watching.Go(func() { w.watchLords(ctx) })
 	t.Cleanup(func() {
 		w.stopAll()
 		w.runs.Wait()
 		stop()
 		watching.Wait()
-		w.lives.check()
+		w.workloads.check()
 		for _, dir := range w.disks {
 			_ = os.RemoveAll(dir)
 		}
@@ -93,10 +93,10 @@ func newWorld(t *testing.T) *world {
 }
 
 // now is for messages: how long the test has run.
-func (w *world) now() time.Duration { return time.Since(w.began) }
+func (w *simCluster) now() time.Duration { return time.Since(w.startTime) }
 
-// watch asks every node for lordship again and again.
-func (w *world) watch(ctx context.Context) {
+// watchLords asks every node for lordship again and again.
+func (w *simCluster) watchLords(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -112,7 +112,7 @@ func (w *world) watch(ctx context.Context) {
 }
 
 // lords are the names of the nodes that say now that they rule.
-func (w *world) lords() []string {
+func (w *simCluster) lords() []string {
 	var names []string
 	for _, b := range w.all() {
 		if b.isLord() {
@@ -123,12 +123,12 @@ func (w *world) lords() []string {
 }
 
 // add plugs in machine number i; its valor is 10 times the number unless an option says other.
-func (w *world) add(i int, options ...option) *box {
-	b := &box{
+func (w *simCluster) add(i int, options ...machineOption) *simMachine {
+	b := &simMachine{
 		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
 		clock: memnet.NewClock(1, time.Duration(i)*time.Hour),
 	}
-	b.gate = &gate{Clock: b.clock}
+	b.pausable = &pausableClock{Clock: b.clock}
 	b.cfg = &config.Config{
 		Node: b.name, Caches: []cache.Spec{{Name: "c", Items: 100_000}}, Legions: []legion.Config{w.legion},
 		Cluster: cluster.Config{Name: "test", Node: b.name, Expect: w.expect, Secret: testSecret},
@@ -149,7 +149,7 @@ func (w *world) add(i int, options ...option) *box {
 }
 
 // start makes machines 1 to n and switches them on.
-func (w *world) start(n int, options ...option) []*box {
+func (w *simCluster) start(n int, options ...machineOption) []*simMachine {
 	w.t.Helper()
 	for i := range n {
 		w.add(i+1, options...)
@@ -161,17 +161,17 @@ func (w *world) start(n int, options ...option) []*box {
 }
 
 // all are the machines, in the order of their numbers.
-func (w *world) all() []*box {
+func (w *simCluster) all() []*simMachine {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.boxes)
 }
 
 // box is machine number i.
-func (w *world) box(i int) *box { return w.all()[i-1] }
+func (w *simCluster) box(i int) *simMachine { return w.all()[i-1] }
 
-// ready starts n machines and waits until they are a cluster with a lord, whose counters work.
-func (w *world) ready(n int, options ...option) []*box {
+// startReady starts n machines and waits until they are a cluster with a lord, whose counters work.
+func (w *simCluster) startReady(n int, options ...machineOption) []*simMachine {
 	w.t.Helper()
 	all := w.start(n, options...)
 	w.wantLord(20*time.Second, all[n-1])
@@ -180,7 +180,7 @@ func (w *world) ready(n int, options ...option) []*box {
 }
 
 // joinList is cluster-join, the same on every machine.
-func (w *world) joinList() []string {
+func (w *simCluster) joinList() []string {
 	var list []string
 	for _, b := range w.all() {
 		list = append(list, b.ip+":7400")
@@ -189,15 +189,15 @@ func (w *world) joinList() []string {
 }
 
 // dropAnnouncements makes announcements reach nobody, or reach all again. Everything else goes on.
-func (w *world) dropAnnouncements(on bool) {
+func (w *simCluster) dropAnnouncements(on bool) {
 	for _, b := range w.all() {
 		b.mu.Lock()
-		b.deaf = on
+		b.dropAnnouncements = on
 		b.mu.Unlock()
 	}
 }
 
-func (w *world) stopAll() {
+func (w *simCluster) stopAll() {
 	w.net.Heal()
 	var wg sync.WaitGroup
 	for _, b := range w.live() {
@@ -207,17 +207,17 @@ func (w *world) stopAll() {
 }
 
 // live are the machines whose node runs.
-func (w *world) live() []*box {
-	return slices.DeleteFunc(w.all(), func(b *box) bool { return b.running() == nil })
+func (w *simCluster) live() []*simMachine {
+	return slices.DeleteFunc(w.all(), func(b *simMachine) bool { return b.running() == nil })
 }
 
 // others are the live machines but for some.
-func (w *world) others(not ...*box) []*box {
-	return slices.DeleteFunc(w.live(), func(b *box) bool { return slices.Contains(not, b) })
+func (w *simCluster) others(not ...*simMachine) []*simMachine {
+	return slices.DeleteFunc(w.live(), func(b *simMachine) bool { return slices.Contains(not, b) })
 }
 
 // leader is the live node that leads a group as it knows itself; nil if there is none or more than one.
-func (w *world) leader(group string) (leads *box) {
+func (w *simCluster) leader(group string) (leads *simMachine) {
 	for _, b := range w.live() {
 		n := b.running()
 		g := n.control
@@ -236,7 +236,7 @@ func (w *world) leader(group string) (leads *box) {
 }
 
 // voters is how many voters all of these nodes count in both groups; -1 if they do not agree, or one has no cache yet.
-func (w *world) voters(all ...*box) int {
+func (w *simCluster) voters(all ...*simMachine) int {
 	count := -1
 	for _, b := range all {
 		c, _ := b.running().control.Members()
@@ -252,7 +252,7 @@ func (w *world) voters(all ...*box) int {
 }
 
 // eventually waits in virtual time for something to hold.
-func (w *world) eventually(within time.Duration, what string, holds func() bool) {
+func (w *simCluster) eventually(within time.Duration, what string, holds func() bool) {
 	w.t.Helper()
 	for until := time.Now().Add(within); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(until) {
@@ -262,14 +262,14 @@ func (w *world) eventually(within time.Duration, what string, holds func() bool)
 }
 
 // wantLord waits until a node rules and everything it runs is up.
-func (w *world) wantLord(within time.Duration, b *box) {
+func (w *simCluster) wantLord(within time.Duration, b *simMachine) {
 	w.t.Helper()
 	w.eventually(within, b.name+" rules", b.isLord)
 	time.Sleep(30 * time.Millisecond)
 }
 
-// wantNobody looks that no lord appears among the given nodes.
-func (w *world) wantNobody(during time.Duration, among ...*box) {
+// wantNoLord looks that no lord appears among the given nodes.
+func (w *simCluster) wantNoLord(during time.Duration, among ...*simMachine) {
 	w.t.Helper()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
 		for _, b := range among {
@@ -280,8 +280,8 @@ func (w *world) wantNobody(during time.Duration, among ...*box) {
 	}
 }
 
-// wantSteady looks that a node rules on with the same epoch.
-func (w *world) wantSteady(during time.Duration, b *box) {
+// wantStableLord looks that a node rules on with the same epoch.
+func (w *simCluster) wantStableLord(during time.Duration, b *simMachine) {
 	w.t.Helper()
 	epoch := b.epoch()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
@@ -292,7 +292,7 @@ func (w *world) wantSteady(during time.Duration, b *box) {
 }
 
 // state is what to print when something did not come about.
-func (w *world) state() string {
+func (w *simCluster) state() string {
 	var s strings.Builder
 	for _, b := range w.all() {
 		n := b.running()
@@ -300,10 +300,10 @@ func (w *world) state() string {
 			fmt.Fprintf(&s, "%s is off\n", b.name)
 			continue
 		}
-		v, table := b.blue().View(), n.lords.State("blue")
+		v, table := b.blue().View(), n.leases.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
-		for _, g := range []api.Group{admin{n}.group(n.control, "control"), admin{n}.group(n.cache, "cache")} {
+		for _, g := range []api.Group{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
 			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "nobody"), g.Term, g.Applied, g.Voters, g.Others)
 		}
 		for _, m := range n.cluster.Members() {

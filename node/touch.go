@@ -14,45 +14,45 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// wish is what a touched file asks of the node itself, in the place of a command. env is what a command would find.
-type wish func(ctx context.Context, env []string) error
+// touchAction is what a touched file asks of the node itself, in the place of a command. env is what a command would find.
+type touchAction func(ctx context.Context, env []string) error
 
 // touchService makes the node itself act when a file is touched: reload, stop, reopen logs, restart an application, run a
 // hook, or propagate the touch to all nodes.
 type touchService struct {
-	n      *Node
-	wishes *touch.Watcher // nil if no such file is configured
+	n       *Node
+	watcher *touch.Watcher // nil if no such file is configured
 }
 
 // resume has touched files ask something of the node, as signals do.
 func (ts *touchService) resume(h *upgrade.Handoff) error {
 	n := ts.n
 	var cfg touch.Config
-	wishes := map[string]wish{}
-	add := func(name string, w wish, files ...string) {
-		wishes[name] = w
+	actions := map[string]touchAction{}
+	add := func(name string, w touchAction, files ...string) {
+		actions[name] = w
 		for _, path := range files {
 			cfg.Files = append(cfg.Files, touch.File{Path: path, Command: name})
 		}
 	}
-	add("cohort reload", ts.wishReload, n.cfg.Process.TouchReload...)
-	add("open logs anew", wishLogs(n.deps.Reopen), n.cfg.Logs.Touch...)
-	add("put logs aside", wishLogs(n.deps.Rotate), n.cfg.Logs.Rotate...)
-	add("stop the node", ts.wishStop, n.cfg.Process.TouchStop...)
+	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
+	add("open logs anew", logAction(n.deps.Reopen), n.cfg.Logs.Touch...)
+	add("put logs aside", logAction(n.deps.Rotate), n.cfg.Logs.Rotate...)
+	add("stop the node", ts.stopNode, n.cfg.Process.TouchStop...)
 	for path := range ts.sharedFiles() {
-		add("tell all nodes of "+path, ts.wishTold(path), path)
+		add("tell all nodes of "+path, ts.broadcastAction(path), path)
 	}
 	for _, t := range n.cfg.Phases.Touch {
-		add(t.Step.Where+" "+t.Step.Do+":"+t.Step.Args, ts.wishHook(t.Step), t.File)
+		add(t.Step.Where+" "+t.Step.Do+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
 	}
 	for _, app := range n.cfg.Apps {
 		if app.Touch != "" {
-			add("new processes of "+app.Name, ts.wishRenew(app.Name), app.Touch)
+			add("new processes of "+app.Name, ts.restartAction(app.Name), app.Touch)
 		}
 	}
 	for _, d := range n.cfg.Daemons {
-		if name := "new processes of " + d.Group; len(d.Touch) > 0 && wishes[name] == nil {
-			add(name, ts.wishRenew(d.Group), d.Touch...)
+		if name := "new processes of " + d.Group; len(d.Touch) > 0 && actions[name] == nil {
+			add(name, ts.restartAction(d.Group), d.Touch...)
 		}
 	}
 	if len(cfg.Files) == 0 {
@@ -62,17 +62,17 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		known = h.Touched
 	}
-	grant := func(ctx context.Context, j daemons.Job) daemons.Outcome {
-		began := time.Now()
-		err := wishes[j.Command](ctx, j.Env)
-		return daemons.Outcome{Err: err, Took: time.Since(began)}
+	dispatch := func(ctx context.Context, j daemons.Job) daemons.Outcome {
+		start := time.Now()
+		err := actions[j.Command](ctx, j.Env)
+		return daemons.Outcome{Err: err, Took: time.Since(start)}
 	}
-	ts.wishes = touch.New(cfg, grant, known, n.log.With("part", "touch"))
+	ts.watcher = touch.New(cfg, dispatch, known, n.log.With("part", "touch"))
 	return nil
 }
 
 func (ts *touchService) export(h *upgrade.Handoff) error {
-	exportStamps(h, ts.wishes)
+	exportStamps(h, ts.watcher)
 	return nil
 }
 
@@ -87,9 +87,9 @@ func exportStamps(h *upgrade.Handoff, w *touch.Watcher) {
 	}
 }
 
-func (ts *touchService) wishReload(ctx context.Context, _ []string) error { return ts.n.Reload(ctx) }
+func (ts *touchService) reload(ctx context.Context, _ []string) error { return ts.n.Reload(ctx) }
 
-func wishLogs(do func() error) wish {
+func logAction(do func() error) touchAction {
 	return func(context.Context, []string) error {
 		if do == nil {
 			return errors.New("this node has no files of logs")
@@ -98,18 +98,18 @@ func wishLogs(do func() error) wish {
 	}
 }
 
-func (ts *touchService) wishStop(context.Context, []string) error {
+func (ts *touchService) stopNode(context.Context, []string) error {
 	if ts.n.upgrader.pending() {
 		return daemons.ErrNotBegun // the next program stops
 	}
-	ts.n.leave()
+	ts.n.shutdown()
 	return nil
 }
 
-// wishRenew exchanges the processes of an application one after the other.
-func (ts *touchService) wishRenew(app string) wish {
+// restartAction exchanges the processes of an application one after the other.
+func (ts *touchService) restartAction(app string) touchAction {
 	return func(ctx context.Context, _ []string) error {
-		err := ts.n.own.Exchange(ctx, app)
+		err := ts.n.supervisor.Exchange(ctx, app)
 		if ctx.Err() != nil {
 			return daemons.ErrNotBegun // the next program of this node does it
 		}
@@ -117,11 +117,11 @@ func (ts *touchService) wishRenew(app string) wish {
 	}
 }
 
-// wishHook does a step. One that ends the node has its way.
-func (ts *touchService) wishHook(s hooks.Step) wish {
+// hookAction does a step. One that ends the node has its way.
+func (ts *touchService) hookAction(s hooks.Step) touchAction {
 	n := ts.n
 	return func(ctx context.Context, env []string) error {
-		do := n.jobs.doer()
+		do := n.jobs.hookRunner()
 		do.Env = env
 		err := do.Do(ctx, []hooks.Step{s})
 		if end := Exit(0); errors.As(err, &end) {
@@ -129,7 +129,7 @@ func (ts *touchService) wishHook(s hooks.Step) wish {
 				return daemons.ErrNotBegun // the next program ends
 			}
 			n.exit.Store(&end)
-			n.leave()
+			n.shutdown()
 		}
 		return err
 	}
@@ -144,9 +144,9 @@ func (ts *touchService) sharedFiles() map[string]bool {
 	return all
 }
 
-// wishTold tells all nodes that a file was touched here. If the node ends before it knows whether they heard, its next program
+// broadcastAction tells all nodes that a file was touched here. If the node ends before it knows whether they heard, its next program
 // tells them again.
-func (ts *touchService) wishTold(path string) wish {
+func (ts *touchService) broadcastAction(path string) touchAction {
 	return func(ctx context.Context, _ []string) error {
 		err := cachesvc.NewTouchCounts(ts.n.cache).Add(ctx, path)
 		if err != nil && ctx.Err() != nil {
@@ -156,8 +156,8 @@ func (ts *touchService) wishTold(path string) wish {
 	}
 }
 
-// answerTouches runs the commands of cluster-touch.
-func (ts *touchService) answerTouches(ctx context.Context, ready func()) error {
+// runClusterTouches runs the commands of cluster-touch.
+func (ts *touchService) runClusterTouches(ctx context.Context, ready func()) error {
 	n := ts.n
 	notes := ""
 	if !n.deps.Memory {

@@ -13,7 +13,7 @@ import (
 )
 
 // Whatever a server speaks, it is told who has logged in, by us and not by the client.
-func TestEveryServerIsToldWhoHasLoggedIn(t *testing.T) {
+func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 	for action, want := range map[string][]string{
 		"uwsgi:%,0,0": {"REMOTE_USER\x05\x00alice", "AUTH_TYPE\x05\x00Basic", "REMOTE_GROUPS\x05\x00staff"},
 		"scgi:%":      {"REMOTE_USER\x00alice\x00", "AUTH_TYPE\x00Basic\x00", "REMOTE_GROUPS\x00staff\x00"},

@@ -14,17 +14,17 @@ import (
 )
 
 // inc adds one to a counter, as a rule of this node does.
-func (b *box) inc(key string) (int64, error) {
+func (b *simMachine) inc(key string) (int64, error) {
 	n := b.running()
 	if n == nil {
 		return 0, errDead
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), b.w.patience)
+	ctx, cancel := context.WithTimeout(context.Background(), b.w.opTimeout)
 	defer cancel()
 	return n.caches.Math(ctx, "c", key, routercache.Add, 1, 0)
 }
 
-func (w *world) mustInc(b *box, key string) {
+func (w *simCluster) mustInc(b *simMachine, key string) {
 	w.t.Helper()
 	if _, err := b.inc(key); err != nil {
 		w.t.Fatalf("at %v: %s: inc %s: %v\n%s", w.now(), b.name, key, err, w.state())
@@ -32,7 +32,7 @@ func (w *world) mustInc(b *box, key string) {
 }
 
 // count reads a counter through a node, fresh.
-func (w *world) count(b *box, key string) int64 {
+func (w *simCluster) count(b *simMachine, key string) int64 {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -44,51 +44,51 @@ func (w *world) count(b *box, key string) int64 {
 }
 
 // wantNoWrite looks that a node without a quorum says so before the caller's patience ends.
-func (w *world) wantNoWrite(b *box) {
+func (w *simCluster) wantNoWrite(b *simMachine) {
 	w.t.Helper()
-	const patience = 2 * time.Second
+	const timeout = 2 * time.Second
 	for _, verb := range []string{"inc", "set", "get"} {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		began := time.Now()
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		start := time.Now()
 		a, err := b.running().caches.Do(ctx, api.CacheRequest{Verb: verb, Key: "nowhere", Value: []byte("x")})
 		cancel()
-		var said *api.Error
-		if !errors.As(err, &said) || said.Kind != api.NoQuorum {
+		var apiErr *api.Error
+		if !errors.As(err, &apiErr) || apiErr.Kind != api.NoQuorum {
 			w.t.Errorf("at %v: %s: %s without a quorum = %+v, %v; want an error that says so", w.now(), b.name, verb, a, err)
 		}
-		if took := time.Since(began); took > patience+10*time.Millisecond {
-			w.t.Errorf("at %v: %s: %s without a quorum took %v, want %v", w.now(), b.name, verb, took, patience)
+		if took := time.Since(start); took > timeout+10*time.Millisecond {
+			w.t.Errorf("at %v: %s: %s without a quorum took %v, want %v", w.now(), b.name, verb, took, timeout)
 		}
 	}
 }
 
-// tally is what many callers were told of one counter.
-type tally struct {
-	mu      sync.Mutex
-	told    []told
-	unknown int // increments that may have been counted or not
-	refused int // that were not
-	maybe   int // of nodes that died meanwhile: nobody was told
+// counterHistory is what many callers were told of one counter.
+type counterHistory struct {
+	mu         sync.Mutex
+	acks       []incrementAck
+	unknown    int // increments that may have been counted or not
+	refused    int // that were not
+	unanswered int // of nodes that died meanwhile: nobody was told
 }
 
-// told is one answer, and when it was asked for and came.
-type told struct {
-	value      int64
-	asked, got time.Time
-	by         string
+// incrementAck is one answer, and when it was asked for and came.
+type incrementAck struct {
+	value          int64
+	sent, received time.Time
+	by             string
 }
 
 // flood has callers increment a counter on the machines until stop is called, which waits for them.
-func (w *world) flood(callers int, key string, on ...*box) (stop func() *tally) {
+func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop func() *counterHistory) {
 	ctx, cancel := context.WithCancel(context.Background())
-	t := &tally{}
+	t := &counterHistory{}
 	var wg sync.WaitGroup
 	for i := range callers {
 		wg.Go(func() {
 			b := on[i%len(on)]
 			for ctx.Err() == nil {
 				t.call(b, key)
-				time.Sleep(w.pace)
+				time.Sleep(w.opInterval)
 			}
 		})
 	}
@@ -97,13 +97,13 @@ func (w *world) flood(callers int, key string, on ...*box) (stop func() *tally) 
 		wg.Wait()
 	}
 	w.t.Cleanup(end) // for a test that fails before
-	return func() *tally {
+	return func() *counterHistory {
 		end()
 		return t
 	}
 }
 
-func (t *tally) call(b *box, key string) {
+func (t *counterHistory) call(b *simMachine, key string) {
 	n, asked := b.running(), time.Now()
 	if n == nil {
 		return
@@ -113,9 +113,9 @@ func (t *tally) call(b *box, key string) {
 	defer t.mu.Unlock()
 	switch {
 	case b.running() != n:
-		t.maybe++ // what a dead process was told, nobody knows
+		t.unanswered++ // what a dead process was told, nobody knows
 	case err == nil:
-		t.told = append(t.told, told{value, asked, time.Now(), b.name})
+		t.acks = append(t.acks, incrementAck{value, asked, time.Now(), b.name})
 	case errors.Is(err, cachefsm.ErrUnknown):
 		t.unknown++
 	default:
@@ -123,33 +123,33 @@ func (t *tally) call(b *box, key string) {
 	}
 }
 
-func (t *tally) String() string {
-	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unheard", len(t.told), t.unknown, t.refused, t.maybe)
+func (t *counterHistory) String() string {
+	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unheard", len(t.acks), t.unknown, t.refused, t.unanswered)
 }
 
 // check compares what the callers were told with what the counter holds in the end: every answer another
 // number, growing with time, none lost, and nothing counted twice.
-func (t *tally) check(w *world, final int64) {
+func (t *counterHistory) check(w *simCluster, final int64) {
 	w.t.Helper()
-	slices.SortFunc(t.told, func(a, b told) int { return int(a.value - b.value) })
+	slices.SortFunc(t.acks, func(a, b incrementAck) int { return int(a.value - b.value) })
 	var next time.Time // the first answer to any greater number
-	for i := len(t.told) - 1; i >= 0; i-- {
-		now := t.told[i]
-		if i > 0 && t.told[i-1].value == now.value {
-			w.t.Errorf("%s and %s were both told %d", t.told[i-1].by, now.by, now.value)
+	for i := len(t.acks) - 1; i >= 0; i-- {
+		now := t.acks[i]
+		if i > 0 && t.acks[i-1].value == now.value {
+			w.t.Errorf("%s and %s were both told %d", t.acks[i-1].by, now.by, now.value)
 		}
-		if !next.IsZero() && next.Before(now.asked) {
+		if !next.IsZero() && next.Before(now.sent) {
 			w.t.Errorf("%s was told %d, although a greater number had been given out before it asked", now.by, now.value)
 		}
-		if next.IsZero() || now.got.Before(next) {
-			next = now.got
+		if next.IsZero() || now.received.Before(next) {
+			next = now.received
 		}
 	}
-	least := int64(len(t.told))
-	if most := least + int64(t.unknown+t.maybe); final < least || final > most {
-		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, least, most, t)
+	lower := int64(len(t.acks))
+	if upper := lower + int64(t.unknown+t.unanswered); final < lower || final > upper {
+		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, lower, upper, t)
 	}
-	if least == 0 {
+	if lower == 0 {
 		w.t.Errorf("nobody was answered: %v", t)
 	}
 }

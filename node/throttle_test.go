@@ -13,8 +13,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// asking has the user u with the password right, and bears so many failures.
-func asking(throttle string) func(*config.Config) {
+// withBasicAuth has the user u with the password right, and bears so many failures.
+func withBasicAuth(throttle string) func(*config.Config) {
 	return func(c *config.Config) {
 		t, err := auth.ParseThrottle(throttle)
 		if err != nil {
@@ -28,25 +28,25 @@ func asking(throttle string) func(*config.Config) {
 }
 
 // login asks a node's rules with a password.
-func (b *box) login(client, user, password string) (status int) {
-	answer := httptest.NewRecorder()
+func (b *simMachine) login(client, user, password string) (status int) {
+	resp := httptest.NewRecorder()
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = client + ":5"
 	req.SetBasicAuth(user, password)
-	b.running().Handler().ServeHTTP(answer, req)
-	return answer.Code
+	b.running().Handler().ServeHTTP(resp, req)
+	return resp.Code
 }
 
 // wantLogin asks with the right password.
-func (w *world) wantLogin(b *box, client string, want int) {
+func (w *simCluster) wantLogin(b *simMachine, client string, want int) {
 	w.t.Helper()
 	if got := b.login(client, "u", "right"); got != want {
 		w.t.Errorf("at %v: %s answers a good login from %s with %d, want %d", w.now(), b.name, client, got, want)
 	}
 }
 
-// fail has so many logins fail in turns on the machines, each as another user.
-func (w *world) fail(n int, client string, on ...*box) {
+// failLogins has so many logins fail in turns on the machines, each as another user.
+func (w *simCluster) failLogins(n int, client string, on ...*simMachine) {
 	w.t.Helper()
 	for i := range n {
 		if got := on[i%len(on)].login(client, fmt.Sprint("user", i), "wrong"); got != 401 {
@@ -55,26 +55,26 @@ func (w *world) fail(n int, client string, on ...*box) {
 	}
 }
 
-// newWindow waits for the beginning of a window of that length.
-func newWindow(length time.Duration) {
+// awaitNewWindow waits for the beginning of a window of that length.
+func awaitNewWindow(length time.Duration) {
 	time.Sleep(time.Until(time.Now().Truncate(length).Add(length)))
 }
 
-// agreed is how long the nodes may take to know of a failure.
-const agreed = time.Second
+// replicationDelay is how long the nodes may take to know of a failure.
+const replicationDelay = time.Second
 
-func TestFailedLoginsAreCountedOverTheCluster(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking("ip=20/10,ban=300")
-		all := w.ready(3)
-		newWindow(10 * time.Second)
-		w.fail(20, "10.9.0.1", all...)
-		time.Sleep(agreed)
+func TestFailedLoginsAreCountedClusterWide(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth("ip=20/10,ban=300")
+		all := w.startReady(3)
+		awaitNewWindow(10 * time.Second)
+		w.failLogins(20, "10.9.0.1", all...)
+		time.Sleep(replicationDelay)
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 429)
 			w.wantLogin(b, "10.9.0.2", 200)
 		}
-		for _, s := range (admin{all[0].running()}).Status().Caches {
+		for _, s := range (adminAPI{all[0].running()}).Status().Caches {
 			if s.Name != "c" {
 				w.t.Errorf("the status has the cache %q", s.Name)
 			}
@@ -83,12 +83,12 @@ func TestFailedLoginsAreCountedOverTheCluster(t *testing.T) {
 }
 
 // The ban is heard of by a node that was not asked before its end, and is over on all nodes at once.
-func TestBansHoldOnAllNodes(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking("ip=3/5,ban=20")
-		all := w.ready(3)
-		newWindow(5 * time.Second)
-		w.fail(3, "10.9.0.1", all[0])
+func TestLoginBanAppliesOnAllNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth("ip=3/5,ban=20")
+		all := w.startReady(3)
+		awaitNewWindow(5 * time.Second)
+		w.failLogins(3, "10.9.0.1", all[0])
 		time.Sleep(15 * time.Second)
 		w.wantLogin(all[1], "10.9.0.1", 429)
 		time.Sleep(7 * time.Second) // the time of a table may be a second behind
@@ -100,13 +100,13 @@ func TestBansHoldOnAllNodes(t *testing.T) {
 
 // A node that is cut off keeps to the bans that it was told of before, and ends them in time, although the time of its
 // table stands still.
-func TestBansHoldWhileCut(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking("ip=3/5,ban=20")
-		all := w.ready(3)
-		newWindow(5 * time.Second)
-		w.fail(3, "10.9.0.1", all[0])
-		time.Sleep(agreed)
+func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth("ip=3/5,ban=20")
+		all := w.startReady(3)
+		awaitNewWindow(5 * time.Second)
+		w.failLogins(3, "10.9.0.1", all[0])
+		time.Sleep(replicationDelay)
 		w.net.Isolate("n3")
 		for range 8 { // others log in meanwhile
 			time.Sleep(time.Second)
@@ -116,7 +116,7 @@ func TestBansHoldWhileCut(t *testing.T) {
 			w.wantLogin(b, "10.9.0.1", 429)
 		}
 		time.Sleep(14 * time.Second)
-		if split := all[2].running().failures.Split(); split != 3 {
+		if split := all[2].running().loginFailures.Split(); split != 3 {
 			w.t.Errorf("n3 divides by %d while it is cut off", split)
 		}
 		for _, b := range all {
@@ -125,19 +125,19 @@ func TestBansHoldWhileCut(t *testing.T) {
 	})
 }
 
-func TestAMinorityDividesTheLimit(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking("ip=20/20,ban=300")
-		all := w.ready(3)
+func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth("ip=20/20,ban=300")
+		all := w.startReady(3)
 		w.net.Isolate("n3")
-		w.eventually(10*time.Second, "n3 knows that it is alone", func() bool { return all[2].running().failures.Split() == 3 })
-		newWindow(20 * time.Second)
-		w.fail(6, "10.9.0.1", all[2])
+		w.eventually(10*time.Second, "n3 knows that it is alone", func() bool { return all[2].running().loginFailures.Split() == 3 })
+		awaitNewWindow(20 * time.Second)
+		w.failLogins(6, "10.9.0.1", all[2])
 		w.wantLogin(all[2], "10.9.0.1", 429)
-		w.fail(10, "10.9.0.1", all[:2]...)
-		time.Sleep(agreed)
+		w.failLogins(10, "10.9.0.1", all[:2]...)
+		time.Sleep(replicationDelay)
 		for _, b := range all[:2] { // a majority bears all 20
-			if split := b.running().failures.Split(); split != 1 {
+			if split := b.running().loginFailures.Split(); split != 1 {
 				w.t.Errorf("%s divides by %d", b.name, split)
 			}
 			w.wantLogin(b, "10.9.0.1", 200)
@@ -146,17 +146,17 @@ func TestAMinorityDividesTheLimit(t *testing.T) {
 		w.net.Heal()
 		w.eventually(10*time.Second, "n1 knows what failed on n3", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 		for _, b := range all {
-			w.eventually(10*time.Second, b.name+" is not alone", func() bool { return b.running().failures.Split() == 1 })
+			w.eventually(10*time.Second, b.name+" is not alone", func() bool { return b.running().loginFailures.Split() == 1 })
 		}
-		counted := all[2].running().failures.Stats()
-		if counted.Lost+counted.Dropped != 0 || counted.Told == 0 {
+		counted := all[2].running().loginFailures.Stats()
+		if counted.Lost+counted.Dropped != 0 || counted.Committed == 0 {
 			w.t.Errorf("n3 counts %+v, want nothing lost", counted)
 		}
 	})
 }
 
-// countedItems is how much there is in the cache of failed logins, as a node's table has it.
-func (b *box) countedItems() int {
+// failureItemCount is how much there is in the cache of failed logins, as a node's table has it.
+func (b *simMachine) failureItemCount() int {
 	r, _ := b.running().cache.Read(context.Background(), cache.List(), false)
 	infos, _ := cache.ParseList(r.Bytes)
 	for _, i := range infos {
@@ -167,27 +167,27 @@ func (b *box) countedItems() int {
 	return -1
 }
 
-func TestCountsExpire(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking("ip=5/5,user=3/10,pair=2/5,ban=8")
-		all := w.ready(3)
-		if n := all[0].countedItems(); n != -1 {
+func TestFailedLoginCountsExpire(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth("ip=5/5,user=3/10,pair=2/5,ban=8")
+		all := w.startReady(3)
+		if n := all[0].failureItemCount(); n != -1 {
 			w.t.Errorf("before any failure there is a cache with %d items", n)
 		}
-		newWindow(10 * time.Second)
+		awaitNewWindow(10 * time.Second)
 		for _, want := range []int{401, 401, 429} {
 			if got := all[0].login("10.9.0.1", "u", "wrong"); got != want {
 				w.t.Errorf("a guess is answered %d, want %d", got, want)
 			}
 		}
-		time.Sleep(agreed)
-		if n := all[2].countedItems(); n != 5 { // an address, a user, a pair, its ban, and that it was banned
+		time.Sleep(replicationDelay)
+		if n := all[2].failureItemCount(); n != 5 { // an address, a user, a pair, its ban, and that it was banned
 			w.t.Errorf("%d items count two failures, want 5", n)
 		}
 		time.Sleep(20 * time.Second)
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
-			if n := b.countedItems(); n != 0 {
+			if n := b.failureItemCount(); n != 0 {
 				w.t.Errorf("%s has %d items after their time", b.name, n)
 			}
 		}
@@ -199,10 +199,10 @@ func TestCountsExpire(t *testing.T) {
 	})
 }
 
-func TestAGoodLoginCostsNoEntry(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.rules = asking(auth.DefaultThrottle)
-		all := w.ready(3)
+func TestSuccessfulLoginWritesNoRaftEntry(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withBasicAuth(auth.DefaultThrottle)
+		all := w.startReady(3)
 		time.Sleep(5 * time.Second)
 		applied := all[0].running().cache.Stats().Applied
 		for i := range 300 {
@@ -216,19 +216,19 @@ func TestAGoodLoginCostsNoEntry(t *testing.T) {
 }
 
 // What a node knew is known to those that it told, and to itself when it is back.
-func TestFailedLoginsOutliveTheNode(t *testing.T) {
-	for name, befall := range map[string]func(b *box){
-		"restarted": func(b *box) { b.stop(); b.start() },
-		"killed":    func(b *box) { time.Sleep(agreed); b.kill(); b.start() },
-		"upgraded":  func(b *box) { b.upgrade(250 * time.Millisecond) },
+func TestFailedLoginCountsSurviveNodeRestart(t *testing.T) {
+	for name, inject := range map[string]func(b *simMachine){
+		"restarted": func(b *simMachine) { b.stop(); b.start() },
+		"killed":    func(b *simMachine) { time.Sleep(replicationDelay); b.kill(); b.start() },
+		"upgraded":  func(b *simMachine) { b.upgrade(250 * time.Millisecond) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
-				w.rules = asking("ip=6/10,ban=300")
-				all := w.ready(3, withDisk)
-				newWindow(10 * time.Second)
-				w.fail(6, "10.9.0.1", all[0])
-				befall(all[0])
+			runSim(t, func(w *simCluster) {
+				w.rules = withBasicAuth("ip=6/10,ban=300")
+				all := w.startReady(3, withDisk)
+				awaitNewWindow(10 * time.Second)
+				w.failLogins(6, "10.9.0.1", all[0])
+				inject(all[0])
 				w.wantLogin(all[1], "10.9.0.1", 429) // at once: the last thing it did was to tell
 				w.eventually(10*time.Second, "the node knows again", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 			})

@@ -18,11 +18,11 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-func TestPartsStartInOrderAndStopInReverse(t *testing.T) {
+func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var seen []string
-		slow := func(name string) part {
-			return part{name, func(ctx context.Context, ready func()) error {
+		slow := func(name string) component {
+			return component{name, func(ctx context.Context, ready func()) error {
 				time.Sleep(time.Second)
 				seen = append(seen, "+"+name)
 				ready()
@@ -34,7 +34,7 @@ func TestPartsStartInOrderAndStopInReverse(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		up := func() { seen = append(seen, "up"); cancel() }
-		if err := runParts(ctx, slog.New(slog.DiscardHandler), []part{slow("a"), slow("b")}, up); err != nil {
+		if err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{slow("a"), slow("b")}, up); err != nil {
 			t.Fatalf("runParts = %v, want no error", err)
 		}
 		if want := []string{"+a", "+b", "up", "-b", "-a"}; !slices.Equal(seen, want) {
@@ -43,7 +43,7 @@ func TestPartsStartInOrderAndStopInReverse(t *testing.T) {
 	})
 }
 
-func TestPartsFailTogether(t *testing.T) {
+func TestComponentFailureStopsAllComponents(t *testing.T) {
 	broken := errors.New("broken")
 	for name, tt := range map[string]struct {
 		run  func(ctx context.Context, ready func()) error
@@ -51,7 +51,7 @@ func TestPartsFailTogether(t *testing.T) {
 	}{
 		"before it is ready": {func(context.Context, func()) error { return broken }, broken},
 		"after it was ready": {func(_ context.Context, ready func()) error { ready(); time.Sleep(time.Minute); return broken }, broken},
-		"ended unasked":      {func(_ context.Context, ready func()) error { ready(); return nil }, errEnded},
+		"ended unasked":      {func(_ context.Context, ready func()) error { ready(); return nil }, errUnexpectedExit},
 		"while stopping": {func(ctx context.Context, ready func()) error {
 			ready()
 			<-ctx.Done()
@@ -63,13 +63,13 @@ func TestPartsFailTogether(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 				defer cancel()
 				firstGone := false
-				first := part{"first", func(ctx context.Context, ready func()) error {
+				first := component{"first", func(ctx context.Context, ready func()) error {
 					ready()
 					<-ctx.Done()
 					firstGone = true
 					return nil
 				}}
-				err := runParts(ctx, slog.New(slog.DiscardHandler), []part{first, {"second", tt.run}}, func() {})
+				err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{first, {"second", tt.run}}, func() {})
 				if !errors.Is(err, tt.want) {
 					t.Errorf("runParts = %v, want %v", err, tt.want)
 				}
@@ -81,9 +81,9 @@ func TestPartsFailTogether(t *testing.T) {
 	}
 }
 
-// TestWhatANodeRuns looks that every option that needs a part gets it, in an order in which each finds what it
+// TestComponentListFollowsConfig looks that every option that needs a part gets it, in an order in which each finds what it
 // needs, and that nothing else runs.
-func TestWhatANodeRuns(t *testing.T) {
+func TestComponentListFollowsConfig(t *testing.T) {
 	blue := legion.Default()
 	blue.Name, blue.Secret, blue.Valor = "blue", "a secret of the legion", 1
 	ops, err := alarm.Parse("ops log")
@@ -120,7 +120,7 @@ func TestWhatANodeRuns(t *testing.T) {
 		},
 		"in a bubble": {
 			config.Config{Legions: []legion.Config{blue}},
-			Deps{Network: noNetwork{}, Guard: &guard{}, Memory: true, ID: cluster.NewIdentity("", 1)},
+			Deps{Network: noNetwork{}, WorkloadStarter: &fakeStarter{}, Memory: true, ID: cluster.NewIdentity("", 1)},
 			[]string{"control group", "cache group", "new clusters", "legion blue", "balance", "commands", "caches"},
 		},
 	} {
@@ -135,7 +135,7 @@ func TestWhatANodeRuns(t *testing.T) {
 			}
 			defer n.close()
 			var got []string
-			for _, p := range n.parts() {
+			for _, p := range n.components() {
 				got = append(got, p.name)
 			}
 			if !slices.Equal(got, tt.want) {
@@ -149,12 +149,12 @@ func TestWhatANodeRuns(t *testing.T) {
 type noNetwork struct{ cluster.Network }
 
 // Between two programs of a node somebody else may take an address that is not handed on.
-func TestInsisting(t *testing.T) {
+func TestWithRetryRetriesOnlyAfterUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for resumed, want := range map[*upgrade.Handoff]int{nil: 1, {}: 3} {
 			u := &upgrader{resumed: resumed, n: &Node{log: slog.New(slog.DiscardHandler)}}
 			tries := 0
-			err := u.insisting(func(context.Context, func()) error {
+			err := u.withRetry(func(context.Context, func()) error {
 				if tries++; tries < 3 {
 					return errors.New("address in use")
 				}

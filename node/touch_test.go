@@ -13,13 +13,13 @@ import (
 )
 
 // A file that is touched on one node has each node run its command once, also one that was cut off meanwhile.
-func TestTouchOfTheCluster(t *testing.T) {
-	bubble(t, func(w *world) {
-		boxes := w.ready(3)
+func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		boxes := w.startReady(3)
 		ran := make([]int, 3)
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancel(w.t.Context())
-		var parts sync.WaitGroup
+		var components sync.WaitGroup
 		for i, b := range boxes {
 			run := func(context.Context, daemons.Job) daemons.Outcome {
 				mu.Lock()
@@ -29,7 +29,7 @@ func TestTouchOfTheCluster(t *testing.T) {
 			}
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
 			s := touch.NewShared(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
-			parts.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // nil
+			components.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // nil
 		}
 		want := func(when string, want ...int) {
 			w.t.Helper()
@@ -43,9 +43,9 @@ func TestTouchOfTheCluster(t *testing.T) {
 				}
 			}
 		}
-		touchOn := func(b *box) {
+		touchOn := func(b *simMachine) {
 			w.t.Helper()
-			if err := b.running().touches.wishTold("deploy")(w.t.Context(), nil); err != nil {
+			if err := b.running().touches.broadcastAction("deploy")(w.t.Context(), nil); err != nil {
 				w.t.Error(err)
 			}
 		}
@@ -59,6 +59,6 @@ func TestTouchOfTheCluster(t *testing.T) {
 		w.net.Heal()
 		want("when it is back", 2, 2, 2)
 		cancel()
-		parts.Wait()
+		components.Wait()
 	})
 }

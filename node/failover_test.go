@@ -10,37 +10,37 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// takeover lets something befall the lord n3 and measures until n2 rules.
-func (w *world) takeover(within time.Duration, befall func(old *box)) {
+// measureFailover lets something befall the lord n3 and measures until n2 rules.
+func (w *simCluster) measureFailover(within time.Duration, inject func(old *simMachine)) {
 	w.t.Helper()
-	heir, old := w.box(2), w.box(3)
+	successor, old := w.box(2), w.box(3)
 	first := old.epoch()
-	began := time.Now()
-	befall(old)
-	w.eventually(within-time.Since(began), heir.name+" rules", heir.isLord)
-	w.t.Logf("%s ruled after %v", heir.name, time.Since(began))
-	if e := heir.epoch(); e <= first {
+	start := time.Now()
+	inject(old)
+	w.eventually(within-time.Since(start), successor.name+" rules", successor.isLord)
+	w.t.Logf("%s ruled after %v", successor.name, time.Since(start))
+	if e := successor.epoch(); e <= first {
 		w.t.Errorf("epoch %d after %d, want a greater one", e, first)
 	}
-	w.wantSteady(10*time.Second, heir)
+	w.wantStableLord(10*time.Second, successor)
 }
 
-func TestWhenTheLordGoesTheNextBestRules(t *testing.T) {
+func TestFailoverElectsNextHighestValor(t *testing.T) {
 	for name, tt := range map[string]struct {
 		within time.Duration
-		befall func(old *box)
+		befall func(old *simMachine)
 	}{
-		"its process is killed":  {500 * time.Millisecond, (*box).kill},
-		"its machine is lost":    {elsewhere(), (*box).crash},
-		"it is stopped in order": {time.Second, func(b *box) { go b.stop() }},
+		"its process is killed":  {500 * time.Millisecond, (*simMachine).kill},
+		"its machine is lost":    {failoverBound(), (*simMachine).crash},
+		"it is stopped in order": {time.Second, func(b *simMachine) { go b.stop() }},
 	} {
-		for where, place := range leaderPlaces {
+		for where, place := range leaderPlacements {
 			t.Run(name+", "+where, func(t *testing.T) {
-				bubble(t, func(w *world) {
-					all := w.ready(3)
+				runSim(t, func(w *simCluster) {
+					all := w.startReady(3)
 					time.Sleep(5 * time.Second)
 					place(w, all[2])
-					w.takeover(tt.within, tt.befall)
+					w.measureFailover(tt.within, tt.befall)
 					w.mustInc(all[0], "after")
 				})
 			})
@@ -48,31 +48,31 @@ func TestWhenTheLordGoesTheNextBestRules(t *testing.T) {
 	}
 }
 
-func TestADrainedLordHandsEverythingOver(t *testing.T) {
-	for where, place := range leaderPlaces {
+func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
+	for where, place := range leaderPlacements {
 		t.Run(where, func(t *testing.T) {
-			bubble(t, func(w *world) {
-				all := w.ready(3)
+			runSim(t, func(w *simCluster) {
+				all := w.startReady(3)
 				old := all[2]
 				time.Sleep(5 * time.Second)
-				w.lead("cache", old)
+				w.makeLeader("cache", old)
 				place(w, old)
 				stop := w.flood(6, "n", all...)
 				n := old.running()
-				w.takeover(time.Second, func(*box) {
+				w.measureFailover(time.Second, func(*simMachine) {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 					defer cancel()
-					if err := (admin{n}).Drain(ctx, true); err != nil {
+					if err := (adminAPI{n}).Drain(ctx, true); err != nil {
 						w.t.Errorf("Drain = %v, want no error", err)
 					}
 				})
 				if w.leader("control") == old || w.leader("cache") == old {
 					w.t.Errorf("the drained node still leads\n%s", w.state())
 				}
-				if !(admin{n}).Status().Draining {
+				if !(adminAPI{n}).Status().Draining {
 					w.t.Error("the status does not tell of the drain")
 				}
-				if err := (admin{n}).Drain(context.Background(), false); err != nil {
+				if err := (adminAPI{n}).Drain(context.Background(), false); err != nil {
 					w.t.Errorf("Drain off = %v, want no error", err)
 				}
 				w.wantLord(3*time.Second, old)
@@ -82,76 +82,76 @@ func TestADrainedLordHandsEverythingOver(t *testing.T) {
 	}
 }
 
-func TestALordThatStepsDownComesBackLater(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3)
+func TestStepDownIsTemporary(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
 		old := all[2]
 		time.Sleep(5 * time.Second)
 		n := old.running()
-		w.takeover(time.Second, func(*box) {
-			if err := (admin{n}).StepDown(context.Background(), "blue"); err != nil {
+		w.measureFailover(time.Second, func(*simMachine) {
+			if err := (adminAPI{n}).StepDown(context.Background(), "blue"); err != nil {
 				w.t.Errorf("StepDown = %v, want no error", err)
 			}
 		})
-		var said *api.Error
-		if err := (admin{n}).StepDown(context.Background(), "blue"); !errors.As(err, &said) || said.Kind != api.Conflict {
+		var apiErr *api.Error
+		if err := (adminAPI{n}).StepDown(context.Background(), "blue"); !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
 			w.t.Errorf("StepDown of a node that does not rule = %v, want a conflict", err)
 		}
 		w.wantLord(time.Minute, old)
 	})
 }
 
-func TestNobodyStepsDownWithoutAnHeir(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3, func(b *box) {
+func TestStepDownFailsWithoutSuccessor(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, func(b *simMachine) {
 			if b.name != "n3" {
 				b.cfg.Legions[0].Valor = 0
 			}
 		})
-		var said *api.Error
-		err := (admin{all[2].running()}).StepDown(context.Background(), "blue")
-		if !errors.As(err, &said) || said.Kind != api.Conflict {
+		var apiErr *api.Error
+		err := (adminAPI{all[2].running()}).StepDown(context.Background(), "blue")
+		if !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
 			w.t.Errorf("StepDown without an heir = %v, want a conflict", err)
 		}
-		w.wantSteady(10*time.Second, all[2])
+		w.wantStableLord(10*time.Second, all[2])
 	})
 }
 
 // Four of seven nodes are a majority, whichever they are.
-func TestThreeOfSevenDieAtOnce(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestClusterOfSevenSurvivesThreeCrashes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.expect = 7
-		all := w.ready(7)
-		dying := []*box{all[6], all[5], all[4]} // the lord is the last
+		all := w.startReady(7)
+		dying := []*simMachine{all[6], all[5], all[4]} // the lord is the last
 		for _, b := range dying {
 			b.crash()
 		}
-		w.wantLord(2*elsewhere(), all[3])
+		w.wantLord(2*failoverBound(), all[3])
 		w.mustInc(all[0], "after")
 	})
 }
 
 // Where packets take long a connection does, too.
-func TestFarApart(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestClusterFormsWithHighLatency(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		w.net.Delay(100*time.Millisecond, 0)
-		w.mustInc(w.ready(3)[0], "n")
+		w.mustInc(w.startReady(3)[0], "n")
 	})
 }
 
 func TestNoIncrementIsLostOrCountedTwiceWhenLeadersDie(t *testing.T) {
-	for name, befall := range map[string]func(*box){"killed": (*box).kill, "lost": (*box).crash} {
+	for name, inject := range map[string]func(*simMachine){"killed": (*simMachine).kill, "lost": (*simMachine).crash} {
 		for _, group := range []string{"control", "cache"} {
 			t.Run(group+" leader "+name, func(t *testing.T) {
-				bubble(t, func(w *world) {
-					w.expect, w.pace = 5, 20*time.Millisecond
-					all := w.ready(5)
+				runSim(t, func(w *simCluster) {
+					w.expect, w.opInterval = 5, 20*time.Millisecond
+					all := w.startReady(5)
 					w.net.Delay(20*time.Millisecond, 10*time.Millisecond) // so that much is under way at any time
 					stop := w.flood(32, "n", all...)
 					for range 2 { // five voters bear two deaths
 						time.Sleep(3 * time.Second)
 						w.eventually(10*time.Second, "the group has a leader", func() bool { return w.leader(group) != nil })
-						befall(w.leader(group))
+						inject(w.leader(group))
 					}
 					time.Sleep(8 * time.Second)
 					t := stop()
@@ -168,12 +168,12 @@ func TestNoIncrementIsLostOrCountedTwiceWhenLeadersDie(t *testing.T) {
 	}
 }
 
-// TestAnIncrementThatIsTriedAgainCountsOnce cuts the leader off while much is under way, from callers who wait
+// TestRetriedIncrementIsAppliedOnce cuts the leader off while much is under way, from callers who wait
 // for as long as it takes: entries whose answers are lost are agreed on by the next leader, and sent again.
-func TestAnIncrementThatIsTriedAgainCountsOnce(t *testing.T) {
-	bubble(t, func(w *world) {
-		w.pace, w.patience = 10*time.Millisecond, time.Minute
-		all := w.ready(3)
+func TestRetriedIncrementIsAppliedOnce(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.opInterval, w.opTimeout = 10*time.Millisecond, time.Minute
+		all := w.startReady(3)
 		w.net.Delay(20*time.Millisecond, 10*time.Millisecond)
 		for round := range 8 {
 			key := fmt.Sprint("n", round)
@@ -185,7 +185,7 @@ func TestAnIncrementThatIsTriedAgainCountsOnce(t *testing.T) {
 			time.Sleep(4 * time.Second)
 			t := stop()
 			t.check(w, w.count(w.others(leader)[0], key))
-			if t.unknown+t.refused+t.maybe > 0 {
+			if t.unknown+t.refused+t.unanswered > 0 {
 				w.t.Errorf("%v: want every increment acknowledged", t)
 			}
 			w.net.Heal()

@@ -16,47 +16,47 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// lives are the life spans of everything that was ever run for a legion, on all machines.
-type lives struct {
-	w *world
+// workloadLog are the life spans of everything that was ever run for a legion, on all machines.
+type workloadLog struct {
+	w *simCluster
 
 	mu    sync.Mutex
-	alive map[string]map[*life]bool // by legion
-	spans []span
+	alive map[string]map[*fakeGuardian]bool // by legion
+	spans []workloadSpan
 }
 
-// span is how long something of an epoch lived.
-type span struct {
+// workloadSpan is how long something of an epoch lived.
+type workloadSpan struct {
 	legion   string
 	epoch    uint64
 	node     string
 	from, to time.Duration
 }
 
-func (s *lives) begin(d *life) {
+func (s *workloadLog) begin(d *fakeGuardian) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := s.alive[d.c.Legion]
 	if all == nil {
-		all = map[*life]bool{}
+		all = map[*fakeGuardian]bool{}
 		s.alive[d.c.Legion] = all
 	}
 	for o := range all {
 		s.w.t.Errorf("at %v: %s starts epoch %d while epoch %d lives on %s", s.w.now(), d.g.b.name, d.c.Epoch, o.c.Epoch, o.g.b.name)
 	}
 	all[d] = true
-	d.began = s.w.now()
+	d.started = s.w.now()
 }
 
-func (s *lives) end(d *life) {
+func (s *workloadLog) end(d *fakeGuardian) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.alive[d.c.Legion], d)
-	s.spans = append(s.spans, span{d.c.Legion, d.c.Epoch, d.g.b.name, d.began, s.w.now()})
+	s.spans = append(s.spans, workloadSpan{d.c.Legion, d.c.Epoch, d.g.b.name, d.started, s.w.now()})
 }
 
 // epochs is how many have lived and ended.
-func (s *lives) epochs() int {
+func (s *workloadLog) epochs() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := map[uint64]bool{}
@@ -67,11 +67,11 @@ func (s *lives) epochs() int {
 }
 
 // check looks once more at all that lived: no two spans of a legion overlap, and epochs only grow.
-func (s *lives) check() {
+func (s *workloadLog) check() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	slices.SortFunc(s.spans, func(a, b span) int { return int(a.from - b.from) })
-	last := map[string]span{}
+	slices.SortFunc(s.spans, func(a, b workloadSpan) int { return int(a.from - b.from) })
+	last := map[string]workloadSpan{}
 	for _, now := range s.spans {
 		before, ok := last[now.legion]
 		if ok && (now.from < before.to || now.epoch <= before.epoch) {
@@ -82,25 +82,25 @@ func (s *lives) check() {
 	}
 }
 
-// guard is a model of the guardian processes that one boot of a machine starts.
-type guard struct {
-	b *box
+// fakeStarter is a model of the guardian processes that one boot of a machine starts.
+type fakeStarter struct {
+	b *simMachine
 
-	mu    sync.Mutex
-	lives []*life
-	dead  bool // the node's process is dead
+	mu        sync.Mutex
+	guardians []*fakeGuardian
+	dead      bool // the node's process is dead
 
 	before func() // what has to end before anything is started; nil: nothing
 }
 
-// obey is how long what runs needs to obey TERM.
-const obey = 50 * time.Millisecond
+// sigtermDelay is how long what runs needs to obey TERM.
+const sigtermDelay = 50 * time.Millisecond
 
-// life is one guardian and what it runs: it holds the deadline on its machine's clock, whatever becomes of the node.
-type life struct {
-	g     *guard
-	c     legion.Charge
-	began time.Duration
+// fakeGuardian is one guardian and what it runs: it holds the deadline on its machine's clock, whatever becomes of the node.
+type fakeGuardian struct {
+	g       *fakeStarter
+	c       legion.Charge
+	started time.Duration
 
 	mu      sync.Mutex
 	since   clock.Reading
@@ -117,7 +117,7 @@ type life struct {
 
 var errDead = errors.New("the process is dead")
 
-func (g *guard) Start(c legion.Charge) (legion.Ward, error) {
+func (g *fakeStarter) Start(c legion.Charge) (legion.Ward, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.before != nil {
@@ -127,16 +127,16 @@ func (g *guard) Start(c legion.Charge) (legion.Ward, error) {
 	if g.dead {
 		return nil, errDead
 	}
-	d := &life{g: g, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
-	g.lives = append(g.lives, d)
-	g.b.w.lives.begin(d)
+	d := &fakeGuardian{g: g, c: c, since: c.Since, ended: make(chan struct{}), down: make(chan struct{}), gone: make(chan struct{})}
+	g.guardians = append(g.guardians, d)
+	g.b.w.workloads.begin(d)
 	g.b.w.runs.Go(d.run)
 	return d, nil
 }
 
 // Leave and Adopt are how a guardian goes from one program of its node to the next: it does not notice.
-func (g *guard) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
-	for _, d := range g.lives {
+func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
+	for _, d := range g.guardians {
 		if d.c.Legion == legion && d.c.Epoch == epoch {
 			select {
 			case <-d.ended:
@@ -150,8 +150,8 @@ func (g *guard) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
 	return nil, errDead
 }
 
-func (g *guard) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
-	for _, d := range g.lives {
+func (g *fakeStarter) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
+	for _, d := range g.guardians {
 		if string(h.State) == fmt.Sprintf("%s %d", d.c.Legion, d.c.Epoch) {
 			return d, d.c.Legion, d.c.Epoch, nil
 		}
@@ -160,13 +160,13 @@ func (g *guard) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
 }
 
 // run is the guardian's life.
-func (d *life) run() {
+func (d *fakeGuardian) run() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !d.step() {
 		<-tick.C
 	}
-	d.g.b.w.lives.end(d)
+	d.g.b.w.workloads.end(d)
 	close(d.gone)
 	d.mu.Lock()
 	release := d.release
@@ -179,7 +179,7 @@ func (d *life) run() {
 }
 
 // step does what is due and says whether all is gone.
-func (d *life) step() (gone bool) {
+func (d *fakeGuardian) step() (gone bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	n := d.c.Numbers
@@ -194,17 +194,17 @@ func (d *life) step() (gone bool) {
 	case d.termed.IsZero():
 		return false
 	}
-	return now.Sub(d.termed) >= obey || !now.Before(d.killAt)
+	return now.Sub(d.termed) >= sigtermDelay || !now.Before(d.killAt)
 }
 
 // finish begins the end that nothing takes back. d.mu is held.
-func (d *life) finish(grace time.Duration) {
+func (d *fakeGuardian) finish(grace time.Duration) {
 	d.final = true
 	d.term(grace)
 	d.endOnce.Do(func() { close(d.ended) })
 }
 
-func (d *life) term(grace time.Duration) {
+func (d *fakeGuardian) term(grace time.Duration) {
 	now := time.Now()
 	if d.termed.IsZero() {
 		d.termed = now
@@ -214,8 +214,8 @@ func (d *life) term(grace time.Duration) {
 	}
 }
 
-// heard runs what the node asks for, if the guardian can still hear it.
-func (d *life) heard(do func()) {
+// ifConnected runs what the node asks for, if the guardian can still hear it.
+func (d *fakeGuardian) ifConnected(do func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.orphan {
@@ -223,38 +223,38 @@ func (d *life) heard(do func()) {
 	}
 }
 
-func (d *life) Extend(since clock.Reading) {
-	d.heard(func() {
+func (d *fakeGuardian) Extend(since clock.Reading) {
+	d.ifConnected(func() {
 		if !d.final {
 			d.since = since
 		}
 	})
 }
-func (d *life) Stop(grace time.Duration) { d.heard(func() { d.term(grace) }) }
-func (d *life) Abort()                   { d.heard(func() { d.finish(d.c.Numbers.Grace) }) }
-func (d *life) Kill()                    { d.heard(func() { d.killed = true }) }
-func (d *life) Ended() <-chan struct{}   { return d.ended }
-func (d *life) Down() <-chan struct{}    { return d.down }
-func (d *life) Outcome() legion.Outcome  { return legion.Outcome{Undone: true} }
+func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
+func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Numbers.Grace) }) }
+func (d *fakeGuardian) Kill()                    { d.ifConnected(func() { d.killed = true }) }
+func (d *fakeGuardian) Ended() <-chan struct{}   { return d.ended }
+func (d *fakeGuardian) Down() <-chan struct{}    { return d.down }
+func (d *fakeGuardian) Outcome() legion.Outcome  { return legion.Outcome{Undone: true} }
 
 // orphan is the end of the node's process: each guardian ends what it runs, then hands its ticket in.
-func (g *guard) orphan(from *memnet.Host, voters []string) {
-	g.each(func(d *life) {
-		d.release = func() { handIn(from, voters, d.c.Ticket, d.c.Numbers.Wait()) }
+func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {
+	g.each(func(d *fakeGuardian) {
+		d.release = func() { deliverTicket(from, voters, d.c.Ticket, d.c.Numbers.Wait()) }
 		d.finish(d.c.Numbers.Grace)
 	})
 }
 
-// vanish is the end of the machine.
-func (g *guard) vanish() {
-	g.each(func(d *life) { d.killed = true })
+// powerOff is the end of the machine.
+func (g *fakeStarter) powerOff() {
+	g.each(func(d *fakeGuardian) { d.killed = true })
 }
 
-func (g *guard) each(do func(d *life)) {
+func (g *fakeStarter) each(do func(d *fakeGuardian)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.dead = true
-	for _, d := range g.lives {
+	for _, d := range g.guardians {
 		d.mu.Lock()
 		select {
 		case <-d.gone:
@@ -270,23 +270,23 @@ func (g *guard) each(do func(d *life)) {
 }
 
 // sweep ends what is left of a dead boot and waits until it is gone, as a starting node does.
-func (g *guard) sweep() {
-	g.each(func(d *life) { d.killed, d.release = true, nil })
-	for _, d := range g.lives {
+func (g *fakeStarter) sweep() {
+	g.each(func(d *fakeGuardian) { d.killed, d.release = true, nil })
+	for _, d := range g.guardians {
 		<-d.gone
 	}
 }
 
-// handIn gives a ticket to all voters, again and again, until one says that it is applied or nobody needs it
+// deliverTicket gives a ticket to all voters, again and again, until one says that it is applied or nobody needs it
 // any more. It is what a guardian does with a network of its own.
-func handIn(from *memnet.Host, voters []string, ticket []byte, patience time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func deliverTicket(from *memnet.Host, voters []string, ticket []byte, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, addr := range voters {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if answer, err := sendTicket(ctx, from, addr, ticket); err == nil && answer == legion.TicketApplied {
+				if resp, err := sendTicket(ctx, from, addr, ticket); err == nil && resp == legion.TicketApplied {
 					cancel()
 					return
 				}
@@ -313,7 +313,7 @@ func sendTicket(ctx context.Context, from *memnet.Host, addr string, ticket []by
 	if _, err := conn.Write(append(binary.BigEndian.AppendUint16([]byte{'T'}, uint16(len(ticket))), ticket...)); err != nil {
 		return 0, err
 	}
-	var answer [3]byte
-	_, err = io.ReadFull(conn, answer[:])
-	return answer[2], err
+	var resp [3]byte
+	_, err = io.ReadFull(conn, resp[:])
+	return resp[2], err
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // wantCluster looks that all are in one cluster with these voters, name the same lord, and count together.
-func (w *world) wantCluster(lord *box, all ...*box) {
+func (w *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
 	w.t.Helper()
 	w.eventually(10*time.Second, "all are in one cluster, and say who rules", func() bool {
 		for _, b := range all {
@@ -31,24 +31,24 @@ func (w *world) wantCluster(lord *box, all ...*box) {
 	}
 }
 
-func TestNodesFormOneClusterAndTheStrongestRules(t *testing.T) {
+func TestBootstrapFormsOneClusterAndElectsHighestValor(t *testing.T) {
 	for name, n := range map[string]int{"three": 3, "five": 5} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(w *world) {
+			runSim(t, func(w *simCluster) {
 				w.expect = n
-				all := w.ready(n)
+				all := w.startReady(n)
 				if took := w.now(); took > 10*time.Second {
 					w.t.Errorf("ready after %v, want 10s at most", took)
 				}
 				w.wantCluster(all[n-1], all...)
-				w.wantSteady(20*time.Second, all[n-1])
+				w.wantStableLord(20*time.Second, all[n-1])
 			})
 		})
 	}
 }
 
 func TestNodesStartedAMinuteApartFormOneCluster(t *testing.T) {
-	bubble(t, func(w *world) {
+	runSim(t, func(w *simCluster) {
 		for i := range 3 {
 			w.add(i + 1)
 		}
@@ -61,9 +61,9 @@ func TestNodesStartedAMinuteApartFormOneCluster(t *testing.T) {
 	})
 }
 
-func TestALateFourthJoins(t *testing.T) {
-	bubble(t, func(w *world) {
-		all := w.ready(3)
+func TestLateNodeJoinsExistingCluster(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
 		w.mustInc(all[0], "early")
 		time.Sleep(30 * time.Second)
 		late := w.add(4)
@@ -76,13 +76,13 @@ func TestALateFourthJoins(t *testing.T) {
 	})
 }
 
-func TestNothingIsFoundedBelowClusterExpect(t *testing.T) {
-	bubble(t, func(w *world) {
+func TestNoBootstrapBelowClusterExpect(t *testing.T) {
+	runSim(t, func(w *simCluster) {
 		all := w.start(2)
-		w.wantNobody(time.Minute, all...)
+		w.wantNoLord(time.Minute, all...)
 		for _, b := range all {
 			n := b.running()
-			if !n.bootstrap.Fresh() || n.control.ClusterID() != "" || n.control.Leader() != "" || n.cache.Leader() != "" {
+			if !n.bootstrap.IsNew() || n.control.ClusterID() != "" || n.control.Leader() != "" || n.cache.Leader() != "" {
 				w.t.Errorf("%s is in a cluster although one node is missing\n%s", b.name, w.state())
 			}
 			w.wantNoWrite(b)

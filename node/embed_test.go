@@ -7,16 +7,16 @@ import (
 )
 
 // Something that waits for a file system that is gone does not keep the node.
-func TestEndsWith(t *testing.T) {
+func TestRunOrAbandonGivesUpOnHungFunction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hung := make(chan struct{})
 		defer close(hung)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if endsWith(ctx, func() { <-hung }) {
+		if runOrAbandon(ctx, func() { <-hung }) {
 			t.Error("what hangs has ended")
 		}
-		if !endsWith(ctx, func() {}) {
+		if !runOrAbandon(ctx, func() {}) {
 			t.Error("what has ended hangs")
 		}
 	})

@@ -13,12 +13,12 @@ import (
 )
 
 // What goes on between clients and the servers behind moves the numbers of a node.
-func TestNumbersOfServers(t *testing.T) {
+func TestUpstreamMetricsCountProxiedRequests(t *testing.T) {
 	t.Run("node", func(t *testing.T) {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) }))
 		defer server.Close()
 		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), testenv.Addr(t), testenv.Addr(t)
-		client := begin(t, fmt.Sprintf("http-metrics = %s\nhttp-to = http:%s\nhttp-to = http:%s\n", metrics, good, dead), func(*Node) {})
+		client := startNode(t, fmt.Sprintf("http-metrics = %s\nhttp-to = http:%s\nhttp-to = http:%s\n", metrics, good, dead), func(*Node) {})
 		res, err := client.Post("http://x/", "text/plain", strings.NewReader("hello")) // the second server has the first turn
 		if err != nil {
 			t.Fatal(err)
