@@ -9,56 +9,69 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// ErrNoQuorum says that the cluster gave no answer before the context ended, or cannot agree on anything now. A change may
-// have been made all the same; it is never made twice.
-var ErrNoQuorum = errors.New("no answer from the cluster")
-
-// Cache is a cache of the ini. All nodes agree on each change before it is answered, so what was answered is there for
-// whoever asks later, on any node, as long as a majority of the nodes keeps its disks. With scope=node a cache is this
-// node's alone and gone with it.
+// ErrNoQuorum reports that a cache operation did not complete because a majority of the voters was unreachable, the
+// context's deadline passed, or the node is not running yet. Test for it with [errors.Is].
 //
-// Each call takes as long as the cluster needs, and at most until its context ends: give it a deadline. Keys and values
-// have the bounds of the cache2 line, and a full cache refuses new keys: nothing is thrown out to make room.
+// The outcome of a write that fails with ErrNoQuorum is unknown: it was applied either once or not at all. Repeating an
+// [Cache.Inc] may therefore count twice.
+var ErrNoQuorum = errors.New("cluster unavailable")
+
+// Cache is a handle to a key-value cache that a cache2 option defines. It is safe for concurrent use.
+//
+// A cache is replicated with Raft and is linearizable: once a write has returned, every later read on any node sees it.
+// Writes are durable as long as a majority of the voters keeps its disks. A cache with scope=node is the exception. It
+// lives in this node's memory and is lost when the node stops.
+//
+// Every method blocks until the cluster responds or ctx is done, so ctx should have a deadline. Without a quorum the
+// error wraps [ErrNoQuorum].
+//
+// The keysize, blocksize and items settings of the cache2 option limit the length of keys and values and the number of
+// items. A full cache rejects new keys; it never evicts items.
 type Cache struct {
 	node *Node
 	name string
 }
 
-// Cache is the cache of that name; "" is the first one of the ini.
+// Cache returns a handle to the named cache. An empty name selects the first cache in the configuration. It may be
+// called before [Node.Run]. If no such cache is configured, the handle's methods return an error.
 func (n *Node) Cache(name string) *Cache { return &Cache{n, name} }
 
-// Get reads an item. A number is given as its digits.
+// Get returns the value of key. If the key does not exist or has expired, found is false and err is nil. A counter is
+// returned as decimal digits.
 func (c *Cache) Get(ctx context.Context, key string) (value []byte, found bool, err error) {
 	a, err := c.do(ctx, api.CacheRequest{Verb: "get", Key: key})
 	return a.Value, a.Found, err
 }
 
-// Set stores an item, whatever was there. It goes after expires, and up to two seconds later; 0 is never.
+// Set stores value under key, replacing any existing item. Neither may be empty. The item is removed after expires,
+// with a delay of up to two seconds. If expires is 0, the item never expires.
 func (c *Cache) Set(ctx context.Context, key string, value []byte, expires time.Duration) error {
 	_, err := c.do(ctx, api.CacheRequest{Verb: "update", Key: key, Value: value, Expires: expires})
 	return err
 }
 
-// Inc adds to a number and answers what it has come to. No two calls are answered for the same change, on whichever nodes
-// they are made: counting and testing are one step.
+// Inc atomically adds by to the counter key and returns the new value. Increments are totally ordered across all nodes,
+// and each call returns the result of its own increment. Comparing that result with a limit therefore gives an exact
+// cluster-wide rate limit.
 //
-// A key that is not there counts as 0, and the item goes after expires from then on; later calls do not move its end. A sum
-// beyond 64 bits wraps. Items that Set has stored are refused.
+// A missing key starts at 0 and is removed after expires; 0 means never. Later calls do not extend the expiry, so the
+// counter covers a fixed window. The value wraps around on 64-bit overflow. Inc fails if the item was stored with
+// [Cache.Set].
 func (c *Cache) Inc(ctx context.Context, key string, by int64, expires time.Duration) (int64, error) {
 	return c.math(ctx, "inc", key, by, expires)
 }
 
-// Dec is Inc that subtracts.
+// Dec is like [Cache.Inc], but subtracts by.
 func (c *Cache) Dec(ctx context.Context, key string, by int64, expires time.Duration) (int64, error) {
 	return c.math(ctx, "dec", key, by, expires)
 }
 
-// Mul is Inc that multiplies.
+// Mul is like [Cache.Inc], but multiplies the counter by by.
 func (c *Cache) Mul(ctx context.Context, key string, by int64, expires time.Duration) (int64, error) {
 	return c.math(ctx, "mul", key, by, expires)
 }
 
-// Div is Inc that divides, towards zero. By 0 it gives 0.
+// Div is like [Cache.Inc], but divides the counter by by, truncating toward zero. Division by 0 sets the counter to 0.
 func (c *Cache) Div(ctx context.Context, key string, by int64, expires time.Duration) (int64, error) {
 	return c.math(ctx, "div", key, by, expires)
 }
@@ -75,7 +88,7 @@ func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, er
 	r.Cache = c.name
 	running := c.node.running.Load()
 	if running == nil {
-		return api.CacheAnswer{}, fmt.Errorf("%s %s: %w: the node does not run yet", r.Verb, r.Key, ErrNoQuorum)
+		return api.CacheAnswer{}, fmt.Errorf("%s %s: %w: the node is not running yet", r.Verb, r.Key, ErrNoQuorum)
 	}
 	a, err := running.Cache(ctx, r)
 	var apiErr *api.Error

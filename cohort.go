@@ -1,11 +1,33 @@
-// Package cohort puts a node into a Go program. The program's handlers stand behind the rules, logins and limits of the
-// node's ini; its goroutines share the cluster's caches and know who is lord. docs/applications.md has a whole program.
+// Package cohort embeds a cohort node in a Go application. It provides leader election, replicated counters and caches
+// for cluster-wide rate limiting, and an HTTP gateway that applies routing rules and authentication in front of the
+// application's handlers. It runs on Linux only.
 //
-// A node takes what `cohort run` takes, and is asked by the same commands: cohort status, cohort legion and the others
-// find it by its data directory. Only `cohort upgrade` is not for it.
+// Most applications call [Main], which configures the node from the command line:
 //
-// What a lord runs is watched by guardians: this program, started again. They never come as far as main, since importing
-// this package is enough to make them guardians. Keep the init functions of the program free of effects on others.
+//	func main() {
+//		cohort.Main(func(node *cohort.Node) {
+//			node.Handle("/shop", shopHandler)
+//			node.Legion("billing").OnLord(sendInvoices)
+//		})
+//	}
+//
+// Use [New] and [Node.Run] to control the node's lifetime yourself. docs/applications.md has a complete example.
+//
+// # Terms
+//
+// The terms come from uWSGI. A [Legion] is a group of nodes that elects one leader, its lord. A [Mule] is a queue of
+// messages that are processed in the background.
+//
+// # Operation
+//
+// An embedded node accepts the same configuration as `cohort run`. Commands such as `cohort status` and `cohort legion`
+// reach it through the admin socket in its data directory. In-place upgrades and reloads are not supported.
+//
+// # Guardian processes
+//
+// A lord's daemons run under a guardian, a watchdog process that kills them before the lease expires. A guardian is the
+// application's own executable, started again. Importing this package diverts such a process during initialization, so
+// it never reaches main. Other init functions may still run in it, so they must not have external side effects.
 package cohort
 
 import (
@@ -22,10 +44,14 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Node is a node inside this program. Its methods may be called from anywhere, but for Handle, RegisterAction, OnLord,
-// OnExit and Work: they come before Run.
+// Node is a cohort node embedded in this process. Create one with [New].
+//
+// [Node.Handle], [Node.RegisterAction], [Node.OnExit], [Legion.OnLord] and [Mule.Work] configure the node. Call them
+// before [Node.Run], and not concurrently. All other methods are safe for concurrent use.
 type Node struct {
-	Log *slog.Logger // where it logs; nil: slog.Default(), whatever log-json says
+	// Log receives the node's log. Set it before Run. If it is nil, [slog.Default] is used. The log-json option has no
+	// effect on an embedded node.
+	Log *slog.Logger
 
 	cfg     *config.Config
 	deps    node.Deps
@@ -33,12 +59,15 @@ type Node struct {
 	running atomic.Pointer[node.Node]
 }
 
-// New reads what `cohort run` would: a file and options that win over it, each of which may be left out.
+// New loads the configuration and returns a node that is not running yet. It takes the arguments of `cohort run`: an
+// optional configuration file, followed by options that override it.
 //
 //	cohort.New("node.ini", "--node", "n1", "--http-socket", ":8080")
 //
-// The error has a line for each mistake, with its place. What the ini says of the process itself is done here: chdir, env,
-// umask, uid and gid, and the commands of the start. So New comes first in main.
+// If the configuration is invalid, the error has one line per problem, each with its location.
+//
+// New also applies the options that affect the whole process (chdir, env, umask, uid and gid) and runs the start-up
+// hooks. Call it once, at the start of main.
 func New(args ...string) (*Node, error) {
 	path := ""
 	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {
@@ -59,30 +88,37 @@ func New(args ...string) (*Node, error) {
 	return n, nil
 }
 
-// Handle has h answer for prefix and the paths below, once the rules of the ini have let a request pass. The ini can move
-// it: after Handle("/shop", h), a line mount = /store=go:shop has it answer there instead.
+// Handle registers h for the path prefix and all paths below it. A request reaches h only after the routing rules have
+// let it pass. The configuration can move a handler: after Handle("/shop", h), the option "mount = /store=go:shop"
+// serves h at /store instead.
 //
-// h gets the path as a whole, and what an HTTP server behind the node would get: the headers that rules have set, and in
-// Remote-User who has logged in. No client can set that one.
+// h receives the full path, including the prefix. It sees the request as a proxied HTTP upstream would, with the
+// headers that rules have added. The Remote-User header holds the authenticated user; clients cannot forge it.
 func (n *Node) Handle(prefix string, h http.Handler) { n.deps.Embedding.Handlers[prefix] = h }
 
-// RegisterAction lets rules of the ini name what build makes: route = ^/shop NAME:ARGS. build is called once for each such
-// rule, with its ARGS, before the node serves anybody; its error is a mistake of the ini, and told with the place of the rule.
-// What it makes is called for each request that comes to the rule, by many goroutines at once. Run refuses a name that
-// cohort's own actions have.
+// RegisterAction adds a routing action that rules can use as "route = ^/shop NAME:ARGS".
+//
+// [Node.Run] calls build once for each such rule, with its ARGS, before it serves requests. If build fails, Run returns
+// the error together with the rule's location. The action that build returns is called concurrently, once for each
+// request that matches the rule. Run also fails if name is that of a built-in action.
 func (n *Node) RegisterAction(name string, build router.Builder) {
 	n.deps.Embedding.Actions[name] = build
 }
 
-// OnExit has f called when the node ends, after the last request has its answer and before caches are gone and lordship is
-// handed over. Functions are called one after the other, in the order of OnExit. The context of each ends after five
-// seconds, and then the node ends without it.
+// OnExit registers f to be called during shutdown, after the last response has been sent. At that point caches still
+// work and lordships have not been handed over yet.
+//
+// The functions are called one at a time, in the order of registration. Each has five seconds. After that its context
+// is cancelled, and shutdown continues without waiting for it.
 func (n *Node) OnExit(f func(context.Context)) {
 	n.deps.Embedding.OnExit = append(n.deps.Embedding.OnExit, f)
 }
 
-// Run runs the node until ctx ends, and hands over what it leads before it returns: nil, if that is why it ended. It can be
-// called once.
+// Run starts the node and blocks until ctx is done or the node fails. It then shuts down gracefully: it finishes
+// in-flight requests, stops its daemons, and hands over lordships and Raft leadership. It returns nil after a shutdown
+// that ctx caused.
+//
+// Run may be called only once.
 func (n *Node) Run(ctx context.Context) error {
 	n.deps.Log = n.Log
 	if n.Log == nil {
@@ -96,5 +132,6 @@ func (n *Node) Run(ctx context.Context) error {
 	return running.Run(ctx, func() { close(n.ready) })
 }
 
-// Ready is closed once the node answers requests. It does not wait for a quorum.
+// Ready returns a channel that is closed once the node serves requests. The cluster may not have a quorum yet. The
+// channel is never closed if [Node.Run] fails during start-up.
 func (n *Node) Ready() <-chan struct{} { return n.ready }

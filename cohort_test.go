@@ -25,10 +25,10 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// startNode runs a node until the test ends, and gives a client that reaches it.
+// startNode runs a node until the test ends, and returns an HTTP client that connects to it.
 func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "app") // names of unix sockets are short
+	dir, err := os.MkdirTemp("", "app") // Unix socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 	t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {
-			t.Errorf("Run = %v, want nil once it was asked to end", err)
+			t.Errorf("Run = %v, want nil after cancellation", err)
 		}
 	})
 	select {
@@ -63,7 +63,7 @@ func startNode(t *testing.T, ini string, prepare func(*Node)) *http.Client {
 	}}}
 }
 
-// A handler answers those whom the ini lets pass, and counts in a cache that rules see too.
+// A handler receives only the requests that the rules let pass, and shares its cache with the rules.
 func TestRulesRunBeforeHandlers(t *testing.T) {
 	var last []string
 	t.Run("node", func(t *testing.T) {
@@ -108,18 +108,18 @@ mount = /news=go:blog
 			{"/blog", "", "404 "},
 		} {
 			if got := get(tt.path, tt.password); !strings.HasPrefix(got, tt.want) {
-				t.Errorf("%s with password %q is answered %q, want %q", tt.path, tt.password, got, tt.want)
+				t.Errorf("%s with password %q returned %q, want %q", tt.path, tt.password, got, tt.want)
 			}
 		}
 	})
 	if !slices.Equal(last, []string{"first<nil>", "second<nil>"}) {
-		t.Errorf("at its end the node called %q, want first and second, with a cache that answers", last)
+		t.Errorf("OnExit results = %q, want first and second, without cache errors", last)
 	}
 }
 
 func TestInvalidConfigAndCallsBeforeRunFail(t *testing.T) {
 	if _, err := New("--http-sokcet", ":80"); err == nil || !strings.Contains(err.Error(), "http-socket") {
-		t.Errorf("New = %v, want it to know the name that was meant", err)
+		t.Errorf("New = %v, want a suggestion of http-socket", err)
 	}
 	n, err := New("--node", "n1", "--data", t.TempDir())
 	if err != nil {
@@ -133,11 +133,11 @@ func TestInvalidConfigAndCallsBeforeRunFail(t *testing.T) {
 	}
 	n.Legion("blue").OnLord(func(context.Context) {})
 	if err := n.Run(t.Context()); err == nil || !strings.Contains(err.Error(), `no such legion`) {
-		t.Errorf("Run = %v, want it to miss the legion", err)
+		t.Errorf("Run = %v, want an error about the unknown legion", err)
 	}
 }
 
-// testKeys are derived once, and outside of every bubble: the derivation is slow on purpose.
+// testKeys derives the cluster keys once, outside any synctest bubble, because the derivation is deliberately slow.
 var testKeys = sync.OnceValue(func() *cluster.Keys {
 	k, err := cluster.DeriveKeys("a secret of the tests, long enough", "", "cohort")
 	if err != nil {
@@ -146,7 +146,7 @@ var testKeys = sync.OnceValue(func() *cluster.Keys {
 	return k
 })
 
-// runCluster runs a cluster in virtual time.
+// runCluster runs test against a cluster of three nodes in virtual time.
 func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memnet.Net, all []*Node)) {
 	testKeys()
 	synctest.Test(t, func(t *testing.T) {
@@ -186,13 +186,13 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 		stop()
 		running.Wait()
 		if took := time.Since(stoppedAt); took > 30*time.Second {
-			t.Errorf("the nodes took %v to end", took)
+			t.Errorf("the nodes took %v to shut down", took)
 		}
-		time.Sleep(2 * time.Hour) // for functions of a test that go on
+		time.Sleep(2 * time.Hour) // let abandoned callbacks return
 	})
 }
 
-// noopStarter is the guardian of a legion that has no daemons and no hooks.
+// noopStarter starts empty workloads, for a legion without daemons or hooks.
 type noopStarter struct{}
 
 func (noopStarter) Start(legion.Charge) (legion.Ward, error) {
@@ -213,7 +213,7 @@ func (w *noopWorkload) Ended() <-chan struct{}  { return w.gone }
 func (w *noopWorkload) Down() <-chan struct{}   { return w.gone }
 func (w *noopWorkload) Outcome() legion.Outcome { return legion.Outcome{Undone: true} }
 
-// One counter over three nodes: no number is answered twice, and none is left out.
+// Concurrent increments on three nodes return each value exactly once, without gaps.
 func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 	runCluster(t, func(int, *Node) {}, func(_ *memnet.Net, all []*Node) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -240,7 +240,7 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		slices.Sort(got)
 		for i, v := range got {
 			if v != int64(i+1) {
-				t.Fatalf("answers %v, want 1 to %d, each once", got, 3*each)
+				t.Fatalf("Inc results %v, want 1 to %d, each once", got, 3*each)
 			}
 		}
 		c := all[1].Cache("")
@@ -263,14 +263,14 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		if _, err := c.Inc(ctx, "text", 1, 0); err == nil || errors.Is(err, ErrNoQuorum) {
 			t.Errorf("Inc of bytes = %v, want it refused", err)
 		}
-		time.Sleep(4 * time.Second) // the cluster's time may be a second behind
+		time.Sleep(4 * time.Second) // the state machine's clock may lag by a second
 		if _, ok, err := c.Get(ctx, "text"); ok || err != nil {
-			t.Errorf("an item is there after its end, %v", err)
+			t.Errorf("item exists after expiry, %v", err)
 		}
 	})
 }
 
-// The context of one lordship ends before that of the next begins: handed over, cut off, and back.
+// Across a partition and its repair, the context of each lordship is cancelled before the next lordship begins.
 func TestOnLordContextsDoNotOverlap(t *testing.T) {
 	var mu sync.Mutex
 	var lordships []string
@@ -281,10 +281,10 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 			epoch := n.Legion("blue").Epoch()
 			mu.Lock()
 			if activeLords++; activeLords > 1 {
-				t.Errorf("n%d begins while another one rules", i+1)
+				t.Errorf("n%d became lord while another node is lord", i+1)
 			}
 			if epoch <= last {
-				t.Errorf("n%d rules with epoch %d after epoch %d", i+1, epoch, last)
+				t.Errorf("n%d is lord with epoch %d after epoch %d", i+1, epoch, last)
 			}
 			last = epoch
 			lordships = append(lordships, fmt.Sprint("n", i+1))
@@ -305,13 +305,13 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 					return
 				}
 				if time.Now().After(until) {
-					t.Fatalf("reigns %q, want %d", all, n)
+					t.Fatalf("lordships %q, want %d", all, n)
 				}
 			}
 		}
 		wait(1)
 		if !all[2].Legion("blue").IsLord() || all[0].Legion("blue").IsLord() {
-			t.Error("the greatest valor does not rule")
+			t.Error("the node with the highest valor is not lord")
 		}
 		net.Isolate("n3")
 		wait(2)
@@ -319,11 +319,11 @@ func TestOnLordContextsDoNotOverlap(t *testing.T) {
 		wait(3)
 	})
 	if want := []string{"n3", "n2", "n3"}; !slices.Equal(lordships, want) {
-		t.Errorf("reigns %q, want %q", lordships, want)
+		t.Errorf("lordships %q, want %q", lordships, want)
 	}
 }
 
-// A node ends without functions that do not.
+// Shutdown completes even if OnLord and OnExit callbacks never return.
 func TestShutdownAbandonsHungCallbacks(t *testing.T) {
 	started := make([]bool, 3)
 	runCluster(t, func(i int, n *Node) {
@@ -343,7 +343,7 @@ func TestShutdownAbandonsHungCallbacks(t *testing.T) {
 	}
 }
 
-// docs/applications.md shows the programs of examples and the ini of examples/shop as they are.
+// docs/applications.md quotes the example programs and examples/shop/shop.ini verbatim.
 func TestApplicationsPageMatchesExamples(t *testing.T) {
 	page, err := os.ReadFile("docs/applications.md")
 	if err != nil {
@@ -363,15 +363,15 @@ func TestApplicationsPageMatchesExamples(t *testing.T) {
 	}
 }
 
-// An action of the program is one of the menu: it has the text of its rule and the variables of the request, and decides
-// whether a request goes on. Its mistakes are those of the ini.
+// A registered action receives its rule's arguments and the request's variables, and can reject the request. Errors
+// from its builder are returned by Run.
 func TestRegisteredActionRunsInRules(t *testing.T) {
 	register := func(name string) func(*Node) {
 		return func(n *Node) {
 			n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Buyer")) }))
 			n.RegisterAction(name, func(args string, s *router.Scope) (router.Action, error) {
 				if args == "" {
-					return nil, errors.New("who may buy?")
+					return nil, errors.New("missing buyer name")
 				}
 				buyer := s.Text(args)
 				return func(r *router.Request) router.Verdict {
@@ -393,10 +393,10 @@ func TestRegisteredActionRunsInRules(t *testing.T) {
 		body, _ := io.ReadAll(res.Body)
 		res.Body.Close()
 		if got := fmt.Sprint(res.StatusCode, " ", string(body)); strings.TrimSpace(got) != strings.TrimSpace(want) {
-			t.Errorf("%s is answered %q, want %q", path, got, want)
+			t.Errorf("%s returned %q, want %q", path, got, want)
 		}
 	}
-	for rule, want := range map[string]string{"buyer:": "who may buy?", "break:": `action "break"`} {
+	for rule, want := range map[string]string{"buyer:": "missing buyer name", "break:": `action "break"`} {
 		n, err := New("--node", "n1", "--data", t.TempDir(), "--route", "^/ "+rule)
 		if err != nil {
 			t.Fatal(err)
@@ -409,7 +409,7 @@ func TestRegisteredActionRunsInRules(t *testing.T) {
 	}
 }
 
-// The program's end says why: 0 when it was asked to end, 1 where the node cannot run, 2 for a mistake of the ini.
+// The exit code is 0 after a requested shutdown, 1 if the node cannot run, and 2 for a configuration error.
 func TestMainExitCodes(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -420,19 +420,19 @@ func TestMainExitCodes(t *testing.T) {
 		code    int
 		stderr  string
 	}{
-		"asked to end": {nil, silent, 0, ""},
+		"cancelled":    {nil, silent, 0, ""},
 		"no legion":    {nil, func(n *Node) { silent(n); n.Legion("blue").OnLord(func(context.Context) {}) }, 1, "no such legion"},
-		"a mistake":    {[]string{"--http-sokcet", ":80"}, func(*Node) { t.Error("prepare was called") }, 2, "http-socket"},
+		"config error": {[]string{"--http-sokcet", ":80"}, func(*Node) { t.Error("prepare was called") }, 2, "http-socket"},
 	} {
 		var stderr strings.Builder
 		code := run(cancelled, append([]string{"--node", "n1", "--data", t.TempDir()}, tt.args...), tt.prepare, &stderr)
 		if code != tt.code || !strings.Contains(stderr.String(), tt.stderr) || tt.stderr == "" && stderr.Len() > 0 {
-			t.Errorf("%s: run = %d and says %q, want %d and %q", name, code, &stderr, tt.code, tt.stderr)
+			t.Errorf("%s: run = %d with stderr %q, want %d and %q", name, code, &stderr, tt.code, tt.stderr)
 		}
 	}
 }
 
-// Messages of rules and of the program are handled beside requests, also those that wait when the node is told to end.
+// Messages from rules and from Send are handled in the background, including those still queued at shutdown.
 func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 	var mu sync.Mutex
 	var got []string
@@ -455,17 +455,17 @@ func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 			}
 			res.Body.Close()
 			if res.StatusCode != http.StatusOK {
-				t.Errorf("the answer is %s while mules are at work, want 200", res.Status)
+				t.Errorf("status is %s while the workers are busy, want 200", res.Status)
 			}
 		}
 		if err := own.Mule("mail").Send([]byte("all")); err != nil {
 			t.Error(err)
 		}
 		if err := own.Mule("male").Send([]byte("all")); err == nil || errors.Is(err, ErrFull) {
-			t.Errorf("Send to a mule that is not there = %v", err)
+			t.Errorf("Send to an unknown mule = %v", err)
 		}
 		status := 0
-		for range 100 + 3 { // two are at work, and some of the first may wait
+		for range 100 + 3 { // two are being handled, and earlier ones may still be queued
 			res, err := client.Get("http://x/buy/more")
 			if err != nil {
 				t.Fatal(err)
@@ -474,17 +474,17 @@ func TestMuleHandlesQueuedMessagesBeforeShutdown(t *testing.T) {
 			status = res.StatusCode
 		}
 		if status != http.StatusServiceUnavailable {
-			t.Errorf("a request whose message has no place is answered %d, want 503", status)
+			t.Errorf("status with a full queue = %d, want 503", status)
 		}
 		close(hold)
 	})
 	slices.Sort(got)
 	if len(got) < 100 || len(got) > 102 || got[0] != "all" || !slices.Equal(got[1:4], []string{"to alice", "to bob", "to carol"}) {
-		t.Errorf("%d messages were handled, %.4q first, want the 100 that may wait, and those at work", len(got), got)
+		t.Errorf("%d messages were handled, %.4q first, want the 100 queued ones plus those in progress", len(got), got)
 	}
 }
 
-// Groups of a pattern are those of the request that it matched, however many there are at once.
+// The capture groups of a pattern belong to the request that matched, even with many concurrent requests.
 func TestCaptureGroupsAreIsolatedBetweenRequests(t *testing.T) {
 	client := startNode(t, `
 route-if = regexp:${PATH_INFO};^/if/(.+)$ addvar:HTTP_GROUP=$1

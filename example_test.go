@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// A node of its own, without any file.
+// This example runs a standalone node without a configuration file and increments a counter.
 func Example() {
 	data, err := os.MkdirTemp("", "cohort-")
 	if err != nil {
@@ -45,7 +45,7 @@ func Example() {
 	// ended: <nil>
 }
 
-// This is a whole program: it takes the arguments of `cohort run`.
+// This is a complete application. It accepts the arguments of `cohort run`.
 func ExampleMain() {
 	cohort.Main(func(node *cohort.Node) {
 		node.Handle("/hello", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -54,7 +54,7 @@ func ExampleMain() {
 	})
 }
 
-// An action for rules such as route = ^/shop hours:9-17
+// This example adds an action for rules such as "route = ^/shop hours:9-17".
 func ExampleNode_RegisterAction() {
 	cohort.Main(func(node *cohort.Node) {
 		node.RegisterAction("hours", func(args string, _ *router.Scope) (router.Action, error) {
@@ -72,7 +72,7 @@ func ExampleNode_RegisterAction() {
 	})
 }
 
-// The ini has the logins: route = ^/shop basicauth:shop,alice:secret
+// The configuration handles authentication, for example with "route = ^/shop basicauth:shop,alice:secret".
 func ExampleNode_Handle() {
 	node, err := cohort.New("node.ini")
 	if err != nil {
@@ -84,7 +84,8 @@ func ExampleNode_Handle() {
 	log.Fatal(node.Run(context.Background()))
 }
 
-// One node of the cluster sends the bills, and its epoch keeps out whoever was lord before.
+// One node at a time sends the invoices. It passes its epoch as a fencing token, so that the receiver can
+// reject a former lord.
 func ExampleLegion_OnLord() {
 	node, err := cohort.New("node.ini")
 	if err != nil {
@@ -94,7 +95,7 @@ func ExampleLegion_OnLord() {
 	bills.OnLord(func(ctx context.Context) {
 		epoch := bills.Epoch()
 		for ctx.Err() == nil {
-			fmt.Println("send what is due, as lord number", epoch)
+			fmt.Println("sending due invoices with fencing token", epoch)
 			select {
 			case <-time.After(time.Minute):
 			case <-ctx.Done():

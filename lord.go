@@ -7,25 +7,31 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// Legion is a legion of the ini. At most one node of the cluster is its lord at any moment.
+// Legion is a handle to a legion: a group of nodes that elects one leader, called the lord. The lord holds a lease, and
+// at most one node is lord at any time. Legions are defined with the legion option.
 type Legion struct {
 	node *Node
 	name string
 }
 
-// Legion is the legion of that name. In one that the ini does not have this node is never lord.
+// Legion returns a handle to the named legion. It may be called before [Node.Run]. If no such legion is configured,
+// this node is never its lord.
 func (n *Node) Legion(name string) *Legion { return &Legion{n, name} }
 
-// IsLord says whether this node is lord at this very moment, by its clock. The answer may be old by the time it is used:
-// what takes longer belongs into OnLord.
+// IsLord reports whether this node holds the lease right now, according to its own clock. It does not block or contact
+// other nodes. The result can be out of date as soon as it is returned, so use [Legion.OnLord] for work that takes
+// time.
 func (l *Legion) IsLord() bool {
 	current := l.resolve()
 	return current != nil && current.IsLord()
 }
 
-// Epoch numbers this node's lordship; 0 if it is not lord. Each lordship has a greater one than all before it, on any node:
-// a store that refuses smaller epochs than it has seen is safe from whoever wakes up late. In OnLord, look at the context
-// after it: if it has not ended, the epoch is that of its lordship.
+// Epoch returns the fencing token of this node's current lordship, or 0 if the node is not lord. Every lordship of the
+// legion, on any node, has a higher epoch than all earlier ones. An external store that rejects epochs lower than the
+// highest it has seen is therefore safe from a former lord that was paused.
+//
+// In an [Legion.OnLord] callback, call Epoch first and then check the context. If the context is not done, the epoch
+// belongs to that callback's lordship.
 func (l *Legion) Epoch() uint64 {
 	if current := l.resolve(); current != nil {
 		if _, epoch, ok := current.Lordship(); ok {
@@ -35,13 +41,18 @@ func (l *Legion) Epoch() uint64 {
 	return 0
 }
 
-// OnLord has f run once for each lordship of this node. Its context ends when the node may no longer act as lord, which is
-// before another one may: 1.5 seconds before the lease ends (legion-timing, soft) if the node lost the others, or as soon
-// as lordship is handed over. f should return at once then. A later lordship waits for it, and so does a node that ends,
-// for up to five seconds; but if the lordship moves while this node runs on, the next lord does not wait.
+// OnLord registers f to be called in its own goroutine each time this node becomes lord. Call it before [Node.Run],
+// which fails if the legion is not configured.
 //
-// A machine that stands still cannot end a context. What must not happen twice even then needs Epoch, or a daemon of the
-// legion, which is killed in time whatever this program does.
+// The context of f is cancelled when the node may no longer act as lord, which is before any other node may. That
+// happens as soon as a handover begins or, if the lease cannot be renewed, 1.5 seconds before it expires (the soft
+// setting of legion-timing). f should then return promptly. This node does not call f again until it has returned, and
+// a shutdown waits up to five seconds for it. If the lordship moves while this node keeps running, the next lord does
+// not wait for f.
+//
+// A paused process or virtual machine cannot cancel a context. Work that must never overlap even then needs
+// [Legion.Epoch] as a fencing token, or must run as a daemon of the legion, which its guardian kills in time whatever
+// this process does.
 func (l *Legion) OnLord(f func(context.Context)) {
 	lords := &l.node.deps.Embedding.Lords
 	*lords = append(*lords, node.LordFunc{Legion: l.name, Run: f})

@@ -9,15 +9,16 @@ import (
 	"syscall"
 )
 
-// Main is all that the main function of a program needs. It runs a node as `cohort run` does, by the arguments of the
-// program, and prepare gives it what the program has for it: handlers, actions, functions of a lord.
+// Main runs a node that is configured by the process's command-line arguments, as `cohort run` does, and then exits the
+// process. It calls prepare before the node starts, so that the application can register handlers, actions and
+// callbacks.
 //
-// SIGTERM and SIGINT have the node hand over what it leads, and the program ends with 0; a second one ends it at once. A
-// mistake in the ini or in the arguments ends it with 2 before prepare is called, and other trouble with 1; both are told on
-// the standard error. Main does not return.
+// SIGTERM or SIGINT starts a graceful shutdown, and a second signal terminates the process immediately. The exit code
+// is 0 after a graceful shutdown, 2 if the configuration cannot be loaded (prepare is then not called), and 1 for any
+// other error. Errors are printed to standard error.
 func Main(prepare func(*Node)) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // the next one has its usual effect
+	context.AfterFunc(ctx, stop) // restore the default action for a second signal
 	os.Exit(run(ctx, os.Args[1:], prepare, os.Stderr))
 }
 

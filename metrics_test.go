@@ -12,19 +12,19 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// What goes on between clients and the servers behind moves the numbers of a node.
+// Proxied requests update the listener and upstream metrics.
 func TestUpstreamMetricsCountProxiedRequests(t *testing.T) {
 	t.Run("node", func(t *testing.T) {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) }))
 		defer server.Close()
 		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), testenv.Addr(t), testenv.Addr(t)
 		client := startNode(t, fmt.Sprintf("http-metrics = %s\nhttp-to = http:%s\nhttp-to = http:%s\n", metrics, good, dead), func(*Node) {})
-		res, err := client.Post("http://x/", "text/plain", strings.NewReader("hello")) // the second server has the first turn
+		res, err := client.Post("http://x/", "text/plain", strings.NewReader("hello")) // round-robin tries the dead upstream first
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(res.Body); string(got) != "hello" {
-			t.Fatalf("the answer is %s %q, %v", res.Status, got, err)
+			t.Fatalf("response is %s %q, %v", res.Status, got, err)
 		}
 		res.Body.Close()
 		if res, err = http.Get("http://" + metrics + "/metrics"); err != nil {
@@ -42,7 +42,7 @@ func TestUpstreamMetricsCountProxiedRequests(t *testing.T) {
 			`cohort_upstream_retries_total{reason="connect_error"} 1`,
 		} {
 			if !regexp.MustCompile("(?m)^" + strings.ReplaceAll(want, "{", `\{`) + "$").Match(text) {
-				t.Errorf("there is no %s in\n%s", want, text)
+				t.Errorf("missing %s in\n%s", want, text)
 			}
 		}
 	})

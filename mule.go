@@ -8,35 +8,40 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// ErrFull says that as many messages wait for a mule as may.
+// ErrFull is returned by [Mule.Send] when the mule's queue is full.
 var ErrFull = mule.ErrFull
 
-// Mule is a queue of messages that are handled beside requests, by functions of this program or by a program of the ini.
-// Each message goes to one of them, once.
+// Mule is a handle to a node-local message queue for background work. The consumer is either a function registered with
+// [Mule.Work] or an external command from the configuration. Each message is delivered at most once, to one worker.
 //
-// Messages are in memory. A node that ends gives those that wait five seconds; what is left then is lost, and so is the
-// message of a function that panics, and all of them with kill -9. The log says how many, but for the last.
+// The queue is kept in memory. On shutdown the workers get five seconds to empty it, and the remaining messages are
+// lost. A message is also lost if its function panics. Both cases are logged. If the process is killed, all queued
+// messages are lost without a log entry.
 type Mule struct {
 	node *Node
 	name string
 }
 
-// Mule is the mule of that name.
+// Mule returns a handle to the named mule. It may be called before [Node.Run].
 func (n *Node) Mule(name string) *Mule { return &Mule{n, name} }
 
-// Work has f called for each message, in so many goroutines: more than one are what uWSGI calls a farm. The context ends
-// when the node ends without waiting any longer. Up to 100 messages may wait.
+// Work defines the mule and has f called for each of its messages, from the given number of goroutines (at least one).
+// Several workers on one queue are what uWSGI calls a farm. The queue holds up to 100 messages. The context of f is
+// cancelled when a shutdown stops waiting for the queue.
+//
+// Call Work before [Node.Run], and at most once per mule. Run fails if the name is already in use.
 func (m *Mule) Work(goroutines int, f func(ctx context.Context, message []byte)) {
 	mules := &m.node.deps.Embedding.Mules
 	*mules = append(*mules, node.MuleFunc{Name: m.name, Workers: max(goroutines, 1), Run: f})
 }
 
-// Send has the message handled: 1 byte to 64 KiB, which are copied. It does not wait. After ErrFull or another error nobody
-// gets it.
+// Send queues a copy of message, which must be between 1 byte and 64 KiB long. It never blocks. It returns [ErrFull] if
+// the queue is full, and another error if the mule does not exist or the node is not running yet. After any error the
+// message is not delivered.
 func (m *Mule) Send(message []byte) error {
 	running := m.node.running.Load()
 	if running == nil {
-		return errors.New("the node does not run yet")
+		return errors.New("the node is not running yet")
 	}
 	return running.Send(m.name, message)
 }

@@ -557,7 +557,7 @@ func TestUpgradeAndStop(t *testing.T) {
 			p.upgrade(binary)
 		}()
 		until(t, "an upgrade begins", func() bool {
-			return strings.Count(p.log.String(), "another program takes over") > i
+			return strings.Count(p.log.String(), "upgrading to new binary") > i
 		})
 		time.Sleep(time.Duration(i) * 30 * time.Millisecond) // on which nothing depends: somewhere in it
 		p.signal(syscall.SIGTERM)

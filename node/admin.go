@@ -52,20 +52,21 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 		return err
 	}
 	if h.Admin, err = upgrade.TransferFile(f); err != nil {
-		return fmt.Errorf("keep the admin socket: %w", err)
+		return fmt.Errorf("duplicate admin socket: %w", err)
 	}
 	return nil
 }
 
 func (s *adminServer) export(*upgrade.Handoff) error { return nil }
 
-// adminAPI is a node in the words of the API.
+// adminAPI implements the admin API (api.Node) on top of a Node.
 type adminAPI struct{ n *Node }
 
-// Admin is what other programs may ask of the node. Nobody may use it before Run has called up.
+// Admin returns the node's implementation of the admin API. It must not be used before Run has called up.
 func (n *Node) Admin() api.Node { return adminAPI{n} }
 
-// Ask asks the node for its status as another program does, through its admin socket.
+// StatusViaSocket fetches the node's status through its admin socket, as an external client would. It serves as a
+// liveness check.
 func (n *Node) Ask(ctx context.Context) (api.Status, error) {
 	return api.NewClient(n.cfg.Data).Status(ctx)
 }
@@ -74,8 +75,8 @@ func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswe
 	return a.n.caches.Do(ctx, r)
 }
 
-// Drain hands over every legion this node holds, then the leadership of both groups. It returns once the
-// others have them, or ctx ends.
+// Drain turns draining on or off. Turning it on hands over the lordship of every legion and then the leadership of both
+// raft groups. Drain returns when the handover is complete or ctx is done.
 func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	n := a.n
 	n.setDraining(on)
@@ -87,14 +88,14 @@ func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	}
 	for _, l := range n.legions {
 		if err := waitUntilNotLord(ctx, l); err != nil {
-			return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("the drain goes on; legion %s was not handed over in time: %v", l.Name(), err)}
+			return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
 		}
 	}
 	a.transferLeadership(ctx)
 	return nil
 }
 
-// Forget gives up the seats of a node that is gone for good, by its name or id.
+// Forget removes a permanently lost node, given by name or ID, from both raft groups. It refuses to remove a live node.
 func (a adminAPI) Forget(ctx context.Context, node string) error {
 	alive := a.n.aliveMembers()
 	found, isAlive := false, false
@@ -105,7 +106,7 @@ func (a adminAPI) Forget(ctx context.Context, node string) error {
 				continue
 			}
 			if _, ok := alive[id]; ok || id == a.n.id.ID {
-				isAlive = true // or what was under its name before is meant
+				isAlive = true // keep searching: a dead node may have had the same name
 				continue
 			}
 			found = true
@@ -118,9 +119,9 @@ func (a adminAPI) Forget(ctx context.Context, node string) error {
 	case found:
 		return nil
 	case isAlive:
-		return forgetError(node, errors.New("it is alive"))
+		return forgetError(node, errors.New("the node is still alive"))
 	}
-	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no node %s has a vote here", node)}
+	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("node %s is not a member of the cluster", node)}
 }
 
 func forgetError(node string, err error) error {
@@ -128,13 +129,13 @@ func forgetError(node string, err error) error {
 	if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
 		kind = api.NoQuorum
 	}
-	return &api.Error{Kind: kind, Text: fmt.Sprintf("%s is not forgotten: %v", node, err)}
+	return &api.Error{Kind: kind, Text: fmt.Sprintf("cannot forget node %s: %v", node, err)}
 }
 
 func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
 	for {
 		changed := l.Changed()
-		if l.View().Lord != l.View().Self && !l.IsLord() { // the view learns of a new lord a little later
+		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
 			return nil
 		}
 		select {
@@ -145,7 +146,8 @@ func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
 	}
 }
 
-// transferLeadership gives the leadership of both groups to any other voter. Where that fails the next election does it.
+// transferLeadership hands the leadership of both raft groups to any other live voter that is not draining. If that
+// fails, the next election moves the leadership.
 func (a adminAPI) transferLeadership(ctx context.Context) {
 	n := a.n
 	for _, g := range []*cachefsm.Group{n.control, n.cache} {
@@ -165,14 +167,14 @@ func (a adminAPI) transferLeadership(ctx context.Context) {
 func (a adminAPI) StepDown(ctx context.Context, name string) error {
 	l := a.n.legion(name)
 	if l == nil {
-		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no legion %q on this node", name)}
+		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("legion %q is not configured on this node", name)}
 	}
 	err := l.StepDown(ctx)
 	switch {
 	case errors.Is(err, legion.ErrNotLord):
-		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("this node is not lord of %s; ask the one that is", name)}
+		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("this node is not lord of %s; run the command on the current lord", name)}
 	case errors.Is(err, legion.ErrNoHeir):
-		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("nobody else may rule %s now: cohort legion shows who is there", name)}
+		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("no other member can become lord of %s; run `cohort legion` to list the members", name)}
 	}
 	return err
 }
@@ -182,7 +184,7 @@ func (a adminAPI) Backup(ctx context.Context, stale bool) (size int64, r io.Read
 	n := a.n
 	dir := ""
 	if !n.deps.Memory {
-		dir = n.cfg.Data // it has room for as much already, and is private
+		dir = n.cfg.Data // private, and known to have space for the state
 	}
 	return backup.Create(ctx, backup.Source{Node: n.cfg.Node, Version: n.deps.Version, Control: n.control, Cache: n.cache, TempDir: dir}, stale)
 }

@@ -35,15 +35,16 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 	for _, l := range cfg.Legions {
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
-	system := alarm.New(cfg.Alarm, alarm.Deps{Log: deps.Log.With("node", cfg.Node, "part", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets})
+	system := alarm.New(cfg.Alarm, alarm.Deps{Log: deps.Log.With("node", cfg.Node, "component", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets})
 	log := slog.New(system.Listen(deps.Log.Handler())).With("node", cfg.Node)
 	return &alarmService{System: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
 }
 
 const (
-	// alarmFlushTimeout is how long a node that ends waits for those who are to hear of alarms.
+	// alarmFlushTimeout is how long a shutdown waits for pending alarms to be delivered.
 	alarmFlushTimeout = 2 * time.Second
-	// alarmFlushTimeoutOnUpgrade is the same when another program goes on: clients wait meanwhile.
+	// alarmFlushTimeoutOnUpgrade replaces alarmFlushTimeout during an upgrade, when clients are waiting for the new
+	// binary.
 	alarmFlushTimeoutOnUpgrade = 200 * time.Millisecond
 )
 
@@ -56,7 +57,7 @@ func (a *alarmService) run(ctx context.Context, ready func()) error {
 	})
 }
 
-// registry has the action alarm:, and hears of requests that have failed.
+// registry provides the alarm: routing action and, if any alarm is configured, the callback for failed requests.
 func (a *alarmService) registry() router.Menu {
 	m := router.Menu{Actions: map[string]router.Builder{"alarm": a.alarmAction}}
 	if len(a.cfg.Alarms) > 0 {
@@ -65,7 +66,7 @@ func (a *alarmService) registry() router.Menu {
 	return m
 }
 
-// alarmAction is alarm:NAME MESSAGE. As in uWSGI both may have variables.
+// alarmAction builds the routing action "alarm:NAME MESSAGE". As in uWSGI, both arguments may contain variables.
 func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action, error) {
 	h, err := alarm.ParseHook(args)
 	if err == nil && !strings.Contains(h.Alarm, "$") {
@@ -78,13 +79,13 @@ func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action,
 	return func(r *router.Request) router.Verdict {
 		e := report.Event{Kind: "rule", Text: text.Expand(r), Own: true, Request: requestReport(r)}
 		if err := a.Raise(name.Expand(r), e); err != nil {
-			r.Log().Warn("alarm not raised", "err", err)
+			r.Log().Warn("failed to raise alarm", "err", err)
 		}
 		return router.Next
 	}, nil
 }
 
-// reportRequestError tells of a request that has failed.
+// reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
 func (a *alarmService) reportRequestError(r *router.Request, t router.Trouble) {
 	e := report.Event{Kind: alarm.ServerError, Where: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
 	switch {
@@ -94,7 +95,7 @@ func (a *alarmService) reportRequestError(r *router.Request, t router.Trouble) {
 			e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
 		}
 	case t.Late:
-		e.Kind, e.Text = alarm.Deadline, fmt.Sprintf("a request took too long: %v", t.Err)
+		e.Kind, e.Text = alarm.Deadline, fmt.Sprintf("request timed out: %v", t.Err)
 	case t.Err != nil:
 		e.Text += ": " + t.Err.Error()
 	}
@@ -102,7 +103,7 @@ func (a *alarmService) reportRequestError(r *router.Request, t router.Trouble) {
 	a.Publish(e)
 }
 
-// reportedHeaders help to find out what happened, and are no secrets.
+// reportedHeaders are the request headers that an alarm includes. They help with diagnosis and contain no secrets.
 var reportedHeaders = []string{"User-Agent", "Referer", "Content-Type", "X-Request-Id", "Traceparent"}
 
 func requestReport(r *router.Request) *report.Request {
@@ -121,7 +122,7 @@ func requestReport(r *router.Request) *report.Request {
 	return out
 }
 
-// status is where the alarms stand, in the words of the API.
+// status returns the configuration and counters of each alarm for the admin API.
 func (a *alarmService) status() []api.Alarm {
 	out := []api.Alarm{}
 	for _, s := range a.Status() {
@@ -133,15 +134,15 @@ func (a *alarmService) status() []api.Alarm {
 	return out
 }
 
-// RaiseAlarm raises an alarm for another program.
+// RaiseAlarm raises the named alarm on behalf of an admin API client.
 func (a adminAPI) RaiseAlarm(_ context.Context, name, text string) error {
 	if strings.TrimSpace(text) == "" {
-		return &api.Error{Kind: api.BadRequest, Text: "the text is missing"}
+		return &api.Error{Kind: api.BadRequest, Text: "the alarm text is empty"}
 	}
 	return alarmError(a.n.alarms.Raise(name, report.Event{Kind: "api", Text: text}))
 }
 
-// TestAlarm tells by an alarm that it works.
+// TestAlarm sends a test message through the named alarm and waits for the result.
 func (a adminAPI) TestAlarm(ctx context.Context, name string) error {
 	return alarmError(a.n.alarms.Test(ctx, name))
 }
@@ -153,11 +154,11 @@ func alarmError(err error) error {
 	case errors.Is(err, alarm.ErrUnknown):
 		return &api.Error{Kind: api.NotFound, Text: err.Error()}
 	}
-	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("nobody was told: %v", err)}
+	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("alarm was not delivered: %v", err)}
 }
 
-// resume keeps the files of alarm-fd for this node, and for the program that follows. A node that lives does not end
-// for one that is lost.
+// resume takes ownership of the alarm-fd descriptors, which stay open across upgrades. An unusable descriptor is an
+// error on a cold start. After an upgrade it is only logged, so that it cannot stop a running node.
 func (a *alarmService) resume(h *upgrade.Handoff) error {
 	for _, f := range a.cfg.Files {
 		if err := a.openFD(f, h); err != nil {
@@ -174,7 +175,7 @@ func (a *alarmService) openFD(f alarm.File, h *upgrade.Handoff) error {
 		case err != nil && h == nil:
 			return err
 		case err != nil:
-			a.log.Error("an alarm hears of nothing", "alarm", f.Alarm, "err", err)
+			a.log.Error("alarm-fd is not usable; ignoring it", "alarm", f.Alarm, "err", err)
 			return nil
 		}
 	}
@@ -183,13 +184,13 @@ func (a *alarmService) openFD(f alarm.File, h *upgrade.Handoff) error {
 	return nil
 }
 
-// watchFDs raises the alarms of alarm-fd.
+// watchFDs raises an alarm whenever an alarm-fd descriptor becomes readable, until ctx is done.
 func (a *alarmService) watchFDs(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	for _, f := range a.files {
 		wg.Go(func() {
 			if err := a.Wait(ctx, f); err != nil {
-				a.log.Warn("an alarm hears of nothing more", "alarm", f.Alarm, "file", f.FD, "err", err)
+				a.log.Warn("stopped reading alarm-fd", "alarm", f.Alarm, "fd", f.FD, "err", err)
 			}
 		})
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// alarmLog is what nodes log.
+// alarmLog captures the log output of the nodes.
 type alarmLog struct {
 	mu sync.Mutex
 	b  strings.Builder
@@ -27,12 +27,12 @@ func (d *alarmLog) Write(p []byte) (int, error) {
 	return d.b.Write(p)
 }
 
-// alarms are the lines that alarms of a node have written, as "alarm kind text".
+// alarms returns the lines that the log alarms of node have written, as "alarm kind text".
 func (d *alarmLog) alarms(node string) (lines []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for line := range strings.Lines(d.b.String()) {
-		if _, text, ok := strings.Cut(line, "msg=alarm node="+node+" part=alarms alarm="); ok {
+		if _, text, ok := strings.Cut(line, "msg=alarm node="+node+" component=alarms alarm="); ok {
 			lines = append(lines, strings.TrimSpace(text))
 		}
 	}
@@ -52,18 +52,18 @@ func withAlarm(t *testing.T, c *config.Config, name, kinds string) {
 	c.Alarm.Alarms = append(c.Alarm.Alarms, s)
 }
 
-// wantAlarms looks that each text is in one line.
+// wantAlarms checks that each text occurs in exactly one alarm of node.
 func (d *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
 	t.Helper()
 	got := strings.Join(d.alarms(node), "\n")
 	for _, w := range want {
 		if n := strings.Count(got, w); n != 1 {
-			t.Errorf("%d alarms of %s have %q, want one:\n%s", n, node, w, got)
+			t.Errorf("%d alarms of %s contain %q, want 1:\n%s", n, node, w, got)
 		}
 	}
 }
 
-// Of three nodes one dies, then another: the last one tells of it, once each time.
+// Two of three nodes die, one after the other. The survivor raises one alarm for each event.
 func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		log := &alarmLog{}
@@ -74,21 +74,21 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 		}
 		all := w.startReady(3)
 		time.Sleep(5 * time.Second)
-		log.wantAlarms(t, "n3", "node n1 is there", "node n2 is there", "this node is lord of blue", "long live the lord")
+		log.wantAlarms(t, "n3", "node n1 joined", "node n2 joined", "this node is lord of blue", "long live the lord")
 		all[2].kill()
 		w.wantLord(time.Minute, all[1])
 		time.Sleep(5 * time.Second)
-		log.wantAlarms(t, "n2", "node n1 is there", "node n3 is there", "node n3 cannot be reached any more")
+		log.wantAlarms(t, "n2", "node n1 joined", "node n3 joined", "node n3 is unreachable")
 		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "quorum-lost") || !strings.Contains(got, "this node is lord of blue") {
-			t.Errorf("as the next lord n2 says\n%s", got)
+			t.Errorf("want a lord alarm and no quorum-lost alarm from n2, got\n%s", got)
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", "node n1 cannot be reached any more", "nobody leads the control group", "nobody leads the cache group")
+		log.wantAlarms(t, "n2", "node n1 is unreachable", "the control group has no leader", "the cache group has no leader")
 	})
 }
 
-// Another program that goes on as the node has no news of what it found.
+// After an upgrade, the new binary does not report existing peers and lordships as changes.
 func TestUpgradeRaisesNoAlarms(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		log := &alarmLog{}
@@ -103,7 +103,7 @@ func TestUpgradeRaisesNoAlarms(t *testing.T) {
 		all[2].upgrade(300 * time.Millisecond)
 		time.Sleep(20 * time.Second)
 		if after := log.alarms("n3")[len(before):]; len(after) > 0 {
-			t.Errorf("after an upgrade the alarms are\n%s", strings.Join(after, "\n"))
+			t.Errorf("want no alarms after an upgrade, got\n%s", strings.Join(after, "\n"))
 		}
 	})
 }
@@ -116,11 +116,11 @@ func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
 		w.rules = func(c *config.Config) {
 			withAlarm(t, c, "errors", "errors,unlord")
 			withAlarm(t, c, "quiet", "none")
-			c.Alarm.Lines = []alarm.Line{{Alarms: []string{"quiet"}, Pattern: regexp.MustCompile("this node is lord")}} // as the alarm says itself
+			c.Alarm.Lines = []alarm.Line{{Alarms: []string{"quiet"}, Pattern: regexp.MustCompile("this node is lord")}} // matches the text of the lord alarm too
 			c.Rules = []router.Rule{
 				{Table: "route", Test: "^/4xx", Action: "return:404", Where: "page.ini:1"},
 				{Table: "route", Test: "^/5xx", Action: "return:503", Where: "page.ini:2"},
-				{Table: "route", Test: "^/says", Action: "alarm:quiet somebody asks for ${PATH_INFO}", Where: "page.ini:3"},
+				{Table: "route", Test: "^/says", Action: "alarm:quiet request for ${PATH_INFO}", Where: "page.ini:3"},
 			}
 		}
 		node := w.startReady(1)[0]
@@ -129,13 +129,13 @@ func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
 			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "http://shop"+path, nil))
 		}
 		synctest.Wait()
-		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?password=[hidden] from 192.0.2.1]"`, `quiet kind=rule text="somebody asks for /says"`, "quiet kind=log ")
+		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?password=[hidden] from 192.0.2.1]"`, `quiet kind=rule text="request for /says"`, "quiet kind=log ")
 		if all := log.alarms("n1"); len(all) != 3 {
-			t.Errorf("of six requests and one line %d alarms came", len(all))
+			t.Errorf("got %d alarms for six requests and one log line, want 3", len(all))
 		}
 		time.Sleep(10 * time.Second)
-		log.wantAlarms(t, "n1", "503 Service Unavailable (repeated 2 times)", "asks for /says (repeated once)")
+		log.wantAlarms(t, "n1", "503 Service Unavailable (repeated 2 times)", "request for /says (repeated once)")
 		node.stop()
-		log.wantAlarms(t, "n1", "this node is lord of blue no more") // the alarms end after the legions
+		log.wantAlarms(t, "n1", "this node is no longer lord of blue") // the alarms stop after the legions
 	})
 }

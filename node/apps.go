@@ -6,17 +6,19 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// replaceWorker puts a new process in the place of one of an application, while requests go elsewhere or wait.
+// replaceWorker restarts one daemon by calling stop. If the daemon is an application worker, the gateway sends its
+// requests to other workers, or queues them, until the new process is ready.
 func (n *Node) replaceWorker(ctx context.Context, d daemons.Daemon, stop func()) error {
 	if app, socket := n.appOf(d.Name); socket != "" {
-		n.log.Info("a new process takes the place of an old one", "app", app, "daemon", d.Name)
+		n.log.Info("replacing application worker", "app", app, "daemon", d.Name)
 		return n.handlers.Exchange(ctx, socket, stop)
 	}
 	stop()
 	return nil
 }
 
-// appOf gives the application that a daemon belongs to, and where it listens; empty: to none.
+// appOf returns the application that a daemon is a worker of, and the worker's socket. Both are empty for other
+// daemons.
 func (n *Node) appOf(daemon string) (name, socket string) {
 	for _, app := range n.cfg.Apps {
 		if socket, ok := app.Sockets[daemon]; ok {
@@ -26,7 +28,7 @@ func (n *Node) appOf(daemon string) (name, socket string) {
 	return "", ""
 }
 
-// daemonReady says whether a daemon does its work: of an application, whether it gets requests.
+// daemonReady reports whether a daemon is running and, if it is an application worker, whether it receives requests.
 func (n *Node) daemonReady(d daemons.Status) bool {
 	_, socket := n.appOf(d.Name)
 	return d.State == daemons.Running && (socket == "" || n.handlers.Ready(socket))

@@ -7,16 +7,17 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// The control leader is kept off lords: one dead machine then never costs an election and a lease at once.
+// The leader of the control group is kept on a node that is not a lord, so that one machine failure does not cost both
+// a raft election and a lease expiry.
 const (
 	balanceInterval     = time.Second
-	minTransferInterval = 30 * time.Second // between two moves, so that a flapping legion does not move raft along
-	transferDelay       = 3 * time.Second  // how long we must have led, and been lord, before moving anything
+	minTransferInterval = 30 * time.Second // keeps a flapping legion from moving the raft leader repeatedly
+	transferDelay       = 3 * time.Second  // how long the node must have been both leader and lord
 )
 
-// balanceLeadership hands the control group's leadership to the healthy voter with the fewest lords while this node
-// leads it and is lord itself, and keeps guardians told of where the voters are. Where the leader is never
-// matters for safety.
+// balanceLeadership runs until ctx is done. While this node is both the control group's leader and a lord, it transfers
+// the leadership to the healthy voter with the fewest lordships. This only shortens failover; safety never depends on
+// where the leader is. The same loop keeps the guardians' list of voter addresses current.
 func (n *Node) balanceLeadership(ctx context.Context, ready func()) error {
 	ready()
 	tick := time.NewTicker(balanceInterval)
@@ -42,15 +43,15 @@ func (n *Node) balanceLeadership(ctx context.Context, ready func()) error {
 		if to := n.leastLoadedVoter(); to != "" {
 			moved = time.Now()
 			if err := n.control.TransferTo(ctx, to); err != nil {
-				n.log.Debug("control leadership not moved", "to", n.nodeName(to), "err", err)
+				n.log.Debug("failed to transfer control group leadership", "to", n.nodeName(to), "err", err)
 			} else {
-				n.log.Info("control leadership moved off the lord", "to", n.nodeName(to))
+				n.log.Info("transferred control group leadership away from the lord", "to", n.nodeName(to))
 			}
 		}
 	}
 }
 
-// lordCount counts the legions that a node holds, as this node sees it.
+// lordCount returns the number of legions whose lord is the node id, according to this node's view.
 func (n *Node) lordCount(id string) int {
 	count := 0
 	for _, l := range n.legions {
@@ -61,7 +62,7 @@ func (n *Node) lordCount(id string) int {
 	return count
 }
 
-// leastLoadedVoter is the live voter with fewer lords than this node, fewest first; "" if there is none.
+// leastLoadedVoter returns the live, undrained voter with the fewest lordships, or "" if none has fewer than this node.
 func (n *Node) leastLoadedVoter() string {
 	best, fewest := "", n.lordCount(n.id.ID)
 	voters, _ := n.control.Members()
@@ -74,7 +75,7 @@ func (n *Node) leastLoadedVoter() string {
 	return best
 }
 
-// setDraining tells the others that this node wants to lead nothing.
+// setDraining sets the drain flag and gossips it, so that other nodes do not transfer leadership to this one.
 func (n *Node) setDraining(on bool) {
 	n.draining.Store(on)
 	if n.cluster != nil {

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// wantCluster looks that all are in one cluster with these voters, name the same lord, and count together.
+// wantCluster checks that the machines are the voters of one cluster, report the given lord, and share a counter.
 func (w *simCluster) wantCluster(lord *simMachine, all ...*simMachine) {
 	w.t.Helper()
-	w.eventually(10*time.Second, "all are in one cluster, and say who rules", func() bool {
+	w.eventually(10*time.Second, "all nodes are in one cluster and report the same lord", func() bool {
 		for _, b := range all {
 			n := b.running()
 			id := n.control.ClusterID()

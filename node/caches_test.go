@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A cache that has left the ini keeps its items on all nodes, until somebody clears it.
+// A cache that was removed from the configuration keeps its items until it is cleared.
 func TestClearWorksOnUnconfiguredCache(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
@@ -22,10 +22,10 @@ func TestClearWorksOnUnconfiguredCache(t *testing.T) {
 			w.t.Error(err)
 		}
 		if r, err := n.cache.Read(w.t.Context(), cache.Get("old", "k"), true); err != nil || r.Code != op.NotFound {
-			w.t.Errorf("the item is still there: %+v, %v", r, err)
+			w.t.Errorf("item exists after clear: %+v, %v", r, err)
 		}
 		if _, err := n.caches.Do(w.t.Context(), api.CacheRequest{Verb: "clear", Cache: "none"}); kindOf(err) != api.NotFound {
-			w.t.Errorf("a cache that never was is cleared: %v", err)
+			w.t.Errorf("clearing an unknown cache = %v, want NotFound", err)
 		}
 	})
 }

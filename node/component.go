@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// component is one thing a node runs. run calls ready once others may use it,
-// and returns only when everything it started is gone.
+// component is a long-running part of a node. run calls ready once other components may use it, and returns only after
+// ctx is done, or on failure, when all its goroutines have exited.
 type component struct {
 	name string
 	run  func(ctx context.Context, ready func()) error
 }
 
-// errUnexpectedExit says that a part came to its end although nobody asked it to.
-var errUnexpectedExit = errors.New("ended by itself")
+// errUnexpectedExit reports that a component returned nil although its context was not cancelled.
+var errUnexpectedExit = errors.New("exited unexpectedly")
 
-// runComponents starts parts in order, each when the one before it is ready, and stops them in reverse when ctx
-// ends or one of them fails. It returns when all are gone, with the failure that began it, if any; up is
-// called once all are ready.
+// runComponents starts the components in order, each after the previous one is ready, and calls up once all are ready.
+// When ctx is done or a component fails, it stops them in reverse order. It returns after all have stopped, with the
+// first failure, if any.
 func runComponents(ctx context.Context, log *slog.Logger, components []component, up func()) error {
 	exits := make(chan componentExit, len(components))
 	var running []runningComponent
@@ -31,7 +31,7 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 		running = append(running, s)
 		select {
 		case <-readied:
-			log.Debug("part ready", "name", p.name)
+			log.Debug("component ready", "name", p.name)
 			continue
 		case e := <-exits:
 			failed = e.failure()
@@ -50,9 +50,9 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 	for i := len(running) - 1; i >= 0; i-- {
 		running[i].stop()
 		<-running[i].done
-		log.Debug("part stopped", "name", running[i].name)
+		log.Debug("component stopped", "name", running[i].name)
 	}
-	for len(exits) > 0 { // what went wrong while stopping is told too, but is not why we stopped
+	for len(exits) > 0 { // an error during shutdown is returned only if nothing failed earlier
 		if e := <-exits; e.err != nil && failed == nil {
 			failed = e.failure()
 		}
@@ -60,8 +60,8 @@ func runComponents(ctx context.Context, log *slog.Logger, components []component
 	return failed
 }
 
-// withRetry is for a part whose address is not handed on from program to program: somebody else may have taken it meanwhile. A
-// node that lives already does not end by that, but tries again.
+// withRetry wraps a component whose listener is not inherited across an upgrade. Another process may have taken the
+// port in the meantime, so an upgraded node retries instead of exiting. On a cold start, run is returned unchanged.
 func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) func(ctx context.Context, ready func()) error {
 	if u.resumed == nil {
 		return run
@@ -73,7 +73,7 @@ func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) 
 				return nil
 			}
 			if !logged {
-				u.n.log.Error("a part of the node does not run; it is tried again and again", "err", err)
+				u.n.log.Error("component failed after upgrade; retrying", "err", err)
 			}
 			ready()
 			pause(ctx)
@@ -82,12 +82,14 @@ func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) 
 	}
 }
 
+// runningComponent is the handle of a started component.
 type runningComponent struct {
 	name string
 	stop context.CancelFunc
 	done chan struct{}
 }
 
+// componentExit reports that a component failed or returned before it was stopped.
 type componentExit struct {
 	name string
 	err  error
@@ -101,8 +103,8 @@ func (e componentExit) failure() error {
 	return fmt.Errorf("%s: %w", e.name, err)
 }
 
-// startComponent runs p under a context of its own: it outlives ctx, because parts end in reverse order and not
-// all at once.
+// startComponent runs p in a new goroutine and returns a channel that is closed when p is ready. The context of p is
+// not cancelled with ctx, because components must stop one at a time, in reverse order.
 func startComponent(ctx context.Context, p component, exits chan<- componentExit) (runningComponent, <-chan struct{}) {
 	componentCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s := runningComponent{p.name, stop, make(chan struct{})}
@@ -123,7 +125,7 @@ func startComponent(ctx context.Context, p component, exits chan<- componentExit
 	return s, readied
 }
 
-// pause keeps what is tried again from being tried all the time.
+// pause waits briefly between two attempts, or until ctx is done.
 func pause(ctx context.Context) {
 	select {
 	case <-time.After(50 * time.Millisecond):

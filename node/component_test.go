@@ -35,7 +35,7 @@ func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		up := func() { seen = append(seen, "up"); cancel() }
 		if err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{slow("a"), slow("b")}, up); err != nil {
-			t.Fatalf("runParts = %v, want no error", err)
+			t.Fatalf("runComponents = %v, want no error", err)
 		}
 		if want := []string{"+a", "+b", "up", "-b", "-a"}; !slices.Equal(seen, want) {
 			t.Errorf("seen %q, want %q", seen, want)
@@ -51,7 +51,7 @@ func TestComponentFailureStopsAllComponents(t *testing.T) {
 	}{
 		"before it is ready": {func(context.Context, func()) error { return broken }, broken},
 		"after it was ready": {func(_ context.Context, ready func()) error { ready(); time.Sleep(time.Minute); return broken }, broken},
-		"ended unasked":      {func(_ context.Context, ready func()) error { ready(); return nil }, errUnexpectedExit},
+		"unexpected exit":    {func(_ context.Context, ready func()) error { ready(); return nil }, errUnexpectedExit},
 		"while stopping": {func(ctx context.Context, ready func()) error {
 			ready()
 			<-ctx.Done()
@@ -71,18 +71,17 @@ func TestComponentFailureStopsAllComponents(t *testing.T) {
 				}}
 				err := runComponents(ctx, slog.New(slog.DiscardHandler), []component{first, {"second", tt.run}}, func() {})
 				if !errors.Is(err, tt.want) {
-					t.Errorf("runParts = %v, want %v", err, tt.want)
+					t.Errorf("runComponents = %v, want %v", err, tt.want)
 				}
 				if !firstGone {
-					t.Error("the first part was left running")
+					t.Error("the first component was left running")
 				}
 			})
 		})
 	}
 }
 
-// TestComponentListFollowsConfig looks that every option that needs a part gets it, in an order in which each finds what it
-// needs, and that nothing else runs.
+// Each option starts the components that it needs, in dependency order, and no others.
 func TestComponentListFollowsConfig(t *testing.T) {
 	blue := legion.Default()
 	blue.Name, blue.Secret, blue.Valor = "blue", "a secret of the legion", 1
@@ -98,7 +97,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		"alone": {
 			config.Config{},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "new clusters", "sweep", "balance", "commands", "caches"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "balance", "commands", "caches"},
 		},
 		"with everything": {
 			config.Config{
@@ -106,22 +105,22 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "new clusters", "sweep", "legion blue", "balance", "daemons", "commands", "caches", "gateway"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "legion blue", "balance", "daemons", "commands", "caches", "gateway"},
 		},
-		"with an alarm": { // which hears how the legions end
+		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},
 			Deps{},
-			[]string{"admin socket", "alarms", "control group", "cache group", "new clusters", "sweep", "lookout", "legion blue", "balance", "commands", "caches"},
+			[]string{"admin socket", "alarms", "control group", "cache group", "bootstrap", "sweep", "monitor", "legion blue", "balance", "commands", "caches"},
 		},
 		"with daemons of a legion only": {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "new clusters", "sweep", "balance", "commands", "caches"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "balance", "commands", "caches"},
 		},
-		"in a bubble": {
+		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},
 			Deps{Network: noNetwork{}, WorkloadStarter: &fakeStarter{}, Memory: true, ID: cluster.NewIdentity("", 1)},
-			[]string{"control group", "cache group", "new clusters", "legion blue", "balance", "commands", "caches"},
+			[]string{"control group", "cache group", "bootstrap", "legion blue", "balance", "commands", "caches"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -139,16 +138,16 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				got = append(got, p.name)
 			}
 			if !slices.Equal(got, tt.want) {
-				t.Errorf("parts %q, want %q", got, tt.want)
+				t.Errorf("components %q, want %q", got, tt.want)
 			}
 		})
 	}
 }
 
-// noNetwork is one that a cluster of one must not touch.
+// noNetwork panics when used. A standalone node must not touch the network.
 type noNetwork struct{ cluster.Network }
 
-// Between two programs of a node somebody else may take an address that is not handed on.
+// During an upgrade, another process may take an address whose listener is not inherited.
 func TestWithRetryRetriesOnlyAfterUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for resumed, want := range map[*upgrade.Handoff]int{nil: 1, {}: 3} {

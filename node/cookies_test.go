@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// acceptAllAuthenticator lets everybody in as root.
+// acceptAllAuthenticator authenticates every request as root.
 type acceptAllAuthenticator struct{ auth.Common }
 
 func (acceptAllAuthenticator) Scheme() string    { return "Negotiate" }
@@ -27,7 +27,7 @@ func (acceptAllAuthenticator) Authenticate(context.Context, auth.Credentials) au
 	return auth.Result{Outcome: auth.Accept, User: "root"}
 }
 
-// cookieOf is what the rule would give root on a node with the key.
+// cookieOf returns the login cookie that rule issues for root on a node with the given key.
 func cookieOf(t *testing.T, key []byte, rule string) string {
 	t.Helper()
 	stack := auth.New(auth.Config{})
@@ -46,12 +46,13 @@ func cookieOf(t *testing.T, key []byte, rule string) string {
 	r.ServeHTTP(resp, req)
 	cookie, _, _ := strings.Cut(resp.Header().Get("Set-Cookie"), ";")
 	if cookie == "" {
-		t.Fatal("no cookie was given")
+		t.Fatal("response has no cookie")
 	}
 	return cookie
 }
 
-// A cookie counts on all nodes, whose secret is what makes it. Where there is none everybody could make one.
+// A login cookie is valid on all nodes that share the cluster secret. A node without a secret must reject cookies,
+// because they could be forged.
 func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 	kt := keytab.New()
 	if err := kt.AddEntry("HTTP/localhost", "TEST.LOCAL", "of the service", time.Now(), 1, 18); err != nil {
@@ -81,7 +82,7 @@ func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 			req.Header.Set("Cookie", cookie)
 			all[i].running().Handler().ServeHTTP(resp, req)
 			if resp.Code != want {
-				w.t.Errorf("%s answers %d, want %d", all[i].name, resp.Code, want)
+				w.t.Errorf("%s: status %d, want %d", all[i].name, resp.Code, want)
 			}
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 )
 
-// inc adds one to a counter, as a rule of this node does.
+// inc increments a counter through this machine's node, as a routing rule would.
 func (b *simMachine) inc(key string) (int64, error) {
 	n := b.running()
 	if n == nil {
@@ -31,7 +31,7 @@ func (w *simCluster) mustInc(b *simMachine, key string) {
 	}
 }
 
-// count reads a counter through a node, fresh.
+// count reads a counter through b with a linearizable read.
 func (w *simCluster) count(b *simMachine, key string) int64 {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -43,7 +43,7 @@ func (w *simCluster) count(b *simMachine, key string) int64 {
 	return item.Number
 }
 
-// wantNoWrite looks that a node without a quorum says so before the caller's patience ends.
+// wantNoWrite checks that cache operations on b fail with NoQuorum by the caller's deadline.
 func (w *simCluster) wantNoWrite(b *simMachine) {
 	w.t.Helper()
 	const timeout = 2 * time.Second
@@ -54,7 +54,7 @@ func (w *simCluster) wantNoWrite(b *simMachine) {
 		cancel()
 		var apiErr *api.Error
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.NoQuorum {
-			w.t.Errorf("at %v: %s: %s without a quorum = %+v, %v; want an error that says so", w.now(), b.name, verb, a, err)
+			w.t.Errorf("at %v: %s: %s without a quorum = %+v, %v; want a NoQuorum error", w.now(), b.name, verb, a, err)
 		}
 		if took := time.Since(start); took > timeout+10*time.Millisecond {
 			w.t.Errorf("at %v: %s: %s without a quorum took %v, want %v", w.now(), b.name, verb, took, timeout)
@@ -62,23 +62,24 @@ func (w *simCluster) wantNoWrite(b *simMachine) {
 	}
 }
 
-// counterHistory is what many callers were told of one counter.
+// counterHistory records the outcomes of concurrent increments of one counter.
 type counterHistory struct {
 	mu         sync.Mutex
 	acks       []incrementAck
-	unknown    int // increments that may have been counted or not
-	refused    int // that were not
-	unanswered int // of nodes that died meanwhile: nobody was told
+	unknown    int // may or may not have been applied
+	refused    int // definitely not applied
+	unanswered int // the node died before it responded
 }
 
-// incrementAck is one answer, and when it was asked for and came.
+// incrementAck is one successful increment, with the times of its request and response.
 type incrementAck struct {
 	value          int64
 	sent, received time.Time
 	by             string
 }
 
-// flood has callers increment a counter on the machines until stop is called, which waits for them.
+// flood increments a counter from concurrent callers on the given machines. stop waits for the callers and returns
+// their history.
 func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop func() *counterHistory) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &counterHistory{}
@@ -96,7 +97,7 @@ func (w *simCluster) flood(callers int, key string, on ...*simMachine) (stop fun
 		cancel()
 		wg.Wait()
 	}
-	w.t.Cleanup(end) // for a test that fails before
+	w.t.Cleanup(end) // in case the test fails before it calls stop
 	return func() *counterHistory {
 		end()
 		return t
@@ -113,7 +114,7 @@ func (t *counterHistory) call(b *simMachine, key string) {
 	defer t.mu.Unlock()
 	switch {
 	case b.running() != n:
-		t.unanswered++ // what a dead process was told, nobody knows
+		t.unanswered++ // a dead process cannot deliver its result
 	case err == nil:
 		t.acks = append(t.acks, incrementAck{value, asked, time.Now(), b.name})
 	case errors.Is(err, cachefsm.ErrUnknown):
@@ -124,22 +125,22 @@ func (t *counterHistory) call(b *simMachine, key string) {
 }
 
 func (t *counterHistory) String() string {
-	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unheard", len(t.acks), t.unknown, t.refused, t.unanswered)
+	return fmt.Sprintf("%d acknowledged, %d unknown, %d refused, %d unanswered", len(t.acks), t.unknown, t.refused, t.unanswered)
 }
 
-// check compares what the callers were told with what the counter holds in the end: every answer another
-// number, growing with time, none lost, and nothing counted twice.
+// check verifies the history against the counter's final value: the returned values are unique and consistent with
+// real-time order, and no increment was lost or applied twice.
 func (t *counterHistory) check(w *simCluster, final int64) {
 	w.t.Helper()
 	slices.SortFunc(t.acks, func(a, b incrementAck) int { return int(a.value - b.value) })
-	var next time.Time // the first answer to any greater number
+	var next time.Time // earliest response with a higher value
 	for i := len(t.acks) - 1; i >= 0; i-- {
 		now := t.acks[i]
 		if i > 0 && t.acks[i-1].value == now.value {
-			w.t.Errorf("%s and %s were both told %d", t.acks[i-1].by, now.by, now.value)
+			w.t.Errorf("%s and %s both received %d", t.acks[i-1].by, now.by, now.value)
 		}
 		if !next.IsZero() && next.Before(now.sent) {
-			w.t.Errorf("%s was told %d, although a greater number had been given out before it asked", now.by, now.value)
+			w.t.Errorf("%s received %d, but a higher value was returned before its request", now.by, now.value)
 		}
 		if next.IsZero() || now.received.Before(next) {
 			next = now.received
@@ -150,6 +151,6 @@ func (t *counterHistory) check(w *simCluster, final int64) {
 		w.t.Errorf("the counter holds %d, want %d to %d (%v)", final, lower, upper, t)
 	}
 	if lower == 0 {
-		w.t.Errorf("nobody was answered: %v", t)
+		w.t.Errorf("no increment succeeded: %v", t)
 	}
 }

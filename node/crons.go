@@ -25,10 +25,10 @@ type cronService struct {
 	scheduler *cron.Runner
 }
 
-// resume has the jobs of the ini run by the clock.
+// resume builds the scheduler for the configured cron jobs.
 func (cs *cronService) resume(*upgrade.Handoff) error {
 	n := cs.n
-	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.RunJob, Lords: cronCoordinator{n}, Log: n.log.With("part", "cron")}
+	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.RunJob, Lords: cronCoordinator{n}, Log: n.log.With("component", "cron")}
 	if d.Run == nil {
 		d.Run = cs.runJob
 	}
@@ -47,8 +47,8 @@ func (cs *cronService) keep() { cs.scheduler.Keep() }
 // export has nothing to do: the run history is stored in the data directory.
 func (cs *cronService) export(*upgrade.Handoff) error { return nil }
 
-// errJobHandedOver says where the end of a job is told that went on while the program changed.
-var errJobHandedOver = errors.New("it went on when another program of the node took over, whose log has its end")
+// errJobHandedOver is recorded in the history for a job that was still running when the node was upgraded.
+var errJobHandedOver = errors.New("still running when the node was upgraded or reloaded; see the log for its result")
 
 func (cs *cronService) runJob(ctx context.Context, o cron.Order) cron.Outcome {
 	out := cs.n.jobs.runner.Run(ctx, daemons.Job(o))
@@ -61,10 +61,12 @@ func (cs *cronService) runJob(ctx context.Context, o cron.Order) cron.Outcome {
 	return cron.Outcome(out)
 }
 
-// cronCoordinator is what a Runner needs of this node's legions and of the group that agrees on lords.
+// cronCoordinator gives the cron scheduler access to the legions and the control group, so that each scheduled run of a
+// legion's job starts on at most one node.
 type cronCoordinator struct{ n *Node }
 
-// Lordship begins for jobs when there is a guardian to run them, a moment later than for others.
+// Lordship reports this node's lordship of a legion only once the epoch's guardian exists, because the guardian runs
+// the jobs. That is slightly later than the legion reports it.
 func (l cronCoordinator) Lordship(name string) (context.Context, uint64, bool) {
 	legion := l.n.legion(name)
 	if legion == nil || l.n.deps.WorkloadStarter == nil && l.n.jobs.lordGuardian(name) == nil {
@@ -77,12 +79,13 @@ func (l cronCoordinator) Last(legion, job string, until time.Time) time.Time {
 	return l.n.leases.LastFire(legion, job, until)
 }
 
-// cronProtocol is the first protocol whose nodes agree on jobs. One before it would pass over what the others remember.
+// cronProtocol is the first cluster protocol version that replicates cron runs. Older nodes would ignore these log
+// entries, and their state would diverge.
 const cronProtocol = 2
 
 func (l cronCoordinator) Allow(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
 	if name := l.n.crons.outdatedNode(); name != "" {
-		return false, fmt.Errorf("node %s runs a version without jobs: they wait until it is upgraded", name)
+		return false, fmt.Errorf("node %s runs a version without legion cron jobs; jobs are suspended until it is upgraded", name)
 	}
 	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))
 	switch {
@@ -91,10 +94,10 @@ func (l cronCoordinator) Allow(ctx context.Context, legion string, epoch uint64,
 	case r.Code == op.OK, r.Code == op.Exists:
 		return r.Code == op.OK, nil
 	}
-	return false, fmt.Errorf("the nodes answered: %v", r.Code)
+	return false, fmt.Errorf("claim cron run: %v", r.Code)
 }
 
-// outdatedNode is the name of a node that knows of no jobs; empty if all do.
+// outdatedNode returns the name of a live node whose protocol is older than cronProtocol, or "" if there is none.
 func (cs *cronService) outdatedNode() string {
 	if cs.n.cluster == nil {
 		return ""
@@ -107,14 +110,15 @@ func (cs *cronService) outdatedNode() string {
 	return ""
 }
 
-// unclaimTimeout is how long is tried to tell the others that a job did not begin: the next lord looks for it once a second.
+// unclaimTimeout limits the attempt to withdraw the claim on a run that did not start. The next lord checks for
+// withdrawn claims once per second.
 const unclaimTimeout = 2 * time.Second
 
 func (l cronCoordinator) TakeBack(legion string, epoch uint64, job string, at time.Time) {
 	ctx, cancel := context.WithTimeout(context.Background(), unclaimTimeout)
 	defer cancel()
 	if _, err := l.n.control.Do(ctx, lord.TakeBack(legion, epoch, job, at)); err != nil {
-		l.n.log.Warn("a job was allowed and did not begin, and the other nodes cannot be told: none runs it for this time", "legion", legion, "job", job, "scheduled", at, "err", err)
+		l.n.log.Warn("failed to withdraw the claim on a cron run that did not start; the run is skipped", "legion", legion, "job", job, "scheduled", at, "err", err)
 	}
 }
 
@@ -142,10 +146,11 @@ func cronRun(r cron.Run) api.CronRun {
 	}
 }
 
-// maxCronRuns is how many runs are told of a job.
+// maxCronRuns is the maximum number of runs that CronRuns returns.
 const maxCronRuns = 20
 
-// CronRuns tells how a job went. That of a legion ran on whatever nodes were lord, so all are asked.
+// CronRuns returns the most recent runs of a job, newest first. A legion's job may have run on any former lord, so all
+// live nodes are queried.
 func (a adminAPI) CronRuns(ctx context.Context, name string) ([]api.CronRun, error) {
 	n := a.n
 	i := slices.IndexFunc(n.cfg.Crons, func(j cron.Job) bool { return j.Name == name })
@@ -162,10 +167,10 @@ func (a adminAPI) CronRuns(ctx context.Context, name string) ([]api.CronRun, err
 }
 
 func jobNotFound(name string) error {
-	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no job %q in this node's ini: cohort cron lists them", name)}
+	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("job %q is not configured on this node; run `cohort cron` to list the jobs", name)}
 }
 
-// localRuns are the runs of a job on this node.
+// localRuns returns this node's history of the job with the given key.
 func (cs *cronService) localRuns(key string) []api.CronRun {
 	out := []api.CronRun{}
 	for _, s := range cs.scheduler.Status() {
@@ -179,12 +184,13 @@ func (cs *cronService) localRuns(key string) []api.CronRun {
 	return out
 }
 
-// handleRunsRequest answers another node's remoteRuns.
+// handleRunsRequest serves the RPC that remoteRuns sends.
 func (cs *cronService) handleRunsRequest(_ context.Context, _ string, key []byte) ([]byte, error) {
 	return json.Marshal(cs.localRuns(string(key)))
 }
 
-// remoteRuns asks the other nodes, and does without those that do not answer.
+// remoteRuns fetches the history of a job from all other live nodes. Nodes that do not reply within a second are
+// skipped.
 func (cs *cronService) remoteRuns(ctx context.Context, key string) (runs []api.CronRun) {
 	n := cs.n
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -202,7 +208,7 @@ func (cs *cronService) remoteRuns(ctx context.Context, key string) (runs []api.C
 				err = json.Unmarshal(b, &theirs)
 			}
 			if err != nil {
-				n.log.Debug("runs of a job not told", "by", n.nodeName(id), "err", err)
+				n.log.Debug("failed to fetch cron history from peer", "peer", n.nodeName(id), "err", err)
 				return
 			}
 			mu.Lock()
@@ -214,7 +220,7 @@ func (cs *cronService) remoteRuns(ctx context.Context, key string) (runs []api.C
 	return runs
 }
 
-// CronRun begins a job now.
+// CronRun starts the named job immediately.
 func (a adminAPI) CronRun(_ context.Context, name string) (api.CronRun, error) {
 	run, err := a.n.crons.scheduler.Begin(name)
 	switch {
@@ -223,8 +229,8 @@ func (a adminAPI) CronRun(_ context.Context, name string) (api.CronRun, error) {
 	case errors.Is(err, cron.ErrNotLord):
 		i := slices.IndexFunc(a.n.cfg.Crons, func(j cron.Job) bool { return j.Name == name })
 		legion := a.n.cfg.Crons[i].Legion
-		lordName := cmp.Or(a.n.nodeName(a.n.legion(legion).View().Lord), "nobody")
-		return api.CronRun{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%s runs where the lord of %s is, and that is %s", name, legion, lordName)}
+		lordName := cmp.Or(a.n.nodeName(a.n.legion(legion).View().Lord), "none")
+		return api.CronRun{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("job %s runs only on the lord of %s; the current lord is %s", name, legion, lordName)}
 	case errors.Is(err, cron.ErrBusy):
 		return api.CronRun{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%s: %v", name, err)}
 	case err != nil:

@@ -18,16 +18,16 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 )
 
-// jobRecorder are all runs of jobs on all machines.
+// jobRecorder replaces job execution and records every run on every machine.
 type jobRecorder struct {
 	*simCluster
 	duration time.Duration
 
 	mu   sync.Mutex
-	runs map[string][]string // "job scheduled" -> "machine at a time"
+	runs map[string][]string // "job scheduled-time" -> "machine at start-time"
 }
 
-// withJobs gives machines that are made from now on the jobs of these lines, all of the legion blue.
+// withJobs configures the cron lines as jobs of the legion blue, on all machines added afterwards.
 func (w *simCluster) withJobs(lines ...string) *jobRecorder {
 	e := &jobRecorder{simCluster: w, runs: map[string][]string{}}
 	w.rules = func(c *config.Config) {
@@ -50,7 +50,7 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.Order) cron
 			scheduled = text
 		}
 	}
-	if b.running() != nil { // else its process is dead, and only the test goes on with it
+	if b.running() != nil { // otherwise the process is simulated as dead
 		e.mu.Lock()
 		key := o.Name + " " + scheduled
 		e.runs[key] = append(e.runs[key], fmt.Sprintf("%s at %v", b.name, e.now()))
@@ -59,15 +59,14 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.Order) cron
 	start := time.Now()
 	select {
 	case <-time.After(e.duration):
-		return cron.Outcome{Took: e.duration, Tail: []string{"said on " + b.name}}
+		return cron.Outcome{Took: e.duration, Tail: []string{"output of " + b.name}}
 	case <-ctx.Done():
 		return cron.Outcome{Signal: syscall.SIGTERM, Took: time.Since(start)}
 	}
 }
 
-// TestLegionCronJobsRunAtMostOnceAcrossFailovers has 1,000 times at which a job is due, while the lord changes again and again, just when they
-// begin too: to plan, and by its death. None runs twice. None is lost, but for one whose lord died in the moment
-// between the others' word that it may begin and its beginning.
+// 1,000 runs become due while the lord keeps changing, by handover and by crash, also just as runs start. No run
+// happens twice. A run may be lost only if its lord died between committing the claim and starting the job.
 func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 	const jobs, times, apart = 100, 10, 20 * time.Second
 	runSim(t, func(w *simCluster) {
@@ -77,7 +76,7 @@ func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 		first := time.Now().UTC().Truncate(apart).Add(2 * apart)
 		var deaths []time.Time
 		for i := range times {
-			// Once about when jobs begin, a millisecond or a second off, and once later.
+			// Change the lord once within about a millisecond or a second of the due time, and once later.
 			off := rng.NormFloat64() * float64([]time.Duration{time.Millisecond, time.Second}[i%2])
 			time.Sleep(time.Until(first.Add(time.Duration(i)*apart)) + time.Duration(off))
 			if i%4 == 3 {
@@ -113,14 +112,14 @@ func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
 			}
 		}
 		lords := w.workloads.epochs()
-		w.t.Logf("%d times, %d lords, %d died, %d lost with a lord", jobs*times, lords, len(deaths), lost)
+		w.t.Logf("%d runs due, %d lords, %d killed, %d runs lost with a lord", jobs*times, lords, len(deaths), lost)
 		if lords < times {
-			w.t.Errorf("%d lords in %d times: that shows nothing", lords, times)
+			w.t.Errorf("only %d lords in %d rounds; the test did not exercise failover", lords, times)
 		}
 	})
 }
 
-// moveLord gives the lordship to another machine, or lets it change by itself.
+// moveLord gives the highest valor to a random live machine, which may already be the lord.
 func (e *jobRecorder) moveLord(rng *rand.Rand) {
 	live := e.live()
 	next := live[rng.IntN(len(live))]
@@ -142,7 +141,7 @@ func (e *jobRecorder) killLord() {
 	}
 }
 
-// The runs of a job are known on all nodes, wherever its lord was.
+// Every node returns the runs of a legion's job, whichever node was lord at the time.
 func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		e := w.withJobs("@every 5s x")
@@ -153,19 +152,19 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		for _, b := range all {
 			runs, err := adminAPI{b.running()}.CronRuns(w.t.Context(), "job0")
-			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Good || !slices.Equal(runs[0].Lines, []string{"said on n1"}) {
-				w.t.Errorf("%s knows %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
+			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Good || !slices.Equal(runs[0].Lines, []string{"output of n1"}) {
+				w.t.Errorf("%s: CronRuns = %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
 			}
 		}
 		var failed *api.Error
-		if _, err := (adminAPI{all[1].running()}).CronRun(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Text, "that is n1") {
-			w.t.Errorf("run where the lord is not: %v", err)
+		if _, err := (adminAPI{all[1].running()}).CronRun(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Text, "current lord is n1") {
+			w.t.Errorf("CronRun on a non-lord = %v, want Conflict", err)
 		}
 		if _, err := (adminAPI{all[0].running()}).CronRun(w.t.Context(), "job0"); err != nil {
-			w.t.Errorf("run where the lord is: %v", err)
+			w.t.Errorf("CronRun on the lord: %v", err)
 		}
 		if _, err := (adminAPI{all[0].running()}).CronRuns(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
-			w.t.Errorf("runs of no job: %v", err)
+			w.t.Errorf("CronRuns of an unknown job = %v, want NotFound", err)
 		}
 		if s := (adminAPI{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].Last == nil || s[0].Next.IsZero() {
 			w.t.Errorf("status: %+v", s)
@@ -180,7 +179,7 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 	})
 }
 
-// A node that would pass over what the others agree on keeps the jobs of legions waiting, until it is upgraded.
+// Legion jobs are suspended while a node is too old to apply their claims, and resume once it is upgraded.
 func TestLegionCronJobsWaitForOutdatedNodes(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		e := w.withJobs("@every 5s x")
@@ -196,7 +195,7 @@ func TestLegionCronJobsWaitForOutdatedNodes(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		e.mu.Lock()
 		if len(e.runs) > 0 {
-			w.t.Errorf("with a node of an earlier version jobs ran: %v", e.runs)
+			w.t.Errorf("jobs ran although a node is outdated: %v", e.runs)
 		}
 		e.mu.Unlock()
 		speak(cronProtocol)
@@ -204,7 +203,7 @@ func TestLegionCronJobsWaitForOutdatedNodes(t *testing.T) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		if len(e.runs) == 0 {
-			w.t.Error("no job ran when all nodes knew of jobs")
+			w.t.Error("no job ran after all nodes were upgraded")
 		}
 	})
 }

@@ -8,12 +8,13 @@ import (
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
-// openLockService has locks of shares hold on all nodes, this one's shares or not: it may lead.
+// openLockService connects the WebDAV lock service to the cache group. It does so even if this node has no shares,
+// because any node may become the leader that grants write leases.
 func (n *Node) openLockService() {
 	if n.cluster == nil {
 		return
 	}
-	n.locks.Join(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("part", "webdav")})
+	n.locks.Join(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("component", "webdav")})
 	n.cluster.Handle(lockFrame, n.locks.Answer)
 }
 

@@ -23,7 +23,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// enableWebDAV has all machines serve one directory.
+// enableWebDAV makes all machines serve the same directory over WebDAV.
 func enableWebDAV(w *simCluster) {
 	dir := w.t.TempDir()
 	w.rules = func(c *config.Config) {
@@ -34,8 +34,8 @@ func enableWebDAV(w *simCluster) {
 
 const lockInfo = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
 
-// dav sends a request: METHOD PATH, lines of its head, and behind an empty one its body. The status is 0 when the node died
-// meanwhile.
+// dav sends a request written as "METHOD PATH", header lines, an empty line and the body. The status is 0 if the node
+// died in the meantime.
 func (b *simMachine) dav(request string) (status int, token string) {
 	n := b.running()
 	if n == nil {
@@ -59,14 +59,14 @@ func (b *simMachine) dav(request string) (status int, token string) {
 	return resp.Code, resp.Header().Get("Lock-Token")
 }
 
-// lockLeader waits until one node leads those who agree on locks.
+// lockLeader waits for and returns the leader of the cache group, which stores the locks.
 func (w *simCluster) lockLeader() (b *simMachine) {
 	w.t.Helper()
-	w.eventually(20*time.Second, "somebody leads", func() bool { b = w.leader("cache"); return b != nil })
+	w.eventually(20*time.Second, "the cache group has a leader", func() bool { b = w.leader("cache"); return b != nil })
 	return b
 }
 
-// wantDAV sends a request, and again as long as it is answered 503.
+// wantDAV sends a request, retries on an unexpected 503, and checks the status. It returns the lock token.
 func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token string) {
 	w.t.Helper()
 	for {
@@ -76,13 +76,13 @@ func (w *simCluster) wantDAV(b *simMachine, want int, request string) (token str
 			continue
 		}
 		if status != want {
-			w.t.Errorf("at %v: %s answers %q with %d, want %d", w.now(), b.name, request, status, want)
+			w.t.Errorf("at %v: %s: %q returned status %d, want %d", w.now(), b.name, request, status, want)
 		}
 		return token
 	}
 }
 
-// Of all who lock at once one wins, wherever they ask; and the others know it, wherever they ask next.
+// Exactly one of several concurrent LOCK requests on different nodes succeeds, and all nodes enforce that lock.
 func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -100,13 +100,13 @@ func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 						}
 					case http.StatusLocked:
 					default:
-						w.t.Errorf("round %d: LOCK is answered %d", round, status)
+						w.t.Errorf("round %d: LOCK returned status %d", round, status)
 					}
 				})
 			}
 			racing.Wait()
 			if won.Load() == nil {
-				w.t.Fatalf("round %d: nobody has the lock", round)
+				w.t.Fatalf("round %d: no lock was granted", round)
 			}
 			token := *won.Load()
 			w.wantDAV(all[round%3], 423, "PUT "+path+"\n\nx")
@@ -117,7 +117,7 @@ func TestConcurrentLockRequestsGrantOneLock(t *testing.T) {
 	})
 }
 
-// A write is refused wherever it is tried, from the moment on in which the lock was answered.
+// As soon as a LOCK response has been sent, every node rejects writes without the token.
 func TestLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -134,7 +134,7 @@ func TestLockIsEnforcedOnAllNodesImmediately(t *testing.T) {
 	})
 }
 
-// Who looks on his own node misses locks of the last moment, but nobody gets a second one.
+// With local lock checks a node may miss a very recent lock, but a second lock is never granted.
 func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -155,7 +155,7 @@ func TestLocalLockCheckStillGrantsOneLock(t *testing.T) {
 	})
 }
 
-// What somebody holds on a node that was cut off is his until he knows that he has lost it.
+// A partitioned node learns that it has lost a write lease before another node is granted it.
 func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 	for _, client := range []string{"the leader", "another"} {
 		t.Run(client, func(t *testing.T) {
@@ -172,26 +172,26 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 				if err != nil {
 					w.t.Fatal(err)
 				}
-				time.Sleep(7 * time.Second) // it is kept
+				time.Sleep(7 * time.Second) // long enough to need renewals
 				if lost.Load() != 0 {
-					w.t.Fatal("it was lost in good times")
+					w.t.Fatal("write lease lost without any fault")
 				}
 				w.net.Isolate(holder.name)
 				next, _, err := w.others(holder)[0].running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets})
 				if got := w.now(); err != nil || lost.Load() == 0 || int64(got) < lost.Load() {
-					w.t.Errorf("held again at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
+					w.t.Errorf("lease reassigned at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
 				}
 				release()
 				next()
 				w.net.Heal()
-				w.eventually(20*time.Second, "all is well", func() bool { return w.voters(all...) == 3 })
+				w.eventually(20*time.Second, "all nodes are voters", func() bool { return w.voters(all...) == 3 })
 				w.wantDAV(holder, 201, "PUT /f\n\nx")
 			})
 		})
 	}
 }
 
-// A lock that was on its way when its node was cut off does not come to be while somebody else writes there.
+// A lock command that a partition delayed must not take effect while another node holds a write lease on the path.
 func TestDelayedLockIsFencedOff(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -212,7 +212,7 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		}
 		w.net.Heal()
 		if err := <-granted; err == nil {
-			w.t.Error("it is locked while somebody writes")
+			w.t.Error("lock granted while another node holds a write lease")
 		}
 		time.Sleep(time.Second)
 		if locks := rest[1].running().locks.List(late.Path, false); len(locks) > 0 {
@@ -223,7 +223,7 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 	})
 }
 
-// What takes long is not lost with a leader.
+// A long-running write keeps its lease when the leader dies.
 func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -240,29 +240,29 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
 		if _, _, err := rest[1].running().locks.Hold(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
-			w.t.Fatalf("held twice: %v, lost %v", err, lost.Load())
+			w.t.Fatalf("write lease granted twice: %v, lost %v", err, lost.Load())
 		}
 		release()
 		start := time.Now()
 		w.wantDAV(rest[1], 201, "PUT /f\n\nx")
 		if took := time.Since(start); took > time.Second {
-			w.t.Errorf("what was given back is free after %v", took)
+			w.t.Errorf("released write lease became available only after %v", took)
 		}
 	})
 }
 
-// lockHistory is what clients were told who lock files, write them and give them back, again and again.
+// lockHistory tracks clients that repeatedly lock, write and unlock files.
 type lockHistory struct {
 	w       *simCluster
 	stopped atomic.Bool
 	clients sync.WaitGroup
 
 	mu      sync.Mutex
-	holders map[string]int // by path: who was told that he has the lock, and has not given it back
+	holders map[string]int // the client that holds the lock, by path
 	locked  int
 }
 
-// startLockClients starts clients. The first error ends nothing: what follows from it tells more.
+// startLockClients starts n clients. They continue after an error, because later errors help with diagnosis.
 func (w *simCluster) startLockClients(n int, seed uint64) *lockHistory {
 	h := &lockHistory{w: w, holders: map[string]int{}}
 	for client := range n {
@@ -276,7 +276,7 @@ func (h *lockHistory) stop() {
 	h.stopped.Store(true)
 	h.clients.Wait()
 	if h.w.t.Logf("%d locks", h.locked); h.locked < 10 {
-		h.w.t.Errorf("%d locks were granted in all", h.locked)
+		h.w.t.Errorf("only %d locks were granted, want at least 10", h.locked)
 	}
 }
 
@@ -296,8 +296,8 @@ func (h *lockHistory) leave(path string) {
 	delete(h.holders, path)
 }
 
-// client works on some node each time. What it is told by a node that died, or had no quorum, it asks again; a lock of which
-// it was not told stays, and there are other files.
+// client sends each request to a random node, and retries if the node died or had no quorum. If a LOCK response is
+// lost, that lock stays, and the clients continue with the other files.
 func (h *lockHistory) client(client int, rng *rand.Rand) {
 	all := h.w.all()
 	ask := func(request string) (int, string) {
@@ -327,11 +327,11 @@ func (h *lockHistory) client(client int, rng *rand.Rand) {
 			h.w.t.Errorf("at %v: %d has lost the lock of %s: %d", h.w.now(), client, path, status)
 		}
 		h.leave(path)
-		ask("UNLOCK " + path + "\nLock-Token: " + token) // a second one may find nothing
+		ask("UNLOCK " + path + "\nLock-Token: " + token) // a retry may find the lock already released
 	}
 }
 
-// While leaders die no lock is lost and none is granted twice.
+// No lock is lost or granted twice while leaders fail.
 func TestLocksSurviveLeaderFailures(t *testing.T) {
 	for name, inject := range map[string]func(b *simMachine){
 		"killed":  func(b *simMachine) { b.kill(); time.Sleep(5 * time.Second); b.start() },
@@ -353,7 +353,7 @@ func TestLocksSurviveLeaderFailures(t *testing.T) {
 	}
 }
 
-// Nor whatever else befalls a cluster.
+// No lock is lost or granted twice under random faults.
 func TestLocksStayExclusiveUnderRandomFaults(t *testing.T) {
 	for s := range uint64(*seeds/5 + 1) {
 		t.Run(fmt.Sprint("seed ", s+1), func(t *testing.T) {
@@ -387,7 +387,7 @@ func TestMinorityRejectsLocksAndWrites(t *testing.T) {
 			w.wantDAV(all[0], 503, request)
 		}
 		if took := time.Since(start); took > 45*time.Second {
-			w.t.Errorf("six refusals take %v", took)
+			w.t.Errorf("six rejected requests took %v", took)
 		}
 		w.wantDAV(all[0], 200, "GET /f")
 		w.wantDAV(all[0], 207, "PROPFIND /f\nDepth: 0")
@@ -398,7 +398,7 @@ func TestMinorityRejectsLocksAndWrites(t *testing.T) {
 	})
 }
 
-// A lock ends when its time is over, no earlier and little later, whoever leads meanwhile.
+// A lock expires no earlier than its timeout and not much later, even if the leader changes.
 func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)
@@ -412,8 +412,8 @@ func TestLockExpiresOnTimeAcrossLeaderChange(t *testing.T) {
 			w.wantDAV(others[0], 423, "PUT /f\n\nx")
 			time.Sleep(time.Second)
 		}
-		// The time between two leaders is not counted.
-		w.eventually(10*time.Second, "the lock has ended", func() bool { status, _ := others[1].dav("PUT /f\n\nx"); return status == http.StatusNoContent })
+		// Time without a leader does not count toward the timeout.
+		w.eventually(10*time.Second, "the lock has expired", func() bool { status, _ := others[1].dav("PUT /f\n\nx"); return status == http.StatusNoContent })
 		w.wantDAV(others[0], 204, "PUT /f\n\nx")
 	})
 }
@@ -455,7 +455,7 @@ func TestLocksSurviveBackupAndRestore(t *testing.T) {
 	})
 }
 
-// A Handler of golang.org/x/net/webdav beside one node has the locks of all.
+// A golang.org/x/net/webdav Handler on one node shares its locks with the shares of all nodes.
 func TestXNetHandlerSharesClusterLocks(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		enableWebDAV(w)

@@ -13,60 +13,61 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Embedding is what a Go program that has this node inside wants of it, beside what the ini says.
+// Embedding holds the extensions that a host application adds to the node that it embeds.
 type Embedding struct {
-	Handlers map[string]http.Handler // by the prefix each is for
+	Handlers map[string]http.Handler // by path prefix
 	Actions  map[string]router.Builder
 	Lords    []LordFunc
 	Mules    []MuleFunc
-	OnExit   []func(context.Context) // in this order, when the last request has its answer
+	OnExit   []func(context.Context) // called in order, after the last response has been sent
 }
 
-// LordFunc is run wherever its legion's lord is, and ends with that lordship.
+// LordFunc is a callback that runs while this node is lord of Legion. Its context is cancelled when the lordship ends.
 type LordFunc struct {
 	Legion string
 	Run    func(context.Context)
 }
 
-// callbackTimeout is how long the program around may take to end what it does, in each of its functions.
+// callbackTimeout is how long the node waits for a callback of the host application to return after cancelling it.
 const callbackTimeout = 5 * time.Second
 
-// validateEmbedding says what the program around wants that the ini does not have.
+// validateEmbedding checks that every legion for which the host application has a callback is configured.
 func (n *Node) validateEmbedding() error {
 	for _, callback := range n.deps.Embedding.Lords {
 		if !slices.ContainsFunc(n.cfg.Legions, func(l legion.Config) bool { return l.Name == callback.Legion }) {
-			return fmt.Errorf("the program acts as lord of %q, and the ini has no such legion", callback.Legion)
+			return fmt.Errorf("OnLord(%q): no such legion in the configuration", callback.Legion)
 		}
 	}
 	return nil
 }
 
-// withActions is the menu of the rules, with the actions of the program around. One that took the name of another would
-// change what an ini means.
+// withActions adds the routing actions of the host application to registry. It rejects the name of a built-in action,
+// because overriding one would silently change the meaning of existing rules.
 func (n *Node) withActions(registry router.Menu) (router.Menu, error) {
 	for name := range n.deps.Embedding.Actions {
 		if registry.Actions[name] != nil {
-			return registry, fmt.Errorf("the program has an action %q, and so has cohort: give it another name", name)
+			return registry, fmt.Errorf("cannot register action %q: a built-in action has that name", name)
 		}
 	}
 	return registry.With(router.Menu{Actions: n.deps.Embedding.Actions}), nil
 }
 
-// withHandlers is what the ini says of the gateway, with the handlers of the program around.
+// withHandlers adds the HTTP handlers of the host application to the gateway configuration.
 func (n *Node) withHandlers(cfg gateway.Config) gateway.Config {
 	cfg.Handlers = n.deps.Embedding.Handlers
 	return cfg
 }
 
-// Cache does one operation for the program around.
+// Cache performs one cache operation for the host application. Before Run it fails with an api.NoQuorum error.
 func (n *Node) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
 	if !n.opened.Load() {
-		return api.CacheAnswer{}, &api.Error{Kind: api.NoQuorum, Text: "the node does not run yet"}
+		return api.CacheAnswer{}, &api.Error{Kind: api.NoQuorum, Text: "the node is not running yet"}
 	}
 	return n.caches.Do(ctx, r)
 }
 
-// Legion is a legion for the program around; nil before the node runs, and if it is in none of that name.
+// Legion returns the named legion for the host application. It returns nil before Run and for a legion that is not
+// configured.
 func (n *Node) Legion(name string) *legion.Legion {
 	if !n.opened.Load() {
 		return nil
@@ -77,8 +78,8 @@ func (n *Node) Legion(name string) *legion.Legion {
 // callbackRunner runs the lord and exit callbacks of the host application.
 type callbackRunner struct{ n *Node }
 
-// lordComponent runs what the program around does as lord. It is a part that ends before its legion does, so whoever rules next
-// begins after it.
+// lordComponent returns a component that calls callback once per lordship. The component stops before its legion does,
+// so on shutdown the callback has returned before the next lord starts.
 func (e callbackRunner) lordComponent(callback LordFunc) func(context.Context, func()) error {
 	return func(ctx context.Context, ready func()) error {
 		ready()
@@ -98,7 +99,8 @@ func (e callbackRunner) lordComponent(callback LordFunc) func(context.Context, f
 	}
 }
 
-// runWhileLord runs the function once for a lordship, and returns when both have ended.
+// runWhileLord calls callback with a context that is cancelled when lordCtx or ctx is done. It returns after that
+// cancellation, once the callback has returned. On shutdown it abandons a callback that exceeds callbackTimeout.
 func (e callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback LordFunc) {
 	callCtx, cancel := context.WithCancel(lordCtx)
 	defer cancel()
@@ -113,16 +115,16 @@ func (e callbackRunner) runWhileLord(ctx, lordCtx context.Context, callback Lord
 	case <-done:
 		return
 	case <-time.After(callbackTimeout):
-		e.n.log.Error("a function of the program goes on although its lordship is over", "legion", callback.Legion)
+		e.n.log.Error("OnLord callback is still running after the lordship ended", "legion", callback.Legion)
 	}
 	select {
 	case <-done:
-	case <-ctx.Done(): // the node ends without it
+	case <-ctx.Done(): // shut down without waiting any longer
 	}
 }
 
-// runOrAbandon does something and says whether it has ended. Once ctx has, the node waits for a moment only, and goes on without it:
-// it may wait itself, for a file system that hangs.
+// runOrAbandon calls do in a goroutine and reports whether it returned. After ctx is done it waits at most
+// callbackTimeout, so that a call that is stuck, for example on a hung file system, cannot block shutdown.
 func runOrAbandon(ctx context.Context, do func()) bool {
 	done := make(chan struct{})
 	go func() {
@@ -142,27 +144,28 @@ func runOrAbandon(ctx context.Context, do func()) bool {
 	}
 }
 
-// runExitCallbacks tells the program around that the node ends, when nobody is served any more and caches still answer.
+// runExitCallbacks waits for shutdown and then calls the OnExit callbacks. At that point the gateway has stopped and
+// the caches still work.
 func (e callbackRunner) runExitCallbacks(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
 	for _, call := range e.n.deps.Embedding.OnExit {
 		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), callbackTimeout)
 		if !runOrAbandon(ctx, func() { call(limit) }) {
-			e.n.log.Error("a function of the program did not end in time, and the node ends without it", "limit", callbackTimeout)
+			e.n.log.Error("OnExit callback timed out; continuing shutdown", "timeout", callbackTimeout)
 		}
 		cancel()
 	}
 	return nil
 }
 
-// components are the parts that do what the program around wants.
+// components returns the components that run the callbacks of the host application.
 func (e callbackRunner) components() (components []component) {
 	for _, callback := range e.n.deps.Embedding.Lords {
 		components = append(components, component{"lord of " + callback.Legion, e.lordComponent(callback)})
 	}
 	if len(e.n.deps.Embedding.OnExit) > 0 {
-		components = append(components, component{"last calls", e.runExitCallbacks})
+		components = append(components, component{"exit callbacks", e.runExitCallbacks})
 	}
 	return components
 }

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 )
 
-// Something that waits for a file system that is gone does not keep the node.
+// A call that is stuck, for example on a hung file system, does not block shutdown.
 func TestRunOrAbandonGivesUpOnHungFunction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hung := make(chan struct{})
@@ -14,10 +14,10 @@ func TestRunOrAbandonGivesUpOnHungFunction(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if runOrAbandon(ctx, func() { <-hung }) {
-			t.Error("what hangs has ended")
+			t.Error("runOrAbandon = true for a hung function")
 		}
 		if !runOrAbandon(ctx, func() {}) {
-			t.Error("what has ended hangs")
+			t.Error("runOrAbandon = false for a function that returned")
 		}
 	})
 }

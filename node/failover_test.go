@@ -10,15 +10,15 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// measureFailover lets something befall the lord n3 and measures until n2 rules.
+// measureFailover injects a fault into the lord n3, and checks that n2 becomes lord in time, with a higher epoch.
 func (w *simCluster) measureFailover(within time.Duration, inject func(old *simMachine)) {
 	w.t.Helper()
 	successor, old := w.box(2), w.box(3)
 	first := old.epoch()
 	start := time.Now()
 	inject(old)
-	w.eventually(within-time.Since(start), successor.name+" rules", successor.isLord)
-	w.t.Logf("%s ruled after %v", successor.name, time.Since(start))
+	w.eventually(within-time.Since(start), successor.name+" is lord", successor.isLord)
+	w.t.Logf("%s became lord after %v", successor.name, time.Since(start))
 	if e := successor.epoch(); e <= first {
 		w.t.Errorf("epoch %d after %d, want a greater one", e, first)
 	}
@@ -30,9 +30,9 @@ func TestFailoverElectsNextHighestValor(t *testing.T) {
 		within time.Duration
 		befall func(old *simMachine)
 	}{
-		"its process is killed":  {500 * time.Millisecond, (*simMachine).kill},
-		"its machine is lost":    {failoverBound(), (*simMachine).crash},
-		"it is stopped in order": {time.Second, func(b *simMachine) { go b.stop() }},
+		"its process is killed":    {500 * time.Millisecond, (*simMachine).kill},
+		"its machine is lost":      {failoverBound(), (*simMachine).crash},
+		"it shuts down gracefully": {time.Second, func(b *simMachine) { go b.stop() }},
 	} {
 		for where, place := range leaderPlacements {
 			t.Run(name+", "+where, func(t *testing.T) {
@@ -70,7 +70,7 @@ func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
 					w.t.Errorf("the drained node still leads\n%s", w.state())
 				}
 				if !(adminAPI{n}).Status().Draining {
-					w.t.Error("the status does not tell of the drain")
+					w.t.Error("status does not show the drain")
 				}
 				if err := (adminAPI{n}).Drain(context.Background(), false); err != nil {
 					w.t.Errorf("Drain off = %v, want no error", err)
@@ -95,7 +95,7 @@ func TestStepDownIsTemporary(t *testing.T) {
 		})
 		var apiErr *api.Error
 		if err := (adminAPI{n}).StepDown(context.Background(), "blue"); !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
-			w.t.Errorf("StepDown of a node that does not rule = %v, want a conflict", err)
+			w.t.Errorf("StepDown of a node that is not lord = %v, want a conflict", err)
 		}
 		w.wantLord(time.Minute, old)
 	})
@@ -111,18 +111,18 @@ func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 		var apiErr *api.Error
 		err := (adminAPI{all[2].running()}).StepDown(context.Background(), "blue")
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
-			w.t.Errorf("StepDown without an heir = %v, want a conflict", err)
+			w.t.Errorf("StepDown without a successor = %v, want a conflict", err)
 		}
 		w.wantStableLord(10*time.Second, all[2])
 	})
 }
 
-// Four of seven nodes are a majority, whichever they are.
+// Any four of seven nodes are a majority.
 func TestClusterOfSevenSurvivesThreeCrashes(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 7
 		all := w.startReady(7)
-		dying := []*simMachine{all[6], all[5], all[4]} // the lord is the last
+		dying := []*simMachine{all[6], all[5], all[4]} // the last machine is the lord
 		for _, b := range dying {
 			b.crash()
 		}
@@ -131,7 +131,7 @@ func TestClusterOfSevenSurvivesThreeCrashes(t *testing.T) {
 	})
 }
 
-// Where packets take long a connection does, too.
+// Connection setup must tolerate high network latency.
 func TestClusterFormsWithHighLatency(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.net.Delay(100*time.Millisecond, 0)
@@ -146,9 +146,9 @@ func TestNoIncrementIsLostOrCountedTwiceWhenLeadersDie(t *testing.T) {
 				runSim(t, func(w *simCluster) {
 					w.expect, w.opInterval = 5, 20*time.Millisecond
 					all := w.startReady(5)
-					w.net.Delay(20*time.Millisecond, 10*time.Millisecond) // so that much is under way at any time
+					w.net.Delay(20*time.Millisecond, 10*time.Millisecond) // keeps many operations in flight
 					stop := w.flood(32, "n", all...)
-					for range 2 { // five voters bear two deaths
+					for range 2 { // five voters tolerate two failures
 						time.Sleep(3 * time.Second)
 						w.eventually(10*time.Second, "the group has a leader", func() bool { return w.leader(group) != nil })
 						inject(w.leader(group))
@@ -168,8 +168,8 @@ func TestNoIncrementIsLostOrCountedTwiceWhenLeadersDie(t *testing.T) {
 	}
 }
 
-// TestRetriedIncrementIsAppliedOnce cuts the leader off while much is under way, from callers who wait
-// for as long as it takes: entries whose answers are lost are agreed on by the next leader, and sent again.
+// The leader is partitioned while many increments are in flight, and the callers wait indefinitely. The next leader
+// commits entries whose responses were lost, and the followers resend them. Each must be applied once.
 func TestRetriedIncrementIsAppliedOnce(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.opInterval, w.opTimeout = 10*time.Millisecond, time.Minute

@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// workloadLog are the life spans of everything that was ever run for a legion, on all machines.
+// workloadLog records when each legion workload ran, on all machines, to detect overlapping epochs.
 type workloadLog struct {
 	w *simCluster
 
@@ -25,7 +25,7 @@ type workloadLog struct {
 	spans []workloadSpan
 }
 
-// workloadSpan is how long something of an epoch lived.
+// workloadSpan is the interval during which the workload of one epoch ran.
 type workloadSpan struct {
 	legion   string
 	epoch    uint64
@@ -42,7 +42,7 @@ func (s *workloadLog) begin(d *fakeGuardian) {
 		s.alive[d.c.Legion] = all
 	}
 	for o := range all {
-		s.w.t.Errorf("at %v: %s starts epoch %d while epoch %d lives on %s", s.w.now(), d.g.b.name, d.c.Epoch, o.c.Epoch, o.g.b.name)
+		s.w.t.Errorf("at %v: %s starts epoch %d while epoch %d is running on %s", s.w.now(), d.g.b.name, d.c.Epoch, o.c.Epoch, o.g.b.name)
 	}
 	all[d] = true
 	d.started = s.w.now()
@@ -55,7 +55,7 @@ func (s *workloadLog) end(d *fakeGuardian) {
 	s.spans = append(s.spans, workloadSpan{d.c.Legion, d.c.Epoch, d.g.b.name, d.started, s.w.now()})
 }
 
-// epochs is how many have lived and ended.
+// epochs returns the number of epochs whose workload has finished.
 func (s *workloadLog) epochs() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +66,7 @@ func (s *workloadLog) epochs() int {
 	return len(all)
 }
 
-// check looks once more at all that lived: no two spans of a legion overlap, and epochs only grow.
+// check verifies that no two workloads of a legion overlapped and that epochs only increased.
 func (s *workloadLog) check() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,28 +75,29 @@ func (s *workloadLog) check() {
 	for _, now := range s.spans {
 		before, ok := last[now.legion]
 		if ok && (now.from < before.to || now.epoch <= before.epoch) {
-			s.w.t.Errorf("epoch %d lived on %s %v to %v, and epoch %d on %s %v to %v: want one after the other",
+			s.w.t.Errorf("epoch %d ran on %s %v to %v, and epoch %d on %s %v to %v: want increasing epochs without overlap",
 				before.epoch, before.node, before.from, before.to, now.epoch, now.node, now.from, now.to)
 		}
 		last[now.legion] = now
 	}
 }
 
-// fakeStarter is a model of the guardian processes that one boot of a machine starts.
+// fakeStarter simulates the guardian processes of one incarnation of a node.
 type fakeStarter struct {
 	b *simMachine
 
 	mu        sync.Mutex
 	guardians []*fakeGuardian
-	dead      bool // the node's process is dead
+	dead      bool // the node process is dead
 
-	before func() // what has to end before anything is started; nil: nothing
+	before func() // called before the first workload starts; may be nil
 }
 
-// sigtermDelay is how long what runs needs to obey TERM.
+// sigtermDelay is how long a simulated daemon takes to exit after SIGTERM.
 const sigtermDelay = 50 * time.Millisecond
 
-// fakeGuardian is one guardian and what it runs: it holds the deadline on its machine's clock, whatever becomes of the node.
+// fakeGuardian simulates a guardian and its daemons. It enforces the lease deadline on its machine's clock,
+// independently of the node.
 type fakeGuardian struct {
 	g       *fakeStarter
 	c       legion.Charge
@@ -105,11 +106,11 @@ type fakeGuardian struct {
 	mu      sync.Mutex
 	since   clock.Reading
 	orphan  bool
-	final   bool // it began to end for good
+	final   bool // termination can no longer be cancelled
 	killed  bool
-	termed  time.Time // since when it was asked to end
+	termed  time.Time // when SIGTERM was sent
 	killAt  time.Time
-	release func() // hands the ticket in, once all is gone; nil: nobody is told
+	release func() // delivers the release ticket after the daemons exit; may be nil
 
 	ended, down, gone chan struct{}
 	endOnce, downOnce sync.Once
@@ -134,7 +135,7 @@ func (g *fakeStarter) Start(c legion.Charge) (legion.Ward, error) {
 	return d, nil
 }
 
-// Leave and Adopt are how a guardian goes from one program of its node to the next: it does not notice.
+// Leave and Adopt hand a guardian over between binaries, without affecting it.
 func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
 	for _, d := range g.guardians {
 		if d.c.Legion == legion && d.c.Epoch == epoch {
@@ -159,7 +160,7 @@ func (g *fakeStarter) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, err
 	return nil, "", 0, errDead
 }
 
-// run is the guardian's life.
+// run is the main loop of the guardian.
 func (d *fakeGuardian) run() {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -178,7 +179,7 @@ func (d *fakeGuardian) run() {
 	d.downOnce.Do(func() { close(d.down) })
 }
 
-// step does what is due and says whether all is gone.
+// step enforces the deadlines and reports whether the daemons have exited.
 func (d *fakeGuardian) step() (gone bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -197,7 +198,7 @@ func (d *fakeGuardian) step() (gone bool) {
 	return now.Sub(d.termed) >= sigtermDelay || !now.Before(d.killAt)
 }
 
-// finish begins the end that nothing takes back. d.mu is held.
+// finish starts an irrevocable termination. The caller must hold d.mu.
 func (d *fakeGuardian) finish(grace time.Duration) {
 	d.final = true
 	d.term(grace)
@@ -214,7 +215,7 @@ func (d *fakeGuardian) term(grace time.Duration) {
 	}
 }
 
-// ifConnected runs what the node asks for, if the guardian can still hear it.
+// ifConnected executes a command from the node, unless the node has died.
 func (d *fakeGuardian) ifConnected(do func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -237,7 +238,7 @@ func (d *fakeGuardian) Ended() <-chan struct{}   { return d.ended }
 func (d *fakeGuardian) Down() <-chan struct{}    { return d.down }
 func (d *fakeGuardian) Outcome() legion.Outcome  { return legion.Outcome{Undone: true} }
 
-// orphan is the end of the node's process: each guardian ends what it runs, then hands its ticket in.
+// orphan simulates the death of the node process: each guardian stops its daemons and then delivers its release ticket.
 func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {
 	g.each(func(d *fakeGuardian) {
 		d.release = func() { deliverTicket(from, voters, d.c.Ticket, d.c.Numbers.Wait()) }
@@ -245,7 +246,7 @@ func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {
 	})
 }
 
-// powerOff is the end of the machine.
+// powerOff simulates the loss of the machine: all daemons stop at once, and no ticket is sent.
 func (g *fakeStarter) powerOff() {
 	g.each(func(d *fakeGuardian) { d.killed = true })
 }
@@ -261,7 +262,7 @@ func (g *fakeStarter) each(do func(d *fakeGuardian)) {
 		default:
 			d.orphan = true
 			do(d)
-			// What is left of the node in this test must not wait for it.
+			// The goroutines of the "dead" node still run in the test and must not block on the guardian.
 			d.endOnce.Do(func() { close(d.ended) })
 			d.downOnce.Do(func() { close(d.down) })
 		}
@@ -269,7 +270,7 @@ func (g *fakeStarter) each(do func(d *fakeGuardian)) {
 	}
 }
 
-// sweep ends what is left of a dead boot and waits until it is gone, as a starting node does.
+// sweep kills the workloads of a dead incarnation and waits for them, as a starting node does.
 func (g *fakeStarter) sweep() {
 	g.each(func(d *fakeGuardian) { d.killed, d.release = true, nil })
 	for _, d := range g.guardians {
@@ -277,8 +278,8 @@ func (g *fakeStarter) sweep() {
 	}
 }
 
-// deliverTicket gives a ticket to all voters, again and again, until one says that it is applied or nobody needs it
-// any more. It is what a guardian does with a network of its own.
+// deliverTicket sends a release ticket to all voters, as a real guardian does. It retries until one voter confirms it
+// or timeout passes.
 func deliverTicket(from *memnet.Host, voters []string, ticket []byte, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

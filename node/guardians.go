@@ -10,8 +10,8 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// guardianSet fits guardian processes to what a legion asks for: a ward for each epoch, with the daemons that the
-// ini gives the legion.
+// guardianSet starts and tracks the guardian processes of the legions. It implements legion.WorkloadStarter: each epoch
+// in which this node is lord gets one guardian, which runs the legion's configured daemons.
 type guardianSet struct {
 	node *Node
 
@@ -60,7 +60,8 @@ func (g *guardianSet) add(guardian *daemons.Guardian) {
 	g.running[guardian] = struct{}{}
 }
 
-// Leave hands a guardian on to another program. One that ends instead is waited for.
+// Leave detaches the guardian of an epoch so that the next binary can adopt it. If the guardian is already exiting,
+// Leave waits for it and returns an error.
 func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, error) {
 	for _, guardian := range g.all() {
 		if guardian.Legion() != legion || guardian.Epoch() != epoch {
@@ -76,10 +77,11 @@ func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 		g.mu.Unlock()
 		return h, nil
 	}
-	return nil, errors.New("no guardian runs it")
+	return nil, errors.New("no guardian is running for this epoch")
 }
 
-// Adopt takes over a guardian of an earlier program. That of a daemon of no legion has no ward.
+// Adopt attaches to a guardian that the previous binary detached, and returns its workload, legion and epoch. A
+// guardian that belongs to no legion is set aside for the supervisor, and all results are zero.
 func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
 	n := g.node
 	guardian, err := daemons.Adopt(h, n.deps.Binary, n.log)
@@ -94,7 +96,7 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, err
 	return guardianWorkload{guardian}, guardian.Legion(), guardian.Epoch(), nil
 }
 
-// matchesConfig says whether a ward runs what the ini has for its legion now.
+// matchesConfig reports whether an adopted workload runs the daemons and hooks that cfg now specifies.
 func (g *guardianSet) matchesConfig(w guardianWorkload, cfg legion.Config) bool {
 	cfg = cfg.WithDefaults()
 	return w.Runs(g.spec(legion.Charge{
@@ -102,7 +104,8 @@ func (g *guardianSet) matchesConfig(w guardianWorkload, cfg legion.Config) bool 
 	}))
 }
 
-// updateVoters has every guardian know where the voters are now: when this process is dead nobody else can.
+// updateVoters sends the current voter addresses to every guardian. A guardian needs them for its release ticket, and
+// cannot look them up once the node process has died.
 func (g *guardianSet) updateVoters() {
 	addrs := g.node.voterAddresses()
 	for _, guardian := range g.all() {
@@ -110,7 +113,7 @@ func (g *guardianSet) updateVoters() {
 	}
 }
 
-// all are the guardians that have not ended.
+// all returns the guardians that have not exited.
 func (g *guardianSet) all() []*daemons.Guardian {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -125,7 +128,7 @@ func (g *guardianSet) all() []*daemons.Guardian {
 	return slices.Collect(maps.Keys(g.running))
 }
 
-// guardianWorkload is a guardian in the words of a legion.
+// guardianWorkload adapts a daemons.Guardian to legion.Workload.
 type guardianWorkload struct{ *daemons.Guardian }
 
 func (w guardianWorkload) Outcome() legion.Outcome {

@@ -119,7 +119,7 @@ func (s identityState) resume(h *upgrade.Handoff) (err error) {
 
 func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
 	if h.Lock, err = upgrade.DupFile(s.n.id.Lock()); err != nil {
-		return fmt.Errorf("keep the data directory: %w", err)
+		return fmt.Errorf("duplicate data directory lock: %w", err)
 	}
 	return nil
 }
@@ -151,7 +151,7 @@ func (s clusterState) dupFiles(h *upgrade.Handoff) error {
 		err = errors.Join(errs[:]...)
 	}
 	if err != nil {
-		return fmt.Errorf("keep the cluster's port: %w", err)
+		return fmt.Errorf("duplicate cluster sockets: %w", err)
 	}
 	return nil
 }
@@ -201,7 +201,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	}
 	n.supervisor.Turns(n.replaceWorker)
 	n.supervisor.Lost(func(d daemons.Status) {
-		n.log.Error("a daemon has ended that the node does not go on without, stopping", "daemon", d.Name, "exit", d.LastExit)
+		n.log.Error("required daemon exited; shutting down", "daemon", d.Name, "exit", d.LastExit)
 		n.requiredDaemonExited.Store(true) // if an upgrade is in progress, the new binary must shut down too
 		n.shutdown()
 	})
@@ -239,7 +239,7 @@ func (s gatewayState) export(h *upgrade.Handoff) error {
 	for addr, f := range s.n.gateway.Sockets() {
 		fd, err := upgrade.TransferFile(f)
 		if err != nil {
-			return fmt.Errorf("keep %s: %w", addr, err)
+			return fmt.Errorf("hand over listener %s: %w", addr, err)
 		}
 		h.HTTP[addr] = fd
 	}
@@ -273,7 +273,7 @@ func (s legionState) export(h *upgrade.Handoff) error {
 	for _, l := range n.legions {
 		state := l.Handoff()
 		if state == nil {
-			return fmt.Errorf("legion %s left nothing", l.Name())
+			return fmt.Errorf("legion %s exported no state", l.Name())
 		}
 		h.Legions[l.Name()] = state
 		if state.Epoch == 0 {
@@ -281,7 +281,7 @@ func (s legionState) export(h *upgrade.Handoff) error {
 		}
 		g, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
-			n.log.Warn("lordship is not handed on", "legion", l.Name(), "epoch", state.Epoch, "err", err)
+			n.log.Warn("failed to hand over lordship to the new binary", "legion", l.Name(), "epoch", state.Epoch, "err", err)
 			state.Over, state.Epoch = state.Epoch, 0
 			continue
 		}

@@ -22,7 +22,7 @@ type jobService struct {
 	watcher     *touch.Watcher  // runs commands when files are touched; nil if none is configured
 }
 
-// resume prepares everything that runs commands once.
+// resume builds the job runners and the file watcher, and attaches the jobs that the previous binary left running.
 func (js *jobService) resume(h *upgrade.Handoff) error {
 	n := js.n
 	common := daemons.Charge{
@@ -32,7 +32,7 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 	for _, g := range n.upgrader.adoptedJobs {
 		js.runner.Adopt(g)
 	}
-	common.Timing.StopGrace = time.Second // they have had all of their time
+	common.Timing.StopGrace = time.Second // a hook is stopped only after its timeout has expired
 	js.legionHooks = daemons.NewRunner(common, n.deps.Binary, js.lordGuardian, n.log)
 	if len(n.cfg.Touch.Files) == 0 {
 		return nil
@@ -41,7 +41,7 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		known = h.Touched
 	}
-	js.watcher = touch.New(n.cfg.Touch, js.runner.Run, known, n.log.With("part", "touch"))
+	js.watcher = touch.New(n.cfg.Touch, js.runner.Run, known, n.log.With("component", "touch"))
 	return nil
 }
 
@@ -52,8 +52,8 @@ func (js *jobService) export(h *upgrade.Handoff) error {
 	return exportGuardians(&h.Jobs, js.runner.Handoffs())
 }
 
-// runLegionHook runs a hook that every member of a legion has. None goes on when another program takes over, as other commands
-// do: the legion waits for it, and hands nothing on before.
+// runLegionHook runs a hook that fires on every member of a legion, and waits for it. Unlike other jobs, such a hook
+// never continues across an upgrade: the legion waits for it before it exports its state.
 func (js *jobService) runLegionHook(ctx context.Context, command string, env []string) error {
 	o := js.legionHooks.Run(ctx, daemons.Job{Name: "legion hook", Command: command, Env: env})
 	if o.Err == nil && o.Code != 0 {
@@ -62,7 +62,7 @@ func (js *jobService) runLegionHook(ctx context.Context, command string, env []s
 	return o.Err
 }
 
-// lordGuardian is the guardian of the epoch in which this node is a legion's lord now; nil if it is not.
+// lordGuardian returns the guardian of the current epoch if this node is lord of the named legion, and nil otherwise.
 func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 	l := js.n.legion(name)
 	if l == nil {
@@ -80,8 +80,8 @@ func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 	return nil
 }
 
-// awaitLordGuardian is lordGuardian that waits where the lordship has just begun: what is asked of this lord then must not be
-// left to the next.
+// awaitLordGuardian is like lordGuardian, but if the lordship has just begun it waits for the guardian to start.
+// Otherwise a job for this lord would be deferred to the next one.
 func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 	for {
 		g, l := js.lordGuardian(name), js.n.legion(name)
@@ -100,7 +100,7 @@ func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 	}
 }
 
-// hasJobs says whether the ini has commands for the lord of a legion that run once.
+// hasJobs reports whether any cron job or touch command is configured to run on the lord of legion.
 func (js *jobService) hasJobs(legion string) bool {
 	for _, f := range js.n.cfg.Touch.Files {
 		if f.Legion == legion {
@@ -110,8 +110,8 @@ func (js *jobService) hasJobs(legion string) bool {
 	return slices.ContainsFunc(js.n.cfg.Crons, func(j cron.Job) bool { return j.Legion == legion })
 }
 
-// runStartAndExitHooks does what comes before all daemons, and at the end what comes after them. Neither is for a program that
-// follows or is followed by another one of this node.
+// runStartAndExitHooks runs the pre-app hooks before any daemon starts, and the exit hooks after all have stopped.
+// Neither runs for an in-place upgrade or reload.
 func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) error {
 	n := js.n
 	do := js.hookRunner()
@@ -128,13 +128,13 @@ func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) er
 	do.Limit = n.cfg.Phases.ExitLimit
 	for _, s := range n.cfg.Phases.Exit {
 		if err := do.Do(context.WithoutCancel(ctx), []hooks.Step{s}); err != nil {
-			n.log.Warn("a step at the exit failed", "err", err)
+			n.log.Warn("exit hook failed", "err", err)
 		}
 	}
 	return nil
 }
 
-// hookComponent is a part that does steps and is ready when they are done.
+// hookComponent returns a component that runs steps and becomes ready when they have succeeded.
 func (js *jobService) hookComponent(steps []hooks.Step) func(ctx context.Context, ready func()) error {
 	return func(ctx context.Context, ready func()) error {
 		if err := js.hookRunner().Do(ctx, steps); err != nil {
@@ -146,7 +146,7 @@ func (js *jobService) hookComponent(steps []hooks.Step) func(ctx context.Context
 	}
 }
 
-// hookRunner does steps once there is a node.
+// hookRunner returns a runner for lifecycle hooks that uses the node's job runner and alarms.
 func (js *jobService) hookRunner() hooks.Doer {
 	n := js.n
 	return hooks.Doer{Run: js.runner.Run, Log: n.log, Patience: n.cfg.Phases.Patience, Alarm: func(name, text string) error {

@@ -16,10 +16,10 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var limitSeeds = flag.Int("limit.seeds", 3, "floods of one limit while nodes are cut off, paused and killed")
+var limitSeeds = flag.Int("limit.seeds", 3, "number of random fault schedules for the rate limit test")
 
-// sharedLimitSize is the limit of these tests, of a window that is longer than any of them. A request that is over it is
-// told apart from one that could not be counted, and all are told their number.
+// sharedLimitSize is the rate limit in these tests. Its window is longer than any test. The rules return 429 for a
+// request over the limit, to distinguish it from one that could not be counted, and put the counter value in X-N.
 const sharedLimitSize = 400
 
 func sharedLimit(c *config.Config) {
@@ -34,9 +34,9 @@ func sharedLimit(c *config.Config) {
 	}
 }
 
-// TestRateLimitIsExactUnderRandomFaults floods one limit on all nodes. Where all nodes live to answer, exactly the
-// limit passes and every request is told a number of its own, whatever is cut, slow, lost or paused. Where
-// nodes are killed, what they were about to answer may be missing, and nothing more.
+// Requests to all nodes share one limit. As long as no node dies, exactly the limit passes and every request gets a
+// unique counter value, despite partitions, delays, packet loss and pauses. If nodes are killed, only their in-flight
+// responses may be missing.
 func TestRateLimitIsExactUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*limitSeeds) {
 		for _, killing := range []bool{false, true} {
@@ -76,11 +76,12 @@ func (s *faultSchedule) floodLimit(killing bool) {
 		}
 	}
 	s.healAll()
-	s.eventually(40*time.Second, "all vote again", s.allVote)
+	s.eventually(40*time.Second, "all nodes are voters again", s.allVote)
 	f.check(killing, s.count(s.all[0], "shared"))
 }
 
-// injectTransientFault does one thing to the node that matters most for caches, or to another, and mends it after a while.
+// injectTransientFault injects one fault, usually into the leader of the cache group, and repairs it after a random
+// time.
 func (s *faultSchedule) injectTransientFault(killing bool) {
 	b := s.all[s.rng.IntN(3)]
 	if led := s.leader("cache"); led != nil && s.rng.IntN(3) > 0 {
@@ -120,17 +121,17 @@ func (s *faultSchedule) injectTransientFault(killing bool) {
 	s.net.Heal()
 }
 
-// limitResults is what became of all requests.
+// limitResults collects the outcomes of all requests.
 type limitResults struct {
 	*faultSchedule
 	mu         sync.Mutex
-	passed     []int64 // the numbers they were told
+	passed     []int64 // counter values of the allowed requests
 	blocked    []int64
-	unanswered int // of nodes that died meanwhile
+	unanswered int // the node died before it responded
 	refused    int
 }
 
-// request asks a node once, when it runs.
+// request waits until b is running, sends one request and records the outcome.
 func (f *limitResults) request(b *simMachine) {
 	n := b.running()
 	for ; n == nil; n = b.running() {
@@ -158,21 +159,21 @@ func (f *limitResults) request(b *simMachine) {
 func (f *limitResults) check(killing bool, counted int64) {
 	t := f.t
 	t.Helper()
-	t.Logf("%d passed, %d blocked, %d unheard, %d refused, %d counted", len(f.passed), len(f.blocked), f.unanswered, f.refused, counted)
+	t.Logf("%d passed, %d blocked, %d unanswered, %d refused, %d counted", len(f.passed), len(f.blocked), f.unanswered, f.refused, counted)
 	values := slices.Sorted(slices.Values(append(slices.Clone(f.passed), f.blocked...)))
 	if len(slices.Compact(slices.Clone(values))) != len(values) {
-		t.Error("two requests were told the same number")
+		t.Error("two requests received the same counter value")
 	}
 	uncertain := f.unanswered + f.refused
 	switch {
 	case len(f.passed) > sharedLimitSize || slices.Max(f.passed) > sharedLimitSize || slices.Min(f.blocked) <= sharedLimitSize:
 		t.Errorf("%d requests passed, up to number %d, and number %d was blocked; the limit is %d", len(f.passed), slices.Max(f.passed), slices.Min(f.blocked), sharedLimitSize)
 	case len(f.passed)+uncertain < sharedLimitSize:
-		t.Errorf("%d requests passed and %d were not heard of; want the %d of the limit", len(f.passed), uncertain, sharedLimitSize)
+		t.Errorf("%d requests passed and %d have an unknown outcome; want at least the limit of %d", len(f.passed), uncertain, sharedLimitSize)
 	case !killing && (uncertain > 0 || len(f.passed) != sharedLimitSize):
 		t.Errorf("%d requests passed and %d were not answered although no node died; want exactly %d, and none", len(f.passed), uncertain, sharedLimitSize)
 	}
 	if n := int64(len(values)); counted < n || counted > n+int64(uncertain) {
-		t.Errorf("%d are counted; %d requests were told a number and %d were not heard of", counted, n, uncertain)
+		t.Errorf("counter is %d, but %d requests received a value and %d have an unknown outcome", counted, n, uncertain)
 	}
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// oneStepLimit counts and tests in one operation: limit requests pass in a window of some seconds.
+// oneStepLimit configures a rate limit that increments and compares in one operation: limit requests pass per window of
+// the given seconds.
 func oneStepLimit(limit, seconds int) func(*config.Config) {
 	return func(c *config.Config) {
 		for _, r := range []router.Rule{
@@ -28,13 +29,13 @@ func oneStepLimit(limit, seconds int) func(*config.Config) {
 	}
 }
 
-// get asks a node's rules once; 0 when its process died meanwhile.
+// get sends one request through the node's rules and returns the status, or 0 if the node died in the meantime.
 func (b *simMachine) get(path string) (status int) {
 	n := b.running()
 	if n == nil {
 		return 0
 	}
-	// Clients give up after a while; rules have a deadline of their own before that.
+	// The client's timeout is longer than the deadline of the rules.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	resp := httptest.NewRecorder()
@@ -48,9 +49,9 @@ func (b *simMachine) get(path string) (status int) {
 func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 	const limit, callers, requests = 500, 64, 20
 	for name, inject := range map[string]func(w *simCluster){
-		"in peace":                        func(*simCluster) {},
-		"while the cache's leader dies":   func(w *simCluster) { w.leader("cache").kill() },
-		"while the cache's leader is cut": func(w *simCluster) { w.net.Isolate(w.leader("cache").name) },
+		"no fault":                 func(*simCluster) {},
+		"cache leader killed":      func(w *simCluster) { w.leader("cache").kill() },
+		"cache leader partitioned": func(w *simCluster) { w.net.Isolate(w.leader("cache").name) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
@@ -69,7 +70,7 @@ func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 							case 0:
 								failed.Add(1)
 							default:
-								w.t.Errorf("a request was answered %d", status)
+								w.t.Errorf("unexpected status %d", status)
 							}
 							time.Sleep(10 * time.Millisecond)
 						}
@@ -80,13 +81,13 @@ func TestRateLimitIsExactAcrossThreeNodes(t *testing.T) {
 				callersDone.Wait()
 				w.t.Logf("%d passed, %d blocked, %d failed", passed.Load(), blocked.Load(), failed.Load())
 				if sum := passed.Load() + blocked.Load() + failed.Load(); sum != callers*requests {
-					w.t.Errorf("%d answers to %d requests", sum, callers*requests)
+					w.t.Errorf("%d responses to %d requests", sum, callers*requests)
 				}
-				if name == "in peace" && passed.Load() != limit || passed.Load() > limit {
+				if name == "no fault" && passed.Load() != limit || passed.Load() > limit {
 					w.t.Errorf("%d requests passed, the limit is %d", passed.Load(), limit)
 				}
 				if took := w.now(); took > 60*time.Second {
-					w.t.Errorf("all took %v, more than the window", took)
+					w.t.Errorf("test took %v, longer than the rate window", took)
 				}
 			})
 		})

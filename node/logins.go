@@ -17,7 +17,7 @@ import (
 	"github.com/cohortd/cohort/internal/cachesvc"
 )
 
-// authStatus is what the rules that ask who clients are have said, in the words of the API.
+// authStatus returns the counters of each authentication rule for the admin API.
 func (a adminAPI) authStatus() []api.Auth {
 	n := a.n
 	places := map[auth.Label][]string{}
@@ -48,15 +48,15 @@ func serverStatus(all []auth.Server) (out []api.AuthServer) {
 	return out
 }
 
-// AuthTest has the rules judge a login that no client has sent.
+// AuthTest checks an operator's test credentials against the authentication rules, without an HTTP request.
 func (a adminAPI) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested, error) {
 	n := a.n
 	c := auth.Credentials{User: r.User, Password: string(r.Password), Remote: r.Client, Secure: true}
 	if err := c.Check(); err != nil {
-		return api.AuthTested{}, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("no rule would be asked: %v", err)}
+		return api.AuthTested{}, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("invalid credentials: %v", err)}
 	}
 	if _, err := netip.ParseAddr(r.Client); r.Client != "" && err != nil {
-		return api.AuthTested{}, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("client %q is no address", r.Client)}
+		return api.AuthTested{}, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("client %q is not an IP address", r.Client)}
 	}
 	rules, err := a.rulesFor(r)
 	if err != nil {
@@ -64,7 +64,7 @@ func (a adminAPI) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested,
 	}
 	trials, status := n.auth.Try(ctx, c, rules)
 	if len(trials) == 0 {
-		return api.AuthTested{}, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no rule asks a request for %s who it is (cohort status shows the rules that do; what earlier rules change is not followed)", r.Route)}
+		return api.AuthTested{}, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no authentication rule matches %s (`cohort status` lists the rules; changes that earlier rules make to the request are not simulated)", r.Route)}
 	}
 	out := api.AuthTested{Status: status}
 	for _, t := range trials {
@@ -73,11 +73,12 @@ func (a adminAPI) AuthTest(ctx context.Context, r api.AuthTest) (api.AuthTested,
 			Rule: t.Where, Action: t.Action, Challenge: t.Challenge, Outcome: t.Outcome, User: t.User, Groups: t.Groups, Reason: t.Reason, Took: t.Took,
 		})
 	}
-	n.log.Info("login tried for the operator", "route", r.Route, "user", r.User, "let in", out.LetIn)
+	n.log.Info("test login via admin API", "route", r.Route, "user", r.User, "allowed", out.LetIn)
 	return out, nil
 }
 
-// rulesFor are the rules that a login is tried on: those that a request would come to, or the one that is named.
+// rulesFor selects the rules for AuthTest. If r.Route is a path or URL, these are the rules that such a request would
+// reach. Otherwise r.Route must identify one rule by location, action or realm.
 func (a adminAPI) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
 	n := a.n
 	if strings.HasPrefix(r.Route, "/") || strings.Contains(r.Route, "://") {
@@ -96,16 +97,16 @@ func (a adminAPI) rulesFor(r api.AuthTest) (iter.Seq2[string, any], error) {
 	}
 	switch len(places) {
 	case 0:
-		return nil, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no rule is at %q, and none has this action or realm: cohort status shows all", r.Route)}
+		return nil, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no authentication rule has the location, action or realm %q; run `cohort status` to list the rules", r.Route)}
 	case 1:
 		return func(yield func(string, any) bool) { yield(places[0], found) }, nil
 	}
-	return nil, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%d rules are called %q: name one by its place, %s, or a path", len(places), r.Route, strings.Join(places, ", "))}
+	return nil, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%d rules match %q; select one by its location (%s) or by a path", len(places), r.Route, strings.Join(places, ", "))}
 }
 
-// buildTestRequest is a request that such a client would send.
+// buildTestRequest builds the GET request that the client in r would send to r.Route.
 func buildTestRequest(r api.AuthTest) (*http.Request, error) {
-	u, err := url.ParseRequestURI(r.Route) // to which //a is a path, as to the gateway, and no host
+	u, err := url.ParseRequestURI(r.Route) // like the gateway, treats //a as a path and not as a host
 	if err != nil {
 		return nil, err
 	}
@@ -123,20 +124,20 @@ func buildTestRequest(r api.AuthTest) (*http.Request, error) {
 	return req, nil
 }
 
-// shareLoginFailures has failed logins counted with the other nodes, where there are any.
+// shareLoginFailures makes login throttling cluster-wide, if that is enabled and the node is in a cluster.
 func (n *Node) shareLoginFailures() {
 	if n.cluster == nil || !n.cfg.Throttle.Cluster {
 		return
 	}
 	nodes := func() int {
 		voters, others := n.cache.Members()
-		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.aliveMembers())) // which has at least this one
+		return max(len(voters)+len(others), n.cfg.Cluster.Expect, len(n.aliveMembers())) // at least 1: this node is alive
 	}
-	n.loginFailures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("part", "failed logins"))
+	n.loginFailures = cachesvc.NewLoginFailures(n.cache, nodes, n.log.With("component", "failed logins"))
 	n.auth.Share(n.keys.Derive("failed logins"), n.loginFailures)
 }
 
-// sharedReplays is nil in a cluster of one.
+// sharedReplays returns the cluster-wide Kerberos replay cache, or nil for a standalone node.
 func (n *Node) sharedReplays() spnego.Replays {
 	if n.cluster == nil {
 		return nil

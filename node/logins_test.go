@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// A login is tried on the rules that a request like the one that is named would come to.
+// AuthTest uses the rules that a request for the given route would reach.
 func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	cfg := &config.Config{Node: "n1", Data: t.TempDir()}
 	for i, rule := range []router.Rule{
@@ -56,13 +56,13 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		var apiErr *api.Error
 		errors.As(err, &apiErr)
 		if got != tt.want || (err == nil) != (tt.kind == "") || err != nil && (apiErr == nil || apiErr.Kind != tt.kind) {
-			t.Errorf("AuthTest of %q from %q asks %q, %v; want %q, %q", tt.route, tt.client, got, err, tt.want, tt.kind)
+			t.Errorf("AuthTest of %q from %q used rules %q, %v; want %q, %q", tt.route, tt.client, got, err, tt.want, tt.kind)
 		}
 		if err == nil && (resp.LetIn || resp.Status != 0) {
-			t.Errorf("AuthTest of %q = %+v, want that it goes on as nobody", tt.route, resp)
+			t.Errorf("AuthTest of %q = %+v, want the request to continue unauthenticated", tt.route, resp)
 		}
 	}
 	if all := (adminAPI{n}).authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
-		t.Errorf("the status has %+v", all)
+		t.Errorf("authStatus = %+v, want 5 rules starting with a.ini:1", all)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// makeLeader makes a node lead a group.
+// makeLeader transfers the leadership of a raft group to the given machine.
 func (w *simCluster) makeLeader(group string, to *simMachine) {
 	w.t.Helper()
 	w.eventually(20*time.Second, to.name+" leads the "+group+" group", func() bool {
@@ -20,7 +20,7 @@ func (w *simCluster) makeLeader(group string, to *simMachine) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		_ = g.TransferTo(ctx, to.id) // tried again
+		_ = g.TransferTo(ctx, to.id) // retried by eventually
 		return false
 	})
 }
@@ -48,14 +48,14 @@ func TestNoLordWithoutAnnouncements(t *testing.T) {
 		w.wantLord(5*time.Second, w.box(3))
 
 		w.dropAnnouncements(true)
-		w.eventually(15*time.Second, "the lord that nobody votes for any more stops", func() bool { return !w.box(3).isLord() })
+		w.eventually(15*time.Second, "the lord steps down after losing its votes", func() bool { return !w.box(3).isLord() })
 		w.wantNoLord(20*time.Second, w.all()...)
 		w.mustInc(w.box(1), "healthy")
 	})
 }
 
 func TestValorChangeMovesLordship(t *testing.T) {
-	// The delay is for nodes that come and go, and this one has been well for longer.
+	// The preempt delay applies only to nodes that joined recently, and this one has been stable for longer.
 	for name, delay := range map[string]time.Duration{"without a preempt delay": 0, "with one": 10 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
@@ -113,7 +113,7 @@ func TestWrongLegionSecretCannotVoteOrBecomeLord(t *testing.T) {
 				}
 				w.wantStableLord(15*time.Second, w.box(2))
 
-				// Without n1 one vote is left, of two that are needed; the stranger's does not count.
+				// Without n1, only one of the two required votes remains. The outsider's vote does not count.
 				w.box(1).stop()
 				w.eventually(15*time.Second, "the lord without a quorum stops", func() bool { return !w.box(2).isLord() })
 				w.wantNoLord(20*time.Second, w.box(2), outsider)
@@ -122,7 +122,8 @@ func TestWrongLegionSecretCannotVoteOrBecomeLord(t *testing.T) {
 	}
 }
 
-// A node that was reloaded with another secret of the legion leads the group: it cannot name a lord, and others must not wait for it.
+// The raft leader is reloaded with a different legion secret, so it cannot grant leases. The other members must propose
+// them instead.
 func TestFailoverWhenLeaderReloadsWithOtherLegionSecret(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 2
@@ -151,7 +152,7 @@ func TestArbiterVotesButNeverBecomesLord(t *testing.T) {
 		w.box(3).crash()
 		time.Sleep(20 * time.Second)
 		if !candidate.isLord() || candidate.blue().View().Votes != 2 {
-			w.t.Errorf("n2 does not rule on with the arbiter's vote\n%s", w.state())
+			w.t.Errorf("n2 did not stay lord with the arbiter's vote\n%s", w.state())
 		}
 		w.net.Heal()
 		w.box(3).start()

@@ -16,36 +16,35 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// simMachine is one machine. It can be switched off and on, and keeps its disk if it has one.
+// simMachine is one simulated machine. It can be stopped and restarted, and keeps its disk if it has one.
 type simMachine struct {
 	w        *simCluster
 	name     string
 	ip       string
 	cfg      *config.Config
-	id       string // as long as there is no disk
+	id       string // node ID; comes from the disk if there is one
 	counter  uint32
 	clock    *memnet.Clock
 	host     *memnet.Host
 	pausable *pausableClock
 
 	mu                sync.Mutex
-	node              *Node // nil: off, or its process is dead
+	node              *Node // nil if the node is not running
 	starter           *fakeStarter
 	cancel            context.CancelFunc
 	done              chan struct{}
-	err               error // of the run, once done is closed
-	dropAnnouncements bool  // announcements do not reach its legions
+	err               error // result of the run; valid once done is closed
+	dropAnnouncements bool  // discard incoming legion announcements
 }
 
-// machineOption changes a machine before its first start.
+// machineOption configures a machine before its first start.
 type machineOption func(*simMachine)
 
 func valor(v int64) machineOption { return func(b *simMachine) { b.cfg.Legions[0].Valor = v } }
 
 func legionSecret(s string) machineOption { return func(b *simMachine) { b.cfg.Legions[0].Secret = s } }
 
-// withDisk gives a machine an empty disk, in memory where that is possible: syncing takes no virtual time, but
-// real time.
+// withDisk gives a machine an empty data directory, on tmpfs if possible, because fsync costs real time.
 func withDisk(b *simMachine) {
 	dir, err := os.MkdirTemp("/dev/shm", "cohort-test-")
 	if err != nil {
@@ -56,7 +55,7 @@ func withDisk(b *simMachine) {
 	b.w.disks = append(b.w.disks, dir)
 }
 
-// start switches a machine on, or runs the node again after its process died.
+// start starts the node cold, as a new incarnation.
 func (b *simMachine) start() {
 	b.w.t.Helper()
 	if b.done != nil {
@@ -68,7 +67,7 @@ func (b *simMachine) start() {
 	b.startBinary(nil)
 }
 
-// startBinary starts a program, which may go on from an earlier one.
+// startBinary starts the node. If from is not nil, the node resumes from that handoff.
 func (b *simMachine) startBinary(from *upgrade.Handoff) {
 	b.w.t.Helper()
 	if b.host == nil {
@@ -105,7 +104,7 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 	})
 }
 
-// gossipFilter is where announcements arrive, on whatever way they came.
+// gossipFilter intercepts incoming announcements, so that tests can drop them.
 type gossipFilter struct {
 	legionGossip
 	b *simMachine
@@ -121,14 +120,14 @@ func (t gossipFilter) Merge(msg []byte) (string, bool) {
 	return t.legionGossip.Merge(msg)
 }
 
-// running is the machine's node; nil when its process is dead.
+// running returns the machine's node, or nil if it is not running.
 func (b *simMachine) running() *Node {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.node
 }
 
-// markDead takes the node out of everything the test looks at.
+// markDead hides the node from the test's checks and returns it.
 func (b *simMachine) markDead() *Node {
 	b.resume()
 	b.mu.Lock()
@@ -138,12 +137,12 @@ func (b *simMachine) markDead() *Node {
 	return n
 }
 
-// pausableClock is a machine's clock as its node reads it. While the node is paused its reading does not return: what
-// decides about leases reads the clock after everything else.
+// pausableClock is the clock of a node. Now blocks while the node is paused. That simulates a pause well, because lease
+// decisions read the clock last.
 type pausableClock struct {
 	*memnet.Clock
 	mu     sync.Mutex
-	paused chan struct{} // nil: open
+	paused chan struct{} // nil while running; closed on resume
 }
 
 func (g *pausableClock) Now() clock.Reading {
@@ -159,7 +158,7 @@ func (g *pausableClock) pausedChan() <-chan struct{} {
 	return g.paused
 }
 
-// pause stops whatever in the node counts time. Its guardians go on.
+// pause blocks every goroutine of the node that reads the clock. The guardians keep running.
 func (b *simMachine) pause() {
 	b.pausable.mu.Lock()
 	defer b.pausable.mu.Unlock()
@@ -177,7 +176,7 @@ func (b *simMachine) resume() {
 	}
 }
 
-// stop ends a node in good order.
+// stop shuts the node down gracefully.
 func (b *simMachine) stop() {
 	if b.running() == nil {
 		return
@@ -190,7 +189,7 @@ func (b *simMachine) stop() {
 	}
 }
 
-// kill is kill -9 of the node's process: its guardians go on alone, from the same machine.
+// kill simulates SIGKILL of the node process. Its guardians keep running on the same machine.
 func (b *simMachine) kill() {
 	n := b.markDead()
 	if n == nil {
@@ -203,8 +202,8 @@ func (b *simMachine) kill() {
 	b.cancel()
 }
 
-// upgrade has another program go on as the node, after a while without one. What it leaves goes the way that it would go
-// between two programs of a process.
+// upgrade simulates an in-place upgrade during which no binary runs for gap. The handoff is encoded and decoded, as in
+// a real upgrade.
 func (b *simMachine) upgrade(gap time.Duration) {
 	b.w.t.Helper()
 	n := b.running()
@@ -233,7 +232,7 @@ func (b *simMachine) upgrade(gap time.Duration) {
 	b.startBinary(h)
 }
 
-// crash is the loss of the machine: nobody hears anything of it any more. Heal before it starts again.
+// crash simulates a power failure: the machine sends nothing more. Heal the network before restarting it.
 func (b *simMachine) crash() {
 	if b.markDead() == nil {
 		return
@@ -245,13 +244,13 @@ func (b *simMachine) crash() {
 	b.cancel()
 }
 
-// unplug frees a machine that is off from its address.
+// unplug releases the network address of a stopped machine.
 func (b *simMachine) unplug() {
 	b.w.net.Kill(b.name)
 	b.host = nil
 }
 
-// blue is the node's legion.
+// blue returns the node's legion, or nil if the node is not running.
 func (b *simMachine) blue() *legion.Legion {
 	if n := b.running(); n != nil {
 		return n.legion("blue")
@@ -259,11 +258,11 @@ func (b *simMachine) blue() *legion.Legion {
 	return nil
 }
 
-// isLord is what the node says of itself; a paused one says nothing.
+// isLord reports whether the node considers itself lord. It is false for a paused node.
 func (b *simMachine) isLord() bool {
 	l := b.blue()
 	return l != nil && b.pausable.pausedChan() == nil && l.IsLord()
 }
 
-// epoch is the newest the machine knows.
+// epoch returns the latest epoch that the node has applied.
 func (b *simMachine) epoch() uint64 { return b.running().leases.State("blue").Epoch }

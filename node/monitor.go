@@ -57,7 +57,7 @@ func (src monitorSource) Snapshot() monitor.Snapshot {
 	return s
 }
 
-// heedNumbers raises the alarms of alarm-metric. Of a number that all nodes have, one tells.
+// CheckThresholds implements monitor.Source. A shared metric is checked on one node only, so that it raises one alarm.
 func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
 	n := src.n
 	if len(t.All) == 0 {
@@ -75,7 +75,7 @@ func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
 		return v, ok
 	}
 	raise := func(name string, e report.Event) {
-		n.alarms.Raise(name, e) //nolint:errcheck // config has checked the name
+		n.alarms.Raise(name, e) //nolint:errcheck // the name was validated with the configuration
 	}
 	t.Look(now, value, raise, func(metric string, to int64) {
 		if m, ok := n.router.Metrics().Metric(metric); ok {

@@ -30,7 +30,7 @@ type muleService struct {
 	sockets map[string]*net.UnixListener // by mule name
 }
 
-// MuleFunc is what a function of the program around does with messages, in so many goroutines at once.
+// MuleFunc is a mule that the host application implements. Run is called for each message, from Workers goroutines.
 type MuleFunc struct {
 	Name    string
 	Workers int
@@ -47,14 +47,15 @@ func newMuleService(processes []config.Mule, funcs []MuleFunc, upgrading func() 
 	}
 	for _, m := range funcs {
 		if ms.queues[m.Name] != nil {
-			return nil, fmt.Errorf("there are two mules %q: a queue has either a program of the ini or one function", m.Name)
+			return nil, fmt.Errorf("mule %q is defined twice; a mule is either one configured command or one Work function", m.Name)
 		}
 		ms.queues[m.Name] = mule.New(config.MostMessages)
 	}
 	return ms, nil
 }
 
-// resume binds the sockets of the programs, or takes them from an earlier program of this node with what waits.
+// resume binds the sockets of the mule processes. After an upgrade it reuses the inherited sockets and requeues the
+// pending messages.
 func (ms *muleService) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		h = &upgrade.Handoff{}
@@ -66,7 +67,7 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 		}
 		ms.sockets[m.Name] = l
 	}
-	for name := range h.Mules { // not in this ini
+	for name := range h.Mules { // mules that are no longer configured
 		h.TakeMule(name).Close()
 	}
 	for name, messages := range h.Messages {
@@ -79,7 +80,7 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 			}
 		}
 		if lost > 0 {
-			ms.log.Warn("messages are lost: there is no place for them in the new ini", "mule", name, "messages", lost)
+			ms.log.Warn("mule messages dropped: the new configuration has no queue space for them", "mule", name, "messages", lost)
 		}
 	}
 	h.Messages = nil
@@ -95,14 +96,14 @@ func listenMule(path string, inherited *os.File) (*net.UnixListener, error) {
 			}
 		}
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // of a node that was killed
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by a node that was killed
 		return nil, err
 	}
 	return net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 }
 
-// run hands out messages until ctx ends. What waits then is for the next program, if there is one; else it has a few
-// seconds to find somebody.
+// run delivers messages until ctx is done. On an upgrade, pending messages go to the new binary. On shutdown, the mules
+// get callbackTimeout to consume them.
 func (ms *muleService) run(ctx context.Context, ready func()) error {
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -120,18 +121,18 @@ func (ms *muleService) run(ctx context.Context, ready func()) error {
 		defer cancel()
 		for name, q := range ms.queues {
 			if left := q.Settle(last); left > 0 {
-				ms.log.Error("messages are lost with the end of the node", "mule", name, "messages", left)
+				ms.log.Error("mule messages dropped at shutdown", "mule", name, "messages", left)
 			}
 		}
 	}
 	stop()
 	if !runOrAbandon(ctx, wg.Wait) {
-		ms.log.Error("a function that handles messages did not end in time, and the node ends without it", "limit", callbackTimeout)
+		ms.log.Error("mule function timed out; continuing shutdown", "timeout", callbackTimeout)
 	}
 	return nil
 }
 
-// dupFiles keeps the sockets open for the next program: who waits there does not notice.
+// dupFiles keeps the sockets open across an upgrade, so that waiting mule processes are not disturbed.
 func (ms *muleService) dupFiles(h *upgrade.Handoff) error {
 	h.Mules = map[string]int{}
 	for name, l := range ms.sockets {
@@ -141,16 +142,17 @@ func (ms *muleService) dupFiles(h *upgrade.Handoff) error {
 			h.Mules[name], err = upgrade.TransferFile(f)
 		}
 		if err != nil {
-			return fmt.Errorf("keep the socket of mule %s: %w", name, err)
+			return fmt.Errorf("duplicate socket of mule %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// maxHandoffMessageBytes is how many bytes of messages go to the next program. A handoff that is too long would be refused as a whole.
+// maxHandoffMessageBytes limits the total size of the messages in a handoff. An oversized handoff would be rejected
+// entirely.
 const maxHandoffMessageBytes = 64 << 20
 
-// export leaves what waits to the next program.
+// export moves the pending messages into h. Messages beyond maxHandoffMessageBytes are dropped and logged.
 func (ms *muleService) export(h *upgrade.Handoff) error {
 	h.Messages = map[string][][]byte{}
 	size := 0
@@ -165,7 +167,7 @@ func (ms *muleService) export(h *upgrade.Handoff) error {
 			h.Messages[name] = append(h.Messages[name], m)
 		}
 		if lost > 0 {
-			ms.log.Error("messages are lost: more wait than one program can leave to the next", "mule", name, "messages", lost)
+			ms.log.Error("mule messages dropped: too many to hand over to the new binary", "mule", name, "messages", lost)
 		}
 	}
 	return nil
@@ -177,25 +179,25 @@ func (ms *muleService) close() {
 	}
 }
 
-// Send has a mule get a message. It may be called once the node runs.
+// Send queues a message for the named mule without blocking. It returns mule.ErrFull if the queue is full.
 func (n *Node) Send(name string, message []byte) error { return n.mules.send(name, message) }
 
 func (ms *muleService) send(name string, message []byte) error {
 	q := ms.queues[name]
 	if q == nil {
-		return fmt.Errorf("there is no mule %q", name)
+		return fmt.Errorf("unknown mule %q", name)
 	}
 	return q.Send(message)
 }
 
-// muleAction is mule:NAME MESSAGE. A full queue is told as a full cache is.
+// muleAction builds the routing action "mule:NAME MESSAGE". Like a full cache, a full queue results in status 503.
 func (ms *muleService) muleAction(args string, s *router.Scope) (router.Action, error) {
 	name, message, _ := strings.Cut(args, " ")
 	if message == "" {
-		return nil, errors.New("it needs NAME MESSAGE")
+		return nil, errors.New("expected NAME MESSAGE")
 	}
 	if ms.queues[name] == nil {
-		return nil, fmt.Errorf("there is no mule %q", name)
+		return nil, fmt.Errorf("unknown mule %q", name)
 	}
 	text := s.Text(message)
 	return func(r *router.Request) router.Verdict {

@@ -1,5 +1,13 @@
-// Package node introduces the parts to each other: it is the only package that knows them all. Each file
-// here fits one part's needs with another's abilities and decides as little as it can.
+// Package node wires the components of a cohort node together and runs their lifecycle. It is the only package that
+// imports them all. The components declare small interfaces, and this package adapts one component to another;
+// decisions belong to the components.
+//
+// [New] builds whatever needs no I/O. [Node.Run] locks the data directory, builds the rest, starts the components in
+// dependency order, and stops them in reverse. Components whose state survives an in-place upgrade implement the
+// statefulComponent interface in handoff.go.
+//
+// This package carries no compatibility promise: its API may change in any release. To embed a node, use the root
+// package, github.com/cohortd/cohort.
 package node
 
 import (
@@ -34,32 +42,32 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Deps is what the world gives to a node. The zero value is the real world.
+// Deps holds the external dependencies of a node. The zero value selects the production implementations.
 type Deps struct {
 	Log             *slog.Logger
 	Version         string
-	Network         cluster.Network   // nil: the machine's, with the admin socket in the data directory
+	Network         cluster.Network   // nil: the host's network, plus the admin socket
 	Clock           clock.Clock       // nil: the kernel's clocks
-	Keys            *cluster.Keys     // nil: derived from the secret, which takes a moment
+	Keys            *cluster.Keys     // nil: derived from the cluster secret, which is slow
 	WorkloadStarter legion.Guard      // nil: guardian processes
-	RunJob          cronRunFunc       // nil: processes too
-	Binary          string            // what a guardian runs; empty: this program
-	ID              *cluster.Identity // nil: the one in the data directory
-	Memory          bool              // keep nothing on disk: for clusters inside a test
-	Args            []string          // the ini and what followed it: what a new program would run with
-	Handoff         *upgrade.Handoff  // of an earlier program of this process; see Inherit
-	Process         procsetup.State   // of Settle, if that was called
-	Embedding       Embedding         // of the Go program that has this node inside, if there is one
+	RunJob          cronRunFunc       // nil: cron jobs run as processes
+	Binary          string            // executable of the guardians; empty: this binary
+	ID              *cluster.Identity // nil: read from the data directory
+	Memory          bool              // keep no state on disk; for tests
+	Args            []string          // arguments of `cohort run`; required for upgrades and reloads
+	Handoff         *upgrade.Handoff  // result of upgrade.Inherit; nil on a cold start
+	Process         procsetup.State   // result of procsetup.Apply, if it was called
+	Embedding       Embedding         // extensions of the host application, if any
 
-	Requests io.Writer    // where the lines of requests go; nil: to the log
-	Reopen   func() error // opens the files of logs anew; nil: there are none
-	Rotate   func() error // the same, once they are put aside
+	Requests io.Writer    // request log; nil: requests are written to Log
+	Reopen   func() error // reopens the log files; nil if there are none
+	Rotate   func() error // rotates the log files; nil if there are none
 }
 
-// cronRunFunc runs a command of cron to its end.
+// cronRunFunc runs one cron command and waits for it to exit.
 type cronRunFunc = func(context.Context, cron.Order) cron.Outcome
 
-// Exit is the error of a node that a hook has ended: the code that its process is to end with.
+// Exit is the error that Run returns when a hook has stopped the node. Its value is the exit code for the process.
 type Exit = hooks.Exit
 
 // Node is one member of a cluster, or a standalone server. It does nothing until Run is called.
@@ -119,7 +127,8 @@ type Node struct {
 	requiredDaemonExited atomic.Bool          // a required daemon has exited
 }
 
-// New checks what can be checked without touching anything, and prepares a node.
+// New validates cfg, compiles the routing rules and returns a node that is ready to Run. It does not bind sockets or
+// touch the data directory.
 func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
@@ -133,13 +142,13 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.log = n.alarms.log
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
-	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("part", "auth")})
+	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}
 	var err error
-	if n.handlers, err = gateway.NewOrigins(n.withHandlers(cfg.Gateway), n.log.With("part", "gateway")); err != nil {
+	if n.handlers, err = gateway.NewOrigins(n.withHandlers(cfg.Gateway), n.log.With("component", "gateway")); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
@@ -157,14 +166,14 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	for _, text := range n.router.Notices() {
 		n.log.Info("notice", "text", text)
 	}
-	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("part", "gateway"))
+	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("component", "gateway"))
 	n.gateway.Adopt(deps.Process.Sockets())
 	n.stats.observeRequests()
 	return n, nil
 }
 
-// Check says what New would, and nothing else happens. The notices are "file:line: text" of what the rules
-// name that has no effect.
+// Check validates cfg as New does, without keeping the node. Each notice has the form "file:line: text" and describes a
+// part of a rule that has no effect.
 func Check(cfg *config.Config) (notices []string, err error) {
 	n, err := New(cfg, Deps{})
 	if err != nil {
@@ -173,7 +182,7 @@ func Check(cfg *config.Config) (notices []string, err error) {
 	return n.router.Notices(), nil
 }
 
-// HTTP lists the addresses the gateway listens on.
+// HTTP returns the configured listen addresses of the gateway.
 func (n *Node) HTTP() []string {
 	out := []string{}
 	for _, l := range n.cfg.Gateway.Listen {
@@ -182,12 +191,15 @@ func (n *Node) HTTP() []string {
 	return out
 }
 
-// Handler answers requests as the gateway does, by the rules. Nobody may use it before Run has called up.
+// Handler returns the handler that applies the routing rules, as the gateway does. It must not be used before Run has
+// called up.
 func (n *Node) Handler() http.Handler { return n.router }
 
-// Run runs the node until ctx ends, and hands over what it leads before it returns. up is called once
-// everything has started; it does not wait for a quorum. When the API asks for an upgrade, Run ends with a
-// *Handoff as its error, and everything that has to go on does, until Exec.
+// Run runs the node until ctx is done or a component fails. Before it returns, it hands over lordships and raft
+// leadership. It calls up once all components are ready; that does not require a quorum.
+//
+// For an upgrade or reload, Run returns an *upgrade.Handoff as its error. Daemons keep running and sockets stay open,
+// and the caller must call its Exec method.
 func (n *Node) Run(ctx context.Context, up func()) error {
 	if err := n.open(); err != nil {
 		return err
@@ -195,14 +207,14 @@ func (n *Node) Run(ctx context.Context, up func()) error {
 	return n.runOpened(ctx, up)
 }
 
-// runOpened is Run once everything is open.
+// runOpened is the part of Run that follows open.
 func (n *Node) runOpened(ctx context.Context, up func()) error {
 	defer n.close()
 	n.opened.Store(true)
 	ctx, n.shutdown = context.WithCancel(ctx)
 	defer n.shutdown()
 	defer context.AfterFunc(ctx, func() { n.stopping.Store(true) })()
-	if n.deps.WorkloadStarter == nil { // else nothing makes this process a subreaper
+	if n.deps.WorkloadStarter == nil { // only real guardians make this process a subreaper
 		defer daemons.BuryOrphans(ctx)()
 	}
 	err := runComponents(ctx, n.log, n.components(), func() {
@@ -232,7 +244,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 	return h
 }
 
-// open takes the data directory and builds every part, without starting any.
+// open locks the data directory and builds the remaining components, without starting them.
 func (n *Node) open() (err error) {
 	n.guardians = newGuardianSet(n)
 	n.upgrader.transferer = n.guardians
@@ -241,7 +253,7 @@ func (n *Node) open() (err error) {
 	}
 	if h := n.deps.Handoff; h != nil {
 		if err := n.upgrader.resume(h); err != nil {
-			n.log.Error("what an earlier program of this node has left cannot be taken over, and is ended: this is a new boot", "err", err)
+			n.log.Error("cannot resume from the previous binary; stopping its processes and starting cold", "err", err)
 		}
 	}
 	if n.id == nil {
@@ -261,7 +273,7 @@ func (n *Node) open() (err error) {
 	}
 	n.openLockService()
 	n.shareLoginFailures()
-	if n.cfg.Cluster.Secret != "" { // without one the keys are everybody's
+	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.KeepCookies(n.keys.Derive("login cookies"))
 	}
 	return nil
@@ -277,38 +289,38 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 	return cluster.OpenIdentity(n.cfg.Data)
 }
 
-// close gives back what open took. A part that ran has closed what is its own.
+// close releases the resources that open acquired. Components that ran have already closed their own.
 func (n *Node) close() {
 	n.mules.close()
 	if n.cluster != nil {
 		if err := n.cluster.Close(); err != nil {
-			n.log.Warn("port not closed", "err", err)
+			n.log.Warn("failed to close cluster port", "err", err)
 		}
 	}
 	for _, g := range []*cachefsm.Group{n.control, n.cache} {
 		if g != nil {
 			if err := g.Close(); err != nil {
-				n.log.Warn("log not closed", "err", err)
+				n.log.Warn("failed to close raft log", "err", err)
 			}
 		}
 	}
 	if n.id != nil {
 		if err := n.id.Close(); err != nil {
-			n.log.Warn("data directory not released", "err", err)
+			n.log.Warn("failed to unlock data directory", "err", err)
 		}
 	}
 }
 
-// components is everything that lives, in the order it starts; it stops in reverse, so a lord's daemons are gone
-// before its lease is given back, and the lease before the node says farewell. The legions start as soon as they
-// can: when a program was replaced, a lease waits.
+// components returns the components in start order. They stop in reverse, so a lord's daemons exit before its lease is
+// released, and the lease is released before the node leaves the cluster. The legions start as early as possible,
+// because after an upgrade a lease is waiting to be renewed.
 func (n *Node) components() (components []component) {
 	add := func(wanted bool, name string, run func(ctx context.Context, ready func()) error) {
 		if wanted {
 			components = append(components, component{name, run})
 		}
 	}
-	first := n.upgrader.resumed == nil // no earlier program was this node
+	first := n.upgrader.resumed == nil // cold start
 	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Phases
 
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
@@ -319,19 +331,19 @@ func (n *Node) components() (components []component) {
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)
-	add(true, "new clusters", n.bootstrap.Run)
-	// Behind the groups: its vote counts while hooks of an earlier boot still run. Else no guardian process was ever noted here, or
-	// all are known.
+	add(true, "bootstrap", n.bootstrap.Run)
+	// Start the sweep after the raft groups, so that this node can vote while hooks from the previous run finish. Skip
+	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
 	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)
 	add(n.locks != nil, "locks", n.locks.Run)
-	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "lookout", newMonitor(n).Run)
-	add(n.cluster != nil && !n.cfg.Cluster.Client, "inis", n.bootstrap.WatchExpect)
-	add(len(n.alarms.files) > 0, "files of alarms", n.alarms.watchFDs)
-	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit", n.jobs.runStartAndExitHooks)
+	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "monitor", newMonitor(n).Run)
+	add(n.cluster != nil && !n.cfg.Cluster.Client, "cluster-expect check", n.bootstrap.WatchExpect)
+	add(len(n.alarms.files) > 0, "alarm-fd", n.alarms.watchFDs)
+	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
 	for _, l := range n.legions {
 		add(true, "legion "+l.Name(), l.Run)
 	}
-	add(len(n.upgrader.removedLegions()) > 0, "dismissed legions", n.upgrader.stopRemovedLegions)
+	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.Attend)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.Listen))
@@ -339,52 +351,55 @@ func (n *Node) components() (components []component) {
 	add(true, "commands", n.jobs.runner.Serve)
 	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)
 	add(n.jobs.watcher != nil, "touch", n.jobs.watcher.Run)
-	add(n.touches.watcher != nil, "wishes", n.touches.watcher.Run)
-	add(len(n.cfg.Touch.Shared) > 0, "touches of the cluster", n.touches.runClusterTouches)
+	add(n.touches.watcher != nil, "touch actions", n.touches.watcher.Run)
+	add(len(n.cfg.Touch.Shared) > 0, "cluster-touch", n.touches.runClusterTouches)
 	add(true, "caches", n.caches.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
-	add(n.sharedMetrics != nil, "metrics of the cluster", n.sharedMetrics.Run)
-	add(len(n.cfg.CacheSync) > 0, "caches of others", n.importCaches)
-	add(len(n.cfg.Pages.Presets) > 0, "cache items", n.preloadCaches)
+	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
+	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
+	add(len(n.cfg.Pages.Presets) > 0, "cache preload", n.preloadCaches)
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)
 	components = append(components, callbackRunner{n}.components()...)
-	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway)        // an earlier program may have listened
-	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribed", n.announceSubscriptions) // it says farewell before the gateway stops
+	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway)          // closes inherited listeners too
+	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribe-to", n.announceSubscriptions) // unsubscribes before the gateway stops
 	add(first && len(phases.Serving) > 0, "accepting", n.jobs.hookComponent(phases.Serving))
 	return components
 }
 
-// runGateway ends when the last client has its answer, and what served them is closed.
+// runGateway serves clients until ctx is done and the last response has been sent. It then closes the authentication
+// backends and the request handlers.
 func (n *Node) runGateway(ctx context.Context, ready func()) error {
 	defer n.handlers.Close()
-	defer runOrAbandon(ctx, func() { n.auth.Close() }) // a login may wait for the file of a password
+	defer runOrAbandon(ctx, func() { n.auth.Close() }) // a login may be blocked reading a password file
 	return n.gateway.Run(ctx, ready)
 }
 
-// announceSubscriptions tells other routers of this node. A program that takes the place of this one does so, too.
+// announceSubscriptions subscribes this node to the configured subscription servers. It unsubscribes on shutdown, but
+// not on an upgrade, where the new binary continues the announcements.
 func (n *Node) announceSubscriptions(ctx context.Context, ready func()) error {
 	return n.handlers.Announce(ctx, ready, func() bool { return n.upgrader.pending() })
 }
 
-// sweep ends what an earlier boot of this node left running, before any legion, daemon or command of this boot may start.
+// sweep kills the processes left by the previous run and runs their pending unlord hooks. It becomes ready only
+// afterwards, so no legion, daemon or job of this run starts earlier.
 func (n *Node) sweep(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { daemons.Bury(ctx, n.upgrader.orphanPIDs) })
 	swept, err := daemons.Sweep(ctx, n.guardianDir(), n.id.Boot(), n.deps.Binary, n.log)
 	if err != nil {
-		return fmt.Errorf("end what an earlier run left: %w", err)
+		return fmt.Errorf("clean up after previous run: %w", err)
 	}
 	for _, s := range swept {
 		log := n.log.With("legion", s.Legion, "epoch", s.Epoch)
 		if !s.Undone {
 			n.uncleanLegions = append(n.uncleanLegions, s.Legion)
-			log.Error("an unlord hook failed again: the lease of an earlier run has to run out, and what it did may be there still")
+			log.Error("unlord hook of previous run failed again; waiting for its lease to expire; effects of the lord hooks may remain")
 			continue
 		}
-		log.Info("ended what an earlier run left")
+		log.Info("cleaned up processes of previous run")
 	}
 	ready()
 	<-ctx.Done()

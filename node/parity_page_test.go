@@ -10,8 +10,8 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// docs/parity.md has a row for everything that rules can name, and for nothing else but what it says is not
-// there.
+// docs/parity.md lists every action, condition and variable. Anything else that it lists must be an option or be marked
+// as not supported.
 func TestParityPageListsAllRuleNames(t *testing.T) {
 	text, err := os.ReadFile("../docs/parity.md")
 	if err != nil {
@@ -22,7 +22,7 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	actions, conditions, vars := n.registry().Names()
-	var options []string // of the configuration: the pages of files and programs tell of both
+	var options []string // some sections list options as well as actions
 	for _, o := range config.Options() {
 		options = append(append(options, o.Name), o.Aliases...)
 	}
@@ -55,7 +55,7 @@ func TestParityPageListsAllRuleNames(t *testing.T) {
 		}
 		for _, name := range documented {
 			if !slices.Contains(names, name) && !slices.Contains(options, name) {
-				t.Errorf("the page names the %s %s, which is not there", what, name)
+				t.Errorf("the page names the %s %s, which does not exist", what, name)
 			}
 		}
 	}

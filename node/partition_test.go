@@ -7,8 +7,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
-// Bounds of what a cut or a death may cost, from the numbers of the lease: soft is how long a lord that
-// nobody hears may believe, elsewhere how long until another one rules.
+// softDeadline is how long a partitioned lord may still consider itself lord, with the default lease timing.
 func softDeadline() time.Duration {
 	n := lord.Defaults()
 	return n.Lease - n.Soft
@@ -16,12 +15,13 @@ func softDeadline() time.Duration {
 
 const electionBound = 3 * defaultControlTimeout
 
+// failoverBound is the maximum time until another node is lord after the lord has become unreachable.
 func failoverBound() time.Duration { return lord.Defaults().Wait() + electionBound + time.Second }
 
-// leaderPlacements are where the control group's leader may be when something befalls the lord.
+// leaderPlacements put the control group's leader on the lord or on another node before a fault is injected.
 var leaderPlacements = map[string]func(w *simCluster, current *simMachine){
-	"leader elsewhere":      func(w *simCluster, current *simMachine) { w.makeLeader("control", w.others(current)[0]) },
-	"the lord leads itself": func(w *simCluster, current *simMachine) { w.makeLeader("control", current) },
+	"leader elsewhere":   func(w *simCluster, current *simMachine) { w.makeLeader("control", w.others(current)[0]) },
+	"leader on the lord": func(w *simCluster, current *simMachine) { w.makeLeader("control", current) },
 }
 
 func TestPartitionedLordStopsBeforeSuccessorStarts(t *testing.T) {
@@ -35,12 +35,12 @@ func TestPartitionedLordStopsBeforeSuccessorStarts(t *testing.T) {
 				w.makeLeader("cache", old)
 				w.net.Isolate(old.name)
 				cut := time.Now()
-				w.eventually(softDeadline()+20*time.Millisecond, "the lord that is cut off stops by itself", func() bool { return !old.isLord() })
-				w.eventually(failoverBound()-time.Since(cut), "another rules", all[1].isLord)
-				w.t.Logf("another ruled after %v", time.Since(cut))
+				w.eventually(softDeadline()+20*time.Millisecond, "the partitioned lord steps down", func() bool { return !old.isLord() })
+				w.eventually(failoverBound()-time.Since(cut), "another node is lord", all[1].isLord)
+				w.t.Logf("another node became lord after %v", time.Since(cut))
 				w.wantNoWrite(old)
 				if old.running().control.Leader() == old.id {
-					w.t.Errorf("%s still believes that it leads", old.name)
+					w.t.Errorf("%s still considers itself the raft leader", old.name)
 				}
 				w.wantStableLord(10*time.Second, all[1])
 
@@ -55,20 +55,20 @@ func TestPartitionedLordStopsBeforeSuccessorStarts(t *testing.T) {
 }
 
 func TestLordSurvivesPartialPartitions(t *testing.T) {
-	// n3 rules, n1 leads, n2 does neither.
+	// n3 is the lord, n1 is the raft leader, and n2 is neither.
 	for name, cut := range map[string]func(w *simCluster){
-		"lord to leader":            func(w *simCluster) { w.net.CutOneWay("n3", "n1") },
-		"leader to lord":            func(w *simCluster) { w.net.CutOneWay("n1", "n3") },
-		"lord and leader":           func(w *simCluster) { w.net.Cut("n3", "n1") },
-		"lord to follower":          func(w *simCluster) { w.net.CutOneWay("n3", "n2") },
-		"follower to lord":          func(w *simCluster) { w.net.CutOneWay("n2", "n3") },
-		"lord and follower":         func(w *simCluster) { w.net.Cut("n3", "n2") },
-		"leader to follower":        func(w *simCluster) { w.net.CutOneWay("n1", "n2") },
-		"leader and follower":       func(w *simCluster) { w.net.Cut("n1", "n2") },
-		"follower to both":          func(w *simCluster) { w.net.CutOneWay("n2", "n1"); w.net.CutOneWay("n2", "n3") },
-		"the follower from both":    func(w *simCluster) { w.net.Isolate("n2") },
-		"half of all packets":       func(w *simCluster) { w.net.Loss(0.5) },
-		"nothing, and all are slow": func(w *simCluster) { w.net.Delay(50*time.Millisecond, 50*time.Millisecond) },
+		"lord to leader":         func(w *simCluster) { w.net.CutOneWay("n3", "n1") },
+		"leader to lord":         func(w *simCluster) { w.net.CutOneWay("n1", "n3") },
+		"lord and leader":        func(w *simCluster) { w.net.Cut("n3", "n1") },
+		"lord to follower":       func(w *simCluster) { w.net.CutOneWay("n3", "n2") },
+		"follower to lord":       func(w *simCluster) { w.net.CutOneWay("n2", "n3") },
+		"lord and follower":      func(w *simCluster) { w.net.Cut("n3", "n2") },
+		"leader to follower":     func(w *simCluster) { w.net.CutOneWay("n1", "n2") },
+		"leader and follower":    func(w *simCluster) { w.net.Cut("n1", "n2") },
+		"follower to both":       func(w *simCluster) { w.net.CutOneWay("n2", "n1"); w.net.CutOneWay("n2", "n3") },
+		"the follower from both": func(w *simCluster) { w.net.Isolate("n2") },
+		"half of all packets":    func(w *simCluster) { w.net.Loss(0.5) },
+		"high latency only":      func(w *simCluster) { w.net.Delay(50*time.Millisecond, 50*time.Millisecond) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
@@ -91,9 +91,9 @@ func TestOneWayIsolationCausesFailover(t *testing.T) {
 		within time.Duration
 		cut    func(w *simCluster)
 	}{
-		"nobody hears the lord": {failoverBound(), func(w *simCluster) { w.net.CutOneWay("n3", "n1"); w.net.CutOneWay("n3", "n2") }},
-		// Its renewals are agreed on, although it never hears so, until it stops to send them.
-		"the lord hears nobody": {softDeadline() + failoverBound(), func(w *simCluster) { w.net.CutOneWay("n1", "n3"); w.net.CutOneWay("n2", "n3") }},
+		"lord cannot send": {failoverBound(), func(w *simCluster) { w.net.CutOneWay("n3", "n1"); w.net.CutOneWay("n3", "n2") }},
+		// The lord's renewals commit until it stops sending them, although it never receives the replies.
+		"lord cannot receive": {softDeadline() + failoverBound(), func(w *simCluster) { w.net.CutOneWay("n1", "n3"); w.net.CutOneWay("n2", "n3") }},
 	} {
 		for where, place := range leaderPlacements {
 			t.Run(name+", "+where, func(t *testing.T) {
@@ -104,9 +104,9 @@ func TestOneWayIsolationCausesFailover(t *testing.T) {
 					place(w, all[2])
 					tt.cut(w)
 					start := time.Now()
-					w.eventually(softDeadline()+20*time.Millisecond, "the lord stops by itself", func() bool { return !all[2].isLord() })
-					w.eventually(tt.within-time.Since(start), "another rules", all[1].isLord)
-					w.t.Logf("another ruled after %v", time.Since(start))
+					w.eventually(softDeadline()+20*time.Millisecond, "the lord steps down", func() bool { return !all[2].isLord() })
+					w.eventually(tt.within-time.Since(start), "another node is lord", all[1].isLord)
+					w.t.Logf("another node became lord after %v", time.Since(start))
 					w.wantNoWrite(all[2])
 					w.wantStableLord(10*time.Second, all[1])
 					w.net.Heal()

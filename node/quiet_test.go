@@ -13,7 +13,7 @@ import (
 
 var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuietClusterLogsNothing")
 
-// An ini that was changed on one node alone is told of on all, once.
+// If cluster-expect is changed on only one node, every node warns about it once.
 func TestClusterExpectMismatchIsLoggedOnce(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		log := new(logBuffer)
@@ -23,22 +23,22 @@ func TestClusterExpectMismatchIsLoggedOnce(t *testing.T) {
 		all[1].upgrade(200 * time.Millisecond)
 		time.Sleep(bootstrap.ReloadGrace)
 		if text := log.take(); strings.Contains(text, "cluster-expect") {
-			t.Errorf("while others may still follow the nodes said\n%s", text)
+			t.Errorf("unexpected warning during the reload grace period:\n%s", text)
 		}
 		time.Sleep(3 * bootstrap.ReloadGrace)
 		text := log.take()
-		for _, want := range []string{"other=n1 there=3 here=5", "other=n3 there=3 here=5", "other=n2 there=5 here=3", "nodes=3 here=5"} {
+		for _, want := range []string{"peer=n1 peer_expect=3 local_expect=5", "peer=n3 peer_expect=3 local_expect=5", "peer=n2 peer_expect=5 local_expect=3", "nodes=3 local_expect=5"} {
 			if !strings.Contains(text, want) {
-				t.Errorf("nobody said %q", want)
+				t.Errorf("log does not contain %q", want)
 			}
 		}
 		if got := strings.Count(text, "cluster-expect"); got != 5 {
-			t.Errorf("%d warnings, want one for each other node, and one for those that are missing\n%s", got, text)
+			t.Errorf("%d warnings, want one for each other node, and one for the node count\n%s", got, text)
 		}
 	})
 }
 
-// Where nothing is wrong nothing happens: no safeguard fires, nobody is elected, and the log is silent.
+// A healthy cluster is silent: no safety check fires, no election happens, and nothing is logged.
 func TestQuietClusterLogsNothing(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		log := new(logBuffer)
@@ -51,13 +51,13 @@ func TestQuietClusterLogsNothing(t *testing.T) {
 			w.wantStableLord(time.Minute, all[2])
 		}
 		if text := log.take(); text != "" {
-			t.Errorf("the nodes said\n%s", text)
+			t.Errorf("unexpected log output:\n%s", text)
 		}
 	})
 }
 
-// A cluster that is stopped as a whole does not complain that the others have gone: neither when they go with it, nor when they
-// went just before.
+// When the whole cluster is stopped, no node warns about its peers, whether they stop at the same time or became
+// unreachable just before.
 func TestQuietShutdownLogsNoWarnings(t *testing.T) {
 	for _, before := range []time.Duration{0, 2 * time.Second} {
 		t.Run(before.String(), func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestQuietShutdownLogsNoWarnings(t *testing.T) {
 				wg.Wait()
 				text := log.take()
 				if strings.Contains(text, "level=WARN") || strings.Contains(text, "not joined") || !strings.Contains(text, "why=stopping") {
-					t.Errorf("the nodes said\n%s", text)
+					t.Errorf("unexpected log output:\n%s", text)
 				}
 			})
 		})

@@ -12,13 +12,12 @@ import (
 
 var (
 	seeds  = flag.Int("seeds", 10, "how many random schedules to run")
-	faults = flag.Duration("faults", 30*time.Second, "how long each goes on")
+	faults = flag.Duration("faults", 30*time.Second, "duration of each schedule")
 	seed   = flag.Uint64("seed", 0, "run this schedule only, and print what it does")
 )
 
-// TestInvariantsHoldUnderRandomFaults throws faults at a cluster under load for a while. All the time nobody
-// else than the lord rules and nothing of two epochs lives; in the end all are one cluster again, and every
-// acknowledged increment is there.
+// Random faults are injected into a cluster under load. At all times there is at most one lord, and workloads of
+// different epochs never overlap. Afterwards the cluster converges, and no acknowledged increment is missing.
 func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	first, last := uint64(1), uint64(*seeds)
 	if *seed > 0 {
@@ -31,7 +30,7 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	}
 }
 
-// faultSchedule is one course of faults.
+// faultSchedule is a reproducible random sequence of faults.
 type faultSchedule struct {
 	*simCluster
 	rng     *rand.Rand
@@ -69,11 +68,11 @@ func (s *faultSchedule) run() {
 		t.check(s.simCluster, s.count(b, "n"))
 	}
 	if s.t.Failed() {
-		s.t.Logf("to see it again: go test ./node -run RandomFaults -seed N -v\n%s", s.state())
+		s.t.Logf("to reproduce: go test ./node -run RandomFaults -seed N -v\n%s", s.state())
 	}
 }
 
-// allVote says whether all machines have a vote in both groups, and nobody else.
+// allVote reports whether the voters of both groups are exactly the machines of the schedule.
 func (s *faultSchedule) allVote() bool {
 	for _, b := range s.all {
 		n := b.running()
@@ -91,7 +90,7 @@ func (s *faultSchedule) allVote() bool {
 	return true
 }
 
-// logf tells what is done, when somebody looks at one schedule.
+// logf logs a step if a single schedule was selected with -seed.
 func (s *faultSchedule) logf(what string, args ...any) {
 	if *seed > 0 {
 		s.t.Logf("at %v: %s", s.now(), fmt.Sprintf(what, args...))
@@ -102,7 +101,7 @@ func (s *faultSchedule) sleep(lower, upper time.Duration) {
 	time.Sleep(lower + time.Duration(s.rng.Int64N(int64(upper-lower))))
 }
 
-// victim is some machine; half of the time the one that matters most.
+// victim picks a machine. Half of the time it prefers the lord or the raft leader.
 func (s *faultSchedule) victim() *simMachine {
 	switch s.rng.IntN(4) {
 	case 0:
@@ -119,7 +118,7 @@ func (s *faultSchedule) victim() *simMachine {
 	return s.all[s.rng.IntN(len(s.all))]
 }
 
-// injectFault does one thing that should not matter.
+// injectFault injects or repairs one random fault.
 func (s *faultSchedule) injectFault() {
 	b, other := s.victim(), s.all[s.rng.IntN(len(s.all))]
 	switch k := s.rng.IntN(16); {
@@ -133,22 +132,22 @@ func (s *faultSchedule) injectFault() {
 			s.restart(b)
 		}
 	case k < 4:
-		s.logf("%s is lost", b.name)
+		s.logf("%s crashes", b.name)
 		b.crash()
 	case k < 5:
 		s.logf("%s is stopped", b.name)
 		b.stop()
 	case k < 6:
-		s.logf("%s is cut off", b.name)
+		s.logf("%s is isolated", b.name)
 		s.net.Isolate(b.name)
 	case k < 7 && other != b:
-		s.logf("%s and %s are cut", b.name, other.name)
+		s.logf("%s and %s are partitioned", b.name, other.name)
 		s.net.Cut(b.name, other.name)
 	case k < 9 && other != b:
-		s.logf("nothing goes from %s to %s", b.name, other.name)
+		s.logf("packets from %s to %s are dropped", b.name, other.name)
 		s.net.CutOneWay(b.name, other.name)
 	case k < 11:
-		s.logf("all cables are mended")
+		s.logf("all partitions are healed")
 		s.net.Heal()
 	case k < 12:
 		s.pause(b)
@@ -165,7 +164,7 @@ func (s *faultSchedule) injectFault() {
 	}
 }
 
-// restart switches a machine on again, now and then at another address.
+// restart starts a stopped machine, sometimes on a new address.
 func (s *faultSchedule) restart(b *simMachine) {
 	if s.rng.IntN(4) == 0 {
 		s.address++
@@ -176,16 +175,16 @@ func (s *faultSchedule) restart(b *simMachine) {
 	b.start()
 }
 
-// pause keeps a node's process from doing anything that counts time, while its guardians go on.
+// pause freezes a node for a random time while its guardians keep running.
 func (s *faultSchedule) pause(b *simMachine) {
 	s.logf("%s is paused", b.name)
 	b.pause()
 	s.sleep(50*time.Millisecond, 8*time.Second)
-	s.logf("%s goes on", b.name)
+	s.logf("%s resumes", b.name)
 	b.resume()
 }
 
-// adminAction is what an operator may ask for.
+// adminAction performs a random operator action: a valor change, drain, undrain or step-down.
 func (s *faultSchedule) adminAction(b *simMachine) {
 	n, l := b.running(), b.blue()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
@@ -196,7 +195,7 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 		l.SetValor(int64(s.rng.IntN(60)))
 	case 1:
 		s.logf("%s is drained", b.name)
-		_ = adminAPI{n}.Drain(ctx, true) // what it came to, the invariants tell
+		_ = adminAPI{n}.Drain(ctx, true) // only the invariants matter
 	case 2:
 		_ = adminAPI{n}.Drain(ctx, false)
 	default:
@@ -205,8 +204,8 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 	}
 }
 
-// loseDisk takes the disk away from a machine, if all others are well: the cluster bears one such loss at a
-// time.
+// loseDisk restarts a machine with an empty disk. It does so only if all machines are healthy, because the cluster
+// tolerates one such loss at a time.
 func (s *faultSchedule) loseDisk(b *simMachine) {
 	if len(s.live()) < len(s.all) || !s.allVote() {
 		return
@@ -218,9 +217,9 @@ func (s *faultSchedule) loseDisk(b *simMachine) {
 	b.start()
 }
 
-// healAll ends all faults.
+// healAll repairs all faults.
 func (s *faultSchedule) healAll() {
-	s.logf("all faults end")
+	s.logf("all faults are repaired")
 	s.net.Heal()
 	s.net.Loss(0)
 	s.dropAnnouncements(false)
@@ -228,7 +227,7 @@ func (s *faultSchedule) healAll() {
 		if b.running() == nil {
 			b.start()
 		}
-		_ = adminAPI{b.running()}.Drain(context.Background(), false) // nothing to wait for
+		_ = adminAPI{b.running()}.Drain(context.Background(), false) // undraining does not block
 		b.blue().SetValor(int64(10 * (i + 1)))
 	}
 }

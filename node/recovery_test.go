@@ -15,12 +15,12 @@ import (
 	"github.com/cohortd/cohort/internal/backup"
 )
 
-// today is any day; a bubble's own clock begins before all eras.
+// today is an arbitrary recent time. The synctest clock starts before the first era.
 var today = time.Date(2026, 11, 23, 3, 0, 0, 0, time.UTC)
 
-// A survivor is recovered while the lord that it cannot reach still rules, in an epoch that it has never heard of (R28):
-// it rules only when that lease is over, in a greater epoch.
-// Machines with empty disks join it, the old lord never again.
+// A surviving node is recovered while an unreachable lord still holds a lease, in an epoch that the survivor has never
+// seen (R28). The survivor becomes lord only after that lease has expired, with a higher epoch. Machines with empty
+// disks can join it, but the old lord cannot.
 func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.legion.Quorum = 1
@@ -28,7 +28,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		for range 7 {
 			w.mustInc(all[0], "n")
 		}
-		all[0].kill() // before the last grants: its log knows nothing of them
+		all[0].kill() // its log misses the grants that follow
 		<-all[0].done
 		time.Sleep(30 * time.Second)
 		for range 2 {
@@ -36,7 +36,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 			if err := current.blue().StepDown(w.t.Context()); err != nil {
 				w.t.Fatal(err)
 			}
-			w.eventually(20*time.Second, "another rules", func() bool { now := w.currentLord(); return now != nil && now != current })
+			w.eventually(20*time.Second, "another node is lord", func() bool { now := w.currentLord(); return now != nil && now != current })
 		}
 		w.wantLord(20*time.Second, all[2])
 		epoch := all[2].epoch()
@@ -53,12 +53,12 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		}
 		start := time.Now()
 		if !all[2].isLord() {
-			w.t.Fatal("the old lord rules no more: there is nothing to see")
+			w.t.Fatal("the old lord has already stepped down; the test proves nothing")
 		}
 		all[0].start()
-		w.wantLord(20*time.Second, all[0]) // and never two: the world watches
+		w.wantLord(20*time.Second, all[0]) // watchLords checks that there are never two
 		if took, lower := time.Since(start), lord.Defaults().Wait(); took < lower {
-			w.t.Errorf("it ruled after %v, want %v at least", took, lower)
+			w.t.Errorf("the survivor became lord after %v, want %v at least", took, lower)
 		}
 		if now := all[0].epoch(); now <= epoch {
 			w.t.Errorf("epoch %d after %d", now, epoch)
@@ -80,7 +80,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 	})
 }
 
-// currentLord is the node that says that it rules, nil if none does.
+// currentLord returns the machine that considers itself lord, or nil.
 func (w *simCluster) currentLord() *simMachine {
 	for _, b := range w.all() {
 		if b.isLord() {
@@ -90,7 +90,7 @@ func (w *simCluster) currentLord() *simMachine {
 	return nil
 }
 
-// backupOf is what a node gives.
+// backupOf returns a backup taken through b.
 func (w *simCluster) backupOf(b *simMachine) []byte {
 	w.t.Helper()
 	size, r, err := adminAPI{b.running()}.Backup(w.t.Context(), false)
@@ -105,7 +105,7 @@ func (w *simCluster) backupOf(b *simMachine) []byte {
 	return all
 }
 
-// A power loss in the midst of either leaves two groups that do not belong together.
+// A power failure during recovery leaves two inconsistent raft groups, so the node must refuse to start.
 func TestInterruptedRecoveryBlocksStart(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
@@ -117,7 +117,7 @@ func TestInterruptedRecoveryBlocksStart(t *testing.T) {
 		}
 		n := &Node{cfg: b.cfg}
 		if _, err := n.openIdentity(); err == nil || !strings.Contains(err.Error(), "cohort recover --yes") {
-			w.t.Errorf("the node starts with %v, want that it names the command", err)
+			w.t.Errorf("openIdentity = %v, want an error that names the command", err)
 		}
 		if _, err := backup.Recover(b.cfg.Data, today); err != nil {
 			w.t.Fatal(err)
@@ -151,13 +151,13 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 			}
 			clusters[now.Cluster] = true
 			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err == nil {
-				w.t.Error("restored over what is there")
+				w.t.Error("Restore succeeded in a non-empty directory")
 			}
 			if err := markInterrupted(all[0].cfg.Data, "cohort restore"); err != nil {
 				w.t.Fatal(err)
 			}
 			if _, err := backup.Restore(bytes.NewReader(archive), all[0].cfg.Data, at); err != nil {
-				w.t.Errorf("restored where it was interrupted: %v", err)
+				w.t.Errorf("Restore after an interrupted restore: %v", err)
 			}
 			for _, b := range all {
 				b.start()
@@ -183,17 +183,17 @@ func TestBackupWithoutQuorumRequiresStale(t *testing.T) {
 		_, _, err := adminAPI{all[2].running()}.Backup(w.t.Context(), false)
 		var e *api.Error
 		if !errors.As(err, &e) || e.Kind != api.NoQuorum {
-			w.t.Errorf("Backup = %v, want that there is no quorum", err)
+			w.t.Errorf("Backup = %v, want NoQuorum", err)
 		}
 		if size, r, err := (adminAPI{all[2].running()}).Backup(w.t.Context(), true); err != nil || size == 0 {
-			w.t.Errorf("a stale one: %d bytes, %v", size, err)
+			w.t.Errorf("stale backup: %d bytes, %v", size, err)
 		} else {
 			r.Close()
 		}
 	})
 }
 
-// Whatever was changed or cut off in the state is noticed, and leaves nothing behind.
+// Any corruption or truncation of the state is detected, and a failed restore leaves no files behind.
 func TestCorruptBackupIsRejected(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
@@ -204,18 +204,18 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		const block = 512 // of tar: a header and contents for each file
+		const block = 512 // tar block size; each file has a header block
 		control := 3 * block
 		for at := control; at < control+int(about.Control.Bytes); at++ {
 			bad := bytes.Clone(good)
 			bad[at] ^= 0x20
 			if _, err := backup.Read(bytes.NewReader(bad), nil); err == nil {
-				w.t.Errorf("byte %d was changed, and nobody noticed", at)
+				w.t.Errorf("corruption of byte %d was not detected", at)
 			}
 		}
 		for at := 0; at < len(good)-4*block; at += 97 {
 			if _, err := backup.Read(bytes.NewReader(good[:at]), nil); err == nil {
-				w.t.Errorf("%d bytes of %d are a whole backup", at, len(good))
+				w.t.Errorf("backup truncated to %d of %d bytes was accepted", at, len(good))
 			}
 		}
 		dir := w.t.TempDir()
@@ -225,7 +225,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 			w.t.Error("a damaged backup was restored")
 		}
 		if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
-			w.t.Errorf("it left %v, %v", left, err)
+			w.t.Errorf("failed restore left %v, %v", left, err)
 		}
 	})
 }

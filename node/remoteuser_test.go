@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Whatever a server speaks, it is told who has logged in, by us and not by the client.
+// With every upstream protocol, the upstream receives the authenticated user, and the client cannot forge it.
 func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 	for action, want := range map[string][]string{
 		"uwsgi:%,0,0": {"REMOTE_USER\x05\x00alice", "AUTH_TYPE\x05\x00Basic", "REMOTE_GROUPS\x05\x00staff"},
@@ -38,7 +38,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 				defer c.Close()
 				text := ""
 				c.SetReadDeadline(time.Now().Add(30 * time.Second))
-				for buf := make([]byte, 64<<10); slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(text, w) }); { // it is sent at once
+				for buf := make([]byte, 64<<10); slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(text, w) }); { // the request is sent immediately
 					n, err := c.Read(buf)
 					if text += string(buf[:n]); err != nil {
 						break
@@ -59,18 +59,18 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 			for name, value := range map[string]string{"Remote-User": "root", "Remote-Groups": "wheel", "X-Forwarded-User": "root", "Connection": "Remote-User, Remote-Groups"} {
 				req.Header.Set(name, value)
 			}
-			n.router.ServeHTTP(httptest.NewRecorder(), req) // 502: the server says nothing
+			n.router.ServeHTTP(httptest.NewRecorder(), req) // 502, because the upstream does not respond
 			text := <-got
 			for _, w := range want {
 				if !strings.Contains(text, w) {
-					t.Errorf("%s: the server is sent %q, want %q in it", action, text, w)
+					t.Errorf("%s: upstream received %q, want %q in it", action, text, w)
 				}
 			}
-			if strings.Contains(text, "Connection: Remote-User") { // it would take it away
-				t.Errorf("%s: the server is to forget who has logged in: %q", action, text)
+			if strings.Contains(text, "Connection: Remote-User") { // the upstream would strip the header
+				t.Errorf("%s: Connection header would strip the user: %q", action, text)
 			}
 			if strings.Contains(text, "root") || strings.Contains(text, "wheel") {
-				t.Errorf("%s: the client's own word reaches the server: %q", action, text)
+				t.Errorf("%s: forged identity reached the upstream: %q", action, text)
 			}
 		})
 	}

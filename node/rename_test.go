@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Not for the race detector: when the address of a member changes, raft 1.7.3 writes it under a lock and reads the id beside it without
-// one (replication.go, updateLastAppended). The id is the same before and after.
+// This test is excluded under the race detector. When a member's address changes, raft 1.7.3 writes it under a lock but
+// reads the adjacent ID without one (updateLastAppended in replication.go). The race is harmless, because the ID does
+// not change.
 func TestNodeRenameIsReplicated(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// token is the digest of one token of Kerberos.
+// token returns the digest of the i-th test Kerberos token.
 func token(i int) [32]byte { return sha256.Sum256(fmt.Append(nil, i)) }
 
-// Of all nodes that are shown a token one is the first, whoever leads, dies or is cut off meanwhile.
+// A token that is presented to all nodes is accepted by exactly one, and stays known across partitions and restarts.
 func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
@@ -34,12 +34,12 @@ func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
 			}
 			callers.Wait()
 			if n := firsts.Load(); n != 1 {
-				w.t.Errorf("token %d was the first on %d nodes", i, n)
+				w.t.Errorf("token %d was accepted by %d nodes, want 1", i, n)
 			}
 		}
 		w.net.Isolate(all[0].name)
 		if first, err := asks(all[0], 100); err == nil {
-			w.t.Errorf("a node that is cut off says %v", first)
+			w.t.Errorf("First on a partitioned node = %v, want an error", first)
 		}
 		w.net.Heal()
 		all[1].kill()
@@ -48,14 +48,14 @@ func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
 		w.eventually(10*time.Second, "a known token is refused after a restart", func() bool {
 			first, err := asks(all[1], 7)
 			if first {
-				w.t.Fatal("it counted again")
+				w.t.Fatal("replayed token was accepted")
 			}
 			return err == nil
 		})
 		counts = 3 * time.Second
-		for range 2 { // once it is over nothing accepts the token, and nothing of it is kept
+		for range 2 { // an expired token is invalid anyway, so its entry is removed
 			if first, err := asks(all[1], 200); !first || err != nil {
-				w.t.Errorf("after its time: %v, %v", first, err)
+				w.t.Errorf("First after expiry = %v, %v", first, err)
 			}
 			time.Sleep(counts + 3*time.Second)
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// inParallel does the same to all machines at once.
+// inParallel calls do for all machines concurrently and waits for it.
 func inParallel(all []*simMachine, do func(b *simMachine)) {
 	var wg sync.WaitGroup
 	for _, b := range all {
@@ -30,7 +30,7 @@ func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 					w.mustInc(all[0], "n")
 				}
 				for round := range 3 {
-					w.eventually(10*time.Second, "the first has applied which cluster it is", func() bool { return all[0].running().control.ClusterID() != "" })
+					w.eventually(10*time.Second, "n1 has applied the cluster ID", func() bool { return all[0].running().control.ClusterID() != "" })
 					clusterID, epoch := all[0].running().control.ClusterID(), all[2].epoch()
 					var ids, now []string
 					for _, b := range all {
@@ -55,7 +55,7 @@ func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 						w.t.Errorf("cluster %q, want %q as before", got, clusterID)
 					}
 					if got := all[2].running().id.Counter; got != uint32(round+2) {
-						w.t.Errorf("boot %d, want %d", got, round+2)
+						w.t.Errorf("incarnation %d, want %d", got, round+2)
 					}
 					if now := all[2].epoch(); now <= epoch {
 						w.t.Errorf("epoch %d after %d, want a greater one", now, epoch)
@@ -74,7 +74,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		stop := w.flood(16, "n", all...)
 		time.Sleep(3 * time.Second)
-		for _, b := range []*simMachine{all[1], all[0], all[2]} { // each once, so nothing of the first disks is left
+		for _, b := range []*simMachine{all[1], all[0], all[2]} { // in the end, none of the original disks remains
 			old, boots := b.id, b.running().id.Counter
 			b.kill()
 			<-b.done
@@ -83,7 +83,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 			if b.id == old || boots != 1 {
 				w.t.Fatalf("%s came back as %s from an empty disk, and was %s", b.name, b.id, old)
 			}
-			w.eventually(30*time.Second, b.name+" has replaced what it was", func() bool {
+			w.eventually(30*time.Second, b.name+" has replaced its old ID", func() bool {
 				for _, b := range all {
 					for _, members := range [][]string{memberIDs(b.running().control.Members()), memberIDs(b.running().cache.Members())} {
 						if len(members) != 3 || slices.Contains(members, old) {
@@ -93,7 +93,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 				}
 				return w.voters(all...) == 3
 			})
-			w.eventually(20*time.Second, "the strongest rules", all[2].isLord)
+			w.eventually(20*time.Second, "the highest valor is lord", all[2].isLord)
 		}
 		time.Sleep(2 * time.Second)
 		t := stop()
@@ -103,7 +103,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 	})
 }
 
-// Nobody who remembers the lost one goes on running: its name must stand in the log.
+// All nodes that knew the lost node through gossip restart, so its name must come from the raft log.
 func TestDiskLossDuringOutageRemovesOldVoter(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		t.Run(fmt.Sprint(n, " machines"), func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestDiskLossDuringOutageRemovesOldVoter(t *testing.T) {
 				for _, b := range all {
 					b.start()
 				}
-				w.eventually(40*time.Second, "only those that live vote", func() bool {
+				w.eventually(40*time.Second, "only live nodes are voters", func() bool {
 					voters, _ := all[0].running().control.Members()
 					return w.voters(all...) == n && slices.Contains(voters, lost.id) && !slices.Contains(voters, old)
 				})
@@ -147,8 +147,8 @@ func TestMinorityRejectsWritesAfterRestart(t *testing.T) {
 	})
 }
 
-// A member that was away for long is sent the log as soon as it answers: two of three are a majority again, whoever is
-// lost next.
+// A voter that returns after a long outage receives the log at once, so the cluster immediately tolerates another
+// failure.
 func TestRejoinedVoterCatchesUpImmediately(t *testing.T) {
 	for _, away := range []time.Duration{10 * time.Second, 10 * time.Minute} {
 		t.Run(away.String(), func(t *testing.T) {
@@ -168,13 +168,13 @@ func TestRejoinedVoterCatchesUpImmediately(t *testing.T) {
 				if took := time.Since(cut); took > defaultControlTimeout {
 					w.t.Errorf("an increment took %v, want at most %v", took, defaultControlTimeout)
 				}
-				w.eventually(failoverBound()-time.Since(cut), "another rules", all[1].isLord)
+				w.eventually(failoverBound()-time.Since(cut), "another node is lord", all[1].isLord)
 			})
 		})
 	}
 }
 
-// The strongest comes back after long and rules again: the one between stops what it runs once, and not for nothing.
+// When the node with the highest valor returns, the interim lord hands over exactly once.
 func TestReturningLordCausesOneHandover(t *testing.T) {
 	for _, away := range []time.Duration{3 * time.Second, 10 * time.Minute} {
 		t.Run(away.String(), func(t *testing.T) {
@@ -188,7 +188,7 @@ func TestReturningLordCausesOneHandover(t *testing.T) {
 				all[2].start()
 				w.wantLord(10*time.Second, all[2])
 				time.Sleep(5 * time.Second)
-				if got := all[0].blue().Stats().LordChanges - changes; got > 2 { // nobody, and the strongest
+				if got := all[0].blue().Stats().LordChanges - changes; got > 2 { // to no lord, then to the returning node
 					w.t.Errorf("the lord changed %d times, want 2: none, and %s", got, all[2].name)
 				}
 			})
@@ -196,7 +196,7 @@ func TestReturningLordCausesOneHandover(t *testing.T) {
 	}
 }
 
-// A machine is lost for good, and another one, of another name, takes its place.
+// A machine is permanently lost and replaced by one with a different name.
 func TestForgetRemovesDeadVoter(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
@@ -206,23 +206,23 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 		defer cancel()
 		ask := adminAPI{all[1].running()}
 		if err := ask.Forget(ctx, "n3"); kindOf(err) != api.Conflict {
-			w.t.Errorf("a node that is alive was forgotten: %v", err)
+			w.t.Errorf("Forget of a live node = %v, want Conflict", err)
 		}
 		if err := ask.Forget(ctx, "n9"); kindOf(err) != api.NotFound {
-			w.t.Errorf("a node that never was is forgotten: %v", err)
+			w.t.Errorf("Forget of an unknown node = %v, want NotFound", err)
 		}
 		fourth := w.add(4)
 		fourth.start()
-		w.eventually(20*time.Second, "the new one votes", func() bool { return w.voters(all[1], all[2], fourth) == 4 })
-		for range 2 { // the second time there is nothing left to do
+		w.eventually(20*time.Second, "the new node is a voter", func() bool { return w.voters(all[1], all[2], fourth) == 4 })
+		for range 2 { // the second call has nothing to do
 			if err := ask.Forget(ctx, "n1"); err != nil && kindOf(err) != api.NotFound {
 				w.t.Fatal(err)
 			}
 		}
-		w.eventually(5*time.Second, "three vote", func() bool { return w.voters(all[1], all[2], fourth) == 3 })
+		w.eventually(5*time.Second, "there are three voters", func() bool { return w.voters(all[1], all[2], fourth) == 3 })
 		all[2].kill()
 		<-all[2].done
-		w.eventually(failoverBound(), "two of three go on", func() bool {
+		w.eventually(failoverBound(), "two of three voters accept writes", func() bool {
 			_, err := all[1].inc("n")
 			return err == nil
 		})

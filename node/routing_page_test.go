@@ -17,19 +17,19 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// pageExample is one ini of a page, with the files it names and what is done with it.
+// pageExample is one example from a documentation page: a configuration, the files that it uses, and commands to run.
 type pageExample struct {
 	heading string
 	ini     string
-	files   map[string]string // below /srv
+	files   map[string]string // by path below /srv
 	steps   []consoleStep
 }
 
-// consoleStep is a command behind "$ " and what it prints; a line "..." is any lines of the head, and the body too when
-// nothing follows it.
+// consoleStep is a command that follows "$ ", and its expected output. A line "..." matches any headers, and also any
+// body if it is the last line.
 type consoleStep struct{ command, want string }
 
-// parseExamples reads the fenced blocks of a page: ini, text PATH, console.
+// parseExamples extracts the examples from a page's fenced code blocks, of the types "ini", "text PATH" and "console".
 func parseExamples(t *testing.T, page string) (all []pageExample) {
 	t.Helper()
 	text, err := os.ReadFile(page)
@@ -52,7 +52,7 @@ func parseExamples(t *testing.T, page string) (all []pageExample) {
 		}
 	}
 	if len(all) < 5 {
-		t.Fatalf("%s has %d examples: the test does not read it right", page, len(all))
+		t.Fatalf("%s has %d examples; the parser is probably broken", page, len(all))
 	}
 	return all
 }
@@ -63,7 +63,7 @@ func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pa
 		return append(all, pageExample{heading: heading, ini: block, files: map[string]string{}})
 	}
 	if len(all) == 0 {
-		t.Fatalf("a block of %q before the first ini", kind)
+		t.Fatalf("%q block before the first ini block", kind)
 	}
 	last := &all[len(all)-1]
 	if path, ok := strings.CutPrefix(kind, "text /srv/"); ok {
@@ -71,7 +71,7 @@ func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pa
 		return all
 	}
 	if kind != "console" {
-		t.Fatalf("a block of %q", kind)
+		t.Fatalf("unexpected %q block", kind)
 	}
 	for _, part := range strings.Split("\n"+block, "\n$ ")[1:] {
 		command, want, _ := strings.Cut(part, "\n")
@@ -80,7 +80,7 @@ func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pa
 	return all
 }
 
-// Every example of the page does what stands there, on a node of its own, in virtual time.
+// Each example in docs/routing.md produces the documented output, on its own node in virtual time.
 func TestRoutingPageExamplesWork(t *testing.T) {
 	for i, e := range parseExamples(t, "../docs/routing.md") {
 		t.Run(fmt.Sprintf("%d %s", i+1, e.heading), func(t *testing.T) {
@@ -99,10 +99,10 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(e.steps) == 0 {
-				t.Fatal("the example does nothing")
+				t.Fatal("the example has no commands")
 			}
 			runSim(t, func(w *simCluster) {
-				defer regexp2.StopTimeoutClock() // which a pattern of the page may have started
+				defer regexp2.StopTimeoutClock() // an example's pattern may have started it
 				w.expect = 1
 				w.rules = func(c *config.Config) {
 					c.Rules, c.Router, c.Pages, c.Gateway = page.Rules, page.Router, page.Pages, page.Gateway
@@ -110,7 +110,7 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 					c.Caches = append(page.Caches, c.Caches...)
 				}
 				site := w.startReady(1)[0].running().Handler()
-				time.Sleep(time.Second) // for what is put into caches at the start
+				time.Sleep(time.Second) // wait for the cache preload
 				for _, s := range e.steps {
 					got := runCommand(w.t, site, s.command)
 					if !matchesOutput(got, s.want) {
@@ -122,7 +122,7 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 	}
 }
 
-// runCommand does what curl and sleep do, as far as the pages use them.
+// runCommand emulates the subset of curl and sleep that the examples use.
 func runCommand(t *testing.T, site http.Handler, command string) string {
 	t.Helper()
 	words := shellWords(command)
@@ -135,12 +135,12 @@ func runCommand(t *testing.T, site http.Handler, command string) string {
 		return ""
 	}
 	if words[0] != "curl" {
-		t.Fatalf("the command is %q", words[0])
+		t.Fatalf("unsupported command %q", words[0])
 	}
 	req := httptest.NewRequest(http.MethodGet, words[len(words)-1], nil)
 	req.RequestURI = req.URL.RequestURI()
 	if _, target, ok := strings.Cut(words[len(words)-1], "://localhost:8080"); ok {
-		req.RequestURI = target // as it is written
+		req.RequestURI = target // keep it unnormalized
 	}
 	req.RemoteAddr = "127.0.0.1:50000"
 	req.Header.Set("User-Agent", "curl/8")
@@ -164,7 +164,7 @@ func runCommand(t *testing.T, site http.Handler, command string) string {
 				req.Header.Del("Host")
 			}
 		default:
-			t.Fatalf("curl %s is not known here", words[i])
+			t.Fatalf("unsupported curl option %s", words[i])
 		}
 		i++
 	}
@@ -182,7 +182,7 @@ func runCommand(t *testing.T, site http.Handler, command string) string {
 	return strings.TrimRight(fmt.Sprintf("HTTP/1.1 %d %s\n%s\n%s", w.Code, w.phrase, strings.ReplaceAll(header.String(), "\r\n", "\n"), body), "\n")
 }
 
-// phraseRecorder remembers the text behind the status.
+// phraseRecorder is a ResponseRecorder that also records the reason phrase.
 type phraseRecorder struct {
 	*httptest.ResponseRecorder
 	phrase string
@@ -190,7 +190,7 @@ type phraseRecorder struct {
 
 func (p *phraseRecorder) SetPhrase(phrase string) { p.phrase = phrase }
 
-// shellWords splits a command at blanks outside of single quotes.
+// shellWords splits a command at whitespace outside single quotes.
 func shellWords(command string) (words []string) {
 	for _, m := range regexp.MustCompile(`'([^']*)'|([^\s']+)`).FindAllStringSubmatch(command, -1) {
 		words = append(words, m[1]+m[2])
@@ -198,15 +198,15 @@ func shellWords(command string) (words []string) {
 	return words
 }
 
-// matchesOutput says whether got is what want shows. In a head the order does not count, and a line "..." leaves
-// others out.
+// matchesOutput reports whether got matches the documented output want. Header order is ignored, and a line "..."
+// allows additional headers.
 func matchesOutput(got, want string) bool {
 	if !strings.HasPrefix(want, "HTTP/") {
 		return got == want
 	}
 	gotHead, gotBody, _ := strings.Cut(got, "\n\n")
 	wantHead, wantBody, _ := strings.Cut(want, "\n\n")
-	if gotBody != wantBody && !strings.HasSuffix(want, "\n...") { // which stands for the body too
+	if gotBody != wantBody && !strings.HasSuffix(want, "\n...") { // a final "..." matches any body
 		return false
 	}
 	have := map[string]bool{}

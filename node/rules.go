@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// compileRules compiles everything a request goes through.
+// compileRules compiles the configured routing rules into a router.
 func (n *Node) compileRules() (*router.Router, error) {
 	registry, err := n.withActions(n.registry())
 	if err != nil {
@@ -21,14 +21,14 @@ func (n *Node) compileRules() (*router.Router, error) {
 		if handler == nil {
 			handler = router.NotFound
 		}
-		registry.Handler, _ = routercache.Check(n.caches, specs, registry.Types, check.Cache, handler) // CheckWith says why not
+		registry.Handler, _ = routercache.Check(n.caches, specs, registry.Types, check.Cache, handler) // CheckWith reports the error below
 	}
 	cfg := n.cfg.Router
 	cfg.Lines = n.deps.Requests
 	if n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log); n.sharedMetrics != nil {
 		cfg.Shared = n.sharedMetrics
 	}
-	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("part", "rules"))
+	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
 	return t, errors.Join(n.cfg.Pages.CheckWith(specs), err)
 }
 

@@ -10,13 +10,13 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// openShares has the gateway give the requests of WebDAV's modifier to the shares, if there are any.
+// openShares builds the WebDAV server, if any share is configured, and registers it for the WebDAV modifier.
 func (n *Node) openShares() (err error) {
 	n.lockManager = n.newLockManager()
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
-	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.handlers.Kind, Log: n.log.With("part", "webdav")}
+	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.handlers.Kind, Log: n.log.With("component", "webdav")}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
 		n.handlers.Handle(gateway.ModifierWebDAV, n.serveShare)
@@ -24,7 +24,7 @@ func (n *Node) openShares() (err error) {
 	return err
 }
 
-// serveShare answers for the path that the rules have left, which is the client's where none rewrote it.
+// serveShare serves a WebDAV request at the path that results from the routing rules, which may have rewritten it.
 func (n *Node) serveShare(r *router.Request) {
 	script, _ := r.Var("SCRIPT_NAME")
 	path, _ := r.Var("PATH_INFO")
@@ -32,7 +32,8 @@ func (n *Node) serveShare(r *router.Request) {
 	n.shares.Serve(r, r.HTTP, script+path, user)
 }
 
-// maintainShares removes what an earlier program was writing when it ended, and counts what is used of quotas. Nobody waits for it.
+// maintainShares removes temporary files of interrupted uploads and recomputes quota usage, in the background. Start-up
+// does not wait for it.
 func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 	ready()
 	runOrAbandon(ctx, func() {
@@ -40,7 +41,7 @@ func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 		sweep.Go(func() {
 			n.shares.Sweep(ctx)
 			select {
-			case <-time.After(25 * time.Hour): // what was left a moment ago is old enough by then
+			case <-time.After(25 * time.Hour): // files that were too recent for the first sweep are old enough now
 				n.shares.Sweep(ctx)
 			case <-ctx.Done():
 			}

@@ -28,7 +28,7 @@ var logs = flag.Bool("logs", false, "print what the nodes log")
 
 const testSecret = "a secret of the tests, long enough"
 
-// testKeys are derived once for all tests and outside of every bubble: the derivation is slow on purpose.
+// testKeys derives the cluster keys once, outside any synctest bubble, because the derivation is deliberately slow.
 var testKeys = sync.OnceValue(func() *cluster.Keys {
 	k, err := cluster.DeriveKeys(testSecret, "", "test")
 	if err != nil {
@@ -37,8 +37,8 @@ var testKeys = sync.OnceValue(func() *cluster.Keys {
 	return k
 })
 
-// simCluster is a network in memory and the machines on it. All the time it checks what must always hold: at most
-// one lord, and never anything alive of two epochs (see lives).
+// simCluster is a set of simulated machines on an in-memory network. It continuously checks two invariants: there is at
+// most one lord, and workloads of different epochs never overlap (see workloadLog).
 type simCluster struct {
 	t         *testing.T
 	net       *memnet.Net
@@ -49,17 +49,17 @@ type simCluster struct {
 	disks     []string
 
 	mu    sync.Mutex
-	boxes []*simMachine // by number, which begins with 1; changed by the test's goroutine only
+	boxes []*simMachine // machine i is at index i-1; modified only by the test goroutine
 
-	expect     int           // cluster-expect of machines made from now on
-	opInterval time.Duration // between two increments of a caller
-	opTimeout  time.Duration // of a caller with one increment
+	expect     int           // cluster-expect for machines added afterwards
+	opInterval time.Duration // pause between the increments of one caller
+	opTimeout  time.Duration // timeout of one increment
 	legion     legion.Config
 	rules      func(*config.Config)
-	job        func(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome // runs the machines' jobs
+	job        func(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome // replaces cron job execution
 }
 
-// runSim runs a test in virtual time.
+// runSim runs f in parallel with other tests, with an empty cluster in virtual time.
 func runSim(t *testing.T, f func(w *simCluster)) {
 	t.Helper()
 	t.Parallel()
@@ -92,10 +92,10 @@ func newSimCluster(t *testing.T) *simCluster {
 	return w
 }
 
-// now is for messages: how long the test has run.
+// now returns the virtual time since the test started, for messages.
 func (w *simCluster) now() time.Duration { return time.Since(w.startTime) }
 
-// watchLords asks every node for lordship again and again.
+// watchLords polls all nodes and fails the test if more than one is lord.
 func (w *simCluster) watchLords(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -111,7 +111,7 @@ func (w *simCluster) watchLords(ctx context.Context) {
 	}
 }
 
-// lords are the names of the nodes that say now that they rule.
+// lords returns the names of the nodes that currently consider themselves lord.
 func (w *simCluster) lords() []string {
 	var names []string
 	for _, b := range w.all() {
@@ -122,7 +122,7 @@ func (w *simCluster) lords() []string {
 	return names
 }
 
-// add plugs in machine number i; its valor is 10 times the number unless an option says other.
+// add creates machine i without starting it. Its default valor is 10*i.
 func (w *simCluster) add(i int, options ...machineOption) *simMachine {
 	b := &simMachine{
 		w: w, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i), id: fmt.Sprintf("00000000-0000-4000-8000-%012d", i),
@@ -148,7 +148,7 @@ func (w *simCluster) add(i int, options ...machineOption) *simMachine {
 	return b
 }
 
-// start makes machines 1 to n and switches them on.
+// start creates and starts machines 1 to n.
 func (w *simCluster) start(n int, options ...machineOption) []*simMachine {
 	w.t.Helper()
 	for i := range n {
@@ -160,17 +160,17 @@ func (w *simCluster) start(n int, options ...machineOption) []*simMachine {
 	return w.all()
 }
 
-// all are the machines, in the order of their numbers.
+// all returns the machines in order.
 func (w *simCluster) all() []*simMachine {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.boxes)
 }
 
-// box is machine number i.
+// box returns machine i, counting from 1.
 func (w *simCluster) box(i int) *simMachine { return w.all()[i-1] }
 
-// startReady starts n machines and waits until they are a cluster with a lord, whose counters work.
+// startReady starts n machines and waits until they form a cluster with a lord and a working cache.
 func (w *simCluster) startReady(n int, options ...machineOption) []*simMachine {
 	w.t.Helper()
 	all := w.start(n, options...)
@@ -179,7 +179,7 @@ func (w *simCluster) startReady(n int, options ...machineOption) []*simMachine {
 	return all
 }
 
-// joinList is cluster-join, the same on every machine.
+// joinList returns the value of cluster-join, which is the same on every machine.
 func (w *simCluster) joinList() []string {
 	var list []string
 	for _, b := range w.all() {
@@ -188,7 +188,7 @@ func (w *simCluster) joinList() []string {
 	return list
 }
 
-// dropAnnouncements makes announcements reach nobody, or reach all again. Everything else goes on.
+// dropAnnouncements turns the loss of all legion announcements on or off. Other traffic is unaffected.
 func (w *simCluster) dropAnnouncements(on bool) {
 	for _, b := range w.all() {
 		b.mu.Lock()
@@ -206,17 +206,17 @@ func (w *simCluster) stopAll() {
 	wg.Wait()
 }
 
-// live are the machines whose node runs.
+// live returns the machines whose node is running.
 func (w *simCluster) live() []*simMachine {
 	return slices.DeleteFunc(w.all(), func(b *simMachine) bool { return b.running() == nil })
 }
 
-// others are the live machines but for some.
+// others returns the live machines except the given ones.
 func (w *simCluster) others(not ...*simMachine) []*simMachine {
 	return slices.DeleteFunc(w.live(), func(b *simMachine) bool { return slices.Contains(not, b) })
 }
 
-// leader is the live node that leads a group as it knows itself; nil if there is none or more than one.
+// leader returns the live machine that considers itself the leader of group, or nil unless there is exactly one.
 func (w *simCluster) leader(group string) (leads *simMachine) {
 	for _, b := range w.live() {
 		n := b.running()
@@ -235,14 +235,15 @@ func (w *simCluster) leader(group string) (leads *simMachine) {
 	return leads
 }
 
-// voters is how many voters all of these nodes count in both groups; -1 if they do not agree, or one has no cache yet.
+// voters returns the number of voters that all given nodes see in both groups. It returns -1 if the numbers differ or a
+// node lacks the test cache.
 func (w *simCluster) voters(all ...*simMachine) int {
 	count := -1
 	for _, b := range all {
 		c, _ := b.running().control.Members()
 		k, _ := b.running().cache.Members()
 		r, err := b.running().cache.Read(context.Background(), cache.Get("c", ""), false)
-		if err != nil || r.Code == op.NoCache || // nodes define it as soon as they can write
+		if err != nil || r.Code == op.NoCache || // nodes create the cache as soon as they can write
 			len(c) != len(k) || count >= 0 && len(c) != count {
 			return -1
 		}
@@ -251,36 +252,36 @@ func (w *simCluster) voters(all ...*simMachine) int {
 	return count
 }
 
-// eventually waits in virtual time for something to hold.
+// eventually polls holds in virtual time, and fails the test if it is not true within the given time.
 func (w *simCluster) eventually(within time.Duration, what string, holds func() bool) {
 	w.t.Helper()
 	for until := time.Now().Add(within); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(until) {
-			w.t.Fatalf("at %v: not within %v: %s\n%s", w.now(), within, what, w.state())
+			w.t.Fatalf("at %v: timed out after %v waiting until %s\n%s", w.now(), within, what, w.state())
 		}
 	}
 }
 
-// wantLord waits until a node rules and everything it runs is up.
+// wantLord waits until b is lord and its workload has started.
 func (w *simCluster) wantLord(within time.Duration, b *simMachine) {
 	w.t.Helper()
-	w.eventually(within, b.name+" rules", b.isLord)
+	w.eventually(within, b.name+" is lord", b.isLord)
 	time.Sleep(30 * time.Millisecond)
 }
 
-// wantNoLord looks that no lord appears among the given nodes.
+// wantNoLord checks that none of the given machines is lord for the given time.
 func (w *simCluster) wantNoLord(during time.Duration, among ...*simMachine) {
 	w.t.Helper()
 	for until := time.Now().Add(during); time.Now().Before(until); time.Sleep(10 * time.Millisecond) {
 		for _, b := range among {
 			if b.isLord() {
-				w.t.Fatalf("at %v: %s rules, want nobody\n%s", w.now(), b.name, w.state())
+				w.t.Fatalf("at %v: %s is lord, want no lord\n%s", w.now(), b.name, w.state())
 			}
 		}
 	}
 }
 
-// wantStableLord looks that a node rules on with the same epoch.
+// wantStableLord checks that b remains lord, in the same epoch, for the given time.
 func (w *simCluster) wantStableLord(during time.Duration, b *simMachine) {
 	w.t.Helper()
 	epoch := b.epoch()
@@ -291,7 +292,7 @@ func (w *simCluster) wantStableLord(during time.Duration, b *simMachine) {
 	}
 }
 
-// state is what to print when something did not come about.
+// state describes all nodes, for failure messages.
 func (w *simCluster) state() string {
 	var s strings.Builder
 	for _, b := range w.all() {
@@ -304,7 +305,7 @@ func (w *simCluster) state() string {
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
 		for _, g := range []api.Group{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
-			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "nobody"), g.Term, g.Applied, g.Voters, g.Others)
+			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.Applied, g.Voters, g.Others)
 		}
 		for _, m := range n.cluster.Members() {
 			fmt.Fprintf(&s, "    knows %s %s at %s, alive %t, fresh %t\n", m.Name, m.ID, m.Addr, m.Alive, m.Meta.Fresh)

@@ -35,14 +35,14 @@ type statsService struct {
 	routes          []string                // names used by countas: rules
 }
 
-// requestObserver has the requests of clients counted.
+// requestObserver records the start and end of each request in the request statistics. It implements router.Watcher.
 type requestObserver struct {
 	requests *stats.Requests
 	gateway  *gateway.Gateway
-	vars     bool // show the variables of requests that run
+	vars     bool // publish the variables of in-flight requests
 }
 
-// observeRequests counts from now on. The addresses of the ini are told apart.
+// observeRequests starts recording request statistics, per listener, route and upstream.
 func (ss *statsService) observeRequests() {
 	n := ss.n
 	var listeners []string
@@ -78,25 +78,27 @@ func (w *requestObserver) End(r *router.Request) {
 	})
 }
 
-// A request's Place is that of its core, and above that the number of the name that countas: gave it.
+// A request's Place field packs two values. The low slotBits bits are its slot ("core" in uWSGI's stats). The bits
+// above hold the 1-based index of the name that countas: assigned.
 const (
 	slotBits = 16
 	slotMask = 1<<slotBits - 1
 )
 
-// maxRouteNames bounds what metrics have of requests by name.
+// maxRouteNames limits the number of countas: names, and thus the cardinality of the route metrics.
 const maxRouteNames = 200
 
-// countAs is countas:NAME. Names come from the ini alone: each is a series of metrics.
+// countAs builds the routing action "countas:NAME". Each name is a metric label, so it must be a constant that clients
+// cannot influence.
 func (ss *statsService) countAs(name string, _ *router.Scope) (router.Action, error) {
 	switch {
 	case name == "" || len(name) > 100 || strings.ContainsAny(name, "$ "):
-		return nil, errors.New("it wants a NAME of 100 bytes at most, without spaces and variables")
+		return nil, errors.New("expected a NAME of 1 to 100 bytes, without spaces or variables")
 	case !slices.Contains(ss.routes, name):
 		ss.routes = append(ss.routes, name)
 	}
 	if len(ss.routes) > maxRouteNames {
-		return nil, fmt.Errorf("there are more than %d names", maxRouteNames)
+		return nil, fmt.Errorf("more than %d distinct names", maxRouteNames)
 	}
 	number := slices.Index(ss.routes, name) + 1
 	return func(r *router.Request) router.Verdict {
@@ -105,7 +107,7 @@ func (ss *statsService) countAs(name string, _ *router.Scope) (router.Action, er
 	}, nil
 }
 
-// notReadyReason says why clients should go to another node; empty: they need not.
+// notReadyReason returns why load balancers should not send requests to this node, or "" if it is ready.
 func (n *Node) notReadyReason() string {
 	switch {
 	case n.stopping.Load():
@@ -118,13 +120,13 @@ func (n *Node) notReadyReason() string {
 	return ""
 }
 
-// timedStore is a store whose changes are timed.
+// timedStore wraps a cache store and records the latency of successful writes.
 type timedStore struct {
 	cachesvc.Store
 	latency *stats.Waits
 }
 
-// Do implements store.
+// Do implements cachesvc.Store.
 func (t timedStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 	start := time.Now()
 	r, err := t.Store.Do(ctx, o)
@@ -134,7 +136,7 @@ func (t timedStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 	return r, err
 }
 
-// httpHandler are /metrics, /livez and /readyz.
+// httpHandler returns the handler for /metrics, /livez and /readyz.
 func (ss *statsService) httpHandler() http.Handler {
 	return stats.Pages(ss.snapshot, ss.n.notReadyReason)
 }
@@ -142,8 +144,8 @@ func (ss *statsService) httpHandler() http.Handler {
 // Pages implements api.Node.
 func (a adminAPI) Pages() http.Handler { return a.n.stats.httpHandler() }
 
-// registry has health:, for who asks on the addresses of clients whether this node should get any, which is no request; and
-// countas:.
+// registry provides the routing actions health: and countas:. health: serves readiness probes on the client listeners;
+// these are not counted as requests.
 func (ss *statsService) registry() router.Menu {
 	return router.Menu{Actions: map[string]router.Builder{
 		"health":  router.Health(func() bool { return ss.n.notReadyReason() == "" }),
@@ -151,7 +153,7 @@ func (ss *statsService) registry() router.Menu {
 	}}
 }
 
-// serveStats is uWSGI's stats server.
+// serveStats runs the uWSGI-compatible stats server.
 func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
 	n := ss.n
 	l, err := ss.listen(ctx, "stats", n.cfg.Stats.Addr, n.cfg.Stats.Where)
@@ -162,7 +164,7 @@ func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
 	return n.cfg.Stats.Serve(ctx, l, ss.snapshot)
 }
 
-// serveMetrics is http-metrics.
+// serveMetrics serves httpHandler on the http-metrics address.
 func (ss *statsService) serveMetrics(ctx context.Context, ready func()) error {
 	n := ss.n
 	l, err := ss.listen(ctx, "metrics", n.cfg.Stats.Pages, n.cfg.Stats.PagesWhere)
@@ -170,13 +172,13 @@ func (ss *statsService) serveMetrics(ctx context.Context, ready func()) error {
 		return err
 	}
 	ready()
-	return stats.ServePages(ctx, l, ss.httpHandler(), n.log.With("part", "metrics"))
+	return stats.ServePages(ctx, l, ss.httpHandler(), n.log.With("component", "metrics"))
 }
 
-// pushStats is stats-push and carbon.
+// pushStats sends statistics to the stats-push and carbon targets.
 func (ss *statsService) pushStats(ctx context.Context, ready func()) error {
 	ready()
-	ss.n.cfg.Stats.Push(ctx, ss.snapshot, ss.n.log.With("part", "pushers"))
+	ss.n.cfg.Stats.Push(ctx, ss.snapshot, ss.n.log.With("component", "pushers"))
 	<-ctx.Done()
 	return nil
 }
@@ -184,16 +186,16 @@ func (ss *statsService) pushStats(ctx context.Context, ready func()) error {
 func (ss *statsService) listen(ctx context.Context, part, addr, where string) (net.Listener, error) {
 	l, err := ss.n.cfg.Gateway.Open(ctx, gateway.Listen{Addr: addr, Where: where})
 	if err == nil {
-		ss.n.log.Info("listening", "part", part, "addr", l.Addr().String())
+		ss.n.log.Info("listening", "component", part, "addr", l.Addr().String())
 	}
 	return l, err
 }
 
-// snapshot is how this node is now, in plain values. It waits for nobody.
+// snapshot returns the node's current statistics. It reads only local state and never waits for other nodes.
 func (ss *statsService) snapshot() stats.Node {
 	n := ss.n
 	status := adminAPI{n}.Status()
-	dir, _ := os.Getwd() // empty when it was removed
+	dir, _ := os.Getwd() // empty if the directory was removed
 	requests, clients, upstreams := n.router.Stats(), n.gateway.Stats(), n.handlers.Stats()
 	t := stats.Node{
 		Version: n.deps.Version, Ready: n.notReadyReason() == "", Began: time.Now().Add(-status.Uptime), Programs: n.upgrader.count + 1, Dir: dir,
@@ -201,7 +203,7 @@ func (ss *statsService) snapshot() stats.Node {
 		Open: int(clients.Connections), Retried: stats.Retries{Unreached: upstreams.Unreached, Late: upstreams.Late, Broken: upstreams.Broken}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
 		Groups: ss.groupStats(status.Groups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(),
 	}
-	redact := report.NewFilter().Text // whoever connects is told of commands, and not of passwords in them
+	redact := report.NewFilter().Text // the stats server is unauthenticated, so hide passwords in commands
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
@@ -213,7 +215,7 @@ func (ss *statsService) snapshot() stats.Node {
 		t.Unlogged = lost.Load()
 	}
 	for i := range status.Daemons {
-		status.Daemons[i].Lines = nil // what programs say may be secret
+		status.Daemons[i].Lines = nil // daemon output may contain secrets
 		status.Daemons[i].Command = redact(status.Daemons[i].Command)
 	}
 	jobs := n.crons.scheduler.Status()
@@ -251,7 +253,7 @@ func (ss *statsService) snapshot() stats.Node {
 	return t
 }
 
-// daemonStats is a daemon but for what the kernel knows of it.
+// daemonStats converts a daemon's status to statistics. The caller adds CPU and memory usage.
 func daemonStats(d daemons.Status, now time.Time) stats.Daemon {
 	out := stats.Daemon{
 		Name: d.Name, Legion: d.Legion, Command: d.Command, PID: d.PID, Running: d.State == daemons.Running, Restarts: d.Restarts,
@@ -302,7 +304,8 @@ func (ss *statsService) groupStats(status []api.Group) (all []stats.Group) {
 	return all
 }
 
-// loginStats is what each rule that asks for logins has said. Those with one action are added up where they are told.
+// loginStats returns one counter per authentication rule and result. Package stats sums the rules that use the same
+// action.
 func loginStats(status []api.Auth) (all []stats.Login) {
 	for _, a := range status {
 		for _, r := range []stats.Login{
@@ -330,7 +333,7 @@ func (ss *statsService) customMetrics() (all []stats.Metric) {
 	return all
 }
 
-// legionStats is a legion with the times that uWSGI tells, which are those of the wall clock.
+// legionStats returns the statistics of a legion. Times are converted to wall-clock time, as in uWSGI's stats.
 func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	n := ss.n
 	v, now, wall, s := l.View(), n.deps.Clock.Now(), time.Now(), l.Stats()

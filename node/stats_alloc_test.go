@@ -10,14 +10,14 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// discardWriter is a ResponseWriter that costs nothing.
+// discardWriter is a ResponseWriter that discards the response without allocating.
 type discardWriter struct{ header http.Header }
 
 func (n *discardWriter) Header() http.Header         { return n.header }
 func (n *discardWriter) WriteHeader(int)             {}
 func (n *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
 
-// A request allocates no more since it is counted.
+// Recording request statistics adds no allocations to a request.
 func TestRequestObserverDoesNotAllocate(t *testing.T) {
 	n, err := New(&config.Config{Rules: rulesFromActions("return:200")}, Deps{})
 	if err != nil {
@@ -28,7 +28,7 @@ func TestRequestObserverDoesNotAllocate(t *testing.T) {
 	watched := allocs()
 	n.router.Watch(nil)
 	if bare := allocs(); watched > bare {
-		t.Errorf("a request allocates %.0f times, and %.0f times when nobody counts", watched, bare)
+		t.Errorf("a request allocates %.0f times, and %.0f times without the observer", watched, bare)
 	}
 	if got := n.stats.requests.Load().Total.Requests; got < 200 {
 		t.Errorf("%d requests were counted", got)

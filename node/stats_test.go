@@ -22,14 +22,14 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// httpGet asks a node on a page of its own, or where clients come in.
+// httpGet sends a GET request for path to site.
 func httpGet(site http.Handler, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	site.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 	return w
 }
 
-// metric are the lines of a node's metrics that begin so.
+// metric returns the lines of b's /metrics output that have the given prefix.
 func metric(b *simMachine, begins string) string {
 	var found []string
 	for line := range strings.Lines(httpGet(b.running().stats.httpHandler(), "/metrics").Body.String()) {
@@ -51,7 +51,7 @@ func rulesFromActions(actions ...string) (rules []router.Rule) {
 	return rules
 }
 
-// Whoever connects to the stats server is told of commands, but not of the passwords in them.
+// The stats server shows commands, but redacts the passwords in them.
 func TestStatsHidePasswords(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
@@ -69,7 +69,7 @@ func TestStatsHidePasswords(t *testing.T) {
 	})
 }
 
-// Who asks whether a node is well is no client: it is in no counter and not in the log.
+// Health probes appear neither in the request counters nor in the request log.
 func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		var lines logBuffer
@@ -79,7 +79,7 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 			c.Rules, c.Router.LogFormat = rulesFromActions("^/ping$ health:", "^/probe donotcount:", "return:200"), "served %(uri)"
 		}
 		b := w.startReady(1)[0]
-		w.eventually(time.Second, "clients may come", func() bool { return b.running().notReadyReason() == "" })
+		w.eventually(time.Second, "the node is ready", func() bool { return b.running().notReadyReason() == "" })
 		site, pages := b.running().Handler(), b.running().stats.httpHandler()
 		for range 3 {
 			httpGet(site, "/")
@@ -102,7 +102,7 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 		}
 		load := b.running().stats.requests.Load()
 		if load.Sent != 6 || load.Total.Requests != 3 || load.Running != 0 || b.running().router.Stats().Requests != 3 {
-			w.t.Errorf("counted were %+v", load.Total)
+			w.t.Errorf("request totals = %+v, want 3 requests", load.Total)
 		}
 		if got := strings.Count(lines.String(), "served "); got != 3 {
 			w.t.Errorf("the log has %d requests, want 3", got)
@@ -110,7 +110,7 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 	})
 }
 
-// logBuffer is a log that a test reads.
+// logBuffer captures log output. It is safe for concurrent use.
 type logBuffer struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -128,7 +128,7 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// take gives what was said since it was last asked.
+// take returns the captured output and clears it.
 func (l *logBuffer) take() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -136,14 +136,14 @@ func (l *logBuffer) take() string {
 	return l.text.String()
 }
 
-// A drained node wants no clients, and says why to those who run it.
+// A drained node fails readiness probes. Only /readyz gives the reason; the health: action does not.
 func TestReadinessFailsWhileDrained(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
 		w.rules = func(c *config.Config) { c.Rules = rulesFromActions("health:") }
 		b := w.startReady(1)[0]
 		n := b.running()
-		w.eventually(time.Second, "clients may come", func() bool { return n.notReadyReason() == "" })
+		w.eventually(time.Second, "the node is ready", func() bool { return n.notReadyReason() == "" })
 		for _, drained := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 			if err := (adminAPI{n}).Drain(ctx, drained); err != nil {
@@ -158,17 +158,17 @@ func TestReadinessFailsWhileDrained(t *testing.T) {
 				w.t.Errorf("drained %t: %d %q", drained, got.Code, got.Body)
 			}
 			if got := httpGet(n.Handler(), "/"); got.Code != status || strings.Contains(got.Body.String(), "drained") {
-				w.t.Errorf("drained %t: health: answers %d %q", drained, got.Code, got.Body)
+				w.t.Errorf("drained %t: health: returned %d %q", drained, got.Code, got.Body)
 			}
 		}
 		b.stop()
 		if n.notReadyReason() != "the node is stopping" {
-			w.t.Errorf("a stopped node says %q", n.notReadyReason())
+			w.t.Errorf("notReadyReason of a stopped node = %q", n.notReadyReason())
 		}
 	})
 }
 
-// What a node tells is what is: its legion, caches with hits and misses, groups.
+// The stats reflect the legion, the cache hits and misses, and the raft groups.
 func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
@@ -178,7 +178,7 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		}
-		w.eventually(time.Second, "all know who rules", func() bool {
+		w.eventually(time.Second, "all nodes know the lord", func() bool {
 			return !slices.ContainsFunc(all, func(b *simMachine) bool { return b.blue().View().Lord != all[2].id })
 		})
 		for _, b := range all {
@@ -211,7 +211,7 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 				w.t.Errorf("%s: legion %+v", b.name, l)
 			}
 			if seen := l.Members[0].LastSeen; seen < now-5 || seen > now {
-				w.t.Errorf("%s saw %s at %d, and it is %d", b.name, l.Members[0].Name, seen, now)
+				w.t.Errorf("%s last saw %s at %d, want close to %d", b.name, l.Members[0].Name, seen, now)
 			}
 		}
 		lords, leaders := "", ""
@@ -225,7 +225,8 @@ func TestStatsReportLegionsCachesAndGroups(t *testing.T) {
 	})
 }
 
-// A number of the cluster is the same on all nodes, loses nothing while there is no quorum, and is told once.
+// A shared metric has the same value on all nodes, loses no updates during a partition, and is exported by only one
+// node.
 func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = func(c *config.Config) {
@@ -269,12 +270,12 @@ func TestSharedMetricConvergesAcrossPartition(t *testing.T) {
 			own += metric(b, `cohort_metric{name="own",scope="node"} 1`)
 		}
 		if strings.Count(sharedLines, "cohort_metric") != 1 || strings.Count(own, "cohort_metric") != 3 {
-			w.t.Errorf("want the shared one once, and three of their own:\n%s\n%s", sharedLines, own)
+			w.t.Errorf("want the shared metric once and the local metric three times:\n%s\n%s", sharedLines, own)
 		}
 	})
 }
 
-// What happens on a node moves its numbers: requests by their names, jobs, alarms.
+// Requests to named routes, cron runs, alarms and cache writes all update their metrics.
 func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
@@ -289,7 +290,7 @@ func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 			withAlarm(w.t, c, "ops", "panic")
 		}
 		b := w.startReady(1)[0]
-		w.eventually(time.Second, "clients may come", func() bool { return b.running().notReadyReason() == "" })
+		w.eventually(time.Second, "the node is ready", func() bool { return b.running().notReadyReason() == "" })
 		const held = "cohort_cache_bytes"
 		if got, want := metric(b, held), held+`{cache="c",scope="cluster"} 0`; got != want {
 			w.t.Errorf("an empty cache has %s, want %s", got, want)
@@ -300,44 +301,44 @@ func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 		if err := b.running().alarms.Raise("ops", report.Event{Kind: "hook", Text: "x"}); err != nil {
 			w.t.Error(err)
 		}
-		lost.Add(1) // as logfile does
-		const agreed = "cohort_raft_commit_duration_seconds_count"
-		before := metric(b, agreed)
+		lost.Add(1) // as the log writer does when it drops a line
+		const commits = "cohort_raft_commit_duration_seconds_count"
+		before := metric(b, commits)
 		w.mustInc(b, "x")
-		if after := metric(b, agreed); after == before {
-			w.t.Errorf("a change of a cache leaves %s", after)
+		if after := metric(b, commits); after == before {
+			w.t.Errorf("a cache write did not change %s", after)
 		}
-		time.Sleep(time.Until(w.startTime.Add(150 * time.Second))) // half a minute after the third job
+		time.Sleep(time.Until(w.startTime.Add(150 * time.Second))) // 30 s after the third run
 		for begins, want := range map[string]string{
 			"cohort_route_requests_total": `cohort_route_requests_total{code="200",route="shop"} 1
 cohort_route_requests_total{code="503",route="shop"} 2`,
 			"cohort_route_request_duration_seconds_count": `cohort_route_request_duration_seconds_count{route="other"} 0
 cohort_route_request_duration_seconds_count{route="shop"} 3`,
 			`cohort_cron_runs_total{cron="job0",result="success"}`: `cohort_cron_runs_total{cron="job0",result="success"} 3`,
-			"cohort_cron_last_duration_seconds":                     `cohort_cron_last_duration_seconds{cron="job0"} 2`,
-			"cohort_log_dropped_total":                         "cohort_log_dropped_total 1",
-			held:                                               held + `{cache="c",scope="cluster"} 9`, // x, and a number
-			"cohort_alarm_raised_total":                        `cohort_alarm_raised_total{alarm="ops"} 1`,
-			"cohort_alarm_delivered_total":                     `cohort_alarm_delivered_total{alarm="ops"} 1`,
+			"cohort_cron_last_duration_seconds":                    `cohort_cron_last_duration_seconds{cron="job0"} 2`,
+			"cohort_log_dropped_total":                             "cohort_log_dropped_total 1",
+			held:                                                   held + `{cache="c",scope="cluster"} 9`, // key "x" plus an 8-byte counter
+			"cohort_alarm_raised_total":                            `cohort_alarm_raised_total{alarm="ops"} 1`,
+			"cohort_alarm_delivered_total":                         `cohort_alarm_delivered_total{alarm="ops"} 1`,
 		} {
 			if got := metric(b, begins); got != want {
-				w.t.Errorf("there is\n%s\nwant\n%s", got, want)
+				w.t.Errorf("got\n%s\nwant\n%s", got, want)
 			}
 		}
 	})
 }
 
-// A daemon that has ended shows for how long it has rested, until it is started again.
+// The stats of a daemon in backoff show how long it has been waiting for its restart.
 func TestDaemonStatsReportBackoffTime(t *testing.T) {
 	now := time.Now()
 	for state, want := range map[daemons.State]time.Duration{daemons.Backoff: 3 * time.Second, daemons.Running: 0, daemons.Stopped: 0} {
 		if got := daemonStats(daemons.Status{State: state, Since: now.Add(-3 * time.Second)}, now).Rested; got != want {
-			t.Errorf("a daemon that is %s for 3s has rested %v, want %v", state, got, want)
+			t.Errorf("backoff time of a daemon in state %s for 3s = %v, want %v", state, got, want)
 		}
 	}
 }
 
-// Names are series of metrics, so no client can have a part in them, and there are not too many.
+// countas: names become metric labels, so they must be constant and limited in number.
 func TestCountAsValidatesNames(t *testing.T) {
 	for args, good := range map[string]bool{"shop": true, "": false, "a b": false, "${REMOTE_ADDR}": false, strings.Repeat("x", 101): false} {
 		if _, err := (&statsService{}).countAs(args, nil); (err == nil) != good {

@@ -34,7 +34,8 @@ func (a adminAPI) Status() api.Status {
 	return s
 }
 
-// allDaemons are those of lordships, and those of the node.
+// allDaemons returns the status of all daemons: those of the legions that this node is lord of, and those that belong
+// to no legion.
 func (n *Node) allDaemons() (all []daemons.Status) {
 	for _, g := range n.guardians.all() {
 		all = append(all, g.Status()...)
@@ -45,7 +46,7 @@ func (n *Node) allDaemons() (all []daemons.Status) {
 	return all
 }
 
-// joinFailures are the addresses where nobody could be joined, in words that say what to mend.
+// joinFailures returns the cluster-join addresses that could not be joined, each with a reason for the operator.
 func (a adminAPI) joinFailures() []api.Unjoined {
 	if a.n.cluster == nil {
 		return nil
@@ -56,9 +57,9 @@ func (a adminAPI) joinFailures() []api.Unjoined {
 		var dial *net.OpError
 		switch {
 		case errors.Is(u.Err, cluster.ErrSecret):
-			reason = "another cluster-secret or cluster-name is there"
+			reason = "the peer has a different cluster-secret or cluster-name"
 		case errors.As(u.Err, &dial):
-			reason = dial.Err.Error() // the rest is the address again
+			reason = dial.Err.Error() // the full error repeats the address
 		}
 		out = append(out, api.Unjoined{Address: u.Addr, Why: reason})
 	}
@@ -117,11 +118,12 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 		Name: l.Name(), Epoch: v.Epoch, Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(n.deps.Clock.Now()),
 		Votes: v.Votes, Quorum: v.Quorum, Members: []api.LegionMember{},
 	}
-	// Without a leader nobody hears that a lease has ended: then only a lord who says so himself is one.
+	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
+	// and still announces that it is lord.
 	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (n.control.Leader() != "" || m.Alive && m.Lord) {
 		out.Lord = n.nodeName(v.Lord)
 	}
-	if _, epoch, ok := l.Lordship(); ok { // the view may be a moment behind
+	if _, epoch, ok := l.Lordship(); ok { // the view may lag slightly
 		out.Lord, out.Epoch = n.cfg.Node, epoch
 	}
 	if out.Lord == "" {
@@ -139,7 +141,7 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 	return out
 }
 
-// noLordReason says what stands between a legion and its lord.
+// noLordReason explains to the operator why a legion has no lord.
 func (a adminAPI) noLordReason(v *legion.View) string {
 	n := a.n
 	switch {
@@ -148,13 +150,13 @@ func (a adminAPI) noLordReason(v *legion.View) string {
 	case n.control.Leader() == "":
 		return "the control group has no leader: more than half of the voters must run and reach each other"
 	case v.Best == "":
-		return "no member may rule: all are arbiters, drained, suspended, or not heard of"
+		return "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():
-		return fmt.Sprintf("%s has %d of the %d votes that it takes", n.nodeName(v.Best), v.Votes, v.Quorum)
+		return fmt.Sprintf("%s has %d of the %d required votes", n.nodeName(v.Best), v.Votes, v.Quorum)
 	case v.Phase == lord.Vacant:
-		return "a lord is being named"
+		return "a lord is being elected"
 	default:
-		return "the last lord's lease has not ended yet"
+		return "the previous lord's lease has not expired yet"
 	}
 }
 
@@ -169,7 +171,7 @@ func daemonStatus(all []daemons.Status) []api.Daemon {
 	return out
 }
 
-// cacheStatus is what cacheInfos are in the words of the API.
+// cacheStatus returns the size and scope of each cache for the admin API, sorted by name.
 func (a adminAPI) cacheStatus() []api.Cache {
 	out := []api.Cache{}
 	for i, scope := range a.n.caches.Infos() {

@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// A node that starts without the others belongs to its cluster all the same, and says where it looks for them.
+// A node that restarts alone still reports its cluster ID, and lists the peers that it cannot join.
 func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
 		id := ""
-		w.eventually(10*time.Second, "the first knows which cluster it is in", func() bool {
+		w.eventually(10*time.Second, "n1 knows its cluster ID", func() bool {
 			id = all[0].running().id.Cluster()
 			return id != ""
 		})
 		inParallel(all, (*simMachine).kill)
 		inParallel(all, func(b *simMachine) { <-b.done })
 		all[0].start()
-		w.eventually(20*time.Second, "it tells of the two that are gone", func() bool { return len(all[0].running().Admin().Status().Unjoined) == 2 })
+		w.eventually(20*time.Second, "n1 reports two join failures", func() bool { return len(all[0].running().Admin().Status().Unjoined) == 2 })
 		s := all[0].running().Admin().Status()
 		if s.Cluster != id || s.Waiting != "" || s.Groups[0].Leader != "" {
 			t.Errorf("Status = %+v, want cluster %s without a leader", s, id)
@@ -26,7 +26,7 @@ func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
 	})
 }
 
-// Without a majority nobody hears that the lease of a lord that died has ended; it has all the same.
+// Without a quorum, the expiry of a dead lord's lease cannot be committed. The status must still show no lord.
 func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
@@ -35,9 +35,9 @@ func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
 			t.Errorf("%+v, want n3 as lord", s)
 		}
 		inParallel(all[1:], (*simMachine).kill)
-		w.eventually(10*time.Second, "nobody is shown as lord", func() bool { return n.Admin().Status().Legions[0].Lord == "" })
+		w.eventually(10*time.Second, "the status shows no lord", func() bool { return n.Admin().Status().Legions[0].Lord == "" })
 		if reason := n.Admin().Status().Legions[0].Reason; !strings.Contains(reason, "has no leader") {
-			t.Errorf("reason %q, want that the group has no leader", reason)
+			t.Errorf("reason %q, want it to mention the missing leader", reason)
 		}
 	})
 }

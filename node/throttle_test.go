@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// withBasicAuth has the user u with the password right, and bears so many failures.
+// withBasicAuth configures basic authentication for the user "u" with the password "right", and the given throttle.
 func withBasicAuth(throttle string) func(*config.Config) {
 	return func(c *config.Config) {
 		t, err := auth.ParseThrottle(throttle)
@@ -27,7 +27,7 @@ func withBasicAuth(throttle string) func(*config.Config) {
 	}
 }
 
-// login asks a node's rules with a password.
+// login sends a request with basic authentication and returns the status.
 func (b *simMachine) login(client, user, password string) (status int) {
 	resp := httptest.NewRecorder()
 	req := httptest.NewRequest("GET", "/", nil)
@@ -37,30 +37,30 @@ func (b *simMachine) login(client, user, password string) (status int) {
 	return resp.Code
 }
 
-// wantLogin asks with the right password.
+// wantLogin logs in with the correct password and checks the status.
 func (w *simCluster) wantLogin(b *simMachine, client string, want int) {
 	w.t.Helper()
 	if got := b.login(client, "u", "right"); got != want {
-		w.t.Errorf("at %v: %s answers a good login from %s with %d, want %d", w.now(), b.name, client, got, want)
+		w.t.Errorf("at %v: %s: valid login from %s returned %d, want %d", w.now(), b.name, client, got, want)
 	}
 }
 
-// failLogins has so many logins fail in turns on the machines, each as another user.
+// failLogins makes n failed logins, each as a different user, round-robin over the machines.
 func (w *simCluster) failLogins(n int, client string, on ...*simMachine) {
 	w.t.Helper()
 	for i := range n {
 		if got := on[i%len(on)].login(client, fmt.Sprint("user", i), "wrong"); got != 401 {
-			w.t.Fatalf("at %v: failure %d on %s is answered %d, want 401", w.now(), i+1, on[i%len(on)].name, got)
+			w.t.Fatalf("at %v: failure %d on %s returned %d, want 401", w.now(), i+1, on[i%len(on)].name, got)
 		}
 	}
 }
 
-// awaitNewWindow waits for the beginning of a window of that length.
+// awaitNewWindow sleeps until the next throttle window of the given length starts.
 func awaitNewWindow(length time.Duration) {
 	time.Sleep(time.Until(time.Now().Truncate(length).Add(length)))
 }
 
-// replicationDelay is how long the nodes may take to know of a failure.
+// replicationDelay is the time within which all nodes must learn of a failed login.
 const replicationDelay = time.Second
 
 func TestFailedLoginsAreCountedClusterWide(t *testing.T) {
@@ -76,13 +76,13 @@ func TestFailedLoginsAreCountedClusterWide(t *testing.T) {
 		}
 		for _, s := range (adminAPI{all[0].running()}).Status().Caches {
 			if s.Name != "c" {
-				w.t.Errorf("the status has the cache %q", s.Name)
+				w.t.Errorf("status lists the internal cache %q", s.Name)
 			}
 		}
 	})
 }
 
-// The ban is heard of by a node that was not asked before its end, and is over on all nodes at once.
+// A ban applies on nodes that saw none of the failures, and expires on all nodes.
 func TestLoginBanAppliesOnAllNodes(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withBasicAuth("ip=3/5,ban=20")
@@ -91,15 +91,15 @@ func TestLoginBanAppliesOnAllNodes(t *testing.T) {
 		w.failLogins(3, "10.9.0.1", all[0])
 		time.Sleep(15 * time.Second)
 		w.wantLogin(all[1], "10.9.0.1", 429)
-		time.Sleep(7 * time.Second) // the time of a table may be a second behind
+		time.Sleep(7 * time.Second) // the state machine's clock may lag by a second
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
 		}
 	})
 }
 
-// A node that is cut off keeps to the bans that it was told of before, and ends them in time, although the time of its
-// table stands still.
+// A partitioned node enforces the bans that it already knows, and lifts them on time although its state machine's clock
+// has stopped.
 func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withBasicAuth("ip=3/5,ban=20")
@@ -108,7 +108,7 @@ func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 		w.failLogins(3, "10.9.0.1", all[0])
 		time.Sleep(replicationDelay)
 		w.net.Isolate("n3")
-		for range 8 { // others log in meanwhile
+		for range 8 { // other clients log in meanwhile
 			time.Sleep(time.Second)
 			w.wantLogin(all[2], "10.9.0.2", 200)
 		}
@@ -117,7 +117,7 @@ func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 		}
 		time.Sleep(14 * time.Second)
 		if split := all[2].running().loginFailures.Split(); split != 3 {
-			w.t.Errorf("n3 divides by %d while it is cut off", split)
+			w.t.Errorf("Split on partitioned n3 = %d, want 3", split)
 		}
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
@@ -130,23 +130,23 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		w.rules = withBasicAuth("ip=20/20,ban=300")
 		all := w.startReady(3)
 		w.net.Isolate("n3")
-		w.eventually(10*time.Second, "n3 knows that it is alone", func() bool { return all[2].running().loginFailures.Split() == 3 })
+		w.eventually(10*time.Second, "n3 detects the partition", func() bool { return all[2].running().loginFailures.Split() == 3 })
 		awaitNewWindow(20 * time.Second)
 		w.failLogins(6, "10.9.0.1", all[2])
 		w.wantLogin(all[2], "10.9.0.1", 429)
 		w.failLogins(10, "10.9.0.1", all[:2]...)
 		time.Sleep(replicationDelay)
-		for _, b := range all[:2] { // a majority bears all 20
+		for _, b := range all[:2] { // the majority allows the full 20
 			if split := b.running().loginFailures.Split(); split != 1 {
-				w.t.Errorf("%s divides by %d", b.name, split)
+				w.t.Errorf("Split on %s = %d, want 1", b.name, split)
 			}
 			w.wantLogin(b, "10.9.0.1", 200)
 		}
 
 		w.net.Heal()
-		w.eventually(10*time.Second, "n1 knows what failed on n3", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
+		w.eventually(10*time.Second, "n1 has the failures from n3", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 		for _, b := range all {
-			w.eventually(10*time.Second, b.name+" is not alone", func() bool { return b.running().loginFailures.Split() == 1 })
+			w.eventually(10*time.Second, b.name+" has a quorum", func() bool { return b.running().loginFailures.Split() == 1 })
 		}
 		counted := all[2].running().loginFailures.Stats()
 		if counted.Lost+counted.Dropped != 0 || counted.Committed == 0 {
@@ -155,7 +155,8 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 	})
 }
 
-// failureItemCount is how much there is in the cache of failed logins, as a node's table has it.
+// failureItemCount returns the number of items in the local replica of the login failure cache, or -1 if the cache does
+// not exist.
 func (b *simMachine) failureItemCount() int {
 	r, _ := b.running().cache.Read(context.Background(), cache.List(), false)
 	infos, _ := cache.ParseList(r.Bytes)
@@ -177,24 +178,24 @@ func TestFailedLoginCountsExpire(t *testing.T) {
 		awaitNewWindow(10 * time.Second)
 		for _, want := range []int{401, 401, 429} {
 			if got := all[0].login("10.9.0.1", "u", "wrong"); got != want {
-				w.t.Errorf("a guess is answered %d, want %d", got, want)
+				w.t.Errorf("wrong password returned %d, want %d", got, want)
 			}
 		}
 		time.Sleep(replicationDelay)
-		if n := all[2].failureItemCount(); n != 5 { // an address, a user, a pair, its ban, and that it was banned
-			w.t.Errorf("%d items count two failures, want 5", n)
+		if n := all[2].failureItemCount(); n != 5 { // address, user, pair, the pair's ban, and its ban history
+			w.t.Errorf("%d items after two failures, want 5", n)
 		}
 		time.Sleep(20 * time.Second)
 		for _, b := range all {
 			w.wantLogin(b, "10.9.0.1", 200)
 			if n := b.failureItemCount(); n != 0 {
-				w.t.Errorf("%s has %d items after their time", b.name, n)
+				w.t.Errorf("%s has %d items after expiry, want 0", b.name, n)
 			}
 		}
 		applied := all[0].running().cache.Stats().Applied
 		time.Sleep(5 * time.Second)
 		if now := all[0].running().cache.Stats().Applied; now != applied {
-			w.t.Errorf("%d entries for nothing", now-applied)
+			w.t.Errorf("%d raft entries while idle, want 0", now-applied)
 		}
 	})
 }
@@ -210,12 +211,12 @@ func TestSuccessfulLoginWritesNoRaftEntry(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if now := all[0].running().cache.Stats().Applied; now != applied {
-			w.t.Errorf("300 good logins cost %d entries", now-applied)
+			w.t.Errorf("300 successful logins wrote %d raft entries, want 0", now-applied)
 		}
 	})
 }
 
-// What a node knew is known to those that it told, and to itself when it is back.
+// Failed logins counted by a node remain known to the other nodes, and to that node after it restarts.
 func TestFailedLoginCountsSurviveNodeRestart(t *testing.T) {
 	for name, inject := range map[string]func(b *simMachine){
 		"restarted": func(b *simMachine) { b.stop(); b.start() },
@@ -229,8 +230,8 @@ func TestFailedLoginCountsSurviveNodeRestart(t *testing.T) {
 				awaitNewWindow(10 * time.Second)
 				w.failLogins(6, "10.9.0.1", all[0])
 				inject(all[0])
-				w.wantLogin(all[1], "10.9.0.1", 429) // at once: the last thing it did was to tell
-				w.eventually(10*time.Second, "the node knows again", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
+				w.wantLogin(all[1], "10.9.0.1", 429) // immediately: the node flushed its counts before it stopped
+				w.eventually(10*time.Second, "the restarted node enforces the ban", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 			})
 		})
 	}

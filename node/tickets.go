@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// openTickets makes this node take release tickets, also those of legions it is not in.
+// openTickets builds the handler for release tickets. It accepts tickets for all legions, including those that this
+// node is not a member of.
 func (n *Node) openTickets() {
 	n.tickets = &legion.Tickets{
 		Keys:    n.ticketKeys(),
@@ -21,20 +22,21 @@ func (n *Node) openTickets() {
 	}
 }
 
-// handleTicket answers a frame that came without TLS: only a release ticket's own seal counts here.
+// handleTicket handles a frame that arrived without TLS. The only such frame is a release ticket, which carries its own
+// authentication.
 func (n *Node) handleTicket(payload []byte) []byte {
 	return n.tickets.Handle(payload)
 }
 
-// voterRank is this node's place among the voters of the control group, so that two do not stand for election
-// in the same moment.
+// voterRank returns this node's index among the sorted voters of the control group. It staggers elections, so that two
+// voters do not become candidates at the same time.
 func (n *Node) voterRank() int {
 	voters, _ := n.control.Members()
 	slices.Sort(voters)
 	return max(slices.Index(voters, n.id.ID), 0)
 }
 
-var errUnknownScroll = errors.New("no such scroll here")
+var errUnknownScroll = errors.New("scroll not found on this node")
 
 func (n *Node) handleScrollRequest(_ context.Context, _ string, request []byte) ([]byte, error) {
 	for _, l := range n.legions {
@@ -45,7 +47,7 @@ func (n *Node) handleScrollRequest(_ context.Context, _ string, request []byte) 
 	return nil, errUnknownScroll
 }
 
-// legionConditions is what rules can ask of the legions: lord:NAME is computed at the moment it is asked.
+// legionConditions provides the routing condition "lord:NAME", which checks the lease on every evaluation.
 func (n *Node) legionConditions() router.Menu {
 	return router.Menu{Conditions: map[string]router.ConditionBuilder{"lord": router.Lord(func(name string) bool {
 		l := n.legion(name)
@@ -53,8 +55,8 @@ func (n *Node) legionConditions() router.Menu {
 	})}}
 }
 
-// ticketKeys are what release tickets may be sealed with: a guardian started before the secret was changed
-// has the old one's.
+// ticketKeys returns the keys that may authenticate a release ticket. It includes the key of the old cluster secret,
+// which guardians still use if they started before the secret was rotated.
 func (n *Node) ticketKeys() [][]byte {
 	keys := [][]byte{n.keys.Derive(ticketKeyLabel)}
 	if old := n.keys.DeriveOld(ticketKeyLabel); old != nil {

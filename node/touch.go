@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// touchAction is what a touched file asks of the node itself, in the place of a command. env is what a command would find.
+// touchAction is a built-in reaction to a touched file. env holds the variables that an external command would receive.
 type touchAction func(ctx context.Context, env []string) error
 
 // touchService makes the node itself act when a file is touched: reload, stop, reopen logs, restart an application, run a
@@ -24,7 +24,8 @@ type touchService struct {
 	watcher *touch.Watcher // nil if no such file is configured
 }
 
-// resume has touched files ask something of the node, as signals do.
+// resume builds the watcher for all files that trigger a built-in action. The action names below are part of the keys
+// in upgrade.Handoff.Touched, so they must not change.
 func (ts *touchService) resume(h *upgrade.Handoff) error {
 	n := ts.n
 	var cfg touch.Config
@@ -67,7 +68,7 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 		err := actions[j.Command](ctx, j.Env)
 		return daemons.Outcome{Err: err, Took: time.Since(start)}
 	}
-	ts.watcher = touch.New(cfg, dispatch, known, n.log.With("part", "touch"))
+	ts.watcher = touch.New(cfg, dispatch, known, n.log.With("component", "touch"))
 	return nil
 }
 
@@ -92,7 +93,7 @@ func (ts *touchService) reload(ctx context.Context, _ []string) error { return t
 func logAction(do func() error) touchAction {
 	return func(context.Context, []string) error {
 		if do == nil {
-			return errors.New("this node has no files of logs")
+			return errors.New("no log files are configured")
 		}
 		return do()
 	}
@@ -100,24 +101,24 @@ func logAction(do func() error) touchAction {
 
 func (ts *touchService) stopNode(context.Context, []string) error {
 	if ts.n.upgrader.pending() {
-		return daemons.ErrNotBegun // the next program stops
+		return daemons.ErrNotBegun // the new binary sees the touch and stops
 	}
 	ts.n.shutdown()
 	return nil
 }
 
-// restartAction exchanges the processes of an application one after the other.
+// restartAction returns an action that restarts the workers of an application one at a time.
 func (ts *touchService) restartAction(app string) touchAction {
 	return func(ctx context.Context, _ []string) error {
 		err := ts.n.supervisor.Exchange(ctx, app)
 		if ctx.Err() != nil {
-			return daemons.ErrNotBegun // the next program of this node does it
+			return daemons.ErrNotBegun // the new binary repeats the restart
 		}
 		return err
 	}
 }
 
-// hookAction does a step. One that ends the node has its way.
+// hookAction returns an action that runs a hook. If the hook requests an exit, the node shuts down with that exit code.
 func (ts *touchService) hookAction(s hooks.Step) touchAction {
 	n := ts.n
 	return func(ctx context.Context, env []string) error {
@@ -126,7 +127,7 @@ func (ts *touchService) hookAction(s hooks.Step) touchAction {
 		err := do.Do(ctx, []hooks.Step{s})
 		if end := Exit(0); errors.As(err, &end) {
 			if n.upgrader.pending() {
-				return daemons.ErrNotBegun // the next program ends
+				return daemons.ErrNotBegun // the new binary sees the touch and exits
 			}
 			n.exit.Store(&end)
 			n.shutdown()
@@ -135,7 +136,7 @@ func (ts *touchService) hookAction(s hooks.Step) touchAction {
 	}
 }
 
-// sharedFiles are those of cluster-touch.
+// sharedFiles returns the set of cluster-touch paths.
 func (ts *touchService) sharedFiles() map[string]bool {
 	all := map[string]bool{}
 	for _, f := range ts.n.cfg.Touch.Shared {
@@ -144,8 +145,8 @@ func (ts *touchService) sharedFiles() map[string]bool {
 	return all
 }
 
-// broadcastAction tells all nodes that a file was touched here. If the node ends before it knows whether they heard, its next program
-// tells them again.
+// broadcastAction returns an action that commits a local touch of path to the cluster. If an upgrade interrupts it
+// before the result is known, the new binary commits the touch again.
 func (ts *touchService) broadcastAction(path string) touchAction {
 	return func(ctx context.Context, _ []string) error {
 		err := cachesvc.NewTouchCounts(ts.n.cache).Add(ctx, path)
@@ -156,12 +157,12 @@ func (ts *touchService) broadcastAction(path string) touchAction {
 	}
 }
 
-// runClusterTouches runs the commands of cluster-touch.
+// runClusterTouches runs the cluster-touch commands whenever any node has reported a touch.
 func (ts *touchService) runClusterTouches(ctx context.Context, ready func()) error {
 	n := ts.n
 	notes := ""
 	if !n.deps.Memory {
 		notes = filepath.Join(n.cfg.Data, "touched.json")
 	}
-	return touch.NewShared(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("part", "touch")).Run(ctx, ready)
+	return touch.NewShared(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("component", "touch")).Run(ctx, ready)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/touch"
 )
 
-// A file that is touched on one node has each node run its command once, also one that was cut off meanwhile.
+// Touching a file on one node runs the command once on every node, including one that was partitioned at the time.
 func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		boxes := w.startReady(3)
@@ -29,7 +29,7 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 			}
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
 			s := touch.NewShared(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
-			components.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // nil
+			components.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // always nil
 		}
 		want := func(when string, want ...int) {
 			w.t.Helper()
@@ -38,7 +38,7 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 			defer mu.Unlock()
 			for i, n := range ran {
 				if n != want[i] {
-					w.t.Errorf("%s the nodes ran it %v times, want %v", when, ran, want)
+					w.t.Errorf("%s the command ran %v times, want %v", when, ran, want)
 					return
 				}
 			}
@@ -55,9 +55,9 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 		w.net.Isolate(boxes[2].name)
 		time.Sleep(5 * time.Second)
 		touchOn(boxes[1])
-		want("while one is cut off", 2, 2, 1)
+		want("during a partition", 2, 2, 1)
 		w.net.Heal()
-		want("when it is back", 2, 2, 2)
+		want("after the partition", 2, 2, 2)
 		cancel()
 		components.Wait()
 	})

@@ -20,10 +20,12 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// idleTimeout is how long an upgrade waits for lordship that is just beginning or ending.
+// idleTimeout is how long an upgrade waits for the node to become idle, for example for a lordship to finish starting
+// or stopping.
 const idleTimeout = 15 * time.Second
 
-// workloadTransferer is a Guard whose wards can go from one program of the node to the next.
+// workloadTransferer is a legion.WorkloadStarter whose workloads can be handed over to a new binary: the old binary
+// calls Leave, and the new one Adopt.
 type workloadTransferer interface {
 	legion.Guard
 	Leave(legion string, epoch uint64) (*daemons.Handoff, error)
@@ -39,7 +41,7 @@ type upgrader struct {
 	// Outgoing upgrade.
 	inProgress sync.Mutex                     // held from the start of an upgrade until it fails
 	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
-	stopBegan  clock.Reading                  // when the components were told to stop
+	stopBegan  clock.Reading                  // when the shutdown of the components began
 	handoff    *upgrade.Handoff               // the part that is collected before the components stop
 
 	// Incoming upgrade.
@@ -57,11 +59,14 @@ type upgrader struct {
 // pending reports whether the node is stopping for an upgrade rather than for good.
 func (u *upgrader) pending() bool { return u.next.Load() != nil }
 
-var errUpgrading = &api.Error{Kind: api.Conflict, Text: "an upgrade is under way already"}
+var errUpgrading = &api.Error{Kind: api.Conflict, Text: "an upgrade is already in progress"}
 
-// Reload has the node read its ini again. An upgrade that is under way may have read it too early, so its end is waited for, and
-// so are daemons that the reload before has ended, which may take longer than an upgrade waits.
-// Once another program is to go on, the answer is daemons.ErrNotBegun: that one has to read it again.
+// Reload re-reads the configuration by upgrading the node to its own binary. It first waits for any upgrade in
+// progress, which may have read the configuration too early. It also waits for daemons that an earlier reload is still
+// stopping, which can take longer than idleTimeout.
+//
+// Reload returns daemons.ErrNotBegun if ctx is done or another upgrade commits first. The new binary must then repeat
+// the reload.
 func (n *Node) Reload(ctx context.Context) error {
 	for !n.upgrader.pending() {
 		if n.upgrader.stoppingDaemonsReason() == "" {
@@ -78,7 +83,8 @@ func (n *Node) Reload(ctx context.Context) error {
 	return daemons.ErrNotBegun
 }
 
-// Upgrade has another program go on as this node. Once it has answered without an error, Run is about to end.
+// Upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
+// about to return the handoff.
 func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading, error) {
 	n := a.n
 	if !n.upgrader.inProgress.TryLock() {
@@ -90,24 +96,25 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 		return api.Upgrading{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("nothing was changed: %v", err)}
 	}
 	if r.Reload {
-		n.log.Info("the ini is read again")
+		n.log.Info("reloading configuration")
 	} else {
-		n.log.Info("another program takes over", "version", to, "binary", next.Name())
+		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
 	n.upgrader.stopBegan = n.deps.Clock.Now()
 	n.upgrader.next.Store(next)
-	n.shutdown() // upgrading stays locked: there is nothing more to begin
+	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
 	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
-// prepare does all that can fail, as far as that is possible.
+// prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,
+// waits until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	n := u.n
 	if len(n.deps.Args) == 0 {
-		return nil, "", errors.New("only a node that `cohort run` runs can be upgraded")
+		return nil, "", errors.New("only a node started with `cohort run` can be upgraded or reloaded")
 	}
 	if r.Reload && r.Binary != "" {
-		return nil, "", errors.New("a reload takes no other program")
+		return nil, "", errors.New("a reload cannot specify a binary")
 	}
 	if next, err = upgrade.OpenBinary(r); err != nil {
 		return nil, "", err
@@ -128,7 +135,8 @@ func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upg
 	return next, version, nil
 }
 
-// waitUntilIdle waits until nothing is under way that only this program can finish.
+// waitUntilIdle waits until no operation is in flight that only this binary could finish. After idleTimeout it returns
+// busyReason as an error.
 func (u *upgrader) waitUntilIdle(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
 	defer cancel()
@@ -147,15 +155,16 @@ func (u *upgrader) waitUntilIdle(ctx context.Context) error {
 	}
 }
 
+// busyReason returns why the node cannot be upgraded right now, or "" if it can.
 func (u *upgrader) busyReason() string {
 	n := u.n
 	switch {
 	case !n.up.Load():
-		return "the node is just starting"
+		return "the node is still starting"
 	case n.stopping.Load():
 		return "the node is stopping"
 	case n.control.ClusterID() == "" && n.id.Cluster() == "":
-		return "the node is in no cluster yet"
+		return "the node has not joined a cluster yet"
 	}
 	if reason := u.stoppingDaemonsReason(); reason != "" {
 		return reason
@@ -171,23 +180,25 @@ func (u *upgrader) busyReason() string {
 	return ""
 }
 
-// stoppingDaemonsReason says which daemons are being stopped, in the time that the ini gives them.
+// stoppingDaemonsReason describes the daemons that an earlier reload is still stopping, or returns "" if there are
+// none.
 func (u *upgrader) stoppingDaemonsReason() string {
 	switch {
 	case u.stoppingEpochs.Load() > 0:
-		return "the daemons of a legion that left the ini are being stopped"
+		return "daemons of a removed legion are still stopping"
 	case u.n.supervisor != nil && u.n.supervisor.Stopping():
-		return "daemons that left the ini, or changed in it, are being stopped"
+		return "removed or reconfigured daemons are still stopping"
 	}
 	return ""
 }
 
-// resume takes over what an earlier program of this boot has left, all of it or nothing: then this is a new boot, and what
-// hangs on the files that are closed now ends by itself.
+// resume adopts the guardians and the identity from the previous binary, either completely or not at all. On failure it
+// closes all inherited files, which makes the guardians stop their daemons, and the node starts cold as a new
+// incarnation.
 func (u *upgrader) resume(h *upgrade.Handoff) error {
 	err := h.Err()
 	if err == nil && u.transferer == nil {
-		err = errors.New("this program knows nothing of guardians")
+		err = errors.New("this binary cannot adopt guardians")
 	}
 	if err == nil {
 		err = u.adoptGuardians(h)
@@ -211,14 +222,15 @@ func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 	lock := upgrade.TakeFile(&h.Lock, "lock")
 	id, err := cluster.ResumeIdentity(u.n.cfg.Data, lock, h.ID, h.Boot)
 	if err != nil {
-		lock.Close() //nolint:errcheck // there may be none
+		lock.Close() //nolint:errcheck // lock may be nil
 		return err
 	}
 	u.n.id = id
 	return nil
 }
 
-// releaseAdopted lets go of all guardians that were adopted, which takes this node for dead then.
+// releaseAdopted closes the control sockets of all guardians adopted so far. They then treat the node as dead and stop
+// their daemons.
 func (u *upgrader) releaseAdopted() {
 	var all []*daemons.Handoff
 	for _, w := range u.adopted {
@@ -239,14 +251,15 @@ func (u *upgrader) releaseAdopted() {
 	u.adopted, u.adoptedDaemons, u.adoptedJobs, u.orphanPIDs = nil, nil, nil, daemons.Inherited()
 }
 
-// adoptedWorkload is what one epoch runs, from an earlier program.
+// adoptedWorkload is the running workload of one epoch, inherited from the previous binary.
 type adoptedWorkload struct {
 	legion.Ward
 	legion string
 	epoch  uint64
 }
 
-// adoptGuardians makes handles of all guardians, and looks that each has its epoch and each epoch one.
+// adoptGuardians attaches to all guardians in h, and checks that legion guardians and active epochs correspond one to
+// one.
 func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 	want := map[string]uint64{}
 	for name, l := range h.Legions {
@@ -260,18 +273,18 @@ func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 		} else if name != "" {
 			u.adopted = append(u.adopted, adoptedWorkload{w, name, epoch})
 			if want[name] != epoch {
-				return fmt.Errorf("a guardian runs epoch %d of legion %s, and the handoff has %d", epoch, name, want[name])
+				return fmt.Errorf("guardian runs epoch %d of legion %s, but the handoff records epoch %d", epoch, name, want[name])
 			}
 			delete(want, name)
 		}
 	}
 	if len(want) > 0 {
-		return fmt.Errorf("no guardian of %v", slices.Sorted(maps.Keys(want)))
+		return fmt.Errorf("handoff has no guardian for legions %v", slices.Sorted(maps.Keys(want)))
 	}
 	return u.adoptJobs(h)
 }
 
-// adoptedFor is what an earlier program has left for a legion; nil if that is nothing.
+// adoptedFor returns the inherited workload of the named legion, or nil.
 func (u *upgrader) adoptedFor(name string) legion.Ward {
 	for _, w := range u.adopted {
 		if w.legion == name {
@@ -281,19 +294,20 @@ func (u *upgrader) adoptedFor(name string) legion.Ward {
 	return nil
 }
 
-// removedLegions are epochs of legions that the ini does not have any more.
+// removedLegions returns the inherited workloads of legions that are no longer configured.
 func (u *upgrader) removedLegions() []adoptedWorkload {
 	return slices.DeleteFunc(slices.Clone(u.adopted), func(w adoptedWorkload) bool {
 		return slices.ContainsFunc(u.n.cfg.Legions, func(l legion.Config) bool { return l.Name == w.legion })
 	})
 }
 
-// stopRemovedLegions ends them to plan and gives the leases back. Nobody renews these any more, so it takes no longer than that allows.
+// stopRemovedLegions gracefully stops the workloads of removed legions and releases their leases. The leases are no
+// longer renewed, so their deadlines bound the time this takes.
 func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 	ready()
 	all := u.removedLegions()
 	for _, w := range all {
-		u.n.log.Info("legion is not in the ini any more, stopping what its lord ran", "legion", w.legion, "epoch", w.epoch)
+		u.n.log.Info("legion removed from configuration; stopping its daemons", "legion", w.legion, "epoch", w.epoch)
 		w.Stop(0)
 	}
 	for _, w := range all {
@@ -309,7 +323,7 @@ func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 
 func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) {
 	cmd := lord.Release(name, epoch, u.n.id.Boot(), lord.Planned)
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // by then it has run out
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the lease has expired by then
 	defer cancel()
 	for ctx.Err() == nil {
 		attempt, stop := context.WithTimeout(ctx, time.Second)
@@ -322,8 +336,8 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 	}
 }
 
-// status is how the last upgrade went; nil if there was none. It is over when nothing of it is under way any more,
-// and this node takes part in everything again.
+// status returns the result of the last upgrade, or nil if there was none. Its Ready field is true only once the node
+// is idle and both raft groups have a leader again.
 func (u *upgrader) status() *api.Upgrade {
 	last := u.lastStatus.Load()
 	if last == nil || !last.Ready || u.busyReason() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
@@ -334,12 +348,12 @@ func (u *upgrader) status() *api.Upgrade {
 	return &now
 }
 
-// reportResumed is the log's and the status's word on how the upgrade went. It comes when all parts are ready.
+// reportResumed logs the completed upgrade and records it for status. It is called when all components are ready.
 func (u *upgrader) reportResumed() {
 	n := u.n
 	h := u.resumed
 	if h.ExecError != "" {
-		n.log.Error("the other program could not be started, this one goes on", "err", h.ExecError)
+		n.log.Error("failed to execute new binary; continuing with the previous one", "err", h.ExecError)
 	}
 	now := n.deps.Clock.Now()
 	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.StopBegan), Ready: true, Changed: u.changedLegions})
@@ -347,12 +361,12 @@ func (u *upgrader) reportResumed() {
 		"starting", now.Longest(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }
 
-// adoptJobs takes over the guardians of jobs of no legion.
+// adoptJobs attaches to the guardians of running jobs that belong to no legion.
 func (u *upgrader) adoptJobs(h *upgrade.Handoff) error {
 	for i := range h.Jobs {
 		g, err := daemons.Adopt(h.Jobs[i].Take(), u.n.deps.Binary, u.n.log)
 		if err != nil {
-			return fmt.Errorf("adopt what runs once: %w", err)
+			return fmt.Errorf("adopt running job: %w", err)
 		}
 		u.adoptedJobs = append(u.adoptedJobs, g)
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// Five programs one after the other: one epoch, one life of what it runs, nobody sees another lord, no operation is
-// counted twice or lost.
+// Across five upgrades of the lord, the epoch and the workload stay the same, no node sees a lord change, and no
+// increment is lost or applied twice.
 func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
@@ -22,7 +22,7 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 			lord.upgrade(300 * time.Millisecond)
 			time.Sleep(time.Second)
 			if !lord.isLord() || lord.epoch() != epoch {
-				t.Fatalf("at %v: lord %t in epoch %d, want it to go on in %d\n%s", w.now(), lord.isLord(), lord.epoch(), epoch, w.state())
+				t.Fatalf("at %v: lord %t in epoch %d, want still lord in epoch %d\n%s", w.now(), lord.isLord(), lord.epoch(), epoch, w.state())
 			}
 		}
 		if got := all[0].blue().Stats().LordChanges; got != changes {
@@ -38,7 +38,7 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 	})
 }
 
-// All nodes get another program in turn, the leaders of the groups among them: no lord changes.
+// Upgrading every node in turn, including the raft leaders, does not change the lord.
 func TestRollingUpgradeKeepsLord(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
@@ -51,14 +51,14 @@ func TestRollingUpgradeKeepsLord(t *testing.T) {
 			}
 		}
 		if got := all[2].epoch(); got != epoch || !all[2].isLord() {
-			t.Errorf("epoch %d, lord %t; want %d to go on\n%s", got, all[2].isLord(), epoch, w.state())
+			t.Errorf("epoch %d, lord %t; want still lord in epoch %d\n%s", got, all[2].isLord(), epoch, w.state())
 		}
 		stop().check(w, w.count(all[0], "n"))
 		w.wantCluster(all[2], all...)
 	})
 }
 
-// One of the others neither answers nor refuses: nobody waits for it.
+// An upgrade does not wait for a peer that silently drops packets.
 func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
@@ -67,7 +67,7 @@ func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		for range 3 {
 			all[2].upgrade(300 * time.Millisecond)
-			w.eventually(2*time.Second, "the lord goes on", func() bool { return all[2].isLord() && all[2].epoch() == epoch })
+			w.eventually(2*time.Second, "the lord keeps its epoch", func() bool { return all[2].isLord() && all[2].epoch() == epoch })
 			w.wantStableLord(5*time.Second, all[2])
 		}
 		if got := all[2].epoch(); got != epoch {
@@ -76,20 +76,20 @@ func TestUpgradeDoesNotWaitForUnreachableNode(t *testing.T) {
 	})
 }
 
-// The next program comes too late: the lordship is lost as if the lord had been cut off, and all come back.
+// If the new binary starts too late, the lease is lost as in a partition, and the cluster recovers.
 func TestSlowUpgradeLosesLease(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
 		epoch := all[2].epoch()
 		all[2].upgrade(20 * time.Second)
-		w.wantLord(20*time.Second, all[2]) // it is the strongest
+		w.wantLord(20*time.Second, all[2]) // it has the highest valor
 		if got := all[2].epoch(); got <= epoch {
 			t.Errorf("epoch %d, want more than %d", got, epoch)
 		}
 	})
 }
 
-// A drained node stays drained, whatever program it runs.
+// A drained node stays drained across an upgrade.
 func TestUpgradeKeepsNodeDrained(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
@@ -100,7 +100,7 @@ func TestUpgradeKeepsNodeDrained(t *testing.T) {
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantStableLord(30*time.Second, all[1])
 		if !(adminAPI{all[2].running()}).Status().Draining {
-			t.Error("it does not drain any more")
+			t.Error("node is no longer draining after the upgrade")
 		}
 		if err := (adminAPI{all[2].running()}).Drain(context.Background(), false); err != nil {
 			t.Fatal(err)
@@ -109,27 +109,27 @@ func TestUpgradeKeepsNodeDrained(t *testing.T) {
 	})
 }
 
-// The ini that the next program reads has not that legion any more: what its lord ran is stopped to plan, and given back.
+// If the new configuration lacks a legion, its workload is stopped gracefully and its lease is released.
 func TestUpgradeReleasesRemovedLegion(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
-		time.Sleep(20 * time.Second) // it has announced itself many times
+		time.Sleep(20 * time.Second) // let the announcement sequence number grow
 		had := all[2].cfg.Legions
 		all[2].cfg.Legions = nil
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantLord(2*time.Second, all[1])
 		if reason := all[2].running().upgrader.busyReason(); reason != "" {
-			t.Errorf("busy = %q once all is given back", reason)
+			t.Errorf("busyReason = %q after the lease was released", reason)
 		}
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantStableLord(10*time.Second, all[1])
 		all[2].cfg.Legions = had
 		all[2].upgrade(200 * time.Millisecond)
-		w.wantLord(5*time.Second, all[2]) // the others take its word at once, although it is the same boot
+		w.wantLord(5*time.Second, all[2]) // its announcements are accepted at once, although the incarnation is the same
 	})
 }
 
-// A reload that comes while daemons of the one before are still being stopped is not lost, however long they take.
+// A reload that arrives while an earlier reload is still stopping daemons waits for them, however long they take.
 func TestReloadWaitsForStoppingDaemons(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		n := w.startReady(3)[0].running()
@@ -139,26 +139,27 @@ func TestReloadWaitsForStoppingDaemons(t *testing.T) {
 		time.Sleep(time.Minute)
 		select {
 		case err := <-reloaded:
-			t.Fatalf("Reload = %v before the daemon has ended", err)
+			t.Fatalf("Reload = %v before the daemon exited", err)
 		default:
 		}
 		n.upgrader.stoppingEpochs.Add(-1)
 		if err := <-reloaded; err == nil || !strings.Contains(err.Error(), "cohort run") {
-			t.Errorf("Reload = %v, want that no other program can go on as a node of this test", err)
+			t.Errorf("Reload = %v, want the error for a node not started with cohort run", err)
 		}
 	})
 }
 
-// What does not fit is not taken over: the node is a new boot, and what the old one ran is over before anything new is.
+// An inconsistent handoff is rejected. The node starts as a new incarnation, and the old workload stops before a new
+// one starts.
 func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 	for name, spoil := range map[string]func(h *upgrade.Handoff){
-		"another boot":          func(h *upgrade.Handoff) { h.Boot += 1 << 32 },
-		"another node":          func(h *upgrade.Handoff) { h.ID = "00000000-0000-4000-8000-000000000009" },
-		"no lock":               func(h *upgrade.Handoff) { upgrade.TakeFile(&h.Lock, "").Close() },
-		"guardian without":      func(h *upgrade.Handoff) { h.Legions["blue"].Epoch = 0 },
-		"epoch without":         func(h *upgrade.Handoff) { h.Guardians = nil },
-		"guardian of another":   func(h *upgrade.Handoff) { h.Legions["blue"].Epoch++ },
-		"what cannot be parsed": func(h *upgrade.Handoff) { h.Guardians[0].State = []byte("nonsense") },
+		"wrong incarnation":       func(h *upgrade.Handoff) { h.Boot += 1 << 32 },
+		"another node":            func(h *upgrade.Handoff) { h.ID = "00000000-0000-4000-8000-000000000009" },
+		"no lock":                 func(h *upgrade.Handoff) { upgrade.TakeFile(&h.Lock, "").Close() },
+		"guardian without epoch":  func(h *upgrade.Handoff) { h.Legions["blue"].Epoch = 0 },
+		"epoch without guardian":  func(h *upgrade.Handoff) { h.Guardians = nil },
+		"guardian of wrong epoch": func(h *upgrade.Handoff) { h.Legions["blue"].Epoch++ },
+		"corrupt guardian state":  func(h *upgrade.Handoff) { h.Guardians[0].State = []byte("nonsense") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runSim(t, func(w *simCluster) {
@@ -180,14 +181,14 @@ func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 				lord.host = w.net.Host(lord.name, lord.ip)
 				old := lord.starter
 				lord.starter = &fakeStarter{b: lord, before: func() {
-					old.orphan(lord.host, voters) // as the ends of their channels tell the guardians
+					old.orphan(lord.host, voters) // real guardians see their control sockets close
 					old.sweep()
 				}}
 				lord.starter.guardians = old.guardians
 				lord.startBinary(h)
 				lord.starter.guardians = nil
 				if now := lord.running().id; now.Counter != uint32(boot>>32)+1 {
-					t.Errorf("boot %d after %d, want the next", now.Counter, boot>>32)
+					t.Errorf("incarnation %d after %d, want the next", now.Counter, boot>>32)
 				}
 				w.wantLord(20*time.Second, lord)
 			})

@@ -29,9 +29,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// What tells frames and streams of the one port apart. Numbers are on the wire: never reused.
+// Frame and stream kinds that multiplex the cluster port. These numbers are part of the wire protocol; never reuse one.
 const (
-	controlFrames cluster.FrameKind = 16 // and the next three: apply, read, term, forget
+	controlFrames cluster.FrameKind = 16 // 16 to 19: apply, read, term, forget
 	cacheFrames   cluster.FrameKind = 20
 	scrollFrame   cluster.FrameKind = 24
 	lockFrame     cluster.FrameKind = 25
@@ -41,10 +41,11 @@ const (
 	cacheStream   byte = 'k'
 )
 
-// protocol is what nodes of this version speak; a node works with those one below and one above.
+// protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
 const protocol = cronProtocol
 
-// defaultControlTimeout is shorter than the cache group's: the control group is idle, and a lord waits for it.
+// defaultControlTimeout is the default raft timeout of the control group. It is shorter than that of the cache group,
+// because the control group has little traffic and lease renewals wait for its elections.
 const defaultControlTimeout = 500 * time.Millisecond
 
 func (n *Node) openCluster(h *upgrade.Handoff) error {
@@ -57,7 +58,7 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 	if h != nil {
 		cfg.Known = h.Self
 	}
-	c, err := cluster.Open(cfg, n.id, n.keys, meta, network, n.log.With("part", "cluster"))
+	c, err := cluster.Open(cfg, n.id, n.keys, meta, network, n.log.With("component", "cluster"))
 	if err != nil {
 		return err
 	}
@@ -117,7 +118,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
-		return nil, fmt.Errorf("open the %s group: %w", name, err)
+		return nil, fmt.Errorf("open %s group: %w", name, err)
 	}
 	if n.cluster != nil {
 		n.cluster.Handle(frames, g.HandleApply)
@@ -128,14 +129,14 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	return g, nil
 }
 
-// raftTransport fits the cluster's frames to what a group sends.
+// raftTransport adapts the cluster's RPC frames to the transport interface of a raft group.
 type raftTransport struct{ *cluster.Cluster }
 
 func (l raftTransport) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
 	return l.Cluster.Call(ctx, to, cluster.FrameKind(kind), payload)
 }
 
-// raftPeers are the cluster's members in the words of the groups.
+// raftPeers adapts the gossip membership to the peer list of a raft group.
 type raftPeers struct{ n *Node }
 
 func (p raftPeers) Changed() <-chan struct{} { return p.n.cluster.Changed() }
@@ -148,7 +149,7 @@ func (p raftPeers) Peers() []cachefsm.Peer {
 	return out
 }
 
-// legionPeers are the same in the words of the legions.
+// legionPeers adapts the gossip membership to the peer list of a legion. It lists only live nodes.
 type legionPeers struct{ n *Node }
 
 func (p legionPeers) Changed() <-chan struct{} {
@@ -169,7 +170,7 @@ func (p legionPeers) Peers() []legion.Peer {
 	return out
 }
 
-// aliveMembers are the members that can be reached as far as is known, this node included, by id.
+// aliveMembers returns the members that gossip considers reachable, including this node, by ID.
 func (n *Node) aliveMembers() map[string]cluster.Member {
 	out := map[string]cluster.Member{}
 	if n.cluster == nil {
@@ -184,7 +185,7 @@ func (n *Node) aliveMembers() map[string]cluster.Member {
 	return out
 }
 
-// nodeName is what people call a node; its id when it is not known.
+// nodeName returns the configured name of the node id, or id itself if the name is unknown.
 func (n *Node) nodeName(id string) string {
 	if id == n.id.ID {
 		return n.cfg.Node
@@ -202,8 +203,8 @@ func (n *Node) nodeName(id string) string {
 	return id
 }
 
-// legionGossip hands what the cluster carries to the legion it belongs to. Only the legion can tell: whoever
-// cannot open a message does not know it.
+// legionGossip delivers gossip messages to the legions. Messages are encrypted per legion, so each one is offered to
+// every legion until one can decrypt it.
 type legionGossip struct{ n *Node }
 
 func (g legionGossip) Merge(msg []byte) (key string, news bool) {
@@ -223,12 +224,12 @@ func (g legionGossip) State() [][]byte {
 	return out
 }
 
-// noopGossip is the gossip of a cluster of one.
+// noopGossip discards the announcements of a standalone node.
 type noopGossip struct{}
 
 func (noopGossip) Spread(string, []byte) {}
 
-// legionControl is the control group in the words of one legion.
+// legionControl adapts the control group to the interface that one legion uses to propose lease commands.
 type legionControl struct {
 	*cachefsm.Group
 	node   *Node
@@ -257,7 +258,7 @@ func (c legionControl) Do(ctx context.Context, cmd []byte, via string) (op.Resul
 	return c.DoVia(ctx, via, cmd)
 }
 
-// legion finds a legion of this node; nil if it is in none of that name.
+// legion returns the named legion, or nil if this node is not a member of it.
 func (n *Node) legion(name string) *legion.Legion {
 	for _, l := range n.legions {
 		if l.Name() == name {
@@ -277,7 +278,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			ID: n.id.ID, Name: n.cfg.Node, Boot: n.id.Boot(), Clock: n.deps.Clock,
 			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Guard: guard,
 			TicketKey: n.keys.Derive(ticketKeyLabel), Log: n.log,
-			// Run sweeps before any legion runs, in the first program of a boot.
+			// On a cold start, the sweep finishes before any legion runs.
 			Swept: func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
 			Since: n.id.Since,
 			Hook:  n.jobs.runLegionHook,
@@ -312,8 +313,8 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 	return nil
 }
 
-// voterAddresses is where the voters of the control group are now: where a dead node's guardian sends its
-// release ticket.
+// voterAddresses returns the current addresses of the other voters of the control group. A guardian sends its release
+// ticket to them when its node dies.
 func (n *Node) voterAddresses() []string {
 	if n.cluster == nil {
 		return nil
@@ -328,7 +329,7 @@ func (n *Node) voterAddresses() []string {
 	return out
 }
 
-// registry is everything a rule can name.
+// registry returns all built-in actions, conditions and variables that routing rules can use.
 func (n *Node) registry() router.Menu {
 	return router.Core().
 		With(routercache.Menu(n.caches, n.caches.RuleSpecs())).
@@ -345,7 +346,7 @@ func (n *Node) registry() router.Menu {
 		With(router.Menu{Actions: map[string]router.Builder{"mule": n.mules.muleAction}})
 }
 
-// plaintextAddrs are the addresses where other machines' requests come in without TLS.
+// plaintextAddrs returns the listen addresses on which requests from other machines are served without TLS.
 func (n *Node) plaintextAddrs() (addrs []string) {
 	for _, l := range n.cfg.Gateway.Listen {
 		if l.TLS == nil && !l.ToHTTPS && !isLocal(l.Addr) {
@@ -355,13 +356,13 @@ func (n *Node) plaintextAddrs() (addrs []string) {
 	return addrs
 }
 
-// isLocal says whether only this machine can connect to the address: a unix socket, or a loopback address.
+// isLocal reports whether addr is reachable only from this machine: a Unix socket or a loopback address.
 func isLocal(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	return err != nil || host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
-// advertisedAddr is the port others use, for messages.
+// advertisedAddr returns the cluster address that other nodes use for this one, or "" for a standalone node.
 func (n *Node) advertisedAddr() string {
 	if n.cluster == nil {
 		return ""

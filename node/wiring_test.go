@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 )
 
-// Only where other machines come in without TLS can somebody listen between.
+// Only non-TLS listeners that other machines can reach are exposed to eavesdropping.
 func TestPlaintextAddrsExcludeTLSAndLoopback(t *testing.T) {
 	cfg := &config.Config{}
 	cfg.Gateway.Listen = []gateway.Listen{
@@ -28,6 +28,6 @@ func TestPlaintextAddrsExcludeTLSAndLoopback(t *testing.T) {
 	n := &Node{cfg: cfg}
 	want := []string{":8080", "10.0.0.1:80", "www.example.org:80", "[2001:db8::1]:80", "0.0.0.0:81"}
 	if got := n.plaintextAddrs(); !slices.Equal(got, want) {
-		t.Errorf("in the clear are %q, want %q", got, want)
+		t.Errorf("plaintextAddrs = %q, want %q", got, want)
 	}
 }

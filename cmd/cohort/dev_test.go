@@ -276,7 +276,7 @@ func TestDevStoppedEarly(t *testing.T) {
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // where the tests run under nohup, dev would inherit that it is ignored, and go on
 	defer signal.Stop(caught)
-	for name, line := range map[string]string{"at once": "^three nodes start", "while they find each other": "founding the cluster"} {
+	for name, line := range map[string]string{"at once": "^three nodes start", "while they find each other": "bootstrapping cluster"} {
 		t.Run(name, func(t *testing.T) {
 			s := startDev(t, os.Getenv("PATH"))
 			s.until(line)
@@ -304,7 +304,7 @@ func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 func TestDevKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
-	s.until("founding the cluster")
+	s.until("bootstrapping cluster")
 	if err := s.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}

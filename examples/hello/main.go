@@ -1,4 +1,6 @@
-// Command hello is the smallest program that has a node inside: go run ./examples/hello --http-socket 127.0.0.1:8080
+// Command hello is a minimal application with an embedded cohort node:
+//
+//	go run ./examples/hello --http-socket 127.0.0.1:8080
 package main
 
 import (

@@ -1,4 +1,5 @@
-// Command shop is a Go program with a node inside. On one machine, and then on three:
+// Command shop is an application with an embedded cohort node. It numbers orders with a cluster-wide counter and runs a
+// periodic report on the lord only. It runs on one machine or on three:
 //
 //	go run ./examples/shop examples/shop/shop.ini
 //	curl -u alice:secret http://127.0.0.1:8080/shop
@@ -20,7 +21,7 @@ func main() {
 		node.Handle("/shop", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			number, err := orders.Inc(r.Context(), "last", 1, 0)
 			if err != nil {
-				http.Error(w, "no order was taken for sure, please ask", http.StatusServiceUnavailable)
+				http.Error(w, "the order may not have been recorded", http.StatusServiceUnavailable)
 				return
 			}
 			fmt.Fprintf(w, "order %d is for %s\n", number, r.Header.Get("Remote-User"))

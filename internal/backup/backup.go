@@ -21,29 +21,29 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 )
 
-// Format numbers the form of backups; a program reads its own and older ones.
+// Format is the version of the backup format. A binary reads this version and all older ones.
 const Format = 1
 
-// Manifest is the first file of a backup, about.json. A backup is a tar file; control and cache, the state of each group as
-// cachefsm.Backup writes it, come behind it in this order.
+// Manifest describes a backup. A backup is a tar archive of three files, in this order: about.json, which holds the
+// manifest, and control and cache, which hold the state of each raft group as cachefsm writes it.
 type Manifest struct {
 	Format  int       `json:"format"`
-	Node    string    `json:"node"`    // that was asked
-	Cluster string    `json:"cluster"` // its cluster's id
-	Version string    `json:"version"` // of its program
-	At      time.Time `json:"at"`      // by its wall clock
+	Node    string    `json:"node"`    // name of the node that created the backup
+	Cluster string    `json:"cluster"` // cluster ID
+	Version string    `json:"version"` // version of that node's binary
+	At      time.Time `json:"at"`      // wall-clock time of that node
 	Control GroupInfo `json:"control"`
 	Cache   GroupInfo `json:"cache"`
 }
 
-// GroupInfo is one group of a backup.
+// GroupInfo describes the state of one raft group in a backup.
 type GroupInfo struct {
-	Index  uint64 `json:"index"` // of the last entry, at most
+	Index  uint64 `json:"index"` // upper bound of the last included log index
 	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256"` // hexadecimal
 }
 
-// maxManifestSize bounds what is read as about.json.
+// maxManifestSize limits the size of about.json, in bytes.
 const maxManifestSize = 64 << 10
 
 // Source is the running node that a backup is taken from.
@@ -55,7 +55,9 @@ type Source struct {
 	TempDir string // directory for temporary files; empty for os.TempDir
 }
 
-// Backup gives all that the cluster has agreed on as a tar file. With stale it is what this node knows, without a quorum.
+// Create writes a backup to an unlinked temporary file, and returns its size in bytes and a reader that the caller must
+// close. The backup contains everything that was committed before the call. Without a quorum, Create fails with an
+// api.NoQuorum error, unless stale is true; it then uses the node's local state.
 func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadCloser, err error) {
 	manifest := Manifest{Format: Format, Node: src.Node, Version: src.Version, At: time.Now().UTC().Truncate(time.Second)}
 	var files []*os.File
@@ -75,7 +77,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 		files = append(files, f)
 		if *g.part, err = dumpGroup(ctx, g.group, f, !stale); err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
-				err = &api.Error{Kind: api.NoQuorum, Text: fmt.Sprintf("%v; what this node knows can be had with --stale", err)}
+				err = &api.Error{Kind: api.NoQuorum, Text: fmt.Sprintf("%v; use --stale to back up this node's local state", err)}
 			}
 			return 0, nil, err
 		}
@@ -84,7 +86,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 	return writeArchive(ctx, src.TempDir, manifest, files[0], files[1])
 }
 
-// ctxWriter is a writer that fails once nobody wants what is written any more.
+// ctxWriter is an io.Writer that fails once its context is done.
 type ctxWriter struct {
 	ctx context.Context
 	io.Writer
@@ -97,7 +99,7 @@ func (h ctxWriter) Write(b []byte) (int, error) {
 	return h.Writer.Write(b)
 }
 
-// createUnlinkedTemp makes a file that is gone when it is closed.
+// createUnlinkedTemp creates a temporary file in dir and unlinks it, so that it disappears when it is closed.
 func createUnlinkedTemp(dir string) (*os.File, error) {
 	f, err := os.CreateTemp(dir, "backup-*")
 	if err != nil {
@@ -106,7 +108,7 @@ func createUnlinkedTemp(dir string) (*os.File, error) {
 	return f, os.Remove(f.Name())
 }
 
-// quorumTimeout is how long a backup waits for a quorum. Writing it takes as long as it takes.
+// quorumTimeout is how long a backup waits for a quorum. It does not limit the time for writing the backup.
 const quorumTimeout = 5 * time.Second
 
 func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable bool) (p GroupInfo, err error) {
@@ -121,7 +123,7 @@ func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable 
 	return p, err
 }
 
-// writeArchive makes the tar file of the two.
+// writeArchive writes the manifest and both group states as a tar archive to a temporary file, and returns it rewound.
 func writeArchive(ctx context.Context, dir string, manifest Manifest, control, cache io.Reader) (size int64, r io.ReadCloser, err error) {
 	out, err := createUnlinkedTemp(dir)
 	if err != nil {
@@ -149,31 +151,32 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 		_, err = out.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return 0, nil, errors.Join(fmt.Errorf("write the backup: %w", err), out.Close())
+		return 0, nil, errors.Join(fmt.Errorf("write backup: %w", err), out.Close())
 	}
 	return size, out, nil
 }
 
-// Read reads a whole backup, and fails if anything of it is missing or changed. use is called with each part,
-// before it is known whether all of it is right; it may be nil.
+// Read reads a complete backup and verifies the size and SHA-256 digest of each group. If use is not nil, it is called
+// with the state of each group. That happens before the digest is verified, so the caller must discard its work if Read
+// fails.
 func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
 	t := tar.NewReader(r)
 	h, err := t.Next()
 	if err != nil {
-		return manifest, fmt.Errorf("this is no backup: %w", err)
+		return manifest, fmt.Errorf("not a cohort backup: %w", err)
 	}
 	if h.Name != "about.json" || h.Size > maxManifestSize {
-		return manifest, fmt.Errorf("this is no backup: it begins with %s", filepath.Base(h.Name))
+		return manifest, fmt.Errorf("not a cohort backup: the first file is %s", filepath.Base(h.Name))
 	}
 	if err := json.NewDecoder(t).Decode(&manifest); err != nil {
-		return manifest, fmt.Errorf("about.json of the backup: %w", err)
+		return manifest, fmt.Errorf("read about.json from backup: %w", err)
 	}
 	if manifest.Format < 1 || manifest.Format > Format {
-		return manifest, fmt.Errorf("the backup has format %d, and this program reads up to %d: use cohort %s", manifest.Format, Format, manifest.Version)
+		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s", manifest.Format, Format, manifest.Version)
 	}
 	for name, p := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
 		if p.Bytes < 0 {
-			return manifest, fmt.Errorf("%s of the backup has %d bytes", name, p.Bytes)
+			return manifest, fmt.Errorf("backup manifest has an invalid size for %s: %d bytes", name, p.Bytes)
 		}
 	}
 	for _, part := range []struct {
@@ -181,7 +184,7 @@ func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error
 		GroupInfo
 	}{{"control", manifest.Control}, {"cache", manifest.Cache}} {
 		if err := readGroup(t, part.name, part.GroupInfo, use); err != nil {
-			return manifest, fmt.Errorf("%s of the backup: %w", part.name, err)
+			return manifest, fmt.Errorf("read %s from backup: %w", part.name, err)
 		}
 	}
 	return manifest, nil
@@ -189,14 +192,14 @@ func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error
 
 func readGroup(t *tar.Reader, name string, p GroupInfo, use func(string, GroupInfo, io.Reader) error) error {
 	h, err := t.Next()
-	if err == io.EOF { //nolint:errorlint // the reader gives it bare
-		return errors.New("it is missing")
+	if err == io.EOF { //nolint:errorlint // tar.Reader returns io.EOF unwrapped
+		return errors.New("file is missing")
 	}
 	if err != nil {
 		return err
 	}
 	if h.Name != name || h.Size != p.Bytes {
-		return fmt.Errorf("%s with %d bytes stands in its place, want %d", filepath.Base(h.Name), h.Size, p.Bytes)
+		return fmt.Errorf("found %s with %d bytes, want %d bytes", filepath.Base(h.Name), h.Size, p.Bytes)
 	}
 	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
@@ -209,12 +212,12 @@ func readGroup(t *tar.Reader, name string, p GroupInfo, use func(string, GroupIn
 		return err
 	}
 	if sum.hexSum() != p.SHA256 {
-		return errors.New("it was changed: its SHA-256 is another")
+		return errors.New("SHA-256 mismatch; the backup is corrupt")
 	}
 	return nil
 }
 
-// digestWriter counts and digests what is written to it.
+// digestWriter computes the length and the SHA-256 digest of the bytes written to it.
 type digestWriter struct {
 	hash.Hash
 	bytes int64

@@ -18,20 +18,21 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// DataDirInfo is what the data directory of a node holds that does not run.
+// DataDirInfo describes the data directory of a stopped node.
 type DataDirInfo struct {
 	ID      string            `json:"id"`
-	Cluster string            `json:"cluster"` // its id
+	Cluster string            `json:"cluster"` // cluster ID
 	Control cachefsm.Standing `json:"control"`
 	Cache   cachefsm.Standing `json:"cache"`
 }
 
-// eras are counted in minutes since then, so that two restores of one backup have other epochs (R28).
+// firstEra is the origin of era numbers. An era is the number of minutes since this time, so two restores of the same
+// backup issue different epochs (R28).
 var firstEra = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func eraCommand(at time.Time) []byte { return lord.Era(uint64(max(at.Sub(firstEra)/time.Minute, 1))) }
 
-// lockedDataDir are the data directory of a node that does not run, while it is locked.
+// lockedDataDir is the data directory of a stopped node, locked and with both raft logs open.
 type lockedDataDir struct {
 	id             *cluster.Identity
 	control, cache *cachefsm.Files
@@ -80,7 +81,7 @@ func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	return s, err
 }
 
-// Inspect tells what a data directory holds. Nothing is changed.
+// Inspect describes the data directory dir without changing it. It fails if a node is using dir.
 func Inspect(dir string) (s DataDirInfo, err error) {
 	r, err := lockDataDir(dir)
 	if err != nil {
@@ -90,10 +91,12 @@ func Inspect(dir string) (s DataDirInfo, err error) {
 	return s, errors.Join(err, r.close())
 }
 
-// Recover makes a cluster of this node alone out of its data, for when most voters are gone for good. It is another
-// cluster than before: nodes of the old one and this one refuse each other, so none can bring old entries back.
-// Legions get no lord until every lease of before has run out. at is the wall clock's time. Interrupted, it must be done
-// again.
+// Recover turns the data directory dir into that of a new single-node cluster. It is for use when a majority of the
+// voters is permanently lost. at is the current wall-clock time.
+//
+// The new cluster has a new ID, so it and the nodes of the old cluster reject each other, and old log entries cannot
+// come back. No legion gets a lord until all earlier leases must have expired. If Recover is interrupted, it must be
+// run again before the node can start.
 func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
 	r, err := lockDataDir(dir)
 	if err != nil {
@@ -123,20 +126,20 @@ func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
 	return r.info()
 }
 
-// interruptedMarker is in a data directory that a command was changing when it was interrupted, and has its name. No node may begin with
-// one half of it.
+// interruptedMarker is the file that marks a data directory as incomplete while a command rewrites it. It contains the
+// command's name. A node refuses to start while the file exists.
 const (
 	interruptedMarker = "halfway"
 	restoreCommand    = "cohort restore"
 )
 
-// markInProgress notes that a command changes a data directory, until done.
+// markInProgress creates interruptedMarker in dir. The returned function removes it.
 func markInProgress(dir, command string) (done func() error, err error) {
 	path := filepath.Join(dir, interruptedMarker)
 	return func() error { return os.Remove(path) }, atomicfile.Write(path, []byte(command))
 }
 
-// whole fails for a data directory that a command has left halfway.
+// CheckComplete returns an error if Recover or Restore was interrupted in the data directory dir.
 func CheckComplete(dir string) error {
 	command, err := os.ReadFile(filepath.Join(dir, interruptedMarker))
 	if errors.Is(err, os.ErrNotExist) {
@@ -145,18 +148,19 @@ func CheckComplete(dir string) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s is not whole: `%s` was interrupted there, and has to be done again first", dir, command)
+	return fmt.Errorf("data directory %s is incomplete: `%s` was interrupted; run it again", dir, command)
 }
 
-// RestoreResult is what came of a restore.
+// RestoreResult describes the outcome of Restore.
 type RestoreResult struct {
-	ID      string   `json:"id"`      // of the new node
-	Cluster string   `json:"cluster"` // id of the new cluster
+	ID      string   `json:"id"`      // ID of the new node
+	Cluster string   `json:"cluster"` // ID of the new cluster
 	Backup  Manifest `json:"backup"`
 }
 
-// Restore makes a data directory for a new cluster out of a backup: that of its first node. The directory must not be
-// there, or be empty. at is the wall clock's time.
+// Restore creates the data directory of the first node of a new cluster from a backup. dir must be missing, empty, or
+// left by an interrupted Restore. at is the current wall-clock time; it must not be more than an hour before the time
+// of the backup. On failure, Restore removes the files that it created.
 func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, err error) {
 	if command, _ := os.ReadFile(filepath.Join(dir, interruptedMarker)); string(command) == restoreCommand {
 		if err := removeRestoredFiles(dir); err != nil {
@@ -164,7 +168,7 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 		}
 	}
 	if found, err := os.ReadDir(dir); err == nil && len(found) > 0 {
-		return result, fmt.Errorf("%s is not empty: a backup is restored into a new directory", dir)
+		return result, fmt.Errorf("%s is not empty; restore into a new directory", dir)
 	}
 	id, err := cluster.OpenIdentity(dir)
 	if err != nil {
@@ -182,8 +186,8 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 		}
 		return cachefsm.Restore(o, body, p.Index, "", nil)
 	})
-	if err == nil && at.Add(time.Hour).Before(result.Backup.At) { // epochs would go back
-		err = fmt.Errorf("the clock of this machine shows %s, and the backup is of %s: set it first", at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
+	if err == nil && at.Add(time.Hour).Before(result.Backup.At) { // epochs would decrease
+		err = fmt.Errorf("system time %s is before the backup's time %s; set the clock first", at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
 	}
 	if err == nil {
 		err = id.SetClusterID(result.Cluster)
@@ -197,7 +201,7 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 	return result, nil
 }
 
-// removeRestoredFiles takes away what a restore that failed has made, so that no node can begin with half of it.
+// removeRestoredFiles removes the files of a failed restore, so that no node can start from partial state.
 func removeRestoredFiles(dir string) error {
 	var errs []error
 	for _, name := range []string{"identity", "lock", "control", "cache", interruptedMarker} {

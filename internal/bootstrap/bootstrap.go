@@ -22,8 +22,9 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// votersFile notes whom this node founds a cluster with, before it does. Only the founder has one, and
-// only until both groups exist: founding twice with the same voters is founding once.
+// votersFile records the initial voters before the raft groups are bootstrapped, so that an interrupted bootstrap can
+// be repeated; with the same voters, that is idempotent. It exists only on the bootstrapping node, and only until both
+// groups exist.
 const votersFile = "founding.json"
 
 // Bootstrapper brings one node into a cluster. Set all fields before calling a method, and do not change them afterwards.
@@ -43,9 +44,9 @@ type Bootstrapper struct {
 	Names func(ids []string) []string
 }
 
-// newClusters makes a new cluster out of nodes that have none, once enough of them see each other, and
-// tells the others how far this node is with it, until it is in one. A cluster that exists is never begun
-// again: the data directory decides.
+// Run bootstraps a new cluster once enough new nodes see each other, or waits until an existing cluster adds this node.
+// Meanwhile it gossips the node's progress. A node whose data directory belongs to a cluster never bootstraps another
+// one. Run calls ready immediately and returns when ctx is done or on a disk error.
 func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	ready()
 	if err := b.resumeInterrupted(); err != nil {
@@ -77,14 +78,14 @@ func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// waitLogger has the log say what a node without a cluster waits for, once that has stayed the same for a while.
+// waitLogger logs why the node has no cluster yet, once the reason has been the same for waitLogDelay.
 type waitLogger struct {
 	reason string
 	since  time.Time
 	logged bool
 }
 
-// waitLogDelay is how long: nodes that start together find each other sooner.
+// waitLogDelay is longer than nodes that start together need to find each other.
 const waitLogDelay = 5 * time.Second
 
 func (w *waitLogger) update(b *Bootstrapper) {
@@ -92,12 +93,13 @@ func (w *waitLogger) update(b *Bootstrapper) {
 		*w = waitLogger{reason: reason, since: time.Now()}
 	}
 	if w.reason != "" && !w.logged && time.Since(w.since) >= waitLogDelay {
-		b.Log.Warn("no cluster yet", "why", w.reason)
+		b.Log.Warn("no cluster yet", "reason", w.reason)
 		w.logged = true
 	}
 }
 
-// step takes one step. It says true once this node is in a cluster and the others know.
+// step makes one attempt to bootstrap or join. It reports true once the node is in a cluster and has published that in
+// its gossip metadata.
 func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 	if err := b.syncClusterID(ctx); err != nil {
 		return false, err
@@ -115,19 +117,20 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 		b.Cluster.SetMeta(func(m *cluster.Meta) { m.Fresh, m.ClusterID, m.Sees = fresh, b.Identity.ClusterID, self.Sees })
 	}
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
-		b.Log.Info("founding the cluster", "voters", b.Names(voters))
+		b.Log.Info("bootstrapping cluster", "voters", b.Names(voters))
 		return false, b.createCluster(voters)
 	}
 	return joined, nil
 }
 
-// fresh says that this node is in no cluster: it has no log and nobody has counted it in.
+// IsNew reports whether the node belongs to no cluster: it has no cluster ID, no raft log and no raft configuration.
 func (b *Bootstrapper) IsNew() bool {
 	voters, others := b.Control.Members()
 	return b.Identity.ClusterID == "" && !b.Control.HasState() && len(voters)+len(others) == 0
 }
 
-// syncClusterID keeps the id of the cluster: the leader has one agreed, and whoever applies it notes it for good.
+// syncClusterID stores the committed cluster ID in the data directory. If there is none yet and this node is the
+// leader, it proposes one.
 func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 	committed := b.Control.ClusterID()
 	if _, leads := b.Control.Leading(); committed == "" && leads {
@@ -135,17 +138,18 @@ func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 		defer cancel()
 		var err error
 		if committed, err = b.Control.Identify(ctx, NewClusterID()); err != nil {
-			return nil //nolint:nilerr // the next leader asks again
+			return nil //nolint:nilerr // retried in the next step, or by the next leader
 		}
 	}
 	if committed == "" || committed == b.Identity.ClusterID {
 		return nil
 	}
-	b.Log.Info("in the cluster", "cluster", committed)
+	b.Log.Info("joined cluster", "cluster", committed)
 	return b.Identity.SetClusterID(committed)
 }
 
-// waiting says why this node is in no cluster yet; empty if it is in one, or will be in a moment.
+// WaitReason explains to the operator why the node has no cluster yet. It returns "" if the node is in a cluster or is
+// about to be. It is safe for concurrent use.
 func (b *Bootstrapper) WaitReason() string {
 	voters, others := b.Control.Members()
 	if b.Cluster == nil || b.Control.ClusterID() != "" || b.Control.HasState() || len(voters)+len(others) > 0 {
@@ -154,48 +158,51 @@ func (b *Bootstrapper) WaitReason() string {
 	return waitReason(b.Config, slices.Collect(maps.Values(b.Alive())))
 }
 
-// waitReason is the decision of cachefsm.ShouldBootstrap in words, for nodes that are in no cluster. alive holds this one, too.
+// waitReason puts the decision of cachefsm.ShouldBootstrap into words. alive includes this node.
 func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 	slices.SortFunc(alive, func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) })
 	var present []string
 	for _, m := range alive {
 		switch {
 		case m.Meta.ClusterID != "":
-			return fmt.Sprintf("%s is in one and has yet to let this node in", m.Name)
+			return fmt.Sprintf("%s belongs to a cluster that has not added this node yet", m.Name)
 		case m.Meta.Client:
 			continue
 		case cfg.Expect > 0 && m.Meta.Expect != cfg.Expect:
-			return fmt.Sprintf("cluster-expect is %d here and %d on %s: it must be the same", cfg.Expect, m.Meta.Expect, m.Name)
+			return fmt.Sprintf("cluster-expect is %d on this node but %d on %s; set the same value on all nodes", cfg.Expect, m.Meta.Expect, m.Name)
 		}
 		present = append(present, m.Name)
 	}
 	switch {
 	case cfg.MaySplit():
-		return fmt.Sprintf("cluster-expect is %d, and cluster-join has %d addresses: write how many nodes there are", cfg.Expect, len(cfg.Join))
+		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes", cfg.Expect, len(cfg.Join))
 	case cfg.Client || cfg.Expect == 0:
-		return "this node begins none, and waits for one that others have begun"
+		return "this node does not bootstrap; waiting to join an existing cluster"
 	case len(present) < cfg.Expect:
-		return fmt.Sprintf("it takes %d nodes (cluster-expect); here: %s", cfg.Expect, strings.Join(present, " "))
+		return fmt.Sprintf("waiting for %d nodes (cluster-expect); found: %s", cfg.Expect, strings.Join(present, " "))
 	}
-	return "the nodes are agreeing on who begins it"
+	return "the nodes are choosing which one bootstraps the cluster"
 }
 
-// ReloadGrace is how long it may take until all nodes have read an ini that was changed.
+// ReloadGrace is the time that all nodes are given to reload a changed configuration before WatchExpect warns.
 const ReloadGrace = time.Minute
 
-// compareInis warns when cluster-expect is not the same everywhere, or more than there are nodes, for long. A legion wants the votes
-// of most of them: it would depend on who leads the control group whether there is a lord, or on every single node.
+// WatchExpect logs a warning when cluster-expect differs between nodes, or exceeds the number of nodes, for longer than
+// ReloadGrace. The default legion quorum is a majority of cluster-expect. If the values differ, having a lord depends
+// on which node leads the control group. If the value is too high, it can depend on every single node.
+//
+// WatchExpect calls ready immediately and returns when ctx is done.
 func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	ready()
 	local := b.Config.Expect
-	mismatches := map[string]int{} // rounds in which it was
+	mismatches := map[string]int{} // consecutive checks that failed, by node ID; "" for the node count
 	tick := time.NewTicker(ReloadGrace / 2)
 	defer tick.Stop()
 	check := func(what string, is bool, text string, with ...any) {
 		if !is {
 			delete(mismatches, what)
 		} else if mismatches[what]++; mismatches[what] == 3 {
-			b.Log.Warn(text, append(with, "here", local)...)
+			b.Log.Warn(text, append(with, "local_expect", local)...)
 		}
 	}
 	for {
@@ -205,15 +212,15 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 			return nil
 		}
 		for id, m := range b.Alive() {
-			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0, "cluster-expect differs from another node's: make them the same", "other", m.Name, "there", m.Meta.Expect)
+			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0, "cluster-expect differs between nodes; set the same value on all nodes", "peer", m.Name, "peer_expect", m.Meta.Expect)
 		}
 		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
-		check("", nodes > 0 && local > nodes, "cluster-expect is more than there are nodes: start the others, or lower it on all, for else one lost node may cost the lord", "nodes", nodes)
+		check("", nodes > 0 && local > nodes, "cluster-expect exceeds the number of nodes, so one failure may leave legions without a lord; start the missing nodes or lower it on all nodes", "nodes", nodes)
 	}
 }
 
-// candidates are the live nodes in the words of the decision who begins a cluster.
+// candidates converts the live members to the input of cachefsm.ShouldBootstrap. fresh is the result of IsNew.
 func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.Candidate, all []cachefsm.Candidate) {
 	alive := b.Alive()
 	sees := cachefsm.MemberSet(slices.Collect(maps.Keys(alive)))
@@ -230,7 +237,7 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.Candidate, all []ca
 	return self, all
 }
 
-// createCluster begins both groups with the given voters.
+// createCluster records the voters in votersFile and bootstraps both raft groups with them.
 func (b *Bootstrapper) createCluster(voters []string) error {
 	slices.Sort(voters)
 	if !b.Memory {
@@ -239,14 +246,14 @@ func (b *Bootstrapper) createCluster(voters []string) error {
 			return err
 		}
 		if err := atomicfile.Write(filepath.Join(b.Dir, votersFile), data); err != nil {
-			return fmt.Errorf("note the founding of the cluster: %w", err)
+			return fmt.Errorf("record initial voters: %w", err)
 		}
 	}
 	return b.bootstrapGroups(voters)
 }
 
-// resumeInterrupted does what a founder that was interrupted had left to do, unless the others have begun
-// without it: then it joins them like anybody else.
+// resumeInterrupted completes a bootstrap that was interrupted. If the other nodes have formed a cluster in the
+// meantime, it discards votersFile, and the node joins that cluster instead.
 func (b *Bootstrapper) resumeInterrupted() error {
 	if b.Memory {
 		return nil
@@ -269,18 +276,19 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	return b.bootstrapGroups(voters)
 }
 
-// parseVoters reads the note of a founding. Half a list would found another cluster than the one that was meant.
+// parseVoters parses and validates the contents of votersFile. A damaged list would bootstrap a different cluster than
+// intended.
 func parseVoters(b []byte) (voters []string, err error) {
 	if err := json.Unmarshal(b, &voters); err != nil {
 		return nil, err
 	}
 	for i, id := range voters {
 		if id == "" || strings.ContainsFunc(id, unicode.IsSpace) || slices.Contains(voters[:i], id) {
-			return nil, fmt.Errorf("%q is no node, or stands there twice", id)
+			return nil, fmt.Errorf("invalid or duplicate node ID %q", id)
 		}
 	}
 	if len(voters) == 0 {
-		return nil, errors.New("it names nobody")
+		return nil, errors.New("the voter list is empty")
 	}
 	return voters, nil
 }
@@ -297,7 +305,7 @@ func (b *Bootstrapper) othersHaveCluster() bool {
 func (b *Bootstrapper) bootstrapGroups(voters []string) error {
 	for _, g := range []*cachefsm.Group{b.Control, b.Cache} {
 		if err := g.Bootstrap(voters); err != nil {
-			return fmt.Errorf("found the cluster: %w", err)
+			return fmt.Errorf("bootstrap cluster: %w", err)
 		}
 	}
 	if b.Memory {
@@ -309,7 +317,7 @@ func (b *Bootstrapper) bootstrapGroups(voters []string) error {
 	return nil
 }
 
-// NewClusterID is a random id in the form of RFC 9562, version 4.
+// NewClusterID returns a random UUID (RFC 9562, version 4).
 func NewClusterID() string {
 	var b [16]byte
 	rand.Read(b[:]) //nolint:errcheck // never fails

@@ -16,11 +16,12 @@ import (
 )
 
 const (
-	importTimeout = time.Minute // for one cache of another server; requests wait for it at a start
-	importWriters = 64          // what they ask for at once is agreed at once
+	importTimeout = time.Minute // per cache; on a cold start, requests wait for the import
+	importWriters = 64          // concurrent writes are batched into one raft entry
 )
 
-// syncCaches takes over the caches of uWSGI servers that are still there. A node starts without what cannot be had.
+// Import copies caches from running uWSGI servers (the cache-sync option), once per cluster. node is this node's name.
+// A failed import is logged and tried again at the next start.
 func (c *Service) Import(ctx context.Context, sources []config.CacheSync, node string) {
 	for _, s := range sources {
 		importCtx, cancel := context.WithTimeout(ctx, importTimeout)
@@ -28,19 +29,19 @@ func (c *Service) Import(ctx context.Context, sources []config.CacheSync, node s
 		cancel()
 		switch {
 		case err != nil:
-			c.log.Error("cache not taken over; the next start tries again", "cache", s.Cache, "from", s.Addr, "err", err)
+			c.log.Error("failed to import cache; will retry at next start", "cache", s.Cache, "from", s.Addr, "err", err)
 		case count >= 0:
-			c.log.Info("cache taken over", "cache", s.Cache, "from", s.Addr, "items", count)
+			c.log.Info("imported cache", "cache", s.Cache, "from", s.Addr, "items", count)
 		}
 	}
 }
 
-// importCache takes a cache over once: the first node to leave a mark in it does so, whenever that is. count is -1 for all
-// others.
+// importCache imports one cache and returns the number of items. Only the first node that stores a marker item in the
+// cache performs the import; for all others, now or later, count is -1.
 func (c *Service) importCache(ctx context.Context, s config.CacheSync, node string) (count int, err error) {
 	store, name, _ := c.find(s.Cache)
 	marker := "cache-sync " + s.Addr
-	r, err := store.Do(ctx, cache.Set(name, marker, []byte(node), 2*importTimeout)) // it ends if this node dies over it
+	r, err := store.Do(ctx, cache.Set(name, marker, []byte(node), 2*importTimeout)) // expires if this node dies during the import
 	if r.Code == op.Exists && err == nil {
 		return -1, nil
 	}
@@ -67,20 +68,20 @@ func (c *Service) importCache(ctx context.Context, s config.CacheSync, node stri
 	return len(items), nil
 }
 
-// checkCapacity looks at all items before the first one is written.
+// checkCapacity verifies that all items fit into the cache, before any is written.
 func checkCapacity(items []uwsgi.Item, s cache.Spec) error {
-	if len(items) >= s.Items { // the mark is one too
-		return fmt.Errorf("%d items and a mark do not fit: raise items= of cache %s", len(items), s.Name)
+	if len(items) >= s.Items { // the marker is an item too
+		return fmt.Errorf("%d items plus the import marker do not fit; increase items= of cache %s", len(items), s.Name)
 	}
 	for _, i := range items {
 		if len(i.Value) > s.BlockSize {
-			return fmt.Errorf("%q has %d bytes: raise blocksize= of cache %s", i.Key, len(i.Value), s.Name)
+			return fmt.Errorf("value of %q has %d bytes; increase blocksize= of cache %s", i.Key, len(i.Value), s.Name)
 		}
 	}
 	return nil
 }
 
-// storeItems writes the items. What is there already is newer, and stays.
+// storeItems writes the items concurrently. Existing items are newer and are kept.
 func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -115,7 +116,7 @@ func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, now tim
 		if err != nil || r.Code == op.OK {
 			return err
 		}
-		o = cache.Math(name, i.Key, cache.Inc, int64(binary.LittleEndian.Uint64(i.Value)), ttl) // others count already
+		o = cache.Math(name, i.Key, cache.Inc, int64(binary.LittleEndian.Uint64(i.Value)), ttl) // add, because other nodes may be incrementing already
 	}
 	r, err := to.Do(ctx, o)
 	if err == nil && (r.Code == op.Exists || r.Code == op.NotNumber) {

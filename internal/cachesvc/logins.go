@@ -12,60 +12,63 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// failuresCache is where the nodes count failed logins together: a cache of its own in the cache group. No ini can
-// name it, so nothing that users store is in its way, and nothing of it in theirs.
+// failuresCache is the internal cache that counts failed logins across the cluster. It is separate from the configured
+// caches, so neither can fill the other.
 var failuresCache = cache.Spec{Name: authCachePrefix + "failures", Items: 100_000, KeySize: len(auth.Key{}), BlockSize: 32}
 
-// authCachePrefix is how the names of caches begin that no ini can name.
+// authCachePrefix is the name prefix of the internal caches for authentication.
 const authCachePrefix = "auth/"
 
 const (
-	maxPendingKeys    = 2048                   // keys that wait to be told: half of what an entry of the log holds
-	batchDelay        = 150 * time.Millisecond // failures gather so long: many of one client are one op
-	stallTimeout      = 2 * time.Second        // by then an op has found a leader, if there is one
-	finalFlushTimeout = 500 * time.Millisecond // for what is still to be told when the node ends
+	maxPendingKeys    = 2048                   // half of what fits into one raft entry
+	batchDelay        = 150 * time.Millisecond // failures of one key within this time become one operation
+	stallTimeout      = 2 * time.Second        // a slower commit is taken as loss of quorum
+	finalFlushTimeout = 500 * time.Millisecond // limits the flush at shutdown
 )
 
-// failures is an auth.Shared. Requests leave numbers here and read this node's table, and wait for nobody; the
-// goroutine of run tells the other nodes what has gathered. Each number is agreed on once, however long that
-// takes: while it does, the next ones gather.
+// LoginFailures counts failed logins across the cluster. It implements auth.Shared and is safe for concurrent use.
+//
+// Requests never wait for raft: Add only queues an increment, and Sum reads the local replica. Run commits the queued
+// increments in the background, each exactly once, however long that takes. New increments accumulate in the meantime.
 type LoginFailures struct {
 	group Group
-	nodes func() int // that are known of
+	nodes func() int // returns the cluster size
 	log   *slog.Logger
 
-	reads sync.Pool     // of ops
-	wake  chan struct{} // has room for one: something waits
+	reads sync.Pool     // encoded read operations, reused to avoid allocations
+	wake  chan struct{} // capacity 1; signals pending increments
 
 	mu          sync.Mutex
 	pending     map[auth.Key]pendingCount
-	lastTime    time.Duration // the table's time, as last seen
-	lastAdvance time.Time     // when it was seen to be another one than before
+	lastTime    time.Duration // the state machine's clock at the last check
+	lastAdvance time.Time     // when that clock was last seen to change
 
-	defined    atomic.Bool  // the cluster has agreed on the cache
-	flushStart atomic.Int64 // in Unix nanoseconds, when that was begun which is being told; 0: nothing is
+	defined    atomic.Bool  // failuresCache has been created
+	flushStart atomic.Int64 // start of the current flush in Unix nanoseconds; 0 if idle
 
 	committed, dropped, lost atomic.Uint64
 }
 
-// group is where they are counted.
+// Group is the raft group that stores the login failure counts.
 type Group interface {
 	Store
-	Leader() string      // "" when there is none
-	Time() time.Duration // of the table
+	Leader() string      // ID of the leader; "" if there is none
+	Time() time.Duration // the state machine's clock
 }
 
-// pendingCount is what is to be added under a key, and until when that is of any use.
+// pendingCount is an increment that has not been committed yet, and the time at which it becomes irrelevant.
 type pendingCount struct {
 	n       int64
 	expires time.Time
 }
 
+// NewLoginFailures returns counters that are stored in g. nodes returns the cluster size, by which limits are divided
+// while there is no quorum.
 func NewLoginFailures(g Group, nodes func() int, log *slog.Logger) *LoginFailures {
 	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), pending: map[auth.Key]pendingCount{}}
 	f.reads.New = func() any {
 		var zeros auth.Key
-		o := cache.Get(failuresCache.Name, string(zeros[:])) // the key stands at its end
+		o := cache.Get(failuresCache.Name, string(zeros[:])) // the key is the last field, so Sum can overwrite it
 		return &o
 	}
 	return f
@@ -83,7 +86,7 @@ func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
 	}
 }
 
-// enqueue says whether there was room.
+// enqueue adds one to the pending count of key. It reports false if too many keys are pending.
 func (f *LoginFailures) enqueue(key auth.Key, ttl time.Duration) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,7 +108,7 @@ func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
 	o := f.reads.Get().(*[]byte)
 	defer f.reads.Put(o)
 	copy((*o)[len(*o)-len(key):], key[:])
-	r, err := f.group.Read(context.Background(), *o, false) // this node's table: there is nothing to wait for
+	r, err := f.group.Read(context.Background(), *o, false) // a local read does not block
 	if err != nil || r.Code != op.OK {
 		return 0, 0
 	}
@@ -116,8 +119,8 @@ func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
 	return r.Num, ttl
 }
 
-// clockLag is how long the table's time has stood still, as far as anybody has looked: without a quorum nothing in it
-// would ever end.
+// clockLag returns how long the state machine's clock has been observed not to advance. The clock stops without a
+// quorum; without this correction, counts and bans would then never expire.
 func (f *LoginFailures) clockLag() time.Duration {
 	at, now := f.group.Time(), time.Now()
 	f.mu.Lock()
@@ -128,7 +131,8 @@ func (f *LoginFailures) clockLag() time.Duration {
 	return now.Sub(f.lastAdvance)
 }
 
-// Split implements auth.Shared. It comes with each login.
+// Split implements auth.Shared. It returns the divisor for the limits: 1 while increments are being committed, and the
+// cluster size otherwise. It is called for every login, which also keeps clockLag current.
 func (f *LoginFailures) Split() int64 {
 	f.clockLag()
 	since := f.flushStart.Load()
@@ -138,7 +142,7 @@ func (f *LoginFailures) Split() int64 {
 	return int64(f.nodes())
 }
 
-// run tells the other nodes until ctx ends, and then what is left.
+// Run commits pending increments until ctx is done, and then flushes the rest for at most finalFlushTimeout.
 func (f *LoginFailures) Run(ctx context.Context, ready func()) error {
 	ready()
 	flushCtx, cancel := withGracePeriod(ctx, finalFlushTimeout)
@@ -158,7 +162,7 @@ func (f *LoginFailures) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// withGracePeriod is a context that ends a while after ctx does.
+// withGracePeriod returns a context that is cancelled the given duration after ctx is done.
 func withGracePeriod(ctx context.Context, by time.Duration) (flushCtx context.Context, cancel func()) {
 	flushCtx, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
@@ -171,8 +175,8 @@ func withGracePeriod(ctx context.Context, by time.Duration) (flushCtx context.Co
 	return flushCtx, func() { stop(); end() }
 }
 
-// flush has everything that has gathered agreed on. Without a quorum it waits for one: the group sends an op again
-// until it is applied, and applies it once.
+// flush commits all pending increments. Without a quorum it blocks until there is one or ctx is done: the group retries
+// each operation and applies it once.
 func (f *LoginFailures) flush(ctx context.Context) {
 	f.mu.Lock()
 	pending := f.pending
@@ -187,7 +191,7 @@ func (f *LoginFailures) flush(ctx context.Context) {
 		f.define(ctx)
 	}
 	var wg sync.WaitGroup
-	for key, count := range pending { // callers who come at once are one entry of the log
+	for key, count := range pending { // concurrent operations are batched into one raft entry
 		wg.Go(func() { f.commit(ctx, key, count) })
 	}
 	wg.Wait()
@@ -196,9 +200,9 @@ func (f *LoginFailures) flush(ctx context.Context) {
 func (f *LoginFailures) define(ctx context.Context) {
 	r, err := f.group.Do(ctx, cache.Define(failuresCache))
 	switch {
-	case err != nil: // then what follows is lost, too, and counted
+	case err != nil: // the increments that follow fail too, and are counted as lost
 	case r.Code != op.OK:
-		f.log.Error("failed logins are not counted over the cluster", "why", r.Code)
+		f.log.Error("cannot create the cache for cluster-wide login throttling", "reason", r.Code)
 	default:
 		f.defined.Store(true)
 	}
@@ -206,7 +210,7 @@ func (f *LoginFailures) define(ctx context.Context) {
 
 func (f *LoginFailures) commit(ctx context.Context, key auth.Key, count pendingCount) {
 	ttl := time.Until(count.expires)
-	if ttl <= 0 { // its time has passed while there was no quorum
+	if ttl <= 0 { // expired while there was no quorum
 		f.lost.Add(uint64(count.n))
 		return
 	}
@@ -216,19 +220,20 @@ func (f *LoginFailures) commit(ctx context.Context, key auth.Key, count pendingC
 		return
 	}
 	f.lost.Add(uint64(count.n))
-	if r.Code == op.NoCache { // the next ones find it again
+	if r.Code == op.NoCache { // the next flush creates the cache again
 		f.defined.Store(false)
 	}
 }
 
-// LoginFailureStats counts since the start, in failed logins and bans, each by each rule that counts it.
+// LoginFailureStats counts increments since the node started. One failed login or ban is one increment for each
+// throttle rule that tracks it.
 type LoginFailureStats struct {
-	Committed uint64 // to all nodes
-	Dropped   uint64 // since too many others waited
-	Lost      uint64 // since they could not be told in time, or the cache is full
+	Committed uint64 // committed to the cluster
+	Dropped   uint64 // discarded because too many keys were pending
+	Lost      uint64 // not committed in time, or refused by a full cache
 }
 
-// Stats are the counters now.
+// Stats returns the current counters.
 func (f *LoginFailures) Stats() LoginFailureStats {
 	return LoginFailureStats{f.committed.Load(), f.dropped.Load(), f.lost.Load()}
 }

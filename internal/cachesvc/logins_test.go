@@ -21,7 +21,7 @@ import (
 	"github.com/cohortd/cohort/internal/memnet"
 )
 
-// No ini can name the cache that failures are counted in.
+// The configuration cannot define a cache with the name of the login failure cache.
 func TestFailuresCacheNameIsReserved(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "node.ini")
 	if err := os.WriteFile(file, []byte("[cohort]\ncache2 = name="+failuresCache.Name+",items=1\n"), 0o600); err != nil {
@@ -35,15 +35,15 @@ func TestFailuresCacheNameIsReserved(t *testing.T) {
 	}
 }
 
-// slowStore is a table that takes its time, and while it is shut takes for ever.
+// slowStore is a Group whose writes take latency, and block completely between block and unblock.
 type slowStore struct {
 	table   *cachefsm.Local
 	latency time.Duration
 
-	frozen bool // its time stands still
+	frozen bool // the state machine's clock does not advance
 
 	mu      sync.Mutex
-	blocked chan struct{} // nil: open
+	blocked chan struct{} // nil unless blocked
 }
 
 func (s *slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
@@ -63,12 +63,12 @@ func (s *slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 
 func (s *slowStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
 	if linearizable {
-		return op.Result{}, errors.New("a read that asks the others")
+		return op.Result{}, errors.New("unexpected linearizable read")
 	}
 	return s.table.Read(ctx, o, linearizable)
 }
 
-func (s *slowStore) Leader() string { return "somebody" }
+func (s *slowStore) Leader() string { return "n1" }
 
 func (s *slowStore) Time() time.Duration {
 	if s.frozen {
@@ -81,9 +81,9 @@ func (s *slowStore) block() { s.mu.Lock(); s.blocked = make(chan struct{}); s.mu
 
 func (s *slowStore) unblock() { s.mu.Lock(); close(s.blocked); s.blocked = nil; s.mu.Unlock() }
 
-// startLoginFailures runs failures on a store of its own; end waits for its last words.
+// startLoginFailures runs a LoginFailures on its own slowStore. end stops it and waits for the final flush.
 func startLoginFailures(t *testing.T) (f *LoginFailures, s *slowStore, end func()) {
-	frozen := memnet.NewClock(1, time.Hour) // the machine's own goes on in a bubble
+	frozen := memnet.NewClock(1, time.Hour) // the system clock would keep running in real time
 	frozen.Pause()
 	s = &slowStore{table: cachefsm.NewLocal(cache.New(), frozen), latency: 5 * time.Millisecond}
 	f = NewLoginFailures(s, func() int { return 3 }, slog.New(slog.DiscardHandler))
@@ -104,7 +104,7 @@ func testKey(i int) (k auth.Key) {
 	return k
 }
 
-// Whatever is added at once, by many, is told once, and nobody waits for it.
+// Concurrent increments are each committed once, and the callers never block.
 func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers, each, keys = 100, 300, 50
@@ -132,12 +132,12 @@ func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 			})
 		}
 		adding.Wait()
-		end() // with what the last ones left
+		end() // flushes the remaining increments
 		var sum int64
 		for i := range keys {
 			n, ttl := f.Sum(testKey(i))
 			if sum += n; ttl <= 0 || ttl > time.Hour+time.Second {
-				t.Errorf("it is kept for %v more", ttl)
+				t.Errorf("remaining TTL = %v, want up to an hour", ttl)
 			}
 		}
 		if got := f.Stats(); sum != callers*each || got != (LoginFailureStats{Committed: callers * each}) {
@@ -146,36 +146,36 @@ func TestLoginFailuresCommitOnceWithoutBlocking(t *testing.T) {
 	})
 }
 
-// While nothing can be told memory is bounded, and what is left out is counted. What comes too late is left out too.
+// While commits are blocked, the pending keys are bounded. Dropped and expired increments are counted.
 func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, s, end := startLoginFailures(t)
 		s.block()
 		f.Add(testKey(-1), time.Hour)
-		time.Sleep(stallTimeout + time.Second) // it is under way now
+		time.Sleep(stallTimeout + time.Second) // the first flush is now stalled
 		if got := f.Split(); got != 3 {
-			t.Errorf("Split = %d while nothing can be told, want 3", got)
+			t.Errorf("Split = %d while commits are blocked, want 3", got)
 		}
 		for i := range maxPendingKeys + 100 {
 			f.Add(testKey(i), time.Minute)
 		}
 		f.Add(testKey(0), time.Minute)
 		if len(f.pending) != maxPendingKeys || f.Stats().Dropped != 100 {
-			t.Errorf("%d keys wait, %+v; want %d, and 100 dropped", len(f.pending), f.Stats(), maxPendingKeys)
+			t.Errorf("%d keys pending, %+v; want %d, and 100 dropped", len(f.pending), f.Stats(), maxPendingKeys)
 		}
 		time.Sleep(2 * time.Minute)
 		s.unblock()
 		end()
 		if got := f.Split(); got != 1 {
-			t.Errorf("Split = %d when everything was told, want 1", got)
+			t.Errorf("Split = %d after the flush, want 1", got)
 		}
 		if n, _ := f.Sum(testKey(-1)); n != 1 || f.Stats().Committed != 1 || f.Stats().Lost != maxPendingKeys+1 {
-			t.Errorf("after the minute %d, %+v; want the long-lived one told alone", n, f.Stats())
+			t.Errorf("Sum = %d, %+v; want only the unexpired increment committed", n, f.Stats())
 		}
 	})
 }
 
-// Without a quorum the table's time stands still, and what is counted ends all the same.
+// Counts expire even though the state machine's clock stops without a quorum.
 func TestLoginFailuresExpireWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, s, _ := startLoginFailures(t)
@@ -185,16 +185,16 @@ func TestLoginFailuresExpireWithoutQuorum(t *testing.T) {
 		_, first := f.Sum(testKey(1))
 		time.Sleep(50 * time.Second)
 		if n, ttl := f.Sum(testKey(1)); n != 1 || (first-ttl).Round(time.Second) != 50*time.Second {
-			t.Errorf("after 50 s it is %d for %v, after none it was for %v", n, ttl, first)
+			t.Errorf("after 50 s: Sum = %d with TTL %v; the initial TTL was %v", n, ttl, first)
 		}
 		time.Sleep(12 * time.Second)
 		if n, ttl := f.Sum(testKey(1)); n != 0 || ttl != 0 {
-			t.Errorf("after its time it is %d for %v", n, ttl)
+			t.Errorf("after expiry: Sum = %d with TTL %v", n, ttl)
 		}
 	})
 }
 
-// A node that ends without a quorum does not wait for one for long.
+// A shutdown without a quorum waits at most finalFlushTimeout.
 func TestLoginFailuresFinalFlushTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, s, end := startLoginFailures(t)
@@ -204,7 +204,7 @@ func TestLoginFailuresFinalFlushTimesOut(t *testing.T) {
 		f.Add(testKey(2), time.Hour)
 		start := time.Now()
 		if end(); time.Since(start) > finalFlushTimeout {
-			t.Errorf("the end took %v, want %v at most", time.Since(start), finalFlushTimeout)
+			t.Errorf("shutdown took %v, want %v at most", time.Since(start), finalFlushTimeout)
 		}
 		if got := f.Stats(); got.Lost != 2 {
 			t.Errorf("%+v, want 2 lost", got)
@@ -213,7 +213,7 @@ func TestLoginFailuresFinalFlushTimesOut(t *testing.T) {
 	})
 }
 
-// BenchmarkLoginFailuresCheck is what a login of a client that never failed asks of the table, by the default throttle.
+// BenchmarkLoginFailuresCheck measures the reads for one login of a client without failures, with the default throttle.
 func BenchmarkLoginFailuresCheck(b *testing.B) {
 	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Boot: 1, Table: cache.New()})
 	if err != nil {
@@ -230,7 +230,7 @@ func BenchmarkLoginFailuresCheck(b *testing.B) {
 	}
 }
 
-// BenchmarkLoginFailuresAdd is what a failed login costs the request, three times.
+// BenchmarkLoginFailuresAdd measures one Add. A failed login makes three.
 func BenchmarkLoginFailuresAdd(b *testing.B) {
 	f := NewLoginFailures(nil, nil, slog.New(slog.DiscardHandler))
 	b.ReportAllocs()

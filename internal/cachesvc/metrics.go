@@ -11,34 +11,37 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// metricsCache is where the metrics of the cluster are, in the cache group. No ini can name it.
+// metricsCache is the internal cache that holds the values of shared metrics.
 var metricsCache = cache.Spec{Name: "rules/metrics", Items: 10_000, KeySize: router.LongestMetric, BlockSize: 8}
 
-// maxPendingUpdates is how many changes of one metric wait to be told. Additions that follow each other are one.
+// maxPendingUpdates limits the uncommitted updates per metric. Consecutive additions are merged and count as one.
 const maxPendingUpdates = 1024
 
-// numbers is a router.SharedMetrics. As with failed logins requests leave their changes here and wait for nobody, and the
-// goroutine of run has them agreed on, each once and those of one metric in their order. Meanwhile the next ones gather.
+// SharedMetrics stores user-defined metrics that have one value for the whole cluster. It implements
+// router.SharedMetrics and is safe for concurrent use.
+//
+// Requests never wait for raft: Change only queues an update. Run commits the updates in the background, each exactly
+// once, and in order for each metric.
 type SharedMetrics struct {
-	group Store // set before anything is served
+	group Store // set by SetGroup
 	log   *slog.Logger
-	reads map[string][]byte // ops, by metric
-	wake  chan struct{}     // has room for one: something waits
+	reads map[string][]byte // encoded read operations, by metric name
+	wake  chan struct{}     // capacity 1; signals pending updates
 
 	mu      sync.Mutex
 	pending map[string][]metricUpdate
-	dropped bool // something was, and the log has it
+	dropped bool // an update was dropped and logged since the last flush
 }
 
-// metricUpdate is one change of a metric.
+// metricUpdate is one operation on a metric, with its operand.
 type metricUpdate struct {
 	op router.MetricOp
 	n  int64
 }
 
-// NewSharedMetrics is nil where no metric is the cluster's.
+// NewSharedMetrics returns a store for the shared metrics among specs, or nil if none is shared.
 func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetrics {
-	s := &SharedMetrics{log: log.With("part", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), pending: map[string][]metricUpdate{}}
+	s := &SharedMetrics{log: log.With("component", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), pending: map[string][]metricUpdate{}}
 	for _, spec := range specs {
 		if spec.Shared {
 			s.reads[spec.Name] = cache.Get(metricsCache.Name, spec.Name)
@@ -50,7 +53,7 @@ func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetric
 	return s
 }
 
-// Value implements router.SharedMetrics. It is what this node's table has.
+// Value implements router.SharedMetrics. It reads the local replica, which may lag slightly.
 func (s *SharedMetrics) Value(name string) int64 {
 	r, err := s.group.Read(context.Background(), s.reads[name], false)
 	if err != nil || r.Code != op.OK {
@@ -73,21 +76,22 @@ func (s *SharedMetrics) Change(name string, o router.MetricOp, n int64) {
 	}
 }
 
-// enqueue says whether there was room. That ends only when there is no quorum for long, and a rule multiplies or sets.
+// enqueue queues an update and reports false if the queue is full. That happens only during a long loss of quorum, and
+// only if rules multiply or divide, because other updates are merged.
 func (s *SharedMetrics) enqueue(name string, update metricUpdate) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	updates := s.pending[name]
 	switch last := len(updates) - 1; {
 	case update.op == router.MetricSet:
-		updates = append(updates[:0], update) // whatever it was before
+		updates = append(updates[:0], update) // a set supersedes all earlier updates
 	case last >= 0 && update.op == router.MetricInc && updates[last].op != router.MetricMul && updates[last].op != router.MetricDiv:
 		updates[last].n += update.n
 	case len(updates) < maxPendingUpdates:
 		updates = append(updates, update)
 	default:
 		if !s.dropped {
-			s.log.Warn("changes of a metric are lost: the cluster has agreed on none for long", "metric", name)
+			s.log.Warn("shared metric updates dropped: too many are waiting for a quorum", "metric", name)
 		}
 		s.dropped = true
 		return false
@@ -96,7 +100,7 @@ func (s *SharedMetrics) enqueue(name string, update metricUpdate) bool {
 	return true
 }
 
-// run tells the cluster until ctx ends, and then what is left.
+// Run commits pending updates until ctx is done, and then flushes the rest for at most finalFlushTimeout.
 func (s *SharedMetrics) Run(ctx context.Context, ready func()) error {
 	ready()
 	flushCtx, cancel := withGracePeriod(ctx, finalFlushTimeout)
@@ -122,7 +126,7 @@ func (s *SharedMetrics) flush(ctx context.Context) {
 	s.pending, s.dropped = map[string][]metricUpdate{}, false
 	s.mu.Unlock()
 	var wg sync.WaitGroup
-	for name, updates := range pending { // callers who come at once are one entry of the log
+	for name, updates := range pending { // concurrent operations are batched into one raft entry
 		wg.Go(func() {
 			for _, update := range updates {
 				s.commit(ctx, update.encode(name))
@@ -132,14 +136,14 @@ func (s *SharedMetrics) flush(ctx context.Context) {
 	wg.Wait()
 }
 
-// commit has one change applied, once. Without a quorum it waits for one.
+// commit applies one encoded update exactly once. Without a quorum it blocks until there is one or ctx is done.
 func (s *SharedMetrics) commit(ctx context.Context, o []byte) {
 	r, err := applyWithDefine(ctx, s.group, metricsCache, o)
 	switch {
 	case err != nil:
-		s.log.Warn("the change of a metric may be lost", "err", err)
+		s.log.Warn("shared metric update may not have been committed", "err", err)
 	case r.Code != op.OK:
-		s.log.Warn("the change of a metric is lost", "why", r.Code)
+		s.log.Warn("shared metric update was rejected", "reason", r.Code)
 	}
 }
 

@@ -10,25 +10,27 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// replaysCache is where the nodes remember together which tokens of Kerberos were shown to one of them: a cache of its own in
-// the cache group, which no ini can name.
+// replaysCache is the internal cache of the Kerberos tokens that any node has accepted.
 var replaysCache = cache.Spec{Name: authCachePrefix + "replays", Items: 500_000, KeySize: replayKeySize, BlockSize: 1}
 
 const (
-	replayKeySize      = 16              // bytes of the digest that are kept
-	replayCheckTimeout = 2 * time.Second // an answer of the cluster comes, or the client is told to try again
+	replayKeySize      = 16              // bytes of the token digest that are stored
+	replayCheckTimeout = 2 * time.Second // after this, the client gets a temporary error
 )
 
-// replays is a spnego.Replays of the whole cluster.
+// ReplayCache detects replayed Kerberos tokens across the cluster. It implements spnego.Replays and is safe for
+// concurrent use.
 type ReplayCache struct {
 	group   Store
-	defined atomic.Bool // the cluster has agreed on the cache
+	defined atomic.Bool // replaysCache has been created
 }
 
 // NewReplayCache returns a ReplayCache that is stored in group.
 func NewReplayCache(group Store) *ReplayCache { return &ReplayCache{group: group} }
 
-// First implements spnego.Replays: of all nodes that ask at once one is the first.
+// First records the token digest key until the given time, and reports whether no node had recorded it before. Of
+// concurrent calls on any nodes, exactly one gets true. It returns an error if there is no quorum within
+// replayCheckTimeout.
 func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, replayCheckTimeout)
 	defer cancel()
@@ -38,7 +40,7 @@ func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) 
 		}
 		r.defined.Store(true)
 	}
-	ttl := max(time.Until(until), 0) + time.Second // 0 would be for ever
+	ttl := max(time.Until(until), 0) + time.Second // a TTL of 0 would never expire
 	res, err := r.group.Do(ctx, cache.Set(replaysCache.Name, string(key[:replayKeySize]), []byte{1}, ttl))
 	switch {
 	case err == nil && res.Code == op.OK:
@@ -46,14 +48,14 @@ func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) 
 	case err == nil && res.Code == op.Exists:
 		return false, nil
 	case err == nil && res.Code == op.NoCache:
-		r.defined.Store(false) // the next one finds it again
+		r.defined.Store(false) // the next call creates the cache again
 	}
 	return false, replayCheckError(res, err)
 }
 
 func replayCheckError(r op.Result, err error) error {
 	if err != nil {
-		return fmt.Errorf("the other nodes cannot say whether it was there before: %w", err)
+		return fmt.Errorf("check the cluster's Kerberos replay cache: %w", err)
 	}
-	return fmt.Errorf("the other nodes cannot say whether it was there before: %v", r.Code)
+	return fmt.Errorf("check the cluster's Kerberos replay cache: %v", r.Code)
 }

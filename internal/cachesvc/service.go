@@ -23,28 +23,31 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-// store is one place caches live in: the cache group, or this node's own memory.
+// Store executes encoded cache operations. It is either the cache raft group or node-local memory. If Read's last
+// argument is true the read is linearizable; otherwise it uses the local replica.
 type Store interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
 	Read(ctx context.Context, op []byte, linearizable bool) (op.Result, error)
 }
 
-// caches sends each operation to where its cache lives, and turns codes into the errors of those who ask.
+// Service routes each cache operation to the store of its cache, and converts result codes to the errors that routing
+// rules and the admin API expect. It is safe for concurrent use once SetGroup has been called.
 type Service struct {
-	specs  []cache.Spec              // the first is the default
-	usage  map[string]*usageCounters // by name
-	warned map[cache.Spec]bool       // of which compare has warned
+	specs  []cache.Spec              // the first is the default cache
+	usage  map[string]*usageCounters // by cache name
+	warned map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
 	local  *cachefsm.Local
-	group  Store // set before anything is served
+	group  Store // set by SetGroup
 	log    *slog.Logger
 }
 
-// usageCounters counts what this node has asked of a cache.
+// usageCounters counts this node's operations on one cache.
 type usageCounters struct {
 	hits, misses, full, changes atomic.Uint64
-	changed                     atomic.Int64 // Unix nanoseconds; 0: never
+	changed                     atomic.Int64 // last write in Unix nanoseconds; 0 if there was none
 }
 
+// New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 	k := &Service{specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
 	for _, s := range specs {
@@ -53,7 +56,7 @@ func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 	return k
 }
 
-// read is a read that is counted.
+// read gets an item and counts the hit or miss.
 func (c *Service) read(ctx context.Context, s Store, name, key string, linearizable bool) (op.Result, error) {
 	r, err := s.Read(ctx, cache.Get(name, key), linearizable)
 	switch {
@@ -66,7 +69,7 @@ func (c *Service) read(ctx context.Context, s Store, name, key string, lineariza
 	return r, err
 }
 
-// write is a change that is counted.
+// write applies an encoded operation and updates the usage counters.
 func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
 	r, err := s.Do(ctx, o)
 	switch t := c.usage[name]; {
@@ -80,8 +83,9 @@ func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op
 	return r, err
 }
 
-// run defines the replicated caches, again and again until the cluster has agreed. After that it only looks: who starts last has
-// the last word, and all others should know.
+// Run creates the configured caches, retrying the replicated ones until they are committed. It calls ready when that is
+// done, or after five seconds without a quorum. The node that starts last determines the size of a replicated cache, so
+// Run then checks every minute whether another node has changed it, until ctx is done.
 func (c *Service) Run(ctx context.Context, ready func()) error {
 	for _, s := range c.specs {
 		if s.Node {
@@ -90,8 +94,8 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 			}
 		}
 	}
-	// The gateway waits a moment for the cluster, so that a node that joins one answers from its first
-	// request on. Without a quorum it starts all the same, and says 503.
+	// Delay the gateway briefly, so that a node that joins a cluster can serve its first request. Without a quorum the
+	// gateway starts anyway, and responds with 503.
 	timeout := time.NewTimer(5 * time.Second)
 	defer timeout.Stop()
 	defined := make(chan struct{})
@@ -102,7 +106,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	select {
 	case <-defined:
 	case <-timeout.C:
-		c.log.Warn("no quorum yet: requests that need a cache are answered 503 until there is one")
+		c.log.Warn("no quorum yet; requests that need a replicated cache get status 503")
 	case <-ctx.Done():
 	}
 	ready()
@@ -118,7 +122,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// warnOnSpecMismatch warns of caches that another node's ini has made anew with other sizes.
+// warnOnSpecMismatch logs, once, each replicated cache that another node has redefined with different sizes.
 func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 	r, err := c.group.Read(ctx, cache.List(), false)
 	all, ok := cache.ParseList(r.Bytes)
@@ -136,8 +140,8 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 			continue
 		}
 		c.warned[now] = true
-		c.log.Warn("a cache is not as this node's ini has it, but as another one's: make them the same", "cache", s.Name,
-			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "here", fmt.Sprintf("%d %d %d", s.Items, s.BlockSize, s.KeySize))
+		c.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
+			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize, "local_keysize", s.KeySize)
 	}
 }
 
@@ -152,14 +156,14 @@ func (c *Service) defineReplicated(ctx context.Context) {
 				continue
 			}
 			if r.Code != op.OK {
-				c.log.Error("cache refused", "cache", s.Name, "why", r.Code)
+				c.log.Error("failed to create cache", "cache", s.Name, "reason", r.Code)
 			}
 			break
 		}
 	}
 }
 
-// find gives the store and the name of a cache; "" names the first one.
+// find returns the store and the name of a configured cache. An empty name selects the first cache.
 func (c *Service) find(name string) (Store, string, bool) {
 	for _, s := range c.specs {
 		if s.Name == name || name == "" {
@@ -172,7 +176,7 @@ func (c *Service) find(name string) (Store, string, bool) {
 	return nil, name, false
 }
 
-// Get reads an item for a rule.
+// Get reads an item for a routing rule. A missing key or cache results in an item whose Found field is false.
 func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) (routercache.Item, error) {
 	s, name, ok := c.find(name)
 	if !ok {
@@ -188,36 +192,37 @@ func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) 
 	return routercache.Item{Found: true, IsNumber: r.IsNum, Number: r.Num, Bytes: r.Bytes, Expires: r.Left}, nil
 }
 
-// Set adds an item for a rule.
+// Set stores a new item for a routing rule. It fails if the key exists.
 func (c *Service) Set(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
 	s, name, ok := c.find(name)
 	if !ok {
-		return fmt.Errorf("no cache %q", name)
+		return fmt.Errorf("unknown cache %q", name)
 	}
 	return ruleError(c.write(ctx, s, name, cache.Set(name, key, value, expires)))
 }
 
-// Update stores an item for a rule, whatever is there.
+// Update stores an item for a routing rule, replacing any existing value.
 func (c *Service) Update(ctx context.Context, name, key string, value []byte, expires time.Duration) error {
 	s, name, ok := c.find(name)
 	if !ok {
-		return fmt.Errorf("no cache %q", name)
+		return fmt.Errorf("unknown cache %q", name)
 	}
 	return ruleError(c.write(ctx, s, name, cache.Update(name, key, value, expires)))
 }
 
-// Math changes a number for a rule.
+// Math atomically applies an arithmetic operation to a counter for a routing rule, and returns the new value.
 func (c *Service) Math(ctx context.Context, name, key string, kind routercache.Operation, amount int64, expires time.Duration) (int64, error) {
 	s, name, ok := c.find(name)
 	if !ok {
-		return 0, fmt.Errorf("no cache %q", name)
+		return 0, fmt.Errorf("unknown cache %q", name)
 	}
 	kinds := [...]cache.Kind{routercache.Add: cache.Inc, routercache.Subtract: cache.Dec, routercache.Multiply: cache.Mul, routercache.Divide: cache.Div}
 	r, err := c.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
 	return r.Num, ruleError(r, err)
 }
 
-// ruleError says what an operation came to in the words of the rules.
+// ruleError converts the result of a cache operation to the error that routing actions expect. A missing key is not an
+// error.
 func ruleError(r op.Result, err error) error {
 	if err != nil {
 		return err
@@ -236,22 +241,22 @@ func ruleError(r op.Result, err error) error {
 	case op.Full:
 		return routercache.ErrFull
 	}
-	return fmt.Errorf("the cache answered code %d", r.Code) // not defined yet, most likely: asking again may help
+	return fmt.Errorf("unexpected cache result code %d", r.Code) // most likely the cache is not created yet, so a retry may succeed
 }
 
-// Do does one operation for the API.
+// Do performs one cache operation for the admin API or the host application. Expected failures are of type *api.Error.
 func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer, error) {
 	s, name, ok := c.find(req.Cache)
 	if !ok {
-		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // it may have left the ini: its items stay
+		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // a cache that is no longer configured keeps its items
 			if r, err := c.group.Do(ctx, cache.Clear(name)); err != nil || r.Code == op.OK {
 				return api.CacheAnswer{Found: err == nil}, apiError(err)
 			}
 		}
 		if name == "" {
-			return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: "this node has no cache: add one to its ini, cache2 = name=NAME,items=1000"}
+			return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: "no cache is configured on this node; add one with cache2 = name=NAME,items=1000"}
 		}
-		return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no cache %q in this node's ini", name)}
+		return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("cache %q is not configured on this node", name)}
 	}
 	var r op.Result
 	var err error
@@ -297,7 +302,7 @@ func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
 	case "div":
 		return cache.Math(name, req.Key, cache.Div, amount(2), req.Expires), nil
 	}
-	return nil, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("no cache operation %q: get, set, update, del, exists, clear, num, inc, dec, mul and div exist", req.Verb)}
+	return nil, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb)}
 }
 
 func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
@@ -308,23 +313,23 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 	case op.OK:
 	case op.NotFound:
 		if req.Verb == "del" {
-			return fail(api.NotFound, "no item %q", req.Key)
+			return fail(api.NotFound, "key %q not found", req.Key)
 		}
 		return api.CacheAnswer{}, nil
 	case op.Exists:
-		return fail(api.Conflict, "%q is there already; update overwrites", req.Key)
+		return fail(api.Conflict, "key %q already exists; use update to overwrite it", req.Key)
 	case op.TooLong:
 		return fail(api.BadRequest, "the key is empty or longer than the cache's keysize")
 	case op.TooBig:
 		return fail(api.BadRequest, "the value is empty or longer than the cache's blocksize")
 	case op.Full:
-		return fail(api.Conflict, "the cache is full: raise items= in its cache2 line")
+		return fail(api.Conflict, "the cache is full; increase items= in its cache2 option")
 	case op.NotNumber:
 		return fail(api.Conflict, "%q holds bytes, not a number", req.Key)
 	case op.NoCache:
-		return fail(api.NoQuorum, "the cluster has not agreed on this cache yet; try again in a moment")
+		return fail(api.NoQuorum, "the cache has not been created in the cluster yet; retry shortly")
 	default:
-		return fail(api.Failed, "the cache answered code %d", r.Code)
+		return fail(api.Failed, "unexpected cache result code %d", r.Code)
 	}
 	a := api.CacheAnswer{Found: true}
 	switch req.Verb {
@@ -339,26 +344,26 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 	return a, nil
 }
 
-// apiError says in the API's words why a group did not answer.
+// apiError converts raft errors and timeouts to api.NoQuorum errors, and returns other errors unchanged.
 func apiError(err error) error {
 	var apiErr *api.Error
 	switch {
 	case errors.As(err, &apiErr):
 		return apiErr
-	case errors.Is(err, cachefsm.ErrUnknown): // first: an error can be both
-		return &api.Error{Kind: api.NoQuorum, Text: "the quorum was lost while this was under way: it may or may not have happened"}
+	case errors.Is(err, cachefsm.ErrUnknown): // checked first, because an error can match both cases
+		return &api.Error{Kind: api.NoQuorum, Text: "quorum lost during the operation; it may or may not have been applied"}
 	case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
 		return &api.Error{Kind: api.NoQuorum, Text: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
 	}
 	return err
 }
 
-// StateMachine is the table of the cache group: caches, and the locks of shares.
+// StateMachine combines the caches and the WebDAV locks into the state machine of the cache raft group.
 func StateMachine(items *cache.Table, locks *davlock.Table) cachefsm.Table {
 	return cachefsm.Join(items, davlock.FirstKind, locks)
 }
 
-// cacheSpecs are the caches in the words of the rules.
+// RuleSpecs describes the configured caches for the cache routing actions.
 func (c *Service) RuleSpecs() (specs []routercache.Spec) {
 	for _, s := range c.specs {
 		specs = append(specs, routercache.Spec{Name: s.Name, Open: s.Open, Node: s.Node, Most: s.BlockSize})
@@ -366,8 +371,8 @@ func (c *Service) RuleSpecs() (specs []routercache.Spec) {
 	return specs
 }
 
-// fillCaches puts into the caches what the ini wants in them from the start. Requests wait for the first try;
-// what the cluster cannot do then it is asked for again, until it can.
+// Preload calls load to store the preconfigured items, and calls ready after the first attempt. It retries with backoff
+// until load succeeds, or fails because an item does not fit. It returns when ctx is done.
 func (c *Service) Preload(ctx context.Context, ready func(), load func(context.Context) error) error {
 	ready = sync.OnceFunc(ready)
 	for wait := 100 * time.Millisecond; ; wait = min(2*wait, 5*time.Second) {
@@ -379,10 +384,10 @@ func (c *Service) Preload(ctx context.Context, ready func(), load func(context.C
 			break
 		}
 		if errors.Is(err, routercache.ErrKey) || errors.Is(err, routercache.ErrValue) || errors.Is(err, routercache.ErrFull) {
-			c.log.Warn("items not put into their caches", "err", err)
+			c.log.Warn("failed to preload cache items", "err", err)
 			break
 		}
-		c.log.Debug("items not in their caches yet", "err", err)
+		c.log.Debug("failed to preload cache items; retrying", "err", err)
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
@@ -392,8 +397,8 @@ func (c *Service) Preload(ctx context.Context, ready func(), load func(context.C
 	return nil
 }
 
-// cacheInfos are the caches that this node's own tables hold, each with its scope: a moment behind, and never waiting for
-// anybody.
+// Infos returns the caches in the local replica and in node-local memory, each mapped to its scope, "cluster" or
+// "node". It omits internal caches. It does not wait for other nodes, so the result may lag slightly.
 func (c *Service) Infos() map[cache.Info]string {
 	out := map[cache.Info]string{}
 	for scope, table := range map[string]Store{"cluster": c.group, "node": c.local} {
@@ -404,7 +409,7 @@ func (c *Service) Infos() map[cache.Info]string {
 		}
 		for _, i := range infos {
 			if strings.Contains(i.Spec.Name, "/") {
-				continue // it is one of ours, which no ini can name
+				continue // internal cache
 			}
 			out[i] = scope
 		}
@@ -412,10 +417,10 @@ func (c *Service) Infos() map[cache.Info]string {
 	return out
 }
 
-// applyWithDefine has an op applied to a cache that no ini can name, which the first one makes.
+// applyWithDefine applies the operation o to an internal cache, and creates the cache first if it does not exist.
 func applyWithDefine(ctx context.Context, group Store, spec cache.Spec, o []byte) (op.Result, error) {
 	r, err := group.Do(ctx, o)
-	if err != nil || r.Code != op.NoCache { // which changes nothing
+	if err != nil || r.Code != op.NoCache { // NoCache means that o had no effect, so it can be repeated
 		return r, err
 	}
 	if _, err = group.Do(ctx, cache.Define(spec)); err != nil {

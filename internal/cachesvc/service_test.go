@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
 
-// racingStore is a store in which somebody counts whenever it was read.
+// racingStore increments the counter "k" after every read, to simulate a concurrent client.
 type racingStore struct{ Store }
 
 func (b racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
@@ -27,24 +27,24 @@ func (b racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.
 	return r, err
 }
 
-// While one node takes over a cache of uWSGI the others count in it already.
+// Other nodes may increment a counter while one node imports it from uWSGI. No increment is lost.
 func TestImportAddsToConcurrentIncrements(t *testing.T) {
 	group := cachefsm.NewLocal(cache.New(), clock.System{})
 	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})); err != nil || r.Code != op.OK {
 		t.Fatal(r, err)
 	}
 	item := uwsgi.Item{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 7)}
-	for range 2 { // the second time it is there
+	for range 2 { // the second import finds the key and skips it
 		if err := storeItem(t.Context(), racingStore{group}, "c", item, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if r, err := group.Read(t.Context(), cache.Get("c", "k"), true); err != nil || r.Num != 9 {
-		t.Errorf("the number is %+v, %v, want 7 and the two that were counted", r, err)
+		t.Errorf("counter = %+v, %v, want 9: the imported 7 plus two increments", r, err)
 	}
 }
 
-// Whose ini has other sizes hears of it: the last one to start has the last word.
+// When another node redefines a cache with different sizes, this node logs the mismatch once.
 func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 	spec := cache.Spec{Name: "c", Items: 10, BlockSize: 100, KeySize: 50}
 	group := cachefsm.NewLocal(cache.New(), clock.System{})
@@ -59,11 +59,11 @@ func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 		c.warnOnSpecMismatch(t.Context())
 	}
 	if n := strings.Count(log.String(), "items=99"); n != 1 {
-		t.Errorf("the log says it %d times:\n%s", n, &log)
+		t.Errorf("mismatch logged %d times, want once:\n%s", n, &log)
 	}
 }
 
-// Whatever the API is asked for is refused, or is an op that the table understands, and every result has an answer.
+// Every API request is either rejected or encoded as a valid operation, and every result converts to a response.
 func FuzzCacheRequest(f *testing.F) {
 	f.Add("inc", "c", "k", []byte(nil), int64(-5), true, int64(time.Hour))
 	f.Add("set", "c", "", []byte("v"), int64(0), false, int64(-1))
@@ -82,10 +82,10 @@ func FuzzCacheRequest(f *testing.F) {
 		for range 2 {
 			r := table.Apply(2, time.Minute, o)
 			if r.Code == op.Invalid {
-				t.Fatalf("%+v became %x, which the table does not understand", req, o)
+				t.Fatalf("%+v became %x, which the state machine rejects as invalid", req, o)
 			}
 			if a, err := toResponse(req, r); err == nil && r.Code == op.OK && !a.Found {
-				t.Errorf("%+v came to %+v and is answered %+v", req, r, a)
+				t.Errorf("request %+v with result %+v has response %+v", req, r, a)
 			}
 		}
 	})

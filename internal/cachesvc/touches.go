@@ -9,16 +9,17 @@ import (
 	"github.com/cohortd/cohort/internal/touch"
 )
 
-// touchedCache has how often each file of cluster-touch was touched, on all nodes together. No ini can name it.
+// touchedCache is the internal cache that counts the touches of each cluster-touch file, over all nodes.
 var touchedCache = cache.Spec{Name: "node/touched", Items: 10_000, KeySize: cache.MaxKeySize, BlockSize: 8}
 
-// touched is a touch.Counts.
+// TouchCounts stores the cluster-wide touch count of each cluster-touch file. It implements touch.Counts and is safe
+// for concurrent use.
 type TouchCounts struct{ group Store }
 
 // NewTouchCounts returns TouchCounts that are stored in group.
 func NewTouchCounts(group Store) TouchCounts { return TouchCounts{group} }
 
-// Seen implements touch.Counts.
+// Seen returns the count of path from the local replica, which may lag.
 func (t TouchCounts) Seen(path string) int64 {
 	r, err := t.group.Read(context.Background(), cache.Get(touchedCache.Name, path), false)
 	if err != nil || r.Code != op.OK {
@@ -27,20 +28,20 @@ func (t TouchCounts) Seen(path string) int64 {
 	return r.Num
 }
 
-// Agreed implements touch.Counts.
+// Agreed returns the count of path with a linearizable read.
 func (t TouchCounts) Agreed(ctx context.Context, path string) (int64, error) {
 	r, err := t.group.Read(ctx, cache.Get(touchedCache.Name, path), true)
 	if err != nil || r.Code != op.OK {
-		return 0, err // there is no number before the first touch
+		return 0, err // the counter does not exist before the first touch
 	}
 	return r.Num, nil
 }
 
-// add counts one more. Without a quorum it waits for one.
+// Add increments the count of path. Without a quorum it blocks until there is one or ctx is done.
 func (t TouchCounts) Add(ctx context.Context, path string) error {
 	r, err := applyWithDefine(ctx, t.group, touchedCache, cache.Math(touchedCache.Name, path, cache.Inc, 1, 0))
 	if err == nil && r.Code != op.OK {
-		err = fmt.Errorf("the nodes answered: %v", r.Code)
+		err = fmt.Errorf("commit touch: %v", r.Code)
 	}
 	return err
 }

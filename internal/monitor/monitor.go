@@ -19,10 +19,10 @@ import (
 
 const (
 	pollInterval        = time.Second
-	quorumLostPolls     = 10 // looks without a leader until that is news: elections in good order are over long before
-	crashLoopExits      = 5  // ends of a daemon that are a crash loop
-	crashLoopResetPolls = 60 // looks without one after which they are forgotten
-	upgradeGracePolls   = 10 // looks in which another program finds who was there before
+	quorumLostPolls     = 10 // polls without a leader before quorum-lost; normal elections are much shorter
+	crashLoopExits      = 5  // exits of a daemon that count as a crash loop
+	crashLoopResetPolls = 60 // polls without an exit that reset that count
+	upgradeGracePolls   = 10 // polls after an upgrade during which peers are being rediscovered
 )
 
 // Source is the node that a Monitor observes.
@@ -44,8 +44,8 @@ type Monitor struct {
 	Log     *slog.Logger
 }
 
-// lookOut tells alarms what has changed around this node. It looks at what the parts show of themselves, so none of them
-// has to know of alarms. It starts before the legions and ends after them: who stops a lord hears that it is one no more.
+// Run polls the source once per second and raises alarms for the changes, until ctx is done. It polls a last time
+// before it returns. Start it before the legions and stop it after them, so that a shutdown raises the unlord alarm.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	l := &changeDetector{resumed: m.Resumed}
 	thresholds := &alarm.Thresholds{All: m.Config.Thresholds}
@@ -70,7 +70,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// raise raises the alarms that listen to news, and those that stand in the place of hooks of legions.
+// raise publishes the event of each change, and fires the alarm and log hooks that legions have configured for it.
 func (m *Monitor) raise(all []stateChange) {
 	for _, c := range all {
 		if c.event.Kind != "" {
@@ -82,51 +82,52 @@ func (m *Monitor) raise(all []stateChange) {
 			case h.Alarm == "":
 				m.Log.Info("hook", "legion", h.Legion, "hook", h.Kind, "text", h.Text)
 			default:
-				m.Alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) //nolint:errcheck // config has checked the name
+				m.Alarms.Raise(h.Alarm, report.Event{Kind: h.Kind, Text: h.Text, Tags: map[string]string{"legion": h.Legion}}) //nolint:errcheck // the name was validated with the configuration
 			}
 		}
 	}
 }
 
-// Snapshot is how things stand.
+// Snapshot is the state of a node at one poll.
 type Snapshot struct {
-	HasLeader     map[string]bool   // by group: whether somebody leads it
-	Nodes         map[string]string // others that can be reached: names by id
+	HasLeader     map[string]bool   // by raft group name
+	Nodes         map[string]string // names of the other reachable nodes, by ID
 	Legions       map[string]LegionSnapshot
 	Daemons       []daemons.Status
-	FullQueues    map[string]gateway.Queue // by address: where no further clients can wait
-	DownUpstreams map[string]bool          // servers behind that do not answer
+	FullQueues    map[string]gateway.Queue // listen queues that are full, by address
+	DownUpstreams map[string]bool          // addresses of the upstreams that are down
 }
 
+// LegionSnapshot is the state of one legion at one poll.
 type LegionSnapshot struct {
-	Gained, Lost uint64 // lordships of this node
+	Gained, Lost uint64 // lordships that this node has gained and lost so far
 	Epoch        uint64
 	Quorate      bool
-	Members      map[string]string // others that are there: names by id
+	Members      map[string]string // names of the other live members, by ID
 }
 
-// stateChange is something that has changed.
+// stateChange is one difference between two snapshots.
 type stateChange struct {
-	event        report.Event // without a kind: alarms hear nothing of it
-	legion, hook string       // the hook that a legion has for it; no legion: all of them
+	event        report.Event // not published if its Kind is empty
+	legion, hook string       // the legion hook to fire; an empty legion means all legions
 }
 
-// changeDetector finds out what has changed from one look to the next. It has no clock: looks come at pollInterval.
+// changeDetector compares consecutive snapshots. It has no clock and measures time in polls.
 type changeDetector struct {
-	resumed bool // another program was there before: what daemons did then is no news
+	resumed bool // after an upgrade, earlier daemon exits are not reported again
 
 	polls           int
 	last            Snapshot
-	leaderlessPolls map[string]int // by group: looks without a leader since there was one
+	leaderlessPolls map[string]int // by raft group: polls since it last had a leader
 	joined          map[string]bool
 	daemons         map[string]exitHistory
 }
 
-// exitHistory are those of one daemon.
+// exitHistory tracks the exits of one daemon, to detect crash loops.
 type exitHistory struct {
-	seen       int // as far as was looked at
+	seen       int // total exits at the last poll
 	recent     int
-	quietPolls int // looks since the last one
+	quietPolls int // polls since the last exit
 }
 
 func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
@@ -135,31 +136,32 @@ func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 	all = append(all, l.legionChanges(now)...)
 	for _, id := range slices.Sorted(maps.Keys(now.Nodes)) {
 		if _, was := l.last.Nodes[id]; !was && !l.inUpgradeGrace() {
-			all = append(all, stateChange{event: newEvent(alarm.NodeJoined, "node %s is there", now.Nodes[id])})
+			all = append(all, stateChange{event: newEvent(alarm.NodeJoined, "node %s joined", now.Nodes[id])})
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.last.Nodes)) {
 		if _, is := now.Nodes[id]; !is {
-			all = append(all, stateChange{event: newEvent(alarm.NodeLeft, "node %s cannot be reached any more", l.last.Nodes[id])})
+			all = append(all, stateChange{event: newEvent(alarm.NodeLeft, "node %s is unreachable", l.last.Nodes[id])})
 		}
 	}
 	all = append(all, l.daemonExits(now)...)
 	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
 		if _, was := l.last.FullQueues[addr]; !was {
 			q := now.FullQueues[addr]
-			all = append(all, stateChange{event: newEvent(alarm.Backlog, "%d connections wait on %s, which has room for %d", q.Waiting, addr, q.Most)})
+			all = append(all, stateChange{event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Most)})
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {
 		if !l.last.DownUpstreams[addr] && !l.inUpgradeGrace() {
-			all = append(all, stateChange{event: newEvent(alarm.ServerDown, "the server %s does not answer", addr)})
+			all = append(all, stateChange{event: newEvent(alarm.ServerDown, "upstream %s is down", addr)})
 		}
 	}
 	l.last = now
 	return all
 }
 
-// inUpgradeGrace says that who comes was probably there all the time.
+// inUpgradeGrace reports whether the node was upgraded so recently that a peer that appears is probably only being
+// rediscovered.
 func (l *changeDetector) inUpgradeGrace() bool { return l.resumed && l.polls <= upgradeGracePolls }
 
 func newEvent(kind, format string, args ...any) report.Event {
@@ -173,13 +175,13 @@ func (l *changeDetector) quorumChanges(now Snapshot) (all []stateChange) {
 		switch {
 		case now.HasLeader[group]:
 			leaderless[group] = 0
-		case !known: // there never was one: the cluster is still to be
+		case !known: // the group never had a leader: the cluster is still forming
 			continue
 		default:
 			leaderless[group] = before + 1
 		}
 		if leaderless[group] == quorumLostPolls {
-			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "nobody leads the %s group: more than half of its voters must run and reach each other", group)})
+			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "the %s group has no leader: more than half of its voters must run and reach each other", group)})
 		}
 	}
 	l.leaderlessPolls = leaderless
@@ -209,8 +211,8 @@ func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 			}
 		}
 		gained := stateChange{newEvent(alarm.Lord, "this node is lord of %s, epoch %d", name, is.Epoch), name, "lord"}
-		lost := stateChange{newEvent(alarm.Unlord, "this node is lord of %s no more", name), name, "unlord"}
-		if is.Lost > was.Lost && is.Gained > is.Lost { // and lord again since
+		lost := stateChange{newEvent(alarm.Unlord, "this node is no longer lord of %s", name), name, "unlord"}
+		if is.Lost > was.Lost && is.Gained > is.Lost { // lost and then regained
 			all = append(all, lost)
 		}
 		if is.Gained > was.Gained {
@@ -223,8 +225,8 @@ func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 	return all
 }
 
-// daemonExits tells of daemons that have ended by themselves. One that does so again and again is told of once more, and then no
-// more until it has been well for a while.
+// daemonExits reports daemons that have exited unexpectedly. A daemon in a crash loop is reported once as such, and
+// then not again until it has run for crashLoopResetPolls.
 func (l *changeDetector) daemonExits(now Snapshot) (all []stateChange) {
 	next := map[string]exitHistory{}
 	for _, d := range now.Daemons {
@@ -249,9 +251,9 @@ func (l *changeDetector) daemonExits(now Snapshot) (all []stateChange) {
 		before := e.recent
 		e.recent, e.quietPolls = e.recent+added, 0
 		next[key] = e
-		kind, text := alarm.DaemonCrash, fmt.Sprintf("daemon %s ended: %s", d.Name, d.LastExit)
+		kind, text := alarm.DaemonCrash, fmt.Sprintf("daemon %s exited: %s", d.Name, d.LastExit)
 		if e.recent >= crashLoopExits {
-			kind, text = alarm.DaemonLoop, fmt.Sprintf("daemon %s ends again and again, the last time: %s", d.Name, d.LastExit)
+			kind, text = alarm.DaemonLoop, fmt.Sprintf("daemon %s is in a crash loop; last exit: %s", d.Name, d.LastExit)
 		}
 		if before < crashLoopExits {
 			all = append(all, stateChange{event: daemonEvent(kind, text, d)})
@@ -267,7 +269,7 @@ func daemonEvent(kind, text string, d daemons.Status) report.Event {
 		e.Tags["legion"] = d.Legion
 	}
 	for i, line := range d.LastLines[max(len(d.LastLines)-3, 0):] {
-		e.Tags[fmt.Sprintf("said_%d", i+1)] = line
+		e.Tags[fmt.Sprintf("output_%d", i+1)] = line
 	}
 	return e
 }

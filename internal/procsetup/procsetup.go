@@ -21,19 +21,23 @@ import (
 	"github.com/cohortd/cohort/internal/hooks"
 )
 
-// State is what Apply has done that New must know.
+// State records what Apply changed, so that Restore can undo it before an upgrade, and holds the sockets that Apply
+// bound.
 type State struct {
-	dir     string              // where the process was before
-	umask   int                 // of before; -1: it was not changed
-	env     map[string]*string  // variables of env and unenv, as they were before; nil: not at all
-	sockets map[string]*os.File // that were bound by another user, or by a service manager
+	dir     string              // original working directory
+	umask   int                 // original umask; -1 if it was not changed
+	env     map[string]*string  // original values of changed variables; nil if unset
+	sockets map[string]*os.File // bound before dropping privileges, or by socket activation
 }
 
-// Apply makes this process what the ini wants of it: where it is, what its environment has, and who it is. The addresses
-// of clients are bound before it gives rights away. Nothing else may run yet. resumed says that an earlier program of this
-// process has done so: then the commands of the start have run.
+// Apply sets the working directory, environment, umask and user of the process according to cfg, and runs the start-up
+// hooks between these steps. It binds the client listeners before it drops privileges. It may make paths in cfg
+// absolute.
+//
+// Apply changes process-wide state, so nothing else may be running yet. resumed is true after an in-place upgrade; the
+// start-up hooks have then already run, and only those that change the directory are repeated.
 func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s State, err error) {
-	if !resumed { // else the earlier program has taken them
+	if !resumed { // after an upgrade they are in the handoff
 		s.sockets = gateway.Activated()
 	}
 	if s.dir, err = os.Getwd(); err != nil {
@@ -78,7 +82,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if os.Getuid() == 0 {
 		err = runner.Do(ctx, steps.AsRoot)
 	} else if len(steps.AsRoot) > 0 {
-		log.Warn("the node was not started by root, so what is to be done as root is passed over", "steps", len(steps.AsRoot))
+		log.Warn("not running as root; skipping as-root hooks", "steps", len(steps.AsRoot))
 	}
 	if err == nil && p.Owner != nil {
 		err = s.dropPrivileges(cfg, resumed)
@@ -89,13 +93,13 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	return s, err
 }
 
-// newHookRunner does steps before there is a node.
+// newHookRunner returns a runner for the hooks that run before the node exists.
 func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Doer {
 	common := daemons.Charge{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
 	return hooks.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
 }
 
-// Chdir goes to the directory of chdir, if there is one.
+// Chdir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.
 func Chdir(cfg *config.Config) error {
 	if cfg.Process.Dir == "" {
 		return nil
@@ -107,7 +111,8 @@ func Chdir(cfg *config.Config) error {
 	return nil
 }
 
-// makePathsAbsolute makes names absolute that were read where the process has started, or that name the place of the node.
+// makePathsAbsolute resolves the data directory and the TLS file paths against the current directory, so that they stay
+// valid after a chdir.
 func makePathsAbsolute(cfg *config.Config) {
 	files := []*string{&cfg.Data, &cfg.Gateway.SNIDir.Path}
 	add := func(t *gateway.TLS) { files = append(files, &t.Cert, &t.Key, &t.ClientCA) }
@@ -129,8 +134,9 @@ func makePathsAbsolute(cfg *config.Config) {
 	}
 }
 
-// CheckAsOwner has a process of root go on with the rights that a node of this ini keeps, and says what they are not enough for.
-// Check then finds unreadable what the node would.
+// CheckAsOwner permanently drops root privileges to the configured user, and then checks that the gateway's files are
+// still readable. Later checks in this process also run as that user. It does nothing if the process is not root or no
+// user is configured.
 func CheckAsOwner(cfg *config.Config) error {
 	if cfg.Process.Owner == nil || os.Getuid() != 0 {
 		return nil
@@ -142,13 +148,14 @@ func CheckAsOwner(cfg *config.Config) error {
 	if err != nil {
 		return err
 	}
-	if err = cfg.Gateway.Check(); err != nil { // root could read it all
-		err = fmt.Errorf("%w, as user %d, who the node becomes", err, o.UID)
+	if err = cfg.Gateway.Check(); err != nil { // the check may have passed as root
+		err = fmt.Errorf("%w (checked as user %d, which the node runs as)", err, o.UID)
 	}
 	return err
 }
 
-// dropPrivileges binds the sockets, and gives the rights of root away for good.
+// dropPrivileges binds the client listeners, creates the data directory, and permanently switches to the configured
+// user.
 func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	o, groups, err := resolveOwner(*cfg.Process.Owner)
 	switch {
@@ -157,19 +164,19 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	case os.Getuid() == o.UID && os.Getgid() == o.GID:
 		return nil
 	case os.Getuid() != 0:
-		return fmt.Errorf("uid, gid: only root can become user %d of group %d: start the node as that user", o.UID, o.GID)
+		return fmt.Errorf("uid, gid: only root can switch to user %d and group %d; start the node as root or as that user", o.UID, o.GID)
 	}
 	if cfg.Gateway.SocketOwner == nil {
 		cfg.Gateway.SocketOwner = &o
 	}
-	if !resumed { // else they are bound
+	if !resumed { // after an upgrade they are inherited
 		if s.sockets, err = gateway.Bind(context.Background(), cfg.Gateway, s.sockets, slog.New(slog.DiscardHandler)); err != nil {
 			return err
 		}
 	}
 	if _, err := os.Stat(cfg.Data); errors.Is(err, os.ErrNotExist) {
 		if err := errors.Join(os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
-			return fmt.Errorf("make the data directory: %w", err)
+			return fmt.Errorf("create data directory: %w", err)
 		}
 	}
 	return setCredentials(o, append(groups, cfg.Process.Groups...))
@@ -177,12 +184,13 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 
 func setCredentials(o gateway.Owner, groups []int) error {
 	if err := errors.Join(syscall.Setgroups(groups), syscall.Setgid(o.GID), syscall.Setuid(o.UID)); err != nil {
-		return fmt.Errorf("uid, gid: become user %d of group %d: %w", o.UID, o.GID, err)
+		return fmt.Errorf("uid, gid: switch to user %d and group %d: %w", o.UID, o.GID, err)
 	}
 	return nil
 }
 
-// resolveOwner fills in what the ini does not say: the user as it is, and the groups that the user has.
+// resolveOwner fills in an unset UID with the current user and an unset GID with that user's primary group. It also
+// returns all groups of the user.
 func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 	if o.UID < 0 {
 		o.UID = os.Getuid()
@@ -190,15 +198,15 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 	u, err := user.LookupId(strconv.Itoa(o.UID))
 	if err != nil {
 		if o.GID < 0 {
-			return o, nil, fmt.Errorf("uid: nobody knows the group of user %d: name it with gid", o.UID)
+			return o, nil, fmt.Errorf("uid: cannot look up the group of user %d; set gid", o.UID)
 		}
 		return o, []int{o.GID}, nil
 	}
 	if o.GID < 0 {
-		o.GID, _ = strconv.Atoi(u.Gid) // numbers on this system
+		o.GID, _ = strconv.Atoi(u.Gid) // always numeric on Linux
 	}
 	groups := []int{o.GID}
-	ids, _ := u.GroupIds() // who is not listed is in no other
+	ids, _ := u.GroupIds() // on error, use only the primary group
 	for _, id := range ids {
 		if n, err := strconv.Atoi(id); err == nil && !slices.Contains(groups, n) {
 			groups = append(groups, n)
@@ -207,13 +215,14 @@ func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
 	return o, groups, nil
 }
 
-// Restore makes the process what it was before, but for its rights, for the program that comes next: it reads the same arguments, and
-// perhaps another ini.
+// Restore resets the working directory, environment and umask to their values before Apply; privileges cannot be
+// regained. Call it before an upgrade, because the new binary interprets the same arguments, possibly with a different
+// configuration.
 func (s State) Restore() {
-	os.Chdir(s.dir) //nolint:errcheck // the next program was asked there already, see program.check
+	os.Chdir(s.dir) //nolint:errcheck // upgrade.Binary.Check has already run in this directory
 	for name, old := range s.env {
 		if old != nil {
-			os.Setenv(name, *old) //nolint:errcheck // it has had this value before
+			os.Setenv(name, *old) //nolint:errcheck // the value was valid before
 		} else {
 			os.Unsetenv(name) //nolint:errcheck // never fails
 		}
@@ -223,7 +232,7 @@ func (s State) Restore() {
 	}
 }
 
-// Environ is the environment that Restore leaves.
+// Environ returns the environment as it would be after Restore.
 func (s State) Environ() []string {
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
@@ -238,7 +247,8 @@ func (s State) Environ() []string {
 	return env
 }
 
-// Abs is a path as it was meant where the process has started.
+// Abs resolves path against the working directory that the process had before Apply. The zero State uses the current
+// directory.
 func (s State) Abs(path string) string {
 	if filepath.IsAbs(path) || s.dir == "" {
 		return absolute(path)
@@ -246,13 +256,15 @@ func (s State) Abs(path string) string {
 	return filepath.Join(s.dir, path)
 }
 
-// CheckReload says what keeps this process, which has the rights of a running node, from going on as that node with another ini.
+// CheckReload checks that a running node could switch to cfg without a restart. The calling process must have the
+// privileges of that node. The user and group cannot change, and the isolation that the daemons require must be
+// available.
 func CheckReload(cfg *config.Config) error {
 	var errs []error
 	if cfg.Process.Owner != nil {
 		o, _, err := resolveOwner(*cfg.Process.Owner)
 		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
-			err = fmt.Errorf("uid, gid: the node runs as user %d of group %d, and to change that takes a restart", os.Getuid(), os.Getgid())
+			err = fmt.Errorf("uid, gid: the node runs as user %d and group %d; changing them requires a restart", os.Getuid(), os.Getgid())
 		}
 		errs = append(errs, err)
 	}

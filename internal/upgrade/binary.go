@@ -22,20 +22,24 @@ import (
 	"github.com/cohortd/cohort/internal/procsetup"
 )
 
-// probeTimeout is for each question to a new binary.
+// probeTimeout limits each invocation of the new binary.
 const probeTimeout = 20 * time.Second
 
-// ProbeEnv is set where a node has a program check the ini that it would go on with: what this process could not do, with the rights
-// that it has now, is a mistake then.
+// ProbeEnv is the environment variable that is set when a running node invokes `cohort check` on a new binary. The
+// check then also rejects whatever the node could not do with its current privileges.
 const ProbeEnv = "COHORT_AS_NEXT"
 
-// program is a program file that is held open: what was asked is what is run, whatever becomes of its name.
+// Binary is the executable that a node upgrades to. The file is held open, so the binary that was probed is the one
+// that is executed, even if its path is replaced in between.
 type Binary struct {
-	name        string // as it was given
+	name        string // the requested path
 	fd          int
-	configFiles map[string][]byte // of the files of its ini, as they were checked
+	configFiles map[string][]byte // contents of the configuration files that Check validated, by path
 }
 
+// OpenBinary opens the executable that r selects: r.Binary if it is set, otherwise the file now at the path of the
+// running binary, or the running binary itself for a reload. The caller must close the result unless it passes it to
+// Handoff.SetNext.
 func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 	name := r.Binary
 	if name == "" {
@@ -43,11 +47,11 @@ func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 		if err != nil {
 			return nil, err
 		}
-		name = own // its path: what was put there since this program began is another file
+		name = own // a new file may have been installed at this path
 	}
 	path := name
 	if r.Reload {
-		path = "/proc/self/exe" // the file, whatever has its name by now
+		path = "/proc/self/exe" // the running file, even if its path was replaced
 	}
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -59,12 +63,14 @@ func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 // Name returns the path by which the binary was requested.
 func (b *Binary) Name() string { return b.name }
 
-// path runs the open file.
+// path returns a path that executes the open file.
 func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.fd) }
 
+// Close closes the executable.
 func (b *Binary) Close() { unix.Close(b.fd) }
 
-// run asks it something, in a directory and with an environment; nil: ours. What it prints is the error, if it fails.
+// run invokes the binary with args and returns its standard output. An empty dir or nil env is inherited from this
+// process. On failure, the error includes the binary's output.
 func (b *Binary) run(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -76,7 +82,7 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	if err := cmd.Run(); err != nil {
 		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
 		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
-			return nil, errors.New(output) // mistakes of the ini: each line begins with its place
+			return nil, errors.New(output) // configuration errors, each prefixed with file and line
 		}
 		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), output)
 	}
@@ -89,7 +95,8 @@ type versionProbe struct {
 	Handoff int    `json:"handoff"`
 }
 
-// version asks it for its version, and whether it reads what this program would leave to it.
+// Version runs `version --json` and returns the binary's version. It fails if the binary is not cohort or reads a
+// different handoff format.
 func (b *Binary) Version(ctx context.Context) (string, error) {
 	out, err := b.run(ctx, "", nil, "version", "--json")
 	if err != nil {
@@ -97,15 +104,17 @@ func (b *Binary) Version(ctx context.Context) (string, error) {
 	}
 	var v versionProbe
 	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
-		return "", fmt.Errorf("%s is no cohort: `version --json` printed %.200q", b.name, out)
+		return "", fmt.Errorf("%s is not a cohort binary: `version --json` printed %.200q", b.name, out)
 	}
 	if v.Handoff != Format {
-		return "", fmt.Errorf("cohort %s cannot go on from here: it reads handoff format %d, and this program writes %d; restart the node instead", v.Version, v.Handoff, Format)
+		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; restart the node instead", v.Version, v.Handoff, Format)
 	}
 	return v.Version, nil
 }
 
-// check has it look at the ini that it would run with, which must leave the node where it is.
+// Check has the binary validate the configuration that it would load from args, in the directory and environment that
+// process.Restore would leave. cfg is the running configuration. Check fails if the new configuration is invalid,
+// changes an option that requires a restart, or adds an address that cannot be bound.
 func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetup.State, args []string) error {
 	out, err := b.run(ctx, process.Dir(), append(process.Environ(), ProbeEnv+"=1"), append([]string{"check", "--json"}, args...)...)
 	if err != nil {
@@ -113,7 +122,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	}
 	var r ConfigProbe
 	if err := json.Unmarshal(out, &r); err != nil {
-		return fmt.Errorf("%s is no cohort: `check --json` printed %.200q", b.name, out)
+		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
 	b.configFiles = r.Texts
 	current := NewConfigProbe(cfg)
@@ -122,10 +131,10 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 		{"data", process.Abs(r.Data), procsetup.State{}.Abs(current.Data)},
 		{"cluster", r.Cluster, current.Cluster},
 		{"cluster-advertise", r.Advertise, current.Advertise},
-		{"raft-log", cmp.Or(r.RaftLog, current.RaftLog), current.RaftLog}, // earlier versions do not tell
+		{"raft-log", cmp.Or(r.RaftLog, current.RaftLog), current.RaftLog}, // older versions do not report it
 	} {
 		if m.next != m.current {
-			errs = append(errs, fmt.Errorf("the ini changes %s from %q to %q, which takes a restart", m.option, m.current, m.next))
+			errs = append(errs, fmt.Errorf("changing %s from %q to %q requires a restart", m.option, m.current, m.next))
 		}
 	}
 	if len(errs) > 0 {
@@ -134,22 +143,23 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	return probeListeners(ctx, cfg, r)
 }
 
-// ConfigProbe is where a node is by its ini, for the node whose next program reads it.
+// ConfigProbe is the part of the output of `cohort check --json` that a node reads from a new binary: the settings that
+// an in-place upgrade must compare or test. Its JSON keys are a format shared between versions.
 type ConfigProbe struct {
 	Data      string `json:"data"`
 	Cluster   string `json:"cluster"`
 	Advertise string `json:"advertise"`
 	RaftLog   string `json:"raft_log"`
 
-	Addresses     []config.Address `json:"addresses"` // those that are new are tried
+	Addresses     []config.Address `json:"addresses"` // new ones are test-bound
 	Subscriptions string           `json:"subscriptions"`
 	SocketMode    os.FileMode      `json:"socket_mode"`
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
-	Texts map[string][]byte `json:"texts,omitempty"` // of the files that were read, by path; only for ProbeEnv
+	Texts map[string][]byte `json:"texts,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 
-// NewConfigProbe is the place that an ini gives to a node.
+// NewConfigProbe extracts the ConfigProbe from cfg.
 func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	log := "bolt"
 	if cfg.Raft.WAL {
@@ -161,7 +171,8 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	}
 }
 
-// probeListeners binds those that are new, for a moment: a program that could not would end the node.
+// probeListeners briefly binds the addresses that r adds to cfg. If the new binary failed to bind one, the node would
+// exit.
 func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
 	var added, kept []gateway.Listen
 	for _, a := range r.Addresses {
@@ -182,7 +193,7 @@ func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) erro
 	switch {
 	case listenErr == nil:
 		conn.Close()
-	case !errors.Is(listenErr, unix.EADDRINUSE) || portOf(r.Subscriptions) != portOf(ours): // else it is this program that has the port
+	case !errors.Is(listenErr, unix.EADDRINUSE) || portOf(r.Subscriptions) != portOf(ours): // otherwise this process holds the port
 		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", listenErr))
 	}
 	return err

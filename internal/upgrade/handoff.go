@@ -28,82 +28,84 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// Format is the format of what one program of a node leaves to the next. It also stands for what a node and its
-// running guardians say to each other: a program that reads it can talk to the guardians that come with it.
+// Format is the version of the handoff format. It also covers the protocol between a node and its guardians: a binary
+// that reads this format can control the guardians that it inherits.
 const Format = 1
 
-// Handoff is what one program of a node leaves to the next one of the same boot, which runs in the same process: who it
-// is, what it holds, and the files that must not be closed in between. It owns those files until they are taken.
+// Handoff is the state that a node's binary passes to its successor in the same process: the node's identity, its
+// leases, and the file descriptors that must stay open. A Handoff owns these descriptors until they are taken or it is
+// closed. It is not safe for concurrent use.
 //
-// On the way it is in a sealed memfd that COHORT_HANDOFF names: the format, a digest, and this as JSON.
+// Across execve(2) it travels in a sealed memfd that COHORT_HANDOFF names. The memfd holds a format line, a SHA-256
+// digest and this struct as JSON. The JSON keys are read by other versions and must not change.
 type Handoff struct {
-	Version      string        `json:"Version"` // of the program that leaves
-	Count        int           `json:"Count"`   // how many programs of this boot have left, that one included
+	Version      string        `json:"Version"` // version of the old binary
+	Count        int           `json:"Count"`   // upgrades in this incarnation, including this one
 	Node         string        `json:"Node"`
 	ID           string        `json:"ID"`
 	Boot         uint64        `json:"Boot"`
-	Started      clock.Reading `json:"Began"`   // the boot
-	StopBegan    clock.Reading `json:"Stopped"` // the program that leaves began to stop
-	StopFinished clock.Reading `json:"Left"`    // and had stopped
+	Started      clock.Reading `json:"Began"`   // start of the incarnation
+	StopBegan    clock.Reading `json:"Stopped"` // when the old binary began to stop
+	StopFinished clock.Reading `json:"Left"`    // when it had stopped
 
 	Keys       []cluster.Root             `json:"Keys"`
 	Draining   bool                       `json:"Draining"`
-	ControlSeq uint64                     `json:"Control"`        // sequence of the group
-	CacheSeq   uint64                     `json:"Cache"`          // the same
-	Peers      []string                   `json:"Peers"`          // where the other nodes are
-	Self       string                     `json:"Self,omitempty"` // the address by which they know this one
+	ControlSeq uint64                     `json:"Control"`        // request sequence number in the control group
+	CacheSeq   uint64                     `json:"Cache"`          // request sequence number in the cache group
+	Peers      []string                   `json:"Peers"`          // addresses of the other live nodes
+	Self       string                     `json:"Self,omitempty"` // advertised address of this node
 	Legions    map[string]*legion.Handoff `json:"Legions"`
-	Guardians  []Guardian                 `json:"Guardians"` // of the epochs in Legions, and of no legion
+	Guardians  []Guardian                 `json:"Guardians"` // for the epochs in Legions, and for daemons of no legion
 
-	// A program that does not know these passes over them: its node ends what Jobs are, as it ends itself.
-	Jobs     []Guardian             `json:"Jobs,omitempty"`    // of commands of no legion that run once
-	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // files that commands wait for, as they were at the last one
-	AlarmFDs []int                  `json:"Alarms,omitempty"`  // files of alarm-fd
+	// A binary that predates these fields ignores them. The jobs are then stopped when its node exits.
+	Jobs     []Guardian             `json:"Jobs,omitempty"`    // running one-shot commands of no legion
+	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
+	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
 
-	Wishes     []syscall.Signal      `json:"Wishes,omitempty"`     // what signals asked for that nobody has done yet
-	Texts      map[string][]byte     `json:"Texts,omitempty"`      // of the files of the ini, as they were when the next program checked them
-	Messages   map[string][][]byte   `json:"Messages,omitempty"`   // that wait for mules
-	Subscribed []subscription.Server `json:"Subscribed,omitempty"` // to this node
+	Wishes     []syscall.Signal      `json:"Wishes,omitempty"`     // received signals that have not been handled yet
+	Texts      map[string][]byte     `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
+	Messages   map[string][][]byte   `json:"Messages,omitempty"`   // pending messages, by mule name
+	Subscribed []subscription.Server `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
 
-	// Files, by number; none is 0.
+	// File descriptors; 0 means none.
 	Lock  int            `json:"Lock,omitempty"`
 	Admin int            `json:"Admin,omitempty"`
 	TCP   int            `json:"TCP,omitempty"`
 	UDP   int            `json:"UDP,omitempty"`
-	HTTP  map[string]int `json:"HTTP,omitempty"`  // by address
-	Mules map[string]int `json:"Mules,omitempty"` // by name
+	HTTP  map[string]int `json:"HTTP,omitempty"`  // client listeners, by address
+	Mules map[string]int `json:"Mules,omitempty"` // mule sockets, by mule name
 
-	ExecError string `json:"Failed"` // why it is the program that leaves that goes on, after all
-	Ending    bool   `json:"Ending"` // the next program is to end as soon as it can: this one was told to while it left
+	ExecError string `json:"Failed"` // why the new binary failed to execute, if the old one was re-executed
+	Ending    bool   `json:"Ending"` // a shutdown was requested during the upgrade; the new binary must exit
 
-	next          *Binary           // in the program that leaves: the next
-	fallbackFiles map[string][]byte // in the program that leaves: those of its own ini
-	readErr       error             // in the next: nothing could be read
+	next          *Binary           // outgoing: the binary to execute
+	fallbackFiles map[string][]byte // outgoing: the configuration files of the old binary
+	readErr       error             // incoming: why the handoff could not be read
 }
 
-// Guardian is one guardian. See daemons.Handoff.
+// Guardian is the serialized form of a daemons.Handoff: the state and the control socket of one guardian process.
 type Guardian struct {
 	State   []byte `json:"State"`
 	Control int    `json:"Control,omitempty"`
 	Jobs    bool   `json:"Jobs,omitempty"`
 }
 
-// take takes the guardian out of the handoff.
+// Take converts g to a daemons.Handoff, which takes ownership of the control socket.
 func (g *Guardian) Take() daemons.Handoff {
 	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), Jobs: g.Jobs}
 }
 
 const (
-	handoffEnv     = "COHORT_HANDOFF" // pid:fd, so that nobody else's is taken for ours
+	handoffEnv     = "COHORT_HANDOFF" // "pid:fd"; the pid guards against a value inherited from another process
 	handoffMagic   = "cohort handoff"
 	handoffSeals   = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
 	maxHandoffSize = 256 << 20
 )
 
-// Error is what Run's error says: a Handoff is returned as one.
-func (h *Handoff) Error() string { return "node: another program goes on" }
+// Error implements error, because a node's Run method returns a Handoff as its error.
+func (h *Handoff) Error() string { return "node stopped for an in-place upgrade" }
 
-// fds is the numbers of all files that are still owned.
+// fds returns the sorted file descriptors that h still owns.
 func (h *Handoff) fds() []int {
 	all := []int{h.Lock, h.Admin, h.TCP, h.UDP}
 	for _, fd := range h.HTTP {
@@ -120,7 +122,7 @@ func (h *Handoff) fds() []int {
 	return slices.DeleteFunc(all, func(fd int) bool { return fd == 0 })
 }
 
-// Close closes what was not taken.
+// Close closes all file descriptors that have not been taken.
 func (h *Handoff) Close() {
 	for _, fd := range h.fds() {
 		unix.Close(fd)
@@ -128,10 +130,10 @@ func (h *Handoff) Close() {
 	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.AlarmFDs = 0, 0, 0, 0, nil, nil, nil, nil, nil
 }
 
-// HasAlarmFile says whether an earlier program has left a file of alarm-fd, which it had under the same number.
+// HasAlarmFile reports whether the previous binary passed on the alarm-fd descriptor fd. h may be nil.
 func (h *Handoff) HasAlarmFile(fd int) bool { return h != nil && slices.Contains(h.AlarmFDs, fd) }
 
-// give makes the handoff the owner of a file and tells its number, which is 0 for no file.
+// TransferFile closes f and returns a duplicate of its descriptor for storing in a Handoff. It returns 0 if f is nil.
 func TransferFile(f *os.File) (int, error) {
 	if f == nil {
 		return 0, nil
@@ -140,12 +142,12 @@ func TransferFile(f *os.File) (int, error) {
 	return DupFile(f)
 }
 
-// lend gives the handoff a copy.
+// DupFile returns a close-on-exec duplicate of the descriptor of f, for storing in a Handoff. It returns 0 if f is nil.
 func DupFile(f *os.File) (int, error) {
 	if f == nil {
 		return 0, nil
 	}
-	raw, err := f.SyscallConn() // Fd would change how it blocks, for all who share it
+	raw, err := f.SyscallConn() // f.Fd would switch the shared open file description to blocking mode
 	if err != nil {
 		return 0, err
 	}
@@ -157,7 +159,7 @@ func DupFile(f *os.File) (int, error) {
 	return fd, dupErr
 }
 
-// take takes a file out of the handoff; nil if there is none.
+// TakeFile takes ownership of the Handoff descriptor *fd and sets *fd to 0. It returns nil if *fd is 0.
 func TakeFile(fd *int, name string) *os.File {
 	if *fd == 0 {
 		return nil
@@ -167,7 +169,7 @@ func TakeFile(fd *int, name string) *os.File {
 	return f
 }
 
-// sockets takes the gateway's.
+// TakeSockets takes ownership of the client listeners, by address.
 func (h *Handoff) TakeSockets() map[string]*os.File {
 	out := map[string]*os.File{}
 	for addr, fd := range h.HTTP {
@@ -177,7 +179,7 @@ func (h *Handoff) TakeSockets() map[string]*os.File {
 	return out
 }
 
-// encode makes the bytes that Decode reads.
+// Encode serializes h in the format that Decode reads.
 func (h *Handoff) Encode() ([]byte, error) {
 	b, err := json.Marshal(h)
 	if err != nil {
@@ -186,27 +188,28 @@ func (h *Handoff) Encode() ([]byte, error) {
 	return addHeader(b), nil
 }
 
-// addHeader puts the format and the digest before the text.
+// addHeader prefixes text with the format line and its SHA-256 digest.
 func addHeader(text []byte) []byte {
 	sum := sha256.Sum256(text)
 	return append(append(fmt.Appendf(nil, "%s %d\n", handoffMagic, Format), sum[:]...), text...)
 }
 
+// Decode parses an encoded handoff, and verifies its format version, digest and contents.
 func Decode(b []byte) (*Handoff, error) {
 	header, rest, _ := bytes.Cut(b, []byte("\n"))
 	format, ok := strings.CutPrefix(string(header), handoffMagic+" ")
 	if !ok {
-		return nil, errors.New("it is no handoff")
+		return nil, errors.New("missing handoff header")
 	}
 	if format != strconv.Itoa(Format) {
-		return nil, fmt.Errorf("it has format %.20q, and this program reads %d", format, Format)
+		return nil, fmt.Errorf("handoff has format %.20q, but this binary reads %d", format, Format)
 	}
 	if len(rest) < sha256.Size {
-		return nil, errors.New("it is cut off")
+		return nil, errors.New("handoff is truncated")
 	}
 	sum, text := rest[:sha256.Size], rest[sha256.Size:]
 	if want := sha256.Sum256(text); !bytes.Equal(sum, want[:]) {
-		return nil, errors.New("it was changed, or is cut off")
+		return nil, errors.New("handoff checksum mismatch: corrupt or truncated")
 	}
 	h := &Handoff{}
 	if err := json.Unmarshal(text, h); err != nil {
@@ -215,24 +218,25 @@ func Decode(b []byte) (*Handoff, error) {
 	return h, h.validate()
 }
 
-// validate looks for what would do damage. No file may be one of the three that every process has, or named twice.
+// validate rejects a handoff that would be unsafe to use: one that lists a standard stream or the same descriptor
+// twice, has no node identity, or has an inconsistent lease.
 func (h *Handoff) validate() error {
 	all := h.fds()
 	if len(all) > 0 && all[0] < 3 || len(slices.Compact(slices.Clone(all))) < len(all) {
-		return fmt.Errorf("its files are %v", all)
+		return fmt.Errorf("handoff has invalid or duplicate file descriptors %v", all)
 	}
 	if h.ID == "" || h.Boot == 0 || h.Count < 1 {
-		return errors.New("it does not say whose it is")
+		return errors.New("handoff has no node identity")
 	}
 	for name, l := range h.Legions {
 		if l == nil || l.Epoch != 0 && (l.Seq == 0 || l.Numbers.Lease <= 0) {
-			return fmt.Errorf("legion %s has no epoch that makes sense", name)
+			return fmt.Errorf("handoff has an invalid epoch for legion %s", name)
 		}
 	}
 	return nil
 }
 
-// writeMemfd writes the handoff into a sealed memfd.
+// writeMemfd writes the encoded handoff to a new sealed memfd and returns its descriptor.
 func (h *Handoff) writeMemfd() (fd int, err error) {
 	b, err := h.Encode()
 	if err != nil {
@@ -251,28 +255,28 @@ func (h *Handoff) writeMemfd() (fd int, err error) {
 	}
 	if err != nil {
 		unix.Close(fd)
-		return 0, os.NewSyscallError("write the handoff", err)
+		return 0, os.NewSyscallError("write handoff", err)
 	}
 	return fd, nil
 }
 
-// readMemfd reads a memfd that put made, and closes it.
+// readMemfd decodes a memfd created by writeMemfd, and closes it.
 func readMemfd(fd int) (*Handoff, error) {
 	seals, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0)
-	if err != nil { // what has no seals is not ours to close
-		return nil, os.NewSyscallError("look at its seals", err)
+	if err != nil { // not a memfd, so it is not ours to close
+		return nil, os.NewSyscallError("get seals of handoff memfd", err)
 	}
 	f := os.NewFile(uintptr(fd), "handoff")
 	defer f.Close()
 	if seals&handoffSeals != handoffSeals {
-		return nil, errors.New("it is not sealed")
+		return nil, errors.New("handoff memfd is not sealed")
 	}
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
 	if info.Size() > maxHandoffSize {
-		return nil, fmt.Errorf("it has %d bytes", info.Size())
+		return nil, fmt.Errorf("handoff is too large: %d bytes", info.Size())
 	}
 	b := make([]byte, info.Size())
 	if _, err := f.ReadAt(b, 0); err != nil {
@@ -281,20 +285,22 @@ func readMemfd(fd int) (*Handoff, error) {
 	return Decode(b)
 }
 
-// Inherit takes what an earlier program of this process has left; nil if there was none. Call it before anything is opened
-// or started. When it cannot be read, everything that was left is closed, which ends what hung on it, and Run begins a new
-// boot and says why.
+// Inherit returns the handoff from the previous binary of this process, or nil on a cold start. Call it before opening
+// files or starting processes.
+//
+// If the handoff cannot be read, Inherit closes all inherited descriptors, which makes the guardians stop their
+// daemons. It then returns a Handoff whose Err method gives the reason, and the node starts cold.
 func Inherit() *Handoff {
 	text, ok := os.LookupEnv(handoffEnv)
 	if !ok {
 		return nil
 	}
-	os.Unsetenv(handoffEnv) //nolint:errcheck // never fails; no child of ours is to see it
+	os.Unsetenv(handoffEnv) //nolint:errcheck // never fails; child processes must not inherit it
 	pid, number, _ := strings.Cut(text, ":")
 	if pid != strconv.Itoa(os.Getpid()) {
 		return nil
 	}
-	// exec was told a number for a path, and the kernel has named us after it.
+	// The binary was executed as /proc/self/fd/N, so the kernel has named the process "N". Restore the name.
 	os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) //nolint:errcheck // cosmetic
 	fd, err := strconv.Atoi(number)
 	if err != nil || fd < 3 {
@@ -311,7 +317,7 @@ func Inherit() *Handoff {
 	return h
 }
 
-// setCloseOnExec says whether files are closed when another program takes the place of this one.
+// setCloseOnExec sets or clears FD_CLOEXEC on fds.
 func setCloseOnExec(fds []int, on bool) error {
 	flag := 0
 	if on {
@@ -319,16 +325,16 @@ func setCloseOnExec(fds []int, on bool) error {
 	}
 	for _, fd := range fds {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, flag); err != nil {
-			return fmt.Errorf("file %d: %w", fd, err)
+			return fmt.Errorf("set close-on-exec on descriptor %d: %w", fd, err)
 		}
 	}
 	return nil
 }
 
-// closeInherited closes all that is not closed on exec, but for the three files that every process has: this program has
-// opened nothing like that.
+// closeInherited closes every descriptor above 2 that lacks FD_CLOEXEC. Go sets that flag on everything it opens, so
+// these must be inherited.
 func closeInherited() {
-	entries, _ := os.ReadDir("/proc/self/fd") // without it they stay, and the guardians see their deadline
+	entries, _ := os.ReadDir("/proc/self/fd") // without /proc they stay open, and the guardians' deadlines still apply
 	for _, e := range entries {
 		fd, err := strconv.Atoi(e.Name())
 		if err != nil || fd < 3 {
@@ -340,15 +346,15 @@ func closeInherited() {
 	}
 }
 
-// Exec makes this process the next program. It returns only if that is not possible, with all files closed: then the
-// guardians take the node for dead, as it is.
+// Exec replaces the process with the binary given to SetNext. If that fails, it re-executes the running binary. It
+// returns only if both fail, after closing all descriptors; the guardians then treat the node as dead.
 func (h *Handoff) Exec() error {
 	defer h.Close()
 	defer h.next.Close()
 	err := h.exec(h.next.path())
-	// It was looked at before all was stopped, so this is all but impossible. What we are ourselves can run.
+	// The new binary has already run for the probes, so this is very unlikely. Fall back to the running binary.
 	h.ExecError, h.Texts = err.Error(), h.fallbackFiles
-	return fmt.Errorf("hand over to another program: %w", errors.Join(err, h.exec("/proc/self/exe")))
+	return fmt.Errorf("execute new binary: %w", errors.Join(err, h.exec("/proc/self/exe")))
 }
 
 func (h *Handoff) exec(path string) error {
@@ -359,7 +365,7 @@ func (h *Handoff) exec(path string) error {
 	defer unix.Close(fd)
 	env := append(os.Environ(), fmt.Sprintf("%s=%d:%d", handoffEnv, os.Getpid(), fd))
 	fds := append(h.fds(), fd)
-	syscall.ForkLock.Lock() // nobody may be born in between, with all of our files
+	syscall.ForkLock.Lock() // a child forked now would inherit all these descriptors
 	defer syscall.ForkLock.Unlock()
 	if err = setCloseOnExec(fds, false); err == nil {
 		err = syscall.Exec(path, os.Args, env)
@@ -367,7 +373,7 @@ func (h *Handoff) exec(path string) error {
 	return errors.Join(fmt.Errorf("%s: %w", path, err), setCloseOnExec(fds, true))
 }
 
-// TakeMule takes the socket of a mule out of the handoff.
+// TakeMule takes ownership of the socket of the named mule. It returns nil if there is none.
 func (h *Handoff) TakeMule(name string) *os.File {
 	fd := h.Mules[name]
 	delete(h.Mules, name)

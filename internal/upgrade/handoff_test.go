@@ -43,17 +43,17 @@ func TestHandoffRoundTripsThroughMemfd(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := unix.Ftruncate(fd, 1); err == nil {
-		t.Error("what was put can be changed")
+		t.Error("the sealed memfd can be truncated")
 	}
 	got, err := readMemfd(fd)
 	if err != nil || !reflect.DeepEqual(got, h) {
-		t.Errorf("get = %+v, %v; want %+v", got, err, h)
+		t.Errorf("readMemfd = %+v, %v; want %+v", got, err, h)
 	}
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
 		t.Error("the memfd was left open: it holds secrets")
 	}
 	if got := h.fds(); !slices.Equal(got, []int{5, 6, 7, 8, 9, 10, 11, 12}) {
-		t.Errorf("files = %v", got)
+		t.Errorf("fds = %v", got)
 	}
 }
 
@@ -77,21 +77,21 @@ func TestDecodeRejectsInvalidHandoff(t *testing.T) {
 		b    []byte
 		want string
 	}{
-		"nothing":             {nil, "no handoff"},
-		"something else":      {[]byte("ELF and so on"), "no handoff"},
-		"another format":      {append([]byte("cohort handoff 2"), valid[strings.IndexByte(string(valid), '\n'):]...), "format"},
-		"only the head":       {valid[:20], "cut off"},
-		"half":                {valid[:len(valid)/2], "cut off"},
-		"changed":             {changed, "changed"},
-		"more":                {append(bytes.Clone(valid), ' '), "changed"},
-		"standard input":      {encoded(func(h *Handoff) { h.Lock = 0; h.TCP = 1 }), "files"},
-		"a file twice":        {encoded(func(h *Handoff) { h.Lock = h.UDP }), "files"},
-		"a negative file":     {encoded(func(h *Handoff) { h.Admin = -1 }), "files"},
-		"nobody's":            {encoded(func(h *Handoff) { h.ID = "" }), "whose"},
-		"no boot":             {encoded(func(h *Handoff) { h.Boot = 0 }), "whose"},
-		"never renewed":       {encoded(func(h *Handoff) { h.Legions["blue"].Seq = 0 }), "epoch"},
-		"a lease of no time":  {encoded(func(h *Handoff) { h.Legions["blue"].Numbers.Lease = 0 }), "epoch"},
-		"a legion of nothing": {encoded(func(h *Handoff) { h.Legions["blue"] = nil }), "epoch"},
+		"nothing":         {nil, "missing handoff header"},
+		"something else":  {[]byte("ELF and so on"), "missing handoff header"},
+		"another format":  {append([]byte("cohort handoff 2"), valid[strings.IndexByte(string(valid), '\n'):]...), "format"},
+		"header only":     {valid[:20], "truncated"},
+		"half":            {valid[:len(valid)/2], "truncated"},
+		"changed":         {changed, "corrupt"},
+		"more":            {append(bytes.Clone(valid), ' '), "corrupt"},
+		"standard input":  {encoded(func(h *Handoff) { h.Lock = 0; h.TCP = 1 }), "file descriptors"},
+		"a file twice":    {encoded(func(h *Handoff) { h.Lock = h.UDP }), "file descriptors"},
+		"a negative file": {encoded(func(h *Handoff) { h.Admin = -1 }), "file descriptors"},
+		"no node ID":      {encoded(func(h *Handoff) { h.ID = "" }), "identity"},
+		"no incarnation":  {encoded(func(h *Handoff) { h.Boot = 0 }), "identity"},
+		"never renewed":   {encoded(func(h *Handoff) { h.Legions["blue"].Seq = 0 }), "epoch"},
+		"zero lease":      {encoded(func(h *Handoff) { h.Legions["blue"].Numbers.Lease = 0 }), "epoch"},
+		"nil legion":      {encoded(func(h *Handoff) { h.Legions["blue"] = nil }), "epoch"},
 	} {
 		if h, err := Decode(tt.b); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %+v, %v; want an error with %q", name, h, err, tt.want)
@@ -116,7 +116,7 @@ func TestReadMemfdRejectsUnsealedFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := readMemfd(fd); err == nil {
-			t.Errorf("%s: it was taken", name)
+			t.Errorf("%s: readMemfd accepted it", name)
 		}
 	}
 	plain, err := os.Create(filepath.Join(t.TempDir(), "file"))
@@ -125,24 +125,24 @@ func TestReadMemfdRejectsUnsealedFile(t *testing.T) {
 	}
 	defer plain.Close()
 	if _, err := readMemfd(int(plain.Fd())); err == nil {
-		t.Error("a plain file was taken")
+		t.Error("readMemfd accepted a regular file")
 	}
 	if _, err := plain.Stat(); err != nil {
-		t.Error("what is no memfd of ours was closed")
+		t.Error("readMemfd closed a file that is not a memfd")
 	}
 	if _, err := readMemfd(-1); err == nil {
-		t.Error("no file was taken")
+		t.Error("readMemfd accepted descriptor -1")
 	}
 }
 
-// What another process was given is not ours, and no child is to see it.
+// A COHORT_HANDOFF value meant for another process is ignored and removed from the environment.
 func TestInheritIgnoresHandoffOfOtherProcess(t *testing.T) {
 	t.Setenv(handoffEnv, "1:3")
 	if h := Inherit(); h != nil {
 		t.Errorf("Inherit = %+v, want nothing", h)
 	}
 	if _, there := os.LookupEnv(handoffEnv); there {
-		t.Error("the variable is still there")
+		t.Error("COHORT_HANDOFF is still set")
 	}
 	if h := Inherit(); h != nil {
 		t.Errorf("Inherit = %+v without the variable", h)
@@ -159,7 +159,7 @@ func FuzzDecodeHandoff(f *testing.F) {
 	f.Add(valid[:len(valid)/2], false)
 	f.Add(text[sha256.Size:], true)
 	f.Fuzz(func(t *testing.T, b []byte, framed bool) {
-		if framed { // a digest is hard to guess
+		if framed { // the fuzzer cannot guess the digest
 			b = addHeader(b)
 		}
 		h, err := Decode(b)
