@@ -49,7 +49,7 @@ func TestCacheOfUWSGITakenOver(t *testing.T) {
 		waitFor(t, n.log, n.name+" goes on without a server that is dead", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
 	}
 	said := c.nodes[0].log.tail(1<<20) + c.nodes[1].log.tail(1<<20)
-	if took := strings.Count(said, "cache taken over"); took != 1 || !strings.Contains(said, "cache not taken over") {
+	if took := strings.Count(said, "imported cache"); took != 1 || !strings.Contains(said, "failed to import cache") {
 		t.Errorf("%d nodes took the cache over, want one, and one that tells of the dead server:\n%s", took, said)
 	}
 

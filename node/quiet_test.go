@@ -78,7 +78,7 @@ func TestQuietShutdownLogsNoWarnings(t *testing.T) {
 				}
 				wg.Wait()
 				text := log.take()
-				if strings.Contains(text, "level=WARN") || strings.Contains(text, "not joined") || !strings.Contains(text, "why=stopping") {
+				if strings.Contains(text, "level=WARN") || strings.Contains(text, "cannot join peer") || !strings.Contains(text, "shutting down") {
 					t.Errorf("unexpected log output:\n%s", text)
 				}
 			})
