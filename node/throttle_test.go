@@ -148,8 +148,9 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		for _, b := range all {
 			w.eventually(10*time.Second, b.name+" has a quorum", func() bool { return b.running().loginFailures.Split() == 1 })
 		}
-		counted := all[2].running().loginFailures.Stats()
-		if counted.Lost+counted.Dropped != 0 || counted.Committed == 0 {
+		// n1 can apply the entry before n3 receives the acknowledgement.
+		w.eventually(10*time.Second, "n3's failures are acknowledged", func() bool { return all[2].running().loginFailures.Stats().Committed > 0 })
+		if counted := all[2].running().loginFailures.Stats(); counted.Lost+counted.Dropped != 0 {
 			w.t.Errorf("n3 counts %+v, want nothing lost", counted)
 		}
 	})

@@ -36,6 +36,7 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 			cfg.Files = append(cfg.Files, touch.File{Path: path, Command: name})
 		}
 	}
+	// These names are part of the keys in upgrade.Handoff.Touched, so they must not change.
 	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
 	add("open logs anew", logAction(n.deps.Reopen), n.cfg.Logs.Touch...)
 	add("put logs aside", logAction(n.deps.Rotate), n.cfg.Logs.Rotate...)
