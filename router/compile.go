@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
 // tables are the four moments of a request at which rules run.
@@ -225,7 +227,7 @@ func (s *Scope) subject(rule Rule) (Condition, error) {
 	if !ok {
 		return nil, fmt.Errorf("no such part of a request%s", maybe(rule.Subject, subjects))
 	}
-	x, err := compileRegex(rule.Test)
+	x, err := pcre.Compile(rule.Test)
 	if err != nil {
 		return nil, fmt.Errorf("regular expression %q: %w", rule.Test, err)
 	}
@@ -248,7 +250,7 @@ func (s *Scope) subject(rule Rule) (Condition, error) {
 
 // matchedPath matches a path in the spelling that is tested. Groups have it as it came, unless the expression only matches
 // that spelling: an application may tell /a//b from /a/b.
-func (r *Request) matchedPath(x *regex, text string, groups bool) (bool, error) {
+func (r *Request) matchedPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
 	is, err := r.matched(x, r.router.tested(text), groups)
 	if !is || !groups {
 		return is, err

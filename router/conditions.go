@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
 // pair splits a condition's arguments at the first semicolon. Without one uWSGI's condition is false.
@@ -71,10 +73,10 @@ func matches(args string, s *Scope) (Condition, error) {
 	if !ok {
 		return never, nil
 	}
-	var last atomic.Pointer[regex]
+	var last atomic.Pointer[pcre.Regexp]
 	constant, fixed := pattern.Constant()
 	if fixed {
-		x, err := compileRegex(constant)
+		x, err := pcre.Compile(constant)
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", constant, err)
 		}
@@ -86,9 +88,9 @@ func matches(args string, s *Scope) (Condition, error) {
 		x := last.Load()
 		if !fixed {
 			source, _ := pattern.view(r)
-			if x == nil || x.source != source {
+			if x == nil || x.String() != source {
 				var err error
-				if x, err = compileRegex(strings.Clone(source)); err != nil {
+				if x, err = pcre.Compile(strings.Clone(source)); err != nil {
 					return false, fmt.Errorf("regexp: %q: %w", source, err)
 				}
 				last.Store(x)

@@ -165,7 +165,7 @@ func (p *mathParser) operand() (expression, error) {
 		return inner, err
 	case c >= '0' && c <= '9', c == '.':
 		return p.constant()
-	case wordBytes().has(c):
+	case isWordByte(c):
 		return p.named()
 	case c == 0:
 		return nil, errors.New("a number is missing at its end")
@@ -195,7 +195,7 @@ var (
 // named reads a function with its argument, a constant, or the name of a variable.
 func (p *mathParser) named() (expression, error) {
 	start := p.pos
-	for p.pos < len(p.text) && wordBytes().has(p.text[p.pos]) {
+	for p.pos < len(p.text) && isWordByte(p.text[p.pos]) {
 		p.pos++
 	}
 	name := p.text[start:p.pos]
@@ -247,4 +247,9 @@ func numeral(text string) string {
 		}
 	}
 	return text[:end]
+}
+
+// isWordByte reports whether c is an ASCII letter, a digit or an underscore.
+func isWordByte(c byte) bool {
+	return c == '_' || '0' <= c && c <= '9' || 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
 }

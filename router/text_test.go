@@ -1,6 +1,7 @@
 package router
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"path"
@@ -278,4 +279,12 @@ func FuzzConditions(f *testing.F) {
 			t.Errorf("%q holds %d of 2 times, and fails %d of 1", condition, is, not)
 		}
 	})
+}
+
+func ExampleRequest_Var() {
+	r := asked("/a%20b?x=1")
+	path, _ := r.Var("PATH_INFO")
+	_, ok := r.Var("HTTP_COOKIE")
+	fmt.Println(path, ok)
+	// Output: /a b false
 }

@@ -1,4 +1,4 @@
-package router
+package pcre
 
 import (
 	"errors"
@@ -21,12 +21,12 @@ const (
 	regexAttempts = 4
 )
 
-var errRegexTimeout = errors.New("the regular expression searched for too long")
+var ErrTimeout = errors.New("the regular expression searched for too long")
 
-// regex is a pattern with PCRE's meaning. What is only a text is looked for as that. The rest runs on package regexp, whose time grows with the text and no
+// Regexp is a pattern with PCRE's meaning. What is only a text is looked for as that. The rest runs on package regexp, whose time grows with the text and no
 // faster, unless the pattern looks around or back, or the text ends in a line feed and the pattern asks
 // whether it does.
-type regex struct {
+type Regexp struct {
 	source  string
 	literal *literal        // nil when the pattern is more than a text
 	linear  *regexp.Regexp  // nil when the pattern is more than it can do
@@ -34,18 +34,18 @@ type regex struct {
 	newline bool            // a line feed at the end is for the backtracking engine
 }
 
-func compileRegex(source string) (*regex, error) {
+func Compile(source string) (*Regexp, error) {
 	p, err := parsePattern(source)
 	if err != nil {
 		return nil, err
 	}
 	if l := literalOf(p); l != nil {
-		return &regex{source: source, literal: l}, nil
+		return &Regexp{source: source, literal: l}, nil
 	}
 	simple, full := dialect{re2: true}, dialect{}
 	simple.write(p.root)
 	full.write(p.root)
-	x := &regex{source: source, newline: full.newline}
+	x := &Regexp{source: source, newline: full.newline}
 	if !full.backtracks {
 		x.linear, _ = regexp.Compile(simple.out.String()) // fails for counts beyond 1000
 	}
@@ -59,40 +59,23 @@ func compileRegex(source string) (*regex, error) {
 	return x, nil
 }
 
-// Matcher compiles a regular expression of uWSGI's for who is not a rule. A search that takes too long has found nothing.
-func Matcher(source string) (func(text string) bool, error) {
-	x, err := compileRegex(source)
-	if err != nil {
-		return nil, err
-	}
-	return func(text string) bool {
-		found, err := x.match(text, workspace{new([]byte), new([]rune)})
-		return found && err == nil
-	}, nil
+// Scratch is where a text is written in the engine's alphabet. What is found does not depend on it.
+type Scratch struct {
+	Bytes *[]byte
+	Runes *[]rune
 }
 
-// matched matches text, and remembers the groups for the rule that is running.
-func (r *Request) matched(x *regex, text string, groups bool) (bool, error) {
-	w := workspace{&r.scratch, &r.runes}
-	if !groups {
-		return x.match(text, w)
-	}
-	at, err := x.find(text, w)
-	r.match = match{text, at}
-	return at != nil, err
-}
+// NewScratch returns empty scratch buffers.
+func NewScratch() Scratch { return Scratch{new([]byte), new([]rune)} }
 
-// workspace is where a text is written in the engine's alphabet. What is found does not depend on it.
-type workspace struct {
-	bytes *[]byte
-	runes *[]rune
-}
+// String returns the source text of the pattern.
+func (x *Regexp) String() string { return x.source }
 
-func (x *regex) backtracks(text string) bool {
+func (x *Regexp) backtracks(text string) bool {
 	return x.linear == nil || x.newline && strings.HasSuffix(text, "\n")
 }
 
-func (x *regex) match(text string, w workspace) (bool, error) {
+func (x *Regexp) Match(text string, w Scratch) (bool, error) {
 	if x.literal != nil {
 		return x.literal.index(text) >= 0, nil
 	}
@@ -113,11 +96,11 @@ func patiently[T any](search func() (T, error)) (found T, err error) {
 			return found, nil
 		}
 	}
-	return found, errRegexTimeout
+	return found, ErrTimeout
 }
 
 // find gives the positions of the match and its groups, as package regexp does, or nil.
-func (x *regex) find(text string, w workspace) ([]int, error) {
+func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 	if x.literal != nil {
 		if at := x.literal.index(text); at >= 0 {
 			return []int{at, at + len(x.literal.text)}, nil
@@ -163,19 +146,19 @@ func isASCII(text string) bool {
 }
 
 // privateBytes writes bytes as the characters that stand for them.
-func (w workspace) privateBytes(text string) []byte {
-	start := len(*w.bytes)
+func (w Scratch) privateBytes(text string) []byte {
+	start := len(*w.Bytes)
 	for i := range len(text) {
-		*w.bytes = utf8.AppendRune(*w.bytes, private(text[i]))
+		*w.Bytes = utf8.AppendRune(*w.Bytes, private(text[i]))
 	}
-	return (*w.bytes)[start:]
+	return (*w.Bytes)[start:]
 }
 
-func (w workspace) privateRunes(text string) []rune {
-	runes := (*w.runes)[:0]
+func (w Scratch) privateRunes(text string) []rune {
+	runes := (*w.Runes)[:0]
 	for i := range len(text) {
 		runes = append(runes, private(text[i]))
 	}
-	*w.runes = runes
+	*w.Runes = runes
 	return runes
 }

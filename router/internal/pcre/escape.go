@@ -1,4 +1,4 @@
-package router
+package pcre
 
 import (
 	"errors"
@@ -287,5 +287,6 @@ func (p *patternParser) number(base, most int) (byte, bool, error) {
 }
 
 func isDigit(c byte, base int) bool {
-	return isHex(c) && int(unHex(c)) < base
+	_, err := strconv.ParseUint(string(rune(c)), base, 8)
+	return err == nil
 }

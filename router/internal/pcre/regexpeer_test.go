@@ -1,4 +1,4 @@
-package router
+package pcre
 
 import (
 	"os"
@@ -50,12 +50,12 @@ func TestExplodingPatterns(t *testing.T) {
 		{`\s+$`, strings.Repeat(" ", 20000) + "x"},
 		{`^([^/]*/)*[^/]*\.php$`, "/" + strings.Repeat("a/", 5000)},
 	} {
-		x, err := compileRegex(tt.pattern)
+		x, err := Compile(tt.pattern)
 		if err != nil {
 			t.Fatal(err)
 		}
 		begin := time.Now()
-		if is, err := x.match(tt.text, newWorkspace()); err != nil || is {
+		if is, err := x.Match(tt.text, NewScratch()); err != nil || is {
 			t.Errorf("%q: %v, %v, want no match", tt.pattern, is, err)
 		}
 		if took := time.Since(begin); took > 10*time.Second {
@@ -65,14 +65,14 @@ func TestExplodingPatterns(t *testing.T) {
 			continue
 		}
 		// The same, where it must backtrack: a look-ahead that is always true.
-		x, err = compileRegex("(?=)" + tt.pattern)
+		x, err = Compile("(?=)" + tt.pattern)
 		if err != nil {
 			t.Fatal(err)
 		}
 		begin = time.Now()
-		is, err := x.match(tt.text, newWorkspace())
-		if is || err != nil && err != errRegexTimeout {
-			t.Errorf("(?=)%q: %v, %v, want no match or %v", tt.pattern, is, err, errRegexTimeout)
+		is, err := x.Match(tt.text, NewScratch())
+		if is || err != nil && err != ErrTimeout {
+			t.Errorf("(?=)%q: %v, %v, want no match or %v", tt.pattern, is, err, ErrTimeout)
 		}
 		if took := time.Since(begin); took > 30*time.Second {
 			t.Errorf("(?=)%q took %v", tt.pattern, took)

@@ -1,6 +1,6 @@
 //go:build integration
 
-package router
+package pcre
 
 import (
 	"bufio"
@@ -71,8 +71,8 @@ func TestRandomRegexAsPerl(t *testing.T) {
 	var pairs [][2]string
 	for len(pairs) < 3000 {
 		pattern := randomPattern(random, 3)
-		if _, err := compileRegex(pattern); err != nil {
-			t.Fatalf("compileRegex(%q): %v", pattern, err)
+		if _, err := Compile(pattern); err != nil {
+			t.Fatalf("Compile(%q): %v", pattern, err)
 		}
 		text := make([]byte, random.IntN(8))
 		for i := range text {
@@ -114,12 +114,12 @@ func compareWithPerl(t *testing.T, pairs [][2]string) {
 	want := perl(t, pairs)
 	matches := 0
 	for i, p := range pairs {
-		x, err := compileRegex(p[0])
+		x, err := Compile(p[0])
 		if err != nil {
-			t.Errorf("compileRegex(%q): %v", p[0], err)
+			t.Errorf("Compile(%q): %v", p[0], err)
 			continue
 		}
-		got, err := x.find(p[1], newWorkspace())
+		got, err := x.FindSubmatchIndex(p[1], NewScratch())
 		if err != nil {
 			t.Errorf("%q on %q: %v", p[0], p[1], err)
 			continue

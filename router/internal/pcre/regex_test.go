@@ -1,7 +1,6 @@
-package router
+package pcre
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -10,23 +9,23 @@ import (
 	"github.com/dlclark/regexp2"
 )
 
-// groupsOf matches with the engine that compileRegex chose, and with the backtracking one: they must agree.
+// groupsOf matches with the engine that Compile chose, and with the backtracking one: they must agree.
 func groupsOf(t *testing.T, source, text string) []string {
 	t.Helper()
-	x, err := compileRegex(source)
+	x, err := Compile(source)
 	if err != nil {
-		t.Fatalf("compileRegex(%q): %v", source, err)
+		t.Fatalf("Compile(%q): %v", source, err)
 	}
-	at, err := x.find(text, newWorkspace())
+	at, err := x.FindSubmatchIndex(text, NewScratch())
 	if err != nil {
 		t.Fatalf("find(%q, %q): %v", source, text, err)
 	}
-	is, err := x.match(text, newWorkspace())
+	is, err := x.Match(text, NewScratch())
 	if err != nil || is != (at != nil) {
 		t.Errorf("match(%q, %q) = %v, %v, but find gives %v", source, text, is, err, at)
 	}
 	if other := backtracking(t, source); x.linear != nil || x.literal != nil {
-		again, err := other.find(text, newWorkspace())
+		again, err := other.FindSubmatchIndex(text, NewScratch())
 		if err != nil || !slices.Equal(at, again) {
 			t.Errorf("%q on %q: the engines say %v and %v (%v)", source, text, at, again, err)
 		}
@@ -36,13 +35,17 @@ func groupsOf(t *testing.T, source, text string) []string {
 	}
 	var groups []string
 	for n := range len(at) / 2 {
-		groups = append(groups, match{text, at}.group(n))
+		group := ""
+		if at[2*n] >= 0 {
+			group = text[at[2*n]:at[2*n+1]]
+		}
+		groups = append(groups, group)
 	}
 	return groups
 }
 
 // backtracking compiles a pattern for the engine that can do everything.
-func backtracking(t testing.TB, source string) *regex {
+func backtracking(t testing.TB, source string) *Regexp {
 	t.Helper()
 	p, err := parsePattern(source)
 	if err != nil {
@@ -55,10 +58,8 @@ func backtracking(t testing.TB, source string) *regex {
 		t.Fatalf("%q is %q: %v", source, d.out.String(), err)
 	}
 	greedy.MatchTimeout = regexTimeout
-	return &regex{source: source, greedy: greedy}
+	return &Regexp{source: source, greedy: greedy}
 }
-
-func newWorkspace() workspace { return workspace{new([]byte), new([]rune)} }
 
 var no = []string(nil)
 
@@ -183,22 +184,22 @@ func TestRegexMistakes(t *testing.T) {
 		"a\\c":                     "needs a letter",
 		"(?'n>a)" + "[a-\\d](?<n>": "is missing",
 	} {
-		_, err := compileRegex(pattern)
+		_, err := Compile(pattern)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("compileRegex(%q) = %v, want ...%s", pattern, err, want)
+			t.Errorf("Compile(%q) = %v, want ...%s", pattern, err, want)
 		}
 	}
 }
 
 // A client that knows a bad pattern can make one request slow, but not for long.
 func TestRegexTimeout(t *testing.T) {
-	x, err := compileRegex(`(?=a)^(a+)+$`)
+	x, err := Compile(`(?=a)^(a+)+$`)
 	if err != nil {
 		t.Fatal(err)
 	}
 	begin := time.Now()
-	if _, err = x.match(strings.Repeat("a", 60)+"!", newWorkspace()); err != errRegexTimeout {
-		t.Errorf("match = %v, want %v", err, errRegexTimeout)
+	if _, err = x.Match(strings.Repeat("a", 60)+"!", NewScratch()); err != ErrTimeout {
+		t.Errorf("match = %v, want %v", err, ErrTimeout)
 	}
 	if took := time.Since(begin); took > 30*time.Second {
 		t.Errorf("match took %v", took)
@@ -208,7 +209,7 @@ func TestRegexTimeout(t *testing.T) {
 // Patterns without lookaround run on package regexp, whatever their anchors are.
 func TestLinearWhenPossible(t *testing.T) {
 	for pattern, want := range map[string]bool{`^/(.*)$`: true, `(?i)^/a\sb$`: true, `(?m)^a`: true, `\Aa+\Z`: true, `(?=a)`: false, `(a)\1`: false, `a++`: false} {
-		x, err := compileRegex(pattern)
+		x, err := Compile(pattern)
 		if err != nil || (x.linear != nil) != want {
 			t.Errorf("%q is linear: %v (%v), want %v", pattern, x.linear != nil, err, want)
 		}
@@ -229,15 +230,15 @@ func FuzzRegex(f *testing.F) {
 		if len(source) > 60 || len(text) > 60 {
 			return
 		}
-		x, err := compileRegex(source)
+		x, err := Compile(source)
 		if err != nil {
 			return
 		}
-		is, err := x.match(text, newWorkspace())
+		is, err := x.Match(text, NewScratch())
 		if err != nil || x.linear == nil && x.literal == nil {
 			return
 		}
-		again, err := backtracking(t, source).match(text, newWorkspace())
+		again, err := backtracking(t, source).Match(text, NewScratch())
 		if err == nil && is != again {
 			t.Errorf("%q on %q: the engines say %v and %v", source, text, is, again)
 		}
@@ -250,17 +251,9 @@ func TestLiteralPatterns(t *testing.T) {
 		`^/api/`: true, `\.php$`: true, `^/$`: true, `bot`: true, ``: true, `\Q.*\E`: true, `^/[a]\z`: true,
 		`^/(api)`: false, `(?i)bot`: false, `a|b`: false, `^/a.`: false, `a^b`: false, `(?m)^a`: false, `a$b`: false,
 	} {
-		x, err := compileRegex(pattern)
+		x, err := Compile(pattern)
 		if err != nil || (x.literal != nil) != want {
 			t.Errorf("%q is a literal: %v (%v), want %v", pattern, x.literal != nil, err, want)
 		}
 	}
-}
-
-func ExampleRequest_Var() {
-	r := asked("/a%20b?x=1")
-	path, _ := r.Var("PATH_INFO")
-	_, ok := r.Var("HTTP_COOKIE")
-	fmt.Println(path, ok)
-	// Output: /a b false
 }

@@ -1,4 +1,4 @@
-package router
+package pcre
 
 // byteSet is a set of bytes.
 type byteSet [256]bool
