@@ -16,20 +16,25 @@ import (
 	"unicode/utf8"
 )
 
-// grace is how much longer than the node may take the client waits for it: a node that is stopped
-// (SIGSTOP), or a machine that swaps, takes questions and does not answer.
+// clientTimeoutMargin is added to the server's timeout to obtain the client's. The client needs its own timeout because
+// a node that is paused (SIGSTOP) or swapping accepts connections but never responds.
 const grace = 2 * time.Second
 
-// maxAnswer is the most that is read of an answer.
+// maxResponseBytes limits the size of a JSON response that the client reads.
 const maxAnswer = 64 << 20
 
-// Client asks the node whose data directory it was given. Its methods return an *Error, whatever goes wrong.
+// Client calls the admin API of a node on the same machine. It is safe for concurrent use. It opens a new connection
+// for each call, so it does not need to be closed.
+//
+// All errors are of type [*Error]. If the node does not respond or ctx is done, the kind is [Unreachable]. Every call
+// has a timeout even if ctx has none: 2 seconds more than the server's, which is 5 seconds unless the method says
+// otherwise.
 type Client struct {
 	dir  string
 	http http.Client
 }
 
-// NewClient is a client of the node that keeps its data in dir. Nothing is sent yet.
+// NewClient returns a client for the node whose data directory is dir. It does not connect until the first call.
 func NewClient(dir string) *Client {
 	c := &Client{dir: dir}
 	c.http.Transport = &http.Transport{DialContext: c.dial, DisableKeepAlives: true}
@@ -44,13 +49,14 @@ func (c *Client) dial(ctx context.Context, _, _ string) (conn net.Conn, err erro
 	return conn, err
 }
 
-// Status asks for the node's view of itself and the cluster.
+// Status returns the node's view of itself and of the cluster. It does not need a quorum.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	var s Status
 	return s, c.do(ctx, answerWithin, http.MethodGet, "/v1/status", nil, &s)
 }
 
-// Cache does one cache operation.
+// Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
+// applied.
 func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error) {
 	var a CacheAnswer
 	if err := onlyText(r.Key, r.Cache); err != nil {
@@ -59,7 +65,8 @@ func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error)
 	return a, c.do(ctx, answerWithin, http.MethodPost, "/v1/cache", r, &a)
 }
 
-// onlyText refuses what is no UTF-8: JSON would make something else of it, another key or another user.
+// checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes
+// and so silently change a key or user name.
 func onlyText(all ...string) error {
 	for _, text := range all {
 		if !utf8.ValidString(text) {
@@ -69,7 +76,8 @@ func onlyText(all ...string) error {
 	return nil
 }
 
-// Drain hands over what the node leads, or ends that when on is false.
+// Drain, if on is true, hands over all of the node's leadership roles and waits up to a minute for other nodes to take
+// them. The node stays ineligible until it restarts or Drain is called with on set to false.
 func (c *Client) Drain(ctx context.Context, on bool) error {
 	path := "/v1/drain"
 	if !on {
@@ -78,35 +86,39 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	return c.do(ctx, handOverWithin, http.MethodPost, path, nil, nil)
 }
 
-// StepDown hands one legion to the next best node.
+// StepDown hands a legion over to the next best member, waiting up to a minute. The node must be the legion's lord. It
+// remains eligible and may be elected again.
 func (c *Client) StepDown(ctx context.Context, legion string) error {
 	return c.do(ctx, handOverWithin, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/step-down", nil, nil)
 }
 
-// Forget gives up the seats of a node that is gone for good.
+// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It fails if that node is alive.
 func (c *Client) Forget(ctx context.Context, node string) error {
 	return c.do(ctx, answerWithin, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
 }
 
-// CronRuns asks how a job went, the latest run first.
+// CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on the other
+// reachable nodes.
 func (c *Client) CronRuns(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
 	return runs, c.do(ctx, answerWithin, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
 }
 
-// CronRun begins a job now. CronRuns tells how it ends.
+// StartCronJob starts a cron job now and returns without waiting for it. Poll [Client.CronHistory] for the result.
 func (c *Client) CronRun(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
 	return run, c.do(ctx, answerWithin, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
 }
 
-// Upgrade has another program go on as the node. It answers when that is about to begin: Status tells when it is done.
+// Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
+// and configuration, which may take up to a minute. Poll [Client.Status] for completion.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (Upgrading, error) {
 	var u Upgrading
 	return u, c.do(ctx, handOverWithin, http.MethodPost, "/v1/upgrade", r, &u)
 }
 
-// AuthTest tries a login.
+// TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
+// an error; see the response.
 func (c *Client) AuthTest(ctx context.Context, r AuthTest) (AuthTested, error) {
 	var t AuthTested
 	if err := onlyText(r.Route, r.User); err != nil {
@@ -115,7 +127,7 @@ func (c *Client) AuthTest(ctx context.Context, r AuthTest) (AuthTested, error) {
 	return t, c.do(ctx, loginWithin, http.MethodPost, "/v1/auth/test", r, &t)
 }
 
-// RaiseAlarm raises an alarm; the node tells people when it comes to it.
+// RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
 func (c *Client) RaiseAlarm(ctx context.Context, name, text string) error {
 	if err := onlyText(name, text); err != nil {
 		return err
@@ -123,13 +135,14 @@ func (c *Client) RaiseAlarm(ctx context.Context, name, text string) error {
 	return c.do(ctx, answerWithin, http.MethodPost, "/v1/alarms/"+url.PathEscape(name), AlarmRequest{text}, nil)
 }
 
-// TestAlarm tells by an alarm that it works.
+// TestAlarm sends a test message through the named alarm and waits up to 30 seconds. It returns an error if delivery
+// fails.
 func (c *Client) TestAlarm(ctx context.Context, name string) error {
 	return c.do(ctx, alarmWithin, http.MethodPost, "/v1/alarms/"+url.PathEscape(name)+"/test", nil, nil)
 }
 
-// Backup writes all that the cluster has agreed on to w, as a tar file. With stale it is what the node knows, without a
-// quorum.
+// Backup writes a tar archive of the cluster's committed state to w, taking up to 10 minutes. If stale is true, it
+// writes this node's copy of the state and needs no quorum. After an error, w may hold a partial archive.
 func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	path := "/v1/backup"
 	if stale {
@@ -148,6 +161,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	return nil
 }
 
+// do sends body as JSON and decodes the response into the value that into points to. Either may be nil.
 func (c *Client) do(ctx context.Context, within time.Duration, method, path string, body, into any) error {
 	limited, cancel := context.WithTimeout(ctx, within+grace)
 	defer cancel()
@@ -169,7 +183,7 @@ func (c *Client) do(ctx context.Context, within time.Duration, method, path stri
 	return nil
 }
 
-// send asks, and gives an answer that is no error. Its body is to be closed.
+// send sends a request and returns the response if its status is 200. The caller must close the response body.
 func (c *Client) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	var send io.Reader
 	if body != nil {
@@ -202,7 +216,7 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 	return nil, e
 }
 
-// unreachable says why there is no answer, and what to do about it.
+// unreachable converts a transport error to an Unreachable error that explains the likely cause.
 func (c *Client) unreachable(ctx context.Context, err error) error {
 	var dial *net.OpError
 	text := fmt.Sprintf("the node in %s went away before it answered: %v", c.dir, err)

@@ -12,7 +12,7 @@ func ExampleClient() {
 		panic(err)
 	}
 	defer os.RemoveAll(dir)
-	l, err := Listen(dir) // the node does this
+	l, err := Listen(dir) // the node's side
 	if err != nil {
 		panic(err)
 	}

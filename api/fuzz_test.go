@@ -11,13 +11,12 @@ import (
 	"testing"
 )
 
-// fuzzed routes the client's requests straight into an answer.
+// roundTripFunc is an http.RoundTripper that computes the response with a function.
 type fuzzed func(*http.Request) *http.Response
 
 func (f fuzzed) RoundTrip(r *http.Request) (*http.Response, error) { return f(r), nil }
 
-// Whatever is asked on the socket is answered in JSON with a status that is documented, and the node itself is
-// asked only for what the routes offer.
+// Every request gets a JSON response with a documented status, and reaches the node only through the matching route.
 func FuzzRequest(f *testing.F) {
 	f.Add("GET", "/v1/status", "")
 	f.Add("POST", "/v1/cache", `{"verb":"inc","key":"a","amount":-5,"expires_ns":30000000000}`)
@@ -43,12 +42,12 @@ func FuzzRequest(f *testing.F) {
 		w := httptest.NewRecorder()
 		Handler(n).ServeHTTP(w, req)
 		switch {
-		case w.Code == http.StatusTemporaryRedirect: // the mux's own, to a path without // and ..
+		case w.Code == http.StatusTemporaryRedirect: // ServeMux redirects paths that contain // or ..
 		case !slices.Contains([]int{200, 400, 404, 405, 409, 500, 503}, w.Code):
 			t.Errorf("%s %q with %q is answered %d %s", method, target, body, w.Code, w.Body)
 		case w.Header().Get("Content-Type") == "application/x-tar" && req.URL.Path == "/v1/backup":
-		case w.Body.String() == "page "+req.URL.Path: // fakeNode's
-		case method == http.MethodConnect: // the mux knows no path of it
+		case w.Body.String() == "page "+req.URL.Path: // fakeNode's monitoring handler
+		case method == http.MethodConnect: // ServeMux finds no path in a CONNECT request
 		case !json.Valid(w.Body.Bytes()):
 			t.Errorf("%s %q with %q is answered %d %q, which is no JSON", method, target, body, w.Code, w.Body)
 		}
@@ -58,7 +57,7 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-// The answer of a node of another version, or of no node at all, is an Error or what was asked for.
+// For any response, such as one from another version or another server, the client returns a result or an *Error.
 func FuzzReply(f *testing.F) {
 	f.Add(200, `{"node":"n1","members":[],"uptime_ns":5}`)
 	f.Add(503, `{"kind":"no-quorum","error":"wait"}`)

@@ -15,36 +15,36 @@ import (
 	"unicode/utf8"
 )
 
-// maxBody is the largest request that is read. The largest value of a cache is 1 MiB, which base64 makes
-// 1.4 MiB; the rest is for the key and the frame.
+// maxRequestBytes limits the size of a request body. The largest cache value is 1 MiB, or 1.4 MiB in base64; the rest
+// is for the key and the JSON syntax.
 const maxBody = 2 << 20
 
 const (
-	// answerWithin bounds a cache operation, so that a node without a quorum answers instead of hanging.
+	// defaultTimeout applies to most requests, so that a node without a quorum returns an error instead of hanging.
 	answerWithin = 5 * time.Second
-	// handOverWithin bounds a drain and a step-down, which wait for daemons to stop.
+	// handoverTimeout applies to drain, step-down and upgrade, which may wait for daemons to stop.
 	handOverWithin = time.Minute
-	// backUpWithin bounds a backup, reading it included.
+	// backupTimeout applies to a backup, including its transfer.
 	backUpWithin = 10 * time.Minute
-	// loginWithin bounds a login that is tried: back ends have times of their own, and several may be asked.
+	// authTestTimeout applies to an authentication test, which may call several backends with timeouts of their own.
 	loginWithin = 30 * time.Second
-	// alarmWithin bounds the test of an alarm: whoever is told may take a while to answer.
+	// alarmTestTimeout applies to an alarm test, which waits for the remote receiver.
 	alarmWithin = 30 * time.Second
-	// headWithin and bodyWithin bound the arrival of a request.
+	// readHeaderTimeout and readTimeout limit the time to read a request.
 	headWithin, bodyWithin = 5 * time.Second, 30 * time.Second
-	// closeWithin is how long requests under way may go on when the node ends, and again how long they may
-	// take to notice that they were called off.
+	// shutdownTimeout is how long in-flight requests may continue at shutdown, and again how long they may take to
+	// return after being canceled.
 	closeWithin = time.Second
 )
 
-// route is one thing that can be asked. answer gives what is sent as JSON, or a *stream.
+// route is one API endpoint. Its handle function returns a value to encode as JSON, or a *streamResponse.
 type route struct {
 	method, path string
 	within       time.Duration
 	answer       func(ctx context.Context, r *http.Request, n Node) (any, error)
 }
 
-// routes is all that the socket answers.
+// routes returns all endpoints under /v1.
 func routes() []route {
 	return []route{
 		{http.MethodGet, "/v1/status", answerWithin, answerStatus},
@@ -62,9 +62,9 @@ func routes() []route {
 	}
 }
 
-// stream is an answer that is sent as it is.
+// streamResponse is a response body that is copied to the client instead of being encoded as JSON.
 type stream struct {
-	kind string // its Content-Type
+	kind string
 	size int64
 	io.ReadCloser
 }
@@ -125,7 +125,7 @@ func answerBackup(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return &stream{"application/x-tar", size, body}, nil
 }
 
-// flag reads what is 0, 1 or not given.
+// boolParam parses a query parameter that must be 0, 1 or absent.
 func flag(r *http.Request, name string) (bool, error) {
 	switch v := r.URL.Query().Get(name); v {
 	case "", "0":
@@ -159,8 +159,8 @@ func answerAlarmTest(ctx context.Context, r *http.Request, n Node) (any, error) 
 	return Alarmed{name}, n.TestAlarm(ctx, name)
 }
 
-// decode reads one JSON value and nothing else. A key that is not known is refused: ignored, a misspelt
-// amount would add 1.
+// decode parses a request body that must contain exactly one JSON value. Unknown fields are rejected: if a misspelled
+// "amount" were ignored, inc would silently add 1.
 func decode(body io.Reader, into any) error {
 	b, err := io.ReadAll(body)
 	var tooLarge *http.MaxBytesError
@@ -169,7 +169,7 @@ func decode(body io.Reader, into any) error {
 		return &Error{BadRequest, fmt.Sprintf("the request is longer than %d bytes", tooLarge.Limit)}
 	case err != nil:
 		return &Error{BadRequest, fmt.Sprintf("the request ended early: %v", err)}
-	case !utf8.Valid(b): // the decoder would put U+FFFD there, and two keys could become one
+	case !utf8.Valid(b): // the decoder would substitute U+FFFD, which could merge two keys
 		return &Error{BadRequest, "the request is not UTF-8"}
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -177,13 +177,14 @@ func decode(body io.Reader, into any) error {
 	if err := d.Decode(into); err != nil {
 		return &Error{BadRequest, fmt.Sprintf("the request is not JSON as this node knows it: %v", err)}
 	}
-	if _, err := d.Token(); err != io.EOF { //nolint:errorlint // the decoder gives it bare
+	if _, err := d.Token(); err != io.EOF { //nolint:errorlint // the decoder returns io.EOF unwrapped
 		return &Error{BadRequest, "the request goes on behind its JSON"}
 	}
 	return nil
 }
 
-// Handler serves n under /v1, and its pages.
+// Handler returns an HTTP handler that serves the API of n under /v1, as well as /metrics, /livez and /readyz. The
+// handler does not authenticate clients; the listener from [Listen] does.
 func Handler(n Node) http.Handler {
 	mux := http.NewServeMux()
 	for _, rt := range routes() {
@@ -217,12 +218,12 @@ func Handler(n Node) http.Handler {
 	return mux
 }
 
-// Serve answers on l until ctx ends. Requests under way may then go on for a second, and are called off
-// after it; when Serve returns none is left.
+// Serve serves the API of n on l until ctx is done, and closes l. In-flight requests then have one second to finish
+// before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
 func Serve(ctx context.Context, l net.Listener, n Node) error {
 	requests, callOff := context.WithCancel(context.WithoutCancel(ctx))
 	defer callOff()
-	var underWay sync.RWMutex // each request reads; the end writes, and so waits for all and lets no other in
+	var underWay sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	handler := Handler(n)
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -251,20 +252,21 @@ func Serve(ctx context.Context, l net.Listener, n Node) error {
 		}
 	}
 	if err == nil {
-		<-failed // that it was closed
+		<-failed // http.ErrServerClosed
 	}
 	underWay.Lock()
 	return err
 }
 
-// shutdown takes no further requests, and says whether those under way ended in time.
+// shutdown stops accepting requests and reports whether the in-flight ones finished within shutdownTimeout.
 func shutdown(ctx context.Context, srv *http.Server) bool {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeWithin)
 	defer cancel()
 	return srv.Shutdown(ctx) == nil
 }
 
-// send sends all of it; a client that went away has nobody to be told. One that gets less sees that by its length.
+// send copies the stream to w and closes it. A copy error cannot be reported, but Content-Length lets the client detect
+// truncation.
 func (s *stream) send(w http.ResponseWriter) {
 	defer s.Close()
 	w.Header().Set("Content-Type", s.kind)
@@ -275,10 +277,10 @@ func (s *stream) send(w http.ResponseWriter) {
 func reply(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // a client that went away has nobody to be told
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }
 
-// fail is the one place that turns errors into statuses.
+// writeError writes err as an error response. It is the only place that maps errors to kinds.
 func fail(w http.ResponseWriter, err error) {
 	var e *Error
 	switch {

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// fakeNode counts, and does what its functions say.
+// fakeNode is a Node with canned responses. Cache increments a counter unless the cache function overrides it.
 type fakeNode struct {
 	mu       sync.Mutex
 	number   int64
@@ -108,7 +108,7 @@ func ask(n Node, method, path string, body io.Reader) *httptest.ResponseRecorder
 	return w
 }
 
-// The node's own pages are beside /v1.
+// The monitoring endpoints are served next to /v1.
 func TestPages(t *testing.T) {
 	for _, path := range []string{"/metrics", "/livez", "/readyz"} {
 		if w := ask(&fakeNode{}, http.MethodGet, path, nil); w.Code != 200 || w.Body.String() != "page "+path {
@@ -203,7 +203,7 @@ func TestRefusedRequests(t *testing.T) {
 }
 
 func TestLargestValueFits(t *testing.T) {
-	value := bytes.Repeat([]byte{0xff}, 1<<20) // the largest blocksize of a cache
+	value := bytes.Repeat([]byte{0xff}, 1<<20) // the maximum cache blocksize
 	var got CacheRequest
 	n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
 		got = r
@@ -222,7 +222,7 @@ func TestLargestValueFits(t *testing.T) {
 func TestOperationsHaveADeadline(t *testing.T) {
 	var left time.Duration
 	note := func(ctx context.Context) {
-		at, _ := ctx.Deadline() // long ago without one
+		at, _ := ctx.Deadline() // the zero time if there is no deadline
 		left = time.Until(at)
 	}
 	n := &fakeNode{

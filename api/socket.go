@@ -11,12 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SocketName is the admin socket's file in the data directory.
+// SocketName is the file name of the admin socket in a node's data directory.
 const SocketName = "cohort.sock"
 
-// Listen opens the admin socket in dir, which must belong to this process alone: a socket left behind by
-// a killed node is replaced. The socket is 0600, and each connection's user is checked as well, because
-// not every system heeds a socket's mode.
+// Listen creates the admin socket in dir. The caller must have exclusive use of dir, because an existing socket is
+// assumed to be stale and is replaced. Closing the listener removes the socket.
+//
+// The socket has mode 0600. Because not every system enforces socket permissions, the listener also checks SO_PEERCRED
+// and accepts only this process's user and root.
 func Listen(dir string) (net.Listener, error) {
 	var l net.Listener
 	err := inDir(dir, func(short string) error {
@@ -27,7 +29,7 @@ func Listen(dir string) (net.Listener, error) {
 		if err != nil {
 			return err
 		}
-		ul.SetUnlinkOnClose(false) // the short name is gone by then
+		ul.SetUnlinkOnClose(false) // shortPath is invalid by the time the listener closes
 		l = &ownerOnly{UnixListener: ul, path: filepath.Join(dir, SocketName)}
 		return os.Chmod(short, 0o600)
 	})
@@ -37,8 +39,9 @@ func Listen(dir string) (net.Listener, error) {
 	return l, nil
 }
 
-// Keep is a copy of the socket of a listener that Listen or Resume made, which from now on stays in its directory when
-// it is closed: who asks waits for the program that resumes it.
+// ExportListener returns a duplicate of the listener's file descriptor, for the new binary to inherit in an in-place
+// upgrade. Closing l then no longer removes the socket, so clients that connect during the upgrade wait instead of
+// being refused. It panics unless l came from [Listen] or [ResumeListener].
 func Keep(l net.Listener) (*os.File, error) {
 	own := l.(*ownerOnly)
 	f, err := own.File()
@@ -49,7 +52,8 @@ func Keep(l net.Listener) (*os.File, error) {
 	return f, nil
 }
 
-// Resume is Listen with the socket that an earlier program has kept, which it closes in any case but for its own copy.
+// ResumeListener is like [Listen], but uses a socket that the previous binary exported with [ExportListener]. It
+// duplicates the descriptor and always closes socket.
 func Resume(dir string, socket *os.File) (net.Listener, error) {
 	defer socket.Close()
 	l, err := net.FileListener(socket)
@@ -64,8 +68,8 @@ func Resume(dir string, socket *os.File) (net.Listener, error) {
 	return &ownerOnly{UnixListener: ul, path: filepath.Join(dir, SocketName)}, nil
 }
 
-// inDir calls f with a name of the socket that fits the 108 bytes the kernel allows, however long dir is:
-// the name goes through the opened directory.
+// withShortSocketPath calls f with a path to the socket in dir that fits the 108 bytes of sockaddr_un, however long dir
+// is. The path goes through /proc/self/fd and is valid only during the call.
 func inDir(dir string, f func(short string) error) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -75,11 +79,11 @@ func inDir(dir string, f func(short string) error) error {
 	return f(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), SocketName))
 }
 
-// ownerOnly accepts connections of this process's user and of root.
+// peerCredListener is a unix listener that accepts connections only from this process's user and from root.
 type ownerOnly struct {
 	*net.UnixListener
 	path string
-	kept atomic.Bool // Close leaves the path
+	kept atomic.Bool // Close leaves the socket file in place
 }
 
 func (l *ownerOnly) Accept() (net.Conn, error) {
@@ -96,7 +100,7 @@ func (l *ownerOnly) Accept() (net.Conn, error) {
 	}
 }
 
-// mayAsk says whether a user may ask a node that runs as another.
+// isAuthorizedUID reports whether the user peer may use the API of a node that runs as the user own.
 func mayAsk(peer uint32, own int) bool { return peer == 0 || int64(peer) == int64(own) }
 
 func (l *ownerOnly) Close() error {

@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestOtherUser connects as somebody else to a socket whose mode keeps nobody out. Only root can try that.
+// The listener rejects another user even if the socket's mode allows everyone. The test needs root.
 func TestOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Missing(t, "only root can become somebody else")

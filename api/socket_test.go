@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serve serves n in a new directory until the test ends.
+// serve serves n in a new directory for the duration of the test.
 func serve(t *testing.T, n Node) (dir string, stop func() error) {
 	t.Helper()
 	dir = t.TempDir()
@@ -55,7 +55,7 @@ func kindOf(err error) Kind {
 	return ""
 }
 
-// One program leaves the socket to the next: who asks meanwhile waits, and nobody is refused.
+// A client that connects between ExportListener and ResumeListener waits and is then served.
 func TestSocketGoesFromProgramToProgram(t *testing.T) {
 	dir := t.TempDir()
 	l, err := Listen(dir)
@@ -263,12 +263,12 @@ func TestMayAsk(t *testing.T) {
 	}
 }
 
-// askAs asks for the status on a thread that has another user, which ends with it.
+// getStatusAsUser requests the status from a thread that runs as uid. The thread exits afterwards.
 func askAs(uid int, path string) (answer string, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // and never unlocked
+		runtime.LockOSThread() // never unlocked, so that the runtime discards the thread
 		if _, _, e := syscall.RawSyscall(syscall.SYS_SETRESUID, uintptr(uid), uintptr(uid), uintptr(uid)); e != 0 {
 			err = fmt.Errorf("become user %d: %w", uid, e)
 			return
@@ -279,7 +279,7 @@ func askAs(uid int, path string) (answer string, err error) {
 	return answer, err
 }
 
-// rawAsk stays on its thread: the runtime's poller would not matter, but net.Dial may move.
+// getStatusRaw requests the status with raw system calls, because net.Dial may switch to another thread.
 func rawAsk(path string) (string, error) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -289,7 +289,7 @@ func rawAsk(path string) (string, error) {
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: path}); err != nil {
 		return "", err
 	}
-	// Who is not let in is cut off, maybe before this is sent.
+	// An unauthorized client is disconnected, possibly before this write.
 	_ = unix.Sendto(fd, []byte("GET /v1/status HTTP/1.0\r\n\r\n"), unix.MSG_NOSIGNAL, nil)
 	b := make([]byte, 64)
 	n, err := unix.Read(fd, b)
@@ -303,7 +303,7 @@ func TestServeWaitsForRequests(t *testing.T) {
 	began, ended := make(chan struct{}), false
 	n := &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
 		close(began)
-		<-ctx.Done() // what goes on too long is called off
+		<-ctx.Done() // shutdown cancels a request that takes too long
 		ended = true
 		return CacheAnswer{}, ctx.Err()
 	}}
@@ -348,7 +348,7 @@ func TestClientGivesUp(t *testing.T) {
 	}
 }
 
-// TestStrangeServers shows that whatever answers on the socket, the client says so and ends.
+// The client returns an error of the right kind for every malformed response.
 func TestStrangeServers(t *testing.T) {
 	for name, tt := range map[string]struct {
 		says string
@@ -375,7 +375,7 @@ func TestStrangeServers(t *testing.T) {
 					return
 				}
 				defer c.Close()
-				if tt.says != "" { // else: cut off before the question is read
+				if tt.says != "" { // otherwise close without reading the request
 					_, _ = c.Read(make([]byte, 1024))
 				}
 				_, _ = c.Write([]byte(tt.says))

@@ -1,10 +1,19 @@
-// Package api is how other programs reach a node: HTTP with JSON bodies, here on a unix socket in the data
-// directory that only its owner and root may use. The command line is its first client.
+// Package api implements cohort's admin API: a client, a server, and the JSON types that they exchange.
 //
-// Server and Client share the types of this file, so what `--json` prints is what the socket says. Their
-// JSON keys are kept: a key may be added, none is renamed or changes its meaning. Times are RFC 3339,
-// lengths of time are whole nanoseconds in keys that end in _ns, and a list without members is [], never null.
-// docs/api.md shows all of it in use.
+// Every node serves the API over HTTP on a unix socket in its data directory. Only the node's user and root can
+// connect. Most programs need only [NewClient] and the methods of [Client]; the cohort command uses the same client.
+// [Node], [Listen], [Serve] and [Handler] are the server side.
+//
+// # Terms
+//
+// A legion is a group of nodes that elects one leader, its lord. Valor is a member's election priority. An epoch
+// numbers one lord's tenure and serves as a fencing token. Fields that refer to a node contain its name, not its ID.
+//
+// # Encoding
+//
+// JSON fields may be added, but existing fields keep their names and meanings. Timestamps are RFC 3339. Durations are
+// integer nanoseconds, in fields whose names end in _ns. An empty list is [] or omitted, never null. docs/api.md lists
+// the endpoints, with examples.
 package api
 
 import (
@@ -14,52 +23,58 @@ import (
 	"time"
 )
 
-// Node is what the API asks of the node it speaks for.
+// Node is the backend that [Handler] and [Serve] expose. Implementations must be safe for concurrent use.
+//
+// A method returns an [*Error] to choose the kind of a failure. Context errors are reported to the client as
+// [NoQuorum], and all other errors as [Failed].
 type Node interface {
+	// Status returns the node's current view of itself and of the cluster.
 	Status() Status
-	// Cache does one operation; without a quorum it answers an *Error of kind NoQuorum before ctx ends.
+	// Cache performs one cache operation. Without a quorum, it returns an error of kind NoQuorum before ctx expires.
 	Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error)
-	// Drain hands everything this node leads to others and keeps it from being given back, until on is false.
+	// Drain, if on is true, hands over all of the node's leadership roles and makes it ineligible for new ones. If on
+	// is false, it makes the node eligible again.
 	Drain(ctx context.Context, on bool) error
-	// StepDown hands one legion to the next best node.
+	// StepDown hands a legion over to the next best member.
 	StepDown(ctx context.Context, legion string) error
-	// Forget gives up the seats of a node that is gone for good, by its name or id. One that lives is not forgotten.
+	// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It refuses to remove a node
+	// that is alive.
 	Forget(ctx context.Context, node string) error
-	// Upgrade has another program go on as this node, in the same process. When it returns without an error the node has
-	// begun to stop; otherwise nothing was changed.
+	// Upgrade replaces the node's binary in place, in the same process. If it returns nil, the current binary has begun
+	// to stop. Otherwise nothing has changed.
 	Upgrade(ctx context.Context, r UpgradeRequest) (Upgrading, error)
-	// Backup gives all that the cluster has agreed on as a tar file of that size. With stale it is what this node knows,
-	// without a quorum.
+	// Backup returns a tar archive of the cluster's committed state and its size in bytes. The caller must close r. If
+	// stale is true, it returns this node's copy of the state and needs no quorum.
 	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
-	// AuthTest has the rules that ask for passwords judge one.
+	// TestAuth tests credentials against the node's authentication rules.
 	AuthTest(ctx context.Context, r AuthTest) (AuthTested, error)
-	// Pages answers /metrics, /livez and /readyz.
+	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.
 	Pages() http.Handler
-	// RaiseAlarm raises an alarm with a text of the caller's. It does not wait until somebody was told.
+	// RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
 	RaiseAlarm(ctx context.Context, name, text string) error
-	// TestAlarm tells by an alarm that it works, and waits until somebody was told, or could not be.
+	// TestAlarm sends a test message through the named alarm and waits until delivery succeeds or fails.
 	TestAlarm(ctx context.Context, name string) error
-	// CronRuns tells how a job went, the latest run first.
+	// CronHistory returns the recent runs of a cron job, newest first.
 	CronRuns(ctx context.Context, job string) ([]CronRun, error)
-	// CronRun begins a job, whatever its schedule, and does not wait for its end.
+	// StartCronJob starts a cron job regardless of its schedule. It does not wait for the job to finish.
 	CronRun(ctx context.Context, job string) (CronRun, error)
 }
 
-// Status is one node's view of itself and of the cluster.
+// Status is one node's view of itself and of the cluster. It is the response of GET /v1/status.
 type Status struct {
-	Node     string        `json:"node"` // its name, as everywhere where a node is meant
-	ID       string        `json:"id"`   // made at its first start, kept in the data directory
+	Node     string        `json:"node"` // node name
+	ID       string        `json:"id"`   // generated at the first start and stored in the data directory
 	PID      int           `json:"pid,omitempty"`
 	Version  string        `json:"version"`
-	Boot     uint32        `json:"boot"` // how often this node was started
+	Boot     uint32        `json:"boot"` // number of times this node has started; upgrades do not count
 	Uptime   time.Duration `json:"uptime_ns"`
-	Cluster  string        `json:"cluster"`                    // id of the cluster, empty before there is one
-	Waiting  string        `json:"bootstrap_status,omitempty"` // why there is no cluster yet; empty when there is one
+	Cluster  string        `json:"cluster"`                    // cluster ID; empty before the cluster is bootstrapped
+	Waiting  string        `json:"bootstrap_status,omitempty"` // what bootstrap is waiting for; empty once there is a cluster
 	Unjoined []Unjoined    `json:"join_failures,omitempty"`
-	Address  string        `json:"address,omitempty"` // where the other nodes reach it
-	HTTP     []string      `json:"http_addresses"`    // where it answers HTTP
+	Address  string        `json:"address,omitempty"` // cluster address at which other nodes reach this one
+	HTTP     []string      `json:"http_addresses"`    // addresses of the HTTP listeners
 	Draining bool          `json:"draining"`
-	Upgrade  *Upgrade      `json:"upgrade,omitempty"` // the last one of this boot
+	Upgrade  *Upgrade      `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
 	Members  []Member      `json:"members"`
 	Groups   []Group       `json:"raft_groups"`
 	Legions  []Legion      `json:"legions"`
@@ -72,278 +87,291 @@ type Status struct {
 	Counters []Counter     `json:"counters"`
 }
 
-// Subscribed is a server that has announced itself: it gets requests for a host.
+// Subscription is an upstream server that has registered, through uWSGI's subscription protocol, to receive the
+// requests for a host.
 type Subscribed struct {
 	Host    string `json:"host"`
 	Address string `json:"address"`
 	Weight  int    `json:"weight"`
 }
 
-// Unjoined is an address that this node looks for others at, and could not join when it tried last.
+// JoinFailure is a seed address at which the node's latest attempt to join the cluster failed.
 type Unjoined struct {
 	Address string `json:"address"`
 	Why     string `json:"error"`
 }
 
-// Member is one node as this node sees it.
+// Member is a cluster member, as seen by the queried node.
 type Member struct {
 	Name    string `json:"name"`
 	ID      string `json:"id"`
-	Address string `json:"address"` // empty in a cluster of one
+	Address string `json:"address"` // cluster address; empty in a single-node cluster
 	Alive   bool   `json:"alive"`
-	Self    bool   `json:"self"` // the node that was asked
-	Role    string `json:"role"` // voter, client, or joining
+	Self    bool   `json:"self"` // whether this is the queried node
+	Role    string `json:"role"` // "voter", "client" (a permanent non-voter) or "joining"
 	Boot    uint32 `json:"boot"`
 }
 
-// Group is one raft group as this node sees it. An empty leader means that nobody can agree on changes now.
+// RaftGroup is the state of a Raft group, as seen by the queried node.
 type Group struct {
-	Name    string   `json:"name"`   // control agrees on lords, cache on caches
-	Leader  string   `json:"leader"` // node name
+	Name    string   `json:"name"`   // "control" replicates lord leases; "cache" replicates caches
+	Leader  string   `json:"leader"` // node name; empty if there is no leader, so nothing can commit
 	Term    uint64   `json:"term"`
-	Applied uint64   `json:"applied_index"` // index of the last entry applied here
+	Applied uint64   `json:"applied_index"` // index of the last log entry applied on this node
 	Voters  []string `json:"voters"`        // node names
-	Others  []string `json:"non_voters"`    // node names: they follow and do not vote
-	Ops     uint64   `json:"ops"`           // asked for through this node since its start
-	Batches uint64   `json:"batches"`       // that carried them to the leader
+	Others  []string `json:"non_voters"`    // names of the nodes that replicate the log but do not vote
+	Ops     uint64   `json:"ops"`           // operations submitted through this node since it started
+	Batches uint64   `json:"batches"`       // batches in which those operations were sent to the leader
 }
 
-// Legion is one legion as this node sees it.
+// Legion is the state of an election group, as seen by the queried node.
 type Legion struct {
 	Name     string         `json:"name"`
-	Lord     string         `json:"lord"`         // node name, empty when nobody rules
-	Epoch    uint64         `json:"epoch"`        // of the last lordship: it only grows, so it can fence
-	Phase    string         `json:"phase"`        // of the lease: vacant, offered, held, releasing, revoked
-	IsLord   bool           `json:"is_lord"`      // this node, now
-	ValidFor time.Duration  `json:"valid_for_ns"` // 0 unless this node is lord
-	Votes    int            `json:"votes"`        // for the best member, as this node counts
+	Lord     string         `json:"lord"`         // name of the elected leader; empty if there is none
+	Epoch    uint64         `json:"epoch"`        // latest epoch; it only increases, so it can be used as a fencing token
+	Phase    string         `json:"phase"`        // lease state: "vacant", "offered", "held", "releasing" or "revoked"
+	IsLord   bool           `json:"is_lord"`      // whether the queried node is lord now
+	ValidFor time.Duration  `json:"valid_for_ns"` // time left on the lease; 0 unless IsLord
+	Votes    int            `json:"votes"`        // votes that this node counts for the best candidate
 	Quorum   int            `json:"quorum"`
-	Reason   string         `json:"reason,omitempty"` // why nobody rules
+	Reason   string         `json:"reason,omitempty"` // why there is no lord; empty if there is one
 	Members  []LegionMember `json:"members"`
 }
 
-// LegionMember is one node that announces itself to a legion.
+// LegionMember is a node that takes part in a legion's elections.
 type LegionMember struct {
 	Node     string `json:"node"`
-	Valor    int64  `json:"valor"` // the greatest rules
+	Valor    int64  `json:"valor"` // election priority; the highest valor wins
 	Lord     bool   `json:"lord"`
-	Arbiter  bool   `json:"arbiter"` // votes and never rules
+	Arbiter  bool   `json:"arbiter"` // an arbiter votes but never becomes lord
 	Draining bool   `json:"draining"`
-	Vote     string `json:"vote"` // node name, empty when it votes for nobody
+	Vote     string `json:"vote"` // name of the node that it votes for; empty if it abstains
 	Scroll   string `json:"scroll,omitempty"`
 }
 
-// Daemon is one external program this node looks after.
+// Daemon is an external process that the node supervises.
 type Daemon struct {
 	Name     string    `json:"name"`
-	Legion   string    `json:"legion,omitempty"` // of the lord that runs it
-	Epoch    uint64    `json:"epoch,omitempty"`  // of its lordship
+	Legion   string    `json:"legion,omitempty"` // legion whose lord runs it; empty for a per-node daemon
+	Epoch    uint64    `json:"epoch,omitempty"`  // epoch in which it runs, if Legion is set
 	Command  string    `json:"command"`
-	State    string    `json:"state"` // waiting, backoff, starting, running, stopping, stopped, failed
+	State    string    `json:"state"` // "waiting", "backoff", "starting", "running", "stopping", "stopped" or "failed"
 	PID      int       `json:"pid,omitempty"`
-	Isolated bool      `json:"isolated,omitempty"` // in a pid namespace, which dies with its guardian
-	Since    time.Time `json:"since"`              // when it came into this state
+	Isolated bool      `json:"isolated,omitempty"` // runs in a PID namespace, which dies with the watchdog process (guardian)
+	Since    time.Time `json:"since"`              // when it entered State
 	Restarts int       `json:"restarts"`
-	Exit     string    `json:"last_exit,omitempty"` // how it ended last: "exit status 1", "signal: killed"
-	Lines    []string  `json:"output,omitempty"`    // the last it said
+	Exit     string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
+	Lines    []string  `json:"output,omitempty"`    // most recent lines of output
 }
 
-// Cron is one job that runs by the clock.
+// CronJob is a scheduled job and its state on the queried node.
 type Cron struct {
 	Name     string    `json:"name"`
-	Schedule string    `json:"schedule"`  // as the ini has it
-	Zone     string    `json:"time_zone"` // whose clocks it goes by; Local is the machine's
-	Fields   []int     `json:"fields"`    // minute, hour, day, month, weekday as uWSGI writes them: -1 is any, -N every N, and -1 what cannot be said so
+	Schedule string    `json:"schedule"`  // as written in the configuration
+	Zone     string    `json:"time_zone"` // time zone of the schedule; "Local" is the machine's
+	Fields   []int     `json:"fields"`    // minute, hour, day, month, weekday in uWSGI's notation: -N is every N; -1 is any, or not expressible
 	Command  string    `json:"command"`
-	Legion   string    `json:"legion,omitempty"` // runs where its lord is, once in the whole cluster
-	Unique   bool      `json:"unique"`           // does not begin while it runs
+	Legion   string    `json:"legion,omitempty"` // if set, the job runs only on this legion's lord
+	Unique   bool      `json:"unique"`           // a run is skipped while the previous one is in progress
 	Next     time.Time `json:"next_run,omitzero"`
-	Going    int       `json:"running"`            // runs on this node, now
-	Last     *CronRun  `json:"last_run,omitempty"` // of this node
+	Going    int       `json:"running"`            // number of runs in progress on this node
+	Last     *CronRun  `json:"last_run,omitempty"` // latest run on this node; nil if none
 }
 
-// CronRun is one run of a job.
+// CronRun is one run of a cron job. Nodes also send it to each other, so its JSON keys are part of the cluster
+// protocol.
 type CronRun struct {
 	Node      string        `json:"node"`
-	Scheduled time.Time     `json:"scheduled,omitzero"` // the time that it began for; none: somebody asked for it
+	Scheduled time.Time     `json:"scheduled,omitzero"` // scheduled time; zero for a manual run
 	Began     time.Time     `json:"began"`
 	Ended     bool          `json:"ended"`
 	Took      time.Duration `json:"took_ns"`
-	Good      bool          `json:"good"` // it ended, and well
-	Code      int           `json:"code"` // of its exit
+	Good      bool          `json:"good"` // the run has finished and succeeded
+	Code      int           `json:"code"` // exit code of the command
 	Why       string        `json:"why,omitempty"`
-	Lines     []string      `json:"lines,omitempty"` // the last it said
+	Lines     []string      `json:"lines,omitempty"` // most recent lines of output
 }
 
-// Cache is one cache as this node's table has it.
+// Cache is the size of a cache, according to the queried node's copy.
 type Cache struct {
 	Name  string `json:"name"`
-	Scope string `json:"scope"` // cluster or node
+	Scope string `json:"scope"` // "cluster" (replicated) or "node" (local)
 	Items int    `json:"items"`
 	Limit int    `json:"max_items"`
 }
 
-// Auth is what rules that ask who clients are have answered since the node's start. Those with the same action and
+// AuthStats counts the outcomes of authentication rules since the node started. Rules with the same action and
 // challenge are counted together.
 type Auth struct {
 	Action    string   `json:"action"`
-	Challenge string   `json:"challenge"` // WWW-Authenticate of a 401
-	Rules     []string `json:"rules"`     // "file:line" of each
+	Challenge string   `json:"challenge"` // WWW-Authenticate header of a 401 response
+	Rules     []string `json:"rules"`     // location of each rule, as "file:line"
 
 	Accepted    uint64 `json:"accepted"`
-	Rejected    uint64 `json:"rejected"`    // wrong user or password: 401, or the next rule
-	Forbidden   uint64 `json:"forbidden"`   // in none of the groups: 403
-	Unavailable uint64 `json:"unavailable"` // nobody could tell: 503
-	Continued   uint64 `json:"continued"`   // the client is asked for more: 401 with a token
+	Rejected    uint64 `json:"rejected"`    // wrong user or password: 401, or on to the next rule
+	Forbidden   uint64 `json:"forbidden"`   // the user is in none of the required groups: 403
+	Unavailable uint64 `json:"unavailable"` // the backend could not verify the credentials: 503
+	Continued   uint64 `json:"continued"`   // a multi-step exchange continues: 401 with a token
 	Throttled   uint64 `json:"throttled"`   // too many failed logins: 429
 
-	Remembered uint64        `json:"cache_hits"`         // of these, answered from memory
-	Stale      uint64        `json:"stale_hits"`         // of these, since nobody could tell
-	Asked      uint64        `json:"backend_calls"`      // calls of the back end
-	Busy       uint64        `json:"backend_calls_shed"` // calls that were not made: too many were under way
-	Panics     uint64        `json:"panics"`             // calls that ended in one: the log has it
-	UnderWay   int64         `json:"in_flight"`          // calls now, those that wait for a turn too
-	Took       time.Duration `json:"backend_time_ns"`    // all calls together
+	Remembered uint64        `json:"cache_hits"`         // outcomes served from the credential cache
+	Stale      uint64        `json:"stale_hits"`         // of those, expired entries used because the backend was unavailable
+	Asked      uint64        `json:"backend_calls"`      // calls to the authentication backend
+	Busy       uint64        `json:"backend_calls_shed"` // calls not made because too many were in flight
+	Panics     uint64        `json:"panics"`             // calls that panicked; the log has the details
+	UnderWay   int64         `json:"in_flight"`          // current calls, including queued ones
+	Took       time.Duration `json:"backend_time_ns"`    // total duration of all calls
 
-	Servers []AuthServer `json:"servers,omitempty"` // that are asked
+	Servers []AuthServer `json:"servers,omitempty"` // remote servers that the rules use
 }
 
-// AuthServer is a server that knows users, as far as logins have shown.
+// AuthServer is the health of a remote authentication server (LDAP or RADIUS), as observed during logins.
 type AuthServer struct {
 	Address string    `json:"address"`
-	Down    string    `json:"error,omitempty"` // why it cannot be asked; empty: it can
-	Since   time.Time `json:"since,omitzero"`  // when that changed last
+	Down    string    `json:"error,omitempty"` // why the server is down; empty if it is up
+	Since   time.Time `json:"since,omitzero"`  // when it last went up or down
 }
 
-// Alarm is one way to tell people, and what became of its events since the node's start.
+// Alarm is a notification channel, with its delivery counts since the node started.
 type Alarm struct {
 	Name   string   `json:"name"`
 	Action string   `json:"action"`
-	To     string   `json:"destination,omitempty"` // the machine that is told
-	On     []string `json:"events"`                // kinds of events that raise it
+	To     string   `json:"destination,omitempty"` // host that receives the messages, if any
+	On     []string `json:"events"`                // kinds of events that raise the alarm
 
 	Raised    uint64 `json:"raised"`
-	Delivered uint64 `json:"delivered"` // messages; one may stand for many events
-	Repeated  uint64 `json:"repeated"`  // events that were told as a number
-	Dropped   uint64 `json:"dropped"`   // too many at once
-	Failed    uint64 `json:"failed"`    // messages that nobody took
+	Delivered uint64 `json:"delivered"` // messages delivered; one message can summarize many events
+	Repeated  uint64 `json:"repeated"`  // duplicate events that were reported only as a count
+	Dropped   uint64 `json:"dropped"`   // events dropped because of overload
+	Failed    uint64 `json:"failed"`    // messages that could not be delivered
 }
 
-// AlarmRequest raises an alarm.
+// AlarmRequest is the body of POST /v1/alarms/NAME, which raises an alarm.
 type AlarmRequest struct {
 	Text string `json:"text"`
 }
 
-// Alarmed names the alarm that was raised or tested.
+// AlarmResponse names the alarm that was raised or tested.
 type Alarmed struct {
 	Alarm string `json:"alarm"`
 }
 
-// Counter is a number an operator may ask about: packets refused, retries, lines dropped.
+// Counter is an internal event count, such as rejected packets or retries. Counters are also exported to Prometheus as
+// cohort_events_total.
 type Counter struct {
 	Name  string `json:"name"`
 	Value uint64 `json:"value"`
 }
 
-// CacheRequest is one operation on a cache. Verb is get, set, update, del, exists, clear, num, inc, dec,
-// mul or div.
+// CacheRequest is the body of POST /v1/cache: one operation on a cache. Verb is one of:
+//
+//	get, exists          read an item, or test whether it exists
+//	set                  store Value; fails with Conflict if the key exists
+//	update               store Value, overwriting any item
+//	num                  store Amount as a number, overwriting any item
+//	inc, dec, mul, div   apply Amount to a number atomically
+//	del, clear           remove one item, or all items
 type CacheRequest struct {
 	Verb    string        `json:"verb"`
-	Cache   string        `json:"cache,omitempty"`      // empty: the default one
-	Key     string        `json:"key"`                  // clear has none
-	Value   []byte        `json:"value,omitempty"`      // set, update; base64
-	Amount  *int64        `json:"amount,omitempty"`     // num and math; when absent 1 for inc and dec, 2 for mul and div
-	Expires time.Duration `json:"expires_ns,omitempty"` // only when the item is created; 0: for ever
-	Local   bool          `json:"local,omitempty"`      // read this node's table, which may be behind
+	Cache   string        `json:"cache,omitempty"`      // cache name; empty selects the default cache
+	Key     string        `json:"key"`                  // must be UTF-8; unused by clear
+	Value   []byte        `json:"value,omitempty"`      // for set and update; base64 in JSON
+	Amount  *int64        `json:"amount,omitempty"`     // nil means 1 for inc and dec, and 2 for mul and div
+	Expires time.Duration `json:"expires_ns,omitempty"` // TTL, applied only when the item is created; 0 never expires
+	Local   bool          `json:"local,omitempty"`      // read this node's copy, which may be stale
 }
 
-// CacheAnswer is what came of it.
+// CacheResponse is the result of a [CacheRequest]. For get and exists, a missing key is not an error: Found is false.
 type CacheAnswer struct {
 	Found  bool   `json:"found"`
-	Value  []byte `json:"value,omitempty"`  // base64; of a number, its digits
-	Number *int64 `json:"number,omitempty"` // when the item is a number: of get, and what num and math made
+	Value  []byte `json:"value,omitempty"`  // base64 in JSON; decimal digits if the item is a number
+	Number *int64 `json:"number,omitempty"` // set if get finds a number, and by num and arithmetic
 }
 
-// Drained says whether the node leads nothing and takes nothing.
+// DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.
 type Drained struct {
 	Draining bool `json:"draining"`
 }
 
-// SteppedDown names the legion that was handed over.
+// StepDownResponse names the legion that was handed over.
 type SteppedDown struct {
 	Legion string `json:"legion"`
 }
 
-// Forgotten names the node whose seats were given up.
+// ForgetResponse names the node that was removed from the Raft groups.
 type Forgotten struct {
 	Node string `json:"node"`
 }
 
-// UpgradeRequest names the program that is to go on as the node.
+// UpgradeRequest is the body of POST /v1/upgrade, which starts an in-place upgrade or a configuration reload.
 type UpgradeRequest struct {
-	Binary string `json:"binary,omitempty"` // a path; empty: what is now where the node's own program was started from
-	Reload bool   `json:"reload,omitempty"` // the program that runs goes on itself, so that only the ini may be another one; Binary is empty
+	Binary string `json:"binary,omitempty"` // path of the new binary; default: the path that the node was started from
+	Reload bool   `json:"reload,omitempty"` // re-execute the running binary to reload the configuration; Binary must be empty
 }
 
-// Upgrading says what is about to happen.
+// UpgradeResponse describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
+// reports when it is complete.
 type Upgrading struct {
 	Node   string `json:"node"`
-	From   string `json:"from"` // versions
+	From   string `json:"from"` // From and To are the old and the new version
 	To     string `json:"to"`
 	Binary string `json:"binary"`
 }
 
-// AuthTest is a login to be tried. Route is a path or an http URL: then the rules are asked whose tests such a
-// request passes as it comes. Else it names one rule by its place, its action or its realm.
+// AuthTestRequest is the body of POST /v1/auth/test: credentials to test against the authentication rules.
+//
+// If Route is a path or an HTTP URL, the test uses the rules whose conditions match such a request, ignoring any
+// rewriting by earlier rules. Otherwise Route selects one rule by its location ("file:line"), action or realm.
 type AuthTest struct {
 	Route    string `json:"route"`
 	User     string `json:"user"`
-	Password []byte `json:"password"`         // base64; it is neither logged nor kept
-	Client   string `json:"client,omitempty"` // address that the login is to come from; empty: none
+	Password []byte `json:"password"`         // base64 in JSON; never logged or stored
+	Client   string `json:"client,omitempty"` // client IP address to simulate; optional
 }
 
-// AuthTested is what came of it.
+// AuthTestResponse is the result of an [AuthTestRequest].
 type AuthTested struct {
 	LetIn  bool       `json:"allowed"`
-	Status int        `json:"status,omitempty"` // what a client would be answered; 0 and not let in: it goes on as nobody
-	Rules  []AuthRule `json:"rules"`            // in the order in which they were asked
+	Status int        `json:"status,omitempty"` // HTTP status for a denied client; 0 if the request would continue
+	Rules  []AuthRule `json:"rules"`            // in evaluation order
 }
 
-// AuthRule is what one rule said.
+// AuthRuleResult is the outcome of one rule in an authentication test.
 type AuthRule struct {
-	Rule      string        `json:"rule"` // "file:line"
+	Rule      string        `json:"rule"` // location, as "file:line"
 	Action    string        `json:"action"`
 	Challenge string        `json:"challenge"`
-	Outcome   string        `json:"outcome"` // accepted, rejected, forbidden, unavailable, throttled, untried
+	Outcome   string        `json:"outcome"` // "accepted", "rejected", "forbidden", "unavailable", "throttled" or "untried"
 	User      string        `json:"user,omitempty"`
 	Groups    []string      `json:"groups,omitempty"`
 	Reason    string        `json:"reason,omitempty"`
 	Took      time.Duration `json:"duration_ns"`
 }
 
-// Upgrade is how the last change of programs went.
+// UpgradeStatus describes the node's latest in-place upgrade or reload.
 type Upgrade struct {
-	Count   int           `json:"count"`             // programs that have left in this boot
-	From    string        `json:"from"`              // version of the last of them
-	Ready   bool          `json:"ready"`             // everything has started again
-	Gap     time.Duration `json:"gap_ns"`            // from when the old one began to stop until then
-	Changed []string      `json:"changed,omitempty"` // legions whose epoch ends, since the ini has something else for their lord to run
+	Count   int           `json:"count"`             // number of upgrades and reloads in this incarnation
+	From    string        `json:"from"`              // version of the previous binary
+	Ready   bool          `json:"ready"`             // all components have restarted
+	Gap     time.Duration `json:"gap_ns"`            // time from the start of the old binary's shutdown until Ready
+	Changed []string      `json:"changed,omitempty"` // legions whose epoch ends because their lord's workload was reconfigured
 }
 
-// Kind says what sort of failure an Error is, so that a program can act on it.
+// ErrorKind is the machine-readable category of an [Error]. Later versions may add kinds; treat an unknown kind like
+// [Failed].
 type Kind string
 
-// The kinds of failure, each with its own HTTP status and exit code.
+// The error kinds, with their HTTP status and the exit code of the cohort command.
 const (
-	Failed      Kind = "failed"      // 500, exit 1: anything else
-	BadRequest  Kind = "bad-request" // 400, exit 2: asking again in the same way cannot help
-	NotFound    Kind = "not-found"   // 404, exit 1: no such item, cache or legion
-	Conflict    Kind = "conflict"    // 409, exit 1: not in the state that things are in
-	Unreachable Kind = "unreachable" // never sent: the client could not reach the node; exit 3
-	NoQuorum    Kind = "no-quorum"   // 503, exit 4: nobody can decide now; asking again may help
+	Failed      Kind = "failed"      // 500, exit 1: any other error
+	BadRequest  Kind = "bad-request" // 400, exit 2: the request is invalid, so a retry cannot succeed
+	NotFound    Kind = "not-found"   // 404, exit 1: no such item, cache, legion or path
+	Conflict    Kind = "conflict"    // 409, exit 1: the current state does not allow the operation
+	Unreachable Kind = "unreachable" // exit 3: the node did not respond; produced only by Client
+	NoQuorum    Kind = "no-quorum"   // 503, exit 4: a retry may succeed, but the operation may have been applied
 )
 
-// Status is the HTTP status that carries a kind.
+// HTTPStatus returns the status code with which the server reports errors of kind k.
 func (k Kind) Status() int {
 	switch k {
 	case BadRequest:
@@ -359,7 +387,7 @@ func (k Kind) Status() int {
 	}
 }
 
-// ExitCode is how a program ends that met a failure of this kind.
+// ExitCode returns the exit code with which the cohort command reports errors of kind k.
 func (k Kind) ExitCode() int {
 	switch k {
 	case BadRequest:
@@ -373,10 +401,12 @@ func (k Kind) ExitCode() int {
 	}
 }
 
-// Error is a failure with its kind. Its text says what to do where something can be done.
+// Error is an API error, and the JSON body of every error response. Programs should act on Kind. Message is for people;
+// it suggests a fix where there is one, and its wording may change.
 type Error struct {
 	Kind Kind   `json:"kind"`
 	Text string `json:"error"`
 }
 
+// Error returns the message.
 func (e *Error) Error() string { return e.Text }

@@ -73,11 +73,11 @@ a while. It does not wait for anybody.`,
 	}
 }
 
-// alarmNames completes the name of an alarm.
+// completeAlarmName provides shell completion for alarm names.
 func (c *client) alarmNames(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var names []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
-		s, _ := node.Status(cmd.Context()) // without an answer there is nothing to complete
+		s, _ := node.Status(cmd.Context()) // on error there are no completions
 		for _, a := range s.Alarms {
 			names = append(names, a.Name)
 		}

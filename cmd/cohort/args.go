@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// group makes cmd one that only holds others: alone it prints help, and an unknown verb is wrong usage,
-// with the verb that may have been meant.
+// commandGroup configures cmd as a container for subcommands. Without arguments it prints help. An unknown subcommand
+// is a usage error, with a suggestion if one is similar.
 func group(cmd *cobra.Command) *cobra.Command {
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -27,7 +27,7 @@ func group(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// exactly takes n arguments; otherwise the error shows the form.
+// exactArgs requires n positional arguments. Its error shows the usage line.
 func exactly(n int) cobra.PositionalArgs { return between(n, n) }
 
 func between(least, most int) cobra.PositionalArgs {
@@ -39,8 +39,8 @@ func between(least, most int) cobra.PositionalArgs {
 	}
 }
 
-// numbersLast puts everything that is not a flag behind "--" when a negative number is among it, which
-// would be taken for a flag.
+// escapeNegativeNumbers moves the positional arguments after "--" if args contains a negative number, which cobra would
+// otherwise parse as a flag.
 func numbersLast(root *cobra.Command, args []string) []string {
 	verb, _, err := root.Find(args)
 	if err != nil || verb.DisableFlagParsing || !slices.ContainsFunc(args, isNegative) {
@@ -63,7 +63,7 @@ func numbersLast(root *cobra.Command, args []string) []string {
 			}
 		}
 	}
-	path := min(strings.Count(verb.CommandPath(), " "), len(rest)) // the words that led to the verb
+	path := min(strings.Count(verb.CommandPath(), " "), len(rest)) // number of words in the subcommand's name
 	return slices.Concat(rest[:path], flags, []string{"--"}, rest[path:])
 }
 

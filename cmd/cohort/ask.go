@@ -14,17 +14,18 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// client is what the verbs that ask a node have in common.
+// cli holds the global flags, which the subcommands share.
 type client struct {
 	data    string
 	json    bool
-	service string // data directory to look into when nothing else is there
+	service string // data directory to try when no other is found
 }
 
-// serviceData is where examples/cohort.service has a node keep its data.
+// serviceDataDir is the data directory that examples/cohort.service uses.
 const serviceData = "/var/lib/cohort"
 
-// dial finds the node to ask: --data, else $COHORT_DATA, else the only data directory under ./cohort-data, else the service's.
+// dial returns a client for the selected node. It tries --data, $COHORT_DATA, the only data directory under
+// ./cohort-data, and the systemd service's directory, in that order.
 func (c *client) dial() (*api.Client, error) {
 	dir := c.data
 	if dir == "" {
@@ -33,13 +34,13 @@ func (c *client) dial() (*api.Client, error) {
 	if dir != "" {
 		return api.NewClient(dir), nil
 	}
-	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", api.SocketName)) // the pattern is well formed
+	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", api.SocketName)) // the pattern is valid
 	switch len(found) {
 	case 1:
 		return api.NewClient(filepath.Dir(found[0])), nil
 	case 0:
 		if _, err := os.Stat(filepath.Join(c.service, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
-			return api.NewClient(c.service), nil // which says who may ask it
+			return api.NewClient(c.service), nil // the client reports a permission error with advice
 		}
 		return nil, &api.Error{Kind: api.Unreachable, Text: "no node runs from this directory (there is no cohort-data/*/" + api.SocketName + "), nor in " + c.service + ": name its data directory with --data DIR"}
 	}
@@ -50,7 +51,8 @@ func (c *client) dial() (*api.Client, error) {
 	return nil, usageError{fmt.Errorf("several nodes keep their data here: choose one with --data: %s", strings.Join(dirs, ", "))}
 }
 
-// status asks for the node's status and shows the part of it that pick names.
+// showStatus fetches the node's status and prints it: the part that pick selects with --json, or the output of text
+// otherwise.
 func (c *client) status(cmd *cobra.Command, pick func(api.Status) any, text func(io.Writer, api.Status)) (api.Status, error) {
 	node, err := c.dial()
 	if err != nil {
@@ -64,7 +66,7 @@ func (c *client) status(cmd *cobra.Command, pick func(api.Status) any, text func
 	return s, c.show(cmd, pick(s), func(w io.Writer) { text(w, s) })
 }
 
-// hidePasswords takes them out of the commands in a status, which is for whoever looks at a screen or into a log.
+// redactPasswords masks passwords in the daemon and cron commands of s, in place, before s is displayed or logged.
 func hidePasswords(s api.Status) {
 	for i := range s.Daemons {
 		s.Daemons[i].Command = config.MaskCommand(s.Daemons[i].Command)
@@ -84,7 +86,7 @@ legion has no lord or a group has no leader.`,
 			if err != nil {
 				return err
 			}
-			if none := leaderless(s); len(none) > 0 { // which is why there is no lord either
+			if none := leaderless(s); len(none) > 0 { // report only this, since it is also why there is no lord
 				return unled(none)
 			}
 			return unled(lordless(s))
@@ -150,12 +152,12 @@ func printLines(w io.Writer, s api.Status) {
 			if i == 0 {
 				fmt.Fprintln(w)
 			}
-			fmt.Fprintf(w, "%s: %s\n", d.Name, strings.ReplaceAll(line, "\t", " ")) // a tab would begin a column
+			fmt.Fprintf(w, "%s: %s\n", d.Name, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
 		}
 	}
 }
 
-// leaderless says which groups cannot agree on anything at the moment.
+// leaderProblems returns a message about the Raft groups that have no leader, or nil if all have one.
 func leaderless(s api.Status) []string {
 	if s.Waiting != "" {
 		return []string{"there is no cluster yet: " + s.Waiting}
@@ -175,7 +177,7 @@ func leaderless(s api.Status) []string {
 	return []string{fmt.Sprintf("groups %s have no leader: more than half of their voters must run and reach each other", strings.Join(names, " and "))}
 }
 
-// lordless says which legions have no lord, and why.
+// lordProblems returns a message, with the reason, for each legion that has no lord.
 func lordless(s api.Status) []string {
 	var out []string
 	for _, l := range s.Legions {
@@ -266,12 +268,13 @@ after legion-preempt-delay. To keep it away, use drain.`,
 	}
 }
 
-// complete completes a command's one argument with what the node's status has.
+// completeFromStatus returns a shell completion function that derives a command's first argument from the node's
+// status.
 func (c *client) complete(names func(s api.Status) []string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		var found []string
 		if node, err := c.dial(); err == nil && len(args) == 0 {
-			s, _ := node.Status(cmd.Context()) // without an answer there is nothing to complete
+			s, _ := node.Status(cmd.Context()) // on error there are no completions
 			found = names(s)
 		}
 		return found, cobra.ShellCompDirectiveNoFileComp
@@ -285,7 +288,7 @@ func legionNames(s api.Status) (names []string) {
 	return names
 }
 
-// lostNames are the nodes that can be forgotten.
+// deadMemberNames returns the nodes that "cohort forget" can remove.
 func lostNames(s api.Status) (names []string) {
 	for _, m := range s.Members {
 		if !m.Alive {

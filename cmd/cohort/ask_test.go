@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// TestNodeThatIsMeant has nodes in several places, of which none answers: the error says who was asked.
+// None of the sockets has a listener, so the error shows which data directory was selected.
 func TestNodeThatIsMeant(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("COHORT_DATA", "")

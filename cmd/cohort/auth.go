@@ -63,11 +63,11 @@ and with 2 when nobody can have such a name or password.`,
 	return cmd
 }
 
-// authRules completes the name of a rule by its place.
+// completeAuthRule provides shell completion for the locations of authentication rules.
 func (c *client) authRules(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var places []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
-		s, _ := node.Status(cmd.Context()) // without an answer there is nothing to complete
+		s, _ := node.Status(cmd.Context()) // on error there are no completions
 		for _, a := range s.Auth {
 			places = append(places, a.Rules...)
 		}
@@ -97,10 +97,10 @@ func notLetIn(user string, t api.AuthTested) error {
 	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s is not let in: %s", user, text)}
 }
 
-// mostTyped is what is read for a password: more than any rule takes.
+// maxPasswordBytes limits the password input. It exceeds what any rule accepts.
 const mostTyped = 64 << 10
 
-// readPassword reads a line from the standard input, or from the terminal, which does not show it.
+// readPassword reads one line from stdin, or else from the terminal with echo disabled.
 func readPassword(cmd *cobra.Command, stdin bool, prompt string) ([]byte, error) {
 	if !stdin {
 		return typed(cmd.Context(), "/dev/tty", prompt)

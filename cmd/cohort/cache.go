@@ -11,7 +11,8 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// cacheVerbs are the operations on one key: what each takes after the key, and what it does.
+// cacheKeyCommands lists the subcommands that operate on one key, with the argument that follows the key and the help
+// text.
 var cacheVerbs = []struct{ name, argument, short string }{
 	{"get", "", "Print an item; exit with 1 when the key is not there"},
 	{"exists", "", "Exit with 0 when the key is there, with 1 when it is not"},
@@ -25,15 +26,15 @@ var cacheVerbs = []struct{ name, argument, short string }{
 	{"del", "", "Remove an item"},
 }
 
-// mostRead is what is read of a file for a value: more than any cache takes, so that too much is refused
-// and not cut.
+// maxValueBytes limits how much of a value file is read. It exceeds the largest cache value, so an oversized value is
+// rejected instead of truncated.
 const mostRead = 1<<20 + 1
 
-// cacheAsk is one operation as it was asked for on the command line.
+// cacheOptions holds a cache operation and the flags that affect its input and output.
 type cacheAsk struct {
 	api.CacheRequest
-	from string // file of the value
-	raw  bool   // print the value and nothing else
+	from string // file to read the value from
+	raw  bool   // print the value without a trailing newline
 }
 
 func (c *client) cacheCommand() *cobra.Command {
@@ -66,7 +67,7 @@ negative one is written as it is: cohort cache inc balance -5`,
 			verb.Flags().BoolVar(&ask.Local, "local", false, "read this node's table, which may be a moment behind")
 		case "set", "update":
 			verb.Flags().StringVar(&ask.from, "from", "", "read the value from a `file` instead, - is the standard input")
-			_ = verb.MarkFlagFilename("from") // fails for unknown flags only
+			_ = verb.MarkFlagFilename("from") // fails only for an unknown flag
 		}
 		cmd.AddCommand(verb)
 	}
@@ -125,7 +126,7 @@ func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []s
 	return c.showItem(cmd, ask, a)
 }
 
-// value is what is to be stored: the argument, or what a file holds.
+// readValue returns the value to store, from the argument or from the --from file.
 func (a *cacheAsk) value(cmd *cobra.Command, args []string) ([]byte, error) {
 	switch {
 	case (a.from != "") == (len(args) == 1):
@@ -164,6 +165,6 @@ func (c *client) showItem(cmd *cobra.Command, ask cacheAsk, a api.CacheAnswer) e
 	if !ask.raw {
 		a.Value = append(a.Value, '\n')
 	}
-	_, err := out.Write(a.Value) // as it is: tabs and blanks too
+	_, err := out.Write(a.Value) // bypass tabwriter to preserve tabs and spaces
 	return err
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// mistakes are all that is wrong with a configuration, one a line, each with its place.
+// configErrors lists all errors in a configuration. Each is one line that starts with its location.
 type mistakes struct {
 	file string
 	all  []string
@@ -36,9 +36,9 @@ func (m mistakes) Error() string {
 	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, counted(len(m.all), "mistake"))
 }
 
-// apart takes joined errors apart. A mistake is one line.
+// flattenErrors splits joined errors into their messages, each on one line.
 func apart(err error) []string {
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // what is wrapped has one text
+	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // an error wrapped with %w is a single message
 	if !ok {
 		return []string{strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")}
 	}
@@ -49,14 +49,14 @@ func apart(err error) []string {
 	return out
 }
 
-// report is what check found.
+// checkReport is the result of "cohort check".
 type report struct {
 	OK       bool     `json:"ok"`
 	Mistakes []string `json:"errors"`  // "file:line: text"
-	Notices  []string `json:"notices"` // the same form: accepted, and has no effect or is risky
-	Summary  []string `json:"summary"` // what a node would do; empty when it would not start
+	Notices  []string `json:"notices"` // same format; options that are accepted but ignored or risky
+	Summary  []string `json:"summary"` // what the node would do; empty if it would not start
 
-	upgrade.ConfigProbe // an upgrade must leave the node where it is
+	upgrade.ConfigProbe // settings that an in-place upgrade must not change
 }
 
 func checkCommand(c *client) *cobra.Command {
@@ -81,14 +81,15 @@ or behind the file it prints the same for programs.`,
 	return cmd
 }
 
-// examine has the rules compiled too, whatever is wrong elsewhere: all mistakes are to be told at once.
+// checkConfig validates cfg. It compiles the routing rules even if loading failed, so that all errors are reported at
+// once.
 func examine(file string, cfg *config.Config, wrong error) (report, error) {
 	r := report{
 		Mistakes: []string{}, Notices: append([]string{}, cfg.Notices...), Summary: []string{},
 		ConfigProbe: upgrade.NewConfigProbe(cfg),
 	}
 	asNext := os.Getenv(upgrade.ProbeEnv) != ""
-	if err := procsetup.Chdir(cfg); asNext && err != nil { // else it is told already that it is not there
+	if err := procsetup.Chdir(cfg); asNext && err != nil { // outside an upgrade probe, loading has already reported a missing directory
 		wrong = errors.Join(wrong, err)
 	}
 	if !asNext && wrong == nil {
@@ -118,7 +119,8 @@ func examine(file string, cfg *config.Config, wrong error) (report, error) {
 	return r, usageError{mistakes{file, all}}
 }
 
-// lineOf is where in file a mistake is; what is elsewhere comes last.
+// errorLine returns the line number of an error message in file. It returns math.MaxInt for other locations, so that
+// they sort last.
 func lineOf(file, mistake string) int {
 	behind, here := strings.CutPrefix(mistake, file+":")
 	number, _, _ := strings.Cut(behind, ":")
@@ -128,7 +130,7 @@ func lineOf(file, mistake string) int {
 	return math.MaxInt
 }
 
-// showReport prints what is no mistake; those are told as errors, unless it is JSON.
+// showReport prints the notices and the summary. Errors go to stderr separately, and appear here only with --json.
 func (c *client) showReport(cmd *cobra.Command, file string, r report) error {
 	return c.show(cmd, r, func(w io.Writer) {
 		for _, n := range r.Notices {

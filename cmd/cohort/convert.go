@@ -37,7 +37,7 @@ the same options without mistakes, else 2.`,
 					fmt.Fprintf(cmd.ErrOrStderr(), "%s:%d: %s: %s: %s\n", args[0], r.Line, r.Option, r.What, r.Why)
 				}
 				if output == "" {
-					fmt.Fprint(cmd.OutOrStdout(), result.Text) // as it is: a value may have tabs
+					fmt.Fprint(cmd.OutOrStdout(), result.Text) // bypass tabwriter, since values may contain tabs
 				}
 			})
 			switch {
@@ -55,7 +55,8 @@ the same options without mistakes, else 2.`,
 	return cmd
 }
 
-// writeNew writes a file that is not there yet, whole or not at all. The secrets of a configuration are for its owner.
+// writeNewFile creates a file that must not exist, and removes it again if writing fails. Its mode is 0600, because a
+// configuration may contain secrets.
 func writeNew(file, text string) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -63,7 +64,7 @@ func writeNew(file, text string) error {
 	}
 	_, err = f.WriteString(text)
 	if err = errors.Join(err, f.Close()); err != nil {
-		os.Remove(file) //nolint:errcheck // what matters is why it could not be written
+		os.Remove(file) //nolint:errcheck // the write error is the one to report
 	}
 	return err
 }

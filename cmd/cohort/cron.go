@@ -60,7 +60,7 @@ job of a legion ran where its lord was: all nodes that answer are asked.`,
 	return cmd
 }
 
-// lookAgain is how often a run is asked after that is waited for.
+// cronPollInterval is how often "cohort cron run" checks whether the job has finished.
 const lookAgain = 200 * time.Millisecond
 
 func (c *client) cronRun(cmd *cobra.Command, args []string) error {
@@ -98,11 +98,11 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s failed after %s: %s", args[0], run.Took.Round(time.Millisecond), run.Why)}
 }
 
-// jobNames completes the name of a job.
+// completeJobName provides shell completion for cron job names.
 func (c *client) jobNames(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var names []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
-		s, _ := node.Status(cmd.Context()) // without an answer there is nothing to complete
+		s, _ := node.Status(cmd.Context()) // on error there are no completions
 		for _, j := range s.Crons {
 			names = append(names, j.Name)
 		}
@@ -154,7 +154,7 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Began.Format(time.DateTime), scheduled, took, r.Node, resultOf(r))
 	}
-	if !lines { // the latest that has ended: there are no lines before
+	if !lines { // show the latest finished run, since unfinished runs have no output yet
 		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Ended }), 0)
 		runs = runs[latest : latest+1]
 	}
@@ -166,9 +166,9 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 	}
 }
 
-// printSaid shows the end of what a run said.
+// printRunOutput prints the last lines of a run's output.
 func printSaid(w io.Writer, r api.CronRun) {
 	for _, line := range r.Lines {
-		fmt.Fprintln(w, strings.ReplaceAll(line, "\t", " ")) // a tab would begin a column
+		fmt.Fprintln(w, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// devIni is what the three nodes of `cohort dev` run; the rest is given on their command lines.
+// devIni is the configuration that the three nodes of "cohort dev" share. Per-node options are passed as arguments.
 //
 //go:embed dev.ini
 var devIni string
@@ -42,7 +42,7 @@ behind.`,
 				return err
 			}
 			d.screen = newScreen(cmd.OutOrStdout())
-			d.memcached, _ = exec.LookPath("memcached") // without it there is a stand-in
+			d.memcached, _ = exec.LookPath("memcached") // if it is missing, dev-daemon is used instead
 			return d.run(cmd.Context())
 		},
 	}
@@ -58,23 +58,23 @@ Flags:
 	return cmd
 }
 
-// dev is one run of `cohort dev`.
+// devCluster is the local three-node cluster that "cohort dev" runs.
 type dev struct {
-	self         string // this binary
-	memcached    string // where it is, "" for our own stand-in
+	self         string // path of this binary
+	memcached    string // path of memcached; empty if it is not installed
 	restartAfter time.Duration
 	debug        bool
 	screen       *screen
-	dir          string // everything it leaves on disk until it ends
+	dir          string // temporary directory, removed on exit
 	nodes        []*devNode
 }
 
-// settleWithin is how long the three nodes may take to come together.
+// devStartTimeout limits the time for the three nodes to form a cluster.
 const settleWithin = time.Minute
 
 func (d *dev) run(ctx context.Context) (err error) {
 	began := time.Now()
-	// A second Ctrl-C must not end this process before the nodes: they would stay.
+	// Catch a second Ctrl-C, which would otherwise kill this process before it has stopped the nodes.
 	again := make(chan os.Signal, 1)
 	signal.Notify(again, endSignals()...)
 	defer signal.Stop(again)
@@ -123,7 +123,8 @@ func (d *dev) run(ctx context.Context) (err error) {
 	return nil
 }
 
-// waitPatiently waits for the nodes to end. It is bounded by killWithin.
+// waitForNodes waits for the nodes to exit, which takes at most devStopTimeout. It prints a message for each repeated
+// signal.
 func (d *dev) waitPatiently(wg *sync.WaitGroup, again <-chan os.Signal) {
 	gone := make(chan struct{})
 	go func() {
@@ -136,7 +137,7 @@ func (d *dev) waitPatiently(wg *sync.WaitGroup, again <-chan os.Signal) {
 		case <-gone:
 			return
 		case <-again:
-			if told { // the first one is what ends us
+			if told { // the first signal is the one that started the shutdown
 				d.screen.say("still stopping; a node that takes longer than %s is killed\n", killWithin)
 			}
 			told = true
@@ -144,7 +145,7 @@ func (d *dev) waitPatiently(wg *sync.WaitGroup, again <-chan os.Signal) {
 	}
 }
 
-// prepare chooses ports and writes the files the nodes read. The ports are ours until block is closed.
+// prepare writes the nodes' files and reserves their ports. Closing the result releases the reservation.
 func (d *dev) prepare() (block io.Closer, err error) {
 	if err := os.Symlink(d.self, filepath.Join(d.dir, "cohort")); err != nil {
 		return nil, err
@@ -164,9 +165,8 @@ func (d *dev) prepare() (block io.Closer, err error) {
 	return takePorts(d.nodes)
 }
 
-// takePorts gives the nodes the first free ones of 7401 and on, 8081 and on, 11311 and on, or those ten
-// higher, and so on. Another `cohort dev` sees by a socket without a file that they are taken, before any
-// node listens.
+// reservePorts assigns free ports to the nodes, starting at 7401, 8081 and 11311 and moving up in steps of ten. It
+// holds an abstract unix socket as a lock, so that another "cohort dev" skips these ports even before the nodes listen.
 func takePorts(nodes []*devNode) (block io.Closer, err error) {
 	for shift := 0; shift < 1000; shift += 10 {
 		taken, err := net.Listen("unix", fmt.Sprintf("@cohort-dev-%d", 7401+shift))
@@ -202,7 +202,8 @@ func isFree(addr string) bool {
 	return true
 }
 
-// settled says that every node knows all three, the lord and its daemon run, and the limit can be asked.
+// isReady reports whether every node sees all members, a lord, the cache and its HTTP port, and the lord's daemon is
+// running.
 func (d *dev) settled(ctx context.Context) bool {
 	running := false
 	for _, n := range d.nodes {
@@ -222,7 +223,7 @@ func (d *dev) settled(ctx context.Context) bool {
 	return running
 }
 
-// waitFor asks until ok, ctx ends, or the time is up.
+// waitFor polls ok until it returns true, ctx is done or the timeout expires.
 func waitFor(ctx context.Context, most time.Duration, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
@@ -238,8 +239,8 @@ func waitFor(ctx context.Context, most time.Duration, ok func() bool) error {
 	return nil
 }
 
-// welcome is what a newcomer reads: what runs where, and what to try. Every command is one line, indented
-// by six, that works as it stands; all else fits into 80 columns. It is empty if the lord has gone meanwhile.
+// welcomeText returns the table of nodes and the commands to try, or "" if no lord is running the daemon. Each command
+// is a single line, indented by six spaces, that can be pasted as is. All other lines fit in 80 columns.
 func (d *dev) welcome(ctx context.Context, took time.Duration) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops all of it and leaves nothing behind.\n\n", took.Seconds())
@@ -256,7 +257,7 @@ func (d *dev) welcome(ctx context.Context, took time.Duration) string {
 		}
 		row := fmt.Sprintf("  %-6s%-7d%-16s%-23s%-9d%s", n.name, n.valor, n.gossip, "http://"+n.http, n.pid(), note)
 		fmt.Fprintln(&b, strings.TrimRight(row, " "))
-		_, port, _ := net.SplitHostPort(n.http) // our own, well formed
+		_, port, _ := net.SplitHostPort(n.http) // the address is valid
 		ports = append(ports, port)
 	}
 	switch {
@@ -299,7 +300,7 @@ The log goes on here:
 	return b.String()
 }
 
-// sweep ends what nodes that were killed left running, which may take a moment longer than they.
+// sweep kills any processes left by nodes that were killed, since those can briefly outlive their node.
 func (d *dev) sweep(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killWithin)
 	defer cancel()
@@ -311,8 +312,8 @@ func (d *dev) sweep(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// devDaemonCommand is the lord's daemon of `cohort dev` where memcached is not installed: it says that it
-// lives, and does nothing else.
+// devDaemonCommand returns the hidden subcommand that "cohort dev" runs on the lord if memcached is not installed. It
+// only prints a line every minute.
 func devDaemonCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "dev-daemon", Hidden: true, Args: exactly(0),

@@ -29,17 +29,17 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// show is a real `cohort dev` of a test, in a process group of its own as in a terminal.
+// devProcess is a real "cohort dev" process. It has its own process group, as it would in a terminal.
 type show struct {
 	t    *testing.T
 	cmd  *exec.Cmd
-	tmp  string // where it keeps everything
-	mark string // in the environment of all it ever starts
+	tmp  string // its TMPDIR
+	mark string // environment entry that all its descendants inherit
 	done chan struct{}
 
 	mu    sync.Mutex
 	lines []string
-	more  chan struct{} // closed at the next line
+	more  chan struct{} // closed when the next line arrives
 }
 
 func startDev(t *testing.T, path string, args ...string) *show {
@@ -61,7 +61,7 @@ func startDev(t *testing.T, path string, args ...string) *show {
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	go func() { // ends with the process, which the test waits for
+	go func() { // returns when the process exits; the cleanup waits for it
 		defer close(s.done)
 		for in := bufio.NewScanner(out); in.Scan(); {
 			s.mu.Lock()
@@ -70,11 +70,11 @@ func startDev(t *testing.T, path string, args ...string) *show {
 			s.more = make(chan struct{})
 			s.mu.Unlock()
 		}
-		_ = s.cmd.Wait() // how it ended is looked at where it matters
+		_ = s.cmd.Wait() // tests that need the exit status read ProcessState
 	}()
 	t.Cleanup(func() {
 		for _, pid := range marked(s.mark) {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // may be gone by now
+			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have exited
 		}
 		<-s.done
 		if t.Failed() {
@@ -84,7 +84,7 @@ func startDev(t *testing.T, path string, args ...string) *show {
 	return s
 }
 
-// until waits for a line that matches, and returns all lines up to now and the groups of the match.
+// waitForLine waits for a line that matches expr. It returns all lines so far and the submatches.
 func (s *show) until(expr string) (lines, groups []string) {
 	s.t.Helper()
 	re := regexp.MustCompile(expr)
@@ -108,7 +108,7 @@ func (s *show) until(expr string) (lines, groups []string) {
 	}
 }
 
-// endsClean waits for the end, and wants no file and no process left.
+// expectCleanExit waits for exit code 0 and checks that no files or processes remain.
 func (s *show) endsClean() {
 	s.t.Helper()
 	select {
@@ -127,7 +127,7 @@ func (s *show) endsClean() {
 	}
 }
 
-// marked are the live processes with this in their environment.
+// processesWithEnv returns the live processes whose environment contains the given entry.
 func marked(mark string) []int {
 	var pids []int
 	files, _ := filepath.Glob("/proc/[0-9]*/environ")
@@ -145,13 +145,13 @@ func marked(mark string) []int {
 
 func describe(pids []int) (out []string) {
 	for _, pid := range pids {
-		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may be gone by now
+		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
 		out = append(out, strings.ReplaceAll(string(line), "\x00", " "))
 	}
 	return out
 }
 
-// sh runs a command as a newcomer who pastes it.
+// runShell runs a command as if it were pasted into a shell, and returns its output.
 func sh(t *testing.T, command string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -165,7 +165,7 @@ func sh(t *testing.T, command string) string {
 	return string(out)
 }
 
-// eventually asks again and again.
+// eventually polls ok and fails the test on timeout.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	if waitFor(t.Context(), patience, ok) != nil {
@@ -173,13 +173,13 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// rules says whether the node is lord, and its daemon runs.
+// isLordWithDaemon reports whether the node is lord and its daemon is running.
 func rules(t *testing.T, data string) bool {
 	s, err := api.NewClient(data).Status(t.Context())
 	return err == nil && len(s.Legions) == 1 && s.Legions[0].IsLord && len(s.Daemons) == 1 && s.Daemons[0].State == "running"
 }
 
-// TestDev is the first hour of a newcomer: start, paste every command that it prints, Ctrl-C.
+// The test follows a new user: start the cluster, paste every suggested command, and press Ctrl-C.
 func TestDev(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "curl")
@@ -197,7 +197,7 @@ func TestDev(t *testing.T) {
 	}
 	flood, status, count, drain, drainOff, kill := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
 	dir := filepath.Dir(strings.Fields(status)[0])
-	// n1 has the greatest valor, but on a slow machine another may be first.
+	// n1 has the highest valor, but on a slow machine another node may be elected first.
 	_, groups := s.until(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
 	lord := groups[1]
 	s.until(`^  ` + lord + `, the lord, runs \S+ \(pid \d+\)$`)
@@ -205,14 +205,14 @@ func TestDev(t *testing.T) {
 	ruled := func(but string) bool {
 		return slices.ContainsFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name != but && rules(t, data(name)) })
 	}
-	eventually(t, "one is lord and runs the daemon", func() bool { return ruled("") }) // n1 may take over just now
+	eventually(t, "one is lord and runs the daemon", func() bool { return ruled("") }) // n1 may be taking over right now
 	for _, want := range []string{`  NODE +VALOR +CLUSTER +HTTP +PID$`, `  n3 +10 +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+`} {
 		s.until("^" + want)
 	}
 
 	const most = "200 200 200 200 200 200 200 200 200 200 503 503 503 503 503"
 	got := strings.Join(strings.Fields(sh(t, flood)), " ")
-	if got != most { // 503 is also the answer of a cluster that elects just then, on a machine that stood still
+	if got != most { // an election after a machine pause also causes 503, so retry once
 		time.Sleep(31 * time.Second)
 		got = strings.Join(strings.Fields(sh(t, flood)), " ")
 	}
@@ -253,8 +253,7 @@ func TestDev(t *testing.T) {
 	s.endsClean()
 }
 
-// TestDevWithoutMemcached has nothing in its PATH, and ends as a terminal ends it: the signal goes to the
-// whole group, and the user is impatient.
+// The PATH is empty, and SIGINT goes to the whole process group twice, as from an impatient user at a terminal.
 func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, t.TempDir())
@@ -270,17 +269,17 @@ func TestDevWithoutMemcached(t *testing.T) {
 	s.endsClean()
 }
 
-// TestDevStoppedEarly is stopped before there is a cluster.
+// The signal arrives before the cluster has formed.
 func TestDevStoppedEarly(t *testing.T) {
 	t.Parallel()
 	caught := make(chan os.Signal, 1)
-	signal.Notify(caught, unix.SIGHUP) // where the tests run under nohup, dev would inherit that it is ignored, and go on
+	signal.Notify(caught, unix.SIGHUP) // under nohup, the child would otherwise inherit that SIGHUP is ignored
 	defer signal.Stop(caught)
 	for name, line := range map[string]string{"at once": "^three nodes start", "while they find each other": "bootstrapping cluster"} {
 		t.Run(name, func(t *testing.T) {
 			s := startDev(t, os.Getenv("PATH"))
 			s.until(line)
-			if err := s.cmd.Process.Signal(unix.SIGHUP); err != nil { // the terminal was closed
+			if err := s.cmd.Process.Signal(unix.SIGHUP); err != nil { // as when the terminal closes
 				t.Fatal(err)
 			}
 			s.endsClean()
@@ -288,7 +287,7 @@ func TestDevStoppedEarly(t *testing.T) {
 	}
 }
 
-// TestDevStoppedRightAfterTheLordWasKilled ends while what a killed lord ran may still be there.
+// Shutdown starts while the killed lord's daemon may still be running.
 func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
@@ -300,7 +299,7 @@ func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 	s.endsClean()
 }
 
-// TestDevKilled shows that no node stays when there is nobody left to stop it.
+// The nodes must exit even if "cohort dev" is killed and cannot stop them.
 func TestDevKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
@@ -311,11 +310,11 @@ func TestDevKilled(t *testing.T) {
 	eventually(t, "all processes are gone", func() bool { return len(marked(s.mark)) == 0 })
 }
 
-// TestNodesThatDoNotStart has programs of our own in the place of nodes.
+// Shell scripts stand in for the node binary.
 func TestNodesThatDoNotStart(t *testing.T) {
 	for name, tt := range map[string]struct {
 		script string
-		want   string // in the error
+		want   string // regexp for the error
 		code   int
 	}{
 		"wrong configuration": {`echo "dev.ini:3: no such option" >&2; exit 2`, `node n\d does not start: exit status 2: dev.ini:3: no such option`, 2},
@@ -348,8 +347,7 @@ func TestNodesThatDoNotStart(t *testing.T) {
 	}
 }
 
-// TestTakePorts takes ports three times: beside another `cohort dev`, and beside another program that has
-// one of them.
+// Three reservations get distinct ports, despite another reservation and another process that uses one port.
 func TestTakePorts(t *testing.T) {
 	var all []*devNode
 	take := func() io.Closer {

@@ -15,14 +15,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// screen is where `cohort dev` writes, a line at a time.
+// console serializes the output of "cohort dev" and optionally colors it.
 type screen struct {
 	mu      sync.Mutex
 	out     io.Writer
 	colours bool
 }
 
-// newScreen writes to out, in colours where that is a terminal, unless NO_COLOR is set (no-color.org).
+// newConsole returns a console that writes to out. It uses color if out is a terminal and NO_COLOR is not set
+// (no-color.org).
 func newScreen(out io.Writer) *screen {
 	s := &screen{out: out}
 	if f, ok := out.(*os.File); ok && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
@@ -44,10 +45,10 @@ const (
 	grey   = 90
 )
 
-// paint gives each node its colour.
+// nodeLabel returns the node's name in that node's color.
 func (s *screen) paint(node string) string {
 	n, _ := strconv.Atoi(strings.TrimLeft(node, "n")) // n1, n2, n3
-	return s.in(34+n%3, node)                         // blue, magenta, cyan: not those of warnings
+	return s.in(34+n%3, node)                         // blue, magenta or cyan, which differ from the warning colors
 }
 
 func (s *screen) in(colour int, text string) string {
@@ -57,22 +58,22 @@ func (s *screen) in(colour int, text string) string {
 	return fmt.Sprintf("\x1b[%dm%s\x1b[0m", colour, text)
 }
 
-// follower turns the log of one node into lines for people.
+// logPrinter is a writer that parses a node's JSON log and prints it in a readable form.
 type follower struct {
 	node   string
 	screen *screen
-	half   []byte   // of a line
-	said   []string // what was no log, the last of it
-	ready  bool     // the node said so
+	half   []byte   // incomplete last line
+	said   []string // most recent lines that were not log records
+	ready  bool     // the node has logged that it is ready
 }
 
-// mostSaid is how many lines that are no log are kept.
+// maxPlainLines is the number of non-log lines that are kept for error messages.
 const mostSaid = 20
 
-// longest is the most that is kept of a line without an end.
+// maxLineBytes is the length at which an unterminated line is flushed.
 const longest = 1 << 20
 
-// Write is called by one goroutine.
+// Write implements io.Writer. It is not safe for concurrent use.
 func (f *follower) Write(b []byte) (int, error) {
 	f.half = append(f.half, b...)
 	for {
@@ -88,7 +89,7 @@ func (f *follower) Write(b []byte) (int, error) {
 	}
 }
 
-// flush shows what had no line feed at its end.
+// flush prints any incomplete last line.
 func (f *follower) flush() {
 	if len(f.half) > 0 {
 		f.show(f.half)
@@ -112,7 +113,7 @@ func (f *follower) show(line []byte) {
 	f.screen.say("%s %s  %s\n", f.screen.in(grey, r.clock()), f.screen.paint(f.node), r.text(f.screen))
 }
 
-// record is a line of a node's log.
+// logRecord is a parsed line of a node's JSON log.
 type record struct {
 	at             time.Time
 	level, message string
@@ -121,8 +122,8 @@ type record struct {
 
 type fact struct{ key, value string }
 
-// parseRecord keeps the order of the facts, and of a key that comes twice its first value: what belongs to
-// the log itself stands in front.
+// parseRecord parses a JSON log line and preserves the order of its attributes. Only the first time, level and msg are
+// treated as slog's built-in keys; later ones are ordinary attributes.
 func parseRecord(line []byte) (r record, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.UseNumber()
@@ -140,7 +141,7 @@ func parseRecord(line []byte) (r record, ok bool) {
 		}
 		switch text, _ := value.(string); {
 		case key == "time" && i == 0:
-			r.at, _ = time.Parse(time.RFC3339Nano, text) // shown as midnight when it is no time
+			r.at, _ = time.Parse(time.RFC3339Nano, text) // an invalid time is shown as midnight
 		case key == "level" && r.level == "":
 			r.level = text
 		case key == "msg" && r.message == "":
@@ -173,7 +174,7 @@ const clockFormat = "15:04:05.000"
 
 func (r record) clock() string { return r.at.Format(clockFormat) }
 
-// text is the message and its facts, the node apart, which stands in front of the line.
+// format returns the message and its attributes. It omits the node attribute, which the line's prefix already shows.
 func (r record) text(s *screen) string {
 	var b strings.Builder
 	switch r.level {

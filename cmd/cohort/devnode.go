@@ -17,14 +17,14 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// killWithin is how long a node may take to stop before it is killed.
+// devStopTimeout is how long a node may take to stop before it is killed.
 const killWithin = 20 * time.Second
 
-// devNode is one of the three.
+// devNode is one node process of "cohort dev".
 type devNode struct {
 	name                string
 	valor               int
-	gossip, http, cache string // addresses
+	gossip, http, cache string // listen addresses
 	data                string
 	proc                atomic.Pointer[os.Process]
 }
@@ -36,7 +36,7 @@ func (n *devNode) pid() int {
 	return 0
 }
 
-// arguments are what the node is started with.
+// nodeArgs returns the command-line arguments for n.
 func (d *dev) arguments(n *devNode) []string {
 	var all []string
 	for _, o := range d.nodes {
@@ -54,21 +54,21 @@ func (d *dev) arguments(n *devNode) []string {
 	return args
 }
 
-// daemon is the command that runs where the lord is.
+// daemonCommand returns the command that n runs while it is lord.
 func (d *dev) daemon(n *devNode) string {
 	if d.memcached == "" {
 		return daemons.Quote(filepath.Join(d.dir, "cohort")) + " dev-daemon"
 	}
-	host, port, _ := net.SplitHostPort(n.cache) // our own, well formed
+	host, port, _ := net.SplitHostPort(n.cache) // the address is valid
 	command := fmt.Sprintf("%s -l %s -p %s -m 16", daemons.Quote(d.memcached), host, port)
 	if os.Geteuid() == 0 {
-		command += " -u nobody" // it refuses to run as root
+		command += " -u nobody" // memcached refuses to run as root
 	}
 	return command
 }
 
-// keep runs one node, and starts it again when it was killed. A node that ends by itself before it is
-// ready, or because of its configuration, would do so again: that is an error.
+// superviseNode runs a node and restarts it after it exits. It returns an error instead if the node exits on its own
+// before it is ready, or with a configuration error, because a restart would fail the same way.
 func (d *dev) keep(ctx context.Context, n *devNode) error {
 	for {
 		said, ready, err := d.once(ctx, n)
@@ -79,7 +79,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 		killed := errors.As(err, &exit) && !exit.Exited()
 		failure := fmt.Errorf("node %s does not start: %s: %s", n.name, how(err), said)
 		switch {
-		case killed: // again
+		case killed: // restart it
 		case exit != nil && exit.ExitCode() == 2:
 			return usageError{failure}
 		case !ready:
@@ -94,7 +94,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 	}
 }
 
-// how says how a process ended.
+// describeExit formats the result of exec.Cmd.Wait.
 func how(err error) string {
 	if err == nil {
 		return "exit status 0"
@@ -102,10 +102,11 @@ func how(err error) string {
 	return err.Error()
 }
 
-// once runs a node until it ends, and asks it to when ctx does. said is what it wrote that is no log,
-// which is why it did not start; ready is whether it was.
+// runNodeOnce runs a node until it exits, and sends it SIGTERM when ctx is done. It returns the node's non-log output,
+// which explains a startup failure, and whether the node became ready.
 func (d *dev) once(ctx context.Context, n *devNode) (said string, ready bool, err error) {
-	// The kernel ends the node when the thread that started it is gone: then this process was killed.
+	// Pdeathsig fires when the parent thread exits, so lock the thread. The node then gets it only if this process is
+	// killed.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	log := &follower{node: n.name, screen: d.screen}
@@ -113,7 +114,7 @@ func (d *dev) once(ctx context.Context, n *devNode) (said string, ready bool, er
 	cmd.Stderr = log
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = killWithin
-	// A Ctrl-C of the terminal goes to the whole group. The nodes are to hear it from us, once.
+	// Use a separate process group, so that Ctrl-C reaches only this process and each node gets exactly one signal.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
 		return "", false, err

@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestPagesWithANode runs the commands of pages, each against a real node with the ini that stands above it.
+// The commands in the documentation run against a real node with the configuration that precedes them on the page.
 func TestPagesWithANode(t *testing.T) {
 	testenv.Program(t, "curl")
 	testenv.Program(t, "python3")
@@ -57,7 +57,7 @@ func runConsoles(t *testing.T, dir, page string) {
 	for _, console := range block(t, page, "console") {
 		for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
 			command, want, _ := strings.Cut(example, "\n")
-			ctx, cancel := context.WithTimeout(t.Context(), 2*patience) // some wait until something is so
+			ctx, cancel := context.WithTimeout(t.Context(), 2*patience) // some commands poll for a condition
 			cmd := exec.CommandContext(ctx, "sh", "-c", command)
 			cmd.Dir, cmd.WaitDelay = dir, time.Second
 			cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
@@ -71,8 +71,8 @@ func runConsoles(t *testing.T, dir, page string) {
 	}
 }
 
-// startNode runs node.ini in dir, where it keeps its data in ./data, until the test ends. It comes back when the node has
-// its caches, is lord, and has started its daemons.
+// startNode runs node.ini in dir, with its data in ./data, for the duration of the test. It returns once the node has
+// its caches, is lord and has started its daemons.
 func startNode(t *testing.T, dir string, caches, daemons int) {
 	t.Helper()
 	bin, err := exec.LookPath("cohort")

@@ -35,7 +35,7 @@ func TestOptionsPageIsCurrent(t *testing.T) {
 	}
 }
 
-// The first ini of the page is right as it stands.
+// The example configuration in the introduction loads without errors or notices.
 func TestOptionsExample(t *testing.T) {
 	_, ini, _ := strings.Cut(optionsIntro, "```ini\n")
 	ini, _, _ = strings.Cut(ini, "```")
@@ -52,9 +52,8 @@ func TestOptionsExample(t *testing.T) {
 	}
 }
 
-// TestConfigurationPage runs the commands of docs/configuration.md. The blocks before a command are its files:
-// "```ini web.ini" is web.ini, and "```ini" node.ini. Each command is run in a directory with the files of its
-// section alone.
+// The test runs the commands in docs/configuration.md. Code blocks before a command are its files: "```ini web.ini" is
+// web.ini, and "```ini" is node.ini. Each section has its own directory.
 func TestConfigurationPage(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/configuration.md")
@@ -68,7 +67,7 @@ func TestConfigurationPage(t *testing.T) {
 			info, text, _ := strings.Cut(b, "\n")
 			kind, file, _ := strings.Cut(info, " ")
 			switch kind {
-			case "": // the end of a block
+			case "": // closing fence
 			case "console":
 				ran += runExamples(t, dir, text)
 			default:
@@ -83,7 +82,7 @@ func TestConfigurationPage(t *testing.T) {
 	}
 }
 
-// runExamples runs the lines that begin with "$ ", each of which must print what follows it.
+// runExamples runs the lines that start with "$ " and compares their output with the lines that follow.
 func runExamples(t *testing.T, dir, console string) (ran int) {
 	t.Helper()
 	for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
@@ -91,7 +90,7 @@ func runExamples(t *testing.T, dir, console string) (ran int) {
 		cmd := exec.Command("sh", "-c", command)
 		cmd.Dir = dir
 		cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
-		out, _ := cmd.CombinedOutput() // what it prints says whether it failed
+		out, _ := cmd.CombinedOutput() // the output shows whether it failed
 		if got := strings.TrimSpace(string(out)); !like(got, strings.TrimSpace(want)) {
 			t.Errorf("%s\nprinted %s\nwant    %s", command, got, want)
 		}
@@ -100,7 +99,7 @@ func runExamples(t *testing.T, dir, console string) (ran int) {
 	return ran
 }
 
-// block gives the fenced blocks of a page that are of one kind.
+// fencedBlocks returns the contents of a page's code blocks of one language.
 func block(t *testing.T, page, kind string) (out []string) {
 	t.Helper()
 	for _, b := range strings.Split(page, "\n```"+kind+"\n")[1:] {
@@ -116,10 +115,10 @@ func block(t *testing.T, page, kind string) (out []string) {
 	return out
 }
 
-// columns stand further apart where one of their values is long, as "running" is beside "ok".
+// columnGap matches the padding between table columns, whose width depends on the values.
 var columns = regexp.MustCompile(" {2,}")
 
-// like says whether got is want, in which ... stands for anything.
+// matchesExample reports whether got matches want, in which "..." matches any text.
 func like(got, want string) bool {
 	expr := strings.ReplaceAll(regexp.QuoteMeta(want), `\.\.\.`, `(?s:.*)`)
 	expr = columns.ReplaceAllString(expr, " {2,}")

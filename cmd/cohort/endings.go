@@ -16,19 +16,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// endings make signals that ask this process to end into the end of a context.
+// shutdownWatcher cancels a context when the process receives a shutdown signal.
 type endings struct {
 	which   []os.Signal
 	signals chan os.Signal
 	off     sync.Once
-	seen    chan struct{} // closed when none can come any more
-	asked   bool          // once seen is closed: one came
+	seen    chan struct{} // closed when the watching goroutine has exited
+	asked   bool          // a signal was received; valid once done is closed
 }
 
 type endingsKey struct{}
 
-// untilAsked gives a context that ends with the first signal. A second one ends the process at once, as a shell user
-// expects.
+// watchShutdownSignals returns a context that the first of the signals cancels. A second signal kills the process
+// immediately, as shell users expect.
 func untilAsked(ctx context.Context, which []os.Signal) (context.Context, *endings) {
 	ctx, cancel := context.WithCancel(ctx)
 	e := &endings{which: which, signals: make(chan os.Signal, 1), seen: make(chan struct{})}
@@ -43,32 +43,33 @@ func untilAsked(ctx context.Context, which []os.Signal) (context.Context, *endin
 	return context.WithValue(ctx, endingsKey{}, e), e
 }
 
-// last ends the watch, and says whether a signal has come. A later one has its usual effect: it ends the process at once.
+// stop stops watching and reports whether a signal was received. Later signals have their default effect and kill the
+// process.
 func (e *endings) last() bool {
 	for patience := 100; patience > 0 && pending("/proc/self/status", "ShdPnd", e.which...); patience-- {
-		time.Sleep(time.Millisecond) // the kernel has one, and the thread that is to take it waits for a processor
+		time.Sleep(time.Millisecond) // a signal is pending, but the thread that will handle it is waiting for a CPU
 	}
-	signal.Stop(e.signals) // those under way have come when it returns
+	signal.Stop(e.signals) // returns after in-flight signals have been delivered
 	e.off.Do(func() { close(e.signals) })
 	<-e.seen
 	return e.asked
 }
 
-// leave is last for a program that another one is about to take the place of. From here on such a signal ends the process,
-// whichever program it is by then: the kernel sees to that where no handler of ours stands in between. One that a thread had
-// taken but not handled would be gone with that thread, so all of them have handled theirs when it returns.
+// stopBeforeExec is like stop, but guarantees that no signal is lost across a following exec. It restores the kernel's
+// default action, so that a later signal kills the process before or after the exec. It then waits for all threads to
+// finish their signal handlers, because exec would destroy a thread that has dequeued a signal but not yet handled it.
 func (e *endings) leave() (asked bool) {
 	asked = e.last()
 	for _, s := range e.which {
 		byDefault(s.(syscall.Signal))
 	}
-	// A thread gets its signals one after the other, so who has taken a later one is done with the earlier. The runtime
-	// interrupts its threads with this one all the time.
+	// A thread handles its signals one at a time, so once it has dequeued the probe it has finished any earlier
+	// handler. SIGURG is harmless: the runtime uses it for preemption.
 	const probe = unix.SIGURG
 	threads, _ := filepath.Glob("/proc/self/task/*")
 	for _, t := range threads {
 		if tid, err := strconv.Atoi(filepath.Base(t)); err == nil {
-			unix.Tgkill(os.Getpid(), tid, probe) //nolint:errcheck // then the thread has ended
+			unix.Tgkill(os.Getpid(), tid, probe) //nolint:errcheck // fails only if the thread has exited
 		}
 	}
 	for _, t := range threads {
@@ -79,13 +80,14 @@ func (e *endings) leave() (asked bool) {
 	return asked
 }
 
-// byDefault gives a signal its usual effect in the kernel. The runtime keeps a handler for those that end a process.
+// restoreDefaultAction sets a signal's disposition to SIG_DFL. os/signal cannot do that, because the runtime keeps its
+// handler for fatal signals.
 func byDefault(s syscall.Signal) {
-	var action [4]uint64 // struct sigaction of sigaction(2) as the kernel has it: no handler is SIG_DFL
+	var action [4]uint64 // the kernel's struct sigaction; a zero handler is SIG_DFL
 	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&action)), 0, 8, 0, 0)
 }
 
-// pending says whether the kernel has such a signal in a set of a process or thread that nobody has taken yet (proc(5)).
+// isSignalPending reports whether any of the signals is in the named pending set of a /proc status file (proc(5)).
 func pending(status, set string, signals ...os.Signal) bool {
 	text, err := os.ReadFile(status)
 	if err != nil {
@@ -97,8 +99,8 @@ func pending(status, set string, signals ...os.Signal) bool {
 	return slices.ContainsFunc(signals, func(s os.Signal) bool { return bits>>(s.(syscall.Signal)-1)&1 == 1 })
 }
 
-// endSignals are what asks a verb to end. A closed terminal does too, unless nohup has it ignored. For `cohort run` that is
-// a wish, see wishSignals.
+// shutdownSignals returns the signals that cancel a subcommand. They include SIGHUP unless it is ignored, as under
+// nohup. "cohort run" uses nodeShutdownSignals instead, because it reloads on SIGHUP.
 func endSignals() []os.Signal {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) {

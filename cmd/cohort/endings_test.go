@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A signal that has come before the last look is told, however short before: a program that takes over cannot see it.
+// stop must report a signal that arrived just before the call, because the new binary cannot see it.
 func TestNoSignalIsLostBeforeTheLastLook(t *testing.T) {
-	runtime.LockOSThread() // what a thread sends to itself has come when the call returns
+	runtime.LockOSThread() // a signal that a thread sends to itself is delivered before the call returns
 	defer runtime.UnlockOSThread()
 	for i := range 500 {
 		ctx, e := untilAsked(t.Context(), endSignals())
@@ -36,8 +36,8 @@ func TestNoSignalIsLostBeforeTheLastLook(t *testing.T) {
 	}
 }
 
-// A signal ends the process whenever it comes while one program makes way for another: the first is told, or the next is
-// ended by it. In one of forty tries the thread that had taken it was gone before it had said so.
+// A signal around exec is either reported to the old binary or kills the new one. In about one of 40 runs, exec used to
+// destroy the thread that had dequeued the signal before it was reported.
 func TestNoSignalIsLostBetweenPrograms(t *testing.T) {
 	told := 0
 	for i := range 100 {
@@ -52,10 +52,10 @@ func TestNoSignalIsLostBetweenPrograms(t *testing.T) {
 		if err := c.Start(); err != nil {
 			t.Fatal(err)
 		}
-		io.ReadFull(out, make([]byte, len("now"))) //nolint:errcheck // the end says more
-		time.Sleep(rand.N(600 * time.Microsecond)) // on which nothing depends: somewhere in it
-		c.Process.Signal(syscall.SIGTERM)          //nolint:errcheck // the end says more
-		c.Wait()                                   //nolint:errcheck // the state says it
+		io.ReadFull(out, make([]byte, len("now"))) //nolint:errcheck // the exit status is checked below
+		time.Sleep(rand.N(600 * time.Microsecond)) // only varies the timing of the signal
+		c.Process.Signal(syscall.SIGTERM)          //nolint:errcheck // the exit status is checked below
+		c.Wait()                                   //nolint:errcheck // ProcessState is checked below
 		switch s := c.ProcessState; {
 		case s.ExitCode() == 7:
 			told++

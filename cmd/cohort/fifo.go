@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// letters are those of uWSGI's master-fifo (core/fifo.c) that mean something here, by the signal that asks for the same.
+// fifoCommands maps the supported commands of uWSGI's master FIFO (core/fifo.c) to the equivalent signals.
 var letters = map[byte]syscall.Signal{
 	'r': syscall.SIGHUP, 'R': syscall.SIGHUP, 'c': syscall.SIGHUP, 'w': syscall.SIGHUP, 'W': syscall.SIGHUP,
 	's': syscall.SIGUSR1,
@@ -23,15 +23,17 @@ var letters = map[byte]syscall.Signal{
 	'q': syscall.SIGTERM,
 }
 
-// fifo is a pipe that asks for the same as signals, a letter for each. Of several pipes one is read; a digit chooses another.
+// masterFIFO implements uWSGI's master-fifo option: a named pipe that accepts one-letter commands equivalent to
+// signals. If several paths are configured, one is read at a time and a digit switches to another.
 type fifo struct {
 	paths []string
 	log   *logs
-	file  *os.File // the one that is read
+	file  *os.File // the FIFO being read
 	slot  int
 }
 
-// openFIFO opens the first of the pipes; no path, no pipe. A node that lives does without one that cannot be opened.
+// openFIFO opens the first of the FIFOs, if there are any. After an upgrade, a failure is only logged, so that it does
+// not stop a running node.
 func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
 	f := &fifo{log: log}
 	if len(paths) == 0 {
@@ -57,12 +59,12 @@ func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
 	return f, err
 }
 
-// claim makes room for a pipe. Who asked for something while no node ran has made a file there, as shells do. A pipe that
-// somebody reads is another node's.
+// claimFIFOPath prepares path for use as a FIFO. It removes the regular file that a shell creates when a command is
+// written while no node is running. It fails if the path is a FIFO with a reader, which must be another node.
 func claim(path string) error {
 	info, err := os.Lstat(path)
 	switch {
-	case err != nil: // there is none
+	case err != nil: // nothing exists at path
 	case info.Mode().Type() == fs.ModeNamedPipe:
 		if fd, err := unix.Open(path, unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
 			unix.Close(fd)
@@ -77,14 +79,15 @@ func claim(path string) error {
 	return nil
 }
 
-// open changes to another pipe. What is there and is none is left alone.
+// open switches to the FIFO with the given index, creating it if necessary. An existing file of another type is an
+// error and is left unchanged.
 func (f *fifo) open(slot int) error {
 	path := f.paths[slot]
 	err := unix.Mkfifo(path, 0o600)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("master-fifo: make %s: %w", path, err)
 	}
-	// Who also writes is never told that the last writer has gone.
+	// Open for writing as well, so that reads do not return EOF when the last writer closes.
 	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("master-fifo: %w", err)
@@ -100,7 +103,7 @@ func (f *fifo) open(slot int) error {
 	return nil
 }
 
-// checkFIFO refuses a pipe that somebody else has put there: its owner could ask for anything.
+// checkFIFO returns an error unless file is a FIFO owned by this user or root. Any other owner could control the node.
 func checkFIFO(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -116,7 +119,7 @@ func checkFIFO(file *os.File) error {
 	return nil
 }
 
-// heed passes on what is asked until ctx ends.
+// readCommands reads and dispatches commands until ctx is done.
 func (f *fifo) heed(ctx context.Context, to wishes) {
 	if f.file == nil {
 		return
@@ -124,7 +127,7 @@ func (f *fifo) heed(ctx context.Context, to wishes) {
 	letter := make([]byte, 1)
 	for {
 		file := f.file
-		stop := context.AfterFunc(ctx, func() { file.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // a pipe has deadlines
+		stop := context.AfterFunc(ctx, func() { file.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // FIFOs support deadlines
 		_, err := file.Read(letter)
 		stop()
 		if err != nil {
@@ -140,7 +143,7 @@ func (f *fifo) heed(ctx context.Context, to wishes) {
 func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 	s, known := letters[letter]
 	switch {
-	case strings.IndexByte(" \r\n", letter) >= 0: // echo ends its line
+	case strings.IndexByte(" \r\n", letter) >= 0: // such as the newline from echo
 	case letter >= '0' && letter <= '9':
 		slot := int(letter - '0')
 		err := fmt.Errorf("there are %d", len(f.paths))
@@ -150,12 +153,12 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 		if err != nil {
 			f.log.Warn("it stays with the pipe that is read", "asked", slot, "err", err)
 		}
-	case letter == 'Q': // as a second SIGTERM
+	case letter == 'Q': // exit immediately, like a second SIGTERM
 		byDefault(syscall.SIGTERM)
-		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // it is us
-		os.Exit(128 + int(syscall.SIGTERM))        // the first process of a container has no such default
+		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
+		os.Exit(128 + int(syscall.SIGTERM))        // PID 1 of a container ignores signals with the default action
 	case s == syscall.SIGTERM:
-		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // it is us
+		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
 	case !known:
 		f.log.Warn("a letter of master-fifo has no meaning here", "letter", string(rune(letter)))
 	default:
@@ -166,11 +169,11 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 	}
 }
 
-// remove takes all pipes away that it has made, or found.
+// remove deletes all configured FIFOs, whether or not this process created them.
 func (f *fifo) remove() {
 	for _, path := range f.paths {
 		if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeNamedPipe {
-			os.Remove(path) //nolint:errcheck // who may not leaves it to the next one
+			os.Remove(path) //nolint:errcheck // without permission, the FIFO stays and the next start reuses it
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// Whoever has put a pipe there before the node could ask it for anything.
+// A user who created the FIFO before the node started could otherwise control the node.
 func TestFIFOOfAnother(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "only root can make what belongs to others")

@@ -13,29 +13,29 @@ import (
 	"github.com/cohortd/cohort/internal/logger"
 )
 
-// logs are a node's log and the files that it and that of requests go to.
+// nodeLogs holds a node's logger and the destinations of its main log and request log.
 type logs struct {
 	cfg     *config.Config
-	resumed bool // an earlier program of the node had them
+	resumed bool // this binary took over in an in-place upgrade
 	*slog.Logger
 	standard *logger.Log
 	files    []*logger.Log
-	requests io.Writer // nil: they are in the log
-	missed   []error   // why a log is where an earlier program has left it
+	requests io.Writer // nil if requests go to the main log
+	missed   []error   // errors of logs that could not be opened after an upgrade
 }
 
-// openLogs begins the log that the node has until it is who it is to be.
+// openLogs opens the log that the node uses until it has dropped privileges.
 func openLogs(cfg *config.Config, resumed bool) (*logs, error) {
 	standard := logger.Standard(cfg.Logs.Files.Lost)
 	l := &logs{cfg: cfg, resumed: resumed, Logger: newLog(standard, cfg), standard: standard}
 	standard.Tell = l.Warn
 	if o := cfg.Process.Owner; o != nil && os.Getuid() == 0 {
-		cfg.Logs.Files.Owner = &logger.Owner{UID: o.UID, GID: o.GID} // who the node is to be must be able to open it anew
+		cfg.Logs.Files.Owner = &logger.Owner{UID: o.UID, GID: o.GID} // the node must be able to reopen the file as that user
 	}
 	return l, l.move("logto", cfg.Logs.File)
 }
 
-// settle opens what is to belong to who the node is now.
+// openAsUser opens the logs that are created after privileges are dropped: logto2, logger and req-logger.
 func (l *logs) settle() error {
 	l.cfg.Logs.Files.Owner = nil
 	if err := l.move("logto2", l.cfg.Logs.Second); err != nil {
@@ -65,7 +65,7 @@ func (l *logs) settle() error {
 	return err
 }
 
-// lines opens the loggers of a plan, if it has something to say.
+// openLoggers opens the destinations of a logger plan. It returns nil for an empty plan.
 func (l *logs) lines(option string, plan logger.Plan, before io.Writer) (*logger.Lines, error) {
 	if plan.IsEmpty() {
 		return nil, nil
@@ -81,17 +81,17 @@ func (l *logs) lines(option string, plan logger.Plan, before io.Writer) (*logger
 	return lines, nil
 }
 
-// move has the log go on in a file.
+// redirect switches the main log to the file at path, unless path is empty.
 func (l *logs) move(option, path string) error {
 	if path == "" {
 		return nil
 	}
-	l.flush() // what was logged before goes to where the standard error was
+	l.flush() // earlier records belong to the previous stderr
 	f, err := logger.Open(path, l.cfg.Logs.Files, true)
 	if err != nil {
 		return l.miss(option, err)
 	}
-	for _, old := range l.files { // logto, when logto2 follows
+	for _, old := range l.files { // close logto when logto2 replaces it
 		old.Close()
 	}
 	l.files = []*logger.Log{f}
@@ -100,8 +100,8 @@ func (l *logs) move(option, path string) error {
 	return nil
 }
 
-// miss gives no error where a node that lives already cannot open a log: it goes on where it was, since that is still the
-// standard error.
+// handleOpenError returns the error of a log that could not be opened. After an upgrade it only logs the error, so that
+// a running node does not exit; the inherited stderr still points to the previous log.
 func (l *logs) miss(option string, err error) error {
 	err = fmt.Errorf("%s: %w", option, err)
 	if !l.resumed {
@@ -112,7 +112,7 @@ func (l *logs) miss(option string, err error) error {
 	return nil
 }
 
-// flush has all on its way that was logged so far, as far as somebody takes it.
+// flush writes out all buffered log records, unless their destination is stalled.
 func (l *logs) flush() {
 	var all sync.WaitGroup
 	for _, f := range append([]*logger.Log{l.standard}, l.files...) {
@@ -121,16 +121,16 @@ func (l *logs) flush() {
 	all.Wait()
 }
 
-// reopen is for who has moved the files away.
+// reopen reopens the log files after an external tool has renamed them.
 func (l *logs) reopen() error { return l.anew((*logger.Log).Reopen) }
 
-// rotate moves them away first.
+// rotate renames the log files and opens new ones.
 func (l *logs) rotate() error { return l.anew((*logger.Log).Rotate) }
 
 func (l *logs) anew(open func(*logger.Log) error) error {
 	all := append(slices.Clone(l.missed), make([]error, len(l.files))...)
 	var opened sync.WaitGroup
-	for i, f := range l.files { // beside each other: a disk that hangs takes its time
+	for i, f := range l.files { // concurrently, so that one stalled disk does not delay the other files
 		opened.Go(func() { all[len(l.missed)+i] = open(f) })
 	}
 	opened.Wait()

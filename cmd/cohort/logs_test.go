@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// A file that has lines of the log and of requests is put aside once, and both go on in the new one.
+// A file shared by the main log and the request log is rotated once, and both continue in the new file.
 func TestRotateSharedLog(t *testing.T) {
 	dir := t.TempDir()
 	path, backup, ini := filepath.Join(dir, "ops.log"), filepath.Join(dir, "old"), filepath.Join(dir, "node.ini")

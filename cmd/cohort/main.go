@@ -1,6 +1,6 @@
-// Command cohort runs a node and asks running nodes.
+// Command cohort runs a node and administers running nodes.
 //
-// Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 no node answered, 4 no lord or no quorum.
+// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord or no quorum.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// version is set when a release is built; otherwise the module's own is used.
+// version is set by the linker in release builds. If it is empty, the module version is used.
 var version string
 
 func main() { os.Exit(run(os.Args[1:])) }
@@ -29,7 +29,7 @@ func main() { os.Exit(run(os.Args[1:])) }
 func run(args []string) int {
 	root := commands()
 	ctx, ends := context.Background(), endSignals()
-	if verb, _, err := root.Find(args); err == nil && verb.CommandPath() == "cohort run" { // --data may stand before it
+	if verb, _, err := root.Find(args); err == nil && verb.CommandPath() == "cohort run" { // --data may precede the subcommand
 		ctx, ends = hearWishes(ctx), runEndSignals()
 	}
 	ctx, endings := untilAsked(ctx, ends)
@@ -37,14 +37,14 @@ func run(args []string) int {
 	root.SetArgs(numbersLast(root, args))
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		stderr := logger.Standard(nil) // who has stopped reading it does not keep the process
+		stderr := logger.Standard(nil) // a stalled reader of stderr must not prevent the exit
 		tell(stderr, err)
 		stderr.Close() // never fails
 	}
 	return exitCode(err)
 }
 
-// usageError is a mistake in the arguments or in the configuration.
+// usageError wraps an error in the arguments or the configuration. It results in exit code 2.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
@@ -53,7 +53,7 @@ func tell(w io.Writer, err error) {
 	var wrong mistakes
 	switch {
 	case err.Error() == "":
-	case errors.As(err, &wrong): // each line begins with its place, where editors look for it
+	case errors.As(err, &wrong): // no prefix: editors expect each line to start with file:line
 		fmt.Fprintln(w, wrong)
 	default:
 		fmt.Fprintln(w, "cohort:", err)
@@ -78,7 +78,7 @@ func exitCode(err error) int {
 	}
 }
 
-// The groups that --help shows the verbs in.
+// The groups under which --help lists the subcommands.
 const (
 	groupRun    = "run"
 	groupLook   = "look"
@@ -110,7 +110,7 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	c := &client{service: serviceData}
 	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node to ask (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceData+")")
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
-	_ = root.MarkPersistentFlagDirname("data") // fails for unknown flags only
+	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
 	root.AddGroup(
 		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupLook, Title: "Look:"},
@@ -142,7 +142,7 @@ func versionCommand(c *client) *cobra.Command {
 				Version  string `json:"version"`
 				Go       string `json:"go"`
 				Platform string `json:"platform"`
-				Handoff  int    `json:"handoff"` // what an upgrade looks at: the format that this program reads
+				Handoff  int    `json:"handoff"` // handoff format that this binary reads; checked before an upgrade
 			}{versionText(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH, upgrade.Format}
 			return c.show(cmd, v, func(w io.Writer) { fmt.Fprintf(w, "cohort %s (%s, %s)\n", v.Version, v.Go, v.Platform) })
 		},

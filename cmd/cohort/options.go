@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// optionsIntro stands above the tables of docs/options.md.
+// optionsIntro is the introduction of docs/options.md, which precedes the generated tables.
 const optionsIntro = `# Options
 
 This page is printed from the table that the binary itself reads: ` + "`cohort options --markdown`" + `. On a terminal,

@@ -14,26 +14,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pidFiles are the files that have the number of this process.
+// pidFiles lists the pidfiles that this process has written.
 type pidFiles []string
 
-// write writes one at once as a whole, so that nobody reads half a number; no path, no file. Who is named in one that is
-// there is left alone: it may be anybody by now.
+// write atomically writes a pidfile, unless path is empty. It fails if the existing file belongs to a running node. It
+// never signals the process named there, since the PID may have been reused.
 func (p *pidFiles) write(path string, resumed bool, log *logs) error {
 	if path == "" {
 		return nil
 	}
-	path, err := filepath.Abs(path) // the process may go elsewhere
+	path, err := filepath.Abs(path) // the working directory may change
 	if pid := readPID(path); err == nil && !resumed && isNode(pid) && beganBefore(pid, path) {
 		return fmt.Errorf("pidfile: %s is of a node that runs, process %d: stop it first, or name another file", path, pid)
 	}
-	if err == nil && !isOurs(path) { // else an earlier program has written it, and may have had more rights
+	if err == nil && !isOurs(path) { // otherwise the previous binary wrote it, possibly with more privileges
 		err = replace(path, pidText())
 	}
 	switch {
 	case err == nil:
 		*p = append(*p, path)
-	case resumed: // a node that lives does not end for it
+	case resumed: // an upgraded node must not exit because of this
 		log.Error("pidfile not written", "err", err)
 	default:
 		return fmt.Errorf("pidfile: %w", err)
@@ -43,8 +43,8 @@ func (p *pidFiles) write(path string, resumed bool, log *logs) error {
 
 func replace(path string, text []byte) error {
 	next := path + ".new"
-	os.Remove(next)                                                       //nolint:errcheck // mostly there is nothing
-	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) // never over a link that others may put there
+	os.Remove(next)                                                       //nolint:errcheck // usually does not exist
+	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) // O_EXCL: do not follow a symlink planted by another user
 	if err != nil {
 		return err
 	}
@@ -62,22 +62,22 @@ func pidText() []byte { return []byte(strconv.Itoa(os.Getpid()) + "\n") }
 
 func isOurs(path string) bool { return readPID(path) == os.Getpid() }
 
-// readPID is the number in a pidfile; 0 if there is none. It reads no more than it needs, and waits for nobody: others may have put
-// anything there.
+// readPID returns the PID in a pidfile, or 0 if there is none. It limits the size and duration of the read, because
+// another user may have put anything at path, such as a FIFO.
 func readPID(path string) int {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return 0
 	}
 	defer f.Close()
-	f.SetReadDeadline(time.Now().Add(time.Second)) //nolint:errcheck // only pipes have one
+	f.SetReadDeadline(time.Now().Add(time.Second)) //nolint:errcheck // only FIFOs support deadlines
 	text := make([]byte, 20)
-	n, _ := io.ReadFull(f, text) // it is shorter
+	n, _ := io.ReadFull(f, text) // a short read is expected
 	pid, _ := strconv.Atoi(strings.TrimSuffix(string(text[:n]), "\n"))
 	return pid
 }
 
-// isNode says whether another process is a node of this program.
+// isOtherNodeProcess reports whether pid is another process that is executing "run" with the same binary.
 func isNode(pid int) bool {
 	if pid <= 0 || pid == os.Getpid() {
 		return false
@@ -89,7 +89,8 @@ func isNode(pid int) bool {
 	return errors.Join(err, errOwn, errWords) == nil && os.SameFile(other, own) && strings.Contains(string(words), "\x00run\x00")
 }
 
-// beganBefore says whether a process is older than a file: else the file is about an earlier one with its number.
+// startedBeforeFile reports whether a process started before the file was written. If not, the file refers to an
+// earlier process with the same PID.
 func beganBefore(pid int, path string) bool {
 	file, err := os.Stat(path)
 	stat, errStat := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
@@ -97,7 +98,7 @@ func beganBefore(pid int, path string) bool {
 	if err != nil || errStat != nil || len(fields) < 20 {
 		return false
 	}
-	ticks, _ := strconv.ParseInt(fields[19], 10, 64) // of a hundredth of a second since the machine began (proc(5), starttime)
+	ticks, _ := strconv.ParseInt(fields[19], 10, 64) // starttime in proc(5): hundredths of a second since boot
 	var up unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &up) != nil {
 		return false
@@ -106,11 +107,11 @@ func beganBefore(pid int, path string) bool {
 	return time.Since(file.ModTime()) <= age
 }
 
-// remove takes those away that are still about this process.
+// remove deletes the pidfiles that still contain this process's PID.
 func (p pidFiles) remove() {
 	for _, path := range p {
 		if isOurs(path) {
-			os.Remove(path) //nolint:errcheck // who gave its rights away may not; the number in it is nobody's then
+			os.Remove(path) //nolint:errcheck // may fail after dropping privileges, which leaves a stale PID
 		}
 	}
 }

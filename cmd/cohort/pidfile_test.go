@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Who may write to the directory of a pidfile gets nothing else written by it, and holds nobody up.
+// A user with write access to the pidfile's directory cannot redirect the write with a symlink.
 func TestPIDFileAmongOthers(t *testing.T) {
 	dir := t.TempDir()
 	path, precious := filepath.Join(dir, "pid"), filepath.Join(dir, "precious")
@@ -24,12 +24,12 @@ func TestPIDFileAmongOthers(t *testing.T) {
 			case <-over:
 				return
 			default:
-				os.Symlink(precious, path+".new") //nolint:errcheck // it is there mostly
+				os.Symlink(precious, path+".new") //nolint:errcheck // usually exists already
 			}
 		}
 	}()
 	for range 2000 {
-		replace(path, pidText()) //nolint:errcheck // that the link is in the way is fine
+		replace(path, pidText()) //nolint:errcheck // may fail because of the symlink
 	}
 	close(over)
 	<-ended

@@ -67,7 +67,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// TestStatusPage shows what an operator sees of a cluster, healthy and not.
+// The status output covers both healthy and unhealthy components.
 func TestStatusPage(t *testing.T) {
 	var out bytes.Buffer
 	cmd := &cobra.Command{}
@@ -206,7 +206,7 @@ func TestFollowerKeepsTheLastLines(t *testing.T) {
 	}
 }
 
-// TestHelpFitsATerminal: no line of any help is wider than 80 columns.
+// No line of any help text is wider than 80 columns.
 func TestHelpFitsATerminal(t *testing.T) {
 	var read func(cmd *cobra.Command)
 	read = func(cmd *cobra.Command) {

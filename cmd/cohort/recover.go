@@ -42,7 +42,7 @@ it is what this node knows. "cohort restore" makes a new cluster out of it.`,
 	return cmd
 }
 
-// backup writes a file that is whole and checked, or not there.
+// backup downloads a backup to path. The file appears only once it is complete and verified.
 func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about backup.Manifest, size int64, err error) {
 	asked, err := c.dial()
 	if err != nil {
@@ -55,7 +55,7 @@ func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about back
 	if err != nil {
 		return about, 0, err
 	}
-	defer os.Remove(f.Name()) // gone already if all went well
+	defer os.Remove(f.Name()) // the temporary name
 	defer f.Close()
 	if err := asked.Backup(cmd.Context(), f, stale); err != nil {
 		return about, 0, err
@@ -75,8 +75,8 @@ func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about back
 	return about, size, err
 }
 
-// nameFile gives a file its final name, never over another file. FAT and many network mounts have no links, and others do not
-// know how to rename without that.
+// renameNoReplace gives a temporary file its final name without overwriting another file. It tries link(2) and then
+// RENAME_NOREPLACE, because FAT and many network file systems lack the first, and others lack the second.
 func nameFile(temporary, path string) error {
 	err := os.Link(temporary, path)
 	if err == nil || errors.Is(err, fs.ErrExist) {
@@ -122,7 +122,7 @@ until every lease of before must have run out.`,
 	}
 }
 
-// recovered is what `cohort recover` found, and made of it.
+// recoverResult is the output of "cohort recover": the state of the data directory and whether it was recovered.
 type recovered struct {
 	backup.DataDirInfo
 	Recovered bool `json:"recovered"`
@@ -166,26 +166,26 @@ have run out, and epochs go on above all of before.`,
 	return cmd
 }
 
-// asOwner has root's process go on as whoever a directory belongs to: the node must be able to read what is written there. It
-// answers how the directory is named from then on.
+// switchToDirOwner drops root privileges to the owner of dir, so that the node can read the files written there. It
+// returns the path to use for dir afterwards.
 func asOwner(dir string) (string, error) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
-		return dir, nil //nolint:nilerr // what is wrong with dir is said by who works there
+		return dir, nil //nolint:nilerr // the caller reports the problem when it opens dir
 	}
 	owner := info.Sys().(*syscall.Stat_t)
 	if owner.Uid == 0 {
 		return dir, nil
 	}
 	uid, gid := int(owner.Uid), int(owner.Gid)
-	// From within: only root may pass what lies above the directories of systemd's DynamicUser.
+	// Change directory first: with systemd's DynamicUser, only root can traverse the parent directories.
 	if err := errors.Join(os.Chdir(dir), syscall.Setgroups([]int{gid}), syscall.Setgid(gid), syscall.Setuid(uid)); err != nil {
 		return "", fmt.Errorf("go on as user %d, to whom %s belongs: %w", uid, dir, err)
 	}
 	return ".", nil
 }
 
-// in says which directory an error is about that knows it by the name that asOwner gave.
+// wrapDirError adds the original directory name to err if switchToDirOwner replaced it with ".".
 func in(dir, named string, err error) error {
 	if dir == named {
 		return err
@@ -209,7 +209,7 @@ func printRecovered(w io.Writer, r recovered, dir string) {
 	fmt.Fprintf(w, "\nnothing was changed. Is this the survivor that knows the most? Then: cohort recover --data %s --yes\n", dir)
 }
 
-// stoppedNode is the data directory that is meant: --data, else $COHORT_DATA, else the only one under ./cohort-data.
+// findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only one under ./cohort-data.
 func (c *client) stoppedNode() (string, error) {
 	if c.data != "" {
 		return c.data, nil
@@ -217,7 +217,7 @@ func (c *client) stoppedNode() (string, error) {
 	if dir := os.Getenv("COHORT_DATA"); dir != "" {
 		return dir, nil
 	}
-	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is well formed
+	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
 	if len(found) != 1 {
 		return "", usageError{errors.New("which node? Name its data directory with --data DIR")}
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A file gets its name where there are no links, too. There are none to directories anywhere.
+// Directories cannot be hard-linked, so they exercise the fallback for file systems without links.
 func TestNameFile(t *testing.T) {
 	dir := t.TempDir()
 	file, directory, name := filepath.Join(dir, "file"), filepath.Join(dir, "directory"), filepath.Join(dir, "name")

@@ -22,7 +22,7 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// iniHelp is the help of verbs whose flags are the options of the ini.
+// configHelpTemplate is the help template for subcommands whose flags are configuration options.
 const iniHelp = "{{.Long}}\n\nUsage:\n  {{.UseLine}}\n"
 
 func runCommand() *cobra.Command {
@@ -43,7 +43,7 @@ stops by it. What happens is logged on the standard error, in more detail with
 All options, with what they take:  cohort options
 What a file would do:              cohort check FILE.ini
 What it comes to:                  cohort show-config FILE.ini`,
-		DisableFlagParsing: true, // order and repetition matter to options, and they are not cobra's
+		DisableFlagParsing: true, // the config package parses the options, whose order and repetition matter
 		ValidArgsFunction:  iniFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if wantsHelp(args) {
@@ -56,13 +56,13 @@ What it comes to:                  cohort show-config FILE.ini`,
 	return cmd
 }
 
-// runNode is the whole life of a node, or of one program of it.
+// runNode runs a node until it shuts down or executes a new binary for an in-place upgrade.
 func runNode(cmd *cobra.Command, args []string) error {
-	left := upgrade.Inherit() // first of all: it may be about files that nobody else must get
+	left := upgrade.Inherit() // must be first, so that no child process inherits the handoff's descriptors
 	manager, asked := findService(), cmd.Context().Value(wishesKey{}).(wishes)
-	var checked map[string][]byte      // the files of the ini, which somebody may have changed since
-	if left != nil && left.Boot != 0 { // else nothing could be read, and this is a new start
-		checked = map[string][]byte{} // earlier versions leave none
+	var checked map[string][]byte      // configuration files as validated before the upgrade; they may have changed on disk since
+	if left != nil && left.Boot != 0 { // otherwise the handoff was unreadable and this is a fresh start
+		checked = map[string][]byte{} // earlier versions hand over no files
 		maps.Copy(checked, left.Texts)
 		for _, s := range left.Wishes {
 			asked.leave(s)
@@ -72,7 +72,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	if left == nil { // before a pidfile or a pipe is taken from the node that runs
+	if left == nil { // check before taking over the pidfile or FIFO of a running node
 		if err := cluster.InUse(cfg.Data); err != nil {
 			return err
 		}
@@ -108,17 +108,18 @@ func runNode(cmd *cobra.Command, args []string) error {
 	if !errors.As(err, &next) {
 		return err
 	}
-	// What asks this process to end must not be lost while it becomes another program.
+	// A shutdown signal must not be lost across exec.
 	next.Ending = cmd.Context().Value(endingsKey{}).(*endings).leave() || next.Ending
 	manager.reloading()
 	settled.Restore()
 	manager.back()
 	log.flush()
 	next.Wishes = asked.hearNoMore()
-	return next.Exec() // comes back only if nothing else can be done
+	return next.Exec() // returns only if every exec attempt fails
 }
 
-// settle makes this process who and where it is to be, with the files that belong to either.
+// setUpProcess changes the working directory, user and other process attributes. It writes pidfile before that, and
+// opens the remaining logs and pidfile2 afterwards.
 func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s procsetup.State, pids pidFiles, err error) {
 	if err = pids.write(cfg.Process.PIDFile, resumed, log); err != nil {
 		return s, pids, err
@@ -132,7 +133,8 @@ func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s
 	return s, pids, err
 }
 
-// serve is the node's Run. Once it is up, it does what signals and the pipe ask of it, and its service manager hears how it is.
+// serve runs the node. Once it is ready, serve also handles control signals and the master FIFO, and reports to the
+// service manager.
 func serve(ctx context.Context, n *node.Node, manager service, asked wishes, pipe *fifo, log *logs, up func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -148,15 +150,16 @@ func serve(ctx context.Context, n *node.Node, manager service, asked wishes, pip
 	})
 }
 
-// ballast is memory that is never touched, and so never there. A node keeps little, which the collector would look through
-// again each time a few megabytes of requests have come and gone; it takes its pace from all that is kept.
+// gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
+// the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
 func ballast() []byte { return make([]byte, 32<<20) }
 
 func iniFiles(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	return []cobra.Completion{"ini", "yaml", "yml", "json", "xml"}, cobra.ShellCompDirectiveFilterFileExt
 }
 
-// wantsHelp is for verbs whose flags are not cobra's. No option of the ini is called help.
+// wantsHelp detects a help request for subcommands that disable cobra's flag parsing. No configuration option is named
+// "help".
 func wantsHelp(args []string) bool {
 	return slices.Contains(args, "--help") || len(args) == 1 && (args[0] == "-h" || args[0] == "help")
 }
@@ -176,7 +179,7 @@ func load(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.C
 	return cfg, nil
 }
 
-// fileOf is what to call the configuration that the words of a verb give.
+// configName returns the name of the configuration for messages: the first file in args, or "command line".
 func fileOf(args []string) string {
 	if strings.HasPrefix(args[0], "--") {
 		return "command line"
@@ -184,7 +187,7 @@ func fileOf(args []string) string {
 	return args[0]
 }
 
-// newLog writes the node's log: one line an event, for people, or for programs with log-json.
+// newLogger returns the node's logger, which writes one text line per record, or JSON if log-json is set.
 func newLog(w io.Writer, cfg *config.Config) *slog.Logger {
 	opts := &slog.HandlerOptions{Level: slog.LevelInfo}
 	if cfg.LogDebug {

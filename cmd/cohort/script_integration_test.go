@@ -13,26 +13,26 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestScripts runs testdata/*.txtar. Beside testscript's own commands there are:
+// TestScripts runs testdata/*.txtar. It adds these commands to testscript's:
 //
-//	exits CODE COMMAND...    the command ends with this code
-//	until REGEXP COMMAND...  runs the command again and again until its output matches
-//	get STATUS PATH URL      asks over the unix socket PATH and wants this status
-//	gone FILE                the process whose pid the file holds is no more
+//	exits CODE COMMAND...    expect the command to exit with CODE
+//	until REGEXP COMMAND...  repeat the command until its output matches
+//	get STATUS PATH URL      send a GET over the unix socket PATH and expect STATUS
+//	gone FILE                expect the process whose PID is in FILE to have exited
 //
-// and $PORT1 to $PORT3, which are free.
+// $PORT1 to $PORT3 are free ports.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata",
 		Setup: func(e *testscript.Env) error {
-			e.Setenv("GORACE", "atexit_sleep_ms=0") // a second for each command otherwise
+			e.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector otherwise adds a second to each command
 			e.Setenv("TMPDIR", e.WorkDir)
 			for i := 1; i <= 3; i++ {
 				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.Port(t)))
 			}
-			e.Defer(func() { // a shell waits for its node, whatever it is told, and the script for the shell
+			e.Defer(func() { // a wrapper shell outlives signals until its node exits, and testscript waits for the shell
 				for _, pid := range marked("WORK=" + e.WorkDir) {
-					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may be gone
+					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may have exited
 				}
 			})
 			return nil

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain makes the test binary cohort itself when it is called by that name. So the scripts run real processes, with the race
-// detector in them.
+// TestMain makes the test binary act as cohort when it is invoked under that name. Scripts therefore run real processes
+// that include the race detector.
 func TestMain(m *testing.M) {
 	if os.Args[0] == successorOf {
 		becomeAnother()
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"cohort": main})
 }
 
-// patience bounds every wait for a real process.
+// processTimeout limits every wait for a real process.
 const patience = 45 * time.Second
 
 func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
@@ -58,7 +58,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	pause := 50 * time.Millisecond
 	for began := time.Now(); ; time.Sleep(pause) {
 		pause = min(2*pause, time.Second)
-		_ = ts.Exec(args[1], args[2:]...) // what it prints decides
+		_ = ts.Exec(args[1], args[2:]...) // only the output matters
 		if re.MatchString(ts.ReadFile("stdout")) {
 			return
 		}
@@ -78,7 +78,7 @@ func scriptGet(ts *testscript.TestScript, neg bool, args []string) {
 		if time.Since(began) > patience {
 			break
 		}
-		time.Sleep(20 * time.Millisecond) // the node has its admin socket before it lets clients in
+		time.Sleep(20 * time.Millisecond) // the admin socket opens before the HTTP listeners
 	}
 	ts.Check(err)
 	resp.Body.Close()
@@ -87,7 +87,7 @@ func scriptGet(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// clientOf asks over a unix socket, whatever host a URL names.
+// unixHTTPClient returns a client that sends every request to a unix socket, whatever the URL's host.
 func clientOf(socket string) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -108,7 +108,7 @@ func scriptGone(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// alive says whether a process runs; one that nobody has reaped does not.
+// isProcessAlive reports whether a process exists and is not a zombie.
 func alive(pid int) bool {
 	if unix.Kill(pid, 0) != nil {
 		return false
@@ -121,7 +121,7 @@ func alive(pid int) bool {
 	return !strings.HasPrefix(behind, "Z")
 }
 
-// successorOf is the name by which the test binary is a program that soon makes way for another.
+// execHelperName is the argv[0] under which the test binary runs runExecHelper, which simulates an upgrade's exec.
 const successorOf = "becomes-another"
 
 func becomeAnother() {

@@ -15,17 +15,20 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// tellEvery is how often a service manager hears how the node is, if it does not want to hear more often.
+// notifyInterval is how often the status is sent to the service manager, unless its watchdog requires a shorter
+// interval.
 const tellEvery = 5 * time.Second
 
-// service is the service manager that has started this process, as sd_notify(3) has it.
+// serviceNotifier sends state changes to the service manager that started this process, using the sd_notify(3)
+// protocol.
 type service struct {
-	socket   string        // empty: nobody listens
-	watchdog time.Duration // it ends a process that it has not heard of for so long; 0: it does not
-	env      []string      // for the program that takes over, and for no other
+	socket   string        // NOTIFY_SOCKET; empty if there is no service manager
+	watchdog time.Duration // the manager kills the process after this long without a ping; 0 if disabled
+	env      []string      // names and values to restore for the new binary in an upgrade
 }
 
-// findService takes what is about this process out of its environment.
+// newServiceNotifier reads the sd_notify environment variables and unsets them, so that child processes do not inherit
+// them.
 func findService() service {
 	s := service{socket: os.Getenv("NOTIFY_SOCKET")}
 	usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
@@ -41,14 +44,14 @@ func findService() service {
 	return s
 }
 
-// back is for the program that takes the place of this one.
+// restoreEnv sets the sd_notify environment variables again, for the new binary in an upgrade.
 func (s service) back() {
 	for pair := range slices.Chunk(s.env, 2) {
-		os.Setenv(pair[0], pair[1]) //nolint:errcheck // it was there
+		os.Setenv(pair[0], pair[1]) //nolint:errcheck // the name and value came from the environment
 	}
 }
 
-// tell sends lines in one datagram. Who does not listen misses them: that is no reason to do anything else.
+// notify sends lines in one datagram. It ignores errors, because the node works without a service manager.
 func (s service) tell(lines ...string) {
 	if s.socket == "" {
 		return
@@ -59,18 +62,19 @@ func (s service) tell(lines ...string) {
 	}
 	defer conn.Close()
 	conn.SetWriteDeadline(time.Now().Add(time.Second)) //nolint:errcheck // never fails
-	conn.Write([]byte(strings.Join(lines, "\n")))      //nolint:errcheck // see above
+	conn.Write([]byte(strings.Join(lines, "\n")))      //nolint:errcheck // best effort
 }
 
-// reloading says that READY comes again, and that the node is alive: while programs change nobody tells how it is.
+// notifyReloading announces a reload, which READY=1 completes. It also pings the watchdog, because no pings are sent
+// during the upgrade.
 func (s service) reloading() {
 	var now unix.Timespec
-	unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) //nolint:errcheck // there always is one
+	unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) //nolint:errcheck // this clock always exists
 	s.tell("RELOADING=1", fmt.Sprintf("MONOTONIC_USEC=%d", now.Nano()/1000), "WATCHDOG=1")
 }
 
-// attend tells how the node is until ctx ends. ask must go the way that other programs go: a node that does not answer
-// them in time is not alive, whatever still runs in it.
+// runWatchdog periodically sends the node's status and a watchdog ping until ctx is done. getStatus must use the admin
+// socket as other clients do, so that a node that has stopped responding to them counts as hung.
 func (s service) attend(ctx context.Context, ask func(context.Context) (api.Status, error), log *logs) {
 	if s.socket == "" {
 		return
@@ -101,7 +105,7 @@ func (s service) attend(ctx context.Context, ask func(context.Context) (api.Stat
 	}
 }
 
-// inShort is how a node is, in one line.
+// statusSummary returns a one-line status for the service manager.
 func inShort(s api.Status) string {
 	alive := 0
 	for _, m := range s.Members {

@@ -23,10 +23,10 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// serviceManager is what systemd listens on.
+// listenNotifySocket creates a socket that stands in for systemd's NOTIFY_SOCKET.
 func serviceManager(t *testing.T) (conn *net.UnixConn, path string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "sd") // a socket's path is short
+	dir, err := os.MkdirTemp("", "sd") // t.TempDir may be too long for a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func serviceManager(t *testing.T) (conn *net.UnixConn, path string) {
 	return conn, path
 }
 
-// hears reads datagrams up to one that matches.
+// waitForNotification reads datagrams until one matches want.
 func hears(t *testing.T, conn *net.UnixConn, want string) {
 	t.Helper()
 	re := regexp.MustCompile(`(?m)` + want)
@@ -59,7 +59,7 @@ func hears(t *testing.T, conn *net.UnixConn, want string) {
 	}
 }
 
-// A node that a service manager starts tells how it is, serves on the socket it is given, and keeps it through a reload.
+// Under a service manager, the node reports its state, serves on an inherited socket and keeps it across reloads.
 func TestServiceManager(t *testing.T) {
 	conn, path := serviceManager(t)
 	dir := t.TempDir()
@@ -93,8 +93,8 @@ func TestServiceManager(t *testing.T) {
 	ended := false
 	defer func() {
 		if !ended {
-			cmd.Process.Kill() //nolint:errcheck // it may have ended
-			cmd.Wait()         //nolint:errcheck // the test has failed
+			cmd.Process.Kill() //nolint:errcheck // it may have exited
+			cmd.Wait()         //nolint:errcheck // the test has already failed
 		}
 		if t.Failed() {
 			t.Logf("log of the node:\n%s", &log)
@@ -136,7 +136,7 @@ func TestServiceManager(t *testing.T) {
 	}
 }
 
-// Who does not answer is not alive, whatever else still runs.
+// The watchdog is pinged only after a successful status request.
 func TestWatchdogOfANodeThatHangs(t *testing.T) {
 	conn, path := serviceManager(t)
 	s := service{socket: path, watchdog: 3 * time.Millisecond}
@@ -159,7 +159,7 @@ func TestWatchdogOfANodeThatHangs(t *testing.T) {
 	}
 }
 
-// The example of a unit says nothing that systemd does not know, and goes with what a node does.
+// The example unit passes systemd-analyze and has the settings that a node needs.
 func TestServiceUnit(t *testing.T) {
 	text, err := os.ReadFile("../../examples/cohort.service")
 	if err != nil {
@@ -171,7 +171,7 @@ func TestServiceUnit(t *testing.T) {
 		}
 	}
 	testenv.Program(t, "systemd-analyze")
-	// It looks for the programs, too: this one is there for sure.
+	// systemd-analyze checks that the executables exist, so substitute one that does.
 	unit := filepath.Join(t.TempDir(), "cohort.service")
 	if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/local/bin/cohort"), []byte("/bin/true")), 0o600); err != nil {
 		t.Fatal(err)

@@ -14,13 +14,12 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A node goes where its ini says and becomes who it says, with sockets and daemons that fit, and another program does not
-// lose the way.
+// The configured directory, user, umask and environment apply to sockets, daemons and scripts, also after an upgrade.
 func TestSettled(t *testing.T) {
 	dir := t.TempDir()
 	app := filepath.Join(dir, "app")
 	for _, path := range []string{filepath.Dir(dir), dir, app} {
-		os.Mkdir(path, 0o755) //nolint:errcheck // two are there
+		os.Mkdir(path, 0o755) //nolint:errcheck // the first two already exist
 		if err := os.Chmod(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -87,7 +86,7 @@ func TestSettled(t *testing.T) {
 	look("after an upgrade")
 }
 
-// Who checks is root, and who will read the files is not.
+// When root runs "cohort check", file access is checked as the user that the node will run as.
 func TestCheckReadsAsTheNode(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "only root can become somebody else")

@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// show prints v as JSON when that was asked for, else as text makes it, with its columns aligned.
+// show prints v as JSON if --json is set. Otherwise it prints the output of text, with tab-separated columns aligned.
 func (c *client) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 	out := cmd.OutOrStdout()
 	if c.json {
@@ -31,7 +31,7 @@ func (c *client) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	for line := range strings.Lines(aligned.String()) { // a column without text leaves blanks
+	for line := range strings.Lines(aligned.String()) { // empty columns leave trailing spaces
 		if _, err := fmt.Fprintln(out, strings.TrimRight(line, " \n")); err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ func printNode(w io.Writer, s api.Status) {
 	}
 }
 
-// namesakes counts the living nodes of each name that several have.
+// duplicateNames maps each name that several live nodes share to the number of those nodes.
 func namesakes(all []api.Member) map[string]int {
 	count := map[string]int{}
 	for _, m := range all {
@@ -105,7 +105,7 @@ func printMembers(w io.Writer, s api.Status) {
 		if m.Alive {
 			state = "alive"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", name, orDash(m.Address), state, m.Role, m.Boot, m.ID[:min(8, len(m.ID))]) // the whole one would not fit into 80 columns
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", name, orDash(m.Address), state, m.Role, m.Boot, m.ID[:min(8, len(m.ID))]) // the full ID would not fit in 80 columns
 	}
 }
 
@@ -165,7 +165,7 @@ func printDaemons(w io.Writer, s api.Status) {
 	}
 }
 
-// printCommands shows what daemons are, each in a line of its own: that may be long.
+// printCommands prints each daemon's command on its own line, since commands are too long for a table.
 func printCommands(w io.Writer, s api.Status) {
 	for _, d := range s.Daemons {
 		fmt.Fprintf(w, "%s: %s\n", d.Name, d.Command)
@@ -192,7 +192,7 @@ func printAuth(w io.Writer, s api.Status) {
 	}
 }
 
-// printAuthServers shows those that know users.
+// printSubscriptions prints the upstream servers that have subscribed to a host.
 func printSubscribed(w io.Writer, s api.Status) {
 	if len(s.Servers) == 0 {
 		return
@@ -217,13 +217,13 @@ func printAuthServers(w io.Writer, s api.Status) {
 	}
 }
 
-// oneLine is the first line of text, fit for a column.
+// firstLine returns the first line of text with tabs replaced, for use in a table cell.
 func oneLine(text string) string {
 	line, _, _ := strings.Cut(strings.ReplaceAll(text, "\t", " "), "\n")
 	return line
 }
 
-// ago is how long ago t was, or a dash if it was never.
+// formatAge formats the time since t, or a dash for the zero time.
 func ago(t time.Time) string {
 	if t.IsZero() {
 		return "-"
@@ -231,7 +231,7 @@ func ago(t time.Time) string {
 	return time.Since(t).Round(time.Second).String()
 }
 
-// orDash is v, or a dash when it is zero or empty.
+// orDash formats v, or a dash for the zero value.
 func orDash[T comparable](v T) string {
 	var nothing T
 	if v == nothing {
@@ -240,7 +240,7 @@ func orDash[T comparable](v T) string {
 	return fmt.Sprint(v)
 }
 
-// counted is n and the noun, in the plural where that is right.
+// pluralize formats n followed by the singular or plural of noun.
 func counted(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun

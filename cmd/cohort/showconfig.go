@@ -34,7 +34,7 @@ for programs.`,
 	return cmd
 }
 
-// read does what verbs do that read files and options as "run" would: do has the configuration, and what is wrong with it.
+// withConfig loads the configuration as "cohort run" would, and calls do with it and any errors in it.
 func (c *client) read(cmd *cobra.Command, args []string, do func(args []string, cfg *config.Config, wrong error) error) error {
 	if wantsHelp(args) {
 		return cmd.Help()
@@ -51,7 +51,8 @@ func (c *client) read(cmd *cobra.Command, args []string, do func(args []string, 
 	return do(args, cfg, err)
 }
 
-// takeJSON takes --json off the words of a verb whose flags are not cobra's. A file is read by --include there.
+// takeJSONFlag handles and removes --json for subcommands that disable cobra's flag parsing. In those, a JSON
+// configuration file must be given with --include instead.
 func (c *client) takeJSON(args []string) []string {
 	if i := slices.Index(args, "--json"); i >= 0 {
 		c.json = true

@@ -18,34 +18,37 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// handOverWithin is how long a drain by signal waits for the others; the drain itself goes on.
+// signalDrainTimeout limits how long a drain started by SIGTSTP waits for the handover. The node stays drained after
+// the timeout.
 const handOverWithin = 30 * time.Second
 
-// runEndSignals are what asks a running node to end. SIGQUIT is the Go runtime's: it ends the process at once, and prints
-// what each goroutine does.
+// nodeShutdownSignals returns the signals that shut a node down gracefully. SIGQUIT is left to the Go runtime, which
+// dumps all goroutines and exits.
 func runEndSignals() []os.Signal { return []os.Signal{os.Interrupt, syscall.SIGTERM} }
 
-// wishSignals ask a running node for something else than to end.
+// controlSignals returns the signals that reload, log the status, reopen the logs and toggle draining.
 func wishSignals() []os.Signal {
 	return []os.Signal{syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTSTP}
 }
 
-// wishes are the signals that ask something of a running node.
+// signalQueue holds the control signals that the node has not yet handled.
 type wishes chan os.Signal
 
 type wishesKey struct{}
 
-// hearWishes comes before the ini is read: a SIGHUP from then on may be about a newer one.
+// watchControlSignals starts queuing control signals and returns a context that carries the queue. Call it before
+// loading the configuration, so that a SIGHUP for a later edit is not lost.
 func hearWishes(ctx context.Context) context.Context {
 	w := make(wishes, 8)
 	signal.Notify(w, wishSignals()...)
-	// Else the process ends when nobody reads its standard error any more. To ignore it would make its children do so, too.
+	// Catch SIGPIPE so that the process survives when the reader of its stderr exits. Child processes would inherit
+	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	return context.WithValue(ctx, wishesKey{}, w)
 }
 
-// hearNoMore is for a program that another one is about to take the place of. It tells what nobody has obeyed yet, each once,
-// as the kernel keeps signals. What comes from then on is ignored until the next one hears wishes.
+// stopBeforeExec returns the unhandled signals, deduplicated as in the kernel's pending set, for handoff to the new
+// binary. Later control signals are ignored until the new binary watches them.
 func (w wishes) hearNoMore() (left []syscall.Signal) {
 	signal.Ignore(wishSignals()...)
 	for len(w) > 0 {
@@ -56,7 +59,7 @@ func (w wishes) hearNoMore() (left []syscall.Signal) {
 	return left
 }
 
-// obey does what the signals ask of a node, one after the other, until ctx ends or another program is about to go on.
+// run handles the queued signals in order until ctx is done or an upgrade starts.
 func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *logs) {
 	for {
 		select {
@@ -71,7 +74,7 @@ func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *lo
 				w.leave(s)
 			}
 			if err == nil || errors.Is(err, daemons.ErrNotBegun) {
-				return // later ones may be about an ini that the next program has not read: it obeys them
+				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
 			log.Error("not reloaded", "err", err)
 			manager.tell("READY=1")
@@ -81,7 +84,7 @@ func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *lo
 	}
 }
 
-// leave puts a signal back. Where there is no room for it, nobody has obeyed eight others.
+// requeue puts a signal back in the queue. It drops the signal if the queue is full.
 func (w wishes) leave(s os.Signal) {
 	select {
 	case w <- s:
@@ -94,7 +97,7 @@ func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
 	case syscall.SIGUSR1:
 		logStatus(log.Logger, node.Status())
 	case syscall.SIGUSR2:
-		log.reopen() //nolint:errcheck // it logs what went wrong
+		log.reopen() //nolint:errcheck // reopen logs its errors
 	case syscall.SIGTSTP:
 		drain := !node.Status().Draining
 		log.Info("drain, by signal", "on", drain)
@@ -106,13 +109,13 @@ func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
 	}
 }
 
-// logStatus logs what `cohort status` prints, line by line.
+// logStatus logs the output of "cohort status", one record per line.
 func logStatus(log *slog.Logger, s api.Status) {
 	hidePasswords(s)
 	var text bytes.Buffer
 	aligned := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	printStatus(aligned, s)
-	aligned.Flush() //nolint:errcheck // into memory
+	aligned.Flush() //nolint:errcheck // writing to a buffer cannot fail
 	for line := range strings.Lines(text.String()) {
 		if line = strings.TrimSpace(line); line != "" {
 			log.Info("status", "line", line)

@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// typed asks for a line on a terminal, which does not show what is typed until the line ends, or ctx does.
+// promptPassword prompts for a line on a terminal with echo disabled. It restores echo after the line is read or ctx is
+// done.
 func typed(ctx context.Context, terminal, prompt string) (line []byte, err error) {
 	tty, err := os.OpenFile(terminal, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -24,20 +25,20 @@ func typed(ctx context.Context, terminal, prompt string) (line []byte, err error
 		return nil, fmt.Errorf("keep the terminal from showing the password: %w", err)
 	}
 	defer func() { err = errors.Join(err, show()) }()
-	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // then Enter ends it
+	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // without deadline support, the read ends at Enter
 	defer stop()
 	fmt.Fprint(tty, prompt)
 	text, err := bufio.NewReader(tty).ReadString('\n')
-	fmt.Fprintln(tty) // the one that was typed is hidden too
+	fmt.Fprintln(tty) // the user's newline was not echoed
 	if ctx.Err() != nil || err != nil {
 		return nil, errors.New("no password was typed")
 	}
 	return []byte(strings.TrimRight(text, "\r\n")), nil
 }
 
-// hide keeps a terminal from showing what is typed; show lets it again.
+// disableEcho turns off a terminal's echo and returns a function that restores it.
 func hide(tty *os.File) (show func() error, err error) {
-	raw, err := tty.SyscallConn() // Fd would make reads wait beyond any deadline
+	raw, err := tty.SyscallConn() // Fd would switch to blocking mode and disable deadlines
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// pseudoTerminal is a terminal and who sits before it.
+// openPTY returns the master side of a new pseudoterminal and the path of its slave.
 func pseudoTerminal(t *testing.T) (user *os.File, path string) {
 	t.Helper()
 	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -49,7 +49,7 @@ func pseudoTerminal(t *testing.T) (user *os.File, path string) {
 	return user, path
 }
 
-// readTo reads what the terminal shows, to the end of a text.
+// readUntil reads the terminal's output up to and including end.
 func readTo(t *testing.T, user io.Reader, end string) string {
 	t.Helper()
 	shown := ""
@@ -124,7 +124,7 @@ func TestAnInterruptedTerminalShowsAgain(t *testing.T) {
 	}
 }
 
-// A node whose terminal is closed goes on, as the same process, and reads its ini again.
+// When its terminal closes, the node receives SIGHUP, reloads and keeps running in the same process.
 func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
 	user, path := pseudoTerminal(t)
 	tty, err := os.OpenFile(path, os.O_RDWR|unix.O_NOCTTY, 0)
@@ -143,7 +143,7 @@ func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer cmd.Process.Kill() //nolint:errcheck // it has ended, unless the test has failed
+	defer cmd.Process.Kill() //nolint:errcheck // it has already exited unless the test failed
 	readTo(t, user, "node ready")
 	user.Close()
 	eventually(t, "the node goes on and has read its ini", func() bool {

@@ -13,20 +13,20 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// comesBack is how long a node may take from its last answer until another program has started everything.
+// upgradeTimeout limits the time from the old binary's last response until the new binary is ready.
 const comesBack = 45 * time.Second
 
-// upgraded is what came of an upgrade.
+// upgradeResult is the output of "cohort upgrade" and "cohort reload".
 type upgraded struct {
 	Node    string        `json:"node"`
-	From    string        `json:"from"` // versions
+	From    string        `json:"from"` // From and To are the old and the new version
 	To      string        `json:"to"`
 	PID     int           `json:"pid"`
-	Gap     time.Duration `json:"gap_ns"`       // from when the old program began to stop until the new one had started all
-	Legions []string      `json:"kept_legions"` // that this node still rules, in the same epoch
-	Daemons int           `json:"kept_daemons"` // that still run
-	Changed []string      `json:"changed"`      // what has ended since the ini says so
-	Lost    []string      `json:"lost"`         // what else did not go on, and why
+	Gap     time.Duration `json:"gap_ns"`       // from the start of the old binary's shutdown until the new one was ready
+	Legions []string      `json:"kept_legions"` // legions that this node still leads, in the same epoch
+	Daemons int           `json:"kept_daemons"` // daemons that kept running
+	Changed []string      `json:"changed"`      // what stopped because the configuration changed
+	Lost    []string      `json:"lost"`         // what stopped unexpectedly, and why
 }
 
 func (c *client) upgradeCommand() *cobra.Command {
@@ -66,7 +66,7 @@ go on that the ini has not changed.`,
 	}
 }
 
-// upgrade says what came of an upgrade or a reload.
+// upgrade performs an upgrade or reload and prints the result. It fails if anything stopped unexpectedly.
 func (c *client) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
 	u, err := c.exchange(cmd.Context(), r)
 	if err != nil {
@@ -84,7 +84,7 @@ func (c *client) exchange(ctx context.Context, r api.UpgradeRequest) (upgraded, 
 		return upgraded{}, err
 	}
 	if r.Binary != "" {
-		if r.Binary, err = filepath.Abs(r.Binary); err != nil { // the node has a directory of its own
+		if r.Binary, err = filepath.Abs(r.Binary); err != nil { // the node has a different working directory
 			return upgraded{}, err
 		}
 	}
@@ -103,8 +103,8 @@ func (c *client) exchange(ctx context.Context, r api.UpgradeRequest) (upgraded, 
 	return compare(u, before, after), nil
 }
 
-// waitUpgraded waits until another program answers, and has started everything. The one that leaves answers as long as it has
-// requests, which the ini gives their time.
+// waitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
+// binary, which keeps running while it drains requests for as long as the configuration allows.
 func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api.Status, error) {
 	var after api.Status
 	back, since := false, time.Now()
@@ -128,7 +128,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 			return after, ctx.Err()
 		}
 		if time.Since(since) > comesBack {
-			if back { // what is not settled by now is told as lost
+			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}
 			return after, &api.Error{Kind: api.Failed, Text: fmt.Sprintf("node %s did not come back: %v", before.Node, err)}
@@ -143,12 +143,12 @@ func countOf(s api.Status) int {
 	return s.Upgrade.Count
 }
 
-// compare says what went on and what did not.
+// diffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
 func compare(u api.Upgrading, before, after api.Status) upgraded {
 	out := upgraded{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
-	var anew []string // legions that run something else from now on, or nothing
+	var anew []string // legions whose workload was changed or removed
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
 		anew = slices.Clone(after.Upgrade.Changed)
@@ -188,7 +188,7 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 	return out
 }
 
-// configured says whether a node has a daemon of no legion that is started as d was.
+// hasNodeDaemon reports whether s has a per-node daemon with the same name and command as d.
 func configured(s api.Status, d api.Daemon) bool {
 	return slices.ContainsFunc(s.Daemons, func(o api.Daemon) bool { return o.Legion == "" && o.Name == d.Name && o.Command == d.Command })
 }

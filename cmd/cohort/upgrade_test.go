@@ -19,7 +19,7 @@ func TestCompare(t *testing.T) {
 		change        func(s *api.Status)
 		legions       []string
 		daemons       int
-		changed, lost []string // part of each
+		changed, lost []string // a substring of each message
 	}{
 		"all kept":                 {func(*api.Status) {}, []string{"web"}, 2, nil, nil},
 		"others have another lord": {func(s *api.Status) { s.Legions[1].Epoch++ }, []string{"web"}, 2, nil, nil},

@@ -15,27 +15,27 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// tell tells somebody of an event. A *refusal says whether it makes sense to try again.
+// sendFunc makes one attempt to deliver an event. It can return a *deliveryError to control retries.
 type tell func(ctx context.Context, e report.Event) error
 
-// outlet is what an action may use.
+// senderDeps holds the dependencies of a sendFunc.
 type outlet struct {
-	name string // of the alarm
+	name string // name of the alarm
 	log  *slog.Logger
 	dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-// refusal is an answer that is not yes.
+// deliveryError is a failed delivery attempt, with instructions for retrying it.
 type refusal struct {
 	err   error
-	wait  time.Duration // that was asked for; 0: none
-	final bool          // the answer will always be this
+	wait  time.Duration // delay requested by the server; 0 if none
+	final bool          // a retry cannot succeed
 }
 
 func (r *refusal) Error() string { return r.err.Error() }
 func (r *refusal) Unwrap() error { return r.err }
 
-// actions is the whole menu: all that an alarm can do.
+// actionParsers returns the argument parser of each alarm action, by action name.
 func actions() map[string]func(args string) (Spec, error) {
 	return map[string]func(string) (Spec, error){
 		"log":      toLog,
@@ -55,7 +55,8 @@ func actions() map[string]func(args string) (Spec, error) {
 	}
 }
 
-// Mute says why alarms of an action tell nobody, and what to use instead; it is empty where they do.
+// UnsupportedReason explains why an action is accepted but cannot deliver anything, and suggests an alternative. It
+// returns "" for all other actions.
 func Mute(action string) (why string) {
 	switch action {
 	case "signal":
@@ -66,7 +67,8 @@ func Mute(action string) (why string) {
 	return ""
 }
 
-// toNobody lets an ini of uWSGI start. Each event counts as one that was not delivered, and the log says so.
+// undeliverableAction returns a parser that accepts a uWSGI action that cohort cannot perform, so that the node still
+// starts. Each event is logged and counted as a failed delivery.
 func toNobody(action string) func(string) (Spec, error) {
 	return func(string) (Spec, error) {
 		return Spec{open: func(outlet) tell {
@@ -97,10 +99,11 @@ func toLog(string) (Spec, error) {
 	}}, nil
 }
 
-// commandTime is what a command has at most.
+// commandTimeout limits the run time of an alarm's command.
 const commandTime = 30 * time.Second
 
-// toCommand gives the message to a command, which is run once: nobody knows what a failed one has done.
+// parseCommandAction parses cmd:COMMAND, which passes the message to a shell command on stdin. A failed command is not
+// retried, because it may have had side effects.
 func toCommand(command string) (Spec, error) {
 	if strings.TrimSpace(command) == "" {
 		return Spec{}, errors.New("the command is missing")
@@ -119,7 +122,8 @@ func toCommand(command string) (Spec, error) {
 	}}, nil
 }
 
-// shell runs a command in a process group of its own, all of which dies when it takes too long.
+// runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole
+// group.
 func shell(ctx context.Context, command, input string, env ...string) (said string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTime)
 	defer cancel()
@@ -134,13 +138,13 @@ func shell(ctx context.Context, command, input string, env ...string) (said stri
 	switch {
 	case ctx.Err() != nil:
 		err = fmt.Errorf("the command took too long: %w", ctx.Err())
-	case errors.Is(err, exec.ErrWaitDelay): // it has left something in the background
+	case errors.Is(err, exec.ErrWaitDelay): // a background process still holds the output pipe
 		err = nil
 	}
 	return strings.TrimSpace(string(out.kept)), err
 }
 
-// head keeps the beginning of what is written to it.
+// prefixBuffer is a writer that keeps the first maxOutputBytes bytes and discards the rest.
 type head struct{ kept []byte }
 
 const mostSaid = 4 << 10

@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// What nobody hears does not count as told.
+// An event sent to an unsupported action counts as failed, not as delivered.
 func TestToNobody(t *testing.T) {
 	for text, want := range map[string]string{"cachefull signal:17": "use cmd:", "worker mule:1": "use cmd:"} {
 		t.Run(text, func(t *testing.T) {

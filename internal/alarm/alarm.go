@@ -1,11 +1,13 @@
-// Package alarm tells people of what they want to hear of: by the log, a command, HTTP, mail, or an error tracker.
+// Package alarm sends notifications through the log, a command, HTTP, email or an error tracker.
 //
-// An alarm is a name for one way to tell somebody. It is raised by its name, or by an event of a kind that it listens to.
-// Raising never waits: a gate lets the first of equal events pass and counts the others, and a goroutine for each alarm,
-// which Run owns, tells them one after the other. Who raises faster than that loses events, and finds their number in Stats.
+// An alarm is a named notification channel. It is raised by name, or by an event of a kind that it subscribes to.
+// Raising never blocks: the first of a series of identical events is queued and the rest are only counted. One
+// goroutine per alarm, owned by [Manager.Run], delivers the queue in order. Events that exceed the rate or queue limit
+// are dropped and counted in [Stats].
 //
-// Listen gives lines of the log to alarms. What this package says itself goes to another log, past Listen: an alarm cannot
-// raise an alarm. uWSGI compares texts instead (core/alarm.c), and one line becomes hundreds.
+// [Manager.WrapLogHandler] raises alarms for matching log lines. This package's own log output bypasses that handler,
+// so an alarm cannot raise another alarm. uWSGI compares message texts instead (core/alarm.c), which lets one line turn
+// into hundreds.
 package alarm
 
 import (
@@ -24,16 +26,16 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// Deps is what the world gives to alarms.
+// Deps holds the dependencies of a Manager.
 type Deps struct {
-	Log     *slog.Logger // that Listen does not hear
+	Log     *slog.Logger // must not be wrapped by WrapLogHandler
 	Node    string
 	Version string
-	Secrets []string                                                                   // that nobody is told
-	Dial    func(ctx context.Context, network, addr string) (conn net.Conn, err error) // nil: the machine's network
+	Secrets []string                                                                   // redacted from every message
+	Dial    func(ctx context.Context, network, addr string) (conn net.Conn, err error) // nil uses net.Dialer
 }
 
-// System is all alarms of a node.
+// Manager owns all alarms of a node. It is safe for concurrent use.
 type System struct {
 	cfg    Config
 	deps   Deps
@@ -41,7 +43,7 @@ type System struct {
 	alarms []*alarm
 }
 
-// New prepares the alarms of a Config that has been checked. Nothing is told before Run.
+// New returns a Manager for a validated Config. Raised events are queued until Run is called.
 func New(cfg Config, deps Deps) *System {
 	if deps.Dial == nil {
 		deps.Dial = new(net.Dialer).DialContext
@@ -60,7 +62,8 @@ func New(cfg Config, deps Deps) *System {
 	return s
 }
 
-// Run tells people of what is raised until ctx ends, then of what still waits, as long as patience says.
+// Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
+// queued events for at most the duration that flushTimeout returns. It always returns nil.
 func (s *System) Run(ctx context.Context, ready func(), patience func() time.Duration) error {
 	last, giveUp := context.WithCancel(context.WithoutCancel(ctx))
 	defer giveUp()
@@ -76,7 +79,7 @@ func (s *System) Run(ctx context.Context, ready func(), patience func() time.Dur
 	return nil
 }
 
-// Publish raises every alarm that listens to events of this kind.
+// Publish raises every alarm that subscribes to events of e's kind. It does not block.
 func (s *System) Publish(e report.Event) {
 	for _, a := range s.alarms {
 		if slices.Contains(a.spec.On, e.Kind) {
@@ -85,10 +88,10 @@ func (s *System) Publish(e report.Event) {
 	}
 }
 
-// ErrUnknown says that no alarm has this name.
+// ErrUnknown is returned, wrapped, for an alarm name that is not configured.
 var ErrUnknown = errors.New("there is no such alarm")
 
-// Raise raises one alarm.
+// Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
 func (s *System) Raise(name string, e report.Event) error {
 	a, err := s.named(name)
 	if err == nil {
@@ -97,13 +100,15 @@ func (s *System) Raise(name string, e report.Event) error {
 	return err
 }
 
-// Known says whether there is an alarm of this name, and else which there are.
+// CheckName returns nil if the named alarm exists. Otherwise it returns ErrUnknown, with a list of the configured
+// alarms.
 func (s *System) Known(name string) error {
 	_, err := s.named(name)
 	return err
 }
 
-// Test tells by one alarm that it works, at once and once, whatever else it has to tell.
+// Test sends a test message through the named alarm and returns the delivery error. It bypasses the queue and does not
+// retry.
 func (s *System) Test(ctx context.Context, name string) error {
 	a, err := s.named(name)
 	if err != nil {
@@ -126,8 +131,8 @@ func (s *System) named(name string) (*alarm, error) {
 	return nil, fmt.Errorf("%w: %q; there are %s", ErrUnknown, name, strings.Join(names, ", "))
 }
 
-// prepared is e as people are told: with what is the same for all events, and without what is secret or too long. It takes
-// a while, which whoever raises alarms does not have.
+// prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
+// truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
 func (s *System) prepared(e report.Event) report.Event {
 	e.Node, e.Version = s.deps.Node, s.deps.Version
 	if e.At.IsZero() {
@@ -141,7 +146,7 @@ func (s *System) prepared(e report.Event) report.Event {
 	return e
 }
 
-// cut shortens a text to a number of bytes, between two characters, and shows that it did.
+// truncate shortens text to at most limit bytes, at a rune boundary, and marks the cut with "...".
 func cut(text string, most int) string {
 	const more = "..."
 	if len(text) <= most {
@@ -154,25 +159,25 @@ func cut(text string, most int) string {
 	return text[:end] + more
 }
 
-// Stats are what became of the events of one alarm, since the start.
+// Stats holds the event and delivery counts of one alarm since the Manager was created.
 type Stats struct {
 	Raised    uint64
-	Delivered uint64 // messages that went out; one may stand for many events
-	Repeated  uint64 // events that were told as a number
-	Dropped   uint64 // too many at once
+	Delivered uint64 // messages delivered; one message can summarize many events
+	Repeated  uint64 // duplicate events that were reported only as a count
+	Dropped   uint64 // events dropped because of overload
 	Failed    uint64 // messages that could not be delivered
 }
 
-// Status is where one alarm stands.
+// Status describes one alarm and its counters.
 type Status struct {
 	Name   string
 	Action string
-	To     string   // the machine that is told, if any
-	On     []string // kinds of events that raise it
+	To     string   // host that receives the messages, if any
+	On     []string // kinds of events that raise the alarm
 	Stats  Stats
 }
 
-// Status is where the alarms stand, in the order of the ini.
+// Status returns the status of each alarm, in configuration order.
 func (s *System) Status() []Status {
 	var all []Status
 	for _, a := range s.alarms {
@@ -183,8 +188,8 @@ func (s *System) Status() []Status {
 	return all
 }
 
-// digits differ between texts that say the same: times, pids, ports.
+// digits matches the numbers, such as times, PIDs and ports, that vary between otherwise identical messages.
 var digits = regexp.MustCompile(`\d+`)
 
-// Key is the Key of events that differ in numbers only.
+// DedupKey returns an event key under which texts that differ only in numbers count as duplicates.
 func Key(parts ...string) string { return digits.ReplaceAllString(strings.Join(parts, " "), "0") }

@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// The addresses of the three ways in that a tracker has.
+// trackers holds an alarm definition for each of the three tracker protocols.
 var trackers = map[string]string{
 	"airbrake v2": "errors airbrake:http://10.0.0.9/notifier_api/v2/notices;apikey=" + trackerKey,
 	"airbrake v3": "errors airbrake:http://10.0.0.9;projectid=7;apikey=" + trackerKey + ";env=production",
@@ -95,7 +95,7 @@ func TestAnswersOfTrackers(t *testing.T) {
 	}
 }
 
-// Whoever raises alarms never waits, and what waits to be told is bounded.
+// Raising never blocks and the queue is bounded, even if the tracker is unreachable.
 func TestNobodyListens(t *testing.T) {
 	cfg := parsed(t, trackers["sentry"])
 	cfg.Freq = time.Millisecond
@@ -117,7 +117,7 @@ func TestNobodyListens(t *testing.T) {
 			t.Errorf("%d events wait, %+v", waiting, s)
 		}
 		w.stop()
-		for after, want := range []int{0, 0, 1} { // the node waits 2 s and no longer
+		for after, want := range []int{0, 0, 1} { // shutdown waits for exactly 2 s
 			synctest.Wait()
 			if got := len(w.lines("not delivered before the end")); got != want {
 				t.Errorf("%d s after the end the log is\n%s", after, &w.said)
@@ -127,7 +127,7 @@ func TestNobodyListens(t *testing.T) {
 	})
 }
 
-// A night of the same event comes to a handful of messages that account for all of it.
+// Ten hours of one event produce only a few messages, whose counts add up to the number of events.
 func TestStorm(t *testing.T) {
 	bubble(t, parsed(t, trackers["airbrake v2"]), func(w *world) {
 		const events = 36_000
@@ -156,7 +156,7 @@ func TestStorm(t *testing.T) {
 	})
 }
 
-// What is raised last is still told, as long as the node has time for it.
+// An event raised just before shutdown is delivered if that succeeds within the flush timeout.
 func TestLastWords(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answers []answer
@@ -193,14 +193,14 @@ func TestLastWords(t *testing.T) {
 	}
 }
 
-// In uWSGI one line of the log that raises an alarm to the log becomes hundreds.
+// In uWSGI, a log line that raises a log alarm turns into hundreds of lines.
 func TestAnAlarmRaisesNoAlarm(t *testing.T) {
 	cfg := parsed(t, "loud log:", "other log")
 	cfg.Lines = []Line{{Alarms: []string{"loud", "other"}, Pattern: regexp.MustCompile(`disk`)}, {Alarms: []string{"loud"}, Pattern: regexp.MustCompile(`full|alarm`)}}
 	bubble(t, cfg, func(w *world) {
 		w.log.Info("disk full")
 		time.Sleep(time.Hour)
-		if lines := w.lines("disk full"); len(lines) != 3 { // itself, and one of each alarm
+		if lines := w.lines("disk full"); len(lines) != 3 { // the line itself and one per alarm
 			t.Errorf("one event gave %d lines:\n%s", len(lines), &w.said)
 		}
 		if lines := w.lines("alarm=loud"); len(lines) != 1 || !strings.Contains(lines[0], `kind=log text="level=INFO msg=\"disk full\""`) {
@@ -221,7 +221,7 @@ func TestLinesOfTheLog(t *testing.T) {
 		w.log.Info("daemon output", "daemon", "app", "line", "TERRIBLE but harmless")
 		w.log.With("part", "app").Info("daemon output", "line", "TERRIBLE ALARM")
 		w.log.Info("TERRIBLE is no line of a daemon here")
-		w.log.With("part", "disk").WithGroup("of").Error("no room", "x", 1, "free", 0) // free is of.free
+		w.log.With("part", "disk").WithGroup("of").Error("no room", "x", 1, "free", 0) // the key becomes of.free
 		w.log.With("part", "disk").Error("no room", "free", 0)
 		w.log.Debug("level=ERROR part=disk free=0, and the log does not even want it")
 		time.Sleep(time.Minute)
@@ -262,7 +262,7 @@ func TestWebHooks(t *testing.T) {
 	})
 }
 
-// A command is a real process, so this one test takes real time.
+// This test runs real processes, so it cannot use virtual time.
 func TestCommand(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "said")
 	cfg := parsed(t, "cat cmd:cat > "+file+"; echo $COHORT_ALARM $COHORT_EVENT", "bad cmd:echo no disk; exit 3", "slow cmd:sleep 1000 & wait", "much cmd:yes | head -c 1000000")

@@ -12,12 +12,12 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// Config is what the ini says of alarms.
+// Config holds the alarm options.
 type Config struct {
 	Alarms []Spec
-	Lines  []Line        // in their order
-	Freq   time.Duration // how long an event that was told is only counted; 0: 3 s
-	Size   int           // most bytes of a message, which is cut there; 0: 8 KiB
+	Lines  []Line        // evaluated in order
+	Freq   time.Duration // initial interval in which duplicates of an event are only counted; default 3 s
+	Size   int           // longer messages are truncated; default 8 KiB
 	Hooks  []Hook
 
 	Thresholds []Threshold
@@ -30,25 +30,26 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Mask puts a mark in the place of what nobody may read of an alarm, a command or a rule: values with the name of a secret.
+// Mask replaces with mark every value in text whose name suggests a secret. It is meant for displaying alarm
+// definitions, commands and rules.
 func Mask(text, mark string) string { return report.Mask(text, mark) }
 
-// Line raises alarms when a line of the log matches.
+// LogRule raises alarms when a log line matches a pattern.
 type Line struct {
 	Alarms  []string
 	Pattern *regexp.Regexp
-	Not     bool // a line that matches does not raise these alarms by the patterns after this one
+	Not     bool // a matching line is exempt from later rules for these alarms
 }
 
-// Hook raises an alarm where a legion has a hook.
+// LegionHook raises an alarm when a legion event occurs.
 type Hook struct {
 	Legion string
-	Kind   string // lord, unlord, join, node-joined, node-left, setup, death
-	Alarm  string // empty: the text goes to the log
+	Kind   string // "lord", "unlord", "join", "node-joined", "node-left", "setup" or "death"
+	Alarm  string // if empty, Text is logged instead
 	Text   string
 }
 
-// ParseHook reads NAME MESSAGE.
+// ParseHook parses the argument of an alarm hook, "NAME MESSAGE".
 func ParseHook(text string) (Hook, error) {
 	name, message, _ := strings.Cut(strings.TrimSpace(text), " ")
 	message = strings.TrimSpace(message)
@@ -58,28 +59,28 @@ func ParseHook(text string) (Hook, error) {
 	return Hook{Alarm: name, Text: message}, nil
 }
 
-// Kinds of events that alarms can listen to.
+// The kinds of events that alarms can subscribe to.
 const (
-	Panic       = "panic"            // a bug of cohort met by a request
-	ServerError = "5xx"              // an answer with such a status
-	Deadline    = "deadline"         // a request that took too long
-	DaemonCrash = "daemon-crash"     // a daemon ended by itself
-	DaemonLoop  = "daemon-crashloop" // it does so again and again
-	QuorumLost  = "quorum-lost"      // nobody can agree on lords or caches
-	Backlog     = "backlog"          // clients wait, and further ones are turned away
-	ServerDown  = "upstream-down"    // a server behind does not answer
+	Panic       = "panic"            // a request handler panicked
+	ServerError = "5xx"              // a response had a 5xx status
+	Deadline    = "deadline"         // a request exceeded its deadline
+	DaemonCrash = "daemon-crash"     // a daemon exited unexpectedly
+	DaemonLoop  = "daemon-crashloop" // a daemon is crashing repeatedly
+	QuorumLost  = "quorum-lost"      // a Raft group cannot commit
+	Backlog     = "backlog"          // a listen queue is full
+	ServerDown  = "upstream-down"    // an upstream server does not respond
 	Lord        = "lord"             // this node became lord
-	Unlord      = "unlord"           // this node is lord no more
-	NodeJoined  = "node-joined"      // another node can be reached
-	NodeLeft    = "node-left"        // and no more
+	Unlord      = "unlord"           // this node stopped being lord
+	NodeJoined  = "node-joined"      // another node became reachable
+	NodeLeft    = "node-left"        // another node became unreachable
 )
 
-// Errors are the kinds that an error tracker is for.
+// ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
 func Errors() []string {
 	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonLoop, QuorumLost}
 }
 
-// Kinds are all of them.
+// Kinds returns all event kinds.
 func Kinds() []string {
 	return append(Errors(), Backlog, ServerDown, Lord, Unlord, NodeJoined, NodeLeft)
 }
@@ -94,7 +95,8 @@ func levelOf(kind string) report.Level {
 	return report.Warning
 }
 
-// ParseKinds reads KIND,...; errors, all and none stand for several. They come in the order of Kinds.
+// ParseKinds parses a comma-separated list of event kinds, which may include the shorthands "errors", "all" and "none".
+// The result has no duplicates and is in the order of Kinds.
 func ParseKinds(list string) ([]string, error) {
 	var kinds []string
 	for word := range strings.SplitSeq(list, ",") {
@@ -113,18 +115,18 @@ func ParseKinds(list string) ([]string, error) {
 	return slices.DeleteFunc(Kinds(), func(k string) bool { return !slices.Contains(kinds, k) }), nil
 }
 
-// Spec is one alarm of the ini.
+// Spec is the parsed definition of one alarm.
 type Spec struct {
 	Name   string
 	Action string
-	To     string   // the machine that is told, if any
-	On     []string // kinds of events that raise it
+	To     string   // host that receives the messages, if any
+	On     []string // kinds of events that raise the alarm
 
 	open    func(outlet) tell
-	secrets []string // that are part of it
+	secrets []string // credentials in the definition, which are redacted from messages
 }
 
-// Parse reads NAME ACTION:ARGS.
+// Parse parses the value of the alarm option, "NAME ACTION:ARGS".
 func Parse(text string) (Spec, error) {
 	name, deed, _ := strings.Cut(strings.TrimSpace(text), " ")
 	action, args, _ := strings.Cut(strings.TrimSpace(deed), ":")

@@ -11,10 +11,10 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// mostWaiting bounds the events of one alarm that wait to be told.
+// maxQueued is the capacity of an alarm's delivery queue.
 const mostWaiting = 256
 
-// alarm is one way to tell somebody.
+// alarm is one notification channel at run time, with its deduplicator, delivery queue and counters.
 type alarm struct {
 	spec    Spec
 	tell    tell
@@ -48,7 +48,7 @@ func (a *alarm) raise(e report.Event) {
 }
 
 func (a *alarm) push(e report.Event) {
-	if byClients(e) && len(a.queue) >= mostWaiting/2 { // the rest is for what they cannot cause
+	if byClients(e) && len(a.queue) >= mostWaiting/2 { // reserve half of the queue for events that clients cannot trigger
 		a.dropped.Add(1)
 		return
 	}
@@ -59,7 +59,7 @@ func (a *alarm) push(e report.Event) {
 	}
 }
 
-// run tells what waits. When ctx has ended it goes on until nothing waits any more, or last ends too.
+// run delivers queued events. After ctx is done, it continues until the queue is empty or flushCtx is done.
 func (a *alarm) run(ctx, last context.Context) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -82,7 +82,8 @@ func (a *alarm) run(ctx, last context.Context) {
 	}
 }
 
-// sum queues what was counted long enough, or all of it, and says when to look again.
+// enqueueSummaries queues the duplicate summaries that are due, or all of them, and returns the time until the next
+// one.
 func (a *alarm) sum(all bool) time.Duration {
 	now := time.Now()
 	a.mu.Lock()
@@ -97,10 +98,10 @@ func (a *alarm) sum(all bool) time.Duration {
 const (
 	mostTries = 8
 	firstWait = time.Second
-	mostWait  = time.Minute // that we choose; a server may ask for more
+	mostWait  = time.Minute // caps the backoff; a server can request a longer delay
 )
 
-// deliver tells one event, if need be in several attempts. When ctx ends, the one that is under way or next is the last.
+// deliver sends one event, retrying with exponential backoff. Once ctx is done, it starts at most one more attempt.
 func (a *alarm) deliver(ctx, last context.Context, e report.Event) {
 	e = a.prepare(e)
 	wait := firstWait

@@ -11,18 +11,18 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// File raises an alarm when there is something to read in a file that whoever started the node has handed over: an eventfd of
-// the kernel, or a pipe.
+// FDSource raises an alarm whenever an inherited file descriptor, such as an eventfd or a pipe, has data to read (the
+// alarm-fd option).
 type File struct {
 	Alarm string
 	FD    int
-	Bytes int // that are read for one alarm; an eventfd wants 8
+	Bytes int // bytes to read per alarm; an eventfd needs 8
 	Text  string
-	Where string // file:line, for messages
+	Where string // file:line of the option, for error messages
 }
 
-// Check says whether there is such a file. Files of this program itself are closed when another one takes its place, and
-// those that were handed over are not, before Take.
+// Check returns an error unless the descriptor is open and was inherited. It tells inherited descriptors from the
+// process's own by the absence of FD_CLOEXEC, so it must be called before SetCloseOnExec.
 func (f File) Check() error {
 	flags, err := unix.FcntlInt(uintptr(f.FD), unix.F_GETFD, 0)
 	if err != nil || flags&unix.FD_CLOEXEC != 0 {
@@ -31,13 +31,14 @@ func (f File) Check() error {
 	return nil
 }
 
-// Take keeps the file from programs that the node starts.
+// SetCloseOnExec prevents the node's child processes from inheriting the descriptor.
 func (f File) Take() { unix.CloseOnExec(f.FD) }
 
-// errSilent says that nothing will come any more.
+// errWriterClosed reports EOF on an alarm's file descriptor.
 var errSilent = errors.New("its other end is closed")
 
-// Wait raises the alarm each time, until ctx ends. The file stays open.
+// WatchFD raises f's alarm after each read from the descriptor. It returns nil when ctx is done, and an error on EOF or
+// a read error. It does not close the descriptor.
 func (s *System) Wait(ctx context.Context, f File) error {
 	over, end, err := os.Pipe()
 	if err != nil {
@@ -59,7 +60,7 @@ func (s *System) Wait(ctx context.Context, f File) error {
 			continue
 		}
 		switch n, err := readNow(f.FD, buf); {
-		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR): // somebody else has read it
+		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR): // another reader consumed the data first
 		case err != nil:
 			return err
 		case n == 0:
@@ -72,8 +73,9 @@ func (s *System) Wait(ctx context.Context, f File) error {
 	}
 }
 
-// readNow does not wait when somebody else has read what there was, as far as the kernel can do that: for pipes since Linux 6.4, without readAgain.
-// The file itself is not set to O_NONBLOCK: it is others', too.
+// readNonblocking reads from fd without blocking if another reader has consumed the data. It cannot set O_NONBLOCK,
+// because other processes share the open file description. It uses RWF_NOWAIT, which pipes support since Linux 6.4, and
+// otherwise falls back to readReopened.
 func readNow(fd int, buf []byte) (int, error) {
 	n, err := unix.Preadv2(fd, [][]byte{buf}, -1, unix.RWF_NOWAIT)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
@@ -82,7 +84,7 @@ func readNow(fd int, buf []byte) (int, error) {
 	return n, err
 }
 
-// readAgain opens the pipe once more, which gives it flags of its own.
+// readReopened reads from a pipe through a new open file description, which can have its own O_NONBLOCK flag.
 func readAgain(fd int, buf []byte) (int, error) {
 	own, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// TestFileOfTwo: two read one file, so one of them often finds nothing where there was something. Both end when they are told to.
+// With two readers of one pipe, one often finds no data after poll. It must not block, so both return on cancellation.
 func TestFileOfTwo(t *testing.T) {
 	t.Parallel()
 	in, out, err := os.Pipe()
@@ -30,7 +30,7 @@ func TestFileOfTwo(t *testing.T) {
 	}
 	for range 300 {
 		out.Write([]byte("x"))
-		time.Sleep(100 * time.Microsecond) // both are waiting again
+		time.Sleep(100 * time.Microsecond) // let both readers return to poll
 	}
 	cancel()
 	readers.Wait()

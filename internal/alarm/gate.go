@@ -7,41 +7,43 @@ import (
 )
 
 const (
-	burst       = 20  // different events of a budget that pass at once; after that one in each freq
-	mostStreaks = 128 // different events of a budget that are remembered
+	burst       = 20  // distinct events that a budget admits at once; afterwards one per freq
+	mostStreaks = 128 // distinct events that a budget tracks
 	longestSum  = time.Hour
 )
 
-// gate decides which events are told. The first of equal ones passes; the others are counted, and their number is told
-// after freq, then after twice that, and so on: a storm of a night comes to a handful of messages. It knows no clock.
+// deduplicator suppresses duplicate events and rate-limits distinct ones. The first event of a series is admitted. Its
+// duplicates are counted and summarized after freq, then at doubling intervals, so an all-night storm produces only a
+// few messages. The caller supplies the time and the locking.
 type gate struct {
 	freq    time.Duration
 	streaks map[string]*streak
-	clients budget // of what they can cause: they must not use up that of the others
+	clients budget // for events that clients can trigger, so that they cannot starve the others
 	others  budget
 }
 
-// budget bounds different events.
+// eventBudget limits the rate and the number of distinct events.
 type budget struct {
-	busy time.Time // the time that is used up by what has passed
-	held int       // streaks
+	busy time.Time // advances by freq per admitted event, like the level of a leaky bucket
+	held int       // series being tracked
 }
 
-// streak is a number of equal events.
+// eventSeries tracks the duplicates of one event.
 type streak struct {
 	of    *budget
 	last  report.Event
-	count int // that were not told
+	count int // duplicates not yet reported
 	wait  time.Duration
-	until time.Time // when they are
+	until time.Time // when the next summary is due
 }
 
 func newGate(freq time.Duration) *gate { return &gate{freq: freq, streaks: map[string]*streak{}} }
 
-// byClients says whether clients can cause as many events like this one as they want. Lines of the log have what requests say.
+// isClientTriggered reports whether HTTP clients can cause any number of events like e. That includes log events,
+// because log lines contain request data.
 func byClients(e report.Event) bool { return e.Request != nil || e.Kind == "log" }
 
-// admission is what becomes of an event.
+// admission is the deduplicator's decision about an event.
 type admission int
 
 const (
@@ -73,7 +75,8 @@ func (g *gate) admit(now time.Time, e report.Event) admission {
 	return passes
 }
 
-// due gives the sums that are to be told now, or all there are, and the time until the next one.
+// dueSummaries returns the summaries that are due at now, or all pending ones, and the time until the next is due. It
+// forgets a series that had no duplicates in its interval.
 func (g *gate) due(now time.Time, all bool) (sums []report.Event, next time.Duration) {
 	next = longestSum
 	for same, s := range g.streaks {

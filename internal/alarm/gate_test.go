@@ -41,7 +41,7 @@ func TestGate(t *testing.T) {
 	}
 }
 
-// Of many different events some pass at once, and then one in each freq. However many there are, few are remembered.
+// Distinct events are admitted in a burst and then at one per freq. The number of tracked series is bounded.
 func TestGateIsBounded(t *testing.T) {
 	g := newGate(time.Second)
 	now := time.Unix(1000, 0)
@@ -57,7 +57,7 @@ func TestGateIsBounded(t *testing.T) {
 	if want := burst + 100; passed < want-2 || passed > want+2 {
 		t.Errorf("%d passed in 100 s, want %d", passed, want)
 	}
-	for i := range 10 * mostStreaks { // nobody asks what is due
+	for i := range 10 * mostStreaks { // dueSummaries is never called, so no series expires
 		g.admit(now.Add(time.Duration(i)*time.Minute), report.Event{Kind: fmt.Sprint("later", i)})
 	}
 	if len(g.streaks) > mostStreaks {
@@ -65,7 +65,7 @@ func TestGateIsBounded(t *testing.T) {
 	}
 }
 
-// However much clients cause, what they cannot cause is told: it passes the gate, and there is room for it to wait.
+// A flood of client-triggered events leaves budget and queue capacity for other events.
 func TestClientsDoNotDrownOthers(t *testing.T) {
 	lost := report.Event{Kind: QuorumLost, Text: "nobody can agree"}
 	for name, event := range map[string]func(n int) report.Event{
@@ -81,13 +81,13 @@ func TestClientsDoNotDrownOthers(t *testing.T) {
 		if got := g.admit(now, lost); got != passes {
 			t.Errorf("after 1000 %s at once admit(%q) = %v, want %v", name, lost.Kind, got, passes)
 		}
-		for n := range 1000 { // slowly, so that only the memory bounds them
+		for n := range 1000 { // slowly, so that only maxSeries limits them
 			g.admit(now.Add(time.Duration(n)*time.Minute), event(n))
 		}
 		if got := g.admit(now.Add(time.Hour), report.Event{Kind: ServerDown}); got != passes || g.clients.held != mostStreaks {
 			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, and %d are remembered", name, ServerDown, got, passes, g.clients.held)
 		}
-		for range 2 { // the first time it tells how often some of them came
+		for range 2 { // the first call only emits the summaries of series with duplicates
 			g.due(now, true)
 		}
 		if g.clients.held != 0 || g.others.held != 0 {

@@ -9,12 +9,12 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// quoted is the attribute of a record that has a line from elsewhere: a request in the form of log-format, or what a daemon
-// said.
+// rawLineKey is the log attribute that holds a preformatted line: an access log entry or a line of daemon output.
 const quoted = "line"
 
-// Listen is a log whose lines raise alarms, where the ini wants that. A line from elsewhere is looked at as it was; others
-// as they stand in the log, from their level on.
+// WrapLogHandler returns a handler that passes records to the given handler and raises the alarms of matching log
+// rules. A record with a "line" attribute is matched by that attribute alone. Other records are matched in slog's text
+// format, without the timestamp.
 func (s *System) Listen(to slog.Handler) slog.Handler {
 	if len(s.cfg.Lines) == 0 {
 		return to
@@ -29,10 +29,10 @@ func (s *System) Listen(to slog.Handler) slog.Handler {
 	return ear{to, text, lines}
 }
 
-// ear is a log with somebody who listens.
+// logHook is a slog.Handler that also matches each record against the log rules.
 type ear struct {
-	slog.Handler              // the log
-	text         slog.Handler // writes the same to lines
+	slog.Handler              // the wrapped handler
+	text         slog.Handler // formats records and writes them to matcher
 	lines        *lines
 }
 
@@ -47,7 +47,7 @@ func (e ear) Handle(ctx context.Context, r slog.Record) error {
 		return whole
 	})
 	if whole {
-		e.text.Handle(ctx, r) //nolint:errcheck // lines take everything
+		e.text.Handle(ctx, r) //nolint:errcheck // logMatcher.Write never fails
 	}
 	return err
 }
@@ -60,7 +60,7 @@ func (e ear) WithGroup(name string) slog.Handler {
 	return ear{e.Handler.WithGroup(name), e.text.WithGroup(name), e.lines}
 }
 
-// lines raises alarms for lines that match.
+// logMatcher is a writer that raises alarms for the lines that match a log rule.
 type lines struct{ system *System }
 
 func (l *lines) Write(line []byte) (int, error) {
@@ -69,7 +69,7 @@ func (l *lines) Write(line []byte) (int, error) {
 }
 
 func (l *lines) hear(line string) {
-	var done []string // alarms that this line has raised, or is not to raise
+	var done []string // alarms that this line has already raised, or is exempt from
 	for _, rule := range l.system.cfg.Lines {
 		if !rule.Pattern.MatchString(line) {
 			continue
@@ -80,7 +80,7 @@ func (l *lines) hear(line string) {
 			}
 			done = append(done, name)
 			if !rule.Not {
-				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: Key("log", line)}) //nolint:errcheck // config has checked the name
+				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: Key("log", line)}) //nolint:errcheck // the name was validated with the configuration
 			}
 		}
 	}

@@ -21,15 +21,16 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// letter is where a mail goes and what stands on it.
+// mailConfig holds the SMTP server, addresses and subject of an email alarm.
 type letter struct {
 	target
 	from    string
 	to      []string
-	subject string // empty: the beginning of the message
+	subject string // if empty, derived from the first line of the message
 }
 
-// toMail is an alarm by mail, in the words of uWSGI's curl. The scheme may be the name of the action.
+// mailActionParser returns the parser for an email alarm, which takes the options of uWSGI's alarm_curl plugin. The URL
+// scheme defaults to scheme.
 func toMail(scheme string) func(string) (Spec, error) {
 	return func(args string) (Spec, error) {
 		if !strings.Contains(strings.SplitN(args, ";", 2)[0], "://") {
@@ -77,7 +78,7 @@ func addresses(list string) (all []string, err error) {
 	return all, nil
 }
 
-// send hands the mail to the server. An answer of 5xx is for ever, as SMTP has it.
+// send delivers e by email. A 5xx reply is a permanent failure (RFC 5321, section 4.2.1).
 func (l letter) send(ctx context.Context, o outlet, e report.Event) error {
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
@@ -98,7 +99,7 @@ func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // ends whatever waits for the server
+	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() // interrupts blocked I/O
 	c, err := smtp.NewClient(conn, l.url.Hostname())
 	if err != nil {
 		return err
@@ -125,11 +126,12 @@ func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
 	if err := w.Close(); err != nil {
 		return err
 	}
-	c.Quit() //nolint:errcheck // the server has the mail
+	c.Quit() //nolint:errcheck // the server has already accepted the message
 	return nil
 }
 
-// address says who gets the mail. It fails if nobody does: one whom the server refuses keeps it from no other.
+// addRecipients sends RCPT for each recipient. It fails only if the server rejects all of them, so one bad address does
+// not block the others.
 func (l letter) address(c *smtp.Client, o outlet) (err error) {
 	taken := false
 	for _, to := range l.to {
@@ -139,7 +141,7 @@ func (l letter) address(c *smtp.Client, o outlet) (err error) {
 			continue
 		}
 		o.log.Warn("somebody gets no mail", "to", to, "err", refused)
-		if err == nil || isFinal(err) { // what may change is worth another try
+		if err == nil || isFinal(err) { // prefer a temporary error, so that delivery is retried
 			err = refused
 		}
 	}
@@ -154,7 +156,8 @@ func isFinal(err error) bool {
 	return errors.As(err, &said) && said.Code >= 500
 }
 
-// ownName is what this machine calls itself: many servers refuse a name without a domain, and RFC 5321 has an address then.
+// heloName returns the name to send in EHLO. Many servers reject a host name without a domain, so it falls back to an
+// address literal (RFC 5321).
 func ownName(conn net.Conn) string {
 	if host, err := os.Hostname(); err == nil && strings.Contains(host, ".") {
 		return host
@@ -170,10 +173,11 @@ func ownName(conn net.Conn) string {
 	}
 }
 
-// mostTalk is what is heard of a server for one mail, certificates included. Its lines are kept in memory as a whole.
+// maxSMTPReadBytes limits the data read from the server for one email, including certificates. net/smtp buffers whole
+// lines in memory.
 const mostTalk = 1 << 20
 
-// brief is a connection of which no more than left bytes are read.
+// limitedConn is a connection whose reads fail after a fixed number of bytes.
 type brief struct {
 	net.Conn
 	left int
@@ -215,15 +219,17 @@ func (l letter) named() *tls.Config {
 	return c
 }
 
-// introduce makes the connection safe, where the server can, and logs in.
+// secureAndAuthenticate starts TLS where it is available or required, and then authenticates if credentials are
+// configured.
 func (l letter) introduce(c *smtp.Client) error {
 	user, password := l.login()
 	wanted, local := l.says("ssl"), isLocal(l.url.Hostname())
 	switch can, _ := c.Extension("STARTTLS"); {
-	case l.url.Scheme == "smtps": // it is
+	case l.url.Scheme == "smtps": // already encrypted
 	case can && (wanted || !local):
 		cfg := l.named()
-		// As mail servers do among themselves. Who is told a password has to prove its name.
+		// Opportunistic TLS, as between mail servers. The certificate is verified if ssl is set or a password will be
+		// sent.
 		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || !wanted && user == ""
 		if err := c.StartTLS(cfg); err != nil {
 			return err
@@ -243,7 +249,7 @@ func (l letter) introduce(c *smtp.Client) error {
 	return nil
 }
 
-// text is the mail. Nothing in an event can add a line to its head.
+// formatMessage returns the email for e. The event's content cannot inject headers.
 func (l letter) text(e report.Event) []byte {
 	var b bytes.Buffer
 	line := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
@@ -276,7 +282,7 @@ func (l letter) text(e report.Event) []byte {
 	return b.Bytes()
 }
 
-// isLocal is what smtp.PlainAuth takes for this machine.
+// isLocal reports whether smtp.PlainAuth treats host as the local machine.
 func isLocal(host string) bool { return host == "localhost" || host == "127.0.0.1" || host == "::1" }
 
 func printable(r rune) rune {

@@ -20,14 +20,14 @@ import (
 	"time"
 )
 
-// postOffice takes mail at 10.0.0.25, from one client after the other.
+// fakeSMTPServer accepts email from one client at a time.
 type postOffice struct {
-	secured *tls.Config // nil: it has no STARTTLS
-	refuse  string      // what it answers to RCPT
-	dead    string      // whom that is about; empty: everybody
+	secured *tls.Config // nil disables STARTTLS
+	refuse  string      // reply that rejects RCPT; empty accepts
+	dead    string      // recipient to reject; empty rejects all
 
-	verbs  []string // that it was told
-	client string   // what it calls itself
+	verbs  []string // commands received
+	client string   // the client's EHLO name
 	mail   string
 }
 
@@ -88,7 +88,7 @@ func (p *postOffice) talk(conn net.Conn) {
 	}
 }
 
-// anyCertificate is made by nobody.
+// selfSignedTLSConfig returns a server configuration with an untrusted certificate.
 func anyCertificate(t *testing.T) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -108,8 +108,8 @@ func TestMail(t *testing.T) {
 		line    string
 		secured bool
 		refuse  string
-		heard   string // verbs
-		want    string // error
+		heard   string // SMTP commands that the server should receive
+		want    string // expected error substring
 	}{
 		"plain":                     {to, false, "", "EHLO MAIL RCPT RCPT DATA QUIT", ""},
 		"with a login, safely":      {to + ";ssl_insecure=1;auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS EHLO AUTH MAIL RCPT RCPT DATA QUIT", ""},
@@ -152,7 +152,7 @@ func TestMail(t *testing.T) {
 	}
 }
 
-// Who is not there any more keeps the mail from nobody else.
+// One rejected recipient does not prevent delivery to the others.
 func TestMailToOneWhoIsGone(t *testing.T) {
 	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=gone@example.com,ops@example.com"), func(w *world) {
 		office := &postOffice{refuse: "550 nobody", dead: "gone@"}
@@ -177,7 +177,7 @@ func TestMailToOneWhoIsGone(t *testing.T) {
 	})
 }
 
-// A server whose line does not end takes no memory for all of it.
+// A server that sends an endless line cannot exhaust memory.
 func TestMailServerThatTalksOn(t *testing.T) {
 	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=ops@example.com"), func(w *world) {
 		l, err := w.net.Host("post office", "10.0.0.25").Listen(":25")
@@ -207,7 +207,7 @@ func TestMailServerThatTalksOn(t *testing.T) {
 	})
 }
 
-// checkMail looks that the text of an event stays text.
+// checkMail verifies that the event's text did not inject headers or SMTP commands.
 func checkMail(t *testing.T, text string) {
 	m, err := mail.ReadMessage(strings.NewReader(text))
 	if err != nil {

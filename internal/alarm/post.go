@@ -19,16 +19,17 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// request puts an event into an HTTP request.
+// requestBuilder builds the HTTP request that delivers an event.
 type request func(ctx context.Context, e report.Event) (*http.Request, error)
 
-// toHTTP is an address whose scheme may be the name of the action: "https://..." as "http:https://...".
+// httpActionParser returns the parser for a webhook alarm. The action name can double as the URL scheme: "https://..."
+// is short for "http:https://...".
 func toHTTP(scheme string, write func(t target, alarm string) request) func(string) (Spec, error) {
 	return func(args string) (Spec, error) {
 		if strings.HasPrefix(args, "//") {
 			args = scheme + ":" + args
 		}
-		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl") // the last one says nothing here
+		t, err := parseTarget(args, "method", "auth_user", "auth_pass", "ssl") // ssl is accepted but ignored
 		if err != nil {
 			return Spec{}, err
 		}
@@ -43,7 +44,7 @@ func toHTTP(scheme string, write func(t target, alarm string) request) func(stri
 	}
 }
 
-// toURL is uWSGI's curl: it posts the message as it is, or sends it as mail.
+// parseCurlAction parses uWSGI's curl action, which posts the plain message, or sends it by email for an SMTP URL.
 func toURL(args string) (Spec, error) {
 	address := strings.TrimPrefix(args, "url=")
 	if strings.HasPrefix(address, "smtp://") || strings.HasPrefix(address, "smtps://") {
@@ -82,14 +83,14 @@ func (t target) tracked(tracker *report.Tracker, key string) Spec {
 	return s
 }
 
-// postText sends the message as curl does in uWSGI.
+// postText builds requests whose body is the plain message, like uWSGI's alarm_curl.
 func postText(t target, _ string) request {
 	return func(ctx context.Context, e report.Event) (*http.Request, error) {
 		return t.request(ctx, "application/x-www-form-urlencoded", []byte(e.Line()))
 	}
 }
 
-// postJSON sends all that is known.
+// postJSON builds requests whose body is the whole event as JSON.
 func postJSON(t target, alarm string) request {
 	return func(ctx context.Context, e report.Event) (*http.Request, error) {
 		body, err := json.Marshal(struct {
@@ -126,7 +127,7 @@ func (t target) request(ctx context.Context, kind string, body []byte) (*http.Re
 	return req, nil
 }
 
-// poster is an alarm that sends HTTP requests. write makes them, for the alarm of a name.
+// httpSpec returns the Spec of an alarm that sends HTTP requests to t. newBuilder receives the name of the alarm.
 func (t target) poster(secret string, write func(alarm string) request) Spec {
 	return Spec{To: t.url.Host, secrets: []string{secret}, open: func(o outlet) tell {
 		client := t.client(o)
@@ -142,11 +143,11 @@ func (t target) poster(secret string, write func(alarm string) request) Spec {
 	}}
 }
 
-// client keeps no connection: alarms are rare.
+// client returns an HTTP client for t. It disables keep-alives, because alarms are rare.
 func (t target) client(o outlet) *http.Client {
 	return &http.Client{
 		Timeout:       t.timeout,
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // most turn a POST into a GET
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // most redirects would turn the POST into a GET
 		Transport: &http.Transport{
 			Proxy:             http.ProxyFromEnvironment,
 			DisableKeepAlives: true,
@@ -161,24 +162,25 @@ func (t target) client(o outlet) *http.Client {
 }
 
 func (t target) tls() *tls.Config {
-	return &tls.Config{InsecureSkipVerify: t.says("ssl_insecure")} //nolint:gosec // asked for
+	return &tls.Config{InsecureSkipVerify: t.says("ssl_insecure")} //nolint:gosec // requested by the operator
 }
 
-// mostRead is what is read of an answer.
+// maxResponseBytes limits how much of a response body is read.
 const mostRead = 4 << 10
 
-// post sends a request and judges the answer.
+// post sends req and returns an error unless the status is 2xx. Statuses below 500 are permanent failures, except 408
+// and 429.
 func post(client *http.Client, req *http.Request) error {
 	resp, err := client.Do(req)
 	if err != nil {
 		var told *url.Error
-		if errors.As(err, &told) { // it repeats the address, which may be a secret
+		if errors.As(err, &told) { // url.Error includes the URL, which may be secret
 			err = told.Err
 		}
 		return fmt.Errorf("ask %s: %w", req.URL.Host, err)
 	}
 	defer resp.Body.Close()
-	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostRead)) // only to tell why
+	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostRead)) // used only in the error message
 	if resp.StatusCode/100 == 2 {
 		return nil
 	}
@@ -189,10 +191,11 @@ func post(client *http.Client, req *http.Request) error {
 	}
 }
 
-// longestWait is the most that a server can have us wait.
+// maxRetryAfter caps the retry delay that a server can request.
 const longestWait = time.Hour
 
-// waitFor is how long a server wants to be left alone: Retry-After, or what Airbrake and Sentry have for it.
+// retryAfter returns the delay requested by Retry-After or by Airbrake's or Sentry's rate limit header, or 0 if there
+// is none.
 func waitFor(h http.Header, now time.Time) time.Duration {
 	limit, _, _ := strings.Cut(h.Get("X-Sentry-Rate-Limits"), ":")
 	for _, text := range []string{h.Get("Retry-After"), h.Get("X-RateLimit-Delay"), limit} {

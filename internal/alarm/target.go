@@ -10,20 +10,20 @@ import (
 	"time"
 )
 
-// target is where an alarm sends to, in the syntax of uWSGI's plugin alarm_curl: URL;key=value;...
+// target is the URL and options of a network alarm, in the syntax of uWSGI's alarm_curl plugin: URL;key=value;...
 type target struct {
 	url     *url.URL
 	options map[string]string
-	timeout time.Duration // for all of it
-	connect time.Duration // for the connection
+	timeout time.Duration // for a whole delivery attempt
+	connect time.Duration // for establishing the connection
 }
 
-// sendTime is what an attempt has at most, if nothing else is said.
+// defaultSendTimeout limits a delivery attempt unless the timeout option is set.
 const sendTime = 10 * time.Second
 
 var commonKeys = []string{"timeout", "conn_timeout", "ssl_insecure"}
 
-// parseTarget knows the common keys and those it is given.
+// parseTarget parses "URL;key=value;...". It accepts the given keys and commonKeys.
 func parseTarget(args string, keys ...string) (t target, err error) {
 	keys = append(keys, commonKeys...)
 	t.options = map[string]string{}
@@ -36,8 +36,8 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 			address = strings.TrimSpace(item)
 		case key == "url":
 			address = strings.TrimSpace(value)
-		case key == "" && !found: // a semicolon at the end
-		case !found: // which may be half a password
+		case key == "" && !found: // trailing semicolon
+		case !found: // do not quote the item, which may be part of a password
 			return t, errors.New("behind the address it needs key=value, with semicolons between")
 		case !slices.Contains(keys, key):
 			return t, fmt.Errorf("there is no key %q here, but %s", key, strings.Join(keys, ", "))
@@ -46,7 +46,7 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 		}
 	}
 	if t.url, err = url.Parse(address); err != nil || t.url.Host == "" {
-		return t, errors.New("it needs an address with its scheme, such as https://hooks.example.com/alarm") // the error would repeat a password
+		return t, errors.New("it needs an address with its scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
 	}
 	if t.timeout, err = seconds(t.options["timeout"], sendTime); err == nil {
 		t.connect, err = seconds(t.options["conn_timeout"], t.timeout)
@@ -65,10 +65,10 @@ func seconds(text string, otherwise time.Duration) (time.Duration, error) {
 	return time.Duration(n) * time.Second, nil
 }
 
-// says is an option that is 1 or not there.
+// boolOption reports whether the option is set to a value other than 0.
 func (t target) says(key string) bool { return t.options[key] != "" && t.options[key] != "0" }
 
-// login is the account that the target wants: that of the options, or else that of the address.
+// credentials returns the user and password from the options, or else from the URL.
 func (t target) login() (user, password string) {
 	if user = t.options["auth_user"]; user != "" || t.url.User == nil {
 		return user, t.options["auth_pass"]

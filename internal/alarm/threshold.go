@@ -7,23 +7,24 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// Threshold raises an alarm when a number comes to a value or above.
+// Threshold raises an alarm when a metric reaches or exceeds a value.
 type Threshold struct {
-	Metric string // its name in uWSGI's statistics
+	Metric string // name in uWSGI's statistics
 	Value  int64
 	Alarm  string
-	Text   string        // empty: what the number is
-	Rate   time.Duration // raises it again so often as long as the number stays there; 0: never
-	Reset  *int64        // what the number is set to then; nil: nothing
+	Text   string        // if empty, the message states the metric's value
+	Rate   time.Duration // interval at which the alarm repeats while the metric stays high; 0 never repeats
+	Reset  *int64        // if not nil, the metric is set to this value when it reaches the threshold
 }
 
-// Thresholds are those of a node. Whoever calls Look owns them.
+// ThresholdMonitor checks a set of thresholds and remembers which are exceeded. It is not safe for concurrent use.
 type Thresholds struct {
 	All    []Threshold
-	raised []time.Time // by threshold, as long as its number is there
+	raised []time.Time // when each threshold last raised its alarm; zero while the metric is below it
 }
 
-// Look raises alarms by how the numbers are now. Of those that value does not know nothing is raised. reset sets one.
+// Check reads each metric with value, and calls raise and reset as its threshold requires. Unknown metrics raise
+// nothing.
 func (t *Thresholds) Look(now time.Time, value func(metric string) (int64, bool), raise func(alarm string, e report.Event), reset func(metric string, to int64)) {
 	if t.raised == nil {
 		t.raised = make([]time.Time, len(t.All))

@@ -9,13 +9,13 @@ import (
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
-// What is raised when a number goes up and down, a look a second.
+// Each case checks a sequence of metric values, one per second.
 func TestThresholds(t *testing.T) {
 	zero := int64(0)
 	for name, tt := range map[string]struct {
 		Threshold
-		numbers []int64 // below 0: there is none
-		want    string  // looks
+		numbers []int64 // negative: the metric does not exist
+		want    string  // indexes of the checks that raise the alarm
 	}{
 		"once for each time that it comes there": {Threshold{}, []int64{1, 9, 10, 11, 10, 9, 10}, "2 6"},
 		"again as long as it stays":              {Threshold{Rate: 2 * time.Second}, []int64{10, 10, 10, 10, 10, 1}, "0 2 4"},

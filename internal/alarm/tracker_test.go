@@ -16,29 +16,29 @@ import (
 	"time"
 )
 
-// tracker is an error tracker with the three ways in. It wants of each notice what the real ones want, and answers as a test
-// says.
+// fakeTracker is an error tracker that supports all three protocols. It validates notices like the real services and
+// returns scripted responses.
 type tracker struct {
 	began time.Time
 
 	mu      sync.Mutex
-	answers []answer // to the first requests; after them all is well
+	answers []answer // for the first requests; later ones succeed
 	notices []notice
-	asked   []time.Duration // when each request came
+	asked   []time.Duration // arrival time of each request
 }
 
-// answer is what one request gets.
+// scriptedResponse is the fake tracker's response to one request.
 type answer struct {
 	status int
 	header string        // "Name: value"
-	after  time.Duration // below 0: never
+	after  time.Duration // delay; negative never responds
 }
 
-// notice is what was understood of a request.
+// notice is a decoded error report.
 type notice struct {
 	kind, message string
 	frames        int
-	text          string // all of it
+	text          string // the whole request body
 }
 
 const trackerKey = "0123456789abcdef0123456789abcdef"
@@ -46,7 +46,7 @@ const trackerKey = "0123456789abcdef0123456789abcdef"
 func (s *tracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
-		return // who asks has hung up
+		return // the client has disconnected
 	}
 	s.mu.Lock()
 	s.asked = append(s.asked, time.Since(s.began))

@@ -19,12 +19,12 @@ import (
 
 func TestMain(m *testing.M) {
 	for _, name := range []string{"HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy", "ALL_PROXY", "all_proxy"} {
-		os.Unsetenv(name) // there is none in a bubble
+		os.Unsetenv(name) // the in-memory network has no proxy
 	}
 	os.Exit(m.Run())
 }
 
-// pages is a log that can be read.
+// syncBuffer is a log buffer that is safe for concurrent use.
 type pages struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -42,18 +42,18 @@ func (p *pages) String() string {
 	return p.b.String()
 }
 
-// world is the alarms of a node, and an error tracker at 10.0.0.9, inside of a bubble.
+// fixture is a Manager and a fake error tracker at 10.0.0.9, inside a synctest bubble.
 type world struct {
 	*System
 	t       *testing.T
 	net     *memnet.Net
 	tracker *tracker
-	said    pages        // the log
-	log     *slog.Logger // as the parts of a node have it
+	said    pages        // all log output
+	log     *slog.Logger // wrapped by the Manager, like the logger of a node's components
 	stop    func()
 }
 
-// config is the Config that lines of an ini come to.
+// parseConfig returns a Config with the given alarm definitions.
 func parsed(t *testing.T, alarms ...string) (c Config) {
 	t.Helper()
 	for _, text := range alarms {
@@ -66,7 +66,7 @@ func parsed(t *testing.T, alarms ...string) (c Config) {
 	return c
 }
 
-// bubble runs a test in virtual time. Whatever it leaves behind is an error.
+// runWithFixture runs f in virtual time. The test fails if it leaks a goroutine.
 func bubble(t *testing.T, cfg Config, f func(w *world)) {
 	t.Helper()
 	t.Parallel()
@@ -105,7 +105,7 @@ func bubble(t *testing.T, cfg Config, f func(w *world)) {
 	})
 }
 
-// lines are those of the log that have a text in them.
+// logLines returns the log lines that contain a substring.
 func (w *world) lines(with string) (found []string) {
 	for line := range strings.Lines(w.said.String()) {
 		if strings.Contains(line, with) {
@@ -117,7 +117,7 @@ func (w *world) lines(with string) (found []string) {
 
 func (w *world) stats() Stats { return w.Status()[0].Stats }
 
-// an event as a proxy has it whose server is down.
+// badGateway returns the event that a proxy publishes when its upstream is down.
 func badGateway() report.Event {
 	return report.Event{
 		Kind: ServerError, Text: "502 Bad Gateway: connect: connection refused", Where: "node.ini:7",

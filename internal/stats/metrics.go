@@ -11,18 +11,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// exposition makes metrics of a Node each time somebody reads them. All labels come from the ini, or are words of ours:
-// no client can add a series.
+// snapshotCollector is a prometheus.Collector that converts a new Snapshot to metrics on each scrape. Label values come
+// from the configuration or from fixed sets, so clients cannot create series.
 type exposition struct{ now func() Node }
 
-// metricsHandler answers with all metrics, in the form that the reader wants.
+// metricsHandler serves all metrics in the Prometheus or OpenMetrics format, as negotiated with the scraper.
 func metricsHandler(now func() Node) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(exposition{now}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, EnableOpenMetrics: true, MaxRequestsInFlight: 8})
 }
 
-// Describe implements prometheus.Collector. It says nothing ahead: which series there are depends on the node.
+// Describe implements prometheus.Collector. It sends no descriptors, because the set of series depends on the node.
 func (exposition) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -112,9 +112,9 @@ func (f families) legions(all []Legion) {
 	}
 }
 
-// logins adds up what one action has said in several rules.
+// logins emits the login counts, summed over all rules that use the same action.
 func (f families) logins(all []Login) {
-	sums := map[Login]uint64{} // by the rest of it
+	sums := map[Login]uint64{} // keyed by method and result
 	for _, l := range all {
 		sums[Login{Method: l.Method, Result: l.Result}] += l.Count
 	}
@@ -159,7 +159,8 @@ func (f families) alarms(all []Alarm) {
 	}
 }
 
-// daemons adds up what has one name: while a lordship changes there are two guardians for it.
+// daemons emits the daemon metrics, summed by name and legion. A daemon can appear twice during a change of epoch, when
+// two guardians exist.
 func (f families) daemons(all []Daemon) {
 	type key struct{ name, legion string }
 	var order []key
@@ -194,8 +195,8 @@ func (f families) daemons(all []Daemon) {
 	}
 }
 
-// families gives metrics away. Labels are names and values in turn. A second metric with the name and labels of an
-// earlier one would have all of them refused, so it is left out.
+// metricEmitter sends constant metrics to a Prometheus channel. Labels are given as alternating names and values. It
+// skips a metric whose name and labels duplicate an earlier one, because a duplicate would fail the whole scrape.
 type families struct {
 	to   chan<- prometheus.Metric
 	told map[string]bool
@@ -236,7 +237,7 @@ func (f families) give(name, help string, labels []string, build func(d *prometh
 	id := name
 	var names, values []string
 	for i := 0; i < len(labels); i += 2 {
-		value := strings.ToValidUTF8(labels[i+1], "\uFFFD") // the ini may have any bytes
+		value := strings.ToValidUTF8(labels[i+1], "\uFFFD") // configured names can contain any bytes
 		names, values = append(names, labels[i]), append(values, value)
 		id += "\x00" + value
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 )
 
-// scrape reads the metrics of a node as Prometheus does.
+// scrape returns the body of /metrics for the snapshot n.
 func scrape(t *testing.T, n Node) string {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -94,7 +94,7 @@ func grep(text, what string) string {
 	return strings.Join(found, "")
 }
 
-// One odd name in an ini must not take all metrics away.
+// A duplicate or non-UTF-8 name in the configuration must not fail the whole scrape.
 func TestOddNames(t *testing.T) {
 	n := full()
 	n.Caches = append(n.Caches, n.Caches[0], Cache{Name: "\xff\n\""})
@@ -104,7 +104,7 @@ func TestOddNames(t *testing.T) {
 	}
 }
 
-// Alerts, the dashboard and the page name only metrics that there are, and the page has all of them.
+// The alert rules, the dashboard and docs/stats.md mention only existing metrics, and the page lists all of them.
 func TestMetricsThatAreNamed(t *testing.T) {
 	there := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (cohort_\w+) (\w+)`).FindAllStringSubmatch(scrape(t, full()), -1) {
@@ -123,7 +123,7 @@ func TestMetricsThatAreNamed(t *testing.T) {
 			t.Errorf("%s names %d metrics: they were not found", file, len(names))
 		}
 		for _, name := range names {
-			if !there[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // that the page greps for
+			if !there[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // prefixes that the page passes to grep
 				t.Errorf("%s names %s, which there is not", file, name)
 			}
 		}

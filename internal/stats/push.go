@@ -12,45 +12,46 @@ import (
 	"time"
 )
 
-// StatsD is a server that gets numbers by its protocol, each few seconds.
+// StatsDConfig describes a StatsD server that metrics are pushed to.
 type StatsD struct {
 	Addr   string
-	Prefix string // of names; empty: uwsgi
+	Prefix string // prefix of metric names; default "uwsgi"
 }
 
-// Carbon is what Graphite's servers get, and how.
+// CarbonConfig describes how metrics are pushed to Graphite's Carbon servers.
 type Carbon struct {
 	Servers   []string
 	Every     time.Duration
-	Timeout   time.Duration // of a connection
-	Root      string        // names are ROOT.HOST.ID.NAME
-	ID        string        // empty: the first address of clients
-	Dots      string        // stands for the dots of HOST; empty: they stay
-	Idle      string        // what avg_rt is when nobody came: last, zero, none
-	NoWorkers bool          // without those of the worker, which is the node
-	Metrics   bool          // with all of uWSGI's metrics
+	Timeout   time.Duration // for one connection
+	Root      string        // metric names have the form ROOT.HOST.ID.NAME
+	ID        string        // default: the address of the first listener
+	Dots      string        // replaces the dots in HOST; empty keeps them
+	Idle      string        // avg_rt for an interval without requests: "last", "zero" or "none"
+	NoWorkers bool          // omit the per-worker metrics; the node is the only worker
+	Metrics   bool          // also send all uWSGI metrics
 }
 
 const (
 	sendTime = 3 * time.Second
-	lastTime = 200 * time.Millisecond // at the end, when everybody waits
-	// datagram is what fits into one of Ethernet: a longer one is lost as a whole when a part of it is.
+	lastTime = 200 * time.Millisecond // short, because shutdown waits for it
+	// maxDatagramBytes keeps a datagram within one Ethernet frame. A fragmented datagram is lost if any fragment is.
 	datagram = 1432
 )
 
-// errand is one server and what it gets. write gives the packets for how the node is now; it is called by one goroutine.
+// pushTarget is a StatsD or Carbon server with its push schedule. Its encode function converts a snapshot to packets
+// and is not safe for concurrent use.
 type errand struct {
 	name, network, addr string
 	every, limit        time.Duration
-	last                bool // what came since the last time is sent at the end, too
+	last                bool // push once more at shutdown
 	write               func(n Node, now time.Time) [][]byte
 }
 
-// Pushes says whether anybody gets numbers.
+// HasPushTargets reports whether any StatsD or Carbon server is configured.
 func (c Config) Pushes() bool { return len(c.StatsD)+len(c.Carbon.Servers) > 0 }
 
-// Push sends numbers to all servers until ctx ends. Nobody waits for it: what a server does not take in
-// time it does not get, and nothing is kept for later.
+// Push sends metrics to all configured servers until ctx is done. Data that a server does not accept in time is
+// dropped, not retried.
 func (c Config) Push(ctx context.Context, now func() Node, log *slog.Logger) {
 	var all []errand
 	for _, s := range c.StatsD {
@@ -70,7 +71,7 @@ func (e errand) run(ctx context.Context, now func() Node, log *slog.Logger) {
 	tick := time.NewTicker(e.every)
 	defer tick.Stop()
 	failed := false
-	var kept [][]byte // what was called off before any of it was sent: it counts what has come since the last time
+	var kept [][]byte // packets of a push that shutdown canceled; they hold counter deltas, so the final push sends them
 	for over := false; !over; {
 		sending, limit := ctx, e.limit
 		select {
@@ -108,8 +109,8 @@ func (e errand) send(ctx context.Context, limit time.Duration, packets [][]byte)
 		return err
 	}
 	defer conn.Close()
-	if !e.last { // datagrams take no time
-		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // then there is none
+	if !e.last { // only TCP targets can block on write
+		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // fails only if the connection is closed
 	}
 	for _, p := range packets {
 		if _, err := conn.Write(p); err != nil {
@@ -119,11 +120,12 @@ func (e errand) send(ctx context.Context, limit time.Duration, packets [][]byte)
 	return nil
 }
 
-// unsafeNames are what ends a name in either protocol.
+// nameSanitizer replaces the characters that delimit a metric name in the StatsD and Carbon protocols.
 var unsafeNames = strings.NewReplacer(":", "_", "|", "_", "@", "_", " ", "_", "\t", "_", "\n", "_", "\r", "_", "\x00", "_")
 
-// writer makes lines as uWSGI's pusher has them (plugins/stats_pusher_statsd), but for numbers that grow. A server adds up
-// what it gets of those: so here it gets what has come since the last time, and there the whole again and again.
+// newEncoder returns a function that encodes snapshots like uWSGI's plugins/stats_pusher_statsd, except for counters. A
+// StatsD server sums the counter values that it receives, so cohort sends the increase since the last push, whereas
+// uWSGI sends the total each time.
 func (s StatsD) writer() func(Node, time.Time) [][]byte {
 	prefix := s.Prefix
 	if prefix == "" {
@@ -136,10 +138,10 @@ func (s StatsD) writer() func(Node, time.Time) [][]byte {
 			was, known := last[f.name]
 			last[f.name] = f.value
 			if !f.told {
-				continue // another node does; should this one have to, it goes on from here
+				continue // another node exports it; the baseline above stays current in case this node takes over
 			}
 			if f.shared && !known {
-				was = f.value // it grew before this program was there
+				was = f.value // the increase before this binary started has already been reported
 			}
 			line := f.statsd(prefix+"."+unsafeNames.Replace(f.name), was)
 			if len(packet) > 0 && len(packet)+1+len(line) > datagram {
@@ -158,17 +160,17 @@ func (f figure) statsd(name string, was int64) string {
 	switch {
 	case f.grows:
 		return fmt.Sprintf("%s:%d|c", name, f.value-was)
-	case f.value < 0: // a sign would mean a difference
+	case f.value < 0: // StatsD reads a signed gauge value as a delta, so reset the gauge first
 		return fmt.Sprintf("%s:0|g\n%s:%d|g", name, name, f.value)
 	}
 	return fmt.Sprintf("%s:%d|g", name, f.value)
 }
 
-// writer makes the lines of uWSGI's plugin (plugins/carbon).
+// newEncoder returns a function that encodes snapshots like uWSGI's plugins/carbon.
 func (c Carbon) writer() func(Node, time.Time) [][]byte {
 	var last Load
 	var at time.Time
-	host, _ := os.Hostname() // without a name it has none
+	host, _ := os.Hostname() // empty on error
 	if c.Dots != "" {
 		host = strings.ReplaceAll(host, ".", c.Dots)
 	}
@@ -189,7 +191,7 @@ func (c Carbon) writer() func(Node, time.Time) [][]byte {
 		if at.IsZero() {
 			at = n.Began
 		}
-		busy := int64(0) // percent of the time since then, as if requests came one after the other
+		busy := int64(0) // total request time as a percentage of the interval, capped at 100
 		if past := now.Sub(at); past > 0 {
 			busy = min(int64(100*(n.Load.Took-last.Took)/past), 100)
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// recorded are the lines of a file that has what a uWSGI 2.0.21 has sent to a server.
+// recordedLines returns the lines of a testdata file that was recorded from uWSGI 2.0.21.
 func recorded(t *testing.T, name string) []string {
 	t.Helper()
 	text, err := os.ReadFile("testdata/" + name)
@@ -31,7 +31,7 @@ func recorded(t *testing.T, name string) []string {
 	return lines
 }
 
-// A server of StatsD finds the names that uWSGI sends, and adds up to what there is, however often it is sent.
+// A StatsD server receives uWSGI's metric names, and its sums are correct after any number of pushes.
 func TestStatsD(t *testing.T) {
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -39,8 +39,8 @@ func TestStatsD(t *testing.T) {
 	}
 	defer server.Close()
 	var requests atomic.Uint64
-	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // reading says so
-	turns := make(chan bool)                                // one for each push, so that no datagram is lost
+	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // a failure shows up in the read
+	turns := make(chan bool)                                // paces the pushes so that no datagram is lost
 	now := func() Node {
 		<-turns
 		n := full()
@@ -84,7 +84,7 @@ func TestStatsD(t *testing.T) {
 	cancel()
 	close(turns)
 	pushing.Wait()
-	for sums["myapp.worker.0.requests"] < int64(requests.Load()) { // what was sent at the end
+	for sums["myapp.worker.0.requests"] < int64(requests.Load()) { // read the final push
 		read()
 	}
 	if got := sums["myapp.worker.0.requests"]; got != int64(requests.Load()) {
@@ -104,14 +104,14 @@ func TestStatsD(t *testing.T) {
 	}
 }
 
-// A gauge with a sign is a difference to StatsD, so it begins at 0.
+// StatsD reads a signed gauge value as a delta, so the gauge is first set to 0.
 func TestNegativeGauge(t *testing.T) {
 	if got := (figure{value: -5}).statsd("a", 3); got != "a:0|g\na:-5|g" {
 		t.Errorf("got %q", got)
 	}
 }
 
-// Graphite gets each line that uWSGI sends, in its form.
+// Graphite receives every metric that uWSGI sends, in the same format.
 func TestCarbon(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -158,7 +158,7 @@ func TestCarbon(t *testing.T) {
 	}
 }
 
-// The average of a time in which nobody came is as the ini wants it.
+// carbon-idle-avg determines avg_rt for an interval without requests.
 func TestCarbonIdle(t *testing.T) {
 	for idle, want := range map[string]string{"last": "avg_rt 3000 ", "zero": "avg_rt 0 ", "none": ""} {
 		write := Carbon{Idle: idle, NoWorkers: true}.writer()
@@ -172,7 +172,7 @@ func TestCarbonIdle(t *testing.T) {
 	}
 }
 
-// Nor does one that does not read, when a node becomes its next program: leases last for seconds then.
+// A server that stops reading must not delay an in-place upgrade, during which leases last only seconds.
 func TestDeafServer(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -183,7 +183,7 @@ func TestDeafServer(t *testing.T) {
 	go func() {
 		if c, err := server.Accept(); err == nil {
 			defer c.Close()
-			io.ReadFull(c, make([]byte, 1<<20)) //nolint:errcheck // then the rest fails, too
+			io.ReadFull(c, make([]byte, 1<<20)) //nolint:errcheck // a failure shows up in the send
 			cancel()
 			<-t.Context().Done()
 		}
@@ -198,7 +198,7 @@ func TestDeafServer(t *testing.T) {
 	}
 }
 
-// A server that takes nothing holds nobody up, and the log says it once.
+// An unreachable server does not block the pusher and is logged only once.
 func TestDeadServer(t *testing.T) {
 	nobody := testenv.Addr(t)
 	var asked atomic.Int64

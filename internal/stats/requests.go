@@ -9,44 +9,47 @@ import (
 	"time"
 )
 
-// mostCores is how many requests have a core of their own. Those beyond share one that is not shown.
+// maxCores is the number of concurrent requests that get a core of their own. Further requests share an overflow core,
+// which is not listed in the statistics.
 const mostCores = 64
 
-// Requests counts what clients ask. As in uWSGI a request has a core for itself while it runs: what it counts in is
-// then in the memory of its own processor. Who serves requests remembers the core it was given last, and gets it again.
-// Nothing is allocated but a core that is used for the first time.
+// RequestRecorder counts HTTP requests and their durations. It is safe for concurrent use.
+//
+// As in uWSGI, each in-flight request occupies a slot called a core. Counters are sharded by core to avoid contention
+// between CPUs, and callers pass their previous core to Begin to reuse it. Recording allocates only when a core or
+// route is first used.
 type Requests struct {
-	listeners []string // the last one is for requests that came in on none
-	routes    []string // the first one is for requests without a name
+	listeners []string // the last entry is for requests that arrived on no listener
+	routes    []string // the first entry is for requests without a route name
 	cores     [mostCores]atomic.Pointer[core]
 	rest      *core
-	beyond    atomic.Int64 // requests that run in rest
+	beyond    atomic.Int64 // in-flight requests in the overflow core
 }
 
-// core is one place where a request runs.
+// coreCounters holds the state and counters of one request slot (a "core" in uWSGI).
 type core struct {
-	began atomic.Int64 // Unix nanoseconds of the request that runs; 0 or less: none does, and minus that the last one ended
+	began atomic.Int64 // start of the in-flight request in Unix ns; if idle, minus the end of the last one (or 0)
 	vars  atomic.Pointer[[]string]
 
 	files, rules, failed, readErrors, writeErrors atomic.Uint64
 
-	mean   atomic.Int64 // nanoseconds that the last ones took
-	lately atomic.Int64 // how many these are
+	mean   atomic.Int64 // moving average of the request duration, in nanoseconds
+	lately atomic.Int64 // number of requests in mean, up to the window size
 
-	lines  []line                  // by listener
-	routes []atomic.Pointer[route] // by the number of its name; nil: there was none yet
+	lines  []line                  // indexed by listener
+	routes []atomic.Pointer[route] // indexed by route number; nil until first used
 }
 
-// route is what one core has answered under one name.
+// routeCounters counts one core's requests for one route name.
 type route struct {
 	codes [mostCodes]atomic.Uint64
 	times
 }
 
-// times is how long requests took.
+// atomicHistogram is a histogram of durations that can be updated concurrently.
 type times struct {
 	counts [len(bounds) + 1]atomic.Uint64
-	took   atomic.Int64 // nanoseconds, of those in counts
+	took   atomic.Int64 // sum of all observations, in nanoseconds
 }
 
 func (t *times) add(took time.Duration) {
@@ -54,26 +57,26 @@ func (t *times) add(took time.Duration) {
 	t.took.Add(int64(took))
 }
 
-// line is what one core has answered on one address.
+// listenerCounters counts one core's requests on one listener.
 type line struct {
 	codes [len(methods)][mostCodes]atomic.Uint64
 	times
 	sent atomic.Uint64
 }
 
-// bounds are the upper ends of the histogram, in seconds.
+// bucketBounds holds the upper bounds of the histogram buckets, in seconds.
 var bounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
-// methods are counted apart. A client can make up others, which are counted together.
+// methods lists the values of the method label. Other methods count as "other", so that clients cannot create series.
 var methods = [...]string{
 	http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions, "PROPFIND", "other",
 }
 
-// codes are the statuses that are counted apart: those of HTTP. A server behind can make up others, which are counted
-// together by their first digit, as 5xx.
+// codes lists the values of the code label. Nonstandard status codes from upstreams are grouped by class, such as
+// "5xx".
 var codes = knownCodes()
 
-// mostCodes has room for codes.
+// maxCodes is an upper bound on len(codes), for use as an array size.
 const mostCodes = 72
 
 func knownCodes() (all []string) {
@@ -85,7 +88,7 @@ func knownCodes() (all []string) {
 	return append(all, "1xx", "2xx", "3xx", "4xx", "5xx", "other")
 }
 
-// codeAt is the number in codes of each status.
+// codeIndex maps a status code to its index in codes.
 var codeAt = func() (at [1000]uint8) {
 	for status := range at {
 		i := slices.Index(codes, strconv.Itoa(status))
@@ -100,11 +103,11 @@ var codeAt = func() (at [1000]uint8) {
 	return at
 }()
 
-// NewRequests counts for these addresses, and apart from that for these names of routes.
+// NewRequestRecorder returns a recorder for the given listener addresses and route names.
 func NewRequests(listeners, routes []string) *Requests {
 	q := &Requests{listeners: append(slices.Clone(listeners), "none"), routes: append([]string{""}, routes...)}
 	q.rest = q.newCore()
-	q.core(0) // readers expect one
+	q.core(0) // uWSGI's stats clients expect at least one core
 	return q
 }
 
@@ -112,7 +115,8 @@ func (q *Requests) newCore() *core {
 	return &core{lines: make([]line, len(q.listeners)), routes: make([]atomic.Pointer[route], len(q.routes))}
 }
 
-// Begin gives a request that begins now a core: the last one of who asks, if it is free.
+// Begin assigns a core to a request that starts at now and returns its index, which must be passed to End. It prefers
+// last, the core of the caller's previous request.
 func (q *Requests) Begin(last int, now time.Time) int {
 	const tries = 16
 	for i := range tries {
@@ -137,28 +141,28 @@ func (q *Requests) core(at int) *core {
 	return q.cores[at].Load()
 }
 
-// Show tells what is known of the request that runs in a core.
+// SetVars records the variables of the request in core at, for display by stats-vars.
 func (q *Requests) Show(at int, vars []string) {
 	if at < mostCores {
 		q.core(at).vars.Store(&vars)
 	}
 }
 
-// Answer is what came of a request.
+// RequestResult describes a finished request.
 type Answer struct {
-	Listener    int // its number; below 0: it came in on none
-	Route       int // the number of its name, from 1 on; 0: it has none
+	Listener    int // index of the listener; negative if there is none
+	Route       int // 1-based index of the route name; 0 if there is none
 	Method      string
 	Status      int
-	Size        int64 // bytes of the body
+	Size        int64 // response body bytes
 	Took        time.Duration
-	File, Rule  bool // a file of the node, or a rule, was the answer
-	Unread      bool // the client did not send all of it
-	Unfinished  bool // the client did not take all of the answer
-	Unaccounted bool // it is no client's: only its core is given back
+	File, Rule  bool // served from a static file, or by a routing rule
+	Unread      bool // the client did not send the whole request
+	Unfinished  bool // the client did not receive the whole response
+	Unaccounted bool // release the core without counting the request, as for a health check
 }
 
-// End counts a request and gives its core back.
+// End records the result of a request and releases its core.
 func (q *Requests) End(at int, now time.Time, a Answer) {
 	c := q.core(at)
 	if !a.Unaccounted {
@@ -187,7 +191,7 @@ func (c *core) count(a Answer) {
 	if a.Size > 0 {
 		l.sent.Add(uint64(a.Size))
 	}
-	talk := a.Status == http.StatusSwitchingProtocols // which takes as long as the two have to say something
+	talk := a.Status == http.StatusSwitchingProtocols // the lifetime of a WebSocket is not a latency
 	if a.Route > 0 && a.Route < len(c.routes) {
 		c.route(a.Route).count(a, talk)
 	}
@@ -195,7 +199,7 @@ func (c *core) count(a Answer) {
 		return
 	}
 	l.times.add(a.Took)
-	const memory = 16 // requests
+	const memory = 16 // requests in the moving average
 	n := c.lately.Load()
 	if n < memory {
 		n = c.lately.Add(1)
@@ -245,53 +249,53 @@ func bucketAt(took time.Duration) int {
 	return len(bounds)
 }
 
-// Load is what was counted since the start.
+// RequestStats holds the request statistics since the recorder was created.
 type Load struct {
-	Running int           // requests that are being answered
-	Average time.Duration // of the last ones
-	Took    time.Duration // all together
-	Sent    uint64        // bytes of bodies
-	Total   Core          // the sums of all, those too that are not in Cores
+	Running int           // requests being handled
+	Average time.Duration // moving average over recent requests
+	Took    time.Duration // sum over all requests
+	Sent    uint64        // response body bytes
+	Total   Core          // sum over all cores, including the overflow core
 	Cores   []Core
 	Lines   []Line
 	Routes  []Route
 }
 
-// Times is a histogram of how long requests took.
+// Histogram is a snapshot of a histogram of durations. Counts holds one count per bucket and is not cumulative.
 type Times struct {
 	Counts [len(bounds) + 1]uint64
-	Took   time.Duration // all together
+	Took   time.Duration // sum of all observations
 }
 
-// Waits is a Times that many add to.
+// LatencyRecorder collects durations in a histogram. The zero value is ready to use, and it is safe for concurrent use.
 type Waits struct{ times }
 
-// Add adds one.
+// Add records one duration.
 func (w *Waits) Add(took time.Duration) { w.add(took) }
 
-// Times is how it stands now.
+// Histogram returns a snapshot of the recorded durations.
 func (w *Waits) Times() *Times {
 	t := new(Times)
 	t.add(&w.times)
 	return t
 }
 
-// Route is what was answered under one name.
+// RouteStats holds the statistics of the requests counted under one route name.
 type Route struct {
 	Name  string
-	Codes []Code // without methods
+	Codes []Code // Method is empty
 	Times
 }
 
-// Core is one place where requests run, as far as it was ever used.
+// CoreStats holds the statistics of a request slot (a "core" in uWSGI) that has been used.
 type Core struct {
 	Requests, Files, Rules, Failed, ReadErrors, WriteErrors uint64
 
-	Since time.Time // of the request that runs; zero: none does
-	Vars  []string  // NAME=VALUE of it, if that is shown
+	Since time.Time // start of the in-flight request; zero if idle
+	Vars  []string  // its variables as NAME=VALUE, if stats-vars is set
 }
 
-// Line is what was answered on one address.
+// ListenerStats holds the statistics of the requests on one listener.
 type Line struct {
 	Listener string
 	Codes    []Code
@@ -299,13 +303,13 @@ type Line struct {
 	Sent uint64
 }
 
-// Code is how many answers to one method had one status.
+// StatusCount counts the responses with one request method and status code.
 type Code struct {
 	Method, Status string
 	Count          uint64
 }
 
-// Load is how it stands now. Each number only grows, but they are not of one moment.
+// Stats returns the current statistics. Each counter is monotonic, but they are not read atomically as a set.
 func (q *Requests) Load() Load {
 	l := Load{Running: int(q.beyond.Load())}
 	all := []*core{q.rest}
@@ -398,8 +402,8 @@ func (t *Core) add(c Core) {
 	t.WriteErrors += c.WriteErrors
 }
 
-// average weighs the means of the cores by how many requests they are of, and forgets those that have done nothing
-// while others have.
+// averageDuration combines the moving averages of the cores, weighted by their sample counts. A core's weight decays
+// exponentially while it is idle and other cores are active.
 func average(all []*core) time.Duration {
 	const half = 10 * time.Second
 	newest := int64(0)

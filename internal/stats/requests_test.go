@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Whoever runs at once has a core of its own, as long as there are any, and every request is counted once.
+// Every request is counted exactly once, even with more concurrent requests than cores.
 func TestRequestsAreCounted(t *testing.T) {
 	const clients, each = 200, 500
 	q := NewRequests([]string{":80", ":81"}, []string{"shop", "idle"})
@@ -25,7 +25,7 @@ func TestRequestsAreCounted(t *testing.T) {
 					a = Answer{Listener: -1, Method: "EVIL" + strconv.Itoa(i), Status: 500 + i, Took: time.Hour}
 				}
 				a.Unaccounted = i%5 == 1
-				a.Route = client % 2 * 3 // the second one is none
+				a.Route = client % 2 * 3 // 3 is out of range, so it means no route
 				if i%5 == 2 {
 					a.Route = 1
 				}
@@ -79,7 +79,7 @@ func TestCoresAreGivenOut(t *testing.T) {
 	}
 }
 
-// Statuses that a server makes up share a few series, and each is counted somewhere.
+// Nonstandard status codes share a few series, and every status is counted.
 func TestCodes(t *testing.T) {
 	if len(codes) > mostCodes {
 		t.Fatalf("%d codes, and there is room for %d", len(codes), mostCodes)
@@ -98,7 +98,7 @@ func TestCodes(t *testing.T) {
 	}
 }
 
-// The average follows the last requests, whichever cores they ran in.
+// The average follows recent requests, whichever cores they ran in.
 func TestAverage(t *testing.T) {
 	q, now := NewRequests(nil, nil), time.Unix(1_800_000_000, 0)
 	run := func(n int, took time.Duration) {
@@ -112,7 +112,7 @@ func TestAverage(t *testing.T) {
 		t.Errorf("the average of equal times is %v", got)
 	}
 	now = now.Add(time.Minute)
-	q.End(q.Begin(0, now), now, Answer{Status: 101, Took: time.Hour}) // a WebSocket says nothing of the node
+	q.End(q.Begin(0, now), now, Answer{Status: 101, Took: time.Hour}) // a WebSocket's lifetime is not a latency
 	run(1000, 20*time.Millisecond)
 	if got := q.Load().Average; got < 19*time.Millisecond || got > 20*time.Millisecond {
 		t.Errorf("a thousand requests later it is %v, want 20ms", got)

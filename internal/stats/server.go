@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// mostGuests is how many connections there are at once on an address.
+	// maxConns limits the concurrent connections on one address.
 	mostGuests = 32
-	// answerWithin is how long one may take.
+	// connTimeout limits the time that a client may take.
 	answerWithin = 5 * time.Second
 )
 
-// Serve gives uWSGI's statistics to whoever connects, and closes, until ctx ends.
+// Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
+// it.
 func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) error {
 	guests := &guests{Listener: l}
 	defer context.AfterFunc(ctx, guests.closeAll)()
@@ -34,7 +35,7 @@ func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) erro
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("stats: %w", err)
-		case err != nil: // too many files are open: that passes
+		case err != nil: // temporary, such as too many open files
 			select {
 			case <-time.After(100 * time.Millisecond):
 			case <-ctx.Done():
@@ -48,26 +49,27 @@ func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) erro
 	}
 }
 
-// httpHead is what uWSGI says with stats-http.
+// httpResponseHeader is the header that uWSGI sends with stats-http.
 const httpHead = "HTTP/1.0 200 OK\r\nConnection: close\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: application/json\r\n\r\n"
 
 func (c Config) answer(conn net.Conn, now func() Node) {
 	conn.SetDeadline(time.Now().Add(answerWithin))
 	head := ""
 	if c.HTTP {
-		if _, err := conn.Read(make([]byte, 16<<10)); err != nil { // whatever it asks for, there is one answer
+		if _, err := conn.Read(make([]byte, 16<<10)); err != nil { // every request gets the same response, so it is not parsed
 			return
 		}
 		head = httpHead
 	}
 	text, err := c.JSON(now())
 	if err != nil {
-		return // it is a mistake of ours, which the tests would have shown
+		return // encoding can fail only because of a bug
 	}
-	conn.Write(append([]byte(head), text...)) // who went away has nobody to be told
+	conn.Write(append([]byte(head), text...)) // fails only if the client has disconnected
 }
 
-// Pages answers /metrics, /livez and /readyz. unready says why clients should not come; empty: they may.
+// MonitoringHandler returns a handler for /metrics, /livez and /readyz. The function unready returns the reason why the
+// node should not receive traffic, or "" if it is ready.
 func Pages(now func() Node, unready func() string) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metricsHandler(now))
@@ -82,9 +84,9 @@ func Pages(now func() Node, unready func() string) http.Handler {
 	return mux
 }
 
-// ServePages answers HTTP until ctx ends.
+// ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
 func ServePages(ctx context.Context, l net.Listener, pages http.Handler, log *slog.Logger) error {
-	var underWay sync.RWMutex // each request reads; the end writes, and so waits for all and lets no other in
+	var underWay sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if underWay.TryRLock() {
@@ -105,12 +107,12 @@ func ServePages(ctx context.Context, l net.Listener, pages http.Handler, log *sl
 	return nil
 }
 
-// guests is a listener with few places. Who comes when all are taken gets that of who came first: so nobody can keep
-// others out by saying nothing.
+// limitListener limits the number of open connections. At the limit it closes the oldest one, so idle clients cannot
+// block new ones.
 type guests struct {
 	net.Listener
 	mu   sync.Mutex
-	here []*guest // in the order in which they came
+	here []*guest // oldest first
 	over bool
 }
 
@@ -149,7 +151,7 @@ func (c *guest) Close() error {
 	return c.Conn.Close()
 }
 
-// closeAll ends the listener and whoever is here.
+// closeAll closes the listener and all of its connections.
 func (g *guests) closeAll() {
 	g.Listener.Close()
 	g.mu.Lock()

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// serve runs a server until the test ends, and gives its address.
+// serve runs a server for the duration of the test and returns its address.
 func serve(t *testing.T, run func(ctx context.Context, l net.Listener) error) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -29,7 +29,7 @@ func serve(t *testing.T, run func(ctx context.Context, l net.Listener) error) st
 			if err != nil {
 				t.Errorf("it ended with %v", err)
 			}
-		case <-time.After(4 * time.Second): // less than any client may take
+		case <-time.After(4 * time.Second): // shorter than connTimeout
 			t.Error("it does not end while clients are there")
 		}
 	})
@@ -49,7 +49,7 @@ func dial(t *testing.T, addr string) net.Conn {
 
 func TestServe(t *testing.T) {
 	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, full) })
-	text, err := io.ReadAll(dial(t, addr)) // it says nothing
+	text, err := io.ReadAll(dial(t, addr)) // the client sends nothing
 	if err != nil || string(text) != string(ours(t, Config{})) {
 		t.Errorf("%v, %s", err, text)
 	}
@@ -68,7 +68,7 @@ func TestServeHTTP(t *testing.T) {
 	}
 }
 
-// pipes is a listener in memory. Nothing is buffered: who does not read holds up whoever writes.
+// pipeListener is an in-memory listener. Its connections are unbuffered, so a write blocks until the peer reads.
 type pipes struct {
 	come chan net.Conn
 	over chan struct{}
@@ -97,7 +97,7 @@ func (l *pipes) dial() net.Conn {
 	return mine
 }
 
-// Clients that say nothing, or read nothing, are in nobody's way, are sent off after a while, and do not hold up the end.
+// Clients that never write or read do not block other clients or shutdown, and are disconnected after a timeout.
 func TestSilentClients(t *testing.T) {
 	for name, run := range map[string]func(ctx context.Context, l net.Listener) error{
 		"stats":      func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, full) },

@@ -1,42 +1,43 @@
-// Package stats tells others how a node is: uWSGI's statistics as JSON, metrics for Prometheus, and whether it is well.
+// Package stats publishes a node's statistics: uWSGI-compatible JSON, Prometheus metrics, health endpoints, and pushes
+// to StatsD and Graphite.
 //
-// It knows no other part. Whoever has a node gives it a function that says in plain values, a Node, how things stand;
-// requests are counted here, in Requests. Serve and ServePages own what they start, and return when it is gone. A client
-// that says nothing, or reads nothing, holds one of a few places for a few seconds and is in nobody's way.
+// The package imports no other component. The caller supplies a function that returns a [Snapshot] of plain values;
+// only HTTP requests are counted here, by [RequestRecorder]. The servers wait for their goroutines before they return.
+// They limit the number and lifetime of connections, so an idle or slow client cannot block others.
 package stats
 
 import "time"
 
-// Config is what the ini says of statistics.
+// Config holds the statistics options.
 type Config struct {
-	Addr, Where string // stats: where uWSGI's statistics are; file:line
-	HTTP        bool   // stats-http: behind a head of HTTP
-	Minified    bool   // stats-minified: on one line
+	Addr, Where string // stats: address of the uWSGI stats server, and the option's file:line
+	HTTP        bool   // stats-http: send HTTP headers before the JSON
+	Minified    bool   // stats-minified: omit whitespace
 	NoCores     bool   // stats-no-cores
 	NoMetrics   bool   // stats-no-metrics
-	Vars        bool   // stats-vars: with the variables of running requests, as far as they are nobody's secret
+	Vars        bool   // stats-vars: show the variables of in-flight requests, with secrets redacted
 
-	Pages, PagesWhere string // http-metrics: where metrics and health are; file:line
+	Pages, PagesWhere string // http-metrics: address of /metrics, /livez and /readyz, and the option's file:line
 
 	StatsD    []StatsD // stats-push
 	PushEvery time.Duration
 	Carbon    Carbon
 }
 
-// Node is how a node is at one moment.
+// Snapshot is the state of a node at one moment. All output formats are generated from it.
 type Node struct {
 	Version   string
-	Ready     bool      // clients may come
-	Began     time.Time // the program
-	Programs  int       // that have run as this node since it was started, this one included
+	Ready     bool      // the node should receive traffic
+	Began     time.Time // when the current binary started
+	Programs  int       // 1 plus the number of in-place upgrades and reloads
 	Dir       string
-	Mapped    int // bytes
-	Resident  int // bytes
+	Mapped    int // virtual memory size
+	Resident  int // resident set size
 	Load      Load
-	Refused   uint64 // requests that no rule saw
-	Overdue   uint64 // requests whose time was over
-	CutShort  uint64 // of these: in the middle of the answer
-	Open      int    // connections of clients
+	Refused   uint64 // requests rejected before routing
+	Overdue   uint64 // requests that exceeded their deadline
+	CutShort  uint64 // of those, requests whose response had already started
+	Open      int    // open client connections
 	Retried   Retries
 	Sockets   []Socket
 	Daemons   []Daemon
@@ -49,75 +50,75 @@ type Node struct {
 	Logins    []Login
 	Metrics   []Metric
 	Events    []Event
-	Unlogged  uint64 // lines of logs that could not be written
-	Cohort    any    // what uWSGI has no keys for, as JSON has it
+	Unlogged  uint64 // log lines that could not be written
+	Cohort    any    // encoded as JSON under the key "cohort", for data that uWSGI has no key for
 }
 
-// Socket is an address where clients come in.
+// Socket holds the statistics of a listening socket.
 type Socket struct {
 	Name, Protocol string
-	Waiting, Most  int    // connections that nobody has taken yet, and how many there may be
-	Received       uint64 // bytes of the bodies of requests
+	Waiting, Most  int    // current and maximum length of the accept queue
+	Received       uint64 // request body bytes
 }
 
-// Daemon is a program that the node looks after.
+// Daemon holds the statistics of a supervised process.
 type Daemon struct {
 	Name, Legion, Command string
-	PID                   int // 0: none
+	PID                   int // 0 if there is no process
 	Running               bool
-	Ready                 bool // of an application: it gets requests
+	Ready                 bool // running and, for an application, receiving requests
 	Restarts              int
-	Resident              int64         // bytes, with what it has started
-	CPU                   time.Duration // the same
-	Good, Failed, Killed  uint64        // ends, by how
-	Rested                time.Duration // since it has ended and waits to be started again; 0: it does not
+	Resident              int64         // including descendants
+	CPU                   time.Duration // including descendants
+	Good, Failed, Killed  uint64        // exits with code 0, with another code, and by signal
+	Rested                time.Duration // time since the last exit while awaiting a restart; otherwise 0
 }
 
-// Alarm is what became of the events of one alarm.
+// Alarm holds the event and delivery counts of an alarm.
 type Alarm struct {
 	Name                                         string
 	Raised, Delivered, Repeated, Dropped, Failed uint64
 }
 
-// Cron is a job that runs by the clock.
+// CronJob holds the statistics of a scheduled job.
 type Cron struct {
-	Fields          []int // minute, hour, day, month and weekday, as uWSGI writes them
+	Fields          []int // minute, hour, day, month and weekday in uWSGI's notation
 	Command, Legion string
 	Unique, Running bool
-	Began           time.Time // of the last run; zero: there was none
+	Began           time.Time // start of the latest run; zero if there was none
 
 	Name                 string
-	Good, Failed, Missed uint64        // runs since the program began
-	Took                 time.Duration // the last of them
+	Good, Failed, Missed uint64        // runs since the current binary started
+	Took                 time.Duration // duration of the latest finished run
 }
 
-// Cache is a cache as this node has it. What was asked of it was asked by this node.
+// Cache holds the size of a cache and the counts of this node's operations on it.
 type Cache struct {
 	Name                        string
-	Shared                      bool // the cluster has it
+	Shared                      bool // replicated across the cluster
 	Items, Most, Key, Block     int
-	Bytes                       int64 // of keys and values
+	Bytes                       int64 // total size of keys and values
 	Hits, Misses, Full, Changes uint64
-	Changed                     time.Time // by this node
+	Changed                     time.Time // time of this node's latest write
 }
 
-// Legion is a legion as this node sees it.
+// Legion is this node's view of an election group.
 type Legion struct {
 	Name, Address, ID string
 	Valor             int64
-	View              uint32 // digest of the members
+	View              uint32 // digest of the membership view
 	Quorum            int
-	Lord              string    // id
-	LordValor         int64     // 0: nobody rules
-	Rules             bool      // this node does
-	Since             time.Time // that it does
+	Lord              string    // node ID
+	LordValor         int64     // 0 if there is no lord
+	Rules             bool      // whether this node is lord
+	Since             time.Time // when this node became lord
 	Term              uint64
 	Elections         uint64
-	Members           []Member // the others
+	Members           []Member // excluding this node
 	Packets           []Packets
 }
 
-// Member is another node of a legion.
+// Member is another node in a legion.
 type Member struct {
 	Name, ID, Address string
 	Valor             int64
@@ -126,48 +127,48 @@ type Member struct {
 	Live              bool
 }
 
-// Packets are announcements that went one way and came to the same.
+// PacketCount counts the legion announcements with one direction and result.
 type Packets struct {
 	Way, Result string
 	Count       uint64
 }
 
-// Group is a group of nodes that agree on something.
+// RaftGroup is this node's view of a Raft group.
 type Group struct {
 	Name    string
-	Leads   bool // this node does
-	Led     bool // somebody does
+	Leads   bool // this node is the leader
+	Led     bool // some node is the leader
 	Applied uint64
 	Peers   int
-	Agreed  *Times // how long changes by this node took to be agreed on; nil: nobody knows
+	Agreed  *Times // commit latency of this node's writes; nil if not measured
 }
 
-// Upstream is a server that requests are passed on to, as the ini names it.
+// Upstream holds the statistics of an upstream server whose address is in the configuration.
 type Upstream struct {
 	Address          string
-	Up               bool // it was not out of reach a moment ago
+	Up               bool // no connection attempt has failed recently
 	Answered, Failed uint64
-	Took             *Times // until its answers began; nil: nobody knows
+	Took             *Times // time to the response headers; nil if not measured
 }
 
-// Retries are the times that another server was asked, by what was wrong with the one before.
+// RetryCounts counts retries on another upstream, by the failure that caused them.
 type Retries struct{ Unreached, Late, Broken uint64 }
 
-// Login is how often logins of one kind came to the same.
+// LoginCount counts the login attempts with one authentication method and result.
 type Login struct {
 	Method, Result string
 	Count          uint64
 }
 
-// Metric is a number of the rules.
+// CustomMetric is a metric that is declared with the metric option and updated by routing rules.
 type Metric struct {
 	Name   string
 	Value  int64
-	Shared bool // the cluster has it
-	Told   bool // this node is the one to tell it: of what is shared, the others keep silent
+	Shared bool // shared across the cluster
+	Told   bool // this node exports the metric; only one node exports a shared metric
 }
 
-// Event is whatever the parts count.
+// EventCount is the value of one of the components' internal counters.
 type Event struct {
 	Name  string
 	Count uint64

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// report is uWSGI's object, with its keys in its order (core/stats.c), and cohort behind them. Readers fail where a
-// key is missing, so what there is none of here is 0, and what is a list is one.
+// uwsgiStats is the JSON object of uWSGI's stats server, with the keys in uWSGI's order (core/stats.c), followed by
+// "cohort". Clients fail on missing keys, so values that do not apply to cohort are 0 or an empty list.
 type report struct {
 	Version     string           `json:"version"`
 	Queue       int              `json:"listen_queue"`
@@ -154,7 +154,7 @@ type reportMember struct {
 	Seen     int64  `json:"last_seen"`
 }
 
-// JSON is what uWSGI's stats server would say of the node.
+// JSON encodes n in the format of uWSGI's stats server.
 func (c Config) JSON(n Node) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
@@ -199,7 +199,7 @@ func (c Config) report(n Node) report {
 	return r
 }
 
-// worker is the whole node: there is one.
+// worker represents the whole node as a single uWSGI worker.
 func (c Config) worker(n Node) reportWorker {
 	l := n.Load
 	w := reportWorker{
@@ -220,7 +220,7 @@ func (c Config) worker(n Node) reportWorker {
 			InRequest: number(!k.Since.IsZero()), Vars: []string{}, Request: reportRequest{epoch(k.Since)},
 		}
 		if len(k.Vars) > 0 {
-			core.Vars = append(append(core.Vars, k.Vars...), "") // readers take the last one off
+			core.Vars = append(append(core.Vars, k.Vars...), "") // clients discard the last element
 		}
 		w.Cores = append(w.Cores, core)
 	}
@@ -249,7 +249,7 @@ func number(is bool) int {
 	return 0
 }
 
-// epoch is a time in Unix seconds; 0: never.
+// unixSeconds returns t in Unix seconds, or 0 for the zero time.
 func epoch(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
@@ -257,7 +257,7 @@ func epoch(t time.Time) int64 {
 	return t.Unix()
 }
 
-// reportMetrics are an object whose keys have an order.
+// uwsgiMetrics is a list of metrics that is encoded as a JSON object with ordered keys.
 type reportMetrics []reportMetric
 
 type reportMetric struct {
@@ -268,7 +268,7 @@ type reportMetric struct {
 	Value int64  `json:"value"`
 }
 
-// The types of uWSGI's metrics (core/metrics.c).
+// uWSGI's metric types (core/metrics.c).
 const (
 	counter = iota
 	gauge
@@ -299,7 +299,7 @@ func (m reportMetrics) MarshalJSON() ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// metrics are the same numbers by uWSGI's names. Worker 0 is all workers together.
+// metrics returns the statistics under uWSGI's metric names and OIDs. Worker 0 is the sum of all workers.
 func (c Config) metrics(n Node, r report) (all reportMetrics) {
 	add := func(kind int, value int64, oid, name string, args ...any) {
 		all = append(all, reportMetric{fmt.Sprintf(name, args...), kind, oid, value})
@@ -323,7 +323,7 @@ func (c Config) metrics(n Node, r report) (all reportMetrics) {
 		of(counter, int64(w.Sent), 9, "total_tx")
 		of(gauge, int64(w.RSS), 11, "rss_size")
 		of(gauge, int64(w.VSZ), 12, "vsz_size")
-		of(counter, w.Running, 13, "running_time") // uWSGI, too, has 13 twice
+		of(counter, w.Running, 13, "running_time") // uWSGI also uses OID 13 twice
 	}
 	for i, k := range w.Cores {
 		of := func(value uint64, number int, name string) {
@@ -353,7 +353,8 @@ func (c Config) metrics(n Node, r report) (all reportMetrics) {
 	return all
 }
 
-// report has -1 for the process of a job that does not run. Which one it is while it does, its guardian knows alone.
+// toUWSGI converts the job to uWSGI's format. The PID is -1 while the job is idle and 0 while it runs, because only its
+// guardian knows the real PID.
 func (c Cron) report() reportCron {
 	r := reportCron{
 		Minute: c.Fields[0], Hour: c.Fields[1], Day: c.Fields[2], Month: c.Fields[3], Week: c.Fields[4],

@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// The real uWSGI has the same keys today, where it is installed.
+// The keys and types also match those of the installed uWSGI.
 func TestLiveUWSGI(t *testing.T) {
 	program := testenv.Program(t, "uwsgi")
 	dir := t.TempDir()
@@ -28,12 +28,12 @@ func TestLiveUWSGI(t *testing.T) {
 		}
 		defer conn.Close()
 		text, err = io.ReadAll(conn)
-		return err == nil && strings.Contains(string(text), `"last_spawn":1`) // the worker is there
+		return err == nil && strings.Contains(string(text), `"last_spawn":1`) // the worker has started
 	}
 	cmd := exec.Command(program, "--master", "--socket", filepath.Join(dir, "app"), "--stats", at, "--enable-metrics", "--cache2", "name=limits,items=10")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	testservers.Run(t, cmd, read)
-	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }) // its workers, too
+	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }) // also kills its workers
 	live, mine := shape(t, text), shape(t, ours(t, Config{}))
 	for path, kind := range live {
 		if !strings.HasPrefix(path, "/locks[]") && mine[path] != kind {

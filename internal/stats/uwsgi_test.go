@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// full is a node that has everything once.
+// fullSnapshot returns a snapshot with at least one of everything.
 func full() Node {
 	q := NewRequests([]string{":8080"}, []string{"shop"})
 	now := time.Unix(1_800_000_000, 0)
@@ -39,7 +39,7 @@ func full() Node {
 
 func sample(t *testing.T) []byte {
 	t.Helper()
-	text, err := os.ReadFile("testdata/uwsgi-stats.json") // as a uWSGI 2.0.21 has sent it, with other names
+	text, err := os.ReadFile("testdata/uwsgi-stats.json") // recorded from uWSGI 2.0.21, with names changed
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func ours(t *testing.T, c Config) []byte {
 	return text
 }
 
-// shape is the type of each key by its path. What there may be many of is one: workers, cores, and their metrics.
+// jsonTypes maps the path of each JSON value to its type. Numbered workers, cores and sockets share one path.
 func shape(t *testing.T, text []byte) map[string]string {
 	t.Helper()
 	var all any
@@ -94,11 +94,11 @@ func shape(t *testing.T, text []byte) map[string]string {
 	return shapes
 }
 
-// Whoever reads uWSGI's statistics finds each of its keys here, with the same type.
+// Every key of uWSGI's statistics is present, with the same type.
 func TestEveryKeyOfUWSGI(t *testing.T) {
 	theirs, mine := shape(t, sample(t)), shape(t, ours(t, Config{}))
 	known, _ := json.Marshal(report{Spoolers: []reportSpooler{{}}, Crons: []reportCron{}, Workers: []reportWorker{}, Sockets: []reportSocket{}, Legions: []reportLegion{}, Locks: []map[string]int{}})
-	for path, kind := range shape(t, known) { // there are none of these yet, but their type is known
+	for path, kind := range shape(t, known) { // cohort has no spoolers, but defines their type
 		if strings.HasPrefix(path, "/spoolers") {
 			mine[path] = kind
 		}
@@ -108,7 +108,7 @@ func TestEveryKeyOfUWSGI(t *testing.T) {
 	}
 	for path, kind := range theirs {
 		if strings.HasPrefix(path, "/locks[]") {
-			continue // the locks are those of uWSGI's own memory
+			continue // these locks protect uWSGI's shared memory
 		}
 		if mine[path] != kind {
 			t.Errorf("%s is %q, want %q", path, mine[path], kind)
@@ -116,7 +116,7 @@ func TestEveryKeyOfUWSGI(t *testing.T) {
 	}
 }
 
-// keys are those of the first object at a path, in their order.
+// jsonKeys returns the keys of the object at path, in order. An empty path element selects the first item of a list.
 func keys(t *testing.T, text []byte, path ...string) (all []string) {
 	t.Helper()
 	raw := json.RawMessage(text)
@@ -176,12 +176,12 @@ func TestKeysHaveTheirOrder(t *testing.T) {
 	}
 }
 
-// topWorker are the keys without which uwsgitop breaks off.
+// uwsgitopWorkerKeys lists the worker keys that uwsgitop requires.
 var topWorker = []string{
 	"id", "pid", "requests", "exceptions", "status", "avg_rt", "rss", "vsz", "tx", "respawn_count", "harakiri_count", "running_time", "last_spawn",
 }
 
-// telegraf is what inputs.uwsgi takes out of the object: it wants whole numbers that fit.
+// telegrafStats holds the fields that Telegraf's inputs.uwsgi decodes. It requires integers that fit an int.
 type telegraf struct {
 	PID, UID, GID, Load int
 	Version             string
@@ -217,7 +217,7 @@ type telegraf struct {
 	}
 }
 
-// readAsOthers reads statistics as uwsgitop and telegraf do.
+// decodeLikeClients decodes the statistics as uwsgitop and Telegraf do.
 func readAsOthers(t *testing.T, text []byte) telegraf {
 	t.Helper()
 	var top struct {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// open are the variables of a request whose values are nobody's secret. All else may be, or have one in it: cookies,
-// passwords, what applications put into headers of their own.
+// publicVars lists the request variables whose values are safe to show. Any other variable may contain a secret, such
+// as a cookie, a password or a token in a custom header.
 var open = map[string]bool{
 	"REQUEST_METHOD": true, "REQUEST_URI": true, "PATH_INFO": true, "SCRIPT_NAME": true, "SERVER_PROTOCOL": true, "SERVER_NAME": true,
 	"SERVER_PORT": true, "REQUEST_SCHEME": true, "HTTPS": true, "REMOTE_ADDR": true, "REMOTE_PORT": true, "REMOTE_USER": true,
@@ -16,11 +16,12 @@ var open = map[string]bool{
 
 const (
 	hidden   = "***"
-	mostVars = 64  // of a request
-	longest  = 512 // bytes of a value
+	mostVars = 64  // per request
+	longest  = 512 // longer values are truncated
 )
 
-// Redact makes NAME=VALUE of variables, without what may be secret. Of addresses the query is.
+// RedactVars formats request variables as NAME=VALUE. It masks the query string and every value that is not known to be
+// safe, and limits the number and length of the values.
 func Redact(vars iter.Seq2[string, string]) []string {
 	out := []string{}
 	for name, value := range vars {

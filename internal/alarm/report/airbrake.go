@@ -23,7 +23,7 @@ type notifier struct {
 
 func notifierOf(e Event) notifier { return notifier{"cohort", e.Version, home} }
 
-// noticeXML is the format of Airbrake's API v2, that of uWSGI's plugin (plugins/airbrake).
+// noticeXML encodes e for Airbrake's API v2, the format of uWSGI's plugins/airbrake.
 func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 	type line struct {
 		Method string `xml:"method,attr"`
@@ -67,7 +67,7 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 	return append([]byte(xml.Header), body...), "text/xml; charset=utf-8", err
 }
 
-// facts are all that is known beside what formats have a place for, by names as CGI has them.
+// cgiVars returns the event's tags and request details, the latter under their CGI variable names.
 func (e Event) facts() map[string]string {
 	all := maps.Clone(e.Tags)
 	if all == nil {
@@ -82,7 +82,7 @@ func (e Event) facts() map[string]string {
 	return all
 }
 
-// noticeJSON is the format of Airbrake's API v3. Errbit wants every key of the first level.
+// noticeJSON encodes e for Airbrake's API v3. Errbit requires all top-level keys to be present.
 func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 	type failure struct {
 		Type      string  `json:"type"`
@@ -126,7 +126,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 	return body, "application/json", err
 }
 
-// encodeJSON is json.Marshal with < and > as they are.
+// encodeJSON is like json.Marshal, but does not escape HTML characters.
 func encodeJSON(v any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)

@@ -1,7 +1,7 @@
-// Package report puts events into the words of error trackers: Airbrake and Errbit in their old and their new format, and
-// whatever takes what Sentry takes.
+// Package report defines alarm events, redacts secrets from them, and encodes them for error trackers: Airbrake and
+// Errbit (API v2 and v3), and Sentry-compatible services.
 //
-// Each format is a function from an Event to the body of a request. Nothing is sent here and nothing is kept.
+// The package only builds HTTP requests. It does not send them and keeps no state.
 package report
 
 import (
@@ -12,53 +12,53 @@ import (
 	"time"
 )
 
-// Event is something that people are to hear of.
+// Event is an occurrence that an alarm reports.
 type Event struct {
-	Kind     string // in a word: panic, 5xx, daemon-crash
-	Text     string // in a sentence
-	Own      bool   // Text is somebody's own words, which need nothing beside them
+	Kind     string // such as "panic", "5xx" or "daemon-crash"
+	Text     string // one-sentence description
+	Own      bool   // Text was supplied by the user, so Line adds no request details
 	Level    Level
 	At       time.Time
-	Key      string // events with the same one are the same; empty: Kind and Text tell
-	Repeated int    // how often the same has happened since it was told last
+	Key      string // events with equal keys are duplicates; default: Kind and Text
+	Repeated int    // number of duplicates since the event was last reported
 
-	Node    string // its name
-	Version string // of the program
-	Where   string // "file:line" of the rule that it is about
+	Node    string // node name
+	Version string // cohort version
+	Where   string // "file:line" of the routing rule involved, if any
 	Stack   []Frame
-	Request *Request // nil: it is about none
+	Request *Request // nil if no request is involved
 	Tags    map[string]string
 }
 
-// Level is how bad it is, in a word that all trackers know.
+// Level is the severity of an event. All supported trackers accept its values.
 type Level string
 
-// The levels, the worst first.
+// The levels, most severe first.
 const (
 	Error   Level = "error"
 	Warning Level = "warning"
 	Info    Level = "info"
 )
 
-// Frame is a line of a stack. The innermost stands first.
+// Frame is a stack frame. Stacks list the innermost frame first.
 type Frame struct {
 	Function string `json:"function"`
 	File     string `json:"file"`
 	Line     int    `json:"line"`
 }
 
-// Request is the one that an event is about.
+// Request describes the HTTP request during which an event occurred.
 type Request struct {
 	Method string            `json:"method"`
 	URL    string            `json:"url"`
-	Client string            `json:"client,omitempty"` // address
+	Client string            `json:"client,omitempty"` // client IP address
 	Header map[string]string `json:"header,omitempty"`
 }
 
-// Same is what two events have in common that are the same.
+// Fingerprint returns the string by which duplicates of e are recognized.
 func (e Event) Same() string { return cmp.Or(e.Key, e.Kind+" "+e.Text) }
 
-// Message is the event in a sentence, with how often it came.
+// Message returns the text of e, followed by its repeat count if it has one.
 func (e Event) Message() string {
 	if e.Repeated == 0 {
 		return e.Text
@@ -66,7 +66,7 @@ func (e Event) Message() string {
 	return e.Text + " (repeated " + times(e.Repeated) + ")"
 }
 
-// Line is all of it that fits into a line, for those who are told nothing else.
+// Line returns Message with a summary of the request, for channels that carry only one line of text.
 func (e Event) Line() string {
 	if e.Request == nil || e.Own {
 		return e.Message()
@@ -81,13 +81,14 @@ func times(n int) string {
 	return strconv.Itoa(n) + " times"
 }
 
-// trace is the stack. Trackers want one, and put together what has the same: where there is none, the rule stands in.
+// backtrace returns the stack of e. Trackers require one and group events by it, so an event without a stack gets one
+// frame with the location of its rule.
 func (e Event) trace() []Frame {
 	if len(e.Stack) > 0 {
 		return e.Stack
 	}
 	file, line, _ := cutLast(e.Where, ":")
-	n, _ := strconv.Atoi(line) // 0 where no line is known
+	n, _ := strconv.Atoi(line) // 0 if the line is unknown
 	return []Frame{{Function: e.Kind, File: cmp.Or(file, "cohort"), Line: n}}
 }
 

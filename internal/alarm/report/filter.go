@@ -8,20 +8,21 @@ import (
 	"unicode/utf8"
 )
 
-// Hidden stands in the place of a secret.
+// Placeholder replaces a redacted secret.
 const Hidden = "[hidden]"
 
-// Filter takes out of events what nobody else may read: values with the name of a secret, passwords in URLs, and secrets
-// that it was told, wherever they stand.
+// Redactor removes secrets from events: values whose names suggest a secret, credentials in URLs, and every occurrence
+// of a list of known secrets. It is safe for concurrent use.
 type Filter struct {
 	known *regexp.Regexp
-	raw   []string // secrets that are no UTF-8: no pattern can have them
+	raw   []string // secrets that are not valid UTF-8, which a regexp cannot match
 }
 
-// shortSecret is one that may well be part of a harmless word.
+// minSubstringSecretLen is the length below which a secret is redacted only as a whole word, because it could be part
+// of a harmless one.
 const shortSecret = 6
 
-// NewFilter knows these secrets.
+// NewRedactor returns a Redactor that also removes the given secrets.
 func NewFilter(secrets ...string) Filter {
 	var f Filter
 	var all []string
@@ -36,7 +37,7 @@ func NewFilter(secrets ...string) Filter {
 			all = append(all, quoted)
 		}
 	}
-	// The longest first: of two where one begins the other, nothing must be left.
+	// Match the longest first, so that no suffix remains when one secret is a prefix of another.
 	longest := func(a, b string) int { return len(b) - len(a) }
 	slices.SortFunc(f.raw, longest)
 	slices.SortFunc(all, longest)
@@ -46,34 +47,36 @@ func NewFilter(secrets ...string) Filter {
 	return f
 }
 
-// secretWords are in the names of secrets, and secretEnds at the end of them: what has passed is none.
+// A name suggests a secret if it contains one of secretWords or ends with one of secretSuffixes. The suffix rule
+// excludes words such as "passed".
 const (
 	secretWords = `password|passwd|passphrase|secret|token|(?:api|access|private)[_-]?key|bindpw|session|credential`
 	secretEnds  = `pass|pwd`
 	secretNames = `[\w.-]*(?:(?:` + secretWords + `)[\w.-]*|` + secretEnds + `)`
-	// A value is in quotes within a text in quotes, or pieces as a shell has them. Of these only the first may begin with a blank or the
-	// like in its quotes: elsewhere the quote is the end of what the value stands in.
+	// A value is either a string in escaped quotes or a sequence of shell word pieces. Only the first piece may have
+	// whitespace or punctuation right after its opening quote. In later pieces, such a quote closes the string that
+	// surrounds the value.
 	secretPiece = `\\.|[^\s,;&"'\\]`
 	secretValue = `(\\"[^"]*"|(?:"(?:\\.|[^"\\])*"|'[^']*'|` + secretPiece + `)(?:\\''[^']*'|"'"'[^']*'|"[^\s,;:}\])"](?:\\.|[^"\\])*"|'[^\s,;:}\])'][^']*'|` + secretPiece + `)*)`
 )
 
 var (
 	secretName  = regexp.MustCompile(`(?i)authorization|cookie|` + secretWords + `|(?:` + secretEnds + `)$`)
-	secretField = regexp.MustCompile(`(?i)((?:authorization|cookie)\\?["']?\s*[:=])[^\r\n]*`) // its value may have anything but an end of line
+	secretField = regexp.MustCompile(`(?i)((?:authorization|cookie)\\?["']?\s*[:=])[^\r\n]*`) // the value extends to the end of the line
 	secretPair  = regexp.MustCompile(`(?i)(` + secretNames + `\\?["']?\s*[:=]\s*)` + secretValue)
 	secretFlag  = regexp.MustCompile(`(?i)((?:--?` + secretNames + `|\bbearer)\s+)` + secretValue)
 	secretQuery = regexp.MustCompile(`(?i)([?&](?:key|code|sig|signature|auth|jwt|sid)=)[^\s&"'#]+`)
 	secretUser  = regexp.MustCompile(`(://)[^/@\s"']+@`)
 )
 
-// Mask puts a mark in the place of each value that has the name of a secret.
+// Mask replaces with mark every value in text whose name suggests a secret.
 func Mask(text, mark string) string {
 	text = secretPair.ReplaceAllString(text, "${1}"+mark)
 	text = secretFlag.ReplaceAllString(text, "${1}"+mark)
 	return secretQuery.ReplaceAllString(text, "${1}"+mark)
 }
 
-// Text hides secrets in a text.
+// Text returns text with secrets replaced by Placeholder.
 func (f Filter) Text(text string) string {
 	for _, secret := range f.raw {
 		text = strings.ReplaceAll(text, secret, Hidden)
@@ -85,7 +88,7 @@ func (f Filter) Text(text string) string {
 	return secretUser.ReplaceAllString(text, "${1}"+Hidden+"@")
 }
 
-// Event is e without secrets. Nothing that e refers to is changed.
+// Event returns a copy of e with secrets redacted. It does not modify the maps or the request of e.
 func (f Filter) Event(e Event) Event {
 	e.Text, e.Key = f.Text(e.Text), f.Text(e.Key)
 	e.Tags = f.values(e.Tags)

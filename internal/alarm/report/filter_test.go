@@ -23,7 +23,7 @@ func TestFilter(t *testing.T) {
 		"DB_PASSWORD=x;host=y":                     "DB_PASSWORD=[hidden];host=y",
 		"run mysql --password welcome -u joe":      "run mysql --password [hidden] -u joe",
 
-		// A quote may end what the value stands in, or be a part of it.
+		// A quote can close the surrounding string or be part of the value.
 		`command="x --password=abc" token="two words" err="exit status 1"`: `command="x --password=[hidden]" token=[hidden] err="exit status 1"`,
 		`uri="/x?token=abc" password="correct horse battery" err=1`:        `uri="/x?token=[hidden]" password=[hidden] err=1`,
 		`{\"user\":\"joe\",\"password\":\"hush\"}`:                         `{\"user\":\"joe\",\"password\":[hidden]}`,
@@ -44,7 +44,7 @@ func TestFilter(t *testing.T) {
 	}
 }
 
-// A secret may be any bytes.
+// A secret need not be valid UTF-8.
 func TestFilterOfBytes(t *testing.T) {
 	f := NewFilter("geheim", "geheim-\xfc", "geheim-\xfc\xfd", "another one")
 	if got, want := f.Text("a geheim-\xfc\xfd b geheim-\xfc c geheim d another one"), "a [hidden] b [hidden] c [hidden] d [hidden]"; got != want {
@@ -72,7 +72,7 @@ func TestFilterLeavesTheEventAlone(t *testing.T) {
 	}
 }
 
-// Whatever stands around a secret, it does not come through.
+// A known secret is redacted whatever text surrounds it.
 func FuzzFilter(f *testing.F) {
 	const secret = "0f8fad5b-d9cb"
 	filter := NewFilter(secret, "0f8")

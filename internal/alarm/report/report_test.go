@@ -30,7 +30,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// What uWSGI's plugin sends has the same places here, with something in them.
+// The XML notice fills the same elements as uWSGI's plugin.
 func TestOldNotice(t *testing.T) {
 	tracker, err := Airbrake("http://h/notifier_api/v2/notices", "k<", "", "production")
 	if err != nil {

@@ -13,7 +13,7 @@ func sentryAuth(t *Tracker, e Event) http.Header {
 	return http.Header{"X-Sentry-Auth": {"Sentry sentry_version=7, sentry_client=cohort/" + e.Version + ", sentry_key=" + t.key}}
 }
 
-// envelope is what Sentry takes: a line about the envelope, a line about what is in it, and that.
+// sentryEnvelope encodes e as a Sentry envelope of three JSON lines: envelope header, item header and event.
 func envelope(t *Tracker, e Event) ([]byte, string, error) {
 	type frame struct {
 		Function string `json:"function"`
@@ -21,7 +21,7 @@ func envelope(t *Tracker, e Event) ([]byte, string, error) {
 		Line     int    `json:"lineno,omitempty"`
 	}
 	type trace struct {
-		Frames []frame `json:"frames"` // the innermost last
+		Frames []frame `json:"frames"` // innermost last
 	}
 	type exception struct {
 		Type  string `json:"type"`
@@ -38,7 +38,7 @@ func envelope(t *Tracker, e Event) ([]byte, string, error) {
 		Env    map[string]string `json:"env,omitempty"`
 	}
 	var random [16]byte
-	rand.Read(random[:]) //nolint:errcheck // it never fails
+	rand.Read(random[:]) //nolint:errcheck // never fails
 	id := hex.EncodeToString(random[:])
 
 	failure := exception{Type: e.Kind, Value: e.Message()}

@@ -10,20 +10,20 @@ import (
 	"strings"
 )
 
-// Tracker is a project of an error tracker.
+// Tracker builds the HTTP requests that report events to one project of an error tracker.
 type Tracker struct {
 	url    string
 	key    string
-	env    string // such as production
+	env    string // environment name, such as "production"
 	header func(t *Tracker, e Event) http.Header
 	encode func(t *Tracker, e Event) (body []byte, kind string, err error)
 }
 
-// home is what trackers are told about who reports.
+// notifierURL identifies cohort to trackers as the reporting client.
 const home = "https://github.com/cohortd/cohort"
 
-// Airbrake is a project of Airbrake or Errbit. The address says which format it takes: /notifier_api/v2/notices that of old,
-// /api/v3/projects/ID/notices the new one, which is also taken when a project is given.
+// NewAirbrake returns a Tracker for an Airbrake or Errbit project. It uses API v2 for an address such as
+// /notifier_api/v2/notices, and API v3 for /api/v3/projects/ID/notices or if project is set.
 func Airbrake(address, key, project, env string) (*Tracker, error) {
 	u, err := parseURL(address)
 	if err != nil {
@@ -50,11 +50,12 @@ func Airbrake(address, key, project, env string) (*Tracker, error) {
 	return t, nil
 }
 
-// Sentry is a project of Sentry, GlitchTip, Bugsink or another that takes envelopes. The dsn is what the project's settings show.
+// NewSentry returns a Tracker for Sentry or a compatible service, such as GlitchTip or Bugsink. The project's settings
+// show the DSN.
 func Sentry(dsn, env string) (*Tracker, error) {
 	u, err := parseURL(dsn)
 	if err != nil {
-		return nil, errDSN // it repeats nothing: the key is in it
+		return nil, errDSN // do not quote the DSN, which contains the key
 	}
 	key := u.User.Username()
 	prefix, project, _ := cutLast(strings.TrimSuffix(u.Path, "/"), "/")
@@ -76,13 +77,13 @@ func parseURL(address string) (*url.URL, error) {
 	return u, nil
 }
 
-// Host is where events go, for people.
+// Host returns the tracker's host, for display.
 func (t *Tracker) Host() string {
-	u, _ := url.Parse(t.url) // it was made from one
+	u, _ := url.Parse(t.url) // t.url was formatted from a valid URL
 	return u.Host
 }
 
-// Request is what tells the tracker of an event.
+// Request returns the HTTP request that reports e to the tracker.
 func (t *Tracker) Request(ctx context.Context, e Event) (*http.Request, error) {
 	body, kind, err := t.encode(t, e)
 	if err != nil {
