@@ -70,7 +70,7 @@ func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error)
 func onlyText(all ...string) error {
 	for _, text := range all {
 		if !utf8.ValidString(text) {
-			return &Error{BadRequest, fmt.Sprintf("%q is not UTF-8, and JSON carries nothing else", text)}
+			return &Error{BadRequest, fmt.Sprintf("%q is not valid UTF-8, which JSON requires", text)}
 		}
 	}
 	return nil
@@ -156,7 +156,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	}
 	defer resp.Body.Close()
 	if _, err := io.Copy(w, resp.Body); err != nil {
-		return &Error{Failed, fmt.Sprintf("the backup broke off: %v", err)}
+		return &Error{Failed, fmt.Sprintf("download backup: %v", err)}
 	}
 	return nil
 }
@@ -178,7 +178,7 @@ func (c *Client) do(ctx context.Context, within time.Duration, method, path stri
 		return nil
 	}
 	if err := json.Unmarshal(answer, into); err != nil {
-		return &Error{Failed, fmt.Sprintf("the node's answer cannot be read: %v", err)}
+		return &Error{Failed, fmt.Sprintf("decode response from node: %v", err)}
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 	}
 	e := &Error{}
 	if err := json.Unmarshal(answer, e); err != nil || e.Text == "" || e.Kind == "" {
-		return nil, &Error{Failed, "the node answered " + resp.Status}
+		return nil, &Error{Failed, "unexpected response from node: " + resp.Status}
 	}
 	return nil, e
 }
@@ -219,18 +219,18 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 // unreachable converts a transport error to an Unreachable error that explains the likely cause.
 func (c *Client) unreachable(ctx context.Context, err error) error {
 	var dial *net.OpError
-	text := fmt.Sprintf("the node in %s went away before it answered: %v", c.dir, err)
+	text := fmt.Sprintf("lost the connection to the node in %s before it responded: %v", c.dir, err)
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
-		text = fmt.Sprintf("no longer waiting for the node in %s: %v", c.dir, ctx.Err())
+		text = fmt.Sprintf("stopped waiting for the node in %s: %v", c.dir, ctx.Err())
 	case errors.Is(err, fs.ErrPermission):
-		text = fmt.Sprintf("only the node's own user and root may ask the node in %s", c.dir)
+		text = fmt.Sprintf("permission denied: only the node's user and root can access the node in %s", c.dir)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOTDIR):
-		text = fmt.Sprintf("no node runs with its data in %s: start it, or name another directory with --data", c.dir)
+		text = fmt.Sprintf("no node is running with data in %s: start it, or select another directory with --data", c.dir)
 	case errors.As(err, &dial) && dial.Op == "dial":
-		text = fmt.Sprintf("the node in %s cannot be asked: %v", c.dir, err)
+		text = fmt.Sprintf("connect to the node in %s: %v", c.dir, err)
 	case errors.Is(err, context.DeadlineExceeded):
-		text = fmt.Sprintf("the node in %s took the question and gave no answer: is it stopped, or its machine overloaded?", c.dir)
+		text = fmt.Sprintf("timed out waiting for the node in %s: it may be paused, or its machine overloaded", c.dir)
 	}
 	return &Error{Unreachable, text}
 }

@@ -35,7 +35,7 @@ func FuzzRequest(f *testing.F) {
 		n := &fakeNode{}
 		n.cache = func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
 			if method != http.MethodPost || !strings.Contains(req.URL.Path, "cache") {
-				t.Errorf("%s %s asks the node for %+v", method, target, r)
+				t.Errorf("%s %s called Cache with %+v", method, target, r)
 			}
 			return CacheAnswer{}, &Error{NotFound, "no cache"}
 		}
@@ -44,15 +44,15 @@ func FuzzRequest(f *testing.F) {
 		switch {
 		case w.Code == http.StatusTemporaryRedirect: // ServeMux redirects paths that contain // or ..
 		case !slices.Contains([]int{200, 400, 404, 405, 409, 500, 503}, w.Code):
-			t.Errorf("%s %q with %q is answered %d %s", method, target, body, w.Code, w.Body)
+			t.Errorf("%s %q with %q returned undocumented status %d %s", method, target, body, w.Code, w.Body)
 		case w.Header().Get("Content-Type") == "application/x-tar" && req.URL.Path == "/v1/backup":
 		case w.Body.String() == "page "+req.URL.Path: // fakeNode's monitoring handler
 		case method == http.MethodConnect: // ServeMux finds no path in a CONNECT request
 		case !json.Valid(w.Body.Bytes()):
-			t.Errorf("%s %q with %q is answered %d %q, which is no JSON", method, target, body, w.Code, w.Body)
+			t.Errorf("%s %q with %q returned %d %q, want JSON", method, target, body, w.Code, w.Body)
 		}
 		if n.draining && method != http.MethodPost {
-			t.Errorf("%s %q drains the node", method, target)
+			t.Errorf("%s %q drained the node", method, target)
 		}
 	})
 }

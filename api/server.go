@@ -133,7 +133,7 @@ func flag(r *http.Request, name string) (bool, error) {
 	case "1":
 		return true, nil
 	default:
-		return false, &Error{BadRequest, fmt.Sprintf("%s=%s: it is 1, or 0 as if it was not given", name, v)}
+		return false, &Error{BadRequest, fmt.Sprintf("invalid query parameter %s=%s: must be 0 or 1", name, v)}
 	}
 }
 
@@ -166,19 +166,19 @@ func decode(body io.Reader, into any) error {
 	var tooLarge *http.MaxBytesError
 	switch {
 	case errors.As(err, &tooLarge):
-		return &Error{BadRequest, fmt.Sprintf("the request is longer than %d bytes", tooLarge.Limit)}
+		return &Error{BadRequest, fmt.Sprintf("request body is longer than %d bytes", tooLarge.Limit)}
 	case err != nil:
-		return &Error{BadRequest, fmt.Sprintf("the request ended early: %v", err)}
+		return &Error{BadRequest, fmt.Sprintf("read request body: %v", err)}
 	case !utf8.Valid(b): // the decoder would substitute U+FFFD, which could merge two keys
-		return &Error{BadRequest, "the request is not UTF-8"}
+		return &Error{BadRequest, "request body is not valid UTF-8"}
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return &Error{BadRequest, fmt.Sprintf("the request is not JSON as this node knows it: %v", err)}
+		return &Error{BadRequest, fmt.Sprintf("invalid JSON in request body: %v", err)}
 	}
 	if _, err := d.Token(); err != io.EOF { //nolint:errorlint // the decoder returns io.EOF unwrapped
-		return &Error{BadRequest, "the request goes on behind its JSON"}
+		return &Error{BadRequest, "request body has trailing data after the JSON value"}
 	}
 	return nil
 }
@@ -205,7 +205,7 @@ func Handler(n Node) http.Handler {
 		})
 		mux.HandleFunc(rt.path, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Allow", rt.method)
-			reply(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s takes %s, not %s", r.URL.Path, rt.method, r.Method)})
+			reply(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s requires method %s, not %s", r.URL.Path, rt.method, r.Method)})
 		})
 	}
 	pages := n.Pages()
@@ -213,7 +213,7 @@ func Handler(n Node) http.Handler {
 		mux.Handle(path, pages)
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		fail(w, &Error{NotFound, fmt.Sprintf("there is no %s here", r.URL.Path)})
+		fail(w, &Error{NotFound, fmt.Sprintf("no such endpoint: %s", r.URL.Path)})
 	})
 	return mux
 }
@@ -242,7 +242,7 @@ func Serve(ctx context.Context, l net.Listener, n Node) error {
 	var err error
 	select {
 	case err = <-failed:
-		err = fmt.Errorf("serve the admin socket: %w", err)
+		err = fmt.Errorf("serve admin socket: %w", err)
 	case <-ctx.Done():
 	}
 	if !shutdown(ctx, srv) {
@@ -286,9 +286,9 @@ func fail(w http.ResponseWriter, err error) {
 	switch {
 	case errors.As(err, &e):
 	case errors.Is(err, context.DeadlineExceeded):
-		e = &Error{NoQuorum, fmt.Sprintf("not done in time, and it may still happen: %v", err)}
+		e = &Error{NoQuorum, fmt.Sprintf("operation timed out, but may still be applied: %v", err)}
 	case errors.Is(err, context.Canceled):
-		e = &Error{NoQuorum, "the node is stopping, and it may still happen"}
+		e = &Error{NoQuorum, "the node is stopping; the operation may still be applied"}
 	default:
 		e = &Error{Failed, err.Error()}
 	}

@@ -58,7 +58,7 @@ func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (Upgrading, erro
 
 func (f *fakeNode) Backup(_ context.Context, stale bool) (int64, io.ReadCloser, error) {
 	if !stale {
-		return 0, nil, &Error{NoQuorum, "nobody leads"}
+		return 0, nil, &Error{NoQuorum, "no leader"}
 	}
 	return 8, io.NopCloser(strings.NewReader("a backup")), nil
 }
@@ -73,14 +73,14 @@ func (f *fakeNode) Pages() http.Handler {
 
 func (f *fakeNode) RaiseAlarm(_ context.Context, name, text string) error {
 	if name != "ops" || text != "disk full" {
-		return &Error{NotFound, "there is no such alarm"}
+		return &Error{NotFound, "no such alarm"}
 	}
 	return nil
 }
 
 func (f *fakeNode) TestAlarm(_ context.Context, name string) error {
 	if name != "ops" {
-		return &Error{Failed, "nobody was told"}
+		return &Error{Failed, "delivery failed"}
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func (f *fakeNode) CronRuns(_ context.Context, job string) ([]CronRun, error) {
 }
 
 func (f *fakeNode) CronRun(_ context.Context, job string) (CronRun, error) {
-	return CronRun{}, &Error{Conflict, job + " still runs"}
+	return CronRun{}, &Error{Conflict, job + " is still running"}
 }
 
 func (f *fakeNode) Forget(ctx context.Context, node string) error { return f.StepDown(ctx, node) }
@@ -124,26 +124,26 @@ func TestFailures(t *testing.T) {
 		kind   Kind
 		text   string
 	}{
-		"bad request":               {&Error{BadRequest, "no verb"}, 400, BadRequest, "no verb"},
-		"not found":                 {&Error{NotFound, "no item"}, 404, NotFound, "no item"},
-		"conflict":                  {&Error{Conflict, "is there"}, 409, Conflict, "is there"},
-		"no quorum":                 {&Error{NoQuorum, "no quorum"}, 503, NoQuorum, "no quorum"},
-		"failed":                    {&Error{Failed, "disk full"}, 500, Failed, "disk full"},
-		"wrapped keeps its kind":    {fmt.Errorf("set: %w", &Error{Conflict, "is there"}), 409, Conflict, "is there"},
-		"any other error":           {errors.New("disk full"), 500, Failed, "disk full"},
-		"out of time is no quorum":  {fmt.Errorf("set: %w", context.DeadlineExceeded), 503, NoQuorum, "not done in time"},
-		"a node that stops":         {fmt.Errorf("set: %w", context.Canceled), 503, NoQuorum, "the node is stopping"},
-		"a kind of a later version": {&Error{"moved", "is elsewhere"}, 500, "moved", "is elsewhere"},
+		"bad request":                {&Error{BadRequest, "no verb"}, 400, BadRequest, "no verb"},
+		"not found":                  {&Error{NotFound, "no item"}, 404, NotFound, "no item"},
+		"conflict":                   {&Error{Conflict, "key exists"}, 409, Conflict, "key exists"},
+		"no quorum":                  {&Error{NoQuorum, "no quorum"}, 503, NoQuorum, "no quorum"},
+		"failed":                     {&Error{Failed, "disk full"}, 500, Failed, "disk full"},
+		"wrapped keeps its kind":     {fmt.Errorf("set: %w", &Error{Conflict, "key exists"}), 409, Conflict, "key exists"},
+		"any other error":            {errors.New("disk full"), 500, Failed, "disk full"},
+		"deadline maps to no-quorum": {fmt.Errorf("set: %w", context.DeadlineExceeded), 503, NoQuorum, "timed out"},
+		"node is stopping":           {fmt.Errorf("set: %w", context.Canceled), 503, NoQuorum, "the node is stopping"},
+		"unknown kind":               {&Error{"moved", "resource moved"}, 500, "moved", "resource moved"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := &fakeNode{cache: func(context.Context, CacheRequest) (CacheAnswer, error) { return CacheAnswer{}, tt.err }}
 			w := ask(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
-				t.Fatalf("answer %q: %v", w.Body, err)
+				t.Fatalf("response %q: %v", w.Body, err)
 			}
 			if w.Code != tt.status || e.Kind != tt.kind || !strings.Contains(e.Text, tt.text) {
-				t.Errorf("answer to %v = %d %+v, want %d %s %q", tt.err, w.Code, e, tt.status, tt.kind, tt.text)
+				t.Errorf("response to %v = %d %+v, want %d %s %q", tt.err, w.Code, e, tt.status, tt.kind, tt.text)
 			}
 		})
 	}
@@ -164,36 +164,36 @@ func TestRefusedRequests(t *testing.T) {
 		status             int
 		text               string
 	}{
-		"empty body":              {"POST", "/v1/cache", "", 400, "not JSON"},
-		"not JSON":                {"POST", "/v1/cache", "verb=get", 400, "not JSON"},
-		"a list":                  {"POST", "/v1/cache", "[]", 400, "not JSON"},
-		"cut short":               {"POST", "/v1/cache", `{"verb":"get"`, 400, "not JSON"},
-		"too deep":                {"POST", "/v1/cache", deep, 400, "not JSON"},
-		"misspelt key":            {"POST", "/v1/cache", `{"verb":"inc","key":"a","amout":5}`, 400, "amout"},
-		"more than one value":     {"POST", "/v1/cache", `{"verb":"get","key":"a"}{"verb":"clear"}`, 400, "goes on"},
+		"empty body":              {"POST", "/v1/cache", "", 400, "invalid JSON"},
+		"not JSON":                {"POST", "/v1/cache", "verb=get", 400, "invalid JSON"},
+		"a list":                  {"POST", "/v1/cache", "[]", 400, "invalid JSON"},
+		"truncated":               {"POST", "/v1/cache", `{"verb":"get"`, 400, "invalid JSON"},
+		"too deep":                {"POST", "/v1/cache", deep, 400, "invalid JSON"},
+		"misspelled key":          {"POST", "/v1/cache", `{"verb":"inc","key":"a","amout":5}`, 400, "amout"},
+		"more than one value":     {"POST", "/v1/cache", `{"verb":"get","key":"a"}{"verb":"clear"}`, 400, "trailing data"},
 		"not UTF-8":               {"POST", "/v1/cache", "{\"verb\":\"get\",\"key\":\"\xff\"}", 400, "UTF-8"},
-		"number over 64 bits":     {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":9223372036854775808}`, 400, "not JSON"},
-		"number with a fraction":  {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":1.5}`, 400, "not JSON"},
-		"value that is no base64": {"POST", "/v1/cache", `{"verb":"set","key":"a","value":"%"}`, 400, "not JSON"},
+		"number over 64 bits":     {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":9223372036854775808}`, 400, "invalid JSON"},
+		"number with a fraction":  {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":1.5}`, 400, "invalid JSON"},
+		"invalid base64":          {"POST", "/v1/cache", `{"verb":"set","key":"a","value":"%"}`, 400, "invalid JSON"},
 		"longer than any value":   {"POST", "/v1/cache", `{"verb":"` + strings.Repeat("a", maxBody) + `"}`, 400, "longer"},
-		"alarm without JSON":      {"POST", "/v1/alarms/ops", "disk full", 400, "not JSON"},
-		"alarm of another name":   {"POST", "/v1/alarms/dev", `{"text":"disk full"}`, 404, "no such alarm"},
-		"alarm nobody hears":      {"POST", "/v1/alarms/dev/test", "", 500, "nobody was told"},
-		"drain with nonsense":     {"POST", "/v1/drain?off=maybe", "", 400, "off=maybe"},
-		"wrong method":            {"GET", "/v1/cache", "", 405, "takes POST, not GET"},
-		"delete the status":       {"DELETE", "/v1/status", "", 405, "takes GET, not DELETE"},
+		"alarm without JSON":      {"POST", "/v1/alarms/ops", "disk full", 400, "invalid JSON"},
+		"unknown alarm":           {"POST", "/v1/alarms/dev", `{"text":"disk full"}`, 404, "no such alarm"},
+		"undeliverable alarm":     {"POST", "/v1/alarms/dev/test", "", 500, "delivery failed"},
+		"invalid drain parameter": {"POST", "/v1/drain?off=maybe", "", 400, "off=maybe"},
+		"wrong method":            {"GET", "/v1/cache", "", 405, "requires method POST, not GET"},
+		"delete the status":       {"DELETE", "/v1/status", "", 405, "requires method GET, not DELETE"},
 		"no such path":            {"GET", "/v1/nothing", "", 404, "/v1/nothing"},
-		"no path at all":          {"GET", "/", "", 404, "there is no /"},
+		"no path at all":          {"GET", "/", "", 404, "no such endpoint: /"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
-				t.Errorf("the node was asked for %+v", r)
+				t.Errorf("Cache was called with %+v", r)
 				return CacheAnswer{}, nil
 			}}
 			w := ask(n, tt.method, tt.path, strings.NewReader(tt.body))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
-				t.Fatalf("answer %q: %v", w.Body, err)
+				t.Fatalf("response %q: %v", w.Body, err)
 			}
 			if w.Code != tt.status || !strings.Contains(e.Text, tt.text) {
 				t.Errorf("%s %s = %d %q, want %d with %q", tt.method, tt.path, w.Code, e.Text, tt.status, tt.text)
@@ -215,7 +215,7 @@ func TestLargestValueFits(t *testing.T) {
 		t.Fatalf("set of 1 MiB = %d %s", w.Code, w.Body)
 	}
 	if !bytes.Equal(got.Value, value) || got.Key != key {
-		t.Error("the node got another value than was sent")
+		t.Error("the node received a different key or value")
 	}
 }
 
@@ -237,11 +237,11 @@ func TestOperationsHaveADeadline(t *testing.T) {
 	}
 	ask(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
 	if left <= 0 || left > answerWithin {
-		t.Errorf("a cache operation has %v, want up to %v", left, answerWithin)
+		t.Errorf("cache operation timeout = %v, want up to %v", left, answerWithin)
 	}
 	ask(n, http.MethodPost, "/v1/legions/web/step-down", nil)
 	if left <= answerWithin || left > handOverWithin {
-		t.Errorf("a step-down has %v, want up to %v", left, handOverWithin)
+		t.Errorf("step-down timeout = %v, want up to %v", left, handOverWithin)
 	}
 }
 
@@ -256,13 +256,13 @@ func FuzzDecode(f *testing.F) {
 		}
 		sent, err := json.Marshal(r)
 		if err != nil {
-			t.Fatalf("decode(%q) = %+v, which cannot be sent: %v", b, r, err)
+			t.Fatalf("decode(%q) = %+v, which cannot be encoded: %v", b, r, err)
 		}
 		if err := decode(bytes.NewReader(sent), &again); err != nil {
 			t.Fatalf("decode(%q): %v", sent, err)
 		}
 		if back, _ := json.Marshal(again); !bytes.Equal(back, sent) {
-			t.Errorf("%q came back as %q", sent, back)
+			t.Errorf("%q round-tripped to %q", sent, back)
 		}
 	})
 }

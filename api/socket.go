@@ -34,7 +34,7 @@ func Listen(dir string) (net.Listener, error) {
 		return os.Chmod(short, 0o600)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open the admin socket in %s: %w", dir, err)
+		return nil, fmt.Errorf("open admin socket in %s: %w", dir, err)
 	}
 	return l, nil
 }
@@ -46,7 +46,7 @@ func Keep(l net.Listener) (*os.File, error) {
 	own := l.(*ownerOnly)
 	f, err := own.File()
 	if err != nil {
-		return nil, fmt.Errorf("keep the admin socket: %w", err)
+		return nil, fmt.Errorf("export admin socket: %w", err)
 	}
 	own.kept.Store(true)
 	return f, nil
@@ -58,12 +58,12 @@ func Resume(dir string, socket *os.File) (net.Listener, error) {
 	defer socket.Close()
 	l, err := net.FileListener(socket)
 	if err != nil {
-		return nil, fmt.Errorf("go on with the admin socket in %s: %w", dir, err)
+		return nil, fmt.Errorf("resume admin socket in %s: %w", dir, err)
 	}
 	ul, ok := l.(*net.UnixListener)
 	if !ok {
 		l.Close()
-		return nil, fmt.Errorf("go on with the admin socket in %s: it is none", dir)
+		return nil, fmt.Errorf("resume admin socket in %s: inherited descriptor is not a unix socket", dir)
 	}
 	return &ownerOnly{UnixListener: ul, path: filepath.Join(dir, SocketName)}, nil
 }

@@ -17,7 +17,7 @@ import (
 // The listener rejects another user even if the socket's mode allows everyone. The test needs root.
 func TestOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "switching users requires root")
 	}
 	base, err := os.MkdirTemp("/tmp", "api-")
 	if err != nil {
@@ -41,6 +41,6 @@ func TestOtherUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := askAs(65534, path); !errors.Is(err, unix.EACCES) {
-		t.Errorf("user 65534 may connect to a socket of mode 0600: %v", err)
+		t.Errorf("connecting as user 65534 to a socket with mode 0600 = %v, want EACCES", err)
 	}
 }

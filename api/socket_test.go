@@ -71,7 +71,7 @@ func TestSocketGoesFromProgramToProgram(t *testing.T) {
 	}
 	waiting, err := NewClient(dir).dial(t.Context(), "", "")
 	if err != nil {
-		t.Fatalf("between the programs nobody listens: %v", err)
+		t.Fatalf("connect during the handoff: %v", err)
 	}
 	defer waiting.Close()
 	if _, err := waiting.Write([]byte("GET /v1/status HTTP/1.0\r\n\r\n")); err != nil {
@@ -85,21 +85,21 @@ func TestSocketGoesFromProgramToProgram(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, next, &fakeNode{}) }()
 	if answer, err := io.ReadAll(waiting); err != nil || !strings.Contains(string(answer), "200 OK") {
-		t.Errorf("who asked between the programs got %q, %v", answer, err)
+		t.Errorf("a request sent during the handoff got %q, %v", answer, err)
 	}
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, SocketName)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the last program has left its socket: %v", err)
+		t.Errorf("the socket still exists after shutdown: %v", err)
 	}
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Resume(dir, null); err == nil {
-		t.Error("Resume took a file for a socket")
+		t.Error("ResumeListener accepted a file that is not a socket")
 	}
 }
 
@@ -121,28 +121,28 @@ func TestClientAndServer(t *testing.T) {
 		t.Errorf("Drain(false): %v", err)
 	}
 	if s, err := c.Status(ctx); err != nil || s.Draining {
-		t.Errorf("Status() after the end of a drain = %+v, %v", s, err)
+		t.Errorf("Status() after canceling the drain = %+v, %v", s, err)
 	}
 	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (Upgrading{"n1", "1", "2", "/new"}) {
 		t.Errorf("Upgrade() = %+v, %v", u, err)
 	}
 	if a, err := c.AuthTest(ctx, AuthTest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.LetIn {
-		t.Errorf("AuthTest() = %+v, %v: the password is another one there", a, err)
+		t.Errorf("AuthTest() = %+v, %v; the password was altered in transit", a, err)
 	}
 	if _, err := c.AuthTest(ctx, AuthTest{Route: "/", User: "\xff"}); kindOf(err) != BadRequest {
-		t.Errorf("AuthTest() of a user that is no UTF-8 = %v, want a bad request", err)
+		t.Errorf("AuthTest() with a non-UTF-8 user = %v, want a bad request", err)
 	}
 	if err := c.RaiseAlarm(ctx, "ops", "disk full"); err != nil {
 		t.Errorf("RaiseAlarm() = %v", err)
 	}
 	if err := c.RaiseAlarm(ctx, "ops", "\xff"); kindOf(err) != BadRequest {
-		t.Errorf("RaiseAlarm() with a text that is no UTF-8 = %v, want a bad request", err)
+		t.Errorf("RaiseAlarm() with non-UTF-8 text = %v, want a bad request", err)
 	}
 	if good, bad := c.TestAlarm(ctx, "ops"), c.TestAlarm(ctx, "a/b"); good != nil || kindOf(bad) != Failed {
-		t.Errorf("TestAlarm() = %v and, where nobody is told, %v", good, bad)
+		t.Errorf("TestAlarm() = %v for a working alarm and %v for a failing one", good, bad)
 	}
 	if _, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/not/ours"}); kindOf(err) != Conflict {
-		t.Errorf("Upgrade() of another program = %v, want a conflict", err)
+		t.Errorf("Upgrade() with an invalid binary = %v, want a conflict", err)
 	}
 	var asked string
 	n.stepDown = func(_ context.Context, legion string) error {
@@ -151,13 +151,13 @@ func TestClientAndServer(t *testing.T) {
 	}
 	const name = "a/b c?d%"
 	if err := c.StepDown(ctx, name); kindOf(err) != Conflict || err.Error() != "not lord" || asked != name {
-		t.Errorf("StepDown(%q) = %v, and the node was asked for %q", name, err, asked)
+		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, asked)
 	}
 	amount := int64(-9223372036854775808)
 	want := CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
 	n.cache = func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
 		if r.Verb != want.Verb || r.Cache != want.Cache || r.Key != want.Key || *r.Amount != amount || r.Expires != want.Expires || !r.Local {
-			t.Errorf("the node was asked for %+v, want %+v", r, want)
+			t.Errorf("the node received %+v, want %+v", r, want)
 		}
 		return CacheAnswer{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
 	}
@@ -165,7 +165,7 @@ func TestClientAndServer(t *testing.T) {
 		t.Errorf("Cache(%+v) = %+v, %v", want, a, err)
 	}
 	if _, err := c.Cache(ctx, CacheRequest{Verb: "get", Key: "\xff"}); kindOf(err) != BadRequest {
-		t.Errorf("Cache with a key that JSON cannot carry = %v, want %s", err, BadRequest)
+		t.Errorf("Cache with a non-UTF-8 key = %v, want %s", err, BadRequest)
 	}
 }
 
@@ -193,7 +193,7 @@ func TestConcurrentRequests(t *testing.T) {
 	}
 	wg.Wait()
 	if len(seen) != clients*each {
-		t.Errorf("%d different numbers came, want %d", len(seen), clients*each)
+		t.Errorf("got %d distinct numbers, want %d", len(seen), clients*each)
 	}
 }
 
@@ -210,7 +210,7 @@ func TestLongDirectory(t *testing.T) {
 		t.Errorf("Serve = %v", err)
 	}
 	if _, err := os.Lstat(filepath.Join(dir, SocketName)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the socket after the end: %v, want it gone", err)
+		t.Errorf("the socket after shutdown: %v, want it gone", err)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 	stale.SetUnlinkOnClose(false) // as after kill -9
 	stale.Close()
-	if _, err := NewClient(dir).Status(t.Context()); kindOf(err) != Unreachable || !strings.Contains(err.Error(), "no node runs") {
+	if _, err := NewClient(dir).Status(t.Context()); kindOf(err) != Unreachable || !strings.Contains(err.Error(), "no node is running") {
 		t.Errorf("Status of a killed node = %v, want %s", err, Unreachable)
 	}
 	serveIn(t, dir, &fakeNode{})
@@ -318,10 +318,10 @@ func TestServeWaitsForRequests(t *testing.T) {
 		t.Errorf("Serve = %v, want nil", err)
 	}
 	if !ended {
-		t.Error("Serve returned before the request under way had ended")
+		t.Error("Serve returned before the in-flight request finished")
 	}
 	if err := <-answer; kindOf(err) != NoQuorum || !strings.Contains(err.Error(), "stopping") {
-		t.Errorf("a request that the end called off = %v, want %s", err, NoQuorum)
+		t.Errorf("request canceled by shutdown = %v, want %s", err, NoQuorum)
 	}
 }
 
@@ -344,7 +344,7 @@ func TestClientGivesUp(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := NewClient(dir).Cache(ctx, CacheRequest{Verb: "get", Key: "a"}); kindOf(err) != Unreachable {
-		t.Errorf("Cache with a context that ended = %v, want %s", err, Unreachable)
+		t.Errorf("Cache with a canceled context = %v, want %s", err, Unreachable)
 	}
 }
 
@@ -356,7 +356,7 @@ func TestStrangeServers(t *testing.T) {
 	}{
 		"closes at once":        {"", Unreachable},
 		"not HTTP":              {"hello\r\n\r\n", Unreachable},
-		"cut short":             {"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{", Unreachable},
+		"truncated":             {"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{", Unreachable},
 		"no JSON":               {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", Failed},
 		"error without JSON":    {"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 2\r\n\r\nno", Failed},
 		"error without kind":    {"HTTP/1.1 503 No\r\nContent-Length: 2\r\n\r\n{}", Failed},

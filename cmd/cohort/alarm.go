@@ -11,18 +11,18 @@ import (
 )
 
 func (c *client) alarmCommand() *cobra.Command {
-	cmd := group(&cobra.Command{Use: "alarm", Short: "Who is told of what, and whether that works"})
+	cmd := group(&cobra.Command{Use: "alarm", Short: "List, test and raise alarms"})
 	cmd.AddCommand(c.alarmListCommand(), c.alarmTestCommand(), c.alarmRaiseCommand())
 	return cmd
 }
 
 func (c *client) alarmListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "The alarms of this node, and what became of their events", Args: exactly(0),
+		Use: "list", Short: "List this node's alarms and their delivery counts", Args: exactly(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := c.status(cmd, func(s api.Status) any { return s.Alarms }, func(w io.Writer, s api.Status) {
 				if len(s.Alarms) == 0 {
-					fmt.Fprintln(w, "this node has no alarms: alarm = NAME ACTION:ARGS in its ini makes one")
+					fmt.Fprintln(w, "no alarms are configured; add one with alarm = NAME ACTION:ARGS")
 					return
 				}
 				fmt.Fprintln(w, "ALARM\tACTION\tTO\tRAISED\tDELIVERED\tREPEATED\tDROPPED\tFAILED\tON")
@@ -37,9 +37,9 @@ func (c *client) alarmListCommand() *cobra.Command {
 
 func (c *client) alarmTestCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "test ALARM", Short: "Tell somebody that an alarm works", Args: exactly(1),
-		Long: `Has the node tell by one alarm that this is a test, at once and once, and waits
-for the answer. Ends with 1 when nobody took it, and says why.`,
+		Use: "test ALARM", Short: "Send a test message through an alarm", Args: exactly(1),
+		Long: `Sends a test message through an alarm, without queuing or retries, and waits for
+the result. If delivery fails, prints the reason and exits with code 1.`,
 		ValidArgsFunction: c.alarmNames,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -49,16 +49,16 @@ for the answer. Ends with 1 when nobody took it, and says why.`,
 			if err := node.TestAlarm(cmd.Context(), args[0]); err != nil {
 				return err
 			}
-			return c.show(cmd, api.Alarmed{Alarm: args[0]}, func(w io.Writer) { fmt.Fprintf(w, "%s was told\n", args[0]) })
+			return c.show(cmd, api.Alarmed{Alarm: args[0]}, func(w io.Writer) { fmt.Fprintf(w, "test message delivered through %s\n", args[0]) })
 		},
 	}
 }
 
 func (c *client) alarmRaiseCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "raise ALARM TEXT", Short: "Raise an alarm, for scripts", Args: exactly(2),
-		Long: `Raises an alarm as the node itself does: the same text again is only counted for
-a while. It does not wait for anybody.`,
+		Use: "raise ALARM TEXT", Short: "Raise an alarm with a message", Args: exactly(2),
+		Long: `Raises an alarm without waiting for delivery. As with the node's own events,
+repeats of the same text are counted and reported later as a summary.`,
 		ValidArgsFunction: c.alarmNames,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()

@@ -17,11 +17,11 @@ func group(cmd *cobra.Command) *cobra.Command {
 			return nil
 		}
 		cmd.SuggestionsMinimumDistance = 2
-		text := fmt.Sprintf("there is no %s %s", cmd.CommandPath(), args[0])
+		text := fmt.Sprintf("unknown command \"%s %s\"", cmd.CommandPath(), args[0])
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
 			return usageError{fmt.Errorf("%s: did you mean %s?", text, strings.Join(like, " or "))}
 		}
-		return usageError{fmt.Errorf("%s: %s --help lists what there is", text, cmd.CommandPath())}
+		return usageError{fmt.Errorf("%s; see %s --help", text, cmd.CommandPath())}
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	return cmd
@@ -33,7 +33,7 @@ func exactly(n int) cobra.PositionalArgs { return between(n, n) }
 func between(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {
-			return usageError{fmt.Errorf("the form is: %s", cmd.UseLine())}
+			return usageError{fmt.Errorf("usage: %s", cmd.UseLine())}
 		}
 		return nil
 	}

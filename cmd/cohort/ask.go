@@ -42,13 +42,13 @@ func (c *client) dial() (*api.Client, error) {
 		if _, err := os.Stat(filepath.Join(c.service, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
 			return api.NewClient(c.service), nil // the client reports a permission error with advice
 		}
-		return nil, &api.Error{Kind: api.Unreachable, Text: "no node runs from this directory (there is no cohort-data/*/" + api.SocketName + "), nor in " + c.service + ": name its data directory with --data DIR"}
+		return nil, &api.Error{Kind: api.Unreachable, Text: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.service + ": specify its data directory with --data DIR"}
 	}
 	var dirs []string
 	for _, f := range found {
 		dirs = append(dirs, filepath.Dir(f))
 	}
-	return nil, usageError{fmt.Errorf("several nodes keep their data here: choose one with --data: %s", strings.Join(dirs, ", "))}
+	return nil, usageError{fmt.Errorf("found several data directories: choose one with --data: %s", strings.Join(dirs, ", "))}
 }
 
 // showStatus fetches the node's status and prints it: the part that pick selects with --json, or the output of text
@@ -78,9 +78,9 @@ func hidePasswords(s api.Status) {
 
 func (c *client) statusCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "The node, its cluster, its legions and daemons on one page", Args: exactly(0),
-		Long: `The node, its cluster, its legions and daemons on one page. Exits with 4 when a
-legion has no lord or a group has no leader.`,
+		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactly(0),
+		Long: `Shows the state of the node, its cluster, legions and daemons. Exits with code 4
+if a legion has no lord or a Raft group has no leader.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := c.status(cmd, func(s api.Status) any { return s }, printStatus)
 			if err != nil {
@@ -96,7 +96,7 @@ legion has no lord or a group has no leader.`,
 
 func (c *client) membersCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "members", Short: "The nodes this node knows", Args: exactly(0),
+		Use: "members", Short: "List the cluster members", Args: exactly(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := c.status(cmd, func(s api.Status) any { return s.Members }, printMembers)
 			return err
@@ -106,13 +106,13 @@ func (c *client) membersCommand() *cobra.Command {
 
 func (c *client) legionCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "legion", Short: "Each legion: its lord, its members, their valor and votes", Args: exactly(0),
-		Long: `Each legion: its lord, its members, their valor and votes. Exits with 4 when one
-has no lord.`,
+		Use: "legion", Short: "Show each legion's lord, members, valor and votes", Args: exactly(0),
+		Long: `Shows the lord (leader) of each legion, and the valor (election priority) and
+vote of each member. Exits with code 4 if a legion has no lord.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := c.status(cmd, func(s api.Status) any { return s.Legions }, func(w io.Writer, s api.Status) {
 				if len(s.Legions) == 0 {
-					fmt.Fprintln(w, "this node is in no legion")
+					fmt.Fprintln(w, "this node is not a member of any legion")
 				}
 				printLegions(w, s)
 			})
@@ -127,11 +127,11 @@ has no lord.`,
 func (c *client) daemonsCommand() *cobra.Command {
 	var lines bool
 	cmd := &cobra.Command{
-		Use: "daemons", Short: "The daemons this node runs now", Args: exactly(0),
+		Use: "daemons", Short: "List the daemons on this node", Args: exactly(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := c.status(cmd, func(s api.Status) any { return s.Daemons }, func(w io.Writer, s api.Status) {
 				if len(s.Daemons) == 0 {
-					fmt.Fprintln(w, "this node runs no daemons now; those of a legion run where its lord is")
+					fmt.Fprintln(w, "this node is not running any daemons; a legion's daemons run on its lord")
 				}
 				printDaemons(w, s)
 				printCommands(w, s)
@@ -142,7 +142,7 @@ func (c *client) daemonsCommand() *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().BoolVar(&lines, "lines", false, "the last lines that each of them wrote, too")
+	cmd.Flags().BoolVar(&lines, "lines", false, "also print each daemon's recent output")
 	return cmd
 }
 
@@ -172,9 +172,9 @@ func leaderless(s api.Status) []string {
 	case 0:
 		return nil
 	case 1:
-		return []string{fmt.Sprintf("group %s has no leader: more than half of its voters must run and reach each other", names[0])}
+		return []string{fmt.Sprintf("raft group %s has no leader: a majority of its voters must be running and connected", names[0])}
 	}
-	return []string{fmt.Sprintf("groups %s have no leader: more than half of their voters must run and reach each other", strings.Join(names, " and "))}
+	return []string{fmt.Sprintf("raft groups %s have no leader: a majority of their voters must be running and connected", strings.Join(names, " and "))}
 }
 
 // lordProblems returns a message, with the reason, for each legion that has no lord.
@@ -198,10 +198,11 @@ func unled(what []string) error {
 func (c *client) drainCommand() *cobra.Command {
 	var off bool
 	cmd := &cobra.Command{
-		Use: "drain", Short: "Hand over what this node leads, and take nothing until --off", Args: exactly(0),
-		Long: `Hands over every legion this node is lord of and the leadership of both groups,
-and keeps it from being given them again until "cohort drain --off" or a
-restart. It returns when the others have them: then the node can be stopped.`,
+		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactly(0),
+		Long: `Hands over every legion that this node is lord of, and the leadership of both
+Raft groups. The node stays ineligible until "cohort drain --off" or a restart.
+The command returns when other nodes have taken over, so the node can then be
+stopped safely.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -212,24 +213,25 @@ restart. It returns when the others have them: then the node can be stopped.`,
 			}
 			return c.show(cmd, api.Drained{Draining: !off}, func(w io.Writer) {
 				if off {
-					fmt.Fprintln(w, "no longer draining: the node may lead again")
+					fmt.Fprintln(w, "drain canceled: the node is eligible for leadership again")
 				} else {
-					fmt.Fprintln(w, "drained: the node leads nothing, and nothing is given to it until `cohort drain --off` or a restart")
+					fmt.Fprintln(w, "drained: the node holds no leadership and is ineligible until `cohort drain --off` or a restart")
 				}
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&off, "off", false, "end the drain")
+	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
 	return cmd
 }
 
 func (c *client) forgetCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "forget NODE", Short: "Give up the votes of a node that is gone for good", Args: exactly(1),
-		Long: `Gives up the votes of a node that is gone for good, so that the others need
-fewer for a majority. Without this it keeps them for cluster-reap, or until a
-node of its name joins with an empty data directory. A node that is alive is not
-forgotten; one that comes back later joins as a new one would.`,
+		Use: "forget NODE", Short: "Remove a permanently lost node from the Raft groups", Args: exactly(1),
+		Long: `Removes a permanently lost node from the Raft groups, so that it no longer
+counts toward the quorum. Otherwise it stays a voter until cluster-reap expires,
+or until a node with the same name joins with an empty data directory.
+
+A live node cannot be removed. A removed node that returns joins as a new node.`,
 		ValidArgsFunction: c.complete(lostNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -240,7 +242,7 @@ forgotten; one that comes back later joins as a new one would.`,
 				return err
 			}
 			return c.show(cmd, api.Forgotten{Node: args[0]}, func(w io.Writer) {
-				fmt.Fprintf(w, "%s votes no more\n", args[0])
+				fmt.Fprintf(w, "%s was removed from the Raft groups\n", args[0])
 			})
 		},
 	}
@@ -248,10 +250,10 @@ forgotten; one that comes back later joins as a new one would.`,
 
 func (c *client) stepDownCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "step-down LEGION", Short: "Hand one legion to the next best node", Args: exactly(1),
-		Long: `Hands a legion that this node is lord of to the next best member. Nothing keeps
-it from coming back: where this node has the greater valor it takes over again
-after legion-preempt-delay. To keep it away, use drain.`,
+		Use: "step-down LEGION", Short: "Hand a legion over to the next best node", Args: exactly(1),
+		Long: `Hands a legion that this node is lord of to the next best member. This node
+stays eligible: if it has the higher valor, it takes over again after
+legion-preempt-delay. Use "cohort drain" to prevent that.`,
 		ValidArgsFunction: c.complete(legionNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -262,7 +264,7 @@ after legion-preempt-delay. To keep it away, use drain.`,
 				return err
 			}
 			return c.show(cmd, api.SteppedDown{Legion: args[0]}, func(w io.Writer) {
-				fmt.Fprintf(w, "this node is lord of %s no more\n", args[0])
+				fmt.Fprintf(w, "this node is no longer lord of %s\n", args[0])
 			})
 		},
 	}

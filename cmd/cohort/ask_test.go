@@ -36,7 +36,7 @@ func TestNodeThatIsMeant(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	asked("nor in " + service + ": name its data directory with --data DIR")
+	asked(" or in " + service + ": specify its data directory with --data DIR")
 	socket(service)
 	asked("data in " + service)
 	socket("cohort-data/n1")
@@ -51,6 +51,6 @@ func TestNoPasswordsInAStatus(t *testing.T) {
 		Crons: []api.Cron{{Name: "job", Command: "PGPASSWORD=hunter2 job --token hunter2"}},
 	})
 	if text := log.String(); strings.Contains(text, "hunter2") || !strings.Contains(text, "PGPASSWORD=*** job --token ***") {
-		t.Errorf("the log says %s", text)
+		t.Errorf("passwords are not redacted in the log: %s", text)
 	}
 }

@@ -14,7 +14,7 @@ import (
 )
 
 func (c *client) authCommand() *cobra.Command {
-	cmd := group(&cobra.Command{Use: "auth", Short: "Try a login by the rules of a node"})
+	cmd := group(&cobra.Command{Use: "auth", Short: "Test the authentication rules of a node"})
 	cmd.AddCommand(c.authTestCommand())
 	return cmd
 }
@@ -23,28 +23,29 @@ func (c *client) authTestCommand() *cobra.Command {
 	var stdin bool
 	var from string
 	cmd := &cobra.Command{
-		Use: "test ROUTE USER", Short: "Ask for a password, and say what each rule answers to it", Args: exactly(2),
-		Long: `Asks for a password, has the rules of a running node judge it, and says which
-rules were asked, what each answered, and why. ROUTE is a path, or a URL where
-rules look at the host: the rules are asked whose tests such a request passes as
-it comes; what rules before would change of it, and where they would lead it, is
-not followed. Or ROUTE is the place, the action or the realm of one rule, as
-"cohort status" shows them.
+		Use: "test ROUTE USER", Short: "Test a login and show the outcome of each rule", Args: exactly(2),
+		Long: `Prompts for a password, tests it against the authentication rules of a running
+node, and prints the outcome of each rule with the reason.
 
-The node keeps nothing of the password and logs nothing of it. Servers are
-asked, whatever the node remembers. A failure is not counted by auth-throttle,
-but whom that turns away is turned away here, too: --client is the address that
-is looked at. A server may count a failure, as it does any.
+ROUTE is a path, or a URL if rules depend on the host. The test uses the rules
+whose conditions match such a request; it ignores rewrites and jumps by earlier
+rules. ROUTE can also be the location (FILE:LINE), action or realm of one rule,
+as shown by "cohort status".
 
-Ends with 0 when the user is let in, with 1 when not or when no rule asks there,
-and with 2 when nobody can have such a name or password.`,
+The node neither stores nor logs the password, and bypasses its credential
+cache. A failed test does not count toward auth-throttle, but existing limits
+apply; --client sets the address to check. An authentication server may count
+the failure like any other.
+
+Exits with code 0 if the user is allowed, 1 if the user is denied or no rule
+applies, and 2 if the user name or password is invalid.`,
 		ValidArgsFunction: c.authRules,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
 				return err
 			}
-			password, err := readPassword(cmd, stdin, fmt.Sprintf("password of %s: ", args[1]))
+			password, err := readPassword(cmd, stdin, fmt.Sprintf("password for %s: ", args[1]))
 			if err != nil {
 				return err
 			}
@@ -58,8 +59,8 @@ and with 2 when nobody can have such a name or password.`,
 			return notLetIn(args[1], t)
 		},
 	}
-	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from the standard input, up to the end of the line")
-	cmd.Flags().StringVar(&from, "client", "", "the `address` that the login is to come from (default: none)")
+	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from the first line of standard input")
+	cmd.Flags().StringVar(&from, "client", "", "client IP `address` to simulate (default: none)")
 	return cmd
 }
 
@@ -76,25 +77,25 @@ func (c *client) authRules(cmd *cobra.Command, args []string, _ string) ([]cobra
 }
 
 func printTested(w io.Writer, t api.AuthTested) {
-	fmt.Fprintln(w, "RULE\tACTION\tCHALLENGE\tOUTCOME\tTOOK\tWHY")
+	fmt.Fprintln(w, "RULE\tACTION\tCHALLENGE\tOUTCOME\tTIME\tREASON")
 	for _, r := range t.Rules {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Took.Round(10*time.Microsecond), oneLine(r.Reason))
 	}
 	if last := t.Rules[len(t.Rules)-1]; t.LetIn {
-		fmt.Fprintf(w, "\nlet in as %s", last.User)
+		fmt.Fprintf(w, "\nallowed as %s", last.User)
 		if len(last.Groups) > 0 {
-			fmt.Fprintf(w, ", in the groups %s", strings.Join(last.Groups, ", "))
+			fmt.Fprintf(w, ", member of %s", strings.Join(last.Groups, ", "))
 		}
 		fmt.Fprintln(w)
 	}
 }
 
 func notLetIn(user string, t api.AuthTested) error {
-	text := "the last rule lets the request go on, as nobody's"
+	text := "the last rule lets the request continue unauthenticated"
 	if t.Status != 0 {
-		text = fmt.Sprintf("a client would be answered %d %s", t.Status, http.StatusText(t.Status))
+		text = fmt.Sprintf("a client would receive %d %s", t.Status, http.StatusText(t.Status))
 	}
-	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s is not let in: %s", user, text)}
+	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s is not authenticated: %s", user, text)}
 }
 
 // maxPasswordBytes limits the password input. It exceeds what any rule accepts.
@@ -107,7 +108,7 @@ func readPassword(cmd *cobra.Command, stdin bool, prompt string) ([]byte, error)
 	}
 	text, err := io.ReadAll(io.LimitReader(cmd.InOrStdin(), mostTyped))
 	if err != nil {
-		return nil, fmt.Errorf("read the password: %w", err)
+		return nil, fmt.Errorf("read password: %w", err)
 	}
 	line, _, _ := bytes.Cut(text, []byte("\n"))
 	return bytes.TrimSuffix(line, []byte("\r")), nil

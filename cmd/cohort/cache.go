@@ -14,15 +14,15 @@ import (
 // cacheKeyCommands lists the subcommands that operate on one key, with the argument that follows the key and the help
 // text.
 var cacheVerbs = []struct{ name, argument, short string }{
-	{"get", "", "Print an item; exit with 1 when the key is not there"},
-	{"exists", "", "Exit with 0 when the key is there, with 1 when it is not"},
-	{"set", "[VALUE]", "Store bytes under a key that is not there yet"},
-	{"update", "[VALUE]", "Store bytes, whatever is there"},
-	{"num", "N", "Store a number, whatever is there"},
-	{"inc", "[N]", "Add N, 1 by default, and print the sum"},
-	{"dec", "[N]", "Subtract N, 1 by default"},
-	{"mul", "[N]", "Multiply by N, 2 by default"},
-	{"div", "[N]", "Divide by N, 2 by default; towards zero, by zero gives 0"},
+	{"get", "", "Print an item; exit with code 1 if the key does not exist"},
+	{"exists", "", "Exit with code 0 if the key exists, and 1 otherwise"},
+	{"set", "[VALUE]", "Store a value if the key does not exist"},
+	{"update", "[VALUE]", "Store a value, overwriting any existing item"},
+	{"num", "N", "Store a number, overwriting any existing item"},
+	{"inc", "[N]", "Add N (default 1) and print the result"},
+	{"dec", "[N]", "Subtract N (default 1)"},
+	{"mul", "[N]", "Multiply by N (default 2)"},
+	{"div", "[N]", "Divide by N (default 2), truncating; division by 0 gives 0"},
 	{"del", "", "Remove an item"},
 }
 
@@ -40,13 +40,13 @@ type cacheAsk struct {
 func (c *client) cacheCommand() *cobra.Command {
 	var ask cacheAsk
 	cmd := group(&cobra.Command{
-		Use: "cache", Short: "Read and change caches; numbers are exact over the whole cluster",
-		Long: `Reads and changes caches. Numbers are exact over the whole cluster: each is
-changed in one step, in one order on all nodes. They have 64 bits and a sign; a
-negative one is written as it is: cohort cache inc balance -5`,
+		Use: "cache", Short: "Read and modify caches and cluster-wide counters",
+		Long: `Reads and modifies caches. Arithmetic is atomic and applied in the same order on
+all nodes, so counters are exact across the cluster. Numbers are signed 64-bit
+integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	})
-	cmd.PersistentFlags().StringVar(&ask.Cache, "name", "", "the `cache` (default: the first one of the ini)")
-	cmd.PersistentFlags().DurationVar(&ask.Expires, "expires", 0, "how long an item that is created lives, such as 30s (default: for ever)")
+	cmd.PersistentFlags().StringVar(&ask.Cache, "name", "", "name of the `cache` (default: the first one configured)")
+	cmd.PersistentFlags().DurationVar(&ask.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
 	for _, v := range cacheVerbs {
 		least, most, use := 1, 1, v.name+" KEY"
 		if v.argument != "" {
@@ -61,27 +61,27 @@ negative one is written as it is: cohort cache inc balance -5`,
 		}
 		switch v.name {
 		case "get":
-			verb.Flags().BoolVar(&ask.raw, "raw", false, "print the bytes of the item and no line feed behind them")
+			verb.Flags().BoolVar(&ask.raw, "raw", false, "print the value without a trailing newline")
 			fallthrough
 		case "exists":
-			verb.Flags().BoolVar(&ask.Local, "local", false, "read this node's table, which may be a moment behind")
+			verb.Flags().BoolVar(&ask.Local, "local", false, "read this node's copy, which may be stale")
 		case "set", "update":
-			verb.Flags().StringVar(&ask.from, "from", "", "read the value from a `file` instead, - is the standard input")
+			verb.Flags().StringVar(&ask.from, "from", "", "read the value from `file` (- for standard input)")
 			_ = verb.MarkFlagFilename("from") // fails only for an unknown flag
 		}
 		cmd.AddCommand(verb)
 	}
 	cmd.AddCommand(
 		&cobra.Command{
-			Use: "clear", Short: "Remove all items of the cache", Args: exactly(0),
+			Use: "clear", Short: "Remove all items from the cache", Args: exactly(0),
 			RunE: func(cmd *cobra.Command, _ []string) error { return c.cacheDo(cmd, ask, "clear", nil) },
 		},
 		&cobra.Command{
-			Use: "list", Short: "The caches and how full they are", Args: exactly(0),
+			Use: "list", Short: "List the caches and their item counts", Args: exactly(0),
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				_, err := c.status(cmd, func(s api.Status) any { return s.Caches }, func(w io.Writer, s api.Status) {
 					if len(s.Caches) == 0 {
-						fmt.Fprintln(w, "there is no cache: cache2 = name=NAME,items=1000 makes one")
+						fmt.Fprintln(w, "no caches are configured; add one with cache2 = name=NAME,items=1000")
 					}
 					printCaches(w, s)
 				})
@@ -103,7 +103,7 @@ func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []s
 	} else if len(args) == 2 {
 		n, err := strconv.ParseInt(args[1], 10, 64)
 		if err != nil {
-			return usageError{fmt.Errorf("%q is not a whole number of 64 bits", args[1])}
+			return usageError{fmt.Errorf("%q is not a 64-bit integer", args[1])}
 		}
 		ask.Amount = &n
 	}
@@ -130,7 +130,7 @@ func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []s
 func (a *cacheAsk) value(cmd *cobra.Command, args []string) ([]byte, error) {
 	switch {
 	case (a.from != "") == (len(args) == 1):
-		return nil, usageError{fmt.Errorf("the value is either VALUE or in a file, --from FILE: the form is: %s", cmd.UseLine())}
+		return nil, usageError{fmt.Errorf("specify either VALUE or --from FILE; usage: %s", cmd.UseLine())}
 	case a.from == "":
 		return []byte(args[0]), nil
 	}
@@ -145,7 +145,7 @@ func (a *cacheAsk) value(cmd *cobra.Command, args []string) ([]byte, error) {
 	}
 	b, err := io.ReadAll(io.LimitReader(in, mostRead))
 	if err != nil {
-		return nil, fmt.Errorf("read the value: %w", err)
+		return nil, fmt.Errorf("read value: %w", err)
 	}
 	return b, nil
 }

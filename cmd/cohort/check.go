@@ -33,7 +33,7 @@ func newMistakes(file string, errs ...error) error {
 }
 
 func (m mistakes) Error() string {
-	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, counted(len(m.all), "mistake"))
+	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, counted(len(m.all), "error"))
 }
 
 // flattenErrors splits joined errors into their messages, each on one line.
@@ -62,11 +62,13 @@ type report struct {
 func checkCommand(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check FILE.ini [--option value ...]",
-		Short: "Say all that is wrong with an ini, without starting anything",
-		Long: `Reads an ini as "cohort run" would, and says all mistakes at once, one a line
-with file and line, what is accepted without effect, and what a node would do
-with it. Exits with 0 when a node would start, else with 2. With --json before
-or behind the file it prints the same for programs.`,
+		Short: "Validate a configuration without starting a node",
+		Long: `Loads a configuration as "cohort run" would. Prints all errors with their file
+and line, notices about options that are ignored, and a summary of what the node
+would do.
+
+Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
+--json before or after the file.`,
 		DisableFlagParsing: true,
 		ValidArgsFunction:  iniFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -140,7 +142,7 @@ func (c *client) showReport(cmd *cobra.Command, file string, r report) error {
 			fmt.Fprintln(w, line)
 		}
 		if r.OK {
-			fmt.Fprintf(w, "%s: no mistakes, %s\n", file, counted(len(r.Notices), "notice"))
+			fmt.Fprintf(w, "%s: no errors, %s\n", file, counted(len(r.Notices), "notice"))
 		}
 	})
 }

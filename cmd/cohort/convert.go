@@ -15,12 +15,14 @@ func convertCommand(c *client) *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "convert FILE[:SECTION] [-o OUT.ini]",
-		Short: "Turn options of uWSGI into an ini of cohort's",
-		Long: `Reads an ini, YAML, JSON or XML file of uWSGI and prints an ini with a section
-[cohort]. Placeholders, conditions, loops and comments stay; what has no meaning
-here becomes a comment that says why. What became of which line is told on the
-standard error. The result is read again: the exit code is 0 when it comes to
-the same options without mistakes, else 2.`,
+		Short: "Convert a uWSGI configuration to a cohort INI file",
+		Long: `Reads a uWSGI configuration in INI, YAML, JSON or XML format, and prints an INI
+file with a [cohort] section. Placeholders, conditions, loops and comments are
+preserved. Options that do not apply to cohort become comments that explain why.
+Remarks about individual lines go to standard error.
+
+The result is then loaded as a check. Exits with code 0 if it has no errors and
+yields the same options as the input, and 2 otherwise.`,
 		Args: exactly(1), ValidArgsFunction: iniFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			result, err := config.Convert(args[0], os.LookupEnv)
@@ -44,14 +46,14 @@ the same options without mistakes, else 2.`,
 			case err != nil:
 				return err
 			case len(result.Mistakes) > 0:
-				return usageError{mistakes{"the result for " + args[0], result.Mistakes}}
+				return usageError{mistakes{"converted " + args[0], result.Mistakes}}
 			case !result.Same:
-				return usageError{fmt.Errorf("the result does not come to the same options as %s: see what was lost", args[0])}
+				return usageError{fmt.Errorf("the converted configuration is not equivalent to %s: see the remarks marked \"lost\"", args[0])}
 			}
 			return nil
 		},
 	}
-	cmd.Flags().StringVarP(&output, "output", "o", "", "the `file` to write, which is not there yet; without it the ini is printed")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "write to `file`, which must not exist (default: standard output)")
 	return cmd
 }
 

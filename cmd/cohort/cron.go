@@ -16,22 +16,22 @@ func (c *client) cronCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
 		_, err := c.status(cmd, func(s api.Status) any { return s.Crons }, func(w io.Writer, s api.Status) {
 			if len(s.Crons) == 0 {
-				fmt.Fprintln(w, "there is no job: cron = 30 2 * * * COMMAND makes one that runs at 02:30")
+				fmt.Fprintln(w, "no cron jobs are configured; for example, cron = 30 2 * * * COMMAND runs daily at 02:30")
 			}
 			printCrons(w, s)
 		})
 		return err
 	}
-	cmd := group(&cobra.Command{Use: "cron", Short: "The jobs that run by the clock, how they went, and one of them now"})
+	cmd := group(&cobra.Command{Use: "cron", Short: "List, inspect and run cron jobs"})
 	cmd.RunE = list
 	cmd.AddCommand(
-		&cobra.Command{Use: "list", Short: "The jobs, when each is due, and how it went last on this node", Args: exactly(0), RunE: list},
+		&cobra.Command{Use: "list", Short: "List the jobs with their next run and last local result", Args: exactly(0), RunE: list},
 		c.cronHistoryCommand(),
 		&cobra.Command{
-			Use: "run JOB", Short: "Run a job now, and wait for its end", Args: exactly(1),
-			Long: `Runs a job now, whatever its schedule, and shows what it says. Exits with 1 when
-it fails. A job of a legion runs on the node that is lord. With Ctrl-C only the
-waiting ends, and the job goes on.`,
+			Use: "run JOB", Short: "Run a job now and wait for it to finish", Args: exactly(1),
+			Long: `Runs a job now, regardless of its schedule, and prints its output. Exits with
+code 1 if the job fails. A legion's job can run only on the lord. Ctrl-C stops
+waiting, but the job keeps running.`,
 			ValidArgsFunction: c.jobNames, RunE: c.cronRun,
 		})
 	return cmd
@@ -40,9 +40,9 @@ waiting ends, and the job goes on.`,
 func (c *client) cronHistoryCommand() *cobra.Command {
 	var lines bool
 	cmd := &cobra.Command{
-		Use: "history JOB", Short: "The last runs of a job, and what the latest of them said", Args: exactly(1),
-		Long: `The last runs of a job, the latest first, and the end of what that one said. A
-job of a legion ran where its lord was: all nodes that answer are asked.`,
+		Use: "history JOB", Short: "Show the recent runs of a job and the latest output", Args: exactly(1),
+		Long: `Lists the recent runs of a job, newest first, and the last output lines of the
+latest finished run. For a legion's job, includes runs on all reachable nodes.`,
 		ValidArgsFunction: c.jobNames,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -56,7 +56,7 @@ job of a legion ran where its lord was: all nodes that answer are asked.`,
 			return c.show(cmd, runs, func(w io.Writer) { printRuns(w, args[0], runs, lines) })
 		},
 	}
-	cmd.Flags().BoolVar(&lines, "lines", false, "what each of them said")
+	cmd.Flags().BoolVar(&lines, "lines", false, "print the output of every run")
 	return cmd
 }
 
@@ -76,7 +76,7 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 		select {
 		case <-time.After(lookAgain):
 		case <-cmd.Context().Done():
-			return fmt.Errorf("%s goes on: cohort cron history %s tells how it ends", args[0], args[0])
+			return fmt.Errorf("%s is still running; see cohort cron history %s for the result", args[0], args[0])
 		}
 		runs, err := node.CronRuns(cmd.Context(), args[0])
 		if err != nil {
@@ -89,7 +89,7 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 			}
 		}
 		if !found {
-			return fmt.Errorf("nothing is known of that run of %s any more", args[0])
+			return fmt.Errorf("this run of %s is no longer in the job's history", args[0])
 		}
 	}
 	if err := c.show(cmd, run, func(w io.Writer) { printSaid(w, run) }); err != nil || run.Good {
@@ -143,9 +143,9 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		fmt.Fprintf(w, "%s has not run yet\n", job)
 		return
 	}
-	fmt.Fprintln(w, "BEGAN\tFOR\tTOOK\tNODE\tRESULT")
+	fmt.Fprintln(w, "STARTED\tSCHEDULED\tDURATION\tNODE\tRESULT")
 	for _, r := range runs {
-		scheduled, took := "by hand", "-"
+		scheduled, took := "manual", "-"
 		if !r.Scheduled.IsZero() {
 			scheduled = r.Scheduled.Format(time.DateTime)
 		}

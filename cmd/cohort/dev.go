@@ -32,11 +32,11 @@ var devIni string
 func devCommand() *cobra.Command {
 	var d dev
 	cmd := &cobra.Command{
-		Use: "dev", Short: "Three real nodes on this machine, with commands to try", Args: exactly(0),
-		Long: `Starts three node processes on 127.0.0.1 with temporary data, one request limit
-over all three and one daemon that only the lord runs. It prints what runs where
-and what to try, and follows the log. Ctrl-C stops all of it and leaves nothing
-behind.`,
+		Use: "dev", Short: "Run a local three-node cluster to try cohort", Args: exactly(0),
+		Long: `Starts three nodes on 127.0.0.1 with temporary data, a cluster-wide rate limit
+and a daemon that runs only on the lord (leader). Prints the addresses and some
+commands to try, then follows the logs. Ctrl-C stops everything and removes the
+data.`,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if d.self, err = os.Executable(); err != nil {
 				return err
@@ -46,8 +46,8 @@ behind.`,
 			return d.run(cmd.Context())
 		},
 	}
-	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "how long a killed node stays away")
-	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "follow why things happen too, not only what")
+	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "delay before a killed node restarts")
+	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "include debug messages in the logs")
 	cmd.SetHelpTemplate(`{{.Long}}
 
 Usage:
@@ -96,7 +96,7 @@ func (d *dev) run(ctx context.Context) (err error) {
 		end(nil)
 		d.waitPatiently(&wg, again)
 	}()
-	d.screen.say("three nodes start; what they keep is in %s\n", d.dir)
+	d.screen.say("starting three nodes with data in %s\n", d.dir)
 	for _, n := range d.nodes {
 		wg.Go(func() {
 			if err := d.keep(ctx, n); err != nil {
@@ -114,12 +114,12 @@ func (d *dev) run(ctx context.Context) (err error) {
 		d.screen.say("%s", text)
 		<-ctx.Done()
 	} else if ctx.Err() == nil {
-		return fmt.Errorf("the three nodes did not come together within %s; their log above says why", settleWithin)
+		return fmt.Errorf("the three nodes did not form a cluster within %s; see the log above", settleWithin)
 	}
 	if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) {
 		return cause
 	}
-	d.screen.say("\nstopping: daemons, then nodes, then what they kept\n")
+	d.screen.say("\nstopping the daemons and nodes, then removing their data\n")
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (d *dev) waitPatiently(wg *sync.WaitGroup, again <-chan os.Signal) {
 			return
 		case <-again:
 			if told { // the first signal is the one that started the shutdown
-				d.screen.say("still stopping; a node that takes longer than %s is killed\n", killWithin)
+				d.screen.say("still stopping; a node that takes longer than %s will be killed\n", killWithin)
 			}
 			told = true
 		}
@@ -243,7 +243,7 @@ func waitFor(ctx context.Context, most time.Duration, ok func() bool) error {
 // is a single line, indented by six spaces, that can be pasted as is. All other lines fit in 80 columns.
 func (d *dev) welcome(ctx context.Context, took time.Duration) string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops all of it and leaves nothing behind.\n\n", took.Seconds())
+	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops everything and removes the data.\n\n", took.Seconds())
 	fmt.Fprintf(&b, "  %-6s%-7s%-16s%-23s%s\n", "NODE", "VALOR", "CLUSTER", "HTTP", "PID")
 	lord, other := d.nodes[0], d.nodes[len(d.nodes)-1]
 	daemon, pid, ports := "", 0, []string{}
@@ -268,31 +268,31 @@ func (d *dev) welcome(ctx context.Context, took time.Duration) string {
 	}
 	fmt.Fprintf(&b, "\n  %s, the lord, runs %s (pid %d)\n", lord.name, daemon, pid)
 	if d.memcached == "" {
-		fmt.Fprintf(&b, "  memcached is not installed: the lord runs a small daemon of cohort's own\n")
+		fmt.Fprintf(&b, "  memcached is not installed: the lord runs a placeholder daemon instead\n")
 	}
 	cohort := daemons.Quote(filepath.Join(d.dir, "cohort"))
 	fmt.Fprintf(&b, `
-Try, in another terminal:
+Try these in another terminal:
 
-  Flood the limit, 15 requests over three nodes: 10 pass, then 503 for 30 s.
+  Hit the rate limit with 15 requests to three nodes: 10 pass, then 503.
       curl -s -o /dev/null -w '%%{http_code} ' 'http://127.0.0.1:{%s}/[1-5]'
 
-  Look, from any node:
+  Show the cluster's status from any node:
       %s status --data %s
 
-  Count, exact over all nodes:
+  Increment a cluster-wide counter:
       %s cache inc visits --data %s
 
-  Hand over in peace: another node runs %s.
-  After the second command %s takes it back in 10 s.
+  Drain the lord: another node takes over %s.
+  After the second command, %s takes it back within 10 s.
       %s drain --data %s
       %s drain --off --data %s
 
   Kill the lord: another node runs %s within two seconds.
-  %s comes back after %s, and rules 10 s later.
+  %s restarts after %s and becomes lord again 10 s later.
       kill -9 %d
 
-The log goes on here:
+Following the logs:
 
 `, strings.Join(ports, ","), cohort, daemons.Quote(other.data), cohort, daemons.Quote(other.data),
 		daemon, lord.name, cohort, daemons.Quote(lord.data), cohort, daemons.Quote(lord.data),
@@ -321,7 +321,7 @@ func devDaemonCommand() *cobra.Command {
 			tick := time.NewTicker(time.Minute)
 			defer tick.Stop()
 			for {
-				fmt.Fprintf(cmd.OutOrStdout(), "a stand-in for memcached: legion %s, node %s, epoch %s\n",
+				fmt.Fprintf(cmd.OutOrStdout(), "placeholder for memcached: legion %s, node %s, epoch %s\n",
 					os.Getenv("COHORT_LEGION"), os.Getenv("COHORT_NODE"), os.Getenv("COHORT_EPOCH"))
 				select {
 				case <-tick.C:

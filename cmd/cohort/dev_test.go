@@ -78,7 +78,7 @@ func startDev(t *testing.T, path string, args ...string) *show {
 		}
 		<-s.done
 		if t.Failed() {
-			t.Logf("what it said:\n%s", strings.Join(s.lines, "\n"))
+			t.Logf("output:\n%s", strings.Join(s.lines, "\n"))
 		}
 	})
 	return s
@@ -101,9 +101,9 @@ func (s *show) until(expr string) (lines, groups []string) {
 		select {
 		case <-more:
 		case <-s.done:
-			s.t.Fatalf("it ended and never said %q", expr)
+			s.t.Fatalf("cohort dev exited without printing %q", expr)
 		case <-deadline:
-			s.t.Fatalf("it did not say %q within %s", expr, patience)
+			s.t.Fatalf("cohort dev did not print %q within %s", expr, patience)
 		}
 	}
 }
@@ -114,10 +114,10 @@ func (s *show) endsClean() {
 	select {
 	case <-s.done:
 	case <-time.After(patience):
-		s.t.Fatalf("it did not end within %s", patience)
+		s.t.Fatalf("cohort dev did not exit within %s", patience)
 	}
 	if code := s.cmd.ProcessState.ExitCode(); code != 0 {
-		s.t.Errorf("it ended with %d, want 0", code)
+		s.t.Errorf("exit code = %d, want 0", code)
 	}
 	if pids := marked(s.mark); len(pids) > 0 {
 		s.t.Errorf("%d processes are left: %v", len(pids), describe(pids))
@@ -169,7 +169,7 @@ func sh(t *testing.T, command string) string {
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	if waitFor(t.Context(), patience, ok) != nil {
-		t.Fatalf("not within %s: %s", patience, what)
+		t.Fatalf("timed out after %s waiting until %s", patience, what)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestDev(t *testing.T) {
 	testenv.Program(t, "curl")
 	s := startDev(t, os.Getenv("PATH"), "--restart-after", "1s")
 	s.until("^ready after")
-	lines, _ := s.until("^The log goes on here")
+	lines, _ := s.until("^Following the logs")
 	var commands []string
 	for _, line := range lines {
 		if command, ok := strings.CutPrefix(line, "      "); ok {
@@ -205,7 +205,7 @@ func TestDev(t *testing.T) {
 	ruled := func(but string) bool {
 		return slices.ContainsFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name != but && rules(t, data(name)) })
 	}
-	eventually(t, "one is lord and runs the daemon", func() bool { return ruled("") }) // n1 may be taking over right now
+	eventually(t, "a node is lord and runs the daemon", func() bool { return ruled("") }) // n1 may be taking over right now
 	for _, want := range []string{`  NODE +VALOR +CLUSTER +HTTP +PID$`, `  n3 +10 +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+`} {
 		s.until("^" + want)
 	}
@@ -219,8 +219,8 @@ func TestDev(t *testing.T) {
 	if got != most {
 		t.Errorf("%s: %s, want %s", flood, got, most)
 	}
-	s.until("the limit of 10 in 30 s is reached for 127.0.0.1")
-	eventually(t, status+" tells of a lord and three voters", func() bool {
+	s.until("rate limit of 10 requests per 30 s reached for 127.0.0.1")
+	eventually(t, status+" shows a lord and three voters", func() bool {
 		got, err := exec.Command("sh", "-c", status).Output()
 		return err == nil && strings.Contains(string(got), " lord, epoch") && strings.Count(string(got), "alive  voter") == 3
 	})
@@ -232,9 +232,9 @@ func TestDev(t *testing.T) {
 
 	sh(t, kill)
 	eventually(t, "another node is lord and runs the daemon", func() bool { return ruled(lord) })
-	s.until("^" + lord + ` ended \(signal: killed\); it starts again in 1s`)
-	s.until("^" + lord + ` starts again, pid \d+`)
-	eventually(t, lord+" answers again", func() bool {
+	s.until("^" + lord + ` exited \(signal: killed\); restarting in 1s`)
+	s.until("^" + lord + ` restarted, pid \d+`)
+	eventually(t, lord+" responds again", func() bool {
 		st, err := api.NewClient(data(lord)).Status(t.Context())
 		return err == nil && len(leaderless(st)) == 0
 	})
@@ -243,7 +243,7 @@ func TestDev(t *testing.T) {
 	}
 	sh(t, drainOff)
 	if got := strings.TrimSpace(sh(t, count)); got != "4" {
-		t.Errorf("%s: %s, want 4 as if nobody had been killed", count, got)
+		t.Errorf("%s: %s, want 4: the counter must survive the kill", count, got)
 	}
 
 	if err := s.cmd.Process.Signal(os.Interrupt); err != nil {
@@ -257,9 +257,9 @@ func TestDev(t *testing.T) {
 func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, t.TempDir())
-	s.until("memcached is not installed: the lord runs a small daemon of cohort's own")
+	s.until("memcached is not installed: the lord runs a placeholder daemon instead")
 	s.until(`n\d, the lord, runs cohort \(pid \d+\)`)
-	s.until(`cohort \| "a stand-in for memcached: legion dev, node n\d, epoch \d+"`)
+	s.until(`cohort \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
 	for range 2 {
 		if err := syscall.Kill(-s.cmd.Process.Pid, syscall.SIGINT); err != nil {
 			t.Fatal(err)
@@ -275,7 +275,7 @@ func TestDevStoppedEarly(t *testing.T) {
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // under nohup, the child would otherwise inherit that SIGHUP is ignored
 	defer signal.Stop(caught)
-	for name, line := range map[string]string{"at once": "^three nodes start", "while they find each other": "bootstrapping cluster"} {
+	for name, line := range map[string]string{"immediately": "^starting three nodes", "during bootstrap": "bootstrapping cluster"} {
 		t.Run(name, func(t *testing.T) {
 			s := startDev(t, os.Getenv("PATH"))
 			s.until(line)
@@ -317,15 +317,15 @@ func TestNodesThatDoNotStart(t *testing.T) {
 		want   string // regexp for the error
 		code   int
 	}{
-		"wrong configuration": {`echo "dev.ini:3: no such option" >&2; exit 2`, `node n\d does not start: exit status 2: dev.ini:3: no such option`, 2},
-		"ends before it is ready": {
+		"configuration error": {`echo "dev.ini:3: no such option" >&2; exit 2`, `node n\d failed to start: exit status 2: dev.ini:3: no such option`, 2},
+		"exits before it is ready": {
 			`echo '{"time":"2026-01-01T00:00:00Z","level":"INFO","msg":"listening"}' >&2; echo 'cohort: address in use' >&2; exit 1`,
-			`node n\d does not start: exit status 1: cohort: address in use`, 1,
+			`node n\d failed to start: exit status 1: cohort: address in use`, 1,
 		},
-		"ends as if all were well": {`exit 0`, `node n\d does not start: exit status 0`, 1},
-		"wrong configuration later": {
+		"exits with code 0": {`exit 0`, `node n\d failed to start: exit status 0`, 1},
+		"configuration error later": {
 			`test -e "$7.was" && { echo "disk moved" >&2; exit 2; }; : >"$7.was"; echo '{"msg":"node ready"}' >&2; exit 1`,
-			`node n\d does not start: exit status 2: disk moved`, 2,
+			`node n\d failed to start: exit status 2: disk moved`, 2,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -338,7 +338,7 @@ func TestNodesThatDoNotStart(t *testing.T) {
 			d := &dev{self: self, restartAfter: time.Millisecond, screen: newScreen(&out)}
 			err := d.run(t.Context())
 			if err == nil || !regexp.MustCompile(tt.want).MatchString(err.Error()) || exitCode(err) != tt.code {
-				t.Errorf("run = %v with exit code %d, want %q with %d; the screen:\n%s", err, exitCode(err), tt.want, tt.code, &out)
+				t.Errorf("run = %v with exit code %d, want %q with %d; output:\n%s", err, exitCode(err), tt.want, tt.code, &out)
 			}
 			if left, _ := filepath.Glob(filepath.Join(os.TempDir(), "*")); len(left) > 0 {
 				t.Errorf("files are left: %v", left)
@@ -372,7 +372,7 @@ func TestTakePorts(t *testing.T) {
 	for _, n := range all {
 		for _, addr := range []string{n.gossip, n.http, n.cache} {
 			if seen[addr] {
-				t.Errorf("%s was given twice", addr)
+				t.Errorf("%s was assigned twice", addr)
 			}
 			seen[addr] = true
 		}

@@ -77,7 +77,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 		}
 		var exit *exec.ExitError
 		killed := errors.As(err, &exit) && !exit.Exited()
-		failure := fmt.Errorf("node %s does not start: %s: %s", n.name, how(err), said)
+		failure := fmt.Errorf("node %s failed to start: %s: %s", n.name, how(err), said)
 		switch {
 		case killed: // restart it
 		case exit != nil && exit.ExitCode() == 2:
@@ -85,7 +85,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 		case !ready:
 			return failure
 		}
-		d.screen.say("%s ended (%v); it starts again in %s\n", d.screen.paint(n.name), how(err), d.restartAfter)
+		d.screen.say("%s exited (%v); restarting in %s\n", d.screen.paint(n.name), how(err), d.restartAfter)
 		select {
 		case <-time.After(d.restartAfter):
 		case <-ctx.Done():
@@ -120,7 +120,7 @@ func (d *dev) once(ctx context.Context, n *devNode) (said string, ready bool, er
 		return "", false, err
 	}
 	if n.proc.Swap(cmd.Process) != nil {
-		d.screen.say("%s starts again, pid %d\n", d.screen.paint(n.name), cmd.Process.Pid)
+		d.screen.say("%s restarted, pid %d\n", d.screen.paint(n.name), cmd.Process.Pid)
 	}
 	err = cmd.Wait()
 	log.flush()

@@ -89,7 +89,7 @@ func startNode(t *testing.T, dir string, caches, daemons int) {
 	t.Cleanup(func() {
 		err := cmd.Process.Signal(syscall.SIGTERM)
 		if err := cmd.Wait(); err != nil {
-			t.Errorf("the node ended with %v", err)
+			t.Errorf("the node exited with %v", err)
 		}
 		if t.Failed() {
 			t.Logf("%v; its log:\n%s", err, &log)

@@ -105,12 +105,12 @@ func block(t *testing.T, page, kind string) (out []string) {
 	for _, b := range strings.Split(page, "\n```"+kind+"\n")[1:] {
 		text, _, found := strings.Cut(b, "```\n")
 		if !found {
-			t.Fatalf("a block of %s does not end", kind)
+			t.Fatalf("a %s block is not closed", kind)
 		}
 		out = append(out, text)
 	}
 	if len(out) == 0 {
-		t.Fatalf("the page has no block of %s", kind)
+		t.Fatalf("the page has no %s block", kind)
 	}
 	return out
 }

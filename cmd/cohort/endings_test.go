@@ -28,10 +28,10 @@ func TestNoSignalIsLostBeforeTheLastLook(t *testing.T) {
 			}
 		}
 		if got := e.last(); got != sent || ctx.Err() == nil {
-			t.Fatalf("round %d: last = %v, want %v; the context has ended with %v", i, got, sent, ctx.Err())
+			t.Fatalf("round %d: stop = %v, want %v; context error: %v", i, got, sent, ctx.Err())
 		}
 		if e.last() != sent {
-			t.Fatal("a second look says something else")
+			t.Fatal("a second call to stop returned a different result")
 		}
 	}
 }
@@ -60,8 +60,8 @@ func TestNoSignalIsLostBetweenPrograms(t *testing.T) {
 		case s.ExitCode() == 7:
 			told++
 		case s.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM:
-			t.Fatalf("round %d: it was asked to end, and went on until %v", i, s)
+			t.Fatalf("round %d: SIGTERM was lost; the process finished with %v", i, s)
 		}
 	}
-	t.Logf("told %d times of 100", told)
+	t.Logf("the old binary saw the signal in %d of 100 rounds", told)
 }

@@ -53,7 +53,7 @@ func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
 	}
 	err := f.open(0)
 	if err != nil && resumed {
-		log.Error("nothing can be asked by a pipe", "err", err)
+		log.Error("failed to open master FIFO; FIFO commands are disabled", "err", err)
 		return f, nil
 	}
 	return f, err
@@ -68,7 +68,7 @@ func claim(path string) error {
 	case info.Mode().Type() == fs.ModeNamedPipe:
 		if fd, err := unix.Open(path, unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
 			unix.Close(fd)
-			return fmt.Errorf("somebody reads %s: does a node run already?", path)
+			return fmt.Errorf("another process is reading %s; is a node already running?", path)
 		}
 	case info.Mode().IsRegular() && info.Size() > 0 && info.Size() < 100:
 		text, err := os.ReadFile(path)
@@ -85,7 +85,7 @@ func (f *fifo) open(slot int) error {
 	path := f.paths[slot]
 	err := unix.Mkfifo(path, 0o600)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("master-fifo: make %s: %w", path, err)
+		return fmt.Errorf("master-fifo: create %s: %w", path, err)
 	}
 	// Open for writing as well, so that reads do not return EOF when the last writer closes.
 	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
@@ -112,9 +112,9 @@ func checkFIFO(file *os.File) error {
 	owner, ok := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Type() != fs.ModeNamedPipe:
-		return errors.New("is no pipe")
+		return errors.New("is not a FIFO")
 	case !ok || owner.Uid != 0 && int(owner.Uid) != os.Getuid():
-		return errors.New("belongs to another user, who could ask for anything")
+		return errors.New("belongs to another user, who could control the node")
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (f *fifo) heed(ctx context.Context, to wishes) {
 		stop()
 		if err != nil {
 			if ctx.Err() == nil {
-				f.log.Error("nothing more can be asked by a pipe", "err", err)
+				f.log.Error("failed to read master FIFO; FIFO commands are disabled", "err", err)
 			}
 			return
 		}
@@ -146,12 +146,12 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 	case strings.IndexByte(" \r\n", letter) >= 0: // such as the newline from echo
 	case letter >= '0' && letter <= '9':
 		slot := int(letter - '0')
-		err := fmt.Errorf("there are %d", len(f.paths))
+		err := fmt.Errorf("only %d FIFOs are configured", len(f.paths))
 		if slot < len(f.paths) {
 			err = f.open(slot)
 		}
 		if err != nil {
-			f.log.Warn("it stays with the pipe that is read", "asked", slot, "err", err)
+			f.log.Warn("failed to switch master FIFO", "slot", slot, "err", err)
 		}
 	case letter == 'Q': // exit immediately, like a second SIGTERM
 		byDefault(syscall.SIGTERM)
@@ -160,7 +160,7 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 	case s == syscall.SIGTERM:
 		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
 	case !known:
-		f.log.Warn("a letter of master-fifo has no meaning here", "letter", string(rune(letter)))
+		f.log.Warn("ignoring unknown master FIFO command", "command", string(rune(letter)))
 	default:
 		select {
 		case to <- s:

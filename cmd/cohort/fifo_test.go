@@ -16,7 +16,7 @@ import (
 // A user who created the FIFO before the node started could otherwise control the node.
 func TestFIFOOfAnother(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "only root can make what belongs to others")
+		testenv.Missing(t, "chown requires root")
 	}
 	path := filepath.Join(t.TempDir(), "pipe")
 	if err := unix.Mkfifo(path, 0o600); err != nil {
@@ -24,13 +24,13 @@ func TestFIFOOfAnother(t *testing.T) {
 	}
 	f, err := openFIFO([]string{path}, false, nil)
 	if err != nil {
-		t.Fatalf("our own pipe: %v", err)
+		t.Fatalf("own FIFO: %v", err)
 	}
 	f.file.Close()
 	if err := os.Chown(path, 12345, -1); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := openFIFO([]string{path}, false, nil); err == nil || !strings.Contains(err.Error(), "belongs to another user") {
-		t.Errorf("a pipe of another user: %v", err)
+		t.Errorf("another user's FIFO: %v", err)
 	}
 }

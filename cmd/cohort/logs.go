@@ -76,7 +76,7 @@ func (l *logs) lines(option string, plan logger.Plan, before io.Writer) (*logger
 	}
 	l.files = append(l.files, lines.Logs...)
 	for _, err := range lines.Away {
-		l.Warn("lines are lost until somebody takes them", "option", option, "err", err)
+		l.Warn("log destination is unreachable; dropping lines until it recovers", "option", option, "err", err)
 	}
 	return lines, nil
 }
@@ -108,7 +108,7 @@ func (l *logs) miss(option string, err error) error {
 		return err
 	}
 	l.missed = append(l.missed, err)
-	l.Error("log not opened, it goes on where it was", "err", err)
+	l.Error("failed to open log; keeping the previous destination", "err", err)
 	return nil
 }
 
@@ -136,9 +136,9 @@ func (l *logs) anew(open func(*logger.Log) error) error {
 	opened.Wait()
 	err := errors.Join(all...)
 	if err != nil {
-		l.Error("not all logs were opened anew", "err", err)
+		l.Error("failed to reopen some log files", "err", err)
 	} else {
-		l.Info("logs opened anew", "files", len(l.files))
+		l.Info("log files reopened", "files", len(l.files))
 	}
 	return err
 }

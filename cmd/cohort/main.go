@@ -90,10 +90,10 @@ const (
 func commands() *cobra.Command {
 	root := group(&cobra.Command{
 		Use:   "cohort",
-		Short: "One lord, one limit, one gateway over a few machines",
-		Long: `cohort elects one lord among a few machines to run what must run exactly once,
-gives one cluster-wide answer to "may this request pass?", and is a programmable
-gateway in front of both.
+		Short: "Leader election, singleton daemons and cluster-wide rate limiting",
+		Long: `cohort provides leader election with singleton daemons, cluster-wide rate
+limiting and a programmable HTTP gateway for small clusters. A legion is a group
+of nodes that elects one leader, its lord.
 
 Start here:  cohort dev            three nodes on this machine
 Then:        cohort run FILE.ini   one node, as you would run it on each machine`,
@@ -105,17 +105,17 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	).Replace(root.UsageTemplate()))
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return usageError{fmt.Errorf("%w: %s --help lists what there is", err, cmd.CommandPath())}
+		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
 	c := &client{service: serviceData}
-	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node to ask (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceData+")")
+	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceData+")")
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
 	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
 	root.AddGroup(
-		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupLook, Title: "Look:"},
-		&cobra.Group{ID: groupChange, Title: "Change:"},
-		&cobra.Group{ID: groupSave, Title: "Save:"}, &cobra.Group{ID: groupOther, Title: "Other:"},
+		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupLook, Title: "Inspect:"},
+		&cobra.Group{ID: groupChange, Title: "Manage:"},
+		&cobra.Group{ID: groupSave, Title: "Back up and recover:"}, &cobra.Group{ID: groupOther, Title: "Other:"},
 	)
 	add := func(id string, verbs ...*cobra.Command) {
 		for _, v := range verbs {
@@ -136,7 +136,7 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 
 func versionCommand(c *client) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "The version of this binary", Args: exactly(0),
+		Use: "version", Short: "Print the version of this binary", Args: exactly(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v := struct {
 				Version  string `json:"version"`

@@ -25,7 +25,7 @@ func (p *pidFiles) write(path string, resumed bool, log *logs) error {
 	}
 	path, err := filepath.Abs(path) // the working directory may change
 	if pid := readPID(path); err == nil && !resumed && isNode(pid) && beganBefore(pid, path) {
-		return fmt.Errorf("pidfile: %s is of a node that runs, process %d: stop it first, or name another file", path, pid)
+		return fmt.Errorf("pidfile: %s belongs to a running node, process %d: stop it first, or use another file", path, pid)
 	}
 	if err == nil && !isOurs(path) { // otherwise the previous binary wrote it, possibly with more privileges
 		err = replace(path, pidText())
@@ -34,7 +34,7 @@ func (p *pidFiles) write(path string, resumed bool, log *logs) error {
 	case err == nil:
 		*p = append(*p, path)
 	case resumed: // an upgraded node must not exit because of this
-		log.Error("pidfile not written", "err", err)
+		log.Error("failed to write pidfile", "err", err)
 	default:
 		return fmt.Errorf("pidfile: %w", err)
 	}

@@ -34,7 +34,7 @@ func TestPIDFileAmongOthers(t *testing.T) {
 	close(over)
 	<-ended
 	if text, err := os.ReadFile(precious); err != nil || string(text) != "as it was" {
-		t.Errorf("a file that a link leads to has %q, %v", text, err)
+		t.Errorf("the symlink's target was overwritten: %q, %v", text, err)
 	}
 }
 
@@ -51,6 +51,6 @@ func TestPIDFileThatIsAPipe(t *testing.T) {
 			t.Errorf("the pidfile was not written: %v", err)
 		}
 	case <-time.After(time.Minute):
-		t.Fatal("the start waits for a pipe")
+		t.Fatal("writing the pidfile blocked on a FIFO")
 	}
 }

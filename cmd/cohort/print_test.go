@@ -44,14 +44,14 @@ func TestExitCode(t *testing.T) {
 		err  error
 		want int
 	}{
-		"done":                {nil, 0},
-		"failed":              {errors.New("no"), 1},
-		"usage":               {usageError{errors.New("no")}, 2},
-		"usage, wrapped":      {fmt.Errorf("x: %w", errors.Join(nil, newMistakes("f", errors.New("no")))), 2},
-		"the node refused it": {&api.Error{Kind: api.BadRequest}, 2},
-		"nobody answers":      {&api.Error{Kind: api.Unreachable}, 3},
-		"no quorum":           {&api.Error{Kind: api.NoQuorum}, 4},
-		"conflict":            {&api.Error{Kind: api.Conflict}, 1},
+		"done":             {nil, 0},
+		"failed":           {errors.New("no"), 1},
+		"usage":            {usageError{errors.New("no")}, 2},
+		"usage, wrapped":   {fmt.Errorf("x: %w", errors.Join(nil, newMistakes("f", errors.New("no")))), 2},
+		"bad request":      {&api.Error{Kind: api.BadRequest}, 2},
+		"node unreachable": {&api.Error{Kind: api.Unreachable}, 3},
+		"no quorum":        {&api.Error{Kind: api.NoQuorum}, 4},
+		"conflict":         {&api.Error{Kind: api.Conflict}, 1},
 	} {
 		if got := exitCode(tt.err); got != tt.want {
 			t.Errorf("%s: exitCode(%v) = %d, want %d", name, tt.err, got, tt.want)
@@ -61,7 +61,7 @@ func TestExitCode(t *testing.T) {
 
 func TestMistakes(t *testing.T) {
 	err := newMistakes("a.ini", errors.Join(errors.New("a.ini:1: b"), errors.Join(errors.New("a.ini:2: c\nd"), errors.New("e"))))
-	want := "a.ini:1: b\na.ini:2: c; d\ne\na.ini: 3 mistakes"
+	want := "a.ini:1: b\na.ini:2: c; d\ne\na.ini: 3 errors"
 	if err.Error() != want {
 		t.Errorf("newMistakes = %q, want %q", err, want)
 	}
@@ -101,16 +101,16 @@ func TestStatusPage(t *testing.T) {
 	want := `node n1     draining, up 1m1s, start 2, pid 4711, cohort v1
 cluster     c-id
 not joined  10.0.0.2:7400: connect: connection refused
-mistake     2 nodes are called n1: give each a name of its own (option node)
+error       2 nodes are named n1: set a unique name with the node option
 http        :8080 /run/http.sock
 
-NODE           ADDRESS        STATE  ROLE    STARTS  ID
-n1 (this one)  10.0.0.1:7400  alive  voter   2       a833ae53
-n1             10.0.0.3:7400  alive  voter   1       id-3
-longer-name    10.0.0.2:7400  dead   client  11      id-2
+NODE         ADDRESS        STATE  ROLE    STARTS  ID
+n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53
+n1           10.0.0.3:7400  alive  voter   1       id-3
+longer-name  10.0.0.2:7400  dead   client  11      id-2
 
-GROUP    LEADER  VOTERS  FOLLOWERS  TERM  ENTRIES  OPS  BATCHES
-control  -       n1 n3   -          7     1234     0    0
+GROUP    LEADER  VOTERS  NON-VOTERS  TERM  APPLIED  OPS  BATCHES
+control  -       n1 n3   -           7     1234     0    0
 
 legion web: this node is lord, epoch 12, valid for 3.211s; 2 votes, quorum 2
 NODE  VALOR  VOTES FOR  NOTE
@@ -123,35 +123,35 @@ NODE  VALOR  VOTES FOR  NOTE
 legion cron: n2 is lord, epoch 13; 1 vote, quorum 1
 NODE  VALOR  VOTES FOR  NOTE
 
-DAEMON     STATE    FOR  PID  LEGION  RESTARTS  LAST END
+DAEMON     STATE    FOR  PID  LEGION  RESTARTS  LAST EXIT
 memcached  running  -    99   web     0         -
 own        backoff  -    -    -       3         exit status 127
 
-CACHE    SCOPE    ITEMS  LIMIT
+CACHE    SCOPE    ITEMS  MAX ITEMS
 limiter  cluster  5      100
 
-AUTH    CHALLENGE            ACCEPTED  REJECTED  FORBIDDEN  UNAVAILABLE  THROTTLED  REMEMBERED  RULES
+AUTH    CHALLENGE            ACCEPTED  REJECTED  FORBIDDEN  UNAVAILABLE  THROTTLED  CACHE HITS  RULES
 radius  Basic realm="Staff"  7         3         0          0            1          0           a.ini:7 a.ini:9
 
-LOGIN SERVER   STATE  FOR     AUTH    CHALLENGE            WHY
+AUTH SERVER    STATE  FOR     AUTH    CHALLENGE            ERROR
 10.0.0.1:1812  down   1h0m0s  radius  Basic realm="Staff"  no answer in 1s
 10.0.0.2:1812  up     -       radius  Basic realm="Staff"
 `
 	if out.String() != want {
-		t.Errorf("the page is\n%s\nwant\n%s", &out, want)
+		t.Errorf("the output is\n%s\nwant\n%s", &out, want)
 	}
-	if got, want := fmt.Sprint(append(leaderless(status), lordless(status)...)), "[group control has no leader: more than half of its voters must run and reach each other legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
-		t.Errorf("what is unled: %s, want %s", got, want)
+	if got, want := fmt.Sprint(append(leaderless(status), lordless(status)...)), "[raft group control has no leader: a majority of its voters must be running and connected legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
+		t.Errorf("problems = %s, want %s", got, want)
 	}
 	status.Groups = append(status.Groups, api.Group{Name: "cache"})
-	if got, want := fmt.Sprint(leaderless(status)), "[groups control and cache have no leader: more than half of their voters must run and reach each other]"; got != want {
-		t.Errorf("what is unled: %s, want %s", got, want)
+	if got, want := fmt.Sprint(leaderless(status)), "[raft groups control and cache have no leader: a majority of their voters must be running and connected]"; got != want {
+		t.Errorf("problems = %s, want %s", got, want)
 	}
 }
 
 func TestFollower(t *testing.T) {
 	for name, tt := range map[string]struct{ in, want string }{
-		"facts in their order, the node in front": {
+		"attributes keep their order": {
 			`{"time":"2026-01-02T03:04:05.678Z","level":"INFO","msg":"lord changed","node":"n1","legion":"dev","lord":"","epoch":5}` + "\n",
 			"03:04:05.678 n1  lord changed  legion=dev  lord=\"\"  epoch=5\n",
 		},
@@ -159,7 +159,7 @@ func TestFollower(t *testing.T) {
 			`{"time":"2026-01-02T03:04:05Z","level":"WARN","msg":"no quorum","err":"a b"}` + "\n",
 			"03:04:05.000 n1  WARN no quorum  err=\"a b\"\n",
 		},
-		"keys of the log itself come first": {
+		"repeated built-in keys are attributes": {
 			`{"time":"2026-01-02T03:04:05Z","level":"INFO","msg":"moved","node":"n1","node":"n2","time":"1s","level":3,"msg":"x"}` + "\n",
 			"03:04:05.000 n1  moved  node=n2  time=1s  level=3  msg=x\n",
 		},
@@ -171,9 +171,9 @@ func TestFollower(t *testing.T) {
 			`{"time":"2026-01-02T03:04:05Z","level":"INFO","msg":"daemon output","legion":"dev","daemon":"memcached","stream":"stderr","line":"\u001b[2J"}` + "\n",
 			"03:04:05.000 n1  memcached | \"\\x1b[2J\"\n",
 		},
-		"what is no log is shown as it is": {"panic: no\n\n{\n{\"a\":1}\n", "             n1  panic: no\n             n1  {\n             n1  {\"a\":1}\n"},
-		"no line feed at the end":          {"half", "             n1  half\n"},
-		"nothing":                          {"", ""},
+		"other lines are printed unchanged": {"panic: no\n\n{\n{\"a\":1}\n", "             n1  panic: no\n             n1  {\n             n1  {\"a\":1}\n"},
+		"no trailing newline":               {"half", "             n1  half\n"},
+		"nothing":                           {"", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, piece := range []int{1, 7, 4096} {
@@ -186,7 +186,7 @@ func TestFollower(t *testing.T) {
 				}
 				f.flush()
 				if out.String() != tt.want {
-					t.Errorf("in pieces of %d it shows\n%s\nwant\n%s", piece, &out, tt.want)
+					t.Errorf("with writes of %d bytes the output is\n%s\nwant\n%s", piece, &out, tt.want)
 				}
 			}
 		})
@@ -202,7 +202,7 @@ func TestFollowerKeepsTheLastLines(t *testing.T) {
 		t.Errorf("kept %d lines up to %q", len(f.said), f.said[len(f.said)-1])
 	}
 	if _, err := f.Write(bytes.Repeat([]byte("a"), longest+1)); err != nil || len(f.half) > 0 {
-		t.Errorf("a line without an end: %v, %d bytes kept", err, len(f.half))
+		t.Errorf("unterminated line: %v, %d bytes kept", err, len(f.half))
 	}
 }
 

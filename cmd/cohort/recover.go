@@ -22,23 +22,24 @@ import (
 func (c *client) backupCommand() *cobra.Command {
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "backup FILE", Short: "Write all that the cluster has agreed on into a file", Args: exactly(1),
-		Long: `Writes all that the cluster has agreed on into a file: the replicated caches,
-and which epochs there were. Every node has the same to give. It holds
-everything that was answered before it began, and needs a quorum; with --stale
-it is what this node knows. "cohort restore" makes a new cluster out of it.`,
+		Use: "backup FILE", Short: "Write the cluster's committed state to a file", Args: exactly(1),
+		Long: `Writes the cluster's committed state, including replicated caches and epochs, to
+a file. It can be taken on any node and includes every write acknowledged before
+it started. It needs a quorum, unless --stale is given.
+
+Use "cohort restore" to create a new cluster from the file.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			about, size, err := c.backup(cmd, args[0], stale)
 			if err != nil {
 				return err
 			}
 			return c.show(cmd, about, func(w io.Writer) {
-				fmt.Fprintf(w, "%s: %d bytes, of node %s in cluster %s\n", args[0], size, about.Node, about.Cluster)
+				fmt.Fprintf(w, "%s: %d bytes from node %s in cluster %s\n", args[0], size, about.Node, about.Cluster)
 			})
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
 	}
-	cmd.Flags().BoolVar(&stale, "stale", false, "what this node knows, without a quorum")
+	cmd.Flags().BoolVar(&stale, "stale", false, "back up this node's copy of the state, which needs no quorum")
 	return cmd
 }
 
@@ -49,7 +50,7 @@ func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about back
 		return about, 0, err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return about, 0, &api.Error{Kind: api.Conflict, Text: path + " is there already"}
+		return about, 0, &api.Error{Kind: api.Conflict, Text: path + " already exists"}
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
 	if err != nil {
@@ -90,15 +91,17 @@ func nameFile(temporary, path string) error {
 
 func (c *client) restoreCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore FILE --data DIR", Short: "Make the data of a new cluster's first node out of a backup", Args: exactly(1),
-		Long: `Makes the data directory of a new cluster's first node out of a backup. The
-directory must not be there, or be empty. Start this node first, then the others
-with empty data directories: they join it. Nodes of the old cluster and these
-refuse each other. Epochs go on above all of before, and no legion has a lord
-until every lease of before must have run out.`,
+		Use: "restore FILE --data DIR", Short: "Create a new cluster's first data directory from a backup", Args: exactly(1),
+		Long: `Creates the data directory of a new cluster's first node from a backup. The
+directory must be empty or not exist. Start this node first, and then the other
+nodes with empty data directories, so that they join it.
+
+Nodes of the old and the new cluster reject each other. New epochs are higher
+than all earlier ones, and no lord is elected until all earlier leases have
+expired.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if c.data == "" {
-				return usageError{errors.New("into which directory? The form is: cohort restore FILE --data DIR")}
+				return usageError{errors.New("missing --data; usage: cohort restore FILE --data DIR")}
 			}
 			f, err := os.Open(args[0])
 			if err != nil {
@@ -114,7 +117,7 @@ until every lease of before must have run out.`,
 				return fmt.Errorf("restore %s: %w", args[0], in(c.data, dir, err))
 			}
 			return c.show(cmd, r, func(w io.Writer) {
-				fmt.Fprintf(w, "%s holds cluster %s, restored from what node %s had at %s\n", c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
+				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n", c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
 				fmt.Fprintln(w, "start this node now, then the others with empty data directories")
 			})
 		},
@@ -131,16 +134,17 @@ type recovered struct {
 func (c *client) recoverCommand() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "recover", Short: "Go on with one stopped node when most voters are gone for good", Args: exactly(0),
-		Long: `For when most voters are gone for good, and the rest has no leader any more:
-makes a cluster of one node alone out of its data. The node must not run.
-Without --yes it only says what is there.
+		Use: "recover", Short: "Rebuild a cluster from one node after permanent quorum loss", Args: exactly(0),
+		Long: `Turns the data directory of a stopped node into a single-node cluster. Use it
+when a majority of voters is permanently lost, so that no leader can be elected.
+Without --yes, it only shows the state of the directory.
 
-With more than one survivor take the one that knows the most: compare the term
-of group cache, then its entry. Keep the others stopped and empty their data
-directories before they are started: they join as new nodes. Writes that only
-lost nodes had are lost. No legion has a lord until every lease of before must
-have run out, and epochs go on above all of before.`,
+If several nodes survive, choose the one with the most recent log: compare the
+term of the cache group, then its index. Keep the other nodes stopped, and empty
+their data directories before starting them, so that they join as new nodes.
+
+Writes that only the lost nodes had are lost. New epochs are higher than all
+earlier ones, and no lord is elected until all earlier leases have expired.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dir, err := c.stoppedNode()
 			if err != nil {
@@ -162,7 +166,7 @@ have run out, and epochs go on above all of before.`,
 			return c.show(cmd, r, func(w io.Writer) { printRecovered(w, r, dir) })
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do it")
+	cmd.Flags().BoolVar(&yes, "yes", false, "modify the data directory instead of only inspecting it")
 	return cmd
 }
 
@@ -180,7 +184,7 @@ func asOwner(dir string) (string, error) {
 	uid, gid := int(owner.Uid), int(owner.Gid)
 	// Change directory first: with systemd's DynamicUser, only root can traverse the parent directories.
 	if err := errors.Join(os.Chdir(dir), syscall.Setgroups([]int{gid}), syscall.Setgid(gid), syscall.Setuid(uid)); err != nil {
-		return "", fmt.Errorf("go on as user %d, to whom %s belongs: %w", uid, dir, err)
+		return "", fmt.Errorf("switch to user %d, the owner of %s: %w", uid, dir, err)
 	}
 	return ".", nil
 }
@@ -197,16 +201,16 @@ func printRecovered(w io.Writer, r recovered, dir string) {
 	fmt.Fprintf(w, "node\t%s\n", r.ID)
 	fmt.Fprintf(w, "cluster\t%s\n", r.Cluster)
 	group := func(name string, term, index uint64, voters []string) {
-		fmt.Fprintf(w, "%s\tterm %d, entry %d, voters %s\n", name, term, index, strings.Join(voters, " "))
+		fmt.Fprintf(w, "%s\tterm %d, index %d, voters %s\n", name, term, index, strings.Join(voters, " "))
 	}
 	group("control", r.Control.Term, r.Control.Index, r.Control.Voters)
 	group("cache", r.Cache.Term, r.Cache.Index, r.Cache.Voters)
 	if r.Recovered {
 		fmt.Fprintln(w, "\nrecovered: start this node now, then the others with empty data directories.")
-		fmt.Fprintln(w, "As long as it is alone, legions need legion-quorum = NAME 1 to have a lord.")
+		fmt.Fprintln(w, "While it is the only node, a legion needs legion-quorum = NAME 1 to elect a lord.")
 		return
 	}
-	fmt.Fprintf(w, "\nnothing was changed. Is this the survivor that knows the most? Then: cohort recover --data %s --yes\n", dir)
+	fmt.Fprintf(w, "\nnothing was changed. If this survivor has the most recent log, run: cohort recover --data %s --yes\n", dir)
 }
 
 // findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only one under ./cohort-data.
@@ -219,7 +223,7 @@ func (c *client) stoppedNode() (string, error) {
 	}
 	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", "identity")) // the pattern is valid
 	if len(found) != 1 {
-		return "", usageError{errors.New("which node? Name its data directory with --data DIR")}
+		return "", usageError{errors.New("cannot determine the node: specify its data directory with --data DIR")}
 	}
 	return filepath.Dir(found[0]), nil
 }

@@ -19,9 +19,9 @@ func TestNameFile(t *testing.T) {
 		t.Errorf("without links: %v", err)
 	}
 	if err := nameFile(file, name); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("over another one: %v", err)
+		t.Errorf("onto an existing name: %v", err)
 	}
 	if err := errors.Join(os.Mkdir(directory, 0o700), nameFile(directory, file)); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("over another one, without links: %v", err)
+		t.Errorf("onto an existing name, without links: %v", err)
 	}
 }

@@ -29,20 +29,20 @@ func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run FILE.ini [FILE ...] [--option value ...]",
 		Short: "Run one node",
-		Long: `Runs one node until it is told to stop. The options are the ini's own, in the
-order they are given, after those of the file:
+		Long: `Runs one node in the foreground. Any configuration option can be given as a
+flag. Flags are applied in order, after the options in the files:
   cohort run node.ini --node n1 --http-socket :8080
-A file may be an ini, or .yaml, .json or .xml; --ini FILE stands for one too,
-and FILE:SECTION for a section of it.
+Files can be INI, .yaml, .json or .xml. --ini FILE also names a file, and
+FILE:SECTION selects one section.
 
-SIGTERM or SIGINT hands over what this node leads, stops its daemons and ends
-with 0; a second one ends it at once. SIGHUP reads the ini again, and nothing
-stops by it. What happens is logged on the standard error, in more detail with
---log-debug.
+On SIGTERM or SIGINT, the node hands over its leadership, stops its daemons and
+exits with code 0. A second signal terminates it immediately. SIGHUP reloads the
+configuration without downtime. The log goes to standard error; use --log-debug
+for more detail.
 
-All options, with what they take:  cohort options
-What a file would do:              cohort check FILE.ini
-What it comes to:                  cohort show-config FILE.ini`,
+List all options:                  cohort options
+Validate a file:                   cohort check FILE.ini
+Show the effective configuration:  cohort show-config FILE.ini`,
 		DisableFlagParsing: true, // the config package parses the options, whose order and repetition matter
 		ValidArgsFunction:  iniFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -83,7 +83,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	for _, n := range cfg.Notices {
-		log.Info("notice", "text", n)
+		log.Info("configuration notice", "text", n)
 	}
 	settled, pids, err := settle(cmd.Context(), cfg, left != nil, log)
 	defer pids.remove()
@@ -166,7 +166,7 @@ func wantsHelp(args []string) bool {
 
 func load(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {
 	if len(args) == 0 || strings.HasPrefix(args[0], "-") && !config.NamesFile(args) {
-		return nil, usageError{fmt.Errorf("which file? The form is: %s", cmd.UseLine())}
+		return nil, usageError{fmt.Errorf("missing configuration file; usage: %s", cmd.UseLine())}
 	}
 	path, rest := "", args
 	if !strings.HasPrefix(args[0], "--") {
@@ -201,10 +201,9 @@ func newLog(w io.Writer, cfg *config.Config) *slog.Logger {
 
 func secretCommand(c *client) *cobra.Command {
 	return &cobra.Command{
-		Use: "secret", Short: "Make a cluster secret", Args: exactly(0),
-		Long: `Makes a cluster secret of 256 random bits. Put it into a file that only cohort's
-user can read, the same one on every node, and name it in the ini:
-cluster-secret-file = FILE
+		Use: "secret", Short: "Generate a cluster secret", Args: exactly(0),
+		Long: `Prints a cluster secret of 256 random bits. Store the same secret on every node,
+in a file that only cohort's user can read, and set cluster-secret-file = FILE.
 
   (umask 077; cohort secret > FILE)`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

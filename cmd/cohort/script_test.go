@@ -45,7 +45,7 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 		got = exit.ExitCode()
 	}
 	if fmt.Sprint(got) != args[0] {
-		ts.Fatalf("%s ended with %d, want %s: %s%s", strings.Join(args[1:], " "), got, args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
+		ts.Fatalf("%s exited with %d, want %s: %s%s", strings.Join(args[1:], " "), got, args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
 	}
 }
 
@@ -63,7 +63,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 			return
 		}
 		if time.Since(began) > patience {
-			ts.Fatalf("%s never printed %q, but %s%s", strings.Join(args[1:], " "), args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
+			ts.Fatalf("%s never printed %q; last output: %s%s", strings.Join(args[1:], " "), args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
 		}
 	}
 }
@@ -104,7 +104,7 @@ func scriptGone(ts *testscript.TestScript, neg bool, args []string) {
 	pid, err := strconv.Atoi(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)
 	if alive(pid) {
-		ts.Fatalf("process %d of %s still runs", pid, args[0])
+		ts.Fatalf("process %d from %s is still running", pid, args[0])
 	}
 }
 
@@ -122,7 +122,7 @@ func alive(pid int) bool {
 }
 
 // execHelperName is the argv[0] under which the test binary runs runExecHelper, which simulates an upgrade's exec.
-const successorOf = "becomes-another"
+const successorOf = "exec-helper"
 
 func becomeAnother() {
 	_, e := untilAsked(context.Background(), endSignals())

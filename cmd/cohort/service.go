@@ -93,7 +93,7 @@ func (s service) attend(ctx context.Context, ask func(context.Context) (api.Stat
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			log.Warn("the node does not answer itself, and its service manager is not told that it is alive", "err", err)
+			log.Warn("status self-check failed; skipping the systemd watchdog ping", "err", err)
 		default:
 			s.tell("WATCHDOG=1", "STATUS="+inShort(status))
 		}

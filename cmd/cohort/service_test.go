@@ -51,7 +51,7 @@ func hears(t *testing.T, conn *net.UnixConn, want string) {
 	for b := make([]byte, 4096); ; {
 		n, err := conn.Read(b)
 		if err != nil {
-			t.Fatalf("the service manager never heard %q, but %q: %v", want, all, err)
+			t.Fatalf("the service manager never received %q, only %q: %v", want, all, err)
 		}
 		if all = append(all, string(b[:n])); re.Match(b[:n]) {
 			return
@@ -132,7 +132,7 @@ func TestServiceManager(t *testing.T) {
 	hears(t, conn, `^STOPPING=1$`)
 	err = cmd.Wait()
 	if ended = true; err != nil {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("the node exited with %v", err)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestWatchdogOfANodeThatHangs(t *testing.T) {
 	hears(t, conn, `^WATCHDOG=1\nSTATUS=0 of 0 nodes up, draining$`)
 	b := make([]byte, 100)
 	if n, err := conn.Read(b); err != nil || string(b[:n]) != "the end" {
-		t.Errorf("after four questions, of which one was answered, it hears %q, %v", b[:n], err)
+		t.Errorf("want one ping for the one successful status request; the next datagram is %q, %v", b[:n], err)
 	}
 }
 

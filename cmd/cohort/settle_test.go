@@ -60,7 +60,7 @@ func TestSettled(t *testing.T) {
 	look := func(when string) {
 		t.Helper()
 		want := fmt.Sprintf("%d blue%s %s\n", who, groups, app)
-		eventually(t, "the daemon says "+want, func() bool {
+		eventually(t, "the daemon writes "+want, func() bool {
 			said, _ := os.ReadFile(filepath.Join(app, "said"))
 			return string(said) == want
 		})
@@ -75,7 +75,7 @@ func TestSettled(t *testing.T) {
 		}
 		cmd := exec.Command("curl", "-sS", "--unix-socket", filepath.Join(app, "h.sock"), "http://x/")
 		if out, err := cmd.CombinedOutput(); err != nil || string(out) != fmt.Sprintf("%d blue\n", who) {
-			t.Errorf("%s: the script says %q, %v", when, out, err)
+			t.Errorf("%s: the script returned %q, %v", when, out, err)
 		}
 	}
 	look("at first")
@@ -89,7 +89,7 @@ func TestSettled(t *testing.T) {
 // When root runs "cohort check", file access is checked as the user that the node will run as.
 func TestCheckReadsAsTheNode(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "only root can become somebody else")
+		testenv.Missing(t, "switching users requires root")
 	}
 	dir := t.TempDir()
 	for _, path := range []string{filepath.Dir(dir), dir} {
@@ -105,13 +105,13 @@ func TestCheckReadsAsTheNode(t *testing.T) {
 	if err := os.WriteFile("node.ini", []byte("[uwsgi]\nhttps = 127.0.0.1:8443,crt,key\nuid = nobody\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for owner, want := range map[int]string{0: "permission denied, as user 65534", 65534: "no mistakes"} {
+	for owner, want := range map[int]string{0: "permission denied, as user 65534", 65534: "no errors"} {
 		if err := os.Chown("key", owner, -1); err != nil {
 			t.Fatal(err)
 		}
 		out, err := exec.Command("cohort", "check", "node.ini").CombinedOutput()
 		if (err == nil) != (owner != 0) || !strings.Contains(string(out), want) {
-			t.Errorf("the key is of user %d: %v, %s", owner, err, out)
+			t.Errorf("key owned by user %d: %v, %s", owner, err, out)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func printNode(w io.Writer, s api.Status) {
 	}
 	same := namesakes(s.Members)
 	for _, name := range slices.Sorted(maps.Keys(same)) {
-		fmt.Fprintf(w, "mistake\t%d nodes are called %s: give each a name of its own (option node)\n", same[name], name)
+		fmt.Fprintf(w, "error\t%d nodes are named %s: set a unique name with the node option\n", same[name], name)
 	}
 	if len(s.HTTP) > 0 {
 		fmt.Fprintf(w, "http\t%s\n", strings.Join(s.HTTP, " "))
@@ -100,7 +100,7 @@ func printMembers(w io.Writer, s api.Status) {
 	for _, m := range s.Members {
 		name, state := m.Name, "dead"
 		if m.Self {
-			name += " (this one)"
+			name += " (self)"
 		}
 		if m.Alive {
 			state = "alive"
@@ -113,7 +113,7 @@ func printGroups(w io.Writer, s api.Status) {
 	if len(s.Groups) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tFOLLOWERS\tTERM\tENTRIES\tOPS\tBATCHES")
+	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tNON-VOTERS\tTERM\tAPPLIED\tOPS\tBATCHES")
 	for _, g := range s.Groups {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n", g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.Others, " ")), g.Term, g.Applied, g.Ops, g.Batches)
 	}
@@ -159,7 +159,7 @@ func printDaemons(w io.Writer, s api.Status) {
 	if len(s.Daemons) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "DAEMON\tSTATE\tFOR\tPID\tLEGION\tRESTARTS\tLAST END")
+	fmt.Fprintln(w, "DAEMON\tSTATE\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, ago(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.Exit))
 	}
@@ -176,7 +176,7 @@ func printCaches(w io.Writer, s api.Status) {
 	if len(s.Caches) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "CACHE\tSCOPE\tITEMS\tLIMIT")
+	fmt.Fprintln(w, "CACHE\tSCOPE\tITEMS\tMAX ITEMS")
 	for _, k := range s.Caches {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", k.Name, k.Scope, k.Items, k.Limit)
 	}
@@ -186,7 +186,7 @@ func printAuth(w io.Writer, s api.Status) {
 	if len(s.Auth) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "AUTH\tCHALLENGE\tACCEPTED\tREJECTED\tFORBIDDEN\tUNAVAILABLE\tTHROTTLED\tREMEMBERED\tRULES")
+	fmt.Fprintln(w, "AUTH\tCHALLENGE\tACCEPTED\tREJECTED\tFORBIDDEN\tUNAVAILABLE\tTHROTTLED\tCACHE HITS\tRULES")
 	for _, a := range s.Auth {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n", a.Action, a.Challenge, a.Accepted, a.Rejected, a.Forbidden, a.Unavailable, a.Throttled, a.Remembered, strings.Join(a.Rules, " "))
 	}
@@ -204,7 +204,7 @@ func printSubscribed(w io.Writer, s api.Status) {
 }
 
 func printAuthServers(w io.Writer, s api.Status) {
-	head := "LOGIN SERVER\tSTATE\tFOR\tAUTH\tCHALLENGE\tWHY\n"
+	head := "AUTH SERVER\tSTATE\tFOR\tAUTH\tCHALLENGE\tERROR\n"
 	for _, a := range s.Auth {
 		for _, server := range a.Servers {
 			state := "up"

@@ -15,12 +15,13 @@ import (
 func showConfigCommand(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show-config FILE [--option value ...]",
-		Short: "The options that take effect, each with the place it comes from",
-		Long: `Reads files and options as "cohort run" would, and prints the options that take
-effect when all is included, chosen and expanded: an ini, with the place above
-each where it was written. Secrets are hidden. Mistakes are told too, and the
-exit code is 2 then. With --json before or behind the file it prints the same
-for programs.`,
+		Short: "Print the effective configuration with source locations",
+		Long: `Loads a configuration as "cohort run" would, and prints the effective options
+after includes, conditions and placeholders are resolved. The output is an INI
+file with the source location above each option. Secrets are redacted.
+
+If the configuration has errors, prints them too and exits with code 2. For JSON
+output, put --json before or after the file.`,
 		DisableFlagParsing: true,
 		ValidArgsFunction:  iniFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -76,7 +76,7 @@ func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *lo
 			if err == nil || errors.Is(err, daemons.ErrNotBegun) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
-			log.Error("not reloaded", "err", err)
+			log.Error("failed to reload configuration", "err", err)
 			manager.tell("READY=1")
 		case <-ctx.Done():
 			return
@@ -100,11 +100,11 @@ func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
 		log.reopen() //nolint:errcheck // reopen logs its errors
 	case syscall.SIGTSTP:
 		drain := !node.Status().Draining
-		log.Info("drain, by signal", "on", drain)
+		log.Info("toggling drain on signal", "draining", drain)
 		ctx, cancel := context.WithTimeout(ctx, handOverWithin)
 		defer cancel()
 		if err := node.Drain(ctx, drain); err != nil {
-			log.Warn("drain", "err", err)
+			log.Warn("drain did not complete", "err", err)
 		}
 	}
 }

@@ -17,12 +17,12 @@ import (
 func typed(ctx context.Context, terminal, prompt string) (line []byte, err error) {
 	tty, err := os.OpenFile(terminal, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		return nil, usageError{errors.New("there is no terminal to ask for the password on: --password-stdin reads it from the standard input")}
+		return nil, usageError{errors.New("no terminal to prompt for the password: use --password-stdin to read it from standard input")}
 	}
 	defer tty.Close()
 	show, err := hide(tty)
 	if err != nil {
-		return nil, fmt.Errorf("keep the terminal from showing the password: %w", err)
+		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
 	defer func() { err = errors.Join(err, show()) }()
 	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // without deadline support, the read ends at Enter
@@ -31,7 +31,7 @@ func typed(ctx context.Context, terminal, prompt string) (line []byte, err error
 	text, err := bufio.NewReader(tty).ReadString('\n')
 	fmt.Fprintln(tty) // the user's newline was not echoed
 	if ctx.Err() != nil || err != nil {
-		return nil, errors.New("no password was typed")
+		return nil, errors.New("no password was entered")
 	}
 	return []byte(strings.TrimRight(text, "\r\n")), nil
 }

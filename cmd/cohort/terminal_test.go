@@ -94,19 +94,19 @@ func TestATerminalDoesNotShowThePassword(t *testing.T) {
 	done := typeOn(t.Context(), path)
 	shown := readTo(t, user, "password: ")
 	if echoes(t, path) {
-		t.Error("the terminal shows what is typed")
+		t.Error("echo is enabled during the prompt")
 	}
 	if _, err := user.WriteString(" right one \n"); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-done; got.err != nil || string(got.line) != " right one " {
-		t.Errorf("typed = %q, %v", got.line, got.err)
+		t.Errorf("promptPassword = %q, %v", got.line, got.err)
 	}
 	if shown += readTo(t, user, "\n"); strings.Contains(shown, "right") {
 		t.Errorf("the terminal shows %q", shown)
 	}
 	if !echoes(t, path) {
-		t.Error("afterwards the terminal shows nothing")
+		t.Error("echo was not restored")
 	}
 }
 
@@ -117,10 +117,10 @@ func TestAnInterruptedTerminalShowsAgain(t *testing.T) {
 	readTo(t, user, "password: ")
 	cancel()
 	if got := <-done; got.err == nil || got.line != nil {
-		t.Errorf("typed = %q, %v, want that it was interrupted", got.line, got.err)
+		t.Errorf("promptPassword = %q, %v, want an error", got.line, got.err)
 	}
 	if !echoes(t, path) {
-		t.Error("the terminal shows nothing any more")
+		t.Error("echo was not restored")
 	}
 }
 
@@ -146,7 +146,7 @@ func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
 	defer cmd.Process.Kill() //nolint:errcheck // it has already exited unless the test failed
 	readTo(t, user, "node ready")
 	user.Close()
-	eventually(t, "the node goes on and has read its ini", func() bool {
+	eventually(t, "the node has reloaded in the same process", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())
 		return err == nil && s.Upgrade != nil && s.Upgrade.Ready && s.PID == cmd.Process.Pid
 	})
@@ -154,6 +154,6 @@ func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err != nil {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("the node exited with %v", err)
 	}
 }

@@ -32,34 +32,33 @@ type upgraded struct {
 func (c *client) upgradeCommand() *cobra.Command {
 	var binary string
 	cmd := &cobra.Command{
-		Use: "upgrade", Short: "Have a new program go on as the running node", Args: exactly(0),
-		Long: `Puts a new program in the place of the one that runs the node: same process,
-same start, same lordship. Daemons and their guardians do not notice,
-connections wait instead of being refused, and the ini is read again. The
-program is asked first whether it can go on from there, and whether the ini is
-right; if not, nothing is changed.
+		Use: "upgrade", Short: "Replace a running node's binary without downtime", Args: exactly(0),
+		Long: `Replaces the binary of a running node in place and reloads the configuration.
+The node keeps its PID and leadership, daemons keep running, and new connections
+wait instead of being refused. The new binary is first checked for compatibility
+and validates the configuration. If either check fails, nothing is changed.
 
-Without --binary it is what is now at the path that the node was started from.
-It returns when the node answers again, and ends with 1 when something did not
-go on that the ini has not changed.`,
+Without --binary, uses the file now at the path that the node was started from.
+Returns when the node responds again. Exits with code 1 if an epoch ended or a
+daemon stopped although its configuration did not change.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.upgrade(cmd, api.UpgradeRequest{Binary: binary})
 		},
 	}
-	cmd.Flags().StringVar(&binary, "binary", "", "the new program's `file`")
+	cmd.Flags().StringVar(&binary, "binary", "", "path of the new binary `file`")
 	_ = cmd.MarkFlagFilename("binary") // fails for unknown flags only
 	return cmd
 }
 
 func (c *client) reloadCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "reload", Short: "Have a node read its ini again; nothing stops by it", Args: exactly(0),
-		Long: `Has a node read its ini again, as SIGHUP does. It is "cohort upgrade" with the
-program that runs already: what the ini has not changed goes on, and connections
-wait instead of being refused. If the ini has a mistake, nothing is changed.
+		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactly(0),
+		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
+running binary: whatever is unchanged keeps running, and new connections wait
+instead of being refused. If the configuration has errors, nothing is changed.
 
-It returns when the node answers again, and ends with 1 when something did not
-go on that the ini has not changed.`,
+Returns when the node responds again. Exits with code 1 if an epoch ended or a
+daemon stopped although its configuration did not change.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.upgrade(cmd, api.UpgradeRequest{Reload: true})
 		},
@@ -75,7 +74,7 @@ func (c *client) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
 	if err := c.show(cmd, u, func(w io.Writer) { printUpgraded(w, u) }); err != nil || len(u.Lost) == 0 {
 		return err
 	}
-	return &api.Error{Kind: api.Failed, Text: "not everything went on: " + u.Lost[0]}
+	return &api.Error{Kind: api.Failed, Text: "some workloads were interrupted: " + u.Lost[0]}
 }
 
 func (c *client) exchange(ctx context.Context, r api.UpgradeRequest) (upgraded, error) {
@@ -131,7 +130,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}
-			return after, &api.Error{Kind: api.Failed, Text: fmt.Sprintf("node %s did not come back: %v", before.Node, err)}
+			return after, &api.Error{Kind: api.Failed, Text: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err)}
 		}
 	}
 }
@@ -154,20 +153,20 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 		anew = slices.Clone(after.Upgrade.Changed)
 	}
 	if after.Boot != before.Boot {
-		lost("the new program could not take over, and is start %d of this node: its log says why", after.Boot)
+		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Boot)
 	}
 	if after.Boot == before.Boot && after.Version != u.To {
-		lost("cohort %s could not be started, and %s goes on: the node's log says why", u.To, after.Version)
+		lost("cohort %s could not be started, so %s is still running; see the node's log", u.To, after.Version)
 	}
 	for _, l := range before.Legions {
 		i := slices.IndexFunc(after.Legions, func(o api.Legion) bool { return o.Name == l.Name })
 		switch {
 		case !l.IsLord:
 		case i < 0:
-			changed("legion %s is not in the ini any more, and was given back", l.Name)
+			changed("legion %s was removed from the configuration, and its lease was released", l.Name)
 			anew = append(anew, l.Name)
 		case slices.Contains(anew, l.Name):
-			changed("legion %s: epoch %d ends, and the next one runs what the ini says now", l.Name, l.Epoch)
+			changed("legion %s: epoch %d ends; the next epoch uses the new configuration", l.Name, l.Epoch)
 		case !after.Legions[i].IsLord || after.Legions[i].Epoch != l.Epoch:
 			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
 		default:
@@ -180,9 +179,9 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
 		case after.Boot == before.Boot && (slices.Contains(anew, d.Legion) || d.Legion == "" && !configured(after, d)):
-			changed("daemon %s, process %d, is stopped", d.Name, d.PID)
+			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		default:
-			lost("daemon %s, process %d, has ended", d.Name, d.PID)
+			lost("daemon %s, process %d, exited", d.Name, d.PID)
 		}
 	}
 	return out

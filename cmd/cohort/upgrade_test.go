@@ -21,24 +21,24 @@ func TestCompare(t *testing.T) {
 		daemons       int
 		changed, lost []string // a substring of each message
 	}{
-		"all kept":                 {func(*api.Status) {}, []string{"web"}, 2, nil, nil},
-		"others have another lord": {func(s *api.Status) { s.Legions[1].Epoch++ }, []string{"web"}, 2, nil, nil},
-		"a daemon more":            {func(s *api.Status) { s.Daemons = append(s.Daemons, api.Daemon{Name: "c", PID: 13}) }, []string{"web"}, 2, nil, nil},
-		"another epoch":            {func(s *api.Status) { s.Legions[0].Epoch = 10 }, nil, 2, nil, []string{"legion web: epoch 9 has ended"}},
-		"no lord any more":         {func(s *api.Status) { s.Legions[0].IsLord = false }, nil, 2, nil, []string{"legion web: epoch 9 has ended"}},
-		"no legion any more": {func(s *api.Status) {
+		"all kept": {func(*api.Status) {}, []string{"web"}, 2, nil, nil},
+		"new epoch in a legion led by another node": {func(s *api.Status) { s.Legions[1].Epoch++ }, []string{"web"}, 2, nil, nil},
+		"daemon added":   {func(s *api.Status) { s.Daemons = append(s.Daemons, api.Daemon{Name: "c", PID: 13}) }, []string{"web"}, 2, nil, nil},
+		"new epoch":      {func(s *api.Status) { s.Legions[0].Epoch = 10 }, nil, 2, nil, []string{"legion web: epoch 9 has ended"}},
+		"no longer lord": {func(s *api.Status) { s.Legions[0].IsLord = false }, nil, 2, nil, []string{"legion web: epoch 9 has ended"}},
+		"legion removed": {func(s *api.Status) {
 			s.Legions, s.Daemons = s.Legions[1:], s.Daemons[:1]
-		}, nil, 1, []string{"not in the ini", "daemon b, process 12"}, nil},
-		"the ini has other daemons for the lord": {func(s *api.Status) {
+		}, nil, 1, []string{"removed from the configuration", "daemon b, process 12"}, nil},
+		"legion daemons reconfigured": {func(s *api.Status) {
 			s.Legions[0].IsLord, s.Upgrade.Changed, s.Daemons = false, []string{"web"}, s.Daemons[:1]
 		}, nil, 1, []string{"legion web: epoch 9 ends", "daemon b, process 12"}, nil},
-		"the ini has a daemon no more":           {func(s *api.Status) { s.Daemons = s.Daemons[1:] }, []string{"web"}, 1, []string{"daemon a, process 11"}, nil},
-		"the ini has another command for it":     {func(s *api.Status) { s.Daemons[0].PID, s.Daemons[0].Command = 21, "new" }, []string{"web"}, 1, []string{"daemon a"}, nil},
-		"a daemon began anew":                    {func(s *api.Status) { s.Daemons[0].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon a, process 11"}},
-		"a lord's daemon began anew":             {func(s *api.Status) { s.Daemons[1].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
-		"a pid of another":                       {func(s *api.Status) { s.Daemons[1].Name = "c" }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
-		"the old program":                        {func(s *api.Status) { s.Version = "1" }, []string{"web"}, 2, nil, []string{"cohort 2 could not be started"}},
-		"another boot, whatever the ini changed": {func(s *api.Status) { s.Boot = 4; s.Daemons = nil; s.Upgrade = nil }, []string{"web"}, 0, nil, []string{"start 4", "daemon a", "daemon b"}},
+		"daemon removed":               {func(s *api.Status) { s.Daemons = s.Daemons[1:] }, []string{"web"}, 1, []string{"daemon a, process 11"}, nil},
+		"daemon command changed":       {func(s *api.Status) { s.Daemons[0].PID, s.Daemons[0].Command = 21, "new" }, []string{"web"}, 1, []string{"daemon a"}, nil},
+		"daemon restarted":             {func(s *api.Status) { s.Daemons[0].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon a, process 11"}},
+		"legion daemon restarted":      {func(s *api.Status) { s.Daemons[1].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
+		"pid reused by another daemon": {func(s *api.Status) { s.Daemons[1].Name = "c" }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
+		"old binary still running":     {func(s *api.Status) { s.Version = "1" }, []string{"web"}, 2, nil, []string{"cohort 2 could not be started"}},
+		"node restarted":               {func(s *api.Status) { s.Boot = 4; s.Daemons = nil; s.Upgrade = nil }, []string{"web"}, 0, nil, []string{"start 4", "daemon a", "daemon b"}},
 	} {
 		after := before
 		after.Version, after.Upgrade = "2", &api.Upgrade{Count: 1, From: "1", Ready: true, Gap: time.Second}

@@ -50,8 +50,8 @@ func actions() map[string]func(args string) (Spec, error) {
 
 		"signal": toNobody("signal"),
 		"mule":   toNobody("mule"),
-		"xmpp":   refused("cohort does not speak XMPP: use cmd:COMMAND with a program that does, or http:URL of a gateway"),
-		"speech": refused("cohort cannot speak: use cmd:COMMAND with a program that can, such as espeak"),
+		"xmpp":   refused("XMPP is not supported: use cmd:COMMAND with an XMPP client, or http:URL with an XMPP gateway"),
+		"speech": refused("speech output is not supported: use cmd:COMMAND with a program such as espeak"),
 	}
 }
 
@@ -60,9 +60,9 @@ func actions() map[string]func(args string) (Spec, error) {
 func Mute(action string) (why string) {
 	switch action {
 	case "signal":
-		return "uWSGI's signals reach its workers, which are not there: use cmd:COMMAND"
+		return "cohort has no uWSGI workers to signal: use cmd:COMMAND"
 	case "mule":
-		return "uWSGI's mules are not there: use cmd:COMMAND, or http:URL of a program that waits for messages"
+		return "alarms cannot be sent to mules: use cmd:COMMAND, or http:URL with a service that receives them"
 	}
 	return ""
 }
@@ -112,7 +112,7 @@ func toCommand(command string) (Spec, error) {
 		return func(ctx context.Context, e report.Event) error {
 			said, err := shell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+o.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
 			if said != "" {
-				o.log.Info("command of an alarm", "said", said)
+				o.log.Info("alarm command output", "output", said)
 			}
 			if err != nil {
 				return &refusal{err: err, final: true}
@@ -137,7 +137,7 @@ func shell(ctx context.Context, command, input string, env ...string) (said stri
 	err = cmd.Run()
 	switch {
 	case ctx.Err() != nil:
-		err = fmt.Errorf("the command took too long: %w", ctx.Err())
+		err = fmt.Errorf("command timed out: %w", ctx.Err())
 	case errors.Is(err, exec.ErrWaitDelay): // a background process still holds the output pipe
 		err = nil
 	}

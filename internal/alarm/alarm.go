@@ -89,7 +89,7 @@ func (s *System) Publish(e report.Event) {
 }
 
 // ErrUnknown is returned, wrapped, for an alarm name that is not configured.
-var ErrUnknown = errors.New("there is no such alarm")
+var ErrUnknown = errors.New("unknown alarm")
 
 // Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
 func (s *System) Raise(name string, e report.Event) error {
@@ -126,9 +126,9 @@ func (s *System) named(name string) (*alarm, error) {
 		names = append(names, a.spec.Name)
 	}
 	if len(names) == 0 {
-		return nil, fmt.Errorf("%w: %q; the node has none at all: alarm = NAME ACTION:ARGS makes one", ErrUnknown, name)
+		return nil, fmt.Errorf("%w: %q; no alarms are configured (add one with alarm = NAME ACTION:ARGS)", ErrUnknown, name)
 	}
-	return nil, fmt.Errorf("%w: %q; there are %s", ErrUnknown, name, strings.Join(names, ", "))
+	return nil, fmt.Errorf("%w: %q; configured alarms: %s", ErrUnknown, name, strings.Join(names, ", "))
 }
 
 // prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text

@@ -63,18 +63,18 @@ func TestAnswersOfTrackers(t *testing.T) {
 		asked   []time.Duration
 		want    Stats
 	}{
-		"201":                          {nil, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
-		"201 after a while":            {[]answer{{status: 201, after: 9 * second}}, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
-		"400 is for ever":              {[]answer{no(400, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"422 is for ever":              {[]answer{no(422, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"301 is no yes":                {[]answer{no(301, "Location: /other")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"429 says how long":            {[]answer{no(429, "Retry-After: 30")}, []time.Duration{0, 30 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 of Airbrake":              {[]answer{no(429, "X-RateLimit-Delay: 7")}, []time.Duration{0, 7 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 of Sentry":                {[]answer{no(429, "X-Sentry-Rate-Limits: 60:error:key, 2700::organization")}, []time.Duration{0, 60 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 alone":                    {[]answer{no(429, "")}, []time.Duration{0, second}, Stats{Raised: 1, Delivered: 1}},
-		"500 is tried again":           {[]answer{no(500, ""), no(502, ""), no(503, "Retry-After: 5")}, []time.Duration{0, second, 3 * second, 8 * second}, Stats{Raised: 1, Delivered: 1}},
-		"none is tried again":          {[]answer{{after: -1}}, []time.Duration{0, 11 * second}, Stats{Raised: 1, Delivered: 1}},
-		"500 for ever comes to an end": {slices.Repeat([]answer{no(500, "")}, 99), []time.Duration{0, second, 3 * second, 7 * second, 15 * second, 31 * second, 63 * second, 123 * second}, Stats{Raised: 1, Failed: 1}},
+		"201":                  {nil, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
+		"201 after a while":    {[]answer{{status: 201, after: 9 * second}}, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
+		"400 is permanent":     {[]answer{no(400, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"422 is permanent":     {[]answer{no(422, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"301 is a failure":     {[]answer{no(301, "Location: /other")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"429 with Retry-After": {[]answer{no(429, "Retry-After: 30")}, []time.Duration{0, 30 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Airbrake":      {[]answer{no(429, "X-RateLimit-Delay: 7")}, []time.Duration{0, 7 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Sentry":        {[]answer{no(429, "X-Sentry-Rate-Limits: 60:error:key, 2700::organization")}, []time.Duration{0, 60 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 alone":            {[]answer{no(429, "")}, []time.Duration{0, second}, Stats{Raised: 1, Delivered: 1}},
+		"500 is retried":       {[]answer{no(500, ""), no(502, ""), no(503, "Retry-After: 5")}, []time.Duration{0, second, 3 * second, 8 * second}, Stats{Raised: 1, Delivered: 1}},
+		"timeout is retried":   {[]answer{{after: -1}}, []time.Duration{0, 11 * second}, Stats{Raised: 1, Delivered: 1}},
+		"retries are limited":  {slices.Repeat([]answer{no(500, "")}, 99), []time.Duration{0, second, 3 * second, 7 * second, 15 * second, 31 * second, 63 * second, 123 * second}, Stats{Raised: 1, Failed: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, parsed(t, trackers["airbrake v3"]), func(w *world) {
@@ -82,13 +82,13 @@ func TestAnswersOfTrackers(t *testing.T) {
 				w.Publish(badGateway())
 				time.Sleep(time.Hour)
 				if _, asked := w.tracker.seen(); !slices.Equal(asked, tt.asked) {
-					t.Errorf("asked at %v, want %v", asked, tt.asked)
+					t.Errorf("requests arrived at %v, want %v", asked, tt.asked)
 				}
 				if s := w.stats(); s != tt.want {
 					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.said)
 				}
 				if told := len(w.lines("alarm not delivered")); told != int(tt.want.Failed) {
-					t.Errorf("the log has %d lines of failures, want %d", told, tt.want.Failed)
+					t.Errorf("the log has %d failure lines, want %d", told, tt.want.Failed)
 				}
 			})
 		})
@@ -114,13 +114,13 @@ func TestNobodyListens(t *testing.T) {
 		}
 		s := w.stats()
 		if waiting := len(w.alarms[0].queue); waiting > mostWaiting || s.Raised != events || s.Dropped < events-2*mostWaiting {
-			t.Errorf("%d events wait, %+v", waiting, s)
+			t.Errorf("%d events are queued, %+v", waiting, s)
 		}
 		w.stop()
 		for after, want := range []int{0, 0, 1} { // shutdown waits for exactly 2 s
 			synctest.Wait()
-			if got := len(w.lines("not delivered before the end")); got != want {
-				t.Errorf("%d s after the end the log is\n%s", after, &w.said)
+			if got := len(w.lines("undelivered alarm events at shutdown")); got != want {
+				t.Errorf("%d s after shutdown the log is\n%s", after, &w.said)
 			}
 			time.Sleep(time.Second)
 		}
@@ -151,7 +151,7 @@ func TestStorm(t *testing.T) {
 			told += more
 		}
 		if told != events {
-			t.Errorf("the notices tell of %d events, want %d", told, events)
+			t.Errorf("the notices account for %d events, want %d", told, events)
 		}
 	})
 }
@@ -163,12 +163,12 @@ func TestLastWords(t *testing.T) {
 		takes   time.Duration
 		want    Stats
 	}{
-		"heard at once":       {nil, 0, Stats{Raised: 1, Delivered: 1}},
-		"heard in time":       {[]answer{{status: 201, after: time.Second}}, time.Second, Stats{Raised: 1, Delivered: 1}},
-		"refused twice":       {[]answer{{status: 500}, {status: 500}}, 0, Stats{Raised: 1, Failed: 1}},
-		"heard the last time": {[]answer{{status: 500}}, 0, Stats{Raised: 1, Delivered: 1}},
-		"nobody answers":      {[]answer{{after: -1}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
-		"an answer too late":  {[]answer{{status: 201, after: time.Minute}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+		"delivered immediately":          {nil, 0, Stats{Raised: 1, Delivered: 1}},
+		"delivered in time":              {[]answer{{status: 201, after: time.Second}}, time.Second, Stats{Raised: 1, Delivered: 1}},
+		"rejected twice":                 {[]answer{{status: 500}, {status: 500}}, 0, Stats{Raised: 1, Failed: 1}},
+		"delivered on the final attempt": {[]answer{{status: 500}}, 0, Stats{Raised: 1, Delivered: 1}},
+		"no response":                    {[]answer{{after: -1}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+		"late response":                  {[]answer{{status: 201, after: time.Minute}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, parsed(t, trackers["sentry"]), func(w *world) {
@@ -204,7 +204,7 @@ func TestAnAlarmRaisesNoAlarm(t *testing.T) {
 			t.Errorf("one event gave %d lines:\n%s", len(lines), &w.said)
 		}
 		if lines := w.lines("alarm=loud"); len(lines) != 1 || !strings.Contains(lines[0], `kind=log text="level=INFO msg=\"disk full\""`) {
-			t.Errorf("the alarm said %q", lines)
+			t.Errorf("the alarm logged %q", lines)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestLinesOfTheLog(t *testing.T) {
 	bubble(t, cfg, func(w *world) {
 		w.log.Info("daemon output", "daemon", "app", "line", "TERRIBLE but harmless")
 		w.log.With("part", "app").Info("daemon output", "line", "TERRIBLE ALARM")
-		w.log.Info("TERRIBLE is no line of a daemon here")
+		w.log.Info("TERRIBLE is not daemon output here")
 		w.log.With("part", "disk").WithGroup("of").Error("no room", "x", 1, "free", 0) // the key becomes of.free
 		w.log.With("part", "disk").Error("no room", "free", 0)
 		w.log.Debug("level=ERROR part=disk free=0, and the log does not even want it")
@@ -248,16 +248,16 @@ func TestWebHooks(t *testing.T) {
 			t.Fatalf("%d notices, want 2\n%s", len(notices), &w.said)
 		}
 		if n := notices[0]; n.kind != "PUT joe:welcome application/json" || !strings.HasPrefix(n.text, `{"alarm":"hook","event":"5xx","level":"error","text":"502 Bad Gateway: connect: connection refused","node":"n1",`) {
-			t.Errorf("the hook was asked %+v", n)
+			t.Errorf("the webhook received %+v", n)
 		}
 		if n := notices[1]; n.kind != "POST joe:welcome application/x-www-form-urlencoded" || n.text != badGateway().Text+" [GET http://example.com/pay?token=[hidden] from 10.1.2.3]" {
-			t.Errorf("curl asked %+v", n)
+			t.Errorf("the curl action sent %+v", n)
 		}
 		if err := w.Test(w.t.Context(), "hook"); err != nil {
 			t.Errorf("Test = %v", err)
 		}
-		if err := w.Test(w.t.Context(), "nobody"); err == nil || !strings.Contains(err.Error(), "there are hook, raw") {
-			t.Errorf("Test of no alarm = %v", err)
+		if err := w.Test(w.t.Context(), "nobody"); err == nil || !strings.Contains(err.Error(), "configured alarms: hook, raw") {
+			t.Errorf("Test of an unknown alarm = %v", err)
 		}
 	})
 }
@@ -271,7 +271,7 @@ func TestCommand(t *testing.T) {
 	if err := s.Test(t.Context(), "cat"); err != nil {
 		t.Error(err)
 	}
-	if b, err := os.ReadFile(file); err != nil || string(b) != "test of the alarm cat on node n1\n" || !strings.Contains(said.String(), `said="cat test"`) {
+	if b, err := os.ReadFile(file); err != nil || string(b) != "test of the alarm cat on node n1\n" || !strings.Contains(said.String(), `output="cat test"`) {
 		t.Errorf("the command got %q (%v), and the log is\n%s", b, err, &said)
 	}
 	if err := s.Test(t.Context(), "bad"); err == nil || !strings.Contains(err.Error(), "exit status 3") {
@@ -279,11 +279,11 @@ func TestCommand(t *testing.T) {
 	}
 	before := len(said.String())
 	if err := s.Test(t.Context(), "much"); err != nil || len(said.String())-before > 3*mostSaid {
-		t.Errorf("a command that says much: %v, and %d bytes in the log", err, len(said.String())-before)
+		t.Errorf("a command with long output: %v, and %d bytes in the log", err, len(said.String())-before)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if err := s.Test(ctx, "slow"); err == nil || !strings.Contains(err.Error(), "too long") {
-		t.Errorf("a command that does not end: %v", err)
+	if err := s.Test(ctx, "slow"); err == nil || !strings.Contains(err.Error(), "timed out") {
+		t.Errorf("a command that hangs: %v", err)
 	}
 }

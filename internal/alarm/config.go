@@ -54,7 +54,7 @@ func ParseHook(text string) (Hook, error) {
 	name, message, _ := strings.Cut(strings.TrimSpace(text), " ")
 	message = strings.TrimSpace(message)
 	if name == "" || message == "" {
-		return Hook{}, errors.New("it needs the name of an alarm and a message")
+		return Hook{}, errors.New("expected an alarm name and a message")
 	}
 	return Hook{Alarm: name, Text: message}, nil
 }
@@ -109,7 +109,7 @@ func ParseKinds(list string) ([]string, error) {
 		case slices.Contains(Kinds(), word):
 			kinds = append(kinds, word)
 		default:
-			return nil, fmt.Errorf("there is no event %q, but %s, and errors, all and none", word, strings.Join(Kinds(), ", "))
+			return nil, fmt.Errorf("unknown event %q; expected %s, errors, all or none", word, strings.Join(Kinds(), ", "))
 		}
 	}
 	return slices.DeleteFunc(Kinds(), func(k string) bool { return !slices.Contains(kinds, k) }), nil
@@ -131,11 +131,11 @@ func Parse(text string) (Spec, error) {
 	name, deed, _ := strings.Cut(strings.TrimSpace(text), " ")
 	action, args, _ := strings.Cut(strings.TrimSpace(deed), ":")
 	if name == "" || action == "" || strings.Contains(name, ":") {
-		return Spec{}, errors.New("it needs NAME ACTION:ARGS, such as: ops smtp://mail.example.com;mail_to=ops@example.com")
+		return Spec{}, errors.New("expected NAME ACTION:ARGS, such as: ops smtp://mail.example.com;mail_to=ops@example.com")
 	}
 	build := actions()[action]
 	if build == nil {
-		return Spec{}, fmt.Errorf("there is no action %q of alarms, but log, cmd, http, https, curl, smtp, smtps, airbrake and sentry", action)
+		return Spec{}, fmt.Errorf("unknown alarm action %q; expected log, cmd, http, https, curl, smtp, smtps, airbrake or sentry", action)
 	}
 	s, err := build(args)
 	if err != nil {

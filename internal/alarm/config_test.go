@@ -23,7 +23,7 @@ func TestParse(t *testing.T) {
 	} {
 		s, err := Parse(text)
 		if to == "?" {
-			if err == nil || !strings.Contains(err.Error(), `no key "c"`) {
+			if err == nil || !strings.Contains(err.Error(), `unknown key "c"`) {
 				t.Errorf("Parse(%q) = %v", text, err)
 			}
 			continue
@@ -34,7 +34,7 @@ func TestParse(t *testing.T) {
 	}
 	for _, text := range trackers {
 		if s, err := Parse(text); err != nil || !slices.Equal(s.On, Errors()) || s.To != "10.0.0.9" {
-			t.Errorf("Parse(%q) = %+v, %v, want one for errors", text, s, err)
+			t.Errorf("Parse(%q) = %+v, %v, want a subscription to the error kinds", text, s, err)
 		}
 	}
 }
@@ -44,23 +44,23 @@ func TestMistakes(t *testing.T) {
 		"":                                "NAME ACTION:ARGS",
 		"ops":                             "NAME ACTION:ARGS",
 		"log:x":                           "NAME ACTION:ARGS",
-		"a pager:1":                       `no action "pager"`,
+		"a pager:1":                       `unknown alarm action "pager"`,
 		"a cmd:":                          "command is missing",
-		"a xmpp:a@b;c;d@e":                "does not speak XMPP",
+		"a xmpp:a@b;c;d@e":                "XMPP is not supported",
 		"a speech:hello":                  "espeak",
-		"a http:h.example":                "with its scheme",
-		"a http:ftp://h.example":          "neither",
-		"a https://h;method=A B":          "is no method",
-		"a https://h;timeout=0":           "no time",
-		"a https://h;auth_pass=x;y-z":     "needs key=value",
+		"a http:h.example":                "with a scheme",
+		"a http:ftp://h.example":          "must start with http://",
+		"a https://h;method=A B":          "invalid HTTP method",
+		"a https://h;timeout=0":           "invalid timeout",
+		"a https://h;auth_pass=x;y-z":     "key=value options",
 		"a smtp:h":                        "mail_to",
-		"a smtp:h;mail_to=nobody":         "no mail addresses",
+		"a smtp:h;mail_to=nobody":         "list of email addresses",
 		"a curl:smtp://h;subject=x":       "mail_to",
 		"a airbrake:http://h/x;apikey=k":  "projectid=",
 		"a airbrake:http://h;projectid=1": "apikey= is missing",
-		"a sentry:https://h/42":           "no DSN",
-		"a sentry:https://verysecret@h":   "no DSN",
-		"a sentry:verysecret":             "with its scheme",
+		"a sentry:https://h/42":           "invalid Sentry DSN",
+		"a sentry:https://verysecret@h":   "invalid Sentry DSN",
+		"a sentry:verysecret":             "with a scheme",
 	} {
 		_, err := Parse(text)
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "verysecret") || strings.Contains(err.Error(), "y-z") {
@@ -81,7 +81,7 @@ func TestParseKinds(t *testing.T) {
 			t.Errorf("ParseKinds(%q) = %q, %v, want %s", list, got, err, want)
 		}
 	}
-	if _, err := ParseKinds("lord,king"); err == nil || !strings.Contains(err.Error(), `no event "king"`) {
+	if _, err := ParseKinds("lord,king"); err == nil || !strings.Contains(err.Error(), `unknown event "king"`) {
 		t.Errorf("ParseKinds(king) = %v", err)
 	}
 }

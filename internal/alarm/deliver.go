@@ -78,7 +78,7 @@ func (a *alarm) run(ctx, last context.Context) {
 	}
 	if n := len(a.queue); n > 0 {
 		a.dropped.Add(uint64(n))
-		a.log.Warn("alarms not delivered before the end", "alarm", a.spec.Name, "events", n)
+		a.log.Warn("dropped undelivered alarm events at shutdown", "alarm", a.spec.Name, "events", n)
 	}
 }
 
@@ -116,7 +116,7 @@ func (a *alarm) deliver(ctx, last context.Context, e report.Event) {
 			return
 		case try == mostTries, refused && no.final, ending, last.Err() != nil:
 			a.failed.Add(1)
-			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "tries", try, "text", e.Text)
+			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", try, "text", e.Text)
 			return
 		case refused && no.wait > 0:
 			pause(ctx, no.wait)

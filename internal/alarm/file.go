@@ -26,7 +26,7 @@ type File struct {
 func (f File) Check() error {
 	flags, err := unix.FcntlInt(uintptr(f.FD), unix.F_GETFD, 0)
 	if err != nil || flags&unix.FD_CLOEXEC != 0 {
-		return fmt.Errorf("%s: file %d is not open: whoever starts the node has to hand it over", f.Where, f.FD)
+		return fmt.Errorf("%s: file descriptor %d is not open: the process that starts the node must pass it", f.Where, f.FD)
 	}
 	return nil
 }
@@ -35,7 +35,7 @@ func (f File) Check() error {
 func (f File) Take() { unix.CloseOnExec(f.FD) }
 
 // errWriterClosed reports EOF on an alarm's file descriptor.
-var errSilent = errors.New("its other end is closed")
+var errSilent = errors.New("the write end of the descriptor was closed")
 
 // WatchFD raises f's alarm after each read from the descriptor. It returns nil when ctx is done, and an error on EOF or
 // a read error. It does not close the descriptor.

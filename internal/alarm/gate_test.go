@@ -31,13 +31,13 @@ func TestGate(t *testing.T) {
 		t.Errorf("due after 3 s = %+v, %v, want a 3 times, and b a second later", sums, next)
 	}
 	if sums, _ := g.due(at(4), false); len(sums) != 0 || len(g.streaks) != 1 {
-		t.Errorf("due after 4 s = %v, and %d are remembered: b did not come again", sums, len(g.streaks))
+		t.Errorf("due after 4 s = %v, with %d series tracked; want b forgotten", sums, len(g.streaks))
 	}
 	if got := g.admit(at(8), a); got != counted {
-		t.Errorf("a after 8 s = %v: the second time is twice as long", got)
+		t.Errorf("a after 8 s = %v, want it counted during the doubled interval", got)
 	}
 	if sums, _ := g.due(at(8), true); len(sums) != 1 || sums[0].Repeated != 1 {
-		t.Errorf("all that is there = %+v, want a once more", sums)
+		t.Errorf("all summaries = %+v, want a once more", sums)
 	}
 }
 
@@ -61,18 +61,18 @@ func TestGateIsBounded(t *testing.T) {
 		g.admit(now.Add(time.Duration(i)*time.Minute), report.Event{Kind: fmt.Sprint("later", i)})
 	}
 	if len(g.streaks) > mostStreaks {
-		t.Errorf("%d events are remembered, more than %d", len(g.streaks), mostStreaks)
+		t.Errorf("%d series are tracked, want at most %d", len(g.streaks), mostStreaks)
 	}
 }
 
 // A flood of client-triggered events leaves budget and queue capacity for other events.
 func TestClientsDoNotDrownOthers(t *testing.T) {
-	lost := report.Event{Kind: QuorumLost, Text: "nobody can agree"}
+	lost := report.Event{Kind: QuorumLost, Text: "quorum lost"}
 	for name, event := range map[string]func(n int) report.Event{
 		"requests": func(n int) report.Event {
 			return report.Event{Kind: "rule", Text: fmt.Sprint("at host ", n), Request: &report.Request{}}
 		},
-		"lines of the log": func(n int) report.Event { return report.Event{Kind: "log", Text: fmt.Sprint("GET /", n)} },
+		"log lines": func(n int) report.Event { return report.Event{Kind: "log", Text: fmt.Sprint("GET /", n)} },
 	} {
 		g, now := newGate(3*time.Second), time.Unix(1000, 0)
 		for n := range 1000 {
@@ -85,20 +85,20 @@ func TestClientsDoNotDrownOthers(t *testing.T) {
 			g.admit(now.Add(time.Duration(n)*time.Minute), event(n))
 		}
 		if got := g.admit(now.Add(time.Hour), report.Event{Kind: ServerDown}); got != passes || g.clients.held != mostStreaks {
-			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, and %d are remembered", name, ServerDown, got, passes, g.clients.held)
+			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, with %d series tracked", name, ServerDown, got, passes, g.clients.held)
 		}
 		for range 2 { // the first call only emits the summaries of series with duplicates
 			g.due(now, true)
 		}
 		if g.clients.held != 0 || g.others.held != 0 {
-			t.Errorf("%d and %d events are remembered when all are told", g.clients.held, g.others.held)
+			t.Errorf("%d and %d series are still tracked after the final summaries", g.clients.held, g.others.held)
 		}
 		a := &alarm{queue: make(chan report.Event, mostWaiting)}
 		for n := range 1000 {
 			a.push(event(n))
 		}
 		if a.push(lost); a.dropped.Load() != 1000-mostWaiting/2 {
-			t.Errorf("%d events do not wait behind 1000 %s, want %d", a.dropped.Load(), name, 1000-mostWaiting/2)
+			t.Errorf("%d events were dropped after 1000 %s, want %d", a.dropped.Load(), name, 1000-mostWaiting/2)
 		}
 	}
 }

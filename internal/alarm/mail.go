@@ -41,7 +41,7 @@ func toMail(scheme string) func(string) (Spec, error) {
 			return Spec{}, err
 		}
 		if t.url.Scheme != "smtp" && t.url.Scheme != "smtps" {
-			return Spec{}, errors.New("the address begins neither with smtp:// nor with smtps://")
+			return Spec{}, errors.New("URL must start with smtp:// or smtps://")
 		}
 		l := letter{target: t, subject: t.options["subject"]}
 		if l.to, err = addresses(t.options["mail_to"]); err != nil {
@@ -70,7 +70,7 @@ func defaultSender() string {
 func addresses(list string) (all []string, err error) {
 	parsed, err := mail.ParseAddressList(list)
 	if err != nil {
-		return nil, fmt.Errorf("%q are no mail addresses with commas between", list)
+		return nil, fmt.Errorf("%q is not a comma-separated list of email addresses", list)
 	}
 	for _, a := range parsed {
 		all = append(all, a.Address)
@@ -88,7 +88,7 @@ func (l letter) send(ctx context.Context, o outlet, e report.Event) error {
 		err = &refusal{err: err, final: said.Code >= 500}
 	}
 	if err != nil {
-		return fmt.Errorf("mail to %s: %w", l.url.Host, err)
+		return fmt.Errorf("send email via %s: %w", l.url.Host, err)
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (l letter) address(c *smtp.Client, o outlet) (err error) {
 			taken = true
 			continue
 		}
-		o.log.Warn("somebody gets no mail", "to", to, "err", refused)
+		o.log.Warn("SMTP server rejected a recipient", "recipient", to, "err", refused)
 		if err == nil || isFinal(err) { // prefer a temporary error, so that delivery is retried
 			err = refused
 		}
@@ -186,7 +186,7 @@ type brief struct {
 // Read implements net.Conn.
 func (b *brief) Read(p []byte) (int, error) {
 	if b.left == 0 {
-		return 0, errors.New("the server talks too much")
+		return 0, errors.New("SMTP server response is too large")
 	}
 	n, err := b.Conn.Read(p[:min(len(p), b.left)])
 	b.left -= n
@@ -235,16 +235,16 @@ func (l letter) introduce(c *smtp.Client) error {
 			return err
 		}
 	case wanted:
-		return &refusal{err: errors.New("ssl was asked for, and the server has no STARTTLS"), final: true}
+		return &refusal{err: errors.New("ssl is set, but the SMTP server does not support STARTTLS"), final: true}
 	}
 	if user == "" {
 		return nil
 	}
 	if _, secured := c.TLSConnectionState(); !secured && !local {
-		return &refusal{err: errors.New("the server has no STARTTLS, and the password is not sent for all to read"), final: true}
+		return &refusal{err: errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"), final: true}
 	}
 	if err := c.Auth(smtp.PlainAuth("", user, password, l.url.Hostname())); err != nil {
-		return fmt.Errorf("log in: %w", err)
+		return fmt.Errorf("SMTP authentication: %w", err)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (p *postOffice) serve(l net.Listener) {
 }
 
 func (p *postOffice) talk(conn net.Conn) {
-	fmt.Fprint(conn, "220 post office\r\n")
+	fmt.Fprint(conn, "220 mailserver\r\n")
 	lines := bufio.NewReader(conn)
 	for {
 		line, err := lines.ReadString('\n')
@@ -52,17 +52,17 @@ func (p *postOffice) talk(conn net.Conn) {
 		}
 		verb, _, _ := strings.Cut(strings.TrimSpace(line), " ")
 		p.verbs = append(p.verbs, verb)
-		answer := "250 well"
+		answer := "250 ok"
 		switch verb {
 		case "EHLO":
 			p.client = strings.Fields(line)[1]
 			if _, already := conn.(*tls.Conn); p.secured != nil && !already {
-				answer = "250-post office\r\n250 STARTTLS"
+				answer = "250-mailserver\r\n250 STARTTLS"
 			} else {
-				answer = "250-post office\r\n250 AUTH PLAIN"
+				answer = "250-mailserver\r\n250 AUTH PLAIN"
 			}
 		case "STARTTLS":
-			fmt.Fprint(conn, "220 go on\r\n")
+			fmt.Fprint(conn, "220 continue\r\n")
 			conn = tls.Server(conn, p.secured)
 			lines = bufio.NewReader(conn)
 			continue
@@ -73,7 +73,7 @@ func (p *postOffice) talk(conn net.Conn) {
 				answer = p.refuse
 			}
 		case "DATA":
-			fmt.Fprint(conn, "354 go on\r\n")
+			fmt.Fprint(conn, "354 continue\r\n")
 			for line := ""; line != ".\r\n"; {
 				if line, err = lines.ReadString('\n'); err != nil {
 					return
@@ -111,14 +111,14 @@ func TestMail(t *testing.T) {
 		heard   string // SMTP commands that the server should receive
 		want    string // expected error substring
 	}{
-		"plain":                     {to, false, "", "EHLO MAIL RCPT RCPT DATA QUIT", ""},
-		"with a login, safely":      {to + ";ssl_insecure=1;auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS EHLO AUTH MAIL RCPT RCPT DATA QUIT", ""},
-		"with a login for all":      {to + ";auth_user=u;auth_pass=welcome", false, "", "EHLO", "the password is not sent"},
-		"ssl that is not there":     {to + ";ssl=1", false, "", "EHLO", "no STARTTLS"},
-		"a certificate of nobody":   {to, true, "", "EHLO STARTTLS EHLO MAIL RCPT RCPT DATA QUIT", ""},
-		"ssl with such a one":       {to + ";ssl=1", true, "", "EHLO STARTTLS", "certificate"},
-		"a password for such a one": {to + ";auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS", "certificate"},
-		"nobody of that name here":  {to, false, "550 nobody", "EHLO MAIL RCPT RCPT", `550 "nobody"`},
+		"plain":                            {to, false, "", "EHLO MAIL RCPT RCPT DATA QUIT", ""},
+		"login over TLS":                   {to + ";ssl_insecure=1;auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS EHLO AUTH MAIL RCPT RCPT DATA QUIT", ""},
+		"login without TLS":                {to + ";auth_user=u;auth_pass=welcome", false, "", "EHLO", "refusing to send the password"},
+		"ssl without STARTTLS":             {to + ";ssl=1", false, "", "EHLO", "does not support STARTTLS"},
+		"untrusted certificate":            {to, true, "", "EHLO STARTTLS EHLO MAIL RCPT RCPT DATA QUIT", ""},
+		"ssl with untrusted certificate":   {to + ";ssl=1", true, "", "EHLO STARTTLS", "certificate"},
+		"login with untrusted certificate": {to + ";auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS", "certificate"},
+		"all recipients rejected":          {to, false, "550 nobody", "EHLO MAIL RCPT RCPT", `550 "nobody"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, parsed(t, tt.line), func(w *world) {
@@ -126,7 +126,7 @@ func TestMail(t *testing.T) {
 				if tt.secured {
 					office.secured = anyCertificate(t)
 				}
-				l, err := w.net.Host("post office", "10.0.0.25").Listen(":25")
+				l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -142,7 +142,7 @@ func TestMail(t *testing.T) {
 					t.Errorf("the mail: %v, want %q", err, tt.want)
 				}
 				if got := strings.Join(office.verbs, " "); got != tt.heard {
-					t.Errorf("the post office heard %s, want %s", got, tt.heard)
+					t.Errorf("the server received %s, want %s", got, tt.heard)
 				}
 				if err == nil {
 					checkMail(t, office.mail)
@@ -156,7 +156,7 @@ func TestMail(t *testing.T) {
 func TestMailToOneWhoIsGone(t *testing.T) {
 	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=gone@example.com,ops@example.com"), func(w *world) {
 		office := &postOffice{refuse: "550 nobody", dead: "gone@"}
-		l, err := w.net.Host("post office", "10.0.0.25").Listen(":25")
+		l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -166,13 +166,13 @@ func TestMailToOneWhoIsGone(t *testing.T) {
 		l.Close()
 		open.Wait()
 		if err != nil || office.mail == "" {
-			t.Errorf("the mail: %v, and the post office has %q", err, office.mail)
+			t.Errorf("the mail: %v, and the server received %q", err, office.mail)
 		}
 		if said := w.said.String(); !strings.Contains(said, "gone@example.com") || strings.Contains(said, "ops@") {
-			t.Errorf("the log says %s", said)
+			t.Errorf("the log must name only the rejected recipient: %s", said)
 		}
 		if !strings.ContainsAny(office.client, ".:") {
-			t.Errorf("it was greeted by %q, which servers refuse", office.client)
+			t.Errorf("EHLO name %q has no domain, which servers reject", office.client)
 		}
 	})
 }
@@ -180,7 +180,7 @@ func TestMailToOneWhoIsGone(t *testing.T) {
 // A server that sends an endless line cannot exhaust memory.
 func TestMailServerThatTalksOn(t *testing.T) {
 	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=ops@example.com"), func(w *world) {
-		l, err := w.net.Host("post office", "10.0.0.25").Listen(":25")
+		l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -201,7 +201,7 @@ func TestMailServerThatTalksOn(t *testing.T) {
 		}()
 		err = w.alarms[0].tell(w.t.Context(), w.prepared(badGateway()))
 		if sum := <-said; err == nil || sum > 2<<20 {
-			t.Errorf("%d bytes of a greeting were heard, %v", sum, err)
+			t.Errorf("%d bytes of the greeting were read, %v", sum, err)
 		}
 		l.Close()
 	})
@@ -215,7 +215,7 @@ func checkMail(t *testing.T, text string) {
 	}
 	subject, err := new(mime.WordDecoder).DecodeHeader(m.Header.Get("Subject"))
 	if err != nil || subject != "5xx on n1: ein Föhn" || m.Header.Get("Bcc") != "" || m.Header.Get("To") != "ops@example.com, joe@example.com" {
-		t.Errorf("the head is %v, with the subject %q (%v)", m.Header, subject, err)
+		t.Errorf("the header is %v, with the subject %q (%v)", m.Header, subject, err)
 	}
 	body, err := io.ReadAll(quotedprintable.NewReader(m.Body))
 	if err != nil || !strings.HasPrefix(string(body), "ein Föhn\r\nBcc: all@example.com\r\n") || !strings.Contains(string(body), "\r\nrequest: GET http://example.com/pay?token=[hidden]\r\n") {

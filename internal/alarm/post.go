@@ -34,10 +34,10 @@ func toHTTP(scheme string, write func(t target, alarm string) request) func(stri
 			return Spec{}, err
 		}
 		if t.url.Scheme != "http" && t.url.Scheme != "https" {
-			return Spec{}, errors.New("the address begins neither with http:// nor with https://")
+			return Spec{}, errors.New("URL must start with http:// or https://")
 		}
 		if _, err := http.NewRequest(t.options["method"], "http://host", nil); err != nil {
-			return Spec{}, fmt.Errorf("%q is no method", t.options["method"])
+			return Spec{}, fmt.Errorf("invalid HTTP method %q", t.options["method"])
 		}
 		_, password := t.login()
 		return t.poster(password, func(alarm string) request { return write(t, alarm) }), nil
@@ -177,7 +177,7 @@ func post(client *http.Client, req *http.Request) error {
 		if errors.As(err, &told) { // url.Error includes the URL, which may be secret
 			err = told.Err
 		}
-		return fmt.Errorf("ask %s: %w", req.URL.Host, err)
+		return fmt.Errorf("send request to %s: %w", req.URL.Host, err)
 	}
 	defer resp.Body.Close()
 	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostRead)) // used only in the error message
@@ -185,7 +185,7 @@ func post(client *http.Client, req *http.Request) error {
 		return nil
 	}
 	return &refusal{
-		err:   fmt.Errorf("%s answered %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(said)),
+		err:   fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(said)),
 		wait:  waitFor(resp.Header, time.Now()),
 		final: resp.StatusCode < 500 && resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusRequestTimeout,
 	}

@@ -38,15 +38,15 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 			address = strings.TrimSpace(value)
 		case key == "" && !found: // trailing semicolon
 		case !found: // do not quote the item, which may be part of a password
-			return t, errors.New("behind the address it needs key=value, with semicolons between")
+			return t, errors.New("expected semicolon-separated key=value options after the URL")
 		case !slices.Contains(keys, key):
-			return t, fmt.Errorf("there is no key %q here, but %s", key, strings.Join(keys, ", "))
+			return t, fmt.Errorf("unknown key %q; expected one of %s", key, strings.Join(keys, ", "))
 		default:
 			t.options[key] = strings.TrimSpace(value)
 		}
 	}
 	if t.url, err = url.Parse(address); err != nil || t.url.Host == "" {
-		return t, errors.New("it needs an address with its scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
+		return t, errors.New("expected a URL with a scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
 	}
 	if t.timeout, err = seconds(t.options["timeout"], sendTime); err == nil {
 		t.connect, err = seconds(t.options["conn_timeout"], t.timeout)
@@ -60,7 +60,7 @@ func seconds(text string, otherwise time.Duration) (time.Duration, error) {
 	}
 	n, err := strconv.Atoi(text)
 	if err != nil || n < 1 || n > 600 {
-		return 0, fmt.Errorf("%q is no time from 1 to 600 seconds", text)
+		return 0, fmt.Errorf("invalid timeout %q: must be 1 to 600 seconds", text)
 	}
 	return time.Duration(n) * time.Second, nil
 }

@@ -17,10 +17,10 @@ func TestThresholds(t *testing.T) {
 		numbers []int64 // negative: the metric does not exist
 		want    string  // indexes of the checks that raise the alarm
 	}{
-		"once for each time that it comes there": {Threshold{}, []int64{1, 9, 10, 11, 10, 9, 10}, "2 6"},
-		"again as long as it stays":              {Threshold{Rate: 2 * time.Second}, []int64{10, 10, 10, 10, 10, 1}, "0 2 4"},
-		"set back":                               {Threshold{Reset: &zero}, []int64{10, 0, 10}, "0 2"},
-		"no such number":                         {Threshold{}, []int64{-1, 10, -1, 10}, "1 3"},
+		"once per crossing":      {Threshold{}, []int64{1, 9, 10, 11, 10, 9, 10}, "2 6"},
+		"repeats while exceeded": {Threshold{Rate: 2 * time.Second}, []int64{10, 10, 10, 10, 10, 1}, "0 2 4"},
+		"reset":                  {Threshold{Reset: &zero}, []int64{10, 0, 10}, "0 2"},
+		"unknown metric":         {Threshold{}, []int64{-1, 10, -1, 10}, "1 3"},
 	} {
 		tt.Metric, tt.Value, tt.Alarm = "hits", 10, "ops"
 		thresholds := Thresholds{All: []Threshold{tt.Threshold}}
@@ -30,19 +30,19 @@ func TestThresholds(t *testing.T) {
 			raise := func(alarm string, e report.Event) {
 				raised = append(raised, fmt.Sprint(i))
 				if alarm != "ops" || e.Text != fmt.Sprintf("hits is %d, and the threshold is 10", is) {
-					t.Errorf("%s: %s is told %q", name, alarm, e.Text)
+					t.Errorf("%s: alarm %s got %q", name, alarm, e.Text)
 				}
 			}
 			thresholds.Look(now, value, raise, func(_ string, to int64) {
 				resets++
 				if to != 0 {
-					t.Errorf("%s: set to %d", name, to)
+					t.Errorf("%s: reset to %d", name, to)
 				}
 			})
 			now = now.Add(time.Second)
 		}
 		if got := strings.Join(raised, " "); got != tt.want || (resets > 0) != (tt.Reset != nil) {
-			t.Errorf("%s: raised at %s, and set %d times; want %s", name, got, resets, tt.want)
+			t.Errorf("%s: raised at %s, and reset %d times; want %s", name, got, resets, tt.want)
 		}
 	}
 }

@@ -133,7 +133,7 @@ func readXML(r *http.Request, body []byte) (n notice, status int, err error) {
 	case !strings.HasPrefix(r.Header.Get("Content-Type"), "text/xml"), v.Version != "2.3", v.Notifier.Name == "", v.Notifier.Version == "", v.Notifier.URL == "",
 		v.Class == "", v.Message == "", len(v.Lines) == 0, v.Lines[0].File == "", v.Lines[0].Method == "", v.Lines[0].Number == nil,
 		v.Request == nil, v.Request.URL == nil, v.Request.Component == nil, v.Environment == nil:
-		return n, http.StatusBadRequest, errors.New("something is missing")
+		return n, http.StatusBadRequest, errors.New("missing required field")
 	}
 	return notice{kind: v.Class, message: v.Message, frames: len(v.Lines)}, 0, nil
 }
@@ -159,14 +159,14 @@ func readJSON(r *http.Request, body []byte) (n notice, status int, err error) {
 	}
 	switch {
 	case r.Header.Get("Authorization") != "Bearer "+trackerKey:
-		return n, http.StatusUnauthorized, errors.New("who are you?")
+		return n, http.StatusUnauthorized, errors.New("invalid credentials")
 	case r.Header.Get("Content-Type") != "application/json", len(v.Errors) != 1, v.Environment == nil, v.Session == nil, v.Params == nil,
 		v.Context.Notifier.Name == "", v.Context.Notifier.Version == "", v.Context.Notifier.URL == "", v.Context.Severity == "", v.Context.Hostname == "":
-		return n, http.StatusBadRequest, errors.New("something is missing")
+		return n, http.StatusBadRequest, errors.New("missing required field")
 	}
 	e := v.Errors[0]
 	if e.Type == "" || e.Message == "" || len(e.Backtrace) == 0 || e.Backtrace[0].File == "" || e.Backtrace[0].Function == "" || e.Backtrace[0].Line == nil {
-		return n, http.StatusBadRequest, errors.New("something of the error is missing")
+		return n, http.StatusBadRequest, errors.New("missing required error field")
 	}
 	return notice{kind: e.Type, message: e.Message, frames: len(e.Backtrace)}, 0, nil
 }
@@ -174,7 +174,7 @@ func readJSON(r *http.Request, body []byte) (n notice, status int, err error) {
 func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error) {
 	auth := r.Header.Get("X-Sentry-Auth")
 	if !strings.HasPrefix(auth, "Sentry ") || !strings.Contains(auth, "sentry_version=7") || !strings.Contains(auth, "sentry_key="+trackerKey) {
-		return n, http.StatusForbidden, errors.New("who are you?")
+		return n, http.StatusForbidden, errors.New("invalid credentials")
 	}
 	lines := bufio.NewReader(bytes.NewReader(body))
 	var about struct {
@@ -219,11 +219,11 @@ func readEnvelope(r *http.Request, body []byte) (n notice, status int, err error
 	rest, _ := io.ReadAll(lines)
 	if err != nil || len(id) != 16 || about.ID != v.ID || item.Type != "event" || string(rest) != "\n" || v.At.IsZero() || v.Platform != "go" ||
 		!regexp.MustCompile(`^(fatal|error|warning|info|debug)$`).MatchString(v.Level) || len(v.Exception.Values) != 1 {
-		return n, http.StatusBadRequest, errors.New("something is missing")
+		return n, http.StatusBadRequest, errors.New("missing required field")
 	}
 	e := v.Exception.Values[0]
 	if e.Type == "" || e.Value == "" || len(e.Stacktrace.Frames) == 0 || e.Stacktrace.Frames[0].Function == "" || e.Stacktrace.Frames[0].Filename == "" {
-		return n, http.StatusBadRequest, errors.New("something of the exception is missing")
+		return n, http.StatusBadRequest, errors.New("missing required exception field")
 	}
 	return notice{kind: e.Type, message: e.Value, frames: len(e.Stacktrace.Frames)}, 0, nil
 }

@@ -14,17 +14,17 @@ import (
 // Conversion is the result of converting a uWSGI configuration file to a cohort INI file.
 type Conversion struct {
 	Text     string   `json:"text"`
-	Remarks  []Remark `json:"remarks"` // in input order
-	Mistakes []string `json:"errors"`  // configuration errors that remain in Text, with line numbers
-	Same     bool     `json:"same"`    // loading Text gives the same options as loading the input
+	Remarks  []Remark `json:"remarks"`    // in input order
+	Mistakes []string `json:"errors"`     // configuration errors that remain in Text, with line numbers
+	Same     bool     `json:"equivalent"` // loading Text gives the same options as loading the input
 }
 
 // Remark describes an input line that Convert changed or that needs manual review.
 type Remark struct {
 	Line   int    `json:"line"` // line number in the input
 	Option string `json:"option"`
-	What   string `json:"what"` // "dropped", "kept", "lost" or "review"
-	Why    string `json:"why"`
+	What   string `json:"result"` // "dropped", "kept", "lost" or "review"
+	Why    string `json:"reason"`
 }
 
 // Convert reads a file like Load and rewrites it as an INI file with a [cohort] section. It preserves placeholders,

@@ -28,29 +28,29 @@ func (exposition) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (e exposition) Collect(to chan<- prometheus.Metric) {
 	n, f := e.now(), families{to, map[string]bool{}}
-	f.gauge("cohort_build_info", "Version of the program; always 1.", 1, "version", n.Version, "goversion", runtime.Version())
-	f.gauge("cohort_node_ready", "Whether clients may come: it has started, is not drained and not stopping.", truth(n.Ready))
+	f.gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
+	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started and is neither drained nor stopping.", truth(n.Ready))
 	f.http(n)
 	for _, u := range n.Upstreams {
-		f.gauge("cohort_upstream_up", "Whether a server was not out of reach a moment ago.", truth(u.Up), "upstream", u.Address)
-		const help = "Requests passed on to a server; failed: it did not answer."
+		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", truth(u.Up), "upstream", u.Address)
+		const help = "Requests proxied to the upstream, by whether it responded."
 		f.counter("cohort_upstream_requests_total", help, u.Answered, "upstream", u.Address, "result", "success")
 		f.counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
 		if u.Took != nil {
-			f.histogram("cohort_upstream_latency_seconds", "Time from the connection to a server to the head of its answer.", *u.Took, "upstream", u.Address)
+			f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *u.Took, "upstream", u.Address)
 		}
 	}
 	for reason, count := range map[string]uint64{"connect_error": n.Retried.Unreached, "timeout": n.Retried.Late, "bad_response": n.Retried.Broken} {
-		f.counter("cohort_upstream_retries_total", "Times that another server was asked, since one did not answer.", count, "reason", reason)
+		f.counter("cohort_upstream_retries_total", "Requests retried on another upstream, by the failure that caused the retry.", count, "reason", reason)
 	}
 	f.legions(n.Legions)
 	for _, g := range n.Groups {
-		f.gauge("cohort_raft_is_leader", "Whether this node leads the group.", truth(g.Leads), "group", g.Name)
-		f.gauge("cohort_raft_has_leader", "Whether anybody leads the group, as this node sees it; without a leader nothing is agreed on.", truth(g.Led), "group", g.Name)
-		f.gauge("cohort_raft_applied_index", "The last entry of the log that this node has applied.", float64(g.Applied), "group", g.Name)
-		f.gauge("cohort_raft_peers", "Nodes in the group, this one included.", float64(g.Peers), "group", g.Name)
+		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", truth(g.Leads), "group", g.Name)
+		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", truth(g.Led), "group", g.Name)
+		f.gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(g.Applied), "group", g.Name)
+		f.gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(g.Peers), "group", g.Name)
 		if g.Agreed != nil {
-			f.histogram("cohort_raft_commit_duration_seconds", "Time until changes by this node were agreed on.", *g.Agreed, "group", g.Name)
+			f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *g.Agreed, "group", g.Name)
 		}
 	}
 	f.caches(n.Caches)
@@ -60,54 +60,54 @@ func (e exposition) Collect(to chan<- prometheus.Metric) {
 	f.logins(n.Logins)
 	for _, m := range n.Metrics {
 		if m.Told {
-			f.gauge("cohort_metric", "Numbers that the rules keep; one of scope cluster is told by one node only.", float64(m.Value), "name", m.Name, "scope", scope(m.Shared))
+			f.gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scope(m.Shared))
 		}
 	}
-	f.counter("cohort_log_dropped_total", "Lines of logs that could not be written.", n.Unlogged)
+	f.counter("cohort_log_dropped_total", "Log lines that could not be written.", n.Unlogged)
 	for _, e := range n.Events {
-		f.counter("cohort_events_total", "Whatever the parts of the node count, by the names of cohort status.", e.Count, "event", e.Name)
+		f.counter("cohort_events_total", "Internal event counters, under their names in cohort status --json.", e.Count, "event", e.Name)
 	}
 }
 
 func (f families) http(n Node) {
-	f.gauge("cohort_http_in_flight", "Requests that are being answered.", float64(n.Load.Running))
-	f.gauge("cohort_http_connections", "Connections of clients.", float64(n.Open))
-	f.counter("cohort_http_rejected_total", "Requests answered with 400, 413 or 431 before any rule saw them.", n.Refused)
-	const late = "Requests whose time was over: while they waited for an answer, or in the middle of it."
+	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Load.Running))
+	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Open))
+	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Refused)
+	const late = "Requests that exceeded their deadline, before or during the response."
 	f.counter("cohort_http_deadline_exceeded_total", late, n.Overdue-min(n.Overdue, n.CutShort), "phase", "before_response")
 	f.counter("cohort_http_deadline_exceeded_total", late, n.CutShort, "phase", "during_response")
 	for _, s := range n.Sockets {
-		f.counter("cohort_http_received_bytes_total", "Bytes of the bodies of requests, as far as they were read.", s.Received, "listener", s.Name)
+		f.counter("cohort_http_received_bytes_total", "Request body bytes read.", s.Received, "listener", s.Name)
 	}
 	for _, l := range n.Load.Lines {
 		for _, c := range l.Codes {
-			f.counter("cohort_http_requests_total", "Requests answered.", c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
+			f.counter("cohort_http_requests_total", "Completed HTTP requests.", c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
 		}
-		f.counter("cohort_http_sent_bytes_total", "Bytes of the bodies of answers.", l.Sent, "listener", l.Listener)
-		f.histogram("cohort_http_request_duration_seconds", "Time from the head of a request to the end of its answer.", l.Times, "listener", l.Listener)
+		f.counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.Sent, "listener", l.Listener)
+		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Times, "listener", l.Listener)
 	}
 	for _, r := range n.Load.Routes {
 		for _, c := range r.Codes {
-			f.counter("cohort_route_requests_total", "Requests answered, by the name that countas: gave them.", c.Count, "route", r.Name, "code", c.Status)
+			f.counter("cohort_route_requests_total", "Completed HTTP requests, by the route name set with countas.", c.Count, "route", r.Name, "code", c.Status)
 		}
-		f.histogram("cohort_route_request_duration_seconds", "Time from the head of a request to the end of its answer.", r.Times, "route", r.Name)
+		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Times, "route", r.Name)
 	}
 }
 
 func (f families) legions(all []Legion) {
 	for _, l := range all {
-		f.gauge("cohort_legion_is_lord", "Whether this node rules the legion; over all nodes the sum is 1 at most.", truth(l.Rules), "legion", l.Name)
-		f.gauge("cohort_legion_epoch", "Epoch of the last lordship that this node knows; it only grows.", float64(l.Term), "legion", l.Name)
-		f.counter("cohort_legion_lord_changes_total", "Changes of lord that this node saw.", l.Elections, "legion", l.Name)
+		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", truth(l.Rules), "legion", l.Name)
+		f.gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Term), "legion", l.Name)
+		f.counter("cohort_legion_lord_changes_total", "Changes of lord (leader) observed by this node.", l.Elections, "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
 			live += number(m.Live)
 		}
-		const help = "Members that this node knows, itself included; silent: not heard of lately."
+		const help = "Legion members known to this node, including itself. Unreachable members have sent no recent announcement."
 		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
 		f.gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "unreachable")
 		for _, p := range l.Packets {
-			f.counter("cohort_legion_packets_total", "Announcements, by their way and what came of them.", p.Count, "legion", l.Name, "direction", p.Way, "result", p.Result)
+			f.counter("cohort_legion_packets_total", "Election announcements, by direction and result.", p.Count, "legion", l.Name, "direction", p.Way, "result", p.Result)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (f families) logins(all []Login) {
 		sums[Login{Method: l.Method, Result: l.Result}] += l.Count
 	}
 	for l, count := range sums {
-		f.counter("cohort_auth_attempts_total", "What rules have answered to logins.", count, "method", l.Method, "result", l.Result)
+		f.counter("cohort_auth_attempts_total", "Login attempts, by authentication method and result.", count, "method", l.Method, "result", l.Result)
 	}
 }
 
@@ -127,12 +127,12 @@ func (f families) caches(all []Cache) {
 	for _, c := range all {
 		labels := []string{"cache", c.Name, "scope", scope(c.Shared)}
 		f.gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
-		f.gauge("cohort_cache_bytes", "Bytes of the keys and values in the cache; a number is 8.", float64(c.Bytes), labels...)
-		f.gauge("cohort_cache_max_items", "Items that the cache has room for.", float64(c.Most), labels...)
-		f.counter("cohort_cache_hits_total", "Reads by this node that found their item.", c.Hits, labels...)
-		f.counter("cohort_cache_misses_total", "Reads by this node that found nothing.", c.Misses, labels...)
-		f.counter("cohort_cache_full_total", "Items of this node that the cache had no room for.", c.Full, labels...)
-		const help = "What this node has done in the cache."
+		f.gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
+		f.gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.Most), labels...)
+		f.counter("cohort_cache_hits_total", "Cache hits on this node.", c.Hits, labels...)
+		f.counter("cohort_cache_misses_total", "Cache misses on this node.", c.Misses, labels...)
+		f.counter("cohort_cache_full_total", "Writes by this node that were rejected because the cache was full.", c.Full, labels...)
+		const help = "Cache operations by this node."
 		f.counter("cohort_cache_ops_total", help, c.Hits+c.Misses, append(labels[:4:4], "op", "read")...)
 		f.counter("cohort_cache_ops_total", help, c.Changes, append(labels[:4:4], "op", "write")...)
 	}
@@ -140,22 +140,22 @@ func (f families) caches(all []Cache) {
 
 func (f families) crons(all []Cron) {
 	for _, c := range all {
-		const help = "Runs of a job on this node: good, failed, and missed, which is a time that it did not begin for."
+		const help = "Runs of the cron job on this node, by result. A missed run was due but did not start."
 		f.counter("cohort_cron_runs_total", help, c.Good, "cron", c.Name, "result", "success")
 		f.counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
 		f.counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
-		f.gauge("cohort_cron_last_duration_seconds", "Time that the last run of a job took on this node.", c.Took.Seconds(), "cron", c.Name)
-		f.gauge("cohort_cron_running", "Whether the job runs on this node.", truth(c.Running), "cron", c.Name)
+		f.gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.Took.Seconds(), "cron", c.Name)
+		f.gauge("cohort_cron_running", "Whether the cron job is running on this node.", truth(c.Running), "cron", c.Name)
 	}
 }
 
 func (f families) alarms(all []Alarm) {
 	for _, a := range all {
-		f.counter("cohort_alarm_raised_total", "Events that have raised the alarm.", a.Raised, "alarm", a.Name)
-		f.counter("cohort_alarm_delivered_total", "Messages that went out; one may stand for many events.", a.Delivered, "alarm", a.Name)
-		f.counter("cohort_alarm_repeated_total", "Events that were told as a number.", a.Repeated, "alarm", a.Name)
-		f.counter("cohort_alarm_dropped_total", "Events that nobody is told of, since there were too many at once.", a.Dropped, "alarm", a.Name)
-		f.counter("cohort_alarm_failed_total", "Messages that could not be delivered.", a.Failed, "alarm", a.Name)
+		f.counter("cohort_alarm_raised_total", "Events that raised the alarm.", a.Raised, "alarm", a.Name)
+		f.counter("cohort_alarm_delivered_total", "Alarm messages delivered. One message can summarize many events.", a.Delivered, "alarm", a.Name)
+		f.counter("cohort_alarm_repeated_total", "Duplicate events that were reported only as a count.", a.Repeated, "alarm", a.Name)
+		f.counter("cohort_alarm_dropped_total", "Events dropped because of the alarm's rate or queue limit.", a.Dropped, "alarm", a.Name)
+		f.counter("cohort_alarm_failed_total", "Alarm messages that could not be delivered.", a.Failed, "alarm", a.Name)
 	}
 }
 
@@ -182,16 +182,16 @@ func (f families) daemons(all []Daemon) {
 	}
 	for _, k := range order {
 		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
-		f.gauge("cohort_daemon_up", "Whether the program runs on this node.", truth(s.Running), labels...)
-		f.gauge("cohort_daemon_ready", "Whether it does its work: it runs, and a process of an application gets requests.", truth(s.Ready), labels...)
-		f.gauge("cohort_daemon_backoff_seconds", "Time since the program has ended, while it waits to be started again.", s.Rested.Seconds(), labels...)
-		f.counter("cohort_daemon_starts_total", "Times that the program was started by its present guardian.", uint64(starts[k]), labels...)
-		f.counter("cohort_daemon_restarts_total", "Times that it was started again since it had ended by itself.", uint64(s.Restarts), labels...)
+		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", truth(s.Running), labels...)
+		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", truth(s.Ready), labels...)
+		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Rested.Seconds(), labels...)
+		f.counter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
+		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon after it exited on its own.", uint64(s.Restarts), labels...)
 		for reason, count := range map[string]uint64{"success": s.Good, "failed": s.Failed, "killed": s.Killed} {
-			f.counter("cohort_daemon_exits_total", "Times that it has ended: with exit status 0, with another one, by a signal.", count, append(labels[:4:4], "reason", reason)...)
+			f.counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
 		}
-		f.gauge("cohort_daemon_rss_bytes", "Memory of the program and of all that it has started.", float64(s.Resident), labels...)
-		f.seconds("cohort_daemon_cpu_seconds_total", "Time on processors of the same since its start.", s.CPU, labels...)
+		f.gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.Resident), labels...)
+		f.seconds("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
 	}
 }
 

@@ -76,11 +76,11 @@ func TestMetricsAreAsTheyShouldBe(t *testing.T) {
 		`cohort_metric{name="mymetric",scope="node"} 5`,
 	} {
 		if !strings.Contains(text, "\n"+line+"\n") {
-			t.Errorf("there is no %s in\n%s", line, grep(text, line[:strings.IndexAny(line, "{ ")]))
+			t.Errorf("missing %s in\n%s", line, grep(text, line[:strings.IndexAny(line, "{ ")]))
 		}
 	}
 	if strings.Contains(text, `name="shared"`) {
-		t.Error("a number of the cluster is told by a node that is not to")
+		t.Error("a shared metric is exported by a node that is not responsible for it")
 	}
 }
 
@@ -120,11 +120,11 @@ func TestMetricsThatAreNamed(t *testing.T) {
 		}
 		names := regexp.MustCompile(`\bcohort_\w+`).FindAllString(string(text), -1)
 		if len(names) < 10 {
-			t.Errorf("%s names %d metrics: they were not found", file, len(names))
+			t.Errorf("%s mentions only %d metrics, want at least 10", file, len(names))
 		}
 		for _, name := range names {
 			if !there[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // prefixes that the page passes to grep
-				t.Errorf("%s names %s, which there is not", file, name)
+				t.Errorf("%s mentions %s, which does not exist", file, name)
 			}
 		}
 		if strings.HasSuffix(file, ".md") {

@@ -62,7 +62,7 @@ func (c Config) Push(ctx context.Context, now func() Node, log *slog.Logger) {
 	}
 	var wg sync.WaitGroup
 	for _, e := range all {
-		wg.Go(func() { e.run(ctx, now, log.With("to", e.name, "addr", e.addr)) })
+		wg.Go(func() { e.run(ctx, now, log.With("protocol", e.name, "addr", e.addr)) })
 	}
 	wg.Wait()
 }
@@ -93,9 +93,9 @@ func (e errand) run(ctx context.Context, now func() Node, log *slog.Logger) {
 		kept = nil
 		switch {
 		case err != nil && !failed:
-			log.Warn("statistics not sent", "err", err)
+			log.Warn("failed to push metrics", "err", err)
 		case err == nil && failed:
-			log.Info("statistics are sent again")
+			log.Info("pushing metrics works again")
 		}
 		failed = err != nil
 	}

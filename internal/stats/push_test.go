@@ -63,7 +63,7 @@ func TestStatsD(t *testing.T) {
 		for line := range strings.SplitSeq(string(buf[:n]), "\n") {
 			m := regexp.MustCompile(`^([^:|@\s]+):(-?\d+)\|([cg])$`).FindStringSubmatch(line)
 			if m == nil {
-				t.Fatalf("%q is no line of StatsD", line)
+				t.Fatalf("%q is not a StatsD line", line)
 			}
 			var value int64
 			fmt.Sscan(m[2], &value)
@@ -93,11 +93,11 @@ func TestStatsD(t *testing.T) {
 	for _, line := range recorded(t, "uwsgi-statsd.txt") {
 		name, _, _ := strings.Cut(line, ":")
 		if kinds[name] == "" && !strings.Contains(name, "worker.1.core.") {
-			t.Errorf("there is no %s", name)
+			t.Errorf("metric %s is missing", name)
 		}
 	}
 	if kinds["myapp.theirs"] != "" || kinds["myapp.of_us_all"] != "c" || sums["myapp.of_us_all"] >= 1000 {
-		t.Errorf("of the numbers of the cluster the server has %v, %d", kinds["myapp.theirs"], sums["myapp.of_us_all"])
+		t.Errorf("shared metrics: the unexported one has type %q, the exported one sums to %d", kinds["myapp.theirs"], sums["myapp.of_us_all"])
 	}
 	if sums["myapp.mymetric"] != -5 {
 		t.Errorf("mymetric is %d, want -5", sums["myapp.mymetric"])
@@ -142,13 +142,13 @@ func TestCarbon(t *testing.T) {
 	for line := range strings.Lines(string(text)) {
 		m := regexp.MustCompile(`^(\S+) (-?\d+) \d{10}\n$`).FindStringSubmatch(line)
 		if m == nil {
-			t.Fatalf("%q is no line of Graphite", line)
+			t.Fatalf("%q is not a Graphite line", line)
 		}
 		got[strings.Replace(m[1], "."+host+".", ".host.", 1)] = m[2]
 	}
 	for _, line := range recorded(t, "uwsgi-carbon.txt") {
 		if name, _, _ := strings.Cut(line, " "); got[name] == "" {
-			t.Errorf("there is no %s", name)
+			t.Errorf("metric %s is missing", name)
 		}
 	}
 	for name, want := range map[string]string{"requests": "1", "tx": "1000", "avg_rt": "3000", "worker1.requests": "1", "mymetric": "5", "rss_size": "16777216"} {
@@ -167,7 +167,7 @@ func TestCarbonIdle(t *testing.T) {
 		}
 		second := string(write(full(), time.Now())[0])
 		if want == "" && strings.Contains(second, "avg_rt") || !strings.Contains(second, want) {
-			t.Errorf("%s: when nobody came: %s", idle, second)
+			t.Errorf("%s: when idle: %s", idle, second)
 		}
 	}
 }
@@ -191,10 +191,10 @@ func TestDeafServer(t *testing.T) {
 	began := time.Now()
 	e := errand{network: "tcp", addr: server.Addr().String()}
 	if err := e.send(ctx, time.Minute, [][]byte{make([]byte, 64<<20)}); err == nil {
-		t.Error("64 MB were taken by who reads one")
+		t.Error("sending 64 MB succeeded although the server read only 1 MB")
 	}
 	if took := time.Since(began); took > 30*time.Second {
-		t.Errorf("it was tried for %v", took)
+		t.Errorf("send returned after %v", took)
 	}
 }
 
@@ -212,7 +212,7 @@ func TestDeadServer(t *testing.T) {
 	var log strings.Builder
 	c := Config{Carbon: Carbon{Servers: []string{nobody}, Every: time.Millisecond, Timeout: time.Minute}}
 	c.Push(ctx, now, slog.New(slog.NewTextHandler(&log, nil)))
-	if n := strings.Count(log.String(), "statistics not sent"); n != 1 {
-		t.Errorf("the log says it %d times:\n%s", n, &log)
+	if n := strings.Count(log.String(), "failed to push metrics"); n != 1 {
+		t.Errorf("the failure was logged %d times, want 1:\n%s", n, &log)
 	}
 }

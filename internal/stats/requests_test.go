@@ -36,20 +36,20 @@ func TestRequestsAreCounted(t *testing.T) {
 	all.Wait()
 	l := q.Load()
 	if l.Running != 0 || l.Total.Requests != clients*each*4/5 || l.Total.Failed != clients*each/5 || l.Sent != clients*each*3/5*10 {
-		t.Errorf("%d run, %d requests, %d failed, %d bytes", l.Running, l.Total.Requests, l.Total.Failed, l.Sent)
+		t.Errorf("%d in flight, %d requests, %d failed, %d bytes", l.Running, l.Total.Requests, l.Total.Failed, l.Sent)
 	}
 	if len(l.Lines) != 3 || l.Lines[0].Codes[0] != (Code{"GET", "200", clients * each * 3 / 10}) || l.Lines[2].Counts[len(bounds)] != clients*each/5 {
-		t.Errorf("lines %+v", l.Lines)
+		t.Errorf("listener stats = %+v", l.Lines)
 	}
 	if shop, want := l.Routes[0], uint64(clients*each/5); len(shop.Codes) != 1 || shop.Codes[0] != (Code{"", "200", want}) || shop.Counts[0] != want || shop.Took != time.Duration(want)*time.Millisecond {
-		t.Errorf("under the name of shop were %+v", shop)
+		t.Errorf("route shop = %+v", shop)
 	}
 	if idle := l.Routes[1]; idle.Name != "idle" || len(idle.Codes) != 0 {
-		t.Errorf("nobody came for %+v", idle)
+		t.Errorf("unused route = %+v, want no requests", idle)
 	}
 	for _, c := range l.Lines[2].Codes {
 		if c.Method != "other" {
-			t.Errorf("a client has made up %+v", c)
+			t.Errorf("a nonstandard method created the series %+v", c)
 		}
 	}
 	if len(l.Cores) > mostCores {
@@ -69,20 +69,20 @@ func TestCoresAreGivenOut(t *testing.T) {
 	}
 	own := slices.Compact(slices.Sorted(slices.Values(places[:mostCores])))
 	if l := q.Load(); len(own) != mostCores || l.Running != mostCores+10 || len(l.Cores) != mostCores {
-		t.Errorf("%d of %d have a core of their own, %d run", len(own), mostCores, l.Running)
+		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), mostCores, l.Running)
 	}
 	for _, place := range places {
 		q.End(place, now, Answer{Unaccounted: true})
 	}
 	if again := q.Begin(places[7], now); again != places[7] {
-		t.Errorf("who had core %d gets %d", places[7], again)
+		t.Errorf("Begin(%d) = %d, want the same core", places[7], again)
 	}
 }
 
 // Nonstandard status codes share a few series, and every status is counted.
 func TestCodes(t *testing.T) {
 	if len(codes) > mostCodes {
-		t.Fatalf("%d codes, and there is room for %d", len(codes), mostCodes)
+		t.Fatalf("%d codes, want at most %d", len(codes), mostCodes)
 	}
 	for status, want := range map[int]string{200: "200", 404: "404", 504: "504", 299: "2xx", 599: "5xx", 600: "other", 999: "other", 0: "other"} {
 		if got := codes[codeAt[status]]; got != want {
@@ -109,13 +109,13 @@ func TestAverage(t *testing.T) {
 	}
 	run(1000, 10*time.Millisecond)
 	if got := q.Load().Average; got != 10*time.Millisecond {
-		t.Errorf("the average of equal times is %v", got)
+		t.Errorf("the average of equal durations is %v", got)
 	}
 	now = now.Add(time.Minute)
 	q.End(q.Begin(0, now), now, Answer{Status: 101, Took: time.Hour}) // a WebSocket's lifetime is not a latency
 	run(1000, 20*time.Millisecond)
 	if got := q.Load().Average; got < 19*time.Millisecond || got > 20*time.Millisecond {
-		t.Errorf("a thousand requests later it is %v, want 20ms", got)
+		t.Errorf("after 1000 slower requests the average is %v, want 20ms", got)
 	}
 }
 

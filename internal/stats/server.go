@@ -34,7 +34,7 @@ func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) erro
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("stats: %w", err)
+			return fmt.Errorf("stats: accept: %w", err)
 		case err != nil: // temporary, such as too many open files
 			select {
 			case <-time.After(100 * time.Millisecond):

@@ -27,10 +27,10 @@ func serve(t *testing.T, run func(ctx context.Context, l net.Listener) error) st
 		select {
 		case err := <-gone:
 			if err != nil {
-				t.Errorf("it ended with %v", err)
+				t.Errorf("the server returned %v", err)
 			}
 		case <-time.After(4 * time.Second): // shorter than connTimeout
-			t.Error("it does not end while clients are there")
+			t.Error("the server did not stop while clients were connected")
 		}
 	})
 	return l.Addr().String()
@@ -122,23 +122,23 @@ func TestSilentClients(t *testing.T) {
 					io.WriteString(last, "GET /livez HTTP/1.0\r\n\r\n")
 				}
 				if n, err := io.ReadFull(last, make([]byte, 15)); err != nil || time.Since(began) > 0 {
-					t.Errorf("who comes last reads %d bytes after %v: %v", n, time.Since(began), err)
+					t.Errorf("the newest client read %d bytes after %v: %v", n, time.Since(began), err)
 				}
 				if _, err := io.Copy(io.Discard, first); err != nil || time.Since(began) > 0 {
-					t.Errorf("who came first has its place for %v: %v", time.Since(began), err)
+					t.Errorf("the oldest client stayed connected for %v: %v", time.Since(began), err)
 				}
 				silent := l.dial()
 				time.Sleep(answerWithin + time.Millisecond)
 				synctest.Wait()
 				silent.SetReadDeadline(time.Now())
 				if _, err := io.Copy(io.Discard, silent); err != nil {
-					t.Errorf("who says nothing is still there after %v: %v", time.Since(began), err)
+					t.Errorf("an idle client is still connected after %v: %v", time.Since(began), err)
 				}
 				l.dial()
 				before := time.Now()
 				stop()
 				if err := <-gone; err != nil || time.Since(before) > 0 {
-					t.Errorf("it ended after %v with %v", time.Since(before), err)
+					t.Errorf("the server returned after %v with %v", time.Since(before), err)
 				}
 			})
 		})

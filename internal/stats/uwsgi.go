@@ -163,7 +163,7 @@ func (c Config) JSON(n Node) ([]byte, error) {
 		e.SetIndent("", "\t")
 	}
 	if err := e.Encode(c.report(n)); err != nil {
-		return nil, fmt.Errorf("stats: %w", err)
+		return nil, fmt.Errorf("encode uWSGI stats: %w", err)
 	}
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), nil
 }

@@ -41,6 +41,6 @@ func TestLiveUWSGI(t *testing.T) {
 		}
 	}
 	if len(live) < 80 {
-		t.Errorf("uwsgi told %d keys only: %s", len(live), text)
+		t.Errorf("uwsgi returned only %d keys: %s", len(live), text)
 	}
 }

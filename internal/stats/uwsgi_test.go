@@ -25,7 +25,7 @@ func full() Node {
 		Daemons:   []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
 		Alarms:    []Alarm{{"ops", 9, 2, 5, 1, 3}},
 		Caches:    []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, Most: 100, Key: 64, Block: 8, Hits: 5, Misses: 2, Full: 1, Changes: 3, Changed: now}},
-		Legions:   []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, View: 4839, Quorum: 2, Lord: "a", LordValor: 200, Rules: true, Since: now, Term: 7, Elections: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []Packets{{"in", "taken", 9}}}},
+		Legions:   []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, View: 4839, Quorum: 2, Lord: "a", LordValor: 200, Rules: true, Since: now, Term: 7, Elections: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []Packets{{"in", "accepted", 9}}}},
 		Groups:    []Group{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Times{Took: time.Second}}},
 		Upstreams: []Upstream{{"127.0.0.1:8000", true, 10, 1, &Times{Took: time.Second}}},
 		Retried:   Retries{1, 2, 3},
@@ -125,7 +125,7 @@ func keys(t *testing.T, text []byte, path ...string) (all []string) {
 		var object map[string]json.RawMessage
 		if key == "" {
 			if err := json.Unmarshal(raw, &list); err != nil || len(list) == 0 {
-				t.Fatalf("%q: no list with anything in it: %v", path, err)
+				t.Fatalf("%q: not a non-empty list: %v", path, err)
 			}
 			raw = list[0]
 			continue
@@ -239,7 +239,7 @@ func readAsOthers(t *testing.T, text []byte) telegraf {
 		t.Fatalf("telegraf: %v", err)
 	}
 	if all.PID == 0 || all.Workers[0].PID == 0 || all.Workers[0].Status == "" || all.Workers[0].LastSpawn == 0 || len(all.Workers[0].Apps) == 0 {
-		t.Errorf("telegraf finds nothing in %+v", all)
+		t.Errorf("telegraf: required fields are empty in %+v", all)
 	}
 	return all
 }
@@ -258,10 +258,10 @@ func TestWhatIsLeftOut(t *testing.T) {
 	all := string(ours(t, Config{}))
 	for what, c := range map[string]Config{`"cores"`: {NoCores: true}, `"metrics"`: {NoMetrics: true}, "\n": {Minified: true}} {
 		if text := string(ours(t, c)); !strings.Contains(all, what) || strings.Contains(text, what) {
-			t.Errorf("%+v: %q is there, or was not there before: %s", c, what, text)
+			t.Errorf("%+v: %q must be present by default and absent with this option: %s", c, what, text)
 		}
 	}
 	if !strings.Contains(all, `"respawns": 3`) {
-		t.Error("the starts of daemons are not told as they are")
+		t.Error("the daemon's respawn count is missing or wrong")
 	}
 }

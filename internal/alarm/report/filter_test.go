@@ -39,7 +39,7 @@ func TestFilter(t *testing.T) {
 			t.Errorf("Text(%q) = %q, want %q", text, got, want)
 		}
 		if got := (Filter{}).Text(text); strings.Contains(got, "welcome") || strings.Contains(got, "am9l") {
-			t.Errorf("without secrets of its own Text(%q) = %q", text, got)
+			t.Errorf("without known secrets, Text(%q) = %q", text, got)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestFilterLeavesTheEventAlone(t *testing.T) {
 		}
 	}
 	if strings.ContainsAny(text, "1234567") {
-		t.Errorf("left of the secrets: %s", text)
+		t.Errorf("secrets remain: %s", text)
 	}
 	if e.Tags["api_key"] != "x2" || e.Request.Header["X-Auth-Token"] != "x6" || e.Request.URL != "http://joe:x4@h/?sig=x5" {
 		t.Errorf("the event itself was changed: %+v %+v", e, e.Request)

@@ -12,9 +12,9 @@ func TestAddresses(t *testing.T) {
 		make func() (*Tracker, error)
 		want string
 	}{
-		"as uWSGI has it":     {func() (*Tracker, error) { return Airbrake("http://h:3000/notifier_api/v2/notices", "k", "", "") }, "http://h:3000/notifier_api/v2/notices"},
+		"API v2 URL":          {func() (*Tracker, error) { return Airbrake("http://h:3000/notifier_api/v2/notices", "k", "", "") }, "http://h:3000/notifier_api/v2/notices"},
 		"a project":           {func() (*Tracker, error) { return Airbrake("https://api.airbrake.io", "k", "12", "") }, "https://api.airbrake.io/api/v3/projects/12/notices"},
-		"a whole address":     {func() (*Tracker, error) { return Airbrake("https://h/api/v3/projects/12/notices?key=k", "", "", "") }, "https://h/api/v3/projects/12/notices"},
+		"API v3 URL":          {func() (*Tracker, error) { return Airbrake("https://h/api/v3/projects/12/notices?key=k", "", "", "") }, "https://h/api/v3/projects/12/notices"},
 		"a DSN":               {func() (*Tracker, error) { return Sentry("https://k@sentry.example.com/42", "") }, "https://sentry.example.com/api/42/envelope/"},
 		"a DSN with a prefix": {func() (*Tracker, error) { return Sentry("https://k@h/errors/42/", "") }, "https://h/errors/api/42/envelope/"},
 	} {
@@ -25,7 +25,7 @@ func TestAddresses(t *testing.T) {
 		}
 		req, err := tracker.Request(t.Context(), Event{Kind: "k", Text: "t"})
 		if err != nil || req.URL.String() != tt.want {
-			t.Errorf("%s: asks %v, %v, want %s", name, req.URL, err, tt.want)
+			t.Errorf("%s: URL = %v, %v, want %s", name, req.URL, err, tt.want)
 		}
 	}
 }

@@ -40,10 +40,10 @@ func Airbrake(address, key, project, env string) (*Tracker, error) {
 	case strings.Contains(u.Path, "/notifier_api/"):
 		t.header, t.encode = nil, noticeXML
 	default:
-		return nil, errors.New("it needs projectid=, or an address with /notifier_api/v2/notices")
+		return nil, errors.New("expected projectid= or a URL with the path /notifier_api/v2/notices")
 	}
 	if key == "" {
-		return nil, errors.New("apikey= is missing: the project's settings show it")
+		return nil, errors.New("apikey= is missing: copy it from the project's settings")
 	}
 	u.RawQuery = ""
 	t.url = u.String()
@@ -67,12 +67,12 @@ func Sentry(dsn, env string) (*Tracker, error) {
 	return &Tracker{url: u.String(), key: key, env: env, header: sentryAuth, encode: envelope}, nil
 }
 
-var errDSN = errors.New("this is no DSN: the project's settings show one, such as https://KEY@sentry.example.com/42")
+var errDSN = errors.New("invalid Sentry DSN: copy it from the project's settings, for example https://KEY@sentry.example.com/42")
 
 func parseURL(address string) (*url.URL, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-		return nil, errors.New("it needs an address that begins with http:// or https://")
+		return nil, errors.New("URL must start with http:// or https://")
 	}
 	return u, nil
 }
@@ -87,7 +87,7 @@ func (t *Tracker) Host() string {
 func (t *Tracker) Request(ctx context.Context, e Event) (*http.Request, error) {
 	body, kind, err := t.encode(t, e)
 	if err != nil {
-		return nil, fmt.Errorf("put an event into words: %w", err)
+		return nil, fmt.Errorf("encode event: %w", err)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, t.url, bytes.NewReader(body))
 	if err != nil {
