@@ -18,10 +18,10 @@ import (
 
 // clientTimeoutMargin is added to the server's timeout to obtain the client's. The client needs its own timeout because
 // a node that is paused (SIGSTOP) or swapping accepts connections but never responds.
-const grace = 2 * time.Second
+const clientTimeoutMargin = 2 * time.Second
 
 // maxResponseBytes limits the size of a JSON response that the client reads.
-const maxAnswer = 64 << 20
+const maxResponseBytes = 64 << 20
 
 // Client calls the admin API of a node on the same machine. It is safe for concurrent use. It opens a new connection
 // for each call, so it does not need to be closed.
@@ -42,8 +42,8 @@ func NewClient(dir string) *Client {
 }
 
 func (c *Client) dial(ctx context.Context, _, _ string) (conn net.Conn, err error) {
-	err = inDir(c.dir, func(short string) error {
-		conn, err = new(net.Dialer).DialContext(ctx, "unix", short)
+	err = withShortSocketPath(c.dir, func(shortPath string) error {
+		conn, err = new(net.Dialer).DialContext(ctx, "unix", shortPath)
 		return err
 	})
 	return conn, err
@@ -52,22 +52,22 @@ func (c *Client) dial(ctx context.Context, _, _ string) (conn net.Conn, err erro
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	var s Status
-	return s, c.do(ctx, answerWithin, http.MethodGet, "/v1/status", nil, &s)
+	return s, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/status", nil, &s)
 }
 
 // Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
 // applied.
 func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error) {
 	var a CacheAnswer
-	if err := onlyText(r.Key, r.Cache); err != nil {
+	if err := checkUTF8(r.Key, r.Cache); err != nil {
 		return a, err
 	}
-	return a, c.do(ctx, answerWithin, http.MethodPost, "/v1/cache", r, &a)
+	return a, c.do(ctx, defaultTimeout, http.MethodPost, "/v1/cache", r, &a)
 }
 
 // checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes
 // and so silently change a key or user name.
-func onlyText(all ...string) error {
+func checkUTF8(all ...string) error {
 	for _, text := range all {
 		if !utf8.ValidString(text) {
 			return &Error{BadRequest, fmt.Sprintf("%q is not valid UTF-8, which JSON requires", text)}
@@ -83,62 +83,62 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	if !on {
 		path += "?off=1"
 	}
-	return c.do(ctx, handOverWithin, http.MethodPost, path, nil, nil)
+	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
 }
 
 // StepDown hands a legion over to the next best member, waiting up to a minute. The node must be the legion's lord. It
 // remains eligible and may be elected again.
 func (c *Client) StepDown(ctx context.Context, legion string) error {
-	return c.do(ctx, handOverWithin, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/step-down", nil, nil)
+	return c.do(ctx, handoverTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/step-down", nil, nil)
 }
 
 // Forget removes a permanently lost node, given by name or ID, from the Raft groups. It fails if that node is alive.
 func (c *Client) Forget(ctx context.Context, node string) error {
-	return c.do(ctx, answerWithin, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
+	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
 }
 
 // CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on the other
 // reachable nodes.
 func (c *Client) CronRuns(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
-	return runs, c.do(ctx, answerWithin, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
+	return runs, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
 }
 
 // StartCronJob starts a cron job now and returns without waiting for it. Poll [Client.CronHistory] for the result.
 func (c *Client) CronRun(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
-	return run, c.do(ctx, answerWithin, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
+	return run, c.do(ctx, defaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
 // and configuration, which may take up to a minute. Poll [Client.Status] for completion.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (Upgrading, error) {
 	var u Upgrading
-	return u, c.do(ctx, handOverWithin, http.MethodPost, "/v1/upgrade", r, &u)
+	return u, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
 }
 
 // TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
 // an error; see the response.
 func (c *Client) AuthTest(ctx context.Context, r AuthTest) (AuthTested, error) {
 	var t AuthTested
-	if err := onlyText(r.Route, r.User); err != nil {
+	if err := checkUTF8(r.Route, r.User); err != nil {
 		return t, err
 	}
-	return t, c.do(ctx, loginWithin, http.MethodPost, "/v1/auth/test", r, &t)
+	return t, c.do(ctx, authTestTimeout, http.MethodPost, "/v1/auth/test", r, &t)
 }
 
 // RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
 func (c *Client) RaiseAlarm(ctx context.Context, name, text string) error {
-	if err := onlyText(name, text); err != nil {
+	if err := checkUTF8(name, text); err != nil {
 		return err
 	}
-	return c.do(ctx, answerWithin, http.MethodPost, "/v1/alarms/"+url.PathEscape(name), AlarmRequest{text}, nil)
+	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name), AlarmRequest{text}, nil)
 }
 
 // TestAlarm sends a test message through the named alarm and waits up to 30 seconds. It returns an error if delivery
 // fails.
 func (c *Client) TestAlarm(ctx context.Context, name string) error {
-	return c.do(ctx, alarmWithin, http.MethodPost, "/v1/alarms/"+url.PathEscape(name)+"/test", nil, nil)
+	return c.do(ctx, alarmTestTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name)+"/test", nil, nil)
 }
 
 // Backup writes a tar archive of the cluster's committed state to w, taking up to 10 minutes. If stale is true, it
@@ -148,7 +148,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	if stale {
 		path += "?stale=1"
 	}
-	ctx, cancel := context.WithTimeout(ctx, backUpWithin+grace)
+	ctx, cancel := context.WithTimeout(ctx, backupTimeout+clientTimeoutMargin)
 	defer cancel()
 	resp, err := c.send(ctx, http.MethodGet, path, nil)
 	if err != nil {
@@ -162,22 +162,22 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 }
 
 // do sends body as JSON and decodes the response into the value that into points to. Either may be nil.
-func (c *Client) do(ctx context.Context, within time.Duration, method, path string, body, into any) error {
-	limited, cancel := context.WithTimeout(ctx, within+grace)
+func (c *Client) do(ctx context.Context, timeout time.Duration, method, path string, body, into any) error {
+	limited, cancel := context.WithTimeout(ctx, timeout+clientTimeoutMargin)
 	defer cancel()
 	resp, err := c.send(limited, method, path, body)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return c.unreachable(ctx, err)
 	}
 	if into == nil {
 		return nil
 	}
-	if err := json.Unmarshal(answer, into); err != nil {
+	if err := json.Unmarshal(data, into); err != nil {
 		return &Error{Failed, fmt.Sprintf("decode response from node: %v", err)}
 	}
 	return nil
@@ -185,15 +185,15 @@ func (c *Client) do(ctx context.Context, within time.Duration, method, path stri
 
 // send sends a request and returns the response if its status is 200. The caller must close the response body.
 func (c *Client) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
-	var send io.Reader
+	var reqBody io.Reader
 	if body != nil {
 		b, err := json.Marshal(body)
 		if err != nil {
 			return nil, &Error{BadRequest, err.Error()}
 		}
-		send = bytes.NewReader(b)
+		reqBody = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, "http://node"+path, send)
+	req, err := http.NewRequestWithContext(ctx, method, "http://node"+path, reqBody)
 	if err != nil {
 		return nil, &Error{BadRequest, err.Error()}
 	}
@@ -205,12 +205,12 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return nil, c.unreachable(ctx, err)
 	}
 	e := &Error{}
-	if err := json.Unmarshal(answer, e); err != nil || e.Text == "" || e.Kind == "" {
+	if err := json.Unmarshal(data, e); err != nil || e.Text == "" || e.Kind == "" {
 		return nil, &Error{Failed, "unexpected response from node: " + resp.Status}
 	}
 	return nil, e

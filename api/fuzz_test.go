@@ -12,9 +12,9 @@ import (
 )
 
 // roundTripFunc is an http.RoundTripper that computes the response with a function.
-type fuzzed func(*http.Request) *http.Response
+type roundTripFunc func(*http.Request) *http.Response
 
-func (f fuzzed) RoundTrip(r *http.Request) (*http.Response, error) { return f(r), nil }
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r), nil }
 
 // Every request gets a JSON response with a documented status, and reaches the node only through the matching route.
 func FuzzRequest(f *testing.F) {
@@ -65,7 +65,7 @@ func FuzzReply(f *testing.F) {
 	f.Add(500, `{"kind":"","error":""}`)
 	f.Fuzz(func(t *testing.T, status int, body string) {
 		c := NewClient("nowhere")
-		c.http.Transport = fuzzed(func(r *http.Request) *http.Response {
+		c.http.Transport = roundTripFunc(func(r *http.Request) *http.Response {
 			w := httptest.NewRecorder()
 			_, _ = w.WriteString(body)
 			resp := w.Result()

@@ -17,61 +17,61 @@ import (
 
 // maxRequestBytes limits the size of a request body. The largest cache value is 1 MiB, or 1.4 MiB in base64; the rest
 // is for the key and the JSON syntax.
-const maxBody = 2 << 20
+const maxRequestBytes = 2 << 20
 
 const (
 	// defaultTimeout applies to most requests, so that a node without a quorum returns an error instead of hanging.
-	answerWithin = 5 * time.Second
+	defaultTimeout = 5 * time.Second
 	// handoverTimeout applies to drain, step-down and upgrade, which may wait for daemons to stop.
-	handOverWithin = time.Minute
+	handoverTimeout = time.Minute
 	// backupTimeout applies to a backup, including its transfer.
-	backUpWithin = 10 * time.Minute
+	backupTimeout = 10 * time.Minute
 	// authTestTimeout applies to an authentication test, which may call several backends with timeouts of their own.
-	loginWithin = 30 * time.Second
+	authTestTimeout = 30 * time.Second
 	// alarmTestTimeout applies to an alarm test, which waits for the remote receiver.
-	alarmWithin = 30 * time.Second
+	alarmTestTimeout = 30 * time.Second
 	// readHeaderTimeout and readTimeout limit the time to read a request.
-	headWithin, bodyWithin = 5 * time.Second, 30 * time.Second
+	readHeaderTimeout, readTimeout = 5 * time.Second, 30 * time.Second
 	// shutdownTimeout is how long in-flight requests may continue at shutdown, and again how long they may take to
 	// return after being canceled.
-	closeWithin = time.Second
+	shutdownTimeout = time.Second
 )
 
 // route is one API endpoint. Its handle function returns a value to encode as JSON, or a *streamResponse.
 type route struct {
 	method, path string
-	within       time.Duration
-	answer       func(ctx context.Context, r *http.Request, n Node) (any, error)
+	timeout      time.Duration
+	handle       func(ctx context.Context, r *http.Request, n Node) (any, error)
 }
 
 // routes returns all endpoints under /v1.
 func routes() []route {
 	return []route{
-		{http.MethodGet, "/v1/status", answerWithin, answerStatus},
-		{http.MethodPost, "/v1/cache", answerWithin, answerCache},
-		{http.MethodPost, "/v1/drain", handOverWithin, answerDrain},
-		{http.MethodPost, "/v1/legions/{name}/step-down", handOverWithin, answerStepDown},
-		{http.MethodPost, "/v1/members/{name}/forget", answerWithin, answerForget},
-		{http.MethodPost, "/v1/upgrade", handOverWithin, answerUpgrade},
-		{http.MethodGet, "/v1/backup", backUpWithin, answerBackup},
-		{http.MethodPost, "/v1/auth/test", loginWithin, answerAuthTest},
-		{http.MethodPost, "/v1/alarms/{name}", answerWithin, answerAlarm},
-		{http.MethodPost, "/v1/alarms/{name}/test", alarmWithin, answerAlarmTest},
-		{http.MethodGet, "/v1/crons/{name}/runs", answerWithin, answerCronRuns},
-		{http.MethodPost, "/v1/crons/{name}/run", answerWithin, answerCronRun},
+		{http.MethodGet, "/v1/status", defaultTimeout, handleStatus},
+		{http.MethodPost, "/v1/cache", defaultTimeout, handleCache},
+		{http.MethodPost, "/v1/drain", handoverTimeout, handleDrain},
+		{http.MethodPost, "/v1/legions/{name}/step-down", handoverTimeout, handleStepDown},
+		{http.MethodPost, "/v1/members/{name}/forget", defaultTimeout, handleForget},
+		{http.MethodPost, "/v1/upgrade", handoverTimeout, handleUpgrade},
+		{http.MethodGet, "/v1/backup", backupTimeout, handleBackup},
+		{http.MethodPost, "/v1/auth/test", authTestTimeout, handleAuthTest},
+		{http.MethodPost, "/v1/alarms/{name}", defaultTimeout, handleRaiseAlarm},
+		{http.MethodPost, "/v1/alarms/{name}/test", alarmTestTimeout, handleAlarmTest},
+		{http.MethodGet, "/v1/crons/{name}/runs", defaultTimeout, handleCronHistory},
+		{http.MethodPost, "/v1/crons/{name}/run", defaultTimeout, handleStartCronJob},
 	}
 }
 
 // streamResponse is a response body that is copied to the client instead of being encoded as JSON.
-type stream struct {
-	kind string
-	size int64
+type streamResponse struct {
+	contentType string
+	size        int64
 	io.ReadCloser
 }
 
-func answerStatus(_ context.Context, _ *http.Request, n Node) (any, error) { return n.Status(), nil }
+func handleStatus(_ context.Context, _ *http.Request, n Node) (any, error) { return n.Status(), nil }
 
-func answerCache(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleCache(ctx context.Context, r *http.Request, n Node) (any, error) {
 	var req CacheRequest
 	if err := decode(r.Body, &req); err != nil {
 		return nil, err
@@ -79,33 +79,33 @@ func answerCache(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.Cache(ctx, req)
 }
 
-func answerDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
-	off, err := flag(r, "off")
+func handleDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
+	off, err := boolParam(r, "off")
 	if err != nil {
 		return nil, err
 	}
 	return Drained{!off}, n.Drain(ctx, !off)
 }
 
-func answerStepDown(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleStepDown(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
 	return SteppedDown{name}, n.StepDown(ctx, name)
 }
 
-func answerForget(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleForget(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
 	return Forgotten{name}, n.Forget(ctx, name)
 }
 
-func answerCronRuns(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleCronHistory(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.CronRuns(ctx, r.PathValue("name"))
 }
 
-func answerCronRun(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleStartCronJob(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.CronRun(ctx, r.PathValue("name"))
 }
 
-func answerUpgrade(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleUpgrade(ctx context.Context, r *http.Request, n Node) (any, error) {
 	var req UpgradeRequest
 	if err := decode(r.Body, &req); err != nil {
 		return nil, err
@@ -113,8 +113,8 @@ func answerUpgrade(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.Upgrade(ctx, req)
 }
 
-func answerBackup(ctx context.Context, r *http.Request, n Node) (any, error) {
-	stale, err := flag(r, "stale")
+func handleBackup(ctx context.Context, r *http.Request, n Node) (any, error) {
+	stale, err := boolParam(r, "stale")
 	if err != nil {
 		return nil, err
 	}
@@ -122,11 +122,11 @@ func answerBackup(ctx context.Context, r *http.Request, n Node) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &stream{"application/x-tar", size, body}, nil
+	return &streamResponse{"application/x-tar", size, body}, nil
 }
 
 // boolParam parses a query parameter that must be 0, 1 or absent.
-func flag(r *http.Request, name string) (bool, error) {
+func boolParam(r *http.Request, name string) (bool, error) {
 	switch v := r.URL.Query().Get(name); v {
 	case "", "0":
 		return false, nil
@@ -137,7 +137,7 @@ func flag(r *http.Request, name string) (bool, error) {
 	}
 }
 
-func answerAuthTest(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleAuthTest(ctx context.Context, r *http.Request, n Node) (any, error) {
 	var req AuthTest
 	if err := decode(r.Body, &req); err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func answerAuthTest(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.AuthTest(ctx, req)
 }
 
-func answerAlarm(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleRaiseAlarm(ctx context.Context, r *http.Request, n Node) (any, error) {
 	var req AlarmRequest
 	if err := decode(r.Body, &req); err != nil {
 		return nil, err
@@ -154,7 +154,7 @@ func answerAlarm(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return Alarmed{name}, n.RaiseAlarm(ctx, name, req.Text)
 }
 
-func answerAlarmTest(ctx context.Context, r *http.Request, n Node) (any, error) {
+func handleAlarmTest(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
 	return Alarmed{name}, n.TestAlarm(ctx, name)
 }
@@ -189,31 +189,31 @@ func Handler(n Node) http.Handler {
 	mux := http.NewServeMux()
 	for _, rt := range routes() {
 		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) {
-			r.Body = http.MaxBytesReader(w, r.Body, maxBody)
-			ctx, cancel := context.WithTimeout(r.Context(), rt.within)
+			r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
+			ctx, cancel := context.WithTimeout(r.Context(), rt.timeout)
 			defer cancel()
-			answer, err := rt.answer(ctx, r, n)
+			result, err := rt.handle(ctx, r, n)
 			if err != nil {
-				fail(w, err)
+				writeError(w, err)
 				return
 			}
-			if s, ok := answer.(*stream); ok {
+			if s, ok := result.(*streamResponse); ok {
 				s.send(w)
 				return
 			}
-			reply(w, http.StatusOK, answer)
+			writeJSON(w, http.StatusOK, result)
 		})
 		mux.HandleFunc(rt.path, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Allow", rt.method)
-			reply(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s requires method %s, not %s", r.URL.Path, rt.method, r.Method)})
+			writeJSON(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s requires method %s, not %s", r.URL.Path, rt.method, r.Method)})
 		})
 	}
-	pages := n.Pages()
+	monitoring := n.Pages()
 	for _, path := range []string{"/metrics", "/livez", "/readyz"} {
-		mux.Handle(path, pages)
+		mux.Handle(path, monitoring)
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		fail(w, &Error{NotFound, fmt.Sprintf("no such endpoint: %s", r.URL.Path)})
+		writeError(w, &Error{NotFound, fmt.Sprintf("no such endpoint: %s", r.URL.Path)})
 	})
 	return mux
 }
@@ -221,20 +221,20 @@ func Handler(n Node) http.Handler {
 // Serve serves the API of n on l until ctx is done, and closes l. In-flight requests then have one second to finish
 // before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
 func Serve(ctx context.Context, l net.Listener, n Node) error {
-	requests, callOff := context.WithCancel(context.WithoutCancel(ctx))
-	defer callOff()
-	var underWay sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
+	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelRequests()
+	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	handler := Handler(n)
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if underWay.TryRLock() {
-				defer underWay.RUnlock()
+			if inFlight.TryRLock() {
+				defer inFlight.RUnlock()
 				handler.ServeHTTP(w, r)
 			}
 		}),
 		BaseContext:       func(net.Listener) context.Context { return requests },
-		ReadHeaderTimeout: headWithin,
-		ReadTimeout:       bodyWithin,
+		ReadHeaderTimeout: readHeaderTimeout,
+		ReadTimeout:       readTimeout,
 		IdleTimeout:       time.Minute,
 	}
 	failed := make(chan error, 1)
@@ -246,7 +246,7 @@ func Serve(ctx context.Context, l net.Listener, n Node) error {
 	case <-ctx.Done():
 	}
 	if !shutdown(ctx, srv) {
-		callOff()
+		cancelRequests()
 		if !shutdown(ctx, srv) {
 			srv.Close()
 		}
@@ -254,34 +254,34 @@ func Serve(ctx context.Context, l net.Listener, n Node) error {
 	if err == nil {
 		<-failed // http.ErrServerClosed
 	}
-	underWay.Lock()
+	inFlight.Lock()
 	return err
 }
 
 // shutdown stops accepting requests and reports whether the in-flight ones finished within shutdownTimeout.
 func shutdown(ctx context.Context, srv *http.Server) bool {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeWithin)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	return srv.Shutdown(ctx) == nil
 }
 
 // send copies the stream to w and closes it. A copy error cannot be reported, but Content-Length lets the client detect
 // truncation.
-func (s *stream) send(w http.ResponseWriter) {
+func (s *streamResponse) send(w http.ResponseWriter) {
 	defer s.Close()
-	w.Header().Set("Content-Type", s.kind)
+	w.Header().Set("Content-Type", s.contentType)
 	w.Header().Set("Content-Length", strconv.FormatInt(s.size, 10))
 	_, _ = io.Copy(w, s)
 }
 
-func reply(w http.ResponseWriter, status int, v any) {
+func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }
 
 // writeError writes err as an error response. It is the only place that maps errors to kinds.
-func fail(w http.ResponseWriter, err error) {
+func writeError(w http.ResponseWriter, err error) {
 	var e *Error
 	switch {
 	case errors.As(err, &e):
@@ -292,5 +292,5 @@ func fail(w http.ResponseWriter, err error) {
 	default:
 		e = &Error{Failed, err.Error()}
 	}
-	reply(w, e.Kind.Status(), e)
+	writeJSON(w, e.Kind.Status(), e)
 }

@@ -102,22 +102,22 @@ func (f *fakeNode) StepDown(ctx context.Context, legion string) error {
 	return nil
 }
 
-func ask(n Node, method, path string, body io.Reader) *httptest.ResponseRecorder {
+func doRequest(n Node, method, path string, body io.Reader) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	Handler(n).ServeHTTP(w, httptest.NewRequest(method, path, body))
 	return w
 }
 
 // The monitoring endpoints are served next to /v1.
-func TestPages(t *testing.T) {
+func TestHandlerServesMonitoringEndpoints(t *testing.T) {
 	for _, path := range []string{"/metrics", "/livez", "/readyz"} {
-		if w := ask(&fakeNode{}, http.MethodGet, path, nil); w.Code != 200 || w.Body.String() != "page "+path {
+		if w := doRequest(&fakeNode{}, http.MethodGet, path, nil); w.Code != 200 || w.Body.String() != "page "+path {
 			t.Errorf("%s: %d %s", path, w.Code, w.Body)
 		}
 	}
 }
 
-func TestFailures(t *testing.T) {
+func TestHandlerMapsErrorsToKindsAndStatuses(t *testing.T) {
 	for name, tt := range map[string]struct {
 		err    error
 		status int
@@ -137,7 +137,7 @@ func TestFailures(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := &fakeNode{cache: func(context.Context, CacheRequest) (CacheAnswer, error) { return CacheAnswer{}, tt.err }}
-			w := ask(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
+			w := doRequest(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
 				t.Fatalf("response %q: %v", w.Body, err)
@@ -149,7 +149,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-func TestExitCodes(t *testing.T) {
+func TestErrorKindExitCodes(t *testing.T) {
 	for kind, want := range map[Kind]int{Failed: 1, BadRequest: 2, NotFound: 1, Conflict: 1, Unreachable: 3, NoQuorum: 4, "moved": 1} {
 		if got := kind.ExitCode(); got != want {
 			t.Errorf("%s.ExitCode() = %d, want %d", kind, got, want)
@@ -157,7 +157,7 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-func TestRefusedRequests(t *testing.T) {
+func TestHandlerRejectsInvalidRequests(t *testing.T) {
 	deep := strings.Repeat("[", 1<<20)
 	for name, tt := range map[string]struct {
 		method, path, body string
@@ -175,7 +175,7 @@ func TestRefusedRequests(t *testing.T) {
 		"number over 64 bits":     {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":9223372036854775808}`, 400, "invalid JSON"},
 		"number with a fraction":  {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":1.5}`, 400, "invalid JSON"},
 		"invalid base64":          {"POST", "/v1/cache", `{"verb":"set","key":"a","value":"%"}`, 400, "invalid JSON"},
-		"longer than any value":   {"POST", "/v1/cache", `{"verb":"` + strings.Repeat("a", maxBody) + `"}`, 400, "longer"},
+		"longer than any value":   {"POST", "/v1/cache", `{"verb":"` + strings.Repeat("a", maxRequestBytes) + `"}`, 400, "longer"},
 		"alarm without JSON":      {"POST", "/v1/alarms/ops", "disk full", 400, "invalid JSON"},
 		"unknown alarm":           {"POST", "/v1/alarms/dev", `{"text":"disk full"}`, 404, "no such alarm"},
 		"undeliverable alarm":     {"POST", "/v1/alarms/dev/test", "", 500, "delivery failed"},
@@ -190,7 +190,7 @@ func TestRefusedRequests(t *testing.T) {
 				t.Errorf("Cache was called with %+v", r)
 				return CacheAnswer{}, nil
 			}}
-			w := ask(n, tt.method, tt.path, strings.NewReader(tt.body))
+			w := doRequest(n, tt.method, tt.path, strings.NewReader(tt.body))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
 				t.Fatalf("response %q: %v", w.Body, err)
@@ -202,7 +202,7 @@ func TestRefusedRequests(t *testing.T) {
 	}
 }
 
-func TestLargestValueFits(t *testing.T) {
+func TestHandlerAcceptsLargestCacheValue(t *testing.T) {
 	value := bytes.Repeat([]byte{0xff}, 1<<20) // the maximum cache blocksize
 	var got CacheRequest
 	n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
@@ -211,7 +211,7 @@ func TestLargestValueFits(t *testing.T) {
 	}}
 	key := strings.Repeat("k", 4096)
 	body := fmt.Sprintf(`{"verb":"set","key":%q,"value":%q}`, key, base64.StdEncoding.EncodeToString(value))
-	if w := ask(n, http.MethodPost, "/v1/cache", strings.NewReader(body)); w.Code != http.StatusOK {
+	if w := doRequest(n, http.MethodPost, "/v1/cache", strings.NewReader(body)); w.Code != http.StatusOK {
 		t.Fatalf("set of 1 MiB = %d %s", w.Code, w.Body)
 	}
 	if !bytes.Equal(got.Value, value) || got.Key != key {
@@ -219,7 +219,7 @@ func TestLargestValueFits(t *testing.T) {
 	}
 }
 
-func TestOperationsHaveADeadline(t *testing.T) {
+func TestHandlerSetsDeadlinePerEndpoint(t *testing.T) {
 	var left time.Duration
 	note := func(ctx context.Context) {
 		at, _ := ctx.Deadline() // the zero time if there is no deadline
@@ -235,13 +235,13 @@ func TestOperationsHaveADeadline(t *testing.T) {
 			return nil
 		},
 	}
-	ask(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
-	if left <= 0 || left > answerWithin {
-		t.Errorf("cache operation timeout = %v, want up to %v", left, answerWithin)
+	doRequest(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
+	if left <= 0 || left > defaultTimeout {
+		t.Errorf("cache operation timeout = %v, want up to %v", left, defaultTimeout)
 	}
-	ask(n, http.MethodPost, "/v1/legions/web/step-down", nil)
-	if left <= answerWithin || left > handOverWithin {
-		t.Errorf("step-down timeout = %v, want up to %v", left, handOverWithin)
+	doRequest(n, http.MethodPost, "/v1/legions/web/step-down", nil)
+	if left <= defaultTimeout || left > handoverTimeout {
+		t.Errorf("step-down timeout = %v, want up to %v", left, handoverTimeout)
 	}
 }
 

@@ -21,17 +21,17 @@ const SocketName = "cohort.sock"
 // and accepts only this process's user and root.
 func Listen(dir string) (net.Listener, error) {
 	var l net.Listener
-	err := inDir(dir, func(short string) error {
+	err := withShortSocketPath(dir, func(shortPath string) error {
 		if err := os.Remove(filepath.Join(dir, SocketName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-		ul, err := net.ListenUnix("unix", &net.UnixAddr{Name: short, Net: "unix"})
+		ul, err := net.ListenUnix("unix", &net.UnixAddr{Name: shortPath, Net: "unix"})
 		if err != nil {
 			return err
 		}
 		ul.SetUnlinkOnClose(false) // shortPath is invalid by the time the listener closes
-		l = &ownerOnly{UnixListener: ul, path: filepath.Join(dir, SocketName)}
-		return os.Chmod(short, 0o600)
+		l = &peerCredListener{UnixListener: ul, path: filepath.Join(dir, SocketName)}
+		return os.Chmod(shortPath, 0o600)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open admin socket in %s: %w", dir, err)
@@ -43,12 +43,12 @@ func Listen(dir string) (net.Listener, error) {
 // upgrade. Closing l then no longer removes the socket, so clients that connect during the upgrade wait instead of
 // being refused. It panics unless l came from [Listen] or [ResumeListener].
 func Keep(l net.Listener) (*os.File, error) {
-	own := l.(*ownerOnly)
-	f, err := own.File()
+	listener := l.(*peerCredListener)
+	f, err := listener.File()
 	if err != nil {
 		return nil, fmt.Errorf("export admin socket: %w", err)
 	}
-	own.kept.Store(true)
+	listener.exported.Store(true)
 	return f, nil
 }
 
@@ -65,12 +65,12 @@ func Resume(dir string, socket *os.File) (net.Listener, error) {
 		l.Close()
 		return nil, fmt.Errorf("resume admin socket in %s: inherited descriptor is not a unix socket", dir)
 	}
-	return &ownerOnly{UnixListener: ul, path: filepath.Join(dir, SocketName)}, nil
+	return &peerCredListener{UnixListener: ul, path: filepath.Join(dir, SocketName)}, nil
 }
 
 // withShortSocketPath calls f with a path to the socket in dir that fits the 108 bytes of sockaddr_un, however long dir
 // is. The path goes through /proc/self/fd and is valid only during the call.
-func inDir(dir string, f func(short string) error) error {
+func withShortSocketPath(dir string, f func(shortPath string) error) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -80,20 +80,20 @@ func inDir(dir string, f func(short string) error) error {
 }
 
 // peerCredListener is a unix listener that accepts connections only from this process's user and from root.
-type ownerOnly struct {
+type peerCredListener struct {
 	*net.UnixListener
-	path string
-	kept atomic.Bool // Close leaves the socket file in place
+	path     string
+	exported atomic.Bool // Close leaves the socket file in place
 }
 
-func (l *ownerOnly) Accept() (net.Conn, error) {
+func (l *peerCredListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.AcceptUnix()
 		if err != nil {
 			return nil, err
 		}
-		uid, err := peerUser(c)
-		if err == nil && mayAsk(uid, os.Geteuid()) {
+		uid, err := peerUID(c)
+		if err == nil && isAuthorizedUID(uid, os.Geteuid()) {
 			return c, nil
 		}
 		c.Close()
@@ -101,16 +101,16 @@ func (l *ownerOnly) Accept() (net.Conn, error) {
 }
 
 // isAuthorizedUID reports whether the user peer may use the API of a node that runs as the user own.
-func mayAsk(peer uint32, own int) bool { return peer == 0 || int64(peer) == int64(own) }
+func isAuthorizedUID(peer uint32, own int) bool { return peer == 0 || int64(peer) == int64(own) }
 
-func (l *ownerOnly) Close() error {
-	if l.kept.Load() {
+func (l *peerCredListener) Close() error {
+	if l.exported.Load() {
 		return l.UnixListener.Close()
 	}
 	return errors.Join(l.UnixListener.Close(), os.Remove(l.path))
 }
 
-func peerUser(c *net.UnixConn) (uint32, error) {
+func peerUID(c *net.UnixConn) (uint32, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return 0, err

@@ -15,7 +15,7 @@ import (
 )
 
 // The listener rejects another user even if the socket's mode allows everyone. The test needs root.
-func TestOtherUser(t *testing.T) {
+func TestListenerRejectsOtherUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Missing(t, "switching users requires root")
 	}
@@ -32,7 +32,7 @@ func TestOtherUser(t *testing.T) {
 		}
 	}
 	for uid, want := range map[int]string{0: "HTTP/1.0 200", 65534: ""} {
-		got, err := askAs(uid, path)
+		got, err := getStatusAsUser(uid, path)
 		if err != nil || !strings.HasPrefix(got, want) || want == "" && got != "" {
 			t.Errorf("user %d got %q, %v, want %q", uid, got, err, want)
 		}
@@ -40,7 +40,7 @@ func TestOtherUser(t *testing.T) {
 	if err := os.Chmod(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := askAs(65534, path); !errors.Is(err, unix.EACCES) {
+	if _, err := getStatusAsUser(65534, path); !errors.Is(err, unix.EACCES) {
 		t.Errorf("connecting as user 65534 to a socket with mode 0600 = %v, want EACCES", err)
 	}
 }

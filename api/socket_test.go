@@ -56,7 +56,7 @@ func kindOf(err error) Kind {
 }
 
 // A client that connects between ExportListener and ResumeListener waits and is then served.
-func TestSocketGoesFromProgramToProgram(t *testing.T) {
+func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	dir := t.TempDir()
 	l, err := Listen(dir)
 	if err != nil {
@@ -84,8 +84,8 @@ func TestSocketGoesFromProgramToProgram(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- Serve(ctx, next, &fakeNode{}) }()
-	if answer, err := io.ReadAll(waiting); err != nil || !strings.Contains(string(answer), "200 OK") {
-		t.Errorf("a request sent during the handoff got %q, %v", answer, err)
+	if response, err := io.ReadAll(waiting); err != nil || !strings.Contains(string(response), "200 OK") {
+		t.Errorf("a request sent during the handoff got %q, %v", response, err)
 	}
 	cancel()
 	if err := <-done; err != nil {
@@ -103,7 +103,7 @@ func TestSocketGoesFromProgramToProgram(t *testing.T) {
 	}
 }
 
-func TestClientAndServer(t *testing.T) {
+func TestClientRoundTripsRequests(t *testing.T) {
 	n := &fakeNode{}
 	dir, _ := serve(t, n)
 	c := NewClient(dir)
@@ -144,14 +144,14 @@ func TestClientAndServer(t *testing.T) {
 	if _, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/not/ours"}); kindOf(err) != Conflict {
 		t.Errorf("Upgrade() with an invalid binary = %v, want a conflict", err)
 	}
-	var asked string
+	var requested string
 	n.stepDown = func(_ context.Context, legion string) error {
-		asked = legion
+		requested = legion
 		return &Error{Conflict, "not lord"}
 	}
 	const name = "a/b c?d%"
-	if err := c.StepDown(ctx, name); kindOf(err) != Conflict || err.Error() != "not lord" || asked != name {
-		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, asked)
+	if err := c.StepDown(ctx, name); kindOf(err) != Conflict || err.Error() != "not lord" || requested != name {
+		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, requested)
 	}
 	amount := int64(-9223372036854775808)
 	want := CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
@@ -169,7 +169,7 @@ func TestClientAndServer(t *testing.T) {
 	}
 }
 
-func TestConcurrentRequests(t *testing.T) {
+func TestServeHandlesConcurrentClients(t *testing.T) {
 	n := &fakeNode{}
 	dir, _ := serve(t, n)
 	const clients, each = 16, 50
@@ -197,7 +197,7 @@ func TestConcurrentRequests(t *testing.T) {
 	}
 }
 
-func TestLongDirectory(t *testing.T) {
+func TestListenSupportsLongDirectoryPath(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("d", 100), strings.Repeat("e", 100))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -235,7 +235,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	}
 }
 
-func TestUnreachable(t *testing.T) {
+func TestClientReportsMissingNodeAsUnreachable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -251,20 +251,20 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
-func TestMayAsk(t *testing.T) {
+func TestIsAuthorizedUID(t *testing.T) {
 	for _, tt := range []struct {
 		peer uint32
 		own  int
 		want bool
 	}{{0, 0, true}, {0, 1000, true}, {1000, 1000, true}, {1001, 1000, false}, {1000, 0, false}, {1<<32 - 2, 1000, false}} {
-		if got := mayAsk(tt.peer, tt.own); got != tt.want {
+		if got := isAuthorizedUID(tt.peer, tt.own); got != tt.want {
 			t.Errorf("mayAsk(%d, %d) = %v, want %v", tt.peer, tt.own, got, tt.want)
 		}
 	}
 }
 
 // getStatusAsUser requests the status from a thread that runs as uid. The thread exits afterwards.
-func askAs(uid int, path string) (answer string, err error) {
+func getStatusAsUser(uid int, path string) (response string, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -273,14 +273,14 @@ func askAs(uid int, path string) (answer string, err error) {
 			err = fmt.Errorf("become user %d: %w", uid, e)
 			return
 		}
-		answer, err = rawAsk(path)
+		response, err = getStatusRaw(path)
 	}()
 	<-done
-	return answer, err
+	return response, err
 }
 
 // getStatusRaw requests the status with raw system calls, because net.Dial may switch to another thread.
-func rawAsk(path string) (string, error) {
+func getStatusRaw(path string) (string, error) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return "", err
@@ -300,32 +300,32 @@ func rawAsk(path string) (string, error) {
 }
 
 func TestServeWaitsForRequests(t *testing.T) {
-	began, ended := make(chan struct{}), false
+	started, finished := make(chan struct{}), false
 	n := &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
-		close(began)
+		close(started)
 		<-ctx.Done() // shutdown cancels a request that takes too long
-		ended = true
+		finished = true
 		return CacheAnswer{}, ctx.Err()
 	}}
 	dir, stop := serve(t, n)
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		_, err := NewClient(dir).Cache(context.WithoutCancel(t.Context()), CacheRequest{Verb: "get", Key: "a"})
-		answer <- err
+		result <- err
 	}()
-	<-began
+	<-started
 	if err := stop(); err != nil {
 		t.Errorf("Serve = %v, want nil", err)
 	}
-	if !ended {
+	if !finished {
 		t.Error("Serve returned before the in-flight request finished")
 	}
-	if err := <-answer; kindOf(err) != NoQuorum || !strings.Contains(err.Error(), "stopping") {
+	if err := <-result; kindOf(err) != NoQuorum || !strings.Contains(err.Error(), "stopping") {
 		t.Errorf("request canceled by shutdown = %v, want %s", err, NoQuorum)
 	}
 }
 
-func TestServeFailsWithItsListener(t *testing.T) {
+func TestServeReturnsListenerError(t *testing.T) {
 	l, err := Listen(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -336,7 +336,7 @@ func TestServeFailsWithItsListener(t *testing.T) {
 	}
 }
 
-func TestClientGivesUp(t *testing.T) {
+func TestClientReportsCanceledContextAsUnreachable(t *testing.T) {
 	dir, _ := serve(t, &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
 		<-ctx.Done()
 		return CacheAnswer{}, ctx.Err()
@@ -349,10 +349,10 @@ func TestClientGivesUp(t *testing.T) {
 }
 
 // The client returns an error of the right kind for every malformed response.
-func TestStrangeServers(t *testing.T) {
+func TestClientHandlesMalformedResponses(t *testing.T) {
 	for name, tt := range map[string]struct {
-		says string
-		want Kind
+		response string
+		want     Kind
 	}{
 		"closes at once":        {"", Unreachable},
 		"not HTTP":              {"hello\r\n\r\n", Unreachable},
@@ -375,10 +375,10 @@ func TestStrangeServers(t *testing.T) {
 					return
 				}
 				defer c.Close()
-				if tt.says != "" { // otherwise close without reading the request
+				if tt.response != "" { // otherwise close without reading the request
 					_, _ = c.Read(make([]byte, 1024))
 				}
-				_, _ = c.Write([]byte(tt.says))
+				_, _ = c.Write([]byte(tt.response))
 			})
 			if _, err := NewClient(dir).Status(t.Context()); kindOf(err) != tt.want {
 				t.Errorf("Status = %v of kind %q, want %q", err, kindOf(err), tt.want)

@@ -10,17 +10,17 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func (c *client) alarmCommand() *cobra.Command {
-	cmd := group(&cobra.Command{Use: "alarm", Short: "List, test and raise alarms"})
+func (c *cli) alarmCommand() *cobra.Command {
+	cmd := commandGroup(&cobra.Command{Use: "alarm", Short: "List, test and raise alarms"})
 	cmd.AddCommand(c.alarmListCommand(), c.alarmTestCommand(), c.alarmRaiseCommand())
 	return cmd
 }
 
-func (c *client) alarmListCommand() *cobra.Command {
+func (c *cli) alarmListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List this node's alarms and their delivery counts", Args: exactly(0),
+		Use: "list", Short: "List this node's alarms and their delivery counts", Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := c.status(cmd, func(s api.Status) any { return s.Alarms }, func(w io.Writer, s api.Status) {
+			_, err := c.showStatus(cmd, func(s api.Status) any { return s.Alarms }, func(w io.Writer, s api.Status) {
 				if len(s.Alarms) == 0 {
 					fmt.Fprintln(w, "no alarms are configured; add one with alarm = NAME ACTION:ARGS")
 					return
@@ -35,12 +35,12 @@ func (c *client) alarmListCommand() *cobra.Command {
 	}
 }
 
-func (c *client) alarmTestCommand() *cobra.Command {
+func (c *cli) alarmTestCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "test ALARM", Short: "Send a test message through an alarm", Args: exactly(1),
+		Use: "test ALARM", Short: "Send a test message through an alarm", Args: exactArgs(1),
 		Long: `Sends a test message through an alarm, without queuing or retries, and waits for
 the result. If delivery fails, prints the reason and exits with code 1.`,
-		ValidArgsFunction: c.alarmNames,
+		ValidArgsFunction: c.completeAlarmName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -54,12 +54,12 @@ the result. If delivery fails, prints the reason and exits with code 1.`,
 	}
 }
 
-func (c *client) alarmRaiseCommand() *cobra.Command {
+func (c *cli) alarmRaiseCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "raise ALARM TEXT", Short: "Raise an alarm with a message", Args: exactly(2),
+		Use: "raise ALARM TEXT", Short: "Raise an alarm with a message", Args: exactArgs(2),
 		Long: `Raises an alarm without waiting for delivery. As with the node's own events,
 repeats of the same text are counted and reported later as a summary.`,
-		ValidArgsFunction: c.alarmNames,
+		ValidArgsFunction: c.completeAlarmName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -74,7 +74,7 @@ repeats of the same text are counted and reported later as a summary.`,
 }
 
 // completeAlarmName provides shell completion for alarm names.
-func (c *client) alarmNames(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+func (c *cli) completeAlarmName(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var names []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
 		s, _ := node.Status(cmd.Context()) // on error there are no completions

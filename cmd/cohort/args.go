@@ -11,7 +11,7 @@ import (
 
 // commandGroup configures cmd as a container for subcommands. Without arguments it prints help. An unknown subcommand
 // is a usage error, with a suggestion if one is similar.
-func group(cmd *cobra.Command) *cobra.Command {
+func commandGroup(cmd *cobra.Command) *cobra.Command {
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return nil
@@ -28,11 +28,11 @@ func group(cmd *cobra.Command) *cobra.Command {
 }
 
 // exactArgs requires n positional arguments. Its error shows the usage line.
-func exactly(n int) cobra.PositionalArgs { return between(n, n) }
+func exactArgs(n int) cobra.PositionalArgs { return rangeArgs(n, n) }
 
-func between(least, most int) cobra.PositionalArgs {
+func rangeArgs(minArgs, maxArgs int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) < least || len(args) > most {
+		if len(args) < minArgs || len(args) > maxArgs {
 			return usageError{fmt.Errorf("usage: %s", cmd.UseLine())}
 		}
 		return nil
@@ -41,7 +41,7 @@ func between(least, most int) cobra.PositionalArgs {
 
 // escapeNegativeNumbers moves the positional arguments after "--" if args contains a negative number, which cobra would
 // otherwise parse as a flag.
-func numbersLast(root *cobra.Command, args []string) []string {
+func escapeNegativeNumbers(root *cobra.Command, args []string) []string {
 	verb, _, err := root.Find(args)
 	if err != nil || verb.DisableFlagParsing || !slices.ContainsFunc(args, isNegative) {
 		return args

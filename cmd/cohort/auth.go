@@ -13,17 +13,17 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func (c *client) authCommand() *cobra.Command {
-	cmd := group(&cobra.Command{Use: "auth", Short: "Test the authentication rules of a node"})
+func (c *cli) authCommand() *cobra.Command {
+	cmd := commandGroup(&cobra.Command{Use: "auth", Short: "Test the authentication rules of a node"})
 	cmd.AddCommand(c.authTestCommand())
 	return cmd
 }
 
-func (c *client) authTestCommand() *cobra.Command {
+func (c *cli) authTestCommand() *cobra.Command {
 	var stdin bool
 	var from string
 	cmd := &cobra.Command{
-		Use: "test ROUTE USER", Short: "Test a login and show the outcome of each rule", Args: exactly(2),
+		Use: "test ROUTE USER", Short: "Test a login and show the outcome of each rule", Args: exactArgs(2),
 		Long: `Prompts for a password, tests it against the authentication rules of a running
 node, and prints the outcome of each rule with the reason.
 
@@ -39,7 +39,7 @@ the failure like any other.
 
 Exits with code 0 if the user is allowed, 1 if the user is denied or no rule
 applies, and 2 if the user name or password is invalid.`,
-		ValidArgsFunction: c.authRules,
+		ValidArgsFunction: c.completeAuthRule,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -53,10 +53,10 @@ applies, and 2 if the user name or password is invalid.`,
 			if err != nil {
 				return err
 			}
-			if err := c.show(cmd, t, func(w io.Writer) { printTested(w, t) }); err != nil || t.LetIn {
+			if err := c.show(cmd, t, func(w io.Writer) { printAuthTest(w, t) }); err != nil || t.LetIn {
 				return err
 			}
-			return notLetIn(args[1], t)
+			return authDeniedError(args[1], t)
 		},
 	}
 	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from the first line of standard input")
@@ -65,7 +65,7 @@ applies, and 2 if the user name or password is invalid.`,
 }
 
 // completeAuthRule provides shell completion for the locations of authentication rules.
-func (c *client) authRules(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+func (c *cli) completeAuthRule(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var places []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
 		s, _ := node.Status(cmd.Context()) // on error there are no completions
@@ -76,10 +76,10 @@ func (c *client) authRules(cmd *cobra.Command, args []string, _ string) ([]cobra
 	return places, cobra.ShellCompDirectiveNoFileComp
 }
 
-func printTested(w io.Writer, t api.AuthTested) {
+func printAuthTest(w io.Writer, t api.AuthTested) {
 	fmt.Fprintln(w, "RULE\tACTION\tCHALLENGE\tOUTCOME\tTIME\tREASON")
 	for _, r := range t.Rules {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Took.Round(10*time.Microsecond), oneLine(r.Reason))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Took.Round(10*time.Microsecond), firstLine(r.Reason))
 	}
 	if last := t.Rules[len(t.Rules)-1]; t.LetIn {
 		fmt.Fprintf(w, "\nallowed as %s", last.User)
@@ -90,7 +90,7 @@ func printTested(w io.Writer, t api.AuthTested) {
 	}
 }
 
-func notLetIn(user string, t api.AuthTested) error {
+func authDeniedError(user string, t api.AuthTested) error {
 	text := "the last rule lets the request continue unauthenticated"
 	if t.Status != 0 {
 		text = fmt.Sprintf("a client would receive %d %s", t.Status, http.StatusText(t.Status))
@@ -99,14 +99,14 @@ func notLetIn(user string, t api.AuthTested) error {
 }
 
 // maxPasswordBytes limits the password input. It exceeds what any rule accepts.
-const mostTyped = 64 << 10
+const maxPasswordBytes = 64 << 10
 
 // readPassword reads one line from stdin, or else from the terminal with echo disabled.
 func readPassword(cmd *cobra.Command, stdin bool, prompt string) ([]byte, error) {
 	if !stdin {
-		return typed(cmd.Context(), "/dev/tty", prompt)
+		return promptPassword(cmd.Context(), "/dev/tty", prompt)
 	}
-	text, err := io.ReadAll(io.LimitReader(cmd.InOrStdin(), mostTyped))
+	text, err := io.ReadAll(io.LimitReader(cmd.InOrStdin(), maxPasswordBytes))
 	if err != nil {
 		return nil, fmt.Errorf("read password: %w", err)
 	}

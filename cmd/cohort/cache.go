@@ -13,7 +13,7 @@ import (
 
 // cacheKeyCommands lists the subcommands that operate on one key, with the argument that follows the key and the help
 // text.
-var cacheVerbs = []struct{ name, argument, short string }{
+var cacheKeyCommands = []struct{ name, argument, short string }{
 	{"get", "", "Print an item; exit with code 1 if the key does not exist"},
 	{"exists", "", "Exit with code 0 if the key exists, and 1 otherwise"},
 	{"set", "[VALUE]", "Store a value if the key does not exist"},
@@ -28,58 +28,58 @@ var cacheVerbs = []struct{ name, argument, short string }{
 
 // maxValueBytes limits how much of a value file is read. It exceeds the largest cache value, so an oversized value is
 // rejected instead of truncated.
-const mostRead = 1<<20 + 1
+const maxValueBytes = 1<<20 + 1
 
 // cacheOptions holds a cache operation and the flags that affect its input and output.
-type cacheAsk struct {
+type cacheOptions struct {
 	api.CacheRequest
 	from string // file to read the value from
 	raw  bool   // print the value without a trailing newline
 }
 
-func (c *client) cacheCommand() *cobra.Command {
-	var ask cacheAsk
-	cmd := group(&cobra.Command{
+func (c *cli) cacheCommand() *cobra.Command {
+	var opts cacheOptions
+	cmd := commandGroup(&cobra.Command{
 		Use: "cache", Short: "Read and modify caches and cluster-wide counters",
 		Long: `Reads and modifies caches. Arithmetic is atomic and applied in the same order on
 all nodes, so counters are exact across the cluster. Numbers are signed 64-bit
 integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	})
-	cmd.PersistentFlags().StringVar(&ask.Cache, "name", "", "name of the `cache` (default: the first one configured)")
-	cmd.PersistentFlags().DurationVar(&ask.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
-	for _, v := range cacheVerbs {
-		least, most, use := 1, 1, v.name+" KEY"
+	cmd.PersistentFlags().StringVar(&opts.Cache, "name", "", "name of the `cache` (default: the first one configured)")
+	cmd.PersistentFlags().DurationVar(&opts.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
+	for _, v := range cacheKeyCommands {
+		minArgs, maxArgs, use := 1, 1, v.name+" KEY"
 		if v.argument != "" {
-			most, use = 2, use+" "+v.argument
+			maxArgs, use = 2, use+" "+v.argument
 		}
 		if v.argument == "N" {
-			least = 2
+			minArgs = 2
 		}
 		verb := &cobra.Command{
-			Use: use, Short: v.short, Args: between(least, most),
-			RunE: func(cmd *cobra.Command, args []string) error { return c.cacheDo(cmd, ask, v.name, args) },
+			Use: use, Short: v.short, Args: rangeArgs(minArgs, maxArgs),
+			RunE: func(cmd *cobra.Command, args []string) error { return c.runCacheOp(cmd, opts, v.name, args) },
 		}
 		switch v.name {
 		case "get":
-			verb.Flags().BoolVar(&ask.raw, "raw", false, "print the value without a trailing newline")
+			verb.Flags().BoolVar(&opts.raw, "raw", false, "print the value without a trailing newline")
 			fallthrough
 		case "exists":
-			verb.Flags().BoolVar(&ask.Local, "local", false, "read this node's copy, which may be stale")
+			verb.Flags().BoolVar(&opts.Local, "local", false, "read this node's copy, which may be stale")
 		case "set", "update":
-			verb.Flags().StringVar(&ask.from, "from", "", "read the value from `file` (- for standard input)")
+			verb.Flags().StringVar(&opts.from, "from", "", "read the value from `file` (- for standard input)")
 			_ = verb.MarkFlagFilename("from") // fails only for an unknown flag
 		}
 		cmd.AddCommand(verb)
 	}
 	cmd.AddCommand(
 		&cobra.Command{
-			Use: "clear", Short: "Remove all items from the cache", Args: exactly(0),
-			RunE: func(cmd *cobra.Command, _ []string) error { return c.cacheDo(cmd, ask, "clear", nil) },
+			Use: "clear", Short: "Remove all items from the cache", Args: exactArgs(0),
+			RunE: func(cmd *cobra.Command, _ []string) error { return c.runCacheOp(cmd, opts, "clear", nil) },
 		},
 		&cobra.Command{
-			Use: "list", Short: "List the caches and their item counts", Args: exactly(0),
+			Use: "list", Short: "List the caches and their item counts", Args: exactArgs(0),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				_, err := c.status(cmd, func(s api.Status) any { return s.Caches }, func(w io.Writer, s api.Status) {
+				_, err := c.showStatus(cmd, func(s api.Status) any { return s.Caches }, func(w io.Writer, s api.Status) {
 					if len(s.Caches) == 0 {
 						fmt.Fprintln(w, "no caches are configured; add one with cache2 = name=NAME,items=1000")
 					}
@@ -91,13 +91,13 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	return cmd
 }
 
-func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []string) (err error) {
-	ask.Verb = verb
+func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, args []string) (err error) {
+	opts.Verb = verb
 	if len(args) > 0 {
-		ask.Key = args[0]
+		opts.Key = args[0]
 	}
 	if verb == "set" || verb == "update" {
-		if ask.Value, err = ask.value(cmd, args[1:]); err != nil {
+		if opts.Value, err = opts.readValue(cmd, args[1:]); err != nil {
 			return err
 		}
 	} else if len(args) == 2 {
@@ -105,13 +105,13 @@ func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []s
 		if err != nil {
 			return usageError{fmt.Errorf("%q is not a 64-bit integer", args[1])}
 		}
-		ask.Amount = &n
+		opts.Amount = &n
 	}
 	node, err := c.dial()
 	if err != nil {
 		return err
 	}
-	a, err := node.Cache(cmd.Context(), ask.CacheRequest)
+	a, err := node.Cache(cmd.Context(), opts.CacheRequest)
 	if err != nil {
 		return err
 	}
@@ -121,13 +121,13 @@ func (c *client) cacheDo(cmd *cobra.Command, ask cacheAsk, verb string, args []s
 				return err
 			}
 		}
-		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no item %q", ask.Key)}
+		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no item %q", opts.Key)}
 	}
-	return c.showItem(cmd, ask, a)
+	return c.showItem(cmd, opts, a)
 }
 
 // readValue returns the value to store, from the argument or from the --from file.
-func (a *cacheAsk) value(cmd *cobra.Command, args []string) ([]byte, error) {
+func (a *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, error) {
 	switch {
 	case (a.from != "") == (len(args) == 1):
 		return nil, usageError{fmt.Errorf("specify either VALUE or --from FILE; usage: %s", cmd.UseLine())}
@@ -143,26 +143,26 @@ func (a *cacheAsk) value(cmd *cobra.Command, args []string) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	b, err := io.ReadAll(io.LimitReader(in, mostRead))
+	b, err := io.ReadAll(io.LimitReader(in, maxValueBytes))
 	if err != nil {
 		return nil, fmt.Errorf("read value: %w", err)
 	}
 	return b, nil
 }
 
-func (c *client) showItem(cmd *cobra.Command, ask cacheAsk, a api.CacheAnswer) error {
+func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, a api.CacheAnswer) error {
 	out := cmd.OutOrStdout()
 	switch {
 	case c.json:
 		return c.show(cmd, a, nil)
-	case ask.Verb == "exists":
+	case opts.Verb == "exists":
 		return nil
 	case a.Number != nil:
 		a.Value = strconv.AppendInt(nil, *a.Number, 10)
-	case ask.Verb != "get":
+	case opts.Verb != "get":
 		return nil
 	}
-	if !ask.raw {
+	if !opts.raw {
 		a.Value = append(a.Value, '\n')
 	}
 	_, err := out.Write(a.Value) // bypass tabwriter to preserve tabs and spaces

@@ -19,47 +19,47 @@ import (
 )
 
 // configErrors lists all errors in a configuration. Each is one line that starts with its location.
-type mistakes struct {
+type configErrors struct {
 	file string
 	all  []string
 }
 
-func newMistakes(file string, errs ...error) error {
-	m := mistakes{file: file}
+func newConfigErrors(file string, errs ...error) error {
+	m := configErrors{file: file}
 	for _, err := range errs {
-		m.all = append(m.all, apart(err)...)
+		m.all = append(m.all, flattenErrors(err)...)
 	}
 	return usageError{m}
 }
 
-func (m mistakes) Error() string {
-	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, counted(len(m.all), "error"))
+func (m configErrors) Error() string {
+	return fmt.Sprintf("%s\n%s: %s", strings.Join(m.all, "\n"), m.file, pluralize(len(m.all), "error"))
 }
 
 // flattenErrors splits joined errors into their messages, each on one line.
-func apart(err error) []string {
+func flattenErrors(err error) []string {
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // an error wrapped with %w is a single message
 	if !ok {
 		return []string{strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")}
 	}
 	var out []string
 	for _, e := range joined.Unwrap() {
-		out = append(out, apart(e)...)
+		out = append(out, flattenErrors(e)...)
 	}
 	return out
 }
 
 // checkReport is the result of "cohort check".
-type report struct {
-	OK       bool     `json:"ok"`
-	Mistakes []string `json:"errors"`  // "file:line: text"
-	Notices  []string `json:"notices"` // same format; options that are accepted but ignored or risky
-	Summary  []string `json:"summary"` // what the node would do; empty if it would not start
+type checkReport struct {
+	OK      bool     `json:"ok"`
+	Errors  []string `json:"errors"`  // "file:line: text"
+	Notices []string `json:"notices"` // same format; options that are accepted but ignored or risky
+	Summary []string `json:"summary"` // what the node would do; empty if it would not start
 
 	upgrade.ConfigProbe // settings that an in-place upgrade must not change
 }
 
-func checkCommand(c *client) *cobra.Command {
+func checkCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check FILE.ini [--option value ...]",
 		Short: "Validate a configuration without starting a node",
@@ -70,62 +70,62 @@ would do.
 Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 --json before or after the file.`,
 		DisableFlagParsing: true,
-		ValidArgsFunction:  iniFiles,
+		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.read(cmd, args, func(args []string, cfg *config.Config, wrong error) error {
-				file := fileOf(args)
-				r, err := examine(file, cfg, wrong)
+			return c.withConfig(cmd, args, func(args []string, cfg *config.Config, loadErr error) error {
+				file := configName(args)
+				r, err := checkConfig(file, cfg, loadErr)
 				return errors.Join(c.showReport(cmd, file, r), err)
 			})
 		},
 	}
-	cmd.SetHelpTemplate(iniHelp)
+	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
 
 // checkConfig validates cfg. It compiles the routing rules even if loading failed, so that all errors are reported at
 // once.
-func examine(file string, cfg *config.Config, wrong error) (report, error) {
-	r := report{
-		Mistakes: []string{}, Notices: append([]string{}, cfg.Notices...), Summary: []string{},
+func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, error) {
+	r := checkReport{
+		Errors: []string{}, Notices: append([]string{}, cfg.Notices...), Summary: []string{},
 		ConfigProbe: upgrade.NewConfigProbe(cfg),
 	}
-	asNext := os.Getenv(upgrade.ProbeEnv) != ""
-	if err := procsetup.Chdir(cfg); asNext && err != nil { // outside an upgrade probe, loading has already reported a missing directory
-		wrong = errors.Join(wrong, err)
+	isProbe := os.Getenv(upgrade.ProbeEnv) != ""
+	if err := procsetup.Chdir(cfg); isProbe && err != nil { // outside an upgrade probe, loading has already reported a missing directory
+		loadErr = errors.Join(loadErr, err)
 	}
-	if !asNext && wrong == nil {
-		wrong = procsetup.CheckAsOwner(cfg)
+	if !isProbe && loadErr == nil {
+		loadErr = procsetup.CheckAsOwner(cfg)
 	}
 	notices, err := node.Check(cfg)
-	if asNext {
+	if isProbe {
 		r.Texts, err = cfg.Texts, errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(r.Notices, notices...)
-	if wrong == nil && err == nil {
+	if loadErr == nil && err == nil {
 		r.OK, r.Summary = true, cfg.Summary()
 		return r, nil
 	}
 	var all []string
-	for _, e := range []error{wrong, err} {
-		var m mistakes
+	for _, e := range []error{loadErr, err} {
+		var m configErrors
 		switch {
 		case errors.As(e, &m):
 			all = append(all, m.all...)
 		case e != nil:
-			all = append(all, apart(e)...)
+			all = append(all, flattenErrors(e)...)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b string) int { return lineOf(file, a) - lineOf(file, b) })
-	r.Mistakes = all
-	return r, usageError{mistakes{file, all}}
+	slices.SortStableFunc(all, func(a, b string) int { return errorLine(file, a) - errorLine(file, b) })
+	r.Errors = all
+	return r, usageError{configErrors{file, all}}
 }
 
 // errorLine returns the line number of an error message in file. It returns math.MaxInt for other locations, so that
 // they sort last.
-func lineOf(file, mistake string) int {
-	behind, here := strings.CutPrefix(mistake, file+":")
-	number, _, _ := strings.Cut(behind, ":")
+func errorLine(file, message string) int {
+	rest, here := strings.CutPrefix(message, file+":")
+	number, _, _ := strings.Cut(rest, ":")
 	if n, err := strconv.Atoi(number); err == nil && here {
 		return n
 	}
@@ -133,7 +133,7 @@ func lineOf(file, mistake string) int {
 }
 
 // showReport prints the notices and the summary. Errors go to stderr separately, and appear here only with --json.
-func (c *client) showReport(cmd *cobra.Command, file string, r report) error {
+func (c *cli) showReport(cmd *cobra.Command, file string, r checkReport) error {
 	return c.show(cmd, r, func(w io.Writer) {
 		for _, n := range r.Notices {
 			fmt.Fprintln(w, "notice:", n)
@@ -142,7 +142,7 @@ func (c *client) showReport(cmd *cobra.Command, file string, r report) error {
 			fmt.Fprintln(w, line)
 		}
 		if r.OK {
-			fmt.Fprintf(w, "%s: no errors, %s\n", file, counted(len(r.Notices), "notice"))
+			fmt.Fprintf(w, "%s: no errors, %s\n", file, pluralize(len(r.Notices), "notice"))
 		}
 	})
 }

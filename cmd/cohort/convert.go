@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-func convertCommand(c *client) *cobra.Command {
+func convertCommand(c *cli) *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "convert FILE[:SECTION] [-o OUT.ini]",
@@ -23,14 +23,14 @@ Remarks about individual lines go to standard error.
 
 The result is then loaded as a check. Exits with code 0 if it has no errors and
 yields the same options as the input, and 2 otherwise.`,
-		Args: exactly(1), ValidArgsFunction: iniFiles,
+		Args: exactArgs(1), ValidArgsFunction: completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			result, err := config.Convert(args[0], os.LookupEnv)
 			if err != nil {
-				return newMistakes(args[0], err)
+				return newConfigErrors(args[0], err)
 			}
 			if output != "" {
-				if err := writeNew(output, result.Text); err != nil {
+				if err := writeNewFile(output, result.Text); err != nil {
 					return err
 				}
 			}
@@ -46,7 +46,7 @@ yields the same options as the input, and 2 otherwise.`,
 			case err != nil:
 				return err
 			case len(result.Mistakes) > 0:
-				return usageError{mistakes{"converted " + args[0], result.Mistakes}}
+				return usageError{configErrors{"converted " + args[0], result.Mistakes}}
 			case !result.Same:
 				return usageError{fmt.Errorf("the converted configuration is not equivalent to %s: see the remarks marked \"lost\"", args[0])}
 			}
@@ -59,7 +59,7 @@ yields the same options as the input, and 2 otherwise.`,
 
 // writeNewFile creates a file that must not exist, and removes it again if writing fails. Its mode is 0600, because a
 // configuration may contain secrets.
-func writeNew(file, text string) error {
+func writeNewFile(file, text string) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err

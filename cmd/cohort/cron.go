@@ -12,9 +12,9 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func (c *client) cronCommand() *cobra.Command {
+func (c *cli) cronCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
-		_, err := c.status(cmd, func(s api.Status) any { return s.Crons }, func(w io.Writer, s api.Status) {
+		_, err := c.showStatus(cmd, func(s api.Status) any { return s.Crons }, func(w io.Writer, s api.Status) {
 			if len(s.Crons) == 0 {
 				fmt.Fprintln(w, "no cron jobs are configured; for example, cron = 30 2 * * * COMMAND runs daily at 02:30")
 			}
@@ -22,28 +22,28 @@ func (c *client) cronCommand() *cobra.Command {
 		})
 		return err
 	}
-	cmd := group(&cobra.Command{Use: "cron", Short: "List, inspect and run cron jobs"})
+	cmd := commandGroup(&cobra.Command{Use: "cron", Short: "List, inspect and run cron jobs"})
 	cmd.RunE = list
 	cmd.AddCommand(
-		&cobra.Command{Use: "list", Short: "List the jobs with their next run and last local result", Args: exactly(0), RunE: list},
+		&cobra.Command{Use: "list", Short: "List the jobs with their next run and last local result", Args: exactArgs(0), RunE: list},
 		c.cronHistoryCommand(),
 		&cobra.Command{
-			Use: "run JOB", Short: "Run a job now and wait for it to finish", Args: exactly(1),
+			Use: "run JOB", Short: "Run a job now and wait for it to finish", Args: exactArgs(1),
 			Long: `Runs a job now, regardless of its schedule, and prints its output. Exits with
 code 1 if the job fails. A legion's job can run only on the lord. Ctrl-C stops
 waiting, but the job keeps running.`,
-			ValidArgsFunction: c.jobNames, RunE: c.cronRun,
+			ValidArgsFunction: c.completeJobName, RunE: c.cronRun,
 		})
 	return cmd
 }
 
-func (c *client) cronHistoryCommand() *cobra.Command {
+func (c *cli) cronHistoryCommand() *cobra.Command {
 	var lines bool
 	cmd := &cobra.Command{
-		Use: "history JOB", Short: "Show the recent runs of a job and the latest output", Args: exactly(1),
+		Use: "history JOB", Short: "Show the recent runs of a job and the latest output", Args: exactArgs(1),
 		Long: `Lists the recent runs of a job, newest first, and the last output lines of the
 latest finished run. For a legion's job, includes runs on all reachable nodes.`,
-		ValidArgsFunction: c.jobNames,
+		ValidArgsFunction: c.completeJobName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -61,9 +61,9 @@ latest finished run. For a legion's job, includes runs on all reachable nodes.`,
 }
 
 // cronPollInterval is how often "cohort cron run" checks whether the job has finished.
-const lookAgain = 200 * time.Millisecond
+const cronPollInterval = 200 * time.Millisecond
 
-func (c *client) cronRun(cmd *cobra.Command, args []string) error {
+func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 	node, err := c.dial()
 	if err != nil {
 		return err
@@ -72,9 +72,9 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	for began := run.Began; !run.Ended; {
+	for start := run.Began; !run.Ended; {
 		select {
-		case <-time.After(lookAgain):
+		case <-time.After(cronPollInterval):
 		case <-cmd.Context().Done():
 			return fmt.Errorf("%s is still running; see cohort cron history %s for the result", args[0], args[0])
 		}
@@ -84,7 +84,7 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 		}
 		found := false
 		for _, r := range runs {
-			if r.Node == run.Node && r.Began.Equal(began) {
+			if r.Node == run.Node && r.Began.Equal(start) {
 				run, found = r, true
 			}
 		}
@@ -92,14 +92,14 @@ func (c *client) cronRun(cmd *cobra.Command, args []string) error {
 			return fmt.Errorf("this run of %s is no longer in the job's history", args[0])
 		}
 	}
-	if err := c.show(cmd, run, func(w io.Writer) { printSaid(w, run) }); err != nil || run.Good {
+	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Good {
 		return err
 	}
 	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s failed after %s: %s", args[0], run.Took.Round(time.Millisecond), run.Why)}
 }
 
 // completeJobName provides shell completion for cron job names.
-func (c *client) jobNames(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+func (c *cli) completeJobName(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var names []string
 	if node, err := c.dial(); err == nil && len(args) == 0 {
 		s, _ := node.Status(cmd.Context()) // on error there are no completions
@@ -118,24 +118,24 @@ func printCrons(w io.Writer, s api.Status) {
 	for _, j := range s.Crons {
 		last, result := "-", "-"
 		if j.Last != nil {
-			last, result = j.Last.Began.Format(time.DateTime), resultOf(*j.Last)
+			last, result = j.Last.Began.Format(time.DateTime), formatRunResult(*j.Last)
 		}
 		next := "-"
 		if !j.Next.IsZero() {
 			next = j.Next.Format(time.DateTime + " -0700")
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.Name, j.Schedule, next, orDash(j.Legion), last, result, oneLine(j.Command))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.Name, j.Schedule, next, orDash(j.Legion), last, result, firstLine(j.Command))
 	}
 }
 
-func resultOf(r api.CronRun) string {
+func formatRunResult(r api.CronRun) string {
 	switch {
 	case !r.Ended:
 		return "running"
 	case r.Good:
 		return "ok"
 	}
-	return oneLine(r.Why)
+	return firstLine(r.Why)
 }
 
 func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
@@ -152,7 +152,7 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		if r.Ended {
 			took = r.Took.Round(time.Millisecond).String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Began.Format(time.DateTime), scheduled, took, r.Node, resultOf(r))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Began.Format(time.DateTime), scheduled, took, r.Node, formatRunResult(r))
 	}
 	if !lines { // show the latest finished run, since unfinished runs have no output yet
 		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Ended }), 0)
@@ -161,13 +161,13 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 	for _, r := range runs {
 		if len(r.Lines) > 0 {
 			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Began.Format(time.DateTime))
-			printSaid(w, r)
+			printRunOutput(w, r)
 		}
 	}
 }
 
 // printRunOutput prints the last lines of a run's output.
-func printSaid(w io.Writer, r api.CronRun) {
+func printRunOutput(w io.Writer, r api.CronRun) {
 	for _, line := range r.Lines {
 		fmt.Fprintln(w, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
 	}

@@ -30,9 +30,9 @@ import (
 var devIni string
 
 func devCommand() *cobra.Command {
-	var d dev
+	var d devCluster
 	cmd := &cobra.Command{
-		Use: "dev", Short: "Run a local three-node cluster to try cohort", Args: exactly(0),
+		Use: "dev", Short: "Run a local three-node cluster to try cohort", Args: exactArgs(0),
 		Long: `Starts three nodes on 127.0.0.1 with temporary data, a cluster-wide rate limit
 and a daemon that runs only on the lord (leader). Prints the addresses and some
 commands to try, then follows the logs. Ctrl-C stops everything and removes the
@@ -41,7 +41,7 @@ data.`,
 			if d.self, err = os.Executable(); err != nil {
 				return err
 			}
-			d.screen = newScreen(cmd.OutOrStdout())
+			d.console = newConsole(cmd.OutOrStdout())
 			d.memcached, _ = exec.LookPath("memcached") // if it is missing, dev-daemon is used instead
 			return d.run(cmd.Context())
 		},
@@ -59,94 +59,94 @@ Flags:
 }
 
 // devCluster is the local three-node cluster that "cohort dev" runs.
-type dev struct {
+type devCluster struct {
 	self         string // path of this binary
 	memcached    string // path of memcached; empty if it is not installed
 	restartAfter time.Duration
 	debug        bool
-	screen       *screen
+	console      *console
 	dir          string // temporary directory, removed on exit
 	nodes        []*devNode
 }
 
 // devStartTimeout limits the time for the three nodes to form a cluster.
-const settleWithin = time.Minute
+const devStartTimeout = time.Minute
 
-func (d *dev) run(ctx context.Context) (err error) {
-	began := time.Now()
+func (d *devCluster) run(ctx context.Context) (err error) {
+	start := time.Now()
 	// Catch a second Ctrl-C, which would otherwise kill this process before it has stopped the nodes.
 	again := make(chan os.Signal, 1)
-	signal.Notify(again, endSignals()...)
+	signal.Notify(again, shutdownSignals()...)
 	defer signal.Stop(again)
 
 	if d.dir, err = os.MkdirTemp("", "cohort-dev-"); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()
-	block, err := d.prepare()
+	reservation, err := d.prepare()
 	if err != nil {
 		return err
 	}
-	defer block.Close()
+	defer reservation.Close()
 	defer func() { err = errors.Join(err, d.sweep(ctx)) }()
 
-	ctx, end := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer func() {
-		end(nil)
-		d.waitPatiently(&wg, again)
+		cancel(nil)
+		d.waitForNodes(&wg, again)
 	}()
-	d.screen.say("starting three nodes with data in %s\n", d.dir)
+	d.console.printf("starting three nodes with data in %s\n", d.dir)
 	for _, n := range d.nodes {
 		wg.Go(func() {
-			if err := d.keep(ctx, n); err != nil {
-				end(err)
+			if err := d.superviseNode(ctx, n); err != nil {
+				cancel(err)
 			}
 		})
 	}
 	text := ""
-	if waitFor(ctx, settleWithin, func() bool {
-		if d.settled(ctx) {
-			text = d.welcome(ctx, time.Since(began))
+	if waitFor(ctx, devStartTimeout, func() bool {
+		if d.isReady(ctx) {
+			text = d.welcomeText(ctx, time.Since(start))
 		}
 		return text != ""
 	}) == nil {
-		d.screen.say("%s", text)
+		d.console.printf("%s", text)
 		<-ctx.Done()
 	} else if ctx.Err() == nil {
-		return fmt.Errorf("the three nodes did not form a cluster within %s; see the log above", settleWithin)
+		return fmt.Errorf("the three nodes did not form a cluster within %s; see the log above", devStartTimeout)
 	}
 	if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) {
 		return cause
 	}
-	d.screen.say("\nstopping the daemons and nodes, then removing their data\n")
+	d.console.printf("\nstopping the daemons and nodes, then removing their data\n")
 	return nil
 }
 
 // waitForNodes waits for the nodes to exit, which takes at most devStopTimeout. It prints a message for each repeated
 // signal.
-func (d *dev) waitPatiently(wg *sync.WaitGroup, again <-chan os.Signal) {
-	gone := make(chan struct{})
+func (d *devCluster) waitForNodes(wg *sync.WaitGroup, again <-chan os.Signal) {
+	done := make(chan struct{})
 	go func() {
-		defer close(gone)
+		defer close(done)
 		wg.Wait()
 	}()
-	told := false
+	signaled := false
 	for {
 		select {
-		case <-gone:
+		case <-done:
 			return
 		case <-again:
-			if told { // the first signal is the one that started the shutdown
-				d.screen.say("still stopping; a node that takes longer than %s will be killed\n", killWithin)
+			if signaled { // the first signal is the one that started the shutdown
+				d.console.printf("still stopping; a node that takes longer than %s will be killed\n", devStopTimeout)
 			}
-			told = true
+			signaled = true
 		}
 	}
 }
 
 // prepare writes the nodes' files and reserves their ports. Closing the result releases the reservation.
-func (d *dev) prepare() (block io.Closer, err error) {
+func (d *devCluster) prepare() (reservation io.Closer, err error) {
 	if err := os.Symlink(d.self, filepath.Join(d.dir, "cohort")); err != nil {
 		return nil, err
 	}
@@ -162,12 +162,12 @@ func (d *dev) prepare() (block io.Closer, err error) {
 		n.data = filepath.Join(d.dir, n.name)
 		d.nodes = append(d.nodes, n)
 	}
-	return takePorts(d.nodes)
+	return reservePorts(d.nodes)
 }
 
 // reservePorts assigns free ports to the nodes, starting at 7401, 8081 and 11311 and moving up in steps of ten. It
 // holds an abstract unix socket as a lock, so that another "cohort dev" skips these ports even before the nodes listen.
-func takePorts(nodes []*devNode) (block io.Closer, err error) {
+func reservePorts(nodes []*devNode) (reservation io.Closer, err error) {
 	for shift := 0; shift < 1000; shift += 10 {
 		taken, err := net.Listen("unix", fmt.Sprintf("@cohort-dev-%d", 7401+shift))
 		if err != nil {
@@ -177,7 +177,7 @@ func takePorts(nodes []*devNode) (block io.Closer, err error) {
 		for i, n := range nodes {
 			for addr, port := range map[*string]int{&n.gossip: 7401, &n.http: 8081, &n.cache: 11311} {
 				*addr = fmt.Sprintf("127.0.0.1:%d", port+shift+i)
-				free = free && isFree(*addr)
+				free = free && isPortFree(*addr)
 			}
 		}
 		if free {
@@ -188,7 +188,7 @@ func takePorts(nodes []*devNode) (block io.Closer, err error) {
 	return nil, errors.New("no free ports on 127.0.0.1: 7401 to 8393, 8081 to 9073 and 11311 to 12303 were tried")
 }
 
-func isFree(addr string) bool {
+func isPortFree(addr string) bool {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return false
@@ -204,11 +204,11 @@ func isFree(addr string) bool {
 
 // isReady reports whether every node sees all members, a lord, the cache and its HTTP port, and the lord's daemon is
 // running.
-func (d *dev) settled(ctx context.Context) bool {
+func (d *devCluster) isReady(ctx context.Context) bool {
 	running := false
 	for _, n := range d.nodes {
 		s, err := n.status(ctx)
-		if err != nil || len(s.Members) != len(d.nodes) || len(leaderless(s))+len(lordless(s)) > 0 || len(s.Caches) == 0 {
+		if err != nil || len(s.Members) != len(d.nodes) || len(leaderProblems(s))+len(lordProblems(s)) > 0 || len(s.Caches) == 0 {
 			return false
 		}
 		for _, one := range s.Daemons {
@@ -224,8 +224,8 @@ func (d *dev) settled(ctx context.Context) bool {
 }
 
 // waitFor polls ok until it returns true, ctx is done or the timeout expires.
-func waitFor(ctx context.Context, most time.Duration, ok func() bool) error {
-	ctx, cancel := context.WithTimeout(ctx, most)
+func waitFor(ctx context.Context, timeout time.Duration, ok func() bool) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
@@ -241,7 +241,7 @@ func waitFor(ctx context.Context, most time.Duration, ok func() bool) error {
 
 // welcomeText returns the table of nodes and the commands to try, or "" if no lord is running the daemon. Each command
 // is a single line, indented by six spaces, that can be pasted as is. All other lines fit in 80 columns.
-func (d *dev) welcome(ctx context.Context, took time.Duration) string {
+func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops everything and removes the data.\n\n", took.Seconds())
 	fmt.Fprintf(&b, "  %-6s%-7s%-16s%-23s%s\n", "NODE", "VALOR", "CLUSTER", "HTTP", "PID")
@@ -301,8 +301,8 @@ Following the logs:
 }
 
 // sweep kills any processes left by nodes that were killed, since those can briefly outlive their node.
-func (d *dev) sweep(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killWithin)
+func (d *devCluster) sweep(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), devStopTimeout)
 	defer cancel()
 	var errs []error
 	for _, n := range d.nodes {
@@ -316,7 +316,7 @@ func (d *dev) sweep(ctx context.Context) error {
 // only prints a line every minute.
 func devDaemonCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "dev-daemon", Hidden: true, Args: exactly(0),
+		Use: "dev-daemon", Hidden: true, Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			tick := time.NewTicker(time.Minute)
 			defer tick.Stop()

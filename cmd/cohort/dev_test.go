@@ -30,7 +30,7 @@ import (
 )
 
 // devProcess is a real "cohort dev" process. It has its own process group, as it would in a terminal.
-type show struct {
+type devProcess struct {
 	t    *testing.T
 	cmd  *exec.Cmd
 	tmp  string // its TMPDIR
@@ -42,13 +42,13 @@ type show struct {
 	more  chan struct{} // closed when the next line arrives
 }
 
-func startDev(t *testing.T, path string, args ...string) *show {
+func startDev(t *testing.T, path string, args ...string) *devProcess {
 	t.Helper()
 	bin, err := exec.LookPath("cohort")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &show{t: t, tmp: t.TempDir(), done: make(chan struct{}), more: make(chan struct{})}
+	s := &devProcess{t: t, tmp: t.TempDir(), done: make(chan struct{}), more: make(chan struct{})}
 	s.mark = "DEV_TEST=" + s.tmp
 	s.cmd = exec.Command(bin, append([]string{"dev"}, args...)...)
 	s.cmd.Env = append(os.Environ(), "TMPDIR="+s.tmp, "GORACE=atexit_sleep_ms=0", "PATH="+path, s.mark)
@@ -73,7 +73,7 @@ func startDev(t *testing.T, path string, args ...string) *show {
 		_ = s.cmd.Wait() // tests that need the exit status read ProcessState
 	}()
 	t.Cleanup(func() {
-		for _, pid := range marked(s.mark) {
+		for _, pid := range processesWithEnv(s.mark) {
 			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have exited
 		}
 		<-s.done
@@ -85,10 +85,10 @@ func startDev(t *testing.T, path string, args ...string) *show {
 }
 
 // waitForLine waits for a line that matches expr. It returns all lines so far and the submatches.
-func (s *show) until(expr string) (lines, groups []string) {
+func (s *devProcess) waitForLine(expr string) (lines, groups []string) {
 	s.t.Helper()
 	re := regexp.MustCompile(expr)
-	deadline := time.After(patience)
+	deadline := time.After(processTimeout)
 	for seen := 0; ; {
 		s.mu.Lock()
 		lines, more := s.lines, s.more
@@ -103,24 +103,24 @@ func (s *show) until(expr string) (lines, groups []string) {
 		case <-s.done:
 			s.t.Fatalf("cohort dev exited without printing %q", expr)
 		case <-deadline:
-			s.t.Fatalf("cohort dev did not print %q within %s", expr, patience)
+			s.t.Fatalf("cohort dev did not print %q within %s", expr, processTimeout)
 		}
 	}
 }
 
 // expectCleanExit waits for exit code 0 and checks that no files or processes remain.
-func (s *show) endsClean() {
+func (s *devProcess) expectCleanExit() {
 	s.t.Helper()
 	select {
 	case <-s.done:
-	case <-time.After(patience):
-		s.t.Fatalf("cohort dev did not exit within %s", patience)
+	case <-time.After(processTimeout):
+		s.t.Fatalf("cohort dev did not exit within %s", processTimeout)
 	}
 	if code := s.cmd.ProcessState.ExitCode(); code != 0 {
 		s.t.Errorf("exit code = %d, want 0", code)
 	}
-	if pids := marked(s.mark); len(pids) > 0 {
-		s.t.Errorf("%d processes are left: %v", len(pids), describe(pids))
+	if pids := processesWithEnv(s.mark); len(pids) > 0 {
+		s.t.Errorf("%d processes are left: %v", len(pids), commandLines(pids))
 	}
 	if left, err := os.ReadDir(s.tmp); err != nil || len(left) > 0 {
 		s.t.Errorf("files are left: %v, %v", left, err)
@@ -128,7 +128,7 @@ func (s *show) endsClean() {
 }
 
 // processesWithEnv returns the live processes whose environment contains the given entry.
-func marked(mark string) []int {
+func processesWithEnv(mark string) []int {
 	var pids []int
 	files, _ := filepath.Glob("/proc/[0-9]*/environ")
 	for _, file := range files {
@@ -136,14 +136,14 @@ func marked(mark string) []int {
 		if err != nil || !bytes.Contains(append([]byte{0}, env...), []byte("\x00"+mark+"\x00")) {
 			continue
 		}
-		if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil && alive(pid) {
+		if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil && isProcessAlive(pid) {
 			pids = append(pids, pid)
 		}
 	}
 	return pids
 }
 
-func describe(pids []int) (out []string) {
+func commandLines(pids []int) (out []string) {
 	for _, pid := range pids {
 		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
 		out = append(out, strings.ReplaceAll(string(line), "\x00", " "))
@@ -152,9 +152,9 @@ func describe(pids []int) (out []string) {
 }
 
 // runShell runs a command as if it were pasted into a shell, and returns its output.
-func sh(t *testing.T, command string) string {
+func runShell(t *testing.T, command string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), processTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh", "-c", command)
 	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
@@ -168,24 +168,24 @@ func sh(t *testing.T, command string) string {
 // eventually polls ok and fails the test on timeout.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	if waitFor(t.Context(), patience, ok) != nil {
-		t.Fatalf("timed out after %s waiting until %s", patience, what)
+	if waitFor(t.Context(), processTimeout, ok) != nil {
+		t.Fatalf("timed out after %s waiting until %s", processTimeout, what)
 	}
 }
 
 // isLordWithDaemon reports whether the node is lord and its daemon is running.
-func rules(t *testing.T, data string) bool {
+func isLordWithDaemon(t *testing.T, data string) bool {
 	s, err := api.NewClient(data).Status(t.Context())
 	return err == nil && len(s.Legions) == 1 && s.Legions[0].IsLord && len(s.Daemons) == 1 && s.Daemons[0].State == "running"
 }
 
 // The test follows a new user: start the cluster, paste every suggested command, and press Ctrl-C.
-func TestDev(t *testing.T) {
+func TestDevSuggestedCommandsWork(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "curl")
 	s := startDev(t, os.Getenv("PATH"), "--restart-after", "1s")
-	s.until("^ready after")
-	lines, _ := s.until("^Following the logs")
+	s.waitForLine("^ready after")
+	lines, _ := s.waitForLine("^Following the logs")
 	var commands []string
 	for _, line := range lines {
 		if command, ok := strings.CutPrefix(line, "      "); ok {
@@ -198,75 +198,75 @@ func TestDev(t *testing.T) {
 	flood, status, count, drain, drainOff, kill := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
 	dir := filepath.Dir(strings.Fields(status)[0])
 	// n1 has the highest valor, but on a slow machine another node may be elected first.
-	_, groups := s.until(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
+	_, groups := s.waitForLine(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
 	lord := groups[1]
-	s.until(`^  ` + lord + `, the lord, runs \S+ \(pid \d+\)$`)
+	s.waitForLine(`^  ` + lord + `, the lord, runs \S+ \(pid \d+\)$`)
 	data := func(name string) string { return filepath.Join(dir, name) }
-	ruled := func(but string) bool {
-		return slices.ContainsFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name != but && rules(t, data(name)) })
+	hasLord := func(except string) bool {
+		return slices.ContainsFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name != except && isLordWithDaemon(t, data(name)) })
 	}
-	eventually(t, "a node is lord and runs the daemon", func() bool { return ruled("") }) // n1 may be taking over right now
+	eventually(t, "a node is lord and runs the daemon", func() bool { return hasLord("") }) // n1 may be taking over right now
 	for _, want := range []string{`  NODE +VALOR +CLUSTER +HTTP +PID$`, `  n3 +10 +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+`} {
-		s.until("^" + want)
+		s.waitForLine("^" + want)
 	}
 
-	const most = "200 200 200 200 200 200 200 200 200 200 503 503 503 503 503"
-	got := strings.Join(strings.Fields(sh(t, flood)), " ")
-	if got != most { // an election after a machine pause also causes 503, so retry once
+	const want = "200 200 200 200 200 200 200 200 200 200 503 503 503 503 503"
+	got := strings.Join(strings.Fields(runShell(t, flood)), " ")
+	if got != want { // an election after a machine pause also causes 503, so retry once
 		time.Sleep(31 * time.Second)
-		got = strings.Join(strings.Fields(sh(t, flood)), " ")
+		got = strings.Join(strings.Fields(runShell(t, flood)), " ")
 	}
-	if got != most {
-		t.Errorf("%s: %s, want %s", flood, got, most)
+	if got != want {
+		t.Errorf("%s: %s, want %s", flood, got, want)
 	}
-	s.until("rate limit of 10 requests per 30 s reached for 127.0.0.1")
+	s.waitForLine("rate limit of 10 requests per 30 s reached for 127.0.0.1")
 	eventually(t, status+" shows a lord and three voters", func() bool {
 		got, err := exec.Command("sh", "-c", status).Output()
 		return err == nil && strings.Contains(string(got), " lord, epoch") && strings.Count(string(got), "alive  voter") == 3
 	})
 	for i := range 3 {
-		if got := strings.TrimSpace(sh(t, count)); got != fmt.Sprint(i+1) {
+		if got := strings.TrimSpace(runShell(t, count)); got != fmt.Sprint(i+1) {
 			t.Errorf("%s: %s, want %d", count, got, i+1)
 		}
 	}
 
-	sh(t, kill)
-	eventually(t, "another node is lord and runs the daemon", func() bool { return ruled(lord) })
-	s.until("^" + lord + ` exited \(signal: killed\); restarting in 1s`)
-	s.until("^" + lord + ` restarted, pid \d+`)
+	runShell(t, kill)
+	eventually(t, "another node is lord and runs the daemon", func() bool { return hasLord(lord) })
+	s.waitForLine("^" + lord + ` exited \(signal: killed\); restarting in 1s`)
+	s.waitForLine("^" + lord + ` restarted, pid \d+`)
 	eventually(t, lord+" responds again", func() bool {
 		st, err := api.NewClient(data(lord)).Status(t.Context())
-		return err == nil && len(leaderless(st)) == 0
+		return err == nil && len(leaderProblems(st)) == 0
 	})
-	if got := sh(t, drain); !strings.Contains(got, "drained") {
+	if got := runShell(t, drain); !strings.Contains(got, "drained") {
 		t.Errorf("%s: %s", drain, got)
 	}
-	sh(t, drainOff)
-	if got := strings.TrimSpace(sh(t, count)); got != "4" {
+	runShell(t, drainOff)
+	if got := strings.TrimSpace(runShell(t, count)); got != "4" {
 		t.Errorf("%s: %s, want 4: the counter must survive the kill", count, got)
 	}
 
 	if err := s.cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
-	s.until("^stopping")
-	s.endsClean()
+	s.waitForLine("^stopping")
+	s.expectCleanExit()
 }
 
 // The PATH is empty, and SIGINT goes to the whole process group twice, as from an impatient user at a terminal.
 func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, t.TempDir())
-	s.until("memcached is not installed: the lord runs a placeholder daemon instead")
-	s.until(`n\d, the lord, runs cohort \(pid \d+\)`)
-	s.until(`cohort \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
+	s.waitForLine("memcached is not installed: the lord runs a placeholder daemon instead")
+	s.waitForLine(`n\d, the lord, runs cohort \(pid \d+\)`)
+	s.waitForLine(`cohort \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
 	for range 2 {
 		if err := syscall.Kill(-s.cmd.Process.Pid, syscall.SIGINT); err != nil {
 			t.Fatal(err)
 		}
-		s.until("stopping")
+		s.waitForLine("stopping")
 	}
-	s.endsClean()
+	s.expectCleanExit()
 }
 
 // The signal arrives before the cluster has formed.
@@ -278,11 +278,11 @@ func TestDevStoppedEarly(t *testing.T) {
 	for name, line := range map[string]string{"immediately": "^starting three nodes", "during bootstrap": "bootstrapping cluster"} {
 		t.Run(name, func(t *testing.T) {
 			s := startDev(t, os.Getenv("PATH"))
-			s.until(line)
+			s.waitForLine(line)
 			if err := s.cmd.Process.Signal(unix.SIGHUP); err != nil { // as when the terminal closes
 				t.Fatal(err)
 			}
-			s.endsClean()
+			s.expectCleanExit()
 		})
 	}
 }
@@ -291,27 +291,27 @@ func TestDevStoppedEarly(t *testing.T) {
 func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
-	_, groups := s.until(`^      kill -9 (\d+)`)
+	_, groups := s.waitForLine(`^      kill -9 (\d+)`)
 	pid, _ := strconv.Atoi(groups[1])
 	if err := errors.Join(syscall.Kill(pid, syscall.SIGKILL), s.cmd.Process.Signal(os.Interrupt)); err != nil {
 		t.Fatal(err)
 	}
-	s.endsClean()
+	s.expectCleanExit()
 }
 
 // The nodes must exit even if "cohort dev" is killed and cannot stop them.
-func TestDevKilled(t *testing.T) {
+func TestDevNodesExitWhenParentIsKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
-	s.until("bootstrapping cluster")
+	s.waitForLine("bootstrapping cluster")
 	if err := s.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all processes are gone", func() bool { return len(marked(s.mark)) == 0 })
+	eventually(t, "all processes are gone", func() bool { return len(processesWithEnv(s.mark)) == 0 })
 }
 
 // Shell scripts stand in for the node binary.
-func TestNodesThatDoNotStart(t *testing.T) {
+func TestDevReportsNodeStartupFailure(t *testing.T) {
 	for name, tt := range map[string]struct {
 		script string
 		want   string // regexp for the error
@@ -335,7 +335,7 @@ func TestNodesThatDoNotStart(t *testing.T) {
 				t.Fatal(err)
 			}
 			var out bytes.Buffer
-			d := &dev{self: self, restartAfter: time.Millisecond, screen: newScreen(&out)}
+			d := &devCluster{self: self, restartAfter: time.Millisecond, console: newConsole(&out)}
 			err := d.run(t.Context())
 			if err == nil || !regexp.MustCompile(tt.want).MatchString(err.Error()) || exitCode(err) != tt.code {
 				t.Errorf("run = %v with exit code %d, want %q with %d; output:\n%s", err, exitCode(err), tt.want, tt.code, &out)
@@ -348,16 +348,16 @@ func TestNodesThatDoNotStart(t *testing.T) {
 }
 
 // Three reservations get distinct ports, despite another reservation and another process that uses one port.
-func TestTakePorts(t *testing.T) {
+func TestReservePortsAvoidsConflicts(t *testing.T) {
 	var all []*devNode
 	take := func() io.Closer {
 		nodes := []*devNode{{}, {}, {}}
-		block, err := takePorts(nodes)
+		reservation, err := reservePorts(nodes)
 		if err != nil {
 			t.Fatal(err)
 		}
 		all = append(all, nodes...)
-		return block
+		return reservation
 	}
 	first := take()
 	program, err := net.Listen("tcp", all[1].http)

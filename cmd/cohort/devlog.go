@@ -16,24 +16,24 @@ import (
 )
 
 // console serializes the output of "cohort dev" and optionally colors it.
-type screen struct {
-	mu      sync.Mutex
-	out     io.Writer
-	colours bool
+type console struct {
+	mu       sync.Mutex
+	out      io.Writer
+	useColor bool
 }
 
 // newConsole returns a console that writes to out. It uses color if out is a terminal and NO_COLOR is not set
 // (no-color.org).
-func newScreen(out io.Writer) *screen {
-	s := &screen{out: out}
+func newConsole(out io.Writer) *console {
+	s := &console{out: out}
 	if f, ok := out.(*os.File); ok && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
 		_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-		s.colours = err == nil
+		s.useColor = err == nil
 	}
 	return s
 }
 
-func (s *screen) say(format string, args ...any) {
+func (s *console) printf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(s.out, format, args...)
@@ -46,85 +46,85 @@ const (
 )
 
 // nodeLabel returns the node's name in that node's color.
-func (s *screen) paint(node string) string {
+func (s *console) nodeLabel(node string) string {
 	n, _ := strconv.Atoi(strings.TrimLeft(node, "n")) // n1, n2, n3
-	return s.in(34+n%3, node)                         // blue, magenta or cyan, which differ from the warning colors
+	return s.colorize(34+n%3, node)                   // blue, magenta or cyan, which differ from the warning colors
 }
 
-func (s *screen) in(colour int, text string) string {
-	if !s.colours {
+func (s *console) colorize(color int, text string) string {
+	if !s.useColor {
 		return text
 	}
-	return fmt.Sprintf("\x1b[%dm%s\x1b[0m", colour, text)
+	return fmt.Sprintf("\x1b[%dm%s\x1b[0m", color, text)
 }
 
 // logPrinter is a writer that parses a node's JSON log and prints it in a readable form.
-type follower struct {
-	node   string
-	screen *screen
-	half   []byte   // incomplete last line
-	said   []string // most recent lines that were not log records
-	ready  bool     // the node has logged that it is ready
+type logPrinter struct {
+	node       string
+	console    *console
+	partial    []byte   // incomplete last line
+	plainLines []string // most recent lines that were not log records
+	ready      bool     // the node has logged that it is ready
 }
 
 // maxPlainLines is the number of non-log lines that are kept for error messages.
-const mostSaid = 20
+const maxPlainLines = 20
 
 // maxLineBytes is the length at which an unterminated line is flushed.
-const longest = 1 << 20
+const maxLineBytes = 1 << 20
 
 // Write implements io.Writer. It is not safe for concurrent use.
-func (f *follower) Write(b []byte) (int, error) {
-	f.half = append(f.half, b...)
+func (f *logPrinter) Write(b []byte) (int, error) {
+	f.partial = append(f.partial, b...)
 	for {
-		line, rest, found := bytes.Cut(f.half, []byte{'\n'})
+		line, rest, found := bytes.Cut(f.partial, []byte{'\n'})
 		if !found {
-			if len(f.half) > longest {
+			if len(f.partial) > maxLineBytes {
 				f.flush()
 			}
 			return len(b), nil
 		}
 		f.show(line)
-		f.half = append(f.half[:0], rest...)
+		f.partial = append(f.partial[:0], rest...)
 	}
 }
 
 // flush prints any incomplete last line.
-func (f *follower) flush() {
-	if len(f.half) > 0 {
-		f.show(f.half)
-		f.half = nil
+func (f *logPrinter) flush() {
+	if len(f.partial) > 0 {
+		f.show(f.partial)
+		f.partial = nil
 	}
 }
 
-func (f *follower) show(line []byte) {
+func (f *logPrinter) show(line []byte) {
 	r, ok := parseRecord(line)
 	if !ok {
 		text := strings.TrimSpace(string(line))
 		if text == "" {
 			return
 		}
-		f.said = append(f.said, text)
-		f.said = f.said[max(0, len(f.said)-mostSaid):]
-		f.screen.say("%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), f.screen.paint(f.node), text)
+		f.plainLines = append(f.plainLines, text)
+		f.plainLines = f.plainLines[max(0, len(f.plainLines)-maxPlainLines):]
+		f.console.printf("%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), f.console.nodeLabel(f.node), text)
 		return
 	}
 	f.ready = f.ready || r.message == "node ready"
-	f.screen.say("%s %s  %s\n", f.screen.in(grey, r.clock()), f.screen.paint(f.node), r.text(f.screen))
+	f.console.printf("%s %s  %s\n", f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
 }
 
 // logRecord is a parsed line of a node's JSON log.
-type record struct {
+type logRecord struct {
 	at             time.Time
 	level, message string
-	facts          []fact
+	attrs          []logAttr
 }
 
-type fact struct{ key, value string }
+type logAttr struct{ key, value string }
 
 // parseRecord parses a JSON log line and preserves the order of its attributes. Only the first time, level and msg are
 // treated as slog's built-in keys; later ones are ordinary attributes.
-func parseRecord(line []byte) (r record, ok bool) {
+func parseRecord(line []byte) (r logRecord, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.UseNumber()
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
@@ -147,13 +147,13 @@ func parseRecord(line []byte) (r record, ok bool) {
 		case key == "msg" && r.message == "":
 			r.message = text
 		default:
-			r.facts = append(r.facts, fact{fmt.Sprint(key), inWords(value)})
+			r.attrs = append(r.attrs, logAttr{fmt.Sprint(key), formatAttrValue(value)})
 		}
 	}
 	return r, r.message != ""
 }
 
-func inWords(value any) string {
+func formatAttrValue(value any) string {
 	switch v := value.(type) {
 	case string:
 		if v == "" || strings.ContainsFunc(v, func(r rune) bool { return r == ' ' || r == '"' || !unicode.IsPrint(r) }) {
@@ -163,7 +163,7 @@ func inWords(value any) string {
 	case []any:
 		var words []string
 		for _, one := range v {
-			words = append(words, inWords(one))
+			words = append(words, formatAttrValue(one))
 		}
 		return strings.Join(words, ",")
 	}
@@ -172,23 +172,23 @@ func inWords(value any) string {
 
 const clockFormat = "15:04:05.000"
 
-func (r record) clock() string { return r.at.Format(clockFormat) }
+func (r logRecord) clock() string { return r.at.Format(clockFormat) }
 
 // format returns the message and its attributes. It omits the node attribute, which the line's prefix already shows.
-func (r record) text(s *screen) string {
+func (r logRecord) format(s *console) string {
 	var b strings.Builder
 	switch r.level {
 	case "WARN":
-		b.WriteString(s.in(yellow, r.level) + " ")
+		b.WriteString(s.colorize(yellow, r.level) + " ")
 	case "ERROR":
-		b.WriteString(s.in(red, r.level) + " ")
+		b.WriteString(s.colorize(red, r.level) + " ")
 	}
 	if r.message == "daemon output" {
-		return b.String() + r.fact("daemon") + " | " + r.fact("line")
+		return b.String() + r.attr("daemon") + " | " + r.attr("line")
 	}
 	b.WriteString(r.message)
 	node := false
-	for _, f := range r.facts {
+	for _, f := range r.attrs {
 		if f.key == "node" && !node {
 			node = true
 			continue
@@ -198,8 +198,8 @@ func (r record) text(s *screen) string {
 	return b.String()
 }
 
-func (r record) fact(key string) string {
-	for _, f := range r.facts {
+func (r logRecord) attr(key string) string {
+	for _, f := range r.attrs {
 		if f.key == key {
 			return f.value
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // devStopTimeout is how long a node may take to stop before it is killed.
-const killWithin = 20 * time.Second
+const devStopTimeout = 20 * time.Second
 
 // devNode is one node process of "cohort dev".
 type devNode struct {
@@ -37,7 +37,7 @@ func (n *devNode) pid() int {
 }
 
 // nodeArgs returns the command-line arguments for n.
-func (d *dev) arguments(n *devNode) []string {
+func (d *devCluster) nodeArgs(n *devNode) []string {
 	var all []string
 	for _, o := range d.nodes {
 		all = append(all, o.gossip)
@@ -46,7 +46,7 @@ func (d *dev) arguments(n *devNode) []string {
 		"run", filepath.Join(d.dir, "dev.ini"), "--log-json", "--node", n.name, "--data", n.data,
 		"--cluster", n.gossip, "--cluster-join", strings.Join(all, ","), "--cluster-secret-file", filepath.Join(d.dir, "secret"),
 		"--http-socket", n.http,
-		"--legion", fmt.Sprintf("dev %d bf-cbc:dev-legion", n.valor), "--legion-attach-daemon", "dev " + d.daemon(n),
+		"--legion", fmt.Sprintf("dev %d bf-cbc:dev-legion", n.valor), "--legion-attach-daemon", "dev " + d.daemonCommand(n),
 	}
 	if d.debug {
 		args = append(args, "--log-debug")
@@ -55,7 +55,7 @@ func (d *dev) arguments(n *devNode) []string {
 }
 
 // daemonCommand returns the command that n runs while it is lord.
-func (d *dev) daemon(n *devNode) string {
+func (d *devCluster) daemonCommand(n *devNode) string {
 	if d.memcached == "" {
 		return daemons.Quote(filepath.Join(d.dir, "cohort")) + " dev-daemon"
 	}
@@ -69,15 +69,15 @@ func (d *dev) daemon(n *devNode) string {
 
 // superviseNode runs a node and restarts it after it exits. It returns an error instead if the node exits on its own
 // before it is ready, or with a configuration error, because a restart would fail the same way.
-func (d *dev) keep(ctx context.Context, n *devNode) error {
+func (d *devCluster) superviseNode(ctx context.Context, n *devNode) error {
 	for {
-		said, ready, err := d.once(ctx, n)
+		output, ready, err := d.runNodeOnce(ctx, n)
 		if ctx.Err() != nil {
 			return nil
 		}
 		var exit *exec.ExitError
 		killed := errors.As(err, &exit) && !exit.Exited()
-		failure := fmt.Errorf("node %s failed to start: %s: %s", n.name, how(err), said)
+		failure := fmt.Errorf("node %s failed to start: %s: %s", n.name, describeExit(err), output)
 		switch {
 		case killed: // restart it
 		case exit != nil && exit.ExitCode() == 2:
@@ -85,7 +85,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 		case !ready:
 			return failure
 		}
-		d.screen.say("%s exited (%v); restarting in %s\n", d.screen.paint(n.name), how(err), d.restartAfter)
+		d.console.printf("%s exited (%v); restarting in %s\n", d.console.nodeLabel(n.name), describeExit(err), d.restartAfter)
 		select {
 		case <-time.After(d.restartAfter):
 		case <-ctx.Done():
@@ -95,7 +95,7 @@ func (d *dev) keep(ctx context.Context, n *devNode) error {
 }
 
 // describeExit formats the result of exec.Cmd.Wait.
-func how(err error) string {
+func describeExit(err error) string {
 	if err == nil {
 		return "exit status 0"
 	}
@@ -104,25 +104,25 @@ func how(err error) string {
 
 // runNodeOnce runs a node until it exits, and sends it SIGTERM when ctx is done. It returns the node's non-log output,
 // which explains a startup failure, and whether the node became ready.
-func (d *dev) once(ctx context.Context, n *devNode) (said string, ready bool, err error) {
+func (d *devCluster) runNodeOnce(ctx context.Context, n *devNode) (output string, ready bool, err error) {
 	// Pdeathsig fires when the parent thread exits, so lock the thread. The node then gets it only if this process is
 	// killed.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	log := &follower{node: n.name, screen: d.screen}
-	cmd := exec.CommandContext(ctx, d.self, d.arguments(n)...)
+	log := &logPrinter{node: n.name, console: d.console}
+	cmd := exec.CommandContext(ctx, d.self, d.nodeArgs(n)...)
 	cmd.Stderr = log
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	cmd.WaitDelay = killWithin
+	cmd.WaitDelay = devStopTimeout
 	// Use a separate process group, so that Ctrl-C reaches only this process and each node gets exactly one signal.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
 		return "", false, err
 	}
 	if n.proc.Swap(cmd.Process) != nil {
-		d.screen.say("%s restarted, pid %d\n", d.screen.paint(n.name), cmd.Process.Pid)
+		d.console.printf("%s restarted, pid %d\n", d.console.nodeLabel(n.name), cmd.Process.Pid)
 	}
 	err = cmd.Wait()
 	log.flush()
-	return strings.Join(log.said, "; "), log.ready, err
+	return strings.Join(log.plainLines, "; "), log.ready, err
 }

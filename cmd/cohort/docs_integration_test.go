@@ -21,7 +21,7 @@ import (
 )
 
 // The commands in the documentation run against a real node with the configuration that precedes them on the page.
-func TestPagesWithANode(t *testing.T) {
+func TestDocExamplesAgainstRunningNode(t *testing.T) {
 	testenv.Program(t, "curl")
 	testenv.Program(t, "python3")
 	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "running"} {
@@ -39,31 +39,31 @@ func runPage(t *testing.T, path string) {
 	}
 	for _, part := range strings.Split(string(page), "\n```ini\n")[1:] {
 		dir := t.TempDir()
-		ini, behind, _ := strings.Cut(part, "```\n")
+		ini, rest, _ := strings.Cut(part, "```\n")
 		if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for _, file := range regexp.MustCompile("(?ms)^```\\w+ (\\S+)\n(.*?)^```$").FindAllStringSubmatch(behind, -1) {
+		for _, file := range regexp.MustCompile("(?ms)^```\\w+ (\\S+)\n(.*?)^```$").FindAllStringSubmatch(rest, -1) {
 			if err := os.WriteFile(filepath.Join(dir, file[1]), []byte(file[2]), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 		startNode(t, dir, strings.Count(ini, "\ncache2"), strings.Count(ini, "attach-daemon"))
-		runConsoles(t, dir, "\n"+behind)
+		runConsoles(t, dir, "\n"+rest)
 	}
 }
 
 func runConsoles(t *testing.T, dir, page string) {
-	for _, console := range block(t, page, "console") {
+	for _, console := range fencedBlocks(t, page, "console") {
 		for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
 			command, want, _ := strings.Cut(example, "\n")
-			ctx, cancel := context.WithTimeout(t.Context(), 2*patience) // some commands poll for a condition
+			ctx, cancel := context.WithTimeout(t.Context(), 2*processTimeout) // some commands poll for a condition
 			cmd := exec.CommandContext(ctx, "sh", "-c", command)
 			cmd.Dir, cmd.WaitDelay = dir, time.Second
 			cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
 			out, err := cmd.CombinedOutput()
 			cancel()
-			if refused := strings.HasPrefix(want, "cohort: "); (err != nil) != refused || !like(strings.TrimSpace(string(out)), strings.TrimSpace(want)) {
+			if refused := strings.HasPrefix(want, "cohort: "); (err != nil) != refused || !matchesExample(strings.TrimSpace(string(out)), strings.TrimSpace(want)) {
 				got := string(out)
 				t.Errorf("%s\nprinted %s (%v)\nwant    %s", command, got, err, want)
 			}
@@ -97,13 +97,13 @@ func startNode(t *testing.T, dir string, caches, daemons int) {
 	})
 	eventually(t, "the node is lord", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())
-		return err == nil && len(s.Caches) >= caches && len(leaderless(s))+len(lordless(s)) == 0 &&
-			len(s.Daemons) >= daemons && !slices.ContainsFunc(s.Daemons, beginning) && isReady(filepath.Join(dir, "data", "cohort.sock"))
+		return err == nil && len(s.Caches) >= caches && len(leaderProblems(s))+len(lordProblems(s)) == 0 &&
+			len(s.Daemons) >= daemons && !slices.ContainsFunc(s.Daemons, isStarting) && isReady(filepath.Join(dir, "data", "cohort.sock"))
 	})
 }
 
 func isReady(socket string) bool {
-	resp, err := clientOf(socket).Get("http://node/readyz")
+	resp, err := unixHTTPClient(socket).Get("http://node/readyz")
 	if err != nil {
 		return false
 	}
@@ -111,4 +111,4 @@ func isReady(socket string) bool {
 	return resp.StatusCode == http.StatusOK
 }
 
-func beginning(d api.Daemon) bool { return d.State == "waiting" || d.State == "starting" }
+func isStarting(d api.Daemon) bool { return d.State == "waiting" || d.State == "starting" }

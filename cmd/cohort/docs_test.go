@@ -19,7 +19,7 @@ var update = flag.Bool("update", false, "write docs/options.md")
 func TestOptionsPageIsCurrent(t *testing.T) {
 	const page = "../../docs/options.md"
 	var now bytes.Buffer
-	root := commands()
+	root := newRootCommand()
 	root.SetArgs([]string{"options", "--markdown"})
 	root.SetOut(&now)
 	if err := root.Execute(); err != nil {
@@ -91,7 +91,7 @@ func runExamples(t *testing.T, dir, console string) (ran int) {
 		cmd.Dir = dir
 		cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
 		out, _ := cmd.CombinedOutput() // the output shows whether it failed
-		if got := strings.TrimSpace(string(out)); !like(got, strings.TrimSpace(want)) {
+		if got := strings.TrimSpace(string(out)); !matchesExample(got, strings.TrimSpace(want)) {
 			t.Errorf("%s\nprinted %s\nwant    %s", command, got, want)
 		}
 		ran++
@@ -100,7 +100,7 @@ func runExamples(t *testing.T, dir, console string) (ran int) {
 }
 
 // fencedBlocks returns the contents of a page's code blocks of one language.
-func block(t *testing.T, page, kind string) (out []string) {
+func fencedBlocks(t *testing.T, page, kind string) (out []string) {
 	t.Helper()
 	for _, b := range strings.Split(page, "\n```"+kind+"\n")[1:] {
 		text, _, found := strings.Cut(b, "```\n")
@@ -116,11 +116,11 @@ func block(t *testing.T, page, kind string) (out []string) {
 }
 
 // columnGap matches the padding between table columns, whose width depends on the values.
-var columns = regexp.MustCompile(" {2,}")
+var columnGap = regexp.MustCompile(" {2,}")
 
 // matchesExample reports whether got matches want, in which "..." matches any text.
-func like(got, want string) bool {
+func matchesExample(got, want string) bool {
 	expr := strings.ReplaceAll(regexp.QuoteMeta(want), `\.\.\.`, `(?s:.*)`)
-	expr = columns.ReplaceAllString(expr, " {2,}")
+	expr = columnGap.ReplaceAllString(expr, " {2,}")
 	return regexp.MustCompile(`\A` + expr + `\z`).MatchString(got)
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // fifoCommands maps the supported commands of uWSGI's master FIFO (core/fifo.c) to the equivalent signals.
-var letters = map[byte]syscall.Signal{
+var fifoCommands = map[byte]syscall.Signal{
 	'r': syscall.SIGHUP, 'R': syscall.SIGHUP, 'c': syscall.SIGHUP, 'w': syscall.SIGHUP, 'W': syscall.SIGHUP,
 	's': syscall.SIGUSR1,
 	'l': syscall.SIGUSR2, 'L': syscall.SIGUSR2,
@@ -25,17 +25,17 @@ var letters = map[byte]syscall.Signal{
 
 // masterFIFO implements uWSGI's master-fifo option: a named pipe that accepts one-letter commands equivalent to
 // signals. If several paths are configured, one is read at a time and a digit switches to another.
-type fifo struct {
+type masterFIFO struct {
 	paths []string
-	log   *logs
+	log   *nodeLogs
 	file  *os.File // the FIFO being read
 	slot  int
 }
 
 // openFIFO opens the first of the FIFOs, if there are any. After an upgrade, a failure is only logged, so that it does
 // not stop a running node.
-func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
-	f := &fifo{log: log}
+func openFIFO(paths []string, resumed bool, log *nodeLogs) (*masterFIFO, error) {
+	f := &masterFIFO{log: log}
 	if len(paths) == 0 {
 		return f, nil
 	}
@@ -45,8 +45,8 @@ func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
 			return f, err
 		}
 		if !resumed {
-			if err := claim(path); err != nil {
-				return &fifo{log: log}, fmt.Errorf("master-fifo: %w", err)
+			if err := claimFIFOPath(path); err != nil {
+				return &masterFIFO{log: log}, fmt.Errorf("master-fifo: %w", err)
 			}
 		}
 		f.paths = append(f.paths, path)
@@ -61,7 +61,7 @@ func openFIFO(paths []string, resumed bool, log *logs) (*fifo, error) {
 
 // claimFIFOPath prepares path for use as a FIFO. It removes the regular file that a shell creates when a command is
 // written while no node is running. It fails if the path is a FIFO with a reader, which must be another node.
-func claim(path string) error {
+func claimFIFOPath(path string) error {
 	info, err := os.Lstat(path)
 	switch {
 	case err != nil: // nothing exists at path
@@ -81,7 +81,7 @@ func claim(path string) error {
 
 // open switches to the FIFO with the given index, creating it if necessary. An existing file of another type is an
 // error and is left unchanged.
-func (f *fifo) open(slot int) error {
+func (f *masterFIFO) open(slot int) error {
 	path := f.paths[slot]
 	err := unix.Mkfifo(path, 0o600)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
@@ -120,7 +120,7 @@ func checkFIFO(file *os.File) error {
 }
 
 // readCommands reads and dispatches commands until ctx is done.
-func (f *fifo) heed(ctx context.Context, to wishes) {
+func (f *masterFIFO) readCommands(ctx context.Context, to signalQueue) {
 	if f.file == nil {
 		return
 	}
@@ -136,12 +136,12 @@ func (f *fifo) heed(ctx context.Context, to wishes) {
 			}
 			return
 		}
-		f.grant(ctx, letter[0], to)
+		f.dispatch(ctx, letter[0], to)
 	}
 }
 
-func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
-	s, known := letters[letter]
+func (f *masterFIFO) dispatch(ctx context.Context, letter byte, to signalQueue) {
+	s, known := fifoCommands[letter]
 	switch {
 	case strings.IndexByte(" \r\n", letter) >= 0: // such as the newline from echo
 	case letter >= '0' && letter <= '9':
@@ -154,7 +154,7 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 			f.log.Warn("failed to switch master FIFO", "slot", slot, "err", err)
 		}
 	case letter == 'Q': // exit immediately, like a second SIGTERM
-		byDefault(syscall.SIGTERM)
+		restoreDefaultAction(syscall.SIGTERM)
 		syscall.Kill(os.Getpid(), syscall.SIGTERM) //nolint:errcheck // signaling this process cannot fail
 		os.Exit(128 + int(syscall.SIGTERM))        // PID 1 of a container ignores signals with the default action
 	case s == syscall.SIGTERM:
@@ -170,7 +170,7 @@ func (f *fifo) grant(ctx context.Context, letter byte, to wishes) {
 }
 
 // remove deletes all configured FIFOs, whether or not this process created them.
-func (f *fifo) remove() {
+func (f *masterFIFO) remove() {
 	for _, path := range f.paths {
 		if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeNamedPipe {
 			os.Remove(path) //nolint:errcheck // without permission, the FIFO stays and the next start reuses it

@@ -14,7 +14,7 @@ import (
 )
 
 // A user who created the FIFO before the node started could otherwise control the node.
-func TestFIFOOfAnother(t *testing.T) {
+func TestOpenFIFORejectsOtherOwner(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "chown requires root")
 	}

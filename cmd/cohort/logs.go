@@ -14,40 +14,40 @@ import (
 )
 
 // nodeLogs holds a node's logger and the destinations of its main log and request log.
-type logs struct {
+type nodeLogs struct {
 	cfg     *config.Config
 	resumed bool // this binary took over in an in-place upgrade
 	*slog.Logger
-	standard *logger.Log
-	files    []*logger.Log
-	requests io.Writer // nil if requests go to the main log
-	missed   []error   // errors of logs that could not be opened after an upgrade
+	stderr     *logger.Log
+	files      []*logger.Log
+	requests   io.Writer // nil if requests go to the main log
+	openErrors []error   // errors of logs that could not be opened after an upgrade
 }
 
 // openLogs opens the log that the node uses until it has dropped privileges.
-func openLogs(cfg *config.Config, resumed bool) (*logs, error) {
+func openLogs(cfg *config.Config, resumed bool) (*nodeLogs, error) {
 	standard := logger.Standard(cfg.Logs.Files.Lost)
-	l := &logs{cfg: cfg, resumed: resumed, Logger: newLog(standard, cfg), standard: standard}
+	l := &nodeLogs{cfg: cfg, resumed: resumed, Logger: newLogger(standard, cfg), stderr: standard}
 	standard.Tell = l.Warn
 	if o := cfg.Process.Owner; o != nil && os.Getuid() == 0 {
 		cfg.Logs.Files.Owner = &logger.Owner{UID: o.UID, GID: o.GID} // the node must be able to reopen the file as that user
 	}
-	return l, l.move("logto", cfg.Logs.File)
+	return l, l.redirect("logto", cfg.Logs.File)
 }
 
 // openAsUser opens the logs that are created after privileges are dropped: logto2, logger and req-logger.
-func (l *logs) settle() error {
+func (l *nodeLogs) openAsUser() error {
 	l.cfg.Logs.Files.Owner = nil
-	if err := l.move("logto2", l.cfg.Logs.Second); err != nil {
+	if err := l.redirect("logto2", l.cfg.Logs.Second); err != nil {
 		return err
 	}
-	before := io.Writer(l.standard)
+	before := io.Writer(l.stderr)
 	if len(l.files) > 0 {
 		before = l.files[0]
 	}
-	lines, err := l.lines("logger", l.cfg.Logs.Lines, before)
+	lines, err := l.openLoggers("logger", l.cfg.Logs.Lines, before)
 	if lines != nil {
-		l.Logger = newLog(lines, l.cfg)
+		l.Logger = newLogger(lines, l.cfg)
 		for _, f := range lines.Logs {
 			f.Tell = l.Warn
 		}
@@ -55,7 +55,7 @@ func (l *logs) settle() error {
 	if err != nil {
 		return err
 	}
-	lines, err = l.lines("req-logger", l.cfg.Logs.Requests, before)
+	lines, err = l.openLoggers("req-logger", l.cfg.Logs.Requests, before)
 	if lines != nil {
 		for _, f := range lines.Logs {
 			f.Tell = l.Warn
@@ -66,13 +66,13 @@ func (l *logs) settle() error {
 }
 
 // openLoggers opens the destinations of a logger plan. It returns nil for an empty plan.
-func (l *logs) lines(option string, plan logger.Plan, before io.Writer) (*logger.Lines, error) {
+func (l *nodeLogs) openLoggers(option string, plan logger.Plan, before io.Writer) (*logger.Lines, error) {
 	if plan.IsEmpty() {
 		return nil, nil
 	}
 	lines, err := plan.Open(l.cfg.Logs.Files, before, l.files)
 	if err != nil {
-		return nil, l.miss(option, err)
+		return nil, l.handleOpenError(option, err)
 	}
 	l.files = append(l.files, lines.Logs...)
 	for _, err := range lines.Away {
@@ -82,56 +82,56 @@ func (l *logs) lines(option string, plan logger.Plan, before io.Writer) (*logger
 }
 
 // redirect switches the main log to the file at path, unless path is empty.
-func (l *logs) move(option, path string) error {
+func (l *nodeLogs) redirect(option, path string) error {
 	if path == "" {
 		return nil
 	}
 	l.flush() // earlier records belong to the previous stderr
 	f, err := logger.Open(path, l.cfg.Logs.Files, true)
 	if err != nil {
-		return l.miss(option, err)
+		return l.handleOpenError(option, err)
 	}
 	for _, old := range l.files { // close logto when logto2 replaces it
 		old.Close()
 	}
 	l.files = []*logger.Log{f}
-	l.Logger = newLog(f, l.cfg)
+	l.Logger = newLogger(f, l.cfg)
 	f.Tell = l.Warn
 	return nil
 }
 
 // handleOpenError returns the error of a log that could not be opened. After an upgrade it only logs the error, so that
 // a running node does not exit; the inherited stderr still points to the previous log.
-func (l *logs) miss(option string, err error) error {
+func (l *nodeLogs) handleOpenError(option string, err error) error {
 	err = fmt.Errorf("%s: %w", option, err)
 	if !l.resumed {
 		return err
 	}
-	l.missed = append(l.missed, err)
+	l.openErrors = append(l.openErrors, err)
 	l.Error("failed to open log; keeping the previous destination", "err", err)
 	return nil
 }
 
 // flush writes out all buffered log records, unless their destination is stalled.
-func (l *logs) flush() {
+func (l *nodeLogs) flush() {
 	var all sync.WaitGroup
-	for _, f := range append([]*logger.Log{l.standard}, l.files...) {
+	for _, f := range append([]*logger.Log{l.stderr}, l.files...) {
 		all.Go(f.Flush)
 	}
 	all.Wait()
 }
 
 // reopen reopens the log files after an external tool has renamed them.
-func (l *logs) reopen() error { return l.anew((*logger.Log).Reopen) }
+func (l *nodeLogs) reopen() error { return l.reopenAll((*logger.Log).Reopen) }
 
 // rotate renames the log files and opens new ones.
-func (l *logs) rotate() error { return l.anew((*logger.Log).Rotate) }
+func (l *nodeLogs) rotate() error { return l.reopenAll((*logger.Log).Rotate) }
 
-func (l *logs) anew(open func(*logger.Log) error) error {
-	all := append(slices.Clone(l.missed), make([]error, len(l.files))...)
+func (l *nodeLogs) reopenAll(open func(*logger.Log) error) error {
+	all := append(slices.Clone(l.openErrors), make([]error, len(l.files))...)
 	var opened sync.WaitGroup
 	for i, f := range l.files { // concurrently, so that one stalled disk does not delay the other files
-		opened.Go(func() { all[len(l.missed)+i] = open(f) })
+		opened.Go(func() { all[len(l.openErrors)+i] = open(f) })
 	}
 	opened.Wait()
 	err := errors.Join(all...)

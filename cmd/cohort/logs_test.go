@@ -24,7 +24,7 @@ func TestRotateSharedLog(t *testing.T) {
 	}
 	l, err := openLogs(cfg, false)
 	if err == nil {
-		err = l.settle()
+		err = l.openAsUser()
 	}
 	if err != nil {
 		t.Fatal(err)

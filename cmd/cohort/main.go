@@ -27,18 +27,18 @@ var version string
 func main() { os.Exit(run(os.Args[1:])) }
 
 func run(args []string) int {
-	root := commands()
-	ctx, ends := context.Background(), endSignals()
+	root := newRootCommand()
+	ctx, signals := context.Background(), shutdownSignals()
 	if verb, _, err := root.Find(args); err == nil && verb.CommandPath() == "cohort run" { // --data may precede the subcommand
-		ctx, ends = hearWishes(ctx), runEndSignals()
+		ctx, signals = watchControlSignals(ctx), nodeShutdownSignals()
 	}
-	ctx, endings := untilAsked(ctx, ends)
-	defer endings.last()
-	root.SetArgs(numbersLast(root, args))
+	ctx, watcher := watchShutdownSignals(ctx, signals)
+	defer watcher.stop()
+	root.SetArgs(escapeNegativeNumbers(root, args))
 	err := root.ExecuteContext(ctx)
 	if err != nil {
 		stderr := logger.Standard(nil) // a stalled reader of stderr must not prevent the exit
-		tell(stderr, err)
+		printError(stderr, err)
 		stderr.Close() // never fails
 	}
 	return exitCode(err)
@@ -49,12 +49,12 @@ type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-func tell(w io.Writer, err error) {
-	var wrong mistakes
+func printError(w io.Writer, err error) {
+	var cfgErrs configErrors
 	switch {
 	case err.Error() == "":
-	case errors.As(err, &wrong): // no prefix: editors expect each line to start with file:line
-		fmt.Fprintln(w, wrong)
+	case errors.As(err, &cfgErrs): // no prefix: editors expect each line to start with file:line
+		fmt.Fprintln(w, cfgErrs)
 	default:
 		fmt.Fprintln(w, "cohort:", err)
 	}
@@ -80,15 +80,15 @@ func exitCode(err error) int {
 
 // The groups under which --help lists the subcommands.
 const (
-	groupRun    = "run"
-	groupLook   = "look"
-	groupChange = "change"
-	groupSave   = "save"
-	groupOther  = "other"
+	groupRun     = "run"
+	groupInspect = "look"
+	groupManage  = "change"
+	groupBackup  = "save"
+	groupOther   = "other"
 )
 
-func commands() *cobra.Command {
-	root := group(&cobra.Command{
+func newRootCommand() *cobra.Command {
+	root := commandGroup(&cobra.Command{
 		Use:   "cohort",
 		Short: "Leader election, singleton daemons and cluster-wide rate limiting",
 		Long: `cohort provides leader election with singleton daemons, cluster-wide rate
@@ -107,15 +107,15 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
-	c := &client{service: serviceData}
-	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceData+")")
+	c := &cli{fallbackDir: serviceDataDir}
+	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceDataDir+")")
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
 	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
 	root.AddGroup(
-		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupLook, Title: "Inspect:"},
-		&cobra.Group{ID: groupChange, Title: "Manage:"},
-		&cobra.Group{ID: groupSave, Title: "Back up and recover:"}, &cobra.Group{ID: groupOther, Title: "Other:"},
+		&cobra.Group{ID: groupRun, Title: "Run a node:"}, &cobra.Group{ID: groupInspect, Title: "Inspect:"},
+		&cobra.Group{ID: groupManage, Title: "Manage:"},
+		&cobra.Group{ID: groupBackup, Title: "Back up and recover:"}, &cobra.Group{ID: groupOther, Title: "Other:"},
 	)
 	add := func(id string, verbs ...*cobra.Command) {
 		for _, v := range verbs {
@@ -124,9 +124,9 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 		}
 	}
 	add(groupRun, devCommand(), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
-	add(groupLook, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.daemonsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
-	add(groupChange, c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
-	add(groupSave, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
+	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.daemonsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
+	add(groupManage, c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
+	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), secretCommand(c), versionCommand(c))
 	root.AddCommand(devDaemonCommand())
 	root.SetHelpCommandGroupID(groupOther)
@@ -134,9 +134,9 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	return root
 }
 
-func versionCommand(c *client) *cobra.Command {
+func versionCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "Print the version of this binary", Args: exactly(0),
+		Use: "version", Short: "Print the version of this binary", Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v := struct {
 				Version  string `json:"version"`

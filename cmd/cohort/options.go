@@ -45,7 +45,7 @@ cohort check node.ini
 
 `
 
-func optionsCommand(c *client) *cobra.Command {
+func optionsCommand(c *cli) *cobra.Command {
 	var markdown bool
 	cmd := &cobra.Command{
 		Use: "options [GROUP | NAME | WORD ...]", Short: "List and search the configuration options",

@@ -19,16 +19,16 @@ type pidFiles []string
 
 // write atomically writes a pidfile, unless path is empty. It fails if the existing file belongs to a running node. It
 // never signals the process named there, since the PID may have been reused.
-func (p *pidFiles) write(path string, resumed bool, log *logs) error {
+func (p *pidFiles) write(path string, resumed bool, log *nodeLogs) error {
 	if path == "" {
 		return nil
 	}
 	path, err := filepath.Abs(path) // the working directory may change
-	if pid := readPID(path); err == nil && !resumed && isNode(pid) && beganBefore(pid, path) {
+	if pid := readPID(path); err == nil && !resumed && isOtherNodeProcess(pid) && startedBeforeFile(pid, path) {
 		return fmt.Errorf("pidfile: %s belongs to a running node, process %d: stop it first, or use another file", path, pid)
 	}
-	if err == nil && !isOurs(path) { // otherwise the previous binary wrote it, possibly with more privileges
-		err = replace(path, pidText())
+	if err == nil && !containsOwnPID(path) { // otherwise the previous binary wrote it, possibly with more privileges
+		err = replaceFile(path, pidText())
 	}
 	switch {
 	case err == nil:
@@ -41,7 +41,7 @@ func (p *pidFiles) write(path string, resumed bool, log *logs) error {
 	return nil
 }
 
-func replace(path string, text []byte) error {
+func replaceFile(path string, text []byte) error {
 	next := path + ".new"
 	os.Remove(next)                                                       //nolint:errcheck // usually does not exist
 	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) // O_EXCL: do not follow a symlink planted by another user
@@ -60,7 +60,7 @@ func replace(path string, text []byte) error {
 
 func pidText() []byte { return []byte(strconv.Itoa(os.Getpid()) + "\n") }
 
-func isOurs(path string) bool { return readPID(path) == os.Getpid() }
+func containsOwnPID(path string) bool { return readPID(path) == os.Getpid() }
 
 // readPID returns the PID in a pidfile, or 0 if there is none. It limits the size and duration of the read, because
 // another user may have put anything at path, such as a FIFO.
@@ -78,7 +78,7 @@ func readPID(path string) int {
 }
 
 // isOtherNodeProcess reports whether pid is another process that is executing "run" with the same binary.
-func isNode(pid int) bool {
+func isOtherNodeProcess(pid int) bool {
 	if pid <= 0 || pid == os.Getpid() {
 		return false
 	}
@@ -91,7 +91,7 @@ func isNode(pid int) bool {
 
 // startedBeforeFile reports whether a process started before the file was written. If not, the file refers to an
 // earlier process with the same PID.
-func beganBefore(pid int, path string) bool {
+func startedBeforeFile(pid int, path string) bool {
 	file, err := os.Stat(path)
 	stat, errStat := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
@@ -110,7 +110,7 @@ func beganBefore(pid int, path string) bool {
 // remove deletes the pidfiles that still contain this process's PID.
 func (p pidFiles) remove() {
 	for _, path := range p {
-		if isOurs(path) {
+		if containsOwnPID(path) {
 			os.Remove(path) //nolint:errcheck // may fail after dropping privileges, which leaves a stale PID
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // A user with write access to the pidfile's directory cannot redirect the write with a symlink.
-func TestPIDFileAmongOthers(t *testing.T) {
+func TestPIDFileWriteDoesNotFollowSymlink(t *testing.T) {
 	dir := t.TempDir()
 	path, precious := filepath.Join(dir, "pid"), filepath.Join(dir, "precious")
 	if err := os.WriteFile(precious, []byte("as it was"), 0o600); err != nil {
@@ -29,7 +29,7 @@ func TestPIDFileAmongOthers(t *testing.T) {
 		}
 	}()
 	for range 2000 {
-		replace(path, pidText()) //nolint:errcheck // may fail because of the symlink
+		replaceFile(path, pidText()) //nolint:errcheck // may fail because of the symlink
 	}
 	close(over)
 	<-ended
@@ -38,7 +38,7 @@ func TestPIDFileAmongOthers(t *testing.T) {
 	}
 }
 
-func TestPIDFileThatIsAPipe(t *testing.T) {
+func TestPIDFileWriteDoesNotBlockOnFIFO(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pid")
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func TestPIDFileThatIsAPipe(t *testing.T) {
 	go func() { done <- new(pidFiles).write(path, false, nil) }()
 	select {
 	case err := <-done:
-		if err != nil || !isOurs(path) {
+		if err != nil || !containsOwnPID(path) {
 			t.Errorf("the pidfile was not written: %v", err)
 		}
 	case <-time.After(time.Minute):

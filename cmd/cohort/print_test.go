@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func TestNumbersLast(t *testing.T) {
+func TestEscapeNegativeNumbers(t *testing.T) {
 	for args, want := range map[string]string{
 		"cache inc k 5":                        "cache inc k 5",
 		"cache inc k -5":                       "cache inc -- k -5",
@@ -32,7 +32,7 @@ func TestNumbersLast(t *testing.T) {
 		"run a.ini --legion-quorum -5":         "run a.ini --legion-quorum -5",
 		"nosuch -5":                            "-- nosuch -5",
 	} {
-		got := strings.Join(numbersLast(commands(), strings.Fields(args)), " ")
+		got := strings.Join(escapeNegativeNumbers(newRootCommand(), strings.Fields(args)), " ")
 		if got != want {
 			t.Errorf("numbersLast(%q) = %q, want %q", args, got, want)
 		}
@@ -47,7 +47,7 @@ func TestExitCode(t *testing.T) {
 		"done":             {nil, 0},
 		"failed":           {errors.New("no"), 1},
 		"usage":            {usageError{errors.New("no")}, 2},
-		"usage, wrapped":   {fmt.Errorf("x: %w", errors.Join(nil, newMistakes("f", errors.New("no")))), 2},
+		"usage, wrapped":   {fmt.Errorf("x: %w", errors.Join(nil, newConfigErrors("f", errors.New("no")))), 2},
 		"bad request":      {&api.Error{Kind: api.BadRequest}, 2},
 		"node unreachable": {&api.Error{Kind: api.Unreachable}, 3},
 		"no quorum":        {&api.Error{Kind: api.NoQuorum}, 4},
@@ -59,8 +59,8 @@ func TestExitCode(t *testing.T) {
 	}
 }
 
-func TestMistakes(t *testing.T) {
-	err := newMistakes("a.ini", errors.Join(errors.New("a.ini:1: b"), errors.Join(errors.New("a.ini:2: c\nd"), errors.New("e"))))
+func TestConfigErrorsPrintOnePerLine(t *testing.T) {
+	err := newConfigErrors("a.ini", errors.Join(errors.New("a.ini:1: b"), errors.Join(errors.New("a.ini:2: c\nd"), errors.New("e"))))
 	want := "a.ini:1: b\na.ini:2: c; d\ne\na.ini: 3 errors"
 	if err.Error() != want {
 		t.Errorf("newMistakes = %q, want %q", err, want)
@@ -68,7 +68,7 @@ func TestMistakes(t *testing.T) {
 }
 
 // The status output covers both healthy and unhealthy components.
-func TestStatusPage(t *testing.T) {
+func TestPrintStatus(t *testing.T) {
 	var out bytes.Buffer
 	cmd := &cobra.Command{}
 	cmd.SetOut(&out)
@@ -95,7 +95,7 @@ func TestStatusPage(t *testing.T) {
 			{Address: "10.0.0.1:1812", Down: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
 		}}},
 	}
-	if err := new(client).show(cmd, status, func(w io.Writer) { printStatus(w, status) }); err != nil {
+	if err := new(cli).show(cmd, status, func(w io.Writer) { printStatus(w, status) }); err != nil {
 		t.Fatal(err)
 	}
 	want := `node n1     draining, up 1m1s, start 2, pid 4711, cohort v1
@@ -140,16 +140,16 @@ AUTH SERVER    STATE  FOR     AUTH    CHALLENGE            ERROR
 	if out.String() != want {
 		t.Errorf("the output is\n%s\nwant\n%s", &out, want)
 	}
-	if got, want := fmt.Sprint(append(leaderless(status), lordless(status)...)), "[raft group control has no leader: a majority of its voters must be running and connected legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
+	if got, want := fmt.Sprint(append(leaderProblems(status), lordProblems(status)...)), "[raft group control has no leader: a majority of its voters must be running and connected legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
 	}
 	status.Groups = append(status.Groups, api.Group{Name: "cache"})
-	if got, want := fmt.Sprint(leaderless(status)), "[raft groups control and cache have no leader: a majority of their voters must be running and connected]"; got != want {
+	if got, want := fmt.Sprint(leaderProblems(status)), "[raft groups control and cache have no leader: a majority of their voters must be running and connected]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
 	}
 }
 
-func TestFollower(t *testing.T) {
+func TestLogPrinterFormatsRecords(t *testing.T) {
 	for name, tt := range map[string]struct{ in, want string }{
 		"attributes keep their order": {
 			`{"time":"2026-01-02T03:04:05.678Z","level":"INFO","msg":"lord changed","node":"n1","legion":"dev","lord":"","epoch":5}` + "\n",
@@ -178,7 +178,7 @@ func TestFollower(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, piece := range []int{1, 7, 4096} {
 				var out bytes.Buffer
-				f := &follower{node: "n1", screen: newScreen(&out)}
+				f := &logPrinter{node: "n1", console: newConsole(&out)}
 				for rest := tt.in; rest != ""; rest = rest[min(piece, len(rest)):] {
 					if _, err := f.Write([]byte(rest[:min(piece, len(rest))])); err != nil {
 						t.Fatal(err)
@@ -193,16 +193,16 @@ func TestFollower(t *testing.T) {
 	}
 }
 
-func TestFollowerKeepsTheLastLines(t *testing.T) {
-	f := &follower{node: "n1", screen: newScreen(new(bytes.Buffer))}
-	for i := range 3 * mostSaid {
+func TestLogPrinterBoundsMemory(t *testing.T) {
+	f := &logPrinter{node: "n1", console: newConsole(new(bytes.Buffer))}
+	for i := range 3 * maxPlainLines {
 		fmt.Fprintf(f, "line %d\n", i)
 	}
-	if len(f.said) != mostSaid || f.said[mostSaid-1] != fmt.Sprintf("line %d", 3*mostSaid-1) {
-		t.Errorf("kept %d lines up to %q", len(f.said), f.said[len(f.said)-1])
+	if len(f.plainLines) != maxPlainLines || f.plainLines[maxPlainLines-1] != fmt.Sprintf("line %d", 3*maxPlainLines-1) {
+		t.Errorf("kept %d lines up to %q", len(f.plainLines), f.plainLines[len(f.plainLines)-1])
 	}
-	if _, err := f.Write(bytes.Repeat([]byte("a"), longest+1)); err != nil || len(f.half) > 0 {
-		t.Errorf("unterminated line: %v, %d bytes kept", err, len(f.half))
+	if _, err := f.Write(bytes.Repeat([]byte("a"), maxLineBytes+1)); err != nil || len(f.partial) > 0 {
+		t.Errorf("unterminated line: %v, %d bytes kept", err, len(f.partial))
 	}
 }
 
@@ -224,5 +224,5 @@ func TestHelpFitsATerminal(t *testing.T) {
 			read(sub)
 		}
 	}
-	read(commands())
+	read(newRootCommand())
 }

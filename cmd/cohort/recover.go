@@ -19,22 +19,22 @@ import (
 	"github.com/cohortd/cohort/internal/backup"
 )
 
-func (c *client) backupCommand() *cobra.Command {
+func (c *cli) backupCommand() *cobra.Command {
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "backup FILE", Short: "Write the cluster's committed state to a file", Args: exactly(1),
+		Use: "backup FILE", Short: "Write the cluster's committed state to a file", Args: exactArgs(1),
 		Long: `Writes the cluster's committed state, including replicated caches and epochs, to
 a file. It can be taken on any node and includes every write acknowledged before
 it started. It needs a quorum, unless --stale is given.
 
 Use "cohort restore" to create a new cluster from the file.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			about, size, err := c.backup(cmd, args[0], stale)
+			manifest, size, err := c.backup(cmd, args[0], stale)
 			if err != nil {
 				return err
 			}
-			return c.show(cmd, about, func(w io.Writer) {
-				fmt.Fprintf(w, "%s: %d bytes from node %s in cluster %s\n", args[0], size, about.Node, about.Cluster)
+			return c.show(cmd, manifest, func(w io.Writer) {
+				fmt.Fprintf(w, "%s: %d bytes from node %s in cluster %s\n", args[0], size, manifest.Node, manifest.Cluster)
 			})
 		},
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault),
@@ -44,41 +44,41 @@ Use "cohort restore" to create a new cluster from the file.`,
 }
 
 // backup downloads a backup to path. The file appears only once it is complete and verified.
-func (c *client) backup(cmd *cobra.Command, path string, stale bool) (about backup.Manifest, size int64, err error) {
-	asked, err := c.dial()
+func (c *cli) backup(cmd *cobra.Command, path string, stale bool) (manifest backup.Manifest, size int64, err error) {
+	node, err := c.dial()
 	if err != nil {
-		return about, 0, err
+		return manifest, 0, err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return about, 0, &api.Error{Kind: api.Conflict, Text: path + " already exists"}
+		return manifest, 0, &api.Error{Kind: api.Conflict, Text: path + " already exists"}
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
 	if err != nil {
-		return about, 0, err
+		return manifest, 0, err
 	}
 	defer os.Remove(f.Name()) // the temporary name
 	defer f.Close()
-	if err := asked.Backup(cmd.Context(), f, stale); err != nil {
-		return about, 0, err
+	if err := node.Backup(cmd.Context(), f, stale); err != nil {
+		return manifest, 0, err
 	}
 	if size, err = f.Seek(0, io.SeekEnd); err != nil {
-		return about, 0, err
+		return manifest, 0, err
 	}
 	if _, err = f.Seek(0, io.SeekStart); err != nil {
-		return about, 0, err
+		return manifest, 0, err
 	}
-	if about, err = backup.Read(bufio.NewReader(f), nil); err != nil {
-		return about, 0, err
+	if manifest, err = backup.Read(bufio.NewReader(f), nil); err != nil {
+		return manifest, 0, err
 	}
 	if err = f.Sync(); err == nil {
-		err = nameFile(f.Name(), path)
+		err = renameNoReplace(f.Name(), path)
 	}
-	return about, size, err
+	return manifest, size, err
 }
 
 // renameNoReplace gives a temporary file its final name without overwriting another file. It tries link(2) and then
 // RENAME_NOREPLACE, because FAT and many network file systems lack the first, and others lack the second.
-func nameFile(temporary, path string) error {
+func renameNoReplace(temporary, path string) error {
 	err := os.Link(temporary, path)
 	if err == nil || errors.Is(err, fs.ErrExist) {
 		return err
@@ -89,9 +89,9 @@ func nameFile(temporary, path string) error {
 	return nil
 }
 
-func (c *client) restoreCommand() *cobra.Command {
+func (c *cli) restoreCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore FILE --data DIR", Short: "Create a new cluster's first data directory from a backup", Args: exactly(1),
+		Use: "restore FILE --data DIR", Short: "Create a new cluster's first data directory from a backup", Args: exactArgs(1),
 		Long: `Creates the data directory of a new cluster's first node from a backup. The
 directory must be empty or not exist. Start this node first, and then the other
 nodes with empty data directories, so that they join it.
@@ -108,13 +108,13 @@ expired.`,
 				return err
 			}
 			defer f.Close()
-			dir, err := asOwner(c.data)
+			dir, err := switchToDirOwner(c.data)
 			if err != nil {
 				return err
 			}
 			r, err := backup.Restore(bufio.NewReader(f), dir, time.Now())
 			if err != nil {
-				return fmt.Errorf("restore %s: %w", args[0], in(c.data, dir, err))
+				return fmt.Errorf("restore %s: %w", args[0], wrapDirError(c.data, dir, err))
 			}
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n", c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
@@ -126,15 +126,15 @@ expired.`,
 }
 
 // recoverResult is the output of "cohort recover": the state of the data directory and whether it was recovered.
-type recovered struct {
+type recoverResult struct {
 	backup.DataDirInfo
 	Recovered bool `json:"recovered"`
 }
 
-func (c *client) recoverCommand() *cobra.Command {
+func (c *cli) recoverCommand() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "recover", Short: "Rebuild a cluster from one node after permanent quorum loss", Args: exactly(0),
+		Use: "recover", Short: "Rebuild a cluster from one node after permanent quorum loss", Args: exactArgs(0),
 		Long: `Turns the data directory of a stopped node into a single-node cluster. Use it
 when a majority of voters is permanently lost, so that no leader can be elected.
 Without --yes, it only shows the state of the directory.
@@ -146,12 +146,12 @@ their data directories before starting them, so that they join as new nodes.
 Writes that only the lost nodes had are lost. New epochs are higher than all
 earlier ones, and no lord is elected until all earlier leases have expired.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			dir, err := c.stoppedNode()
+			dir, err := c.findDataDir()
 			if err != nil {
 				return err
 			}
-			r := recovered{Recovered: yes}
-			data, err := asOwner(dir)
+			r := recoverResult{Recovered: yes}
+			data, err := switchToDirOwner(dir)
 			if err != nil {
 				return err
 			}
@@ -161,9 +161,9 @@ earlier ones, and no lord is elected until all earlier leases have expired.`,
 				r.DataDirInfo, err = backup.Inspect(data)
 			}
 			if err != nil {
-				return in(dir, data, err)
+				return wrapDirError(dir, data, err)
 			}
-			return c.show(cmd, r, func(w io.Writer) { printRecovered(w, r, dir) })
+			return c.show(cmd, r, func(w io.Writer) { printRecoverResult(w, r, dir) })
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "modify the data directory instead of only inspecting it")
@@ -172,7 +172,7 @@ earlier ones, and no lord is elected until all earlier leases have expired.`,
 
 // switchToDirOwner drops root privileges to the owner of dir, so that the node can read the files written there. It
 // returns the path to use for dir afterwards.
-func asOwner(dir string) (string, error) {
+func switchToDirOwner(dir string) (string, error) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
 		return dir, nil //nolint:nilerr // the caller reports the problem when it opens dir
@@ -190,14 +190,14 @@ func asOwner(dir string) (string, error) {
 }
 
 // wrapDirError adds the original directory name to err if switchToDirOwner replaced it with ".".
-func in(dir, named string, err error) error {
+func wrapDirError(dir, named string, err error) error {
 	if dir == named {
 		return err
 	}
 	return fmt.Errorf("in %s: %w", dir, err)
 }
 
-func printRecovered(w io.Writer, r recovered, dir string) {
+func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 	fmt.Fprintf(w, "node\t%s\n", r.ID)
 	fmt.Fprintf(w, "cluster\t%s\n", r.Cluster)
 	group := func(name string, term, index uint64, voters []string) {
@@ -214,7 +214,7 @@ func printRecovered(w io.Writer, r recovered, dir string) {
 }
 
 // findDataDir returns the data directory of a stopped node: --data, $COHORT_DATA, or the only one under ./cohort-data.
-func (c *client) stoppedNode() (string, error) {
+func (c *cli) findDataDir() (string, error) {
 	if c.data != "" {
 		return c.data, nil
 	}

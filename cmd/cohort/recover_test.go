@@ -9,19 +9,19 @@ import (
 )
 
 // Directories cannot be hard-linked, so they exercise the fallback for file systems without links.
-func TestNameFile(t *testing.T) {
+func TestRenameNoReplace(t *testing.T) {
 	dir := t.TempDir()
 	file, directory, name := filepath.Join(dir, "file"), filepath.Join(dir, "directory"), filepath.Join(dir, "name")
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Mkdir(directory, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	if err := nameFile(directory, name); err != nil {
+	if err := renameNoReplace(directory, name); err != nil {
 		t.Errorf("without links: %v", err)
 	}
-	if err := nameFile(file, name); !errors.Is(err, fs.ErrExist) {
+	if err := renameNoReplace(file, name); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("onto an existing name: %v", err)
 	}
-	if err := errors.Join(os.Mkdir(directory, 0o700), nameFile(directory, file)); !errors.Is(err, fs.ErrExist) {
+	if err := errors.Join(os.Mkdir(directory, 0o700), renameNoReplace(directory, file)); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("onto an existing name, without links: %v", err)
 	}
 }

@@ -23,7 +23,7 @@ import (
 )
 
 // configHelpTemplate is the help template for subcommands whose flags are configuration options.
-const iniHelp = "{{.Long}}\n\nUsage:\n  {{.UseLine}}\n"
+const configHelpTemplate = "{{.Long}}\n\nUsage:\n  {{.UseLine}}\n"
 
 func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -44,7 +44,7 @@ List all options:                  cohort options
 Validate a file:                   cohort check FILE.ini
 Show the effective configuration:  cohort show-config FILE.ini`,
 		DisableFlagParsing: true, // the config package parses the options, whose order and repetition matter
-		ValidArgsFunction:  iniFiles,
+		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if wantsHelp(args) {
 				return cmd.Help()
@@ -52,32 +52,32 @@ Show the effective configuration:  cohort show-config FILE.ini`,
 			return runNode(cmd, args)
 		},
 	}
-	cmd.SetHelpTemplate(iniHelp)
+	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
 
 // runNode runs a node until it shuts down or executes a new binary for an in-place upgrade.
 func runNode(cmd *cobra.Command, args []string) error {
-	left := upgrade.Inherit() // must be first, so that no child process inherits the handoff's descriptors
-	manager, asked := findService(), cmd.Context().Value(wishesKey{}).(wishes)
-	var checked map[string][]byte      // configuration files as validated before the upgrade; they may have changed on disk since
-	if left != nil && left.Boot != 0 { // otherwise the handoff was unreadable and this is a fresh start
+	handoff := upgrade.Inherit() // must be first, so that no child process inherits the handoff's descriptors
+	notifier, signals := newServiceNotifier(), cmd.Context().Value(signalQueueKey{}).(signalQueue)
+	var checked map[string][]byte            // configuration files as validated before the upgrade; they may have changed on disk since
+	if handoff != nil && handoff.Boot != 0 { // otherwise the handoff was unreadable and this is a fresh start
 		checked = map[string][]byte{} // earlier versions hand over no files
-		maps.Copy(checked, left.Texts)
-		for _, s := range left.Wishes {
-			asked.leave(s)
+		maps.Copy(checked, handoff.Texts)
+		for _, s := range handoff.Wishes {
+			signals.requeue(s)
 		}
 	}
-	cfg, err := load(cmd, args, checked)
+	cfg, err := loadConfig(cmd, args, checked)
 	if err != nil {
 		return err
 	}
-	if left == nil { // check before taking over the pidfile or FIFO of a running node
+	if handoff == nil { // check before taking over the pidfile or FIFO of a running node
 		if err := cluster.InUse(cfg.Data); err != nil {
 			return err
 		}
 	}
-	log, err := openLogs(cfg, left != nil)
+	log, err := openLogs(cfg, handoff != nil)
 	defer log.flush()
 	if err != nil {
 		return err
@@ -85,49 +85,49 @@ func runNode(cmd *cobra.Command, args []string) error {
 	for _, n := range cfg.Notices {
 		log.Info("configuration notice", "text", n)
 	}
-	settled, pids, err := settle(cmd.Context(), cfg, left != nil, log)
+	procState, pids, err := setUpProcess(cmd.Context(), cfg, handoff != nil, log)
 	defer pids.remove()
 	if err != nil {
 		return err
 	}
-	pipe, err := openFIFO(cfg.Process.FIFO, left != nil, log)
+	pipe, err := openFIFO(cfg.Process.FIFO, handoff != nil, log)
 	defer pipe.remove()
 	if err != nil {
 		return err
 	}
 	n, err := node.New(cfg, node.Deps{
 		Log: log.Logger, Requests: log.requests, Reopen: log.reopen, Rotate: log.rotate,
-		Version: versionText(), Args: args, Handoff: left, Process: settled,
+		Version: versionText(), Args: args, Handoff: handoff, Process: procState,
 	})
 	if err != nil {
-		return newMistakes(fileOf(args), err)
+		return newConfigErrors(configName(args), err)
 	}
-	defer runtime.KeepAlive(ballast())
-	err = serve(cmd.Context(), n, manager, asked, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.HTTP()) })
+	defer runtime.KeepAlive(gcBallast())
+	err = serve(cmd.Context(), n, notifier, signals, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.HTTP()) })
 	var next *upgrade.Handoff
 	if !errors.As(err, &next) {
 		return err
 	}
 	// A shutdown signal must not be lost across exec.
-	next.Ending = cmd.Context().Value(endingsKey{}).(*endings).leave() || next.Ending
-	manager.reloading()
-	settled.Restore()
-	manager.back()
+	next.Ending = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.Ending
+	notifier.notifyReloading()
+	procState.Restore()
+	notifier.restoreEnv()
 	log.flush()
-	next.Wishes = asked.hearNoMore()
+	next.Wishes = signals.stopBeforeExec()
 	return next.Exec() // returns only if every exec attempt fails
 }
 
 // setUpProcess changes the working directory, user and other process attributes. It writes pidfile before that, and
 // opens the remaining logs and pidfile2 afterwards.
-func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s procsetup.State, pids pidFiles, err error) {
+func setUpProcess(ctx context.Context, cfg *config.Config, resumed bool, log *nodeLogs) (s procsetup.State, pids pidFiles, err error) {
 	if err = pids.write(cfg.Process.PIDFile, resumed, log); err != nil {
 		return s, pids, err
 	}
 	if s, err = procsetup.Apply(ctx, cfg, resumed, log.Logger); err != nil {
 		return s, pids, err
 	}
-	if err = log.settle(); err == nil {
+	if err = log.openAsUser(); err == nil {
 		err = pids.write(cfg.Process.SecondPID, resumed, log)
 	}
 	return s, pids, err
@@ -135,26 +135,26 @@ func settle(ctx context.Context, cfg *config.Config, resumed bool, log *logs) (s
 
 // serve runs the node. Once it is ready, serve also handles control signals and the master FIFO, and reports to the
 // service manager.
-func serve(ctx context.Context, n *node.Node, manager service, asked wishes, pipe *fifo, log *logs, up func()) error {
+func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals signalQueue, pipe *masterFIFO, log *nodeLogs, onReady func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	living, end := context.WithCancel(ctx)
-	defer end()
-	defer context.AfterFunc(ctx, func() { manager.tell("STOPPING=1") })()
+	runCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { notifier.notify("STOPPING=1") })()
 	return n.Run(ctx, func() {
-		up()
-		manager.tell("READY=1")
-		wg.Go(func() { manager.attend(living, n.Ask, log) })
-		wg.Go(func() { asked.obey(living, n, manager, log) })
-		wg.Go(func() { pipe.heed(living, asked) })
+		onReady()
+		notifier.notify("READY=1")
+		wg.Go(func() { notifier.runWatchdog(runCtx, n.Ask, log) })
+		wg.Go(func() { signals.run(runCtx, n, notifier, log) })
+		wg.Go(func() { pipe.readCommands(runCtx, signals) })
 	})
 }
 
 // gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
 // the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
-func ballast() []byte { return make([]byte, 32<<20) }
+func gcBallast() []byte { return make([]byte, 32<<20) }
 
-func iniFiles(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
+func completeConfigFile(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	return []cobra.Completion{"ini", "yaml", "yml", "json", "xml"}, cobra.ShellCompDirectiveFilterFileExt
 }
 
@@ -164,7 +164,7 @@ func wantsHelp(args []string) bool {
 	return slices.Contains(args, "--help") || len(args) == 1 && (args[0] == "-h" || args[0] == "help")
 }
 
-func load(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {
+func loadConfig(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {
 	if len(args) == 0 || strings.HasPrefix(args[0], "-") && !config.NamesFile(args) {
 		return nil, usageError{fmt.Errorf("missing configuration file; usage: %s", cmd.UseLine())}
 	}
@@ -174,13 +174,13 @@ func load(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.C
 	}
 	cfg, err := config.LoadAgain(path, rest, os.LookupEnv, texts)
 	if err != nil {
-		return cfg, newMistakes(fileOf(args), err)
+		return cfg, newConfigErrors(configName(args), err)
 	}
 	return cfg, nil
 }
 
 // configName returns the name of the configuration for messages: the first file in args, or "command line".
-func fileOf(args []string) string {
+func configName(args []string) string {
 	if strings.HasPrefix(args[0], "--") {
 		return "command line"
 	}
@@ -188,7 +188,7 @@ func fileOf(args []string) string {
 }
 
 // newLogger returns the node's logger, which writes one text line per record, or JSON if log-json is set.
-func newLog(w io.Writer, cfg *config.Config) *slog.Logger {
+func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 	opts := &slog.HandlerOptions{Level: slog.LevelInfo}
 	if cfg.LogDebug {
 		opts.Level = slog.LevelDebug
@@ -199,9 +199,9 @@ func newLog(w io.Writer, cfg *config.Config) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, opts))
 }
 
-func secretCommand(c *client) *cobra.Command {
+func secretCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "secret", Short: "Generate a cluster secret", Args: exactly(0),
+		Use: "secret", Short: "Generate a cluster secret", Args: exactArgs(0),
 		Long: `Prints a cluster secret of 256 random bits. Store the same secret on every node,
 in a file that only cohort's user can read, and set cluster-secret-file = FILE.
 

@@ -31,7 +31,7 @@ func TestScripts(t *testing.T) {
 				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.Port(t)))
 			}
 			e.Defer(func() { // a wrapper shell outlives signals until its node exits, and testscript waits for the shell
-				for _, pid := range marked("WORK=" + e.WorkDir) {
+				for _, pid := range processesWithEnv("WORK=" + e.WorkDir) {
 					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may have exited
 				}
 			})

@@ -23,14 +23,14 @@ import (
 // TestMain makes the test binary act as cohort when it is invoked under that name. Scripts therefore run real processes
 // that include the race detector.
 func TestMain(m *testing.M) {
-	if os.Args[0] == successorOf {
-		becomeAnother()
+	if os.Args[0] == execHelperName {
+		runExecHelper()
 	}
 	testscript.Main(m, map[string]func(){"cohort": main})
 }
 
 // processTimeout limits every wait for a real process.
-const patience = 45 * time.Second
+const processTimeout = 45 * time.Second
 
 func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
@@ -56,13 +56,13 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	re, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
 	pause := 50 * time.Millisecond
-	for began := time.Now(); ; time.Sleep(pause) {
+	for start := time.Now(); ; time.Sleep(pause) {
 		pause = min(2*pause, time.Second)
 		_ = ts.Exec(args[1], args[2:]...) // only the output matters
 		if re.MatchString(ts.ReadFile("stdout")) {
 			return
 		}
-		if time.Since(began) > patience {
+		if time.Since(start) > processTimeout {
 			ts.Fatalf("%s never printed %q; last output: %s%s", strings.Join(args[1:], " "), args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
 		}
 	}
@@ -72,10 +72,10 @@ func scriptGet(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 3 {
 		ts.Fatalf("usage: get STATUS PATH URL")
 	}
-	client := clientOf(ts.MkAbs(args[1]))
+	client := unixHTTPClient(ts.MkAbs(args[1]))
 	resp, err := client.Get(args[2])
-	for began := time.Now(); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED); resp, err = client.Get(args[2]) {
-		if time.Since(began) > patience {
+	for start := time.Now(); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED); resp, err = client.Get(args[2]) {
+		if time.Since(start) > processTimeout {
 			break
 		}
 		time.Sleep(20 * time.Millisecond) // the admin socket opens before the HTTP listeners
@@ -88,7 +88,7 @@ func scriptGet(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 // unixHTTPClient returns a client that sends every request to a unix socket, whatever the URL's host.
-func clientOf(socket string) *http.Client {
+func unixHTTPClient(socket string) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -103,13 +103,13 @@ func scriptGone(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)
-	if alive(pid) {
+	if isProcessAlive(pid) {
 		ts.Fatalf("process %d from %s is still running", pid, args[0])
 	}
 }
 
 // isProcessAlive reports whether a process exists and is not a zombie.
-func alive(pid int) bool {
+func isProcessAlive(pid int) bool {
 	if unix.Kill(pid, 0) != nil {
 		return false
 	}
@@ -117,17 +117,17 @@ func alive(pid int) bool {
 	if err != nil {
 		return false
 	}
-	_, behind, _ := strings.Cut(string(stat), ") ")
-	return !strings.HasPrefix(behind, "Z")
+	_, rest, _ := strings.Cut(string(stat), ") ")
+	return !strings.HasPrefix(rest, "Z")
 }
 
 // execHelperName is the argv[0] under which the test binary runs runExecHelper, which simulates an upgrade's exec.
-const successorOf = "exec-helper"
+const execHelperName = "exec-helper"
 
-func becomeAnother() {
-	_, e := untilAsked(context.Background(), endSignals())
+func runExecHelper() {
+	_, e := watchShutdownSignals(context.Background(), shutdownSignals())
 	fmt.Println("now")
-	if e.leave() {
+	if e.stopBeforeExec() {
 		os.Exit(7)
 	}
 	err := syscall.Exec("/bin/sleep", []string{"sleep", "3"}, os.Environ())

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-func showConfigCommand(c *client) *cobra.Command {
+func showConfigCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show-config FILE [--option value ...]",
 		Short: "Print the effective configuration with source locations",
@@ -23,29 +23,29 @@ file with the source location above each option. Secrets are redacted.
 If the configuration has errors, prints them too and exits with code 2. For JSON
 output, put --json before or after the file.`,
 		DisableFlagParsing: true,
-		ValidArgsFunction:  iniFiles,
+		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.read(cmd, args, func(_ []string, cfg *config.Config, wrong error) error {
+			return c.withConfig(cmd, args, func(_ []string, cfg *config.Config, loadErr error) error {
 				options := append([]config.Setting{}, cfg.Options...)
-				return errors.Join(c.show(cmd, options, func(w io.Writer) { cfg.WriteOptions(w, false) }), wrong)
+				return errors.Join(c.show(cmd, options, func(w io.Writer) { cfg.WriteOptions(w, false) }), loadErr)
 			})
 		},
 	}
-	cmd.SetHelpTemplate(iniHelp)
+	cmd.SetHelpTemplate(configHelpTemplate)
 	return cmd
 }
 
 // withConfig loads the configuration as "cohort run" would, and calls do with it and any errors in it.
-func (c *client) read(cmd *cobra.Command, args []string, do func(args []string, cfg *config.Config, wrong error) error) error {
+func (c *cli) withConfig(cmd *cobra.Command, args []string, do func(args []string, cfg *config.Config, loadErr error) error) error {
 	if wantsHelp(args) {
 		return cmd.Help()
 	}
-	args = c.takeJSON(args)
+	args = c.takeJSONFlag(args)
 	var again map[string][]byte
 	if os.Getenv(upgrade.ProbeEnv) != "" {
 		again = map[string][]byte{}
 	}
-	cfg, err := load(cmd, args, again)
+	cfg, err := loadConfig(cmd, args, again)
 	if cfg == nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (c *client) read(cmd *cobra.Command, args []string, do func(args []string, 
 
 // takeJSONFlag handles and removes --json for subcommands that disable cobra's flag parsing. In those, a JSON
 // configuration file must be given with --include instead.
-func (c *client) takeJSON(args []string) []string {
+func (c *cli) takeJSONFlag(args []string) []string {
 	if i := slices.Index(args, "--json"); i >= 0 {
 		c.json = true
 		return slices.Delete(slices.Clone(args), i, i+1)

@@ -20,64 +20,64 @@ import (
 
 // signalDrainTimeout limits how long a drain started by SIGTSTP waits for the handover. The node stays drained after
 // the timeout.
-const handOverWithin = 30 * time.Second
+const signalDrainTimeout = 30 * time.Second
 
 // nodeShutdownSignals returns the signals that shut a node down gracefully. SIGQUIT is left to the Go runtime, which
 // dumps all goroutines and exits.
-func runEndSignals() []os.Signal { return []os.Signal{os.Interrupt, syscall.SIGTERM} }
+func nodeShutdownSignals() []os.Signal { return []os.Signal{os.Interrupt, syscall.SIGTERM} }
 
 // controlSignals returns the signals that reload, log the status, reopen the logs and toggle draining.
-func wishSignals() []os.Signal {
+func controlSignals() []os.Signal {
 	return []os.Signal{syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTSTP}
 }
 
 // signalQueue holds the control signals that the node has not yet handled.
-type wishes chan os.Signal
+type signalQueue chan os.Signal
 
-type wishesKey struct{}
+type signalQueueKey struct{}
 
 // watchControlSignals starts queuing control signals and returns a context that carries the queue. Call it before
 // loading the configuration, so that a SIGHUP for a later edit is not lost.
-func hearWishes(ctx context.Context) context.Context {
-	w := make(wishes, 8)
-	signal.Notify(w, wishSignals()...)
+func watchControlSignals(ctx context.Context) context.Context {
+	w := make(signalQueue, 8)
+	signal.Notify(w, controlSignals()...)
 	// Catch SIGPIPE so that the process survives when the reader of its stderr exits. Child processes would inherit
 	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	return context.WithValue(ctx, wishesKey{}, w)
+	return context.WithValue(ctx, signalQueueKey{}, w)
 }
 
 // stopBeforeExec returns the unhandled signals, deduplicated as in the kernel's pending set, for handoff to the new
 // binary. Later control signals are ignored until the new binary watches them.
-func (w wishes) hearNoMore() (left []syscall.Signal) {
-	signal.Ignore(wishSignals()...)
+func (w signalQueue) stopBeforeExec() (unhandled []syscall.Signal) {
+	signal.Ignore(controlSignals()...)
 	for len(w) > 0 {
-		if s := (<-w).(syscall.Signal); !slices.Contains(left, s) {
-			left = append(left, s)
+		if s := (<-w).(syscall.Signal); !slices.Contains(unhandled, s) {
+			unhandled = append(unhandled, s)
 		}
 	}
-	return left
+	return unhandled
 }
 
 // run handles the queued signals in order until ctx is done or an upgrade starts.
-func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *logs) {
+func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNotifier, log *nodeLogs) {
 	for {
 		select {
 		case s := <-w:
 			if s != syscall.SIGHUP {
-				fulfil(ctx, s, n.Admin(), log)
+				handleControlSignal(ctx, s, n.Admin(), log)
 				continue
 			}
-			manager.reloading()
+			notifier.notifyReloading()
 			err := n.Reload(ctx)
 			if errors.Is(err, daemons.ErrNotBegun) {
-				w.leave(s)
+				w.requeue(s)
 			}
 			if err == nil || errors.Is(err, daemons.ErrNotBegun) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
 			log.Error("failed to reload configuration", "err", err)
-			manager.tell("READY=1")
+			notifier.notify("READY=1")
 		case <-ctx.Done():
 			return
 		}
@@ -85,14 +85,14 @@ func (w wishes) obey(ctx context.Context, n *node.Node, manager service, log *lo
 }
 
 // requeue puts a signal back in the queue. It drops the signal if the queue is full.
-func (w wishes) leave(s os.Signal) {
+func (w signalQueue) requeue(s os.Signal) {
 	select {
 	case w <- s:
 	default:
 	}
 }
 
-func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
+func handleControlSignal(ctx context.Context, s os.Signal, node api.Node, log *nodeLogs) {
 	switch s {
 	case syscall.SIGUSR1:
 		logStatus(log.Logger, node.Status())
@@ -101,7 +101,7 @@ func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
 	case syscall.SIGTSTP:
 		drain := !node.Status().Draining
 		log.Info("toggling drain on signal", "draining", drain)
-		ctx, cancel := context.WithTimeout(ctx, handOverWithin)
+		ctx, cancel := context.WithTimeout(ctx, signalDrainTimeout)
 		defer cancel()
 		if err := node.Drain(ctx, drain); err != nil {
 			log.Warn("drain did not complete", "err", err)
@@ -111,7 +111,7 @@ func fulfil(ctx context.Context, s os.Signal, node api.Node, log *logs) {
 
 // logStatus logs the output of "cohort status", one record per line.
 func logStatus(log *slog.Logger, s api.Status) {
-	hidePasswords(s)
+	redactPasswords(s)
 	var text bytes.Buffer
 	aligned := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	printStatus(aligned, s)

@@ -14,17 +14,17 @@ import (
 
 // promptPassword prompts for a line on a terminal with echo disabled. It restores echo after the line is read or ctx is
 // done.
-func typed(ctx context.Context, terminal, prompt string) (line []byte, err error) {
+func promptPassword(ctx context.Context, terminal, prompt string) (line []byte, err error) {
 	tty, err := os.OpenFile(terminal, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		return nil, usageError{errors.New("no terminal to prompt for the password: use --password-stdin to read it from standard input")}
 	}
 	defer tty.Close()
-	show, err := hide(tty)
+	restoreEcho, err := disableEcho(tty)
 	if err != nil {
 		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
-	defer func() { err = errors.Join(err, show()) }()
+	defer func() { err = errors.Join(err, restoreEcho()) }()
 	stop := context.AfterFunc(ctx, func() { tty.SetReadDeadline(time.Unix(1, 0)) }) //nolint:errcheck // without deadline support, the read ends at Enter
 	defer stop()
 	fmt.Fprint(tty, prompt)
@@ -37,7 +37,7 @@ func typed(ctx context.Context, terminal, prompt string) (line []byte, err error
 }
 
 // disableEcho turns off a terminal's echo and returns a function that restores it.
-func hide(tty *os.File) (show func() error, err error) {
+func disableEcho(tty *os.File) (restore func() error, err error) {
 	raw, err := tty.SyscallConn() // Fd would switch to blocking mode and disable deadlines
 	if err != nil {
 		return nil, err

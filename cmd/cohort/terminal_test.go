@@ -19,7 +19,7 @@ import (
 )
 
 // openPTY returns the master side of a new pseudoterminal and the path of its slave.
-func pseudoTerminal(t *testing.T) (user *os.File, path string) {
+func openPTY(t *testing.T) (user *os.File, path string) {
 	t.Helper()
 	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -50,7 +50,7 @@ func pseudoTerminal(t *testing.T) (user *os.File, path string) {
 }
 
 // readUntil reads the terminal's output up to and including end.
-func readTo(t *testing.T, user io.Reader, end string) string {
+func readUntil(t *testing.T, user io.Reader, end string) string {
 	t.Helper()
 	shown := ""
 	for b := make([]byte, 1); !strings.HasSuffix(shown, end); shown += string(b) {
@@ -61,21 +61,21 @@ func readTo(t *testing.T, user io.Reader, end string) string {
 	return shown
 }
 
-type typing struct {
+type promptResult struct {
 	line []byte
 	err  error
 }
 
-func typeOn(ctx context.Context, path string) <-chan typing {
-	done := make(chan typing, 1)
+func startPrompt(ctx context.Context, path string) <-chan promptResult {
+	done := make(chan promptResult, 1)
 	go func() {
-		line, err := typed(ctx, path, "password: ")
-		done <- typing{line, err}
+		line, err := promptPassword(ctx, path, "password: ")
+		done <- promptResult{line, err}
 	}()
 	return done
 }
 
-func echoes(t *testing.T, path string) bool {
+func isEchoEnabled(t *testing.T, path string) bool {
 	t.Helper()
 	tty, err := os.OpenFile(path, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -89,11 +89,11 @@ func echoes(t *testing.T, path string) bool {
 	return now.Lflag&unix.ECHO != 0
 }
 
-func TestATerminalDoesNotShowThePassword(t *testing.T) {
-	user, path := pseudoTerminal(t)
-	done := typeOn(t.Context(), path)
-	shown := readTo(t, user, "password: ")
-	if echoes(t, path) {
+func TestPromptPasswordDisablesEcho(t *testing.T) {
+	user, path := openPTY(t)
+	done := startPrompt(t.Context(), path)
+	shown := readUntil(t, user, "password: ")
+	if isEchoEnabled(t, path) {
 		t.Error("echo is enabled during the prompt")
 	}
 	if _, err := user.WriteString(" right one \n"); err != nil {
@@ -102,31 +102,31 @@ func TestATerminalDoesNotShowThePassword(t *testing.T) {
 	if got := <-done; got.err != nil || string(got.line) != " right one " {
 		t.Errorf("promptPassword = %q, %v", got.line, got.err)
 	}
-	if shown += readTo(t, user, "\n"); strings.Contains(shown, "right") {
+	if shown += readUntil(t, user, "\n"); strings.Contains(shown, "right") {
 		t.Errorf("the terminal shows %q", shown)
 	}
-	if !echoes(t, path) {
+	if !isEchoEnabled(t, path) {
 		t.Error("echo was not restored")
 	}
 }
 
-func TestAnInterruptedTerminalShowsAgain(t *testing.T) {
-	user, path := pseudoTerminal(t)
+func TestPromptPasswordRestoresEchoOnCancel(t *testing.T) {
+	user, path := openPTY(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := typeOn(ctx, path)
-	readTo(t, user, "password: ")
+	done := startPrompt(ctx, path)
+	readUntil(t, user, "password: ")
 	cancel()
 	if got := <-done; got.err == nil || got.line != nil {
 		t.Errorf("promptPassword = %q, %v, want an error", got.line, got.err)
 	}
-	if !echoes(t, path) {
+	if !isEchoEnabled(t, path) {
 		t.Error("echo was not restored")
 	}
 }
 
 // When its terminal closes, the node receives SIGHUP, reloads and keeps running in the same process.
-func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
-	user, path := pseudoTerminal(t)
+func TestNodeSurvivesTerminalHangup(t *testing.T) {
+	user, path := openPTY(t)
 	tty, err := os.OpenFile(path, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -144,7 +144,7 @@ func TestAClosedTerminalDoesNotStopANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill() //nolint:errcheck // it has already exited unless the test failed
-	readTo(t, user, "node ready")
+	readUntil(t, user, "node ready")
 	user.Close()
 	eventually(t, "the node has reloaded in the same process", func() bool {
 		s, err := api.NewClient(filepath.Join(dir, "data")).Status(t.Context())

@@ -14,10 +14,10 @@ import (
 )
 
 // upgradeTimeout limits the time from the old binary's last response until the new binary is ready.
-const comesBack = 45 * time.Second
+const upgradeTimeout = 45 * time.Second
 
 // upgradeResult is the output of "cohort upgrade" and "cohort reload".
-type upgraded struct {
+type upgradeResult struct {
 	Node    string        `json:"node"`
 	From    string        `json:"from"` // From and To are the old and the new version
 	To      string        `json:"to"`
@@ -29,10 +29,10 @@ type upgraded struct {
 	Lost    []string      `json:"lost"`         // what stopped unexpectedly, and why
 }
 
-func (c *client) upgradeCommand() *cobra.Command {
+func (c *cli) upgradeCommand() *cobra.Command {
 	var binary string
 	cmd := &cobra.Command{
-		Use: "upgrade", Short: "Replace a running node's binary without downtime", Args: exactly(0),
+		Use: "upgrade", Short: "Replace a running node's binary without downtime", Args: exactArgs(0),
 		Long: `Replaces the binary of a running node in place and reloads the configuration.
 The node keeps its PID and leadership, daemons keep running, and new connections
 wait instead of being refused. The new binary is first checked for compatibility
@@ -50,9 +50,9 @@ daemon stopped although its configuration did not change.`,
 	return cmd
 }
 
-func (c *client) reloadCommand() *cobra.Command {
+func (c *cli) reloadCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactly(0),
+		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
 		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
 running binary: whatever is unchanged keeps running, and new connections wait
 instead of being refused. If the configuration has errors, nothing is changed.
@@ -66,40 +66,40 @@ daemon stopped although its configuration did not change.`,
 }
 
 // upgrade performs an upgrade or reload and prints the result. It fails if anything stopped unexpectedly.
-func (c *client) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
-	u, err := c.exchange(cmd.Context(), r)
+func (c *cli) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
+	u, err := c.requestUpgrade(cmd.Context(), r)
 	if err != nil {
 		return err
 	}
-	if err := c.show(cmd, u, func(w io.Writer) { printUpgraded(w, u) }); err != nil || len(u.Lost) == 0 {
+	if err := c.show(cmd, u, func(w io.Writer) { printUpgradeResult(w, u) }); err != nil || len(u.Lost) == 0 {
 		return err
 	}
 	return &api.Error{Kind: api.Failed, Text: "some workloads were interrupted: " + u.Lost[0]}
 }
 
-func (c *client) exchange(ctx context.Context, r api.UpgradeRequest) (upgraded, error) {
+func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgradeResult, error) {
 	node, err := c.dial()
 	if err != nil {
-		return upgraded{}, err
+		return upgradeResult{}, err
 	}
 	if r.Binary != "" {
 		if r.Binary, err = filepath.Abs(r.Binary); err != nil { // the node has a different working directory
-			return upgraded{}, err
+			return upgradeResult{}, err
 		}
 	}
 	before, err := node.Status(ctx)
 	if err != nil {
-		return upgraded{}, err
+		return upgradeResult{}, err
 	}
 	u, err := node.Upgrade(ctx, r)
 	if err != nil {
-		return upgraded{}, err
+		return upgradeResult{}, err
 	}
 	after, err := waitUpgraded(ctx, node, before)
 	if err != nil {
-		return upgraded{}, err
+		return upgradeResult{}, err
 	}
-	return compare(u, before, after), nil
+	return diffUpgrade(u, before, after), nil
 }
 
 // waitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
@@ -108,12 +108,12 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 	var after api.Status
 	back, since := false, time.Now()
 	for {
-		attempt, cancel := context.WithTimeout(ctx, comesBack)
+		attempt, cancel := context.WithTimeout(ctx, upgradeTimeout)
 		s, err := node.Status(attempt)
 		cancel()
 		switch {
 		case err != nil:
-		case s.Boot != before.Boot || countOf(s) > countOf(before):
+		case s.Boot != before.Boot || upgradeCount(s) > upgradeCount(before):
 			after, back = s, true
 		default:
 			since = time.Now()
@@ -126,7 +126,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 		case <-ctx.Done():
 			return after, ctx.Err()
 		}
-		if time.Since(since) > comesBack {
+		if time.Since(since) > upgradeTimeout {
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}
@@ -135,7 +135,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 	}
 }
 
-func countOf(s api.Status) int {
+func upgradeCount(s api.Status) int {
 	if s.Upgrade == nil {
 		return 0
 	}
@@ -143,14 +143,14 @@ func countOf(s api.Status) int {
 }
 
 // diffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
-func compare(u api.Upgrading, before, after api.Status) upgraded {
-	out := upgraded{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
+func diffUpgrade(u api.Upgrading, before, after api.Status) upgradeResult {
+	out := upgradeResult{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
-	var anew []string // legions whose workload was changed or removed
+	var reconfigured []string // legions whose workload was changed or removed
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
-		anew = slices.Clone(after.Upgrade.Changed)
+		reconfigured = slices.Clone(after.Upgrade.Changed)
 	}
 	if after.Boot != before.Boot {
 		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Boot)
@@ -164,8 +164,8 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 		case !l.IsLord:
 		case i < 0:
 			changed("legion %s was removed from the configuration, and its lease was released", l.Name)
-			anew = append(anew, l.Name)
-		case slices.Contains(anew, l.Name):
+			reconfigured = append(reconfigured, l.Name)
+		case slices.Contains(reconfigured, l.Name):
 			changed("legion %s: epoch %d ends; the next epoch uses the new configuration", l.Name, l.Epoch)
 		case !after.Legions[i].IsLord || after.Legions[i].Epoch != l.Epoch:
 			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
@@ -178,7 +178,7 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 		case d.PID == 0:
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
-		case after.Boot == before.Boot && (slices.Contains(anew, d.Legion) || d.Legion == "" && !configured(after, d)):
+		case after.Boot == before.Boot && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && !hasNodeDaemon(after, d)):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		default:
 			lost("daemon %s, process %d, exited", d.Name, d.PID)
@@ -188,11 +188,11 @@ func compare(u api.Upgrading, before, after api.Status) upgraded {
 }
 
 // hasNodeDaemon reports whether s has a per-node daemon with the same name and command as d.
-func configured(s api.Status, d api.Daemon) bool {
+func hasNodeDaemon(s api.Status, d api.Daemon) bool {
 	return slices.ContainsFunc(s.Daemons, func(o api.Daemon) bool { return o.Legion == "" && o.Name == d.Name && o.Command == d.Command })
 }
 
-func printUpgraded(w io.Writer, u upgraded) {
+func printUpgradeResult(w io.Writer, u upgradeResult) {
 	fmt.Fprintf(w, "node %s\tcohort %s -> %s in process %d, %s\n", u.Node, u.From, u.To, u.PID, u.Gap.Round(time.Millisecond))
 	for _, l := range u.Legions {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)

@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-func TestCompare(t *testing.T) {
+func TestDiffUpgrade(t *testing.T) {
 	before := api.Status{
 		Node: "n1", PID: 7, Boot: 3,
 		Legions: []api.Legion{{Name: "web", IsLord: true, Epoch: 9}, {Name: "other", Lord: "n2", Epoch: 5}},
@@ -44,7 +44,7 @@ func TestCompare(t *testing.T) {
 		after.Version, after.Upgrade = "2", &api.Upgrade{Count: 1, From: "1", Ready: true, Gap: time.Second}
 		after.Legions, after.Daemons = slices.Clone(before.Legions), slices.Clone(before.Daemons)
 		tt.change(&after)
-		u := compare(api.Upgrading{Node: "n1", From: "1", To: "2"}, before, after)
+		u := diffUpgrade(api.Upgrading{Node: "n1", From: "1", To: "2"}, before, after)
 		if u.From != "1" || u.To != after.Version || u.PID != 7 || !slices.Equal(u.Legions, tt.legions) || u.Daemons != tt.daemons {
 			t.Errorf("%s: %+v, want legions %q and %d daemons", name, u, tt.legions, tt.daemons)
 		}

@@ -324,12 +324,12 @@ func ofTheDoors() []mutant {
 		{
 			"anybody may ask the admin socket",
 			one("api/socket.go", "{ return peer == 0 || int64(peer) == int64(own) }", "{ return peer == 0 || int64(peer) >= 0 || own >= 0 }"),
-			suite{pkg: "./api", run: "TestMayAsk"},
+			suite{pkg: "./api", run: "TestIsAuthorizedUID"},
 		},
 		{
 			"a misspelt key of a request is ignored",
 			one("api/server.go", "	d.DisallowUnknownFields()\n", ""),
-			suite{pkg: "./api", run: "TestRefusedRequests"},
+			suite{pkg: "./api", run: "TestHandlerRejectsInvalidRequests"},
 		},
 		{
 			"control bytes in a path are let pass",

@@ -16,48 +16,48 @@ import (
 )
 
 // sendFunc makes one attempt to deliver an event. It can return a *deliveryError to control retries.
-type tell func(ctx context.Context, e report.Event) error
+type sendFunc func(ctx context.Context, e report.Event) error
 
 // senderDeps holds the dependencies of a sendFunc.
-type outlet struct {
+type senderDeps struct {
 	name string // name of the alarm
 	log  *slog.Logger
 	dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
 // deliveryError is a failed delivery attempt, with instructions for retrying it.
-type refusal struct {
-	err   error
-	wait  time.Duration // delay requested by the server; 0 if none
-	final bool          // a retry cannot succeed
+type deliveryError struct {
+	err        error
+	retryAfter time.Duration // delay requested by the server; 0 if none
+	permanent  bool          // a retry cannot succeed
 }
 
-func (r *refusal) Error() string { return r.err.Error() }
-func (r *refusal) Unwrap() error { return r.err }
+func (r *deliveryError) Error() string { return r.err.Error() }
+func (r *deliveryError) Unwrap() error { return r.err }
 
 // actionParsers returns the argument parser of each alarm action, by action name.
-func actions() map[string]func(args string) (Spec, error) {
+func actionParsers() map[string]func(args string) (Spec, error) {
 	return map[string]func(string) (Spec, error){
-		"log":      toLog,
-		"cmd":      toCommand,
-		"http":     toHTTP("http", postJSON),
-		"https":    toHTTP("https", postJSON),
-		"curl":     toURL,
-		"smtp":     toMail("smtp"),
-		"smtps":    toMail("smtps"),
-		"airbrake": toAirbrake,
-		"sentry":   toSentry,
+		"log":      parseLogAction,
+		"cmd":      parseCommandAction,
+		"http":     httpActionParser("http", postJSON),
+		"https":    httpActionParser("https", postJSON),
+		"curl":     parseCurlAction,
+		"smtp":     mailActionParser("smtp"),
+		"smtps":    mailActionParser("smtps"),
+		"airbrake": parseAirbrakeAction,
+		"sentry":   parseSentryAction,
 
-		"signal": toNobody("signal"),
-		"mule":   toNobody("mule"),
-		"xmpp":   refused("XMPP is not supported: use cmd:COMMAND with an XMPP client, or http:URL with an XMPP gateway"),
-		"speech": refused("speech output is not supported: use cmd:COMMAND with a program such as espeak"),
+		"signal": undeliverableAction("signal"),
+		"mule":   undeliverableAction("mule"),
+		"xmpp":   rejectedAction("XMPP is not supported: use cmd:COMMAND with an XMPP client, or http:URL with an XMPP gateway"),
+		"speech": rejectedAction("speech output is not supported: use cmd:COMMAND with a program such as espeak"),
 	}
 }
 
 // UnsupportedReason explains why an action is accepted but cannot deliver anything, and suggests an alternative. It
 // returns "" for all other actions.
-func Mute(action string) (why string) {
+func Mute(action string) (reason string) {
 	switch action {
 	case "signal":
 		return "cohort has no uWSGI workers to signal: use cmd:COMMAND"
@@ -69,22 +69,22 @@ func Mute(action string) (why string) {
 
 // undeliverableAction returns a parser that accepts a uWSGI action that cohort cannot perform, so that the node still
 // starts. Each event is logged and counted as a failed delivery.
-func toNobody(action string) func(string) (Spec, error) {
+func undeliverableAction(action string) func(string) (Spec, error) {
 	return func(string) (Spec, error) {
-		return Spec{open: func(outlet) tell {
+		return Spec{newSender: func(senderDeps) sendFunc {
 			return func(context.Context, report.Event) error {
-				return &refusal{err: errors.New(action + ": " + Mute(action)), final: true}
+				return &deliveryError{err: errors.New(action + ": " + Mute(action)), permanent: true}
 			}
 		}}, nil
 	}
 }
 
-func refused(why string) func(string) (Spec, error) {
-	return func(string) (Spec, error) { return Spec{}, errors.New(why) }
+func rejectedAction(reason string) func(string) (Spec, error) {
+	return func(string) (Spec, error) { return Spec{}, errors.New(reason) }
 }
 
-func toLog(string) (Spec, error) {
-	return Spec{open: func(o outlet) tell {
+func parseLogAction(string) (Spec, error) {
+	return Spec{newSender: func(o senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
 			level := slog.LevelWarn
 			switch e.Level {
@@ -100,22 +100,22 @@ func toLog(string) (Spec, error) {
 }
 
 // commandTimeout limits the run time of an alarm's command.
-const commandTime = 30 * time.Second
+const commandTimeout = 30 * time.Second
 
 // parseCommandAction parses cmd:COMMAND, which passes the message to a shell command on stdin. A failed command is not
 // retried, because it may have had side effects.
-func toCommand(command string) (Spec, error) {
+func parseCommandAction(command string) (Spec, error) {
 	if strings.TrimSpace(command) == "" {
 		return Spec{}, errors.New("the command is missing")
 	}
-	return Spec{open: func(o outlet) tell {
+	return Spec{newSender: func(o senderDeps) sendFunc {
 		return func(ctx context.Context, e report.Event) error {
-			said, err := shell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+o.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
-			if said != "" {
-				o.log.Info("alarm command output", "output", said)
+			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+o.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
+			if output != "" {
+				o.log.Info("alarm command output", "output", output)
 			}
 			if err != nil {
-				return &refusal{err: err, final: true}
+				return &deliveryError{err: err, permanent: true}
 			}
 			return nil
 		}
@@ -124,10 +124,10 @@ func toCommand(command string) (Spec, error) {
 
 // runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole
 // group.
-func shell(ctx context.Context, command, input string, env ...string) (said string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTime)
+func runShell(ctx context.Context, command, input string, env ...string) (output string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	var out head
+	var out prefixBuffer
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
 	cmd.Env = append(os.Environ(), env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &out
@@ -141,15 +141,15 @@ func shell(ctx context.Context, command, input string, env ...string) (said stri
 	case errors.Is(err, exec.ErrWaitDelay): // a background process still holds the output pipe
 		err = nil
 	}
-	return strings.TrimSpace(string(out.kept)), err
+	return strings.TrimSpace(string(out.buf)), err
 }
 
 // prefixBuffer is a writer that keeps the first maxOutputBytes bytes and discards the rest.
-type head struct{ kept []byte }
+type prefixBuffer struct{ buf []byte }
 
-const mostSaid = 4 << 10
+const maxOutputBytes = 4 << 10
 
-func (h *head) Write(p []byte) (int, error) {
-	h.kept = append(h.kept, p[:min(len(p), mostSaid-len(h.kept))]...)
+func (h *prefixBuffer) Write(p []byte) (int, error) {
+	h.buf = append(h.buf, p[:min(len(p), maxOutputBytes-len(h.buf))]...)
 	return len(p), nil
 }

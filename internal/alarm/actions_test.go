@@ -9,10 +9,10 @@ import (
 )
 
 // An event sent to an unsupported action counts as failed, not as delivered.
-func TestToNobody(t *testing.T) {
+func TestUnsupportedActionCountsAsFailed(t *testing.T) {
 	for text, want := range map[string]string{"cachefull signal:17": "use cmd:", "worker mule:1": "use cmd:"} {
 		t.Run(text, func(t *testing.T) {
-			bubble(t, parsed(t, text), func(w *world) {
+			runWithFixture(t, parseConfig(t, text), func(w *fixture) {
 				name, _, _ := strings.Cut(text, " ")
 				if err := w.Test(t.Context(), name); err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("Test(%s) = %v, want ...%s", name, err, want)
@@ -21,8 +21,8 @@ func TestToNobody(t *testing.T) {
 					t.Error(err)
 				}
 				synctest.Wait()
-				if s := w.stats(); s.Delivered != 0 || s.Failed != 1 || len(w.lines(want)) != 1 {
-					t.Errorf("%s: %+v, want one event that failed, and a line in the log:\n%s", text, s, &w.said)
+				if s := w.stats(); s.Delivered != 0 || s.Failed != 1 || len(w.logLines(want)) != 1 {
+					t.Errorf("%s: %+v, want one event that failed, and a line in the log:\n%s", text, s, &w.logs)
 				}
 			})
 		})

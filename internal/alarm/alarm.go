@@ -37,10 +37,10 @@ type Deps struct {
 
 // Manager owns all alarms of a node. It is safe for concurrent use.
 type System struct {
-	cfg    Config
-	deps   Deps
-	filter report.Filter
-	alarms []*alarm
+	cfg      Config
+	deps     Deps
+	redactor report.Filter
+	alarms   []*alarm
 }
 
 // New returns a Manager for a validated Config. Raised events are queued until Run is called.
@@ -54,26 +54,26 @@ func New(cfg Config, deps Deps) *System {
 	for _, spec := range cfg.Alarms {
 		secrets = append(secrets, spec.secrets...)
 		s.alarms = append(s.alarms, &alarm{
-			spec: spec, tell: spec.open(outlet{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}), prepare: s.prepared, log: deps.Log,
-			gate: newGate(cfg.Freq), queue: make(chan report.Event, mostWaiting),
+			spec: spec, send: spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}), prepare: s.prepare, log: deps.Log,
+			dedup: newDeduplicator(cfg.Freq), queue: make(chan report.Event, maxQueued),
 		})
 	}
-	s.filter = report.NewFilter(secrets...)
+	s.redactor = report.NewFilter(secrets...)
 	return s
 }
 
 // Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
 // queued events for at most the duration that flushTimeout returns. It always returns nil.
-func (s *System) Run(ctx context.Context, ready func(), patience func() time.Duration) error {
-	last, giveUp := context.WithCancel(context.WithoutCancel(ctx))
-	defer giveUp()
+func (s *System) Run(ctx context.Context, ready func(), flushTimeout func() time.Duration) error {
+	flushCtx, cancelFlush := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelFlush()
 	var wg sync.WaitGroup
 	for _, a := range s.alarms {
-		wg.Go(func() { a.run(ctx, last) })
+		wg.Go(func() { a.run(ctx, flushCtx) })
 	}
 	ready()
 	<-ctx.Done()
-	timer := time.AfterFunc(patience(), giveUp)
+	timer := time.AfterFunc(flushTimeout(), cancelFlush)
 	defer timer.Stop()
 	wg.Wait()
 	return nil
@@ -93,7 +93,7 @@ var ErrUnknown = errors.New("unknown alarm")
 
 // Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
 func (s *System) Raise(name string, e report.Event) error {
-	a, err := s.named(name)
+	a, err := s.lookup(name)
 	if err == nil {
 		a.raise(e)
 	}
@@ -103,21 +103,21 @@ func (s *System) Raise(name string, e report.Event) error {
 // CheckName returns nil if the named alarm exists. Otherwise it returns ErrUnknown, with a list of the configured
 // alarms.
 func (s *System) Known(name string) error {
-	_, err := s.named(name)
+	_, err := s.lookup(name)
 	return err
 }
 
 // Test sends a test message through the named alarm and returns the delivery error. It bypasses the queue and does not
 // retry.
 func (s *System) Test(ctx context.Context, name string) error {
-	a, err := s.named(name)
+	a, err := s.lookup(name)
 	if err != nil {
 		return err
 	}
-	return a.tell(ctx, s.prepared(report.Event{Kind: "test", Text: fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node), Level: report.Info}))
+	return a.send(ctx, s.prepare(report.Event{Kind: "test", Text: fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node), Level: report.Info}))
 }
 
-func (s *System) named(name string) (*alarm, error) {
+func (s *System) lookup(name string) (*alarm, error) {
 	var names []string
 	for _, a := range s.alarms {
 		if a.spec.Name == name {
@@ -133,7 +133,7 @@ func (s *System) named(name string) (*alarm, error) {
 
 // prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
 // truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
-func (s *System) prepared(e report.Event) report.Event {
+func (s *System) prepare(e report.Event) report.Event {
 	e.Node, e.Version = s.deps.Node, s.deps.Version
 	if e.At.IsZero() {
 		e.At = time.Now()
@@ -141,22 +141,22 @@ func (s *System) prepared(e report.Event) report.Event {
 	if e.Level == "" {
 		e.Level = levelOf(e.Kind)
 	}
-	e = s.filter.Event(e)
-	e.Text = cut(e.Text, s.cfg.Size)
+	e = s.redactor.Event(e)
+	e.Text = truncate(e.Text, s.cfg.Size)
 	return e
 }
 
 // truncate shortens text to at most limit bytes, at a rune boundary, and marks the cut with "...".
-func cut(text string, most int) string {
-	const more = "..."
-	if len(text) <= most {
+func truncate(text string, limit int) string {
+	const ellipsis = "..."
+	if len(text) <= limit {
 		return text
 	}
-	end := max(most-len(more), 0)
+	end := max(limit-len(ellipsis), 0)
 	for end > 0 && !utf8.RuneStart(text[end]) {
 		end--
 	}
-	return text[:end] + more
+	return text[:end] + ellipsis
 }
 
 // Stats holds the event and delivery counts of one alarm since the Manager was created.

@@ -23,10 +23,10 @@ var trackers = map[string]string{
 	"sentry":      "errors sentry:http://" + trackerKey + "@10.0.0.9/42",
 }
 
-func TestTrackersAreToldOnce(t *testing.T) {
+func TestTrackersReceiveEachErrorOnce(t *testing.T) {
 	for name, line := range trackers {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, parsed(t, line), func(w *world) {
+			runWithFixture(t, parseConfig(t, line), func(w *fixture) {
 				w.Publish(badGateway())
 				panicked := report.Event{Kind: Panic, Text: "panic: \x00<nil> & \xff", Stack: []report.Frame{{Function: "a.b", File: "a.go", Line: 3}, {Function: "a.c", File: "a.go", Line: 9}}}
 				w.Publish(panicked)
@@ -34,7 +34,7 @@ func TestTrackersAreToldOnce(t *testing.T) {
 				time.Sleep(time.Minute)
 				notices, _ := w.tracker.seen()
 				if len(notices) != 2 {
-					t.Fatalf("%d notices, want 2\n%s", len(notices), &w.said)
+					t.Fatalf("%d notices, want 2\n%s", len(notices), &w.logs)
 				}
 				if n := notices[0]; n.kind != ServerError || n.message != badGateway().Text || n.frames != 1 || !strings.Contains(n.text, "node.ini") {
 					t.Errorf("the first notice is %+v", n)
@@ -55,40 +55,42 @@ func TestTrackersAreToldOnce(t *testing.T) {
 	}
 }
 
-func TestAnswersOfTrackers(t *testing.T) {
-	no := func(status int, header string) answer { return answer{status: status, header: header} }
+func TestDeliveryRetriesDependOnResponse(t *testing.T) {
+	no := func(status int, header string) scriptedResponse {
+		return scriptedResponse{status: status, header: header}
+	}
 	second := time.Second
 	for name, tt := range map[string]struct {
-		answers []answer
-		asked   []time.Duration
-		want    Stats
+		responses    []scriptedResponse
+		requestTimes []time.Duration
+		want         Stats
 	}{
 		"201":                  {nil, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
-		"201 after a while":    {[]answer{{status: 201, after: 9 * second}}, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
-		"400 is permanent":     {[]answer{no(400, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"422 is permanent":     {[]answer{no(422, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"301 is a failure":     {[]answer{no(301, "Location: /other")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
-		"429 with Retry-After": {[]answer{no(429, "Retry-After: 30")}, []time.Duration{0, 30 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 of Airbrake":      {[]answer{no(429, "X-RateLimit-Delay: 7")}, []time.Duration{0, 7 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 of Sentry":        {[]answer{no(429, "X-Sentry-Rate-Limits: 60:error:key, 2700::organization")}, []time.Duration{0, 60 * second}, Stats{Raised: 1, Delivered: 1}},
-		"429 alone":            {[]answer{no(429, "")}, []time.Duration{0, second}, Stats{Raised: 1, Delivered: 1}},
-		"500 is retried":       {[]answer{no(500, ""), no(502, ""), no(503, "Retry-After: 5")}, []time.Duration{0, second, 3 * second, 8 * second}, Stats{Raised: 1, Delivered: 1}},
-		"timeout is retried":   {[]answer{{after: -1}}, []time.Duration{0, 11 * second}, Stats{Raised: 1, Delivered: 1}},
-		"retries are limited":  {slices.Repeat([]answer{no(500, "")}, 99), []time.Duration{0, second, 3 * second, 7 * second, 15 * second, 31 * second, 63 * second, 123 * second}, Stats{Raised: 1, Failed: 1}},
+		"201 after a while":    {[]scriptedResponse{{status: 201, after: 9 * second}}, []time.Duration{0}, Stats{Raised: 1, Delivered: 1}},
+		"400 is permanent":     {[]scriptedResponse{no(400, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"422 is permanent":     {[]scriptedResponse{no(422, "")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"301 is a failure":     {[]scriptedResponse{no(301, "Location: /other")}, []time.Duration{0}, Stats{Raised: 1, Failed: 1}},
+		"429 with Retry-After": {[]scriptedResponse{no(429, "Retry-After: 30")}, []time.Duration{0, 30 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Airbrake":      {[]scriptedResponse{no(429, "X-RateLimit-Delay: 7")}, []time.Duration{0, 7 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 of Sentry":        {[]scriptedResponse{no(429, "X-Sentry-Rate-Limits: 60:error:key, 2700::organization")}, []time.Duration{0, 60 * second}, Stats{Raised: 1, Delivered: 1}},
+		"429 alone":            {[]scriptedResponse{no(429, "")}, []time.Duration{0, second}, Stats{Raised: 1, Delivered: 1}},
+		"500 is retried":       {[]scriptedResponse{no(500, ""), no(502, ""), no(503, "Retry-After: 5")}, []time.Duration{0, second, 3 * second, 8 * second}, Stats{Raised: 1, Delivered: 1}},
+		"timeout is retried":   {[]scriptedResponse{{after: -1}}, []time.Duration{0, 11 * second}, Stats{Raised: 1, Delivered: 1}},
+		"retries are limited":  {slices.Repeat([]scriptedResponse{no(500, "")}, 99), []time.Duration{0, second, 3 * second, 7 * second, 15 * second, 31 * second, 63 * second, 123 * second}, Stats{Raised: 1, Failed: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, parsed(t, trackers["airbrake v3"]), func(w *world) {
-				w.tracker.answers = tt.answers
+			runWithFixture(t, parseConfig(t, trackers["airbrake v3"]), func(w *fixture) {
+				w.tracker.responses = tt.responses
 				w.Publish(badGateway())
 				time.Sleep(time.Hour)
-				if _, asked := w.tracker.seen(); !slices.Equal(asked, tt.asked) {
-					t.Errorf("requests arrived at %v, want %v", asked, tt.asked)
+				if _, requestTimes := w.tracker.seen(); !slices.Equal(requestTimes, tt.requestTimes) {
+					t.Errorf("requests arrived at %v, want %v", requestTimes, tt.requestTimes)
 				}
 				if s := w.stats(); s != tt.want {
-					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.said)
+					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.logs)
 				}
-				if told := len(w.lines("alarm not delivered")); told != int(tt.want.Failed) {
-					t.Errorf("the log has %d failure lines, want %d", told, tt.want.Failed)
+				if logged := len(w.logLines("alarm not delivered")); logged != int(tt.want.Failed) {
+					t.Errorf("the log has %d failure lines, want %d", logged, tt.want.Failed)
 				}
 			})
 		})
@@ -96,31 +98,31 @@ func TestAnswersOfTrackers(t *testing.T) {
 }
 
 // Raising never blocks and the queue is bounded, even if the tracker is unreachable.
-func TestNobodyListens(t *testing.T) {
-	cfg := parsed(t, trackers["sentry"])
+func TestRaiseDoesNotBlockWhenTrackerIsUnreachable(t *testing.T) {
+	cfg := parseConfig(t, trackers["sentry"])
 	cfg.Freq = time.Millisecond
-	bubble(t, cfg, func(w *world) {
+	runWithFixture(t, cfg, func(w *fixture) {
 		w.net.Isolate("tracker")
 		const events = 5000
-		began := time.Now()
+		start := time.Now()
 		for i := range events {
 			w.Publish(report.Event{Kind: Panic, Text: fmt.Sprint("number ", i)})
 			if i%10 == 0 {
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
-		if took := time.Since(began); took != events/10*10*time.Millisecond {
+		if took := time.Since(start); took != events/10*10*time.Millisecond {
 			t.Errorf("raising took %v", took)
 		}
 		s := w.stats()
-		if waiting := len(w.alarms[0].queue); waiting > mostWaiting || s.Raised != events || s.Dropped < events-2*mostWaiting {
+		if waiting := len(w.alarms[0].queue); waiting > maxQueued || s.Raised != events || s.Dropped < events-2*maxQueued {
 			t.Errorf("%d events are queued, %+v", waiting, s)
 		}
 		w.stop()
 		for after, want := range []int{0, 0, 1} { // shutdown waits for exactly 2 s
 			synctest.Wait()
-			if got := len(w.lines("undelivered alarm events at shutdown")); got != want {
-				t.Errorf("%d s after shutdown the log is\n%s", after, &w.said)
+			if got := len(w.logLines("undelivered alarm events at shutdown")); got != want {
+				t.Errorf("%d s after shutdown the log is\n%s", after, &w.logs)
 			}
 			time.Sleep(time.Second)
 		}
@@ -128,8 +130,8 @@ func TestNobodyListens(t *testing.T) {
 }
 
 // Ten hours of one event produce only a few messages, whose counts add up to the number of events.
-func TestStorm(t *testing.T) {
-	bubble(t, parsed(t, trackers["airbrake v2"]), func(w *world) {
+func TestEventStormIsSummarized(t *testing.T) {
+	runWithFixture(t, parseConfig(t, trackers["airbrake v2"]), func(w *fixture) {
 		const events = 36_000
 		for range events {
 			w.Publish(badGateway())
@@ -140,7 +142,7 @@ func TestStorm(t *testing.T) {
 		if len(notices) < 5 || len(notices) > 25 {
 			t.Errorf("%d notices of %d events", len(notices), events)
 		}
-		told := 0
+		reported := 0
 		for _, n := range notices {
 			more := 1
 			if i := strings.Index(n.message, "(repeated "); i >= 0 {
@@ -148,31 +150,31 @@ func TestStorm(t *testing.T) {
 					t.Errorf("%q: %v", n.message, err)
 				}
 			}
-			told += more
+			reported += more
 		}
-		if told != events {
-			t.Errorf("the notices account for %d events, want %d", told, events)
+		if reported != events {
+			t.Errorf("the notices account for %d events, want %d", reported, events)
 		}
 	})
 }
 
 // An event raised just before shutdown is delivered if that succeeds within the flush timeout.
-func TestLastWords(t *testing.T) {
+func TestShutdownFlushesQueuedEvents(t *testing.T) {
 	for name, tt := range map[string]struct {
-		answers []answer
-		takes   time.Duration
-		want    Stats
+		responses []scriptedResponse
+		takes     time.Duration
+		want      Stats
 	}{
 		"delivered immediately":          {nil, 0, Stats{Raised: 1, Delivered: 1}},
-		"delivered in time":              {[]answer{{status: 201, after: time.Second}}, time.Second, Stats{Raised: 1, Delivered: 1}},
-		"rejected twice":                 {[]answer{{status: 500}, {status: 500}}, 0, Stats{Raised: 1, Failed: 1}},
-		"delivered on the final attempt": {[]answer{{status: 500}}, 0, Stats{Raised: 1, Delivered: 1}},
-		"no response":                    {[]answer{{after: -1}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
-		"late response":                  {[]answer{{status: 201, after: time.Minute}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+		"delivered in time":              {[]scriptedResponse{{status: 201, after: time.Second}}, time.Second, Stats{Raised: 1, Delivered: 1}},
+		"rejected twice":                 {[]scriptedResponse{{status: 500}, {status: 500}}, 0, Stats{Raised: 1, Failed: 1}},
+		"delivered on the final attempt": {[]scriptedResponse{{status: 500}}, 0, Stats{Raised: 1, Delivered: 1}},
+		"no response":                    {[]scriptedResponse{{after: -1}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
+		"late response":                  {[]scriptedResponse{{status: 201, after: time.Minute}}, 2 * time.Second, Stats{Raised: 1, Failed: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, parsed(t, trackers["sentry"]), func(w *world) {
-				w.tracker.answers = tt.answers
+			runWithFixture(t, parseConfig(t, trackers["sentry"]), func(w *fixture) {
+				w.tracker.responses = tt.responses
 				w.Publish(badGateway())
 				synctest.Wait()
 				w.stop()
@@ -186,7 +188,7 @@ func TestLastWords(t *testing.T) {
 					synctest.Wait()
 				}
 				if s := w.stats(); s != tt.want {
-					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.said)
+					t.Errorf("Stats = %+v, want %+v\n%s", s, tt.want, &w.logs)
 				}
 			})
 		})
@@ -194,30 +196,30 @@ func TestLastWords(t *testing.T) {
 }
 
 // In uWSGI, a log line that raises a log alarm turns into hundreds of lines.
-func TestAnAlarmRaisesNoAlarm(t *testing.T) {
-	cfg := parsed(t, "loud log:", "other log")
+func TestLogAlarmDoesNotRaiseItself(t *testing.T) {
+	cfg := parseConfig(t, "loud log:", "other log")
 	cfg.Lines = []Line{{Alarms: []string{"loud", "other"}, Pattern: regexp.MustCompile(`disk`)}, {Alarms: []string{"loud"}, Pattern: regexp.MustCompile(`full|alarm`)}}
-	bubble(t, cfg, func(w *world) {
+	runWithFixture(t, cfg, func(w *fixture) {
 		w.log.Info("disk full")
 		time.Sleep(time.Hour)
-		if lines := w.lines("disk full"); len(lines) != 3 { // the line itself and one per alarm
-			t.Errorf("one event gave %d lines:\n%s", len(lines), &w.said)
+		if lines := w.logLines("disk full"); len(lines) != 3 { // the line itself and one per alarm
+			t.Errorf("one event gave %d lines:\n%s", len(lines), &w.logs)
 		}
-		if lines := w.lines("alarm=loud"); len(lines) != 1 || !strings.Contains(lines[0], `kind=log text="level=INFO msg=\"disk full\""`) {
+		if lines := w.logLines("alarm=loud"); len(lines) != 1 || !strings.Contains(lines[0], `kind=log text="level=INFO msg=\"disk full\""`) {
 			t.Errorf("the alarm logged %q", lines)
 		}
 	})
 }
 
-func TestLinesOfTheLog(t *testing.T) {
-	cfg := parsed(t, "a log", "b log")
+func TestLogRulesRaiseAlarms(t *testing.T) {
+	cfg := parseConfig(t, "a log", "b log")
 	line := func(not bool, pattern string, alarms ...string) {
 		cfg.Lines = append(cfg.Lines, Line{Alarms: alarms, Pattern: regexp.MustCompile(pattern), Not: not})
 	}
 	line(true, `harmless`, "a")
 	line(false, `^TERRIBLE`, "a", "b")
 	line(false, `^level=ERROR .* part=disk free=0$`, "b")
-	bubble(t, cfg, func(w *world) {
+	runWithFixture(t, cfg, func(w *fixture) {
 		w.log.Info("daemon output", "daemon", "app", "line", "TERRIBLE but harmless")
 		w.log.With("part", "app").Info("daemon output", "line", "TERRIBLE ALARM")
 		w.log.Info("TERRIBLE is not daemon output here")
@@ -228,15 +230,15 @@ func TestLinesOfTheLog(t *testing.T) {
 		for name, want := range map[string]uint64{"a": 1, "b": 3} {
 			for _, s := range w.Status() {
 				if s.Name == name && s.Stats.Raised != want {
-					t.Errorf("%s was raised %d times, want %d\n%s", name, s.Stats.Raised, want, &w.said)
+					t.Errorf("%s was raised %d times, want %d\n%s", name, s.Stats.Raised, want, &w.logs)
 				}
 			}
 		}
 	})
 }
 
-func TestWebHooks(t *testing.T) {
-	bubble(t, parsed(t, "hook http://joe:welcome@10.0.0.9/hook;method=PUT", "raw curl:http://10.0.0.9/hook;auth_user=joe;auth_pass=welcome"), func(w *world) {
+func TestWebhookRequestFormats(t *testing.T) {
+	runWithFixture(t, parseConfig(t, "hook http://joe:welcome@10.0.0.9/hook;method=PUT", "raw curl:http://10.0.0.9/hook;auth_user=joe;auth_pass=welcome"), func(w *fixture) {
 		for _, name := range []string{"hook", "raw"} {
 			if err := w.Raise(name, badGateway()); err != nil {
 				t.Error(err)
@@ -245,7 +247,7 @@ func TestWebHooks(t *testing.T) {
 		}
 		notices, _ := w.tracker.seen()
 		if len(notices) != 2 {
-			t.Fatalf("%d notices, want 2\n%s", len(notices), &w.said)
+			t.Fatalf("%d notices, want 2\n%s", len(notices), &w.logs)
 		}
 		if n := notices[0]; n.kind != "PUT joe:welcome application/json" || !strings.HasPrefix(n.text, `{"alarm":"hook","event":"5xx","level":"error","text":"502 Bad Gateway: connect: connection refused","node":"n1",`) {
 			t.Errorf("the webhook received %+v", n)
@@ -263,23 +265,23 @@ func TestWebHooks(t *testing.T) {
 }
 
 // This test runs real processes, so it cannot use virtual time.
-func TestCommand(t *testing.T) {
+func TestCommandActionRunsShell(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "said")
-	cfg := parsed(t, "cat cmd:cat > "+file+"; echo $COHORT_ALARM $COHORT_EVENT", "bad cmd:echo no disk; exit 3", "slow cmd:sleep 1000 & wait", "much cmd:yes | head -c 1000000")
-	var said pages
-	s := New(cfg, Deps{Log: slog.New(slog.NewTextHandler(&said, nil)), Node: "n1"})
+	cfg := parseConfig(t, "cat cmd:cat > "+file+"; echo $COHORT_ALARM $COHORT_EVENT", "bad cmd:echo no disk; exit 3", "slow cmd:sleep 1000 & wait", "much cmd:yes | head -c 1000000")
+	var logs syncBuffer
+	s := New(cfg, Deps{Log: slog.New(slog.NewTextHandler(&logs, nil)), Node: "n1"})
 	if err := s.Test(t.Context(), "cat"); err != nil {
 		t.Error(err)
 	}
-	if b, err := os.ReadFile(file); err != nil || string(b) != "test of the alarm cat on node n1\n" || !strings.Contains(said.String(), `output="cat test"`) {
-		t.Errorf("the command got %q (%v), and the log is\n%s", b, err, &said)
+	if b, err := os.ReadFile(file); err != nil || string(b) != "test of the alarm cat on node n1\n" || !strings.Contains(logs.String(), `output="cat test"`) {
+		t.Errorf("the command got %q (%v), and the log is\n%s", b, err, &logs)
 	}
 	if err := s.Test(t.Context(), "bad"); err == nil || !strings.Contains(err.Error(), "exit status 3") {
 		t.Errorf("a command that fails: %v", err)
 	}
-	before := len(said.String())
-	if err := s.Test(t.Context(), "much"); err != nil || len(said.String())-before > 3*mostSaid {
-		t.Errorf("a command with long output: %v, and %d bytes in the log", err, len(said.String())-before)
+	before := len(logs.String())
+	if err := s.Test(t.Context(), "much"); err != nil || len(logs.String())-before > 3*maxOutputBytes {
+		t.Errorf("a command with long output: %v, and %d bytes in the log", err, len(logs.String())-before)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

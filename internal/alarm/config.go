@@ -122,18 +122,18 @@ type Spec struct {
 	To     string   // host that receives the messages, if any
 	On     []string // kinds of events that raise the alarm
 
-	open    func(outlet) tell
-	secrets []string // credentials in the definition, which are redacted from messages
+	newSender func(senderDeps) sendFunc
+	secrets   []string // credentials in the definition, which are redacted from messages
 }
 
 // Parse parses the value of the alarm option, "NAME ACTION:ARGS".
 func Parse(text string) (Spec, error) {
-	name, deed, _ := strings.Cut(strings.TrimSpace(text), " ")
-	action, args, _ := strings.Cut(strings.TrimSpace(deed), ":")
+	name, definition, _ := strings.Cut(strings.TrimSpace(text), " ")
+	action, args, _ := strings.Cut(strings.TrimSpace(definition), ":")
 	if name == "" || action == "" || strings.Contains(name, ":") {
 		return Spec{}, errors.New("expected NAME ACTION:ARGS, such as: ops smtp://mail.example.com;mail_to=ops@example.com")
 	}
-	build := actions()[action]
+	build := actionParsers()[action]
 	if build == nil {
 		return Spec{}, fmt.Errorf("unknown alarm action %q; expected log, cmd, http, https, curl, smtp, smtps, airbrake or sentry", action)
 	}

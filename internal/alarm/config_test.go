@@ -39,7 +39,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestParseRejectsInvalidDefinitions(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                "NAME ACTION:ARGS",
 		"ops":                             "NAME ACTION:ARGS",
@@ -86,7 +86,7 @@ func TestParseKinds(t *testing.T) {
 	}
 }
 
-func TestWaitFor(t *testing.T) {
+func TestRetryAfter(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for header, want := range map[string]time.Duration{
 		"Retry-After: 30": 30 * time.Second,
@@ -100,19 +100,19 @@ func TestWaitFor(t *testing.T) {
 		"X-Other: 5":                                    0,
 	} {
 		name, value, _ := strings.Cut(header, ": ")
-		if got := waitFor(http.Header{name: {value}}, now); got != want {
+		if got := retryAfter(http.Header{name: {value}}, now); got != want {
 			t.Errorf("waitFor(%s) = %v, want %v", header, got, want)
 		}
 	}
 }
 
-func TestCut(t *testing.T) {
+func TestTruncate(t *testing.T) {
 	for text, want := range map[string]string{"12345678": "12345678", "123456789": "12345...", "1234äöü": "1234...", "": ""} {
-		if got := cut(text, 8); got != want {
+		if got := truncate(text, 8); got != want {
 			t.Errorf("cut(%q) = %q, want %q", text, got, want)
 		}
 	}
-	if got := cut("1234", 1); len(got) > 3 {
+	if got := truncate("1234", 1); len(got) > 3 {
 		t.Errorf("cut(1234, 1) = %q", got)
 	}
 }

@@ -12,17 +12,17 @@ import (
 )
 
 // maxQueued is the capacity of an alarm's delivery queue.
-const mostWaiting = 256
+const maxQueued = 256
 
 // alarm is one notification channel at run time, with its deduplicator, delivery queue and counters.
 type alarm struct {
 	spec    Spec
-	tell    tell
+	send    sendFunc
 	prepare func(report.Event) report.Event
 	log     *slog.Logger
 
-	mu   sync.Mutex
-	gate *gate
+	mu    sync.Mutex
+	dedup *deduplicator
 
 	queue chan report.Event
 
@@ -35,20 +35,20 @@ func (a *alarm) raise(e report.Event) {
 		e.At = time.Now()
 	}
 	a.mu.Lock()
-	verdict := a.gate.admit(time.Now(), e)
+	verdict := a.dedup.admit(time.Now(), e)
 	a.mu.Unlock()
 	switch verdict {
-	case passes:
-		a.push(e)
-	case counted:
+	case admitted:
+		a.enqueue(e)
+	case duplicate:
 		a.repeated.Add(1)
-	case tooMany:
+	case overLimit:
 		a.dropped.Add(1)
 	}
 }
 
-func (a *alarm) push(e report.Event) {
-	if byClients(e) && len(a.queue) >= mostWaiting/2 { // reserve half of the queue for events that clients cannot trigger
+func (a *alarm) enqueue(e report.Event) {
+	if isClientTriggered(e) && len(a.queue) >= maxQueued/2 { // reserve half of the queue for events that clients cannot trigger
 		a.dropped.Add(1)
 		return
 	}
@@ -60,18 +60,18 @@ func (a *alarm) push(e report.Event) {
 }
 
 // run delivers queued events. After ctx is done, it continues until the queue is empty or flushCtx is done.
-func (a *alarm) run(ctx, last context.Context) {
+func (a *alarm) run(ctx, flushCtx context.Context) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for last.Err() == nil {
-		ending := ctx.Err() != nil
-		timer.Reset(a.sum(ending))
-		if ending && len(a.queue) == 0 {
+	for flushCtx.Err() == nil {
+		stopping := ctx.Err() != nil
+		timer.Reset(a.enqueueSummaries(stopping))
+		if stopping && len(a.queue) == 0 {
 			return
 		}
 		select {
 		case e := <-a.queue:
-			a.deliver(ctx, last, e)
+			a.deliver(ctx, flushCtx, e)
 		case <-timer.C:
 		case <-ctx.Done():
 		}
@@ -84,50 +84,50 @@ func (a *alarm) run(ctx, last context.Context) {
 
 // enqueueSummaries queues the duplicate summaries that are due, or all of them, and returns the time until the next
 // one.
-func (a *alarm) sum(all bool) time.Duration {
+func (a *alarm) enqueueSummaries(all bool) time.Duration {
 	now := time.Now()
 	a.mu.Lock()
-	sums, next := a.gate.due(now, all)
+	summaries, next := a.dedup.dueSummaries(now, all)
 	a.mu.Unlock()
-	for _, e := range sums {
-		a.push(e)
+	for _, e := range summaries {
+		a.enqueue(e)
 	}
 	return next
 }
 
 const (
-	mostTries = 8
-	firstWait = time.Second
-	mostWait  = time.Minute // caps the backoff; a server can request a longer delay
+	maxAttempts    = 8
+	initialBackoff = time.Second
+	maxBackoff     = time.Minute // caps the backoff; a server can request a longer delay
 )
 
 // deliver sends one event, retrying with exponential backoff. Once ctx is done, it starts at most one more attempt.
-func (a *alarm) deliver(ctx, last context.Context, e report.Event) {
+func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) {
 	e = a.prepare(e)
-	wait := firstWait
-	for try := 1; ; try++ {
-		ending := ctx.Err() != nil
-		err := a.tell(last, e)
-		var no *refusal
-		refused := errors.As(err, &no)
+	wait := initialBackoff
+	for attempt := 1; ; attempt++ {
+		stopping := ctx.Err() != nil
+		err := a.send(flushCtx, e)
+		var failure *deliveryError
+		hasHint := errors.As(err, &failure)
 		switch {
 		case err == nil:
 			a.delivered.Add(1)
 			return
-		case try == mostTries, refused && no.final, ending, last.Err() != nil:
+		case attempt == maxAttempts, hasHint && failure.permanent, stopping, flushCtx.Err() != nil:
 			a.failed.Add(1)
-			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", try, "text", e.Text)
+			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", attempt, "text", e.Text)
 			return
-		case refused && no.wait > 0:
-			pause(ctx, no.wait)
+		case hasHint && failure.retryAfter > 0:
+			sleepContext(ctx, failure.retryAfter)
 		default:
-			pause(ctx, wait)
+			sleepContext(ctx, wait)
 		}
-		wait = min(2*wait, mostWait)
+		wait = min(2*wait, maxBackoff)
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleepContext(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

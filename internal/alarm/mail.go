@@ -22,7 +22,7 @@ import (
 )
 
 // mailConfig holds the SMTP server, addresses and subject of an email alarm.
-type letter struct {
+type mailConfig struct {
 	target
 	from    string
 	to      []string
@@ -31,7 +31,7 @@ type letter struct {
 
 // mailActionParser returns the parser for an email alarm, which takes the options of uWSGI's alarm_curl plugin. The URL
 // scheme defaults to scheme.
-func toMail(scheme string) func(string) (Spec, error) {
+func mailActionParser(scheme string) func(string) (Spec, error) {
 	return func(args string) (Spec, error) {
 		if !strings.Contains(strings.SplitN(args, ";", 2)[0], "://") {
 			args = scheme + "://" + strings.TrimPrefix(args, "//")
@@ -43,17 +43,17 @@ func toMail(scheme string) func(string) (Spec, error) {
 		if t.url.Scheme != "smtp" && t.url.Scheme != "smtps" {
 			return Spec{}, errors.New("URL must start with smtp:// or smtps://")
 		}
-		l := letter{target: t, subject: t.options["subject"]}
-		if l.to, err = addresses(t.options["mail_to"]); err != nil {
+		l := mailConfig{target: t, subject: t.options["subject"]}
+		if l.to, err = parseAddresses(t.options["mail_to"]); err != nil {
 			return Spec{}, fmt.Errorf("mail_to: %w", err)
 		}
-		from, err := addresses(cmp.Or(t.options["mail_from"], defaultSender()))
+		from, err := parseAddresses(cmp.Or(t.options["mail_from"], defaultSender()))
 		if err != nil {
 			return Spec{}, fmt.Errorf("mail_from: %w", err)
 		}
 		l.from = from[0]
-		_, password := t.login()
-		return Spec{To: t.url.Host, secrets: []string{password}, open: func(o outlet) tell {
+		_, password := t.credentials()
+		return Spec{To: t.url.Host, secrets: []string{password}, newSender: func(o senderDeps) sendFunc {
 			return func(ctx context.Context, e report.Event) error { return l.send(ctx, o, e) }
 		}}, nil
 	}
@@ -67,7 +67,7 @@ func defaultSender() string {
 	return "cohort@" + host
 }
 
-func addresses(list string) (all []string, err error) {
+func parseAddresses(list string) (all []string, err error) {
 	parsed, err := mail.ParseAddressList(list)
 	if err != nil {
 		return nil, fmt.Errorf("%q is not a comma-separated list of email addresses", list)
@@ -79,13 +79,13 @@ func addresses(list string) (all []string, err error) {
 }
 
 // send delivers e by email. A 5xx reply is a permanent failure (RFC 5321, section 4.2.1).
-func (l letter) send(ctx context.Context, o outlet, e report.Event) error {
+func (l mailConfig) send(ctx context.Context, o senderDeps, e report.Event) error {
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
-	err := l.talk(ctx, o, e)
-	var said *textproto.Error
-	if errors.As(err, &said) {
-		err = &refusal{err: err, final: said.Code >= 500}
+	err := l.runSession(ctx, o, e)
+	var reply *textproto.Error
+	if errors.As(err, &reply) {
+		err = &deliveryError{err: err, permanent: reply.Code >= 500}
 	}
 	if err != nil {
 		return fmt.Errorf("send email via %s: %w", l.url.Host, err)
@@ -93,8 +93,8 @@ func (l letter) send(ctx context.Context, o outlet, e report.Event) error {
 	return nil
 }
 
-func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
-	conn, err := l.connectTo(ctx, o)
+func (l mailConfig) runSession(ctx context.Context, o senderDeps, e report.Event) error {
+	conn, err := l.dial(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -104,23 +104,23 @@ func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
 	if err != nil {
 		return err
 	}
-	if err := c.Hello(ownName(conn)); err != nil {
+	if err := c.Hello(heloName(conn)); err != nil {
 		return err
 	}
-	if err := l.introduce(c); err != nil {
+	if err := l.secureAndAuthenticate(c); err != nil {
 		return err
 	}
 	if err := c.Mail(l.from); err != nil {
 		return err
 	}
-	if err := l.address(c, o); err != nil {
+	if err := l.addRecipients(c, o); err != nil {
 		return err
 	}
 	w, err := c.Data()
 	if err != nil {
 		return err
 	}
-	if _, err := w.Write(l.text(e)); err != nil {
+	if _, err := w.Write(l.formatMessage(e)); err != nil {
 		return err
 	}
 	if err := w.Close(); err != nil {
@@ -132,33 +132,33 @@ func (l letter) talk(ctx context.Context, o outlet, e report.Event) error {
 
 // addRecipients sends RCPT for each recipient. It fails only if the server rejects all of them, so one bad address does
 // not block the others.
-func (l letter) address(c *smtp.Client, o outlet) (err error) {
-	taken := false
+func (l mailConfig) addRecipients(c *smtp.Client, o senderDeps) (err error) {
+	accepted := false
 	for _, to := range l.to {
-		refused := c.Rcpt(to)
-		if refused == nil {
-			taken = true
+		rcptErr := c.Rcpt(to)
+		if rcptErr == nil {
+			accepted = true
 			continue
 		}
-		o.log.Warn("SMTP server rejected a recipient", "recipient", to, "err", refused)
-		if err == nil || isFinal(err) { // prefer a temporary error, so that delivery is retried
-			err = refused
+		o.log.Warn("SMTP server rejected a recipient", "recipient", to, "err", rcptErr)
+		if err == nil || isPermanentSMTPError(err) { // prefer a temporary error, so that delivery is retried
+			err = rcptErr
 		}
 	}
-	if taken {
+	if accepted {
 		return nil
 	}
 	return err
 }
 
-func isFinal(err error) bool {
-	var said *textproto.Error
-	return errors.As(err, &said) && said.Code >= 500
+func isPermanentSMTPError(err error) bool {
+	var reply *textproto.Error
+	return errors.As(err, &reply) && reply.Code >= 500
 }
 
 // heloName returns the name to send in EHLO. Many servers reject a host name without a domain, so it falls back to an
 // address literal (RFC 5321).
-func ownName(conn net.Conn) string {
+func heloName(conn net.Conn) string {
 	if host, err := os.Hostname(); err == nil && strings.Contains(host, ".") {
 		return host
 	}
@@ -175,37 +175,37 @@ func ownName(conn net.Conn) string {
 
 // maxSMTPReadBytes limits the data read from the server for one email, including certificates. net/smtp buffers whole
 // lines in memory.
-const mostTalk = 1 << 20
+const maxSMTPReadBytes = 1 << 20
 
 // limitedConn is a connection whose reads fail after a fixed number of bytes.
-type brief struct {
+type limitedConn struct {
 	net.Conn
-	left int
+	remaining int
 }
 
 // Read implements net.Conn.
-func (b *brief) Read(p []byte) (int, error) {
-	if b.left == 0 {
+func (b *limitedConn) Read(p []byte) (int, error) {
+	if b.remaining == 0 {
 		return 0, errors.New("SMTP server response is too large")
 	}
-	n, err := b.Conn.Read(p[:min(len(p), b.left)])
-	b.left -= n
+	n, err := b.Conn.Read(p[:min(len(p), b.remaining)])
+	b.remaining -= n
 	return n, err
 }
 
-func (l letter) connectTo(ctx context.Context, o outlet) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.connect)
+func (l mailConfig) dial(ctx context.Context, o senderDeps) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, l.connectTimeout)
 	defer cancel()
 	port := map[string]string{"smtp": "25", "smtps": "465"}[l.url.Scheme]
 	conn, err := o.dial(ctx, "tcp", net.JoinHostPort(l.url.Hostname(), cmp.Or(l.url.Port(), port)))
 	if err != nil {
 		return nil, err
 	}
-	conn = &brief{conn, mostTalk}
+	conn = &limitedConn{conn, maxSMTPReadBytes}
 	if l.url.Scheme == "smtp" {
 		return conn, nil
 	}
-	secured := tls.Client(conn, l.named())
+	secured := tls.Client(conn, l.tlsConfig())
 	if err := secured.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err
@@ -213,7 +213,7 @@ func (l letter) connectTo(ctx context.Context, o outlet) (net.Conn, error) {
 	return secured, nil
 }
 
-func (l letter) named() *tls.Config {
+func (l mailConfig) tlsConfig() *tls.Config {
 	c := l.tls()
 	c.ServerName = l.url.Hostname()
 	return c
@@ -221,13 +221,13 @@ func (l letter) named() *tls.Config {
 
 // secureAndAuthenticate starts TLS where it is available or required, and then authenticates if credentials are
 // configured.
-func (l letter) introduce(c *smtp.Client) error {
-	user, password := l.login()
-	wanted, local := l.says("ssl"), isLocal(l.url.Hostname())
+func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
+	user, password := l.credentials()
+	wanted, local := l.boolOption("ssl"), isLocal(l.url.Hostname())
 	switch can, _ := c.Extension("STARTTLS"); {
 	case l.url.Scheme == "smtps": // already encrypted
 	case can && (wanted || !local):
-		cfg := l.named()
+		cfg := l.tlsConfig()
 		// Opportunistic TLS, as between mail servers. The certificate is verified if ssl is set or a password will be
 		// sent.
 		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || !wanted && user == ""
@@ -235,13 +235,13 @@ func (l letter) introduce(c *smtp.Client) error {
 			return err
 		}
 	case wanted:
-		return &refusal{err: errors.New("ssl is set, but the SMTP server does not support STARTTLS"), final: true}
+		return &deliveryError{err: errors.New("ssl is set, but the SMTP server does not support STARTTLS"), permanent: true}
 	}
 	if user == "" {
 		return nil
 	}
 	if _, secured := c.TLSConnectionState(); !secured && !local {
-		return &refusal{err: errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"), final: true}
+		return &deliveryError{err: errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"), permanent: true}
 	}
 	if err := c.Auth(smtp.PlainAuth("", user, password, l.url.Hostname())); err != nil {
 		return fmt.Errorf("SMTP authentication: %w", err)
@@ -250,13 +250,13 @@ func (l letter) introduce(c *smtp.Client) error {
 }
 
 // formatMessage returns the email for e. The event's content cannot inject headers.
-func (l letter) text(e report.Event) []byte {
+func (l mailConfig) formatMessage(e report.Event) []byte {
 	var b bytes.Buffer
 	line := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
 	subject := l.subject
 	if subject == "" {
 		first, _, _ := strings.Cut(e.Text, "\n")
-		subject = cut(fmt.Sprintf("%s on %s: %s", e.Kind, e.Node, strings.TrimSpace(first)), 120)
+		subject = truncate(fmt.Sprintf("%s on %s: %s", e.Kind, e.Node, strings.TrimSpace(first)), 120)
 	}
 	line("From", l.from)
 	line("To", strings.Join(l.to, ", "))

@@ -21,28 +21,28 @@ import (
 )
 
 // fakeSMTPServer accepts email from one client at a time.
-type postOffice struct {
-	secured *tls.Config // nil disables STARTTLS
-	refuse  string      // reply that rejects RCPT; empty accepts
-	dead    string      // recipient to reject; empty rejects all
+type fakeSMTPServer struct {
+	secured           *tls.Config // nil disables STARTTLS
+	rcptReply         string      // reply that rejects RCPT; empty accepts
+	rejectedRecipient string      // recipient to reject; empty rejects all
 
-	verbs  []string // commands received
-	client string   // the client's EHLO name
-	mail   string
+	commands []string // commands received
+	client   string   // the client's EHLO name
+	mail     string
 }
 
-func (p *postOffice) serve(l net.Listener) {
+func (p *fakeSMTPServer) serve(l net.Listener) {
 	for {
 		conn, err := l.Accept()
 		if err != nil {
 			return
 		}
-		p.talk(conn)
+		p.handleConn(conn)
 		conn.Close()
 	}
 }
 
-func (p *postOffice) talk(conn net.Conn) {
+func (p *fakeSMTPServer) handleConn(conn net.Conn) {
 	fmt.Fprint(conn, "220 mailserver\r\n")
 	lines := bufio.NewReader(conn)
 	for {
@@ -51,15 +51,15 @@ func (p *postOffice) talk(conn net.Conn) {
 			return
 		}
 		verb, _, _ := strings.Cut(strings.TrimSpace(line), " ")
-		p.verbs = append(p.verbs, verb)
-		answer := "250 ok"
+		p.commands = append(p.commands, verb)
+		reply := "250 ok"
 		switch verb {
 		case "EHLO":
 			p.client = strings.Fields(line)[1]
 			if _, already := conn.(*tls.Conn); p.secured != nil && !already {
-				answer = "250-mailserver\r\n250 STARTTLS"
+				reply = "250-mailserver\r\n250 STARTTLS"
 			} else {
-				answer = "250-mailserver\r\n250 AUTH PLAIN"
+				reply = "250-mailserver\r\n250 AUTH PLAIN"
 			}
 		case "STARTTLS":
 			fmt.Fprint(conn, "220 continue\r\n")
@@ -67,10 +67,10 @@ func (p *postOffice) talk(conn net.Conn) {
 			lines = bufio.NewReader(conn)
 			continue
 		case "AUTH":
-			answer = "235 welcome"
+			reply = "235 welcome"
 		case "RCPT":
-			if p.refuse != "" && strings.Contains(line, p.dead) {
-				answer = p.refuse
+			if p.rcptReply != "" && strings.Contains(line, p.rejectedRecipient) {
+				reply = p.rcptReply
 			}
 		case "DATA":
 			fmt.Fprint(conn, "354 continue\r\n")
@@ -84,12 +84,12 @@ func (p *postOffice) talk(conn net.Conn) {
 			fmt.Fprint(conn, "221 bye\r\n")
 			return
 		}
-		fmt.Fprint(conn, answer+"\r\n")
+		fmt.Fprint(conn, reply+"\r\n")
 	}
 }
 
 // selfSignedTLSConfig returns a server configuration with an untrusted certificate.
-func anyCertificate(t *testing.T) *tls.Config {
+func selfSignedTLSConfig(t *testing.T) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -102,14 +102,14 @@ func anyCertificate(t *testing.T) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}
 }
 
-func TestMail(t *testing.T) {
+func TestMailDeliveryWithTLSAndAuth(t *testing.T) {
 	const to = "a smtp://10.0.0.25;mail_to=ops@example.com,Joe <joe@example.com>;mail_from=cohort@example.com"
 	for name, tt := range map[string]struct {
-		line    string
-		secured bool
-		refuse  string
-		heard   string // SMTP commands that the server should receive
-		want    string // expected error substring
+		line     string
+		secured  bool
+		refuse   string
+		commands string // SMTP commands that the server should receive
+		want     string // expected error substring
 	}{
 		"plain":                            {to, false, "", "EHLO MAIL RCPT RCPT DATA QUIT", ""},
 		"login over TLS":                   {to + ";ssl_insecure=1;auth_user=u;auth_pass=welcome", true, "", "EHLO STARTTLS EHLO AUTH MAIL RCPT RCPT DATA QUIT", ""},
@@ -121,31 +121,31 @@ func TestMail(t *testing.T) {
 		"all recipients rejected":          {to, false, "550 nobody", "EHLO MAIL RCPT RCPT", `550 "nobody"`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, parsed(t, tt.line), func(w *world) {
-				office := &postOffice{refuse: tt.refuse}
+			runWithFixture(t, parseConfig(t, tt.line), func(w *fixture) {
+				server := &fakeSMTPServer{rcptReply: tt.refuse}
 				if tt.secured {
-					office.secured = anyCertificate(t)
+					server.secured = selfSignedTLSConfig(t)
 				}
 				l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 				if err != nil {
 					t.Fatal(err)
 				}
 				var open sync.WaitGroup
-				open.Go(func() { office.serve(l) })
+				open.Go(func() { server.serve(l) })
 
 				e := badGateway()
 				e.Text = "ein Föhn\r\nBcc: all@example.com\r\n.\r\nQUIT"
-				err = w.alarms[0].tell(w.t.Context(), w.prepared(e))
+				err = w.alarms[0].send(w.t.Context(), w.prepare(e))
 				l.Close()
 				open.Wait()
 				if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 					t.Errorf("the mail: %v, want %q", err, tt.want)
 				}
-				if got := strings.Join(office.verbs, " "); got != tt.heard {
-					t.Errorf("the server received %s, want %s", got, tt.heard)
+				if got := strings.Join(server.commands, " "); got != tt.commands {
+					t.Errorf("the server received %s, want %s", got, tt.commands)
 				}
 				if err == nil {
-					checkMail(t, office.mail)
+					checkMail(t, server.mail)
 				}
 			})
 		})
@@ -153,38 +153,38 @@ func TestMail(t *testing.T) {
 }
 
 // One rejected recipient does not prevent delivery to the others.
-func TestMailToOneWhoIsGone(t *testing.T) {
-	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=gone@example.com,ops@example.com"), func(w *world) {
-		office := &postOffice{refuse: "550 nobody", dead: "gone@"}
+func TestMailContinuesAfterRejectedRecipient(t *testing.T) {
+	runWithFixture(t, parseConfig(t, "a smtp://10.0.0.25;mail_to=gone@example.com,ops@example.com"), func(w *fixture) {
+		server := &fakeSMTPServer{rcptReply: "550 nobody", rejectedRecipient: "gone@"}
 		l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 		if err != nil {
 			t.Fatal(err)
 		}
 		var open sync.WaitGroup
-		open.Go(func() { office.serve(l) })
-		err = w.alarms[0].tell(w.t.Context(), w.prepared(badGateway()))
+		open.Go(func() { server.serve(l) })
+		err = w.alarms[0].send(w.t.Context(), w.prepare(badGateway()))
 		l.Close()
 		open.Wait()
-		if err != nil || office.mail == "" {
-			t.Errorf("the mail: %v, and the server received %q", err, office.mail)
+		if err != nil || server.mail == "" {
+			t.Errorf("the mail: %v, and the server received %q", err, server.mail)
 		}
-		if said := w.said.String(); !strings.Contains(said, "gone@example.com") || strings.Contains(said, "ops@") {
-			t.Errorf("the log must name only the rejected recipient: %s", said)
+		if logs := w.logs.String(); !strings.Contains(logs, "gone@example.com") || strings.Contains(logs, "ops@") {
+			t.Errorf("the log must name only the rejected recipient: %s", logs)
 		}
-		if !strings.ContainsAny(office.client, ".:") {
-			t.Errorf("EHLO name %q has no domain, which servers reject", office.client)
+		if !strings.ContainsAny(server.client, ".:") {
+			t.Errorf("EHLO name %q has no domain, which servers reject", server.client)
 		}
 	})
 }
 
 // A server that sends an endless line cannot exhaust memory.
-func TestMailServerThatTalksOn(t *testing.T) {
-	bubble(t, parsed(t, "a smtp://10.0.0.25;mail_to=ops@example.com"), func(w *world) {
+func TestMailLimitsServerResponseSize(t *testing.T) {
+	runWithFixture(t, parseConfig(t, "a smtp://10.0.0.25;mail_to=ops@example.com"), func(w *fixture) {
 		l, err := w.net.Host("mailserver", "10.0.0.25").Listen(":25")
 		if err != nil {
 			t.Fatal(err)
 		}
-		said := make(chan int)
+		written := make(chan int)
 		go func() {
 			conn, err := l.Accept()
 			if err != nil {
@@ -197,10 +197,10 @@ func TestMailServerThatTalksOn(t *testing.T) {
 				n, err = conn.Write(word)
 				sum += n
 			}
-			said <- sum
+			written <- sum
 		}()
-		err = w.alarms[0].tell(w.t.Context(), w.prepared(badGateway()))
-		if sum := <-said; err == nil || sum > 2<<20 {
+		err = w.alarms[0].send(w.t.Context(), w.prepare(badGateway()))
+		if sum := <-written; err == nil || sum > 2<<20 {
 			t.Errorf("%d bytes of the greeting were read, %v", sum, err)
 		}
 		l.Close()

@@ -12,14 +12,14 @@ import (
 
 // target is the URL and options of a network alarm, in the syntax of uWSGI's alarm_curl plugin: URL;key=value;...
 type target struct {
-	url     *url.URL
-	options map[string]string
-	timeout time.Duration // for a whole delivery attempt
-	connect time.Duration // for establishing the connection
+	url            *url.URL
+	options        map[string]string
+	timeout        time.Duration // for a whole delivery attempt
+	connectTimeout time.Duration // for establishing the connection
 }
 
 // defaultSendTimeout limits a delivery attempt unless the timeout option is set.
-const sendTime = 10 * time.Second
+const defaultSendTimeout = 10 * time.Second
 
 var commonKeys = []string{"timeout", "conn_timeout", "ssl_insecure"}
 
@@ -48,13 +48,13 @@ func parseTarget(args string, keys ...string) (t target, err error) {
 	if t.url, err = url.Parse(address); err != nil || t.url.Host == "" {
 		return t, errors.New("expected a URL with a scheme, such as https://hooks.example.com/alarm") // the parse error could reveal a password
 	}
-	if t.timeout, err = seconds(t.options["timeout"], sendTime); err == nil {
-		t.connect, err = seconds(t.options["conn_timeout"], t.timeout)
+	if t.timeout, err = parseSeconds(t.options["timeout"], defaultSendTimeout); err == nil {
+		t.connectTimeout, err = parseSeconds(t.options["conn_timeout"], t.timeout)
 	}
 	return t, err
 }
 
-func seconds(text string, otherwise time.Duration) (time.Duration, error) {
+func parseSeconds(text string, otherwise time.Duration) (time.Duration, error) {
 	if text == "" {
 		return otherwise, nil
 	}
@@ -66,10 +66,10 @@ func seconds(text string, otherwise time.Duration) (time.Duration, error) {
 }
 
 // boolOption reports whether the option is set to a value other than 0.
-func (t target) says(key string) bool { return t.options[key] != "" && t.options[key] != "0" }
+func (t target) boolOption(key string) bool { return t.options[key] != "" && t.options[key] != "0" }
 
 // credentials returns the user and password from the options, or else from the URL.
-func (t target) login() (user, password string) {
+func (t target) credentials() (user, password string) {
 	if user = t.options["auth_user"]; user != "" || t.url.User == nil {
 		return user, t.options["auth_pass"]
 	}

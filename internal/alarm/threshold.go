@@ -30,13 +30,13 @@ func (t *Thresholds) Look(now time.Time, value func(metric string) (int64, bool)
 		t.raised = make([]time.Time, len(t.All))
 	}
 	for i, h := range t.All {
-		is, known := value(h.Metric)
-		if !known || is < h.Value {
+		current, known := value(h.Metric)
+		if !known || current < h.Value {
 			t.raised[i] = time.Time{}
 			continue
 		}
 		if last := t.raised[i]; last.IsZero() || h.Rate > 0 && now.Sub(last) >= h.Rate {
-			raise(h.Alarm, h.event(is))
+			raise(h.Alarm, h.event(current))
 			t.raised[i] = now
 		}
 		if h.Reset != nil {
@@ -45,10 +45,10 @@ func (t *Thresholds) Look(now time.Time, value func(metric string) (int64, bool)
 	}
 }
 
-func (h Threshold) event(is int64) report.Event {
+func (h Threshold) event(current int64) report.Event {
 	text := h.Text
 	if text == "" {
-		text = fmt.Sprintf("%s is %d, and the threshold is %d", h.Metric, is, h.Value)
+		text = fmt.Sprintf("%s is %d, and the threshold is %d", h.Metric, current, h.Value)
 	}
 	return report.Event{Kind: "metric", Text: text, Key: Key("metric", h.Metric, fmt.Sprint(h.Value), h.Text), Tags: map[string]string{"metric": h.Metric}}
 }

@@ -25,11 +25,11 @@ func TestThresholds(t *testing.T) {
 		tt.Metric, tt.Value, tt.Alarm = "hits", 10, "ops"
 		thresholds := Thresholds{All: []Threshold{tt.Threshold}}
 		now, raised, resets := time.Unix(1, 0), []string{}, 0
-		for i, is := range tt.numbers {
-			value := func(metric string) (int64, bool) { return is, is >= 0 && metric == "hits" }
+		for i, current := range tt.numbers {
+			value := func(metric string) (int64, bool) { return current, current >= 0 && metric == "hits" }
 			raise := func(alarm string, e report.Event) {
 				raised = append(raised, fmt.Sprint(i))
-				if alarm != "ops" || e.Text != fmt.Sprintf("hits is %d, and the threshold is 10", is) {
+				if alarm != "ops" || e.Text != fmt.Sprintf("hits is %d, and the threshold is 10", current) {
 					t.Errorf("%s: alarm %s got %q", name, alarm, e.Text)
 				}
 			}

@@ -18,17 +18,17 @@ import (
 
 // fakeTracker is an error tracker that supports all three protocols. It validates notices like the real services and
 // returns scripted responses.
-type tracker struct {
-	began time.Time
+type fakeTracker struct {
+	start time.Time
 
-	mu      sync.Mutex
-	answers []answer // for the first requests; later ones succeed
-	notices []notice
-	asked   []time.Duration // arrival time of each request
+	mu           sync.Mutex
+	responses    []scriptedResponse // for the first requests; later ones succeed
+	notices      []notice
+	requestTimes []time.Duration // arrival time of each request
 }
 
 // scriptedResponse is the fake tracker's response to one request.
-type answer struct {
+type scriptedResponse struct {
 	status int
 	header string        // "Name: value"
 	after  time.Duration // delay; negative never responds
@@ -43,23 +43,23 @@ type notice struct {
 
 const trackerKey = "0123456789abcdef0123456789abcdef"
 
-func (s *tracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return // the client has disconnected
 	}
 	s.mu.Lock()
-	s.asked = append(s.asked, time.Since(s.began))
-	a := answer{status: http.StatusCreated}
-	if len(s.answers) > 0 {
-		a, s.answers = s.answers[0], s.answers[1:]
+	s.requestTimes = append(s.requestTimes, time.Since(s.start))
+	a := scriptedResponse{status: http.StatusCreated}
+	if len(s.responses) > 0 {
+		a, s.responses = s.responses[0], s.responses[1:]
 	}
 	s.mu.Unlock()
 	if a.after < 0 {
 		<-r.Context().Done()
 		return
 	}
-	pause(r.Context(), a.after)
+	sleepContext(r.Context(), a.after)
 	if name, value, ok := strings.Cut(a.header, ": "); ok {
 		w.Header().Set(name, value)
 	}
@@ -90,10 +90,10 @@ func (s *tracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, `{"id":"1","url":"http://tracker/1"}`)
 }
 
-func (s *tracker) seen() (notices []notice, asked []time.Duration) {
+func (s *fakeTracker) seen() (notices []notice, requestTimes []time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.notices, s.asked
+	return s.notices, s.requestTimes
 }
 
 func readAnything(r *http.Request, _ []byte) (notice, int, error) {

@@ -13,26 +13,26 @@ import (
 
 // snapshotCollector is a prometheus.Collector that converts a new Snapshot to metrics on each scrape. Label values come
 // from the configuration or from fixed sets, so clients cannot create series.
-type exposition struct{ now func() Node }
+type snapshotCollector struct{ snapshot func() Node }
 
 // metricsHandler serves all metrics in the Prometheus or OpenMetrics format, as negotiated with the scraper.
-func metricsHandler(now func() Node) http.Handler {
+func metricsHandler(snapshot func() Node) http.Handler {
 	r := prometheus.NewRegistry()
-	r.MustRegister(exposition{now}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	r.MustRegister(snapshotCollector{snapshot}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, EnableOpenMetrics: true, MaxRequestsInFlight: 8})
 }
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series depends on the node.
-func (exposition) Describe(chan<- *prometheus.Desc) {}
+func (snapshotCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (e exposition) Collect(to chan<- prometheus.Metric) {
-	n, f := e.now(), families{to, map[string]bool{}}
+func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
+	n, f := e.snapshot(), metricEmitter{to, map[string]bool{}}
 	f.gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
-	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started and is neither drained nor stopping.", truth(n.Ready))
+	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started and is neither drained nor stopping.", boolToFloat(n.Ready))
 	f.http(n)
 	for _, u := range n.Upstreams {
-		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", truth(u.Up), "upstream", u.Address)
+		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", boolToFloat(u.Up), "upstream", u.Address)
 		const help = "Requests proxied to the upstream, by whether it responded."
 		f.counter("cohort_upstream_requests_total", help, u.Answered, "upstream", u.Address, "result", "success")
 		f.counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
@@ -45,8 +45,8 @@ func (e exposition) Collect(to chan<- prometheus.Metric) {
 	}
 	f.legions(n.Legions)
 	for _, g := range n.Groups {
-		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", truth(g.Leads), "group", g.Name)
-		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", truth(g.Led), "group", g.Name)
+		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", boolToFloat(g.Leads), "group", g.Name)
+		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", boolToFloat(g.Led), "group", g.Name)
 		f.gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(g.Applied), "group", g.Name)
 		f.gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(g.Peers), "group", g.Name)
 		if g.Agreed != nil {
@@ -60,7 +60,7 @@ func (e exposition) Collect(to chan<- prometheus.Metric) {
 	f.logins(n.Logins)
 	for _, m := range n.Metrics {
 		if m.Told {
-			f.gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scope(m.Shared))
+			f.gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scopeLabel(m.Shared))
 		}
 	}
 	f.counter("cohort_log_dropped_total", "Log lines that could not be written.", n.Unlogged)
@@ -69,7 +69,7 @@ func (e exposition) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
-func (f families) http(n Node) {
+func (f metricEmitter) http(n Node) {
 	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Load.Running))
 	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Open))
 	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Refused)
@@ -94,14 +94,14 @@ func (f families) http(n Node) {
 	}
 }
 
-func (f families) legions(all []Legion) {
+func (f metricEmitter) legions(all []Legion) {
 	for _, l := range all {
-		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", truth(l.Rules), "legion", l.Name)
+		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", boolToFloat(l.Rules), "legion", l.Name)
 		f.gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Term), "legion", l.Name)
 		f.counter("cohort_legion_lord_changes_total", "Changes of lord (leader) observed by this node.", l.Elections, "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
-			live += number(m.Live)
+			live += boolToInt(m.Live)
 		}
 		const help = "Legion members known to this node, including itself. Unreachable members have sent no recent announcement."
 		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
@@ -113,7 +113,7 @@ func (f families) legions(all []Legion) {
 }
 
 // logins emits the login counts, summed over all rules that use the same action.
-func (f families) logins(all []Login) {
+func (f metricEmitter) logins(all []Login) {
 	sums := map[Login]uint64{} // keyed by method and result
 	for _, l := range all {
 		sums[Login{Method: l.Method, Result: l.Result}] += l.Count
@@ -123,9 +123,9 @@ func (f families) logins(all []Login) {
 	}
 }
 
-func (f families) caches(all []Cache) {
+func (f metricEmitter) caches(all []Cache) {
 	for _, c := range all {
-		labels := []string{"cache", c.Name, "scope", scope(c.Shared)}
+		labels := []string{"cache", c.Name, "scope", scopeLabel(c.Shared)}
 		f.gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
 		f.gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
 		f.gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.Most), labels...)
@@ -138,18 +138,18 @@ func (f families) caches(all []Cache) {
 	}
 }
 
-func (f families) crons(all []Cron) {
+func (f metricEmitter) crons(all []Cron) {
 	for _, c := range all {
 		const help = "Runs of the cron job on this node, by result. A missed run was due but did not start."
 		f.counter("cohort_cron_runs_total", help, c.Good, "cron", c.Name, "result", "success")
 		f.counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
 		f.counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
 		f.gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.Took.Seconds(), "cron", c.Name)
-		f.gauge("cohort_cron_running", "Whether the cron job is running on this node.", truth(c.Running), "cron", c.Name)
+		f.gauge("cohort_cron_running", "Whether the cron job is running on this node.", boolToFloat(c.Running), "cron", c.Name)
 	}
 }
 
-func (f families) alarms(all []Alarm) {
+func (f metricEmitter) alarms(all []Alarm) {
 	for _, a := range all {
 		f.counter("cohort_alarm_raised_total", "Events that raised the alarm.", a.Raised, "alarm", a.Name)
 		f.counter("cohort_alarm_delivered_total", "Alarm messages delivered. One message can summarize many events.", a.Delivered, "alarm", a.Name)
@@ -161,7 +161,7 @@ func (f families) alarms(all []Alarm) {
 
 // daemons emits the daemon metrics, summed by name and legion. A daemon can appear twice during a change of epoch, when
 // two guardians exist.
-func (f families) daemons(all []Daemon) {
+func (f metricEmitter) daemons(all []Daemon) {
 	type key struct{ name, legion string }
 	var order []key
 	sums := map[key]*Daemon{}
@@ -178,12 +178,12 @@ func (f families) daemons(all []Daemon) {
 		s.Resident += d.Resident
 		s.CPU += d.CPU
 		s.Rested = max(s.Rested, d.Rested)
-		starts[k] += d.Restarts + number(d.PID != 0 || d.Restarts > 0)
+		starts[k] += d.Restarts + boolToInt(d.PID != 0 || d.Restarts > 0)
 	}
 	for _, k := range order {
 		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
-		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", truth(s.Running), labels...)
-		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", truth(s.Ready), labels...)
+		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", boolToFloat(s.Running), labels...)
+		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", boolToFloat(s.Ready), labels...)
 		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Rested.Seconds(), labels...)
 		f.counter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
 		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon after it exited on its own.", uint64(s.Restarts), labels...)
@@ -191,49 +191,49 @@ func (f families) daemons(all []Daemon) {
 			f.counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
 		}
 		f.gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.Resident), labels...)
-		f.seconds("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
+		f.secondsCounter("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
 	}
 }
 
 // metricEmitter sends constant metrics to a Prometheus channel. Labels are given as alternating names and values. It
 // skips a metric whose name and labels duplicate an earlier one, because a duplicate would fail the whole scrape.
-type families struct {
+type metricEmitter struct {
 	to   chan<- prometheus.Metric
-	told map[string]bool
+	seen map[string]bool
 }
 
-func (f families) gauge(name, help string, value float64, labels ...string) {
-	f.give(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
+func (f metricEmitter) gauge(name, help string, value float64, labels ...string) {
+	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, values...)
 	})
 }
 
-func (f families) counter(name, help string, value uint64, labels ...string) {
-	f.give(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
+func (f metricEmitter) counter(name, help string, value uint64, labels ...string) {
+	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), values...)
 	})
 }
 
-func (f families) seconds(name, help string, value time.Duration, labels ...string) {
-	f.give(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
+func (f metricEmitter) secondsCounter(name, help string, value time.Duration, labels ...string) {
+	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.CounterValue, value.Seconds(), values...)
 	})
 }
 
-func (f families) histogram(name, help string, t Times, labels ...string) {
+func (f metricEmitter) histogram(name, help string, t Times, labels ...string) {
 	buckets, count := map[float64]uint64{}, uint64(0)
 	for i, n := range t.Counts {
 		count += n
-		if i < len(bounds) {
-			buckets[bounds[i]] = count
+		if i < len(bucketBounds) {
+			buckets[bucketBounds[i]] = count
 		}
 	}
-	f.give(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
+	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstHistogram(d, count, t.Took.Seconds(), buckets, values...)
 	})
 }
 
-func (f families) give(name, help string, labels []string, build func(d *prometheus.Desc, values []string) prometheus.Metric) {
+func (f metricEmitter) emit(name, help string, labels []string, build func(d *prometheus.Desc, values []string) prometheus.Metric) {
 	id := name
 	var names, values []string
 	for i := 0; i < len(labels); i += 2 {
@@ -241,16 +241,16 @@ func (f families) give(name, help string, labels []string, build func(d *prometh
 		names, values = append(names, labels[i]), append(values, value)
 		id += "\x00" + value
 	}
-	if f.told[id] {
+	if f.seen[id] {
 		return
 	}
-	f.told[id] = true
+	f.seen[id] = true
 	f.to <- build(prometheus.NewDesc(name, help, names, nil), values)
 }
 
-func truth(is bool) float64 { return float64(number(is)) }
+func boolToFloat(cond bool) float64 { return float64(boolToInt(cond)) }
 
-func scope(shared bool) string {
+func scopeLabel(shared bool) string {
 	if shared {
 		return "cluster"
 	}

@@ -23,8 +23,8 @@ func scrape(t *testing.T, n Node) string {
 	return w.Body.String()
 }
 
-func TestMetricsAreAsTheyShouldBe(t *testing.T) {
-	text := scrape(t, full())
+func TestMetricsPassLintAndMatchSnapshot(t *testing.T) {
+	text := scrape(t, fullSnapshot())
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	if err != nil {
 		t.Fatal(err)
@@ -95,8 +95,8 @@ func grep(text, what string) string {
 }
 
 // A duplicate or non-UTF-8 name in the configuration must not fail the whole scrape.
-func TestOddNames(t *testing.T) {
-	n := full()
+func TestMetricsTolerateInvalidAndDuplicateLabels(t *testing.T) {
+	n := fullSnapshot()
 	n.Caches = append(n.Caches, n.Caches[0], Cache{Name: "\xff\n\""})
 	text := scrape(t, n)
 	if !strings.Contains(text, "cohort_cache_items{cache=\"\uFFFD\\n\\\"\",scope=\"node\"} 0") || !strings.Contains(text, "\ngo_goroutines ") {
@@ -105,12 +105,12 @@ func TestOddNames(t *testing.T) {
 }
 
 // The alert rules, the dashboard and docs/stats.md mention only existing metrics, and the page lists all of them.
-func TestMetricsThatAreNamed(t *testing.T) {
-	there := map[string]bool{}
-	for _, m := range regexp.MustCompile(`(?m)^# TYPE (cohort_\w+) (\w+)`).FindAllStringSubmatch(scrape(t, full()), -1) {
-		there[m[1]] = true
+func TestDocumentedMetricsExist(t *testing.T) {
+	exported := map[string]bool{}
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (cohort_\w+) (\w+)`).FindAllStringSubmatch(scrape(t, fullSnapshot()), -1) {
+		exported[m[1]] = true
 		if m[2] == "histogram" {
-			there[m[1]+"_bucket"] = true
+			exported[m[1]+"_bucket"] = true
 		}
 	}
 	for _, file := range []string{"../../examples/alerts.yml", "../../examples/dashboard.json", "../../docs/stats.md"} {
@@ -123,12 +123,12 @@ func TestMetricsThatAreNamed(t *testing.T) {
 			t.Errorf("%s mentions only %d metrics, want at least 10", file, len(names))
 		}
 		for _, name := range names {
-			if !there[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // prefixes that the page passes to grep
+			if !exported[name] && name != "cohort_http_requests" && name != "cohort_route_requests" { // prefixes that the page passes to grep
 				t.Errorf("%s mentions %s, which does not exist", file, name)
 			}
 		}
 		if strings.HasSuffix(file, ".md") {
-			for name := range there {
+			for name := range exported {
 				if !strings.Contains(string(text), "`"+name+"`") && !strings.HasSuffix(name, "_bucket") {
 					t.Errorf("%s lacks %s", file, name)
 				}
@@ -137,26 +137,26 @@ func TestMetricsThatAreNamed(t *testing.T) {
 	}
 }
 
-func TestHealthPages(t *testing.T) {
-	why := "the node is starting"
-	pages := Pages(full, func() string { return why })
-	ask := func(method, path string) (int, string) {
+func TestHealthEndpoints(t *testing.T) {
+	reason := "the node is starting"
+	pages := Pages(fullSnapshot, func() string { return reason })
+	request := func(method, path string) (int, string) {
 		w := httptest.NewRecorder()
 		pages.ServeHTTP(w, httptest.NewRequest(method, path, nil))
 		body, _ := io.ReadAll(w.Body)
 		return w.Code, string(body)
 	}
-	if code, body := ask("GET", "/readyz"); code != 503 || body != why+"\n" {
+	if code, body := request("GET", "/readyz"); code != 503 || body != reason+"\n" {
 		t.Errorf("/readyz: %d %q", code, body)
 	}
-	if code, body := ask("GET", "/livez"); code != 200 || body != "ok\n" {
+	if code, body := request("GET", "/livez"); code != 200 || body != "ok\n" {
 		t.Errorf("/livez: %d %q", code, body)
 	}
-	why = ""
-	if code, _ := ask("HEAD", "/readyz"); code != 200 {
+	reason = ""
+	if code, _ := request("HEAD", "/readyz"); code != 200 {
 		t.Errorf("/readyz of a node that is ready: %d", code)
 	}
-	if code, _ := ask("POST", "/readyz"); code != 405 {
+	if code, _ := request("POST", "/readyz"); code != 405 {
 		t.Errorf("POST /readyz: %d", code)
 	}
 }

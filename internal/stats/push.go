@@ -32,19 +32,19 @@ type Carbon struct {
 }
 
 const (
-	sendTime = 3 * time.Second
-	lastTime = 200 * time.Millisecond // short, because shutdown waits for it
+	statsdTimeout    = 3 * time.Second
+	finalPushTimeout = 200 * time.Millisecond // short, because shutdown waits for it
 	// maxDatagramBytes keeps a datagram within one Ethernet frame. A fragmented datagram is lost if any fragment is.
-	datagram = 1432
+	maxDatagramBytes = 1432
 )
 
 // pushTarget is a StatsD or Carbon server with its push schedule. Its encode function converts a snapshot to packets
 // and is not safe for concurrent use.
-type errand struct {
+type pushTarget struct {
 	name, network, addr string
-	every, limit        time.Duration
-	last                bool // push once more at shutdown
-	write               func(n Node, now time.Time) [][]byte
+	interval, timeout   time.Duration
+	pushOnShutdown      bool // push once more at shutdown
+	encode              func(n Node, now time.Time) [][]byte
 }
 
 // HasPushTargets reports whether any StatsD or Carbon server is configured.
@@ -52,45 +52,45 @@ func (c Config) Pushes() bool { return len(c.StatsD)+len(c.Carbon.Servers) > 0 }
 
 // Push sends metrics to all configured servers until ctx is done. Data that a server does not accept in time is
 // dropped, not retried.
-func (c Config) Push(ctx context.Context, now func() Node, log *slog.Logger) {
-	var all []errand
+func (c Config) Push(ctx context.Context, snapshot func() Node, log *slog.Logger) {
+	var all []pushTarget
 	for _, s := range c.StatsD {
-		all = append(all, errand{"statsd", "udp", s.Addr, c.PushEvery, sendTime, true, s.writer()})
+		all = append(all, pushTarget{"statsd", "udp", s.Addr, c.PushEvery, statsdTimeout, true, s.newEncoder()})
 	}
 	for _, addr := range c.Carbon.Servers {
-		all = append(all, errand{"carbon", "tcp", addr, c.Carbon.Every, c.Carbon.Timeout, false, c.Carbon.writer()})
+		all = append(all, pushTarget{"carbon", "tcp", addr, c.Carbon.Every, c.Carbon.Timeout, false, c.Carbon.newEncoder()})
 	}
 	var wg sync.WaitGroup
 	for _, e := range all {
-		wg.Go(func() { e.run(ctx, now, log.With("protocol", e.name, "addr", e.addr)) })
+		wg.Go(func() { e.run(ctx, snapshot, log.With("protocol", e.name, "addr", e.addr)) })
 	}
 	wg.Wait()
 }
 
-func (e errand) run(ctx context.Context, now func() Node, log *slog.Logger) {
-	tick := time.NewTicker(e.every)
+func (t pushTarget) run(ctx context.Context, snapshot func() Node, log *slog.Logger) {
+	tick := time.NewTicker(t.interval)
 	defer tick.Stop()
 	failed := false
-	var kept [][]byte // packets of a push that shutdown canceled; they hold counter deltas, so the final push sends them
-	for over := false; !over; {
-		sending, limit := ctx, e.limit
+	var unsent [][]byte // packets of a push that shutdown canceled; they hold counter deltas, so the final push sends them
+	for final := false; !final; {
+		sending, timeout := ctx, t.timeout
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
-			if !e.last {
+			if !t.pushOnShutdown {
 				return
 			}
-			over, sending, limit = true, context.WithoutCancel(ctx), lastTime
+			final, sending, timeout = true, context.WithoutCancel(ctx), finalPushTimeout
 		}
-		packets := append(kept, e.write(now(), time.Now())...)
-		err := e.send(sending, limit, packets)
+		packets := append(unsent, t.encode(snapshot(), time.Now())...)
+		err := t.send(sending, timeout, packets)
 		if err != nil && sending.Err() != nil {
-			kept = packets
+			unsent = packets
 			continue
 		}
-		kept = nil
+		unsent = nil
 		switch {
 		case err != nil && !failed:
 			log.Warn("failed to push metrics", "err", err)
@@ -101,15 +101,15 @@ func (e errand) run(ctx context.Context, now func() Node, log *slog.Logger) {
 	}
 }
 
-func (e errand) send(ctx context.Context, limit time.Duration, packets [][]byte) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func (t pushTarget) send(ctx context.Context, timeout time.Duration, packets [][]byte) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, e.network, e.addr)
+	conn, err := new(net.Dialer).DialContext(ctx, t.network, t.addr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	if !e.last { // only TCP targets can block on write
+	if !t.pushOnShutdown { // only TCP targets can block on write
 		defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })() //nolint:errcheck // fails only if the connection is closed
 	}
 	for _, p := range packets {
@@ -121,12 +121,12 @@ func (e errand) send(ctx context.Context, limit time.Duration, packets [][]byte)
 }
 
 // nameSanitizer replaces the characters that delimit a metric name in the StatsD and Carbon protocols.
-var unsafeNames = strings.NewReplacer(":", "_", "|", "_", "@", "_", " ", "_", "\t", "_", "\n", "_", "\r", "_", "\x00", "_")
+var nameSanitizer = strings.NewReplacer(":", "_", "|", "_", "@", "_", " ", "_", "\t", "_", "\n", "_", "\r", "_", "\x00", "_")
 
 // newEncoder returns a function that encodes snapshots like uWSGI's plugins/stats_pusher_statsd, except for counters. A
 // StatsD server sums the counter values that it receives, so cohort sends the increase since the last push, whereas
 // uWSGI sends the total each time.
-func (s StatsD) writer() func(Node, time.Time) [][]byte {
+func (s StatsD) newEncoder() func(Node, time.Time) [][]byte {
 	prefix := s.Prefix
 	if prefix == "" {
 		prefix = "uwsgi"
@@ -134,17 +134,17 @@ func (s StatsD) writer() func(Node, time.Time) [][]byte {
 	last := map[string]int64{}
 	return func(n Node, _ time.Time) (packets [][]byte) {
 		var packet []byte
-		for _, f := range n.figures() {
-			was, known := last[f.name]
+		for _, f := range n.samples() {
+			previous, known := last[f.name]
 			last[f.name] = f.value
-			if !f.told {
+			if !f.exported {
 				continue // another node exports it; the baseline above stays current in case this node takes over
 			}
 			if f.shared && !known {
-				was = f.value // the increase before this binary started has already been reported
+				previous = f.value // the increase before this binary started has already been reported
 			}
-			line := f.statsd(prefix+"."+unsafeNames.Replace(f.name), was)
-			if len(packet) > 0 && len(packet)+1+len(line) > datagram {
+			line := f.formatStatsD(prefix+"."+nameSanitizer.Replace(f.name), previous)
+			if len(packet) > 0 && len(packet)+1+len(line) > maxDatagramBytes {
 				packets, packet = append(packets, packet), nil
 			}
 			if len(packet) > 0 {
@@ -156,10 +156,10 @@ func (s StatsD) writer() func(Node, time.Time) [][]byte {
 	}
 }
 
-func (f figure) statsd(name string, was int64) string {
+func (f metricSample) formatStatsD(name string, previous int64) string {
 	switch {
-	case f.grows:
-		return fmt.Sprintf("%s:%d|c", name, f.value-was)
+	case f.isCounter:
+		return fmt.Sprintf("%s:%d|c", name, f.value-previous)
 	case f.value < 0: // StatsD reads a signed gauge value as a delta, so reset the gauge first
 		return fmt.Sprintf("%s:0|g\n%s:%d|g", name, name, f.value)
 	}
@@ -167,7 +167,7 @@ func (f figure) statsd(name string, was int64) string {
 }
 
 // newEncoder returns a function that encodes snapshots like uWSGI's plugins/carbon.
-func (c Carbon) writer() func(Node, time.Time) [][]byte {
+func (c Carbon) newEncoder() func(Node, time.Time) [][]byte {
 	var last Load
 	var at time.Time
 	host, _ := os.Hostname() // empty on error
@@ -215,8 +215,8 @@ func (c Carbon) writer() func(Node, time.Time) [][]byte {
 		load("")
 		line("active_workers", 1)
 		if c.Metrics {
-			for _, f := range n.figures() {
-				if f.told {
+			for _, f := range n.samples() {
+				if f.exported {
 					line(f.name, f.value)
 				}
 			}

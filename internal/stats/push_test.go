@@ -18,7 +18,7 @@ import (
 )
 
 // recordedLines returns the lines of a testdata file that was recorded from uWSGI 2.0.21.
-func recorded(t *testing.T, name string) []string {
+func recordedLines(t *testing.T, name string) []string {
 	t.Helper()
 	text, err := os.ReadFile("testdata/" + name)
 	if err != nil {
@@ -32,7 +32,7 @@ func recorded(t *testing.T, name string) []string {
 }
 
 // A StatsD server receives uWSGI's metric names, and its sums are correct after any number of pushes.
-func TestStatsD(t *testing.T) {
+func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestStatsD(t *testing.T) {
 	turns := make(chan bool)                                // paces the pushes so that no datagram is lost
 	now := func() Node {
 		<-turns
-		n := full()
+		n := fullSnapshot()
 		n.Load.Total.Requests = requests.Add(7)
 		n.Metrics = []Metric{{"mymetric", -5, false, true}, {"of us all", 1000 + int64(requests.Load()), true, true}, {"theirs", 9, true, false}}
 		return n
@@ -57,7 +57,7 @@ func TestStatsD(t *testing.T) {
 	read := func() (last bool) {
 		buf := make([]byte, 64<<10)
 		n, _, err := server.ReadFrom(buf)
-		if err != nil || n > datagram {
+		if err != nil || n > maxDatagramBytes {
 			t.Fatalf("a datagram of %d bytes, %v", n, err)
 		}
 		for line := range strings.SplitSeq(string(buf[:n]), "\n") {
@@ -90,7 +90,7 @@ func TestStatsD(t *testing.T) {
 	if got := sums["myapp.worker.0.requests"]; got != int64(requests.Load()) {
 		t.Errorf("the server counts %d requests, want %d", got, requests.Load())
 	}
-	for _, line := range recorded(t, "uwsgi-statsd.txt") {
+	for _, line := range recordedLines(t, "uwsgi-statsd.txt") {
 		name, _, _ := strings.Cut(line, ":")
 		if kinds[name] == "" && !strings.Contains(name, "worker.1.core.") {
 			t.Errorf("metric %s is missing", name)
@@ -105,14 +105,14 @@ func TestStatsD(t *testing.T) {
 }
 
 // StatsD reads a signed gauge value as a delta, so the gauge is first set to 0.
-func TestNegativeGauge(t *testing.T) {
-	if got := (figure{value: -5}).statsd("a", 3); got != "a:0|g\na:-5|g" {
+func TestStatsDResetsGaugeBeforeNegativeValue(t *testing.T) {
+	if got := (metricSample{value: -5}).formatStatsD("a", 3); got != "a:0|g\na:-5|g" {
 		t.Errorf("got %q", got)
 	}
 }
 
 // Graphite receives every metric that uWSGI sends, in the same format.
-func TestCarbon(t *testing.T) {
+func TestCarbonPushMatchesUWSGI(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -123,7 +123,7 @@ func TestCarbon(t *testing.T) {
 	defer pushing.Wait()
 	defer cancel()
 	now := func() Node {
-		n := full()
+		n := fullSnapshot()
 		n.Sockets[0].Name = "127.0.0.1:3031"
 		return n
 	}
@@ -146,7 +146,7 @@ func TestCarbon(t *testing.T) {
 		}
 		got[strings.Replace(m[1], "."+host+".", ".host.", 1)] = m[2]
 	}
-	for _, line := range recorded(t, "uwsgi-carbon.txt") {
+	for _, line := range recordedLines(t, "uwsgi-carbon.txt") {
 		if name, _, _ := strings.Cut(line, " "); got[name] == "" {
 			t.Errorf("metric %s is missing", name)
 		}
@@ -159,13 +159,13 @@ func TestCarbon(t *testing.T) {
 }
 
 // carbon-idle-avg determines avg_rt for an interval without requests.
-func TestCarbonIdle(t *testing.T) {
+func TestCarbonAverageWhenIdle(t *testing.T) {
 	for idle, want := range map[string]string{"last": "avg_rt 3000 ", "zero": "avg_rt 0 ", "none": ""} {
-		write := Carbon{Idle: idle, NoWorkers: true}.writer()
-		if first := string(write(full(), time.Now())[0]); !strings.Contains(first, "avg_rt 3000 ") {
+		write := Carbon{Idle: idle, NoWorkers: true}.newEncoder()
+		if first := string(write(fullSnapshot(), time.Now())[0]); !strings.Contains(first, "avg_rt 3000 ") {
 			t.Errorf("%s: after a request: %s", idle, first)
 		}
-		second := string(write(full(), time.Now())[0])
+		second := string(write(fullSnapshot(), time.Now())[0])
 		if want == "" && strings.Contains(second, "avg_rt") || !strings.Contains(second, want) {
 			t.Errorf("%s: when idle: %s", idle, second)
 		}
@@ -173,7 +173,7 @@ func TestCarbonIdle(t *testing.T) {
 }
 
 // A server that stops reading must not delay an in-place upgrade, during which leases last only seconds.
-func TestDeafServer(t *testing.T) {
+func TestPushIsCanceledWhenServerStopsReading(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -188,29 +188,29 @@ func TestDeafServer(t *testing.T) {
 			<-t.Context().Done()
 		}
 	}()
-	began := time.Now()
-	e := errand{network: "tcp", addr: server.Addr().String()}
+	start := time.Now()
+	e := pushTarget{network: "tcp", addr: server.Addr().String()}
 	if err := e.send(ctx, time.Minute, [][]byte{make([]byte, 64<<20)}); err == nil {
 		t.Error("sending 64 MB succeeded although the server read only 1 MB")
 	}
-	if took := time.Since(began); took > 30*time.Second {
-		t.Errorf("send returned after %v", took)
+	if elapsed := time.Since(start); elapsed > 30*time.Second {
+		t.Errorf("send returned after %v", elapsed)
 	}
 }
 
 // An unreachable server does not block the pusher and is logged only once.
-func TestDeadServer(t *testing.T) {
-	nobody := testenv.Addr(t)
-	var asked atomic.Int64
+func TestPushLogsUnreachableServerOnce(t *testing.T) {
+	deadAddr := testenv.Addr(t)
+	var calls atomic.Int64
 	ctx, cancel := context.WithCancel(t.Context())
 	now := func() Node {
-		if asked.Add(1) == 5 {
+		if calls.Add(1) == 5 {
 			cancel()
 		}
-		return full()
+		return fullSnapshot()
 	}
 	var log strings.Builder
-	c := Config{Carbon: Carbon{Servers: []string{nobody}, Every: time.Millisecond, Timeout: time.Minute}}
+	c := Config{Carbon: Carbon{Servers: []string{deadAddr}, Every: time.Millisecond, Timeout: time.Minute}}
 	c.Push(ctx, now, slog.New(slog.NewTextHandler(&log, nil)))
 	if n := strings.Count(log.String(), "failed to push metrics"); n != 1 {
 		t.Errorf("the failure was logged %d times, want 1:\n%s", n, &log)

@@ -11,7 +11,7 @@ import (
 
 // maxCores is the number of concurrent requests that get a core of their own. Further requests share an overflow core,
 // which is not listed in the statistics.
-const mostCores = 64
+const maxCores = 64
 
 // RequestRecorder counts HTTP requests and their durations. It is safe for concurrent use.
 //
@@ -19,53 +19,53 @@ const mostCores = 64
 // between CPUs, and callers pass their previous core to Begin to reuse it. Recording allocates only when a core or
 // route is first used.
 type Requests struct {
-	listeners []string // the last entry is for requests that arrived on no listener
-	routes    []string // the first entry is for requests without a route name
-	cores     [mostCores]atomic.Pointer[core]
-	rest      *core
-	beyond    atomic.Int64 // in-flight requests in the overflow core
+	listeners        []string // the last entry is for requests that arrived on no listener
+	routes           []string // the first entry is for requests without a route name
+	cores            [maxCores]atomic.Pointer[coreCounters]
+	overflow         *coreCounters
+	overflowInFlight atomic.Int64 // in-flight requests in the overflow core
 }
 
 // coreCounters holds the state and counters of one request slot (a "core" in uWSGI).
-type core struct {
-	began atomic.Int64 // start of the in-flight request in Unix ns; if idle, minus the end of the last one (or 0)
-	vars  atomic.Pointer[[]string]
+type coreCounters struct {
+	startedAt atomic.Int64 // start of the in-flight request in Unix ns; if idle, minus the end of the last one (or 0)
+	vars      atomic.Pointer[[]string]
 
 	files, rules, failed, readErrors, writeErrors atomic.Uint64
 
-	mean   atomic.Int64 // moving average of the request duration, in nanoseconds
-	lately atomic.Int64 // number of requests in mean, up to the window size
+	mean    atomic.Int64 // moving average of the request duration, in nanoseconds
+	samples atomic.Int64 // number of requests in mean, up to the window size
 
-	lines  []line                  // indexed by listener
-	routes []atomic.Pointer[route] // indexed by route number; nil until first used
+	listeners []listenerCounters              // indexed by listener
+	routes    []atomic.Pointer[routeCounters] // indexed by route number; nil until first used
 }
 
 // routeCounters counts one core's requests for one route name.
-type route struct {
-	codes [mostCodes]atomic.Uint64
-	times
+type routeCounters struct {
+	codes [maxCodes]atomic.Uint64
+	atomicHistogram
 }
 
 // atomicHistogram is a histogram of durations that can be updated concurrently.
-type times struct {
-	counts [len(bounds) + 1]atomic.Uint64
-	took   atomic.Int64 // sum of all observations, in nanoseconds
+type atomicHistogram struct {
+	counts [len(bucketBounds) + 1]atomic.Uint64
+	sum    atomic.Int64 // sum of all observations, in nanoseconds
 }
 
-func (t *times) add(took time.Duration) {
-	t.counts[bucketAt(took)].Add(1)
-	t.took.Add(int64(took))
+func (t *atomicHistogram) add(elapsed time.Duration) {
+	t.counts[bucketIndex(elapsed)].Add(1)
+	t.sum.Add(int64(elapsed))
 }
 
 // listenerCounters counts one core's requests on one listener.
-type line struct {
-	codes [len(methods)][mostCodes]atomic.Uint64
-	times
+type listenerCounters struct {
+	codes [len(methods)][maxCodes]atomic.Uint64
+	atomicHistogram
 	sent atomic.Uint64
 }
 
 // bucketBounds holds the upper bounds of the histogram buckets, in seconds.
-var bounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
+var bucketBounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
 // methods lists the values of the method label. Other methods count as "other", so that clients cannot create series.
 var methods = [...]string{
@@ -77,7 +77,7 @@ var methods = [...]string{
 var codes = knownCodes()
 
 // maxCodes is an upper bound on len(codes), for use as an array size.
-const mostCodes = 72
+const maxCodes = 72
 
 func knownCodes() (all []string) {
 	for status := 100; status < 600; status++ {
@@ -89,7 +89,7 @@ func knownCodes() (all []string) {
 }
 
 // codeIndex maps a status code to its index in codes.
-var codeAt = func() (at [1000]uint8) {
+var codeIndex = func() (at [1000]uint8) {
 	for status := range at {
 		i := slices.Index(codes, strconv.Itoa(status))
 		if i < 0 {
@@ -106,13 +106,13 @@ var codeAt = func() (at [1000]uint8) {
 // NewRequestRecorder returns a recorder for the given listener addresses and route names.
 func NewRequests(listeners, routes []string) *Requests {
 	q := &Requests{listeners: append(slices.Clone(listeners), "none"), routes: append([]string{""}, routes...)}
-	q.rest = q.newCore()
+	q.overflow = q.newCore()
 	q.core(0) // uWSGI's stats clients expect at least one core
 	return q
 }
 
-func (q *Requests) newCore() *core {
-	return &core{lines: make([]line, len(q.listeners)), routes: make([]atomic.Pointer[route], len(q.routes))}
+func (q *Requests) newCore() *coreCounters {
+	return &coreCounters{listeners: make([]listenerCounters, len(q.listeners)), routes: make([]atomic.Pointer[routeCounters], len(q.routes))}
 }
 
 // Begin assigns a core to a request that starts at now and returns its index, which must be passed to End. It prefers
@@ -120,19 +120,19 @@ func (q *Requests) newCore() *core {
 func (q *Requests) Begin(last int, now time.Time) int {
 	const tries = 16
 	for i := range tries {
-		at := (last + i) % mostCores
+		at := (last + i) % maxCores
 		c := q.core(at)
-		if free := c.began.Load(); free <= 0 && c.began.CompareAndSwap(free, now.UnixNano()) {
+		if free := c.startedAt.Load(); free <= 0 && c.startedAt.CompareAndSwap(free, now.UnixNano()) {
 			return at
 		}
 	}
-	q.beyond.Add(1)
-	return mostCores
+	q.overflowInFlight.Add(1)
+	return maxCores
 }
 
-func (q *Requests) core(at int) *core {
-	if at >= mostCores {
-		return q.rest
+func (q *Requests) core(at int) *coreCounters {
+	if at >= maxCores {
+		return q.overflow
 	}
 	if c := q.cores[at].Load(); c != nil {
 		return c
@@ -143,7 +143,7 @@ func (q *Requests) core(at int) *core {
 
 // SetVars records the variables of the request in core at, for display by stats-vars.
 func (q *Requests) Show(at int, vars []string) {
-	if at < mostCores {
+	if at < maxCores {
 		q.core(at).vars.Store(&vars)
 	}
 }
@@ -166,71 +166,71 @@ type Answer struct {
 func (q *Requests) End(at int, now time.Time, a Answer) {
 	c := q.core(at)
 	if !a.Unaccounted {
-		if a.Listener < 0 || a.Listener >= len(c.lines) {
-			a.Listener = len(c.lines) - 1
+		if a.Listener < 0 || a.Listener >= len(c.listeners) {
+			a.Listener = len(c.listeners) - 1
 		}
 		c.count(a)
 	}
-	if at >= mostCores {
-		q.beyond.Add(-1)
+	if at >= maxCores {
+		q.overflowInFlight.Add(-1)
 	}
 	if c.vars.Load() != nil {
 		c.vars.Store(nil)
 	}
-	c.began.Store(-now.UnixNano())
+	c.startedAt.Store(-now.UnixNano())
 }
 
-func (c *core) count(a Answer) {
-	one(&c.files, a.File)
-	one(&c.rules, a.Rule)
-	one(&c.failed, a.Status >= http.StatusInternalServerError)
-	one(&c.readErrors, a.Unread)
-	one(&c.writeErrors, a.Unfinished)
-	l := &c.lines[a.Listener]
-	l.codes[methodAt(a.Method)][statusAt(a.Status)].Add(1)
+func (c *coreCounters) count(a Answer) {
+	incrementIf(&c.files, a.File)
+	incrementIf(&c.rules, a.Rule)
+	incrementIf(&c.failed, a.Status >= http.StatusInternalServerError)
+	incrementIf(&c.readErrors, a.Unread)
+	incrementIf(&c.writeErrors, a.Unfinished)
+	l := &c.listeners[a.Listener]
+	l.codes[methodIndex(a.Method)][statusIndex(a.Status)].Add(1)
 	if a.Size > 0 {
 		l.sent.Add(uint64(a.Size))
 	}
-	talk := a.Status == http.StatusSwitchingProtocols // the lifetime of a WebSocket is not a latency
+	upgraded := a.Status == http.StatusSwitchingProtocols // the lifetime of a WebSocket is not a latency
 	if a.Route > 0 && a.Route < len(c.routes) {
-		c.route(a.Route).count(a, talk)
+		c.route(a.Route).count(a, upgraded)
 	}
-	if talk {
+	if upgraded {
 		return
 	}
-	l.times.add(a.Took)
-	const memory = 16 // requests in the moving average
-	n := c.lately.Load()
-	if n < memory {
-		n = c.lately.Add(1)
+	l.atomicHistogram.add(a.Took)
+	const window = 16 // requests in the moving average
+	n := c.samples.Load()
+	if n < window {
+		n = c.samples.Add(1)
 	}
 	c.mean.Add((int64(a.Took) - c.mean.Load()) / n)
 }
 
-func (c *core) route(number int) *route {
+func (c *coreCounters) route(number int) *routeCounters {
 	at := &c.routes[number]
 	if at.Load() == nil {
-		at.CompareAndSwap(nil, new(route))
+		at.CompareAndSwap(nil, new(routeCounters))
 	}
 	return at.Load()
 }
 
-func (r *route) count(a Answer, talk bool) {
-	r.codes[statusAt(a.Status)].Add(1)
-	if !talk {
-		r.times.add(a.Took)
+func (r *routeCounters) count(a Answer, upgraded bool) {
+	r.codes[statusIndex(a.Status)].Add(1)
+	if !upgraded {
+		r.atomicHistogram.add(a.Took)
 	}
 }
 
-func statusAt(status int) uint8 { return codeAt[min(max(status, 0), len(codeAt)-1)] }
+func statusIndex(status int) uint8 { return codeIndex[min(max(status, 0), len(codeIndex)-1)] }
 
-func one(n *atomic.Uint64, is bool) {
-	if is {
+func incrementIf(n *atomic.Uint64, cond bool) {
+	if cond {
 		n.Add(1)
 	}
 }
 
-func methodAt(method string) int {
+func methodIndex(method string) int {
 	for i, m := range methods[:len(methods)-1] {
 		if m == method {
 			return i
@@ -239,14 +239,14 @@ func methodAt(method string) int {
 	return len(methods) - 1
 }
 
-func bucketAt(took time.Duration) int {
-	seconds := took.Seconds()
-	for i, bound := range bounds {
+func bucketIndex(elapsed time.Duration) int {
+	seconds := elapsed.Seconds()
+	for i, bound := range bucketBounds {
 		if seconds <= bound {
 			return i
 		}
 	}
-	return len(bounds)
+	return len(bucketBounds)
 }
 
 // RequestStats holds the request statistics since the recorder was created.
@@ -263,20 +263,20 @@ type Load struct {
 
 // Histogram is a snapshot of a histogram of durations. Counts holds one count per bucket and is not cumulative.
 type Times struct {
-	Counts [len(bounds) + 1]uint64
+	Counts [len(bucketBounds) + 1]uint64
 	Took   time.Duration // sum of all observations
 }
 
 // LatencyRecorder collects durations in a histogram. The zero value is ready to use, and it is safe for concurrent use.
-type Waits struct{ times }
+type Waits struct{ atomicHistogram }
 
 // Add records one duration.
-func (w *Waits) Add(took time.Duration) { w.add(took) }
+func (w *Waits) Add(elapsed time.Duration) { w.add(elapsed) }
 
 // Histogram returns a snapshot of the recorded durations.
 func (w *Waits) Times() *Times {
 	t := new(Times)
-	t.add(&w.times)
+	t.add(&w.atomicHistogram)
 	return t
 }
 
@@ -311,25 +311,25 @@ type Code struct {
 
 // Stats returns the current statistics. Each counter is monotonic, but they are not read atomically as a set.
 func (q *Requests) Load() Load {
-	l := Load{Running: int(q.beyond.Load())}
-	all := []*core{q.rest}
+	l := Load{Running: int(q.overflowInFlight.Load())}
+	all := []*coreCounters{q.overflow}
 	for i := range q.cores {
 		c := q.cores[i].Load()
 		if c == nil {
 			continue
 		}
 		all = append(all, c)
-		l.Cores = append(l.Cores, c.told())
-		if c.began.Load() > 0 {
+		l.Cores = append(l.Cores, c.stats())
+		if c.startedAt.Load() > 0 {
 			l.Running++
 		}
 	}
-	l.Average = average(all)
+	l.Average = averageDuration(all)
 	for _, c := range all {
-		l.Total.add(c.told())
+		l.Total.add(c.stats())
 	}
 	for i, name := range q.listeners {
-		line := sum(name, i, all)
+		line := sumListener(name, i, all)
 		l.Took += line.Took
 		l.Sent += line.Sent
 		if i < len(q.listeners)-1 || len(line.Codes) > 0 {
@@ -344,9 +344,9 @@ func (q *Requests) Load() Load {
 	return l
 }
 
-func sumRoute(name string, at int, all []*core) Route {
+func sumRoute(name string, at int, all []*coreCounters) Route {
 	s := Route{Name: name}
-	var counts [mostCodes]uint64
+	var counts [maxCodes]uint64
 	for _, c := range all {
 		r := c.routes[at].Load()
 		if r == nil {
@@ -355,7 +355,7 @@ func sumRoute(name string, at int, all []*core) Route {
 		for i := range counts {
 			counts[i] += r.codes[i].Load()
 		}
-		s.add(&r.times)
+		s.add(&r.atomicHistogram)
 	}
 	for i, n := range counts {
 		if n > 0 {
@@ -365,27 +365,27 @@ func sumRoute(name string, at int, all []*core) Route {
 	return s
 }
 
-func (t *Times) add(more *times) {
+func (t *Times) add(more *atomicHistogram) {
 	for i := range t.Counts {
 		t.Counts[i] += more.counts[i].Load()
 	}
-	t.Took += time.Duration(more.took.Load())
+	t.Took += time.Duration(more.sum.Load())
 }
 
-func (c *core) told() Core {
+func (c *coreCounters) stats() Core {
 	t := Core{
 		Files: c.files.Load(), Rules: c.rules.Load(), Failed: c.failed.Load(),
 		ReadErrors: c.readErrors.Load(), WriteErrors: c.writeErrors.Load(),
 	}
-	for i := range c.lines {
-		for m := range c.lines[i].codes {
-			for k := range c.lines[i].codes[m] {
-				t.Requests += c.lines[i].codes[m][k].Load()
+	for i := range c.listeners {
+		for m := range c.listeners[i].codes {
+			for k := range c.listeners[i].codes[m] {
+				t.Requests += c.listeners[i].codes[m][k].Load()
 			}
 		}
 	}
-	if began := c.began.Load(); began > 0 {
-		t.Since = time.Unix(0, began)
+	if start := c.startedAt.Load(); start > 0 {
+		t.Since = time.Unix(0, start)
 	}
 	if vars := c.vars.Load(); vars != nil {
 		t.Vars = *vars
@@ -404,19 +404,19 @@ func (t *Core) add(c Core) {
 
 // averageDuration combines the moving averages of the cores, weighted by their sample counts. A core's weight decays
 // exponentially while it is idle and other cores are active.
-func average(all []*core) time.Duration {
-	const half = 10 * time.Second
+func averageDuration(all []*coreCounters) time.Duration {
+	const halfLife = 10 * time.Second
 	newest := int64(0)
 	last := make([]int64, len(all))
 	for i, c := range all {
-		last[i] = c.began.Load()
+		last[i] = c.startedAt.Load()
 		last[i] = max(last[i], -last[i])
 		newest = max(newest, last[i])
 	}
 	var total, weights float64
 	for i, c := range all {
-		age := float64(newest-last[i]) / float64(half)
-		weight := float64(c.lately.Load()) * math.Exp2(-age)
+		age := float64(newest-last[i]) / float64(halfLife)
+		weight := float64(c.samples.Load()) * math.Exp2(-age)
 		total += weight * float64(c.mean.Load())
 		weights += weight
 	}
@@ -426,17 +426,17 @@ func average(all []*core) time.Duration {
 	return time.Duration(total / weights)
 }
 
-func sum(listener string, at int, all []*core) Line {
+func sumListener(listener string, at int, all []*coreCounters) Line {
 	s := Line{Listener: listener}
-	var counts [len(methods)][mostCodes]uint64
+	var counts [len(methods)][maxCodes]uint64
 	for _, c := range all {
-		l := &c.lines[at]
+		l := &c.listeners[at]
 		for m := range l.codes {
 			for i := range l.codes[m] {
 				counts[m][i] += l.codes[m][i].Load()
 			}
 		}
-		s.add(&l.times)
+		s.add(&l.atomicHistogram)
 		s.Sent += l.sent.Load()
 	}
 	for m := range counts {

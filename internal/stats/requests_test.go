@@ -16,10 +16,10 @@ func TestRequestsAreCounted(t *testing.T) {
 	var all sync.WaitGroup
 	for client := range clients {
 		all.Go(func() {
-			place := 0
+			slot := 0
 			for i := range each {
 				now := time.Now()
-				place = q.Begin(place, now)
+				slot = q.Begin(slot, now)
 				a := Answer{Listener: client % 2, Method: "GET", Status: 200, Size: 10, Took: time.Millisecond}
 				if i%5 == 0 {
 					a = Answer{Listener: -1, Method: "EVIL" + strconv.Itoa(i), Status: 500 + i, Took: time.Hour}
@@ -29,7 +29,7 @@ func TestRequestsAreCounted(t *testing.T) {
 				if i%5 == 2 {
 					a.Route = 1
 				}
-				q.End(place, now, a)
+				q.End(slot, now, a)
 			}
 		})
 	}
@@ -38,7 +38,7 @@ func TestRequestsAreCounted(t *testing.T) {
 	if l.Running != 0 || l.Total.Requests != clients*each*4/5 || l.Total.Failed != clients*each/5 || l.Sent != clients*each*3/5*10 {
 		t.Errorf("%d in flight, %d requests, %d failed, %d bytes", l.Running, l.Total.Requests, l.Total.Failed, l.Sent)
 	}
-	if len(l.Lines) != 3 || l.Lines[0].Codes[0] != (Code{"GET", "200", clients * each * 3 / 10}) || l.Lines[2].Counts[len(bounds)] != clients*each/5 {
+	if len(l.Lines) != 3 || l.Lines[0].Codes[0] != (Code{"GET", "200", clients * each * 3 / 10}) || l.Lines[2].Counts[len(bucketBounds)] != clients*each/5 {
 		t.Errorf("listener stats = %+v", l.Lines)
 	}
 	if shop, want := l.Routes[0], uint64(clients*each/5); len(shop.Codes) != 1 || shop.Codes[0] != (Code{"", "200", want}) || shop.Counts[0] != want || shop.Took != time.Duration(want)*time.Millisecond {
@@ -52,40 +52,40 @@ func TestRequestsAreCounted(t *testing.T) {
 			t.Errorf("a nonstandard method created the series %+v", c)
 		}
 	}
-	if len(l.Cores) > mostCores {
+	if len(l.Cores) > maxCores {
 		t.Errorf("%d cores", len(l.Cores))
 	}
 }
 
-func TestCoresAreGivenOut(t *testing.T) {
+func TestBeginAssignsDistinctCores(t *testing.T) {
 	q, now := NewRequests(nil, nil), time.Now()
-	var places []int
-	for range mostCores + 10 {
+	var slots []int
+	for range maxCores + 10 {
 		last := 0
-		if len(places) > 0 {
-			last = places[len(places)-1]
+		if len(slots) > 0 {
+			last = slots[len(slots)-1]
 		}
-		places = append(places, q.Begin(last, now))
+		slots = append(slots, q.Begin(last, now))
 	}
-	own := slices.Compact(slices.Sorted(slices.Values(places[:mostCores])))
-	if l := q.Load(); len(own) != mostCores || l.Running != mostCores+10 || len(l.Cores) != mostCores {
-		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), mostCores, l.Running)
+	own := slices.Compact(slices.Sorted(slices.Values(slots[:maxCores])))
+	if l := q.Load(); len(own) != maxCores || l.Running != maxCores+10 || len(l.Cores) != maxCores {
+		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), maxCores, l.Running)
 	}
-	for _, place := range places {
-		q.End(place, now, Answer{Unaccounted: true})
+	for _, slot := range slots {
+		q.End(slot, now, Answer{Unaccounted: true})
 	}
-	if again := q.Begin(places[7], now); again != places[7] {
-		t.Errorf("Begin(%d) = %d, want the same core", places[7], again)
+	if again := q.Begin(slots[7], now); again != slots[7] {
+		t.Errorf("Begin(%d) = %d, want the same core", slots[7], again)
 	}
 }
 
 // Nonstandard status codes share a few series, and every status is counted.
-func TestCodes(t *testing.T) {
-	if len(codes) > mostCodes {
-		t.Fatalf("%d codes, want at most %d", len(codes), mostCodes)
+func TestNonstandardStatusCodesAreGrouped(t *testing.T) {
+	if len(codes) > maxCodes {
+		t.Fatalf("%d codes, want at most %d", len(codes), maxCodes)
 	}
 	for status, want := range map[int]string{200: "200", 404: "404", 504: "504", 299: "2xx", 599: "5xx", 600: "other", 999: "other", 0: "other"} {
-		if got := codes[codeAt[status]]; got != want {
+		if got := codes[codeIndex[status]]; got != want {
 			t.Errorf("%d is counted as %s, want %s", status, got, want)
 		}
 	}
@@ -99,12 +99,12 @@ func TestCodes(t *testing.T) {
 }
 
 // The average follows recent requests, whichever cores they ran in.
-func TestAverage(t *testing.T) {
+func TestAverageFollowsRecentRequests(t *testing.T) {
 	q, now := NewRequests(nil, nil), time.Unix(1_800_000_000, 0)
-	run := func(n int, took time.Duration) {
+	run := func(n int, elapsed time.Duration) {
 		for range n {
-			place := q.Begin(rand.IntN(8), now)
-			q.End(place, now, Answer{Status: 200, Took: took})
+			slot := q.Begin(rand.IntN(8), now)
+			q.End(slot, now, Answer{Status: 200, Took: elapsed})
 		}
 	}
 	run(1000, 10*time.Millisecond)
@@ -123,10 +123,10 @@ func BenchmarkRequest(b *testing.B) {
 	q := NewRequests([]string{":80"}, nil)
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
-		place, now := 0, time.Now()
+		slot, now := 0, time.Now()
 		for pb.Next() {
-			place = q.Begin(place, now)
-			q.End(place, now, Answer{Method: "GET", Status: 200, Size: 100, Took: time.Millisecond})
+			slot = q.Begin(slot, now)
+			q.End(slot, now, Answer{Method: "GET", Status: 200, Size: 100, Took: time.Millisecond})
 		}
 	})
 }

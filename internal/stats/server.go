@@ -15,21 +15,21 @@ import (
 
 const (
 	// maxConns limits the concurrent connections on one address.
-	mostGuests = 32
+	maxConns = 32
 	// connTimeout limits the time that a client may take.
-	answerWithin = 5 * time.Second
+	connTimeout = 5 * time.Second
 )
 
 // Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
 // it.
-func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) error {
-	guests := &guests{Listener: l}
-	defer context.AfterFunc(ctx, guests.closeAll)()
-	var answering sync.WaitGroup
-	defer answering.Wait()
-	defer guests.closeAll()
+func (c Config) Serve(ctx context.Context, l net.Listener, snapshot func() Node) error {
+	limited := &limitListener{Listener: l}
+	defer context.AfterFunc(ctx, limited.closeAll)()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	defer limited.closeAll()
 	for {
-		conn, err := guests.Accept()
+		conn, err := limited.Accept()
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -42,41 +42,41 @@ func (c Config) Serve(ctx context.Context, l net.Listener, now func() Node) erro
 			}
 			continue
 		}
-		answering.Go(func() {
+		handlers.Go(func() {
 			defer conn.Close()
-			c.answer(conn, now)
+			c.serveConn(conn, snapshot)
 		})
 	}
 }
 
 // httpResponseHeader is the header that uWSGI sends with stats-http.
-const httpHead = "HTTP/1.0 200 OK\r\nConnection: close\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: application/json\r\n\r\n"
+const httpResponseHeader = "HTTP/1.0 200 OK\r\nConnection: close\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: application/json\r\n\r\n"
 
-func (c Config) answer(conn net.Conn, now func() Node) {
-	conn.SetDeadline(time.Now().Add(answerWithin))
-	head := ""
+func (c Config) serveConn(conn net.Conn, snapshot func() Node) {
+	conn.SetDeadline(time.Now().Add(connTimeout))
+	header := ""
 	if c.HTTP {
 		if _, err := conn.Read(make([]byte, 16<<10)); err != nil { // every request gets the same response, so it is not parsed
 			return
 		}
-		head = httpHead
+		header = httpResponseHeader
 	}
-	text, err := c.JSON(now())
+	text, err := c.JSON(snapshot())
 	if err != nil {
 		return // encoding can fail only because of a bug
 	}
-	conn.Write(append([]byte(head), text...)) // fails only if the client has disconnected
+	conn.Write(append([]byte(header), text...)) // fails only if the client has disconnected
 }
 
 // MonitoringHandler returns a handler for /metrics, /livez and /readyz. The function unready returns the reason why the
 // node should not receive traffic, or "" if it is ready.
-func Pages(now func() Node, unready func() string) http.Handler {
+func Pages(snapshot func() Node, unready func() string) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", metricsHandler(now))
+	mux.Handle("GET /metrics", metricsHandler(snapshot))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if why := unready(); why != "" {
-			http.Error(w, why, http.StatusServiceUnavailable)
+		if reason := unready(); reason != "" {
+			http.Error(w, reason, http.StatusServiceUnavailable)
 			return
 		}
 		io.WriteString(w, "ok\n")
@@ -86,21 +86,21 @@ func Pages(now func() Node, unready func() string) http.Handler {
 
 // ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
 func ServePages(ctx context.Context, l net.Listener, pages http.Handler, log *slog.Logger) error {
-	var underWay sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
+	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if underWay.TryRLock() {
-				defer underWay.RUnlock()
+			if inFlight.TryRLock() {
+				defer inFlight.RUnlock()
 				pages.ServeHTTP(w, r)
 			}
 		}),
-		ReadTimeout: answerWithin, WriteTimeout: 2 * answerWithin, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10,
+		ReadTimeout: connTimeout, WriteTimeout: 2 * connTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
-	err := server.Serve(&guests{Listener: l})
+	err := server.Serve(&limitListener{Listener: l})
 	server.Close()
-	underWay.Lock()
+	inFlight.Lock()
 	if ctx.Err() == nil {
 		return fmt.Errorf("stats: serve %s: %w", l.Addr(), err)
 	}
@@ -109,55 +109,55 @@ func ServePages(ctx context.Context, l net.Listener, pages http.Handler, log *sl
 
 // limitListener limits the number of open connections. At the limit it closes the oldest one, so idle clients cannot
 // block new ones.
-type guests struct {
+type limitListener struct {
 	net.Listener
-	mu   sync.Mutex
-	here []*guest // oldest first
-	over bool
+	mu     sync.Mutex
+	conns  []*trackedConn // oldest first
+	closed bool
 }
 
-type guest struct {
+type trackedConn struct {
 	net.Conn
-	of *guests
+	listener *limitListener
 }
 
 // Accept implements net.Listener.
-func (g *guests) Accept() (net.Conn, error) {
+func (g *limitListener) Accept() (net.Conn, error) {
 	conn, err := g.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.over {
+	if g.closed {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
-	if len(g.here) >= mostGuests {
-		g.here[0].Conn.Close()
-		g.here = slices.Delete(g.here, 0, 1)
+	if len(g.conns) >= maxConns {
+		g.conns[0].Conn.Close()
+		g.conns = slices.Delete(g.conns, 0, 1)
 	}
-	c := &guest{conn, g}
-	g.here = append(g.here, c)
+	c := &trackedConn{conn, g}
+	g.conns = append(g.conns, c)
 	return c, nil
 }
 
 // Close implements net.Conn.
-func (c *guest) Close() error {
-	g := c.of
+func (c *trackedConn) Close() error {
+	g := c.listener
 	g.mu.Lock()
-	g.here = slices.DeleteFunc(g.here, func(o *guest) bool { return o == c })
+	g.conns = slices.DeleteFunc(g.conns, func(o *trackedConn) bool { return o == c })
 	g.mu.Unlock()
 	return c.Conn.Close()
 }
 
 // closeAll closes the listener and all of its connections.
-func (g *guests) closeAll() {
+func (g *limitListener) closeAll() {
 	g.Listener.Close()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.over = true
-	for _, c := range g.here {
+	g.closed = true
+	for _, c := range g.conns {
 		c.Conn.Close()
 	}
 }

@@ -20,12 +20,12 @@ func serve(t *testing.T, run func(ctx context.Context, l net.Listener) error) st
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	gone := make(chan error, 1)
-	go func() { gone <- run(ctx, l) }()
+	done := make(chan error, 1)
+	go func() { done <- run(ctx, l) }()
 	t.Cleanup(func() {
 		stop()
 		select {
-		case err := <-gone:
+		case err := <-done:
 			if err != nil {
 				t.Errorf("the server returned %v", err)
 			}
@@ -48,96 +48,96 @@ func dial(t *testing.T, addr string) net.Conn {
 }
 
 func TestServe(t *testing.T) {
-	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, full) })
+	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, fullSnapshot) })
 	text, err := io.ReadAll(dial(t, addr)) // the client sends nothing
-	if err != nil || string(text) != string(ours(t, Config{})) {
+	if err != nil || string(text) != string(cohortStats(t, Config{})) {
 		t.Errorf("%v, %s", err, text)
 	}
 }
 
 func TestServeHTTP(t *testing.T) {
-	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, full) })
+	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, fullSnapshot) })
 	resp, err := http.Get("http://" + addr + "/whatever")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
-	if err != nil || resp.Proto != "HTTP/1.0" || resp.Header.Get("Content-Type") != "application/json" || string(text) != string(ours(t, Config{})) {
+	if err != nil || resp.Proto != "HTTP/1.0" || resp.Header.Get("Content-Type") != "application/json" || string(text) != string(cohortStats(t, Config{})) {
 		t.Errorf("%v, %+v, %s", err, resp, text)
 	}
 }
 
 // pipeListener is an in-memory listener. Its connections are unbuffered, so a write blocks until the peer reads.
-type pipes struct {
-	come chan net.Conn
-	over chan struct{}
-	once sync.Once
+type pipeListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
 }
 
-func (l *pipes) Accept() (net.Conn, error) {
+func (l *pipeListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.come:
+	case c := <-l.conns:
 		return c, nil
-	case <-l.over:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-func (l *pipes) Close() error {
-	l.once.Do(func() { close(l.over) })
+func (l *pipeListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
 	return nil
 }
 
-func (l *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipes", Net: "unix"} }
+func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipes", Net: "unix"} }
 
-func (l *pipes) dial() net.Conn {
+func (l *pipeListener) dial() net.Conn {
 	mine, theirs := net.Pipe()
-	l.come <- theirs
+	l.conns <- theirs
 	return mine
 }
 
 // Clients that never write or read do not block other clients or shutdown, and are disconnected after a timeout.
-func TestSilentClients(t *testing.T) {
+func TestIdleClientsDoNotBlockServer(t *testing.T) {
 	for name, run := range map[string]func(ctx context.Context, l net.Listener) error{
-		"stats":      func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, full) },
-		"stats-http": func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, full) },
+		"stats":      func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, fullSnapshot) },
+		"stats-http": func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, fullSnapshot) },
 		"http-metrics": func(ctx context.Context, l net.Listener) error {
-			return ServePages(ctx, l, Pages(full, func() string { return "" }), slog.New(slog.DiscardHandler))
+			return ServePages(ctx, l, Pages(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := &pipes{come: make(chan net.Conn), over: make(chan struct{})}
+				l := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 				ctx, stop := context.WithCancel(t.Context())
-				gone := make(chan error)
-				go func() { gone <- run(ctx, l) }()
-				began := time.Now()
+				done := make(chan error)
+				go func() { done <- run(ctx, l) }()
+				start := time.Now()
 				first := l.dial()
-				for range mostGuests + 5 {
+				for range maxConns + 5 {
 					l.dial()
 				}
 				last := l.dial()
 				if name != "stats" {
 					io.WriteString(last, "GET /livez HTTP/1.0\r\n\r\n")
 				}
-				if n, err := io.ReadFull(last, make([]byte, 15)); err != nil || time.Since(began) > 0 {
-					t.Errorf("the newest client read %d bytes after %v: %v", n, time.Since(began), err)
+				if n, err := io.ReadFull(last, make([]byte, 15)); err != nil || time.Since(start) > 0 {
+					t.Errorf("the newest client read %d bytes after %v: %v", n, time.Since(start), err)
 				}
-				if _, err := io.Copy(io.Discard, first); err != nil || time.Since(began) > 0 {
-					t.Errorf("the oldest client stayed connected for %v: %v", time.Since(began), err)
+				if _, err := io.Copy(io.Discard, first); err != nil || time.Since(start) > 0 {
+					t.Errorf("the oldest client stayed connected for %v: %v", time.Since(start), err)
 				}
 				silent := l.dial()
-				time.Sleep(answerWithin + time.Millisecond)
+				time.Sleep(connTimeout + time.Millisecond)
 				synctest.Wait()
 				silent.SetReadDeadline(time.Now())
 				if _, err := io.Copy(io.Discard, silent); err != nil {
-					t.Errorf("an idle client is still connected after %v: %v", time.Since(began), err)
+					t.Errorf("an idle client is still connected after %v: %v", time.Since(start), err)
 				}
 				l.dial()
 				before := time.Now()
 				stop()
-				if err := <-gone; err != nil || time.Since(before) > 0 {
+				if err := <-done; err != nil || time.Since(before) > 0 {
 					t.Errorf("the server returned after %v with %v", time.Since(before), err)
 				}
 			})

@@ -10,7 +10,7 @@ import (
 
 // uwsgiStats is the JSON object of uWSGI's stats server, with the keys in uWSGI's order (core/stats.c), followed by
 // "cohort". Clients fail on missing keys, so values that do not apply to cohort are 0 or an empty list.
-type report struct {
+type uwsgiStats struct {
 	Version     string           `json:"version"`
 	Queue       int              `json:"listen_queue"`
 	QueueErrors int              `json:"listen_queue_errors"`
@@ -20,25 +20,25 @@ type report struct {
 	UID         int              `json:"uid"`
 	GID         int              `json:"gid"`
 	Dir         string           `json:"cwd"`
-	Daemons     []reportDaemon   `json:"daemons,omitempty"`
+	Daemons     []uwsgiDaemon    `json:"daemons,omitempty"`
 	Locks       []map[string]int `json:"locks"`
-	Caches      []reportCache    `json:"caches,omitempty"`
-	Metrics     reportMetrics    `json:"metrics,omitempty"`
-	Sockets     []reportSocket   `json:"sockets"`
-	Workers     []reportWorker   `json:"workers"`
-	Spoolers    []reportSpooler  `json:"spoolers"`
-	Crons       []reportCron     `json:"crons"`
-	Legions     []reportLegion   `json:"legions"`
+	Caches      []uwsgiCache     `json:"caches,omitempty"`
+	Metrics     uwsgiMetrics     `json:"metrics,omitempty"`
+	Sockets     []uwsgiSocket    `json:"sockets"`
+	Workers     []uwsgiWorker    `json:"workers"`
+	Spoolers    []uwsgiSpooler   `json:"spoolers"`
+	Crons       []uwsgiCron      `json:"crons"`
+	Legions     []uwsgiLegion    `json:"legions"`
 	Cohort      any              `json:"cohort"`
 }
 
-type reportDaemon struct {
+type uwsgiDaemon struct {
 	Command  string `json:"cmd"`
 	PID      int    `json:"pid"`
 	Respawns int    `json:"respawns"`
 }
 
-type reportCache struct {
+type uwsgiCache struct {
 	Name     string `json:"name"`
 	Hash     string `json:"hash"`
 	HashSize int    `json:"hashsize"`
@@ -53,7 +53,7 @@ type reportCache struct {
 	Changed  int64  `json:"last_modified_at"`
 }
 
-type reportSocket struct {
+type uwsgiSocket struct {
 	Name       string `json:"name"`
 	Protocol   string `json:"proto"`
 	Queue      int    `json:"queue"`
@@ -62,29 +62,29 @@ type reportSocket struct {
 	CanOffload int    `json:"can_offload"`
 }
 
-type reportWorker struct {
-	ID          int          `json:"id"`
-	PID         int          `json:"pid"`
-	Accepting   int          `json:"accepting"`
-	Requests    uint64       `json:"requests"`
-	Delta       uint64       `json:"delta_requests"`
-	Exceptions  uint64       `json:"exceptions"`
-	Harakiri    uint64       `json:"harakiri_count"`
-	Signals     int          `json:"signals"`
-	SignalQueue int          `json:"signal_queue"`
-	Status      string       `json:"status"`
-	RSS         int          `json:"rss"`
-	VSZ         int          `json:"vsz"`
-	Running     int64        `json:"running_time"`
-	LastSpawn   int64        `json:"last_spawn"`
-	Respawns    int          `json:"respawn_count"`
-	Sent        uint64       `json:"tx"`
-	Average     int64        `json:"avg_rt"`
-	Apps        []reportApp  `json:"apps"`
-	Cores       []reportCore `json:"cores,omitempty"`
+type uwsgiWorker struct {
+	ID          int         `json:"id"`
+	PID         int         `json:"pid"`
+	Accepting   int         `json:"accepting"`
+	Requests    uint64      `json:"requests"`
+	Delta       uint64      `json:"delta_requests"`
+	Exceptions  uint64      `json:"exceptions"`
+	Harakiri    uint64      `json:"harakiri_count"`
+	Signals     int         `json:"signals"`
+	SignalQueue int         `json:"signal_queue"`
+	Status      string      `json:"status"`
+	RSS         int         `json:"rss"`
+	VSZ         int         `json:"vsz"`
+	Running     int64       `json:"running_time"`
+	LastSpawn   int64       `json:"last_spawn"`
+	Respawns    int         `json:"respawn_count"`
+	Sent        uint64      `json:"tx"`
+	Average     int64       `json:"avg_rt"`
+	Apps        []uwsgiApp  `json:"apps"`
+	Cores       []uwsgiCore `json:"cores,omitempty"`
 }
 
-type reportApp struct {
+type uwsgiApp struct {
 	ID         int    `json:"id"`
 	Modifier1  int    `json:"modifier1"`
 	Mountpoint string `json:"mountpoint"`
@@ -94,24 +94,24 @@ type reportApp struct {
 	Dir        string `json:"chdir"`
 }
 
-type reportCore struct {
-	ID          int           `json:"id"`
-	Requests    uint64        `json:"requests"`
-	Static      uint64        `json:"static_requests"`
-	Routed      uint64        `json:"routed_requests"`
-	Offloaded   uint64        `json:"offloaded_requests"`
-	WriteErrors uint64        `json:"write_errors"`
-	ReadErrors  uint64        `json:"read_errors"`
-	InRequest   int           `json:"in_request"`
-	Vars        []string      `json:"vars"`
-	Request     reportRequest `json:"req_info"`
+type uwsgiCore struct {
+	ID          int              `json:"id"`
+	Requests    uint64           `json:"requests"`
+	Static      uint64           `json:"static_requests"`
+	Routed      uint64           `json:"routed_requests"`
+	Offloaded   uint64           `json:"offloaded_requests"`
+	WriteErrors uint64           `json:"write_errors"`
+	ReadErrors  uint64           `json:"read_errors"`
+	InRequest   int              `json:"in_request"`
+	Vars        []string         `json:"vars"`
+	Request     uwsgiRequestInfo `json:"req_info"`
 }
 
-type reportRequest struct {
+type uwsgiRequestInfo struct {
 	Start int64 `json:"request_start,omitempty"`
 }
 
-type reportSpooler struct {
+type uwsgiSpooler struct {
 	Dir      string `json:"dir"`
 	PID      int    `json:"pid"`
 	Tasks    int    `json:"tasks"`
@@ -119,7 +119,7 @@ type reportSpooler struct {
 	Running  int    `json:"running"`
 }
 
-type reportCron struct {
+type uwsgiCron struct {
 	Minute  int    `json:"minute"`
 	Hour    int    `json:"hour"`
 	Day     int    `json:"day"`
@@ -132,21 +132,21 @@ type reportCron struct {
 	Started int64  `json:"started_at"`
 }
 
-type reportLegion struct {
-	Name      string         `json:"legion"`
-	Address   string         `json:"addr"`
-	ID        string         `json:"uuid"`
-	Valor     int64          `json:"valor"`
-	Checksum  uint32         `json:"checksum"`
-	Quorum    int            `json:"quorum"`
-	Lord      int64          `json:"i_am_the_lord"`
-	LordValor int64          `json:"lord_valor"`
-	LordID    string         `json:"lord_uuid"`
-	Nodes     []string       `json:"nodes"`
-	Members   []reportMember `json:"members"`
+type uwsgiLegion struct {
+	Name      string        `json:"legion"`
+	Address   string        `json:"addr"`
+	ID        string        `json:"uuid"`
+	Valor     int64         `json:"valor"`
+	Checksum  uint32        `json:"checksum"`
+	Quorum    int           `json:"quorum"`
+	Lord      int64         `json:"i_am_the_lord"`
+	LordValor int64         `json:"lord_valor"`
+	LordID    string        `json:"lord_uuid"`
+	Nodes     []string      `json:"nodes"`
+	Members   []uwsgiMember `json:"members"`
 }
 
-type reportMember struct {
+type uwsgiMember struct {
 	Name     string `json:"name"`
 	ID       string `json:"uuid"`
 	Valor    int64  `json:"valor"`
@@ -162,36 +162,36 @@ func (c Config) JSON(n Node) ([]byte, error) {
 	if !c.Minified {
 		e.SetIndent("", "\t")
 	}
-	if err := e.Encode(c.report(n)); err != nil {
+	if err := e.Encode(c.toUWSGI(n)); err != nil {
 		return nil, fmt.Errorf("encode uWSGI stats: %w", err)
 	}
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), nil
 }
 
-func (c Config) report(n Node) report {
-	r := report{
+func (c Config) toUWSGI(n Node) uwsgiStats {
+	r := uwsgiStats{
 		Version: n.Version, PID: os.Getpid(), UID: os.Getuid(), GID: os.Getgid(), Dir: n.Dir, Locks: []map[string]int{},
-		Sockets: []reportSocket{}, Workers: []reportWorker{c.worker(n)}, Spoolers: []reportSpooler{}, Crons: []reportCron{},
-		Legions: []reportLegion{}, Cohort: n.Cohort,
+		Sockets: []uwsgiSocket{}, Workers: []uwsgiWorker{c.worker(n)}, Spoolers: []uwsgiSpooler{}, Crons: []uwsgiCron{},
+		Legions: []uwsgiLegion{}, Cohort: n.Cohort,
 	}
 	for _, d := range n.Daemons {
-		r.Daemons = append(r.Daemons, reportDaemon{d.Command, d.PID, d.Restarts})
+		r.Daemons = append(r.Daemons, uwsgiDaemon{d.Command, d.PID, d.Restarts})
 	}
 	for _, c := range n.Crons {
-		r.Crons = append(r.Crons, c.report())
+		r.Crons = append(r.Crons, c.toUWSGI())
 	}
 	for _, k := range n.Caches {
-		r.Caches = append(r.Caches, reportCache{
+		r.Caches = append(r.Caches, uwsgiCache{
 			Name: k.Name, Hash: "maphash", KeySize: k.Key, MaxItems: k.Most, Blocks: k.Most, Block: k.Block, Items: k.Items,
-			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: epoch(k.Changed),
+			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: unixSeconds(k.Changed),
 		})
 	}
 	for _, s := range n.Sockets {
-		r.Sockets = append(r.Sockets, reportSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.Waiting, MaxQueue: s.Most})
+		r.Sockets = append(r.Sockets, uwsgiSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.Waiting, MaxQueue: s.Most})
 		r.Queue = max(r.Queue, s.Waiting)
 	}
 	for _, l := range n.Legions {
-		r.Legions = append(r.Legions, l.report())
+		r.Legions = append(r.Legions, l.toUWSGI())
 	}
 	if !c.NoMetrics {
 		r.Metrics = c.metrics(n, r)
@@ -200,13 +200,13 @@ func (c Config) report(n Node) report {
 }
 
 // worker represents the whole node as a single uWSGI worker.
-func (c Config) worker(n Node) reportWorker {
+func (c Config) worker(n Node) uwsgiWorker {
 	l := n.Load
-	w := reportWorker{
-		ID: 1, PID: os.Getpid(), Accepting: number(n.Ready), Requests: l.Total.Requests, Delta: l.Total.Requests, Exceptions: l.Total.Failed,
-		Harakiri: n.Overdue, Status: "idle", RSS: n.Resident, VSZ: n.Mapped, Running: l.Took.Microseconds(), LastSpawn: epoch(n.Began),
+	w := uwsgiWorker{
+		ID: 1, PID: os.Getpid(), Accepting: boolToInt(n.Ready), Requests: l.Total.Requests, Delta: l.Total.Requests, Exceptions: l.Total.Failed,
+		Harakiri: n.Overdue, Status: "idle", RSS: n.Resident, VSZ: n.Mapped, Running: l.Took.Microseconds(), LastSpawn: unixSeconds(n.Began),
 		Respawns: n.Programs, Sent: l.Sent, Average: l.Average.Microseconds(),
-		Apps: []reportApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
+		Apps: []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
 	}
 	if l.Running > 0 {
 		w.Status = "busy"
@@ -215,9 +215,9 @@ func (c Config) worker(n Node) reportWorker {
 		return w
 	}
 	for i, k := range l.Cores {
-		core := reportCore{
+		core := uwsgiCore{
 			ID: i, Requests: k.Requests, Static: k.Files, Routed: k.Rules, WriteErrors: k.WriteErrors, ReadErrors: k.ReadErrors,
-			InRequest: number(!k.Since.IsZero()), Vars: []string{}, Request: reportRequest{epoch(k.Since)},
+			InRequest: boolToInt(!k.Since.IsZero()), Vars: []string{}, Request: uwsgiRequestInfo{unixSeconds(k.Since)},
 		}
 		if len(k.Vars) > 0 {
 			core.Vars = append(append(core.Vars, k.Vars...), "") // clients discard the last element
@@ -227,30 +227,30 @@ func (c Config) worker(n Node) reportWorker {
 	return w
 }
 
-func (l Legion) report() reportLegion {
-	r := reportLegion{
+func (l Legion) toUWSGI() uwsgiLegion {
+	r := uwsgiLegion{
 		Name: l.Name, Address: l.Address, ID: l.ID, Valor: l.Valor, Checksum: l.View, Quorum: l.Quorum, LordValor: l.LordValor, LordID: l.Lord,
-		Nodes: []string{}, Members: []reportMember{},
+		Nodes: []string{}, Members: []uwsgiMember{},
 	}
 	if l.Rules {
-		r.Lord = max(epoch(l.Since), 1)
+		r.Lord = max(unixSeconds(l.Since), 1)
 	}
 	for _, m := range l.Members {
 		r.Nodes = append(r.Nodes, m.Address)
-		r.Members = append(r.Members, reportMember{m.Name, m.ID, m.Valor, m.View, epoch(m.Heard)})
+		r.Members = append(r.Members, uwsgiMember{m.Name, m.ID, m.Valor, m.View, unixSeconds(m.Heard)})
 	}
 	return r
 }
 
-func number(is bool) int {
-	if is {
+func boolToInt(cond bool) int {
+	if cond {
 		return 1
 	}
 	return 0
 }
 
 // unixSeconds returns t in Unix seconds, or 0 for the zero time.
-func epoch(t time.Time) int64 {
+func unixSeconds(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
@@ -258,9 +258,9 @@ func epoch(t time.Time) int64 {
 }
 
 // uwsgiMetrics is a list of metrics that is encoded as a JSON object with ordered keys.
-type reportMetrics []reportMetric
+type uwsgiMetrics []uwsgiMetric
 
-type reportMetric struct {
+type uwsgiMetric struct {
 	name string
 
 	Type  int    `json:"type"`
@@ -277,7 +277,7 @@ const (
 )
 
 // MarshalJSON implements json.Marshaler.
-func (m reportMetrics) MarshalJSON() ([]byte, error) {
+func (m uwsgiMetrics) MarshalJSON() ([]byte, error) {
 	out := bytes.NewBufferString("{")
 	for i, one := range m {
 		name, err := json.Marshal(one.name)
@@ -300,12 +300,12 @@ func (m reportMetrics) MarshalJSON() ([]byte, error) {
 }
 
 // metrics returns the statistics under uWSGI's metric names and OIDs. Worker 0 is the sum of all workers.
-func (c Config) metrics(n Node, r report) (all reportMetrics) {
+func (c Config) metrics(n Node, r uwsgiStats) (all uwsgiMetrics) {
 	add := func(kind int, value int64, oid, name string, args ...any) {
-		all = append(all, reportMetric{fmt.Sprintf(name, args...), kind, oid, value})
+		all = append(all, uwsgiMetric{fmt.Sprintf(name, args...), kind, oid, value})
 	}
 	w := r.Workers[0]
-	busy := int64(number(w.Status == "busy"))
+	busy := int64(boolToInt(w.Status == "busy"))
 	add(counter, 0, "5.1", "core.routed_signals")
 	add(counter, 0, "5.2", "core.unrouted_signals")
 	add(gauge, busy, "5.3", "core.busy_workers")
@@ -355,10 +355,10 @@ func (c Config) metrics(n Node, r report) (all reportMetrics) {
 
 // toUWSGI converts the job to uWSGI's format. The PID is -1 while the job is idle and 0 while it runs, because only its
 // guardian knows the real PID.
-func (c Cron) report() reportCron {
-	r := reportCron{
+func (c Cron) toUWSGI() uwsgiCron {
+	r := uwsgiCron{
 		Minute: c.Fields[0], Hour: c.Fields[1], Day: c.Fields[2], Month: c.Fields[3], Week: c.Fields[4],
-		Command: c.Command, Legion: c.Legion, PID: -1, Started: epoch(c.Began),
+		Command: c.Command, Legion: c.Legion, PID: -1, Started: unixSeconds(c.Began),
 	}
 	if c.Unique {
 		r.Unique = 1

@@ -16,7 +16,7 @@ import (
 )
 
 // The keys and types also match those of the installed uWSGI.
-func TestLiveUWSGI(t *testing.T) {
+func TestJSONMatchesInstalledUWSGI(t *testing.T) {
 	program := testenv.Program(t, "uwsgi")
 	dir := t.TempDir()
 	at := filepath.Join(dir, "stats")
@@ -34,7 +34,7 @@ func TestLiveUWSGI(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	testservers.Run(t, cmd, read)
 	t.Cleanup(func() { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }) // also kills its workers
-	live, mine := shape(t, text), shape(t, ours(t, Config{}))
+	live, mine := jsonTypes(t, text), jsonTypes(t, cohortStats(t, Config{}))
 	for path, kind := range live {
 		if !strings.HasPrefix(path, "/locks[]") && mine[path] != kind {
 			t.Errorf("%s is %q, want %q", path, mine[path], kind)

@@ -12,7 +12,7 @@ import (
 )
 
 // fullSnapshot returns a snapshot with at least one of everything.
-func full() Node {
+func fullSnapshot() Node {
 	q := NewRequests([]string{":8080"}, []string{"shop"})
 	now := time.Unix(1_800_000_000, 0)
 	first, second := q.Begin(0, now), q.Begin(0, now)
@@ -37,7 +37,7 @@ func full() Node {
 	}
 }
 
-func sample(t *testing.T) []byte {
+func recordedUWSGIStats(t *testing.T) []byte {
 	t.Helper()
 	text, err := os.ReadFile("testdata/uwsgi-stats.json") // recorded from uWSGI 2.0.21, with names changed
 	if err != nil {
@@ -46,9 +46,9 @@ func sample(t *testing.T) []byte {
 	return text
 }
 
-func ours(t *testing.T, c Config) []byte {
+func cohortStats(t *testing.T, c Config) []byte {
 	t.Helper()
-	text, err := c.JSON(full())
+	text, err := c.JSON(fullSnapshot())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func ours(t *testing.T, c Config) []byte {
 }
 
 // jsonTypes maps the path of each JSON value to its type. Numbered workers, cores and sockets share one path.
-func shape(t *testing.T, text []byte) map[string]string {
+func jsonTypes(t *testing.T, text []byte) map[string]string {
 	t.Helper()
 	var all any
 	d := json.NewDecoder(bytes.NewReader(text))
@@ -95,10 +95,10 @@ func shape(t *testing.T, text []byte) map[string]string {
 }
 
 // Every key of uWSGI's statistics is present, with the same type.
-func TestEveryKeyOfUWSGI(t *testing.T) {
-	theirs, mine := shape(t, sample(t)), shape(t, ours(t, Config{}))
-	known, _ := json.Marshal(report{Spoolers: []reportSpooler{{}}, Crons: []reportCron{}, Workers: []reportWorker{}, Sockets: []reportSocket{}, Legions: []reportLegion{}, Locks: []map[string]int{}})
-	for path, kind := range shape(t, known) { // cohort has no spoolers, but defines their type
+func TestJSONHasEveryUWSGIKey(t *testing.T) {
+	theirs, mine := jsonTypes(t, recordedUWSGIStats(t)), jsonTypes(t, cohortStats(t, Config{}))
+	known, _ := json.Marshal(uwsgiStats{Spoolers: []uwsgiSpooler{{}}, Crons: []uwsgiCron{}, Workers: []uwsgiWorker{}, Sockets: []uwsgiSocket{}, Legions: []uwsgiLegion{}, Locks: []map[string]int{}})
+	for path, kind := range jsonTypes(t, known) { // cohort has no spoolers, but defines their type
 		if strings.HasPrefix(path, "/spoolers") {
 			mine[path] = kind
 		}
@@ -117,7 +117,7 @@ func TestEveryKeyOfUWSGI(t *testing.T) {
 }
 
 // jsonKeys returns the keys of the object at path, in order. An empty path element selects the first item of a list.
-func keys(t *testing.T, text []byte, path ...string) (all []string) {
+func jsonKeys(t *testing.T, text []byte, path ...string) (all []string) {
 	t.Helper()
 	raw := json.RawMessage(text)
 	for _, key := range path {
@@ -153,7 +153,7 @@ func keys(t *testing.T, text []byte, path ...string) (all []string) {
 	return all
 }
 
-func TestKeysHaveTheirOrder(t *testing.T) {
+func TestJSONKeysAreInUWSGIOrder(t *testing.T) {
 	for _, path := range [][]string{
 		nil,
 		{"daemons", ""},
@@ -166,7 +166,7 @@ func TestKeysHaveTheirOrder(t *testing.T) {
 		{"legions", "", "members", ""},
 		{"metrics", "core.busy_workers"},
 	} {
-		want, got := keys(t, sample(t), path...), keys(t, ours(t, Config{}), path...)
+		want, got := jsonKeys(t, recordedUWSGIStats(t), path...), jsonKeys(t, cohortStats(t, Config{}), path...)
 		if path == nil {
 			want = append(want, "cohort")
 		}
@@ -177,12 +177,12 @@ func TestKeysHaveTheirOrder(t *testing.T) {
 }
 
 // uwsgitopWorkerKeys lists the worker keys that uwsgitop requires.
-var topWorker = []string{
+var uwsgitopWorkerKeys = []string{
 	"id", "pid", "requests", "exceptions", "status", "avg_rt", "rss", "vsz", "tx", "respawn_count", "harakiri_count", "running_time", "last_spawn",
 }
 
 // telegrafStats holds the fields that Telegraf's inputs.uwsgi decodes. It requires integers that fit an int.
-type telegraf struct {
+type telegrafStats struct {
 	PID, UID, GID, Load int
 	Version             string
 	ListenQueue         int `json:"listen_queue"`
@@ -218,7 +218,7 @@ type telegraf struct {
 }
 
 // decodeLikeClients decodes the statistics as uwsgitop and Telegraf do.
-func readAsOthers(t *testing.T, text []byte) telegraf {
+func decodeLikeClients(t *testing.T, text []byte) telegrafStats {
 	t.Helper()
 	var top struct {
 		Version string
@@ -228,13 +228,13 @@ func readAsOthers(t *testing.T, text []byte) telegraf {
 		t.Fatalf("uwsgitop: %v, %+v", err, top)
 	}
 	for _, w := range top.Workers {
-		for _, key := range topWorker {
+		for _, key := range uwsgitopWorkerKeys {
 			if w[key] == nil {
 				t.Errorf("uwsgitop: a worker has no %s", key)
 			}
 		}
 	}
-	var all telegraf
+	var all telegrafStats
 	if err := json.Unmarshal(text, &all); err != nil {
 		t.Fatalf("telegraf: %v", err)
 	}
@@ -244,20 +244,20 @@ func readAsOthers(t *testing.T, text []byte) telegraf {
 	return all
 }
 
-func TestOthersReadIt(t *testing.T) {
-	readAsOthers(t, sample(t))
+func TestJSONIsReadableByUwsgitopAndTelegraf(t *testing.T) {
+	decodeLikeClients(t, recordedUWSGIStats(t))
 	for _, c := range []Config{{}, {Minified: true}, {NoMetrics: true}} {
-		w := readAsOthers(t, ours(t, c)).Workers[0]
+		w := decodeLikeClients(t, cohortStats(t, c)).Workers[0]
 		if w.Requests != 1 || w.TX != 1000 || w.AvgRT != 3000 || w.Status != "busy" || len(w.Cores) != 2 || w.Cores[0].StaticRequests != 1 || w.Cores[1].InRequest != 1 {
 			t.Errorf("%+v gives %+v", c, w)
 		}
 	}
 }
 
-func TestWhatIsLeftOut(t *testing.T) {
-	all := string(ours(t, Config{}))
+func TestJSONOptionsOmitSections(t *testing.T) {
+	all := string(cohortStats(t, Config{}))
 	for what, c := range map[string]Config{`"cores"`: {NoCores: true}, `"metrics"`: {NoMetrics: true}, "\n": {Minified: true}} {
-		if text := string(ours(t, c)); !strings.Contains(all, what) || strings.Contains(text, what) {
+		if text := string(cohortStats(t, c)); !strings.Contains(all, what) || strings.Contains(text, what) {
 			t.Errorf("%+v: %q must be present by default and absent with this option: %s", c, what, text)
 		}
 	}

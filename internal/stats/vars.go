@@ -7,7 +7,7 @@ import (
 
 // publicVars lists the request variables whose values are safe to show. Any other variable may contain a secret, such
 // as a cookie, a password or a token in a custom header.
-var open = map[string]bool{
+var publicVars = map[string]bool{
 	"REQUEST_METHOD": true, "REQUEST_URI": true, "PATH_INFO": true, "SCRIPT_NAME": true, "SERVER_PROTOCOL": true, "SERVER_NAME": true,
 	"SERVER_PORT": true, "REQUEST_SCHEME": true, "HTTPS": true, "REMOTE_ADDR": true, "REMOTE_PORT": true, "REMOTE_USER": true,
 	"CONTENT_TYPE": true, "CONTENT_LENGTH": true, "HTTP_HOST": true, "HTTP_USER_AGENT": true, "HTTP_ACCEPT": true, "HTTP_ACCEPT_ENCODING": true,
@@ -15,9 +15,9 @@ var open = map[string]bool{
 }
 
 const (
-	hidden   = "***"
-	mostVars = 64  // per request
-	longest  = 512 // longer values are truncated
+	redacted      = "***"
+	maxVars       = 64  // per request
+	maxValueBytes = 512 // longer values are truncated
 )
 
 // RedactVars formats request variables as NAME=VALUE. It masks the query string and every value that is not known to be
@@ -25,19 +25,19 @@ const (
 func Redact(vars iter.Seq2[string, string]) []string {
 	out := []string{}
 	for name, value := range vars {
-		if len(out) == mostVars {
+		if len(out) == maxVars {
 			break
 		}
 		path, query, _ := strings.Cut(value, "?")
 		switch {
 		case value == "":
-		case !open[name]:
-			value = hidden
+		case !publicVars[name]:
+			value = redacted
 		case name == "REQUEST_URI" && query != "":
-			value = path + "?" + hidden
+			value = path + "?" + redacted
 		}
-		if len(value) > longest {
-			value = value[:longest] + "..."
+		if len(value) > maxValueBytes {
+			value = value[:maxValueBytes] + "..."
 		}
 		out = append(out, name+"="+value)
 	}

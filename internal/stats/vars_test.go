@@ -18,7 +18,7 @@ func TestRedact(t *testing.T) {
 		"query in the URI":     {"REQUEST_URI", "/a?token=1", "/a?***"},
 		"no query":             {"REQUEST_URI", "/a", "/a"},
 		"nothing":              {"HTTP_COOKIE", "", ""},
-		"too long":             {"PATH_INFO", long, long[:longest] + "..."},
+		"too long":             {"PATH_INFO", long, long[:maxValueBytes] + "..."},
 	} {
 		got := Redact(maps.All(map[string]string{tt.name: tt.value}))
 		if want := []string{tt.name + "=" + tt.want}; !slices.Equal(got, want) {
@@ -29,7 +29,7 @@ func TestRedact(t *testing.T) {
 		for yield("HTTP_X", "1") {
 		}
 	}
-	if got := Redact(many); len(got) != mostVars {
+	if got := Redact(many); len(got) != maxVars {
 		t.Errorf("%d variables", len(got))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-func bearer(t *Tracker, _ Event) http.Header {
+func bearerAuth(t *Tracker, _ Event) http.Header {
 	return http.Header{"Authorization": {"Bearer " + t.key}}
 }
 
@@ -21,7 +21,7 @@ type notifier struct {
 	URL     string `json:"url" xml:"url"`
 }
 
-func notifierOf(e Event) notifier { return notifier{"cohort", e.Version, home} }
+func notifierOf(e Event) notifier { return notifier{"cohort", e.Version, notifierURL} }
 
 // noticeXML encodes e for Airbrake's API v2, the format of uWSGI's plugins/airbrake.
 func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
@@ -53,12 +53,12 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 		Format: "2.3", Key: t.key, Notifier: notifierOf(e), Class: e.Kind, Message: e.Message(),
 		Component: "cohort", Action: e.Where, Environment: t.env, Version: e.Version, Host: e.Node,
 	}
-	for _, f := range e.trace() {
+	for _, f := range e.backtrace() {
 		notice.Lines = append(notice.Lines, line{f.Function, f.File, f.Line})
 	}
-	facts := e.facts()
-	for _, name := range slices.Sorted(maps.Keys(facts)) {
-		notice.Variables = append(notice.Variables, variable{name, facts[name]})
+	vars := e.cgiVars()
+	for _, name := range slices.Sorted(maps.Keys(vars)) {
+		notice.Variables = append(notice.Variables, variable{name, vars[name]})
 	}
 	if e.Request != nil {
 		notice.URL = e.Request.URL
@@ -68,7 +68,7 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 }
 
 // cgiVars returns the event's tags and request details, the latter under their CGI variable names.
-func (e Event) facts() map[string]string {
+func (e Event) cgiVars() map[string]string {
 	all := maps.Clone(e.Tags)
 	if all == nil {
 		all = map[string]string{}
@@ -89,7 +89,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		Message   string  `json:"message"`
 		Backtrace []Frame `json:"backtrace"`
 	}
-	type about struct {
+	type noticeContext struct {
 		Notifier    notifier `json:"notifier"`
 		Environment string   `json:"environment,omitempty"`
 		Severity    Level    `json:"severity"`
@@ -106,17 +106,17 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 	}
 	notice := struct {
 		Errors      []failure         `json:"errors"`
-		Context     about             `json:"context"`
+		Context     noticeContext     `json:"context"`
 		Environment map[string]string `json:"environment"`
 		Session     struct{}          `json:"session"`
 		Params      struct{}          `json:"params"`
 	}{
-		Errors: []failure{{e.Kind, e.Message(), e.trace()}},
-		Context: about{
+		Errors: []failure{{e.Kind, e.Message(), e.backtrace()}},
+		Context: noticeContext{
 			Notifier: notifierOf(e), Environment: t.env, Severity: e.Level, Host: e.Node, OS: runtime.GOOS, Language: runtime.Version(),
 			Version: e.Version, Component: "cohort", Action: e.Where,
 		},
-		Environment: e.facts(),
+		Environment: e.cgiVars(),
 	}
 	if r := e.Request; r != nil {
 		c := &notice.Context

@@ -63,7 +63,7 @@ func (e Event) Message() string {
 	if e.Repeated == 0 {
 		return e.Text
 	}
-	return e.Text + " (repeated " + times(e.Repeated) + ")"
+	return e.Text + " (repeated " + formatTimes(e.Repeated) + ")"
 }
 
 // Line returns Message with a summary of the request, for channels that carry only one line of text.
@@ -74,7 +74,7 @@ func (e Event) Line() string {
 	return fmt.Sprintf("%s [%s %s from %s]", e.Message(), e.Request.Method, e.Request.URL, e.Request.Client)
 }
 
-func times(n int) string {
+func formatTimes(n int) string {
 	if n == 1 {
 		return "once"
 	}
@@ -83,7 +83,7 @@ func times(n int) string {
 
 // backtrace returns the stack of e. Trackers require one and group events by it, so an event without a stack gets one
 // frame with the location of its rule.
-func (e Event) trace() []Frame {
+func (e Event) backtrace() []Frame {
 	if len(e.Stack) > 0 {
 		return e.Stack
 	}

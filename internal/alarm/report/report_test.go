@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAddresses(t *testing.T) {
+func TestTrackerURLs(t *testing.T) {
 	for name, tt := range map[string]struct {
 		make func() (*Tracker, error)
 		want string
@@ -31,7 +31,7 @@ func TestAddresses(t *testing.T) {
 }
 
 // The XML notice fills the same elements as uWSGI's plugin.
-func TestOldNotice(t *testing.T) {
+func TestAirbrakeV2NoticeFormat(t *testing.T) {
 	tracker, err := Airbrake("http://h/notifier_api/v2/notices", "k<", "", "production")
 	if err != nil {
 		t.Fatal(err)

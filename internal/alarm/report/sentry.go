@@ -14,7 +14,7 @@ func sentryAuth(t *Tracker, e Event) http.Header {
 }
 
 // sentryEnvelope encodes e as a Sentry envelope of three JSON lines: envelope header, item header and event.
-func envelope(t *Tracker, e Event) ([]byte, string, error) {
+func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 	type frame struct {
 		Function string `json:"function"`
 		File     string `json:"filename"`
@@ -42,7 +42,7 @@ func envelope(t *Tracker, e Event) ([]byte, string, error) {
 	id := hex.EncodeToString(random[:])
 
 	failure := exception{Type: e.Kind, Value: e.Message()}
-	for _, f := range e.trace() {
+	for _, f := range e.backtrace() {
 		failure.Trace.Frames = append(failure.Trace.Frames, frame(f))
 	}
 	slices.Reverse(failure.Trace.Frames)
@@ -72,10 +72,10 @@ func envelope(t *Tracker, e Event) ([]byte, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	about, err := encodeJSON(map[string]string{"event_id": id, "sent_at": time.Now().UTC().Format(time.RFC3339Nano)})
+	header, err := encodeJSON(map[string]string{"event_id": id, "sent_at": time.Now().UTC().Format(time.RFC3339Nano)})
 	if err != nil {
 		return nil, "", err
 	}
 	item, err := encodeJSON(map[string]any{"type": "event", "length": len(content), "content_type": "application/json"})
-	return append(bytes.Join([][]byte{about, item, content}, []byte("\n")), '\n'), "application/x-sentry-envelope", err
+	return append(bytes.Join([][]byte{header, item, content}, []byte("\n")), '\n'), "application/x-sentry-envelope", err
 }

@@ -20,7 +20,7 @@ type Tracker struct {
 }
 
 // notifierURL identifies cohort to trackers as the reporting client.
-const home = "https://github.com/cohortd/cohort"
+const notifierURL = "https://github.com/cohortd/cohort"
 
 // NewAirbrake returns a Tracker for an Airbrake or Errbit project. It uses API v2 for an address such as
 // /notifier_api/v2/notices, and API v3 for /api/v3/projects/ID/notices or if project is set.
@@ -32,7 +32,7 @@ func Airbrake(address, key, project, env string) (*Tracker, error) {
 	if key == "" {
 		key = u.Query().Get("key")
 	}
-	t := &Tracker{key: key, env: env, header: bearer, encode: noticeJSON}
+	t := &Tracker{key: key, env: env, header: bearerAuth, encode: noticeJSON}
 	switch {
 	case project != "":
 		u = u.JoinPath("api/v3/projects", url.PathEscape(project), "notices")
@@ -64,7 +64,7 @@ func Sentry(dsn, env string) (*Tracker, error) {
 	}
 	u.User, u.RawQuery = nil, ""
 	u.Path = prefix + "/api/" + project + "/envelope/"
-	return &Tracker{url: u.String(), key: key, env: env, header: sentryAuth, encode: envelope}, nil
+	return &Tracker{url: u.String(), key: key, env: env, header: sentryAuth, encode: sentryEnvelope}, nil
 }
 
 var errDSN = errors.New("invalid Sentry DSN: copy it from the project's settings, for example https://KEY@sentry.example.com/42")

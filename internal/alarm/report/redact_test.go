@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestFilter(t *testing.T) {
+func TestRedactorMasksSecrets(t *testing.T) {
 	f := NewFilter("a secret of the cluster", "abc", "", "a secret of the cluster, and more")
 	for text, want := range map[string]string{
 		"nothing to hide, not even a tokenizer":    "nothing to hide, not even a tokenizer",
@@ -45,14 +45,14 @@ func TestFilter(t *testing.T) {
 }
 
 // A secret need not be valid UTF-8.
-func TestFilterOfBytes(t *testing.T) {
+func TestRedactorMasksNonUTF8Secrets(t *testing.T) {
 	f := NewFilter("geheim", "geheim-\xfc", "geheim-\xfc\xfd", "another one")
 	if got, want := f.Text("a geheim-\xfc\xfd b geheim-\xfc c geheim d another one"), "a [hidden] b [hidden] c [hidden] d [hidden]"; got != want {
 		t.Errorf("Text = %q, want %q", got, want)
 	}
 }
 
-func TestFilterLeavesTheEventAlone(t *testing.T) {
+func TestRedactorDoesNotModifyEvent(t *testing.T) {
 	e := Event{
 		Text: "token=x1", Key: "token=x1", Tags: map[string]string{"api_key": "x2", "said": "secret=x3"},
 		Request: &Request{URL: "http://joe:x4@h/?sig=x5", Header: map[string]string{"X-Auth-Token": "x6", "Referer": "http://h/?code=x7"}},

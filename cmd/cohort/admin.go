@@ -15,18 +15,18 @@ import (
 )
 
 // cli holds the global flags, which the subcommands share.
-type client struct {
-	data    string
-	json    bool
-	service string // data directory to try when no other is found
+type cli struct {
+	data        string
+	json        bool
+	fallbackDir string // data directory to try when no other is found
 }
 
 // serviceDataDir is the data directory that examples/cohort.service uses.
-const serviceData = "/var/lib/cohort"
+const serviceDataDir = "/var/lib/cohort"
 
 // dial returns a client for the selected node. It tries --data, $COHORT_DATA, the only data directory under
 // ./cohort-data, and the systemd service's directory, in that order.
-func (c *client) dial() (*api.Client, error) {
+func (c *cli) dial() (*api.Client, error) {
 	dir := c.data
 	if dir == "" {
 		dir = os.Getenv("COHORT_DATA")
@@ -39,10 +39,10 @@ func (c *client) dial() (*api.Client, error) {
 	case 1:
 		return api.NewClient(filepath.Dir(found[0])), nil
 	case 0:
-		if _, err := os.Stat(filepath.Join(c.service, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
-			return api.NewClient(c.service), nil // the client reports a permission error with advice
+		if _, err := os.Stat(filepath.Join(c.fallbackDir, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
+			return api.NewClient(c.fallbackDir), nil // the client reports a permission error with advice
 		}
-		return nil, &api.Error{Kind: api.Unreachable, Text: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.service + ": specify its data directory with --data DIR"}
+		return nil, &api.Error{Kind: api.Unreachable, Text: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.fallbackDir + ": specify its data directory with --data DIR"}
 	}
 	var dirs []string
 	for _, f := range found {
@@ -53,7 +53,7 @@ func (c *client) dial() (*api.Client, error) {
 
 // showStatus fetches the node's status and prints it: the part that pick selects with --json, or the output of text
 // otherwise.
-func (c *client) status(cmd *cobra.Command, pick func(api.Status) any, text func(io.Writer, api.Status)) (api.Status, error) {
+func (c *cli) showStatus(cmd *cobra.Command, pick func(api.Status) any, text func(io.Writer, api.Status)) (api.Status, error) {
 	node, err := c.dial()
 	if err != nil {
 		return api.Status{}, err
@@ -62,12 +62,12 @@ func (c *client) status(cmd *cobra.Command, pick func(api.Status) any, text func
 	if err != nil {
 		return s, err
 	}
-	hidePasswords(s)
+	redactPasswords(s)
 	return s, c.show(cmd, pick(s), func(w io.Writer) { text(w, s) })
 }
 
 // redactPasswords masks passwords in the daemon and cron commands of s, in place, before s is displayed or logged.
-func hidePasswords(s api.Status) {
+func redactPasswords(s api.Status) {
 	for i := range s.Daemons {
 		s.Daemons[i].Command = config.MaskCommand(s.Daemons[i].Command)
 	}
@@ -76,41 +76,41 @@ func hidePasswords(s api.Status) {
 	}
 }
 
-func (c *client) statusCommand() *cobra.Command {
+func (c *cli) statusCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactly(0),
+		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactArgs(0),
 		Long: `Shows the state of the node, its cluster, legions and daemons. Exits with code 4
 if a legion has no lord or a Raft group has no leader.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := c.status(cmd, func(s api.Status) any { return s }, printStatus)
+			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, printStatus)
 			if err != nil {
 				return err
 			}
-			if none := leaderless(s); len(none) > 0 { // report only this, since it is also why there is no lord
-				return unled(none)
+			if none := leaderProblems(s); len(none) > 0 { // report only this, since it is also why there is no lord
+				return noQuorumError(none)
 			}
-			return unled(lordless(s))
+			return noQuorumError(lordProblems(s))
 		},
 	}
 }
 
-func (c *client) membersCommand() *cobra.Command {
+func (c *cli) membersCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "members", Short: "List the cluster members", Args: exactly(0),
+		Use: "members", Short: "List the cluster members", Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := c.status(cmd, func(s api.Status) any { return s.Members }, printMembers)
+			_, err := c.showStatus(cmd, func(s api.Status) any { return s.Members }, printMembers)
 			return err
 		},
 	}
 }
 
-func (c *client) legionCommand() *cobra.Command {
+func (c *cli) legionCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "legion", Short: "Show each legion's lord, members, valor and votes", Args: exactly(0),
+		Use: "legion", Short: "Show each legion's lord, members, valor and votes", Args: exactArgs(0),
 		Long: `Shows the lord (leader) of each legion, and the valor (election priority) and
 vote of each member. Exits with code 4 if a legion has no lord.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := c.status(cmd, func(s api.Status) any { return s.Legions }, func(w io.Writer, s api.Status) {
+			s, err := c.showStatus(cmd, func(s api.Status) any { return s.Legions }, func(w io.Writer, s api.Status) {
 				if len(s.Legions) == 0 {
 					fmt.Fprintln(w, "this node is not a member of any legion")
 				}
@@ -119,24 +119,24 @@ vote of each member. Exits with code 4 if a legion has no lord.`,
 			if err != nil {
 				return err
 			}
-			return unled(lordless(s))
+			return noQuorumError(lordProblems(s))
 		},
 	}
 }
 
-func (c *client) daemonsCommand() *cobra.Command {
+func (c *cli) daemonsCommand() *cobra.Command {
 	var lines bool
 	cmd := &cobra.Command{
-		Use: "daemons", Short: "List the daemons on this node", Args: exactly(0),
+		Use: "daemons", Short: "List the daemons on this node", Args: exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := c.status(cmd, func(s api.Status) any { return s.Daemons }, func(w io.Writer, s api.Status) {
+			_, err := c.showStatus(cmd, func(s api.Status) any { return s.Daemons }, func(w io.Writer, s api.Status) {
 				if len(s.Daemons) == 0 {
 					fmt.Fprintln(w, "this node is not running any daemons; a legion's daemons run on its lord")
 				}
 				printDaemons(w, s)
 				printCommands(w, s)
 				if lines {
-					printLines(w, s)
+					printDaemonOutput(w, s)
 				}
 			})
 			return err
@@ -146,7 +146,7 @@ func (c *client) daemonsCommand() *cobra.Command {
 	return cmd
 }
 
-func printLines(w io.Writer, s api.Status) {
+func printDaemonOutput(w io.Writer, s api.Status) {
 	for _, d := range s.Daemons {
 		for i, line := range d.Lines {
 			if i == 0 {
@@ -158,7 +158,7 @@ func printLines(w io.Writer, s api.Status) {
 }
 
 // leaderProblems returns a message about the Raft groups that have no leader, or nil if all have one.
-func leaderless(s api.Status) []string {
+func leaderProblems(s api.Status) []string {
 	if s.Waiting != "" {
 		return []string{"there is no cluster yet: " + s.Waiting}
 	}
@@ -178,7 +178,7 @@ func leaderless(s api.Status) []string {
 }
 
 // lordProblems returns a message, with the reason, for each legion that has no lord.
-func lordless(s api.Status) []string {
+func lordProblems(s api.Status) []string {
 	var out []string
 	for _, l := range s.Legions {
 		if l.Lord == "" {
@@ -188,17 +188,17 @@ func lordless(s api.Status) []string {
 	return out
 }
 
-func unled(what []string) error {
-	if len(what) == 0 {
+func noQuorumError(problems []string) error {
+	if len(problems) == 0 {
 		return nil
 	}
-	return &api.Error{Kind: api.NoQuorum, Text: strings.Join(what, "; ")}
+	return &api.Error{Kind: api.NoQuorum, Text: strings.Join(problems, "; ")}
 }
 
-func (c *client) drainCommand() *cobra.Command {
+func (c *cli) drainCommand() *cobra.Command {
 	var off bool
 	cmd := &cobra.Command{
-		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactly(0),
+		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactArgs(0),
 		Long: `Hands over every legion that this node is lord of, and the leadership of both
 Raft groups. The node stays ineligible until "cohort drain --off" or a restart.
 The command returns when other nodes have taken over, so the node can then be
@@ -224,15 +224,15 @@ stopped safely.`,
 	return cmd
 }
 
-func (c *client) forgetCommand() *cobra.Command {
+func (c *cli) forgetCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "forget NODE", Short: "Remove a permanently lost node from the Raft groups", Args: exactly(1),
+		Use: "forget NODE", Short: "Remove a permanently lost node from the Raft groups", Args: exactArgs(1),
 		Long: `Removes a permanently lost node from the Raft groups, so that it no longer
 counts toward the quorum. Otherwise it stays a voter until cluster-reap expires,
 or until a node with the same name joins with an empty data directory.
 
 A live node cannot be removed. A removed node that returns joins as a new node.`,
-		ValidArgsFunction: c.complete(lostNames),
+		ValidArgsFunction: c.completeFromStatus(deadMemberNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -248,13 +248,13 @@ A live node cannot be removed. A removed node that returns joins as a new node.`
 	}
 }
 
-func (c *client) stepDownCommand() *cobra.Command {
+func (c *cli) stepDownCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "step-down LEGION", Short: "Hand a legion over to the next best node", Args: exactly(1),
+		Use: "step-down LEGION", Short: "Hand a legion over to the next best node", Args: exactArgs(1),
 		Long: `Hands a legion that this node is lord of to the next best member. This node
 stays eligible: if it has the higher valor, it takes over again after
 legion-preempt-delay. Use "cohort drain" to prevent that.`,
-		ValidArgsFunction: c.complete(legionNames),
+		ValidArgsFunction: c.completeFromStatus(legionNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -272,7 +272,7 @@ legion-preempt-delay. Use "cohort drain" to prevent that.`,
 
 // completeFromStatus returns a shell completion function that derives a command's first argument from the node's
 // status.
-func (c *client) complete(names func(s api.Status) []string) cobra.CompletionFunc {
+func (c *cli) completeFromStatus(names func(s api.Status) []string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		var found []string
 		if node, err := c.dial(); err == nil && len(args) == 0 {
@@ -291,7 +291,7 @@ func legionNames(s api.Status) (names []string) {
 }
 
 // deadMemberNames returns the nodes that "cohort forget" can remove.
-func lostNames(s api.Status) (names []string) {
+func deadMemberNames(s api.Status) (names []string) {
 	for _, m := range s.Members {
 		if !m.Alive {
 			names = append(names, m.Name)

@@ -35,36 +35,36 @@ func (f File) Check() error {
 func (f File) Take() { unix.CloseOnExec(f.FD) }
 
 // errWriterClosed reports EOF on an alarm's file descriptor.
-var errSilent = errors.New("the write end of the descriptor was closed")
+var errWriterClosed = errors.New("the write end of the descriptor was closed")
 
 // WatchFD raises f's alarm after each read from the descriptor. It returns nil when ctx is done, and an error on EOF or
 // a read error. It does not close the descriptor.
 func (s *System) Wait(ctx context.Context, f File) error {
-	over, end, err := os.Pipe()
+	cancelRead, cancelWrite, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer over.Close()
-	defer context.AfterFunc(ctx, func() { end.Close() })()
-	ended := int(over.Fd())
+	defer cancelRead.Close()
+	defer context.AfterFunc(ctx, func() { cancelWrite.Close() })()
+	cancelFD := int(cancelRead.Fd())
 	buf := make([]byte, f.Bytes)
 	for {
-		both := []unix.PollFd{{Fd: int32(f.FD), Events: unix.POLLIN}, {Fd: int32(ended), Events: unix.POLLIN}}
-		if _, err := unix.Poll(both, -1); err != nil && !errors.Is(err, unix.EINTR) {
+		fds := []unix.PollFd{{Fd: int32(f.FD), Events: unix.POLLIN}, {Fd: int32(cancelFD), Events: unix.POLLIN}}
+		if _, err := unix.Poll(fds, -1); err != nil && !errors.Is(err, unix.EINTR) {
 			return err
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
-		if both[0].Revents == 0 {
+		if fds[0].Revents == 0 {
 			continue
 		}
-		switch n, err := readNow(f.FD, buf); {
+		switch n, err := readNonblocking(f.FD, buf); {
 		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR): // another reader consumed the data first
 		case err != nil:
 			return err
 		case n == 0:
-			return errSilent
+			return errWriterClosed
 		default:
 			if err := s.Raise(f.Alarm, report.Event{Kind: "fd", Text: f.Text}); err != nil {
 				return err
@@ -76,16 +76,16 @@ func (s *System) Wait(ctx context.Context, f File) error {
 // readNonblocking reads from fd without blocking if another reader has consumed the data. It cannot set O_NONBLOCK,
 // because other processes share the open file description. It uses RWF_NOWAIT, which pipes support since Linux 6.4, and
 // otherwise falls back to readReopened.
-func readNow(fd int, buf []byte) (int, error) {
+func readNonblocking(fd int, buf []byte) (int, error) {
 	n, err := unix.Preadv2(fd, [][]byte{buf}, -1, unix.RWF_NOWAIT)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
-		return readAgain(fd, buf)
+		return readReopened(fd, buf)
 	}
 	return n, err
 }
 
 // readReopened reads from a pipe through a new open file description, which can have its own O_NONBLOCK flag.
-func readAgain(fd int, buf []byte) (int, error) {
+func readReopened(fd int, buf []byte) (int, error) {
 	own, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return unix.Read(fd, buf)

@@ -17,7 +17,7 @@ import (
 )
 
 // show prints v as JSON if --json is set. Otherwise it prints the output of text, with tab-separated columns aligned.
-func (c *client) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
+func (c *cli) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 	out := cmd.OutOrStdout()
 	if c.json {
 		e := json.NewEncoder(out)
@@ -41,7 +41,7 @@ func (c *client) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printMembers, printGroups, printLegions, printDaemons, printCrons, printCaches, printSubscribed, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){printMembers, printGroups, printLegions, printDaemons, printCrons, printCaches, printSubscriptions, printAuth, printAuthServers} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {
@@ -71,7 +71,7 @@ func printNode(w io.Writer, s api.Status) {
 	for _, u := range s.Unjoined {
 		fmt.Fprintf(w, "not joined\t%s: %s\n", u.Address, u.Why)
 	}
-	same := namesakes(s.Members)
+	same := duplicateNames(s.Members)
 	for _, name := range slices.Sorted(maps.Keys(same)) {
 		fmt.Fprintf(w, "error\t%d nodes are named %s: set a unique name with the node option\n", same[name], name)
 	}
@@ -81,7 +81,7 @@ func printNode(w io.Writer, s api.Status) {
 }
 
 // duplicateNames maps each name that several live nodes share to the number of those nodes.
-func namesakes(all []api.Member) map[string]int {
+func duplicateNames(all []api.Member) map[string]int {
 	count := map[string]int{}
 	for _, m := range all {
 		if m.Alive {
@@ -126,9 +126,9 @@ func printLegions(w io.Writer, s api.Status) {
 		}
 		switch {
 		case l.IsLord:
-			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n", l.Name, l.Epoch, l.ValidFor.Round(time.Millisecond), votes(l))
+			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n", l.Name, l.Epoch, l.ValidFor.Round(time.Millisecond), formatVotes(l))
 		case l.Lord != "":
-			fmt.Fprintf(w, "legion %s: %s is lord, epoch %d; %s\n", l.Name, l.Lord, l.Epoch, votes(l))
+			fmt.Fprintf(w, "legion %s: %s is lord, epoch %d; %s\n", l.Name, l.Lord, l.Epoch, formatVotes(l))
 		default:
 			fmt.Fprintf(w, "legion %s: no lord: %s\n", l.Name, l.Reason)
 		}
@@ -151,8 +151,8 @@ func printLegions(w io.Writer, s api.Status) {
 	}
 }
 
-func votes(l api.Legion) string {
-	return fmt.Sprintf("%s, quorum %d", counted(l.Votes, "vote"), l.Quorum)
+func formatVotes(l api.Legion) string {
+	return fmt.Sprintf("%s, quorum %d", pluralize(l.Votes, "vote"), l.Quorum)
 }
 
 func printDaemons(w io.Writer, s api.Status) {
@@ -161,7 +161,7 @@ func printDaemons(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "DAEMON\tSTATE\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, ago(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.Exit))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.Exit))
 	}
 }
 
@@ -193,7 +193,7 @@ func printAuth(w io.Writer, s api.Status) {
 }
 
 // printSubscriptions prints the upstream servers that have subscribed to a host.
-func printSubscribed(w io.Writer, s api.Status) {
+func printSubscriptions(w io.Writer, s api.Status) {
 	if len(s.Servers) == 0 {
 		return
 	}
@@ -204,27 +204,27 @@ func printSubscribed(w io.Writer, s api.Status) {
 }
 
 func printAuthServers(w io.Writer, s api.Status) {
-	head := "AUTH SERVER\tSTATE\tFOR\tAUTH\tCHALLENGE\tERROR\n"
+	header := "AUTH SERVER\tSTATE\tFOR\tAUTH\tCHALLENGE\tERROR\n"
 	for _, a := range s.Auth {
 		for _, server := range a.Servers {
 			state := "up"
 			if server.Down != "" {
 				state = "down"
 			}
-			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n", head, server.Address, state, ago(server.Since), a.Action, a.Challenge, oneLine(server.Down))
-			head = ""
+			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n", header, server.Address, state, formatAge(server.Since), a.Action, a.Challenge, firstLine(server.Down))
+			header = ""
 		}
 	}
 }
 
 // firstLine returns the first line of text with tabs replaced, for use in a table cell.
-func oneLine(text string) string {
+func firstLine(text string) string {
 	line, _, _ := strings.Cut(strings.ReplaceAll(text, "\t", " "), "\n")
 	return line
 }
 
 // formatAge formats the time since t, or a dash for the zero time.
-func ago(t time.Time) string {
+func formatAge(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
@@ -241,7 +241,7 @@ func orDash[T comparable](v T) string {
 }
 
 // pluralize formats n followed by the singular or plural of noun.
-func counted(n int, noun string) string {
+func pluralize(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}

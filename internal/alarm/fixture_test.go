@@ -25,36 +25,36 @@ func TestMain(m *testing.M) {
 }
 
 // syncBuffer is a log buffer that is safe for concurrent use.
-type pages struct {
+type syncBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (p *pages) Write(line []byte) (int, error) {
+func (p *syncBuffer) Write(line []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.b.Write(line)
 }
 
-func (p *pages) String() string {
+func (p *syncBuffer) String() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.b.String()
 }
 
 // fixture is a Manager and a fake error tracker at 10.0.0.9, inside a synctest bubble.
-type world struct {
+type fixture struct {
 	*System
 	t       *testing.T
 	net     *memnet.Net
-	tracker *tracker
-	said    pages        // all log output
+	tracker *fakeTracker
+	logs    syncBuffer   // all log output
 	log     *slog.Logger // wrapped by the Manager, like the logger of a node's components
 	stop    func()
 }
 
 // parseConfig returns a Config with the given alarm definitions.
-func parsed(t *testing.T, alarms ...string) (c Config) {
+func parseConfig(t *testing.T, alarms ...string) (c Config) {
 	t.Helper()
 	for _, text := range alarms {
 		s, err := Parse(text)
@@ -67,11 +67,11 @@ func parsed(t *testing.T, alarms ...string) (c Config) {
 }
 
 // runWithFixture runs f in virtual time. The test fails if it leaks a goroutine.
-func bubble(t *testing.T, cfg Config, f func(w *world)) {
+func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, net: memnet.New(t), tracker: &tracker{began: time.Now()}}
+		w := &fixture{t: t, net: memnet.New(t), tracker: &fakeTracker{start: time.Now()}}
 		own, there := w.net.Host("node", "10.0.0.1"), w.net.Host("tracker", "10.0.0.9")
 		listener, err := there.Listen(":80")
 		if err != nil {
@@ -80,7 +80,7 @@ func bubble(t *testing.T, cfg Config, f func(w *world)) {
 		server := &http.Server{Handler: w.tracker}
 		var running sync.WaitGroup
 		running.Go(func() { server.Serve(listener) }) //nolint:errcheck // it ends with the test
-		base := slog.New(slog.NewTextHandler(&w.said, nil))
+		base := slog.New(slog.NewTextHandler(&w.logs, nil))
 		w.System = New(cfg, Deps{
 			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},
 			Dial: func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
@@ -106,8 +106,8 @@ func bubble(t *testing.T, cfg Config, f func(w *world)) {
 }
 
 // logLines returns the log lines that contain a substring.
-func (w *world) lines(with string) (found []string) {
-	for line := range strings.Lines(w.said.String()) {
+func (w *fixture) logLines(with string) (found []string) {
+	for line := range strings.Lines(w.logs.String()) {
 		if strings.Contains(line, with) {
 			found = append(found, line)
 		}
@@ -115,7 +115,7 @@ func (w *world) lines(with string) (found []string) {
 	return found
 }
 
-func (w *world) stats() Stats { return w.Status()[0].Stats }
+func (w *fixture) stats() Stats { return w.Status()[0].Stats }
 
 // badGateway returns the event that a proxy publishes when its upstream is down.
 func badGateway() report.Event {

@@ -20,7 +20,7 @@ type Filter struct {
 
 // minSubstringSecretLen is the length below which a secret is redacted only as a whole word, because it could be part
 // of a harmless one.
-const shortSecret = 6
+const minSubstringSecretLen = 6
 
 // NewRedactor returns a Redactor that also removes the given secrets.
 func NewFilter(secrets ...string) Filter {
@@ -31,7 +31,7 @@ func NewFilter(secrets ...string) Filter {
 		case s == "":
 		case !utf8.ValidString(s):
 			f.raw = append(f.raw, s)
-		case len(s) < shortSecret:
+		case len(s) < minSubstringSecretLen:
 			all = append(all, `\b`+quoted+`\b`)
 		default:
 			all = append(all, quoted)
@@ -50,9 +50,9 @@ func NewFilter(secrets ...string) Filter {
 // A name suggests a secret if it contains one of secretWords or ends with one of secretSuffixes. The suffix rule
 // excludes words such as "passed".
 const (
-	secretWords = `password|passwd|passphrase|secret|token|(?:api|access|private)[_-]?key|bindpw|session|credential`
-	secretEnds  = `pass|pwd`
-	secretNames = `[\w.-]*(?:(?:` + secretWords + `)[\w.-]*|` + secretEnds + `)`
+	secretWords    = `password|passwd|passphrase|secret|token|(?:api|access|private)[_-]?key|bindpw|session|credential`
+	secretSuffixes = `pass|pwd`
+	secretNames    = `[\w.-]*(?:(?:` + secretWords + `)[\w.-]*|` + secretSuffixes + `)`
 	// A value is either a string in escaped quotes or a sequence of shell word pieces. Only the first piece may have
 	// whitespace or punctuation right after its opening quote. In later pieces, such a quote closes the string that
 	// surrounds the value.
@@ -61,7 +61,7 @@ const (
 )
 
 var (
-	secretName  = regexp.MustCompile(`(?i)authorization|cookie|` + secretWords + `|(?:` + secretEnds + `)$`)
+	secretName  = regexp.MustCompile(`(?i)authorization|cookie|` + secretWords + `|(?:` + secretSuffixes + `)$`)
 	secretField = regexp.MustCompile(`(?i)((?:authorization|cookie)\\?["']?\s*[:=])[^\r\n]*`) // the value extends to the end of the line
 	secretPair  = regexp.MustCompile(`(?i)(` + secretNames + `\\?["']?\s*[:=]\s*)` + secretValue)
 	secretFlag  = regexp.MustCompile(`(?i)((?:--?` + secretNames + `|\bbearer)\s+)` + secretValue)

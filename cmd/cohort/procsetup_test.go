@@ -15,7 +15,7 @@ import (
 )
 
 // The configured directory, user, umask and environment apply to sockets, daemons and scripts, also after an upgrade.
-func TestSettled(t *testing.T) {
+func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 	dir := t.TempDir()
 	app := filepath.Join(dir, "app")
 	for _, path := range []string{filepath.Dir(dir), dir, app} {
@@ -33,13 +33,13 @@ func TestSettled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	who, groups := os.Getuid(), ""
+	uid, groups := os.Getuid(), ""
 	ini := "[uwsgi]\nnode = one\ndata = data\nchdir = app\nenv = COLOUR=blue\numask = 027\nsocket = app.sock\nhttp-socket = h.sock\nchmod-socket = 660\n" +
 		"cache2 = name=c,items=10\ncgi = script\nhttp-socket-modifier1 = 9\nattach-daemon = ./daemon\n"
 	if os.Getuid() == 0 {
-		who, ini = 65534, ini+"uid = nobody\nadd-gid = 4321\nexec-as-root = id -u > first && chmod 666 first\nexec-as-user = id -u >> first\n"
+		uid, ini = 65534, ini+"uid = nobody\nadd-gid = 4321\nexec-as-root = id -u > first && chmod 666 first\nexec-as-user = id -u >> first\n"
 		groups = " 4321"
-		if err := os.Chown(app, who, -1); err != nil {
+		if err := os.Chown(app, uid, -1); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -54,40 +54,40 @@ func TestSettled(t *testing.T) {
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	startNode(t, dir, 1, 0)
-	if first, err := os.ReadFile(filepath.Join(app, "first")); os.Getuid() == 0 && string(first) != fmt.Sprintf("0\n%d\n", who) {
+	if first, err := os.ReadFile(filepath.Join(app, "first")); os.Getuid() == 0 && string(first) != fmt.Sprintf("0\n%d\n", uid) {
 		t.Errorf("at the start commands ran as %q, %v; want root and then the user", first, err)
 	}
-	look := func(when string) {
+	check := func(when string) {
 		t.Helper()
-		want := fmt.Sprintf("%d blue%s %s\n", who, groups, app)
+		want := fmt.Sprintf("%d blue%s %s\n", uid, groups, app)
 		eventually(t, "the daemon writes "+want, func() bool {
-			said, _ := os.ReadFile(filepath.Join(app, "said"))
-			return string(said) == want
+			output, _ := os.ReadFile(filepath.Join(app, "said"))
+			return string(output) == want
 		})
 		for _, name := range []string{"app.sock", "h.sock", "said"} {
 			info, err := os.Stat(filepath.Join(app, name))
 			if err != nil {
 				t.Fatal(when, err)
 			}
-			if is := info.Sys().(*syscall.Stat_t); int(is.Uid) != who || info.Mode().Perm() != map[bool]os.FileMode{true: 0o640, false: 0o660}[name == "said"] {
+			if is := info.Sys().(*syscall.Stat_t); int(is.Uid) != uid || info.Mode().Perm() != map[bool]os.FileMode{true: 0o640, false: 0o660}[name == "said"] {
 				t.Errorf("%s: %s belongs to %d and has %v", when, name, is.Uid, info.Mode())
 			}
 		}
 		cmd := exec.Command("curl", "-sS", "--unix-socket", filepath.Join(app, "h.sock"), "http://x/")
-		if out, err := cmd.CombinedOutput(); err != nil || string(out) != fmt.Sprintf("%d blue\n", who) {
+		if out, err := cmd.CombinedOutput(); err != nil || string(out) != fmt.Sprintf("%d blue\n", uid) {
 			t.Errorf("%s: the script returned %q, %v", when, out, err)
 		}
 	}
-	look("at first")
+	check("at first")
 	out, err := exec.Command(filepath.Join(dir, "cohort"), "upgrade", "--data", filepath.Join(dir, "data")).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "1 kept") {
 		t.Errorf("upgrade: %v\n%s", err, out)
 	}
-	look("after an upgrade")
+	check("after an upgrade")
 }
 
 // When root runs "cohort check", file access is checked as the user that the node will run as.
-func TestCheckReadsAsTheNode(t *testing.T) {
+func TestCheckUsesConfiguredUser(t *testing.T) {
 	if os.Getuid() != 0 {
 		testenv.Missing(t, "switching users requires root")
 	}

@@ -20,11 +20,11 @@ import (
 )
 
 // requestBuilder builds the HTTP request that delivers an event.
-type request func(ctx context.Context, e report.Event) (*http.Request, error)
+type requestBuilder func(ctx context.Context, e report.Event) (*http.Request, error)
 
 // httpActionParser returns the parser for a webhook alarm. The action name can double as the URL scheme: "https://..."
 // is short for "http:https://...".
-func toHTTP(scheme string, write func(t target, alarm string) request) func(string) (Spec, error) {
+func httpActionParser(scheme string, write func(t target, alarm string) requestBuilder) func(string) (Spec, error) {
 	return func(args string) (Spec, error) {
 		if strings.HasPrefix(args, "//") {
 			args = scheme + ":" + args
@@ -39,21 +39,21 @@ func toHTTP(scheme string, write func(t target, alarm string) request) func(stri
 		if _, err := http.NewRequest(t.options["method"], "http://host", nil); err != nil {
 			return Spec{}, fmt.Errorf("invalid HTTP method %q", t.options["method"])
 		}
-		_, password := t.login()
-		return t.poster(password, func(alarm string) request { return write(t, alarm) }), nil
+		_, password := t.credentials()
+		return t.httpSpec(password, func(alarm string) requestBuilder { return write(t, alarm) }), nil
 	}
 }
 
 // parseCurlAction parses uWSGI's curl action, which posts the plain message, or sends it by email for an SMTP URL.
-func toURL(args string) (Spec, error) {
+func parseCurlAction(args string) (Spec, error) {
 	address := strings.TrimPrefix(args, "url=")
 	if strings.HasPrefix(address, "smtp://") || strings.HasPrefix(address, "smtps://") {
-		return toMail("smtp")(args)
+		return mailActionParser("smtp")(args)
 	}
-	return toHTTP("http", postText)(args)
+	return httpActionParser("http", postText)(args)
 }
 
-func toAirbrake(args string) (Spec, error) {
+func parseAirbrakeAction(args string) (Spec, error) {
 	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl")
 	if err != nil {
 		return Spec{}, err
@@ -62,10 +62,10 @@ func toAirbrake(args string) (Spec, error) {
 	if err != nil {
 		return Spec{}, err
 	}
-	return t.tracked(tracker, cmp.Or(t.options["apikey"], t.url.Query().Get("key"))), nil
+	return t.trackerSpec(tracker, cmp.Or(t.options["apikey"], t.url.Query().Get("key"))), nil
 }
 
-func toSentry(args string) (Spec, error) {
+func parseSentryAction(args string) (Spec, error) {
 	t, err := parseTarget(args, "env")
 	if err != nil {
 		return Spec{}, err
@@ -74,24 +74,24 @@ func toSentry(args string) (Spec, error) {
 	if err != nil {
 		return Spec{}, err
 	}
-	return t.tracked(tracker, t.url.User.Username()), nil
+	return t.trackerSpec(tracker, t.url.User.Username()), nil
 }
 
-func (t target) tracked(tracker *report.Tracker, key string) Spec {
-	s := t.poster(key, func(string) request { return tracker.Request })
+func (t target) trackerSpec(tracker *report.Tracker, key string) Spec {
+	s := t.httpSpec(key, func(string) requestBuilder { return tracker.Request })
 	s.On = Errors()
 	return s
 }
 
 // postText builds requests whose body is the plain message, like uWSGI's alarm_curl.
-func postText(t target, _ string) request {
+func postText(t target, _ string) requestBuilder {
 	return func(ctx context.Context, e report.Event) (*http.Request, error) {
 		return t.request(ctx, "application/x-www-form-urlencoded", []byte(e.Line()))
 	}
 }
 
 // postJSON builds requests whose body is the whole event as JSON.
-func postJSON(t target, alarm string) request {
+func postJSON(t target, alarm string) requestBuilder {
 	return func(ctx context.Context, e report.Event) (*http.Request, error) {
 		body, err := json.Marshal(struct {
 			Alarm    string            `json:"alarm"`
@@ -121,21 +121,21 @@ func (t target) request(ctx context.Context, kind string, body []byte) (*http.Re
 		return nil, err
 	}
 	req.Header.Set("Content-Type", kind)
-	if user, password := t.login(); user != "" {
+	if user, password := t.credentials(); user != "" {
 		req.SetBasicAuth(user, password)
 	}
 	return req, nil
 }
 
 // httpSpec returns the Spec of an alarm that sends HTTP requests to t. newBuilder receives the name of the alarm.
-func (t target) poster(secret string, write func(alarm string) request) Spec {
-	return Spec{To: t.url.Host, secrets: []string{secret}, open: func(o outlet) tell {
+func (t target) httpSpec(secret string, newBuilder func(alarm string) requestBuilder) Spec {
+	return Spec{To: t.url.Host, secrets: []string{secret}, newSender: func(o senderDeps) sendFunc {
 		client := t.client(o)
-		request := write(o.name)
+		request := newBuilder(o.name)
 		return func(ctx context.Context, e report.Event) error {
 			req, err := request(ctx, e)
 			if err != nil {
-				return &refusal{err: err, final: true}
+				return &deliveryError{err: err, permanent: true}
 			}
 			req.Header.Set("User-Agent", "cohort/"+e.Version)
 			return post(client, req)
@@ -144,7 +144,7 @@ func (t target) poster(secret string, write func(alarm string) request) Spec {
 }
 
 // client returns an HTTP client for t. It disables keep-alives, because alarms are rare.
-func (t target) client(o outlet) *http.Client {
+func (t target) client(o senderDeps) *http.Client {
 	return &http.Client{
 		Timeout:       t.timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // most redirects would turn the POST into a GET
@@ -153,7 +153,7 @@ func (t target) client(o outlet) *http.Client {
 			DisableKeepAlives: true,
 			TLSClientConfig:   t.tls(),
 			DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				ctx, cancel := context.WithTimeout(ctx, t.connect)
+				ctx, cancel := context.WithTimeout(ctx, t.connectTimeout)
 				defer cancel()
 				return o.dial(ctx, network, addr)
 			},
@@ -162,48 +162,48 @@ func (t target) client(o outlet) *http.Client {
 }
 
 func (t target) tls() *tls.Config {
-	return &tls.Config{InsecureSkipVerify: t.says("ssl_insecure")} //nolint:gosec // requested by the operator
+	return &tls.Config{InsecureSkipVerify: t.boolOption("ssl_insecure")} //nolint:gosec // requested by the operator
 }
 
 // maxResponseBytes limits how much of a response body is read.
-const mostRead = 4 << 10
+const maxResponseBytes = 4 << 10
 
 // post sends req and returns an error unless the status is 2xx. Statuses below 500 are permanent failures, except 408
 // and 429.
 func post(client *http.Client, req *http.Request) error {
 	resp, err := client.Do(req)
 	if err != nil {
-		var told *url.Error
-		if errors.As(err, &told) { // url.Error includes the URL, which may be secret
-			err = told.Err
+		var urlErr *url.Error
+		if errors.As(err, &urlErr) { // url.Error includes the URL, which may be secret
+			err = urlErr.Err
 		}
 		return fmt.Errorf("send request to %s: %w", req.URL.Host, err)
 	}
 	defer resp.Body.Close()
-	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostRead)) // used only in the error message
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // used only in the error message
 	if resp.StatusCode/100 == 2 {
 		return nil
 	}
-	return &refusal{
-		err:   fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(said)),
-		wait:  waitFor(resp.Header, time.Now()),
-		final: resp.StatusCode < 500 && resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusRequestTimeout,
+	return &deliveryError{
+		err:        fmt.Errorf("%s responded with %s: %.200q", req.URL.Host, resp.Status, bytes.TrimSpace(body)),
+		retryAfter: retryAfter(resp.Header, time.Now()),
+		permanent:  resp.StatusCode < 500 && resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusRequestTimeout,
 	}
 }
 
 // maxRetryAfter caps the retry delay that a server can request.
-const longestWait = time.Hour
+const maxRetryAfter = time.Hour
 
 // retryAfter returns the delay requested by Retry-After or by Airbrake's or Sentry's rate limit header, or 0 if there
 // is none.
-func waitFor(h http.Header, now time.Time) time.Duration {
+func retryAfter(h http.Header, now time.Time) time.Duration {
 	limit, _, _ := strings.Cut(h.Get("X-Sentry-Rate-Limits"), ":")
 	for _, text := range []string{h.Get("Retry-After"), h.Get("X-RateLimit-Delay"), limit} {
 		if n, err := strconv.ParseFloat(text, 64); err == nil && n > 0 {
-			return time.Duration(min(n, longestWait.Seconds()) * float64(time.Second))
+			return time.Duration(min(n, maxRetryAfter.Seconds()) * float64(time.Second))
 		}
 		if at, err := http.ParseTime(text); err == nil && at.After(now) {
-			return min(at.Sub(now), longestWait)
+			return min(at.Sub(now), maxRetryAfter)
 		}
 	}
 	return 0

@@ -10,7 +10,7 @@ import (
 )
 
 // With two readers of one pipe, one often finds no data after poll. It must not block, so both return on cancellation.
-func TestFileOfTwo(t *testing.T) {
+func TestWatchFDDoesNotBlockWithSecondReader(t *testing.T) {
 	t.Parallel()
 	in, out, err := os.Pipe()
 	if err != nil {
@@ -18,7 +18,7 @@ func TestFileOfTwo(t *testing.T) {
 	}
 	defer in.Close()
 	defer out.Close()
-	s := New(parsed(t, "ops log:"), Deps{Log: slog.New(slog.DiscardHandler)})
+	s := New(parseConfig(t, "ops log:"), Deps{Log: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(t.Context())
 	var readers sync.WaitGroup
 	for range 2 {

@@ -24,7 +24,7 @@ import (
 )
 
 // listenNotifySocket creates a socket that stands in for systemd's NOTIFY_SOCKET.
-func serviceManager(t *testing.T) (conn *net.UnixConn, path string) {
+func listenNotifySocket(t *testing.T) (conn *net.UnixConn, path string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "sd") // t.TempDir may be too long for a socket path
 	if err != nil {
@@ -37,14 +37,14 @@ func serviceManager(t *testing.T) (conn *net.UnixConn, path string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	if err := conn.SetReadDeadline(time.Now().Add(2 * patience)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(2 * processTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return conn, path
 }
 
 // waitForNotification reads datagrams until one matches want.
-func hears(t *testing.T, conn *net.UnixConn, want string) {
+func waitForNotification(t *testing.T, conn *net.UnixConn, want string) {
 	t.Helper()
 	re := regexp.MustCompile(`(?m)` + want)
 	var all []string
@@ -60,8 +60,8 @@ func hears(t *testing.T, conn *net.UnixConn, want string) {
 }
 
 // Under a service manager, the node reports its state, serves on an inherited socket and keeps it across reloads.
-func TestServiceManager(t *testing.T) {
-	conn, path := serviceManager(t)
+func TestNodeNotifiesServiceManager(t *testing.T) {
+	conn, path := listenNotifySocket(t)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "node.ini")
 	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nroute-run = return:200\n"
@@ -102,7 +102,7 @@ func TestServiceManager(t *testing.T) {
 	}()
 	get := func(when string) {
 		t.Helper()
-		client := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
+		client := http.Client{Timeout: processTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 		resp, err := client.Get("http://" + web.Addr().String())
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)
@@ -112,24 +112,24 @@ func TestServiceManager(t *testing.T) {
 			t.Errorf("%s: %s", when, resp.Status)
 		}
 	}
-	hears(t, conn, `^READY=1$`)
+	waitForNotification(t, conn, `^READY=1$`)
 	get("at first")
-	hears(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
+	waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
 
 	for _, text := range []string{ini + "legion-scroll = l hello\n", ini + "no-such-option = 1\n"} {
 		write(text)
 		if err := cmd.Process.Signal(syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
-		hears(t, conn, `^RELOADING=1\nMONOTONIC_USEC=\d+\nWATCHDOG=1$`)
-		hears(t, conn, `^READY=1$`)
+		waitForNotification(t, conn, `^RELOADING=1\nMONOTONIC_USEC=\d+\nWATCHDOG=1$`)
+		waitForNotification(t, conn, `^READY=1$`)
 		get("after a reload")
-		hears(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
+		waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=1 of 1 node up, lord of l$`)
 	}
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	hears(t, conn, `^STOPPING=1$`)
+	waitForNotification(t, conn, `^STOPPING=1$`)
 	err = cmd.Wait()
 	if ended = true; err != nil {
 		t.Errorf("the node exited with %v", err)
@@ -137,22 +137,22 @@ func TestServiceManager(t *testing.T) {
 }
 
 // The watchdog is pinged only after a successful status request.
-func TestWatchdogOfANodeThatHangs(t *testing.T) {
-	conn, path := serviceManager(t)
-	s := service{socket: path, watchdog: 3 * time.Millisecond}
+func TestWatchdogSkipsPingWhenNodeHangs(t *testing.T) {
+	conn, path := listenNotifySocket(t)
+	s := serviceNotifier{socket: path, watchdog: 3 * time.Millisecond}
 	ctx, cancel := context.WithCancel(t.Context())
-	asked := 0
-	s.attend(ctx, func(context.Context) (api.Status, error) {
-		switch asked++; {
-		case asked < 4:
+	calls := 0
+	s.runWatchdog(ctx, func(context.Context) (api.Status, error) {
+		switch calls++; {
+		case calls < 4:
 			return api.Status{}, errors.New("no answer")
-		case asked == 5:
+		case calls == 5:
 			cancel()
 		}
 		return api.Status{Draining: true}, nil
-	}, &logs{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
-	s.tell("the end")
-	hears(t, conn, `^WATCHDOG=1\nSTATUS=0 of 0 nodes up, draining$`)
+	}, &nodeLogs{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	s.notify("the end")
+	waitForNotification(t, conn, `^WATCHDOG=1\nSTATUS=0 of 0 nodes up, draining$`)
 	b := make([]byte, 100)
 	if n, err := conn.Read(b); err != nil || string(b[:n]) != "the end" {
 		t.Errorf("want one ping for the one successful status request; the next datagram is %q, %v", b[:n], err)
@@ -160,7 +160,7 @@ func TestWatchdogOfANodeThatHangs(t *testing.T) {
 }
 
 // The example unit passes systemd-analyze and has the settings that a node needs.
-func TestServiceUnit(t *testing.T) {
+func TestExampleSystemdUnitIsValid(t *testing.T) {
 	text, err := os.ReadFile("../../examples/cohort.service")
 	if err != nil {
 		t.Fatal(err)

@@ -17,51 +17,51 @@ import (
 )
 
 // shutdownWatcher cancels a context when the process receives a shutdown signal.
-type endings struct {
-	which   []os.Signal
-	signals chan os.Signal
-	off     sync.Once
-	seen    chan struct{} // closed when the watching goroutine has exited
-	asked   bool          // a signal was received; valid once done is closed
+type shutdownWatcher struct {
+	watched   []os.Signal
+	signals   chan os.Signal
+	closeOnce sync.Once
+	done      chan struct{} // closed when the watching goroutine has exited
+	signaled  bool          // a signal was received; valid once done is closed
 }
 
-type endingsKey struct{}
+type shutdownWatcherKey struct{}
 
 // watchShutdownSignals returns a context that the first of the signals cancels. A second signal kills the process
 // immediately, as shell users expect.
-func untilAsked(ctx context.Context, which []os.Signal) (context.Context, *endings) {
+func watchShutdownSignals(ctx context.Context, signals []os.Signal) (context.Context, *shutdownWatcher) {
 	ctx, cancel := context.WithCancel(ctx)
-	e := &endings{which: which, signals: make(chan os.Signal, 1), seen: make(chan struct{})}
-	signal.Notify(e.signals, which...)
+	e := &shutdownWatcher{watched: signals, signals: make(chan os.Signal, 1), done: make(chan struct{})}
+	signal.Notify(e.signals, signals...)
 	go func() {
-		defer close(e.seen)
+		defer close(e.done)
 		defer cancel()
-		if _, e.asked = <-e.signals; e.asked {
+		if _, e.signaled = <-e.signals; e.signaled {
 			signal.Stop(e.signals)
 		}
 	}()
-	return context.WithValue(ctx, endingsKey{}, e), e
+	return context.WithValue(ctx, shutdownWatcherKey{}, e), e
 }
 
 // stop stops watching and reports whether a signal was received. Later signals have their default effect and kill the
 // process.
-func (e *endings) last() bool {
-	for patience := 100; patience > 0 && pending("/proc/self/status", "ShdPnd", e.which...); patience-- {
+func (e *shutdownWatcher) stop() bool {
+	for attempts := 100; attempts > 0 && isSignalPending("/proc/self/status", "ShdPnd", e.watched...); attempts-- {
 		time.Sleep(time.Millisecond) // a signal is pending, but the thread that will handle it is waiting for a CPU
 	}
 	signal.Stop(e.signals) // returns after in-flight signals have been delivered
-	e.off.Do(func() { close(e.signals) })
-	<-e.seen
-	return e.asked
+	e.closeOnce.Do(func() { close(e.signals) })
+	<-e.done
+	return e.signaled
 }
 
 // stopBeforeExec is like stop, but guarantees that no signal is lost across a following exec. It restores the kernel's
 // default action, so that a later signal kills the process before or after the exec. It then waits for all threads to
 // finish their signal handlers, because exec would destroy a thread that has dequeued a signal but not yet handled it.
-func (e *endings) leave() (asked bool) {
-	asked = e.last()
-	for _, s := range e.which {
-		byDefault(s.(syscall.Signal))
+func (e *shutdownWatcher) stopBeforeExec() (signaled bool) {
+	signaled = e.stop()
+	for _, s := range e.watched {
+		restoreDefaultAction(s.(syscall.Signal))
 	}
 	// A thread handles its signals one at a time, so once it has dequeued the probe it has finished any earlier
 	// handler. SIGURG is harmless: the runtime uses it for preemption.
@@ -73,22 +73,22 @@ func (e *endings) leave() (asked bool) {
 		}
 	}
 	for _, t := range threads {
-		for patience := 100; patience > 0 && pending(t+"/status", "SigPnd", probe); patience-- {
+		for attempts := 100; attempts > 0 && isSignalPending(t+"/status", "SigPnd", probe); attempts-- {
 			time.Sleep(time.Millisecond)
 		}
 	}
-	return asked
+	return signaled
 }
 
 // restoreDefaultAction sets a signal's disposition to SIG_DFL. os/signal cannot do that, because the runtime keeps its
 // handler for fatal signals.
-func byDefault(s syscall.Signal) {
+func restoreDefaultAction(s syscall.Signal) {
 	var action [4]uint64 // the kernel's struct sigaction; a zero handler is SIG_DFL
 	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&action)), 0, 8, 0, 0)
 }
 
 // isSignalPending reports whether any of the signals is in the named pending set of a /proc status file (proc(5)).
-func pending(status, set string, signals ...os.Signal) bool {
+func isSignalPending(status, set string, signals ...os.Signal) bool {
 	text, err := os.ReadFile(status)
 	if err != nil {
 		return false
@@ -101,7 +101,7 @@ func pending(status, set string, signals ...os.Signal) bool {
 
 // shutdownSignals returns the signals that cancel a subcommand. They include SIGHUP unless it is ignored, as under
 // nohup. "cohort run" uses nodeShutdownSignals instead, because it reloads on SIGHUP.
-func endSignals() []os.Signal {
+func shutdownSignals() []os.Signal {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) {
 		signals = append(signals, syscall.SIGHUP)

@@ -10,39 +10,39 @@ import (
 )
 
 // rawLineKey is the log attribute that holds a preformatted line: an access log entry or a line of daemon output.
-const quoted = "line"
+const rawLineKey = "line"
 
 // WrapLogHandler returns a handler that passes records to the given handler and raises the alarms of matching log
 // rules. A record with a "line" attribute is matched by that attribute alone. Other records are matched in slog's text
 // format, without the timestamp.
-func (s *System) Listen(to slog.Handler) slog.Handler {
+func (s *System) Listen(next slog.Handler) slog.Handler {
 	if len(s.cfg.Lines) == 0 {
-		return to
+		return next
 	}
-	lines := &lines{s}
-	text := slog.NewTextHandler(lines, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+	matcher := &logMatcher{s}
+	text := slog.NewTextHandler(matcher, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 		if len(groups) == 0 && a.Key == slog.TimeKey {
 			return slog.Attr{}
 		}
 		return a
 	}})
-	return ear{to, text, lines}
+	return logHook{next, text, matcher}
 }
 
 // logHook is a slog.Handler that also matches each record against the log rules.
-type ear struct {
+type logHook struct {
 	slog.Handler              // the wrapped handler
 	text         slog.Handler // formats records and writes them to matcher
-	lines        *lines
+	matcher      *logMatcher
 }
 
-func (e ear) Handle(ctx context.Context, r slog.Record) error {
+func (e logHook) Handle(ctx context.Context, r slog.Record) error {
 	err := e.Handler.Handle(ctx, r)
 	whole := true
 	r.Attrs(func(a slog.Attr) bool {
-		if a.Key == quoted {
+		if a.Key == rawLineKey {
 			whole = false
-			e.lines.hear(a.Value.String())
+			e.matcher.match(a.Value.String())
 		}
 		return whole
 	})
@@ -52,23 +52,23 @@ func (e ear) Handle(ctx context.Context, r slog.Record) error {
 	return err
 }
 
-func (e ear) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return ear{e.Handler.WithAttrs(attrs), e.text.WithAttrs(attrs), e.lines}
+func (e logHook) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return logHook{e.Handler.WithAttrs(attrs), e.text.WithAttrs(attrs), e.matcher}
 }
 
-func (e ear) WithGroup(name string) slog.Handler {
-	return ear{e.Handler.WithGroup(name), e.text.WithGroup(name), e.lines}
+func (e logHook) WithGroup(name string) slog.Handler {
+	return logHook{e.Handler.WithGroup(name), e.text.WithGroup(name), e.matcher}
 }
 
 // logMatcher is a writer that raises alarms for the lines that match a log rule.
-type lines struct{ system *System }
+type logMatcher struct{ system *System }
 
-func (l *lines) Write(line []byte) (int, error) {
-	l.hear(string(bytes.TrimSuffix(line, []byte("\n"))))
+func (l *logMatcher) Write(line []byte) (int, error) {
+	l.match(string(bytes.TrimSuffix(line, []byte("\n"))))
 	return len(line), nil
 }
 
-func (l *lines) hear(line string) {
+func (l *logMatcher) match(line string) {
 	var done []string // alarms that this line has already raised, or is exempt from
 	for _, rule := range l.system.cfg.Lines {
 		if !rule.Pattern.MatchString(line) {

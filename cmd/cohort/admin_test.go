@@ -12,13 +12,13 @@ import (
 )
 
 // None of the sockets has a listener, so the error shows which data directory was selected.
-func TestNodeThatIsMeant(t *testing.T) {
+func TestDialSelectsDataDirectory(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("COHORT_DATA", "")
 	service := t.TempDir()
-	asked := func(want string) {
+	expectError := func(want string) {
 		t.Helper()
-		c := &client{service: service}
+		c := &cli{fallbackDir: service}
 		node, err := c.dial()
 		if err == nil {
 			_, err = node.Status(t.Context())
@@ -36,16 +36,16 @@ func TestNodeThatIsMeant(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	asked(" or in " + service + ": specify its data directory with --data DIR")
+	expectError(" or in " + service + ": specify its data directory with --data DIR")
 	socket(service)
-	asked("data in " + service)
+	expectError("data in " + service)
 	socket("cohort-data/n1")
-	asked("data in cohort-data/n1")
+	expectError("data in cohort-data/n1")
 	t.Setenv("COHORT_DATA", "elsewhere")
-	asked("data in elsewhere")
+	expectError("data in elsewhere")
 }
 
-func TestNoPasswordsInAStatus(t *testing.T) {
+func TestLogStatusRedactsPasswords(t *testing.T) {
 	var log bytes.Buffer
 	logStatus(slog.New(slog.NewTextHandler(&log, nil)), api.Status{
 		Crons: []api.Cron{{Name: "job", Command: "PGPASSWORD=hunter2 job --token hunter2"}},

@@ -17,11 +17,11 @@ import (
 
 // notifyInterval is how often the status is sent to the service manager, unless its watchdog requires a shorter
 // interval.
-const tellEvery = 5 * time.Second
+const notifyInterval = 5 * time.Second
 
 // serviceNotifier sends state changes to the service manager that started this process, using the sd_notify(3)
 // protocol.
-type service struct {
+type serviceNotifier struct {
 	socket   string        // NOTIFY_SOCKET; empty if there is no service manager
 	watchdog time.Duration // the manager kills the process after this long without a ping; 0 if disabled
 	env      []string      // names and values to restore for the new binary in an upgrade
@@ -29,8 +29,8 @@ type service struct {
 
 // newServiceNotifier reads the sd_notify environment variables and unsets them, so that child processes do not inherit
 // them.
-func findService() service {
-	s := service{socket: os.Getenv("NOTIFY_SOCKET")}
+func newServiceNotifier() serviceNotifier {
+	s := serviceNotifier{socket: os.Getenv("NOTIFY_SOCKET")}
 	usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
 	if pid := os.Getenv("WATCHDOG_PID"); err == nil && usec > 0 && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
 		s.watchdog = time.Duration(usec) * time.Microsecond
@@ -45,14 +45,14 @@ func findService() service {
 }
 
 // restoreEnv sets the sd_notify environment variables again, for the new binary in an upgrade.
-func (s service) back() {
+func (s serviceNotifier) restoreEnv() {
 	for pair := range slices.Chunk(s.env, 2) {
 		os.Setenv(pair[0], pair[1]) //nolint:errcheck // the name and value came from the environment
 	}
 }
 
 // notify sends lines in one datagram. It ignores errors, because the node works without a service manager.
-func (s service) tell(lines ...string) {
+func (s serviceNotifier) notify(lines ...string) {
 	if s.socket == "" {
 		return
 	}
@@ -67,27 +67,27 @@ func (s service) tell(lines ...string) {
 
 // notifyReloading announces a reload, which READY=1 completes. It also pings the watchdog, because no pings are sent
 // during the upgrade.
-func (s service) reloading() {
+func (s serviceNotifier) notifyReloading() {
 	var now unix.Timespec
 	unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) //nolint:errcheck // this clock always exists
-	s.tell("RELOADING=1", fmt.Sprintf("MONOTONIC_USEC=%d", now.Nano()/1000), "WATCHDOG=1")
+	s.notify("RELOADING=1", fmt.Sprintf("MONOTONIC_USEC=%d", now.Nano()/1000), "WATCHDOG=1")
 }
 
 // runWatchdog periodically sends the node's status and a watchdog ping until ctx is done. getStatus must use the admin
 // socket as other clients do, so that a node that has stopped responding to them counts as hung.
-func (s service) attend(ctx context.Context, ask func(context.Context) (api.Status, error), log *logs) {
+func (s serviceNotifier) runWatchdog(ctx context.Context, getStatus func(context.Context) (api.Status, error), log *nodeLogs) {
 	if s.socket == "" {
 		return
 	}
-	every := tellEvery
+	every := notifyInterval
 	if s.watchdog > 0 {
 		every = min(every, s.watchdog/3)
 	}
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
-		asked, cancel := context.WithTimeout(ctx, every)
-		status, err := ask(asked)
+		reqCtx, cancel := context.WithTimeout(ctx, every)
+		status, err := getStatus(reqCtx)
 		cancel()
 		switch {
 		case ctx.Err() != nil:
@@ -95,7 +95,7 @@ func (s service) attend(ctx context.Context, ask func(context.Context) (api.Stat
 		case err != nil:
 			log.Warn("status self-check failed; skipping the systemd watchdog ping", "err", err)
 		default:
-			s.tell("WATCHDOG=1", "STATUS="+inShort(status))
+			s.notify("WATCHDOG=1", "STATUS="+statusSummary(status))
 		}
 		select {
 		case <-tick.C:
@@ -106,14 +106,14 @@ func (s service) attend(ctx context.Context, ask func(context.Context) (api.Stat
 }
 
 // statusSummary returns a one-line status for the service manager.
-func inShort(s api.Status) string {
+func statusSummary(s api.Status) string {
 	alive := 0
 	for _, m := range s.Members {
 		if m.Alive {
 			alive++
 		}
 	}
-	parts := []string{fmt.Sprintf("%d of %s up", alive, counted(len(s.Members), "node"))}
+	parts := []string{fmt.Sprintf("%d of %s up", alive, pluralize(len(s.Members), "node"))}
 	for _, l := range s.Legions {
 		switch {
 		case l.IsLord:
