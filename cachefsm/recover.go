@@ -22,10 +22,10 @@ type Files struct {
 // LogPosition describes the end of a group's stored log. Among surviving nodes, the one with the highest term, and then
 // the highest index, has every write that was acknowledged while it was reachable.
 type Standing struct {
-	Index  uint64   `json:"index"`  // index of the last entry, committed or not
-	Term   uint64   `json:"term"`   // term of the last entry
-	Voters []string `json:"voters"` // names of the voters
-	Others []string `json:"others"` // names of the nonvoters
+	Index  uint64   `json:"index"`      // index of the last entry, committed or not
+	Term   uint64   `json:"term"`       // term of the last entry
+	Voters []string `json:"voters"`     // names of the voters
+	Others []string `json:"non_voters"` // names of the nonvoters
 }
 
 // OpenOffline opens the stores in o.Dir and detects the log backend. It uses only the options Name, ID, Dir,

@@ -119,12 +119,12 @@ func TestBackup(t *testing.T) {
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	epoch := c.epoch(n1)
 	file := filepath.Join(c.dir, "backup.tar")
-	c.wants(0, "bytes, of node n2", "backup", file, "--data", n2.data)
-	c.wants(1, "there already", "backup", file, "--data", n2.data)
+	c.wants(0, "bytes from node n2", "backup", file, "--data", n2.data)
+	c.wants(1, "already exists", "backup", file, "--data", n2.data)
 	n1.kill()
 	n3.kill()
 	c.wants(4, "--stale", "backup", file+".2", "--data", n2.data)
-	c.wants(0, "of node n2", "backup", file+".2", "--stale", "--data", n2.data)
+	c.wants(0, "from node n2", "backup", file+".2", "--stale", "--data", n2.data)
 	n2.kill()
 	c.wants(1, "not empty", "restore", file, "--data", n2.data)
 	for _, p := range c.nodes {
@@ -141,7 +141,7 @@ func TestBackup(t *testing.T) {
 	c.wants(1, "SHA-256", "restore", file+".bad", "--data", n2.data)
 	write(t, file+".bad", string(bad[:len(bad)/3]))
 	c.wants(1, "cohort: ", "restore", file+".bad", "--data", n2.data)
-	c.wants(0, "restored from what node n2 had", "restore", file, "--data", n2.data)
+	c.wants(0, "restored from the backup of node n2", "restore", file, "--data", n2.data)
 	c.goesOn(n2, epoch, n1, n3)
 }
 

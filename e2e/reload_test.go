@@ -75,7 +75,7 @@ func TestReload(t *testing.T) {
 	line := "node.ini:" + strconv.Itoa(strings.Count(ini, "\n")+1)
 	until(t, "the log says what is wrong", func() bool {
 		log := lord.log.String()
-		return strings.Contains(log, "not reloaded") && strings.Contains(log, "nothing was changed") && strings.Contains(log, line)
+		return strings.Contains(log, "failed to reload configuration") && strings.Contains(log, "nothing was changed") && strings.Contains(log, line)
 	})
 	after := c.whole(lord)
 	if stays("after an ini with a mistake", after); after.Upgrade.Count != 2 || scroll() != "later" {

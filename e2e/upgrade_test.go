@@ -374,7 +374,7 @@ func TestUpgradeCannotTakeOver(t *testing.T) {
 		until(t, "the strongest rules", func() bool { return c.lord() == lord })
 		before := c.whole(lord)
 		u, out, code := lord.upgrade(imposter(t, mode))
-		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not take over") {
+		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not resume") {
 			t.Errorf("%s: upgrade ended with %d: %s; want 1 and a new start", mode, code, out)
 		}
 		c.ready()

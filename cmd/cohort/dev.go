@@ -46,7 +46,7 @@ data.`,
 			return d.run(cmd.Context())
 		},
 	}
-	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "delay before a killed node restarts")
+	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "restart delay for a killed node")
 	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "include debug messages in the logs")
 	cmd.SetHelpTemplate(`{{.Long}}
 
