@@ -2,8 +2,9 @@ package router
 
 import "strings"
 
-// Quality is how much a client wants a content coding, in thousandths; 0 is not at all. header is its
-// Accept-Encoding (RFC 9110, 12.5.3). Without one any coding will do.
+// EncodingQuality returns the q-value that an Accept-Encoding header assigns to a content coding, in thousandths; 0
+// means not acceptable (RFC 9110, section 12.5.3). present reports whether the request has the header. If it does not,
+// every coding is acceptable.
 func Quality(header string, given bool, coding string) int {
 	if !given {
 		return 1000
@@ -31,7 +32,7 @@ func Quality(header string, given bool, coding string) int {
 	return max(star, 0)
 }
 
-// quality reads ";q=0.5". What is not a quality counts as 1, as if it were not there.
+// parseQValue parses the q parameter, as in ";q=0.5", in thousandths. A missing or invalid value counts as 1000.
 func quality(params string) int {
 	for param := range strings.SplitSeq(params, ";") {
 		name, value, ok := strings.Cut(param, "=")

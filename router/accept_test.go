@@ -39,14 +39,14 @@ func FuzzQuality(f *testing.F) {
 	f.Add("gzip;q=0.5, *;q=0", "gzip")
 	f.Fuzz(func(t *testing.T, header, coding string) {
 		if strings.ContainsFunc(header+coding, func(c rune) bool { return c > unicode.MaxASCII }) {
-			return // there are two small forms of some letters, which are equal
+			return // some Unicode letters have two lower-case forms that compare equal
 		}
 		q := Quality(header, true, coding)
 		if q < 0 || q > 1000 {
 			t.Errorf("Quality(%q, %q) = %d", header, coding, q)
 		}
 		if q > 0 && coding != "gzip" && coding != "identity" && !strings.Contains(header, "*") && !strings.Contains(strings.ToLower(header), strings.ToLower(coding)) {
-			t.Errorf("Quality(%q, %q) = %d, and nobody asked for it", header, coding, q)
+			t.Errorf("Quality(%q, %q) = %d, but the header does not list that coding", header, coding, q)
 		}
 	})
 }

@@ -7,19 +7,20 @@ import (
 	"strings"
 )
 
-// offer is what a rule lets those before it know.
+// publishedValue is a value that a rule published with RuleScope.Publish, with the rule's index and test.
 type offer struct {
 	index  int
 	passes func(*Request) bool
 	what   any
 }
 
-// Offer lets the rules before this one, in the same table, find what: see Ahead.
+// Publish attaches a value to this rule, so that other code can inspect the rule without running it. Earlier rules of
+// the same chain find it with PublishedAfter, and other callers with [Router.Published]. A rule has at most one value.
 func (s *Scope) Offer(what any) { s.offered = what }
 
-// Ahead gives what the rules behind this one Offer, as far as the request passes their tests the way it is now.
-// Jumps in between are not followed. It is to be called while rules are compiled, and what it returns only by
-// requests.
+// PublishedAfter returns a function that iterates over the values published by later rules of the same chain whose
+// tests the request currently passes. Jumps are not followed. Call PublishedAfter at compile time, and the returned
+// function only while handling a request.
 func (s *Scope) Ahead() func(*Request) iter.Seq[any] {
 	c, index := s.chain, s.index
 	return func(r *Request) iter.Seq[any] {
@@ -33,9 +34,9 @@ func (s *Scope) Ahead() func(*Request) iter.Seq[any] {
 	}
 }
 
-// Offered gives what the rules of the table route Offer, each with its place, in their order. With a request it is
-// only those whose test the request passes as it comes: what rules before would change of it, and where they would
-// lead it, does not count.
+// Published iterates over the values published by the rules of the route chain, in order, each with its rule's
+// file:line. If req is not nil, it yields only the rules whose test req passes. No actions run, so rewrites and jumps
+// by earlier rules are not taken into account.
 func (t *Router) Offered(req *http.Request) iter.Seq2[string, any] {
 	return func(yield func(where string, what any) bool) {
 		r := new(Request)
@@ -51,14 +52,14 @@ func (t *Router) Offered(req *http.Request) iter.Seq2[string, any] {
 	}
 }
 
-// noAnswer is the ResponseWriter of a request that nobody sent.
+// nopResponseWriter discards the response. It is used to evaluate rule tests without serving a request.
 type noAnswer struct{}
 
 func (noAnswer) Header() http.Header         { return http.Header{} }
 func (noAnswer) Write(b []byte) (int, error) { return len(b), nil }
 func (noAnswer) WriteHeader(int)             {}
 
-// passesTest is whether a request passes the test of a rule, without a trace of having been asked.
+// passesTest returns a function that evaluates a rule's test without changing the request's capture groups.
 func passesTest(test Condition, want bool) func(*Request) bool {
 	if test == nil {
 		return func(*Request) bool { return true }
@@ -71,8 +72,9 @@ func passesTest(test Condition, want bool) func(*Request) bool {
 	}
 }
 
-// Unsee takes request headers away before any rule or handler of the router sees them, in whatever case they
-// are written, and with _ in place of -. Rules can set their variables, such as HTTP_REMOTE_USER, all the same.
+// StripHeaders makes the router remove the given headers from every request before any rule or handler runs, even if
+// this rule does not match. Names are compared case-insensitively, and "_" equals "-". Rules can still set the
+// corresponding variables, such as HTTP_REMOTE_USER.
 func (s *Scope) Unsee(headers ...string) {
 	s.unseen = append(s.unseen, headers...)
 }
@@ -88,7 +90,7 @@ func (t *Router) hide(head http.Header) {
 	}
 }
 
-// sameHeader compares as a back end might that makes variables of headers: - and _ are one, and so is the case.
+// sameHeader reports whether two header names map to the same CGI variable: case is ignored, and "_" equals "-".
 func sameHeader(a, b string) bool {
 	return len(a) == len(b) && strings.EqualFold(strings.ReplaceAll(a, "_", "-"), strings.ReplaceAll(b, "_", "-"))
 }

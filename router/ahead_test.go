@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Rules find what those behind them offer to this request, and their own groups are as they were.
+// A rule sees the values published by later rules that match the request, and keeps its own capture groups.
 func TestAhead(t *testing.T) {
 	var ahead func(*Request) iter.Seq[any]
 	menu := Core().With(Menu{Actions: map[string]Builder{
@@ -25,10 +25,10 @@ func TestAhead(t *testing.T) {
 					found = append(found, what)
 				}
 				if want := []any{"run", "match", "if", "last"}; !slices.Equal(found, want) {
-					t.Errorf("ahead are %v, want %v", found, want)
+					t.Errorf("PublishedAfter yields %v, want %v", found, want)
 				}
 				for range ahead(r) {
-					break // as with any sequence
+					break // the iterator must support early exit
 				}
 				if got := group.Expand(r); got != "ath" {
 					t.Errorf("the rule's group is %q, want ath", got)
@@ -56,7 +56,7 @@ func TestAhead(t *testing.T) {
 	}
 	w := httptest.NewRecorder()
 	if s.ServeHTTP(w, httptest.NewRequest("GET", "/path", nil)); w.Code != 200 {
-		t.Errorf("the answer is %d", w.Code)
+		t.Errorf("status = %d, want 200", w.Code)
 	}
 }
 
@@ -83,11 +83,11 @@ func TestUnsee(t *testing.T) {
 	}
 }
 
-// What rules offer is found from outside too, by the requests that would come to them.
+// Router.Published yields the values of the route rules whose test a request passes.
 func TestOffered(t *testing.T) {
 	menu := Core().With(Menu{Actions: map[string]Builder{"offer": func(args string, s *Scope) (Action, error) {
 		s.Offer(args)
-		return func(*Request) Verdict { t.Error("a rule runs"); return Next }, nil
+		return func(*Request) Verdict { t.Error("an action ran"); return Next }, nil
 	}}})
 	rule := func(table, where string, kind Kind, test, action string) Rule {
 		return Rule{Table: table, Kind: kind, Test: test, Action: action, Where: where}
@@ -114,10 +114,10 @@ func TestOffered(t *testing.T) {
 			got += where + " " + what.(string) + " "
 		}
 		if got != want {
-			t.Errorf("to %q are offered %q, want %q", url, got, want)
+			t.Errorf("Published(%q) = %q, want %q", url, got, want)
 		}
 	}
 	for range s.Offered(nil) {
-		break // as with any sequence
+		break // the iterator must support early exit
 	}
 }

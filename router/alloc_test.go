@@ -1,4 +1,4 @@
-// The race detector allocates, so these are not for it: `make test` runs them without.
+// The race detector allocates, so these tests are excluded from race builds. `make test` runs them.
 
 //go:build !race
 
@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// passing are rules that do not match the request of passingRequest, one of each kind.
+// nonMatchingRules has one rule of each kind, none of which matches sampleRequest.
 var passing = []string{
 	"route = ^/other/(.*)$ addvar:X=$1",
 	"route = ^/nomatch$ addvar:X=$0",
@@ -49,7 +49,7 @@ func passingRequest() *http.Request {
 	return req
 }
 
-// nowhere is a ResponseWriter that costs nothing.
+// discardWriter is a ResponseWriter that does not allocate.
 type nowhere struct{ head http.Header }
 
 func (n *nowhere) Header() http.Header               { return n.head }
@@ -57,7 +57,7 @@ func (n *nowhere) WriteHeader(int)                   {}
 func (n *nowhere) Write(p []byte) (int, error)       { return len(p), nil }
 func (n *nowhere) WriteString(s string) (int, error) { return len(s), nil }
 
-// A rule that does not match leaves no garbage.
+// A rule that does not match does not allocate.
 func TestPassingRulesAllocateNothing(t *testing.T) {
 	allocs := func(lines ...string) float64 {
 		site := compiledRouter(t, Core(), lines...)
@@ -99,7 +99,7 @@ func BenchmarkRules(b *testing.B) {
 	}
 }
 
-// benchRules reports the time for one request.
+// benchRules measures the time per request.
 func benchRules(b *testing.B, lines []string) {
 	site := compiledRouter(b, Core(), lines...)
 	req, w := passingRequest(), &nowhere{http.Header{}}

@@ -14,35 +14,35 @@ import (
 	"time"
 )
 
-// answer is the answer under construction. Its head stays open until the first byte of the body has come
-// through all filters, so rules, handlers and filters can still change it.
+// responseState is the response being built. The headers are not sent until the first body byte has passed through all
+// filters, so rules, handlers and filters can change them until then.
 type answer struct {
 	w       http.ResponseWriter
-	status  int // 0 until somebody chose one
+	status  int // 0 until a status is set
 	phrase  string
-	size    int64      // bytes of the body that left
-	dropped []string   // delheader:
-	added   []variable // addheader:, sent after all others
-	length  int64      // forcecl: this is the Content-Length, whatever else is said; below 0 nothing is forced
-	bare    bool       // disableheaders:
+	size    int64      // body bytes written to the client
+	dropped []string   // headers to remove, from delheader:
+	added   []variable // headers to append after all others, from addheader:
+	length  int64      // Content-Length forced by forcecl:, or negative if none
+	bare    bool       // set by disableheaders:
 
 	filters []Filter
-	broken  error // why a filter could not do its work
+	broken  error // first error returned by a filter
 
 	headed    bool // a handler called WriteHeader
-	sent      bool // the head is on its way
-	gone      bool // the client does not take any more
-	silent    bool // what is written from now on is dropped: rules answered in its place, or it is over
-	erring    bool // error rules are running
-	responded bool // response rules ran, or are running
+	sent      bool // the headers were passed to w
+	gone      bool // a write to the client failed
+	silent    bool // discard further output: a rule replaced the response, or it is complete
+	erring    bool // the error rules are running
+	responded bool // the response rules have started
 }
 
-// phraser is a ResponseWriter of HTTP/1, where the text behind the status can be chosen.
+// reasonPhraseSetter is implemented by HTTP/1 ResponseWriters that support a custom reason phrase in the status line.
 type phraser interface{ SetPhrase(phrase string) }
 
 func (a *answer) begin(w http.ResponseWriter) { a.w, a.length = w, -1 }
 
-// room is an empty answer that keeps what a took from the heap.
+// recycled returns an empty responseState that reuses the slices of the receiver.
 func (a *answer) room() answer {
 	a.discard()
 	clear(a.dropped)
@@ -50,19 +50,23 @@ func (a *answer) room() answer {
 	return answer{dropped: a.dropped[:0], added: a.added[:0], filters: a.filters}
 }
 
-// Error is why a rule could not be carried out, with the status that says so to a client.
+// StatusError is an error with an HTTP status. Pass it to [Request.Fail] to choose the status that the client receives.
+// Err is logged but never sent to the client, and must not be nil.
 type Error struct {
 	Status     int
-	RetryAfter time.Duration // 0 says nothing
+	RetryAfter time.Duration // sent as Retry-After, rounded up to whole seconds; 0 omits the header
 	Err        error
 }
 
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// Fail ends the request where uWSGI would close the connection without a byte: with the status of an Error,
-// with 413 for a body that is too long, 504 for one that took too long, else 500. The client sees the status;
-// the log sees the cause.
+// Fail logs err, replaces the response with an error response and returns Break, so an action can end with "return
+// r.Fail(err)". The client does not see the text of err.
+//
+// The status is 413 for an [http.MaxBytesError], that of a [StatusError], 504 for [context.DeadlineExceeded], and
+// otherwise 500. Any 5xx status becomes 504 if the request has timed out. If the headers were already sent, Fail only
+// logs the error; see Abort.
 func (r *Request) Fail(err error) Verdict {
 	late := r.overdue() != nil
 	r.router.failed(r, err)
@@ -71,12 +75,12 @@ func (r *Request) Fail(err error) Verdict {
 	}
 	status, wait := statusOf(err)
 	if late {
-		r.Deadline(0) // rules that say so may need time
+		r.Deadline(0) // clear the timeout, so that the error rules can run
 		if status >= http.StatusInternalServerError {
 			status, wait = http.StatusGatewayTimeout, 0
 		}
 	}
-	r.discard() // of half an answer
+	r.discard() // drop any partial body held by filters
 	r.size, r.headed = 0, false
 	r.Head(status, "")
 	if wait > 0 {
@@ -87,7 +91,7 @@ func (r *Request) Fail(err error) Verdict {
 	return Break
 }
 
-// statusOf is the one place that turns errors into statuses.
+// statusOf maps an error to an HTTP status and a Retry-After delay.
 func statusOf(err error) (status int, retryAfter time.Duration) {
 	var long *http.MaxBytesError
 	if errors.As(err, &long) {
@@ -103,8 +107,9 @@ func statusOf(err error) (status int, retryAfter time.Duration) {
 	return http.StatusInternalServerError, 0
 }
 
-// Abort is Fail for a handler that cannot finish its answer. When part of it has left, the connection ends,
-// so that nobody takes half an answer for a whole one; then it does not return.
+// Abort is like Fail, for a handler that cannot finish its response. If the headers were already sent, Abort does not
+// return: it panics with [http.ErrAbortHandler] to abort the connection, so that the client does not mistake a
+// truncated response for a complete one.
 func (r *Request) Abort(err error) {
 	if !r.sent {
 		r.Fail(err)
@@ -115,7 +120,7 @@ func (r *Request) Abort(err error) {
 	panic(http.ErrAbortHandler)
 }
 
-// Status is the status of the answer; before anything chose one it is 500, as in uWSGI.
+// Status returns the response status. As in uWSGI, it is 500 until a status is set.
 func (r *Request) Status() int {
 	if r.status == 0 {
 		return http.StatusInternalServerError
@@ -123,28 +128,32 @@ func (r *Request) Status() int {
 	return r.status
 }
 
-// Size is the number of bytes of the body that have left so far.
+// BytesWritten returns the number of response body bytes written to the client so far.
 func (r *Request) Size() int64 { return r.size }
 
-// Sent says that the head is out and can no longer be changed.
+// HeadersSent reports whether the response headers have been sent and can no longer be changed.
 func (r *Request) Sent() bool { return r.sent }
 
-// Begun says that some of the body was written, or may be no more: a handler comes too late.
+// BodyStarted reports whether writing of the response body has started, or output is being discarded. In both cases it
+// is too late for a handler to respond.
 func (r *Request) Begun() bool { return r.responded || r.silent }
 
-// Dropped says that what a handler writes goes nowhere: rules answered in its place.
+// OutputDiscarded reports whether writes are being discarded, because a rule replaced the response or the response is
+// complete.
 func (r *Request) Dropped() bool { return r.silent }
 
-// Header is the head as far as it was set by name. What addheader: queued is not in it.
+// Header returns the response headers, as in [http.ResponseWriter]. The map does not include headers queued with
+// AddHeader.
 func (r *Request) Header() http.Header {
 	if r.silent {
-		return http.Header{} // rules answered instead; what the handler sets now goes nowhere
+		return http.Header{} // a rule replaced the response, so discard the handler's changes
 	}
 	return r.w.Header()
 }
 
-// Head begins a fresh head, dropping what was set by name, and runs the error rules. With no phrase it takes
-// uWSGI's.
+// StartResponse starts a new response: it clears Header, sets the status and runs the error rules. Nothing is sent yet,
+// so the caller sets its headers afterwards. An empty phrase selects [ReasonPhrase] of status. StartResponse does
+// nothing if the headers were already sent or output is being discarded.
 func (r *Request) Head(status int, phrase string) {
 	if r.sent || r.silent {
 		return
@@ -153,12 +162,13 @@ func (r *Request) Head(status int, phrase string) {
 	r.choose(status, phrase)
 }
 
-// WriteHeader makes Request an http.ResponseWriter: it takes what the handler has put into Header.
+// WriteHeader implements [http.ResponseWriter]. Unlike StartResponse, it keeps the contents of Header. It runs the
+// error and response rules, and then sends the headers unless the response has filters.
 func (r *Request) WriteHeader(status int) {
 	switch {
 	case r.sent || r.silent || r.headed:
 	case status < http.StatusOK:
-		r.w.WriteHeader(status) // 103 Early Hints: the answer is still to come
+		r.w.WriteHeader(status) // informational, such as 103 Early Hints; the final response follows
 	default:
 		r.headed = true
 		r.choose(status, "")
@@ -183,7 +193,7 @@ func (r *Request) choose(status int, phrase string) {
 	r.silent = r.silent || verdict == Break
 }
 
-// respond runs the response rules, once, before anything of the body is looked at.
+// runResponseRules runs the response-route chain once, before any of the body is processed.
 func (r *Request) respond() {
 	if r.responded {
 		return
@@ -198,7 +208,8 @@ func (r *Request) respond() {
 	}
 }
 
-// Write adds to the body. The first byte that comes out of the filters sends the head.
+// Write writes p to the response body through the filters. The status defaults to 200. The headers are sent when the
+// first byte leaves the last filter.
 func (r *Request) Write(p []byte) (int, error) {
 	if !r.open() {
 		return len(p), nil
@@ -209,11 +220,12 @@ func (r *Request) Write(p []byte) (int, error) {
 	return r.into(0, p)
 }
 
-// wholer is a ResponseWriter that can send a head and a body in one piece.
+// singleWriter is implemented by ResponseWriters that can send the headers and a body of known length in a single
+// write.
 type wholer interface{ Whole(length int) }
 
-// Whole writes a body that nothing follows, past the filters, as Unfiltered. The head must be complete and say
-// its length.
+// WriteFullBody writes the entire response body, bypassing the filters as BypassFilters does. The caller must have set
+// all headers, including Content-Length, and must not write anything afterwards.
 func (r *Request) Whole(body []byte) {
 	r.Unfiltered()
 	if r.silent {
@@ -222,13 +234,14 @@ func (r *Request) Whole(body []byte) {
 	if w, ok := r.w.(wholer); ok && !r.sent && len(body) > pieceOfHTTP/2 && len(body) <= 4*pieceOfHTTP && r.hasBody() && r.HTTP.Method != http.MethodHead {
 		w.Whole(len(body))
 	}
-	r.emit(body) // the client is gone; there is nobody to tell
+	r.emit(body) // a write error means that the client disconnected
 }
 
-// pieceOfHTTP is what net/http sends at once. Less than half of it leaves room for any head.
+// httpBufferSize is the size of net/http's write buffer. A body of less than half this size leaves enough space for
+// typical headers, so both go out in one write anyway.
 const pieceOfHTTP = 4 << 10
 
-// WriteString is Write without a copy of the text.
+// WriteString is like Write, but avoids copying text when the response has no filters.
 func (r *Request) WriteString(text string) (int, error) {
 	if !r.open() {
 		return len(text), nil
@@ -246,10 +259,11 @@ func (r *Request) WriteString(text string) (int, error) {
 	return n, err
 }
 
-// ReadFrom lets a file go to the client without being read here, where no filter wants to see it.
+// ReadFrom implements [io.ReaderFrom]. If the response has no filters, it delegates to the underlying ResponseWriter,
+// which can send a file without copying it through user space.
 func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 	if !r.open() {
-		return 0, nil // nobody wants it
+		return 0, nil // output is being discarded
 	}
 	direct, ok := r.w.(io.ReaderFrom)
 	if len(r.filters) > 0 || !ok || !r.hasBody() {
@@ -262,17 +276,17 @@ func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 	return n, err
 }
 
-// copyBody is io.Copy without the way back to ReadFrom.
+// copyBody is io.Copy with a pooled buffer. It hides r's ReadFrom method to avoid infinite recursion.
 func copyBody(r *Request, src io.Reader) (int64, error) {
 	buf := pieces.Get().(*[]byte)
 	defer pieces.Put(buf)
 	return io.CopyBuffer(struct{ io.Writer }{r}, struct{ io.Reader }{src}, *buf)
 }
 
-// pieces are what bodies are copied through.
+// copyBuffers pools the buffers used to copy response bodies.
 var pieces = sync.Pool{New: func() any { b := make([]byte, 32<<10); return &b }}
 
-// open runs the response rules and says whether anybody wants to see a body.
+// beginBody runs the response rules and reports whether the body should be written rather than discarded.
 func (r *Request) open() bool {
 	if !r.silent {
 		r.respond()
@@ -280,12 +294,12 @@ func (r *Request) open() bool {
 	return !r.silent
 }
 
-// hasBody says whether the status allows one (RFC 9110, 6.4.1).
+// hasBody reports whether the response status permits a body (RFC 9110, section 6.4.1).
 func (r *Request) hasBody() bool {
 	return r.status != http.StatusNoContent && r.status != http.StatusNotModified
 }
 
-// emit sends what came through all filters, behind the head.
+// writeToClient sends the headers if necessary and then writes p, which has already passed the filters.
 func (r *Request) emit(p []byte) (int, error) {
 	r.send()
 	if !r.hasBody() {
@@ -297,7 +311,7 @@ func (r *Request) emit(p []byte) (int, error) {
 	return n, err
 }
 
-// Flush sends what was written so far, as far as no filter holds it back.
+// Flush implements [http.Flusher]. It sends the body written so far, except for data that a filter is buffering.
 func (r *Request) Flush() {
 	if !r.open() {
 		return
@@ -311,14 +325,15 @@ func (r *Request) Flush() {
 
 func (r *Request) flush() {
 	r.send()
-	http.NewResponseController(r.w).Flush() // a writer that cannot flush sends it at the end
+	http.NewResponseController(r.w).Flush() // a writer that cannot flush sends the data when the response ends
 }
 
-// Hijack hands the client's connection over, for a protocol that is not HTTP. The answer counts as one with
-// the status.
+// Hijack takes over the client's connection for a protocol other than HTTP, such as WebSocket. The caller must close
+// the connection. status is recorded for logs and counters but is not sent. Hijack fails if the headers were already
+// sent or the connection does not support hijacking.
 func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 	if r.sent {
-		return nil, nil, errors.New("the head is out already")
+		return nil, nil, errors.New("cannot hijack connection: response headers already sent")
 	}
 	conn, buf, err := http.NewResponseController(r.w).Hijack()
 	if err != nil {
@@ -330,7 +345,7 @@ func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 	return conn, buf, nil
 }
 
-// send gives the head away. It does so once.
+// sendHeaders applies the queued header changes and writes the status and headers. Later calls do nothing.
 func (r *Request) send() {
 	if r.sent {
 		return
@@ -352,7 +367,7 @@ func (r *Request) send() {
 		head.Set("Content-Length", strconv.FormatInt(r.length, 10))
 	}
 	if _, ok := head["Content-Type"]; !ok {
-		head["Content-Type"] = nil // or net/http guesses one
+		head["Content-Type"] = nil // prevent content sniffing by net/http
 	}
 	if p, ok := r.w.(phraser); ok && r.phrase != http.StatusText(r.status) {
 		p.SetPhrase(r.phrase)
@@ -360,18 +375,19 @@ func (r *Request) send() {
 	r.w.WriteHeader(r.status)
 }
 
-// AddHeader queues one line for the end of the head, as addheader: does.
+// AddHeader queues a response header, as addheader: does. Queued headers are appended after all others, and are not
+// removed by StartResponse or delheader:.
 func (r *Request) AddHeader(name, value string) {
 	r.added = append(r.added, variable{textproto.CanonicalMIMEHeaderKey(name), value})
 }
 
-// Head lines that are the same for many answers are not made anew for each.
+// Common header values, shared to avoid an allocation per response.
 var (
 	textPlain = []string{"text/plain"}
 	closing   = []string{"close"}
 )
 
-// plain finishes an answer whose head is begun: text as the whole body.
+// writePlainText writes text as the entire text/plain body of a response whose status is already set.
 func (r *Request) plain(text string) {
 	if r.silent {
 		return
@@ -382,21 +398,21 @@ func (r *Request) plain(text string) {
 		return
 	}
 	head.Set("Content-Length", strconv.Itoa(len(text)))
-	r.WriteString(text) // the client is gone; there is nobody to tell
+	r.WriteString(text) // a write error means that the client disconnected
 }
 
-// NotFound is what answers when no handler does: 404, and the connection ends, as uWSGI's plugin notfound.
+// NotFound is the default handler. It responds with 404 and closes the connection, like uWSGI's notfound plugin.
 func NotFound(r *Request) {
 	if r.Begun() {
-		return // a rule has begun to answer
+		return // a rule has already started the response
 	}
 	r.Head(http.StatusNotFound, "")
 	r.Header()["Connection"] = closing
 	r.own(http.StatusNotFound)
 }
 
-// finish ends the answer: the filters give away what they hold, and a head without a body goes out now. A
-// request that rules ended without any answer is refused; uWSGI closes the connection.
+// finish completes the response: it closes the filters and sends the headers if they are still unsent. If the rules
+// stopped the request without setting a status, the response is 403; uWSGI closes the connection instead.
 func (r *Request) finish() {
 	if r.status == 0 && !r.sent {
 		r.Head(http.StatusForbidden, "")
@@ -405,8 +421,8 @@ func (r *Request) finish() {
 	r.respond()
 	r.closeFilters()
 	r.send()
-	r.silent = true // the final rules come too late to write
+	r.silent = true // final rules cannot write to the response
 }
 
-// panicked is what a handler's panic becomes.
+// panicError converts a recovered panic value to an error.
 func panicked(p any) error { return fmt.Errorf("panic: %v", p) }

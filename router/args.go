@@ -9,9 +9,9 @@ import (
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
-// Keys reads "key=value,key=value" as core/utils.c does: a backslash takes the next byte as it is, only the
-// first = of an item counts. A key that is not among known is a mistake when it looks misspelt, else it has
-// no effect, and the user is told.
+// ParseArgs parses action arguments of the form "key=value,key=value", like uWSGI's core/utils.c. A backslash escapes
+// the next byte, and only the first "=" of an item separates key and value. A key that is not in known is an error if
+// it appears to be a misspelling of a known key; otherwise it is ignored with a notice.
 func (s *Scope) Keys(args string, known ...string) (map[string]string, error) {
 	keys := map[string]string{}
 	for _, item := range Items(args, ',') {
@@ -20,19 +20,19 @@ func (s *Scope) Keys(args string, known ...string) (map[string]string, error) {
 		switch {
 		case item == "":
 		case !ok:
-			s.Notice("%s: %q has no = and no effect", s.Action, item)
+			s.Notice("%s: ignoring %q: expected key=value", s.Action, item)
 		case slices.Contains(known, key):
 			keys[key] = value
-		case misspelt && len(key) >= 6: // short ones are too easily near another
-			return nil, fmt.Errorf("there is no key %s=; did you mean %s=?", key, near)
+		case misspelt && len(key) >= 6: // short keys resemble each other by accident
+			return nil, fmt.Errorf("unknown key %s=; did you mean %s=?", key, near)
 		default:
-			s.Notice("%s: the key %s= is unknown and has no effect", s.Action, key)
+			s.Notice("%s: ignoring unknown key %s=", s.Action, key)
 		}
 	}
 	return keys, nil
 }
 
-// Items splits at each sep that has no backslash before it, and takes the backslashes away.
+// SplitEscaped splits args at each sep that is not escaped with a backslash, and removes the escaping backslashes.
 func Items(args string, sep byte) (items []string) {
 	var item strings.Builder
 	for i := 0; i < len(args); i++ {
@@ -50,8 +50,8 @@ func Items(args string, sep byte) (items []string) {
 	return append(items, item.String())
 }
 
-// Number reads the number at the start of text, as strtol does: blanks, a sign, digits; no digits are 0, and
-// what does not fit into 64 bits is the nearest number that does.
+// ParseLeadingInt parses the decimal integer at the start of text, like strtol(3): optional white space, an optional
+// sign, and digits. It returns 0 if there are no digits, and clamps values to the int64 range.
 func Number(text string) int64 {
 	text = strings.TrimLeft(text, " \t\n\v\f\r")
 	end := 0
@@ -61,6 +61,6 @@ func Number(text string) int64 {
 	for end < len(text) && text[end] >= '0' && text[end] <= '9' {
 		end++
 	}
-	n, _ := strconv.ParseInt(text[:end], 10, 64) // out of range gives the limit
+	n, _ := strconv.ParseInt(text[:end], 10, 64) // ParseInt clamps out-of-range values
 	return n
 }

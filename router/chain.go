@@ -1,30 +1,31 @@
 package router
 
-// Verdict is what a rule decided.
+// Verdict is the result of an Action, which decides what the router does next. The names follow uWSGI: note that
+// Continue leaves the rule chain, whereas Next stays in it.
 type Verdict uint8
 
 const (
-	Next     Verdict = iota // go on with the next rule
-	Continue                // leave the table: the handler runs
-	Break                   // leave the table: the request is done
-	Goto                    // go on at the rule that the action chose; only goto: returns it
+	Next     Verdict = iota // run the next rule
+	Continue                // skip the remaining rules of the chain and continue with the handler
+	Break                   // skip the remaining rules and the handler; the response is complete
+	Goto                    // jump to another rule; reserved for the built-in goto: action
 )
 
-// chain is one table, compiled. It is never changed after that, so any number of requests run it at once.
+// ruleChain is a compiled list of rules. It is immutable after compilation, so requests can run it concurrently.
 type chain struct {
 	rules  []compiled
 	labels map[string]int
-	offers []offer // in the order of the rules
+	offers []offer // in rule order
 }
 
-// compiled is one rule: its test and its action folded into one call.
+// compiledRule is a rule whose test and action are combined into one function.
 type compiled struct {
 	run   Action
 	where string
 }
 
-// run gives the request to one rule after the other. Groups of a match last for one rule; those of a rule
-// that is running further out, and made this chain run, are kept for it.
+// run evaluates the rules in order. Capture groups last for one rule. If an action of another chain triggered this one,
+// its capture groups are restored afterwards.
 func (c *chain) run(r *Request) Verdict {
 	if len(c.rules) == 0 {
 		return Next
@@ -43,7 +44,7 @@ func (c *chain) walk(r *Request) Verdict {
 		case Next:
 			i++
 		case Goto:
-			i = r.target // always ahead: goto: saw to that
+			i = r.target // goto: has checked that the target is a later rule
 		default:
 			return v
 		}

@@ -12,12 +12,12 @@ import (
 	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
-// tables are the four moments of a request at which rules run.
+// ruleChains holds the compiled rules for each of the four phases of a request.
 type tables struct {
-	request  chain // before the handler
-	errors   chain // each time a status is chosen, 200 too
-	response chain // once, before the head is sent
-	final    chain // after the answer
+	request  chain // runs before the handler
+	errors   chain // runs whenever a status is set, including 200
+	response chain // runs once, before the headers are sent
+	final    chain // runs after the response
 }
 
 func (t *tables) named(table string) *chain {
@@ -34,11 +34,11 @@ func (t *tables) named(table string) *chain {
 	return nil
 }
 
-// compileRules makes a Router of rules, which may come from all four tables in any mixture.
+// compileRules compiles rules into a Router. Rules of the four chains may be interleaved.
 func compileRules(rules []Rule, menu Menu, log *slog.Logger) (*Router, error) {
 	host, err := os.Hostname()
 	if err != nil {
-		host = "localhost" // only SERVER_NAME wants it
+		host = "localhost" // only used for SERVER_NAME
 	}
 	t := &Router{log: log, host: host, handler: menu.Handler, modifier1: menu.Modifier1, modifier2: menu.Modifier2, troubled: menu.Troubled}
 	if t.handler == nil {
@@ -52,7 +52,7 @@ func compileRules(rules []Rule, menu Menu, log *slog.Logger) (*Router, error) {
 	}
 	for _, rule := range rules {
 		if t.named(rule.Table) == nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: there is no table %q", rule.Where, rule.Table))
+			mistakes = append(mistakes, fmt.Errorf("%s: unknown rule chain %q", rule.Where, rule.Table))
 		}
 	}
 	slices.Sort(t.unseen)
@@ -71,7 +71,7 @@ func (t *Router) compileTable(table string, rules []Rule, menu *Menu) (mistakes 
 		if rule.Table != table {
 			continue
 		}
-		// As in core/routing.c, the first of two equal labels counts.
+		// If a label is defined twice, the first definition wins, as in uWSGI's core/routing.c.
 		if _, twice := c.labels[rule.Test]; rule.Kind == Label && !twice {
 			c.labels[rule.Test] = len(mine)
 		}
@@ -97,44 +97,47 @@ func (t *Router) compileTable(table string, rules []Rule, menu *Menu) (mistakes 
 	return mistakes
 }
 
-// Scope is the rule being compiled: what its builder may ask, and tell.
+// A RuleScope is the compile-time context of one rule, passed to its builders. It parses arguments and templates,
+// collects warnings and errors, and lets the rule request router-wide behavior. It is valid only until the builder
+// returns.
 type Scope struct {
-	Action string // name of the action or condition being built, as written
+	Action string // name of the action or condition being built, as written in the rule
 
 	menu       *Menu
 	chain      *chain
 	index      int
 	count      int
-	groups     bool // some text of the rule has $0 to $9
+	groups     bool // a template of the rule uses $0 to $9
 	notices    []string
 	wrong      []error
 	offered    any
-	passes     func(*Request) bool // the rule's test
+	passes     func(*Request) bool // evaluates the rule's test
 	unseen     []string
 	onePath    bool
 	ownCookies bool
-	testing    bool // the texts that are built now are those of a condition
+	testing    bool // the condition is being built, rather than the action
 }
 
-// Notice tells the user something about this rule that is not a mistake.
+// Noticef records a warning about the rule, which still compiles. See [Router.Notices].
 func (s *Scope) Notice(format string, args ...any) {
 	s.notices = append(s.notices, fmt.Sprintf(format, args...))
 }
 
-// Mistake says what is wrong with a rule where no error can be returned. The rule is refused.
+// AddError records a configuration error for the rule, which makes compilation fail. It is intended for a [VarBuilder],
+// which cannot return an error.
 func (s *Scope) Mistake(err error) { s.wrong = append(s.wrong, err) }
 
-// Types are the content types by file extension.
+// MIMETypes returns the registry's content types by file extension.
 func (s *Scope) Types() Types { return s.menu.Types }
 
 func (s *Scope) compile(rule Rule) (Action, error) {
 	if rule.Kind == Label {
 		if rule.Action != "" {
-			return nil, fmt.Errorf("a label has no action")
+			return nil, fmt.Errorf("a label cannot have an action")
 		}
 		return func(*Request) Verdict { return Next }, nil
 	}
-	// The action comes first: it tells whether the match must remember its groups.
+	// Build the action first: it determines whether the test must record capture groups.
 	act, actErr := s.action(rule.Action)
 	test, testErr := s.test(rule)
 	if err := errors.Join(append(s.wrong, testErr, actErr)...); err != nil {
@@ -172,16 +175,16 @@ func (s *Scope) test(rule Rule) (Condition, error) {
 func (s *Scope) action(text string) (Action, error) {
 	name, args, ok := strings.Cut(text, ":")
 	if text == "" {
-		return nil, fmt.Errorf("there is no action: the first space ends the test, and the action follows it")
+		return nil, fmt.Errorf("missing action: expected the test, a space, and then the action")
 	}
 	builder := s.menu.Actions[name]
 	switch {
 	case !ok && s.menu.Actions[text] != nil:
-		return nil, fmt.Errorf("an action ends at a colon, also without arguments: write %q", text+":")
+		return nil, fmt.Errorf("an action needs a colon even without arguments: write %q", text+":")
 	case !ok:
-		return nil, fmt.Errorf("there is no action in %q: an action is name:arguments, with its colon%s", text, maybe(firstWord(text), s.menu.Actions))
+		return nil, fmt.Errorf("invalid action %q: expected name:arguments%s", text, maybe(firstWord(text), s.menu.Actions))
 	case builder == nil:
-		return nil, fmt.Errorf("there is no action %q%s", name, maybe(name, s.menu.Actions))
+		return nil, fmt.Errorf("unknown action %q%s", name, maybe(name, s.menu.Actions))
 	}
 	s.Action = name
 	act, err := builder(args, s)
@@ -196,9 +199,9 @@ func (s *Scope) condition(text string) (Condition, error) {
 	builder := s.menu.Conditions[name]
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("a condition is name:arguments, with its colon, and %q has none%s", text, maybe(text, s.menu.Conditions))
+		return nil, fmt.Errorf("invalid condition %q: expected name:arguments%s", text, maybe(text, s.menu.Conditions))
 	case builder == nil:
-		return nil, fmt.Errorf("there is no condition %q%s", name, maybe(name, s.menu.Conditions))
+		return nil, fmt.Errorf("unknown condition %q%s", name, maybe(name, s.menu.Conditions))
 	}
 	s.Action, s.testing = name, true
 	is, err := builder(args, s)
@@ -208,7 +211,7 @@ func (s *Scope) condition(text string) (Condition, error) {
 	return is, nil
 }
 
-// subjects are the variables that route, route-host and so on look at.
+// subjects maps the suffix of route, route-host and similar options to the variable that they match.
 var subjects = map[string]string{
 	"":            "PATH_INFO",
 	"host":        "HTTP_HOST",
@@ -220,12 +223,12 @@ var subjects = map[string]string{
 	"referer":     "HTTP_REFERER",
 }
 
-// subject matches a part of the request against a regular expression. A part that the request does not have
-// matches nothing, not even an expression that would match the empty text.
+// buildMatch returns a Condition that matches a request variable against the rule's regular expression. An unset
+// variable never matches, even if the expression matches the empty string.
 func (s *Scope) subject(rule Rule) (Condition, error) {
 	name, ok := subjects[rule.Subject]
 	if !ok {
-		return nil, fmt.Errorf("no such part of a request%s", maybe(rule.Subject, subjects))
+		return nil, fmt.Errorf("unknown request field%s", maybe(rule.Subject, subjects))
 	}
 	x, err := pcre.Compile(rule.Test)
 	if err != nil {
@@ -248,8 +251,8 @@ func (s *Scope) subject(rule Rule) (Condition, error) {
 	}, nil
 }
 
-// matchedPath matches a path in the spelling that is tested. Groups have it as it came, unless the expression only matches
-// that spelling: an application may tell /a//b from /a/b.
+// matchPath matches x against the normalized path. Capture groups come from the original path if x also matches that,
+// because an application may distinguish /a//b from /a/b.
 func (r *Request) matchedPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
 	is, err := r.matched(x, r.router.tested(text), groups)
 	if !is || !groups {
@@ -264,11 +267,11 @@ func (r *Request) matchedPath(x *pcre.Regexp, text string, groups bool) (bool, e
 
 func answerStatus(rule Rule) (Condition, error) {
 	if rule.Table == "route" {
-		return nil, fmt.Errorf("the request table runs before there is a status: use error-route-status, response-route-status or final-route-status")
+		return nil, fmt.Errorf("route rules run before the response status is known; use error-route-status, response-route-status or final-route-status")
 	}
 	want, err := strconv.Atoi(strings.TrimSpace(rule.Test))
 	if err != nil {
-		return nil, fmt.Errorf("%q is not a status", rule.Test)
+		return nil, fmt.Errorf("%q is not a valid HTTP status", rule.Test)
 	}
 	return func(r *Request) (bool, error) { return r.Status() == want, nil }, nil
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
-// pair splits a condition's arguments at the first semicolon. Without one uWSGI's condition is false.
+// splitOperands splits a condition's arguments at the first semicolon. Without a semicolon the condition is always
+// false, as in uWSGI.
 func pair(args string, s *Scope) (a, b Text, ok bool) {
 	left, right, ok := strings.Cut(args, ";")
 	if !ok {
-		s.Notice("%s: %q has no semicolon, so the condition never holds", s.Action, args)
+		s.Notice("%s: %q has no semicolon, so the condition is always false", s.Action, args)
 		return Text{}, Text{}, false
 	}
 	return s.Text(left), s.Text(right), true
@@ -55,7 +56,7 @@ func compareNumbers(holds func(a, b int64) bool) ConditionBuilder {
 func startsWith(a, b string) bool { return strings.HasPrefix(a, b) }
 func endsWith(a, b string) bool   { return strings.HasSuffix(a, b) }
 
-// contains is false for an empty pattern, as in uWSGI.
+// contains reports whether a contains b. As in uWSGI, it is false if b is empty.
 func contains(a, b string) bool { return b != "" && strings.Contains(a, b) }
 
 func isEmpty(args string, s *Scope) (Condition, error) {
@@ -66,8 +67,8 @@ func isEmpty(args string, s *Scope) (Condition, error) {
 	}, nil
 }
 
-// matches is regexp:TEXT;PATTERN. A pattern without variables is compiled with the rules, any other when it
-// is needed, unless it is the same as the last time.
+// regexpCondition builds regexp:TEXT;PATTERN. A constant pattern is compiled once. A pattern with variables is compiled
+// per request, and the most recent one is cached.
 func matches(args string, s *Scope) (Condition, error) {
 	text, pattern, ok := pair(args, s)
 	if !ok {
@@ -104,7 +105,7 @@ func matches(args string, s *Scope) (Condition, error) {
 	}, nil
 }
 
-// family is a version of IP, and what a network of it looks like.
+// ipFamily describes IPv4 or IPv6, with an example network for error messages.
 type family struct {
 	name    string
 	is      func(netip.Addr) bool
@@ -116,8 +117,8 @@ var (
 	ipv6 = family{"IPv6", netip.Addr.Is6, "2001:db8::/32"}
 )
 
-// inNetwork is ADDRESS;NETWORK[/LENGTH]. An address that cannot be read is in no network. A network that cannot be read is a
-// mistake, or a rule that keeps it out would let it in.
+// inNetwork builds ipv4in: and ipv6in:, which take ADDRESS;NETWORK[/LENGTH]. An invalid address is in no network. An
+// invalid network is an error, because treating it as false would disable a deny rule.
 func (f family) inNetwork(args string, s *Scope) (Condition, error) {
 	address, text, ok := pair(args, s)
 	if !ok {
@@ -142,7 +143,8 @@ func (f family) inNetwork(args string, s *Scope) (Condition, error) {
 	}, nil
 }
 
-// isIn takes ::ffff:10.0.0.1 for 10.0.0.1, too: servers in front may write IPv4 addresses so.
+// networkContains reports whether address is in network. It also treats ::ffff:10.0.0.1 as 10.0.0.1, because reverse
+// proxies may send IPv4-mapped addresses.
 func isIn(address string, network netip.Prefix) bool {
 	addr, err := netip.ParseAddr(address)
 	return err == nil && (network.Contains(addr.WithZone("")) || network.Contains(addr.Unmap()))
@@ -154,7 +156,7 @@ func (f family) network(text string) (netip.Prefix, error) {
 		network, err = netip.PrefixFrom(addr, addr.BitLen()), nil
 	}
 	if err != nil || !f.is(network.Addr()) {
-		return network, fmt.Errorf("%q is no network of %s, such as %s", text, f.name, f.example)
+		return network, fmt.Errorf("%q is not a valid %s network (example: %s)", text, f.name, f.example)
 	}
 	return network, nil
 }
@@ -189,10 +191,11 @@ func isLink(path string) bool {
 	return err == nil && info.Mode()&os.ModeSymlink != 0
 }
 
-// isExec is true for directories that may be searched, too: it is access(2).
+// isExec reports whether path is executable according to access(2), which includes searchable directories.
 func isExec(path string) bool { return unix.Access(path, unix.X_OK) == nil }
 
-// Lord is the condition lord:LEGION.
+// LordCondition returns the builder of the lord:LEGION condition, which is true while this node is the lord (elected
+// leader) of the legion. isLord is called concurrently.
 func Lord(isLord func(legion string) bool) ConditionBuilder {
 	return func(args string, s *Scope) (Condition, error) {
 		legion := s.Text(args)

@@ -11,58 +11,58 @@ import (
 	"time"
 )
 
-// Config is what the ini says beside the rules.
+// Config holds the router's settings other than the rules. The zero value is valid.
 type Config struct {
 	Head      []HeadOption
-	LogFormat string // the line for each request, see log-format; empty logs its facts for debugging only
+	LogFormat string // access log format (log-format); if empty, requests are logged at debug level only
 	LogWhere  string // file:line of LogFormat
 	LogOnly   LogOnly
-	Lines     io.Writer // where those lines go, each in one Write; nil: to the log
+	Lines     io.Writer // receives each access log line in a single Write; if nil, lines go to the logger
 	Metrics   []MetricSpec
-	Shared    SharedMetrics // where those of the cluster are; nil: every metric is this node's own
-	Harakiri  time.Duration // that each request has, unless a rule says otherwise; 0: any
-	List      bool          // log what rules can name
+	Shared    SharedMetrics // stores cluster-wide metrics; if nil, all metrics are local to this node
+	Harakiri  time.Duration // default request timeout, which rules can override; 0 means no timeout
+	List      bool          // log the names of all actions, conditions and variables at startup
 	Pages     []ErrorPage
-	Backtrace int // frames of a panic that are logged and told; 0: none
+	Backtrace int // max stack frames recorded for a panic; 0 disables stack traces
 
-	ServerName  bool // SERVER_NAME is the host that the client names
-	KeepSlashes bool // leave %2f in PATH_INFO as it is
-	ExportCert  bool // give rules and servers the certificate of a client, as HTTPS_CC
+	ServerName  bool // take SERVER_NAME from the Host header instead of the machine's host name
+	KeepSlashes bool // do not decode %2f in PATH_INFO
+	ExportCert  bool // provide the client certificate to rules and upstreams as HTTPS_CC
 
-	Vars [][2]string // names and values that each request begins with, unless a web server in front says what it has
+	Vars [][2]string // name-value pairs set on every request, except those that have ForwardedVars
 }
 
-// LogOnly says which requests have a line, if not all have.
+// LogFilter selects the requests that are written to the access log. The zero value logs all requests.
 type LogOnly struct {
-	Quiet      bool          // disable-logging: none but these
+	Quiet      bool          // disable-logging: log only the requests selected by the fields below
 	Refused    bool          // log-4xx
 	Failed     bool          // log-5xx
-	SlowerThan time.Duration // log-slow; 0: none
+	SlowerThan time.Duration // log-slow: minimum duration; 0 disables it
 	Empty      bool          // log-zero
-	Big        int64         // log-big: bytes of the body; 0: none
+	Big        int64         // log-big: minimum response body size in bytes; 0 disables it
 
-	Forwarded bool // log-x-forwarded-for: of all that are logged, the address is what that header says
+	Forwarded bool // log-x-forwarded-for: log the X-Forwarded-For header as the client address
 }
 
-// HeadOption changes the head of every answer.
+// HeaderOption is an operation applied to the headers of every response.
 type HeadOption struct {
 	Kind  HeadKind
-	Name  string // the header
-	Value string // of AddHeader: its value; of the two that collect: the variable
+	Name  string // header name
+	Value string // the header value for AddHeader; the variable name for CollectHeader and PullHeader
 	Where string // file:line, for messages
 }
 
-// HeadKind is what a HeadOption does.
+// HeaderOp is the operation that a HeaderOption performs.
 type HeadKind int
 
 const (
-	AddHeader     HeadKind = iota // add-header: sent after all others
-	DropHeader                    // rem-header: dropped where it was set by name
-	CollectHeader                 // collect-header: put into a variable before the response rules run
-	PullHeader                    // pull-header: the same, and dropped
+	AddHeader     HeadKind = iota // add-header: append the header after all others
+	DropHeader                    // rem-header: remove the header if it was set through Request.Header
+	CollectHeader                 // collect-header: copy the header into a variable before the response rules run
+	PullHeader                    // pull-header: like CollectHeader, then remove the header
 )
 
-// Check reports every mistake in c.
+// Check validates c and returns all configuration errors, joined.
 func (c Config) Check() error {
 	var mistakes []error
 	for _, o := range c.Head {
@@ -70,13 +70,13 @@ func (c Config) Check() error {
 			mistakes = append(mistakes, fmt.Errorf("%s: %q is not a header name", o.Where, o.Name))
 		}
 		if (o.Kind == CollectHeader || o.Kind == PullHeader) && o.Value == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: it needs HEADER VARIABLE", o.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: expected HEADER VARIABLE", o.Where))
 		}
 	}
 	return errors.Join(mistakes...)
 }
 
-// head is Config.Head, sorted by what is to be done.
+// headerOptions is Config.Headers grouped by operation.
 type head struct {
 	added   []variable
 	dropped []string
@@ -104,8 +104,8 @@ func (c Config) head() (h head) {
 	return h
 }
 
-// collectHeaders puts what options ask of the head into variables. It runs before the response rules, and
-// sees every header that was set by name; in uWSGI not those of a CGI script.
+// collectHeaders applies collect-header and pull-header, which copy response headers into variables before the response
+// rules run. Unlike in uWSGI, this includes the headers of CGI scripts.
 func (r *Request) collectHeaders() {
 	for _, c := range r.router.collect {
 		values, ok := r.w.Header()[c.header]
@@ -119,7 +119,8 @@ func (r *Request) collectHeaders() {
 	}
 }
 
-// New makes a Router of the rules and the Config. It reports every mistake, each with its place.
+// New compiles rules into a Router, looking up their actions, conditions and variables in the registry. It returns all
+// configuration errors joined, each prefixed with its file:line.
 func New(rules []Rule, cfg Config, menu Menu, log *slog.Logger) (*Router, error) {
 	metrics := NewMetrics(cfg.Metrics, cfg.Shared)
 	if len(cfg.Metrics) > 0 {
@@ -144,17 +145,17 @@ func New(rules []Rule, cfg Config, menu Menu, log *slog.Logger) (*Router, error)
 	t.exportCert, t.harakiri, t.backtrace = cfg.ExportCert, cfg.Harakiri, cfg.Backtrace
 	if cfg.List {
 		actions, conditions, vars := menu.Names()
-		log.Info("rules can name", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
+		log.Info("available routing actions, conditions and variables", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
 	}
 	return t, nil
 }
 
-// Compile is New for rules alone.
+// Compile is like New with a default Config.
 func Compile(rules []Rule, menu Menu, log *slog.Logger) (*Router, error) {
 	return New(rules, Config{Backtrace: DefaultBacktrace}, menu, log)
 }
 
-// Names are what rules can name, sorted: actions, conditions and variables.
+// Names returns the sorted names of the registered actions, conditions and variables.
 func (m Menu) Names() (actions, conditions, vars []string) {
 	return sorted(m.Actions), sorted(m.Conditions), sorted(m.Vars)
 }

@@ -6,15 +6,17 @@ import (
 	"strings"
 )
 
-// OwnCookie is what the names of the gateway's own cookies begin with. Browsers take such ones from nobody but this host, over
-// TLS (RFC 6265bis, 4.1.3.2), and send them with each request to it.
+// InternalCookiePrefix is the name prefix of the cookies that the gateway itself sets. Because of "__Host-", browsers
+// accept them only from the same host over TLS (RFC 6265bis, section 4.1.3.2), and send them with every request to that
+// host.
 const OwnCookie = "__Host-cohort-"
 
-// OwnCookies takes the gateway's own cookies from every request before any rule or handler of the router sees them, also where
-// this rule does not run: Request.Own has them.
+// ReserveInternalCookies makes the router remove cookies with [InternalCookiePrefix] from every request before any rule
+// or handler runs, even if this rule does not match. They remain available through [Request.InternalCookie].
 func (s *Scope) OwnCookies() { s.ownCookies = true }
 
-// Own is the value of one of the gateway's own cookies, if a rule asked for them; "" if there is none.
+// InternalCookie returns the value of the named gateway cookie. It returns "" if the request has no such cookie or no
+// rule called [RuleScope.ReserveInternalCookies].
 func (r *Request) Own(name string) string { return item(r.cookies, ';', name) }
 
 func (t *Router) takeOwn(head http.Header) string {

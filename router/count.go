@@ -6,46 +6,49 @@ import (
 	"time"
 )
 
-// Watcher is told of each request before its first rule, and when it has its answer, or as much of one as it will get.
-// It is called by many requests at once.
+// An Observer is notified at the start and end of every request, for example to collect statistics. Its methods are
+// called concurrently for different requests.
 type Watcher interface {
+	// RequestStarted is called before the first rule runs.
 	Begin(r *Request)
+	// RequestFinished is called after the final rules, even if the response was aborted.
 	End(r *Request)
 }
 
-// Watch has a Watcher told. Nobody may be served yet.
+// SetObserver sets the router's Observer. It must be called before the router serves any request.
 func (t *Router) Watch(w Watcher) { t.watcher = w }
 
-// Origin is who has answered a request.
+// ResponseSource identifies what produced a response, for statistics.
 type Origin uint8
 
-// The three that uWSGI counts apart.
+// The response sources that uWSGI counts separately.
 const (
-	ByHandler Origin = iota // an application, a server behind, or nobody
-	ByRules                 // a rule ended the request, whomever it asked
-	ByFile                  // it is a file of ours
+	ByHandler Origin = iota // the handler: an application, an upstream or NotFound
+	ByRules                 // a rule that ended the request, even if it called an upstream
+	ByFile                  // the static file server
 )
 
-// Uncount keeps the request out of all counters and out of the log: who asks whether the node is well is no client.
+// ExcludeFromStats excludes the request from all counters and from the access log. It is intended for health checks.
 func (r *Request) Uncount() { r.uncounted, r.quiet = true, true }
 
-// Counted says that nobody has called Uncount.
+// CountsInStats reports whether the request is counted, that is, ExcludeFromStats was not called.
 func (r *Request) Counted() bool { return !r.uncounted }
 
-// Started is when the request came.
+// StartTime returns the time at which the router received the request.
 func (r *Request) Started() time.Time { return r.started }
 
-// Gone says that the client did not take the whole answer.
+// ClientGone reports whether a write to the client has failed, so that it did not receive the complete response.
 func (r *Request) Gone() bool { return r.gone }
 
-// Metrics are the numbers that rules keep.
+// Metrics returns the user-defined metrics that rules can read and update.
 func (t *Router) Metrics() *Metrics { return t.metrics }
 
-// Health is health:, for who wants to know whether this node should get clients, such as the balancer before it.
+// HealthAction returns the builder of the health: action, a readiness endpoint for load balancers. The action responds
+// with 200 if ready returns true and with 503 otherwise, and excludes the request from statistics.
 func Health(ready func() bool) Builder {
 	return func(args string, _ *Scope) (Action, error) {
 		if args != "" {
-			return nil, errors.New("it has no arguments")
+			return nil, errors.New("takes no arguments")
 		}
 		return func(r *Request) Verdict {
 			r.Uncount()

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// watched notes what a Watcher is told.
+// recordingObserver is an Observer that records how each request finished.
 type watched struct{ ends []string }
 
 func (w *watched) Begin(r *Request) { r.Place++ }
@@ -24,7 +24,7 @@ func (w *watched) End(r *Request) {
 	w.ends = append(w.ends, said+" "+http.StatusText(r.Status()))
 }
 
-// Every request has its end, also one whose connection is cut off in the middle of the answer.
+// The Observer sees the end of every request, including one whose response is aborted.
 func TestWatcher(t *testing.T) {
 	menu := Core().With(Menu{Handler: func(r *Request) {
 		switch path, _ := r.Var("PATH_INFO"); path {
@@ -32,7 +32,7 @@ func TestWatcher(t *testing.T) {
 			r.WriteString("half")
 			r.Abort(http.ErrAbortHandler)
 		case "/panic":
-			panic("a mistake")
+			panic("test panic")
 		}
 		NotFound(r)
 	}})
@@ -41,27 +41,27 @@ func TestWatcher(t *testing.T) {
 	site.Watch(w)
 	for _, path := range []string{"/rule", "/handler", "/probe", "/panic", "/cut"} {
 		func() {
-			defer func() { _ = recover() }() // that of /cut is for net/http
+			defer func() { _ = recover() }() // /cut panics with http.ErrAbortHandler
 			get(site, path)
 		}()
 	}
 	want := []string{"rules OK", "handler Not Found", "not counted OK", "handler Internal Server Error", "handler OK"}
 	if !slices.Equal(w.ends, want) {
-		t.Errorf("the watcher saw %q, want %q", w.ends, want)
+		t.Errorf("observer recorded %q, want %q", w.ends, want)
 	}
 	if got := site.Stats().Requests; got != 3 {
 		t.Errorf("%d requests are counted, want 3", got)
 	}
 }
 
-// What a Watcher keeps in a Request is there for the next one it serves.
+// ObserverSlot keeps its value when a Request is reused.
 func TestPlaceOutlivesARequest(t *testing.T) {
 	r := &Request{Place: 7}
 	r.begin(compiledRouter(t, Core()), httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 	r.Uncount()
 	r.reset()
 	if r.Place != 7 || !r.Counted() || r.By != ByHandler {
-		t.Errorf("after a request it is %d, counted %t", r.Place, r.Counted())
+		t.Errorf("after reset: slot %d, counted %t", r.Place, r.Counted())
 	}
 }
 
@@ -70,13 +70,13 @@ func TestHealth(t *testing.T) {
 	menu := Core().With(Menu{Actions: map[string]Builder{"health": Health(func() bool { return ready })}})
 	site := compiledRouter(t, menu, "route-run = health:")
 	if got := get(site, "/"); got.Code != 200 || got.Body.String() != "OK" {
-		t.Errorf("a node that is ready says %d %q", got.Code, got.Body)
+		t.Errorf("ready: got %d %q, want 200 OK", got.Code, got.Body)
 	}
 	ready = false
 	if got := get(site, "/"); got.Code != 503 {
-		t.Errorf("a node that is not says %d", got.Code)
+		t.Errorf("not ready: status = %d, want 503", got.Code)
 	}
 	if _, err := Compile(rules(t, "route-run = health:live"), menu, quiet); err == nil {
-		t.Error("health:live is taken")
+		t.Error("health:live compiled, want an error")
 	}
 }

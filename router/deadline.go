@@ -7,19 +7,20 @@ import (
 	"time"
 )
 
-// deadline is the time that a request has.
+// requestTimeout is the timeout state of a request.
 type deadline struct {
-	at     time.Time // zero: any time
-	option string    // that said so
+	at     time.Time // zero means no deadline
+	option string    // name of the option that set the timeout, for the log
 	limit  time.Duration
-	term   *term // nil: none was ever set
+	term   *term // nil until a timeout is first set
 }
 
-// Deadline ends the request's context after d, from now on, whatever earlier deadlines said; 0 takes them
-// away. A handler that was given HTTP before there was any does not see it.
+// SetTimeout sets the request's context to expire d from now, replacing any earlier timeout; 0 removes the timeout.
+// Code that obtained r.HTTP or its context before the first timeout was set is not affected.
 func (r *Request) Deadline(d time.Duration) { r.expire(d, "harakiri") }
 
-// Bound is Deadline for an option that takes time away and never gives any; 0 does nothing.
+// LimitTimeout is like SetTimeout, but only ever shortens the remaining time, and does nothing if d is 0. option names
+// the setting in the log message if the timeout expires.
 func (r *Request) Bound(d time.Duration, option string) {
 	if d > 0 && (r.due.at.IsZero() || time.Until(r.due.at) > d) {
 		r.expire(d, option)
@@ -39,7 +40,7 @@ func (r *Request) expire(d time.Duration, option string) {
 		r.due.at = time.Now().Add(d)
 	}
 	if r.due.term == nil || !r.due.term.move(r.due.at) {
-		r.due.term = newTerm(patient, r.due.at) // what follows has time again
+		r.due.term = newTerm(patient, r.due.at) // first timeout, or the previous context has already expired
 		r.HTTP = r.HTTP.WithContext(r.due.term)
 	}
 	if body, ok := r.HTTP.Body.(interface{ Until(time.Time) }); ok {
@@ -47,23 +48,23 @@ func (r *Request) expire(d time.Duration, option string) {
 	}
 }
 
-// overdue says which time is over, if any is.
+// timeoutError returns an error that names the expired timeout, or nil if the request has not timed out.
 func (r *Request) overdue() error {
 	if r.due.at.IsZero() || time.Now().Before(r.due.at) {
 		return nil
 	}
-	return fmt.Errorf("the %s of %s are over", r.due.limit, r.due.option)
+	return fmt.Errorf("timeout of %s exceeded (%s)", r.due.limit, r.due.option)
 }
 
-// term is a context whose deadline can be moved, so that what is at work sees the new one.
+// deadlineContext is a context whose deadline can be changed, so that operations in progress observe the new deadline.
 type term struct {
-	context.Context // the request's own, without any deadline: it ends with the client
+	context.Context // the request's original context, canceled when the client disconnects
 	done            chan struct{}
 	timer           *time.Timer
 	unwatch         func() bool
 
 	mu  sync.Mutex
-	at  time.Time // zero: never
+	at  time.Time // zero means no deadline
 	err error
 }
 
@@ -75,7 +76,7 @@ func newTerm(ctx context.Context, at time.Time) *term {
 	return t
 }
 
-// move sets another deadline; false: the context has ended.
+// setDeadline changes the deadline. It returns false if the context is already done.
 func (t *term) move(at time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -90,7 +91,7 @@ func (t *term) move(at time.Time) bool {
 func (t *term) tick() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.at.IsZero() && !time.Now().Before(t.at) { // else it was moved at this moment
+	if !t.at.IsZero() && !time.Now().Before(t.at) { // the deadline may have changed just as the timer fired
 		t.end(context.DeadlineExceeded)
 	}
 }
@@ -103,7 +104,7 @@ func (t *term) cancel() {
 	t.end(context.Canceled)
 }
 
-// end needs mu.
+// cancelLocked marks the context as done with err. The caller must hold mu.
 func (t *term) end(err error) {
 	if t.err == nil {
 		t.err = err

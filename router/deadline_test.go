@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Who took too long is answered 504, and the rules that say so and count it have time again.
+// A request that times out gets a 504, and the error and final rules run with a live context.
 func TestOverdue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		menu := Core()
@@ -40,22 +40,22 @@ func TestOverdue(t *testing.T) {
 			t.Errorf("status %d after %v, want 504 after 30s", got, time.Since(began))
 		}
 		if len(late) != 2 || late[0] != nil || late[1] != nil {
-			t.Errorf("rules that follow find their context %v, want it to go on", late)
+			t.Errorf("context errors in later rules = %v, want nil", late)
 		}
-		if !strings.Contains(log.String(), "the 30s of harakiri are over") || !strings.Contains(log.String(), "uri=/slow") || site.Stats().Overdue != 1 {
+		if !strings.Contains(log.String(), "timeout of 30s exceeded (harakiri)") || !strings.Contains(log.String(), "uri=/slow") || site.Stats().Overdue != 1 {
 			t.Errorf("%+v, and the log is %s", site.Stats(), &log)
 		}
 		func() {
-			defer func() { recover() }() // half an answer ends the connection
+			defer func() { recover() }() // a truncated response panics with http.ErrAbortHandler
 			get(site, "/long")
 		}()
-		if got := site.Stats(); got.Overdue != 2 || got.CutShort != 1 || !strings.Contains(log.String(), "phase=answering") {
-			t.Errorf("%+v after one in the middle of its answer; the log is %s", got, &log)
+		if got := site.Stats(); got.Overdue != 2 || got.CutShort != 1 || !strings.Contains(log.String(), "phase=during_response") {
+			t.Errorf("%+v after a timeout during the response; the log is %s", got, &log)
 		}
 	})
 }
 
-// A final rule that is given a time has that, whatever the request had before.
+// A timeout set by a final rule applies regardless of the request's earlier timeout.
 func TestDeadlineOfAFinalRule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		menu := Core()
@@ -77,12 +77,12 @@ func TestDeadlineOfAFinalRule(t *testing.T) {
 			t.Fatal(err)
 		}
 		if get(site, "/"); took != time.Second {
-			t.Errorf("it had %v, want 1s", took)
+			t.Errorf("timed out after %v, want 1s", took)
 		}
 	})
 }
 
-// Bound takes time away and never gives any.
+// LimitTimeout shortens a timeout but never extends it.
 func TestBound(t *testing.T) {
 	for name, tt := range map[string]struct {
 		has, bound, want time.Duration
@@ -103,7 +103,7 @@ func TestBound(t *testing.T) {
 	}
 }
 
-// A rule that gives an answer more time does not end what is already at work on it.
+// Changing the timeout also applies to operations that are already in progress.
 func TestMovedDeadline(t *testing.T) {
 	for rule, want := range map[string]time.Duration{"harakiri:60": 60 * time.Second, "harakiri:5": 5 * time.Second, "addheader:A: b": 10 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -114,7 +114,7 @@ func TestMovedDeadline(t *testing.T) {
 				r.WriteString("half")
 				<-work.Done()
 				if !errors.Is(work.Err(), context.DeadlineExceeded) || !errors.Is(r.Context().Err(), context.DeadlineExceeded) {
-					t.Errorf("%s: the work ends by %v", rule, work.Err())
+					t.Errorf("%s: context error = %v", rule, work.Err())
 				}
 			}
 			site, err := New(rules(t, "response-route-run = "+rule), Config{Harakiri: 10 * time.Second}, menu, quiet)
@@ -123,13 +123,13 @@ func TestMovedDeadline(t *testing.T) {
 			}
 			began := time.Now()
 			if get(site, "/"); time.Since(began) != want {
-				t.Errorf("%s: the work ends after %v, want %v", rule, time.Since(began), want)
+				t.Errorf("%s: context done after %v, want %v", rule, time.Since(began), want)
 			}
 		})
 	}
 }
 
-// A client that leaves ends the work at once, whatever deadline there is.
+// A client disconnect cancels the context immediately, regardless of the timeout.
 func TestClientLeavesBeforeDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		menu := Core()
@@ -138,7 +138,7 @@ func TestClientLeavesBeforeDeadline(t *testing.T) {
 			time.AfterFunc(time.Second, leave)
 			<-r.Context().Done()
 			if err := r.Context().Err(); !errors.Is(err, context.Canceled) {
-				t.Errorf("the work ends by %v", err)
+				t.Errorf("context error = %v", err)
 			}
 		}
 		site, err := New(nil, Config{Harakiri: 10 * time.Second}, menu, quiet)
@@ -148,7 +148,7 @@ func TestClientLeavesBeforeDeadline(t *testing.T) {
 		began := time.Now()
 		site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "GET", "/", nil))
 		if took := time.Since(began); took != time.Second {
-			t.Errorf("the work ends after %v, want 1s", took)
+			t.Errorf("context done after %v, want 1s", took)
 		}
 	})
 }

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// changeDir is chdir:DIR. Relative names of files in later rules of this request begin there, and nothing
-// else changes: uWSGI moves the whole worker, and so every request after this one.
+// changeDir builds chdir:DIR, which sets the base directory for relative file names in later rules of the same request.
+// uWSGI changes the working directory of the worker process instead, which affects all later requests.
 func changeDir(args string, s *Scope) (Action, error) {
 	if args == "" {
-		return nil, errors.New("it needs a directory")
+		return nil, errors.New("missing directory")
 	}
 	text := s.Text(args)
 	return func(r *Request) Verdict {
@@ -23,15 +23,15 @@ func changeDir(args string, s *Scope) (Action, error) {
 		case err != nil:
 			return r.Fail(fmt.Errorf("chdir: %w", err))
 		case !info.IsDir():
-			return r.Fail(fmt.Errorf("chdir: %s is no directory", dir))
+			return r.Fail(fmt.Errorf("chdir: %s is not a directory", dir))
 		}
 		r.dir = dir
 		return Next
 	}, nil
 }
 
-// harakiri is harakiri:SECONDS, the time that is left for the request from now on; 0 is any. uWSGI kills the
-// worker when it is over; here the request's context ends, and whoever works on it answers 504.
+// harakiri builds harakiri:SECONDS, which sets the request timeout, measured from now; 0 removes it. On timeout uWSGI
+// kills the worker, whereas cohort cancels the request's context and responds with 504.
 func harakiri(args string, s *Scope) (Action, error) {
 	text := s.Text(args)
 	if constant, ok := text.Constant(); ok {
@@ -39,7 +39,7 @@ func harakiri(args string, s *Scope) (Action, error) {
 			return nil, fmt.Errorf("%q is not a number of seconds", constant)
 		}
 	}
-	const most = 1 << 30 // seconds, some 34 years
+	const most = 1 << 30 // about 34 years
 	return func(r *Request) Verdict {
 		seconds := min(max(Number(text.Expand(r)), 0), most)
 		r.Deadline(time.Duration(seconds) * time.Second)
@@ -47,12 +47,12 @@ func harakiri(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// setModifier is setmodifier1:N or setmodifier2:N, the handler of this request.
+// setModifier builds setmodifier1:N and setmodifier2:N, which select the request's handler.
 func setModifier(field func(*Request) *uint8) Builder {
 	return func(args string, _ *Scope) (Action, error) {
 		n, err := strconv.ParseUint(strings.TrimSpace(args), 10, 8)
 		if err != nil {
-			return nil, fmt.Errorf("%q is not a modifier: those are numbers from 0 to 255", args)
+			return nil, fmt.Errorf("%q is not a valid modifier: expected a number from 0 to 255", args)
 		}
 		return func(r *Request) Verdict {
 			*field(r) = uint8(n)
@@ -64,7 +64,8 @@ func setModifier(field func(*Request) *uint8) Builder {
 func modifier1(r *Request) *uint8 { return &r.Modifier1 }
 func modifier2(r *Request) *uint8 { return &r.Modifier2 }
 
-// without is an action that has nothing to act on here. It does nothing, and the user is told why.
+// noopAction builds a uWSGI action that does not apply to cohort. It does nothing, and produces a notice with the
+// reason.
 func without(why string) Builder {
 	return func(_ string, s *Scope) (Action, error) {
 		s.Notice("%s: has no effect: %s", s.Action, why)
@@ -72,7 +73,8 @@ func without(why string) Builder {
 	}
 }
 
-// refused is an action of uWSGI that there cannot be. Rules that name it would not do what they say.
+// unsupportedAction builds a uWSGI action that cohort cannot implement. Using it is a configuration error, because
+// ignoring it would change the meaning of the rules.
 func refused(instead string) Builder {
 	return func(string, *Scope) (Action, error) { return nil, errors.New(instead) }
 }

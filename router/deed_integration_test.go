@@ -20,7 +20,7 @@ func TestXattr(t *testing.T) {
 	long := strings.Repeat("v", 1000)
 	for name, value := range map[string]string{"user.name": "value\x00!", "user.long": long} {
 		if err := unix.Setxattr(file, name, []byte(value), 0); err != nil {
-			testenv.Missing(t, fmt.Sprintf("the file system of %s has no attributes: %v", file, err))
+			testenv.Missing(t, fmt.Sprintf("the file system of %s does not support extended attributes: %v", file, err))
 		}
 	}
 	r := asked("/")

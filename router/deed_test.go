@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// chdir: is for one request, and the process stays where it is.
+// chdir: affects one request and does not change the working directory of the process.
 func TestChangeDir(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"a/marker", "b/other", "a/deep/down"} {
@@ -30,18 +30,18 @@ func TestChangeDir(t *testing.T) {
 	for target, want := range map[string]string{"/d/a": "200 marker", "/d/b": "200 ", "/d/a/deep": "200 down", "/": "200 ", "/d/none": "500 ", "/d/a/../x": "500 "} {
 		w := get(site, target)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Header().Get("X-M")); got != want {
-			t.Errorf("%s is answered %s, want %s", target, got, want)
+			t.Errorf("%s: got %s, want %s", target, got, want)
 		}
 		if w.Code == 200 && w.Header().Get("X-A") == "" {
 			t.Errorf("%s: an absolute name is not found", target)
 		}
 	}
 	if now, _ := os.Getwd(); now != before {
-		t.Errorf("the process has moved to %s", now)
+		t.Errorf("working directory changed to %s", now)
 	}
 }
 
-// harakiri: ends the request's context in time; a later one counts from then on, and 0 takes it away.
+// harakiri: cancels the request's context after the timeout. A later rule replaces the timeout, and 0 removes it.
 func TestHarakiri(t *testing.T) {
 	for action, want := range map[string]time.Duration{"harakiri:3": 3 * time.Second, "harakiri:${qs[s]}": 7 * time.Second, "harakiri:0": 0, "harakiri:${NOPE}": 0} {
 		synctest.Test(t, func(t *testing.T) {
@@ -81,20 +81,20 @@ func TestModifiers(t *testing.T) {
 
 func TestRefusedActions(t *testing.T) {
 	for line, want := range map[string]string{
-		"route-run = setmodifier1:256":                "numbers from 0 to 255",
-		"route-run = setmodifier2:cgi":                "numbers from 0 to 255",
+		"route-run = setmodifier1:256":                "number from 0 to 255",
+		"route-run = setmodifier2:cgi":                "number from 0 to 255",
 		"route-run = harakiri:soon":                   "not a number of seconds",
-		"route-run = chdir:":                          "it needs a directory",
-		"route-run = rpc:f":                           "embeds none",
-		"route-run = symcall:f":                       "embeds none",
-		"route-run = gridfs:x":                        "HTTP gateway before it",
-		"route-run = xslt:x":                          "does not transform XML",
+		"route-run = chdir:":                          "missing directory",
+		"route-run = rpc:f":                           "no embedded interpreter",
+		"route-run = symcall:f":                       "no embedded interpreter",
+		"route-run = gridfs:x":                        "through an HTTP gateway",
+		"route-run = xslt:x":                          "XSLT is not supported",
 		"route-run = ssi:x":                           "use template:",
-		"route-run = access:action=deny,addr=1.2.3.4": "only hosts is known",
+		"route-run = access:action=deny,addr=1.2.3.4": "only action=hosts is supported",
 		"route-run = access:allow=/,action=hosts":     "is a directory",
-		"route-run = log:${xattr[PATH_INFO]}":         "it needs VARIABLE:ATTRIBUTE",
-		"route-run = metricinc:nosuch":                `there is no metric "nosuch"`,
-		"route-run = metricinc:":                      "it needs the name of a metric",
+		"route-run = log:${xattr[PATH_INFO]}":         "expected VARIABLE:ATTRIBUTE",
+		"route-run = metricinc:nosuch":                `unknown metric "nosuch"`,
+		"route-run = metricinc:":                      "missing the name of a metric",
 	} {
 		_, err := Compile(rules(t, line), Core(), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -132,12 +132,12 @@ func TestMetrics(t *testing.T) {
 		{"/div?d=0", "0 1 0"},
 	} {
 		if got := get(site, tt.target).Body.String(); got != tt.want {
-			t.Errorf("%s is answered %q, want %q", tt.target, got, tt.want)
+			t.Errorf("%s: got %q, want %q", tt.target, got, tt.want)
 		}
 	}
 }
 
-// No increment is lost, however many requests make one at once.
+// Concurrent requests lose no increments.
 func TestMetricsAtOnce(t *testing.T) {
 	metrics := NewMetrics([]MetricSpec{{Name: "m"}}, nil)
 	site := compiledRouter(t, Core().With(MetricMenu(metrics)), "route-run = metricinc:m", "route-run = metricmul:m,1", "route-run = return:200")
@@ -151,11 +151,11 @@ func TestMetricsAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if m, _ := metrics.Metric("m"); m.Value() != 6400 {
-		t.Errorf("6400 increments came to %d", m.Value())
+		t.Errorf("6400 increments gave %d", m.Value())
 	}
 }
 
-// What options say of every head.
+// Header options apply to every response.
 func TestHeadOptions(t *testing.T) {
 	menu := Core()
 	menu.Handler = func(r *Request) {
@@ -176,15 +176,15 @@ func TestHeadOptions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // requests are used again
+	for range 2 { // the second iteration reuses the pooled Request
 		got := get(site, "/").Header()
 		if len(got.Values("X-Always")) != 1 || got.Get("X-Drop") != "2" || got.Get("X-Pull") != "" || got.Get("X-Seen") != "<a, b> <> <pulled>" {
-			t.Errorf("the head is %v", got)
+			t.Errorf("unexpected headers %v", got)
 		}
 	}
 	for _, o := range []HeadOption{{Kind: AddHeader, Name: "no name", Where: "app.ini:3"}, {Kind: PullHeader, Name: "X-A", Where: "app.ini:3"}} {
 		if _, err := New(nil, Config{Head: []HeadOption{o}}, menu, quiet); err == nil || !strings.HasPrefix(err.Error(), "app.ini:3: ") {
-			t.Errorf("New with %+v = %v, want a mistake at app.ini:3", o, err)
+			t.Errorf("New with %+v = %v, want an error at app.ini:3", o, err)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func TestHeadOptions(t *testing.T) {
 func TestVars(t *testing.T) {
 	req := httptest.NewRequest("POST", "/a%20b?c=d", strings.NewReader("12345"))
 	req.Header.Set("X-Thing", "t")
-	for _, name := range []string{"X_hidden", "X.Thing", "Remote.User", "X-Thing!", "Proxy"} { // some servers write _ for whatever is no letter
+	for _, name := range []string{"X_hidden", "X.Thing", "Remote.User", "X-Thing!", "Proxy"} { // some servers convert any non-alphanumeric character to _
 		req.Header[name] = []string{"no"}
 	}
 	req.Header.Set("Content-Type", "text/x")
@@ -206,7 +206,7 @@ func TestVars(t *testing.T) {
 	got := map[string]string{}
 	for name, value := range r.Vars() {
 		if _, twice := got[name]; twice {
-			t.Errorf("%s is told twice", name)
+			t.Errorf("%s was yielded twice", name)
 		}
 		got[name] = value
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
-// Expression compiles a regular expression as rules have them, for what is no rule. A text on which the search
-// takes too long does not match.
+// CompileRegexp compiles a regular expression in the PCRE syntax that rules use, and returns a match function that is
+// safe for concurrent use. A match that times out returns false. The error quotes source.
 func Expression(source string) (matches func(text string) bool, err error) {
 	x, err := pcre.Compile(source)
 	if err != nil {
@@ -19,7 +19,7 @@ func Expression(source string) (matches func(text string) bool, err error) {
 	}, nil
 }
 
-// Matcher compiles a regular expression of uWSGI's for who is not a rule. A search that takes too long has found nothing.
+// CompileMatcher is like CompileRegexp, but its error does not quote source.
 func Matcher(source string) (func(text string) bool, error) {
 	x, err := pcre.Compile(source)
 	if err != nil {
@@ -31,7 +31,7 @@ func Matcher(source string) (func(text string) bool, error) {
 	}, nil
 }
 
-// matched matches text, and remembers the groups for the rule that is running.
+// matchRegexp reports whether text matches x. If groups is set, it saves the capture groups for the running rule.
 func (r *Request) matched(x *pcre.Regexp, text string, groups bool) (bool, error) {
 	w := pcre.Scratch{Bytes: &r.scratch, Runes: &r.runes}
 	if !groups {

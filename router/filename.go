@@ -5,17 +5,19 @@ import (
 	"strings"
 )
 
-// FileName makes the name of a file from a rule's text. What a client puts into it may not climb: a name gets
-// no ".." from a group or a variable, and no NUL. A relative one is below the directory of chdir:.
+// ParsePathTemplate parses a template for a file name and returns a function that expands it for a request. The
+// function prevents path traversal: it returns a 404 [StatusError] if the result contains NUL, or a ".." segment when
+// the template itself has none. An empty result is also an error. Relative names are resolved with
+// [Request.ResolvePath].
 func (s *Scope) FileName(text string) func(r *Request) (string, error) {
 	t, climbs := s.Text(text), hasDotDot(text)
 	return func(r *Request) (string, error) {
 		name := t.Expand(r)
 		switch {
 		case name == "":
-			return "", fmt.Errorf("the name of the file is empty")
+			return "", fmt.Errorf("file name is empty")
 		case strings.IndexByte(name, 0) >= 0, !climbs && hasDotDot(name):
-			return "", &Error{Status: 404, Err: fmt.Errorf("security: the request would climb out of a directory by the name %q", name)}
+			return "", &Error{Status: 404, Err: fmt.Errorf("security: rejected path traversal in file name %q", name)}
 		}
 		return r.Path(name), nil
 	}
@@ -33,6 +35,5 @@ func hasDotDot(path string) bool {
 	return false
 }
 
-// Asked is PATH_INFO as the client sent it, whatever rules have made of it since: static files are looked up
-// by it.
+// OriginalPath returns PATH_INFO as it was before any rule changed it. Static files are looked up by this path.
 func (r *Request) Asked() string { return r.pathInfo() }

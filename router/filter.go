@@ -11,24 +11,27 @@ import (
 	"time"
 )
 
-// Filter is a transformation: it changes the body of an answer on its way to the client. It gets the body in
-// pieces, in the request's own goroutine, and writes what becomes of them to the Outlet it was made with. Its
-// first write through the end of the chain sends the head, so a filter that holds the body back keeps the
-// head open for itself and for all before it.
+// A Filter transforms a response body on its way to the client; uWSGI calls this a transformation. It receives the body
+// in chunks, on the request's goroutine, and writes the result to the [FilterOutput] that it was created with.
+//
+// The response headers are sent when the first byte leaves the last filter. While a filter buffers the body, that
+// filter and all filters before it can therefore still change the headers.
 type Filter interface {
-	// Write takes the next piece. It belongs to the caller again afterwards.
+	// Write processes the next chunk of the body. It must not retain p.
 	Write(p []byte) (int, error)
-	// Flush passes on what can be passed on now, and then flushes the Outlet.
+	// Flush writes any data that can be passed on now, and then flushes the FilterOutput.
 	Flush() error
-	// Close passes on the rest. It is called once, when the body is complete; a filter that is never closed
-	// has seen half an answer.
+	// Close writes any remaining data. It is called once, when the body is complete. It is not called if the response
+	// is abandoned; see Discarder.
 	Close() error
 }
 
-// Discarder is a Filter that has something to give back when its answer comes to nothing.
+// Discarder is an optional interface for a Filter that holds resources. Discard is called to release them when the
+// response fails or the filters are bypassed. It may be called before or after Close.
 type Discarder interface{ Discard() }
 
-// AddFilter puts a filter behind those that the answer has. Filters run in the order they were added.
+// AddFilter appends a filter to the response. It calls build with the output that the new filter must write to. Filters
+// run in the order in which they were added. AddFilter does nothing if output is being discarded.
 func (r *Request) AddFilter(build func(out *Outlet) Filter) {
 	if r.silent {
 		return
@@ -36,8 +39,8 @@ func (r *Request) AddFilter(build func(out *Outlet) Filter) {
 	r.filters = append(r.filters, build(&Outlet{r, len(r.filters) + 1}))
 }
 
-// Unfiltered takes all filters away: files that are sent as they are do not pass through them, as in uWSGI.
-// The response rules run first, so it comes once the head is complete.
+// BypassFilters removes all filters from the response. Static files are sent this way, as in uWSGI. It runs the
+// response rules first, so call it after setting the headers.
 func (r *Request) Unfiltered() {
 	if !r.silent {
 		r.respond()
@@ -47,16 +50,17 @@ func (r *Request) Unfiltered() {
 	}
 }
 
-// Outlet is what stands behind a filter: the next one, or the client.
+// FilterOutput is the destination of a Filter: the next filter or, for the last filter, the client. It also gives the
+// filter access to the response status and headers.
 type Outlet struct {
 	request *Request
 	at      int
 }
 
-// Request is the request whose answer is filtered.
+// Request returns the request whose response is being filtered.
 func (o *Outlet) Request() *Request { return o.request }
 
-// Write passes a piece of the body on.
+// Write passes a chunk of the body to the next filter or to the client.
 func (o *Outlet) Write(p []byte) (int, error) {
 	if o.at < len(o.request.filters) {
 		return o.request.filters[o.at].Write(p)
@@ -64,7 +68,7 @@ func (o *Outlet) Write(p []byte) (int, error) {
 	return o.request.emit(p)
 }
 
-// Flush passes a flush on.
+// Flush flushes the next filter or the client connection.
 func (o *Outlet) Flush() error {
 	if o.at < len(o.request.filters) {
 		return o.request.filters[o.at].Flush()
@@ -73,22 +77,23 @@ func (o *Outlet) Flush() error {
 	return nil
 }
 
-// Header is the head of the answer. It counts while HeadOpen.
+// Header returns the response headers. Changes take effect only while HeadersMutable returns true.
 func (o *Outlet) Header() http.Header { return o.request.w.Header() }
 
-// HeadOpen says whether the filter may still change the head.
+// HeadersMutable reports whether the response headers are still unsent and can be changed.
 func (o *Outlet) HeadOpen() bool { return !o.request.sent }
 
-// Status is that of the answer.
+// Status returns the response status.
 func (o *Outlet) Status() int { return o.request.Status() }
 
-// Lost says that the client did not take the whole answer.
+// ClientGone reports whether a write to the client has failed, so that it did not receive the complete response.
 func (o *Outlet) Lost() bool { return o.request.gone }
 
-// ForceLength makes length the Content-Length, whatever delheader: says; below 0 it takes that back.
+// ForceContentLength sets the Content-Length header, even if delheader: removes it. A negative length cancels an
+// earlier call.
 func (o *Outlet) ForceLength(length int64) { o.request.length = length }
 
-// into gives a piece of the body to a filter.
+// writeToFilter writes a chunk of the body to the filter at the given index.
 func (r *Request) into(at int, p []byte) (int, error) {
 	if r.broken != nil {
 		return 0, r.broken
@@ -100,14 +105,15 @@ func (r *Request) into(at int, p []byte) (int, error) {
 	return len(p), nil
 }
 
-// failedIn remembers what a filter could not do. A client that is gone is nobody's failure.
+// noteFilterError records the first filter error. Errors after the client has disconnected are ignored.
 func (r *Request) failedIn(err error) {
 	if err != nil && r.broken == nil && !r.gone {
 		r.broken = err
 	}
 }
 
-// closeFilters lets each filter give away what it holds, the first one first.
+// closeFilters closes the filters in order, so that each passes its remaining data to the next. A filter error aborts
+// the response.
 func (r *Request) closeFilters() {
 	for i := 0; i < len(r.filters) && r.broken == nil; i++ {
 		f := r.filters[i]
@@ -121,7 +127,7 @@ func (r *Request) closeFilters() {
 	r.dropFilters()
 }
 
-// discard drops the filters, and what they hold.
+// discardFilters removes the filters and releases the data that they hold.
 func (a *answer) discard() {
 	for _, f := range a.filters {
 		if d, ok := f.(Discarder); ok {
@@ -136,12 +142,14 @@ func (a *answer) dropFilters() {
 	a.filters = a.filters[:0]
 }
 
-// Collect lets the body pass and hands it to keep when it is complete, unless it is longer than limit bytes,
-// or the client did not take it.
+// CaptureBody adds a filter that passes the response body through unchanged and calls keep with a copy when the body is
+// complete. keep is not called if the body exceeds limit bytes or the client disconnected. An error from keep aborts
+// the response.
 func (r *Request) Collect(limit int, keep func(body []byte) error) {
 	r.AddFilter(func(out *Outlet) Filter { return &collector{out: out, limit: limit, keep: keep} })
 }
 
+// captureFilter is the Filter behind Request.CaptureBody.
 type collector struct {
 	out   *Outlet
 	limit int
@@ -170,8 +178,8 @@ func (c *collector) Close() error {
 	return c.keep(c.body.Bytes())
 }
 
-// Coding notes in which Content-Encoding the body comes to this place among the filters; what it returns tells it, as soon as
-// there is some of the body. Filters behind may encode it otherwise, in the same head.
+// TrackEncoding adds a filter that records the body's Content-Encoding at the current position in the filter chain,
+// before later filters can change the header. The returned function reports the encoding once the body has started.
 func (r *Request) Coding() func() string {
 	c := new(coding)
 	r.AddFilter(func(out *Outlet) Filter {
@@ -181,6 +189,7 @@ func (r *Request) Coding() func() string {
 	return func() string { return c.name }
 }
 
+// encodingTracker is the Filter behind Request.TrackEncoding.
 type coding struct {
 	*Outlet
 	name  string
@@ -198,14 +207,16 @@ func (c *coding) Write(p []byte) (int, error) { return c.begin().Write(p) }
 func (c *coding) Flush() error                { return c.begin().Flush() }
 func (c *coding) Close() error                { return nil }
 
-// Room is what filters may hold back. All answers share it: clients that read slowly would fill the memory else.
+// A BufferBudget limits the memory used to buffer response bodies; see [Request.BufferBody]. It is shared by concurrent
+// requests, so that slow clients cannot exhaust memory. It is safe for concurrent use.
 type Room struct {
-	each  int   // bytes of one body
-	all   int64 // bytes of all bodies that are held at once
+	each  int   // max bytes buffered for one response
+	all   int64 // max bytes buffered for all responses together
 	taken atomic.Int64
 }
 
-// NewRoom makes room for all bytes, and so many of each body.
+// NewBufferBudget returns a budget of perBody bytes for each response and total bytes for all responses together. total
+// is raised to perBody if it is smaller.
 func NewRoom(each, all int) *Room { return &Room{each: each, all: int64(max(each, all))} }
 
 func (r *Room) take(n int) bool {
@@ -216,16 +227,20 @@ func (r *Room) take(n int) bool {
 	return false
 }
 
-// errNoRoom says that other answers have filled a Room.
-var errNoRoom = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("too much of other answers is held back for clients that do not read")}
+// errBudgetExhausted means that other responses have used up a BufferBudget.
+var errNoRoom = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
 
-// Hold keeps the body back until it is complete, and the head open that long: then done passes on what it
-// makes of it. A body that is longer than the room bears passes as it is, unless over says why it is refused. So does one
-// for which others leave no room now; its refusal is a 503.
+// BufferBody adds a filter that buffers the entire response body, which also delays the headers. When the body is
+// complete, the filter calls done, which must write the result to out.
+//
+// If the body does not fit in the budget and errTooLarge is nil, the body is streamed through unchanged and done is not
+// called. If errTooLarge is not nil, the response fails instead: with errTooLarge if the body exceeds the per-response
+// limit, or with status 503 if other responses have used up the budget.
 func (r *Request) Hold(room *Room, done func(out *Outlet, body []byte) error, over error) {
 	r.AddFilter(func(out *Outlet) Filter { return &holder{out: out, room: room, done: done, refuse: over} })
 }
 
+// bufferFilter is the Filter behind Request.BufferBody.
 type holder struct {
 	out    *Outlet
 	room   *Room
@@ -255,7 +270,7 @@ func (h *holder) Write(p []byte) (int, error) {
 	return h.out.Write(p)
 }
 
-// Flush has nothing to pass on before the body is complete.
+// Flush does nothing while the body is being buffered.
 func (h *holder) Flush() error {
 	if h.over {
 		return h.out.Flush()
@@ -271,14 +286,15 @@ func (h *holder) Close() error {
 	return h.done(h.out, h.body.Bytes())
 }
 
-// Discard gives the room back.
+// Discard frees the buffer and returns its size to the budget.
 func (h *holder) Discard() {
 	h.room.taken.Add(-int64(h.body.Len()))
 	h.body = bytes.Buffer{}
 }
 
-// Template prepares for text that is known only once the answer is: what it gives expands such text, with the
-// groups that the rule has at the time it runs.
+// RuntimeTemplate supports templates whose source is not known at compile time, such as a response body. Call the
+// returned function while the rule runs, to save the rule's capture groups. It returns expand, which can be called
+// later in the same request to parse and expand a template with those groups.
 func (s *Scope) Template() func(*Request) (expand func(text string) string) {
 	s.groups = true
 	menu := s.menu
@@ -295,7 +311,7 @@ func (s *Scope) Template() func(*Request) (expand func(text string) string) {
 	}
 }
 
-// Note counts and logs what could not be done, without a word to the client.
+// LogError counts and logs an error without changing the response. Logging is rate-limited, as for Fail.
 func (r *Request) Note(err error) { r.router.failed(r, err) }
 
 var _ io.ReaderFrom = (*Request)(nil)

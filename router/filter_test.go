@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 )
 
-// marker puts its mark behind each piece, and at the end.
+// markerFilter appends its mark to each chunk and to the end of the body.
 type marker struct {
 	out  *Outlet
 	mark string
@@ -28,7 +28,7 @@ func (m *marker) Close() error {
 	return err
 }
 
-// marked is a site whose rules put the marks a and b, and whose handler answers.
+// routerWithMarkers returns a Router that adds the marker filters a and b and then calls handler.
 func marked(t *testing.T, handler func(*Request), rules ...string) (site *Router, discarded *[]string) {
 	t.Helper()
 	discarded = &[]string{}
@@ -51,26 +51,26 @@ func TestFilters(t *testing.T) {
 		want      string
 		discarded string
 	}{
-		"in their order": {func(r *Request) { head(r); io.WriteString(r, "x"); r.Write([]byte("y")) }, "200 xabyab.ab.b", ""},
+		"in order":       {func(r *Request) { head(r); io.WriteString(r, "x"); r.Write([]byte("y")) }, "200 xabyab.ab.b", ""},
 		"without a body": {func(r *Request) { head(r) }, "200 .ab.b", ""},
-		"one more in between": {func(r *Request) {
+		"filter added mid-body": {func(r *Request) {
 			head(r)
 			io.WriteString(r, "x")
 			r.Collect(9, func([]byte) error { return nil })
 			io.WriteString(r, "y")
 		}, "200 xabyab.ab.b", ""},
-		"past them":        {func(r *Request) { head(r); r.Unfiltered(); io.WriteString(r, "x") }, "200 x", "a b"},
-		"whole":            {func(r *Request) { head(r); r.Whole([]byte("x")) }, "200 x", "a b"},
-		"from a reader":    {func(r *Request) { head(r); r.ReadFrom(strings.NewReader("x")) }, "200 xab.ab.b", ""},
-		"failed, all held": {func(r *Request) { r.Hold(NewRoom(99, 99), pass, nil); head(r); io.WriteString(r, "x"); r.Abort(lost) }, "500 Internal Server Error", "a b"},
-		"held":             {func(r *Request) { r.Hold(NewRoom(99, 99), pass, nil); head(r); io.WriteString(r, "x"); r.Flush() }, "200 [xab.ab.b]", ""},
-		"held too much": {func(r *Request) {
+		"bypassed":                {func(r *Request) { head(r); r.Unfiltered(); io.WriteString(r, "x") }, "200 x", "a b"},
+		"whole":                   {func(r *Request) { head(r); r.Whole([]byte("x")) }, "200 x", "a b"},
+		"from a reader":           {func(r *Request) { head(r); r.ReadFrom(strings.NewReader("x")) }, "200 xab.ab.b", ""},
+		"aborted while buffering": {func(r *Request) { r.Hold(NewRoom(99, 99), pass, nil); head(r); io.WriteString(r, "x"); r.Abort(lost) }, "500 Internal Server Error", "a b"},
+		"held":                    {func(r *Request) { r.Hold(NewRoom(99, 99), pass, nil); head(r); io.WriteString(r, "x"); r.Flush() }, "200 [xab.ab.b]", ""},
+		"buffer limit exceeded, streamed": {func(r *Request) {
 			r.Hold(NewRoom(4, 4), pass, nil)
 			head(r)
 			io.WriteString(r, "x")
 			io.WriteString(r, "y")
 		}, "200 xabyab.ab.b", ""},
-		"held and refused": {func(r *Request) {
+		"buffer limit exceeded, rejected": {func(r *Request) {
 			r.Hold(NewRoom(4, 4), pass, lost)
 			head(r)
 			io.WriteString(r, "x")
@@ -82,13 +82,13 @@ func TestFilters(t *testing.T) {
 			site, discarded := marked(t, tt.handler)
 			got := get(site, "/")
 			if have := fmt.Sprintf("%d %s", got.Code, got.Body); have != tt.want || strings.Join(*discarded, " ") != tt.discarded {
-				t.Errorf("answer %q, discarded %q, want %q and %q", have, *discarded, tt.want, tt.discarded)
+				t.Errorf("response %q, discarded %q, want %q and %q", have, *discarded, tt.want, tt.discarded)
 			}
 		})
 	}
 }
 
-// stuck is a client that does not read.
+// blockedWriter simulates a client that does not read.
 type stuck struct {
 	*httptest.ResponseRecorder
 	reads chan struct{}
@@ -99,7 +99,7 @@ func (s stuck) Write(p []byte) (int, error) {
 	return s.ResponseRecorder.Write(p)
 }
 
-// Clients that do not read keep no more than the room for all of them.
+// Responses buffered for slow clients stay within the shared budget.
 func TestHoldForManyClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		room, reads := NewRoom(100, 250), make(chan struct{})
@@ -123,35 +123,35 @@ func TestHoldForManyClients(t *testing.T) {
 				switch w.Body.Len() {
 				case 90:
 					whole.Add(1)
-				case 92: // pass has been there
+				case 92: // the body was buffered and bracketed
 					held.Add(1)
 				}
 			})
 		}
 		synctest.Wait()
 		if got := room.taken.Load(); got != 180 {
-			t.Errorf("%d bytes are held for clients that do not read, want those of two answers", got)
+			t.Errorf("%d bytes buffered for slow clients, want 180 (two responses)", got)
 		}
 		if got := get(site, "/refuse"); got.Code != 503 || got.Header().Get("Retry-After") != "1" {
-			t.Errorf("what must be held is answered %d %v, want 503", got.Code, got.Header())
+			t.Errorf("response that requires buffering: got %d %v, want 503", got.Code, got.Header())
 		}
 		close(reads)
 		wg.Wait()
 		if whole.Load() != 8 || held.Load() != 2 || room.taken.Load() != 0 {
-			t.Errorf("%d answers passed and %d were held, and %d bytes still are; want 8, 2 and none", whole.Load(), held.Load(), room.taken.Load())
+			t.Errorf("%d responses streamed, %d buffered, %d bytes not released; want 8, 2 and none", whole.Load(), held.Load(), room.taken.Load())
 		}
 		if got := get(site, "/refuse"); got.Code != 200 {
-			t.Errorf("when there is room again the answer is %d", got.Code)
+			t.Errorf("after the budget was released: status = %d, want 200", got.Code)
 		}
 	})
 }
 
-// gone is a client that has left.
+// disconnectedWriter simulates a client that has disconnected.
 type gone struct{ *httptest.ResponseRecorder }
 
-func (gone) Write([]byte) (int, error) { return 0, errors.New("nobody reads") }
+func (gone) Write([]byte) (int, error) { return 0, errors.New("client disconnected") }
 
-// What was held for a client that is gone makes room for others.
+// The budget is released when a client disconnects.
 func TestHoldForClientsThatLeave(t *testing.T) {
 	room := NewRoom(100, 250)
 	menu := Core()
@@ -163,7 +163,7 @@ func TestHoldForClientsThatLeave(t *testing.T) {
 	}
 	compiledRouter(t, menu).ServeHTTP(gone{httptest.NewRecorder()}, httptest.NewRequest("GET", "/", nil))
 	if got := room.taken.Load(); got != 0 {
-		t.Errorf("%d bytes are held for nobody", got)
+		t.Errorf("%d bytes still buffered after the client disconnected", got)
 	}
 }
 
@@ -172,7 +172,7 @@ func pass(out *Outlet, body []byte) error {
 	return err
 }
 
-// Half an answer that has left ends the connection, and what filters hold is given back.
+// Abort after the headers were sent aborts the connection and discards the filters.
 func TestAbort(t *testing.T) {
 	site, discarded := marked(t, func(r *Request) {
 		r.Head(200, "")
@@ -187,7 +187,7 @@ func TestAbort(t *testing.T) {
 	get(site, "/")
 }
 
-// Collect gives up what is too long, and what the client did not take.
+// CaptureBody skips a body that exceeds the limit.
 func TestCollect(t *testing.T) {
 	for limit, want := range map[int]string{4: "kept", 3: ""} {
 		kept := ""
@@ -209,15 +209,15 @@ func TestCollect(t *testing.T) {
 func TestFileName(t *testing.T) {
 	for name, tt := range map[string]struct {
 		text, path string
-		want       string // empty: refused
+		want       string // empty if an error is expected
 	}{
-		"plain":                {"/srv${PATH_INFO}", "/a/b", "/srv/a/b"},
-		"dots in a name":       {"/srv${PATH_INFO}", "/a..b", "/srv/a..b"},
-		"climbing":             {"/srv${QUERY_STRING}", "/?/../x", ""},
-		"climbing at the end":  {"/srv${QUERY_STRING}", "/?/x/..", ""},
-		"a path that climbs":   {"/srv${PATH_INFO}", "/x%2f..%2f..%2fy", "/srv/y"},
-		"a NUL":                {"/srv${PATH_INFO}", "/x%00", ""},
-		"the rule's own climb": {"/srv/../x${PATH_INFO}", "/a", "/srv/../x/a"},
+		"plain":                   {"/srv${PATH_INFO}", "/a/b", "/srv/a/b"},
+		"dots in a name":          {"/srv${PATH_INFO}", "/a..b", "/srv/a..b"},
+		"traversal":               {"/srv${QUERY_STRING}", "/?/../x", ""},
+		"traversal at the end":    {"/srv${QUERY_STRING}", "/?/x/..", ""},
+		"encoded traversal":       {"/srv${PATH_INFO}", "/x%2f..%2f..%2fy", "/srv/y"},
+		"a NUL":                   {"/srv${PATH_INFO}", "/x%00", ""},
+		"dot-dot in the template": {"/srv/../x${PATH_INFO}", "/a", "/srv/../x/a"},
 	} {
 		var got string
 		var err error

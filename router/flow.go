@@ -7,14 +7,15 @@ import (
 	"strings"
 )
 
-// always is an action whose argument has no meaning.
+// verdictAction builds an action that ignores its arguments and returns v.
 func always(v Verdict) Builder {
 	return func(string, *Scope) (Action, error) {
 		return func(*Request) Verdict { return v }, nil
 	}
 }
 
-// breakOff is break:STATUS, a head without a body. Its argument is not expanded.
+// breakAction builds break:[STATUS], which stops routing and, if a status is given, responds with an empty body.
+// Variables in the argument are not expanded.
 func breakOff(args string, _ *Scope) (Action, error) {
 	if args == "" {
 		return func(*Request) Verdict { return Break }, nil
@@ -32,7 +33,7 @@ func breakOff(args string, _ *Scope) (Action, error) {
 	}, nil
 }
 
-// returnStatus is return:STATUS: the phrase as a head and as a body.
+// returnStatus builds return:STATUS, which responds with the status and uses its reason phrase as the body.
 func returnStatus(args string, _ *Scope) (Action, error) {
 	status, _, err := ParseStatus(args)
 	if err != nil {
@@ -45,7 +46,7 @@ func returnStatus(args string, _ *Scope) (Action, error) {
 	}, nil
 }
 
-// goTo is goto:LABEL or goto:NUMBER. A target that is known when the rules are compiled is checked then.
+// gotoAction builds goto:LABEL and goto:NUMBER. A constant target is validated at compile time.
 func goTo(args string, s *Scope) (Action, error) {
 	text, c, from, count := s.Text(args), s.chain, s.index, s.count
 	label, ok := text.Constant()
@@ -69,19 +70,19 @@ func goTo(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// find is the rule that a label or a number names. Rules are numbered from 0, labels too. Only rules behind
-// the asking one can be reached, so every request comes to an end.
+// resolveTarget returns the index of the rule that a label or number refers to. Rules, including labels, are numbered
+// from 0. Only forward jumps are allowed, which guarantees that routing terminates.
 func (c *chain) find(label string, from, count int) (int, error) {
 	target, ok := c.labels[label]
 	if !ok {
 		n, err := strconv.Atoi(label)
 		if err != nil || n < 0 || n >= count {
-			return 0, fmt.Errorf("there is no label %q in this table%s", label, maybe(label, c.labels))
+			return 0, fmt.Errorf("unknown label %q in this rule chain%s", label, maybe(label, c.labels))
 		}
 		target = n
 	}
 	if target <= from {
-		return 0, fmt.Errorf("%q is not ahead of this rule: goto: only jumps forward", label)
+		return 0, fmt.Errorf("target %q is not after this rule; goto: can only jump forward", label)
 	}
 	return target, nil
 }
@@ -90,16 +91,16 @@ func logText(args string, s *Scope) (Action, error) {
 	text := s.Text(args)
 	return func(r *Request) Verdict {
 		line, _, _ := strings.Cut(text.Expand(r), "\x00")
-		r.router.log.Info("rule", "text", line, "rule", r.where)
+		r.router.log.Info("routing rule log", "text", line, "rule", r.where)
 		return Next
 	}, nil
 }
 
-// logVar is logvar:NAME=VALUE, one more fact in the request's log line.
+// logVar builds logvar:NAME=VALUE, which adds a field to the request's access log entry.
 func logVar(args string, s *Scope) (Action, error) {
 	name, value, ok := strings.Cut(args, "=")
 	if !ok || name == "" {
-		return nil, errors.New("it needs NAME=VALUE")
+		return nil, errors.New("expected NAME=VALUE")
 	}
 	text := s.Text(value)
 	return func(r *Request) Verdict {

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// alarm is a log that fails the test when a rule has panicked: the router itself only answers 500.
+// panicDetector is a slog.Handler that fails the test when the router logs a panic, which otherwise shows only as a
+// 500.
 type alarm struct{ t *testing.T }
 
 func (alarm) Enabled(context.Context, slog.Level) bool { return true }
@@ -23,7 +24,7 @@ func (a alarm) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// guarded is an access rule as people write it, and what its request would have reached without it.
+// accessRules is a realistic rule set that denies /private/.
 var guarded = []string{
 	"route-run = addheader:X-Path: ${PATH_INFO}",
 	"route-if = startswith:${PATH_INFO};/private/ goto:guard",
@@ -39,8 +40,8 @@ var guarded = []string{
 	"route-run = break:403 Forbidden",
 }
 
-// Whatever a client sends, no rule panics, the same request comes to the same answer, and what a rule that denies
-// would see is denied.
+// For any request, no rule panics, repeating the request gives the same response, and exactly the paths under /private/
+// are denied.
 func FuzzRequest(f *testing.F) {
 	for _, raw := range []string{
 		"GET /public/a?n=7 HTTP/1.1\r\nHost: a.example.org\r\n\r\n",
@@ -68,17 +69,17 @@ func FuzzRequest(f *testing.F) {
 			w := httptest.NewRecorder()
 			site.ServeHTTP(w, req)
 			if last != nil && (w.Code != last.Code || w.Body.String() != last.Body.String()) {
-				t.Errorf("%q is answered %d %q, and then %d %q", raw, last.Code, last.Body, w.Code, w.Body)
+				t.Errorf("%q: got %d %q, and then %d %q", raw, last.Code, last.Body, w.Code, w.Body)
 			}
 			last = w
 		}
 		if path := MergeSlashes(last.Header().Get("X-Path")); strings.HasPrefix(path, "/private/") != (last.Code == http.StatusForbidden) {
-			t.Errorf("%q has the path %q and is answered %d", raw, path, last.Code)
+			t.Errorf("%q has the path %q and: got %d", raw, path, last.Code)
 		}
 	})
 }
 
-// An address that cannot be read is in no network, and the rest agrees with itself.
+// An empty address or network never matches, and no address matches as both IPv4 and IPv6.
 func FuzzNetworks(f *testing.F) {
 	f.Add("10.2.3.4", "10.0.0.0/8")
 	f.Add("fe80::1%eth0", "fe80::/10")

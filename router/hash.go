@@ -8,7 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// hashes are uWSGI's (core/hash.c), byte for byte, so that a key goes to the node it went to before.
+// hashes holds the hash algorithms of uWSGI's core/hash.c. They produce identical results, so that keys map to the same
+// backend after a migration from uWSGI.
 var hashes = map[string]func() func(string) uint32{
 	"djb33x":  func() func(string) uint32 { return djb33x },
 	"murmur2": func() func(string) uint32 { return murmur2 },
@@ -16,7 +17,7 @@ var hashes = map[string]func() func(string) uint32{
 	"rr":      roundRobin,
 }
 
-// djb33x is Bernstein's. Bytes are signed there.
+// djb33x is Bernstein's hash. As in uWSGI, it treats bytes as signed.
 func djb33x(key string) uint32 {
 	h := uint32(5381)
 	for i := range len(key) {
@@ -25,8 +26,8 @@ func djb33x(key string) uint32 {
 	return h
 }
 
-// murmur2 is Appleby's, with two slips of uWSGI's: the bytes that are left over when all others are taken in
-// fours are signed, and are taken from the start of the key.
+// murmur2 is Appleby's MurmurHash2, with two bugs of uWSGI reproduced: the trailing bytes after the last 4-byte block
+// are treated as signed, and are read from the start of the key.
 func murmur2(key string) uint32 {
 	const m = 0x5bd1e995
 	h := uint32(len(key))
@@ -48,13 +49,14 @@ func murmur2(key string) uint32 {
 	return h ^ h>>15
 }
 
-// roundRobin takes one item after the other, whatever the key is.
+// roundRobin returns a hash function that ignores the key and cycles through the items.
 func roundRobin() func(string) uint32 {
 	var turn atomic.Uint32
 	return func(string) uint32 { return turn.Add(1) - 1 }
 }
 
-// hashItem is hash:key=,var=,items=a;b;c[,algo=]: the variable gets the item that the key belongs to.
+// hashItem builds hash:key=,var=,items=a;b;c[,algo=], which hashes the key to select one item and stores it in the
+// variable.
 func hashItem(args string, s *Scope) (Action, error) {
 	keys, err := s.Keys(args, "key", "var", "algo", "items")
 	if err != nil {
@@ -63,12 +65,12 @@ func hashItem(args string, s *Scope) (Action, error) {
 	items := strings.Split(strings.TrimSuffix(keys["items"], ";"), ";")
 	switch {
 	case keys["var"] == "":
-		return nil, errors.New("it needs var=")
+		return nil, errors.New("missing var=")
 	case keys["items"] == "" || keys["items"] == ";":
-		return nil, errors.New("it needs items=A;B;C")
+		return nil, errors.New("missing items=A;B;C")
 	}
 	if _, ok := keys["key"]; !ok {
-		return nil, errors.New("it needs key=")
+		return nil, errors.New("missing key=")
 	}
 	algorithm := keys["algo"]
 	if algorithm == "" {
@@ -76,7 +78,7 @@ func hashItem(args string, s *Scope) (Action, error) {
 	}
 	newHash := hashes[algorithm]
 	if newHash == nil {
-		return nil, fmt.Errorf("there is no algo=%s%s: there are djb33x, murmur2, rand and rr", algorithm, maybe(algorithm, hashes))
+		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, maybe(algorithm, hashes))
 	}
 	key, name, hash := s.Text(keys["key"]), keys["var"], newHash()
 	return func(r *Request) Verdict {

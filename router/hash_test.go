@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// As read off uWSGI 2.0.21: the item of three, and of seven, that a key belongs to.
+// The expected items, out of three and out of four, were observed in uWSGI 2.0.21.
 func TestHash(t *testing.T) {
 	for _, tt := range []struct {
 		key, algo   string
@@ -34,7 +34,7 @@ func TestHash(t *testing.T) {
 	}
 }
 
-// As read off uWSGI 2.0.21 with 17 items, for the lengths and bytes that take different ways.
+// The expected values were observed in uWSGI 2.0.21 with 17 items. The keys cover each tail length and non-ASCII bytes.
 func TestHashesAsUWSGI(t *testing.T) {
 	const digits = "0123456789abcdefg"
 	for key, want := range map[string]string{
@@ -47,7 +47,7 @@ func TestHashesAsUWSGI(t *testing.T) {
 	}
 }
 
-// Each algorithm uses all items, and all but rand and rr always the same one for a key.
+// Every algorithm uses all items. Except for rand and rr, a key always selects the same item.
 func TestHashSpread(t *testing.T) {
 	for algorithm := range hashes {
 		site := compiledRouter(t, Core(), "route-run = hash:key=$1${PATH_INFO},var=N,algo="+algorithm+",items=a;b;c", "route-run = addheader:X-N: ${N}")
@@ -70,11 +70,11 @@ func TestHashSpread(t *testing.T) {
 
 func TestHashMistakes(t *testing.T) {
 	for args, want := range map[string]string{
-		"var=N,items=a":                   "it needs key=",
-		"key=k,items=a":                   "it needs var=",
-		"key=k,var=N":                     "it needs items=",
-		"key=k,var=N,items=;":             "it needs items=",
-		"key=k,var=N,items=a,algo=murmur": "there is no algo=murmur; did you mean murmur2?",
+		"var=N,items=a":                   "missing key=",
+		"key=k,items=a":                   "missing var=",
+		"key=k,var=N":                     "missing items=",
+		"key=k,var=N,items=;":             "missing items=",
+		"key=k,var=N,items=a,algo=murmur": "unknown algo=murmur; did you mean murmur2?",
 	} {
 		_, err := Compile(rules(t, "route-run = hash:"+args), Core(), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) {

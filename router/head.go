@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// addHeader is addheader:Name: value.
+// addHeader builds addheader:Name: value, which appends a response header.
 func addHeader(args string, s *Scope) (Action, error) {
 	if !strings.Contains(args, ":") {
-		return nil, fmt.Errorf("%q has no colon: a header is Name: value", args)
+		return nil, fmt.Errorf("%q has no colon; expected Name: value", args)
 	}
 	name, value, _ := strings.Cut(args, ":")
 	nameText, valueText := s.Text(name), s.Text(strings.TrimLeft(value, " \t"))
@@ -26,7 +26,7 @@ func addHeader(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// isToken says whether name may name a header (RFC 9110, 5.6.2).
+// isToken reports whether name is a valid header name (RFC 9110, section 5.6.2).
 func isToken(name string) bool {
 	for _, c := range []byte(name) {
 		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
@@ -37,7 +37,8 @@ func isToken(name string) bool {
 	return name != ""
 }
 
-// delHeader drops a header that is set by name, before or after this rule. What addheader: queues stays.
+// delHeader builds delheader:NAME, which removes a response header whether it is set before or after this rule. Headers
+// queued by addheader: are kept.
 func delHeader(args string, s *Scope) (Action, error) {
 	text := s.Text(args)
 	return func(r *Request) Verdict {
@@ -46,7 +47,7 @@ func delHeader(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// clearHeaders is clearheaders:STATUS, a fresh head.
+// clearHeaders builds clearheaders:STATUS, which starts a new response with that status.
 func clearHeaders(args string, s *Scope) (Action, error) {
 	text := s.Text(args)
 	if constant, ok := text.Constant(); ok {
@@ -69,8 +70,8 @@ func clearHeaders(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// disableHeaders leaves only what HTTP itself needs. uWSGI leaves out the whole head, and so answers
-// something that is not HTTP.
+// disableHeaders builds disableheaders:, which removes all response headers except those that HTTP requires. uWSGI also
+// omits the status line, which produces invalid HTTP.
 func disableHeaders(string, *Scope) (Action, error) {
 	return func(r *Request) Verdict {
 		r.bare = true
@@ -82,7 +83,7 @@ func sendText(end string) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		text := s.Text(args + end)
 		return func(r *Request) Verdict {
-			r.WriteString(text.Expand(r)) // the client is gone; there is nobody to tell
+			r.WriteString(text.Expand(r)) // a write error means that the client disconnected
 			return Next
 		}, nil
 	}
@@ -91,14 +92,14 @@ func sendText(end string) Builder {
 func redirect(status int, body string) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		if args == "" {
-			return nil, errors.New("it needs a URL")
+			return nil, errors.New("missing URL")
 		}
 		url := s.Text(args)
 		return func(r *Request) Verdict {
 			to := url.Expand(r)
 			r.Head(status, "")
 			r.Header().Set("Location", to)
-			r.WriteString(body) // the client is gone; there is nobody to tell
+			r.WriteString(body) // a write error means that the client disconnected
 			return Break
 		}, nil
 	}

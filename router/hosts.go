@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// hostsAccess is access:action=hosts,daemon=uwsgi: the client must be let in by the files of the tcp wrappers
-// (hosts_access(5)). What the files cannot say, or say wrongly, lets nobody in.
+// hostsAccess builds access:action=hosts,daemon=uwsgi, which checks the client address against the TCP Wrappers files
+// hosts.allow and hosts.deny (hosts_access(5)). If a file has invalid or unsupported syntax, all clients are rejected.
 func hostsAccess(args string, s *Scope) (Action, error) {
 	keys, err := s.Keys(args, "action", "daemon", "addr", "allow", "deny")
 	if err != nil {
@@ -25,7 +25,7 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 		return keys[key]
 	}
 	if action := orElse("action", "hosts"); action != "hosts" {
-		return nil, fmt.Errorf("action=%s: only hosts is known, as in uWSGI; a single network is asked for with route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
+		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
 	daemon, addr := orElse("daemon", "uwsgi"), s.Text(orElse("addr", "${REMOTE_ADDR}"))
 	allow := Watch(orElse("allow", "/etc/hosts.allow"), parseHosts)
@@ -45,12 +45,12 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 		}
 		r.Head(http.StatusForbidden, "")
 		r.Header()["Content-Type"] = textPlain
-		r.WriteString("Forbidden") // the client is gone; there is nobody to tell
+		r.WriteString("Forbidden") // a write error means that the client disconnected
 		return Break
 	}, nil
 }
 
-// lines are those of the file; one that does not exist has none.
+// loadHostsRules returns the current rules of a hosts file. A missing file has no rules.
 func lines(w *Watched[hostsFile]) (hostsFile, error) {
 	file, err := w.Value()
 	switch {
@@ -62,8 +62,9 @@ func lines(w *Watched[hostsFile]) (hostsFile, error) {
 	return file, nil
 }
 
-// admitted: the first line that fits decides, those of hosts.allow first. Whom no line fits is let in. ::ffff:10.0.0.1 is
-// 10.0.0.1, too: servers in front may write IPv4 addresses so.
+// hostAllowed reports whether the client at addr may connect. The first matching line decides, starting with
+// hosts.allow; if no line matches, the client is allowed. ::ffff:10.0.0.1 also matches as 10.0.0.1, because reverse
+// proxies may send IPv4-mapped addresses.
 func admitted(allow, deny *Watched[hostsFile], daemon, addr string) (bool, error) {
 	plain := addr
 	if parsed, err := netip.ParseAddr(addr); err == nil {
@@ -87,15 +88,15 @@ func admitted(allow, deny *Watched[hostsFile], daemon, addr string) (bool, error
 	return true, nil
 }
 
-// hostsFile is hosts.allow or hosts.deny.
+// hostsFile is a parsed hosts.allow or hosts.deny file.
 type hostsFile []hostsRule
 
 type hostsRule struct {
 	daemons, clients hostsList
-	option           string // allow or deny, whichever file it stands in; "" is as the file says
+	option           string // "allow" or "deny" overrides the file's default; may be empty
 }
 
-// hostsList is items EXCEPT others.
+// hostsList is a list of daemon or client patterns, with an optional EXCEPT list.
 type hostsList struct {
 	items  []string
 	except *hostsList
@@ -105,8 +106,8 @@ func (l *hostsList) holds(match func(item string) bool) bool {
 	return slices.ContainsFunc(l.items, match) && (l.except == nil || !l.except.holds(match))
 }
 
-// parseHosts refuses what it would have to pass over: a line that is not understood may be the one that
-// keeps somebody out.
+// parseHosts parses hosts.allow or hosts.deny. An unsupported line is an error rather than skipped, because it might be
+// the line that denies a client.
 func parseHosts(text []byte) (hostsFile, error) {
 	var file hostsFile
 	var mistakes []error
@@ -132,7 +133,7 @@ func parseHosts(text []byte) (hostsFile, error) {
 		file = append(file, rule)
 	}
 	if long != "" {
-		mistakes = append(mistakes, fmt.Errorf("line %d: it ends in a backslash, and nothing follows", first))
+		mistakes = append(mistakes, fmt.Errorf("line %d: unexpected end of file after backslash", first))
 	}
 	return file, errors.Join(mistakes...)
 }
@@ -140,7 +141,7 @@ func parseHosts(text []byte) (hostsFile, error) {
 func parseHostsRule(line string) (hostsRule, error) {
 	fields := splitHostsFields(line)
 	if len(fields) < 2 {
-		return hostsRule{}, fmt.Errorf("%q has no colon: it is DAEMONS : CLIENTS", line)
+		return hostsRule{}, fmt.Errorf("%q has no colon; expected DAEMONS : CLIENTS", line)
 	}
 	var rule hostsRule
 	var err error
@@ -154,15 +155,15 @@ func parseHostsRule(line string) (hostsRule, error) {
 		switch word, _, _ := strings.Cut(strings.TrimSpace(option), " "); strings.ToLower(word) {
 		case "allow", "deny":
 			rule.option = strings.ToLower(word)
-		case "severity", "keepalive", "linger", "rfc931", "nice": // nothing of that sort happens here
+		case "severity", "keepalive", "linger", "rfc931", "nice": // ignored: these do not affect access
 		default:
-			return rule, fmt.Errorf("the option %q is not known here: there are allow and deny", word)
+			return rule, fmt.Errorf("unsupported option %q; use allow or deny", word)
 		}
 	}
 	return rule, nil
 }
 
-// splitHostsFields splits at colons outside of brackets, in which IPv6 addresses stand.
+// splitHostsFields splits a line at colons, except inside the brackets that enclose IPv6 addresses.
 func splitHostsFields(line string) (fields []string) {
 	start, depth := 0, 0
 	for i := range len(line) {
@@ -196,14 +197,14 @@ func parseHostsList(text string, check func(item string) error) (hostsList, erro
 		list.items = append(list.items, word)
 	}
 	if len(list.items) == 0 {
-		return list, errors.New("a list is empty")
+		return list, errors.New("empty daemon or client list")
 	}
 	return list, nil
 }
 
 func checkDaemon(item string) error {
 	if strings.ContainsAny(item, "@/") {
-		return fmt.Errorf("%q: daemons are named alone here", item)
+		return fmt.Errorf("%q: daemon patterns with @ or / are not supported", item)
 	}
 	return nil
 }
@@ -212,9 +213,9 @@ func checkClient(item string) error {
 	_, host := splitUser(item)
 	switch {
 	case strings.HasPrefix(host, "@"):
-		return fmt.Errorf("%q: netgroups are not known here", item)
+		return fmt.Errorf("%q: netgroups are not supported", item)
 	case strings.HasPrefix(host, "/"):
-		return fmt.Errorf("%q: files of clients are not read; write the clients here", item)
+		return fmt.Errorf("%q: client list files are not supported; list the clients inline", item)
 	case strings.Contains(host, "/"):
 		if _, _, ok := parseMasked(host); !ok {
 			return fmt.Errorf("%q is not a network", item)
@@ -227,7 +228,7 @@ func checkClient(item string) error {
 	return nil
 }
 
-// splitUser takes USER@ off a client; the user is never known here.
+// splitUser splits a USER@HOST client pattern. cohort never looks up the client's user name.
 func splitUser(item string) (user, host string) {
 	if len(item) > 1 {
 		if at := strings.IndexByte(item[1:], '@'); at >= 0 {
@@ -237,7 +238,7 @@ func splitUser(item string) (user, host string) {
 	return "", item
 }
 
-// unknown is what the wrappers call a name that nobody looked up: as in uWSGI, only addresses count.
+// unknown is the TCP Wrappers placeholder for a name that was not looked up. As in uWSGI, only addresses are matched.
 const unknown = "unknown"
 
 func clientMatch(item, addr string) bool {
@@ -247,7 +248,7 @@ func clientMatch(item, addr string) bool {
 	}
 	switch {
 	case strings.EqualFold(host, "LOCAL"), strings.EqualFold(host, "KNOWN"), strings.EqualFold(host, "PARANOID"):
-		return false // these are about names
+		return false // these patterns require a host name
 	case strings.Contains(host, "/"):
 		network, mask, ok := parseMasked(host)
 		return ok && network.matches(mask, addr)
@@ -259,7 +260,7 @@ func clientMatch(item, addr string) bool {
 	return wordMatch(host, unknown) || wordMatch(host, addr)
 }
 
-// wordMatch holds a plain item against a name or an address.
+// wordMatch matches a hosts_access(5) pattern against a name or address.
 func wordMatch(item, text string) bool {
 	item, text = strings.ToLower(item), strings.ToLower(text)
 	switch {
@@ -278,10 +279,10 @@ func wordMatch(item, text string) bool {
 	return item == text
 }
 
-// masked is the address of a network.
+// networkAddr is the address part of a network/mask pattern.
 type masked netip.Addr
 
-// parseMasked reads 10.0.0.0/255.0.0.0, 10.0.0.0/8 and [fe80::]/10.
+// parseMasked parses a network in the form 10.0.0.0/255.0.0.0, 10.0.0.0/8 or [fe80::]/10.
 func parseMasked(item string) (network masked, mask netip.Addr, ok bool) {
 	base, bits, _ := strings.Cut(item, "/")
 	addr, err := netip.ParseAddr(strings.Trim(base, "[]"))

@@ -12,12 +12,12 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The tcp wrappers' own tester agrees.
+// The expected results agree with tcpdmatch, the TCP Wrappers test tool.
 func TestHostsAsTCPD(t *testing.T) {
 	tcpdmatch := testenv.Program(t, "tcpdmatch")
 	for _, tt := range wrappers {
 		if tt.addr == "unix:" || tt.addr == "nonsense" || strings.Contains(tt.name, "name") || strings.Contains(tt.name, "user") {
-			continue // it looks names and users up
+			continue // tcpdmatch resolves host and user names
 		}
 		dir := t.TempDir()
 		os.WriteFile(filepath.Join(dir, "hosts.allow"), []byte(tt.allow), 0o644)
@@ -27,7 +27,7 @@ func TestHostsAsTCPD(t *testing.T) {
 		cmd.Dir = dir
 		out, _ := cmd.CombinedOutput()
 		if granted := strings.Contains(string(out), "granted"); granted != tt.want {
-			t.Errorf("%s: tcpdmatch says %v for %s, we say %v:\n%s", tt.name, granted, tt.addr, tt.want, out)
+			t.Errorf("%s: tcpdmatch granted=%v for %s, want %v:\n%s", tt.name, granted, tt.addr, tt.want, out)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// hosts writes the two files and gives the keys that name them.
+// writeHostsFiles writes hosts.allow and hosts.deny and returns the action arguments that refer to them.
 func hosts(t *testing.T, allow, deny string) (keys string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -22,7 +22,7 @@ func hosts(t *testing.T, allow, deny string) (keys string) {
 	return keys
 }
 
-// wrappers are files and whom they let in.
+// hostsCases lists access files, a client address, and whether the client is allowed.
 var wrappers = []struct {
 	name, allow, deny string
 	addr              string
@@ -39,7 +39,7 @@ var wrappers = []struct {
 	{"mask", "uwsgi: 10.1.0.0/255.255.0.0\n", "ALL: ALL\n", "10.1.2.3", true},
 	{"mask, other", "uwsgi: 10.1.0.0/255.255.0.0\n", "ALL: ALL\n", "10.2.2.3", false},
 	{"length", "uwsgi: 10.1.0.0/16\n", "ALL: ALL\n", "10.1.2.3", true},
-	{"length, bits behind it", "uwsgi: 10.1.2.3/16\n", "ALL: ALL\n", "10.1.2.3", false},
+	{"length, host bits set", "uwsgi: 10.1.2.3/16\n", "ALL: ALL\n", "10.1.2.3", false},
 	{"IPv6", "uwsgi: [fe80::]/10\n", "ALL: ALL\n", "fe80::1", true},
 	{"IPv6 alone", "uwsgi: [::1]\n", "ALL: ALL\n", "::1", true},
 	{"IPv6, other", "uwsgi: [fe80::]/10\n", "ALL: ALL\n", "::1", false},
@@ -73,7 +73,7 @@ func TestHosts(t *testing.T) {
 		want := map[bool]string{true: "200 OK", false: "403 Forbidden"}[tt.want]
 		w := get(site, "/"+tt.addr)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Body); got != want {
-			t.Errorf("%s: %s is answered %s, want %s", tt.name, tt.addr, got, want)
+			t.Errorf("%s: %s: got %s, want %s", tt.name, tt.addr, got, want)
 		}
 	}
 }
@@ -81,16 +81,16 @@ func TestHosts(t *testing.T) {
 func TestHostsMistakes(t *testing.T) {
 	for text, want := range map[string]string{
 		"uwsgi 10.\n":            "line 1: \"uwsgi 10.\" has no colon",
-		"\nuwsgi: \n":            "line 2: a list is empty",
-		"uwsgi: 10.: spawn rm\n": `the option "spawn" is not known here`,
-		"uwsgi@h: ALL\n":         "daemons are named alone",
+		"\nuwsgi: \n":            "line 2: empty daemon or client list",
+		"uwsgi: 10.: spawn rm\n": `unsupported option "spawn"`,
+		"uwsgi@h: ALL\n":         "daemon patterns with @",
 		"uwsgi: 10.0.0.0/x\n":    "is not a network",
 		"uwsgi: 10.0.0.0/33\n":   "is not a network",
 		"uwsgi: [fe80]\n":        "is not an address",
-		"uwsgi: @net\n":          "netgroups are not known",
-		"uwsgi: /no/such/file\n": "files of clients are not read",
-		"uwsgi: ALL EXCEPT\n":    "a list is empty",
-		"uwsgi: ALL \\\n":        "it ends in a backslash",
+		"uwsgi: @net\n":          "netgroups are not supported",
+		"uwsgi: /no/such/file\n": "client list files are not supported",
+		"uwsgi: ALL EXCEPT\n":    "empty daemon or client list",
+		"uwsgi: ALL \\\n":        "end of file after backslash",
 	} {
 		_, err := Compile(rules(t, "route-run = access:action=hosts"+hosts(t, text, "")), Core(), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -99,7 +99,7 @@ func TestHostsMistakes(t *testing.T) {
 	}
 }
 
-// A change of the files counts for the next request; a file that becomes wrong lets nobody in.
+// A change to the files applies to the next request. A file that becomes invalid rejects all clients.
 func TestHostsChange(t *testing.T) {
 	keys := hosts(t, "", "")
 	file := keys[strings.LastIndex(keys, "=")+1:]
@@ -110,12 +110,12 @@ func TestHostsChange(t *testing.T) {
 	}{{"", 200}, {"ALL: ALL\n", 403}, {"ALL: 11.\n", 200}, {"ALL: 192.\n", 403}, {"ALL 192.\n", 500}, {"ALL: 11.\n", 200}} {
 		os.WriteFile(file, []byte(tt.text), 0o644)
 		if got := get(site, "/").Code; got != tt.want {
-			t.Errorf("after writing %q the answer is %d, want %d", tt.text, got, tt.want)
+			t.Errorf("after writing %q the status is %d, want %d", tt.text, got, tt.want)
 		}
 	}
 	os.Remove(file)
 	if got := get(site, "/").Code; got != 200 {
-		t.Errorf("without the file the answer is %d, want 200", got)
+		t.Errorf("without the file the status is %d, want 200", got)
 	}
 }
 
@@ -133,17 +133,17 @@ func TestWatched(t *testing.T) {
 			t.Fatalf("Value() = %q, %v, want one", got, err)
 		}
 		if reads == before {
-			break // it is old enough to be trusted
+			break // the file is now old enough to be cached
 		}
 		if time.Now().After(deadline) {
-			t.Fatal("a file that does not change is read again and again")
+			t.Fatal("an unchanged file is reloaded on every call")
 		}
 	}
 	os.WriteFile(file, []byte("two"), 0o644)
 	if got, err := w.Value(); got != "two" || err != nil {
 		t.Errorf("Value() = %q, %v, want two at once", got, err)
 	}
-	for i := range 200 { // some within one step of the file's time, and all of one size
+	for i := range 200 { // writes of equal size, some within the same timestamp tick
 		want := fmt.Sprint(100 + i)
 		os.WriteFile(file, []byte(want), 0o644)
 		if got, _ := w.Value(); got != want {
@@ -158,7 +158,7 @@ func FuzzHosts(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text, addr string) {
 		if strings.Contains(text, "/") && !strings.Contains(text, "0/") {
-			return // names of files
+			return // skip patterns that refer to files
 		}
 		file, err := parseHosts([]byte(text))
 		if err != nil {

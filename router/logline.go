@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// logLine writes one request in the form of log-format: text with %(name) in it.
+// accessLogFormat is a compiled log-format: literal text with %(name) fields.
 type logLine []logPart
 
-// logPart is a text, or a fact of the request.
+// logPart is one element of an accessLogFormat: literal text or a request field.
 type logPart struct {
 	text string
 	fact func(r *Request, took time.Duration) string
 }
 
-// compileLog takes a log-format apart. As in uWSGI a name that is none of its own is one that logvar: sets;
-// such a fact, or one that the request lacks, is "-". Anything but %( is text.
+// parseLogFormat compiles a log-format string. As in uWSGI, an unknown field name refers to a variable set by logvar:,
+// and an unset field is logged as "-". Everything outside %(...) is literal text.
 func compileLog(format string) (logLine, error) {
 	var line logLine
 	for rest := format; rest != ""; {
@@ -32,18 +32,18 @@ func compileLog(format string) (logLine, error) {
 		}
 		name, rest, found = strings.Cut(name, ")")
 		if !found {
-			return nil, fmt.Errorf("%%(%s is not closed", name)
+			return nil, fmt.Errorf("missing ) after %%(%s", name)
 		}
 		line = append(line, logPart{fact: logFact(name)})
 	}
 	return line, nil
 }
 
-// DefaultLogFormat is the line that uWSGI writes unless it is told otherwise.
+// DefaultLogFormat is uWSGI's default access log format.
 const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(vars) vars in %(pktsize) bytes} [%(ctime)] %(method) %(uri) => " +
 	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on core %(core))"
 
-// wants says whether a request gets a line.
+// matches reports whether the request should be written to the access log.
 func (o LogOnly) wants(r *Request) bool {
 	status := r.Status()
 	return !o.Quiet || o.Refused && status >= 400 && status < 500 || o.Failed && status >= 500 ||
@@ -63,7 +63,8 @@ func (l logLine) text(r *Request) string {
 	return out.String()
 }
 
-// OneLine takes out what would end a line of the log or of a head, or paint the operator's terminal.
+// SanitizeLine replaces ASCII control characters in text with spaces. This prevents injection of log lines, HTTP
+// headers and terminal escape sequences.
 func OneLine(text string) string {
 	control := func(c byte) bool { return c < ' ' || c == 0x7f }
 	clean := []byte(nil)
@@ -82,8 +83,7 @@ func OneLine(text string) string {
 	return string(clean)
 }
 
-// logFacts are the names of uWSGI's log-format, as far as they say something here. There is one worker, which
-// has no cores and no listen queue.
+// logFields implements the fields of uWSGI's log-format that apply to cohort. The worker and core fields are constants.
 var logFacts = map[string]func(r *Request, took time.Duration) string{
 	"uri":     logVariable("REQUEST_URI"),
 	"method":  logVariable("REQUEST_METHOD"),
@@ -131,7 +131,7 @@ var logFacts = map[string]func(r *Request, took time.Duration) string{
 	"modifier2": func(r *Request, _ time.Duration) string { return strconv.Itoa(int(r.Modifier2)) },
 }
 
-// headBytes is how long a head is, without its first line.
+// headerSize returns the size of the headers in bytes, excluding the request or status line.
 func headBytes(head http.Header) int {
 	n := 0
 	for name, lines := range head {
@@ -142,9 +142,10 @@ func headBytes(head http.Header) int {
 	return n
 }
 
-// Memory is a number of /proc/self/statm in bytes: 0 is what this process has mapped, 1 what is in memory of it.
+// ProcessMemory returns a field of /proc/self/statm in bytes: field 0 is the virtual size of this process and field 1
+// its resident set size. It returns 0 if the file cannot be read.
 func Memory(field int) int {
-	text, _ := os.ReadFile("/proc/self/statm") // 0 where there is none
+	text, _ := os.ReadFile("/proc/self/statm") // on error the result is 0
 	fields := strings.Fields(string(text))
 	if len(fields) <= field {
 		return 0
@@ -153,7 +154,7 @@ func Memory(field int) int {
 	return pages * os.Getpagesize()
 }
 
-// countOf is how often something went wrong that ends a request: once.
+// errorCount formats an error counter of the access log. An error ends the request, so the count is 0 or 1.
 func countOf(wrong bool) string {
 	if wrong {
 		return "1"
@@ -161,7 +162,7 @@ func countOf(wrong bool) string {
 	return "0"
 }
 
-// clientAddr is who asks, as the server in front has it where that is to be believed.
+// clientAddr returns the client address for the access log, preferring X-Forwarded-For if log-x-forwarded-for is set.
 func clientAddr(r *Request, _ time.Duration) string {
 	if r.router.only.Forwarded {
 		if addr, _ := r.Var("HTTP_X_FORWARDED_FOR"); addr != "" {
@@ -184,7 +185,7 @@ func logFact(name string) func(r *Request, took time.Duration) string {
 			if m, ok := r.router.metrics.Metric(name); ok {
 				return strconv.FormatInt(m.Value(), 10)
 			}
-			return "0" // uWSGI has some that there are none of here
+			return "0" // some of uWSGI's built-in metrics do not exist in cohort
 		}
 	}
 	return func(r *Request, _ time.Duration) string {

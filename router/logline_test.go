@@ -33,7 +33,7 @@ func TestLogFormat(t *testing.T) {
 		}
 	}
 	_, err := New(nil, Config{LogFormat: "%(uri", LogWhere: "app.ini:4"}, Core(), quiet)
-	if err == nil || err.Error() != "app.ini:4: log-format: %(uri is not closed" {
+	if err == nil || err.Error() != "app.ini:4: log-format: missing ) after %(uri" {
 		t.Errorf("New = %v, want the format to be refused", err)
 	}
 	for name := range logFacts {
@@ -47,7 +47,7 @@ func TestLogFormat(t *testing.T) {
 	}
 }
 
-// The address is the client's word only where somebody has said so.
+// X-Forwarded-For is logged as the client address only with log-x-forwarded-for.
 func TestLogForwarded(t *testing.T) {
 	for only, want := range map[LogOnly]string{{}: "line=192.0.2.1", {Forwarded: true}: "line=198.51.100.7"} {
 		var log strings.Builder
@@ -80,11 +80,11 @@ func TestDoNotLog(t *testing.T) {
 	}
 }
 
-// disable-logging, and which requests are logged all the same.
+// Tests disable-logging and the options that re-enable logging for some requests.
 func TestLogOnly(t *testing.T) {
 	for name, tt := range map[string]struct {
 		only LogOnly
-		want string // of 200, 404 and 500
+		want string // which of the statuses 200, 404 and 500 are logged
 	}{
 		"everything": {LogOnly{}, "200 404 500"},
 		"nothing":    {LogOnly{Quiet: true}, ""},
@@ -113,7 +113,7 @@ func TestLogOnly(t *testing.T) {
 	}
 }
 
-// The line that there is by default can be read by what reads uWSGI's.
+// The default format can be read by parsers of uWSGI's access log.
 func TestDefaultLogFormat(t *testing.T) {
 	var log strings.Builder
 	site, err := New(rules(t, "route-run = return:200"), Config{LogFormat: DefaultLogFormat}, Core(), slog.New(slog.NewTextHandler(&log, nil)))

@@ -8,18 +8,19 @@ import (
 	"strings"
 )
 
-// Bounds of math[...]: what a rule may ask of every request.
+// Limits on a ${math[...]} expression, which bound its cost per request.
 const (
 	longestExpression = 1000
 	deepestExpression = 50
 )
 
-// expression is a calculation with numbers of the request. It holds no loops: it takes as long as it is.
+// mathExpr is a compiled arithmetic expression over request variables. It has no loops, so it runs in time proportional
+// to its length.
 type expression func(*Request) float64
 
-// mathVar is math[EXPRESSION], uWSGI's plugin matheval: floating point numbers, of which the whole part is
-// given. Names are variables of the request, and count as the number they begin with. What is no number, such
-// as 1/0, is 0.
+// mathVar builds ${math[EXPRESSION]} from uWSGI's matheval plugin. It evaluates in floating point and yields the
+// integer part. A name refers to a request variable, whose leading number is used. A result that is not finite, such as
+// 1/0, yields 0.
 func mathVar(text string, s *Scope) Var {
 	p := &mathParser{text: text, scope: s}
 	sum, err := p.parse()
@@ -30,7 +31,7 @@ func mathVar(text string, s *Scope) Var {
 	return func(r *Request) string { return strconv.FormatInt(whole(sum(r)), 10) }
 }
 
-// whole cuts off the fraction. Numbers beyond 64 bits are the nearest that fits.
+// truncateToInt converts n to an integer, clamping it to the int64 range. NaN and infinities become 0.
 func whole(n float64) int64 {
 	switch {
 	case math.IsNaN(n), math.IsInf(n, 0):
@@ -43,7 +44,7 @@ func whole(n float64) int64 {
 	return int64(n)
 }
 
-// mathParser reads an expression: the weakest operators first.
+// mathParser is a recursive-descent parser for arithmetic expressions.
 type mathParser struct {
 	text  string
 	pos   int
@@ -53,19 +54,19 @@ type mathParser struct {
 
 func (p *mathParser) parse() (expression, error) {
 	if len(p.text) > longestExpression {
-		return nil, fmt.Errorf("it is longer than %d bytes", longestExpression)
+		return nil, fmt.Errorf("expression is longer than %d bytes", longestExpression)
 	}
 	sum, err := p.sum()
 	if err != nil {
 		return nil, err
 	}
 	if p.next() != 0 {
-		return nil, fmt.Errorf("%q is left over", p.text[p.pos:])
+		return nil, fmt.Errorf("unexpected trailing %q", p.text[p.pos:])
 	}
 	return sum, nil
 }
 
-// next is the next byte that is no blank; 0 is the end.
+// peek skips blanks and returns the next byte, or 0 at the end of the input.
 func (p *mathParser) next() byte {
 	for p.pos < len(p.text) && (p.text[p.pos] == ' ' || p.text[p.pos] == '\t') {
 		p.pos++
@@ -86,7 +87,7 @@ func (p *mathParser) take(c byte) bool {
 
 func (p *mathParser) sum() (expression, error) {
 	if p.depth++; p.depth > deepestExpression {
-		return nil, errors.New("it is nested too deeply")
+		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()
 	return p.leftToRight("+-", p.product)
@@ -123,7 +124,7 @@ func binary(operator byte, a, b expression) expression {
 	return func(r *Request) float64 { return math.Pow(a(r), b(r)) }
 }
 
-// sign reads -x and +x, which bind less than powers: -2^2 is -4.
+// sign parses unary plus and minus, which have lower precedence than exponentiation: -2^2 is -4.
 func (p *mathParser) sign() (expression, error) {
 	switch {
 	case p.take('-'):
@@ -135,7 +136,7 @@ func (p *mathParser) sign() (expression, error) {
 	return p.power()
 }
 
-// power goes from right to left: 2^3^2 is 2^9.
+// power parses exponentiation, which is right-associative: 2^3^2 is 2^9.
 func (p *mathParser) power() (expression, error) {
 	base, err := p.operand()
 	if err != nil || !p.take('^') {
@@ -147,7 +148,7 @@ func (p *mathParser) power() (expression, error) {
 
 func (p *mathParser) nested(read func() (expression, error)) (expression, error) {
 	if p.depth++; p.depth > deepestExpression {
-		return nil, errors.New("it is nested too deeply")
+		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()
 	return read()
@@ -160,7 +161,7 @@ func (p *mathParser) operand() (expression, error) {
 		p.pos++
 		inner, err := p.sum()
 		if err == nil && !p.take(')') {
-			err = errors.New("a ( is not closed")
+			err = errors.New("missing closing )")
 		}
 		return inner, err
 	case c >= '0' && c <= '9', c == '.':
@@ -168,9 +169,9 @@ func (p *mathParser) operand() (expression, error) {
 	case isWordByte(c):
 		return p.named()
 	case c == 0:
-		return nil, errors.New("a number is missing at its end")
+		return nil, errors.New("unexpected end of expression")
 	}
-	return nil, fmt.Errorf("%q stands where a number should", c)
+	return nil, fmt.Errorf("expected a number, found %q", c)
 }
 
 func (p *mathParser) constant() (expression, error) {
@@ -183,7 +184,7 @@ func (p *mathParser) constant() (expression, error) {
 	return func(*Request) float64 { return n }, nil
 }
 
-// mathFunctions and mathConstants have the names that matheval gives them, as far as rules may want them.
+// mathFunctions and mathConstants are a subset of matheval's, under the same names.
 var (
 	mathFunctions = map[string]func(float64) float64{
 		"abs": math.Abs, "sqrt": math.Sqrt, "exp": math.Exp, "log": math.Log, "floor": math.Floor, "ceil": math.Ceil, "round": math.Round,
@@ -192,7 +193,7 @@ var (
 	mathConstants = map[string]float64{"pi": math.Pi, "e": math.E}
 )
 
-// named reads a function with its argument, a constant, or the name of a variable.
+// identifier parses a function call, a constant or a variable name.
 func (p *mathParser) named() (expression, error) {
 	start := p.pos
 	for p.pos < len(p.text) && isWordByte(p.text[p.pos]) {
@@ -202,11 +203,11 @@ func (p *mathParser) named() (expression, error) {
 	if p.take('(') {
 		of := mathFunctions[name]
 		if of == nil {
-			return nil, fmt.Errorf("there is no function %q%s", name, maybe(name, mathFunctions))
+			return nil, fmt.Errorf("unknown function %q%s", name, maybe(name, mathFunctions))
 		}
 		argument, err := p.sum()
 		if err == nil && !p.take(')') {
-			err = errors.New("a ( is not closed")
+			err = errors.New("missing closing )")
 		}
 		return func(r *Request) float64 { return of(argument(r)) }, err
 	}
@@ -216,12 +217,12 @@ func (p *mathParser) named() (expression, error) {
 	value := p.scope.requestVar(name)
 	return func(r *Request) float64 {
 		text := strings.TrimLeft(value(r), " \t\n\v\f\r")
-		n, _ := strconv.ParseFloat(numeral(text), 64) // what is no number is 0
+		n, _ := strconv.ParseFloat(numeral(text), 64) // non-numeric text counts as 0
 		return n
 	}, nil
 }
 
-// numeral is the number that text begins with: a sign, digits, a fraction, an exponent.
+// numericPrefix returns the longest prefix of text that has the form of a number: sign, digits, fraction and exponent.
 func numeral(text string) string {
 	digits := func(from int) int {
 		for from < len(text) && text[from] >= '0' && text[from] <= '9' {

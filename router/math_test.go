@@ -47,16 +47,16 @@ func TestMath(t *testing.T) {
 
 func TestMathMistakes(t *testing.T) {
 	for expression, want := range map[string]string{
-		"":                              "missing at its end",
-		"1+":                            "missing at its end",
-		"(1":                            "a ( is not closed",
-		"1)":                            `")" is left over`,
-		"1 2":                           `"2" is left over`,
-		"sqt(4)":                        `no function "sqt"; did you mean sqrt?`,
-		"sqrt(4":                        "a ( is not closed",
-		"1.2.3":                         `".3" is left over`,
+		"":                              "unexpected end of expression",
+		"1+":                            "unexpected end of expression",
+		"(1":                            "missing closing )",
+		"1)":                            `unexpected trailing ")"`,
+		"1 2":                           `unexpected trailing "2"`,
+		"sqt(4)":                        `unknown function "sqt"; did you mean sqrt?`,
+		"sqrt(4":                        "missing closing )",
+		"1.2.3":                         `unexpected trailing ".3"`,
 		"..":                            "not a number",
-		"$":                             "stands where a number should",
+		"$":                             "expected a number, found",
 		strings.Repeat("(", 100):        "nested too deeply",
 		strings.Repeat("-", 100) + "1":  "nested too deeply",
 		strings.Repeat("2^", 100) + "1": "nested too deeply",
@@ -79,7 +79,7 @@ func FuzzMath(f *testing.F) {
 		s := &Scope{menu: new(Core())}
 		got := mathVar(expression, s)(r)
 		if len(s.wrong) == 0 && got != fmt.Sprint(Number(got)) {
-			t.Errorf("math[%s] = %q, which is no number", expression, got)
+			t.Errorf("math[%s] = %q, want an integer", expression, got)
 		}
 	})
 }

@@ -2,37 +2,46 @@ package router
 
 import "maps"
 
-// Action is the part of a rule that does something.
+// An Action is the part of a rule that runs when the rule's test passes. It may modify the request or write a response,
+// and its Verdict decides what runs next. An Action is called concurrently for different requests.
 type Action func(*Request) Verdict
 
-// Condition is the part of a rule that asks something. An error ends the request, whether the rule says
-// -if or -if-not.
+// A Condition is the test of a route-if or route-if-not rule. An error fails the request in both cases; it is never
+// treated as false. A Condition is called concurrently for different requests.
 type Condition func(*Request) (bool, error)
 
-// Var is a piece of text that a request gives.
+// A VarFunc computes the value of a ${name[arg]} variable for a request. It is called concurrently for different
+// requests.
 type Var func(*Request) string
 
-// Builders make these from the text of one rule, once. They report what is wrong with that text.
+// An ActionBuilder compiles one use of an action, written "name:args" in a rule. It is called once per rule with the
+// text after the colon. An error is reported as a configuration error with the rule's file and line.
 type (
-	Builder          func(args string, s *Scope) (Action, error)
+	// A ConditionBuilder compiles one use of a condition, written "name:args" in a route-if or route-if-not rule. It is
+	// called like an [ActionBuilder].
+	Builder func(args string, s *Scope) (Action, error)
+	// A VarBuilder compiles one use of a variable, written ${name[arg]}. It reports an invalid arg with
+	// [RuleScope.AddError].
 	ConditionBuilder func(args string, s *Scope) (Condition, error)
 	VarBuilder       func(arg string, s *Scope) Var
 )
 
-// Menu is everything a rule can name.
+// A Registry holds the actions, conditions and variables that rules can use, by name, and the handler for requests that
+// no rule responds to. The zero value is an empty registry.
 type Menu struct {
 	Actions    map[string]Builder
 	Conditions map[string]ConditionBuilder
-	Vars       map[string]VarBuilder // ${name[arg]}
+	Vars       map[string]VarBuilder // used as ${name[arg]}
 	Types      Types                 // content types by file extension
-	Handler    func(*Request)        // answers what the request table lets pass; nil is NotFound
+	Handler    func(*Request)        // serves requests that pass the route chain; nil means NotFound
 
-	Troubled func(*Request, Trouble) // is told of each request that failed by no fault of its client; nil: nobody
+	Troubled func(*Request, Trouble) // if not nil, called once for each request that fails with a server-side error
 
-	Modifier1, Modifier2 uint8 // of requests whose rules choose none
+	Modifier1, Modifier2 uint8 // default uWSGI modifiers, for requests whose rules set none
 }
 
-// With is m and what more offers; where both have a name, more wins.
+// With returns a new Registry with the entries of both registries. If both define a name, or both set Handler or
+// OnError, the argument takes precedence. The default modifiers come from the registry that provides Handler.
 func (m Menu) With(more Menu) Menu {
 	m.Actions = merged(m.Actions, more.Actions)
 	m.Conditions = merged(m.Conditions, more.Conditions)
@@ -54,8 +63,8 @@ func merged[M ~map[string]V, V any](a, b M) M {
 	return all
 }
 
-// Core is the menu that needs nothing but the request: uWSGI's core actions, conditions and variables, and
-// those of its plugins redirect and rewrite.
+// Builtins returns a new Registry with the actions, conditions and variables that depend on no other component: those
+// of uWSGI's core and of its redirect and rewrite plugins.
 func Core() Menu {
 	return Menu{
 		Actions: map[string]Builder{
@@ -69,13 +78,13 @@ func Core() Menu {
 			"logvar":            logVar,
 			"donotlog":          doNotLog,
 			"donotcount":        doNotCount,
-			"donotoffload":      always(Next), // nothing is offloaded
+			"donotoffload":      always(Next), // cohort has no offload threads
 			"harakiri":          harakiri,
 			"chdir":             changeDir,
 			"setmodifier1":      setModifier(modifier1),
 			"setmodifier2":      setModifier(modifier2),
-			"setprocname":       without("requests have no processes of their own"),
-			"signal":            without("uWSGI's signals reach its workers; use a metric, or cohort's API"),
+			"setprocname":       without("requests do not run in separate processes"),
+			"signal":            without("cohort has no uWSGI workers to signal; use a metric or the admin API"),
 
 			"addheader":      addHeader,
 			"delheader":      delHeader,
@@ -103,7 +112,7 @@ func Core() Menu {
 			"setremoteaddr": set("REMOTE_ADDR"),
 			"setapp":        set("UWSGI_APPID"),
 			"sethome":       set("UWSGI_HOME"),
-			"setfile":       set("UWSGI_HOME"), // the same variable in core/routing.c
+			"setfile":       set("UWSGI_HOME"), // uWSGI sets the same variable for sethome and setfile (core/routing.c)
 			"setuser":       setUser,
 			"fixpathinfo":   fixPathInfo,
 
@@ -115,7 +124,7 @@ func Core() Menu {
 			"hash":   hashItem,
 			"access": hostsAccess,
 
-			"goon":         refused("there is no such action: to go on after a failure use the -next form of the action, such as basicauth-next"),
+			"goon":         refused("not supported; to continue after a failure, use the -next form of the action, such as basicauth-next"),
 			"call":         refused(noInterpreter),
 			"rpc":          refused(noInterpreter),
 			"rpcret":       refused(noInterpreter),
@@ -125,10 +134,10 @@ func Core() Menu {
 			"rpcvar":       refused(noInterpreter),
 			"symcall":      refused(noInterpreter),
 			"symcall-next": refused(noInterpreter),
-			"gridfs":       refused("it reads from MongoDB's GridFS, which cohort does not: put an HTTP gateway before it and use http:"),
-			"xslt":         refused("cohort does not transform XML: let a program do it and use http: or cgi:"),
-			"toxslt":       refused("cohort does not transform XML: let a program do it and use http: or cgi:"),
-			"ssi":          refused("server side includes are not evaluated: use template: for variables in a body"),
+			"gridfs":       refused("MongoDB GridFS is not supported; serve it through an HTTP gateway and use http:"),
+			"xslt":         refused("XSLT is not supported; transform the XML in an application and use http: or cgi:"),
+			"toxslt":       refused("XSLT is not supported; transform the XML in an application and use http: or cgi:"),
+			"ssi":          refused("server-side includes are not supported; use template: to expand variables in a response body"),
 		},
 		Conditions: map[string]ConditionBuilder{
 			"equal":      compareText(func(a, b string) bool { return a == b }),
@@ -180,4 +189,4 @@ func Core() Menu {
 	}.With(MetricMenu(NewMetrics(nil, nil)))
 }
 
-const noInterpreter = "it calls code inside of uWSGI, and cohort embeds none: run the code as a program of its own (attach-daemon) and use http:, or cgi:"
+const noInterpreter = "not supported, because cohort has no embedded interpreter; run the code as a separate process (attach-daemon) and use http:, or use cgi:"

@@ -6,32 +6,33 @@ import (
 	"sync/atomic"
 )
 
-// MetricStore is where rules find their metrics: named 64-bit numbers. It serves many requests at once.
+// MetricStore looks up the named 64-bit metrics that rules read and update. Implementations must be safe for concurrent
+// use.
 type MetricStore interface {
-	// Metric finds a number by its name; ok is false when nothing defines it.
+	// Metric returns the named metric; ok is false if it is not defined.
 	Metric(name string) (m *Metric, ok bool)
-	// Names are those of all metrics, for messages.
+	// Names returns the names of all metrics, for suggestions in error messages.
 	Names() []string
 }
 
-// Metric is one named number. Its methods are steps that nothing comes between.
+// Metric is a named 64-bit integer that rules can update. Its methods are atomic.
 type Metric struct {
 	Name   string
 	value  atomic.Int64
-	shared SharedMetrics // nil: it is this node's own
+	shared SharedMetrics // nil for a metric that is local to this node
 }
 
-// SharedMetrics keeps the metrics of the whole cluster. No request waits for it: a change is on its way, and a value may
-// be a moment old.
+// SharedMetrics stores cluster-wide metrics. Its methods must not block a request: Change is applied asynchronously,
+// and Value may be slightly stale.
 type SharedMetrics interface {
 	Change(name string, op MetricOp, n int64)
 	Value(name string) int64
 }
 
-// MetricOp is what a rule does to a metric with its amount.
+// MetricOp is an arithmetic operation on a metric.
 type MetricOp uint8
 
-// The five that uWSGI has.
+// The metric operations, as in uWSGI.
 const (
 	MetricInc MetricOp = iota
 	MetricDec
@@ -54,7 +55,7 @@ func (o MetricOp) apply(old, n int64) int64 {
 	return n
 }
 
-// Value is the number now.
+// Value returns the current value of the metric.
 func (m *Metric) Value() int64 {
 	if m.shared != nil {
 		return m.shared.Value(m.Name)
@@ -62,10 +63,10 @@ func (m *Metric) Value() int64 {
 	return m.value.Load()
 }
 
-// Shared says that the whole cluster has it.
+// Shared reports whether the metric is cluster-wide.
 func (m *Metric) Shared() bool { return m.shared != nil }
 
-// Change changes the number in one step.
+// Change atomically applies op with the operand n. Division by zero sets the metric to 0.
 func (m *Metric) Change(op MetricOp, n int64) {
 	if m.shared != nil {
 		m.shared.Change(m.Name, op, n)
@@ -79,10 +80,10 @@ func (m *Metric) Change(op MetricOp, n int64) {
 	}
 }
 
-// LongestMetric is how many bytes the name of a shared metric has at most.
+// MaxMetricNameLen is the maximum length of a cluster-wide metric's name, in bytes.
 const LongestMetric = 255
 
-// MetricSpec is one metric option: metric = name=hits,initial_value=10.
+// MetricSpec defines a metric, as in the option "metric = name=hits,initial_value=10".
 type MetricSpec struct {
 	Name    string
 	Initial int64
@@ -90,13 +91,13 @@ type MetricSpec struct {
 	Where   string // file:line, for messages
 }
 
-// Metrics are the metrics of the ini. They are made once and never added to.
+// Metrics is the fixed set of metrics defined in the configuration. It implements MetricStore.
 type Metrics struct {
 	byName map[string]*Metric
 	names  []string
 }
 
-// NewMetrics makes the metrics that the ini defines. Where nothing is shared, those of the cluster are this node's own.
+// NewMetrics creates the metrics in specs. If shared is nil, cluster-wide metrics are kept locally.
 func NewMetrics(specs []MetricSpec, shared SharedMetrics) *Metrics {
 	t := &Metrics{byName: map[string]*Metric{}}
 	for _, spec := range specs {
@@ -117,10 +118,10 @@ func (t *Metrics) Metric(name string) (*Metric, bool) {
 	return m, ok
 }
 
-// Names implements MetricStore; they come in the order of the ini.
+// Names implements MetricStore. The names are in configuration order.
 func (t *Metrics) Names() []string { return t.names }
 
-// MetricMenu is what rules can name of metrics: uWSGI's plugin router_metrics.
+// MetricRegistry returns the metric actions and the ${metric[name]} variable of uWSGI's router_metrics plugin.
 func MetricMenu(store MetricStore) Menu {
 	m := metricMenu{store}
 	return Menu{
@@ -137,7 +138,7 @@ func MetricMenu(store MetricStore) Menu {
 
 type metricMenu struct{ store MetricStore }
 
-// find is the metric of that name, or why there is none.
+// find returns the named metric, or an error that explains how to define it.
 func (m metricMenu) find(name string) (*Metric, error) {
 	if found, ok := m.store.Metric(name); ok {
 		return found, nil
@@ -146,10 +147,10 @@ func (m metricMenu) find(name string) (*Metric, error) {
 	for _, n := range m.store.Names() {
 		names[n] = true
 	}
-	return nil, fmt.Errorf("there is no metric %q%s: define it with metric = name=%s", name, maybe(name, names), name)
+	return nil, fmt.Errorf("unknown metric %q%s: define it with metric = name=%s", name, maybe(name, names), name)
 }
 
-// change is metricinc:NAME[,AMOUNT] and its sisters; the amount is 1 when left out.
+// change builds metricinc:NAME[,AMOUNT] and the other metric actions. The amount defaults to 1.
 func (m metricMenu) change(op MetricOp) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		name, amount, err := nameAndAmount(args, "a metric")
@@ -178,7 +179,7 @@ func (m metricMenu) change(op MetricOp) Builder {
 	}
 }
 
-// value is metric[NAME]; an unknown one is 0, as in uWSGI, and the user is told.
+// value builds ${metric[NAME]}. An undefined metric is 0, as in uWSGI, and produces a notice.
 func (m metricMenu) value(name string, s *Scope) Var {
 	found, err := m.find(name)
 	if err != nil {

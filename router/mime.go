@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// Types gives the content type for a file extension, without its dot.
+// MIMETypes maps file extensions, without the dot, to content types.
 type Types map[string]string
 
-// Of is the content type of a file name, or "". The extension is the last run of letters and digits after
-// the last dot, as in core/mime.c.
+// ForFile returns the content type for a file name, or "" if it is unknown. The extension is the text after the last
+// dot, and is case-sensitive (compare uWSGI's core/mime.c).
 func (t Types) Of(name string) string {
 	dot := strings.LastIndexByte(name, '.')
 	if dot < 0 {
@@ -20,7 +20,8 @@ func (t Types) Of(name string) string {
 	return t[name[dot+1:]]
 }
 
-// ReadTypes reads a file in the form of /etc/mime.types: a type, then its extensions.
+// ReadMIMETypes reads a file in the format of /etc/mime.types, in which each line has a content type followed by its
+// extensions.
 func ReadTypes(path string) (Types, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -43,7 +44,7 @@ func ReadTypes(path string) (Types, error) {
 	return types, nil
 }
 
-// builtinTypes serves machines without /etc/mime.types, such as most containers.
+// builtinTypes returns default content types for systems without /etc/mime.types, such as most containers.
 func builtinTypes() Types {
 	return Types{
 		"avif": "image/avif", "bmp": "image/bmp", "gif": "image/gif", "ico": "image/vnd.microsoft.icon",

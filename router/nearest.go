@@ -8,7 +8,8 @@ import (
 	"github.com/cohortd/cohort/internal/suggest"
 )
 
-// maybe is what to add to "there is no such name": the name that was probably meant, if one is near.
+// didYouMean returns a "; did you mean ...?" suffix for an error about an unknown name, or "" if no known name is
+// similar.
 func maybe[V any](name string, known map[string]V) string {
 	most := 2
 	if len(name) < 6 {

@@ -7,23 +7,25 @@ import (
 	"strconv"
 )
 
-// ErrorPage is a file of HTML for answers that nobody but us has made: not those of rules, scripts and other servers.
+// ErrorPage is a custom HTML page for error responses that cohort itself generates. It does not replace responses from
+// rules, scripts or upstreams.
 type ErrorPage struct {
-	Status int // 403, 404, or 500 for all from there on
+	Status int // 403, 404, or 500 for all 5xx statuses
 	File   string
 	Where  string // file:line, for messages
 }
 
 var textHTML = []string{"text/html"}
 
-// told tells of pages that are not there yet.
+// noticeIfMissing adds a notice if the page's file is not accessible.
 func (p ErrorPage) told(t *Router) {
 	if _, err := os.Stat(p.File); err != nil {
 		t.notices = append(t.notices, fmt.Sprintf("%s: error-page-%d: %v", p.Where, p.Status, err))
 	}
 }
 
-// own finishes an answer of ours whose head is begun: with the first page that is there, or the text of its status.
+// writeErrorPage writes the body of an error response: the first readable ErrorPage for the status, or else the reason
+// phrase.
 func (r *Request) own(status int) {
 	for _, p := range r.router.pages {
 		if p.Status != min(status, http.StatusInternalServerError) {
@@ -46,6 +48,6 @@ func (r *Request) page(file *os.File) bool {
 	}
 	head := r.Header()
 	head["Content-Type"], head["Content-Length"] = textHTML, []string{strconv.FormatInt(info.Size(), 10)}
-	r.ReadFrom(file) // the client is gone; there is nobody to tell
+	r.ReadFrom(file) // a write error means that the client disconnected
 	return true
 }

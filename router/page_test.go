@@ -30,7 +30,7 @@ func TestErrorPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := len(site.Notices()); n != 3 || !strings.Contains(site.Notices()[0], "app.ini:1: error-page-") {
-		t.Errorf("notices %q, want one for each page that is not there", site.Notices())
+		t.Errorf("notices %q, want one for each missing page", site.Notices())
 	}
 	for target, want := range map[string]string{
 		"/break": "403 text/html <p>forbidden", "/none": "404 text/html <p>lost", "/fail": "500 text/html <p>broken", "/down": "503 text/html <p>broken",

@@ -5,17 +5,21 @@ import (
 	"strings"
 )
 
-// OnePath has the rules and handlers of the router see each path in one spelling: two slashes are one, and "." is
-// nothing, however it came. Files, and many servers behind us, take all spellings for the same, so that a rule that guards
-// /a would miss //a. Tests do not see the parameters of /a;v=1/b either, which some servers take away. Where a path with
-// ".." in it leads they do not agree on: such requests are answered 400. Clients resolve ".." before they ask.
+// RequireCanonicalPaths enables strict path normalization for the whole router. Access-control actions call it, because
+// file systems and many upstreams treat different spellings of a path as equal, so a rule that protects /a would
+// otherwise miss //a.
+//
+// Rules and handlers then see paths with repeated slashes merged and "." segments removed, even if they were
+// percent-encoded. Rule tests also ignore path parameters, as in /a;v=1/b, which some servers strip. Requests with a
+// ".." segment are rejected with 400, because servers resolve it differently and clients normally resolve it before
+// sending.
 func (s *Scope) OnePath() { s.onePath = true }
 
-// pathInfo is PATH_INFO for the path part of a request line.
+// pathInfo returns the normalized PATH_INFO for the raw path of a request line.
 func (t *Router) pathInfo(raw string) string { return t.spell(pathInfo(raw, t.keepSlashes)) }
 
-// rewritten is PATH_INFO for what a rule makes of a path. As in uWSGI, ".." that was encoded twice stays in it, but not
-// where rules ask who clients are.
+// rewrittenPath returns PATH_INFO for a path produced by a rewrite rule. As in uWSGI, a doubly encoded ".." is kept,
+// unless canonical paths are required.
 func (t *Router) rewritten(raw string) string {
 	path := pathInfo(raw, t.keepSlashes)
 	if t.onePath {
@@ -24,9 +28,9 @@ func (t *Router) rewritten(raw string) string {
 	return path
 }
 
-// spell gives a path the spelling that rules see.
+// normalizePath resolves the dot segments of a decoded path, and merges slashes if canonical paths are required.
 func (t *Router) spell(path string) string {
-	if path == "*" { // as some servers in front tell of OPTIONS *
+	if path == "*" { // some front-end servers forward OPTIONS * this way
 		return "/"
 	}
 	if t.onePath {
@@ -35,8 +39,8 @@ func (t *Router) spell(path string) string {
 	return canonical(path)
 }
 
-// tested is PATH_INFO as tests see it: //a is the same to most servers behind us as /a, and so it has to be to a rule that
-// keeps clients away from /a. Beside a login the same holds for /a;v=1, and for /a\b and /a%2fb where those are /a/b.
+// pathForMatching returns the form of PATH_INFO that rule tests see. Most upstreams treat //a as /a, so a rule that
+// denies /a must match both. If canonical paths are required, /a;v=1 also becomes /a, and /a\b and /a%2fb become /a/b.
 func (t *Router) tested(path string) string {
 	if !t.onePath {
 		return MergeSlashes(path)
@@ -54,7 +58,7 @@ func (t *Router) tested(path string) string {
 	return t.spell(path)
 }
 
-// MergeSlashes is a path with one slash where it has several.
+// MergeSlashes replaces each run of slashes in path with a single slash.
 func MergeSlashes(path string) string {
 	for strings.Contains(path, "//") {
 		path = strings.ReplaceAll(path, "//", "/")
@@ -62,9 +66,10 @@ func MergeSlashes(path string) string {
 	return path
 }
 
-// astray says whether a server behind us may take a request's path for another one than rules see. In /a//../b it is the
-// second slash that ".." takes away (RFC 3986, 5.2.4), and to a file system it is a. No target has a fragment (RFC 9112,
-// 3.2), and only OPTIONS asks for * (3.2.4).
+// invalidTarget reports whether the request target is malformed, or an upstream might resolve it to a different path
+// than the rules see. For example, in /a//../b the ".." removes the empty segment under RFC 3986, section 5.2.4, but
+// removes "a" in a file system. A target must not have a fragment (RFC 9112, section 3.2), and only OPTIONS may use "*"
+// (section 3.2.4).
 func (t *Router) astray(req *http.Request) bool {
 	target := req.RequestURI
 	if target == "*" && req.Method != http.MethodOptions || strings.Contains(target, "#") {
@@ -72,16 +77,16 @@ func (t *Router) astray(req *http.Request) bool {
 	}
 	raw, _ := splitTarget(target)
 	if t.onePath {
-		return ambiguous(raw) || t.keepSlashes && ambiguous(string(appendDecoded(nil, raw, true))) // tests see a slash in %252f, too
+		return ambiguous(raw) || t.keepSlashes && ambiguous(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
 	}
 	return climbs(raw) && strings.Contains(string(appendDecoded(nil, raw, false)), "//")
 }
 
-// ambiguous says whether servers do not agree on where a path leads.
+// isAmbiguousPath reports whether different servers may resolve the path differently.
 func ambiguous(raw string) bool { return climbs(raw) || blurs(raw) }
 
-// blurs says whether a path has a slash, or what is one to some servers, among parameters, which others take away with all that
-// is in them.
+// hasSlashInParams reports whether a path parameter (the text after ";") contains an encoded slash or a backslash. Some
+// servers treat those as separators, while others strip the whole parameter.
 func blurs(raw string) bool {
 	if !strings.ContainsAny(raw, `\%`) {
 		return false
@@ -96,8 +101,8 @@ func blurs(raw string) bool {
 	return false
 }
 
-// climbs says whether a path has a part that some server takes for "..": in front of a semicolon, or between backslashes, it is
-// one to a few.
+// hasParentSegment reports whether the path has a segment that some server treats as "..". That includes ".." before a
+// semicolon or between backslashes.
 func climbs(raw string) bool {
 	if !strings.Contains(raw, "..") && !strings.Contains(raw, "%2e") && !strings.Contains(raw, "%2E") {
 		return false
@@ -111,10 +116,10 @@ func climbs(raw string) bool {
 	return false
 }
 
-// pathInfo makes PATH_INFO of the path part of a request line as proto/http.c does: cut at a fragment,
-// percent-decoded, "." and ".." resolved where they are spelt plainly, and never above the root. Two slashes
-// stay two. Unlike uWSGI, ".." at the root leaves "/", not the empty text, which no rule expects. keepSlashes
-// leaves %2f as it is, for applications to whom it is no slash.
+// pathInfo converts the raw path of a request line to PATH_INFO like uWSGI's proto/http.c: it cuts off the fragment,
+// resolves literal "." and ".." segments without going above the root, and decodes percent escapes. Repeated slashes
+// are kept. Unlike in uWSGI, ".." at the root yields "/" rather than an empty path, which no rule expects. keepSlashes
+// leaves %2f encoded, for applications that do not treat it as a separator.
 func pathInfo(raw string, keepSlashes bool) string {
 	if !strings.ContainsAny(raw, "%#") && !strings.Contains(raw, "/.") {
 		return raw
@@ -123,8 +128,8 @@ func pathInfo(raw string, keepSlashes bool) string {
 	return resolve(raw, func(out []byte, part string) []byte { return appendDecoded(out, part, keepSlashes) })
 }
 
-// canonical resolves the dots that were encoded, too. uWSGI leaves them, and so /public/%2e%2e/private passes a rule
-// for ^/private, and reaches what it is there for.
+// removeDotSegments resolves "." and ".." in a decoded path. uWSGI does not resolve encoded dots, so there
+// /public/%2e%2e/private bypasses a rule for ^/private and still reaches the protected resource.
 func canonical(path string) string {
 	if !strings.Contains(path, "/.") {
 		return path
@@ -132,7 +137,7 @@ func canonical(path string) string {
 	return resolve(path, func(out []byte, part string) []byte { return append(out, part...) })
 }
 
-// resolve goes through a path without its "." and "..".
+// resolveSegments rebuilds a path with "." and ".." resolved, calling add to append each remaining segment.
 func resolve(raw string, add func(out []byte, part string) []byte) string {
 	out := make([]byte, 0, len(raw))
 	for len(raw) > 0 {
@@ -142,7 +147,7 @@ func resolve(raw string, add func(out []byte, part string) []byte) string {
 		} else {
 			part, raw = raw, ""
 		}
-		// part is a slash and what follows it; the first one may lack the slash.
+		// part is a segment with its leading slash; the first segment may have none.
 		switch part {
 		case "/.":
 			if raw == "" {
@@ -160,7 +165,8 @@ func resolve(raw string, add func(out []byte, part string) []byte) string {
 	return string(out)
 }
 
-// appendDecoded takes a percent sign that is not followed by two hexadecimal digits as it is.
+// appendDecoded appends the percent-decoded text to out. A "%" that is not followed by two hexadecimal digits is copied
+// unchanged.
 func appendDecoded(out []byte, text string, keepSlashes bool) []byte {
 	for i := 0; i < len(text); i++ {
 		if text[i] == '%' && i+2 < len(text) && isHex(text[i+1]) && isHex(text[i+2]) {
@@ -189,8 +195,8 @@ func unHex(c byte) byte {
 	return c - '0'
 }
 
-// splitTarget takes a request target apart. A client may write a whole URL; rules see the same as if it had
-// written the path alone, so that no rule can be walked around that way.
+// splitTarget splits a request target into path and query. An absolute URL is reduced to its path first, so that
+// clients cannot use that form to bypass a rule.
 func splitTarget(target string) (path, query string) {
 	path, query, _ = strings.Cut(originForm(target), "?")
 	return path, query

@@ -11,52 +11,59 @@ import (
 	"time"
 )
 
-// Request is what rules see: the request's variables, and the answer under construction. It serves one
-// request at a time and is used again afterwards, so nothing may keep it beyond that.
+// A Request is the state of one HTTP request while the router handles it: the request's CGI-style variables and the
+// response being built. It implements [http.ResponseWriter] and [http.Flusher], so it can be passed to a standard
+// handler together with its HTTP field.
+//
+// A Request is not safe for concurrent use. Requests are pooled, so callers must not retain one after the response is
+// complete.
 type Request struct {
+	// HTTP is the underlying request. Changes that rules make to variables are not reflected in it; read them with Var.
 	HTTP *http.Request
 
-	// Modifier1 and Modifier2 are what setmodifier1: and setmodifier2: chose; 0 is the default handler.
+	// Modifier1 and Modifier2 are the uWSGI modifiers, set by setmodifier1: and setmodifier2:. They select the handler;
+	// 0 is the default handler.
 	Modifier1, Modifier2 uint8
 
-	By    Origin // who has answered
-	Place int    // for a Watcher, which finds it as it was when r served an earlier request
+	By    Origin // what produced the response
+	Place int    // reserved for the Observer; keeps its value when the Request is reused
 
 	router  *Router
 	started time.Time
-	vars    []variable // what rules added; of two with one name the later counts
-	path    string     // PATH_INFO, once pathKnown
+	vars    []variable // variables added by rules; the last one with a given name wins
+	path    string     // cached PATH_INFO, valid if pathKnown
 	known   bool
-	match   match  // groups of the running rule
+	match   match  // capture groups of the running rule
 	where   string // file:line of the running rule
-	target  int    // where goto: goes
-	scratch []byte // texts that last until the next rule begins
-	runes   []rune // the subject of the running regular expression
+	target  int    // index of the rule to jump to after a Goto verdict
+	scratch []byte // temporary strings, valid until the next rule starts
+	runes   []rune // input buffer of the backtracking regexp engine
 	logVars []variable
-	quiet   bool // donotlog:
+	quiet   bool // set by donotlog:
 	memory  []remembered
-	cookies string // of the gateway's own
-	dir     string // chdir:
+	cookies string // internal cookies removed from the Cookie header
+	dir     string // set by chdir:
 	due     deadline
-	trouble Trouble // what went wrong last
+	trouble Trouble // most recent error
 
-	uncounted bool // donotcount:
+	uncounted bool // set by donotcount:
 
 	answer
 }
 
-// variable is a name and its value.
+// variable is a name-value pair.
 type variable struct{ name, value string }
 
-// Context ends when the client is gone or the gateway stops.
+// Context returns the request's context. It is canceled when the client disconnects, the request times out or the
+// gateway stops.
 func (r *Request) Context() context.Context { return r.HTTP.Context() }
 
-// begin makes r ready for the next request.
+// begin initializes a pooled Request for a new HTTP request.
 func (r *Request) begin(t *Router, w http.ResponseWriter, req *http.Request) {
 	r.router, r.HTTP, r.started = t, req, time.Now()
 	r.Modifier1, r.Modifier2 = t.modifier1, t.modifier2
 	t.hide(req.Header)
-	delete(req.Header, "Proxy") // libraries of scripts take HTTP_PROXY for the proxy to use (CVE-2016-5385)
+	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
 	r.cookies = t.takeOwn(req.Header)
 	server, ok := w.(teller)
 	if ok && server.Told() != nil {
@@ -72,7 +79,7 @@ func (r *Request) begin(t *Router, w http.ResponseWriter, req *http.Request) {
 	r.Bound(t.harakiri, "harakiri")
 }
 
-// reset lets go of everything that belongs to the request, and keeps the room it took, unless that is big.
+// reset clears r for reuse. It keeps the allocated buffers, unless they have grown large.
 func (r *Request) reset() {
 	const keep = 4 << 10
 	if r.due.term != nil {
@@ -91,8 +98,8 @@ func (r *Request) reset() {
 	*r = Request{Place: r.Place, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], answer: held}
 }
 
-// Path is where a file is that a rule names: below the directory of chdir:, unless the name begins at the
-// root.
+// ResolvePath resolves a relative file name against the directory set by chdir:. It returns name unchanged if name is
+// absolute or no directory is set.
 func (r *Request) Path(name string) string {
 	if r.dir == "" || filepath.IsAbs(name) {
 		return name
@@ -100,29 +107,31 @@ func (r *Request) Path(name string) string {
 	return filepath.Join(r.dir, name)
 }
 
-// AddVar gives the request one more variable. It hides an older one of the same name.
+// AddVar sets a request variable, as addvar: does. It overrides any earlier value, including one that came with the
+// request.
 func (r *Request) AddVar(name, value string) {
 	r.vars = append(r.vars, variable{name, value})
 }
 
-// Var is a variable by its CGI name: REMOTE_ADDR, HTTP_COOKIE, or what a rule added.
+// Var returns the request variable with the given CGI name, such as REMOTE_ADDR or HTTP_COOKIE, or one set with AddVar.
+// ok is false if the variable is not set.
 func (r *Request) Var(name string) (value string, ok bool) {
 	return r.lookup(name, baseVar(name))
 }
 
-// Added says whether a rule has set the variable.
+// HasAddedVar reports whether the variable was set with AddVar rather than derived from the HTTP request.
 func (r *Request) Added(name string) bool {
 	return slices.ContainsFunc(r.vars, func(v variable) bool { return v.name == name })
 }
 
-// requestVars are the variables of every request that are no headers, as far as it has them.
+// requestVars lists the standard CGI variables, which Vars yields first if the request has them.
 var requestVars = []string{
 	"REQUEST_METHOD", "REQUEST_URI", "PATH_INFO", "QUERY_STRING", "SERVER_PROTOCOL", "SCRIPT_NAME", "SERVER_NAME", "SERVER_PORT",
 	"REMOTE_ADDR", "REMOTE_PORT", "HTTPS", "REQUEST_SCHEME", "HTTPS_DN", "HTTPS_CC", "HTTP_HOST", "CONTENT_TYPE", "CONTENT_LENGTH",
 }
 
-// Vars are all variables, each name once, with the value that counts: what a CGI script finds in its
-// environment.
+// Vars iterates over all request variables, yielding each name once with its current value. This is the environment
+// that a CGI script receives.
 func (r *Request) Vars() iter.Seq2[string, string] {
 	return func(yield func(name, value string) bool) {
 		for _, name := range requestVars {
@@ -148,13 +157,14 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 	}
 }
 
-// isOdd says that a header's name has something in it that servers may write as an underscore, as PHP does with a dot: then
-// it would hide the header that a proxy in front of us sets.
+// isUnsafeHeaderRune reports whether c is anything other than a letter, digit or hyphen. Some servers convert such
+// characters to underscores (PHP converts dots), which would let a client shadow a header set by a reverse proxy.
 func isOdd(c rune) bool {
 	return c != '-' && (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z')
 }
 
-// came says whether Vars has told the variable already: the request came with it.
+// isBaseVar reports whether name is a standard variable or one derived from a header of this request. Vars yields those
+// before the added variables.
 func (r *Request) came(name string) bool {
 	base := baseVar(name)
 	if base == nil {
@@ -176,11 +186,11 @@ func (r *Request) lookup(name string, base baseFunc) (string, bool) {
 	return base(r)
 }
 
-// baseFunc computes a variable from the request as it came.
+// baseVarFunc computes a variable from the original HTTP request.
 type baseFunc func(*Request) (value string, ok bool)
 
-// baseVar finds how to compute the variable, or nil. They are computed when a rule asks, since most requests
-// are decided by two or three of them.
+// baseVar returns the function that computes the named variable from the HTTP request, or nil if there is none.
+// Variables are computed on demand, because the rules read only two or three of them for most requests.
 func baseVar(name string) baseFunc {
 	switch name {
 	case "REQUEST_METHOD":
@@ -234,15 +244,15 @@ func baseVar(name string) baseFunc {
 	}
 	switch field, ok := strings.CutPrefix(name, "HTTP_"); {
 	case !ok, field != strings.ToUpper(field):
-	case field == "CONTENT_TYPE", field == "CONTENT_LENGTH": // these have no prefix
+	case field == "CONTENT_TYPE", field == "CONTENT_LENGTH": // CGI exposes these two without the HTTP_ prefix
 	default:
 		return headerVar(http.CanonicalHeaderKey(strings.ReplaceAll(field, "_", "-")))
 	}
 	return nil
 }
 
-// headerVar joins the lines of one header. Headers that a client spells with an underscore are not seen: they
-// would hide behind those that a proxy in front of us sets.
+// headerVar returns a function that joins all values of a header. Headers with an underscore in their name are ignored,
+// because a client could use them to spoof a header set by a reverse proxy.
 func headerVar(field string) baseFunc {
 	separator := ", "
 	switch field {
@@ -262,7 +272,8 @@ func headerVar(field string) baseFunc {
 	}
 }
 
-// hostOrServer is what route-host looks at when no rule has set HTTP_HOST.
+// hostOrServer returns the Host header, or the server's host name if the header is missing. route-host matches against
+// it unless a rule has set HTTP_HOST.
 func hostOrServer(r *Request) (string, bool) {
 	if r.HTTP.Host != "" {
 		return r.HTTP.Host, true
@@ -287,8 +298,8 @@ func serverPort(r *Request) (string, bool) {
 	return port, port != ""
 }
 
-// splitHostPort is net.SplitHostPort without its errors: a client on a unix socket has no address, and is
-// told as nginx does, so that a rule which counts by address has something to count.
+// splitHostPort is like net.SplitHostPort but never fails. A client on a Unix socket has no address and is reported as
+// "unix:", as in nginx, so that rules keyed by address still have a key.
 func splitHostPort(addr string) (host, port string) {
 	colon := strings.LastIndexByte(addr, ':')
 	if colon < 0 {
@@ -301,13 +312,13 @@ func splitHostPort(addr string) (host, port string) {
 	return host, addr[colon+1:]
 }
 
-// Remember keeps a value under a key for later rules of this request. Keys are compared as map keys are: a
-// type of one's own is nobody else's.
+// SetValue stores a value under key for later rules of the same request. As with [context.WithValue], key must be
+// comparable and should have an unexported type to avoid collisions.
 func (r *Request) Remember(key, value any) {
 	r.memory = append(r.memory, remembered{key, value})
 }
 
-// Remembered is what was last kept under the key, or nil.
+// Value returns the value most recently stored under key with SetValue, or nil.
 func (r *Request) Remembered(key any) any {
 	for i := len(r.memory) - 1; i >= 0; i-- {
 		if r.memory[i].key == key {
@@ -319,5 +330,5 @@ func (r *Request) Remembered(key any) any {
 
 type remembered struct{ key, value any }
 
-// Log is where rules write.
+// Logger returns the router's logger, for use by actions.
 func (r *Request) Log() *slog.Logger { return r.router.log }

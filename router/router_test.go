@@ -17,14 +17,14 @@ import (
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// rules makes Rules of lines as they stand in an ini: the option without its table's name, then the value.
+// parseRules converts "option = value" configuration lines to Rules.
 func rules(t testing.TB, lines ...string) (all []Rule) {
 	t.Helper()
 	kinds := map[string]Kind{"if": If, "if-not": IfNot, "run": Run, "label": Label, "status": Status}
 	for i, line := range lines {
 		option, value, ok := strings.Cut(line, " = ")
 		if !ok {
-			t.Fatalf("%q is no rule", line)
+			t.Fatalf("%q is not a rule", line)
 		}
 		end := strings.Index(option, "route") + len("route")
 		rule := Rule{Table: option[:end], Subject: strings.TrimPrefix(option[end:], "-"), Where: fmt.Sprintf("app.ini:%d", i+1)}
@@ -59,7 +59,7 @@ func get(site http.Handler, target string) *httptest.ResponseRecorder {
 	return w
 }
 
-// Tests take several slashes for one, in whatever place; what actions write has them as they came.
+// Rule tests treat repeated slashes as one, while actions see the original path.
 func TestSeveralSlashes(t *testing.T) {
 	for rule, want := range map[string]string{
 		"route = ^/a/b return:403":                           "Forbidden",
@@ -79,12 +79,12 @@ func TestSeveralSlashes(t *testing.T) {
 		req.RequestURI = "///a//b"
 		w := httptest.NewRecorder()
 		if site.ServeHTTP(w, req); w.Body.String() != want {
-			t.Errorf("%s: ///a//b is answered %q, want %q", rule, w.Body, want)
+			t.Errorf("%s: ///a//b: got %q, want %q", rule, w.Body, want)
 		}
 	}
 }
 
-// What a request asks for has one meaning, or none: rules must not see another path than who answers.
+// Ambiguous request targets are rejected, so that rules and handlers cannot see different paths.
 func TestTargets(t *testing.T) {
 	site := compiledRouter(t, Core(), "route = ^/private return:403", "route = ^/ send:${PATH_INFO} ${REQUEST_URI}", "route-run = break:")
 	for line, want := range map[string]string{
@@ -101,7 +101,7 @@ func TestTargets(t *testing.T) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if got := fmt.Sprint(w.Code, " ", w.Body); got != want {
-			t.Errorf("%s is answered %q, want %q", line, got, want)
+			t.Errorf("%s: got %q, want %q", line, got, want)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func TestConditions(t *testing.T) {
 		"startswith:abc;":       true,
 		"startswith:abc;b":      false,
 		"endswith:abc;bc":       true,
-		"contains:aaab;aab":     true, // uWSGI's scan misses this one
+		"contains:aaab;aab":     true, // uWSGI's substring search misses this match
 		"contain:abc;":          false,
 		"regexp:abc;^a(.)c$":    true,
 		"re:abc;B":              false,
@@ -187,41 +187,41 @@ func TestFileConditions(t *testing.T) {
 
 func TestMistakes(t *testing.T) {
 	for line, want := range map[string]string{
-		"route = ^/foo last":                       "an action ends at a colon, also without arguments: write \"last:\"",
-		"route = ^/foo":                            "there is no action: the first space ends the test",
-		"route = ^/foo nosuch:x":                   `there is no action "nosuch"`,
-		"route = ^/foo retrun:404":                 `there is no action "retrun"; did you mean return?`,
-		"route = ^/foo addhaeder X":                `there is no action in "addhaeder X": an action is name:arguments, with its colon; did you mean addheader?`,
-		"route = ^/(foo last:":                     `regular expression "^/(foo": at byte 6: a ( is not closed`,
-		"route-if = equals:a;b last:":              `there is no condition "equals"; did you mean equal?`,
-		"route-if = equal last:":                   "a condition is name:arguments",
+		"route = ^/foo last":                       "an action needs a colon even without arguments: write \"last:\"",
+		"route = ^/foo":                            "missing action: expected the test",
+		"route = ^/foo nosuch:x":                   `unknown action "nosuch"`,
+		"route = ^/foo retrun:404":                 `unknown action "retrun"; did you mean return?`,
+		"route = ^/foo addhaeder X":                `invalid action "addhaeder X": expected name:arguments; did you mean addheader?`,
+		"route = ^/(foo last:":                     `regular expression "^/(foo": at byte 6: missing closing )`,
+		"route-if = equals:a;b last:":              `unknown condition "equals"; did you mean equal?`,
+		"route-if = equal last:":                   "invalid condition \"equal\": expected name:arguments",
 		"route-if = regexp:a;( last:":              "regexp:",
-		"route-urri = x last:":                     "no such part of a request; did you mean uri?",
-		"route-status = 404 last:":                 "the request table runs before there is a status",
-		"error-route-status = 4xx last:":           `"4xx" is not a status`,
-		"route-run = goto:nowhere":                 `there is no label "nowhere" in this table`,
-		"route-run = goto:0":                       `"0" is not ahead of this rule`,
-		"route-run = goto:7":                       `there is no label "7"`,
-		"route-run = return:4":                     `"4" is not a status`,
-		"route-run = return:100":                   `"100" is not a status`,
-		"route-run = break:abc":                    `"abc" is not a status`,
-		"route-run = clearheaders:":                `"" is not a status`,
+		"route-urri = x last:":                     "unknown request field; did you mean uri?",
+		"route-status = 404 last:":                 "route rules run before the response status is known",
+		"error-route-status = 4xx last:":           `"4xx" is not a valid HTTP status`,
+		"route-run = goto:nowhere":                 `unknown label "nowhere" in this rule chain`,
+		"route-run = goto:0":                       `"0" is not after this rule`,
+		"route-run = goto:7":                       `unknown label "7"`,
+		"route-run = return:4":                     `"4" is not a valid HTTP status`,
+		"route-run = return:100":                   `"100" is not a valid HTTP status`,
+		"route-run = break:abc":                    `"abc" is not a valid HTTP status`,
+		"route-run = clearheaders:":                `"" is not a valid HTTP status`,
 		"route-run = addheader:nocolon":            `"nocolon" has no colon`,
 		"route-run = addheader:no name: x":         `"no name" is not a header name`,
-		"route-run = addvar:X":                     "it needs NAME=VALUE",
-		"route-run = redirect:":                    "it needs a URL",
-		"route-run = +:":                           "it needs the name of a variable",
+		"route-run = addvar:X":                     "expected NAME=VALUE",
+		"route-run = redirect:":                    "missing URL",
+		"route-run = +:":                           "missing the name of a variable",
 		"route-run = goon:":                        "-next form",
-		"route-run = logvar:=1":                    "it needs NAME=VALUE",
-		"some-route-run = last:":                   `there is no table "some-route"`,
-		"route-if = regexp:${PATH_INFO};(?R) log:": "(?R is not known here",
-		// uWSGI answers nobody with the first, and nobody is in the second.
-		"route-if = ipv4in:${REMOTE_ADDR};127.0.0.0/255.0.0.0 return:403": `route-if: ipv4in: "127.0.0.0/255.0.0.0" is no network of IPv4, such as 10.0.0.0/8`,
-		"route-if = ipv4in:${REMOTE_ADDR};127.0.0.0/33 return:403":        "is no network",
-		"route-if = ipv4in:${REMOTE_ADDR};127.0/8 return:403":             "is no network",
-		"route-if-not = ipv4in:${REMOTE_ADDR};::/0 return:403":            "is no network",
-		"route-if = ipv6in:${REMOTE_ADDR};::1/129 return:403":             `"::1/129" is no network of IPv6, such as 2001:db8::/32`,
-		"route-if = ipv6in:${REMOTE_ADDR};10.0.0.0/8 return:403":          "is no network",
+		"route-run = logvar:=1":                    "expected NAME=VALUE",
+		"some-route-run = last:":                   `unknown rule chain "some-route"`,
+		"route-if = regexp:${PATH_INFO};(?R) log:": "(?R is not supported",
+		// uWSGI fails every request on the first of these, and matches no address on the second.
+		"route-if = ipv4in:${REMOTE_ADDR};127.0.0.0/255.0.0.0 return:403": `route-if: ipv4in: "127.0.0.0/255.0.0.0" is not a valid IPv4 network (example: 10.0.0.0/8)`,
+		"route-if = ipv4in:${REMOTE_ADDR};127.0.0.0/33 return:403":        "network (example:",
+		"route-if = ipv4in:${REMOTE_ADDR};127.0/8 return:403":             "network (example:",
+		"route-if-not = ipv4in:${REMOTE_ADDR};::/0 return:403":            "network (example:",
+		"route-if = ipv6in:${REMOTE_ADDR};::1/129 return:403":             `"::1/129" is not a valid IPv6 network (example: 2001:db8::/32)`,
+		"route-if = ipv6in:${REMOTE_ADDR};10.0.0.0/8 return:403":          "network (example:",
 	} {
 		_, err := Compile(rules(t, line), Core(), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:1: ") {
@@ -230,19 +230,19 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// A network that only the request has opens no rule either.
+// An invalid network that comes from a request variable fails the request instead of bypassing the rule.
 func TestNetworksOfRequests(t *testing.T) {
 	site := compiledRouter(t, Core(), "route-if = ipv4in:10.0.0.1;${qs[net]} return:403", "route-run = return:200")
 	for network, want := range map[string]int{"10.0.0.0/8": 403, "10.0.0.1": 403, "11.0.0.0/8": 200, "10.0/8": 500, "": 500} {
 		if got := get(site, "/?net="+network).Code; got != want {
-			t.Errorf("10.0.0.1 in %q is answered %d, want %d", network, got, want)
+			t.Errorf("10.0.0.1 in %q: got %d, want %d", network, got, want)
 		}
 	}
 }
 
 func TestMistakesAreToldTogether(t *testing.T) {
 	_, err := Compile(rules(t, "route = ( return:1", "route-run = last:", "final-route-run = nosuch:", "error-route-run = goto:x"), Core(), quiet)
-	for _, want := range []string{"app.ini:1: route: ", "is not a status", "app.ini:3: final-route-run: ", "app.ini:4: error-route-run: "} {
+	for _, want := range []string{"app.ini:1: route: ", "is not a valid HTTP status", "app.ini:3: final-route-run: ", "app.ini:4: error-route-run: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile = %v, want it to say %q", err, want)
 		}
@@ -258,8 +258,8 @@ func TestNotices(t *testing.T) {
 
 func TestBackwardLabel(t *testing.T) {
 	_, err := Compile(rules(t, "route-label = top", "route = ^/a goto:top"), Core(), quiet)
-	if err == nil || !strings.Contains(err.Error(), "is not ahead") {
-		t.Errorf("Compile = %v, want the label to be behind", err)
+	if err == nil || !strings.Contains(err.Error(), "is not after this rule") {
+		t.Errorf("Compile = %v, want an error for a backward jump", err)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestPanicBecomesAnswer(t *testing.T) {
 	menu := Core()
 	menu.Handler = func(*Request) { panic("oh") }
 	if got := get(compiledRouter(t, menu), "/"); got.Code != 500 || got.Body.String() != "Internal Server Error" {
-		t.Errorf("answer %d %q, want 500", got.Code, got.Body)
+		t.Errorf("response %d %q, want 500", got.Code, got.Body)
 	}
 	menu.Handler = func(r *Request) {
 		r.WriteString("half")
@@ -275,7 +275,7 @@ func TestPanicBecomesAnswer(t *testing.T) {
 	}
 	defer func() {
 		if p := recover(); p != http.ErrAbortHandler {
-			t.Errorf("panic %v after the head was sent, want http.ErrAbortHandler", p)
+			t.Errorf("panic %v after the headers were sent, want http.ErrAbortHandler", p)
 		}
 	}()
 	get(compiledRouter(t, menu), "/")
@@ -304,7 +304,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// Each request has its own groups and variables, however many run the same rule at once.
+// Concurrent requests have separate capture groups and variables.
 func TestManyAtOnce(t *testing.T) {
 	site := compiledRouter(t, Core(),
 		`route = ^/(\w+)/(\w+)$ addvar:V=$1`,
@@ -333,14 +333,14 @@ func TestManyAtOnce(t *testing.T) {
 	wg.Wait()
 }
 
-// What one request leaves behind, the next must not see.
+// A pooled Request carries no state over from the previous request.
 func TestRequestsAreApart(t *testing.T) {
 	site := compiledRouter(t, Core(), "route = ^/set addvar:V=old", "route = ^/set addheader:X-Old: 1", "route = ^/set delheader:Content-Type",
 		"route = ^/set donotlog:", "route-run = addheader:X-V: [${V}]")
 	get(site, "/set")
 	got := get(site, "/").Header()
 	if got.Get("X-V") != "[]" || got.Get("X-Old") != "" || got.Get("Content-Type") == "" {
-		t.Errorf("the second request's head is %v", got)
+		t.Errorf("second response has headers %v", got)
 	}
 }
 
@@ -358,14 +358,14 @@ func ExampleCompile() {
 	// Output: Hello world
 }
 
-// A handler of net/http can answer too: Request is its ResponseWriter, and the rules see what it does.
+// A Request works as the ResponseWriter of a net/http handler, and rules see the handler's response.
 func TestHandlerOfHTTP(t *testing.T) {
 	menu := Core()
 	menu.Handler = func(r *Request) {
 		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Mine", "1")
 			w.WriteHeader(http.StatusTeapot)
-			w.WriteHeader(http.StatusOK) // too late
+			w.WriteHeader(http.StatusOK) // ignored: the status is already set
 			io.WriteString(w, "short ")
 			w.(http.Flusher).Flush()
 			w.Write([]byte("and stout"))
@@ -373,16 +373,16 @@ func TestHandlerOfHTTP(t *testing.T) {
 	}
 	got := get(compiledRouter(t, menu, "response-route-status = 418 addheader:X-Size: ${uwsgi[rsize]}", "error-route-status = 418 addheader:X-Error: yes"), "/")
 	if got.Code != 418 || got.Body.String() != "short and stout" || !got.Flushed || fmt.Sprint(got.Header()["X-Mine"], got.Header()["X-Size"], got.Header()["X-Error"]) != "[1] [0] [yes]" {
-		t.Errorf("answer %d %v %q", got.Code, got.Header(), got.Body)
+		t.Errorf("response %d %v %q", got.Code, got.Header(), got.Body)
 	}
 }
 
-// A response rule may answer in the handler's place.
+// A response rule can replace the handler's response.
 func TestResponseRuleAnswers(t *testing.T) {
 	for action, want := range map[string]string{"send:instead": "instead", "log:x": ""} {
 		site := compiledRouter(t, Core(), "response-route-run = "+action, "response-route-run = break:", "route-run = clearheaders:200 OK")
 		if got := get(site, "/"); got.Code != 404 || got.Body.String() != want {
-			t.Errorf("%s: answer %d %q, want 404 %q", action, got.Code, got.Body, want)
+			t.Errorf("%s: response %d %q, want 404 %q", action, got.Code, got.Body, want)
 		}
 	}
 }
@@ -410,14 +410,14 @@ func TestReadTypesFile(t *testing.T) {
 	}
 }
 
-// Whatever becomes of a request, the final rules run once and can still work, and the log has its line. A limiter that they
-// count down would climb otherwise.
+// The final rules run exactly once, with a live context, and the request is logged, whatever the outcome. Otherwise a
+// concurrency counter that the final rules decrement would leak.
 func TestAlwaysConcluded(t *testing.T) {
 	for name, tt := range map[string]struct {
 		handler func(r *Request, leave func())
 		broken  bool
 	}{
-		"breaks off": {func(r *Request, _ func()) {
+		"aborts": {func(r *Request, _ func()) {
 			r.WriteString("half")
 			r.Flush()
 			r.Abort(errors.New("the rest is missing"))
@@ -427,9 +427,9 @@ func TestAlwaysConcluded(t *testing.T) {
 			r.Flush()
 			panic("a bug")
 		}, true},
-		"panics":            {func(*Request, func()) { panic("a bug") }, false},
-		"closes":            {func(*Request, func()) { panic(http.ErrAbortHandler) }, true},
-		"the client leaves": {func(_ *Request, leave func()) { leave() }, false},
+		"panics":             {func(*Request, func()) { panic("a bug") }, false},
+		"closes":             {func(*Request, func()) { panic(http.ErrAbortHandler) }, true},
+		"client disconnects": {func(_ *Request, leave func()) { leave() }, false},
 	} {
 		menu, final := Core(), 0
 		ctx, leave := context.WithCancel(t.Context())
@@ -443,7 +443,7 @@ func TestAlwaysConcluded(t *testing.T) {
 			}, nil
 		}
 		var log strings.Builder
-		site, err := New(rules(t, "final-route-run = look:"), Config{LogFormat: "told of %(uri)"}, menu, slog.New(slog.NewTextHandler(&log, nil)))
+		site, err := New(rules(t, "final-route-run = look:"), Config{LogFormat: "logged %(uri)"}, menu, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -453,8 +453,8 @@ func TestAlwaysConcluded(t *testing.T) {
 			site.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/", nil))
 		}()
 		leave()
-		if lines := strings.Count(log.String(), "told of /"); final != 1 || lines != 1 || broken != tt.broken || strings.Contains(w.Body.String(), "more") {
-			t.Errorf("%s: %d final rules, %d lines in the log, broken off: %v, %q; want 1, 1, %v", name, final, lines, broken, w.Body, tt.broken)
+		if lines := strings.Count(log.String(), "logged /"); final != 1 || lines != 1 || broken != tt.broken || strings.Contains(w.Body.String(), "more") {
+			t.Errorf("%s: %d final rules, %d lines in the log, aborted: %v, %q; want 1, 1, %v", name, final, lines, broken, w.Body, tt.broken)
 		}
 	}
 }

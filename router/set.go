@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// addVar is addvar:NAME=VALUE. The name is not expanded.
+// addVar builds addvar:NAME=VALUE. Variables are expanded in the value but not in the name.
 func addVar(args string, s *Scope) (Action, error) {
 	name, value, ok := strings.Cut(args, "=")
 	if !ok || name == "" {
-		return nil, errors.New("it needs NAME=VALUE")
+		return nil, errors.New("expected NAME=VALUE")
 	}
 	text := s.Text(value)
 	return func(r *Request) Verdict {
@@ -21,7 +21,7 @@ func addVar(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// set is an action that gives one variable a new value.
+// setVar builds an action that sets the named variable to its expanded argument.
 func set(name string) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		text := s.Text(args)
@@ -32,12 +32,13 @@ func set(name string) Builder {
 	}
 }
 
-// Identities are the headers by which servers are told who a client is. No client may write them itself where rules ask
-// for passwords, or certificates say who it is.
+// IdentityHeaders lists the request headers that carry the authenticated user to an upstream. Actions that authenticate
+// clients, by password or certificate, pass them to [RuleScope.StripHeaders] so that clients cannot spoof them.
 var Identities = []string{"Remote-User", "Remote-Groups", "X-Forwarded-User"}
 
-// setUser takes what stands before a colon, so that user:password and user:address will do. Where certificates say who
-// clients are, their own headers do not, as beside rules that ask for passwords. Elsewhere a server in front may have set them.
+// setUser builds setuser:, which sets REMOTE_USER to the text before the first colon, so "user:password" and
+// "user:address" both work. If the user comes from the client certificate, IdentityHeaders are stripped, as for
+// password authentication. Otherwise they are kept, because a reverse proxy may have set them.
 func setUser(args string, s *Scope) (Action, error) {
 	if strings.Contains(args, "${HTTPS_DN}") {
 		s.Unsee(Identities...)
@@ -50,7 +51,7 @@ func setUser(args string, s *Scope) (Action, error) {
 	}, nil
 }
 
-// fixPathInfo takes as many bytes off PATH_INFO as SCRIPT_NAME has.
+// fixPathInfo builds fixpathinfo:, which removes len(SCRIPT_NAME) bytes from the start of PATH_INFO.
 func fixPathInfo(string, *Scope) (Action, error) {
 	return func(r *Request) Verdict {
 		script, _ := r.Var("SCRIPT_NAME")
@@ -62,15 +63,16 @@ func fixPathInfo(string, *Scope) (Action, error) {
 	}, nil
 }
 
-// rewrite gives the request another path and, when the new URL has one, another query before the old.
+// rewrite builds rewrite: and rewrite-last:, which replace PATH_INFO. A query in the new URL is prepended to the
+// existing query.
 func rewrite(then Verdict) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		url := s.Text(args)
 		return func(r *Request) Verdict {
 			path, query, ok := strings.Cut(url.Expand(r), "?")
 			path = r.router.rewritten(path)
-			if r.router.onePath && ambiguous(path) { // it was encoded twice
-				return r.Fail(&Error{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: servers do not agree on where %q leads", path)})
+			if r.router.onePath && ambiguous(path) { // the path was percent-encoded twice
+				return r.Fail(&Error{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})
 			}
 			r.AddVar("PATH_INFO", path)
 			if ok {
@@ -84,11 +86,11 @@ func rewrite(then Verdict) Builder {
 	}
 }
 
-// nameAndAmount are the arguments of all that counts; the amount is 1 when left out.
+// nameAndAmount parses the NAME[,AMOUNT] arguments of the arithmetic actions. The amount defaults to 1.
 func nameAndAmount(args, of string) (name, amount string, err error) {
 	name, amount, ok := strings.Cut(args, ",")
 	if name == "" {
-		return "", "", errors.New("it needs the name of " + of)
+		return "", "", errors.New("missing the name of " + of)
 	}
 	if !ok {
 		amount = "1"
@@ -96,8 +98,9 @@ func nameAndAmount(args, of string) (name, amount string, err error) {
 	return name, amount, nil
 }
 
-// calculate is +:VAR,N and its sisters: 64 bits that wrap, N is 1 when left out, and what is not a number
-// counts as 0. In uWSGI / multiplies, results below zero turn huge, and an unset variable ends the request.
+// arithmeticAction builds +:VAR[,N] and the -, * and / actions. They use wrapping 64-bit integers; N defaults to 1, and
+// non-numeric text counts as 0. uWSGI differs: its / multiplies, negative results become huge, and an unset variable
+// ends the request.
 func calculate(op func(a, b int64) int64) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		name, amount, err := nameAndAmount(args, "a variable")
@@ -113,7 +116,7 @@ func calculate(op func(a, b int64) int64) Builder {
 	}
 }
 
-// divide truncates; by zero it gives 0, as the cache's arithmetic does.
+// divide returns a/b, truncated. Division by zero returns 0, as in cache arithmetic.
 func divide(a, b int64) int64 {
 	if b == 0 {
 		return 0

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Phrase is the text that uWSGI sends with a status; a status it has no text for is Unknown.
+// ReasonPhrase returns the reason phrase that uWSGI sends for an HTTP status, or "Unknown".
 func Phrase(status int) string {
 	if p, ok := phrases[status]; ok {
 		return p
@@ -14,8 +14,8 @@ func Phrase(status int) string {
 	return "Unknown"
 }
 
-// phrases is the table of core/protocol.c, read off its answers, with what its plugin webdav says itself and the
-// others of RFC 4918, 11. Some are older than net/http's.
+// phrases holds the reason phrases of uWSGI's core/protocol.c, as observed in its responses, plus those of its webdav
+// plugin and of RFC 4918, section 11. Some use older wording than net/http.
 var phrases = map[int]string{
 	100: "Continue",
 	101: "Switching Protocols",
@@ -74,12 +74,13 @@ var phrases = map[int]string{
 	511: "Network Authentication Required",
 }
 
-// ParseStatus reads "403" or "403 Not For You". A status below 200 does not end a request and is refused.
+// ParseStatus parses a status with an optional reason phrase, such as "403" or "403 Not For You". The phrase defaults
+// to [ReasonPhrase]. A status below 200 is an error, because it cannot complete a response.
 func ParseStatus(text string) (status int, phrase string, err error) {
 	code, phrase, _ := strings.Cut(text, " ")
 	status, err = strconv.Atoi(code)
 	if err != nil || len(code) != 3 || status < 200 {
-		return 0, "", fmt.Errorf("%q is not a status: it has three digits, from 200 on", text)
+		return 0, "", fmt.Errorf("%q is not a valid HTTP status: expected three digits, 200 or higher", text)
 	}
 	if phrase == "" {
 		phrase = Phrase(status)

@@ -5,22 +5,24 @@ import (
 	"unsafe"
 )
 
-// Text is text with groups ($0 to $9) and variables (${NAME}, ${name[arg]}) in it, taken apart once.
+// A Template is a parsed string that may contain capture groups ($0 to $9) and variables (${NAME} or ${name[arg]}).
+// Create one with [RuleScope.ParseTemplate]. It is safe for concurrent use.
 //
-// What a group or a variable gives is never looked at again: a client that puts ${X} into a path gets these
-// four bytes. In uWSGI it gets the value of X.
+// Substituted values are never expanded again: if a client puts ${X} in a path, the result contains those four bytes.
+// uWSGI would substitute the value of X.
 type Text struct {
 	segments []segment
 }
 
-// segment is a literal, a group, or a variable, whichever is set.
+// templateSegment is one element of a Template: a literal, a capture group or a variable.
 type segment struct {
 	literal string
 	get     Var
-	group   int // 1 is $0
+	group   int // group number plus one; 0 if the segment is not a group
 }
 
-// Text takes src apart. No text is wrong: what is neither group nor variable stands for itself.
+// ParseTemplate parses src as a Template. Anything that is not a capture group or a variable is literal text, so there
+// are no syntax errors.
 func (s *Scope) Text(src string) Text {
 	var t Text
 	var literal strings.Builder
@@ -46,7 +48,7 @@ func (s *Scope) Text(src string) Text {
 			end := strings.IndexByte(rest, '}')
 			add(segment{get: s.variable(rest[2:end])})
 			i += end + 1
-		default: // the byte after a dollar is used up, so that $$1 stays $$1
+		default: // consume the byte after the dollar sign, so that $$1 stays $$1
 			literal.WriteString(rest[:2])
 			i += 2
 		}
@@ -57,7 +59,7 @@ func (s *Scope) Text(src string) Text {
 	return t
 }
 
-// variable is what stands between the braces of ${...}.
+// variable compiles the text between the braces of ${...}.
 func (s *Scope) variable(name string) Var {
 	if word, rest, ok := strings.Cut(name, "["); ok && strings.HasSuffix(rest, "]") {
 		if builder := s.menu.Vars[word]; builder != nil {
@@ -67,7 +69,7 @@ func (s *Scope) variable(name string) Var {
 	return s.requestVar(name)
 }
 
-// requestVar is the request variable of that name; unset is empty.
+// requestVar returns a VarFunc for the named request variable. An unset variable is empty.
 func (s *Scope) requestVar(name string) Var {
 	base := baseVar(name)
 	if s.testing && name == "PATH_INFO" {
@@ -82,7 +84,8 @@ func (s *Scope) requestVar(name string) Var {
 	}
 }
 
-// Constant gives the text when it has neither groups nor variables.
+// Constant returns the template's text and true if it contains no capture groups or variables. Builders use it to
+// validate arguments at compile time.
 func (t Text) Constant() (text string, ok bool) {
 	switch {
 	case len(t.segments) == 0:
@@ -93,7 +96,8 @@ func (t Text) Constant() (text string, ok bool) {
 	return "", false
 }
 
-// Expand puts in what the request has. A text that is one variable or one group costs nothing.
+// Expand returns the template's text with the capture groups and variables of r substituted. Unset ones are empty. A
+// template with a single element is expanded without copying.
 func (t Text) Expand(r *Request) string {
 	start := len(r.scratch)
 	text, borrowed := t.view(r)
@@ -104,9 +108,9 @@ func (t Text) Expand(r *Request) string {
 	return text
 }
 
-// view is Expand without a copy. A borrowed text lies in the request's scratch and is good until the next rule
-// begins, be it one of another table that an action runs: long enough for a condition to compare it. So a rule
-// that does not match leaves no garbage.
+// expandBorrowed is like Expand, but avoids a copy so that non-matching rules do not allocate. If borrowed is true,
+// text points into the request's scratch buffer and is valid only until the next rule starts, including a rule of
+// another chain that an action triggers.
 func (t Text) view(r *Request) (text string, borrowed bool) {
 	switch len(t.segments) {
 	case 0:
@@ -119,7 +123,7 @@ func (t Text) view(r *Request) (text string, borrowed bool) {
 		r.scratch = append(r.scratch, t.segments[i].expand(r)...)
 	}
 	made := r.scratch[start:]
-	// Nothing writes to these bytes until then: scratch only grows, and growing leaves them behind.
+	// These bytes are not overwritten before the next rule starts: until then scratch is only appended to.
 	return unsafe.String(unsafe.SliceData(made), len(made)), true
 }
 
@@ -133,8 +137,8 @@ func (g *segment) expand(r *Request) string {
 	return g.literal
 }
 
-// match is what a regular expression found: the positions of its groups in the subject, as package regexp
-// gives them.
+// regexpMatch is the result of a regular expression match: the subject and its submatch index pairs, as returned by
+// package regexp.
 type match struct {
 	subject string
 	at      []int

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// asked is a Request as rules see it.
+// newTestRequest returns an initialized Request for a GET of target.
 func asked(target string) *Request {
 	r := &Request{router: &Router{host: "host"}}
 	r.begin(r.router, httptest.NewRecorder(), httptest.NewRequest("GET", target, nil))
@@ -29,7 +29,7 @@ func TestText(t *testing.T) {
 		"$0|$1|$2|$3|$4":         "0abc|a||bc|",
 		"$12":                    "a2",
 		"$":                      "$",
-		"$$1":                    "$$1", // there is no escape: the second dollar is used up
+		"$$1":                    "$$1", // no escaping: the second dollar sign is consumed as a literal
 		"$$$1":                   "$$a",
 		"a$ b$$ c$x":             "a$ b$$ c$x",
 		"${V}":                   "value",
@@ -37,7 +37,7 @@ func TestText(t *testing.T) {
 		"${V":                    "${V",
 		"$${V}":                  "$${V}",
 		"${V}${PATH_INFO}":       "value/p/q",
-		"${A${V}}":               "}", // the first brace closes
+		"${A${V}}":               "}", // the first closing brace ends the variable
 		"${nope[x]}":             "",
 		"${qs[a]}${qs[b]}":       "1x=y",
 		"${qs[c]}${qs[d]}":       "2",
@@ -58,7 +58,7 @@ func TestText(t *testing.T) {
 	}
 }
 
-// Nobody has time to look for an end again and again.
+// Parsing many unclosed "${" does not take quadratic time.
 func TestEndlessText(t *testing.T) {
 	src := strings.Repeat("${", 1<<20)
 	began := time.Now()
@@ -88,14 +88,14 @@ func TestKeys(t *testing.T) {
 		t.Errorf("Keys = %q, %v with notices %q", keys, err, s.notices)
 	}
 	if _, err = s.Keys("expire=3", "key", "expires"); err == nil || !strings.Contains(err.Error(), "did you mean expires=?") {
-		t.Errorf("Keys(expire=3) = %v, want expires= to be offered", err)
+		t.Errorf("Keys(expire=3) = %v, want expires= to be suggested", err)
 	}
 	if keys, _ = s.Keys(`key=a\,b`, "key"); keys["key"] != "a,b" {
 		t.Errorf("Keys = %q, want a,b", keys)
 	}
 }
 
-// As read off uWSGI 2.0.21, but for the root.
+// The expected values were observed in uWSGI 2.0.21, except for ".." at the root.
 func TestPathInfo(t *testing.T) {
 	for raw, want := range map[string]string{
 		"/": "/", "//a": "//a", "/a/./b": "/a/b", "/a/../b": "/b", "/../../x": "/x", "/a/%2e%2e/b": "/a/../b",
@@ -119,7 +119,7 @@ func TestCanonical(t *testing.T) {
 	}
 }
 
-// http-path-info-no-decode-slashes.
+// Tests the option http-path-info-no-decode-slashes.
 func TestPathInfoWithSlashesKept(t *testing.T) {
 	for raw, want := range map[string]string{
 		"/a%2fb%2Fc%20d": "/a%2fb%2Fc d", "/a/%2f../b": "/a/%2f../b", "/%2e%2e%2f": "/..%2f", "/%252f": "/%2f",
@@ -187,7 +187,7 @@ func FuzzText(f *testing.F) {
 		if !strings.Contains(src, "$") && got != src {
 			t.Errorf("Text(%q) = %q, want it unchanged", src, got)
 		}
-		// Nothing that a value holds is expanded.
+		// Substituted values are not expanded again.
 		if got := s.Text("<${V}$0>").Expand(r); got != "<"+value+value+">" {
 			t.Errorf("a value %q became %q", value, got)
 		}
@@ -213,7 +213,7 @@ func FuzzPathInfo(f *testing.F) {
 		if plain && strings.HasPrefix(raw, "/") && pathInfo(got, false) != got {
 			t.Errorf("pathInfo(%q) = %q, and of that %q", raw, got, pathInfo(got, false))
 		}
-		// With one spelling rules see the file that a server behind us would open.
+		// With canonical paths, rules see the same file that an upstream would open.
 		if strings.HasPrefix(raw, "/") && !strings.ContainsAny(raw, "#?") && !climbs(raw) {
 			one := (&Router{onePath: true}).pathInfo(raw)
 			if file := path.Clean(string(appendDecoded(nil, raw, false))); path.Clean(one) != file || strings.Contains(one, "//") {
@@ -245,7 +245,7 @@ func FuzzCompile(f *testing.F) {
 	})
 }
 
-// A condition holds or it does not, -if and -if-not are never of one mind, and asking changes nothing.
+// route-if and route-if-not always give opposite results, and evaluating a condition has no side effects.
 func FuzzConditions(f *testing.F) {
 	for _, seed := range []string{
 		"equal:${PATH_INFO};/a", "regexp:${A}${PATH_INFO};^(.*)$", ">:${A};-3", "ipv4in:${A};10.0.0.0/8", "empty:${cookie[a]}", "contains:$1;${qs[x]}",
@@ -275,8 +275,8 @@ func FuzzConditions(f *testing.F) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		is, not := len(w.Header().Values("X-If")), len(w.Header().Values("X-Not"))
-		if w.Code == 200 && (is != 2 || not != 0) && (is != 0 || not != 1) && !strings.Contains(condition, "[") { // time and uuid are never the same
-			t.Errorf("%q holds %d of 2 times, and fails %d of 1", condition, is, not)
+		if w.Code == 200 && (is != 2 || not != 0) && (is != 0 || not != 1) && !strings.Contains(condition, "[") { // time and uuid variables change between evaluations
+			t.Errorf("%q: route-if matched %d of 2 times, route-if-not %d of 1", condition, is, not)
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// secured computes a variable of a request that came over TLS; others do not have it.
+// tlsVar wraps a variable that is set only for requests received over TLS.
 func secured(value func(*Request) string) baseFunc {
 	return func(r *Request) (string, bool) {
 		if r.HTTP.TLS == nil {
@@ -19,7 +19,8 @@ func secured(value func(*Request) string) baseFunc {
 	}
 }
 
-// clientName is HTTPS_DN: whose certificate the client has shown. It was verified, or there would be no request.
+// clientName returns HTTPS_DN, the subject of the client certificate. The TLS handshake has already verified the
+// certificate.
 func clientName(r *Request) string {
 	if shown := r.HTTP.TLS.PeerCertificates; len(shown) > 0 {
 		return oneLineName(shown[0].RawSubject)
@@ -27,7 +28,7 @@ func clientName(r *Request) string {
 	return ""
 }
 
-// clientCertificate is HTTPS_CC, with https-export-cert.
+// clientCertificate returns HTTPS_CC, the client certificate in PEM format, if https-export-cert is set.
 func clientCertificate(r *Request) string {
 	shown := r.HTTP.TLS.PeerCertificates
 	if len(shown) == 0 || !r.router.exportCert {
@@ -36,7 +37,8 @@ func clientCertificate(r *Request) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: shown[0].Raw}))
 }
 
-// nameTypes are OpenSSL's short names for what names are made of; others are numbers.
+// dnAttributeNames maps the OIDs of distinguished name attributes to OpenSSL's short names. Other OIDs are printed
+// numerically.
 var nameTypes = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.4": "SN", "2.5.4.5": "serialNumber", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "street",
 	"2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.12": "title", "2.5.4.13": "description", "2.5.4.17": "postalCode", "2.5.4.41": "name",
@@ -44,7 +46,8 @@ var nameTypes = map[string]string{
 	"1.2.840.113549.1.9.1": "emailAddress", "0.9.2342.19200300.100.1.1": "UID", "0.9.2342.19200300.100.1.25": "DC",
 }
 
-// oneLineName writes a name as OpenSSL's X509_NAME_oneline does: /C=DE/CN=some one, with \ before a / or + of the text.
+// oneLineName formats a distinguished name like OpenSSL's X509_NAME_oneline, for example /C=DE/CN=Jane Doe. A "/" or
+// "+" in a value is escaped with a backslash.
 func oneLineName(der []byte) string {
 	var name pkix.RDNSequence
 	if rest, err := asn1.Unmarshal(der, &name); err != nil || len(rest) > 0 {

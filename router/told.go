@@ -1,12 +1,14 @@
 package router
 
-// Told is what a web server in front says of a request beside HTTP itself.
+// ForwardedVars holds the request variables and modifiers that a front-end web server sends with a request, for example
+// over the uwsgi protocol.
 type Told struct {
-	Vars                 [][2]string // names and values; they count more than what HTTP says
+	Vars                 [][2]string // name-value pairs; they override the values derived from the HTTP request
 	Modifier1, Modifier2 uint8
 }
 
-// teller is a ResponseWriter whose client may be such a server; nil: it is not.
+// varsProvider is implemented by ResponseWriters whose client may be a front-end web server. The method returns nil for
+// an ordinary client.
 type teller interface{ Told() *Told }
 
 func (r *Request) heed(told *Told) {
@@ -14,9 +16,10 @@ func (r *Request) heed(told *Told) {
 	for _, v := range told.Vars {
 		switch {
 		case v[0] == "PATH_INFO":
-			r.path, r.known = r.router.spell(v[1]), true // static files are looked up by it, too
+			r.path, r.known = r.router.spell(v[1]), true // also used to look up static files
 		case v[0] == "REMOTE_USER" && len(r.router.unseen) > 0:
-			// Rules ask for passwords here. nginx has the name in $remote_user without having asked for one.
+			// The rules authenticate clients, so ignore the forwarded user: nginx sets $remote_user without checking
+			// the password.
 		default:
 			r.AddVar(v[0], v[1])
 		}

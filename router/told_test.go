@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// front is the ResponseWriter of a server in front.
+// forwardingWriter is a ResponseWriter that provides variables from a front-end server.
 type front struct {
 	*httptest.ResponseRecorder
 	told Told
@@ -25,8 +25,8 @@ func TestTold(t *testing.T) {
 		rules []string
 		want  string
 	}{
-		"believed":                      {[]string{show, "route-run = send:${REMOTE_USER} ${PATH_INFO} ${REMOTE_ADDR}"}, "joe /told 198.51.100.7"},
-		"not where passwords are asked": {[]string{"route-run = password:", show, "route-run = send:${REMOTE_USER} ${PATH_INFO} ${REMOTE_ADDR}"}, " /told 198.51.100.7"},
+		"forwarded user is trusted":                     {[]string{show, "route-run = send:${REMOTE_USER} ${PATH_INFO} ${REMOTE_ADDR}"}, "joe /told 198.51.100.7"},
+		"forwarded user is ignored with authentication": {[]string{"route-run = password:", show, "route-run = send:${REMOTE_USER} ${PATH_INFO} ${REMOTE_ADDR}"}, " /told 198.51.100.7"},
 	} {
 		w := front{httptest.NewRecorder(), Told{Vars: [][2]string{{"REMOTE_USER", "joe"}, {"PATH_INFO", "/told"}, {"REMOTE_ADDR", "198.51.100.7"}}, Modifier1: 3}}
 		var modifier uint8

@@ -7,38 +7,40 @@ import (
 	"strings"
 )
 
-// Trouble is why a request has failed by no fault of its client.
+// RequestError describes a request that failed with a server-side error: a 5xx status or an aborted response. It is
+// passed to [Registry.OnError].
 type Trouble struct {
-	Err   error           // as far as it is known; a server behind may just have answered so
-	Panic bool            // a bug
-	Late  bool            // its time was over
-	Stack []runtime.Frame // of a panic, the innermost first
-	Where string          // file:line of the rule that failed, if one did
+	Err   error           // the cause; nil if unknown, as when an upstream responded with a 5xx status
+	Panic bool            // a rule or handler panicked
+	Late  bool            // the request timed out
+	Stack []runtime.Frame // stack of the panic, innermost frame first
+	Where string          // file:line of the rule that failed, if any
 }
 
-// tellTrouble tells of a request that has failed, once. broken says that its answer ends in the middle.
+// reportError calls the OnError callback if the request failed with a server-side error. aborted means that the
+// response was truncated.
 func (t *Router) tellTrouble(r *Request, broken bool) {
 	w := r.trouble
 	if t.troubled == nil || r.Status() < http.StatusInternalServerError && !broken {
 		return
 	}
 	if !w.Panic && !w.Late && r.Context().Err() != nil {
-		return // the client is gone, and all that failed is what worked for it
+		return // the failure was caused by the client disconnecting
 	}
 	t.troubled(r, w)
 }
 
-// DefaultBacktrace is how many frames of a panic are told if nothing is said about it, as in uWSGI.
+// DefaultBacktraceDepth is the default number of stack frames recorded for a panic, as in uWSGI.
 const DefaultBacktrace = 64
 
-// backtrace is where the panic came from that the caller has just recovered.
+// backtrace returns up to depth stack frames of the panic that the caller has just recovered.
 func backtrace(depth int) (stack []runtime.Frame) {
 	if depth == 0 {
 		return nil
 	}
-	const ofPanic = 8 // frames of the runtime that may stand before it
+	const ofPanic = 8 // allowance for runtime frames above the panic site
 	pcs := make([]uintptr, depth+ofPanic)
-	frames := runtime.CallersFrames(pcs[:runtime.Callers(3, pcs)]) // without Callers, backtrace and its caller
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(3, pcs)]) // skip Callers, backtrace and its caller
 	for more := true; more && len(stack) < depth; {
 		var f runtime.Frame
 		f, more = frames.Next()
@@ -49,7 +51,7 @@ func backtrace(depth int) (stack []runtime.Frame) {
 	return stack
 }
 
-// stackText is a stack for the log.
+// stackText formats stack frames for the log, one per line.
 func stackText(stack []runtime.Frame) string {
 	var b strings.Builder
 	for _, f := range stack {

@@ -12,25 +12,25 @@ import (
 	"time"
 )
 
-// What goes wrong with a request is told once, and only when it is not the client's doing.
+// OnError is called once per failed request, and not for failures caused by the client.
 func TestTrouble(t *testing.T) {
 	broken := errors.New("broken")
 	for name, tt := range map[string]struct {
 		handler func(*Request)
-		want    string // status, what it was, and why; empty: nothing is told
+		want    string // status, kind and error; empty if OnError must not be called
 	}{
-		"all is well":            {func(r *Request) { r.WriteHeader(200) }, ""},
-		"not found":              {NotFound, ""},
-		"refused":                {func(r *Request) { r.Fail(&Error{Status: 403, Err: broken}) }, ""},
-		"failed":                 {func(r *Request) { r.Fail(broken) }, "500 broken"},
-		"a server is down":       {func(r *Request) { r.Abort(&Error{Status: 502, Err: broken}) }, "502 broken"},
-		"a server behind failed": {func(r *Request) { r.WriteHeader(503) }, "503 <nil>"},
-		"too late":               {func(r *Request) { time.Sleep(time.Minute); r.Fail(context.DeadlineExceeded) }, "504 late context deadline exceeded"},
-		"a bug":                  {func(*Request) { panic("oh") }, "500 panic panic: oh"},
-		"half an answer":         {func(r *Request) { r.WriteString("half"); r.Flush(); r.Abort(broken) }, "200 broken"},
-		"a bug in the middle":    {func(r *Request) { r.WriteString("half"); r.Flush(); panic("oh") }, "200 panic panic: oh"},
-		"the client is gone":     {func(r *Request) { r.Remembered(hangUp{}).(func())(); r.Fail(r.Context().Err()) }, ""},
-		"gone in the middle":     {func(r *Request) { r.WriteString("half"); r.Flush(); r.Remembered(hangUp{}).(func())(); r.Abort(broken) }, ""},
+		"success":                          {func(r *Request) { r.WriteHeader(200) }, ""},
+		"not found":                        {NotFound, ""},
+		"refused":                          {func(r *Request) { r.Fail(&Error{Status: 403, Err: broken}) }, ""},
+		"failed":                           {func(r *Request) { r.Fail(broken) }, "500 broken"},
+		"upstream unreachable":             {func(r *Request) { r.Abort(&Error{Status: 502, Err: broken}) }, "502 broken"},
+		"upstream 5xx":                     {func(r *Request) { r.WriteHeader(503) }, "503 <nil>"},
+		"timeout":                          {func(r *Request) { time.Sleep(time.Minute); r.Fail(context.DeadlineExceeded) }, "504 late context deadline exceeded"},
+		"panic":                            {func(*Request) { panic("oh") }, "500 panic panic: oh"},
+		"truncated response":               {func(r *Request) { r.WriteString("half"); r.Flush(); r.Abort(broken) }, "200 broken"},
+		"panic mid-response":               {func(r *Request) { r.WriteString("half"); r.Flush(); panic("oh") }, "200 panic panic: oh"},
+		"client disconnected":              {func(r *Request) { r.Remembered(hangUp{}).(func())(); r.Fail(r.Context().Err()) }, ""},
+		"client disconnected mid-response": {func(r *Request) { r.WriteString("half"); r.Flush(); r.Remembered(hangUp{}).(func())(); r.Abort(broken) }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -56,14 +56,14 @@ func TestTrouble(t *testing.T) {
 					told = append(told, fmt.Sprintf("%d %s%v", r.Status(), what, w.Err))
 				}
 				site := compiledRouter(t, menu, "route-run = harakiri:30")
-				for range 2 { // the second one gets the first one's Request
+				for range 2 { // the second iteration reuses the pooled Request
 					told = nil
 					func() {
-						defer func() { recover() }() //nolint:errcheck // that of half an answer
+						defer func() { recover() }() //nolint:errcheck // a truncated response panics with http.ErrAbortHandler
 						site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 					}()
 					if got := strings.Join(told, "; "); got != tt.want {
-						t.Errorf("told %q, want %q", got, tt.want)
+						t.Errorf("reported %q, want %q", got, tt.want)
 					}
 				}
 			})
@@ -71,7 +71,7 @@ func TestTrouble(t *testing.T) {
 	}
 }
 
-// hangUp is where the handlers of the test find how to be a client that goes away.
+// disconnectKey is the request value key of a function that simulates a client disconnect.
 type hangUp struct{}
 
 func TestBacktraceDepth(t *testing.T) {

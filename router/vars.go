@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// cookieVar is cookie[name]: the first cookie of that name that has a value.
+// cookieVar builds ${cookie[name]}: the value of the first non-empty cookie with that name.
 func cookieVar(name string, s *Scope) Var {
 	cookies := s.requestVar("HTTP_COOKIE")
 	return func(r *Request) string { return item(cookies(r), ';', name) }
 }
 
-// queryVar is qs[name]: the first item of that name that has a value, as the client encoded it.
+// queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded.
 func queryVar(name string, s *Scope) Var {
 	query := s.requestVar("QUERY_STRING")
 	return func(r *Request) string { return item(query(r), '&', name) }
@@ -58,7 +58,7 @@ func timeVar(unit string, _ *Scope) Var {
 	}
 }
 
-// httpTimeVar is httptime[N], the date N seconds from now as HTTP writes it.
+// httpTimeVar builds ${httptime[N]}: the time N seconds from now, as an HTTP date.
 func httpTimeVar(seconds string, _ *Scope) Var {
 	shift := time.Duration(Number(seconds)) * time.Second
 	return func(*Request) string { return time.Now().Add(shift).UTC().Format(http.TimeFormat) }
@@ -76,7 +76,7 @@ func hexText(text string) string    { return fmt.Sprintf("%X", text) }
 func upperText(text string) string  { return mapASCII(text, 'a', 'z') }
 func lowerText(text string) string  { return mapASCII(text, 'A', 'Z') }
 
-// mapASCII turns the letters of one case into the other, and leaves all other bytes.
+// mapASCII switches the case of the ASCII letters in the given range and leaves all other bytes unchanged.
 func mapASCII(text string, from, to byte) string {
 	out := []byte(text)
 	for i, c := range out {
@@ -87,7 +87,7 @@ func mapASCII(text string, from, to byte) string {
 	return string(out)
 }
 
-// uwsgiVar is uwsgi[x]. There is one worker here, and no listen queue that we could see.
+// uwsgiVar builds ${uwsgi[name]}. The worker ID is always 1 and the listen queue length is always 0.
 func uwsgiVar(name string, _ *Scope) Var {
 	return func(r *Request) string {
 		switch name {
@@ -112,10 +112,10 @@ func uwsgiVar(name string, _ *Scope) Var {
 	}
 }
 
-// newUUID is a random one (RFC 9562, version 4).
+// newUUID returns a random UUID (RFC 9562, version 4).
 func newUUID() string {
 	var b [16]byte
-	rand.Read(b[:]) // it never fails
+	rand.Read(b[:]) // never returns an error
 	b[6] = b[6]&0x0f | 0x40
 	b[8] = b[8]&0x3f | 0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])

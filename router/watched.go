@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watched is a file that rules read: it is read again when it has changed, at the next use. It serves many
-// requests at once.
+// WatchedFile caches the parsed contents of a file, such as an access list, and reloads them on the first use after the
+// file changes. It is safe for concurrent use.
 type Watched[T any] struct {
 	path  string
 	parse func(text []byte) (T, error)
@@ -20,23 +20,23 @@ type Watched[T any] struct {
 	err   error
 }
 
-// stamp tells one state of a file from the next.
+// fileStamp is the file metadata that is compared to detect a change.
 type stamp struct {
 	read       bool
 	dev, inode uint64
 	size       int64
 	changed    unix.Timespec
-	young      bool // it may change once more without its time of change showing it
+	young      bool // changed so recently that another change could have the same timestamp
 }
 
-// Watch makes a Watched of the file at path. Nothing is read before the first use. parse may be called from
-// any request, one at a time.
+// WatchFile returns a WatchedFile for path. The file is not read until the first call to Value. parse runs on the
+// goroutine that calls Value; calls are serialized.
 func Watch[T any](path string, parse func(text []byte) (T, error)) *Watched[T] {
 	return &Watched[T]{path: path, parse: parse}
 }
 
-// Value is what parse made of the file as it is now, or why it cannot be read: an error of the os package,
-// or that of parse.
+// Value returns the parsed contents of the file, reloading it if it has changed. The error comes from the file system
+// or from parse.
 func (w *Watched[T]) Value() (T, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -67,7 +67,8 @@ func stampOf(path string) (stamp, error) {
 	if err := unix.Stat(path, &st); err != nil {
 		return stamp{}, &os.PathError{Op: "stat", Path: path, Err: err}
 	}
-	// Times of files have steps of some milliseconds: within one, a change of the same size leaves no trace.
+	// File timestamps have a granularity of a few milliseconds. A second write of the same size within one tick is
+	// undetectable, so recently changed files are always reloaded.
 	age := time.Since(time.Unix(st.Ctim.Unix()))
 	return stamp{true, uint64(st.Dev), st.Ino, st.Size, st.Ctim, age < 100*time.Millisecond}, nil
 }

@@ -7,11 +7,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// longestXattr is the kernel's limit for the value of an extended attribute.
+// maxXattrSize is the kernel's size limit for the value of an extended attribute, in bytes.
 const longestXattr = 64 << 10
 
-// xattrVar is xattr[VAR:NAME], the extended attribute NAME of the file whose path is in VAR; what is not
-// there is empty.
+// xattrVar builds ${xattr[VAR:NAME]}: the extended attribute NAME of the file whose path is in VAR. It is empty if the
+// file or attribute is missing.
 func xattrVar(arg string, s *Scope) Var {
 	file, name, ok := xattrPair(arg, s)
 	if !ok {
@@ -20,7 +20,7 @@ func xattrVar(arg string, s *Scope) Var {
 	return func(r *Request) string { return xattr(r.Path(file(r)), name) }
 }
 
-// xattrVar2 is xattr2[VAR:NAMEVAR], where NAMEVAR holds the name of the attribute.
+// xattrVar2 builds ${xattr2[VAR:NAMEVAR]}, which takes the attribute name from the variable NAMEVAR.
 func xattrVar2(arg string, s *Scope) Var {
 	file, nameVar, ok := xattrPair(arg, s)
 	if !ok {
@@ -33,7 +33,7 @@ func xattrVar2(arg string, s *Scope) Var {
 func xattrPair(arg string, s *Scope) (file Var, name string, ok bool) {
 	path, name, ok := strings.Cut(arg, ":")
 	if !ok || path == "" || name == "" {
-		s.Mistake(errors.New("xattr[" + arg + "]: it needs VARIABLE:ATTRIBUTE, such as xattr[PATH_TRANSLATED:user.owner]"))
+		s.Mistake(errors.New("xattr[" + arg + "]: expected VARIABLE:ATTRIBUTE, such as xattr[PATH_TRANSLATED:user.owner]"))
 		return nil, "", false
 	}
 	return s.requestVar(path), name, true
@@ -49,7 +49,7 @@ func xattr(path, name string) string {
 		return string(few[:n])
 	}
 	if !errors.Is(err, unix.ERANGE) {
-		return "" // no such file, no such attribute, or no attributes at all
+		return "" // missing file or attribute, or no xattr support
 	}
 	value := make([]byte, longestXattr)
 	if n, err = unix.Getxattr(path, name, value); err != nil {

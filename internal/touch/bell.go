@@ -8,16 +8,17 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// bell rings when the kernel tells of something in one of the directories. It watches those rather than the files, which
-// editors and programs that install exchange for others.
+// dirNotifier calls a function when inotify reports activity in one of a set of directories. It watches directories
+// rather than files, because editors and installers replace files.
 type bell struct {
-	kernel *fsnotify.Watcher // nil: it tells nothing
+	kernel *fsnotify.Watcher // nil if inotify is unavailable
 	dirs   []string
-	hung   map[string]os.FileInfo // as they were when they were last watched
+	hung   map[string]os.FileInfo // the watched directories, as they were when their watches were added
 	wg     sync.WaitGroup
 }
 
-// newBell is a bell for directories, which rings once it hangs there. With an error it never does.
+// newDirNotifier returns a notifier for dirs, which becomes active once addWatches is called. If the error is not nil,
+// the returned notifier is valid but never fires.
 func newBell(dirs []string, ring func()) (*bell, error) {
 	b := &bell{dirs: dirs, hung: map[string]os.FileInfo{}}
 	kernel, err := fsnotify.NewWatcher()
@@ -32,7 +33,7 @@ func newBell(dirs []string, ring func()) (*bell, error) {
 				if !open {
 					return
 				}
-			case _, open := <-kernel.Errors: // more has happened than it could tell, or a directory is gone
+			case _, open := <-kernel.Errors: // event queue overflow, or a directory was removed
 				if !open {
 					return
 				}
@@ -43,8 +44,8 @@ func newBell(dirs []string, ring func()) (*bell, error) {
 	return b, nil
 }
 
-// hang watches directories that have come, or have come again. Those that are not there, or that the kernel watches no
-// more of, are tried again at the next call. It may take for ever, and close with it, where a file system does not answer.
+// addWatches adds watches for directories that have been created or replaced. Missing directories and lost watches are
+// retried on the next call. On an unresponsive file system it can block indefinitely, and so can close.
 func (b *bell) hang() {
 	if b.kernel == nil {
 		return
@@ -54,10 +55,10 @@ func (b *bell) hang() {
 		info, err := os.Stat(dir)
 		was := b.hung[dir]
 		if err == nil && was != nil && os.SameFile(was, info) && slices.Contains(watched, dir) {
-			continue // else it may be another one with the same inode
+			continue // the watch list is checked too, because a new directory may reuse the inode
 		}
 		if was != nil {
-			b.kernel.Remove(dir) //nolint:errcheck // the kernel may have done so
+			b.kernel.Remove(dir) //nolint:errcheck // the kernel may have removed the watch already
 			delete(b.hung, dir)
 		}
 		if err == nil && b.kernel.Add(dir) == nil {
@@ -68,7 +69,7 @@ func (b *bell) hang() {
 
 func (b *bell) close() {
 	if b.kernel != nil {
-		b.kernel.Close() //nolint:errcheck // there is nothing to lose
+		b.kernel.Close() //nolint:errcheck // no data can be lost
 	}
 	b.wg.Wait()
 }

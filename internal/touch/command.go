@@ -9,17 +9,18 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// commands runs the commands of files.
+// commandRunner runs the commands of touched files.
 type commands struct {
 	run   func(context.Context, daemons.Job) daemons.Outcome
-	limit time.Duration // for each; 0: none
+	limit time.Duration // timeout per command; 0 means none
 	log   *slog.Logger
 }
 
-// command runs the command of a file once. It is false when it did not begin and another program of this node is to do that.
+// runCommand runs the file's command once. It returns false if the command did not start and must be left to the next
+// binary or the next start of this node.
 func (c *commands) command(ctx context.Context, f File, event string) (begun bool) {
 	log := c.log.With("file", f.Path, "event", event)
-	log.Info("file touched, its command runs", "where", f.Where) // the command may have a password in it
+	log.Info("file touched; running its command", "where", f.Where) // do not log the command: it may contain a password
 	o := c.run(ctx, daemons.Job{
 		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Limit: c.limit,
 		Env: []string{"COHORT_TOUCHED=" + f.Path, "COHORT_EVENT=" + event},
@@ -28,16 +29,16 @@ func (c *commands) command(ctx context.Context, f File, event string) (begun boo
 	case errors.Is(o.Err, daemons.ErrNotBegun):
 		return false
 	case errors.Is(o.Err, daemons.ErrNextLord):
-		log.Debug("its command is the lord's, which this node is not", "legion", f.Legion)
+		log.Debug("skipping touch command: this node is not the lord", "legion", f.Legion)
 	case errors.Is(o.Err, daemons.ErrGoesOn):
-		log.Info("command of a touched file goes on under the next program")
+		log.Info("touch command keeps running under the new binary")
 	case o.Err != nil && ctx.Err() != nil:
-		log.Info("command of a touched file was ended with the node")
+		log.Info("touch command stopped by node shutdown")
 		return o.Took > 0
 	case o.Code == 0 && o.Err == nil:
-		log.Info("command of a touched file ended", "how", o.String(), "took", o.Took)
+		log.Info("touch command finished", "result", o.String(), "duration", o.Took)
 	default:
-		log.Warn("command of a touched file failed", "how", o.String(), "took", o.Took)
+		log.Warn("touch command failed", "result", o.String(), "duration", o.Took)
 	}
 	return true
 }

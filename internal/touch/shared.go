@@ -14,38 +14,38 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
-// Counts are how often files were touched, by their paths, on all nodes of a cluster together.
+// Counter provides the cluster-wide number of times that each file was touched, by path.
 type Counts interface {
-	Seen(path string) int64                                 // as far as this node knows, which may be a moment behind; it waits for nobody
-	Agreed(ctx context.Context, path string) (int64, error) // as all know it
+	Seen(path string) int64                                 // reads this node's replica without blocking; may be stale
+	Agreed(ctx context.Context, path string) (int64, error) // linearizable read
 }
 
-// Shared runs the commands of Config.Shared on this node when their files were touched on any node. Who counts the touches
-// is a Watcher on each of them.
+// ClusterRunner runs the commands of Config.Shared on this node when their files are touched on any node. A Watcher on
+// each node increments the cluster-wide counts.
 //
-// A note of what was done is made before a command begins. So a touch counts once on each node, also on one that is killed
-// or was not running when it came; what comes while the command runs has it run once more. It owns its goroutines; all have
-// ended when Run returns.
+// The handled count is saved before a command starts. Each touch is therefore handled once per node, even if the node
+// is killed or was down at the time. Touches during a command run it once more. All goroutines have exited when Run
+// returns.
 type Shared struct {
 	commands
 	files  []File
 	counts Counts
-	notes  string // the file where they are kept; empty: nowhere
+	notes  string // file that stores the handled counts; empty disables persistence
 
 	mu     sync.Mutex
-	done   map[string]int64 // by File.key
-	behind bool             // the notes could not be written
+	done   map[string]int64 // handled touch count, by File.key
+	behind bool             // the last write of the state file failed
 }
 
-// NewShared prepares to run commands.
+// NewClusterRunner returns a ClusterRunner for cfg.Shared.
 func NewShared(cfg Config, run func(context.Context, daemons.Job) daemons.Outcome, counts Counts, notes string, log *slog.Logger) *Shared {
 	return &Shared{commands: commands{run, cfg.Timeout, log}, files: cfg.Shared, counts: counts, notes: notes, done: map[string]int64{}}
 }
 
-// Run follows the touches until ctx ends, and then ends the commands that still run.
+// Run runs commands for cluster-wide touches until ctx is canceled, and then stops any running commands.
 func (s *Shared) Run(ctx context.Context, ready func()) error {
 	noted := s.load()
-	for _, f := range s.files { // before the first new note is written
+	for _, f := range s.files { // restore all counts before the state file is first rewritten
 		if last, known := noted[f.key()]; known {
 			s.done[f.key()] = last
 		}
@@ -61,19 +61,20 @@ func (s *Shared) Run(ctx context.Context, ready func()) error {
 	return nil
 }
 
-// follow runs the command of one file. What this node knows while it starts may be older than its notes.
+// follow runs one file's command whenever its touch count increases. It starts with a linearizable read, because at
+// startup the local replica may be older than the state file.
 func (s *Shared) follow(ctx context.Context, f File, done int64, known bool) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	agreed, err := s.counts.Agreed(ctx, f.Path)
-	for ; err != nil; agreed, err = s.counts.Agreed(ctx, f.Path) { // there is no quorum yet
+	for ; err != nil; agreed, err = s.counts.Agreed(ctx, f.Path) { // retry until the cluster has a quorum
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
 	}
-	if !known || done > agreed { // nobody has asked for what came before; or the cluster has begun anew
+	if !known || done > agreed { // a new entry ignores earlier touches; a lower count means that the cluster was reset
 		done = agreed
 	}
 	for s.note(f, done); ctx.Err() == nil; {
@@ -93,7 +94,8 @@ func (s *Shared) follow(ctx context.Context, f File, done int64, known bool) {
 	}
 }
 
-// note keeps how far the command of a file has come. Where that is not possible it runs all the same, and catchUp tries again.
+// markHandled saves the handled touch count of a file. If the write fails, the command still runs and retrySave tries
+// again.
 func (s *Shared) note(f File, done int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +103,7 @@ func (s *Shared) note(f File, done int64) {
 	s.save()
 }
 
-// save writes the notes. The mutex is held.
+// save writes the state file. The caller must hold mu.
 func (s *Shared) save() {
 	if s.notes == "" {
 		return
@@ -111,12 +113,12 @@ func (s *Shared) save() {
 		err = atomicfile.Write(s.notes, b)
 	}
 	if err != nil && !s.behind {
-		s.log.Warn("it is not kept which touches were answered: after a restart their commands may run again", "err", err)
+		s.log.Warn("failed to save touch state; commands may run again after a restart", "err", err)
 	}
 	s.behind = err != nil
 }
 
-// catchUp saves what could not be saved before, until ctx ends.
+// retrySave retries failed writes of the state file until ctx is canceled.
 func (s *Shared) catchUp(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
@@ -134,7 +136,7 @@ func (s *Shared) catchUp(ctx context.Context) {
 	}
 }
 
-// load reads the notes. Files that are not in the ini any more are forgotten with the next note.
+// load reads the state file. Entries that are no longer configured are dropped at the next save.
 func (s *Shared) load() (noted map[string]int64) {
 	if s.notes == "" {
 		return nil
@@ -144,7 +146,7 @@ func (s *Shared) load() (noted map[string]int64) {
 		err = json.Unmarshal(b, &noted)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.log.Warn("it is not known which touches were answered: those that came while the node was away are passed over", "err", err)
+		s.log.Warn("failed to load touch state; skipping touches that occurred while the node was down", "err", err)
 	}
 	return noted
 }

@@ -14,16 +14,16 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// crowd is a cluster that counts touches, as one node of it sees that, and what the node ran for them.
+// fakeCluster implements Counter as one node sees it, and records the commands that the node ran.
 type crowd struct {
 	t     *testing.T
 	notes string
-	takes time.Duration // each command
+	takes time.Duration // duration of each command
 
 	mu     sync.Mutex
 	agreed int64
-	behind int64 // touches that the node has not heard of
-	cut    bool  // nobody agrees
+	behind int64 // touches that have not reached this node's replica
+	cut    bool  // linearizable reads fail for lack of a quorum
 	fails  error
 	began  time.Time
 	ran    []time.Duration
@@ -66,7 +66,7 @@ func (c *crowd) run(ctx context.Context, _ daemons.Job) daemons.Outcome {
 	}
 }
 
-// node is one life of the node's program.
+// startNode starts a ClusterRunner, simulating one run of the node.
 func (c *crowd) node() (stop func()) {
 	cfg := Config{Shared: []File{{Path: "a", Command: "do"}}}
 	s := NewShared(cfg, c.run, c, c.notes, slog.New(slog.DiscardHandler))
@@ -74,7 +74,7 @@ func (c *crowd) node() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.Run(ctx, func() {}) //nolint:errcheck // nil
+		s.Run(ctx, func() {}) //nolint:errcheck // always nil
 	}()
 	return func() {
 		cancel()
@@ -82,7 +82,7 @@ func (c *crowd) node() (stop func()) {
 	}
 }
 
-// set changes how things are, and gives the node time to notice.
+// set changes the cluster's state and waits for the node to react.
 func (c *crowd) set(change func()) {
 	c.mu.Lock()
 	change()
@@ -122,48 +122,48 @@ func TestSharedTouches(t *testing.T) {
 		stop()
 		c.set(func() { c.agreed++ })
 		c.set(func() { c.agreed++ })
-		c.want("while the node is away", 3)
+		c.want("while the node is down", 3)
 		c.set(func() { c.behind = 5 })
 		stop = c.node()
 		c.set(func() {})
 		c.want("while it is back and has not caught up", 3)
 		c.set(func() { c.behind = 2 })
-		c.want("when it knows what it knew before", 3)
+		c.want("replica at the saved count", 3)
 		c.set(func() { c.behind = 0 })
-		c.want("when it knows all", 4)
-		stop() // in the middle of the command
+		c.want("replica caught up", 4)
+		stop() // while the command is running
 		stop = c.node()
 		c.set(func() {})
-		c.want("after an end in the middle", 4)
+		c.want("after a restart during the command", 4)
 		stop()
 
 		c.set(func() { c.agreed = 1 })
 		stop = c.node()
 		c.set(func() {})
 		c.set(func() { c.agreed++ })
-		c.want("in a cluster that has begun anew", 5)
+		c.want("after a cluster reset", 5)
 		stop()
 	})
 }
 
-// A program that begins nothing any more leaves a touch to the next one.
+// A touch whose command cannot start during an upgrade is handled by the new binary.
 func TestSharedTouchIsHandedOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t)
 		stop := c.node()
 		c.set(func() {})
 		c.set(func() { c.agreed, c.fails = 1, daemons.ErrNotBegun })
-		c.want("a touch at the end of a program", 1)
+		c.want("touch during an upgrade", 1)
 		stop()
 		c.fails = nil
 		stop = c.node()
 		c.set(func() {})
-		c.want("the next program", 2)
+		c.want("after the upgrade", 2)
 		stop()
 	})
 }
 
-// Two commands for one file are told apart.
+// Two commands for the same file have separate handled counts.
 func TestSharedNotes(t *testing.T) {
 	c := newCrowd(t)
 	a, b := File{Path: "a", Command: "x"}, File{Path: "a", Command: "y"}
@@ -171,11 +171,12 @@ func TestSharedNotes(t *testing.T) {
 	s.note(a, 3)
 	s.note(b, 4)
 	if noted := s.load(); len(noted) != 2 || noted[a.key()] != 3 || noted[b.key()] != 4 {
-		t.Errorf("the notes are %v", noted)
+		t.Errorf("saved state = %v", noted)
 	}
 }
 
-// A disk that was full when a command began has the note as soon as there is room: the next program does not run it again.
+// If the disk is full when a command starts, the state is saved once space is available, so a restart does not run the
+// command again.
 func TestSharedNotesAfterAFullDisk(t *testing.T) {
 	for name, block := range map[string]func(path string) error{
 		"cannot be written": func(path string) error { return os.Mkdir(path, 0o700) },
@@ -196,7 +197,7 @@ func TestSharedNotesAfterAFullDisk(t *testing.T) {
 					t.Error(err)
 				}
 				c.set(func() {})
-				stop2 := c.node() // as after a death of the first
+				stop2 := c.node() // simulates a restart after a crash
 				c.set(func() {})
 				stop2()
 				c.want("a touch", 1)

@@ -6,20 +6,20 @@ import (
 	"syscall"
 )
 
-// Event is what has become of a file; more than one of them is a choice.
+// Event is a kind of file change. Events can be combined as a bit mask.
 type Event uint8
 
-// The three events. A file that was exchanged for another is modified.
+// The file events. Replacing a file counts as Modified.
 const (
 	Created Event = 1 << iota
 	Modified
 	Removed
 )
 
-// Events are the names of all, in the order of their bits.
+// eventNames holds the event names in bit order.
 var eventNames = [...]string{"create", "modify", "remove"}
 
-// String is the names of all that are chosen.
+// String returns the comma-separated names of the events in e.
 func (e Event) String() string {
 	var names []string
 	for i, name := range eventNames {
@@ -30,7 +30,7 @@ func (e Event) String() string {
 	return strings.Join(names, ",")
 }
 
-// ParseEvent reads one name; 0 if it is none.
+// ParseEvent returns the event with the given name, or 0 if there is none.
 func ParseEvent(name string) Event {
 	for i, n := range eventNames {
 		if n == name {
@@ -40,14 +40,14 @@ func ParseEvent(name string) Event {
 	return 0
 }
 
-// Stamp is what tells a file from what it was before. The zero one is of no file.
+// Stamp is the file metadata that is compared to detect a change. The zero value means that the file does not exist.
 type Stamp struct {
 	Inode uint64 `json:"Inode,omitempty"`
 	Size  int64  `json:"Size,omitempty"`
-	Time  int64  `json:"Time,omitempty"` // of its last change of content, in nanoseconds
+	Time  int64  `json:"Time,omitempty"` // modification time in Unix nanoseconds
 }
 
-// stampOf looks at a file. One that cannot be looked at is not there.
+// stampOf returns the file's Stamp. Any stat error is treated as a missing file.
 func stampOf(path string) Stamp {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -60,7 +60,7 @@ func stampOf(path string) Stamp {
 	return s
 }
 
-// change is the event that lies between two looks; 0 if there was none.
+// eventBetween returns the event that leads from one Stamp to another, or 0 if they are equal.
 func change(before, after Stamp) Event {
 	switch {
 	case before == after:

@@ -1,9 +1,9 @@
 // Package touch runs commands when files change.
 //
-// A Watcher knows each file as it was when its command last ran. It looks at all of them a moment after the kernel has told
-// of something in one of their directories, and each second in any case: that finds files in directories that were not
-// there before, and on file systems that tell nothing. What it finds decides, not what was told, so nothing is missed that
-// came while a command ran, and nothing is done twice for one change.
+// A Watcher records each file's metadata when its command starts. It scans all files shortly after inotify reports
+// activity in one of their directories. It also scans once per second, which covers new directories and file systems
+// without inotify. Only the scanned metadata decides whether a command runs, so a change during a command is not lost
+// and no change runs a command twice.
 package touch
 
 import (
@@ -20,33 +20,33 @@ import (
 )
 
 const (
-	lookEvery  = time.Second            // without being told
-	settle     = 100 * time.Millisecond // from the first sign to the look: what comes in between is one event
-	mostCopies = 16                     // of one command, with Parallel
-	patience   = time.Second            // with file systems that do not answer, at the start and at the end
+	lookEvery  = time.Second            // interval between scans without a notification
+	settle     = 100 * time.Millisecond // delay from the first notification to the scan; changes in between count as one event
+	mostCopies = 16                     // max concurrent runs of one command with Parallel
+	patience   = time.Second            // how long startup and shutdown wait for an unresponsive file system
 )
 
-// File is a file, and the command that runs when it changes.
+// File is a watched file and the command to run when it changes.
 type File struct {
 	Path    string
 	Command string
-	Legion  string // empty: on this node; else only while it is the legion's lord
+	Legion  string // if set, the command runs only while this node is the legion's lord
 	Where   string // file:line, for messages
 }
 
-// Overlap says what becomes of an event while the command of an earlier one still runs.
+// Overlap is the policy for an event that occurs while the file's command is still running.
 type Overlap uint8
 
-// The three answers.
+// The overlap policies.
 const (
-	Queue    Overlap = iota // the command runs once more when it has ended, however many events came
-	Skip                    // nothing
-	Parallel                // another copy runs beside it
+	Queue    Overlap = iota // run the command once more after it exits, however many events occurred
+	Skip                    // ignore the event
+	Parallel                // start another run concurrently
 )
 
 var overlapNames = [...]string{"queue", "skip", "parallel"}
 
-// String is the answer's name.
+// String returns the policy's name.
 func (o Overlap) String() string {
 	if int(o) < len(overlapNames) {
 		return overlapNames[o]
@@ -54,56 +54,57 @@ func (o Overlap) String() string {
 	return "unknown"
 }
 
-// ParseOverlap reads a name.
+// ParseOverlap returns the policy with the given name.
 func ParseOverlap(name string) (o Overlap, ok bool) {
 	i := slices.Index(overlapNames[:], name)
 	return Overlap(max(i, 0)), i >= 0
 }
 
-// Config is what is waited for.
+// Config lists the files to watch and how to run their commands.
 type Config struct {
 	Files   []File
-	Shared  []File // what happens to them on any node counts on this one; see Shared
-	On      Event  // which events count; 0: Created and Modified
+	Shared  []File // files whose changes on any node run the command on this one; see ClusterRunner
+	On      Event  // events that run a command; 0 means Created and Modified
 	Overlap Overlap
-	Timeout time.Duration // after it a command is ended; 0: it has all the time it needs
+	Timeout time.Duration // kill a command after this time; 0 means no timeout
 }
 
-// Watcher waits for changes of files. It owns its goroutines; all have ended when Run returns, but for one that looks at a
-// file system that does not answer: nothing can end that, and it must not keep a node from ending or beginning.
+// Watcher runs commands when local files change. All of its goroutines have exited when Run returns, except for a scan
+// that is blocked on an unresponsive file system. Such a scan cannot be interrupted and must not block node startup or
+// shutdown.
 type Watcher struct {
 	cfg Config
 	commands
-	stamp func(path string) Stamp // may take for ever
-	signs chan struct{}           // something may have changed
+	stamp func(path string) Stamp // may block indefinitely
+	signs chan struct{}           // signals that a file may have changed
 	all   []*watch
-	wg    sync.WaitGroup // commands
+	wg    sync.WaitGroup // running commands
 
-	found   chan sight // by the look that is under way
-	looking bool       // there is one. Belongs to New, then to Run
-	late    int        // ticks of the clock that it has seen
+	found   chan sight // receives the result of the scan in progress
+	looking bool       // a scan is in progress; used by New, then only by Run
+	late    int        // poll ticks since the scan in progress started
 
-	mu   sync.Mutex // for what follows, and the watches
-	over bool       // another program of this node takes over: it does what is left
+	mu   sync.Mutex // guards handedOff and the state of the files
+	over bool       // a new binary is taking over and will handle the remaining events
 }
 
-// watch is one file. Its command has something to do when done and seen differ.
+// fileState tracks one watched file. An event is pending when done and seen differ.
 type watch struct {
 	File
-	known bool  // false: it was never looked at, so done says nothing
-	done  Stamp // as it was when the command last began, or an event was passed over
-	seen  Stamp // as it was at the last look
+	known bool  // false until the first scan; done is valid only if true
+	done  Stamp // the file when its command last started or an event was skipped
+	seen  Stamp // the file at the last scan
 	runs  int
 }
 
-// sight is what a look has found.
+// scanResult is the result of one scan of all files.
 type sight struct {
-	files   []Stamp // in the order of Watcher.all
-	settled bool    // it was the look at the end of an event
+	files   []Stamp // in the order of Watcher.files
+	settled bool    // the scan followed the debounce delay, so commands may start
 }
 
-// New prepares to watch. run runs a command and returns when it has ended. known is what Known of an earlier program of
-// this node said: what has changed since then is an event.
+// New returns a Watcher and performs its first scan. run must run a command and return when it has exited. After an
+// upgrade, known is the previous binary's result of [Watcher.Stamps]; any change since then is an event.
 func New(cfg Config, run func(context.Context, daemons.Job) daemons.Outcome, known map[string]Stamp, log *slog.Logger) *Watcher {
 	return newWatcher(cfg, stampOf, run, known, log)
 }
@@ -122,16 +123,16 @@ func newWatcher(cfg Config, stamp func(string) Stamp, run func(context.Context, 
 	select {
 	case s := <-w.found:
 		w.note(s)
-	case <-time.After(patience): // Run goes on with it
+	case <-time.After(patience): // Run collects the result later
 	}
 	return w
 }
 
-// key tells what belongs to whom when one program follows another.
+// key identifies the entry across upgrades and restarts. Its format must not change.
 func (f File) key() string { return f.Legion + " " + f.Path + " " + f.Command }
 
-// Known is each file as it was when its command last began, for the next program of this node. It is there once Run has
-// returned.
+// Stamps returns each file's Stamp from when its command last started, for the new binary in an upgrade. Call it after
+// Run has returned.
 func (w *Watcher) Known() map[string]Stamp {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -144,19 +145,19 @@ func (w *Watcher) Known() map[string]Stamp {
 	return known
 }
 
-// Run watches until ctx ends, and then ends the commands that still run.
+// Run watches the files until ctx is canceled, and then stops any running commands.
 func (w *Watcher) Run(ctx context.Context, ready func()) error {
 	defer w.wg.Wait()
 	bell, err := newBell(w.dirs(), w.sign)
 	if err != nil {
-		w.log.Warn("the kernel does not tell of changed files, they are looked at each second", "err", err)
+		w.log.Warn("inotify is unavailable; polling watched files every second", "err", err)
 	}
 	defer w.takeDown(bell)
 	ready()
 	return w.watch(ctx, bell)
 }
 
-// takeDown closes the bell when the last look is over, which it does not wait for without end.
+// closeNotifier closes the notifier once the scan in progress has finished. It waits for at most fsTimeout.
 func (w *Watcher) takeDown(bell *bell) {
 	down := make(chan struct{})
 	go func() {
@@ -172,7 +173,7 @@ func (w *Watcher) takeDown(bell *bell) {
 	}
 }
 
-// dirs are where the files are.
+// dirs returns the directories that contain the watched files.
 func (w *Watcher) dirs() []string {
 	dirs := map[string]bool{}
 	for _, one := range w.all {
@@ -181,7 +182,7 @@ func (w *Watcher) dirs() []string {
 	return slices.Sorted(maps.Keys(dirs))
 }
 
-// sign says that something may have changed.
+// notify signals that a file may have changed. It never blocks.
 func (w *Watcher) sign() {
 	select {
 	case w.signs <- struct{}{}:
@@ -192,7 +193,7 @@ func (w *Watcher) sign() {
 func (w *Watcher) watch(ctx context.Context, bell *bell) error {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	var settled <-chan time.Time // nil: there was no sign
+	var settled <-chan time.Time // nil unless a notification is pending
 	w.look(bell, false)
 	for w.sign(); ; {
 		select {
@@ -202,8 +203,8 @@ func (w *Watcher) watch(ctx context.Context, bell *bell) error {
 			if w.look(bell, false) {
 				continue
 			}
-			if w.late++; w.late == 2 { // the first time it may have begun a moment ago
-				w.log.Warn("a file system does not answer: until it does, no touched file is noticed", "dirs", w.dirs())
+			if w.late++; w.late == 2 { // at the first tick, the scan may have only just started
+				w.log.Warn("file system is not responding; changes to watched files are not detected until it recovers", "dirs", w.dirs())
 			}
 		case <-w.signs:
 			if settled == nil {
@@ -211,7 +212,7 @@ func (w *Watcher) watch(ctx context.Context, bell *bell) error {
 			}
 		case <-settled:
 			settled = nil
-			if !w.look(bell, true) { // the one under way may have missed something
+			if !w.look(bell, true) { // the scan in progress may have missed the change, so retry
 				settled = time.After(settle)
 			}
 		case s := <-w.found:
@@ -225,8 +226,8 @@ func (w *Watcher) watch(ctx context.Context, bell *bell) error {
 	}
 }
 
-// look begins to look at the files; false while an earlier look is under way. It holds no lock and nobody has to wait for it:
-// on a network mount whose server is gone it never ends.
+// startScan starts a scan of all files in a new goroutine. It returns false if a scan is already in progress. The scan
+// holds no lock and is never waited for indefinitely, because it can block forever on an unreachable network mount.
 func (w *Watcher) look(bell *bell, settled bool) bool {
 	if w.looking {
 		return false
@@ -243,7 +244,7 @@ func (w *Watcher) look(bell *bell, settled bool) bool {
 	return true
 }
 
-// note takes down what a look has found, and says whether there is something to do.
+// recordScan stores the result of a scan and reports whether any event is pending.
 func (w *Watcher) note(s sight) (news bool) {
 	w.looking, w.late = false, 0
 	w.mu.Lock()
@@ -258,7 +259,7 @@ func (w *Watcher) note(s sight) (news bool) {
 	return news
 }
 
-// answer begins the commands of all files that have changed.
+// startCommands starts the commands of all changed files.
 func (w *Watcher) answer(ctx context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -270,26 +271,27 @@ func (w *Watcher) answer(ctx context.Context) {
 	}
 }
 
-// due says whether a command is to run now, and for what. From then on that is done. It is called with the lock held.
+// claimEvent reports whether the file's command should start now, and for which event. If so, it marks the event as
+// handled. The caller must hold mu.
 func (w *Watcher) due(one *watch) (event Event, from Stamp, ok bool) {
 	from, event = one.done, change(one.done, one.seen)
 	switch {
 	case event == 0 || w.over:
 		return 0, from, false
-	case event&w.cfg.On == 0: // nobody asked for it
+	case event&w.cfg.On == 0: // this kind of event is not enabled
 	case one.runs == 0 || w.cfg.Overlap == Parallel && one.runs < mostCopies:
 		one.done = one.seen
 		return event, from, true
 	case w.cfg.Overlap != Skip:
-		return 0, from, false // when one of them has ended
+		return 0, from, false // stays pending until a running command exits
 	default:
-		w.log.Warn("file touched while its command still runs, which is passed over", "file", one.Path, "event", event.String())
+		w.log.Warn("file touched while its command is still running; skipping the event", "file", one.Path, "event", event.String())
 	}
 	one.done = one.seen
 	return 0, from, false
 }
 
-// serve runs the command, and again for what has come meanwhile.
+// runCommands runs the file's command, and repeats it for events that occur in the meantime.
 func (w *Watcher) serve(ctx context.Context, one *watch, event Event, from Stamp) {
 	for ok := true; ok; {
 		begun := w.command(ctx, one.File, event.String())

@@ -19,21 +19,22 @@ import (
 	"github.com/cohortd/cohort/daemons"
 )
 
-// field is a directory with files, and what ran for them. Time is virtual, the files are real, and the kernel tells nothing.
+// watcherFixture is a Watcher on a temporary directory that records the commands it runs. It uses virtual time and real
+// files, without inotify.
 type field struct {
 	*Watcher
 	t    *testing.T
 	dir  string
-	stop func()       // ends the watcher and waits for it
-	said bytes.Buffer // its log, once it has ended
+	stop func()       // stops the watcher and waits for it
+	said bytes.Buffer // the watcher's log; read it only after stop
 
-	takes time.Duration // each command
+	takes time.Duration // duration of each command
 	stamp func(string) Stamp
 
 	mu    sync.Mutex
 	fails error
 	began time.Time
-	ran   []string // "event file" and when it began
+	ran   []string // "event file start-time" for each command
 	jobs  []daemons.Job
 }
 
@@ -43,7 +44,7 @@ func newField(t *testing.T) *field {
 
 func (f *field) path(name string) string { return filepath.Join(f.dir, name) }
 
-// watch waits for changes of files, which are names in the field's directory.
+// watch starts a Watcher for the named files in the fixture's directory.
 func (f *field) watch(cfg Config, known map[string]Stamp, names ...string) {
 	for _, name := range names {
 		cfg.Files = append(cfg.Files, File{Path: f.path(name), Command: "do " + name})
@@ -56,7 +57,7 @@ func (f *field) watch(cfg Config, known map[string]Stamp, names ...string) {
 		defer close(done)
 		defer f.wg.Wait()
 		defer f.takeDown(&bell{})
-		f.Watcher.watch(ctx, &bell{}) //nolint:errcheck // nil
+		f.Watcher.watch(ctx, &bell{}) //nolint:errcheck // always nil
 	}()
 	f.stop = func() {
 		cancel()
@@ -82,7 +83,7 @@ func (f *field) run(ctx context.Context, j daemons.Job) daemons.Outcome {
 	}
 }
 
-// fail has commands fail from now on.
+// fail makes all later commands fail with err.
 func (f *field) fail(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -99,7 +100,7 @@ func (f *field) want(when string, want ...string) {
 	}
 }
 
-// write makes a file, or changes it: each time it is longer.
+// write creates the file or appends a byte to it.
 func (f *field) write(name string) {
 	f.t.Helper()
 	file, err := os.OpenFile(f.path(name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -117,7 +118,7 @@ func (f *field) must(err error) {
 	}
 }
 
-// Every way in which a file can change is found within 1.1 s although nobody tells of it, and found once.
+// Polling alone detects each kind of change exactly once, within 1.1 s.
 func TestChanges(t *testing.T) {
 	for name, tt := range map[string]struct {
 		before, change func(f *field)
@@ -133,7 +134,7 @@ func TestChanges(t *testing.T) {
 		"removed":        {func(f *field) { f.write("a") }, func(f *field) { f.must(os.Remove(f.path("a"))) }, "remove a"},
 		"only its mode":  {func(f *field) { f.write("a") }, func(f *field) { f.must(os.Chmod(f.path("a"), 0o644)) }, ""},
 		"something else": {func(f *field) { f.write("a") }, func(f *field) { f.write("b") }, ""},
-		"exchanged for an older one": {
+		"replaced by an older file": {
 			func(f *field) {
 				f.write("a")
 				f.write("b")
@@ -151,7 +152,7 @@ func TestChanges(t *testing.T) {
 			},
 			"modify a",
 		},
-		"another goal of a link": {
+		"symlink retargeted": {
 			func(f *field) {
 				f.write("b")
 				f.write("c")
@@ -181,7 +182,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// Where the kernel tells of a change, its command begins 100 ms later. All files that have changed have their turn.
+// After a notification, the commands of all changed files start within 100 ms.
 func TestSign(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -193,10 +194,10 @@ func TestSign(t *testing.T) {
 		f.sign()
 		f.sign()
 		time.Sleep(50 * time.Millisecond)
-		f.sign() // does not put it off
+		f.sign() // does not extend the debounce delay
 		time.Sleep(100 * time.Millisecond)
 		synctest.Wait()
-		slices.Sort(f.ran) // they run side by side
+		slices.Sort(f.ran) // the commands run concurrently
 		f.want("two files", "create a 300ms", "create b 300ms")
 		f.stop()
 	})
@@ -224,7 +225,7 @@ func TestOnlyWhatIsAskedFor(t *testing.T) {
 	})
 }
 
-// A command of 10 s, and a touch at 0, 2 and 4 s.
+// The command takes 10 s, and the file is touched three times, 2 s apart.
 func TestOverlap(t *testing.T) {
 	for name, tt := range map[string]struct {
 		overlap Overlap
@@ -253,7 +254,7 @@ func TestOverlap(t *testing.T) {
 	}
 }
 
-// However often a file changes, only so many copies run.
+// The number of parallel runs is bounded, however often the file changes.
 func TestCopiesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -267,11 +268,11 @@ func TestCopiesAreBounded(t *testing.T) {
 		if len(f.ran) != mostCopies {
 			t.Errorf("%d copies run, want %d", len(f.ran), mostCopies)
 		}
-		f.stop() // ends them
+		f.stop() // stops the commands
 	})
 }
 
-// The next program of a node knows what this one has done, and does the rest: no touch is lost, and none counts twice.
+// Across an upgrade, no touch is lost and none is handled twice.
 func TestFromProgramToProgram(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -280,10 +281,10 @@ func TestFromProgramToProgram(t *testing.T) {
 		time.Sleep(1500 * time.Millisecond)
 		f.want("before", "create done 100ms")
 
-		f.fail(daemons.ErrNotBegun) // the node begins nothing any more
+		f.fail(daemons.ErrNotBegun) // the upgrading node starts no more commands
 		f.write("late")
 		time.Sleep(10 * time.Second)
-		f.want("while it ends", "create done 100ms", "create late 2.1s")
+		f.want("during the upgrade", "create done 100ms", "create late 2.1s")
 		f.stop()
 		known := f.Known()
 		f.write("between")
@@ -299,8 +300,8 @@ func TestFromProgramToProgram(t *testing.T) {
 	})
 }
 
-// A file system that does not answer keeps nobody from beginning or ending, and one goroutine at most. When it answers again,
-// what has come since an earlier program last knew a file counts.
+// An unresponsive file system blocks neither startup nor shutdown, and leaks at most one goroutine. When it recovers,
+// changes since the previous binary's last Stamp are detected.
 func TestNoAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -318,32 +319,32 @@ func TestNoAnswer(t *testing.T) {
 		f.watch(Config{}, known, "old", "new")
 		time.Sleep(time.Minute)
 		if n := asked.Load(); n != 1 {
-			t.Errorf("%d goroutines look at files, want 1", n)
+			t.Errorf("%d goroutines are scanning, want 1", n)
 		}
 		f.stop()
 		if took := time.Since(began); took > time.Minute+2*patience {
-			t.Errorf("to begin and to end took %v more than the minute between", took-time.Minute)
+			t.Errorf("startup and shutdown took %v", took-time.Minute)
 		}
 		if got := f.Known(); !maps.Equal(got, known) {
 			t.Errorf("Known() = %v, want %v", got, known)
 		}
-		if n := strings.Count(f.said.String(), "does not answer"); n != 1 {
-			t.Errorf("it was told %d times, want once:\n%s", n, &f.said)
+		if n := strings.Count(f.said.String(), "is not responding"); n != 1 {
+			t.Errorf("warning logged %d times, want once:\n%s", n, &f.said)
 		}
 
 		next := newField(t)
 		next.dir, next.stamp = f.dir, f.stamp
 		next.watch(Config{}, f.Known(), "old", "new")
 		time.Sleep(time.Minute)
-		next.want("without an answer")
+		next.want("while unresponsive")
 		close(answers)
 		time.Sleep(5 * time.Second)
-		next.want("with one", "modify old 1m0.1s")
+		next.want("after recovery", "modify old 1m0.1s")
 		next.stop()
 	})
 }
 
-// A disk that is slow does answer.
+// A slow file system is not reported as unresponsive.
 func TestSlowAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -354,21 +355,21 @@ func TestSlowAnswers(t *testing.T) {
 		f.watch(Config{}, nil, "a")
 		time.Sleep(time.Minute)
 		f.stop()
-		time.Sleep(time.Minute) // the last look is over
+		time.Sleep(time.Minute) // let the last scan finish
 		if f.said.Len() > 0 {
-			t.Errorf("it said %s", &f.said)
+			t.Errorf("unexpected log output: %s", &f.said)
 		}
 	})
 }
 
-// The same with the kernel's word and in real time.
+// Run returns despite a blocked scan. This test uses inotify and real time.
 func TestRunEndsWithoutAnswer(t *testing.T) {
 	t.Parallel()
 	answers := make(chan struct{})
 	defer close(answers)
 	calls := 0
 	stamp := func(string) Stamp {
-		if calls++; calls > 1 { // the first is New's
+		if calls++; calls > 1 { // the first call comes from New
 			<-answers
 		}
 		return Stamp{}
@@ -383,11 +384,11 @@ func TestRunEndsWithoutAnswer(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(20 * time.Second):
-		t.Error("Run still waits for a file system that does not answer")
+		t.Error("Run is blocked by an unresponsive file system")
 	}
 }
 
-// Who is not lord passes a touch over, and does not make up for it later.
+// A node that is not the lord skips the event and does not run the command later.
 func TestNotLord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newField(t)
@@ -402,7 +403,8 @@ func TestNotLord(t *testing.T) {
 	})
 }
 
-// The kernel tells of what happens in a directory, also in one that came later or was exchanged. Time is real here.
+// The notifier reports changes in a directory, including one that is created later or replaced. This test uses real
+// time.
 func TestBell(t *testing.T) {
 	f := newField(t)
 	rings := make(chan struct{}, 1000)
@@ -417,7 +419,7 @@ func TestBell(t *testing.T) {
 		select {
 		case <-rings:
 		case <-time.After(20 * time.Second):
-			t.Fatalf("no ring: %s", what)
+			t.Fatalf("no notification: %s", what)
 		}
 		for len(rings) > 0 {
 			<-rings
@@ -426,11 +428,11 @@ func TestBell(t *testing.T) {
 	f.write("a")
 	ring("a file was made")
 	f.must(os.Rename(f.path("a"), f.path("b")))
-	ring("a file has another name")
+	ring("a file was renamed")
 	for range 3 {
 		f.must(os.Mkdir(f.path("later"), 0o700))
 		ring("a directory was made")
-		for len(b.hung) < 2 { // once the kernel has told of the end of the old one
+		for len(b.hung) < 2 { // succeeds once the kernel has dropped the old watch
 			b.hang()
 		}
 		f.write("later/a")
@@ -443,10 +445,10 @@ func TestBell(t *testing.T) {
 	}
 }
 
-// The whole of it, with the kernel's word and in real time.
+// End-to-end test with inotify and real time.
 func TestRun(t *testing.T) {
 	f := newField(t)
-	came := make(chan daemons.Job, 10) // a file that is made slowly is changed, too
+	came := make(chan daemons.Job, 10) // creating a file may also produce a modify event
 	run := func(_ context.Context, j daemons.Job) daemons.Outcome {
 		came <- j
 		return daemons.Outcome{}
@@ -492,6 +494,6 @@ func TestChange(t *testing.T) {
 		}
 	}
 	if ParseEvent("touch") != 0 || (Created|Removed).String() != "create,remove" {
-		t.Error("names are not as they should be")
+		t.Error("ParseEvent or Event.String returned an unexpected result")
 	}
 }

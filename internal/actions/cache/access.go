@@ -13,23 +13,24 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// access is what every rule about a cache says: which cache, which key, and what if it cannot answer.
+// cacheAccessor holds the arguments common to all cache actions: the cache, the key, and how to handle an unavailable
+// cache.
 type access struct {
 	caches Caches
-	what   string // the action, for messages
+	what   string // action name, for messages
 	cache  string
 	key    router.Text
 	fresh  bool
 	open   bool
-	wait   time.Duration // 0 is for ever
+	wait   time.Duration // 0 means no timeout
 
-	largest int // bytes of the longest value
+	largest int // max value size in bytes
 }
 
-// common are the keys of all cache actions.
+// commonKeys are the argument keys that every cache action accepts.
 var common = []string{"key", "name", "unavailable", "deadline", "read"}
 
-// access reads the keys that all actions share, and hands all keys on.
+// newAccessor parses the common arguments. It also returns all arguments, for the action-specific keys in more.
 func (m *menu) access(args string, s *router.Scope, more ...string) (*access, map[string]string, error) {
 	keys, err := s.Keys(args, append(more, common...)...)
 	if err != nil {
@@ -37,7 +38,7 @@ func (m *menu) access(args string, s *router.Scope, more ...string) (*access, ma
 	}
 	a := &access{caches: m.caches, what: s.Action, fresh: true, wait: deadline}
 	if keys["key"] == "" {
-		return nil, nil, errors.New("it needs key=")
+		return nil, nil, errors.New("missing key=")
 	}
 	a.key = s.Text(keys["key"])
 	spec, ok := m.find(keys["name"])
@@ -52,18 +53,18 @@ func (m *menu) access(args string, s *router.Scope, more ...string) (*access, ma
 	case "closed":
 		a.open = false
 	default:
-		return nil, nil, fmt.Errorf("unavailable=%s: it is open or closed", keys["unavailable"])
+		return nil, nil, fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
 	switch keys["read"] {
 	case "", "fresh":
 	case "local":
 		a.fresh = false
 	default:
-		return nil, nil, fmt.Errorf("read=%s: it is fresh or local", keys["read"])
+		return nil, nil, fmt.Errorf("read=%s: expected fresh or local", keys["read"])
 	}
 	if text := keys["deadline"]; text != "" {
 		if a.wait, err = duration(text); err != nil || a.wait == 0 {
-			return nil, nil, fmt.Errorf("deadline=%s: it is a time such as 500ms", text)
+			return nil, nil, fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
 	}
 	if spec.Node {
@@ -83,13 +84,13 @@ func (m *menu) find(name string) (Spec, bool) {
 	return m.specs[i], true
 }
 
-// errNoCache says that the rules name a cache that nothing defines.
-var errNoCache = errors.New("there is no cache")
+// errNoCache means that a rule refers to a cache that is not defined.
+var errNoCache = errors.New("unknown cache")
 
 func (m *menu) nameless(name string) error {
 	switch {
 	case strings.Contains(name, "@"):
-		return fmt.Errorf("%w %q: caches of other servers are not read; with the option cluster every node has each cache", errNoCache, name)
+		return fmt.Errorf("%w %q: caches on remote servers are not supported; use the cluster option to replicate caches to every node", errNoCache, name)
 	case len(m.specs) == 0:
 		return fmt.Errorf("%w: define one with cache2 = name=NAME,items=1000", errNoCache)
 	}
@@ -97,22 +98,22 @@ func (m *menu) nameless(name string) error {
 	for i, spec := range m.specs {
 		names[i] = spec.Name
 	}
-	return fmt.Errorf("%w %q, only %s", errNoCache, name, strings.Join(names, ", "))
+	return fmt.Errorf("%w %q (defined: %s)", errNoCache, name, strings.Join(names, ", "))
 }
 
-// duration reads seconds, or a number with its unit.
+// parseDuration parses a number of seconds or a duration with a unit.
 func duration(text string) (time.Duration, error) {
 	if seconds, err := strconv.ParseUint(text, 10, 31); err == nil {
 		return time.Duration(seconds) * time.Second, nil
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < 0 {
-		return 0, fmt.Errorf("%q is not a time: it is a number of seconds, or such as 500ms", text)
+		return 0, fmt.Errorf("%q is not a valid duration: expected seconds or a value such as 500ms", text)
 	}
 	return d, nil
 }
 
-// ask calls the cache with the time it has. Without a deadline, the request's own context will do.
+// withTimeout calls the cache with the rule's timeout, or with the request's context if there is none.
 func (a *access) ask(r *router.Request, call func(context.Context) error) error {
 	if a.wait == 0 {
 		return call(r.Context())
@@ -122,7 +123,8 @@ func (a *access) ask(r *router.Request, call func(context.Context) error) error 
 	return call(ctx)
 }
 
-// failed decides what becomes of a request whose cache did not do what it was asked: nil lets it go on.
+// requestError converts a cache error to the error that fails the request. It returns nil if the error is temporary and
+// the rule fails open.
 func (a *access) failed(err error) error {
 	err = a.told(err)
 	for _, lasting := range []error{ErrExists, ErrKey, ErrValue, ErrNotNumber} {
@@ -136,10 +138,10 @@ func (a *access) failed(err error) error {
 	return &router.Error{Status: 503, RetryAfter: retryAfter, Err: err}
 }
 
-// told says what was attempted.
+// wrapError adds the action and cache names to err.
 func (a *access) told(err error) error { return fmt.Errorf("%s: cache %s: %w", a.what, a.cache, err) }
 
-// after is failed, for an action.
+// errorVerdict returns an action's verdict after a cache error: it fails the request unless the rule fails open.
 func (a *access) after(r *router.Request, err error) router.Verdict {
 	if err = a.failed(err); err != nil {
 		return r.Fail(err)

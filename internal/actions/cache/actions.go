@@ -11,10 +11,10 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// get reads the item under the rule's key.
+// get reads the item with the rule's key.
 func (a *access) get(r *router.Request) (Item, error) { return a.find(r, a.key.Expand(r)) }
 
-// find reads an item. Under a key that no item can have, there is none.
+// lookup reads an item. An invalid key is reported as a miss.
 func (a *access) find(r *router.Request, key string) (item Item, err error) {
 	err = a.ask(r, func(ctx context.Context) error {
 		item, err = a.caches.Get(ctx, a.cache, key, a.fresh)
@@ -26,7 +26,7 @@ func (a *access) find(r *router.Request, key string) (item Item, err error) {
 	return item, err
 }
 
-// text is the item as rules and clients see it: numbers are written out in full.
+// text returns the item's value as a string, with numbers in decimal.
 func (i Item) text() string {
 	if i.IsNumber {
 		return strconv.FormatInt(i.Number, 10)
@@ -34,13 +34,13 @@ func (i Item) text() string {
 	return string(i.Bytes)
 }
 
-// serve is cache: and cache-continue:, which answer with an item.
+// serve builds cache: and cache-continue:, which respond with a cached item.
 func (m *menu) serve(then router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		a, keys, err := m.access(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
 		if errors.Is(err, errNoCache) && len(m.specs) > 0 {
-			// As in uWSGI; here the worst that happens is that the next rule answers.
-			s.Notice("%s: %v: nothing is ever found in it", s.Action, err)
+			// Accept an unknown cache, as uWSGI does. This is harmless: the next rule handles the request.
+			s.Notice("%s: %v; every lookup will miss", s.Action, err)
 			return func(*router.Request) router.Verdict { return router.Next }, nil
 		}
 		if err != nil {
@@ -66,13 +66,13 @@ func (m *menu) serve(then router.Verdict) router.Builder {
 	}
 }
 
-// reply is how cache: dresses an item.
+// itemResponse describes the headers with which a cached item is served.
 type reply struct {
 	types       router.Types
 	key         router.Text
 	contentType string
 	encoding    router.Text
-	mime        bool // the type is that of the key's extension
+	mime        bool // derive the content type from the key's file extension
 	noLength    bool
 }
 
@@ -96,14 +96,14 @@ func (p *reply) send(r *router.Request, item Item) {
 	if !p.noLength {
 		head.Set("Content-Length", strconv.Itoa(len(body)))
 	}
-	r.WriteString(body) // the client is gone; there is nobody to tell
+	r.WriteString(body) // a write error means that the client disconnected
 	if p.noLength {
-		r.Flush() // or the length is known after all
+		r.Flush() // otherwise net/http adds a Content-Length
 	}
 }
 
-// variable is cachevar:, which puts an item into a variable. With as_num it is a number in any case: text
-// counts as the number it begins with. Nothing under the key leaves the variable as it is.
+// variable builds cachevar:, which copies an item into a request variable. With as_num, a text item is converted to its
+// leading number. A miss leaves the variable unchanged.
 func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
 	a, keys, err := m.access(args, s, "var", "num", "as_num")
 	if err != nil {
@@ -111,7 +111,7 @@ func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
 	}
 	name, number := keys["var"], keys["num"]+keys["as_num"] != ""
 	if name == "" {
-		return nil, errors.New("it needs var=")
+		return nil, errors.New("missing var=")
 	}
 	return func(r *router.Request) router.Verdict {
 		item, err := a.get(r)
@@ -128,8 +128,8 @@ func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
 	}, nil
 }
 
-// set is cacheset:, which adds an item. A key that is there already ends the request, as in uWSGI: rules that
-// let something happen once depend on it.
+// set builds cacheset:, which adds an item. As in uWSGI, an existing key fails the request; rules that allow something
+// only once depend on this.
 func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
 	a, keys, err := m.access(args, s, "value", "expires")
 	if err != nil {
@@ -140,7 +140,7 @@ func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
 		return nil, err
 	}
 	if _, ok := keys["value"]; !ok {
-		return nil, errors.New("it needs value=")
+		return nil, errors.New("missing value=")
 	}
 	value := s.Text(keys["value"])
 	return func(r *router.Request) router.Verdict {
@@ -154,8 +154,8 @@ func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
 	}, nil
 }
 
-// math is cacheinc: and its sisters. var=NAME receives the number as it is afterwards, so that a limiter can
-// count and test in one step.
+// math builds cacheinc:, cachedec:, cachemul: and cachediv:. var=NAME receives the new value, so that a rate limiter
+// can increment and test a counter atomically.
 func (m *menu) math(op Operation, amount int64) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		a, keys, err := m.access(args, s, "value", "expires", "var")
@@ -201,7 +201,7 @@ func lifetime(keys map[string]string) (time.Duration, error) {
 	return d, nil
 }
 
-// has is the condition incache:. A cache that cannot answer and is open counts as one without the item.
+// inCache builds the incache: condition. With unavailable=open, an unavailable cache counts as a miss.
 func (m *menu) has(args string, s *router.Scope) (router.Condition, error) {
 	a, _, err := m.access(args, s)
 	if err != nil {

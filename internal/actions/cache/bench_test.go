@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// quick is the least that can be called a cache, so that the benchmarks see the rules and not the cache.
+// stubBackend is a minimal Backend, so that the benchmarks measure the rules rather than the cache.
 type quick struct {
 	mu     sync.Mutex
 	number int64
@@ -62,10 +62,10 @@ route-run = break:503`
 const oneStep = `route-run = cacheinc:key=${REMOTE_ADDR},expires=30,var=COUNT
 route-if = >:${COUNT};11 break:503`
 
-// chains are what a request passes, from nothing to both limiters.
+// benchChains lists the benchmarked rule sets: no rules, and two rate limiters.
 var chains = []struct{ name, rules string }{{"none", ""}, {"one-step", oneStep}, {"two-steps", twoSteps}}
 
-// discard is a ResponseWriter that costs nothing.
+// discardWriter is a ResponseWriter that does not allocate.
 type discard struct{ head http.Header }
 
 func (d *discard) Header() http.Header         { return d.head }
@@ -93,7 +93,7 @@ func BenchmarkChain(b *testing.B) {
 	}
 }
 
-// BenchmarkServer is the same through net/http on loopback, beside a bare net/http handler.
+// BenchmarkServer runs the same rule sets through net/http on loopback, with a plain handler as the baseline.
 func BenchmarkServer(b *testing.B) {
 	serve := func(name string, handler http.Handler) {
 		b.Run(name, func(b *testing.B) {

@@ -1,8 +1,9 @@
-// Package cache is the rules' way to the caches: uWSGI's plugin router_cache, whose arithmetic makes limiters.
+// Package cache provides the routing actions that read and write cohort's caches, like uWSGI's router_cache plugin. Its
+// arithmetic actions are the building blocks of rate limiters.
 //
-// What a cache cannot do ends the request with a status, where uWSGI closes the connection: 500 for what will
-// never work, such as arithmetic on text, and 503 with Retry-After for what may work soon. A cache, or a single
-// action, with unavailable=open lets such requests go on instead.
+// Where uWSGI closes the connection on a cache error, these actions respond with a status: 500 for a permanent error,
+// such as arithmetic on text, and 503 with Retry-After for a temporary one. With unavailable=open on the cache or the
+// action, a request continues after a temporary error.
 package cache
 
 import (
@@ -13,16 +14,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Item is what a cache holds under a key: a number, or bytes.
+// Item is the result of a cache lookup. Its value is either a number or bytes.
 type Item struct {
 	Found    bool
 	IsNumber bool
 	Number   int64
 	Bytes    []byte
-	Expires  time.Duration // time left; 0 is forever
+	Expires  time.Duration // remaining time to live; 0 means no expiry
 }
 
-// Operation is one of the four of arithmetic.
+// Operation is an arithmetic operation on a numeric item.
 type Operation uint8
 
 const (
@@ -32,46 +33,47 @@ const (
 	Divide
 )
 
-// Caches is the part of the caches that rules need. What is refused for good comes back as one of the errors
-// below, anything else as an error that says the cache cannot answer now. Calls end with their context.
+// Backend is the cache storage that the actions use. Its methods return the errors declared below for rejected
+// operations; any other error means that the cache is temporarily unavailable. They must be safe for concurrent use and
+// return when ctx is done.
 type Caches interface {
-	// Get reads an item, as of now in the whole cluster when fresh, else as this node knows it.
+	// Get reads an item. The read is linearizable if fresh is set; otherwise it uses this node's replica, which may be
+	// stale.
 	Get(ctx context.Context, cache, key string, fresh bool) (Item, error)
-	// Set adds an item and leaves one that is there.
+	// Set adds an item. It returns ErrExists if the key already exists.
 	Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
-	// Update adds an item or replaces the one that is there; its time to live starts anew.
+	// Update adds or replaces an item and resets its time to live.
 	Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
-	// Math changes a number in one step and returns what it is afterwards. An item that is not there starts
-	// at 0, and only then gets its time to live.
+	// Math atomically applies op to a numeric item and returns the new value. A missing item starts at 0; expires
+	// applies only in that case.
 	Math(ctx context.Context, cache, key string, op Operation, amount int64, expires time.Duration) (int64, error)
 }
 
-// What a cache refuses.
+// Errors that a Backend returns for rejected operations.
 var (
-	ErrExists    = errors.New("the key is there already")
-	ErrKey       = errors.New("the key is empty or too long")
-	ErrValue     = errors.New("the value is empty or too long")
-	ErrNotNumber = errors.New("the item is not a number")
-	ErrFull      = errors.New("the cache is full") // for now: answered like a cache that cannot answer
+	ErrExists    = errors.New("key already exists")
+	ErrKey       = errors.New("key is empty or too long")
+	ErrValue     = errors.New("value is empty or too long")
+	ErrNotNumber = errors.New("item is not a number")
+	ErrFull      = errors.New("the cache is full") // temporary: handled like an unavailable cache
 )
 
-// Spec is what rules must know of a cache.
+// Spec describes a configured cache.
 type Spec struct {
 	Name string
-	Open bool // unavailable=open
-	Node bool // kept by this node alone: always there, so its operations need no deadline
-	Most int  // bytes of the longest value; 0 is 64 KiB
+	Open bool // unavailable=open: let requests continue when the cache is unavailable
+	Node bool // not replicated, so always available; operations need no timeout
+	Most int  // max value size in bytes; 0 means 64 KiB
 }
 
-// deadline is how long a request waits for the cluster, unless deadline= says otherwise. An election of the
-// caches' leader takes about two seconds.
+// defaultTimeout is how long a request waits for the cluster unless the rule sets deadline=. A raft leader election
+// takes about two seconds.
 const deadline = 2 * time.Second
 
-// retryAfter is what a client is told when the cluster cannot answer.
+// retryAfter is the Retry-After delay sent when a cache is unavailable.
 const retryAfter = time.Second
 
-// Menu is what rules can name of the caches. The first of specs is the one that is meant when a rule names
-// none.
+// Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
 func Menu(caches Caches, specs []Spec) router.Menu {
 	m := &menu{caches: caches, specs: specs}
 	return router.Menu{
@@ -93,6 +95,7 @@ func Menu(caches Caches, specs []Spec) router.Menu {
 	}
 }
 
+// actionBuilders builds the cache actions for a set of configured caches.
 type menu struct {
 	caches Caches
 	specs  []Spec

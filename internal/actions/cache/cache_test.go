@@ -17,21 +17,21 @@ var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 func TestMistakes(t *testing.T) {
 	for action, want := range map[string]string{
-		"cacheinc:value=1":                         "cacheinc: it needs key=",
-		"cacheinc:key=n,name=nosuch":               `there is no cache "nosuch", only limiter, other`,
-		"cachevar:key=n,var=N,name=c@1.2.3.4:5":    "caches of other servers are not read",
-		"cachevar:key=n":                           "it needs var=",
-		"cacheset:key=n":                           "it needs value=",
-		"cacheinc:key=n,expires=soon":              `"soon" is not a time`,
-		"cacheinc:key=n,expires=-3":                `"-3" is not a time`,
-		"cacheinc:key=n,expire=3":                  "there is no key expire=; did you mean expires=?",
-		"cacheinc:key=n,unavailable=never":         "unavailable=never: it is open or closed",
-		"cachevar:key=n,var=N,read=slow":           "read=slow: it is fresh or local",
-		"cachevar:key=n,var=N,deadline=x":          "deadline=x: it is a time such as 500ms",
+		"cacheinc:value=1":                         "cacheinc: missing key=",
+		"cacheinc:key=n,name=nosuch":               `unknown cache "nosuch" (defined: limiter, other)`,
+		"cachevar:key=n,var=N,name=c@1.2.3.4:5":    "caches on remote servers are not supported",
+		"cachevar:key=n":                           "missing var=",
+		"cacheset:key=n":                           "missing value=",
+		"cacheinc:key=n,expires=soon":              `"soon" is not a valid duration`,
+		"cacheinc:key=n,expires=-3":                `"-3" is not a valid duration`,
+		"cacheinc:key=n,expire=3":                  "unknown key expire=; did you mean expires=?",
+		"cacheinc:key=n,unavailable=never":         "unavailable=never: expected open or closed",
+		"cachevar:key=n,var=N,read=slow":           "read=slow: expected fresh or local",
+		"cachevar:key=n,var=N,deadline=x":          "deadline=x: expected a duration such as 500ms",
 		"chacheinc:key=n":                          "did you mean cacheinc?",
-		"cache:name=other":                         "cache: it needs key=",
+		"cache:name=other":                         "cache: missing key=",
 		"cachediv:key=n,value=2,unavaliable=open":  "did you mean unavailable=?",
-		"cachemul:key=n,value=2,deadline=0":        "deadline=0: it is a time",
+		"cachemul:key=n,value=2,deadline=0":        "deadline=0: expected a duration",
 		"cachedec:key=n,value=2,unavailable=clsed": "unavailable=clsed",
 	} {
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:7"}}
@@ -57,7 +57,7 @@ func TestNotices(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := strings.Join(site.Notices(), "\n")
-	for _, want := range []string{`app.ini:7: route-run: cache: there is no cache "nosuch", only c: nothing is ever found`, "the key strange= is unknown"} {
+	for _, want := range []string{`app.ini:7: route-run: cache: unknown cache "nosuch" (defined: c); every lookup will miss`, "ignoring unknown key strange="} {
 		if !strings.Contains(got, want) {
 			t.Errorf("Notices() = %s, want %s", got, want)
 		}
@@ -77,7 +77,7 @@ func TestDuration(t *testing.T) {
 	}
 }
 
-// What a full cache refuses may work soon, what is refused for good never does.
+// A full cache is a temporary error, which unavailable=open ignores. An invalid key is a permanent error.
 func TestFull(t *testing.T) {
 	for name, tt := range map[string]struct {
 		args string
@@ -98,13 +98,13 @@ func TestFull(t *testing.T) {
 			w := httptest.NewRecorder()
 			site.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
 			if target != "/a" && w.Code != tt.want {
-				t.Errorf("%s: the second key is answered with %d, want %d", name, w.Code, tt.want)
+				t.Errorf("%s: the second key got status %d, want %d", name, w.Code, tt.want)
 			}
 		}
 	}
 }
 
-// Counting and testing in one step admits exactly as many as the rule says, however many come at once.
+// An atomic increment and test admits exactly the configured number of concurrent requests.
 func TestExactUnderLoad(t *testing.T) {
 	rules, specs := parseRules("cache2 = limiter\n" + oneStep)
 	site, err := router.Compile(rules, router.Core().With(Menu(newMemory(specs), specs)), quiet)

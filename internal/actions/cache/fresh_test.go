@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// asked notes how items were read.
+// readRecorder is a Backend that records whether each read was linearizable.
 type asked struct {
 	*memory
 	fresh []bool
@@ -19,7 +19,7 @@ func (a *asked) Get(ctx context.Context, cache, key string, fresh bool) (Item, e
 	return a.memory.Get(ctx, cache, key, fresh)
 }
 
-// Rules see what was answered before, on whatever node, unless they say that their own node's copy will do.
+// Reads are linearizable unless the rule sets read=local.
 func TestReadsAreFreshUnlessARuleSaysOtherwise(t *testing.T) {
 	for rule, want := range map[string]bool{
 		"cachevar:key=k,var=V": true, "cachevar:key=k,var=V,read=fresh": true, "cachevar:key=k,var=V,read=local": false, "cache:key=k": true,

@@ -9,8 +9,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Whatever stands behind an action's colon is refused with its place when the rules are compiled, or asks the
-// caches for something when a request comes: none of it panics, and nothing is counted in an unknown cache.
+// Arbitrary action arguments either fail to compile with a file:line, or run without a panic and without writing to an
+// undefined cache.
 func FuzzAction(f *testing.F) {
 	for _, action := range []string{
 		"cacheinc:key=${REMOTE_ADDR},name=limits,expires=30,var=N", "cachemul:key=k,value=-9223372036854775808,var=N",
@@ -21,7 +21,7 @@ func FuzzAction(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, action, condition, target string) {
 		if strings.Contains(action+condition+target, "slow") || !strings.HasPrefix(action, "cache") {
-			return // the first waits for its deadline
+			return // "slow" keys block until the timeout
 		}
 		specs := []Spec{{Name: "limits"}, {Name: "pages"}}
 		caches := newMemory(specs)
@@ -31,7 +31,7 @@ func FuzzAction(f *testing.F) {
 		}, router.Core().With(Menu(caches, specs)), quiet)
 		if err != nil {
 			if !strings.Contains(err.Error(), "app.ini:") {
-				t.Errorf("%q, %q: %v, without a place", action, condition, err)
+				t.Errorf("%q, %q: %v, want a file:line", action, condition, err)
 			}
 			return
 		}
@@ -43,7 +43,7 @@ func FuzzAction(f *testing.F) {
 		site.ServeHTTP(httptest.NewRecorder(), req)
 		for key := range caches.items {
 			if name, _, _ := strings.Cut(key, "\x00"); name != "limits" && name != "pages" {
-				t.Errorf("%q has put %q into a cache that nobody defined", action, key)
+				t.Errorf("%q stored %q in an undefined cache", action, key)
 			}
 		}
 	})

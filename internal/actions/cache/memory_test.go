@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// memory is a cluster of one in a map. A key that begins with "down" finds no leader, and one that begins
-// with "slow" waits until its context ends.
+// fakeBackend is an in-memory Backend. Keys that start with "down" fail with errNoLeader, and keys that start with
+// "slow" block until the context is done.
 type memory struct {
 	mu    sync.Mutex
 	items map[string]held
-	full  int // most items; 0 is no limit
+	full  int // max number of items; 0 means no limit
 }
 
 type held struct {

@@ -18,12 +18,12 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// TestScripts replays the .txtar files of this package and of router: rules, requests and wanted answers.
+// TestScripts runs the .txtar scripts of this package and of router. They have these sections:
 //
-//	-- rules --                   lines of an ini file; cache2 = NAME[,open] defines a cache
-//	-- request wait=2s repeat=3   a request, after a pause, several times
-//	-- want --                    of the last one: status line, headers (!Name: is absent), body
-//	-- log --                     what the log must hold by now
+//	-- rules --                   configuration lines; cache2 = NAME[,open] defines a cache
+//	-- request wait=2s repeat=3   a request, with an optional delay and repeat count
+//	-- want --                    the last response: status line, headers (!Name: means absent), body
+//	-- log --                     text that the log must contain by now
 func TestScripts(t *testing.T) {
 	var files []string
 	for _, pattern := range []string{"testdata/*.txtar", "../../../router/testdata/*.txtar"} {
@@ -67,12 +67,12 @@ func replay(t *testing.T, archive *txtar.Archive) {
 				}
 			}
 		default:
-			t.Fatalf("no section is called %q", f.Name)
+			t.Fatalf("unknown section %q", f.Name)
 		}
 	}
 }
 
-// parseRules reads what config would read, as far as these scripts need it.
+// parseRules parses the subset of the configuration syntax that the scripts use.
 func parseRules(text string) (rules []router.Rule, specs []Spec) {
 	n := 0
 	for line := range strings.Lines(text) {

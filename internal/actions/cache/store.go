@@ -13,8 +13,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// store is cachestore:, which keeps the body of the answer once all of it was sent. Where it stands among the
-// transformations decides what it sees. What cannot be kept is logged; the client has its answer already.
+// store builds cachestore:, which stores the response body after it has been sent completely. It sees the body as
+// transformed by the filters added before it. A storage error is only logged, because the client already has its
+// response.
 func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 	a, keys, err := m.access(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
 	if err != nil {
@@ -29,17 +30,17 @@ func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 		return nil, err
 	}
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
-		return nil, errors.New("gzip= compresses a plain body, and content_encoding= says that it is none")
+		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
 	zipped, value := s.Text(keys["gzip"]), s.Text(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
-		// The client has its answer, and may have gone with it.
+		// The client may disconnect as soon as it has the response, so ignore cancellation.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.wait, deadline))
 		defer cancel()
 		return a.caches.Update(ctx, a.cache, key, body, expires)
 	}
 	return func(r *router.Request) router.Verdict {
-		// The texts are those of now: the groups are gone when the body is complete.
+		// Expand the templates now: the capture groups are gone by the time the body is complete.
 		key, zippedKey, fixed := a.key.Expand(r), zipped.Expand(r), value.Expand(r)
 		coding := r.Coding()
 		r.Collect(a.largest, func(body []byte) error {
@@ -48,7 +49,7 @@ func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 			}
 			if fixed != "" {
 				body = []byte(fixed)
-			} else if coding() != keys["content_encoding"] { // cache: would not tell of it
+			} else if coding() != keys["content_encoding"] { // cache: would serve it with the wrong Content-Encoding
 				return nil
 			}
 			err := put(r, key, body)
@@ -74,23 +75,23 @@ func storedStatus(keys map[string]string) (int, error) {
 	}
 	status, err := strconv.Atoi(text)
 	if err != nil || status < 200 || status > 999 {
-		return 0, fmt.Errorf("status=%s: it is a status, 404", text)
+		return 0, fmt.Errorf("status=%s: expected an HTTP status such as 404", text)
 	}
 	return status, nil
 }
 
-// Compressed is a body as gzip has it.
+// Gzip returns body compressed with gzip.
 func Compressed(body []byte) []byte {
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
-	z.Write(body) // memory does not fail
+	z.Write(body) // writing to a bytes.Buffer cannot fail
 	z.Close()
 	return out.Bytes()
 }
 
-// Check is check-cache: a handler that answers GET and HEAD with the item under the request's URI, and leaves
-// the rest to next. Unlike in uWSGI the rules run first, so what they keep out stays out. cache is "" for the
-// first one.
+// NewHandler implements check-cache. The handler serves GET and HEAD requests from the item whose key is the request
+// URI, and passes all other requests to next. Unlike in uWSGI, the routing rules run first, so their access
+// restrictions apply. An empty cache name selects the first cache.
 func Check(caches Caches, specs []Spec, types router.Types, cache string, next func(*router.Request)) (func(*router.Request), error) {
 	m := &menu{caches: caches, specs: specs}
 	spec, ok := m.find(cache)
@@ -124,27 +125,27 @@ func Check(caches Caches, specs []Spec, types router.Types, cache string, next f
 	}, nil
 }
 
-// Preset is an item that is in a cache from the start, unless its key is there already: add-cache-item.
+// Preset is an item that add-cache-item adds at startup, unless its key already exists.
 type Preset struct {
-	Cache string // "" is the first one
+	Cache string // empty means the first cache
 	Key   string
 	Value string
 	Where string // file:line, for messages
 }
 
-// Config is what the ini says of caches beside their shapes.
+// Config holds the add-cache-item and check-cache options.
 type Config struct {
 	Presets []Preset
-	Check   *CheckOption // nil: no check-cache
+	Check   *CheckOption // nil if check-cache is not set
 }
 
-// CheckOption is check-cache.
+// CheckOption is the value of the check-cache option.
 type CheckOption struct {
-	Cache string // "" is the first one
+	Cache string // empty means the first cache
 	Where string // file:line, for messages
 }
 
-// CheckWith reports every mistake in c, with the caches there are.
+// Validate checks c against the configured caches and returns all errors, joined.
 func (c Config) CheckWith(specs []Spec) error {
 	m := &menu{specs: specs}
 	var mistakes []error
@@ -153,7 +154,7 @@ func (c Config) CheckWith(specs []Spec) error {
 			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: %w", p.Where, m.nameless(p.Cache)))
 		}
 		if p.Key == "" || p.Value == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: it needs [CACHE ]KEY=VALUE, and neither may be empty", p.Where))
+			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
 		}
 	}
 	if c.Check != nil {
@@ -164,7 +165,7 @@ func (c Config) CheckWith(specs []Spec) error {
 	return errors.Join(mistakes...)
 }
 
-// Load puts the presets into their caches. It goes on at what the caches refuse, and reports it.
+// Load adds the presets to their caches. It continues after an error and returns all errors, joined.
 func (c Config) Load(ctx context.Context, caches Caches) error {
 	var mistakes []error
 	for _, p := range c.Presets {

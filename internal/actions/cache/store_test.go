@@ -15,7 +15,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// pages serves a body of the length that the path names, through a cachestore:.
+// cachingRouter returns a Router with cache: and cachestore: rules. Its handler serves a body whose length is given by
+// the path.
 func pages(t *testing.T, caches Caches, most int) *router.Router {
 	t.Helper()
 	specs := []Spec{{Name: "c", Most: most}}
@@ -58,7 +59,8 @@ func TestStoreUpToTheBlocksize(t *testing.T) {
 	}
 }
 
-// Many clients close as soon as they have an answer. It is kept all the same, and a cache that does not answer holds nobody for ever.
+// The body is stored even if the client disconnects right after the response, and a slow cache blocks only until the
+// timeout.
 func TestStoreWhenTheClientIsGone(t *testing.T) {
 	for _, spec := range []Spec{{Name: "c"}, {Name: "c", Node: true}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -87,7 +89,7 @@ func TestStoreWhenTheClientIsGone(t *testing.T) {
 	}
 }
 
-// coder is a transformation that says at the first sign of a body how it encodes it.
+// fakeGzipFilter sets Content-Encoding: gzip when the body starts, without changing the body.
 type coder struct{ *router.Outlet }
 
 func (c coder) begin() *router.Outlet {
@@ -99,20 +101,21 @@ func (c coder) Write(p []byte) (int, error) { return c.begin().Write(p) }
 func (c coder) Flush() error                { return c.begin().Flush() }
 func (c coder) Close() error                { return nil }
 
-// What is kept is given to every client, whatever it can read, unless the rule says otherwise.
+// Cached items are served regardless of Accept-Encoding, so an encoded body is stored only if the rule declares that
+// encoding.
 func TestStoreByCoding(t *testing.T) {
 	for name, tt := range map[string]struct {
-		coding string // of the server
+		coding string // Content-Encoding set by the handler
 		rules  []string
 		want   string
 	}{
-		"plain":                  {"", []string{"cachestore:key=k"}, "body"},
-		"compressed by a server": {"gzip", []string{"cachestore:key=k"}, ""},
-		"compressed before":      {"", []string{"code:", "cachestore:key=k"}, ""},
-		"compressed behind":      {"", []string{"cachestore:key=k", "code:"}, "body"},
-		"as the rule says":       {"gzip", []string{"cachestore:key=k,content_encoding=gzip"}, "body"},
-		"not as the rule says":   {"", []string{"cachestore:key=k,content_encoding=gzip"}, ""},
-		"another value":          {"gzip", []string{"cachestore:key=k,value=fixed"}, "fixed"},
+		"plain":                           {"", []string{"cachestore:key=k"}, "body"},
+		"compressed by a server":          {"gzip", []string{"cachestore:key=k"}, ""},
+		"compressed by an earlier filter": {"", []string{"code:", "cachestore:key=k"}, ""},
+		"compressed by a later filter":    {"", []string{"cachestore:key=k", "code:"}, "body"},
+		"encoding matches rule":           {"gzip", []string{"cachestore:key=k,content_encoding=gzip"}, "body"},
+		"encoding differs from rule":      {"", []string{"cachestore:key=k,content_encoding=gzip"}, ""},
+		"another value":                   {"gzip", []string{"cachestore:key=k,value=fixed"}, "fixed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			caches := newMemory(nil)
@@ -157,7 +160,7 @@ func TestCheck(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := cfg.Load(t.Context(), named{caches}); err != nil {
-		t.Errorf("what is there already: %v", err)
+		t.Errorf("Load with existing keys: %v", err)
 	}
 	for cache, want := range map[string]string{"": "200 text/css a{}", "two": "404 text/plain Not Found"} {
 		menu := router.Core().With(Menu(caches, specs))
@@ -179,19 +182,19 @@ func TestCheck(t *testing.T) {
 		}
 		for method, target := range map[string]string{"POST": "/page.css?a", "GET": "/page.css", "HEAD": "/none", "PUT": "/downhill"} {
 			if got := ask(method, target); got != "404 text/plain Not Found" {
-				t.Errorf("%s %s is answered %s, want 404", method, target, got)
+				t.Errorf("%s %s: got %s, want 404", method, target, got)
 			}
 		}
 		if got := ask("GET", "/deny"); got != "403 text/plain Forbidden" {
-			t.Errorf("what a rule refuses is answered %s", got)
+			t.Errorf("request denied by a rule: got %s", got)
 		}
 	}
 	if _, err := Check(caches, specs, nil, "nosuch", router.NotFound); err == nil {
-		t.Error("Check of a cache that is not there gives no error")
+		t.Error("undefined cache: got no error")
 	}
 }
 
-// named makes "" the first cache, as the node does.
+// defaultCacheBackend maps the empty cache name to the first cache, as the node does.
 type named struct{ *memory }
 
 func (n named) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
@@ -207,7 +210,7 @@ func TestPresetMistakes(t *testing.T) {
 		Check:   &CheckOption{Cache: "nosuch", Where: "app.ini:6"},
 	}
 	err := cfg.CheckWith([]Spec{{Name: "c"}})
-	for _, want := range []string{`app.ini:3: add-cache-item: there is no cache "nosuch", only c`, "app.ini:4: add-cache-item: it needs", "app.ini:5: ", "app.ini:6: check-cache: there is no cache"} {
+	for _, want := range []string{`app.ini:3: add-cache-item: unknown cache "nosuch" (defined: c)`, "app.ini:4: add-cache-item: expected", "app.ini:5: ", "app.ini:6: check-cache: unknown cache"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("CheckWith = %v, want ...%s", err, want)
 		}
@@ -216,13 +219,13 @@ func TestPresetMistakes(t *testing.T) {
 
 func TestStoreMistakes(t *testing.T) {
 	for args, want := range map[string]string{
-		"expires=1":                        "it needs key=",
+		"expires=1":                        "missing key=",
 		"key=k,status=gone":                "status=gone",
 		"key=k,code=42":                    "status=42",
-		"key=k,expires=x":                  "is not a time",
-		"key=k,name=nosuch":                "there is no cache",
+		"key=k,expires=x":                  "is not a valid duration",
+		"key=k,name=nosuch":                "unknown cache",
 		"key=k,expirse=3":                  "did you mean expires=?",
-		"key=k,gzip=z,content_encoding=br": "gzip= compresses a plain body",
+		"key=k,gzip=z,content_encoding=br": "gzip= requires an unencoded body",
 	} {
 		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "cachestore:" + args}}, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// memcached is its text protocol: doc/protocol.txt.
+// memcachedProtocol implements the memcached text protocol (doc/protocol.txt in the memcached sources).
 type memcached struct{}
 
-// longestKey is memcached's own limit.
+// maxKeyLen is memcached's limit on the length of a key, in bytes.
 const longestKey = 250
 
-// check keeps blanks and line ends out of a command: a client must not write commands of its own.
+// checkKey rejects keys with spaces or control characters, which would allow command injection.
 func (memcached) check(key string) error {
 	if key == "" || len(key) > longestKey {
-		return fmt.Errorf("the key has %d bytes; memcached takes 1 to %d", len(key), longestKey)
+		return fmt.Errorf("invalid key length %d; memcached accepts 1 to %d bytes", len(key), longestKey)
 	}
 	for i := range len(key) {
 		if key[i] <= ' ' || key[i] == 0x7f {
-			return errors.New("the key has a blank or a control byte in it")
+			return errors.New("key contains a space or a control character")
 		}
 	}
 	return nil
@@ -40,11 +40,11 @@ func (memcached) get(c *conn, key string) (int64, error) {
 	case line == "END":
 		return -1, nil
 	case len(words) < 4 || words[0] != "VALUE" || words[1] != key:
-		return 0, fmt.Errorf("memcached answers %q", line)
+		return 0, fmt.Errorf("unexpected memcached reply %q", line)
 	}
 	size, err := strconv.ParseInt(words[3], 10, 64)
 	if err != nil || size < 0 {
-		return 0, fmt.Errorf("memcached answers %q", line)
+		return 0, fmt.Errorf("unexpected memcached reply %q", line)
 	}
 	return size, nil
 }
@@ -56,13 +56,14 @@ func (memcached) end(c *conn) error {
 			return err
 		}
 		if line != want {
-			return fmt.Errorf("memcached answers %q behind the item", line)
+			return fmt.Errorf("unexpected memcached reply %q after the value", line)
 		}
 	}
 	return nil
 }
 
-// relativeMost is the longest time that memcached takes for one; above it is a date.
+// maxRelativeExpiry is the largest expiry, in seconds, that memcached treats as a duration. Larger values are Unix
+// timestamps.
 const relativeMost = 30 * 24 * 60 * 60
 
 func (memcached) put(c *conn, key string, value []byte, expires int64) error {
@@ -78,7 +79,7 @@ func (memcached) put(c *conn, key string, value []byte, expires int64) error {
 		return err
 	}
 	if line != "STORED" {
-		return fmt.Errorf("memcached answers %q", line)
+		return fmt.Errorf("unexpected memcached reply %q", line)
 	}
 	return nil
 }

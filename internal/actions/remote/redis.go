@@ -6,7 +6,7 @@ import (
 	"strconv"
 )
 
-// redis is RESP, its protocol of arrays of strings. Texts have their lengths before them, so any key will do.
+// redisProtocol implements RESP, the Redis protocol. Its strings are length-prefixed, so any non-empty key is safe.
 type redis struct{}
 
 func (redis) check(key string) error {
@@ -40,18 +40,18 @@ func (redis) get(c *conn, key string) (int64, error) {
 			return size, nil
 		}
 	}
-	return 0, fmt.Errorf("redis answers %q", line)
+	return 0, fmt.Errorf("unexpected redis reply %q", line)
 }
 
 func (redis) end(c *conn) error {
 	line, err := c.line()
 	if err == nil && line != "" {
-		err = fmt.Errorf("redis answers %q behind the item", line)
+		err = fmt.Errorf("unexpected redis reply %q after the value", line)
 	}
 	return err
 }
 
-// put sets value and expiry in one command, so that no item stays for ever by accident.
+// put sets the value and the expiry in one command, so that a failure cannot leave an item without an expiry.
 func (redis) put(c *conn, key string, value []byte, expires int64) error {
 	words := []string{"SET", key, string(value)}
 	if expires > 0 {
@@ -65,7 +65,7 @@ func (redis) put(c *conn, key string, value []byte, expires int64) error {
 		return err
 	}
 	if line != "+OK" {
-		return fmt.Errorf("redis answers %q", line)
+		return fmt.Errorf("unexpected redis reply %q", line)
 	}
 	return nil
 }

@@ -1,7 +1,7 @@
-// Package remote lets rules read from and write to caches that are not cohort's: memcached and redis.
+// Package remote provides the routing actions that read from and write to external caches: memcached and Redis.
 //
-// Every wait has a deadline and every answer a bound. A server that does not answer is as good as one without
-// the item, unless the rule says unavailable=closed: then the client is answered 503.
+// Every operation has a timeout and every reply a size limit. An unavailable server counts as a cache miss, unless the
+// rule sets unavailable=closed, in which case the client receives 503.
 package remote
 
 import (
@@ -21,28 +21,28 @@ import (
 )
 
 const (
-	deadline    = 2 * time.Second  // for an answer to begin, and for each piece of it to come
-	retryAfter  = time.Second      // what a client is told when the server does not answer
-	largest     = 64 << 20         // bytes of a value that is read
-	largestPut  = 16 << 20         // bytes of a body that is stored
-	keepIdle    = 16               // connections to one server that wait for the next request
-	idleTimeout = 30 * time.Second // how long they do
-	longestLine = 4 << 10          // bytes of a line that a server answers
+	deadline    = 2 * time.Second  // for the start of a reply, and for each further read
+	retryAfter  = time.Second      // Retry-After delay sent when the server is unavailable
+	largest     = 64 << 20         // max bytes of a value that is read
+	largestPut  = 16 << 20         // max bytes of a body that is stored
+	keepIdle    = 16               // max idle connections per rule
+	idleTimeout = 30 * time.Second // how long an idle connection stays reusable
+	longestLine = 4 << 10          // max bytes of a reply line
 )
 
-// protocol is how one kind of server is spoken to.
+// cacheProtocol is the wire protocol of one type of cache server.
 type protocol interface {
-	// check refuses a key that no item can have.
+	// checkKey returns an error if the server does not accept key.
 	check(key string) error
-	// get asks for the item and reads up to its first byte. A size below 0 says that there is none.
+	// get requests an item and reads the reply up to the start of the value. A negative size means a miss.
 	get(c *conn, key string) (size int64, err error)
-	// end reads what comes behind the item.
+	// readTrailer reads the rest of the reply after the value.
 	end(c *conn) error
-	// put stores an item; expires is in whole seconds, 0 is for ever.
+	// put stores an item. expires is in seconds; 0 means no expiry.
 	put(c *conn, key string, value []byte, expires int64) error
 }
 
-// Menu is what rules can name.
+// Registry returns the memcached and redis actions.
 func Menu() router.Menu {
 	actions := map[string]router.Builder{}
 	for name, p := range map[string]protocol{"memcached": memcached{}, "redis": redis{}} {
@@ -54,23 +54,24 @@ func Menu() router.Menu {
 	return router.Menu{Actions: actions}
 }
 
-// target is what both kinds of actions say: the server, the key, and what if it does not answer.
+// serverClient is one rule's client for a cache server. It holds the arguments common to the fetch and store actions,
+// and a pool of idle connections.
 type target struct {
 	what   string
 	addr   router.Text
 	key    router.Text
 	closed bool
 	wait   time.Duration
-	idle   chan *conn // nil: the address is another for each request
+	idle   chan *conn // nil if the address depends on the request
 }
 
 func (t *target) read(keys map[string]string, s *router.Scope) error {
 	t.what, t.addr, t.key, t.wait = s.Action, s.Text(keys["addr"]), s.Text(keys["key"]), deadline
 	switch {
 	case keys["addr"] == "":
-		return errors.New("it needs addr=HOST:PORT, or the path of a unix socket")
+		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
 	case keys["key"] == "":
-		return errors.New("it needs key=")
+		return errors.New("missing key=")
 	}
 	if addr, ok := t.addr.Constant(); ok {
 		if _, err := network(addr); err != nil {
@@ -83,12 +84,12 @@ func (t *target) read(keys map[string]string, s *router.Scope) error {
 	case "closed":
 		t.closed = true
 	default:
-		return fmt.Errorf("unavailable=%s: it is open or closed", keys["unavailable"])
+		return fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
 	if text := keys["deadline"]; text != "" {
 		d, err := time.ParseDuration(text)
 		if err != nil || d <= 0 {
-			return fmt.Errorf("deadline=%s: it is a time such as 500ms", text)
+			return fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
 		t.wait = d
 	}
@@ -101,21 +102,21 @@ func network(addr string) (string, error) {
 	}
 	host, port, err := net.SplitHostPort(addr)
 	if _, numeric := strconv.ParseUint(port, 10, 16); err != nil || host == "" || numeric != nil {
-		return "", fmt.Errorf("addr=%s: it is HOST:PORT, or the path of a unix socket", addr)
+		return "", fmt.Errorf("addr=%s: expected HOST:PORT, or the path of a unix socket", addr)
 	}
 	return "tcp", nil
 }
 
-// conn is a connection to a server.
+// conn is a connection to a cache server.
 type conn struct {
 	net.Conn
 	r    *bufio.Reader
-	used bool // it has served an earlier request
-	told bool // it has answered something to this one
+	used bool // taken from the idle pool
+	told bool // the server has replied during the current operation
 	idle time.Time
 }
 
-// line reads one line, without its end.
+// readLine reads one line and strips the line ending.
 func (c *conn) line() (string, error) {
 	var text []byte
 	for len(text) < longestLine {
@@ -129,12 +130,11 @@ func (c *conn) line() (string, error) {
 			return "", err
 		}
 	}
-	return "", errors.New("the server's answer has no end")
+	return "", errors.New("cache server reply line is too long")
 }
 
-// with calls do on a connection. One that waited too long may have been closed by the server: then it is done
-// once more on a new one, for which do must be harmless twice. do says whether the connection may be used
-// again.
+// withConn calls do with a connection. If the server had closed a pooled connection, withConn retries on another, so do
+// must be idempotent. do reports whether the connection can be reused.
 func (t *target) with(ctx context.Context, r *router.Request, do func(c *conn) (again bool, err error)) error {
 	for {
 		c, err := t.connect(ctx, r)
@@ -162,7 +162,7 @@ func (t *target) with(ctx context.Context, r *router.Request, do func(c *conn) (
 	}
 }
 
-// isCut says whether a connection ended before anything came: how a server that was restarted looks.
+// isConnClosed reports whether err means that the peer closed the connection, as happens after a server restart.
 func isCut(err error) bool {
 	var op *net.OpError
 	return errors.Is(err, io.EOF) || errors.As(err, &op) && !op.Timeout()
@@ -193,7 +193,7 @@ func (t *target) connect(ctx context.Context, r *router.Request) (*conn, error) 
 	}
 }
 
-// fetch is memcached: and redis:, and their -continue forms: they answer with the item, if there is one.
+// fetch builds memcached:, redis: and their -continue forms, which respond with the cached item if it exists.
 func fetch(p protocol, then router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		keys, err := s.Keys(args, "addr", "key", "content_type", "content_encoding", "type", "no_offload", "unavailable", "deadline")
@@ -208,6 +208,7 @@ func fetch(p protocol, then router.Verdict) router.Builder {
 	}
 }
 
+// fetchAction is a compiled memcached: or redis: action.
 type fetcher struct {
 	target
 	protocol
@@ -219,7 +220,7 @@ type fetcher struct {
 func (f *fetcher) run(r *router.Request) router.Verdict {
 	key := f.key.Expand(r)
 	if f.check(key) != nil {
-		return router.Next // nothing can be stored under it
+		return router.Next // an invalid key is a miss
 	}
 	found := false
 	err := f.with(r.Context(), r, func(c *conn) (again bool, err error) {
@@ -230,7 +231,7 @@ func (f *fetcher) run(r *router.Request) router.Verdict {
 		case size < 0:
 			return true, nil
 		case size > largest:
-			return false, fmt.Errorf("the item has %d bytes, more than %d", size, largest)
+			return false, fmt.Errorf("item size %d exceeds the limit of %d bytes", size, largest)
 		}
 		found = true
 		f.send(r, c, size)
@@ -238,7 +239,7 @@ func (f *fetcher) run(r *router.Request) router.Verdict {
 	})
 	switch {
 	case found && err != nil:
-		r.Note(f.told(err)) // the answer is complete; only the connection is lost
+		r.Note(f.told(err)) // the response is complete; only the server connection is lost
 		return f.then
 	case found:
 		return f.then
@@ -253,8 +254,8 @@ func (f *fetcher) run(r *router.Request) router.Verdict {
 
 func (t *target) told(err error) error { return fmt.Errorf("%s: %w", t.what, err) }
 
-// send passes the item on as it comes, so that its size does not matter. When it ends too early the client's
-// connection ends too: half an item must not look like a whole one.
+// send streams the item to the client without buffering it. If the item is truncated, send aborts the client's
+// connection, so that the response does not appear complete.
 func (f *fetcher) send(r *router.Request, c *conn, size int64) {
 	r.Head(http.StatusOK, "")
 	head := r.Header()
@@ -272,7 +273,7 @@ func (f *fetcher) send(r *router.Request, c *conn, size int64) {
 	}
 }
 
-// patient gives each piece the whole time.
+// timeoutReader renews the read deadline before each network read.
 type patient struct {
 	*conn
 	wait time.Duration
@@ -285,9 +286,9 @@ func (p *patient) Read(b []byte) (int, error) {
 	return p.r.Read(b)
 }
 
-// store is memcachedstore: and redisstore:, which keep the body of an answer of 200 once all of it was sent, unless it comes in
-// another Content-Encoding than the rule says: memcached: would not tell of it. What cannot be kept is logged; the client
-// has its answer already.
+// store builds memcachedstore: and redisstore:, which store the body of a 200 response after it has been sent
+// completely. A body whose Content-Encoding differs from the rule's is skipped, because the fetch actions would serve
+// it with the wrong header. A storage error is only logged, because the client already has its response.
 func store(p protocol) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		keys, err := s.Keys(args, "addr", "key", "expires", "content_encoding", "deadline")
@@ -300,7 +301,7 @@ func store(p protocol) router.Builder {
 		}
 		expires, err := strconv.ParseInt(cmp.Or(keys["expires"], "0"), 10, 32)
 		if err != nil || expires < 0 {
-			return nil, fmt.Errorf("expires=%s: it is a number of seconds", keys["expires"])
+			return nil, fmt.Errorf("expires=%s: expected a number of seconds", keys["expires"])
 		}
 		return func(r *router.Request) router.Verdict {
 			key := t.key.Expand(r)
@@ -313,7 +314,7 @@ func store(p protocol) router.Builder {
 				if r.Status() != http.StatusOK || len(body) == 0 || coding() != keys["content_encoding"] {
 					return nil
 				}
-				// The client has its answer, and may have gone with it.
+				// The client may disconnect as soon as it has the response, so ignore cancellation.
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), t.wait)
 				defer cancel()
 				err := t.with(ctx, r, func(c *conn) (bool, error) {

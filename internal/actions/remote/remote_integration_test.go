@@ -20,12 +20,12 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// server starts the real program on a unix socket and gives its address.
+// startServer starts a real memcached or Redis server on a Unix socket and returns its address.
 func server(t *testing.T, name string) string {
 	t.Helper()
 	program := map[string]string{"memcached": "memcached", "redis": "redis-server"}[name]
 	testenv.Program(t, program)
-	dir, err := os.MkdirTemp("", "remote") // a socket's path must be short
+	dir, err := os.MkdirTemp("", "remote") // Unix socket paths have a length limit
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestRealServers(t *testing.T) {
 				{"/short?k=s&v=soon", "200  soon"},
 			} {
 				if got := get(s, tt.target); got != tt.want {
-					t.Errorf("%s is answered %q, want %q", tt.target, got, tt.want)
+					t.Errorf("%s: got %q, want %q", tt.target, got, tt.want)
 				}
 			}
 			for deadline := time.Now().Add(20 * time.Second); get(s, "/get?k=s") != "404 text/plain Not Found"; time.Sleep(20 * time.Millisecond) {
@@ -90,13 +90,14 @@ func TestRealServers(t *testing.T) {
 				}
 			}
 			if log.Len() > 0 {
-				t.Errorf("the log says:\n%s", &log)
+				t.Errorf("unexpected log output:\n%s", &log)
 			}
 		})
 	}
 }
 
-// What is stored is given to every client, whatever it can read.
+// Cached items are served regardless of Accept-Encoding, so an encoded body is stored only if the rule declares that
+// encoding.
 func TestStoreByCoding(t *testing.T) {
 	addr := server(t, "memcached")
 	menu := router.Core().With(Menu())
@@ -116,7 +117,7 @@ func TestStoreByCoding(t *testing.T) {
 	get(s, "/")
 	for target, want := range map[string]string{"/get/a": "404 text/plain Not Found", "/get/b": "200 text/html zipped"} {
 		if got := get(s, target); got != want {
-			t.Errorf("%s is answered %q, want %q", target, got, want)
+			t.Errorf("%s: got %q, want %q", target, got, want)
 		}
 	}
 }
@@ -137,7 +138,7 @@ func TestStoreWhenTheClientIsGone(t *testing.T) {
 		}
 		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
 		if got := get(site(t, io.Discard, "^/ "+name+":addr="+addr+",key=page,deadline=30s"), "/"); got != "200 text/html whole" {
-			t.Errorf("%s: the page is answered %q", name, got)
+			t.Errorf("%s: the page: got %q", name, got)
 		}
 	}
 }
@@ -157,7 +158,7 @@ func TestManyAtOnce(t *testing.T) {
 						key := fmt.Sprintf("k%d-%d", i, n)
 						get(s, "/put?k="+key)
 						if got, want := get(s, "/get?k="+key), "200 text/html <"+key+">"; got != want {
-							t.Errorf("%s is answered %q, want %q", key, got, want)
+							t.Errorf("%s: got %q, want %q", key, got, want)
 							return
 						}
 					}
@@ -168,7 +169,7 @@ func TestManyAtOnce(t *testing.T) {
 	}
 }
 
-// A large item comes through in pieces, and what is too large for the server is logged and nothing else.
+// A large item is streamed. An item that the server rejects as too large is logged and does not affect the response.
 func TestLarge(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		t.Run(name, func(t *testing.T) {
@@ -196,16 +197,16 @@ func TestLarge(t *testing.T) {
 				t.Errorf("the item came back with %d bytes, want %d", len(got), len(body))
 			}
 			if got := get(s, "/huge?k=h"); len(got) < 3*len(body) {
-				t.Errorf("the answer has %d bytes", len(got))
+				t.Errorf("the response has only %d bytes", len(got))
 			}
-			if refused := strings.Contains(log.String(), "memcached answers"); refused != (name == "memcached") {
-				t.Errorf("the log says %q", log.String())
+			if refused := strings.Contains(log.String(), "unexpected memcached reply"); refused != (name == "memcached") {
+				t.Errorf("unexpected log output %q", log.String())
 			}
 		})
 	}
 }
 
-// A client cannot write commands of its own into a key.
+// A client cannot inject cache server commands through a key.
 func TestInjection(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		addr := server(t, name)

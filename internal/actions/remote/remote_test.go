@@ -28,7 +28,7 @@ func start(t *testing.T, program string, args ...string) {
 	})
 }
 
-// site answers with what stands under qs[k], or makes a page of qs[v] and stores it under qs[s].
+// newTestRouter compiles "PATTERN ACTION" lines as route rules.
 func site(t *testing.T, log io.Writer, lines ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
@@ -49,7 +49,8 @@ func get(s *router.Router, target string) string {
 	return fmt.Sprintf("%d %s %s", w.Code, w.Header().Get("Content-Type"), w.Body)
 }
 
-// fake is a server that answers what it is told to, and then closes the connection or hangs.
+// startFakeServer starts a server that sends a fixed reply and then closes the connection or hangs. It returns the
+// address.
 func fake(t *testing.T, answer string, hang bool) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -92,32 +93,32 @@ func TestBadServers(t *testing.T) {
 		{"nonsense", "memcached", "HTTP/1.1 400 Bad Request\r\n", false},
 		{"another key", "memcached", "VALUE other 0 3\r\nabc\r\nEND\r\n", false},
 		{"no end of line", "memcached", strings.Repeat("x", 1<<20), true},
-		{"size is no number", "memcached", "VALUE k 0 x\r\n", false},
+		{"non-numeric size", "memcached", "VALUE k 0 x\r\n", false},
 		{"size below zero", "memcached", "VALUE k 0 -5\r\n", false},
-		{"size beyond all", "memcached", "VALUE k 0 99999999999\r\n", false},
+		{"size too large", "memcached", "VALUE k 0 99999999999\r\n", false},
 		{"closes", "redis", "", false},
 		{"hangs", "redis", "", true},
 		{"error", "redis", "-NOAUTH Authentication required.\r\n", false},
 		{"number", "redis", ":5\r\n", false},
-		{"size is no number", "redis", "$x\r\n", false},
-		{"size beyond all", "redis", "$99999999999\r\n", false},
+		{"non-numeric size", "redis", "$x\r\n", false},
+		{"size too large", "redis", "$99999999999\r\n", false},
 	} {
 		addr := fake(t, tt.answer, tt.hang)
 		begin := time.Now()
 		s := site(t, io.Discard, "^/open "+tt.protocol+":addr="+addr+",key=k,deadline=100ms", "^/closed "+tt.protocol+":addr="+addr+",key=k,deadline=100ms,unavailable=closed")
 		if got := get(s, "/open"); got != "404 text/plain Not Found" {
-			t.Errorf("%s that %s: answer %q, want the request to go on", tt.protocol, tt.name, got)
+			t.Errorf("%s, %s: response %q, want a cache miss", tt.protocol, tt.name, got)
 		}
 		if got := get(s, "/closed"); got != "503 text/plain Service Unavailable" {
-			t.Errorf("%s that %s: answer %q, want 503", tt.protocol, tt.name, got)
+			t.Errorf("%s, %s: response %q, want 503", tt.protocol, tt.name, got)
 		}
 		if took := time.Since(begin); took > 30*time.Second {
-			t.Errorf("%s that %s took %v", tt.protocol, tt.name, took)
+			t.Errorf("%s, %s took %v", tt.protocol, tt.name, took)
 		}
 	}
 }
 
-// Half an item is never taken for a whole one.
+// A truncated item must not reach the client as a complete response.
 func TestCutItem(t *testing.T) {
 	for protocol, answer := range map[string]string{"memcached": "VALUE k 0 100000\r\nabc", "redis": "$100000\r\nabc"} {
 		s := site(t, io.Discard, "^ "+protocol+":addr="+fake(t, answer, false)+",key=k,deadline=30s")
@@ -128,13 +129,13 @@ func TestCutItem(t *testing.T) {
 			resp.Body.Close()
 		}
 		if err == nil {
-			t.Errorf("%s: the client has read an answer that it takes for whole", protocol)
+			t.Errorf("%s: client read a truncated response without an error", protocol)
 		}
 		web.Close()
 	}
 }
 
-// A server that was restarted is asked once more on a new connection.
+// If the server has closed a pooled connection, the request is retried on a new one.
 func TestRestart(t *testing.T) {
 	var mu sync.Mutex
 	asked := 0
@@ -149,7 +150,7 @@ func TestRestart(t *testing.T) {
 			if err != nil {
 				return
 			}
-			bufio.NewReader(c).ReadString('\n') // one request for each connection
+			bufio.NewReader(c).ReadString('\n') // serve one request per connection
 			mu.Lock()
 			asked++
 			mu.Unlock()
@@ -160,27 +161,27 @@ func TestRestart(t *testing.T) {
 	s := site(t, io.Discard, "^ memcached:addr="+l.Addr().String()+",key=k,deadline=30s")
 	for range 3 {
 		if got := get(s, "/"); got != "200 text/html v" {
-			t.Fatalf("answer %q, want the item", got)
+			t.Fatalf("response %q, want the item", got)
 		}
 	}
 	mu.Lock()
 	defer mu.Unlock()
 	if asked != 3 {
-		t.Errorf("the server was asked %d times, want 3", asked)
+		t.Errorf("server received %d requests, want 3", asked)
 	}
 }
 
 func TestMistakes(t *testing.T) {
 	for action, want := range map[string]string{
-		"memcached:key=k":                                 "it needs addr=",
-		"redis:addr=127.0.0.1:1":                          "it needs key=",
-		"redis:addr=127.0.0.1,key=k":                      "it is HOST:PORT",
-		"redis:addr=:1,key=k":                             "it is HOST:PORT",
-		"redis:addr=h:port,key=k":                         "it is HOST:PORT",
-		"redisstore:addr=127.0.0.1:1,key=k,expires=soon":  "it is a number of seconds",
+		"memcached:key=k":                                 "missing addr=",
+		"redis:addr=127.0.0.1:1":                          "missing key=",
+		"redis:addr=127.0.0.1,key=k":                      "expected HOST:PORT",
+		"redis:addr=:1,key=k":                             "expected HOST:PORT",
+		"redis:addr=h:port,key=k":                         "expected HOST:PORT",
+		"redisstore:addr=127.0.0.1:1,key=k,expires=soon":  "expected a number of seconds",
 		"memcachedstore:addr=127.0.0.1:1,key=k,expirse=3": "did you mean expires=?",
-		"redis:addr=127.0.0.1:1,key=k,unavailable=never":  "it is open or closed",
-		"redis:addr=127.0.0.1:1,key=k,deadline=soon":      "it is a time",
+		"redis:addr=127.0.0.1:1,key=k,unavailable=never":  "expected open or closed",
+		"redis:addr=127.0.0.1:1,key=k,deadline=soon":      "expected a duration",
 	} {
 		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:7"}}, router.Core().With(Menu()), slog.Default())
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -15,24 +15,24 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// encoder is what the three libraries have in common.
+// encoder is the interface shared by the gzip, brotli and zstd writers.
 type encoder interface {
 	io.WriteCloser
 	Flush() error
 	Reset(io.Writer)
 }
 
-// coding is a content coding, and a pool of its encoders, which are big.
+// contentCoding is a compression format with a pool of encoders, which are expensive to allocate.
 type coding struct {
 	name string
 	pool sync.Pool
 }
 
-// Settings: what is made for one client once, so speed counts more than the last percent.
+// Compression settings. Each response is compressed for a single client, so speed matters more than ratio.
 const (
 	brotliQuality = 4
-	brotliWindow  = 18      // its logarithm: without one each answer takes 8 MB
-	zstdWindow    = 1 << 20 // clients must take 8 MiB (RFC 9659); this much memory is needed for each answer
+	brotliWindow  = 18      // log2 of the window size; the default needs 8 MB per response
+	zstdWindow    = 1 << 20 // bytes of memory per response; clients must support up to 8 MiB (RFC 9659)
 )
 
 func newCodings() map[string]*coding {
@@ -45,19 +45,20 @@ func newCodings() map[string]*coding {
 	}
 }
 
-// newZstd gives an empty body a frame, too: its answer may have told the coding by then.
+// newZstd returns a zstd encoder that writes a frame even for an empty body, because Content-Encoding may already have
+// been sent.
 func newZstd() any {
 	w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(zstdWindow), zstd.WithLowerEncoderMem(true), zstd.WithZeroFrames(true))
 	if err != nil {
-		panic(err) // the options are wrong, and they are ours
+		panic(err) // the options are constants, so this is a bug
 	}
 	return encoder(w)
 }
 
 var codings = sync.OnceValue(newCodings)
 
-// compress is gzip:, brotli:, zstd: and compress:, which take the coding that the client likes best; of those
-// it likes the same, the first. The argument of compress: is a list of codings.
+// compress builds gzip:, brotli:, zstd: and compress:. They choose the coding with the highest q-value in
+// Accept-Encoding; ties go to the first of names. compress: accepts a comma-separated list of codings.
 func compress(names ...string) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		names := names
@@ -68,7 +69,7 @@ func compress(names ...string) router.Builder {
 		for _, name := range names {
 			c := codings()[strings.TrimSpace(name)]
 			if c == nil {
-				return nil, fmt.Errorf("there is no coding %q: it is gzip, br or zstd", name)
+				return nil, fmt.Errorf("unknown content coding %q: expected gzip, br or zstd", name)
 			}
 			offers = append(offers, c)
 		}
@@ -79,12 +80,13 @@ func compress(names ...string) router.Builder {
 	}
 }
 
-// compressor decides at the first byte: until then it does not know the head.
+// compressFilter compresses the response body. It chooses the coding at the first write, when the response headers are
+// known.
 type compressor struct {
 	out    *router.Outlet
 	offers []*coding
 	begun  bool
-	coding *coding // nil: the body passes as it is
+	coding *coding // nil if the body is passed through uncompressed
 	w      encoder
 }
 
@@ -115,13 +117,14 @@ func (c *compressor) begin() {
 	delete(head, "Accept-Ranges")
 	c.out.ForceLength(-1)
 	if tag := head.Get("Etag"); tag != "" && !strings.HasPrefix(tag, "W/") {
-		head["Etag"] = []string{"W/" + tag} // the same thing in other bytes
+		head["Etag"] = []string{"W/" + tag} // weak ETag: same content, different bytes
 	}
 	c.w = c.coding.pool.Get().(encoder)
 	c.w.Reset(c.out)
 }
 
-// unasked is what a client gets that says nothing: gzip, which all know, and nothing newer.
+// defaultCoding returns the coding for a client that sent no Accept-Encoding: gzip if it is offered, because all
+// clients support it, and otherwise nil.
 func (c *compressor) unasked() *coding {
 	for _, offer := range c.offers {
 		if offer.name == "gzip" {
@@ -131,7 +134,8 @@ func (c *compressor) unasked() *coding {
 	return nil
 }
 
-// compressible leaves alone what is compressed already, what is a part of something, and what says so.
+// compressible reports whether a response may be compressed. It excludes responses that have no body, are already
+// encoded, are partial, or have Cache-Control: no-transform.
 func compressible(status int, head http.Header) bool {
 	return bodyAllowed(status) && status != http.StatusPartialContent && head.Get("Content-Encoding") == "" &&
 		!strings.Contains(head.Get("Cache-Control"), "no-transform")
@@ -139,7 +143,7 @@ func compressible(status int, head http.Header) bool {
 
 func (c *compressor) Write(p []byte) (int, error) {
 	if len(p) == 0 {
-		return 0, nil // an empty body stays one
+		return 0, nil // keep an empty body empty
 	}
 	if !c.begun {
 		c.begin()
@@ -157,7 +161,7 @@ func (c *compressor) Flush() error {
 		}
 	}
 	if !c.begun && c.out.HeadOpen() {
-		c.begin() // the head goes out now
+		c.begin() // the flush sends the headers
 	}
 	return c.out.Flush()
 }
@@ -171,7 +175,7 @@ func (c *compressor) Close() error {
 	return err
 }
 
-// Discard gives the encoder back.
+// Discard returns the encoder to its pool.
 func (c *compressor) Discard() {
 	if c.w != nil {
 		c.w.Reset(io.Discard)

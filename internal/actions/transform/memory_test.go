@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// A body of any length passes the streaming filters in the same memory.
+// The streaming filters use constant memory for a body of any length.
 func TestConstantMemory(t *testing.T) {
 	piece := bytes.Repeat([]byte("a line of a long report, and one more\n"), 32<<10/38)
 	handler := func(r *router.Request) {
@@ -46,12 +46,12 @@ func TestConstantMemory(t *testing.T) {
 		grown := after.TotalAlloc - before.TotalAlloc
 		t.Logf("%v: %d bytes sent as %d, %d KiB allocated in all", rules, giant, n, grown>>10)
 		if err != nil || n == 0 || grown > 24<<20 {
-			t.Errorf("%v: %d bytes, %v; %d MiB were allocated for one answer, want less than 24", rules, n, err, grown>>20)
+			t.Errorf("%v: %d bytes, %v; %d MiB were allocated for one response, want less than 24", rules, n, err, grown>>20)
 		}
 	}
 }
 
-// Clients that read slowly hold many encoders at once.
+// Each encoder must be small, because slow clients keep many in use at once.
 func TestMemoryOfEncoders(t *testing.T) {
 	piece := bytes.Repeat([]byte("a line of a report\n"), 32<<10/19)
 	for name, c := range newCodings() {
@@ -69,7 +69,7 @@ func TestMemoryOfEncoders(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&after)
 		if each := (int64(after.HeapAlloc) - int64(before.HeapAlloc)) / int64(len(all)) >> 10; each > 4<<10 {
-			t.Errorf("%s: an answer holds %d KiB, want 4096 at most", name, each)
+			t.Errorf("%s: an encoder uses %d KiB, want 4096 at most", name, each)
 		}
 		runtime.KeepAlive(all)
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// template is template:, which expands the groups and variables in the body as in a rule's text.
+// template builds template:, which expands capture groups and variables in the response body.
 func template(room *router.Room, limit int) router.Builder {
-	tooLong := fmt.Errorf("template: the body is longer than %d bytes", limit)
+	tooLong := fmt.Errorf("template: response body is larger than %d bytes", limit)
 	return func(_ string, s *router.Scope) (router.Action, error) {
 		prepare := s.Template()
 		return func(r *router.Request) router.Verdict {
@@ -19,7 +19,7 @@ func template(room *router.Room, limit int) router.Builder {
 				switch {
 				case !out.HeadOpen() || out.Header()["Content-Length"] == nil:
 				case headAlone(out, body):
-					delete(out.Header(), "Content-Length") // it is that of the text before
+					delete(out.Header(), "Content-Length") // the length is that of the unexpanded body
 				default:
 					out.Header()["Content-Length"] = []string{strconv.Itoa(len(text))}
 				}

@@ -10,9 +10,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// toFile is tofile:filename=PATH, which keeps the body of an answer with status 200 in a file, if it comes in the
-// Content-Encoding that the rule says, or in none. Whoever reads the file sees the old body or the whole new one. The answer
-// does not wait for it, and does not suffer when it cannot be written.
+// toFile builds tofile:filename=PATH, which saves the body of a 200 response to a file if its Content-Encoding equals
+// the rule's content_encoding (none by default). The file is replaced atomically. The response is not buffered, and a
+// write error does not affect it.
 func toFile(args string, s *router.Scope) (router.Action, error) {
 	keys, err := s.Keys(args, "filename", "name", "mode", "content_encoding")
 	if err != nil {
@@ -23,10 +23,10 @@ func toFile(args string, s *router.Scope) (router.Action, error) {
 		text = keys["name"]
 	}
 	if text == "" {
-		return nil, errors.New("it needs filename=")
+		return nil, errors.New("missing filename=")
 	}
 	if keys["mode"] != "" {
-		s.Notice("tofile: mode= has no effect, as in uWSGI: the file is for its owner to write and for all to read")
+		s.Notice("tofile: mode= has no effect, as in uWSGI: the file is created with mode 0644")
 	}
 	fileName := s.FileName(text)
 	return func(r *router.Request) router.Verdict {
@@ -42,11 +42,11 @@ func toFile(args string, s *router.Scope) (router.Action, error) {
 	}, nil
 }
 
-// keeper writes what passes to a file beside its goal, and renames it at the end.
+// fileFilter copies the body to a temporary file in the target directory, and renames it when the body is complete.
 type keeper struct {
 	out    *router.Outlet
 	name   string
-	fits   func() bool // the body is in the coding that is wanted
+	fits   func() bool // reports whether the body has the required Content-Encoding
 	file   *os.File
 	failed bool
 }
@@ -69,7 +69,7 @@ func (k *keeper) keep(p []byte) {
 	k.check(err)
 }
 
-// check gives up after an error, which is the operator's to know and not the client's.
+// abandonOnError logs a non-nil err and stops writing the file. The client's response is not affected.
 func (k *keeper) check(err error) {
 	if err == nil {
 		return
@@ -100,11 +100,11 @@ func (k *keeper) Close() error {
 	return nil
 }
 
-// Discard takes half a file away.
+// Discard removes the incomplete temporary file.
 func (k *keeper) Discard() {
 	if k.file != nil {
 		k.file.Close()
-		os.Remove(k.file.Name()) // what stays behind begins with a dot and is in nobody's way
+		os.Remove(k.file.Name()) // on error, only a hidden file is left behind
 		k.file = nil
 	}
 }

@@ -1,8 +1,8 @@
-// Package transform holds uWSGI's transformations: actions that put a filter into the way of an answer's body.
+// Package transform provides uWSGI's transformations: routing actions that add a filter to the response body.
 //
-// Filters run in the order in which rules add them. toupper, gzip and its kin, chunked, flush and tofile pass
-// the body on as it comes and need the same memory for any length. fixcl, forcecl and template hold it back
-// until it is complete; everything behind them waits, and the head stays open. Holding has a bound.
+// Filters run in the order in which rules add them. toupper, the compression actions, chunked, flush and tofile stream
+// the body in constant memory. fixcl, forcecl and template buffer the complete body, up to a limit, which delays the
+// headers and all later filters.
 package transform
 
 import (
@@ -13,15 +13,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// DefaultLimit is how many bytes of a body a filter holds, unless Menu is told otherwise.
+// DefaultLimit is the default maximum size of a buffered response body, in bytes.
 const DefaultLimit = 16 << 20
 
-// mostHeld is how many bytes they hold of all bodies together, unless a single one may have more.
+// maxTotalBuffered is the limit for all buffered bodies together, in bytes. A larger per-body limit overrides it.
 const mostHeld = 256 << 20
 
-// Menu is what rules can name. limit is the most bytes that fixcl, forcecl and template hold of one body; 0 is
-// DefaultLimit. A longer body passes fixcl and forcecl without a length, and ends in 500 with template; so does one
-// while others leave no room, but with 503.
+// Registry returns the transformation actions. limit is the maximum number of bytes that fixcl, forcecl and template
+// buffer per response; 0 means DefaultLimit. For a larger body, fixcl and forcecl stream it without setting
+// Content-Length, and template fails with 500. The same happens when the shared buffer budget is exhausted, except that
+// template fails with 503.
 func Menu(limit int) router.Menu {
 	if limit <= 0 {
 		limit = DefaultLimit
@@ -31,7 +32,7 @@ func Menu(limit int) router.Menu {
 		"toupper":  filter(toUpper),
 		"chunked":  filter(chunk),
 		"flush":    filter(flushEach),
-		"offload":  filter(nil), // everything is sent by the kernel where it can be
+		"offload":  filter(nil), // no-op: the kernel already sends files directly where possible
 		"fixcl":    fixLength(room, false),
 		"forcecl":  fixLength(room, true),
 		"template": template(room, limit),
@@ -45,7 +46,7 @@ func Menu(limit int) router.Menu {
 	}}
 }
 
-// filter is an action that adds a filter and takes no arguments.
+// filterAction builds an action without arguments that adds a filter.
 func filter(build func(*router.Outlet) router.Filter) router.Builder {
 	return func(string, *router.Scope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
@@ -57,7 +58,7 @@ func filter(build func(*router.Outlet) router.Filter) router.Builder {
 	}
 }
 
-// upper makes ASCII letters big.
+// upperFilter converts ASCII letters to upper case.
 type upper struct{ out *router.Outlet }
 
 func toUpper(out *router.Outlet) router.Filter { return upper{out} }
@@ -85,7 +86,7 @@ func (u upper) Write(p []byte) (int, error) {
 func (u upper) Flush() error { return u.out.Flush() }
 func (u upper) Close() error { return nil }
 
-// chunker leaves the framing to net/http; it only sees to it that there is some.
+// chunkedFilter sets the headers that force chunked transfer encoding. net/http does the framing.
 type chunker struct {
 	out   *router.Outlet
 	begun bool
@@ -121,7 +122,7 @@ func (c *chunker) Close() error {
 	return nil
 }
 
-// flusher sends each piece at once.
+// flushFilter flushes after every write.
 type flusher struct{ out *router.Outlet }
 
 func flushEach(out *router.Outlet) router.Filter { return flusher{out} }
@@ -137,7 +138,7 @@ func (f flusher) Write(p []byte) (int, error) {
 func (f flusher) Flush() error { return f.out.Flush() }
 func (f flusher) Close() error { return nil }
 
-// fixLength is fixcl: and forcecl:, which tell the length of the body. Only forcecl: does so in the face of
+// fixLength builds fixcl: and forcecl:, which buffer the body to set Content-Length. Only forcecl: overrides
 // delheader:Content-Length.
 func fixLength(room *router.Room, force bool) router.Builder {
 	done := func(out *router.Outlet, body []byte) error {
@@ -159,7 +160,8 @@ func fixLength(room *router.Room, force bool) router.Builder {
 	}
 }
 
-// headAlone says that a HEAD was answered without a body, as servers do: its length cannot be told from that.
+// isEmptyHeadResponse reports whether this is a response to HEAD without a body, from which the content length cannot
+// be computed.
 func headAlone(out *router.Outlet, body []byte) bool {
 	return len(body) == 0 && out.Request().HTTP.Method == http.MethodHead
 }

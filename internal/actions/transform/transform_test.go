@@ -22,7 +22,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// site is a Router with the rules, which are "OPTION = VALUE", and a handler.
+// newTestRouter compiles "OPTION = VALUE" rules with the given handler.
 func site(t testing.TB, limit int, handler func(*router.Request), lines ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
@@ -55,7 +55,7 @@ func ask(h http.Handler, method, target string, headers ...string) *httptest.Res
 	return w
 }
 
-// pieces answers with the texts, one write for each.
+// chunksHandler returns a handler that writes each of the texts separately.
 func piecesOf(status int, texts ...string) func(*router.Request) {
 	return func(r *router.Request) {
 		r.Head(status, "")
@@ -98,20 +98,20 @@ func TestBodies(t *testing.T) {
 		want  string
 		size  string // Content-Length
 	}{
-		"none":                           {nil, "hello ${X} world", "16"},
-		"toupper":                        {[]string{"route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
-		"in the order of the rules":      {[]string{"route-run = addvar:X=small", "route-run = toupper:", "route-run = template:"}, "HELLO small WORLD", "17"},
-		"the other order":                {[]string{"route-run = addvar:X=small", "route-run = template:", "route-run = toupper:"}, "HELLO SMALL WORLD", "17"},
-		"groups in a template":           {[]string{"route = ^/(.*)$ addvar:X=<$1>", "route = ^/(.*)$ template:"}, "hello <page> world", "18"},
-		"chunked has no length":          {[]string{"route-run = chunked:"}, "hello ${X} world", ""},
-		"fixcl":                          {[]string{"route-run = chunked:", "route-run = fixcl:"}, "hello ${X} world", "16"},
-		"fixcl respects delheader":       {[]string{"route-run = delheader:Content-Length", "route-run = fixcl:"}, "hello ${X} world", ""},
-		"forcecl does not":               {[]string{"route-run = delheader:Content-Length", "route-run = forcecl:"}, "hello ${X} world", "16"},
-		"flush":                          {[]string{"route-run = flush:", "route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
-		"a response rule adds one":       {[]string{"response-route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
-		"flush before one that waits":    {[]string{"route-run = flush:", "route-run = fixcl:"}, "hello ${X} world", "16"},
-		"offload changes nothing":        {[]string{"route-run = offload:1M"}, "hello ${X} world", "16"},
-		"a rule's answer is transformed": {[]string{"route-run = toupper:", "route-run = return:403"}, "FORBIDDEN", "9"},
+		"none":                             {nil, "hello ${X} world", "16"},
+		"toupper":                          {[]string{"route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
+		"in the order of the rules":        {[]string{"route-run = addvar:X=small", "route-run = toupper:", "route-run = template:"}, "HELLO small WORLD", "17"},
+		"the other order":                  {[]string{"route-run = addvar:X=small", "route-run = template:", "route-run = toupper:"}, "HELLO SMALL WORLD", "17"},
+		"groups in a template":             {[]string{"route = ^/(.*)$ addvar:X=<$1>", "route = ^/(.*)$ template:"}, "hello <page> world", "18"},
+		"chunked has no length":            {[]string{"route-run = chunked:"}, "hello ${X} world", ""},
+		"fixcl":                            {[]string{"route-run = chunked:", "route-run = fixcl:"}, "hello ${X} world", "16"},
+		"fixcl respects delheader":         {[]string{"route-run = delheader:Content-Length", "route-run = fixcl:"}, "hello ${X} world", ""},
+		"forcecl does not":                 {[]string{"route-run = delheader:Content-Length", "route-run = forcecl:"}, "hello ${X} world", "16"},
+		"flush":                            {[]string{"route-run = flush:", "route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
+		"a response rule adds one":         {[]string{"response-route-run = toupper:"}, "HELLO ${X} WORLD", "16"},
+		"flush before a buffering filter":  {[]string{"route-run = flush:", "route-run = fixcl:"}, "hello ${X} world", "16"},
+		"offload changes nothing":          {[]string{"route-run = offload:1M"}, "hello ${X} world", "16"},
+		"a rule's response is transformed": {[]string{"route-run = toupper:", "route-run = return:403"}, "FORBIDDEN", "9"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := ask(site(t, 0, piecesOf(200, "hello ", "${X}", "", " world"), tt.rules...), "GET", "/page")
@@ -125,23 +125,23 @@ func TestBodies(t *testing.T) {
 func TestCompression(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rule   string
-		accept string // "-": no such header
+		accept string // "-" omits the header
 		want   string
 		vary   string
 	}{
-		"gzip":                         {"gzip:", "gzip, br", "gzip", "Accept-Encoding"},
-		"gzip where nothing is said":   {"gzip:", "-", "gzip", "Accept-Encoding"},
-		"not asked for":                {"gzip:", "br", "", "Accept-Encoding"},
-		"refused":                      {"gzip:", "gzip;q=0, *", "", "Accept-Encoding"},
-		"anything":                     {"gzip:", "*", "gzip", "Accept-Encoding"},
-		"brotli":                       {"brotli:", "gzip, br", "br", "Accept-Encoding"},
-		"no brotli unasked":            {"brotli:", "-", "", "Accept-Encoding"},
-		"zstd":                         {"zstd:", "zstd", "zstd", "Accept-Encoding"},
-		"ours counts among equals":     {"compress:", "gzip, br, zstd", "zstd", "Accept-Encoding"},
-		"theirs counts first":          {"compress:", "gzip;q=0.9, br;q=0.8, zstd;q=0.5", "gzip", "Accept-Encoding"},
-		"a list of our own":            {"compress:br,gzip", "gzip, br, zstd", "br", "Accept-Encoding"},
-		"gzip for who says nothing":    {"compress:", "-", "gzip", "Accept-Encoding"},
-		"nobody takes an empty header": {"compress:", "", "", "Accept-Encoding"},
+		"gzip":                              {"gzip:", "gzip, br", "gzip", "Accept-Encoding"},
+		"gzip without Accept-Encoding":      {"gzip:", "-", "gzip", "Accept-Encoding"},
+		"not accepted":                      {"gzip:", "br", "", "Accept-Encoding"},
+		"refused":                           {"gzip:", "gzip;q=0, *", "", "Accept-Encoding"},
+		"anything":                          {"gzip:", "*", "gzip", "Accept-Encoding"},
+		"brotli":                            {"brotli:", "gzip, br", "br", "Accept-Encoding"},
+		"no brotli without Accept-Encoding": {"brotli:", "-", "", "Accept-Encoding"},
+		"zstd":                              {"zstd:", "zstd", "zstd", "Accept-Encoding"},
+		"server order breaks ties":          {"compress:", "gzip, br, zstd", "zstd", "Accept-Encoding"},
+		"client q-values win":               {"compress:", "gzip;q=0.9, br;q=0.8, zstd;q=0.5", "gzip", "Accept-Encoding"},
+		"explicit coding list":              {"compress:br,gzip", "gzip, br, zstd", "br", "Accept-Encoding"},
+		"compress defaults to gzip":         {"compress:", "-", "gzip", "Accept-Encoding"},
+		"empty Accept-Encoding":             {"compress:", "", "", "Accept-Encoding"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := site(t, 0, func(r *router.Request) {
@@ -163,19 +163,19 @@ func TestCompression(t *testing.T) {
 				t.Errorf("%d bytes decoded, want 30000", len(body))
 			}
 			if head.Get("Content-Encoding") != tt.want || head.Get("Vary") != tt.vary {
-				t.Errorf("head %v, want encoding %q", head, tt.want)
+				t.Errorf("headers %v, want encoding %q", head, tt.want)
 			}
 			if tt.want != "" && (head["Content-Length"] != nil || head.Get("Etag") != `W/"tag"` || size > 3000) {
-				t.Errorf("head %v with %d bytes: the length is the old one, or the tag", head, size)
+				t.Errorf("headers %v with %d bytes, want a compressed body, no Content-Length and a weak ETag", head, size)
 			}
 			if tt.want == "" && (head.Get("Content-Length") != "30000" || head.Get("Etag") != `"tag"`) {
-				t.Errorf("head %v, want it untouched", head)
+				t.Errorf("headers %v, want it untouched", head)
 			}
 		})
 	}
 }
 
-// What is compressed, is a part, must not be touched, or is nothing, stays as it is.
+// Encoded, partial, no-transform and empty responses are not compressed.
 func TestNotCompressed(t *testing.T) {
 	for name, handler := range map[string]func(*router.Request){
 		"encoded already": func(r *router.Request) {
@@ -183,7 +183,7 @@ func TestNotCompressed(t *testing.T) {
 			r.Header().Set("Content-Encoding", "br")
 			io.WriteString(r, "x")
 		},
-		"a part": func(r *router.Request) { r.Head(206, ""); io.WriteString(r, "x") },
+		"partial content": func(r *router.Request) { r.Head(206, ""); io.WriteString(r, "x") },
 		"no-transform": func(r *router.Request) {
 			r.Head(200, "")
 			r.Header().Set("Cache-Control", "public, no-transform")
@@ -199,7 +199,7 @@ func TestNotCompressed(t *testing.T) {
 	}
 }
 
-// gzip: then fixcl: sends the length of what is sent, and what cachestore-like filters see depends on their place.
+// fixcl: after gzip: sets Content-Length to the compressed size.
 func TestOrderAroundCompression(t *testing.T) {
 	got := ask(site(t, 0, piecesOf(200, strings.Repeat("a", 5000)), "route-run = gzip:", "route-run = fixcl:"), "GET", "/")
 	if size := got.Header().Get("Content-Length"); size != fmt.Sprint(got.Body.Len()) || got.Body.Len() > 500 {
@@ -211,7 +211,7 @@ func TestLimit(t *testing.T) {
 	long := strings.Repeat("x", 200)
 	got := ask(site(t, 100, piecesOf(200, long[:90], long[90:]), "route-run = chunked:", "route-run = fixcl:"), "GET", "/")
 	if got.Body.String() != long || got.Header()["Content-Length"] != nil {
-		t.Errorf("fixcl beyond its limit: %d bytes, head %v", got.Body.Len(), got.Header())
+		t.Errorf("fixcl beyond its limit: %d bytes, headers %v", got.Body.Len(), got.Header())
 	}
 	got = ask(site(t, 100, piecesOf(200, long[:90], long[90:]), "route-run = template:"), "GET", "/")
 	if got.Code != 500 || strings.Contains(got.Body.String(), "x") {
@@ -225,17 +225,17 @@ func TestToFile(t *testing.T) {
 	for name, tt := range map[string]struct {
 		handler func(*router.Request)
 		target  string
-		want    string // "-": no file
+		want    string // "-" means that no file is expected
 		status  int
 	}{
-		"200":         {piecesOf(200, "one ", "two"), "/a", "one two", 200},
-		"again":       {piecesOf(200, "new"), "/a2", "new", 200},
-		"404":         {piecesOf(404, "no"), "/b", "-", 404},
-		"empty":       {piecesOf(200, ""), "/c", "-", 200},
-		"climbing":    {piecesOf(200, "no"), "/?../../d", "-", 404},
-		"cut off":     {func(r *router.Request) { piecesOf(200, "half")(r); r.Abort(errors.New("lost")) }, "/e", "-", 200},
-		"a panic":     {func(r *router.Request) { piecesOf(200, "half")(r); panic("bug") }, "/f", "-", 200},
-		"no such dir": {piecesOf(200, "sent all the same"), "/none/x", "-", 200},
+		"200":            {piecesOf(200, "one ", "two"), "/a", "one two", 200},
+		"again":          {piecesOf(200, "new"), "/a2", "new", 200},
+		"404":            {piecesOf(404, "no"), "/b", "-", 404},
+		"empty":          {piecesOf(200, ""), "/c", "-", 200},
+		"path traversal": {piecesOf(200, "no"), "/?../../d", "-", 404},
+		"aborted":        {func(r *router.Request) { piecesOf(200, "half")(r); r.Abort(errors.New("lost")) }, "/e", "-", 200},
+		"a panic":        {func(r *router.Request) { piecesOf(200, "half")(r); panic("bug") }, "/f", "-", 200},
+		"no such dir":    {piecesOf(200, "sent all the same"), "/none/x", "-", 200},
 	} {
 		t.Run(name, func(t *testing.T) {
 			func() {
@@ -267,19 +267,19 @@ func TestToFile(t *testing.T) {
 	}
 }
 
-// Who reads the file later does not know that it is compressed, unless the rule says that it is to be.
+// Readers of the file cannot know its encoding, so an encoded body is saved only if the rule declares that encoding.
 func TestToFileByCoding(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rules  []string
-		server string // the Content-Encoding of its answer
+		server string // Content-Encoding set by the handler
 		want   string
 	}{
-		"plain":                    {[]string{"tofile:filename=%s"}, "", "body"},
-		"a server that compresses": {[]string{"tofile:filename=%s"}, "br", ""},
-		"compressed before":        {[]string{"gzip:", "tofile:filename=%s"}, "", ""},
-		"compressed behind":        {[]string{"tofile:filename=%s", "gzip:"}, "", "body"},
-		"as the rule wants it":     {[]string{"tofile:filename=%s,content_encoding=br"}, "br", "body"},
-		"another one":              {[]string{"tofile:filename=%s,content_encoding=br"}, "", ""},
+		"plain":                           {[]string{"tofile:filename=%s"}, "", "body"},
+		"a server that compresses":        {[]string{"tofile:filename=%s"}, "br", ""},
+		"compressed by an earlier filter": {[]string{"gzip:", "tofile:filename=%s"}, "", ""},
+		"compressed by a later filter":    {[]string{"tofile:filename=%s", "gzip:"}, "", "body"},
+		"encoding matches rule":           {[]string{"tofile:filename=%s,content_encoding=br"}, "br", "body"},
+		"encoding differs from rule":      {[]string{"tofile:filename=%s,content_encoding=br"}, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "f")
@@ -302,30 +302,30 @@ func TestToFileByCoding(t *testing.T) {
 	}
 }
 
-// An error rule answers in the handler's place, and its answer passes the filters as any other.
+// A response written by an error rule passes through the filters like any other.
 func TestErrorRulesPassFilters(t *testing.T) {
 	h := site(t, 0, piecesOf(404, "no"), "route-run = toupper:", "route-run = fixcl:", "error-route-run = send:page", "error-route-run = break:")
 	if got := ask(h, "GET", "/"); got.Code != 404 || got.Body.String() != "PAGE" || got.Header().Get("Content-Length") != "4" {
-		t.Errorf("answer %d %v %q, want 404 PAGE", got.Code, got.Header(), got.Body)
+		t.Errorf("response %d %v %q, want 404 PAGE", got.Code, got.Header(), got.Body)
 	}
 }
 
-// A handler that fails while a filter holds everything back still gets a whole answer out, with the right status.
+// If a handler aborts while the body is buffered, the client still gets a complete error response.
 func TestAbortWhileHeld(t *testing.T) {
 	h := site(t, 0, func(r *router.Request) {
 		piecesOf(200, "half")(r)
 		r.Abort(&router.Error{Status: 502, Err: errors.New("lost")})
 	}, "route-run = fixcl:")
 	if got := ask(h, "GET", "/"); got.Code != 502 || got.Body.String() != "Bad Gateway" {
-		t.Errorf("answer %d %q, want 502", got.Code, got.Body)
+		t.Errorf("response %d %q, want 502", got.Code, got.Body)
 	}
 }
 
 func TestMistakes(t *testing.T) {
 	for action, want := range map[string]string{
-		"tofile:":       "it needs filename=",
-		"compress:lzw":  `there is no coding "lzw"`,
-		"tofile:mode=1": "it needs filename=",
+		"tofile:":       "missing filename=",
+		"compress:lzw":  `unknown content coding "lzw"`,
+		"tofile:mode=1": "missing filename=",
 	} {
 		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "a.ini:1"}}, router.Core().With(Menu(0)), quiet)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -334,7 +334,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// Whatever is written in whatever pieces comes out again.
+// A body written in arbitrary chunks decompresses to the original.
 func FuzzRoundTrip(f *testing.F) {
 	f.Add([]byte("hello"), uint8(2), uint8(0))
 	f.Add(bytes.Repeat([]byte("ab"), 5000), uint8(77), uint8(2))
@@ -356,12 +356,12 @@ func FuzzRoundTrip(f *testing.F) {
 	})
 }
 
-// A server that is asked for the head alone tells a length and sends nothing: there is nothing to count.
+// A response to HEAD has a Content-Length but no body, so the filters must not recompute the length.
 func TestLengthOfHeads(t *testing.T) {
 	for _, tt := range []struct{ rule, text, want string }{
 		{"fixcl:", "", "5"},
 		{"forcecl:", "", "5"},
-		{"template:", "", ""}, // it is that of the text before
+		{"template:", "", ""}, // the length is that of the unexpanded body
 		{"fixcl:", "more", "4"},
 		{"template:", "more", "4"},
 	} {
@@ -371,7 +371,7 @@ func TestLengthOfHeads(t *testing.T) {
 			io.WriteString(r, tt.text)
 		}, "route-run = "+tt.rule)
 		if got := ask(site, "HEAD", "/").Header().Get("Content-Length"); got != tt.want {
-			t.Errorf("%s of %q: HEAD is answered with the length %q, want %q", tt.rule, tt.text, got, tt.want)
+			t.Errorf("%s of %q: HEAD response has Content-Length %q, want %q", tt.rule, tt.text, got, tt.want)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (s byteSet) inverted() byteSet {
 	return s
 }
 
-// folded has both cases of each letter; only ASCII letters have two.
+// folded returns the set with both cases of each ASCII letter that it contains.
 func (s byteSet) folded() byteSet {
 	for c := 'a'; c <= 'z'; c++ {
 		either := s[c] || s[c-0x20]
@@ -38,7 +38,7 @@ func (s byteSet) folded() byteSet {
 	return s
 }
 
-// single is the only byte of a set that has one.
+// single returns the set's only byte, if it has exactly one.
 func (s *byteSet) single() (c byte, one bool) {
 	for i, in := range s {
 		if in && one {
@@ -60,7 +60,7 @@ func wordBytes() byteSet {
 	return digitBytes().with('a', 'z').with('A', 'Z').with('_', '_')
 }
 
-// classEscape reads the escapes that stand for a set; upper case is the rest.
+// classEscape returns the set for an escape such as \d or \w. The upper-case form is the complement.
 func classEscape(c byte) (set byteSet, ok bool) {
 	switch c {
 	case 'd', 'D':
@@ -82,7 +82,7 @@ func classEscape(c byte) (set byteSet, ok bool) {
 	return set, true
 }
 
-// posixSet is what [:name:] stands for inside a class.
+// posixSet returns the set for the POSIX class [:name:].
 func posixSet(name string) (byteSet, bool) {
 	lower, upper := byteSet{}.with('a', 'z'), byteSet{}.with('A', 'Z')
 	graph := byteSet{}.with('!', '~')

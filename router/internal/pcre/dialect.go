@@ -5,17 +5,17 @@ import (
 	"strings"
 )
 
-// dialect writes a pattern for one engine. Bytes above 127 become the private characters U+E080 to U+E0FF:
-// these are no letters, have no other case, and keep their order.
+// patternWriter renders a syntax tree in the syntax of one engine. Bytes above 127 are mapped to the private-use
+// characters U+E080 to U+E0FF, which are not letters, have no case, and keep their order.
 type dialect struct {
-	re2 bool // package regexp; else regexp2
+	re2 bool // write for package regexp rather than regexp2
 	out strings.Builder
 
-	backtracks bool // the pattern needs an engine that backtracks
-	newline    bool // a line feed at the end of the text matters, in a way that package regexp cannot say
+	backtracks bool // the pattern needs a backtracking engine
+	newline    bool // the pattern treats a final newline in a way that package regexp cannot express
 }
 
-// private is the character that stands for a byte.
+// byteToRune returns the character that represents a byte in engine input.
 func private(c byte) rune {
 	if c < 0x80 {
 		return rune(c)
@@ -69,8 +69,8 @@ func (d *dialect) around(open string, n *node) {
 	d.out.WriteString(")")
 }
 
-// edge writes what matches between two bytes. Texts that end in a line feed never reach package regexp when
-// that matters, so there it need not know about them.
+// anchor writes a zero-width assertion. The form for package regexp ignores final newlines, because such text is
+// matched by the backtracking engine.
 func (d *dialect) edge(kind nodeKind) {
 	d.newline = d.newline || kind == kindDollar || kind == kindLineStart || kind == kindLineEnd
 	switch kind {
@@ -117,7 +117,7 @@ func (d *dialect) set(set *byteSet) {
 			continue
 		}
 		from := c
-		for c < 255 && set[c+1] && c+1 != 0x80 { // the two halves are apart in the engine's alphabet
+		for c < 255 && set[c+1] && c+1 != 0x80 { // ASCII and non-ASCII bytes map to separate rune ranges
 			c++
 		}
 		ranges = append(ranges, [2]byte{byte(from), byte(c)})

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// class reads [...].
+// class parses a character class: [...].
 func (p *patternParser) class(fold bool) (*node, error) {
 	p.pos++
 	var set byteSet
@@ -15,7 +15,7 @@ func (p *patternParser) class(fold bool) (*node, error) {
 	for first := true; ; first = false {
 		switch {
 		case p.pos >= len(p.src):
-			return nil, errors.New("a [ is not closed")
+			return nil, errors.New("missing closing ]")
 		case p.quoted && p.accept(`\E`):
 			p.quoted = false
 			continue
@@ -47,32 +47,32 @@ func (p *patternParser) class(fold bool) (*node, error) {
 		case err != nil:
 			return nil, err
 		case !single:
-			return nil, errors.New("a range ends in a set")
+			return nil, errors.New("character range ends in a class")
 		case to < from:
-			return nil, fmt.Errorf("the range %q-%q is the wrong way round", from, to)
+			return nil, fmt.Errorf("character range %q-%q is out of order", from, to)
 		}
 		set = set.with(from, to)
 	}
 }
 
-// rangeFollows: a hyphen that is not the last in its class.
+// rangeFollows reports whether the next byte is a hyphen that forms a range, rather than the last member of the class.
 func (p *patternParser) rangeFollows() bool {
 	rest := p.src[p.pos:]
 	return !p.quoted && len(rest) > 1 && rest[0] == '-' && rest[1] != ']'
 }
 
-// member reads one member of a class: a set, or a single byte, which may begin a range.
+// classMember parses one member of a character class: a set, or a single byte that may start a range.
 func (p *patternParser) member() (set byteSet, c byte, single bool, err error) {
 	one := func(c byte) (byteSet, byte, bool, error) { return byteSet{}.with(c, c), c, true, nil }
 	rest := p.src[p.pos:]
 	switch {
 	case rest == "":
-		return set, 0, false, errors.New("a [ is not closed")
+		return set, 0, false, errors.New("missing closing ]")
 	case p.quoted || rest[0] != '\\' && rest[0] != '[':
 		p.pos++
 		return one(rest[0])
 	case strings.HasPrefix(rest, "[.") || strings.HasPrefix(rest, "[="):
-		return set, 0, false, errors.New("[. and [= are not known here")
+		return set, 0, false, errors.New("POSIX collating elements [. and [= are not supported")
 	case rest[0] == '[':
 		name, ok := posixName(rest)
 		if !ok {
@@ -82,14 +82,14 @@ func (p *patternParser) member() (set byteSet, c byte, single bool, err error) {
 		p.pos += len(name) + 4
 		set, ok = posixSet(strings.TrimPrefix(name, "^"))
 		if !ok {
-			return set, 0, false, fmt.Errorf("there is no class [:%s:]", name)
+			return set, 0, false, fmt.Errorf("unknown POSIX class [:%s:]", name)
 		}
 		if strings.HasPrefix(name, "^") {
 			set = set.inverted()
 		}
 		return set, 0, false, nil
 	case len(rest) == 1:
-		return set, 0, false, errors.New(`a \ ends the expression`)
+		return set, 0, false, errors.New(`trailing backslash`)
 	}
 	if set, ok := classEscape(rest[1]); ok {
 		p.pos += 2
@@ -102,7 +102,7 @@ func (p *patternParser) member() (set byteSet, c byte, single bool, err error) {
 	p.pos++
 	c, ok, err := p.byteEscape()
 	if err == nil && !ok {
-		err = fmt.Errorf(`\%c is not known inside [ ]`, rest[1])
+		err = fmt.Errorf(`\%c is not supported in a character class`, rest[1])
 	}
 	if err != nil {
 		return set, 0, false, err
@@ -110,7 +110,7 @@ func (p *patternParser) member() (set byteSet, c byte, single bool, err error) {
 	return one(c)
 }
 
-// posixName finds name in [:name:].
+// posixName returns the name in a leading [:name:].
 func posixName(text string) (string, bool) {
 	if !strings.HasPrefix(text, "[:") {
 		return "", false
@@ -119,11 +119,11 @@ func posixName(text string) (string, bool) {
 	return name, ok && !strings.ContainsAny(name, `]\[`)
 }
 
-// escape reads a backslash outside of classes.
+// escape parses a backslash escape outside a character class.
 func (p *patternParser) escape(fold bool) (*node, error) {
 	p.pos++
 	if p.pos == len(p.src) {
-		return nil, errors.New(`a \ ends the expression`)
+		return nil, errors.New(`trailing backslash`)
 	}
 	c := p.src[p.pos]
 	if set, ok := classEscape(c); ok {
@@ -165,7 +165,7 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 	}
 	b, ok, err := p.byteEscape()
 	if err == nil && !ok {
-		err = fmt.Errorf(`\%c is not known here`, c)
+		err = fmt.Errorf(`\%c is not supported`, c)
 	}
 	if err != nil {
 		return nil, err
@@ -173,7 +173,7 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 	return byteNode(b, fold), nil
 }
 
-// anyNewline is \R.
+// anyNewline returns the syntax tree of \R, which matches any newline sequence.
 func anyNewline() *node {
 	crlf := &node{kind: kindSequence, kids: []*node{byteNode('\r', false), byteNode('\n', false)}}
 	single := &node{kind: kindSet, set: byteSet{}.with('\n', '\r').with(0x85, 0x85)}
@@ -186,11 +186,11 @@ func (p *patternParser) numbered(n int, fold bool) *node {
 	return back
 }
 
-// reference reads \g1 \g{1} \g{-1} \g{name} \k<name> \k'name' \k{name}.
+// reference parses the backreferences \g1, \g{1}, \g{-1}, \g{name}, \k<name>, \k'name' and \k{name}.
 func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
 	ends := map[byte]byte{'{': '}', '<': '>', '\'': '\''}
 	if p.pos == len(p.src) {
-		return nil, fmt.Errorf(`\%c needs a group`, letter)
+		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
 	end, ok := ends[p.src[p.pos]]
 	switch {
@@ -198,7 +198,7 @@ func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
 		p.pos++
 		return p.numbered(int(p.src[p.pos-1]-'0'), fold), nil
 	case !ok, letter == 'g' && end != '}':
-		return nil, fmt.Errorf(`\%c needs a group`, letter)
+		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
 	p.pos++
 	name, err := p.until(end)
@@ -212,12 +212,12 @@ func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
 		return p.numbered(n, fold), nil
 	}
 	if name == "" {
-		return nil, fmt.Errorf(`\%c needs a group`, letter)
+		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
 	return p.back(name, fold), nil
 }
 
-// byteEscape reads, behind the backslash, an escape that stands for one byte.
+// byteEscape parses an escape that denotes a single byte. The backslash is already consumed.
 func (p *patternParser) byteEscape() (c byte, ok bool, err error) {
 	c = p.src[p.pos]
 	p.pos++
@@ -262,7 +262,7 @@ func (p *patternParser) byteEscape() (c byte, ok bool, err error) {
 	return c, true, nil
 }
 
-// number reads up to most digits, or {digits}.
+// number parses a numeric escape of up to maxDigits digits, or {digits}.
 func (p *patternParser) number(base, most int) (byte, bool, error) {
 	var digits string
 	if p.accept("{") {
@@ -275,13 +275,13 @@ func (p *patternParser) number(base, most int) (byte, bool, error) {
 			digits += p.src[p.pos : p.pos+1]
 			p.pos++
 		}
-		if digits == "" { // \x alone is a zero byte
+		if digits == "" { // \x without digits is a zero byte
 			return 0, true, nil
 		}
 	}
 	n, err := strconv.ParseUint(digits, base, 8)
 	if err != nil {
-		return 0, false, fmt.Errorf("%q is not a byte", digits)
+		return 0, false, fmt.Errorf("%q is not a byte value", digits)
 	}
 	return byte(n), true, nil
 }

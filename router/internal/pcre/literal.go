@@ -2,15 +2,15 @@ package pcre
 
 import "strings"
 
-// literal is a pattern that is a text, perhaps bound to an end: ^/api/, \.php$, ^/$. Most patterns of most files are.
-// It is looked for without an engine.
+// literalPattern is a fixed string with optional anchors, such as ^/api/, \.php$ or ^/$. Most patterns in real
+// configurations have this form, and are matched without a regexp engine.
 type literal struct {
 	text  string
-	start bool // at the start of the text
+	start bool // anchored at the start of the text
 	end   nodeKind
 }
 
-// literalOf is nil when the pattern is more than that.
+// literalOf returns p as a literalPattern, or nil if it is not one.
 func literalOf(p *pattern) *literal {
 	kids := []*node{p.root}
 	if p.root.kind == kindSequence {
@@ -35,7 +35,7 @@ func literalOf(p *pattern) *literal {
 	return l
 }
 
-// index is where it begins in text, or -1.
+// index returns the position of the first match in text, or -1.
 func (l *literal) index(text string) int {
 	if l.end == kindDollar && strings.HasSuffix(text, "\n") {
 		if at := l.within(text[:len(text)-1]); at >= 0 {
@@ -45,7 +45,7 @@ func (l *literal) index(text string) int {
 	return l.within(text)
 }
 
-// within is index where the end of the text is its last byte.
+// indexStrict is like index, but does not let $ match before a final newline.
 func (l *literal) within(text string) int {
 	at := 0
 	switch {

@@ -7,52 +7,52 @@ import (
 	"strings"
 )
 
-// A pattern is a PCRE expression, read into a tree. Both engines get their text from that tree, so that they
-// agree with PCRE and with each other where their own dialects differ: what $ means, what . and \w match,
-// which letters are the same without case. Everything is about bytes, as in uWSGI, never about characters.
+// pattern is the syntax tree of a PCRE expression. The input of both engines is generated from this tree, so that they
+// agree with PCRE and with each other where their dialects differ: the meaning of $, . and \w, and case folding. As in
+// uWSGI, patterns match bytes rather than Unicode characters.
 type pattern struct {
 	root   *node
 	groups int
 }
 
-// node is a part of a pattern.
+// syntaxNode is a node of a pattern's syntax tree.
 type node struct {
 	kind nodeKind
-	set  byteSet // of kindSet
+	set  byteSet // for kindSet
 	kids []*node
-	min  int // of kindRepeat
-	max  int // of kindRepeat; -1 is no limit
+	min  int // for kindRepeat
+	max  int // for kindRepeat; -1 means unbounded
 	lazy bool
-	not  bool // of kindAhead and kindBehind
-	fold bool // of kindBack: without case
-	n    int  // of kindBack: the group
+	not  bool // for kindLookahead and kindLookbehind: negative assertion
+	fold bool // for kindBackref: ignore case
+	n    int  // for kindBackref: group number
 }
 
 type nodeKind int
 
 const (
-	kindSet       nodeKind = iota // one byte of a set
-	kindSequence                  // kids one after the other
-	kindChoice                    // one of kids, the first that fits
-	kindRepeat                    // kids[0], min to max times
-	kindCapture                   // kids[0], remembered
-	kindAtomic                    // kids[0], never tried again
-	kindAhead                     // kids[0] follows, or does not
-	kindBehind                    // kids[0] comes before, or does not
-	kindBack                      // what group n found
-	kindStart                     // start of the text
-	kindEnd                       // end of the text
-	kindDollar                    // end of the text, or before a line feed that ends it
-	kindLineStart                 // start of a line
-	kindLineEnd                   // end of a line
-	kindEdge                      // edge of a word
-	kindNoEdge                    // inside or outside of a word
+	kindSet       nodeKind = iota // one byte from set
+	kindSequence                  // concatenation of children
+	kindChoice                    // alternation; the first matching child wins
+	kindRepeat                    // children[0], repeated min to max times
+	kindCapture                   // capture group
+	kindAtomic                    // atomic group: no backtracking into it
+	kindAhead                     // (?=...) or (?!...)
+	kindBehind                    // (?<=...) or (?<!...)
+	kindBack                      // backreference to group n
+	kindStart                     // start of text
+	kindEnd                       // end of text
+	kindDollar                    // end of text, or before a final newline
+	kindLineStart                 // start of line
+	kindLineEnd                   // end of line
+	kindEdge                      // \b
+	kindNoEdge                    // \B
 )
 
-// deepest is how far groups may stand in each other, as in PCRE2.
+// maxGroupDepth is the maximum nesting depth of groups, as in PCRE2.
 const deepest = 250
 
-// patternParser reads a PCRE pattern.
+// patternParser is a recursive-descent parser for PCRE syntax.
 type patternParser struct {
 	src    string
 	pos    int
@@ -65,10 +65,10 @@ type patternParser struct {
 
 type backReference struct {
 	at   *node
-	name string // "" when at.n says it
+	name string // empty for a numbered reference
 }
 
-// patternFlags are (?imsx).
+// patternFlags holds the inline flags (?imsx).
 type patternFlags struct{ fold, lines, dotall, extended bool }
 
 func parsePattern(src string) (*pattern, error) {
@@ -78,20 +78,20 @@ func parsePattern(src string) (*pattern, error) {
 		return nil, fmt.Errorf("at byte %d: %w", p.pos, err)
 	}
 	if p.pos < len(src) {
-		return nil, fmt.Errorf("at byte %d: ) without (", p.pos)
+		return nil, fmt.Errorf("at byte %d: unmatched )", p.pos)
 	}
 	for _, b := range p.backs {
 		if b.name != "" {
 			b.at.n = p.names[b.name]
 		}
 		if b.at.n < 1 || b.at.n > p.groups {
-			return nil, errors.New("a back reference names a group that does not exist")
+			return nil, errors.New("backreference to a group that does not exist")
 		}
 	}
 	return &pattern{root: root, groups: p.groups}, nil
 }
 
-// choice reads alternatives up to the end of the group. Flags set inside last until there.
+// alternation parses alternatives up to the end of the enclosing group. Inline flags stay in effect until then.
 func (p *patternParser) choice(flags patternFlags) (*node, error) {
 	if p.depth++; p.depth > deepest {
 		return nil, errors.New("groups are nested too deeply")
@@ -124,7 +124,7 @@ func (p *patternParser) sequence(flags *patternFlags) (*node, error) {
 		if err != nil {
 			return nil, err
 		}
-		if item == nil { // a comment, blanks under (?x), or flags
+		if item == nil { // a comment, white space under (?x), or inline flags
 			continue
 		}
 		if item, err = p.repeat(item, *flags); err != nil {
@@ -135,7 +135,7 @@ func (p *patternParser) sequence(flags *patternFlags) (*node, error) {
 	return seq, nil
 }
 
-// atom reads one thing that may be repeated.
+// atom parses one element to which a quantifier can apply.
 func (p *patternParser) atom(flags *patternFlags) (*node, error) {
 	if p.quoted {
 		if p.accept(`\E`) {
@@ -143,7 +143,7 @@ func (p *patternParser) atom(flags *patternFlags) (*node, error) {
 			return nil, nil
 		}
 		last := p.literal(flags.fold)
-		p.quoted = !p.accept(`\E`) // a quantifier behind it is for this byte
+		p.quoted = !p.accept(`\E`) // a quantifier after \E applies to this byte
 		return last, nil
 	}
 	c := p.src[p.pos]
@@ -191,7 +191,7 @@ func pick[T any](first bool, a, b T) T {
 	return b
 }
 
-// literal is the next byte, whatever it is.
+// literal consumes the next byte as a literal.
 func (p *patternParser) literal(fold bool) *node {
 	c := p.src[p.pos]
 	p.pos++
@@ -222,17 +222,17 @@ func (p *patternParser) skipPast(c byte) {
 	}
 }
 
-// until reads up to end, which is used up.
+// readUntil returns the text before the next occurrence of end, and consumes both.
 func (p *patternParser) until(end byte) (string, error) {
 	text, _, ok := strings.Cut(p.src[p.pos:], string(end))
 	if !ok {
-		return "", fmt.Errorf("%q is missing", end)
+		return "", fmt.Errorf("missing %q", end)
 	}
 	p.pos += len(text) + 1
 	return text, nil
 }
 
-// repeat reads the quantifier behind item, if there is one.
+// repeat parses the optional quantifier after item.
 func (p *patternParser) repeat(item *node, flags patternFlags) (*node, error) {
 	for flags.extended && !p.quoted && p.pos < len(p.src) && strings.IndexByte(" \t\n\v\f\r", p.src[p.pos]) >= 0 {
 		p.pos++
@@ -267,7 +267,7 @@ func (p *patternParser) repeat(item *node, flags patternFlags) (*node, error) {
 	return r, nil
 }
 
-// counts reads {n}, {n,} or {n,m}; a brace that begins anything else is a literal.
+// repeatCounts parses {n}, {n,} or {n,m}. It returns false for any other text, in which case the brace is a literal.
 func (p *patternParser) counts(r *node) (bool, error) {
 	inner, _, ok := strings.Cut(p.src[p.pos+1:], "}")
 	if !ok {
@@ -279,17 +279,17 @@ func (p *patternParser) counts(r *node) (bool, error) {
 	}
 	var err error
 	if r.min, err = strconv.Atoi(least); err != nil || r.min > 65535 {
-		return false, errors.New("a count is too large")
+		return false, errors.New("repeat count is too large")
 	}
 	switch {
 	case !isRange:
 		r.max = r.min
 	case most != "":
 		if r.max, err = strconv.Atoi(most); err != nil || r.max > 65535 {
-			return false, errors.New("a count is too large")
+			return false, errors.New("repeat count is too large")
 		}
 		if r.max < r.min {
-			return false, fmt.Errorf("the counts of {%s} are the wrong way round", inner)
+			return false, fmt.Errorf("repeat counts in {%s} are out of order", inner)
 		}
 	}
 	p.pos += len(inner) + 2
@@ -300,7 +300,7 @@ func isDigits(text string) bool {
 	return text != "" && strings.Trim(text, "0123456789") == ""
 }
 
-// group reads what begins with a parenthesis.
+// group parses a construct that starts with "(".
 func (p *patternParser) group(flags *patternFlags) (*node, error) {
 	switch {
 	case p.accept("(?#"):
@@ -328,21 +328,21 @@ func (p *patternParser) group(flags *patternFlags) (*node, error) {
 	case p.accept("(?"):
 		return p.flags(flags)
 	case p.accept("(*"):
-		return nil, errors.New("verbs such as (*UTF8) are not known here")
+		return nil, errors.New("verbs such as (*UTF8) are not supported")
 	}
 	p.accept("(")
 	p.groups++
 	return p.inside(&node{kind: kindCapture}, *flags)
 }
 
-// inside reads up to the closing parenthesis.
+// groupBody parses the contents of a group and its closing parenthesis.
 func (p *patternParser) inside(group *node, flags patternFlags) (*node, error) {
 	kid, err := p.choice(flags)
 	if err != nil {
 		return nil, err
 	}
 	if !p.accept(")") {
-		return nil, errors.New("a ( is not closed")
+		return nil, errors.New("missing closing )")
 	}
 	group.kids = []*node{kid}
 	return group, nil
@@ -354,10 +354,10 @@ func (p *patternParser) named(end byte, flags patternFlags) (*node, error) {
 		return nil, err
 	}
 	if !isGroupName(name) {
-		return nil, fmt.Errorf("%q cannot name a group", name)
+		return nil, fmt.Errorf("invalid group name %q", name)
 	}
 	if p.names[name] != 0 {
-		return nil, fmt.Errorf("two groups are named %s", name)
+		return nil, fmt.Errorf("duplicate group name %s", name)
 	}
 	p.groups++
 	p.names[name] = p.groups
@@ -373,7 +373,7 @@ func isGroupName(name string) bool {
 	return name != ""
 }
 
-// flags reads (?i-s) and (?i-s:...).
+// flags parses inline flags: (?i-s) and (?i-s:...).
 func (p *patternParser) flags(flags *patternFlags) (*node, error) {
 	set, changed := true, *flags
 	for p.pos < len(p.src) {
@@ -396,13 +396,13 @@ func (p *patternParser) flags(flags *patternFlags) (*node, error) {
 		case ':':
 			return p.inside(&node{kind: kindSequence}, changed)
 		default:
-			return nil, fmt.Errorf("(?%c is not known here", c)
+			return nil, fmt.Errorf("(?%c is not supported", c)
 		}
 	}
-	return nil, errors.New("a ( is not closed")
+	return nil, errors.New("missing closing )")
 }
 
-// back refers to a group by its name.
+// backref returns a backreference node, whose group name is resolved after parsing.
 func (p *patternParser) back(name string, fold bool) *node {
 	n := &node{kind: kindBack, fold: fold}
 	p.backs = append(p.backs, backReference{n, name})

@@ -1,3 +1,5 @@
+// Package pcre matches regular expressions with the byte-oriented PCRE semantics that uWSGI uses. It translates each
+// pattern for the standard regexp package where possible, and for the backtracking regexp2 package otherwise.
 package pcre
 
 import (
@@ -11,29 +13,33 @@ import (
 	"github.com/dlclark/regexp2"
 )
 
-// A pattern that looks around or back may search this long, this often; only such patterns can need it.
+// The timeout and number of attempts for a match on the backtracking engine.
 //
-// The time is that on the wall, by a clock that a goroutine of regexp2 moves on. On a busy machine a search
-// of microseconds seems to take too long when it, or that goroutine, has to wait for a processor. Then it
-// succeeds when tried again; a bad pattern does not.
+// regexp2 measures wall time with a clock that its own goroutine advances. On a busy machine even a fast match can time
+// out while it, or that goroutine, waits for a CPU. Such a match succeeds when retried; a pathological pattern does
+// not.
 const (
 	regexTimeout  = 250 * time.Millisecond
 	regexAttempts = 4
 )
 
-var ErrTimeout = errors.New("the regular expression searched for too long")
+// ErrTimeout is returned when every attempt of a backtracking match timed out.
+var ErrTimeout = errors.New("regular expression match timed out")
 
-// Regexp is a pattern with PCRE's meaning. What is only a text is looked for as that. The rest runs on package regexp, whose time grows with the text and no
-// faster, unless the pattern looks around or back, or the text ends in a line feed and the pattern asks
-// whether it does.
+// Regexp is a compiled PCRE pattern. It is safe for concurrent use.
+//
+// A literal pattern uses plain string search. Other patterns run in linear time on package regexp, unless they need
+// backtracking (lookaround, backreferences or atomic groups), or the text ends in a newline and the pattern has an
+// anchor that is sensitive to it.
 type Regexp struct {
 	source  string
-	literal *literal        // nil when the pattern is more than a text
-	linear  *regexp.Regexp  // nil when the pattern is more than it can do
-	greedy  *regexp2.Regexp // nil when it is never needed
-	newline bool            // a line feed at the end is for the backtracking engine
+	literal *literal        // nil unless the pattern is a literal string
+	linear  *regexp.Regexp  // nil if package regexp cannot express the pattern
+	greedy  *regexp2.Regexp // nil if backtracking is never needed
+	newline bool            // text with a final newline needs the backtracking engine
 }
 
+// Compile parses a pattern in PCRE syntax. Unsupported constructs are an error.
 func Compile(source string) (*Regexp, error) {
 	p, err := parsePattern(source)
 	if err != nil {
@@ -47,19 +53,20 @@ func Compile(source string) (*Regexp, error) {
 	full.write(p.root)
 	x := &Regexp{source: source, newline: full.newline}
 	if !full.backtracks {
-		x.linear, _ = regexp.Compile(simple.out.String()) // fails for counts beyond 1000
+		x.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
 	}
 	if x.linear == nil || x.newline {
 		x.greedy, err = regexp2.Compile(full.out.String(), regexp2.None)
 		if err != nil {
-			return nil, fmt.Errorf("not understood: %w", err)
+			return nil, fmt.Errorf("unsupported pattern: %w", err)
 		}
 		x.greedy.MatchTimeout = regexTimeout
 	}
 	return x, nil
 }
 
-// Scratch is where a text is written in the engine's alphabet. What is found does not depend on it.
+// Scratch holds reusable buffers in which the input is transcoded for the engines. Their previous contents do not
+// affect the result. A Scratch must not be used concurrently.
 type Scratch struct {
 	Bytes *[]byte
 	Runes *[]rune
@@ -75,6 +82,7 @@ func (x *Regexp) backtracks(text string) bool {
 	return x.linear == nil || x.newline && strings.HasSuffix(text, "\n")
 }
 
+// Match reports whether text contains a match. The only possible error is ErrTimeout.
 func (x *Regexp) Match(text string, w Scratch) (bool, error) {
 	if x.literal != nil {
 		return x.literal.index(text) >= 0, nil
@@ -89,7 +97,7 @@ func (x *Regexp) Match(text string, w Scratch) (bool, error) {
 	return x.linear.Match(w.privateBytes(text)), nil
 }
 
-// patiently searches until it is clear that the pattern, not the machine, is slow.
+// retryOnTimeout calls search up to regexAttempts times, to distinguish a slow pattern from a busy machine.
 func patiently[T any](search func() (T, error)) (found T, err error) {
 	for range regexAttempts {
 		if found, err = search(); err == nil {
@@ -99,7 +107,8 @@ func patiently[T any](search func() (T, error)) (found T, err error) {
 	return found, ErrTimeout
 }
 
-// find gives the positions of the match and its groups, as package regexp does, or nil.
+// FindSubmatchIndex returns the byte index pairs of the first match and its groups, like package regexp, or nil if
+// there is no match. The only possible error is ErrTimeout.
 func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 	if x.literal != nil {
 		if at := x.literal.index(text); at >= 0 {
@@ -130,7 +139,7 @@ func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 	at := x.linear.FindSubmatchIndex(mapped)
 	for i, n := range at {
 		if n > 0 {
-			at[i] = utf8.RuneCount(mapped[:n]) // a character for each byte
+			at[i] = utf8.RuneCount(mapped[:n]) // each input byte was mapped to one rune
 		}
 	}
 	return at, nil
@@ -145,7 +154,7 @@ func isASCII(text string) bool {
 	return true
 }
 
-// privateBytes writes bytes as the characters that stand for them.
+// transcodeBytes returns text as UTF-8, with each byte mapped by byteToRune.
 func (w Scratch) privateBytes(text string) []byte {
 	start := len(*w.Bytes)
 	for i := range len(text) {

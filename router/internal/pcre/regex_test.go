@@ -9,7 +9,8 @@ import (
 	"github.com/dlclark/regexp2"
 )
 
-// groupsOf matches with the engine that Compile chose, and with the backtracking one: they must agree.
+// matchGroups returns the match and its groups. It fails the test if the engine that Compile chose disagrees with the
+// backtracking engine.
 func groupsOf(t *testing.T, source, text string) []string {
 	t.Helper()
 	x, err := Compile(source)
@@ -18,16 +19,16 @@ func groupsOf(t *testing.T, source, text string) []string {
 	}
 	at, err := x.FindSubmatchIndex(text, NewScratch())
 	if err != nil {
-		t.Fatalf("find(%q, %q): %v", source, text, err)
+		t.Fatalf("FindSubmatchIndex(%q, %q): %v", source, text, err)
 	}
 	is, err := x.Match(text, NewScratch())
 	if err != nil || is != (at != nil) {
-		t.Errorf("match(%q, %q) = %v, %v, but find gives %v", source, text, is, err, at)
+		t.Errorf("match(%q, %q) = %v, %v, but FindSubmatchIndex returned %v", source, text, is, err, at)
 	}
 	if other := backtracking(t, source); x.linear != nil || x.literal != nil {
 		again, err := other.FindSubmatchIndex(text, NewScratch())
 		if err != nil || !slices.Equal(at, again) {
-			t.Errorf("%q on %q: the engines say %v and %v (%v)", source, text, at, again, err)
+			t.Errorf("%q on %q: engines disagree: %v and %v (%v)", source, text, at, again, err)
 		}
 	}
 	if at == nil {
@@ -44,7 +45,7 @@ func groupsOf(t *testing.T, source, text string) []string {
 	return groups
 }
 
-// backtracking compiles a pattern for the engine that can do everything.
+// compileBacktracking compiles a pattern for the backtracking engine only.
 func backtracking(t testing.TB, source string) *Regexp {
 	t.Helper()
 	p, err := parsePattern(source)
@@ -63,7 +64,7 @@ func backtracking(t testing.TB, source string) *Regexp {
 
 var no = []string(nil)
 
-// regexTable is what patterns find: the match and its groups; no is none.
+// regexTable lists patterns and inputs with the expected match and groups.
 var regexTable = []struct {
 	pattern, text string
 	want          []string
@@ -74,7 +75,7 @@ var regexTable = []struct {
 	{"a(?i)b|c", "aB", []string{"aB"}},
 	{"a(?i)b|c", "C", []string{"C"}},
 	{"(?i:a)b", "AB", no},
-	{"(?i)é", "É", no}, // bytes have no case, characters do not exist
+	{"(?i)é", "É", no}, // matching is by byte, so only ASCII letters fold
 	{"^.$", "é", no},
 	{"^..$", "é", []string{"é"}},
 	{"^(.)(.)$", "é", []string{"é", "\xc3", "\xa9"}},
@@ -155,34 +156,34 @@ func TestRegex(t *testing.T) {
 
 func TestRegexMistakes(t *testing.T) {
 	for pattern, want := range map[string]string{
-		"(a":                       "a ( is not closed",
-		"a)":                       ") without (",
+		"(a":                       "missing closing )",
+		"a)":                       "unmatched )",
 		"*a":                       "nothing to repeat",
 		"a**":                      "nothing to repeat",
 		"a{2}{3}":                  "nothing to repeat",
-		"[[.a.]]":                  "[. and [= are not known",
-		"[a":                       "a [ is not closed",
-		"[b-a]":                    "wrong way round",
-		"a{3,1}":                   "wrong way round",
+		"[[.a.]]":                  "[. and [= are not supported",
+		"[a":                       "missing closing ]",
+		"[b-a]":                    "out of order",
+		"a{3,1}":                   "out of order",
 		"a{70000}":                 "too large",
-		`\`:                        "ends the expression",
-		`\y`:                       `\y is not known here`,
+		`\`:                        "trailing backslash",
+		`\y`:                       `\y is not supported`,
 		`\1`:                       "does not exist",
 		`(?P=x)`:                   "does not exist",
-		`\pL`:                      `\p is not known here`,
+		`\pL`:                      `\p is not supported`,
 		`\x{100}`:                  "is not a byte",
-		"(?R)":                     "(?R is not known here",
+		"(?R)":                     "(?R is not supported",
 		"(*UTF8)a":                 "verbs",
-		"[[:nope:]]":               "there is no class [:nope:]",
-		"(?<1a>x)":                 "cannot name a group",
-		"(?<a>x)(?<a>y)":           "two groups are named a",
+		"[[:nope:]]":               "unknown POSIX class [:nope:]",
+		"(?<1a>x)":                 "invalid group name",
+		"(?<a>x)(?<a>y)":           "duplicate group name a",
 		strings.Repeat("(", 300):   "nested too deeply",
-		`[\R]`:                     "not known inside",
-		`(?i`:                      "not closed",
+		`[\R]`:                     "not supported in a character class",
+		`(?i`:                      "missing closing )",
 		`\g`:                       "needs a group",
-		"[[:alpha:]-z](?#":         "is missing",
+		"[[:alpha:]-z](?#":         "missing '",
 		"a\\c":                     "needs a letter",
-		"(?'n>a)" + "[a-\\d](?<n>": "is missing",
+		"(?'n>a)" + "[a-\\d](?<n>": "missing '",
 	} {
 		_, err := Compile(pattern)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -191,7 +192,7 @@ func TestRegexMistakes(t *testing.T) {
 	}
 }
 
-// A client that knows a bad pattern can make one request slow, but not for long.
+// A pathological pattern can slow a request down only until the timeout.
 func TestRegexTimeout(t *testing.T) {
 	x, err := Compile(`(?=a)^(a+)+$`)
 	if err != nil {
@@ -206,7 +207,7 @@ func TestRegexTimeout(t *testing.T) {
 	}
 }
 
-// Patterns without lookaround run on package regexp, whatever their anchors are.
+// Patterns without lookaround run on package regexp, regardless of their anchors.
 func TestLinearWhenPossible(t *testing.T) {
 	for pattern, want := range map[string]bool{`^/(.*)$`: true, `(?i)^/a\sb$`: true, `(?m)^a`: true, `\Aa+\Z`: true, `(?=a)`: false, `(a)\1`: false, `a++`: false} {
 		x, err := Compile(pattern)
@@ -216,7 +217,7 @@ func TestLinearWhenPossible(t *testing.T) {
 	}
 }
 
-// The two engines agree, and neither of them knows a pattern that the other refuses.
+// Both engines accept the same patterns and agree on the result.
 func FuzzRegex(f *testing.F) {
 	f.Add(`^/(.*)$`, "/a\n")
 	f.Add(`(?i)[^a-c\d]\b(x|y)*?$`, "Aéxy")
@@ -240,12 +241,12 @@ func FuzzRegex(f *testing.F) {
 		}
 		again, err := backtracking(t, source).Match(text, NewScratch())
 		if err == nil && is != again {
-			t.Errorf("%q on %q: the engines say %v and %v", source, text, is, again)
+			t.Errorf("%q on %q: engines disagree: %v and %v", source, text, is, again)
 		}
 	})
 }
 
-// What is only a text is looked for without an engine.
+// Literal patterns are matched without a regexp engine.
 func TestLiteralPatterns(t *testing.T) {
 	for pattern, want := range map[string]bool{
 		`^/api/`: true, `\.php$`: true, `^/$`: true, `bot`: true, ``: true, `\Q.*\E`: true, `^/[a]\z`: true,

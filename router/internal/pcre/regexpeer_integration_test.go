@@ -16,8 +16,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// perl runs Perl, whose expressions PCRE copies, on pairs of a pattern and a text, and gives the positions of
-// each match and its groups, as package regexp does.
+// perl matches pattern-text pairs with Perl, whose syntax PCRE follows. It returns the index pairs of each match and
+// its groups, like package regexp.
 func perl(t *testing.T, pairs [][2]string) [][]int {
 	t.Helper()
 	testenv.Program(t, "perl")
@@ -44,7 +44,7 @@ func perl(t *testing.T, pairs [][2]string) [][]int {
 		all = append(all, at)
 	}
 	if len(all) != len(pairs) {
-		t.Fatalf("perl answered %d of %d", len(all), len(pairs))
+		t.Fatalf("perl returned %d results, want %d", len(all), len(pairs))
 	}
 	return all
 }
@@ -65,7 +65,7 @@ func TestRegexAsPerl(t *testing.T) {
 	compareWithPerl(t, pairs)
 }
 
-// Patterns that nobody would write.
+// Randomly generated patterns match as they do in Perl.
 func TestRandomRegexAsPerl(t *testing.T) {
 	random := rand.New(rand.NewPCG(7, 9))
 	var pairs [][2]string
@@ -92,7 +92,7 @@ func randomPattern(random *rand.Rand, depth int) string {
 		if depth > 0 && random.IntN(3) == 0 {
 			open := []string{"(", "(?:", "(?i:", "(?s:", "(?m:", "(?=", "(?!", "(?>"}[random.IntN(8)]
 			inner := randomPattern(random, depth-1)
-			if open == "(?!" { // Perl remembers groups from where nothing matched, PCRE does not
+			if open == "(?!" { // Perl keeps captures from a failed lookahead; PCRE does not
 				inner = strings.ReplaceAll(strings.ReplaceAll(inner, "(", "(?:"), "(?:?", "(?")
 			}
 			atom = open + inner + ")"
@@ -127,7 +127,7 @@ func compareWithPerl(t *testing.T, pairs [][2]string) {
 		if got != nil {
 			matches++
 		}
-		// Perl leaves out the last groups when they are unset.
+		// Perl omits trailing groups that are unset.
 		trim := func(at []int) []int {
 			for len(at) > 2 && at[len(at)-1] < 0 {
 				at = at[:len(at)-2]
@@ -139,6 +139,6 @@ func compareWithPerl(t *testing.T, pairs [][2]string) {
 		}
 	}
 	if matches < len(pairs)/10 {
-		t.Errorf("only %d of %d match: nothing was compared", matches, len(pairs))
+		t.Errorf("only %d of %d pairs match, too few for a meaningful comparison", matches, len(pairs))
 	}
 }

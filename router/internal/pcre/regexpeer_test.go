@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// subjectTexts are held against every pattern.
+// subjectTexts are the inputs matched against every pattern.
 var subjectTexts = []string{
 	"", "/", "\n", "/a", "/abc", "/ABC", "/abc\n", "/abc\n\n", "a\nb\nc", "/a b", "/a\tb", "/aab", "/aa/bb/bb/aa", "/admin", "/admin/x", "/user",
 	"/a%20b?x=1", "a=12&b", "/a/mid/b", "mid", "amid", "/x/1/2/3", "/x/1", "/cgi/q.sh", "/get/key", "/set/key/value/more", "/3", "/33",
@@ -25,7 +25,7 @@ func corpus(t *testing.T) []string {
 	return strings.Split(strings.TrimSpace(string(text)), "\n")
 }
 
-// Every pattern of the conformance cases, on every text: both engines find the same.
+// Both engines give the same result for every pattern of the conformance tests, on every input.
 func TestEnginesAgree(t *testing.T) {
 	for _, pattern := range corpus(t) {
 		for _, text := range subjectTexts {
@@ -34,8 +34,7 @@ func TestEnginesAgree(t *testing.T) {
 	}
 }
 
-// What makes backtracking engines search for years is cut off, on either engine, and soon where there is no
-// need to backtrack.
+// Patterns with catastrophic backtracking finish quickly on the linear engine, and time out on the backtracking engine.
 func TestExplodingPatterns(t *testing.T) {
 	for i, tt := range []struct{ pattern, text string }{
 		{`^(a+)+$`, strings.Repeat("a", 40) + "!"},
@@ -61,10 +60,10 @@ func TestExplodingPatterns(t *testing.T) {
 		if took := time.Since(begin); took > 10*time.Second {
 			t.Errorf("%q took %v without backtracking", tt.pattern, took)
 		}
-		if i > 4 { // one second each
+		if i > 4 { // each of the following cases takes a second
 			continue
 		}
-		// The same, where it must backtrack: a look-ahead that is always true.
+		// Force the backtracking engine with a lookahead that always succeeds.
 		x, err = Compile("(?=)" + tt.pattern)
 		if err != nil {
 			t.Fatal(err)
