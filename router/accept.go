@@ -5,8 +5,8 @@ import "strings"
 // EncodingQuality returns the q-value that an Accept-Encoding header assigns to a content coding, in thousandths; 0
 // means not acceptable (RFC 9110, section 12.5.3). present reports whether the request has the header. If it does not,
 // every coding is acceptable.
-func Quality(header string, given bool, coding string) int {
-	if !given {
+func Quality(header string, present bool, coding string) int {
+	if !present {
 		return 1000
 	}
 	star, q := -1, -1
@@ -15,9 +15,9 @@ func Quality(header string, given bool, coding string) int {
 		name = strings.TrimSpace(name)
 		switch {
 		case name == "*":
-			star = quality(params)
+			star = parseQValue(params)
 		case strings.EqualFold(name, coding), coding == "gzip" && strings.EqualFold(name, "x-gzip"):
-			q = max(q, quality(params))
+			q = max(q, parseQValue(params))
 		}
 	}
 	switch {
@@ -33,7 +33,7 @@ func Quality(header string, given bool, coding string) int {
 }
 
 // parseQValue parses the q parameter, as in ";q=0.5", in thousandths. A missing or invalid value counts as 1000.
-func quality(params string) int {
+func parseQValue(params string) int {
 	for param := range strings.SplitSeq(params, ";") {
 		name, value, ok := strings.Cut(param, "=")
 		if !ok || !strings.EqualFold(strings.TrimSpace(name), "q") {

@@ -6,7 +6,7 @@ import (
 	"unicode"
 )
 
-func TestQuality(t *testing.T) {
+func TestEncodingQuality(t *testing.T) {
 	for _, tt := range []struct {
 		header, coding string
 		want           int

@@ -12,7 +12,7 @@ import (
 )
 
 // nonMatchingRules has one rule of each kind, none of which matches sampleRequest.
-var passing = []string{
+var nonMatchingRules = []string{
 	"route = ^/other/(.*)$ addvar:X=$1",
 	"route = ^/nomatch$ addvar:X=$0",
 	"route = (?i)\\.(?:php|asp)$ return:404",
@@ -41,7 +41,7 @@ var passing = []string{
 	"route-if-not = equal:${REQUEST_METHOD};GET return:404",
 }
 
-func passingRequest() *http.Request {
+func sampleRequest() *http.Request {
 	req := httptest.NewRequest("GET", "/path?a=b", nil)
 	req.Header.Set("User-Agent", "curl/8.1")
 	req.Header.Set("Cookie", "user=me; other=1")
@@ -50,33 +50,33 @@ func passingRequest() *http.Request {
 }
 
 // discardWriter is a ResponseWriter that does not allocate.
-type nowhere struct{ head http.Header }
+type discardWriter struct{ header http.Header }
 
-func (n *nowhere) Header() http.Header               { return n.head }
-func (n *nowhere) WriteHeader(int)                   {}
-func (n *nowhere) Write(p []byte) (int, error)       { return len(p), nil }
-func (n *nowhere) WriteString(s string) (int, error) { return len(s), nil }
+func (n *discardWriter) Header() http.Header               { return n.header }
+func (n *discardWriter) WriteHeader(int)                   {}
+func (n *discardWriter) Write(p []byte) (int, error)       { return len(p), nil }
+func (n *discardWriter) WriteString(s string) (int, error) { return len(s), nil }
 
 // A rule that does not match does not allocate.
-func TestPassingRulesAllocateNothing(t *testing.T) {
+func TestNonMatchingRulesDoNotAllocate(t *testing.T) {
 	allocs := func(lines ...string) float64 {
-		site := compiledRouter(t, Core(), lines...)
-		req, w := passingRequest(), &nowhere{http.Header{}}
-		return testing.AllocsPerRun(200, func() { site.ServeHTTP(w, req) })
+		rt := mustCompile(t, Core(), lines...)
+		req, w := sampleRequest(), &discardWriter{http.Header{}}
+		return testing.AllocsPerRun(200, func() { rt.ServeHTTP(w, req) })
 	}
 	bare := allocs()
-	for _, line := range passing {
+	for _, line := range nonMatchingRules {
 		if got := allocs(line, line, line, line); got > bare {
 			t.Errorf("%q allocates %.0f times", line, (got-bare)/4)
 		}
 	}
-	if got := allocs(passing...); got > bare {
+	if got := allocs(nonMatchingRules...); got > bare {
 		t.Errorf("all of them together allocate %.0f times", got-bare)
 	}
 }
 
-func BenchmarkPassingRule(b *testing.B) {
-	for _, line := range passing {
+func BenchmarkNonMatchingRule(b *testing.B) {
+	for _, line := range nonMatchingRules {
 		b.Run(line[:min(len(line), 40)], func(b *testing.B) {
 			var lines []string
 			for range 10 {
@@ -92,7 +92,7 @@ func BenchmarkRules(b *testing.B) {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			var lines []string
 			for len(lines) < n {
-				lines = append(lines, passing[len(lines)%len(passing)])
+				lines = append(lines, nonMatchingRules[len(lines)%len(nonMatchingRules)])
 			}
 			benchRules(b, lines)
 		})
@@ -101,10 +101,10 @@ func BenchmarkRules(b *testing.B) {
 
 // benchRules measures the time per request.
 func benchRules(b *testing.B, lines []string) {
-	site := compiledRouter(b, Core(), lines...)
-	req, w := passingRequest(), &nowhere{http.Header{}}
+	rt := mustCompile(b, Core(), lines...)
+	req, w := sampleRequest(), &discardWriter{http.Header{}}
 	b.ReportAllocs()
 	for b.Loop() {
-		site.ServeHTTP(w, req)
+		rt.ServeHTTP(w, req)
 	}
 }

@@ -12,21 +12,21 @@ const (
 )
 
 // ruleChain is a compiled list of rules. It is immutable after compilation, so requests can run it concurrently.
-type chain struct {
-	rules  []compiled
-	labels map[string]int
-	offers []offer // in rule order
+type ruleChain struct {
+	rules     []compiledRule
+	labels    map[string]int
+	published []publishedValue // in rule order
 }
 
 // compiledRule is a rule whose test and action are combined into one function.
-type compiled struct {
+type compiledRule struct {
 	run   Action
 	where string
 }
 
 // run evaluates the rules in order. Capture groups last for one rule. If an action of another chain triggered this one,
 // its capture groups are restored afterwards.
-func (c *chain) run(r *Request) Verdict {
+func (c *ruleChain) run(r *Request) Verdict {
 	if len(c.rules) == 0 {
 		return Next
 	}
@@ -36,10 +36,10 @@ func (c *chain) run(r *Request) Verdict {
 	return verdict
 }
 
-func (c *chain) walk(r *Request) Verdict {
+func (c *ruleChain) walk(r *Request) Verdict {
 	for i := 0; i < len(c.rules); {
 		rule := &c.rules[i]
-		r.match, r.where, r.scratch = match{}, rule.where, r.scratch[:0]
+		r.match, r.where, r.scratch = regexpMatch{}, rule.where, r.scratch[:0]
 		switch v := rule.run(r); v {
 		case Next:
 			i++

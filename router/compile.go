@@ -13,14 +13,14 @@ import (
 )
 
 // ruleChains holds the compiled rules for each of the four phases of a request.
-type tables struct {
-	request  chain // runs before the handler
-	errors   chain // runs whenever a status is set, including 200
-	response chain // runs once, before the headers are sent
-	final    chain // runs after the response
+type ruleChains struct {
+	request  ruleChain // runs before the handler
+	errors   ruleChain // runs whenever a status is set, including 200
+	response ruleChain // runs once, before the headers are sent
+	final    ruleChain // runs after the response
 }
 
-func (t *tables) named(table string) *chain {
+func (t *ruleChains) byName(table string) *ruleChain {
 	switch table {
 	case "route":
 		return &t.request
@@ -35,66 +35,66 @@ func (t *tables) named(table string) *chain {
 }
 
 // compileRules compiles rules into a Router. Rules of the four chains may be interleaved.
-func compileRules(rules []Rule, menu Menu, log *slog.Logger) (*Router, error) {
+func compileRules(rules []Rule, registry Menu, log *slog.Logger) (*Router, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
 	}
-	t := &Router{log: log, host: host, handler: menu.Handler, modifier1: menu.Modifier1, modifier2: menu.Modifier2, troubled: menu.Troubled}
-	if t.handler == nil {
-		t.handler = NotFound
+	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.Troubled}
+	if rt.handler == nil {
+		rt.handler = NotFound
 	}
-	t.requests.New = func() any { return new(Request) }
+	rt.requests.New = func() any { return new(Request) }
 
-	var mistakes []error
+	var errs []error
 	for _, table := range []string{"route", "error-route", "response-route", "final-route"} {
-		mistakes = append(mistakes, t.compileTable(table, rules, &menu)...)
+		errs = append(errs, rt.compileChain(table, rules, &registry)...)
 	}
 	for _, rule := range rules {
-		if t.named(rule.Table) == nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: unknown rule chain %q", rule.Where, rule.Table))
+		if rt.byName(rule.Table) == nil {
+			errs = append(errs, fmt.Errorf("%s: unknown rule chain %q", rule.Where, rule.Table))
 		}
 	}
-	slices.Sort(t.unseen)
-	t.unseen = slices.Compact(t.unseen)
-	if len(mistakes) > 0 {
-		return nil, errors.Join(mistakes...)
+	slices.Sort(rt.strippedHeaders)
+	rt.strippedHeaders = slices.Compact(rt.strippedHeaders)
+	if len(errs) > 0 {
+		return nil, errors.Join(errs...)
 	}
-	return t, nil
+	return rt, nil
 }
 
-func (t *Router) compileTable(table string, rules []Rule, menu *Menu) (mistakes []error) {
-	c := t.named(table)
+func (rt *Router) compileChain(name string, rules []Rule, registry *Menu) (errs []error) {
+	c := rt.byName(name)
 	c.labels = map[string]int{}
-	var mine []Rule
+	var chainRules []Rule
 	for _, rule := range rules {
-		if rule.Table != table {
+		if rule.Table != name {
 			continue
 		}
 		// If a label is defined twice, the first definition wins, as in uWSGI's core/routing.c.
 		if _, twice := c.labels[rule.Test]; rule.Kind == Label && !twice {
-			c.labels[rule.Test] = len(mine)
+			c.labels[rule.Test] = len(chainRules)
 		}
-		mine = append(mine, rule)
+		chainRules = append(chainRules, rule)
 	}
-	for i, rule := range mine {
-		s := &Scope{menu: menu, chain: c, index: i, count: len(mine)}
+	for i, rule := range chainRules {
+		s := &Scope{registry: registry, chain: c, index: i, count: len(chainRules)}
 		run, err := s.compile(rule)
 		if err != nil {
-			mistakes = append(mistakes, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
+			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
 		}
 		for _, notice := range s.notices {
-			t.notices = append(t.notices, rule.Where+": "+rule.option()+": "+notice)
+			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+notice)
 		}
-		c.rules = append(c.rules, compiled{run, rule.Where})
-		if s.offered != nil {
-			c.offers = append(c.offers, offer{i, s.passes, s.offered})
+		c.rules = append(c.rules, compiledRule{run, rule.Where})
+		if s.published != nil {
+			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
-		t.unseen = append(t.unseen, s.unseen...)
-		t.onePath = t.onePath || s.onePath
-		t.ownCookies = t.ownCookies || s.ownCookies
+		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
+		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
+		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
-	return mistakes
+	return errs
 }
 
 // A RuleScope is the compile-time context of one rule, passed to its builders. It parses arguments and templates,
@@ -103,19 +103,19 @@ func (t *Router) compileTable(table string, rules []Rule, menu *Menu) (mistakes 
 type Scope struct {
 	Action string // name of the action or condition being built, as written in the rule
 
-	menu       *Menu
-	chain      *chain
-	index      int
-	count      int
-	groups     bool // a template of the rule uses $0 to $9
-	notices    []string
-	wrong      []error
-	offered    any
-	passes     func(*Request) bool // evaluates the rule's test
-	unseen     []string
-	onePath    bool
-	ownCookies bool
-	testing    bool // the condition is being built, rather than the action
+	registry        *Menu
+	chain           *ruleChain
+	index           int
+	count           int
+	groups          bool // a template of the rule uses $0 to $9
+	notices         []string
+	errs            []error
+	published       any
+	passes          func(*Request) bool // evaluates the rule's test
+	strippedHeaders []string
+	canonicalPaths  bool
+	internalCookies bool
+	inCondition     bool // the condition is being built, rather than the action
 }
 
 // Noticef records a warning about the rule, which still compiles. See [Router.Notices].
@@ -125,10 +125,10 @@ func (s *Scope) Notice(format string, args ...any) {
 
 // AddError records a configuration error for the rule, which makes compilation fail. It is intended for a [VarBuilder],
 // which cannot return an error.
-func (s *Scope) Mistake(err error) { s.wrong = append(s.wrong, err) }
+func (s *Scope) Mistake(err error) { s.errs = append(s.errs, err) }
 
 // MIMETypes returns the registry's content types by file extension.
-func (s *Scope) Types() Types { return s.menu.Types }
+func (s *Scope) Types() Types { return s.registry.Types }
 
 func (s *Scope) compile(rule Rule) (Action, error) {
 	if rule.Kind == Label {
@@ -138,9 +138,9 @@ func (s *Scope) compile(rule Rule) (Action, error) {
 		return func(*Request) Verdict { return Next }, nil
 	}
 	// Build the action first: it determines whether the test must record capture groups.
-	act, actErr := s.action(rule.Action)
-	test, testErr := s.test(rule)
-	if err := errors.Join(append(s.wrong, testErr, actErr)...); err != nil {
+	act, actErr := s.buildAction(rule.Action)
+	test, testErr := s.buildTest(rule)
+	if err := errors.Join(append(s.errs, testErr, actErr)...); err != nil {
 		return nil, err
 	}
 	want := rule.Kind != IfNot
@@ -160,31 +160,31 @@ func (s *Scope) compile(rule Rule) (Action, error) {
 	}, nil
 }
 
-func (s *Scope) test(rule Rule) (Condition, error) {
+func (s *Scope) buildTest(rule Rule) (Condition, error) {
 	switch rule.Kind {
 	case Match:
-		return s.subject(rule)
+		return s.buildMatch(rule)
 	case If, IfNot:
-		return s.condition(rule.Test)
+		return s.buildCondition(rule.Test)
 	case Status:
-		return answerStatus(rule)
+		return statusCondition(rule)
 	}
 	return nil, nil
 }
 
-func (s *Scope) action(text string) (Action, error) {
+func (s *Scope) buildAction(text string) (Action, error) {
 	name, args, ok := strings.Cut(text, ":")
 	if text == "" {
 		return nil, fmt.Errorf("missing action: expected the test, a space, and then the action")
 	}
-	builder := s.menu.Actions[name]
+	builder := s.registry.Actions[name]
 	switch {
-	case !ok && s.menu.Actions[text] != nil:
+	case !ok && s.registry.Actions[text] != nil:
 		return nil, fmt.Errorf("an action needs a colon even without arguments: write %q", text+":")
 	case !ok:
-		return nil, fmt.Errorf("invalid action %q: expected name:arguments%s", text, maybe(firstWord(text), s.menu.Actions))
+		return nil, fmt.Errorf("invalid action %q: expected name:arguments%s", text, didYouMean(firstWord(text), s.registry.Actions))
 	case builder == nil:
-		return nil, fmt.Errorf("unknown action %q%s", name, maybe(name, s.menu.Actions))
+		return nil, fmt.Errorf("unknown action %q%s", name, didYouMean(name, s.registry.Actions))
 	}
 	s.Action = name
 	act, err := builder(args, s)
@@ -194,16 +194,16 @@ func (s *Scope) action(text string) (Action, error) {
 	return act, nil
 }
 
-func (s *Scope) condition(text string) (Condition, error) {
+func (s *Scope) buildCondition(text string) (Condition, error) {
 	name, args, ok := strings.Cut(text, ":")
-	builder := s.menu.Conditions[name]
+	builder := s.registry.Conditions[name]
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("invalid condition %q: expected name:arguments%s", text, maybe(text, s.menu.Conditions))
+		return nil, fmt.Errorf("invalid condition %q: expected name:arguments%s", text, didYouMean(text, s.registry.Conditions))
 	case builder == nil:
-		return nil, fmt.Errorf("unknown condition %q%s", name, maybe(name, s.menu.Conditions))
+		return nil, fmt.Errorf("unknown condition %q%s", name, didYouMean(name, s.registry.Conditions))
 	}
-	s.Action, s.testing = name, true
+	s.Action, s.inCondition = name, true
 	is, err := builder(args, s)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -225,10 +225,10 @@ var subjects = map[string]string{
 
 // buildMatch returns a Condition that matches a request variable against the rule's regular expression. An unset
 // variable never matches, even if the expression matches the empty string.
-func (s *Scope) subject(rule Rule) (Condition, error) {
+func (s *Scope) buildMatch(rule Rule) (Condition, error) {
 	name, ok := subjects[rule.Subject]
 	if !ok {
-		return nil, fmt.Errorf("unknown request field%s", maybe(rule.Subject, subjects))
+		return nil, fmt.Errorf("unknown request field%s", didYouMean(rule.Subject, subjects))
 	}
 	x, err := pcre.Compile(rule.Test)
 	if err != nil {
@@ -244,28 +244,28 @@ func (s *Scope) subject(rule Rule) (Condition, error) {
 		switch {
 		case !ok:
 			return false, nil
-		case path && (strings.Contains(text, "//") || r.router.onePath && strings.ContainsAny(text, `;\%`)):
-			return r.matchedPath(x, text, groups)
+		case path && (strings.Contains(text, "//") || r.router.canonicalPaths && strings.ContainsAny(text, `;\%`)):
+			return r.matchPath(x, text, groups)
 		}
-		return r.matched(x, text, groups)
+		return r.matchRegexp(x, text, groups)
 	}, nil
 }
 
 // matchPath matches x against the normalized path. Capture groups come from the original path if x also matches that,
 // because an application may distinguish /a//b from /a/b.
-func (r *Request) matchedPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
-	is, err := r.matched(x, r.router.tested(text), groups)
+func (r *Request) matchPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
+	is, err := r.matchRegexp(x, r.router.pathForMatching(text), groups)
 	if !is || !groups {
 		return is, err
 	}
 	merged := r.match
-	if is, err := r.matched(x, text, groups); !is || err != nil {
+	if is, err := r.matchRegexp(x, text, groups); !is || err != nil {
 		r.match = merged
 	}
 	return true, nil
 }
 
-func answerStatus(rule Rule) (Condition, error) {
+func statusCondition(rule Rule) (Condition, error) {
 	if rule.Table == "route" {
 		return nil, fmt.Errorf("route rules run before the response status is known; use error-route-status, response-route-status or final-route-status")
 	}

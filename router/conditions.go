@@ -14,7 +14,7 @@ import (
 
 // splitOperands splits a condition's arguments at the first semicolon. Without a semicolon the condition is always
 // false, as in uWSGI.
-func pair(args string, s *Scope) (a, b Text, ok bool) {
+func splitOperands(args string, s *Scope) (a, b Text, ok bool) {
 	left, right, ok := strings.Cut(args, ";")
 	if !ok {
 		s.Notice("%s: %q has no semicolon, so the condition is always false", s.Action, args)
@@ -25,30 +25,30 @@ func pair(args string, s *Scope) (a, b Text, ok bool) {
 
 func never(*Request) (bool, error) { return false, nil }
 
-func compareText(holds func(a, b string) bool) ConditionBuilder {
+func compareText(predicate func(a, b string) bool) ConditionBuilder {
 	return func(args string, s *Scope) (Condition, error) {
-		a, b, ok := pair(args, s)
+		a, b, ok := splitOperands(args, s)
 		if !ok {
 			return never, nil
 		}
 		return func(r *Request) (bool, error) {
-			left, _ := a.view(r)
-			right, _ := b.view(r)
-			return holds(left, right), nil
+			left, _ := a.expandBorrowed(r)
+			right, _ := b.expandBorrowed(r)
+			return predicate(left, right), nil
 		}, nil
 	}
 }
 
-func compareNumbers(holds func(a, b int64) bool) ConditionBuilder {
+func compareNumbers(predicate func(a, b int64) bool) ConditionBuilder {
 	return func(args string, s *Scope) (Condition, error) {
-		a, b, ok := pair(args, s)
+		a, b, ok := splitOperands(args, s)
 		if !ok {
 			return never, nil
 		}
 		return func(r *Request) (bool, error) {
-			left, _ := a.view(r)
-			right, _ := b.view(r)
-			return holds(Number(left), Number(right)), nil
+			left, _ := a.expandBorrowed(r)
+			right, _ := b.expandBorrowed(r)
+			return predicate(Number(left), Number(right)), nil
 		}, nil
 	}
 }
@@ -62,15 +62,15 @@ func contains(a, b string) bool { return b != "" && strings.Contains(a, b) }
 func isEmpty(args string, s *Scope) (Condition, error) {
 	text := s.Text(args)
 	return func(r *Request) (bool, error) {
-		value, _ := text.view(r)
+		value, _ := text.expandBorrowed(r)
 		return value == "", nil
 	}, nil
 }
 
 // regexpCondition builds regexp:TEXT;PATTERN. A constant pattern is compiled once. A pattern with variables is compiled
 // per request, and the most recent one is cached.
-func matches(args string, s *Scope) (Condition, error) {
-	text, pattern, ok := pair(args, s)
+func regexpCondition(args string, s *Scope) (Condition, error) {
+	text, pattern, ok := splitOperands(args, s)
 	if !ok {
 		return never, nil
 	}
@@ -85,10 +85,10 @@ func matches(args string, s *Scope) (Condition, error) {
 	}
 	groups := s.groups
 	return func(r *Request) (bool, error) {
-		subject, borrowed := text.view(r)
+		subject, borrowed := text.expandBorrowed(r)
 		x := last.Load()
 		if !fixed {
-			source, _ := pattern.view(r)
+			source, _ := pattern.expandBorrowed(r)
 			if x == nil || x.String() != source {
 				var err error
 				if x, err = pcre.Compile(strings.Clone(source)); err != nil {
@@ -97,7 +97,7 @@ func matches(args string, s *Scope) (Condition, error) {
 				last.Store(x)
 			}
 		}
-		is, err := r.matched(x, subject, groups)
+		is, err := r.matchRegexp(x, subject, groups)
 		if is && borrowed {
 			r.match.subject = strings.Clone(r.match.subject)
 		}
@@ -106,21 +106,21 @@ func matches(args string, s *Scope) (Condition, error) {
 }
 
 // ipFamily describes IPv4 or IPv6, with an example network for error messages.
-type family struct {
+type ipFamily struct {
 	name    string
 	is      func(netip.Addr) bool
 	example string
 }
 
 var (
-	ipv4 = family{"IPv4", netip.Addr.Is4, "10.0.0.0/8"}
-	ipv6 = family{"IPv6", netip.Addr.Is6, "2001:db8::/32"}
+	ipv4 = ipFamily{"IPv4", netip.Addr.Is4, "10.0.0.0/8"}
+	ipv6 = ipFamily{"IPv6", netip.Addr.Is6, "2001:db8::/32"}
 )
 
 // inNetwork builds ipv4in: and ipv6in:, which take ADDRESS;NETWORK[/LENGTH]. An invalid address is in no network. An
 // invalid network is an error, because treating it as false would disable a deny rule.
-func (f family) inNetwork(args string, s *Scope) (Condition, error) {
-	address, text, ok := pair(args, s)
+func (f ipFamily) inNetwork(args string, s *Scope) (Condition, error) {
+	address, text, ok := splitOperands(args, s)
 	if !ok {
 		return never, nil
 	}
@@ -133,24 +133,24 @@ func (f family) inNetwork(args string, s *Scope) (Condition, error) {
 		in := network
 		if !fixed {
 			var err error
-			source, _ := text.view(r)
+			source, _ := text.expandBorrowed(r)
 			if in, err = f.network(source); err != nil {
 				return false, err
 			}
 		}
-		client, _ := address.view(r)
-		return isIn(client, in), nil
+		client, _ := address.expandBorrowed(r)
+		return networkContains(client, in), nil
 	}, nil
 }
 
 // networkContains reports whether address is in network. It also treats ::ffff:10.0.0.1 as 10.0.0.1, because reverse
 // proxies may send IPv4-mapped addresses.
-func isIn(address string, network netip.Prefix) bool {
+func networkContains(address string, network netip.Prefix) bool {
 	addr, err := netip.ParseAddr(address)
 	return err == nil && (network.Contains(addr.WithZone("")) || network.Contains(addr.Unmap()))
 }
 
-func (f family) network(text string) (netip.Prefix, error) {
+func (f ipFamily) network(text string) (netip.Prefix, error) {
 	network, err := netip.ParsePrefix(text)
 	if addr, plain := netip.ParseAddr(text); plain == nil {
 		network, err = netip.PrefixFrom(addr, addr.BitLen()), nil
@@ -161,12 +161,12 @@ func (f family) network(text string) (netip.Prefix, error) {
 	return network, nil
 }
 
-func ofFile(holds func(path string) bool) ConditionBuilder {
+func fileCondition(predicate func(path string) bool) ConditionBuilder {
 	return func(args string, s *Scope) (Condition, error) {
 		path := s.Text(args)
 		return func(r *Request) (bool, error) {
-			name, _ := path.view(r)
-			return holds(r.Path(name)), nil
+			name, _ := path.expandBorrowed(r)
+			return predicate(r.Path(name)), nil
 		}, nil
 	}
 }

@@ -64,32 +64,32 @@ const (
 
 // Check validates c and returns all configuration errors, joined.
 func (c Config) Check() error {
-	var mistakes []error
+	var errs []error
 	for _, o := range c.Head {
 		if !isToken(o.Name) {
-			mistakes = append(mistakes, fmt.Errorf("%s: %q is not a header name", o.Where, o.Name))
+			errs = append(errs, fmt.Errorf("%s: %q is not a header name", o.Where, o.Name))
 		}
 		if (o.Kind == CollectHeader || o.Kind == PullHeader) && o.Value == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: expected HEADER VARIABLE", o.Where))
+			errs = append(errs, fmt.Errorf("%s: expected HEADER VARIABLE", o.Where))
 		}
 	}
-	return errors.Join(mistakes...)
+	return errors.Join(errs...)
 }
 
 // headerOptions is Config.Headers grouped by operation.
-type head struct {
+type headerOptions struct {
 	added   []variable
 	dropped []string
-	collect []collected
+	collect []collectedHeader
 }
 
-type collected struct {
+type collectedHeader struct {
 	header string
 	name   string
 	pull   bool
 }
 
-func (c Config) head() (h head) {
+func (c Config) groupHeaderOptions() (h headerOptions) {
 	for _, o := range c.Head {
 		header := textproto.CanonicalMIMEHeaderKey(o.Name)
 		switch o.Kind {
@@ -98,7 +98,7 @@ func (c Config) head() (h head) {
 		case DropHeader:
 			h.dropped = append(h.dropped, header)
 		default:
-			h.collect = append(h.collect, collected{header, o.Value, o.Kind == PullHeader})
+			h.collect = append(h.collect, collectedHeader{header, o.Value, o.Kind == PullHeader})
 		}
 	}
 	return h
@@ -121,43 +121,43 @@ func (r *Request) collectHeaders() {
 
 // New compiles rules into a Router, looking up their actions, conditions and variables in the registry. It returns all
 // configuration errors joined, each prefixed with its file:line.
-func New(rules []Rule, cfg Config, menu Menu, log *slog.Logger) (*Router, error) {
+func New(rules []Rule, cfg Config, registry Menu, log *slog.Logger) (*Router, error) {
 	metrics := NewMetrics(cfg.Metrics, cfg.Shared)
 	if len(cfg.Metrics) > 0 {
-		menu = menu.With(MetricMenu(metrics))
+		registry = registry.With(MetricMenu(metrics))
 	}
-	t, err := compileRules(rules, menu, log)
+	rt, err := compileRules(rules, registry, log)
 	err = errors.Join(err, cfg.Check())
-	line, lineErr := compileLog(cfg.LogFormat)
+	line, lineErr := parseLogFormat(cfg.LogFormat)
 	if lineErr != nil {
 		err = errors.Join(err, fmt.Errorf("%s: log-format: %w", cfg.LogWhere, lineErr))
 	}
 	if err != nil {
 		return nil, err
 	}
-	t.serverName = cfg.ServerName
-	t.head, t.line, t.only, t.lines, t.keepSlashes = cfg.head(), line, cfg.LogOnly, cfg.Lines, cfg.KeepSlashes
-	t.metrics, t.pages = metrics, cfg.Pages
+	rt.serverNameFromHost = cfg.ServerName
+	rt.headerOptions, rt.logFormat, rt.logFilter, rt.accessLog, rt.keepSlashes = cfg.groupHeaderOptions(), line, cfg.LogOnly, cfg.Lines, cfg.KeepSlashes
+	rt.metrics, rt.errorPages = metrics, cfg.Pages
 	for _, p := range cfg.Pages {
-		p.told(t)
+		p.noticeIfMissing(rt)
 	}
-	t.vars = cfg.Vars
-	t.exportCert, t.harakiri, t.backtrace = cfg.ExportCert, cfg.Harakiri, cfg.Backtrace
+	rt.vars = cfg.Vars
+	rt.exportCert, rt.harakiri, rt.backtraceDepth = cfg.ExportCert, cfg.Harakiri, cfg.Backtrace
 	if cfg.List {
-		actions, conditions, vars := menu.Names()
+		actions, conditions, vars := registry.Names()
 		log.Info("available routing actions, conditions and variables", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
 	}
-	return t, nil
+	return rt, nil
 }
 
 // Compile is like New with a default Config.
-func Compile(rules []Rule, menu Menu, log *slog.Logger) (*Router, error) {
-	return New(rules, Config{Backtrace: DefaultBacktrace}, menu, log)
+func Compile(rules []Rule, registry Menu, log *slog.Logger) (*Router, error) {
+	return New(rules, Config{Backtrace: DefaultBacktrace}, registry, log)
 }
 
 // Names returns the sorted names of the registered actions, conditions and variables.
-func (m Menu) Names() (actions, conditions, vars []string) {
-	return sorted(m.Actions), sorted(m.Conditions), sorted(m.Vars)
+func (reg Menu) Names() (actions, conditions, vars []string) {
+	return sorted(reg.Actions), sorted(reg.Conditions), sorted(reg.Vars)
 }
 
 func sorted[V any](m map[string]V) []string {

@@ -13,33 +13,33 @@ const OwnCookie = "__Host-cohort-"
 
 // ReserveInternalCookies makes the router remove cookies with [InternalCookiePrefix] from every request before any rule
 // or handler runs, even if this rule does not match. They remain available through [Request.InternalCookie].
-func (s *Scope) OwnCookies() { s.ownCookies = true }
+func (s *Scope) OwnCookies() { s.internalCookies = true }
 
 // InternalCookie returns the value of the named gateway cookie. It returns "" if the request has no such cookie or no
 // rule called [RuleScope.ReserveInternalCookies].
-func (r *Request) Own(name string) string { return item(r.cookies, ';', name) }
+func (r *Request) Own(name string) string { return lookupPair(r.cookies, ';', name) }
 
-func (t *Router) takeOwn(head http.Header) string {
-	if !t.ownCookies {
+func (rt *Router) extractInternalCookies(header http.Header) string {
+	if !rt.internalCookies {
 		return ""
 	}
-	lines := head["Cookie"]
+	lines := header["Cookie"]
 	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, OwnCookie) }) {
 		return ""
 	}
-	var own, others []string
+	var internal, others []string
 	for _, line := range lines {
 		for cookie := range strings.SplitSeq(line, ";") {
 			if cookie = strings.TrimSpace(cookie); strings.HasPrefix(cookie, OwnCookie) {
-				own = append(own, cookie)
+				internal = append(internal, cookie)
 			} else if cookie != "" {
 				others = append(others, cookie)
 			}
 		}
 	}
-	delete(head, "Cookie")
+	delete(header, "Cookie")
 	if len(others) > 0 {
-		head["Cookie"] = []string{strings.Join(others, "; ")}
+		header["Cookie"] = []string{strings.Join(others, "; ")}
 	}
-	return strings.Join(own, ";")
+	return strings.Join(internal, ";")
 }

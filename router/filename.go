@@ -10,13 +10,13 @@ import (
 // the template itself has none. An empty result is also an error. Relative names are resolved with
 // [Request.ResolvePath].
 func (s *Scope) FileName(text string) func(r *Request) (string, error) {
-	t, climbs := s.Text(text), hasDotDot(text)
+	t, allowDotDot := s.Text(text), hasDotDot(text)
 	return func(r *Request) (string, error) {
 		name := t.Expand(r)
 		switch {
 		case name == "":
 			return "", fmt.Errorf("file name is empty")
-		case strings.IndexByte(name, 0) >= 0, !climbs && hasDotDot(name):
+		case strings.IndexByte(name, 0) >= 0, !allowDotDot && hasDotDot(name):
 			return "", &Error{Status: 404, Err: fmt.Errorf("security: rejected path traversal in file name %q", name)}
 		}
 		return r.Path(name), nil

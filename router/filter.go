@@ -33,7 +33,7 @@ type Discarder interface{ Discard() }
 // AddFilter appends a filter to the response. It calls build with the output that the new filter must write to. Filters
 // run in the order in which they were added. AddFilter does nothing if output is being discarded.
 func (r *Request) AddFilter(build func(out *Outlet) Filter) {
-	if r.silent {
+	if r.discardOutput {
 		return
 	}
 	r.filters = append(r.filters, build(&Outlet{r, len(r.filters) + 1}))
@@ -42,11 +42,11 @@ func (r *Request) AddFilter(build func(out *Outlet) Filter) {
 // BypassFilters removes all filters from the response. Static files are sent this way, as in uWSGI. It runs the
 // response rules first, so call it after setting the headers.
 func (r *Request) Unfiltered() {
-	if !r.silent {
-		r.respond()
+	if !r.discardOutput {
+		r.runResponseRules()
 	}
-	if !r.silent {
-		r.discard()
+	if !r.discardOutput {
+		r.discardFilters()
 	}
 }
 
@@ -54,7 +54,7 @@ func (r *Request) Unfiltered() {
 // filter access to the response status and headers.
 type Outlet struct {
 	request *Request
-	at      int
+	next    int
 }
 
 // Request returns the request whose response is being filtered.
@@ -62,16 +62,16 @@ func (o *Outlet) Request() *Request { return o.request }
 
 // Write passes a chunk of the body to the next filter or to the client.
 func (o *Outlet) Write(p []byte) (int, error) {
-	if o.at < len(o.request.filters) {
-		return o.request.filters[o.at].Write(p)
+	if o.next < len(o.request.filters) {
+		return o.request.filters[o.next].Write(p)
 	}
-	return o.request.emit(p)
+	return o.request.writeToClient(p)
 }
 
 // Flush flushes the next filter or the client connection.
 func (o *Outlet) Flush() error {
-	if o.at < len(o.request.filters) {
-		return o.request.filters[o.at].Flush()
+	if o.next < len(o.request.filters) {
+		return o.request.filters[o.next].Flush()
 	}
 	o.request.flush()
 	return nil
@@ -81,46 +81,46 @@ func (o *Outlet) Flush() error {
 func (o *Outlet) Header() http.Header { return o.request.w.Header() }
 
 // HeadersMutable reports whether the response headers are still unsent and can be changed.
-func (o *Outlet) HeadOpen() bool { return !o.request.sent }
+func (o *Outlet) HeadOpen() bool { return !o.request.headersSent }
 
 // Status returns the response status.
 func (o *Outlet) Status() int { return o.request.Status() }
 
 // ClientGone reports whether a write to the client has failed, so that it did not receive the complete response.
-func (o *Outlet) Lost() bool { return o.request.gone }
+func (o *Outlet) Lost() bool { return o.request.clientGone }
 
 // ForceContentLength sets the Content-Length header, even if delheader: removes it. A negative length cancels an
 // earlier call.
 func (o *Outlet) ForceLength(length int64) { o.request.length = length }
 
 // writeToFilter writes a chunk of the body to the filter at the given index.
-func (r *Request) into(at int, p []byte) (int, error) {
-	if r.broken != nil {
-		return 0, r.broken
+func (r *Request) writeToFilter(at int, p []byte) (int, error) {
+	if r.filterErr != nil {
+		return 0, r.filterErr
 	}
 	_, err := r.filters[at].Write(p)
-	if r.failedIn(err); err != nil {
+	if r.noteFilterError(err); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
 // noteFilterError records the first filter error. Errors after the client has disconnected are ignored.
-func (r *Request) failedIn(err error) {
-	if err != nil && r.broken == nil && !r.gone {
-		r.broken = err
+func (r *Request) noteFilterError(err error) {
+	if err != nil && r.filterErr == nil && !r.clientGone {
+		r.filterErr = err
 	}
 }
 
 // closeFilters closes the filters in order, so that each passes its remaining data to the next. A filter error aborts
 // the response.
 func (r *Request) closeFilters() {
-	for i := 0; i < len(r.filters) && r.broken == nil; i++ {
+	for i := 0; i < len(r.filters) && r.filterErr == nil; i++ {
 		f := r.filters[i]
-		r.failedIn(f.Close())
+		r.noteFilterError(f.Close())
 	}
-	if err := r.broken; err != nil {
-		r.broken, r.silent = nil, false
+	if err := r.filterErr; err != nil {
+		r.filterErr, r.discardOutput = nil, false
 		r.Abort(err)
 		return
 	}
@@ -128,51 +128,51 @@ func (r *Request) closeFilters() {
 }
 
 // discardFilters removes the filters and releases the data that they hold.
-func (a *answer) discard() {
-	for _, f := range a.filters {
+func (s *responseState) discardFilters() {
+	for _, f := range s.filters {
 		if d, ok := f.(Discarder); ok {
 			d.Discard()
 		}
 	}
-	a.dropFilters()
+	s.dropFilters()
 }
 
-func (a *answer) dropFilters() {
-	clear(a.filters)
-	a.filters = a.filters[:0]
+func (s *responseState) dropFilters() {
+	clear(s.filters)
+	s.filters = s.filters[:0]
 }
 
 // CaptureBody adds a filter that passes the response body through unchanged and calls keep with a copy when the body is
 // complete. keep is not called if the body exceeds limit bytes or the client disconnected. An error from keep aborts
 // the response.
 func (r *Request) Collect(limit int, keep func(body []byte) error) {
-	r.AddFilter(func(out *Outlet) Filter { return &collector{out: out, limit: limit, keep: keep} })
+	r.AddFilter(func(out *Outlet) Filter { return &captureFilter{out: out, limit: limit, keep: keep} })
 }
 
 // captureFilter is the Filter behind Request.CaptureBody.
-type collector struct {
-	out   *Outlet
-	limit int
-	keep  func(body []byte) error
-	body  bytes.Buffer
-	over  bool
+type captureFilter struct {
+	out       *Outlet
+	limit     int
+	keep      func(body []byte) error
+	body      bytes.Buffer
+	overLimit bool
 }
 
-func (c *collector) Write(p []byte) (int, error) {
+func (c *captureFilter) Write(p []byte) (int, error) {
 	switch {
-	case c.over:
+	case c.overLimit:
 	case c.body.Len()+len(p) > c.limit:
-		c.over, c.body = true, bytes.Buffer{}
+		c.overLimit, c.body = true, bytes.Buffer{}
 	default:
 		c.body.Write(p)
 	}
 	return c.out.Write(p)
 }
 
-func (c *collector) Flush() error { return c.out.Flush() }
+func (c *captureFilter) Flush() error { return c.out.Flush() }
 
-func (c *collector) Close() error {
-	if c.over || c.out.Lost() {
+func (c *captureFilter) Close() error {
+	if c.overLimit || c.out.Lost() {
 		return nil
 	}
 	return c.keep(c.body.Bytes())
@@ -181,7 +181,7 @@ func (c *collector) Close() error {
 // TrackEncoding adds a filter that records the body's Content-Encoding at the current position in the filter chain,
 // before later filters can change the header. The returned function reports the encoding once the body has started.
 func (r *Request) Coding() func() string {
-	c := new(coding)
+	c := new(encodingTracker)
 	r.AddFilter(func(out *Outlet) Filter {
 		c.Outlet = out
 		return c
@@ -190,45 +190,47 @@ func (r *Request) Coding() func() string {
 }
 
 // encodingTracker is the Filter behind Request.TrackEncoding.
-type coding struct {
+type encodingTracker struct {
 	*Outlet
-	name  string
-	begun bool
+	name    string
+	started bool
 }
 
-func (c *coding) begin() *Outlet {
-	if !c.begun {
-		c.begun, c.name = true, c.Header().Get("Content-Encoding")
+func (c *encodingTracker) begin() *Outlet {
+	if !c.started {
+		c.started, c.name = true, c.Header().Get("Content-Encoding")
 	}
 	return c.Outlet
 }
 
-func (c *coding) Write(p []byte) (int, error) { return c.begin().Write(p) }
-func (c *coding) Flush() error                { return c.begin().Flush() }
-func (c *coding) Close() error                { return nil }
+func (c *encodingTracker) Write(p []byte) (int, error) { return c.begin().Write(p) }
+func (c *encodingTracker) Flush() error                { return c.begin().Flush() }
+func (c *encodingTracker) Close() error                { return nil }
 
 // A BufferBudget limits the memory used to buffer response bodies; see [Request.BufferBody]. It is shared by concurrent
 // requests, so that slow clients cannot exhaust memory. It is safe for concurrent use.
 type Room struct {
-	each  int   // max bytes buffered for one response
-	all   int64 // max bytes buffered for all responses together
-	taken atomic.Int64
+	perBody int   // max bytes buffered for one response
+	total   int64 // max bytes buffered for all responses together
+	used    atomic.Int64
 }
 
 // NewBufferBudget returns a budget of perBody bytes for each response and total bytes for all responses together. total
 // is raised to perBody if it is smaller.
-func NewRoom(each, all int) *Room { return &Room{each: each, all: int64(max(each, all))} }
+func NewRoom(perBody, total int) *Room {
+	return &Room{perBody: perBody, total: int64(max(perBody, total))}
+}
 
-func (r *Room) take(n int) bool {
-	if r.taken.Add(int64(n)) <= r.all {
+func (b *Room) reserve(n int) bool {
+	if b.used.Add(int64(n)) <= b.total {
 		return true
 	}
-	r.taken.Add(int64(-n))
+	b.used.Add(int64(-n))
 	return false
 }
 
 // errBudgetExhausted means that other responses have used up a BufferBudget.
-var errNoRoom = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
+var errBudgetExhausted = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
 
 // BufferBody adds a filter that buffers the entire response body, which also delays the headers. When the body is
 // complete, the filter calls done, which must write the result to out.
@@ -236,33 +238,35 @@ var errNoRoom = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.S
 // If the body does not fit in the budget and errTooLarge is nil, the body is streamed through unchanged and done is not
 // called. If errTooLarge is not nil, the response fails instead: with errTooLarge if the body exceeds the per-response
 // limit, or with status 503 if other responses have used up the budget.
-func (r *Request) Hold(room *Room, done func(out *Outlet, body []byte) error, over error) {
-	r.AddFilter(func(out *Outlet) Filter { return &holder{out: out, room: room, done: done, refuse: over} })
+func (r *Request) Hold(budget *Room, done func(out *Outlet, body []byte) error, errTooLarge error) {
+	r.AddFilter(func(out *Outlet) Filter {
+		return &bufferFilter{out: out, budget: budget, done: done, errTooLarge: errTooLarge}
+	})
 }
 
 // bufferFilter is the Filter behind Request.BufferBody.
-type holder struct {
-	out    *Outlet
-	room   *Room
-	done   func(out *Outlet, body []byte) error
-	refuse error
-	body   bytes.Buffer
-	over   bool
+type bufferFilter struct {
+	out         *Outlet
+	budget      *Room
+	done        func(out *Outlet, body []byte) error
+	errTooLarge error
+	body        bytes.Buffer
+	streaming   bool
 }
 
-func (h *holder) Write(p []byte) (int, error) {
-	fits := h.body.Len()+len(p) <= h.room.each
+func (h *bufferFilter) Write(p []byte) (int, error) {
+	fits := h.body.Len()+len(p) <= h.budget.perBody
 	switch {
-	case h.over:
+	case h.streaming:
 		return h.out.Write(p)
-	case fits && h.room.take(len(p)):
+	case fits && h.budget.reserve(len(p)):
 		return h.body.Write(p)
-	case fits && h.refuse != nil:
-		return 0, errNoRoom
-	case h.refuse != nil:
-		return 0, h.refuse
+	case fits && h.errTooLarge != nil:
+		return 0, errBudgetExhausted
+	case h.errTooLarge != nil:
+		return 0, h.errTooLarge
 	}
-	h.over = true
+	h.streaming = true
 	_, err := h.out.Write(h.body.Bytes())
 	if h.Discard(); err != nil {
 		return 0, err
@@ -271,15 +275,15 @@ func (h *holder) Write(p []byte) (int, error) {
 }
 
 // Flush does nothing while the body is being buffered.
-func (h *holder) Flush() error {
-	if h.over {
+func (h *bufferFilter) Flush() error {
+	if h.streaming {
 		return h.out.Flush()
 	}
 	return nil
 }
 
-func (h *holder) Close() error {
-	if h.over {
+func (h *bufferFilter) Close() error {
+	if h.streaming {
 		return nil
 	}
 	defer h.Discard()
@@ -287,8 +291,8 @@ func (h *holder) Close() error {
 }
 
 // Discard frees the buffer and returns its size to the budget.
-func (h *holder) Discard() {
-	h.room.taken.Add(-int64(h.body.Len()))
+func (h *bufferFilter) Discard() {
+	h.budget.used.Add(-int64(h.body.Len()))
 	h.body = bytes.Buffer{}
 }
 
@@ -297,13 +301,13 @@ func (h *holder) Discard() {
 // later in the same request to parse and expand a template with those groups.
 func (s *Scope) Template() func(*Request) (expand func(text string) string) {
 	s.groups = true
-	menu := s.menu
+	registry := s.registry
 	return func(r *Request) func(string) string {
-		held := match{subject: strings.Clone(r.match.subject), at: slices.Clone(r.match.at)}
+		saved := regexpMatch{subject: strings.Clone(r.match.subject), at: slices.Clone(r.match.at)}
 		return func(text string) string {
-			own := Scope{menu: menu}
+			own := Scope{registry: registry}
 			outer := r.match
-			r.match = held
+			r.match = saved
 			expanded := own.Text(text).Expand(r)
 			r.match = outer
 			return expanded
@@ -312,6 +316,6 @@ func (s *Scope) Template() func(*Request) (expand func(text string) string) {
 }
 
 // LogError counts and logs an error without changing the response. Logging is rate-limited, as for Fail.
-func (r *Request) Note(err error) { r.router.failed(r, err) }
+func (r *Request) Note(err error) { r.router.recordFailure(r, err) }
 
 var _ io.ReaderFrom = (*Request)(nil)

@@ -8,7 +8,7 @@ import (
 )
 
 // verdictAction builds an action that ignores its arguments and returns v.
-func always(v Verdict) Builder {
+func verdictAction(v Verdict) Builder {
 	return func(string, *Scope) (Action, error) {
 		return func(*Request) Verdict { return v }, nil
 	}
@@ -16,7 +16,7 @@ func always(v Verdict) Builder {
 
 // breakAction builds break:[STATUS], which stops routing and, if a status is given, responds with an empty body.
 // Variables in the argument are not expanded.
-func breakOff(args string, _ *Scope) (Action, error) {
+func breakAction(args string, _ *Scope) (Action, error) {
 	if args == "" {
 		return func(*Request) Verdict { return Break }, nil
 	}
@@ -26,9 +26,9 @@ func breakOff(args string, _ *Scope) (Action, error) {
 	}
 	return func(r *Request) Verdict {
 		r.Head(status, phrase)
-		head := r.Header()
-		head["Connection"] = closing
-		head["Content-Type"] = textPlain
+		header := r.Header()
+		header["Connection"] = connectionClose
+		header["Content-Type"] = textPlain
 		return Break
 	}, nil
 }
@@ -41,18 +41,18 @@ func returnStatus(args string, _ *Scope) (Action, error) {
 	}
 	return func(r *Request) Verdict {
 		r.Head(status, "")
-		r.plain(Phrase(status))
+		r.writePlainText(Phrase(status))
 		return Break
 	}, nil
 }
 
 // gotoAction builds goto:LABEL and goto:NUMBER. A constant target is validated at compile time.
-func goTo(args string, s *Scope) (Action, error) {
+func gotoAction(args string, s *Scope) (Action, error) {
 	text, c, from, count := s.Text(args), s.chain, s.index, s.count
 	label, ok := text.Constant()
 	if !ok {
 		return func(r *Request) Verdict {
-			target, err := c.find(text.Expand(r), from, count)
+			target, err := c.resolveTarget(text.Expand(r), from, count)
 			if err != nil {
 				return r.Fail(fmt.Errorf("goto: %w", err))
 			}
@@ -60,7 +60,7 @@ func goTo(args string, s *Scope) (Action, error) {
 			return Goto
 		}, nil
 	}
-	target, err := c.find(label, from, count)
+	target, err := c.resolveTarget(label, from, count)
 	if err != nil {
 		return nil, err
 	}
@@ -72,12 +72,12 @@ func goTo(args string, s *Scope) (Action, error) {
 
 // resolveTarget returns the index of the rule that a label or number refers to. Rules, including labels, are numbered
 // from 0. Only forward jumps are allowed, which guarantees that routing terminates.
-func (c *chain) find(label string, from, count int) (int, error) {
+func (c *ruleChain) resolveTarget(label string, from, count int) (int, error) {
 	target, ok := c.labels[label]
 	if !ok {
 		n, err := strconv.Atoi(label)
 		if err != nil || n < 0 || n >= count {
-			return 0, fmt.Errorf("unknown label %q in this rule chain%s", label, maybe(label, c.labels))
+			return 0, fmt.Errorf("unknown label %q in this rule chain%s", label, didYouMean(label, c.labels))
 		}
 		target = n
 	}
@@ -111,7 +111,7 @@ func logVar(args string, s *Scope) (Action, error) {
 
 func doNotLog(string, *Scope) (Action, error) {
 	return func(r *Request) Verdict {
-		r.quiet = true
+		r.skipLog = true
 		return Next
 	}, nil
 }

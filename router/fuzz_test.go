@@ -12,12 +12,12 @@ import (
 
 // panicDetector is a slog.Handler that fails the test when the router logs a panic, which otherwise shows only as a
 // 500.
-type alarm struct{ t *testing.T }
+type panicDetector struct{ t *testing.T }
 
-func (alarm) Enabled(context.Context, slog.Level) bool { return true }
-func (a alarm) WithAttrs([]slog.Attr) slog.Handler     { return a }
-func (a alarm) WithGroup(string) slog.Handler          { return a }
-func (a alarm) Handle(_ context.Context, r slog.Record) error {
+func (panicDetector) Enabled(context.Context, slog.Level) bool { return true }
+func (a panicDetector) WithAttrs([]slog.Attr) slog.Handler     { return a }
+func (a panicDetector) WithGroup(string) slog.Handler          { return a }
+func (a panicDetector) Handle(_ context.Context, r slog.Record) error {
 	if strings.HasPrefix(r.Message, "panic") {
 		r.Attrs(func(attr slog.Attr) bool { a.t.Errorf("%s: %s", r.Message, attr); return true })
 	}
@@ -25,7 +25,7 @@ func (a alarm) Handle(_ context.Context, r slog.Record) error {
 }
 
 // accessRules is a realistic rule set that denies /private/.
-var guarded = []string{
+var accessRules = []string{
 	"route-run = addheader:X-Path: ${PATH_INFO}",
 	"route-if = startswith:${PATH_INFO};/private/ goto:guard",
 	"route = ^/(?:public|open)/(.+)$ addvar:PART=$1",
@@ -55,7 +55,7 @@ func FuzzRequest(f *testing.F) {
 		f.Add(raw, "10.1.2.3:4")
 	}
 	f.Fuzz(func(t *testing.T, raw, from string) {
-		site, err := Compile(rules(t, guarded...), Core(), slog.New(alarm{t}))
+		rt, err := Compile(parseRules(t, accessRules...), Core(), slog.New(panicDetector{t}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func FuzzRequest(f *testing.F) {
 			}
 			req.RemoteAddr = from
 			w := httptest.NewRecorder()
-			site.ServeHTTP(w, req)
+			rt.ServeHTTP(w, req)
 			if last != nil && (w.Code != last.Code || w.Body.String() != last.Body.String()) {
 				t.Errorf("%q: got %d %q, and then %d %q", raw, last.Code, last.Body, w.Code, w.Body)
 			}
@@ -85,9 +85,9 @@ func FuzzNetworks(f *testing.F) {
 	f.Add("fe80::1%eth0", "fe80::/10")
 	f.Add("::ffff:10.0.0.1", "10.0.0.0/8")
 	f.Fuzz(func(t *testing.T, addr, network string) {
-		in := func(f family) bool {
+		in := func(f ipFamily) bool {
 			n, err := f.network(network)
-			return err == nil && isIn(addr, n)
+			return err == nil && networkContains(addr, n)
 		}
 		four, six := in(ipv4), in(ipv6)
 		if four && six {

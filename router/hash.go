@@ -78,7 +78,7 @@ func hashItem(args string, s *Scope) (Action, error) {
 	}
 	newHash := hashes[algorithm]
 	if newHash == nil {
-		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, maybe(algorithm, hashes))
+		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, didYouMean(algorithm, hashes))
 	}
 	key, name, hash := s.Text(keys["key"]), keys["var"], newHash()
 	return func(r *Request) Verdict {

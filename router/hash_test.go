@@ -26,8 +26,8 @@ func TestHash(t *testing.T) {
 			if want == "" {
 				continue
 			}
-			site := compiledRouter(t, Core(), "route-run = hash:key=${qs[k]},var=N,algo="+tt.algo+",items="+items, "route-run = addheader:X-N: ${N}")
-			if got := get(site, "/?k="+tt.key).Header().Get("X-N"); got != want {
+			rt := mustCompile(t, Core(), "route-run = hash:key=${qs[k]},var=N,algo="+tt.algo+",items="+items, "route-run = addheader:X-N: ${N}")
+			if got := get(rt, "/?k="+tt.key).Header().Get("X-N"); got != want {
 				t.Errorf("%s of %q among %s is %s, want %s", tt.algo, tt.key, items, got, want)
 			}
 		}
@@ -35,7 +35,7 @@ func TestHash(t *testing.T) {
 }
 
 // The expected values were observed in uWSGI 2.0.21 with 17 items. The keys cover each tail length and non-ASCII bytes.
-func TestHashesAsUWSGI(t *testing.T) {
+func TestHashesMatchUWSGI(t *testing.T) {
 	const digits = "0123456789abcdefg"
 	for key, want := range map[string]string{
 		"a": "5e", "ab": "ga", "abc": "6b", "abcd": "4g", "abcde": "6b", "abcdef": "20", "abcdefg": "66", "abcdefgh": "7c", "hello": "53", "1234567890": "1c",
@@ -48,15 +48,15 @@ func TestHashesAsUWSGI(t *testing.T) {
 }
 
 // Every algorithm uses all items. Except for rand and rr, a key always selects the same item.
-func TestHashSpread(t *testing.T) {
+func TestHashUsesAllItems(t *testing.T) {
 	for algorithm := range hashes {
-		site := compiledRouter(t, Core(), "route-run = hash:key=$1${PATH_INFO},var=N,algo="+algorithm+",items=a;b;c", "route-run = addheader:X-N: ${N}")
+		rt := mustCompile(t, Core(), "route-run = hash:key=$1${PATH_INFO},var=N,algo="+algorithm+",items=a;b;c", "route-run = addheader:X-N: ${N}")
 		seen := map[string]int{}
 		for i := range 300 {
 			target := fmt.Sprintf("/%d\xff", i)
-			item := get(site, "/"+fmt.Sprint(i)).Header().Get("X-N")
+			item := get(rt, "/"+fmt.Sprint(i)).Header().Get("X-N")
 			seen[item]++
-			if again := get(site, "/"+fmt.Sprint(i)).Header().Get("X-N"); algorithm != "rand" && algorithm != "rr" && again != item {
+			if again := get(rt, "/"+fmt.Sprint(i)).Header().Get("X-N"); algorithm != "rand" && algorithm != "rr" && again != item {
 				t.Errorf("%s of %q is %s, and then %s", algorithm, target, item, again)
 			}
 		}
@@ -68,7 +68,7 @@ func TestHashSpread(t *testing.T) {
 	}
 }
 
-func TestHashMistakes(t *testing.T) {
+func TestHashRejectsInvalidArguments(t *testing.T) {
 	for args, want := range map[string]string{
 		"var=N,items=a":                   "missing key=",
 		"key=k,items=a":                   "missing var=",
@@ -76,7 +76,7 @@ func TestHashMistakes(t *testing.T) {
 		"key=k,var=N,items=;":             "missing items=",
 		"key=k,var=N,items=a,algo=murmur": "unknown algo=murmur; did you mean murmur2?",
 	} {
-		_, err := Compile(rules(t, "route-run = hash:"+args), Core(), quiet)
+		_, err := Compile(parseRules(t, "route-run = hash:"+args), Core(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("hash:%s = %v, want ...%s", args, err, want)
 		}

@@ -31,12 +31,12 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 	allow := Watch(orElse("allow", "/etc/hosts.allow"), parseHosts)
 	deny := Watch(orElse("deny", "/etc/hosts.deny"), parseHosts)
 	for _, file := range []*Watched[hostsFile]{allow, deny} {
-		if _, err := lines(file); err != nil {
+		if _, err := loadHostsRules(file); err != nil {
 			return nil, err
 		}
 	}
 	return func(r *Request) Verdict {
-		pass, err := admitted(allow, deny, daemon, addr.Expand(r))
+		pass, err := hostAllowed(allow, deny, daemon, addr.Expand(r))
 		switch {
 		case err != nil:
 			return r.Fail(fmt.Errorf("access: %w", err))
@@ -51,7 +51,7 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 }
 
 // loadHostsRules returns the current rules of a hosts file. A missing file has no rules.
-func lines(w *Watched[hostsFile]) (hostsFile, error) {
+func loadHostsRules(w *Watched[hostsFile]) (hostsFile, error) {
 	file, err := w.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -65,19 +65,19 @@ func lines(w *Watched[hostsFile]) (hostsFile, error) {
 // hostAllowed reports whether the client at addr may connect. The first matching line decides, starting with
 // hosts.allow; if no line matches, the client is allowed. ::ffff:10.0.0.1 also matches as 10.0.0.1, because reverse
 // proxies may send IPv4-mapped addresses.
-func admitted(allow, deny *Watched[hostsFile], daemon, addr string) (bool, error) {
+func hostAllowed(allow, deny *Watched[hostsFile], daemon, addr string) (bool, error) {
 	plain := addr
 	if parsed, err := netip.ParseAddr(addr); err == nil {
 		plain = parsed.Unmap().String()
 	}
 	for _, file := range []*Watched[hostsFile]{allow, deny} {
-		rules, err := lines(file)
+		rules, err := loadHostsRules(file)
 		if err != nil {
 			return false, err
 		}
 		for _, rule := range rules {
-			if rule.daemons.holds(func(item string) bool { return wordMatch(item, daemon) }) &&
-				rule.clients.holds(func(item string) bool { return clientMatch(item, addr) || clientMatch(item, plain) }) {
+			if rule.daemons.matches(func(item string) bool { return wordMatch(item, daemon) }) &&
+				rule.clients.matches(func(item string) bool { return clientMatch(item, addr) || clientMatch(item, plain) }) {
 				if rule.option != "" {
 					return rule.option == "allow", nil
 				}
@@ -102,15 +102,15 @@ type hostsList struct {
 	except *hostsList
 }
 
-func (l *hostsList) holds(match func(item string) bool) bool {
-	return slices.ContainsFunc(l.items, match) && (l.except == nil || !l.except.holds(match))
+func (l *hostsList) matches(match func(item string) bool) bool {
+	return slices.ContainsFunc(l.items, match) && (l.except == nil || !l.except.matches(match))
 }
 
 // parseHosts parses hosts.allow or hosts.deny. An unsupported line is an error rather than skipped, because it might be
 // the line that denies a client.
 func parseHosts(text []byte) (hostsFile, error) {
 	var file hostsFile
-	var mistakes []error
+	var errs []error
 	n, first, long := 0, 0, ""
 	for line := range strings.Lines(string(text)) {
 		n++
@@ -128,14 +128,14 @@ func parseHosts(text []byte) (hostsFile, error) {
 		}
 		rule, err := parseHostsRule(line)
 		if err != nil {
-			mistakes = append(mistakes, fmt.Errorf("line %d: %w", first, err))
+			errs = append(errs, fmt.Errorf("line %d: %w", first, err))
 		}
 		file = append(file, rule)
 	}
 	if long != "" {
-		mistakes = append(mistakes, fmt.Errorf("line %d: unexpected end of file after backslash", first))
+		errs = append(errs, fmt.Errorf("line %d: unexpected end of file after backslash", first))
 	}
-	return file, errors.Join(mistakes...)
+	return file, errors.Join(errs...)
 }
 
 func parseHostsRule(line string) (hostsRule, error) {
@@ -280,31 +280,31 @@ func wordMatch(item, text string) bool {
 }
 
 // networkAddr is the address part of a network/mask pattern.
-type masked netip.Addr
+type networkAddr netip.Addr
 
 // parseMasked parses a network in the form 10.0.0.0/255.0.0.0, 10.0.0.0/8 or [fe80::]/10.
-func parseMasked(item string) (network masked, mask netip.Addr, ok bool) {
+func parseMasked(item string) (network networkAddr, mask netip.Addr, ok bool) {
 	base, bits, _ := strings.Cut(item, "/")
 	addr, err := netip.ParseAddr(strings.Trim(base, "[]"))
 	if err != nil {
-		return masked{}, netip.Addr{}, false
+		return networkAddr{}, netip.Addr{}, false
 	}
 	if dotted, err := netip.ParseAddr(bits); err == nil {
-		return masked(addr), dotted, addr.Is4() && dotted.Is4()
+		return networkAddr(addr), dotted, addr.Is4() && dotted.Is4()
 	}
 	prefix, err := netip.ParsePrefix(addr.String() + "/" + bits)
 	if err != nil {
-		return masked{}, netip.Addr{}, false
+		return networkAddr{}, netip.Addr{}, false
 	}
 	ones := make([]byte, addr.BitLen()/8)
 	for i := range prefix.Bits() {
 		ones[i/8] |= 0x80 >> (i % 8)
 	}
 	mask, ok = netip.AddrFromSlice(ones)
-	return masked(addr), mask, ok
+	return networkAddr(addr), mask, ok
 }
 
-func (m masked) matches(mask netip.Addr, text string) bool {
+func (m networkAddr) matches(mask netip.Addr, text string) bool {
 	addr, err := netip.ParseAddr(text)
 	network := netip.Addr(m)
 	if err != nil || addr.BitLen() != network.BitLen() {

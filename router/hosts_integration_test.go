@@ -13,9 +13,9 @@ import (
 )
 
 // The expected results agree with tcpdmatch, the TCP Wrappers test tool.
-func TestHostsAsTCPD(t *testing.T) {
+func TestHostsAccessMatchesTcpdmatch(t *testing.T) {
 	tcpdmatch := testenv.Program(t, "tcpdmatch")
-	for _, tt := range wrappers {
+	for _, tt := range hostsCases {
 		if tt.addr == "unix:" || tt.addr == "nonsense" || strings.Contains(tt.name, "name") || strings.Contains(tt.name, "user") {
 			continue // tcpdmatch resolves host and user names
 		}

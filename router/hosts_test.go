@@ -10,7 +10,7 @@ import (
 )
 
 // writeHostsFiles writes hosts.allow and hosts.deny and returns the action arguments that refer to them.
-func hosts(t *testing.T, allow, deny string) (keys string) {
+func writeHostsFiles(t *testing.T, allow, deny string) (keys string) {
 	t.Helper()
 	dir := t.TempDir()
 	for _, f := range [][2]string{{"allow", allow}, {"deny", deny}} {
@@ -23,7 +23,7 @@ func hosts(t *testing.T, allow, deny string) (keys string) {
 }
 
 // hostsCases lists access files, a client address, and whether the client is allowed.
-var wrappers = []struct {
+var hostsCases = []struct {
 	name, allow, deny string
 	addr              string
 	want              bool
@@ -66,19 +66,19 @@ var wrappers = []struct {
 	{"no address at all", "", "uwsgi: 10.\n", "nonsense", true},
 }
 
-func TestHosts(t *testing.T) {
-	for _, tt := range wrappers {
-		keys := hosts(t, tt.allow, tt.deny)
-		site := compiledRouter(t, Core(), "route = ^/(.*)$ setremoteaddr:$1", "route-run = access:action=hosts"+keys, "route-run = return:200")
+func TestHostsAccessAllowsAndDenies(t *testing.T) {
+	for _, tt := range hostsCases {
+		keys := writeHostsFiles(t, tt.allow, tt.deny)
+		rt := mustCompile(t, Core(), "route = ^/(.*)$ setremoteaddr:$1", "route-run = access:action=hosts"+keys, "route-run = return:200")
 		want := map[bool]string{true: "200 OK", false: "403 Forbidden"}[tt.want]
-		w := get(site, "/"+tt.addr)
+		w := get(rt, "/"+tt.addr)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Body); got != want {
 			t.Errorf("%s: %s: got %s, want %s", tt.name, tt.addr, got, want)
 		}
 	}
 }
 
-func TestHostsMistakes(t *testing.T) {
+func TestHostsAccessRejectsInvalidFiles(t *testing.T) {
 	for text, want := range map[string]string{
 		"uwsgi 10.\n":            "line 1: \"uwsgi 10.\" has no colon",
 		"\nuwsgi: \n":            "line 2: empty daemon or client list",
@@ -92,7 +92,7 @@ func TestHostsMistakes(t *testing.T) {
 		"uwsgi: ALL EXCEPT\n":    "empty daemon or client list",
 		"uwsgi: ALL \\\n":        "end of file after backslash",
 	} {
-		_, err := Compile(rules(t, "route-run = access:action=hosts"+hosts(t, text, "")), Core(), quiet)
+		_, err := Compile(parseRules(t, "route-run = access:action=hosts"+writeHostsFiles(t, text, "")), Core(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("hosts.allow %q: %v, want ...%s", text, err, want)
 		}
@@ -100,26 +100,26 @@ func TestHostsMistakes(t *testing.T) {
 }
 
 // A change to the files applies to the next request. A file that becomes invalid rejects all clients.
-func TestHostsChange(t *testing.T) {
-	keys := hosts(t, "", "")
+func TestHostsAccessReloadsChangedFiles(t *testing.T) {
+	keys := writeHostsFiles(t, "", "")
 	file := keys[strings.LastIndex(keys, "=")+1:]
-	site := compiledRouter(t, Core(), "route-run = access:action=hosts"+keys, "route-run = return:200")
+	rt := mustCompile(t, Core(), "route-run = access:action=hosts"+keys, "route-run = return:200")
 	for _, tt := range []struct {
 		text string
 		want int
 	}{{"", 200}, {"ALL: ALL\n", 403}, {"ALL: 11.\n", 200}, {"ALL: 192.\n", 403}, {"ALL 192.\n", 500}, {"ALL: 11.\n", 200}} {
 		os.WriteFile(file, []byte(tt.text), 0o644)
-		if got := get(site, "/").Code; got != tt.want {
+		if got := get(rt, "/").Code; got != tt.want {
 			t.Errorf("after writing %q the status is %d, want %d", tt.text, got, tt.want)
 		}
 	}
 	os.Remove(file)
-	if got := get(site, "/").Code; got != 200 {
+	if got := get(rt, "/").Code; got != 200 {
 		t.Errorf("without the file the status is %d, want 200", got)
 	}
 }
 
-func TestWatched(t *testing.T) {
+func TestWatchedFileReloadsOnChange(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "f")
 	reads := 0
 	w := Watch(file, func(text []byte) (string, error) { reads++; return string(text), nil })
@@ -153,7 +153,7 @@ func TestWatched(t *testing.T) {
 }
 
 func FuzzHosts(f *testing.F) {
-	for _, tt := range wrappers {
+	for _, tt := range hostsCases {
 		f.Add(tt.allow+tt.deny, tt.addr)
 	}
 	f.Fuzz(func(t *testing.T, text, addr string) {
@@ -165,7 +165,7 @@ func FuzzHosts(f *testing.F) {
 			return
 		}
 		for _, rule := range file {
-			rule.clients.holds(func(item string) bool { return clientMatch(item, addr) })
+			rule.clients.matches(func(item string) bool { return clientMatch(item, addr) })
 		}
 	})
 }

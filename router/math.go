@@ -10,13 +10,13 @@ import (
 
 // Limits on a ${math[...]} expression, which bound its cost per request.
 const (
-	longestExpression = 1000
-	deepestExpression = 50
+	maxExprLen   = 1000
+	maxExprDepth = 50
 )
 
 // mathExpr is a compiled arithmetic expression over request variables. It has no loops, so it runs in time proportional
 // to its length.
-type expression func(*Request) float64
+type mathExpr func(*Request) float64
 
 // mathVar builds ${math[EXPRESSION]} from uWSGI's matheval plugin. It evaluates in floating point and yields the
 // integer part. A name refers to a request variable, whose leading number is used. A result that is not finite, such as
@@ -28,11 +28,11 @@ func mathVar(text string, s *Scope) Var {
 		s.Mistake(fmt.Errorf("math[%s]: %w", text, err))
 		return func(*Request) string { return "" }
 	}
-	return func(r *Request) string { return strconv.FormatInt(whole(sum(r)), 10) }
+	return func(r *Request) string { return strconv.FormatInt(truncateToInt(sum(r)), 10) }
 }
 
 // truncateToInt converts n to an integer, clamping it to the int64 range. NaN and infinities become 0.
-func whole(n float64) int64 {
+func truncateToInt(n float64) int64 {
 	switch {
 	case math.IsNaN(n), math.IsInf(n, 0):
 		return 0
@@ -52,22 +52,22 @@ type mathParser struct {
 	scope *Scope
 }
 
-func (p *mathParser) parse() (expression, error) {
-	if len(p.text) > longestExpression {
-		return nil, fmt.Errorf("expression is longer than %d bytes", longestExpression)
+func (p *mathParser) parse() (mathExpr, error) {
+	if len(p.text) > maxExprLen {
+		return nil, fmt.Errorf("expression is longer than %d bytes", maxExprLen)
 	}
 	sum, err := p.sum()
 	if err != nil {
 		return nil, err
 	}
-	if p.next() != 0 {
+	if p.peek() != 0 {
 		return nil, fmt.Errorf("unexpected trailing %q", p.text[p.pos:])
 	}
 	return sum, nil
 }
 
 // peek skips blanks and returns the next byte, or 0 at the end of the input.
-func (p *mathParser) next() byte {
+func (p *mathParser) peek() byte {
 	for p.pos < len(p.text) && (p.text[p.pos] == ' ' || p.text[p.pos] == '\t') {
 		p.pos++
 	}
@@ -77,38 +77,38 @@ func (p *mathParser) next() byte {
 	return p.text[p.pos]
 }
 
-func (p *mathParser) take(c byte) bool {
-	if p.next() != c {
+func (p *mathParser) accept(c byte) bool {
+	if p.peek() != c {
 		return false
 	}
 	p.pos++
 	return true
 }
 
-func (p *mathParser) sum() (expression, error) {
-	if p.depth++; p.depth > deepestExpression {
+func (p *mathParser) sum() (mathExpr, error) {
+	if p.depth++; p.depth > maxExprDepth {
 		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()
 	return p.leftToRight("+-", p.product)
 }
 
-func (p *mathParser) product() (expression, error) { return p.leftToRight("*/%", p.sign) }
+func (p *mathParser) product() (mathExpr, error) { return p.leftToRight("*/%", p.sign) }
 
-func (p *mathParser) leftToRight(operators string, operand func() (expression, error)) (expression, error) {
+func (p *mathParser) leftToRight(operators string, operand func() (mathExpr, error)) (mathExpr, error) {
 	left, err := operand()
-	for err == nil && p.next() != 0 && strings.IndexByte(operators, p.next()) >= 0 {
-		operator := p.next()
+	for err == nil && p.peek() != 0 && strings.IndexByte(operators, p.peek()) >= 0 {
+		operator := p.peek()
 		p.pos++
-		var right expression
+		var right mathExpr
 		if right, err = operand(); err == nil {
-			left = binary(operator, left, right)
+			left = binaryOp(operator, left, right)
 		}
 	}
 	return left, err
 }
 
-func binary(operator byte, a, b expression) expression {
+func binaryOp(operator byte, a, b mathExpr) mathExpr {
 	switch operator {
 	case '+':
 		return func(r *Request) float64 { return a(r) + b(r) }
@@ -125,57 +125,57 @@ func binary(operator byte, a, b expression) expression {
 }
 
 // sign parses unary plus and minus, which have lower precedence than exponentiation: -2^2 is -4.
-func (p *mathParser) sign() (expression, error) {
+func (p *mathParser) sign() (mathExpr, error) {
 	switch {
-	case p.take('-'):
+	case p.accept('-'):
 		of, err := p.nested(p.sign)
 		return func(r *Request) float64 { return -of(r) }, err
-	case p.take('+'):
+	case p.accept('+'):
 		return p.nested(p.sign)
 	}
 	return p.power()
 }
 
 // power parses exponentiation, which is right-associative: 2^3^2 is 2^9.
-func (p *mathParser) power() (expression, error) {
+func (p *mathParser) power() (mathExpr, error) {
 	base, err := p.operand()
-	if err != nil || !p.take('^') {
+	if err != nil || !p.accept('^') {
 		return base, err
 	}
 	exponent, err := p.nested(p.sign)
-	return binary('^', base, exponent), err
+	return binaryOp('^', base, exponent), err
 }
 
-func (p *mathParser) nested(read func() (expression, error)) (expression, error) {
-	if p.depth++; p.depth > deepestExpression {
+func (p *mathParser) nested(read func() (mathExpr, error)) (mathExpr, error) {
+	if p.depth++; p.depth > maxExprDepth {
 		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()
 	return read()
 }
 
-func (p *mathParser) operand() (expression, error) {
-	c := p.next()
+func (p *mathParser) operand() (mathExpr, error) {
+	c := p.peek()
 	switch {
 	case c == '(':
 		p.pos++
 		inner, err := p.sum()
-		if err == nil && !p.take(')') {
+		if err == nil && !p.accept(')') {
 			err = errors.New("missing closing )")
 		}
 		return inner, err
 	case c >= '0' && c <= '9', c == '.':
 		return p.constant()
 	case isWordByte(c):
-		return p.named()
+		return p.identifier()
 	case c == 0:
 		return nil, errors.New("unexpected end of expression")
 	}
 	return nil, fmt.Errorf("expected a number, found %q", c)
 }
 
-func (p *mathParser) constant() (expression, error) {
-	digits := numeral(p.text[p.pos:])
+func (p *mathParser) constant() (mathExpr, error) {
+	digits := numericPrefix(p.text[p.pos:])
 	n, err := strconv.ParseFloat(digits, 64)
 	if err != nil {
 		return nil, fmt.Errorf("%q is not a number", digits)
@@ -194,19 +194,19 @@ var (
 )
 
 // identifier parses a function call, a constant or a variable name.
-func (p *mathParser) named() (expression, error) {
+func (p *mathParser) identifier() (mathExpr, error) {
 	start := p.pos
 	for p.pos < len(p.text) && isWordByte(p.text[p.pos]) {
 		p.pos++
 	}
 	name := p.text[start:p.pos]
-	if p.take('(') {
+	if p.accept('(') {
 		of := mathFunctions[name]
 		if of == nil {
-			return nil, fmt.Errorf("unknown function %q%s", name, maybe(name, mathFunctions))
+			return nil, fmt.Errorf("unknown function %q%s", name, didYouMean(name, mathFunctions))
 		}
 		argument, err := p.sum()
-		if err == nil && !p.take(')') {
+		if err == nil && !p.accept(')') {
 			err = errors.New("missing closing )")
 		}
 		return func(r *Request) float64 { return of(argument(r)) }, err
@@ -217,13 +217,13 @@ func (p *mathParser) named() (expression, error) {
 	value := p.scope.requestVar(name)
 	return func(r *Request) float64 {
 		text := strings.TrimLeft(value(r), " \t\n\v\f\r")
-		n, _ := strconv.ParseFloat(numeral(text), 64) // non-numeric text counts as 0
+		n, _ := strconv.ParseFloat(numericPrefix(text), 64) // non-numeric text counts as 0
 		return n
 	}, nil
 }
 
 // numericPrefix returns the longest prefix of text that has the form of a number: sign, digits, fraction and exponent.
-func numeral(text string) string {
+func numericPrefix(text string) string {
 	digits := func(from int) int {
 		for from < len(text) && text[from] >= '0' && text[from] <= '9' {
 			from++

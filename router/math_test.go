@@ -7,7 +7,7 @@ import (
 )
 
 func TestMath(t *testing.T) {
-	r := asked("/")
+	r := newTestRequest("/")
 	for name, value := range map[string]string{"A": "7", "B": "3", "N": " -2.5x", "TEXT": "abc", "BIG": "1e300", "E2": "2e2", "DOT": "."} {
 		r.AddVar(name, value)
 	}
@@ -38,14 +38,14 @@ func TestMath(t *testing.T) {
 		"A*10+B":                          "73",
 		"1e3":                             "1000",
 	} {
-		s := &Scope{menu: new(Core())}
-		if got := s.Text("${math[" + expression + "]}").Expand(r); got != want || len(s.wrong) > 0 {
-			t.Errorf("math[%s] = %q, want %q (%v)", expression, got, want, s.wrong)
+		s := &Scope{registry: new(Core())}
+		if got := s.Text("${math[" + expression + "]}").Expand(r); got != want || len(s.errs) > 0 {
+			t.Errorf("math[%s] = %q, want %q (%v)", expression, got, want, s.errs)
 		}
 	}
 }
 
-func TestMathMistakes(t *testing.T) {
+func TestMathRejectsInvalidExpressions(t *testing.T) {
 	for expression, want := range map[string]string{
 		"":                              "unexpected end of expression",
 		"1+":                            "unexpected end of expression",
@@ -62,7 +62,7 @@ func TestMathMistakes(t *testing.T) {
 		strings.Repeat("2^", 100) + "1": "nested too deeply",
 		strings.Repeat("1+", 600) + "1": "longer than 1000 bytes",
 	} {
-		_, err := Compile(rules(t, "route-run = log:${math["+expression+"]}"), Core(), quiet)
+		_, err := Compile(parseRules(t, "route-run = log:${math["+expression+"]}"), Core(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:1: route-run: math[") {
 			t.Errorf("math[%.20s] = %v, want app.ini:1: ...%s", expression, err, want)
 		}
@@ -74,11 +74,11 @@ func FuzzMath(f *testing.F) {
 		f.Add(seed, "7")
 	}
 	f.Fuzz(func(t *testing.T, expression, value string) {
-		r := asked("/")
+		r := newTestRequest("/")
 		r.AddVar("A", value)
-		s := &Scope{menu: new(Core())}
+		s := &Scope{registry: new(Core())}
 		got := mathVar(expression, s)(r)
-		if len(s.wrong) == 0 && got != fmt.Sprint(Number(got)) {
+		if len(s.errs) == 0 && got != fmt.Sprint(Number(got)) {
 			t.Errorf("math[%s] = %q, want an integer", expression, got)
 		}
 	})

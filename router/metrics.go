@@ -123,7 +123,7 @@ func (t *Metrics) Names() []string { return t.names }
 
 // MetricRegistry returns the metric actions and the ${metric[name]} variable of uWSGI's router_metrics plugin.
 func MetricMenu(store MetricStore) Menu {
-	m := metricMenu{store}
+	m := metricBuilders{store}
 	return Menu{
 		Actions: map[string]Builder{
 			"metricinc": m.change(MetricInc),
@@ -136,10 +136,10 @@ func MetricMenu(store MetricStore) Menu {
 	}
 }
 
-type metricMenu struct{ store MetricStore }
+type metricBuilders struct{ store MetricStore }
 
 // find returns the named metric, or an error that explains how to define it.
-func (m metricMenu) find(name string) (*Metric, error) {
+func (m metricBuilders) find(name string) (*Metric, error) {
 	if found, ok := m.store.Metric(name); ok {
 		return found, nil
 	}
@@ -147,11 +147,11 @@ func (m metricMenu) find(name string) (*Metric, error) {
 	for _, n := range m.store.Names() {
 		names[n] = true
 	}
-	return nil, fmt.Errorf("unknown metric %q%s: define it with metric = name=%s", name, maybe(name, names), name)
+	return nil, fmt.Errorf("unknown metric %q%s: define it with metric = name=%s", name, didYouMean(name, names), name)
 }
 
 // change builds metricinc:NAME[,AMOUNT] and the other metric actions. The amount defaults to 1.
-func (m metricMenu) change(op MetricOp) Builder {
+func (m metricBuilders) change(op MetricOp) Builder {
 	return func(args string, s *Scope) (Action, error) {
 		name, amount, err := nameAndAmount(args, "a metric")
 		if err != nil {
@@ -180,7 +180,7 @@ func (m metricMenu) change(op MetricOp) Builder {
 }
 
 // value builds ${metric[NAME]}. An undefined metric is 0, as in uWSGI, and produces a notice.
-func (m metricMenu) value(name string, s *Scope) Var {
+func (m metricBuilders) value(name string, s *Scope) Var {
 	found, err := m.find(name)
 	if err != nil {
 		s.Notice("metric[%s]: is always 0: %v", name, err)

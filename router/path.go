@@ -13,39 +13,39 @@ import (
 // percent-encoded. Rule tests also ignore path parameters, as in /a;v=1/b, which some servers strip. Requests with a
 // ".." segment are rejected with 400, because servers resolve it differently and clients normally resolve it before
 // sending.
-func (s *Scope) OnePath() { s.onePath = true }
+func (s *Scope) OnePath() { s.canonicalPaths = true }
 
 // pathInfo returns the normalized PATH_INFO for the raw path of a request line.
-func (t *Router) pathInfo(raw string) string { return t.spell(pathInfo(raw, t.keepSlashes)) }
+func (rt *Router) pathInfo(raw string) string { return rt.normalizePath(pathInfo(raw, rt.keepSlashes)) }
 
 // rewrittenPath returns PATH_INFO for a path produced by a rewrite rule. As in uWSGI, a doubly encoded ".." is kept,
 // unless canonical paths are required.
-func (t *Router) rewritten(raw string) string {
-	path := pathInfo(raw, t.keepSlashes)
-	if t.onePath {
-		return t.spell(path)
+func (rt *Router) rewrittenPath(raw string) string {
+	path := pathInfo(raw, rt.keepSlashes)
+	if rt.canonicalPaths {
+		return rt.normalizePath(path)
 	}
 	return path
 }
 
 // normalizePath resolves the dot segments of a decoded path, and merges slashes if canonical paths are required.
-func (t *Router) spell(path string) string {
+func (rt *Router) normalizePath(path string) string {
 	if path == "*" { // some front-end servers forward OPTIONS * this way
 		return "/"
 	}
-	if t.onePath {
+	if rt.canonicalPaths {
 		path = MergeSlashes(path)
 	}
-	return canonical(path)
+	return removeDotSegments(path)
 }
 
 // pathForMatching returns the form of PATH_INFO that rule tests see. Most upstreams treat //a as /a, so a rule that
 // denies /a must match both. If canonical paths are required, /a;v=1 also becomes /a, and /a\b and /a%2fb become /a/b.
-func (t *Router) tested(path string) string {
-	if !t.onePath {
+func (rt *Router) pathForMatching(path string) string {
+	if !rt.canonicalPaths {
 		return MergeSlashes(path)
 	}
-	if t.keepSlashes {
+	if rt.keepSlashes {
 		path = strings.NewReplacer("%2f", "/", "%2F", "/").Replace(path)
 	}
 	if strings.ContainsAny(path, `;\`) {
@@ -55,7 +55,7 @@ func (t *Router) tested(path string) string {
 		}
 		path = strings.Join(parts, "/")
 	}
-	return t.spell(path)
+	return rt.normalizePath(path)
 }
 
 // MergeSlashes replaces each run of slashes in path with a single slash.
@@ -70,24 +70,24 @@ func MergeSlashes(path string) string {
 // than the rules see. For example, in /a//../b the ".." removes the empty segment under RFC 3986, section 5.2.4, but
 // removes "a" in a file system. A target must not have a fragment (RFC 9112, section 3.2), and only OPTIONS may use "*"
 // (section 3.2.4).
-func (t *Router) astray(req *http.Request) bool {
+func (rt *Router) invalidTarget(req *http.Request) bool {
 	target := req.RequestURI
 	if target == "*" && req.Method != http.MethodOptions || strings.Contains(target, "#") {
 		return true
 	}
 	raw, _ := splitTarget(target)
-	if t.onePath {
-		return ambiguous(raw) || t.keepSlashes && ambiguous(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
+	if rt.canonicalPaths {
+		return isAmbiguousPath(raw) || rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
 	}
-	return climbs(raw) && strings.Contains(string(appendDecoded(nil, raw, false)), "//")
+	return hasParentSegment(raw) && strings.Contains(string(appendDecoded(nil, raw, false)), "//")
 }
 
 // isAmbiguousPath reports whether different servers may resolve the path differently.
-func ambiguous(raw string) bool { return climbs(raw) || blurs(raw) }
+func isAmbiguousPath(raw string) bool { return hasParentSegment(raw) || hasSlashInParams(raw) }
 
 // hasSlashInParams reports whether a path parameter (the text after ";") contains an encoded slash or a backslash. Some
 // servers treat those as separators, while others strip the whole parameter.
-func blurs(raw string) bool {
+func hasSlashInParams(raw string) bool {
 	if !strings.ContainsAny(raw, `\%`) {
 		return false
 	}
@@ -103,7 +103,7 @@ func blurs(raw string) bool {
 
 // hasParentSegment reports whether the path has a segment that some server treats as "..". That includes ".." before a
 // semicolon or between backslashes.
-func climbs(raw string) bool {
+func hasParentSegment(raw string) bool {
 	if !strings.Contains(raw, "..") && !strings.Contains(raw, "%2e") && !strings.Contains(raw, "%2E") {
 		return false
 	}
@@ -125,20 +125,20 @@ func pathInfo(raw string, keepSlashes bool) string {
 		return raw
 	}
 	raw, _, _ = strings.Cut(raw, "#")
-	return resolve(raw, func(out []byte, part string) []byte { return appendDecoded(out, part, keepSlashes) })
+	return resolveSegments(raw, func(out []byte, part string) []byte { return appendDecoded(out, part, keepSlashes) })
 }
 
 // removeDotSegments resolves "." and ".." in a decoded path. uWSGI does not resolve encoded dots, so there
 // /public/%2e%2e/private bypasses a rule for ^/private and still reaches the protected resource.
-func canonical(path string) string {
+func removeDotSegments(path string) string {
 	if !strings.Contains(path, "/.") {
 		return path
 	}
-	return resolve(path, func(out []byte, part string) []byte { return append(out, part...) })
+	return resolveSegments(path, func(out []byte, part string) []byte { return append(out, part...) })
 }
 
 // resolveSegments rebuilds a path with "." and ".." resolved, calling add to append each remaining segment.
-func resolve(raw string, add func(out []byte, part string) []byte) string {
+func resolveSegments(raw string, add func(out []byte, part string) []byte) string {
 	out := make([]byte, 0, len(raw))
 	for len(raw) > 0 {
 		var part string

@@ -28,27 +28,27 @@ type Request struct {
 	By    Origin // what produced the response
 	Place int    // reserved for the Observer; keeps its value when the Request is reused
 
-	router  *Router
-	started time.Time
-	vars    []variable // variables added by rules; the last one with a given name wins
-	path    string     // cached PATH_INFO, valid if pathKnown
-	known   bool
-	match   match  // capture groups of the running rule
-	where   string // file:line of the running rule
-	target  int    // index of the rule to jump to after a Goto verdict
-	scratch []byte // temporary strings, valid until the next rule starts
-	runes   []rune // input buffer of the backtracking regexp engine
-	logVars []variable
-	quiet   bool // set by donotlog:
-	memory  []remembered
-	cookies string // internal cookies removed from the Cookie header
-	dir     string // set by chdir:
-	due     deadline
-	trouble Trouble // most recent error
+	router    *Router
+	started   time.Time
+	vars      []variable // variables added by rules; the last one with a given name wins
+	path      string     // cached PATH_INFO, valid if pathKnown
+	pathKnown bool
+	match     regexpMatch // capture groups of the running rule
+	where     string      // file:line of the running rule
+	target    int         // index of the rule to jump to after a Goto verdict
+	scratch   []byte      // temporary strings, valid until the next rule starts
+	runes     []rune      // input buffer of the backtracking regexp engine
+	logVars   []variable
+	skipLog   bool // set by donotlog:
+	values    []keyValue
+	cookies   string // internal cookies removed from the Cookie header
+	dir       string // set by chdir:
+	timeout   requestTimeout
+	lastError Trouble // most recent error
 
 	uncounted bool // set by donotcount:
 
-	answer
+	responseState
 }
 
 // variable is a name-value pair.
@@ -59,31 +59,31 @@ type variable struct{ name, value string }
 func (r *Request) Context() context.Context { return r.HTTP.Context() }
 
 // begin initializes a pooled Request for a new HTTP request.
-func (r *Request) begin(t *Router, w http.ResponseWriter, req *http.Request) {
-	r.router, r.HTTP, r.started = t, req, time.Now()
-	r.Modifier1, r.Modifier2 = t.modifier1, t.modifier2
-	t.hide(req.Header)
+func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
+	r.router, r.HTTP, r.started = rt, req, time.Now()
+	r.Modifier1, r.Modifier2 = rt.modifier1, rt.modifier2
+	rt.stripHeaders(req.Header)
 	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
-	r.cookies = t.takeOwn(req.Header)
-	server, ok := w.(teller)
+	r.cookies = rt.extractInternalCookies(req.Header)
+	server, ok := w.(varsProvider)
 	if ok && server.Told() != nil {
-		r.heed(server.Told())
+		r.applyForwardedVars(server.Told())
 	} else {
-		for _, v := range t.vars {
+		for _, v := range rt.vars {
 			r.AddVar(v[0], v[1])
 		}
 	}
-	r.answer.begin(w)
-	r.added = append(r.added, t.added...)
-	r.dropped = append(r.dropped, t.dropped...)
-	r.Bound(t.harakiri, "harakiri")
+	r.responseState.begin(w)
+	r.added = append(r.added, rt.added...)
+	r.dropped = append(r.dropped, rt.dropped...)
+	r.Bound(rt.harakiri, "harakiri")
 }
 
 // reset clears r for reuse. It keeps the allocated buffers, unless they have grown large.
 func (r *Request) reset() {
 	const keep = 4 << 10
-	if r.due.term != nil {
-		r.due.term.cancel()
+	if r.timeout.ctx != nil {
+		r.timeout.ctx.cancel()
 	}
 	vars, logVars, scratch, runes := r.vars, r.logVars, r.scratch, r.runes
 	clear(vars)
@@ -94,8 +94,8 @@ func (r *Request) reset() {
 	if cap(runes) > keep {
 		runes = nil
 	}
-	held := r.answer.room()
-	*r = Request{Place: r.Place, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], answer: held}
+	response := r.responseState.recycled()
+	*r = Request{Place: r.Place, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], responseState: response}
 }
 
 // ResolvePath resolves a relative file name against the directory set by chdir:. It returns name unchanged if name is
@@ -141,7 +141,7 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 		}
 		for field := range r.HTTP.Header {
 			name := "HTTP_" + strings.ToUpper(strings.ReplaceAll(field, "-", "_"))
-			if strings.ContainsFunc(field, isOdd) || field == "Content-Type" || field == "Content-Length" || field == "Host" {
+			if strings.ContainsFunc(field, isUnsafeHeaderRune) || field == "Content-Type" || field == "Content-Length" || field == "Host" {
 				continue
 			}
 			if value, ok := r.Var(name); ok && !yield(name, value) {
@@ -150,7 +150,7 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 		}
 		for i, v := range r.vars {
 			later := slices.ContainsFunc(r.vars[i+1:], func(o variable) bool { return o.name == v.name })
-			if !later && !r.came(v.name) && !yield(v.name, v.value) {
+			if !later && !r.isBaseVar(v.name) && !yield(v.name, v.value) {
 				return
 			}
 		}
@@ -159,13 +159,13 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 
 // isUnsafeHeaderRune reports whether c is anything other than a letter, digit or hyphen. Some servers convert such
 // characters to underscores (PHP converts dots), which would let a client shadow a header set by a reverse proxy.
-func isOdd(c rune) bool {
+func isUnsafeHeaderRune(c rune) bool {
 	return c != '-' && (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z')
 }
 
 // isBaseVar reports whether name is a standard variable or one derived from a header of this request. Vars yields those
 // before the added variables.
-func (r *Request) came(name string) bool {
+func (r *Request) isBaseVar(name string) bool {
 	base := baseVar(name)
 	if base == nil {
 		return false
@@ -174,7 +174,7 @@ func (r *Request) came(name string) bool {
 	return ok || slices.Contains(requestVars, name)
 }
 
-func (r *Request) lookup(name string, base baseFunc) (string, bool) {
+func (r *Request) lookup(name string, base baseVarFunc) (string, bool) {
 	for i := len(r.vars) - 1; i >= 0; i-- {
 		if r.vars[i].name == name {
 			return r.vars[i].value, true
@@ -187,11 +187,11 @@ func (r *Request) lookup(name string, base baseFunc) (string, bool) {
 }
 
 // baseVarFunc computes a variable from the original HTTP request.
-type baseFunc func(*Request) (value string, ok bool)
+type baseVarFunc func(*Request) (value string, ok bool)
 
 // baseVar returns the function that computes the named variable from the HTTP request, or nil if there is none.
 // Variables are computed on demand, because the rules read only two or three of them for most requests.
-func baseVar(name string) baseFunc {
+func baseVar(name string) baseVarFunc {
 	switch name {
 	case "REQUEST_METHOD":
 		return func(r *Request) (string, bool) { return r.HTTP.Method, true }
@@ -218,7 +218,7 @@ func baseVar(name string) baseFunc {
 		}
 	case "SERVER_NAME":
 		return func(r *Request) (string, bool) {
-			if r.router.serverName && r.HTTP.Host != "" {
+			if r.router.serverNameFromHost && r.HTTP.Host != "" {
 				return r.HTTP.Host, true
 			}
 			return r.router.host, true
@@ -228,13 +228,13 @@ func baseVar(name string) baseFunc {
 	case "SCRIPT_NAME":
 		return func(*Request) (string, bool) { return "", true }
 	case "HTTPS":
-		return secured(func(*Request) string { return "on" })
+		return tlsVar(func(*Request) string { return "on" })
 	case "REQUEST_SCHEME":
-		return secured(func(*Request) string { return "https" })
+		return tlsVar(func(*Request) string { return "https" })
 	case "HTTPS_DN":
-		return secured(clientName)
+		return tlsVar(clientName)
 	case "HTTPS_CC":
-		return secured(clientCertificate)
+		return tlsVar(clientCertificate)
 	case "HTTP_HOST":
 		return func(r *Request) (string, bool) { return r.HTTP.Host, r.HTTP.Host != "" }
 	case "CONTENT_TYPE":
@@ -253,7 +253,7 @@ func baseVar(name string) baseFunc {
 
 // headerVar returns a function that joins all values of a header. Headers with an underscore in their name are ignored,
 // because a client could use them to spoof a header set by a reverse proxy.
-func headerVar(field string) baseFunc {
+func headerVar(field string) baseVarFunc {
 	separator := ", "
 	switch field {
 	case "Content-Type", "Content-Length":
@@ -282,9 +282,9 @@ func hostOrServer(r *Request) (string, bool) {
 }
 
 func (r *Request) pathInfo() string {
-	if !r.known {
+	if !r.pathKnown {
 		path, _ := splitTarget(r.HTTP.RequestURI)
-		r.path, r.known = r.router.pathInfo(path), true
+		r.path, r.pathKnown = r.router.pathInfo(path), true
 	}
 	return r.path
 }
@@ -315,20 +315,20 @@ func splitHostPort(addr string) (host, port string) {
 // SetValue stores a value under key for later rules of the same request. As with [context.WithValue], key must be
 // comparable and should have an unexported type to avoid collisions.
 func (r *Request) Remember(key, value any) {
-	r.memory = append(r.memory, remembered{key, value})
+	r.values = append(r.values, keyValue{key, value})
 }
 
 // Value returns the value most recently stored under key with SetValue, or nil.
 func (r *Request) Remembered(key any) any {
-	for i := len(r.memory) - 1; i >= 0; i-- {
-		if r.memory[i].key == key {
-			return r.memory[i].value
+	for i := len(r.values) - 1; i >= 0; i-- {
+		if r.values[i].key == key {
+			return r.values[i].value
 		}
 	}
 	return nil
 }
 
-type remembered struct{ key, value any }
+type keyValue struct{ key, value any }
 
 // Logger returns the router's logger, for use by actions.
 func (r *Request) Log() *slog.Logger { return r.router.log }

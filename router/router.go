@@ -33,42 +33,42 @@ import (
 
 // Router is an http.Handler that runs compiled routing rules for each request. It is safe for concurrent use.
 type Router struct {
-	tables
-	head
-	line                 logLine // log-format; if nil, requests are logged at debug level only
-	only                 LogOnly
-	lines                io.Writer // destination of access log lines; if nil, they go to log
+	ruleChains
+	headerOptions
+	logFormat            accessLogFormat // log-format; if nil, requests are logged at debug level only
+	logFilter            LogOnly
+	accessLog            io.Writer // destination of access log lines; if nil, they go to log
 	metrics              *Metrics
-	pages                []ErrorPage
+	errorPages           []ErrorPage
 	harakiri             time.Duration
-	serverName           bool // take SERVER_NAME from the Host header
+	serverNameFromHost   bool // take SERVER_NAME from the Host header
 	keepSlashes          bool // leave %2f encoded in PATH_INFO
-	onePath              bool // see RuleScope.RequireCanonicalPaths
+	canonicalPaths       bool // see RuleScope.RequireCanonicalPaths
 	exportCert           bool // provide the client certificate as HTTPS_CC
 	vars                 [][2]string
-	ownCookies           bool     // see RuleScope.ReserveInternalCookies
-	unseen               []string // headers removed from every request
+	internalCookies      bool     // see RuleScope.ReserveInternalCookies
+	strippedHeaders      []string // headers removed from every request
 	handler              func(*Request)
 	modifier1, modifier2 uint8
 	host                 string
 	log                  *slog.Logger
 	notices              []string
-	watcher              Watcher                 // may be nil
-	troubled             func(*Request, Trouble) // may be nil
-	backtrace            int                     // max stack frames recorded for a panic
+	observer             Watcher                 // may be nil
+	onError              func(*Request, Trouble) // may be nil
+	backtraceDepth       int                     // max stack frames recorded for a panic
 
 	requests    sync.Pool // pool of *Request
 	served      atomic.Uint64
 	failures    atomic.Uint64
-	overdue     atomic.Uint64
-	cutShort    atomic.Uint64
-	untold      atomic.Uint64 // failures not logged because of rate limiting
+	timeouts    atomic.Uint64
+	truncated   atomic.Uint64
+	suppressed  atomic.Uint64 // failures not logged because of rate limiting
 	lastFailure atomic.Int64  // Unix time of the last logged failure, in seconds
 }
 
 // Notices returns the warnings produced while compiling, such as arguments that have no effect. Each starts with its
 // file:line.
-func (t *Router) Notices() []string { return t.notices }
+func (rt *Router) Notices() []string { return rt.notices }
 
 // Stats holds a Router's counters since it was created.
 type Stats struct {
@@ -79,53 +79,53 @@ type Stats struct {
 }
 
 // Stats returns a snapshot of the router's counters.
-func (t *Router) Stats() Stats {
-	return Stats{Requests: t.served.Load(), Failures: t.failures.Load(), Overdue: t.overdue.Load(), CutShort: t.cutShort.Load()}
+func (rt *Router) Stats() Stats {
+	return Stats{Requests: rt.served.Load(), Failures: rt.failures.Load(), Overdue: rt.timeouts.Load(), CutShort: rt.truncated.Load()}
 }
 
 // ServeHTTP runs the route chain, the handler and the final-route chain for one request. If the response fails after
 // its headers were sent, ServeHTTP panics with [http.ErrAbortHandler], which makes net/http abort the connection.
-func (t *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	r := t.requests.Get().(*Request)
-	r.begin(t, w, req)
-	whole := t.serve(r)
-	if whole && r.Counted() {
-		t.served.Add(1)
+func (rt *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	r := rt.requests.Get().(*Request)
+	r.begin(rt, w, req)
+	complete := rt.serve(r)
+	if complete && r.Counted() {
+		rt.served.Add(1)
 	}
-	t.logRequest(r)
-	if !whole {
+	rt.logRequest(r)
+	if !complete {
 		panic(http.ErrAbortHandler) // a truncated response must not appear complete to the client
 	}
-	t.tellTrouble(r, false)
+	rt.reportError(r, false)
 	r.reset()
-	t.requests.Put(r)
+	rt.requests.Put(r)
 }
 
 // serve handles r and reports whether the response is complete. The final rules run regardless of the outcome.
-func (t *Router) serve(r *Request) (whole bool) {
-	if t.watcher != nil {
-		t.watcher.Begin(r)
-		defer t.watcher.End(r)
+func (rt *Router) serve(r *Request) (complete bool) {
+	if rt.observer != nil {
+		rt.observer.Begin(r)
+		defer rt.observer.End(r)
 	}
-	whole = t.attempt(r, t.respond)
-	return t.attempt(r, t.conclude) && whole
+	complete = rt.runProtected(r, rt.handle)
+	return rt.runProtected(r, rt.runFinalRules) && complete
 }
 
 // runProtected calls stage with panic recovery. It returns false if the connection must be aborted.
-func (t *Router) attempt(r *Request, part func(*Request)) (whole bool) {
-	whole = true
-	defer t.rescue(r, &whole)
-	part(r)
-	return whole
+func (rt *Router) runProtected(r *Request, stage func(*Request)) (complete bool) {
+	complete = true
+	defer rt.recoverPanic(r, &complete)
+	stage(r)
+	return complete
 }
 
-func (t *Router) respond(r *Request) {
+func (rt *Router) handle(r *Request) {
 	switch {
-	case t.astray(r.HTTP):
+	case rt.invalidTarget(r.HTTP):
 		r.Head(http.StatusBadRequest, "")
 		r.WriteString(Phrase(http.StatusBadRequest)) // a write error means that the client disconnected
-	case t.request.run(r) != Break:
-		t.handler(r)
+	case rt.request.run(r) != Break:
+		rt.handler(r)
 	case r.By == ByHandler:
 		r.By = ByRules
 	}
@@ -134,99 +134,99 @@ func (t *Router) respond(r *Request) {
 
 // runFinalRules runs the final-route chain with a context that is not canceled, so that the rules also account for
 // requests that timed out or whose client disconnected.
-func (t *Router) conclude(r *Request) {
-	r.silent = true // final rules cannot write to the response
+func (rt *Router) runFinalRules(r *Request) {
+	r.discardOutput = true // final rules cannot write to the response
 	r.Deadline(0)
-	if len(t.final.rules) == 0 {
+	if len(rt.final.rules) == 0 {
 		return
 	}
-	request, due := r.HTTP, r.due
-	r.HTTP, r.due = request.WithContext(context.WithoutCancel(request.Context())), deadline{}
-	t.final.run(r)
-	if r.due.term != nil {
-		r.due.term.cancel()
+	request, due := r.HTTP, r.timeout
+	r.HTTP, r.timeout = request.WithContext(context.WithoutCancel(request.Context())), requestTimeout{}
+	rt.final.run(r)
+	if r.timeout.ctx != nil {
+		r.timeout.ctx.cancel()
 	}
-	r.HTTP, r.due = request, due
+	r.HTTP, r.timeout = request, due
 }
 
 // recoverPanic turns a panic into a 500 response. If the headers were already sent, it marks the response as
 // incomplete.
-func (t *Router) rescue(r *Request, whole *bool) {
+func (rt *Router) recoverPanic(r *Request, complete *bool) {
 	p := recover()
 	if p == nil {
 		return
 	}
 	if p == http.ErrAbortHandler {
-		r.discard()
-		t.tellTrouble(r, r.trouble.Err != nil)
-		*whole = false
+		r.discardFilters()
+		rt.reportError(r, r.lastError.Err != nil)
+		*complete = false
 		return
 	}
-	r.trouble = Trouble{Err: panicked(p), Panic: true, Stack: backtrace(t.backtrace), Where: r.where}
-	t.log.Error("panic while serving request", "panic", p, "rule", r.where, "stack", stackText(r.trouble.Stack))
-	r.discard()
-	if r.sent {
-		t.tellTrouble(r, true)
-		*whole = false
+	r.lastError = Trouble{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
+	rt.log.Error("panic while serving request", "panic", p, "rule", r.where, "stack", stackText(r.lastError.Stack))
+	r.discardFilters()
+	if r.headersSent {
+		rt.reportError(r, true)
+		*complete = false
 		return
 	}
-	r.silent, r.erring, r.responded = false, true, true // skip the error and response rules
-	r.Fail(panicked(p))
+	r.discardOutput, r.inErrorRules, r.ranResponseRules = false, true, true // skip the error and response rules
+	r.Fail(panicError(p))
 }
 
 // recordFailure counts and logs a request error. Errors other than timeouts are logged at most once per second, so that
 // a cluster without a leader does not fill the disk.
-func (t *Router) failed(r *Request, err error) {
-	t.failures.Add(1)
-	late := r.overdue()
-	if !r.trouble.Panic {
-		r.trouble = Trouble{Err: err, Late: late != nil, Where: r.where}
+func (rt *Router) recordFailure(r *Request, err error) {
+	rt.failures.Add(1)
+	timeoutErr := r.timeoutError()
+	if !r.lastError.Panic {
+		r.lastError = Trouble{Err: err, Late: timeoutErr != nil, Where: r.where}
 	}
-	if late != nil {
-		t.overdue.Add(1)
+	if timeoutErr != nil {
+		rt.timeouts.Add(1)
 		phase := "before_response"
-		if r.sent {
-			t.cutShort.Add(1)
+		if r.headersSent {
+			rt.truncated.Add(1)
 			phase = "during_response"
 		}
 		addr, _ := r.Var("REMOTE_ADDR")
-		t.log.Warn("request timed out", "reason", late, "phase", phase, "err", err, "rule", r.where, "uri", r.HTTP.RequestURI, "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
+		rt.log.Warn("request timed out", "reason", timeoutErr, "phase", phase, "err", err, "rule", r.where, "uri", r.HTTP.RequestURI, "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
 		return
 	}
 	if r.Context().Err() != nil { // the client disconnected, which canceled the operation
-		t.log.Debug("routing rule canceled: client disconnected", "rule", r.where, "err", err)
+		rt.log.Debug("routing rule canceled: client disconnected", "rule", r.where, "err", err)
 		return
 	}
 	now := time.Now().Unix()
-	last := t.lastFailure.Load()
-	if now == last || !t.lastFailure.CompareAndSwap(last, now) {
-		t.untold.Add(1)
+	last := rt.lastFailure.Load()
+	if now == last || !rt.lastFailure.CompareAndSwap(last, now) {
+		rt.suppressed.Add(1)
 		return
 	}
-	t.log.Warn("routing rule failed", "rule", r.where, "err", err, "uri", r.HTTP.RequestURI, "suppressed", t.untold.Swap(0))
+	rt.log.Warn("routing rule failed", "rule", r.where, "err", err, "uri", r.HTTP.RequestURI, "suppressed", rt.suppressed.Swap(0))
 }
 
-func (t *Router) logRequest(r *Request) {
+func (rt *Router) logRequest(r *Request) {
 	ctx := r.Context()
 	switch {
-	case r.quiet:
+	case r.skipLog:
 		return
-	case t.line != nil && t.only.wants(r) && t.lines != nil:
-		io.WriteString(t.lines, t.line.text(r)+"\n") //nolint:errcheck // a log write error must not fail the request
+	case rt.logFormat != nil && rt.logFilter.matches(r) && rt.accessLog != nil:
+		io.WriteString(rt.accessLog, rt.logFormat.format(r)+"\n") //nolint:errcheck // a log write error must not fail the request
 		return
-	case t.line != nil && t.only.wants(r):
-		t.log.LogAttrs(ctx, slog.LevelInfo, "request", slog.String("line", t.line.text(r)))
+	case rt.logFormat != nil && rt.logFilter.matches(r):
+		rt.log.LogAttrs(ctx, slog.LevelInfo, "request", slog.String("line", rt.logFormat.format(r)))
 		return
-	case !t.log.Enabled(ctx, slog.LevelDebug):
+	case !rt.log.Enabled(ctx, slog.LevelDebug):
 		return
 	}
 	addr, _ := r.Var("REMOTE_ADDR")
-	facts := []slog.Attr{
+	attrs := []slog.Attr{
 		slog.String("method", r.HTTP.Method), slog.String("uri", r.HTTP.RequestURI), slog.String("client", addr),
 		slog.Int("status", r.Status()), slog.Int64("bytes", r.size), slog.Duration("duration", time.Since(r.started)),
 	}
 	for _, v := range r.logVars {
-		facts = append(facts, slog.String(v.name, v.value))
+		attrs = append(attrs, slog.String(v.name, v.value))
 	}
-	t.log.LogAttrs(ctx, slog.LevelDebug, "request", facts...)
+	rt.log.LogAttrs(ctx, slog.LevelDebug, "request", attrs...)
 }

@@ -15,10 +15,10 @@ import (
 	"testing"
 )
 
-var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
+var discardLogger = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 // parseRules converts "option = value" configuration lines to Rules.
-func rules(t testing.TB, lines ...string) (all []Rule) {
+func parseRules(t testing.TB, lines ...string) (all []Rule) {
 	t.Helper()
 	kinds := map[string]Kind{"if": If, "if-not": IfNot, "run": Run, "label": Label, "status": Status}
 	for i, line := range lines {
@@ -44,23 +44,23 @@ func rules(t testing.TB, lines ...string) (all []Rule) {
 	return all
 }
 
-func compiledRouter(t testing.TB, menu Menu, lines ...string) *Router {
+func mustCompile(t testing.TB, registry Menu, lines ...string) *Router {
 	t.Helper()
-	site, err := Compile(rules(t, lines...), menu, quiet)
+	rt, err := Compile(parseRules(t, lines...), registry, discardLogger)
 	if err != nil {
 		t.Fatalf("Compile(%q): %v", lines, err)
 	}
-	return site
+	return rt
 }
 
-func get(site http.Handler, target string) *httptest.ResponseRecorder {
+func get(rt http.Handler, target string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	site.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
+	rt.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
 	return w
 }
 
 // Rule tests treat repeated slashes as one, while actions see the original path.
-func TestSeveralSlashes(t *testing.T) {
+func TestRuleTestsMergeRepeatedSlashes(t *testing.T) {
 	for rule, want := range map[string]string{
 		"route = ^/a/b return:403":                           "Forbidden",
 		"route = ^/(?!a/b) return:403":                       "///a//b",
@@ -71,22 +71,22 @@ func TestSeveralSlashes(t *testing.T) {
 		"route = a/(.*) send:$1,":                            "/b,///a//b",
 		"route-uri = ^/a/b return:403":                       "///a//b",
 	} {
-		site, err := Compile(rules(t, rule, "route-run = send:${PATH_INFO}", "route-run = break:"), Core(), quiet)
+		rt, err := Compile(parseRules(t, rule, "route-run = send:${PATH_INFO}", "route-run = break:"), Core(), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
 		req := httptest.NewRequest("GET", "/", nil)
 		req.RequestURI = "///a//b"
 		w := httptest.NewRecorder()
-		if site.ServeHTTP(w, req); w.Body.String() != want {
+		if rt.ServeHTTP(w, req); w.Body.String() != want {
 			t.Errorf("%s: ///a//b: got %q, want %q", rule, w.Body, want)
 		}
 	}
 }
 
 // Ambiguous request targets are rejected, so that rules and handlers cannot see different paths.
-func TestTargets(t *testing.T) {
-	site := compiledRouter(t, Core(), "route = ^/private return:403", "route = ^/ send:${PATH_INFO} ${REQUEST_URI}", "route-run = break:")
+func TestAmbiguousRequestTargetIsRejected(t *testing.T) {
+	rt := mustCompile(t, Core(), "route = ^/private return:403", "route = ^/ send:${PATH_INFO} ${REQUEST_URI}", "route-run = break:")
 	for line, want := range map[string]string{
 		"OPTIONS *":                 "200 / /", // RFC 9112, 3.2.4
 		"GET *":                     "400 Bad Request",
@@ -99,7 +99,7 @@ func TestTargets(t *testing.T) {
 		req := httptest.NewRequest("GET", "/", nil)
 		req.Method, req.RequestURI, _ = strings.Cut(line, " ")
 		w := httptest.NewRecorder()
-		site.ServeHTTP(w, req)
+		rt.ServeHTTP(w, req)
 		if got := fmt.Sprint(w.Code, " ", w.Body); got != want {
 			t.Errorf("%s: got %q, want %q", line, got, want)
 		}
@@ -148,14 +148,14 @@ func TestConditions(t *testing.T) {
 		"lord:blue":                                  true,
 		"lord:red":                                   false,
 	} {
-		menu := Core()
-		menu.Conditions["lord"] = Lord(func(legion string) bool { return legion == "blue" })
+		registry := Core()
+		registry.Conditions["lord"] = Lord(func(legion string) bool { return legion == "blue" })
 		for option, status := range map[string]int{"route-if": 200, "route-if-not": 201} {
-			site := compiledRouter(t, menu, "route-run = addvar:X=1", option+" = "+condition+" return:200", "route-run = return:201")
+			rt := mustCompile(t, registry, "route-run = addvar:X=1", option+" = "+condition+" return:200", "route-run = return:201")
 			if !want {
 				status = 401 - status
 			}
-			if got := get(site, "/").Code; got != status {
+			if got := get(rt, "/").Code; got != status {
 				t.Errorf("%s %s = %d, want %d", option, condition, got, status)
 			}
 		}
@@ -178,14 +178,14 @@ func TestFileConditions(t *testing.T) {
 		for _, name := range names {
 			lines = append(lines, "route-if = "+name+":"+dir+"${PATH_INFO} addheader:X-Is: "+name)
 		}
-		got := strings.Join(get(compiledRouter(t, Core(), lines...), "/"+file).Header().Values("X-Is"), " ")
+		got := strings.Join(get(mustCompile(t, Core(), lines...), "/"+file).Header().Values("X-Is"), " ")
 		if got != want {
 			t.Errorf("%s is %q, want %q", file, got, want)
 		}
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestCompileRejectsInvalidRules(t *testing.T) {
 	for line, want := range map[string]string{
 		"route = ^/foo last":                       "an action needs a colon even without arguments: write \"last:\"",
 		"route = ^/foo":                            "missing action: expected the test",
@@ -223,7 +223,7 @@ func TestMistakes(t *testing.T) {
 		"route-if = ipv6in:${REMOTE_ADDR};::1/129 return:403":             `"::1/129" is not a valid IPv6 network (example: 2001:db8::/32)`,
 		"route-if = ipv6in:${REMOTE_ADDR};10.0.0.0/8 return:403":          "network (example:",
 	} {
-		_, err := Compile(rules(t, line), Core(), quiet)
+		_, err := Compile(parseRules(t, line), Core(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:1: ") {
 			t.Errorf("Compile(%q) = %v, want app.ini:1: ...%s", line, err, want)
 		}
@@ -231,17 +231,17 @@ func TestMistakes(t *testing.T) {
 }
 
 // An invalid network that comes from a request variable fails the request instead of bypassing the rule.
-func TestNetworksOfRequests(t *testing.T) {
-	site := compiledRouter(t, Core(), "route-if = ipv4in:10.0.0.1;${qs[net]} return:403", "route-run = return:200")
+func TestInvalidNetworkFromRequestFailsRequest(t *testing.T) {
+	rt := mustCompile(t, Core(), "route-if = ipv4in:10.0.0.1;${qs[net]} return:403", "route-run = return:200")
 	for network, want := range map[string]int{"10.0.0.0/8": 403, "10.0.0.1": 403, "11.0.0.0/8": 200, "10.0/8": 500, "": 500} {
-		if got := get(site, "/?net="+network).Code; got != want {
+		if got := get(rt, "/?net="+network).Code; got != want {
 			t.Errorf("10.0.0.1 in %q: got %d, want %d", network, got, want)
 		}
 	}
 }
 
-func TestMistakesAreToldTogether(t *testing.T) {
-	_, err := Compile(rules(t, "route = ( return:1", "route-run = last:", "final-route-run = nosuch:", "error-route-run = goto:x"), Core(), quiet)
+func TestCompileReportsAllErrors(t *testing.T) {
+	_, err := Compile(parseRules(t, "route = ( return:1", "route-run = last:", "final-route-run = nosuch:", "error-route-run = goto:x"), Core(), discardLogger)
 	for _, want := range []string{"app.ini:1: route: ", "is not a valid HTTP status", "app.ini:3: final-route-run: ", "app.ini:4: error-route-run: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile = %v, want it to say %q", err, want)
@@ -249,27 +249,27 @@ func TestMistakesAreToldTogether(t *testing.T) {
 	}
 }
 
-func TestNotices(t *testing.T) {
-	site := compiledRouter(t, Core(), "route-if = regexp:${PATH_INFO} last:")
-	if got := fmt.Sprint(site.Notices()); !strings.Contains(got, "app.ini:1: route-if: regexp:") {
+func TestConditionWithoutSemicolonProducesNotice(t *testing.T) {
+	rt := mustCompile(t, Core(), "route-if = regexp:${PATH_INFO} last:")
+	if got := fmt.Sprint(rt.Notices()); !strings.Contains(got, "app.ini:1: route-if: regexp:") {
 		t.Errorf("Notices() = %s, want the condition without a semicolon", got)
 	}
 }
 
-func TestBackwardLabel(t *testing.T) {
-	_, err := Compile(rules(t, "route-label = top", "route = ^/a goto:top"), Core(), quiet)
+func TestGotoRejectsBackwardJump(t *testing.T) {
+	_, err := Compile(parseRules(t, "route-label = top", "route = ^/a goto:top"), Core(), discardLogger)
 	if err == nil || !strings.Contains(err.Error(), "is not after this rule") {
 		t.Errorf("Compile = %v, want an error for a backward jump", err)
 	}
 }
 
-func TestPanicBecomesAnswer(t *testing.T) {
-	menu := Core()
-	menu.Handler = func(*Request) { panic("oh") }
-	if got := get(compiledRouter(t, menu), "/"); got.Code != 500 || got.Body.String() != "Internal Server Error" {
+func TestHandlerPanicReturns500OrAborts(t *testing.T) {
+	registry := Core()
+	registry.Handler = func(*Request) { panic("oh") }
+	if got := get(mustCompile(t, registry), "/"); got.Code != 500 || got.Body.String() != "Internal Server Error" {
 		t.Errorf("response %d %q, want 500", got.Code, got.Body)
 	}
-	menu.Handler = func(r *Request) {
+	registry.Handler = func(r *Request) {
 		r.WriteString("half")
 		panic("oh")
 	}
@@ -278,35 +278,35 @@ func TestPanicBecomesAnswer(t *testing.T) {
 			t.Errorf("panic %v after the headers were sent, want http.ErrAbortHandler", p)
 		}
 	}()
-	get(compiledRouter(t, menu), "/")
+	get(mustCompile(t, registry), "/")
 }
 
-func TestFailures(t *testing.T) {
-	menu := Core()
-	menu.Actions["fail"] = func(string, *Scope) (Action, error) {
+func TestFailureLoggingIsRateLimited(t *testing.T) {
+	registry := Core()
+	registry.Actions["fail"] = func(string, *Scope) (Action, error) {
 		return func(r *Request) Verdict { return r.Fail(errors.New("no")) }, nil
 	}
 	var log strings.Builder
-	site, err := Compile(rules(t, "route-run = fail:"), menu, slog.New(slog.NewTextHandler(&log, nil)))
+	rt, err := Compile(parseRules(t, "route-run = fail:"), registry, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 1000 {
-		if got := get(site, "/").Code; got != 500 {
+		if got := get(rt, "/").Code; got != 500 {
 			t.Fatalf("status %d, want 500", got)
 		}
 	}
 	if n := strings.Count(log.String(), "rule failed"); n < 1 || n > 20 {
 		t.Errorf("1000 failures made %d log lines, want about one a second", n)
 	}
-	if got := site.Stats(); got.Failures != 1000 || got.Requests != 1000 {
+	if got := rt.Stats(); got.Failures != 1000 || got.Requests != 1000 {
 		t.Errorf("Stats() = %+v, want 1000 and 1000", got)
 	}
 }
 
 // Concurrent requests have separate capture groups and variables.
-func TestManyAtOnce(t *testing.T) {
-	site := compiledRouter(t, Core(),
+func TestConcurrentRequestsHaveSeparateState(t *testing.T) {
+	rt := mustCompile(t, Core(),
 		`route = ^/(\w+)/(\w+)$ addvar:V=$1`,
 		`route-if = regexp:${PATH_INFO};/(\w+)$ addheader:X-Last: $1`,
 		`route = ^/(?=(\w+))/?.*?(\w+)$ addheader:X-Look: $1`,
@@ -321,10 +321,10 @@ func TestManyAtOnce(t *testing.T) {
 		wg.Go(func() {
 			for n := range 50 {
 				a, b := fmt.Sprintf("a%d", i), fmt.Sprintf("b%d", n)
-				got := get(site, "/"+a+"/"+b+"?q="+b)
-				head := got.Header()
-				if body := got.Body.String(); body != a+" "+b || head.Get("X-Last") != b || head.Get("X-Look") != a || head.Get("X-Both") != a || head.Get("X-Nested") != b+a {
-					t.Errorf("%s/%s gives body %q and %v", a, b, body, head)
+				got := get(rt, "/"+a+"/"+b+"?q="+b)
+				header := got.Header()
+				if body := got.Body.String(); body != a+" "+b || header.Get("X-Last") != b || header.Get("X-Look") != a || header.Get("X-Both") != a || header.Get("X-Nested") != b+a {
+					t.Errorf("%s/%s gives body %q and %v", a, b, body, header)
 					return
 				}
 			}
@@ -334,34 +334,34 @@ func TestManyAtOnce(t *testing.T) {
 }
 
 // A pooled Request carries no state over from the previous request.
-func TestRequestsAreApart(t *testing.T) {
-	site := compiledRouter(t, Core(), "route = ^/set addvar:V=old", "route = ^/set addheader:X-Old: 1", "route = ^/set delheader:Content-Type",
+func TestPooledRequestCarriesNoState(t *testing.T) {
+	rt := mustCompile(t, Core(), "route = ^/set addvar:V=old", "route = ^/set addheader:X-Old: 1", "route = ^/set delheader:Content-Type",
 		"route = ^/set donotlog:", "route-run = addheader:X-V: [${V}]")
-	get(site, "/set")
-	got := get(site, "/").Header()
+	get(rt, "/set")
+	got := get(rt, "/").Header()
 	if got.Get("X-V") != "[]" || got.Get("X-Old") != "" || got.Get("Content-Type") == "" {
 		t.Errorf("second response has headers %v", got)
 	}
 }
 
 func ExampleCompile() {
-	site, err := Compile([]Rule{
+	rt, err := Compile([]Rule{
 		{Table: "route", Kind: Match, Test: "^/hello/(.*)$", Action: "clearheaders:200 OK", Where: "app.ini:1"},
 		{Table: "route", Kind: Match, Test: "^/hello/(.*)$", Action: "send:Hello $1", Where: "app.ini:2"},
 		{Table: "route", Kind: Match, Test: "^/hello", Action: "break:", Where: "app.ini:3"},
-	}, Core(), quiet)
+	}, Core(), discardLogger)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println(get(site, "/hello/world").Body)
+	fmt.Println(get(rt, "/hello/world").Body)
 	// Output: Hello world
 }
 
 // A Request works as the ResponseWriter of a net/http handler, and rules see the handler's response.
-func TestHandlerOfHTTP(t *testing.T) {
-	menu := Core()
-	menu.Handler = func(r *Request) {
+func TestRequestWorksAsResponseWriter(t *testing.T) {
+	registry := Core()
+	registry.Handler = func(r *Request) {
 		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Mine", "1")
 			w.WriteHeader(http.StatusTeapot)
@@ -371,17 +371,17 @@ func TestHandlerOfHTTP(t *testing.T) {
 			w.Write([]byte("and stout"))
 		}).ServeHTTP(r, r.HTTP)
 	}
-	got := get(compiledRouter(t, menu, "response-route-status = 418 addheader:X-Size: ${uwsgi[rsize]}", "error-route-status = 418 addheader:X-Error: yes"), "/")
+	got := get(mustCompile(t, registry, "response-route-status = 418 addheader:X-Size: ${uwsgi[rsize]}", "error-route-status = 418 addheader:X-Error: yes"), "/")
 	if got.Code != 418 || got.Body.String() != "short and stout" || !got.Flushed || fmt.Sprint(got.Header()["X-Mine"], got.Header()["X-Size"], got.Header()["X-Error"]) != "[1] [0] [yes]" {
 		t.Errorf("response %d %v %q", got.Code, got.Header(), got.Body)
 	}
 }
 
 // A response rule can replace the handler's response.
-func TestResponseRuleAnswers(t *testing.T) {
+func TestResponseRuleReplacesResponse(t *testing.T) {
 	for action, want := range map[string]string{"send:instead": "instead", "log:x": ""} {
-		site := compiledRouter(t, Core(), "response-route-run = "+action, "response-route-run = break:", "route-run = clearheaders:200 OK")
-		if got := get(site, "/"); got.Code != 404 || got.Body.String() != want {
+		rt := mustCompile(t, Core(), "response-route-run = "+action, "response-route-run = break:", "route-run = clearheaders:200 OK")
+		if got := get(rt, "/"); got.Code != 404 || got.Body.String() != want {
 			t.Errorf("%s: response %d %q, want 404 %q", action, got.Code, got.Body, want)
 		}
 	}
@@ -389,19 +389,19 @@ func TestResponseRuleAnswers(t *testing.T) {
 
 func TestRequestLog(t *testing.T) {
 	var log strings.Builder
-	site, err := Compile(rules(t, "route = ^/quiet donotlog:", "route = ^/(.*) logvar:item=$1"), Core(),
+	rt, err := Compile(parseRules(t, "route = ^/quiet donotlog:", "route = ^/(.*) logvar:item=$1"), Core(),
 		slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	if err != nil {
 		t.Fatal(err)
 	}
-	get(site, "/quiet")
-	get(site, "/loud?x")
+	get(rt, "/quiet")
+	get(rt, "/loud?x")
 	if got := log.String(); strings.Contains(got, "quiet") || !strings.Contains(got, "method=GET uri=/loud?x client=192.0.2.1 status=404 bytes=9 ") || !strings.Contains(got, "item=loud") {
 		t.Errorf("the log is %s", got)
 	}
 }
 
-func TestReadTypesFile(t *testing.T) {
+func TestReadMIMETypes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mime.types")
 	os.WriteFile(path, []byte("# comment\ntext/html html htm # more\ntext/empty\n"), 0o600)
 	types, err := ReadTypes(path)
@@ -412,9 +412,9 @@ func TestReadTypesFile(t *testing.T) {
 
 // The final rules run exactly once, with a live context, and the request is logged, whatever the outcome. Otherwise a
 // concurrency counter that the final rules decrement would leak.
-func TestAlwaysConcluded(t *testing.T) {
+func TestFinalRulesAlwaysRun(t *testing.T) {
 	for name, tt := range map[string]struct {
-		handler func(r *Request, leave func())
+		handler func(r *Request, disconnect func())
 		broken  bool
 	}{
 		"aborts": {func(r *Request, _ func()) {
@@ -429,12 +429,12 @@ func TestAlwaysConcluded(t *testing.T) {
 		}, true},
 		"panics":             {func(*Request, func()) { panic("a bug") }, false},
 		"closes":             {func(*Request, func()) { panic(http.ErrAbortHandler) }, true},
-		"client disconnects": {func(_ *Request, leave func()) { leave() }, false},
+		"client disconnects": {func(_ *Request, disconnect func()) { disconnect() }, false},
 	} {
-		menu, final := Core(), 0
-		ctx, leave := context.WithCancel(t.Context())
-		menu.Handler = func(r *Request) { tt.handler(r, leave) }
-		menu.Actions["look"] = func(string, *Scope) (Action, error) {
+		registry, final := Core(), 0
+		ctx, disconnect := context.WithCancel(t.Context())
+		registry.Handler = func(r *Request) { tt.handler(r, disconnect) }
+		registry.Actions["look"] = func(string, *Scope) (Action, error) {
 			return func(r *Request) Verdict {
 				if r.WriteString("more"); r.Context().Err() == nil {
 					final++
@@ -443,16 +443,16 @@ func TestAlwaysConcluded(t *testing.T) {
 			}, nil
 		}
 		var log strings.Builder
-		site, err := New(rules(t, "final-route-run = look:"), Config{LogFormat: "logged %(uri)"}, menu, slog.New(slog.NewTextHandler(&log, nil)))
+		rt, err := New(parseRules(t, "final-route-run = look:"), Config{LogFormat: "logged %(uri)"}, registry, slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
 		w, broken := httptest.NewRecorder(), false
 		func() {
 			defer func() { broken = recover() == http.ErrAbortHandler }()
-			site.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/", nil))
+			rt.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/", nil))
 		}()
-		leave()
+		disconnect()
 		if lines := strings.Count(log.String(), "logged /"); final != 1 || lines != 1 || broken != tt.broken || strings.Contains(w.Body.String(), "more") {
 			t.Errorf("%s: %d final rules, %d lines in the log, aborted: %v, %q; want 1, 1, %v", name, final, lines, broken, w.Body, tt.broken)
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // tlsVar wraps a variable that is set only for requests received over TLS.
-func secured(value func(*Request) string) baseFunc {
+func tlsVar(value func(*Request) string) baseVarFunc {
 	return func(r *Request) (string, bool) {
 		if r.HTTP.TLS == nil {
 			return "", false
@@ -22,24 +22,24 @@ func secured(value func(*Request) string) baseFunc {
 // clientName returns HTTPS_DN, the subject of the client certificate. The TLS handshake has already verified the
 // certificate.
 func clientName(r *Request) string {
-	if shown := r.HTTP.TLS.PeerCertificates; len(shown) > 0 {
-		return oneLineName(shown[0].RawSubject)
+	if certs := r.HTTP.TLS.PeerCertificates; len(certs) > 0 {
+		return oneLineName(certs[0].RawSubject)
 	}
 	return ""
 }
 
 // clientCertificate returns HTTPS_CC, the client certificate in PEM format, if https-export-cert is set.
 func clientCertificate(r *Request) string {
-	shown := r.HTTP.TLS.PeerCertificates
-	if len(shown) == 0 || !r.router.exportCert {
+	certs := r.HTTP.TLS.PeerCertificates
+	if len(certs) == 0 || !r.router.exportCert {
 		return ""
 	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: shown[0].Raw}))
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certs[0].Raw}))
 }
 
 // dnAttributeNames maps the OIDs of distinguished name attributes to OpenSSL's short names. Other OIDs are printed
 // numerically.
-var nameTypes = map[string]string{
+var dnAttributeNames = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.4": "SN", "2.5.4.5": "serialNumber", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "street",
 	"2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.12": "title", "2.5.4.13": "description", "2.5.4.17": "postalCode", "2.5.4.41": "name",
 	"2.5.4.42": "GN", "2.5.4.43": "initials", "2.5.4.46": "dnQualifier", "2.5.4.65": "pseudonym", "2.5.4.97": "organizationIdentifier",
@@ -60,7 +60,7 @@ func oneLineName(der []byte) string {
 			out.WriteByte(separator)
 			separator = '+'
 			kind := part.Type.String()
-			if short, ok := nameTypes[kind]; ok {
+			if short, ok := dnAttributeNames[kind]; ok {
 				kind = short
 			}
 			out.WriteString(kind + "=")

@@ -14,16 +14,16 @@ import (
 // cookieVar builds ${cookie[name]}: the value of the first non-empty cookie with that name.
 func cookieVar(name string, s *Scope) Var {
 	cookies := s.requestVar("HTTP_COOKIE")
-	return func(r *Request) string { return item(cookies(r), ';', name) }
+	return func(r *Request) string { return lookupPair(cookies(r), ';', name) }
 }
 
 // queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded.
 func queryVar(name string, s *Scope) Var {
 	query := s.requestVar("QUERY_STRING")
-	return func(r *Request) string { return item(query(r), '&', name) }
+	return func(r *Request) string { return lookupPair(query(r), '&', name) }
 }
 
-func item(text string, separator byte, name string) string {
+func lookupPair(text string, separator byte, name string) string {
 	for len(text) > 0 {
 		part := text
 		if i := strings.IndexByte(text, separator); i >= 0 {

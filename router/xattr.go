@@ -8,7 +8,7 @@ import (
 )
 
 // maxXattrSize is the kernel's size limit for the value of an extended attribute, in bytes.
-const longestXattr = 64 << 10
+const maxXattrSize = 64 << 10
 
 // xattrVar builds ${xattr[VAR:NAME]}: the extended attribute NAME of the file whose path is in VAR. It is empty if the
 // file or attribute is missing.
@@ -51,7 +51,7 @@ func xattr(path, name string) string {
 	if !errors.Is(err, unix.ERANGE) {
 		return "" // missing file or attribute, or no xattr support
 	}
-	value := make([]byte, longestXattr)
+	value := make([]byte, maxXattrSize)
 	if n, err = unix.Getxattr(path, name, value); err != nil {
 		return ""
 	}

@@ -16,8 +16,8 @@ func ofTheGateway() []mutant {
 		},
 		{
 			"a server in front is believed who the client is where rules ask for passwords",
-			one("router/told.go", "case v[0] == \"REMOTE_USER\" && len(r.router.unseen) > 0:", "case v[0] == \"\":"),
-			suite{pkg: "./router", run: "TestTold"},
+			one("router/forwarded.go", "case v[0] == \"REMOTE_USER\" && len(r.router.strippedHeaders) > 0:", "case v[0] == \"\":"),
+			suite{pkg: "./router", run: "TestForwardedVarsOverrideRequest"},
 		},
 		{
 			"what must not be done twice is sent to another server",
@@ -47,7 +47,7 @@ func ofTheGateway() []mutant {
 		{
 			"two slashes pass a rule for one",
 			one("router/compile.go", "case path && (strings.Contains(text, \"//\") ||", "case path && (text == \"//\" ||"),
-			suite{pkg: "./router", run: "TestSeveralSlashes"},
+			suite{pkg: "./router", run: "TestRuleTestsMergeRepeatedSlashes"},
 		},
 		{
 			"http-to may be the node itself",

@@ -313,13 +313,13 @@ func ofTheDoors() []mutant {
 		},
 		{
 			"a rule that cannot count lets the request pass",
-			one("internal/actions/cache/access.go", "	if a.open {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
-			suite{pkg: "./internal/actions/cache", run: "TestFull"},
+			one("internal/actions/cache/accessor.go", "	if a.failOpen {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
+			suite{pkg: "./internal/actions/cache", run: "TestFullCacheIsTemporaryError"},
 		},
 		{
 			"rules read what their own node has",
-			one("internal/actions/cache/access.go", "fresh: true, wait: deadline}", "fresh: false, wait: deadline}"),
-			suite{pkg: "./internal/actions/cache", run: "TestReadsAreFreshUnlessARuleSaysOtherwise"},
+			one("internal/actions/cache/accessor.go", "fresh: true, timeout: defaultTimeout}", "fresh: false, timeout: defaultTimeout}"),
+			suite{pkg: "./internal/actions/cache", run: "TestReadsAreLinearizableByDefault"},
 		},
 		{
 			"anybody may ask the admin socket",

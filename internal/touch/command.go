@@ -10,19 +10,19 @@ import (
 )
 
 // commandRunner runs the commands of touched files.
-type commands struct {
-	run   func(context.Context, daemons.Job) daemons.Outcome
-	limit time.Duration // timeout per command; 0 means none
-	log   *slog.Logger
+type commandRunner struct {
+	run     func(context.Context, daemons.Job) daemons.Outcome
+	timeout time.Duration // timeout per command; 0 means none
+	log     *slog.Logger
 }
 
 // runCommand runs the file's command once. It returns false if the command did not start and must be left to the next
 // binary or the next start of this node.
-func (c *commands) command(ctx context.Context, f File, event string) (begun bool) {
+func (c *commandRunner) runCommand(ctx context.Context, f File, event string) (started bool) {
 	log := c.log.With("file", f.Path, "event", event)
 	log.Info("file touched; running its command", "where", f.Where) // do not log the command: it may contain a password
 	o := c.run(ctx, daemons.Job{
-		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Limit: c.limit,
+		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Limit: c.timeout,
 		Env: []string{"COHORT_TOUCHED=" + f.Path, "COHORT_EVENT=" + event},
 	})
 	switch {

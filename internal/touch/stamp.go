@@ -61,7 +61,7 @@ func stampOf(path string) Stamp {
 }
 
 // eventBetween returns the event that leads from one Stamp to another, or 0 if they are equal.
-func change(before, after Stamp) Event {
+func eventBetween(before, after Stamp) Event {
 	switch {
 	case before == after:
 		return 0

@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	lookEvery  = time.Second            // interval between scans without a notification
-	settle     = 100 * time.Millisecond // delay from the first notification to the scan; changes in between count as one event
-	mostCopies = 16                     // max concurrent runs of one command with Parallel
-	patience   = time.Second            // how long startup and shutdown wait for an unresponsive file system
+	pollInterval    = time.Second            // interval between scans without a notification
+	debounceDelay   = 100 * time.Millisecond // delay from the first notification to the scan; changes in between count as one event
+	maxParallelRuns = 16                     // max concurrent runs of one command with Parallel
+	fsTimeout       = time.Second            // how long startup and shutdown wait for an unresponsive file system
 )
 
 // File is a watched file and the command to run when it changes.
@@ -74,22 +74,22 @@ type Config struct {
 // shutdown.
 type Watcher struct {
 	cfg Config
-	commands
-	stamp func(path string) Stamp // may block indefinitely
-	signs chan struct{}           // signals that a file may have changed
-	all   []*watch
-	wg    sync.WaitGroup // running commands
+	commandRunner
+	stamp         func(path string) Stamp // may block indefinitely
+	notifications chan struct{}           // signals that a file may have changed
+	files         []*fileState
+	wg            sync.WaitGroup // running commands
 
-	found   chan sight // receives the result of the scan in progress
-	looking bool       // a scan is in progress; used by New, then only by Run
-	late    int        // poll ticks since the scan in progress started
+	scans     chan scanResult // receives the result of the scan in progress
+	scanning  bool            // a scan is in progress; used by New, then only by Run
+	scanTicks int             // poll ticks since the scan in progress started
 
-	mu   sync.Mutex // guards handedOff and the state of the files
-	over bool       // a new binary is taking over and will handle the remaining events
+	mu        sync.Mutex // guards handedOff and the state of the files
+	handedOff bool       // a new binary is taking over and will handle the remaining events
 }
 
 // fileState tracks one watched file. An event is pending when done and seen differ.
-type watch struct {
+type fileState struct {
 	File
 	known bool  // false until the first scan; done is valid only if true
 	done  Stamp // the file when its command last started or an event was skipped
@@ -98,9 +98,9 @@ type watch struct {
 }
 
 // scanResult is the result of one scan of all files.
-type sight struct {
-	files   []Stamp // in the order of Watcher.files
-	settled bool    // the scan followed the debounce delay, so commands may start
+type scanResult struct {
+	files     []Stamp // in the order of Watcher.files
+	debounced bool    // the scan followed the debounce delay, so commands may start
 }
 
 // New returns a Watcher and performs its first scan. run must run a command and return when it has exited. After an
@@ -112,18 +112,18 @@ func New(cfg Config, run func(context.Context, daemons.Job) daemons.Outcome, kno
 func newWatcher(cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.Outcome, known map[string]Stamp, log *slog.Logger) *Watcher {
 	cfg.On = cmp.Or(cfg.On, Created|Modified)
 	w := &Watcher{
-		cfg: cfg, commands: commands{run, cfg.Timeout, log}, stamp: stamp,
-		signs: make(chan struct{}, 1), found: make(chan sight, 1),
+		cfg: cfg, commandRunner: commandRunner{run, cfg.Timeout, log}, stamp: stamp,
+		notifications: make(chan struct{}, 1), scans: make(chan scanResult, 1),
 	}
 	for _, f := range cfg.Files {
 		was, ok := known[f.key()]
-		w.all = append(w.all, &watch{File: f, known: ok, done: was})
+		w.files = append(w.files, &fileState{File: f, known: ok, done: was})
 	}
-	w.look(&bell{}, false)
+	w.startScan(&dirNotifier{}, false)
 	select {
-	case s := <-w.found:
-		w.note(s)
-	case <-time.After(patience): // Run collects the result later
+	case s := <-w.scans:
+		w.recordScan(s)
+	case <-time.After(fsTimeout): // Run collects the result later
 	}
 	return w
 }
@@ -137,9 +137,9 @@ func (w *Watcher) Known() map[string]Stamp {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	known := map[string]Stamp{}
-	for _, one := range w.all {
-		if one.known {
-			known[one.key()] = one.done
+	for _, file := range w.files {
+		if file.known {
+			known[file.key()] = file.done
 		}
 	}
 	return known
@@ -148,79 +148,79 @@ func (w *Watcher) Known() map[string]Stamp {
 // Run watches the files until ctx is canceled, and then stops any running commands.
 func (w *Watcher) Run(ctx context.Context, ready func()) error {
 	defer w.wg.Wait()
-	bell, err := newBell(w.dirs(), w.sign)
+	notifier, err := newDirNotifier(w.dirs(), w.notify)
 	if err != nil {
 		w.log.Warn("inotify is unavailable; polling watched files every second", "err", err)
 	}
-	defer w.takeDown(bell)
+	defer w.closeNotifier(notifier)
 	ready()
-	return w.watch(ctx, bell)
+	return w.watch(ctx, notifier)
 }
 
 // closeNotifier closes the notifier once the scan in progress has finished. It waits for at most fsTimeout.
-func (w *Watcher) takeDown(bell *bell) {
+func (w *Watcher) closeNotifier(notifier *dirNotifier) {
 	down := make(chan struct{})
 	go func() {
 		defer close(down)
-		if w.looking {
-			<-w.found
+		if w.scanning {
+			<-w.scans
 		}
-		bell.close()
+		notifier.close()
 	}()
 	select {
 	case <-down:
-	case <-time.After(patience):
+	case <-time.After(fsTimeout):
 	}
 }
 
 // dirs returns the directories that contain the watched files.
 func (w *Watcher) dirs() []string {
 	dirs := map[string]bool{}
-	for _, one := range w.all {
-		dirs[filepath.Dir(one.Path)] = true
+	for _, file := range w.files {
+		dirs[filepath.Dir(file.Path)] = true
 	}
 	return slices.Sorted(maps.Keys(dirs))
 }
 
 // notify signals that a file may have changed. It never blocks.
-func (w *Watcher) sign() {
+func (w *Watcher) notify() {
 	select {
-	case w.signs <- struct{}{}:
+	case w.notifications <- struct{}{}:
 	default:
 	}
 }
 
-func (w *Watcher) watch(ctx context.Context, bell *bell) error {
-	tick := time.NewTicker(lookEvery)
+func (w *Watcher) watch(ctx context.Context, notifier *dirNotifier) error {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	var settled <-chan time.Time // nil unless a notification is pending
-	w.look(bell, false)
-	for w.sign(); ; {
+	var debounced <-chan time.Time // nil unless a notification is pending
+	w.startScan(notifier, false)
+	for w.notify(); ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			if w.look(bell, false) {
+			if w.startScan(notifier, false) {
 				continue
 			}
-			if w.late++; w.late == 2 { // at the first tick, the scan may have only just started
+			if w.scanTicks++; w.scanTicks == 2 { // at the first tick, the scan may have only just started
 				w.log.Warn("file system is not responding; changes to watched files are not detected until it recovers", "dirs", w.dirs())
 			}
-		case <-w.signs:
-			if settled == nil {
-				settled = time.After(settle)
+		case <-w.notifications:
+			if debounced == nil {
+				debounced = time.After(debounceDelay)
 			}
-		case <-settled:
-			settled = nil
-			if !w.look(bell, true) { // the scan in progress may have missed the change, so retry
-				settled = time.After(settle)
+		case <-debounced:
+			debounced = nil
+			if !w.startScan(notifier, true) { // the scan in progress may have missed the change, so retry
+				debounced = time.After(debounceDelay)
 			}
-		case s := <-w.found:
-			news := w.note(s)
-			if s.settled {
-				w.answer(ctx)
-			} else if news {
-				w.sign()
+		case s := <-w.scans:
+			pending := w.recordScan(s)
+			if s.debounced {
+				w.startCommands(ctx)
+			} else if pending {
+				w.notify()
 			}
 		}
 	}
@@ -228,82 +228,82 @@ func (w *Watcher) watch(ctx context.Context, bell *bell) error {
 
 // startScan starts a scan of all files in a new goroutine. It returns false if a scan is already in progress. The scan
 // holds no lock and is never waited for indefinitely, because it can block forever on an unreachable network mount.
-func (w *Watcher) look(bell *bell, settled bool) bool {
-	if w.looking {
+func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
+	if w.scanning {
 		return false
 	}
-	w.looking = true
+	w.scanning = true
 	go func() {
-		bell.hang()
-		s := sight{settled: settled}
-		for _, one := range w.all {
-			s.files = append(s.files, w.stamp(one.Path))
+		notifier.addWatches()
+		s := scanResult{debounced: debounced}
+		for _, file := range w.files {
+			s.files = append(s.files, w.stamp(file.Path))
 		}
-		w.found <- s
+		w.scans <- s
 	}()
 	return true
 }
 
 // recordScan stores the result of a scan and reports whether any event is pending.
-func (w *Watcher) note(s sight) (news bool) {
-	w.looking, w.late = false, 0
+func (w *Watcher) recordScan(s scanResult) (pending bool) {
+	w.scanning, w.scanTicks = false, 0
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for i, one := range w.all {
-		one.seen = s.files[i]
-		if !one.known {
-			one.known, one.done = true, one.seen
+	for i, file := range w.files {
+		file.seen = s.files[i]
+		if !file.known {
+			file.known, file.done = true, file.seen
 		}
-		news = news || one.seen != one.done
+		pending = pending || file.seen != file.done
 	}
-	return news
+	return pending
 }
 
 // startCommands starts the commands of all changed files.
-func (w *Watcher) answer(ctx context.Context) {
+func (w *Watcher) startCommands(ctx context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, one := range w.all {
-		if event, from, ok := w.due(one); ok {
-			one.runs++
-			w.wg.Go(func() { w.serve(ctx, one, event, from) })
+	for _, file := range w.files {
+		if event, from, ok := w.claimEvent(file); ok {
+			file.runs++
+			w.wg.Go(func() { w.runCommands(ctx, file, event, from) })
 		}
 	}
 }
 
 // claimEvent reports whether the file's command should start now, and for which event. If so, it marks the event as
 // handled. The caller must hold mu.
-func (w *Watcher) due(one *watch) (event Event, from Stamp, ok bool) {
-	from, event = one.done, change(one.done, one.seen)
+func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool) {
+	from, event = file.done, eventBetween(file.done, file.seen)
 	switch {
-	case event == 0 || w.over:
+	case event == 0 || w.handedOff:
 		return 0, from, false
 	case event&w.cfg.On == 0: // this kind of event is not enabled
-	case one.runs == 0 || w.cfg.Overlap == Parallel && one.runs < mostCopies:
-		one.done = one.seen
+	case file.runs == 0 || w.cfg.Overlap == Parallel && file.runs < maxParallelRuns:
+		file.done = file.seen
 		return event, from, true
 	case w.cfg.Overlap != Skip:
 		return 0, from, false // stays pending until a running command exits
 	default:
-		w.log.Warn("file touched while its command is still running; skipping the event", "file", one.Path, "event", event.String())
+		w.log.Warn("file touched while its command is still running; skipping the event", "file", file.Path, "event", event.String())
 	}
-	one.done = one.seen
+	file.done = file.seen
 	return 0, from, false
 }
 
 // runCommands runs the file's command, and repeats it for events that occur in the meantime.
-func (w *Watcher) serve(ctx context.Context, one *watch, event Event, from Stamp) {
+func (w *Watcher) runCommands(ctx context.Context, file *fileState, event Event, from Stamp) {
 	for ok := true; ok; {
-		begun := w.command(ctx, one.File, event.String())
+		started := w.runCommand(ctx, file.File, event.String())
 		w.mu.Lock()
-		one.runs--
-		if !begun {
-			one.done, w.over = from, true
+		file.runs--
+		if !started {
+			file.done, w.handedOff = from, true
 		}
 		ok = false
 		if ctx.Err() == nil {
-			if event, from, ok = w.due(one); ok {
-				one.runs++
+			if event, from, ok = w.claimEvent(file); ok {
+				file.runs++
 			}
 		}
 		w.mu.Unlock()

@@ -21,43 +21,43 @@ import (
 
 // watcherFixture is a Watcher on a temporary directory that records the commands it runs. It uses virtual time and real
 // files, without inotify.
-type field struct {
+type watcherFixture struct {
 	*Watcher
 	t    *testing.T
 	dir  string
 	stop func()       // stops the watcher and waits for it
-	said bytes.Buffer // the watcher's log; read it only after stop
+	logs bytes.Buffer // the watcher's log; read it only after stop
 
-	takes time.Duration // duration of each command
-	stamp func(string) Stamp
+	runTime time.Duration // duration of each command
+	stamp   func(string) Stamp
 
 	mu    sync.Mutex
 	fails error
-	began time.Time
+	start time.Time
 	ran   []string // "event file start-time" for each command
 	jobs  []daemons.Job
 }
 
-func newField(t *testing.T) *field {
-	return &field{t: t, dir: t.TempDir(), takes: time.Millisecond, stamp: stampOf}
+func newWatcherFixture(t *testing.T) *watcherFixture {
+	return &watcherFixture{t: t, dir: t.TempDir(), runTime: time.Millisecond, stamp: stampOf}
 }
 
-func (f *field) path(name string) string { return filepath.Join(f.dir, name) }
+func (f *watcherFixture) path(name string) string { return filepath.Join(f.dir, name) }
 
 // watch starts a Watcher for the named files in the fixture's directory.
-func (f *field) watch(cfg Config, known map[string]Stamp, names ...string) {
+func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...string) {
 	for _, name := range names {
 		cfg.Files = append(cfg.Files, File{Path: f.path(name), Command: "do " + name})
 	}
-	f.Watcher = newWatcher(cfg, f.stamp, f.run, known, slog.New(slog.NewTextHandler(&f.said, nil)))
+	f.Watcher = newWatcher(cfg, f.stamp, f.run, known, slog.New(slog.NewTextHandler(&f.logs, nil)))
 	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
-	f.began = time.Now()
+	f.start = time.Now()
 	go func() {
 		defer close(done)
 		defer f.wg.Wait()
-		defer f.takeDown(&bell{})
-		f.Watcher.watch(ctx, &bell{}) //nolint:errcheck // always nil
+		defer f.closeNotifier(&dirNotifier{})
+		f.Watcher.watch(ctx, &dirNotifier{}) //nolint:errcheck // always nil
 	}()
 	f.stop = func() {
 		cancel()
@@ -65,10 +65,10 @@ func (f *field) watch(cfg Config, known map[string]Stamp, names ...string) {
 	}
 }
 
-func (f *field) run(ctx context.Context, j daemons.Job) daemons.Outcome {
+func (f *watcherFixture) run(ctx context.Context, j daemons.Job) daemons.Outcome {
 	f.mu.Lock()
 	event, _ := strings.CutPrefix(j.Env[1], "COHORT_EVENT=")
-	f.ran = append(f.ran, fmt.Sprintf("%s %s %v", event, filepath.Base(j.Env[0]), time.Since(f.began).Truncate(50*time.Millisecond)))
+	f.ran = append(f.ran, fmt.Sprintf("%s %s %v", event, filepath.Base(j.Env[0]), time.Since(f.start).Truncate(50*time.Millisecond)))
 	f.jobs = append(f.jobs, j)
 	fails := f.fails
 	f.mu.Unlock()
@@ -76,21 +76,21 @@ func (f *field) run(ctx context.Context, j daemons.Job) daemons.Outcome {
 		return daemons.Outcome{Code: -1, Err: fails}
 	}
 	select {
-	case <-time.After(f.takes):
-		return daemons.Outcome{Took: f.takes}
+	case <-time.After(f.runTime):
+		return daemons.Outcome{Took: f.runTime}
 	case <-ctx.Done():
 		return daemons.Outcome{Code: -1, Err: ctx.Err()}
 	}
 }
 
 // fail makes all later commands fail with err.
-func (f *field) fail(err error) {
+func (f *watcherFixture) fail(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.fails = err
 }
 
-func (f *field) want(when string, want ...string) {
+func (f *watcherFixture) want(when string, want ...string) {
 	f.t.Helper()
 	synctest.Wait()
 	f.mu.Lock()
@@ -101,7 +101,7 @@ func (f *field) want(when string, want ...string) {
 }
 
 // write creates the file or appends a byte to it.
-func (f *field) write(name string) {
+func (f *watcherFixture) write(name string) {
 	f.t.Helper()
 	file, err := os.OpenFile(f.path(name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err == nil {
@@ -111,7 +111,7 @@ func (f *field) write(name string) {
 	f.must(err)
 }
 
-func (f *field) must(err error) {
+func (f *watcherFixture) must(err error) {
 	f.t.Helper()
 	if err != nil {
 		f.t.Fatal(err)
@@ -119,33 +119,33 @@ func (f *field) must(err error) {
 }
 
 // Polling alone detects each kind of change exactly once, within 1.1 s.
-func TestChanges(t *testing.T) {
+func TestPollingDetectsEachChangeOnce(t *testing.T) {
 	for name, tt := range map[string]struct {
-		before, change func(f *field)
+		before, change func(f *watcherFixture)
 		want           string
 	}{
 		"touched": {
-			func(f *field) { f.write("a") },
-			func(f *field) { f.must(os.Chtimes(f.path("a"), time.Time{}, time.Unix(1, 5))) },
+			func(f *watcherFixture) { f.write("a") },
+			func(f *watcherFixture) { f.must(os.Chtimes(f.path("a"), time.Time{}, time.Unix(1, 5))) },
 			"modify a",
 		},
-		"written":        {func(f *field) { f.write("a") }, func(f *field) { f.write("a") }, "modify a"},
-		"made":           {func(*field) {}, func(f *field) { f.write("a") }, "create a"},
-		"removed":        {func(f *field) { f.write("a") }, func(f *field) { f.must(os.Remove(f.path("a"))) }, "remove a"},
-		"only its mode":  {func(f *field) { f.write("a") }, func(f *field) { f.must(os.Chmod(f.path("a"), 0o644)) }, ""},
-		"something else": {func(f *field) { f.write("a") }, func(f *field) { f.write("b") }, ""},
+		"written":        {func(f *watcherFixture) { f.write("a") }, func(f *watcherFixture) { f.write("a") }, "modify a"},
+		"made":           {func(*watcherFixture) {}, func(f *watcherFixture) { f.write("a") }, "create a"},
+		"removed":        {func(f *watcherFixture) { f.write("a") }, func(f *watcherFixture) { f.must(os.Remove(f.path("a"))) }, "remove a"},
+		"only its mode":  {func(f *watcherFixture) { f.write("a") }, func(f *watcherFixture) { f.must(os.Chmod(f.path("a"), 0o644)) }, ""},
+		"something else": {func(f *watcherFixture) { f.write("a") }, func(f *watcherFixture) { f.write("b") }, ""},
 		"replaced by an older file": {
-			func(f *field) {
+			func(f *watcherFixture) {
 				f.write("a")
 				f.write("b")
 				f.must(os.Chtimes(f.path("b"), time.Time{}, time.Unix(1, 0)))
 			},
-			func(f *field) { f.must(os.Rename(f.path("b"), f.path("a"))) },
+			func(f *watcherFixture) { f.must(os.Rename(f.path("b"), f.path("a"))) },
 			"modify a",
 		},
 		"removed and made again": {
-			func(f *field) { f.write("a") },
-			func(f *field) {
+			func(f *watcherFixture) { f.write("a") },
+			func(f *watcherFixture) {
 				f.must(os.Remove(f.path("a")))
 				f.write("a")
 				f.write("a")
@@ -153,19 +153,19 @@ func TestChanges(t *testing.T) {
 			"modify a",
 		},
 		"symlink retargeted": {
-			func(f *field) {
+			func(f *watcherFixture) {
 				f.write("b")
 				f.write("c")
 				f.must(os.Symlink("b", f.path("a")))
 				f.must(os.Symlink("c", f.path("new")))
 			},
-			func(f *field) { f.must(os.Rename(f.path("new"), f.path("a"))) },
+			func(f *watcherFixture) { f.must(os.Rename(f.path("new"), f.path("a"))) },
 			"modify a",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newField(t)
+				f := newWatcherFixture(t)
 				tt.before(f)
 				f.watch(Config{On: Created | Modified | Removed}, nil, "a")
 				time.Sleep(1500 * time.Millisecond)
@@ -183,18 +183,18 @@ func TestChanges(t *testing.T) {
 }
 
 // After a notification, the commands of all changed files start within 100 ms.
-func TestSign(t *testing.T) {
+func TestNotificationStartsCommandsAfterDebounce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
+		f := newWatcherFixture(t)
 		f.watch(Config{}, nil, "a", "sub/b", "c")
 		time.Sleep(200 * time.Millisecond)
 		f.write("a")
 		f.must(os.Mkdir(f.path("sub"), 0o700))
 		f.write("sub/b")
-		f.sign()
-		f.sign()
+		f.notify()
+		f.notify()
 		time.Sleep(50 * time.Millisecond)
-		f.sign() // does not extend the debounce delay
+		f.notify() // does not extend the debounce delay
 		time.Sleep(100 * time.Millisecond)
 		synctest.Wait()
 		slices.Sort(f.ran) // the commands run concurrently
@@ -203,9 +203,9 @@ func TestSign(t *testing.T) {
 	})
 }
 
-func TestOnlyWhatIsAskedFor(t *testing.T) {
+func TestOnlyEnabledEventsRunCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
+		f := newWatcherFixture(t)
 		f.write("a")
 		f.watch(Config{Timeout: time.Minute}, nil, "a")
 		f.must(os.Remove(f.path("a")))
@@ -226,7 +226,7 @@ func TestOnlyWhatIsAskedFor(t *testing.T) {
 }
 
 // The command takes 10 s, and the file is touched three times, 2 s apart.
-func TestOverlap(t *testing.T) {
+func TestOverlapPolicies(t *testing.T) {
 	for name, tt := range map[string]struct {
 		overlap Overlap
 		want    []string
@@ -237,9 +237,9 @@ func TestOverlap(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newField(t)
+				f := newWatcherFixture(t)
 				f.write("a")
-				f.takes = 10 * time.Second
+				f.runTime = 10 * time.Second
 				f.watch(Config{Overlap: tt.overlap}, nil, "a")
 				time.Sleep(500 * time.Millisecond)
 				for range 3 {
@@ -255,27 +255,27 @@ func TestOverlap(t *testing.T) {
 }
 
 // The number of parallel runs is bounded, however often the file changes.
-func TestCopiesAreBounded(t *testing.T) {
+func TestParallelRunsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
-		f.takes = time.Hour
+		f := newWatcherFixture(t)
+		f.runTime = time.Hour
 		f.watch(Config{Overlap: Parallel}, nil, "a")
-		for range 2 * mostCopies {
+		for range 2 * maxParallelRuns {
 			f.write("a")
 			time.Sleep(2 * time.Second)
 		}
 		synctest.Wait()
-		if len(f.ran) != mostCopies {
-			t.Errorf("%d copies run, want %d", len(f.ran), mostCopies)
+		if len(f.ran) != maxParallelRuns {
+			t.Errorf("%d copies run, want %d", len(f.ran), maxParallelRuns)
 		}
 		f.stop() // stops the commands
 	})
 }
 
 // Across an upgrade, no touch is lost and none is handled twice.
-func TestFromProgramToProgram(t *testing.T) {
+func TestUpgradeNeitherLosesNorRepeatsTouches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
+		f := newWatcherFixture(t)
 		f.watch(Config{}, nil, "done", "between", "late", "still")
 		f.write("done")
 		time.Sleep(1500 * time.Millisecond)
@@ -289,7 +289,7 @@ func TestFromProgramToProgram(t *testing.T) {
 		known := f.Known()
 		f.write("between")
 
-		next := newField(t)
+		next := newWatcherFixture(t)
 		next.dir = f.dir
 		next.watch(Config{}, known, "done", "between", "late", "still", "new")
 		time.Sleep(10 * time.Second)
@@ -302,42 +302,42 @@ func TestFromProgramToProgram(t *testing.T) {
 
 // An unresponsive file system blocks neither startup nor shutdown, and leaks at most one goroutine. When it recovers,
 // changes since the previous binary's last Stamp are detected.
-func TestNoAnswer(t *testing.T) {
+func TestUnresponsiveFileSystemDoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
-		var asked atomic.Int32
-		answers := make(chan struct{})
+		f := newWatcherFixture(t)
+		var statCalls atomic.Int32
+		unblock := make(chan struct{})
 		f.stamp = func(path string) Stamp {
-			asked.Add(1)
-			<-answers
+			statCalls.Add(1)
+			<-unblock
 			return stampOf(path)
 		}
 		known := map[string]Stamp{File{Path: f.path("old"), Command: "do old"}.key(): {Inode: 1}}
 		f.write("old")
 		f.write("new")
-		began := time.Now()
+		start := time.Now()
 		f.watch(Config{}, known, "old", "new")
 		time.Sleep(time.Minute)
-		if n := asked.Load(); n != 1 {
+		if n := statCalls.Load(); n != 1 {
 			t.Errorf("%d goroutines are scanning, want 1", n)
 		}
 		f.stop()
-		if took := time.Since(began); took > time.Minute+2*patience {
+		if took := time.Since(start); took > time.Minute+2*fsTimeout {
 			t.Errorf("startup and shutdown took %v", took-time.Minute)
 		}
 		if got := f.Known(); !maps.Equal(got, known) {
 			t.Errorf("Known() = %v, want %v", got, known)
 		}
-		if n := strings.Count(f.said.String(), "is not responding"); n != 1 {
-			t.Errorf("warning logged %d times, want once:\n%s", n, &f.said)
+		if n := strings.Count(f.logs.String(), "is not responding"); n != 1 {
+			t.Errorf("warning logged %d times, want once:\n%s", n, &f.logs)
 		}
 
-		next := newField(t)
+		next := newWatcherFixture(t)
 		next.dir, next.stamp = f.dir, f.stamp
 		next.watch(Config{}, f.Known(), "old", "new")
 		time.Sleep(time.Minute)
 		next.want("while unresponsive")
-		close(answers)
+		close(unblock)
 		time.Sleep(5 * time.Second)
 		next.want("after recovery", "modify old 1m0.1s")
 		next.stop()
@@ -345,32 +345,32 @@ func TestNoAnswer(t *testing.T) {
 }
 
 // A slow file system is not reported as unresponsive.
-func TestSlowAnswers(t *testing.T) {
+func TestSlowFileSystemLogsNoWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
+		f := newWatcherFixture(t)
 		f.stamp = func(path string) Stamp {
-			time.Sleep(lookEvery * 6 / 5)
+			time.Sleep(pollInterval * 6 / 5)
 			return stampOf(path)
 		}
 		f.watch(Config{}, nil, "a")
 		time.Sleep(time.Minute)
 		f.stop()
 		time.Sleep(time.Minute) // let the last scan finish
-		if f.said.Len() > 0 {
-			t.Errorf("unexpected log output: %s", &f.said)
+		if f.logs.Len() > 0 {
+			t.Errorf("unexpected log output: %s", &f.logs)
 		}
 	})
 }
 
 // Run returns despite a blocked scan. This test uses inotify and real time.
-func TestRunEndsWithoutAnswer(t *testing.T) {
+func TestRunReturnsDespiteBlockedScan(t *testing.T) {
 	t.Parallel()
-	answers := make(chan struct{})
-	defer close(answers)
+	unblock := make(chan struct{})
+	defer close(unblock)
 	calls := 0
 	stamp := func(string) Stamp {
 		if calls++; calls > 1 { // the first call comes from New
-			<-answers
+			<-unblock
 		}
 		return Stamp{}
 	}
@@ -389,9 +389,9 @@ func TestRunEndsWithoutAnswer(t *testing.T) {
 }
 
 // A node that is not the lord skips the event and does not run the command later.
-func TestNotLord(t *testing.T) {
+func TestNonLordSkipsEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newField(t)
+		f := newWatcherFixture(t)
 		f.fail(daemons.ErrNextLord)
 		f.watch(Config{}, nil, "a")
 		f.write("a")
@@ -405,52 +405,52 @@ func TestNotLord(t *testing.T) {
 
 // The notifier reports changes in a directory, including one that is created later or replaced. This test uses real
 // time.
-func TestBell(t *testing.T) {
-	f := newField(t)
-	rings := make(chan struct{}, 1000)
-	b, err := newBell([]string{f.dir, f.path("later")}, func() { rings <- struct{}{} })
+func TestDirNotifierReportsChanges(t *testing.T) {
+	f := newWatcherFixture(t)
+	events := make(chan struct{}, 1000)
+	b, err := newDirNotifier([]string{f.dir, f.path("later")}, func() { events <- struct{}{} })
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.close()
-	b.hang()
-	ring := func(what string) {
+	b.addWatches()
+	notify := func(what string) {
 		t.Helper()
 		select {
-		case <-rings:
+		case <-events:
 		case <-time.After(20 * time.Second):
 			t.Fatalf("no notification: %s", what)
 		}
-		for len(rings) > 0 {
-			<-rings
+		for len(events) > 0 {
+			<-events
 		}
 	}
 	f.write("a")
-	ring("a file was made")
+	notify("a file was made")
 	f.must(os.Rename(f.path("a"), f.path("b")))
-	ring("a file was renamed")
+	notify("a file was renamed")
 	for range 3 {
 		f.must(os.Mkdir(f.path("later"), 0o700))
-		ring("a directory was made")
-		for len(b.hung) < 2 { // succeeds once the kernel has dropped the old watch
-			b.hang()
+		notify("a directory was made")
+		for len(b.watched) < 2 { // succeeds once the kernel has dropped the old watch
+			b.addWatches()
 		}
 		f.write("later/a")
-		ring("a file was made there")
+		notify("a file was made there")
 		f.must(os.RemoveAll(f.path("later")))
-		ring("the directory was removed")
-		for len(b.hung) > 1 {
-			b.hang()
+		notify("the directory was removed")
+		for len(b.watched) > 1 {
+			b.addWatches()
 		}
 	}
 }
 
 // End-to-end test with inotify and real time.
 func TestRun(t *testing.T) {
-	f := newField(t)
-	came := make(chan daemons.Job, 10) // creating a file may also produce a modify event
+	f := newWatcherFixture(t)
+	jobs := make(chan daemons.Job, 10) // creating a file may also produce a modify event
 	run := func(_ context.Context, j daemons.Job) daemons.Outcome {
-		came <- j
+		jobs <- j
 		return daemons.Outcome{}
 	}
 	w := New(Config{Files: []File{{Path: f.path("a"), Command: "x"}}}, run, nil, slog.New(slog.DiscardHandler))
@@ -458,11 +458,11 @@ func TestRun(t *testing.T) {
 	ready, done := make(chan struct{}), make(chan error)
 	go func() { done <- w.Run(ctx, func() { close(ready) }) }()
 	<-ready
-	began := time.Now()
+	start := time.Now()
 	f.write("a")
 	select {
-	case j := <-came:
-		t.Logf("%s after %v", j.Env, time.Since(began))
+	case j := <-jobs:
+		t.Logf("%s after %v", j.Env, time.Since(start))
 	case <-time.After(20 * time.Second):
 		t.Error("nothing ran")
 	}
@@ -472,7 +472,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-func TestChange(t *testing.T) {
+func TestEventBetween(t *testing.T) {
 	a, b := Stamp{Inode: 1, Time: 5}, Stamp{Inode: 2, Time: 5}
 	for _, tt := range []struct {
 		before, after Stamp
@@ -484,7 +484,7 @@ func TestChange(t *testing.T) {
 		{a, b, Modified},
 		{a, Stamp{}, Removed},
 	} {
-		if got := change(tt.before, tt.after); got != tt.want {
+		if got := eventBetween(tt.before, tt.after); got != tt.want {
 			t.Errorf("change(%v, %v) = %q, want %q", tt.before, tt.after, got, tt.want)
 		}
 	}

@@ -12,11 +12,11 @@ import (
 )
 
 // get reads the item with the rule's key.
-func (a *access) get(r *router.Request) (Item, error) { return a.find(r, a.key.Expand(r)) }
+func (a *cacheAccessor) get(r *router.Request) (Item, error) { return a.lookup(r, a.key.Expand(r)) }
 
 // lookup reads an item. An invalid key is reported as a miss.
-func (a *access) find(r *router.Request, key string) (item Item, err error) {
-	err = a.ask(r, func(ctx context.Context) error {
+func (a *cacheAccessor) lookup(r *router.Request, key string) (item Item, err error) {
+	err = a.withTimeout(r, func(ctx context.Context) error {
 		item, err = a.caches.Get(ctx, a.cache, key, a.fresh)
 		return err
 	})
@@ -35,9 +35,9 @@ func (i Item) text() string {
 }
 
 // serve builds cache: and cache-continue:, which respond with a cached item.
-func (m *menu) serve(then router.Verdict) router.Builder {
+func (m *actionBuilders) serve(then router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
-		a, keys, err := m.access(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
+		a, keys, err := m.newAccessor(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
 		if errors.Is(err, errNoCache) && len(m.specs) > 0 {
 			// Accept an unknown cache, as uWSGI does. This is harmless: the next rule handles the request.
 			s.Notice("%s: %v; every lookup will miss", s.Action, err)
@@ -46,7 +46,7 @@ func (m *menu) serve(then router.Verdict) router.Builder {
 		if err != nil {
 			return nil, err
 		}
-		reply := reply{types: s.Types(), key: a.key, contentType: "text/html", encoding: s.Text(keys["content_encoding"])}
+		reply := itemResponse{types: s.Types(), key: a.key, contentType: "text/html", encoding: s.Text(keys["content_encoding"])}
 		if keys["content_type"] != "" {
 			reply.contentType = keys["content_type"]
 		}
@@ -56,7 +56,7 @@ func (m *menu) serve(then router.Verdict) router.Builder {
 			item, err := a.get(r)
 			switch {
 			case err != nil:
-				return a.after(r, err)
+				return a.errorVerdict(r, err)
 			case !item.Found:
 				return router.Next
 			}
@@ -67,7 +67,7 @@ func (m *menu) serve(then router.Verdict) router.Builder {
 }
 
 // itemResponse describes the headers with which a cached item is served.
-type reply struct {
+type itemResponse struct {
 	types       router.Types
 	key         router.Text
 	contentType string
@@ -76,7 +76,7 @@ type reply struct {
 	noLength    bool
 }
 
-func (p *reply) send(r *router.Request, item Item) {
+func (p *itemResponse) send(r *router.Request, item Item) {
 	body := item.text()
 	contentType := p.contentType
 	if p.mime {
@@ -85,16 +85,16 @@ func (p *reply) send(r *router.Request, item Item) {
 		}
 	}
 	r.Head(http.StatusOK, "")
-	head := r.Header()
-	head.Set("Content-Type", contentType)
+	header := r.Header()
+	header.Set("Content-Type", contentType)
 	if encoding := p.encoding.Expand(r); encoding != "" {
-		head.Set("Content-Encoding", encoding)
+		header.Set("Content-Encoding", encoding)
 	}
 	if item.Expires > 0 {
-		head.Set("Expires", time.Now().Add(item.Expires).UTC().Format(http.TimeFormat))
+		header.Set("Expires", time.Now().Add(item.Expires).UTC().Format(http.TimeFormat))
 	}
 	if !p.noLength {
-		head.Set("Content-Length", strconv.Itoa(len(body)))
+		header.Set("Content-Length", strconv.Itoa(len(body)))
 	}
 	r.WriteString(body) // a write error means that the client disconnected
 	if p.noLength {
@@ -104,8 +104,8 @@ func (p *reply) send(r *router.Request, item Item) {
 
 // variable builds cachevar:, which copies an item into a request variable. With as_num, a text item is converted to its
 // leading number. A miss leaves the variable unchanged.
-func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
-	a, keys, err := m.access(args, s, "var", "num", "as_num")
+func (m *actionBuilders) variable(args string, s *router.Scope) (router.Action, error) {
+	a, keys, err := m.newAccessor(args, s, "var", "num", "as_num")
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +117,7 @@ func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
 		item, err := a.get(r)
 		switch {
 		case err != nil:
-			return a.after(r, err)
+			return a.errorVerdict(r, err)
 		case !item.Found:
 		case number && !item.IsNumber:
 			r.AddVar(name, strconv.FormatInt(router.Number(item.text()), 10))
@@ -130,12 +130,12 @@ func (m *menu) variable(args string, s *router.Scope) (router.Action, error) {
 
 // set builds cacheset:, which adds an item. As in uWSGI, an existing key fails the request; rules that allow something
 // only once depend on this.
-func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
-	a, keys, err := m.access(args, s, "value", "expires")
+func (m *actionBuilders) set(args string, s *router.Scope) (router.Action, error) {
+	a, keys, err := m.newAccessor(args, s, "value", "expires")
 	if err != nil {
 		return nil, err
 	}
-	expires, err := lifetime(keys)
+	expires, err := parseExpires(keys)
 	if err != nil {
 		return nil, err
 	}
@@ -144,11 +144,11 @@ func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
 	}
 	value := s.Text(keys["value"])
 	return func(r *router.Request) router.Verdict {
-		err := a.ask(r, func(ctx context.Context) error {
+		err := a.withTimeout(r, func(ctx context.Context) error {
 			return a.caches.Set(ctx, a.cache, a.key.Expand(r), []byte(value.Expand(r)), expires)
 		})
 		if err != nil {
-			return a.after(r, err)
+			return a.errorVerdict(r, err)
 		}
 		return router.Next
 	}, nil
@@ -156,13 +156,13 @@ func (m *menu) set(args string, s *router.Scope) (router.Action, error) {
 
 // math builds cacheinc:, cachedec:, cachemul: and cachediv:. var=NAME receives the new value, so that a rate limiter
 // can increment and test a counter atomically.
-func (m *menu) math(op Operation, amount int64) router.Builder {
+func (m *actionBuilders) math(op Operation, amount int64) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
-		a, keys, err := m.access(args, s, "value", "expires", "var")
+		a, keys, err := m.newAccessor(args, s, "value", "expires", "var")
 		if err != nil {
 			return nil, err
 		}
-		expires, err := lifetime(keys)
+		expires, err := parseExpires(keys)
 		if err != nil {
 			return nil, err
 		}
@@ -174,12 +174,12 @@ func (m *menu) math(op Operation, amount int64) router.Builder {
 				n = router.Number(by.Expand(r))
 			}
 			var result int64
-			err := a.ask(r, func(ctx context.Context) (err error) {
+			err := a.withTimeout(r, func(ctx context.Context) (err error) {
 				result, err = a.caches.Math(ctx, a.cache, a.key.Expand(r), op, n, expires)
 				return err
 			})
 			if err != nil {
-				return a.after(r, err)
+				return a.errorVerdict(r, err)
 			}
 			if name != "" {
 				r.AddVar(name, strconv.FormatInt(result, 10))
@@ -189,12 +189,12 @@ func (m *menu) math(op Operation, amount int64) router.Builder {
 	}
 }
 
-func lifetime(keys map[string]string) (time.Duration, error) {
+func parseExpires(keys map[string]string) (time.Duration, error) {
 	text := keys["expires"]
 	if text == "" {
 		return 0, nil
 	}
-	d, err := duration(text)
+	d, err := parseDuration(text)
 	if err != nil {
 		return 0, fmt.Errorf("expires: %w", err)
 	}
@@ -202,15 +202,15 @@ func lifetime(keys map[string]string) (time.Duration, error) {
 }
 
 // inCache builds the incache: condition. With unavailable=open, an unavailable cache counts as a miss.
-func (m *menu) has(args string, s *router.Scope) (router.Condition, error) {
-	a, _, err := m.access(args, s)
+func (m *actionBuilders) inCache(args string, s *router.Scope) (router.Condition, error) {
+	a, _, err := m.newAccessor(args, s)
 	if err != nil {
 		return nil, err
 	}
 	return func(r *router.Request) (bool, error) {
 		item, err := a.get(r)
 		if err != nil {
-			return false, a.failed(err)
+			return false, a.requestError(err)
 		}
 		return item.Found, nil
 	}, nil

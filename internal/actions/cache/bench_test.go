@@ -14,22 +14,24 @@ import (
 )
 
 // stubBackend is a minimal Backend, so that the benchmarks measure the rules rather than the cache.
-type quick struct {
+type stubBackend struct {
 	mu     sync.Mutex
 	number int64
 }
 
-func (q *quick) Get(context.Context, string, string, bool) (Item, error) {
+func (q *stubBackend) Get(context.Context, string, string, bool) (Item, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return Item{Found: true, IsNumber: true, Number: 5}, nil
 }
 
-func (q *quick) Set(context.Context, string, string, []byte, time.Duration) error { return nil }
+func (q *stubBackend) Set(context.Context, string, string, []byte, time.Duration) error { return nil }
 
-func (q *quick) Update(context.Context, string, string, []byte, time.Duration) error { return nil }
+func (q *stubBackend) Update(context.Context, string, string, []byte, time.Duration) error {
+	return nil
+}
 
-func (q *quick) Math(context.Context, string, string, Operation, int64, time.Duration) (int64, error) {
+func (q *stubBackend) Math(context.Context, string, string, Operation, int64, time.Duration) (int64, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.number++
@@ -40,16 +42,16 @@ func benchRouter(b *testing.B, node bool, text string) *router.Router {
 	b.Helper()
 	rules, _ := parseRules(text)
 	specs := []Spec{{Name: "limiter", Node: node}}
-	menu := router.Core().With(Menu(&quick{}, specs))
-	menu.Handler = func(r *router.Request) {
+	registry := router.Core().With(Menu(&stubBackend{}, specs))
+	registry.Handler = func(r *router.Request) {
 		r.Head(http.StatusOK, "")
 		r.WriteString("ok")
 	}
-	site, err := router.Compile(rules, menu, slog.New(slog.NewTextHandler(io.Discard, nil)))
+	rt, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		b.Fatal(err)
 	}
-	return site
+	return rt
 }
 
 const twoSteps = `route-run = cachevar:key=${REMOTE_ADDR},as_num=1,var=LIMIT
@@ -63,29 +65,29 @@ const oneStep = `route-run = cacheinc:key=${REMOTE_ADDR},expires=30,var=COUNT
 route-if = >:${COUNT};11 break:503`
 
 // benchChains lists the benchmarked rule sets: no rules, and two rate limiters.
-var chains = []struct{ name, rules string }{{"none", ""}, {"one-step", oneStep}, {"two-steps", twoSteps}}
+var benchChains = []struct{ name, rules string }{{"none", ""}, {"one-step", oneStep}, {"two-steps", twoSteps}}
 
 // discardWriter is a ResponseWriter that does not allocate.
-type discard struct{ head http.Header }
+type discardWriter struct{ header http.Header }
 
-func (d *discard) Header() http.Header         { return d.head }
-func (d *discard) WriteHeader(int)             {}
-func (d *discard) Write(p []byte) (int, error) { return len(p), nil }
-func (d *discard) WriteString(s string) (int, error) {
+func (d *discardWriter) Header() http.Header         { return d.header }
+func (d *discardWriter) WriteHeader(int)             {}
+func (d *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
+func (d *discardWriter) WriteString(s string) (int, error) {
 	return len(s), nil
 }
 
 func BenchmarkChain(b *testing.B) {
-	for _, chain := range chains {
+	for _, chain := range benchChains {
 		for name, node := range map[string]bool{"/node": true, "/replicated": false} {
 			b.Run(chain.name+name, func(b *testing.B) {
-				site := benchRouter(b, node, chain.rules)
+				rt := benchRouter(b, node, chain.rules)
 				req := httptest.NewRequest("GET", "/path", nil)
 				b.ReportAllocs()
 				b.RunParallel(func(pb *testing.PB) {
-					w := &discard{http.Header{}}
+					w := &discardWriter{http.Header{}}
 					for pb.Next() {
-						site.ServeHTTP(w, req)
+						rt.ServeHTTP(w, req)
 					}
 				})
 			})
@@ -116,7 +118,7 @@ func BenchmarkServer(b *testing.B) {
 		})
 	}
 	serve("net-http", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }))
-	for _, chain := range chains {
+	for _, chain := range benchChains {
 		serve(chain.name, benchRouter(b, false, chain.rules))
 	}
 }

@@ -68,14 +68,14 @@ type Spec struct {
 
 // defaultTimeout is how long a request waits for the cluster unless the rule sets deadline=. A raft leader election
 // takes about two seconds.
-const deadline = 2 * time.Second
+const defaultTimeout = 2 * time.Second
 
 // retryAfter is the Retry-After delay sent when a cache is unavailable.
 const retryAfter = time.Second
 
 // Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
 func Menu(caches Caches, specs []Spec) router.Menu {
-	m := &menu{caches: caches, specs: specs}
+	m := &actionBuilders{caches: caches, specs: specs}
 	return router.Menu{
 		Actions: map[string]router.Builder{
 			"cache":          m.serve(router.Break),
@@ -90,13 +90,13 @@ func Menu(caches Caches, specs []Spec) router.Menu {
 			"cachediv":       m.math(Divide, 2),
 		},
 		Conditions: map[string]router.ConditionBuilder{
-			"incache": m.has,
+			"incache": m.inCache,
 		},
 	}
 }
 
 // actionBuilders builds the cache actions for a set of configured caches.
-type menu struct {
+type actionBuilders struct {
 	caches Caches
 	specs  []Spec
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
+var discardLogger = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-func TestMistakes(t *testing.T) {
+func TestCompileRejectsInvalidArguments(t *testing.T) {
 	for action, want := range map[string]string{
 		"cacheinc:value=1":                         "cacheinc: missing key=",
 		"cacheinc:key=n,name=nosuch":               `unknown cache "nosuch" (defined: limiter, other)`,
@@ -35,28 +35,28 @@ func TestMistakes(t *testing.T) {
 		"cachedec:key=n,value=2,unavailable=clsed": "unavailable=clsed",
 	} {
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:7"}}
-		_, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "limiter"}, {Name: "other"}})), quiet)
+		_, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "limiter"}, {Name: "other"}})), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:7: route-run: ") {
 			t.Errorf("Compile(%q) = %v, want app.ini:7: ...%s", action, err, want)
 		}
 	}
 }
 
-func TestNoCaches(t *testing.T) {
+func TestRuleWithoutCacheExplainsHowToDefineOne(t *testing.T) {
 	rules := []router.Rule{{Table: "route", Kind: router.If, Test: "incache:key=k", Action: "last:", Where: "app.ini:7"}}
-	_, err := router.Compile(rules, router.Core().With(Menu(nil, nil)), quiet)
+	_, err := router.Compile(rules, router.Core().With(Menu(nil, nil)), discardLogger)
 	if err == nil || !strings.Contains(err.Error(), "define one with cache2 = ") {
 		t.Errorf("Compile = %v, want it to say how to define a cache", err)
 	}
 }
 
-func TestNotices(t *testing.T) {
+func TestUnknownCacheAndKeyProduceNotices(t *testing.T) {
 	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "cache:key=k,name=nosuch,strange=1", Where: "app.ini:7"}}
-	site, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), quiet)
+	rt, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := strings.Join(site.Notices(), "\n")
+	got := strings.Join(rt.Notices(), "\n")
 	for _, want := range []string{`app.ini:7: route-run: cache: unknown cache "nosuch" (defined: c); every lookup will miss`, "ignoring unknown key strange="} {
 		if !strings.Contains(got, want) {
 			t.Errorf("Notices() = %s, want %s", got, want)
@@ -64,21 +64,21 @@ func TestNotices(t *testing.T) {
 	}
 }
 
-func TestDuration(t *testing.T) {
+func TestParseDuration(t *testing.T) {
 	for text, want := range map[string]time.Duration{"0": 0, "30": 30 * time.Second, "500ms": 500 * time.Millisecond, "2h": 2 * time.Hour} {
-		if got, err := duration(text); got != want || err != nil {
+		if got, err := parseDuration(text); got != want || err != nil {
 			t.Errorf("duration(%q) = %v, %v, want %v", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", "-1", "1.5", "99999999999", "-3s", "x"} {
-		if got, err := duration(text); err == nil {
+		if got, err := parseDuration(text); err == nil {
 			t.Errorf("duration(%q) = %v, want an error", text, got)
 		}
 	}
 }
 
 // A full cache is a temporary error, which unavailable=open ignores. An invalid key is a permanent error.
-func TestFull(t *testing.T) {
+func TestFullCacheIsTemporaryError(t *testing.T) {
 	for name, tt := range map[string]struct {
 		args string
 		want int
@@ -87,16 +87,16 @@ func TestFull(t *testing.T) {
 		"open":     {"cacheinc:key=${PATH_INFO},unavailable=open", 404},
 		"too long": {"cacheinc:key=${PATH_INFO}${QUERY_STRING},unavailable=open", 500},
 	} {
-		caches := newMemory(nil)
-		caches.full = 1
+		caches := newFakeBackend(nil)
+		caches.maxItems = 1
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: tt.args}}
-		site, err := router.Compile(rules, router.Core().With(Menu(caches, []Spec{{Name: "c"}})), quiet)
+		rt, err := router.Compile(rules, router.Core().With(Menu(caches, []Spec{{Name: "c"}})), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, target := range []string{"/a", "/b?" + strings.Repeat("x", 200)} {
 			w := httptest.NewRecorder()
-			site.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
+			rt.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
 			if target != "/a" && w.Code != tt.want {
 				t.Errorf("%s: the second key got status %d, want %d", name, w.Code, tt.want)
 			}
@@ -105,9 +105,9 @@ func TestFull(t *testing.T) {
 }
 
 // An atomic increment and test admits exactly the configured number of concurrent requests.
-func TestExactUnderLoad(t *testing.T) {
+func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 	rules, specs := parseRules("cache2 = limiter\n" + oneStep)
-	site, err := router.Compile(rules, router.Core().With(Menu(newMemory(specs), specs)), quiet)
+	rt, err := router.Compile(rules, router.Core().With(Menu(newFakeBackend(specs), specs)), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func TestExactUnderLoad(t *testing.T) {
 				req := httptest.NewRequest("GET", "/", nil)
 				req.RemoteAddr = fmt.Sprintf("10.0.0.%d:1", i%4)
 				w := httptest.NewRecorder()
-				site.ServeHTTP(w, req)
+				rt.ServeHTTP(w, req)
 				if w.Code == 404 {
 					mu.Lock()
 					admitted[req.RemoteAddr]++
@@ -141,19 +141,19 @@ func TestExactUnderLoad(t *testing.T) {
 }
 
 func ExampleMenu() {
-	var caches Caches = newMemory(nil)
-	menu := router.Core().With(Menu(caches, []Spec{{Name: "limiter", Open: true}}))
-	site, err := router.Compile([]router.Rule{
+	var caches Caches = newFakeBackend(nil)
+	registry := router.Core().With(Menu(caches, []Spec{{Name: "limiter", Open: true}}))
+	rt, err := router.Compile([]router.Rule{
 		{Table: "route", Kind: router.Run, Action: "cacheinc:key=${REMOTE_ADDR},expires=30,var=COUNT", Where: "app.ini:4"},
 		{Table: "route", Kind: router.If, Test: ">:${COUNT};2", Action: "return:429", Where: "app.ini:5"},
-	}, menu, quiet)
+	}, registry, discardLogger)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	for range 3 {
 		w := httptest.NewRecorder()
-		site.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+		rt.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 		fmt.Print(w.Code, " ")
 	}
 	// Output: 404 404 429

@@ -24,11 +24,11 @@ func FuzzAction(f *testing.F) {
 			return // "slow" keys block until the timeout
 		}
 		specs := []Spec{{Name: "limits"}, {Name: "pages"}}
-		caches := newMemory(specs)
-		site, err := router.Compile([]router.Rule{
+		caches := newFakeBackend(specs)
+		rt, err := router.Compile([]router.Rule{
 			{Table: "route", Kind: router.Match, Test: "^/(.*)", Action: action, Where: "app.ini:1"},
 			{Table: "route", Kind: router.If, Test: condition, Action: "break:403", Where: "app.ini:2"},
-		}, router.Core().With(Menu(caches, specs)), quiet)
+		}, router.Core().With(Menu(caches, specs)), discardLogger)
 		if err != nil {
 			if !strings.Contains(err.Error(), "app.ini:") {
 				t.Errorf("%q, %q: %v, want a file:line", action, condition, err)
@@ -40,7 +40,7 @@ func FuzzAction(f *testing.F) {
 			t.Fatal(err)
 		}
 		req.RequestURI, req.RemoteAddr = target, "10.0.0.1:5"
-		site.ServeHTTP(httptest.NewRecorder(), req)
+		rt.ServeHTTP(httptest.NewRecorder(), req)
 		for key := range caches.items {
 			if name, _, _ := strings.Cut(key, "\x00"); name != "limits" && name != "pages" {
 				t.Errorf("%q stored %q in an undefined cache", action, key)

@@ -46,15 +46,15 @@ func TestScripts(t *testing.T) {
 
 func replay(t *testing.T, archive *txtar.Archive) {
 	var log strings.Builder
-	var site *router.Router
-	var got *answer
+	var rt *router.Router
+	var got *scriptResponse
 	for _, f := range archive.Files {
 		name, options, _ := strings.Cut(f.Name, " ")
 		switch name {
 		case "rules":
-			site = compile(t, string(f.Data), &log)
+			rt = compile(t, string(f.Data), &log)
 		case "request":
-			got = ask(t, site, options, string(f.Data))
+			got = sendRequest(t, rt, options, string(f.Data))
 		case "want":
 			if got == nil {
 				t.Fatal("want before the first request")
@@ -113,22 +113,22 @@ func parseRule(key, value, where string) router.Rule {
 func compile(t *testing.T, text string, log *strings.Builder) *router.Router {
 	t.Helper()
 	rules, specs := parseRules(text)
-	menu := router.Core().With(Menu(newMemory(specs), specs))
-	site, err := router.Compile(rules, menu, slog.New(slog.NewTextHandler(log, nil)))
+	registry := router.Core().With(Menu(newFakeBackend(specs), specs))
+	rt, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return site
+	return rt
 }
 
-type answer struct {
+type scriptResponse struct {
 	*httptest.ResponseRecorder
 	phrase string
 }
 
-func (a *answer) SetPhrase(phrase string) { a.phrase = phrase }
+func (a *scriptResponse) SetPhrase(phrase string) { a.phrase = phrase }
 
-func ask(t *testing.T, site *router.Router, options, text string) *answer {
+func sendRequest(t *testing.T, rt *router.Router, options, text string) *scriptResponse {
 	t.Helper()
 	repeat := 1
 	for option := range strings.FieldsSeq(options) {
@@ -148,28 +148,28 @@ func ask(t *testing.T, site *router.Router, options, text string) *answer {
 			t.Fatalf("%s: %v", option, err)
 		}
 	}
-	var a *answer
+	var a *scriptResponse
 	for range repeat {
-		head, body, _ := strings.Cut(strings.TrimSuffix(text, "\n"), "\n\n")
-		head = strings.ReplaceAll(head, "\n", "\r\n") + "\r\nHost: example.com\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n"
+		header, body, _ := strings.Cut(strings.TrimSuffix(text, "\n"), "\n\n")
+		header = strings.ReplaceAll(header, "\n", "\r\n") + "\r\nHost: example.com\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n"
 		if body == "" {
-			head = strings.Replace(head, "Content-Length: 0\r\n", "", 1)
+			header = strings.Replace(header, "Content-Length: 0\r\n", "", 1)
 		}
-		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(head + body)))
+		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(header + body)))
 		if err != nil {
-			t.Fatalf("ReadRequest(%q): %v", head, err)
+			t.Fatalf("ReadRequest(%q): %v", header, err)
 		}
 		req.RemoteAddr = "127.0.0.1:50000"
-		a = &answer{ResponseRecorder: httptest.NewRecorder()}
-		site.ServeHTTP(a, req)
+		a = &scriptResponse{ResponseRecorder: httptest.NewRecorder()}
+		rt.ServeHTTP(a, req)
 	}
 	return a
 }
 
-func (a *answer) check(t *testing.T, want string) {
+func (a *scriptResponse) check(t *testing.T, want string) {
 	t.Helper()
-	head, body, _ := strings.Cut(strings.TrimSuffix(want, "\n"), "\n\n")
-	lines := strings.Split(head, "\n")
+	header, body, _ := strings.Cut(strings.TrimSuffix(want, "\n"), "\n\n")
+	lines := strings.Split(header, "\n")
 	phrase := a.phrase
 	if phrase == "" {
 		phrase = http.StatusText(a.Code)

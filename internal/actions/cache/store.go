@@ -16,12 +16,12 @@ import (
 // store builds cachestore:, which stores the response body after it has been sent completely. It sees the body as
 // transformed by the filters added before it. A storage error is only logged, because the client already has its
 // response.
-func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
-	a, keys, err := m.access(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
+func (m *actionBuilders) store(args string, s *router.Scope) (router.Action, error) {
+	a, keys, err := m.newAccessor(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
 	if err != nil {
 		return nil, err
 	}
-	expires, err := lifetime(keys)
+	expires, err := parseExpires(keys)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 	zipped, value := s.Text(keys["gzip"]), s.Text(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.wait, deadline))
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.timeout, defaultTimeout))
 		defer cancel()
 		return a.caches.Update(ctx, a.cache, key, body, expires)
 	}
@@ -43,7 +43,7 @@ func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 		// Expand the templates now: the capture groups are gone by the time the body is complete.
 		key, zippedKey, fixed := a.key.Expand(r), zipped.Expand(r), value.Expand(r)
 		coding := r.Coding()
-		r.Collect(a.largest, func(body []byte) error {
+		r.Collect(a.maxValueBytes, func(body []byte) error {
 			if r.Status() != status || len(body) == 0 {
 				return nil
 			}
@@ -57,7 +57,7 @@ func (m *menu) store(args string, s *router.Scope) (router.Action, error) {
 				err = put(r, zippedKey, Compressed(body))
 			}
 			if err != nil {
-				r.Note(a.told(err))
+				r.Note(a.wrapError(err))
 			}
 			return nil
 		})
@@ -93,14 +93,14 @@ func Compressed(body []byte) []byte {
 // URI, and passes all other requests to next. Unlike in uWSGI, the routing rules run first, so their access
 // restrictions apply. An empty cache name selects the first cache.
 func Check(caches Caches, specs []Spec, types router.Types, cache string, next func(*router.Request)) (func(*router.Request), error) {
-	m := &menu{caches: caches, specs: specs}
+	m := &actionBuilders{caches: caches, specs: specs}
 	spec, ok := m.find(cache)
 	if !ok {
-		return nil, m.nameless(cache)
+		return nil, m.unknownCacheError(cache)
 	}
-	a := &access{caches: caches, what: "check-cache", cache: spec.Name, open: true, wait: deadline}
+	a := &cacheAccessor{caches: caches, action: "check-cache", cache: spec.Name, failOpen: true, timeout: defaultTimeout}
 	if spec.Node {
-		a.wait = 0
+		a.timeout = 0
 	}
 	return func(r *router.Request) {
 		if method, _ := r.Var("REQUEST_METHOD"); r.Begun() || method != http.MethodGet && method != http.MethodHead {
@@ -108,16 +108,16 @@ func Check(caches Caches, specs []Spec, types router.Types, cache string, next f
 			return
 		}
 		uri, _ := r.Var("REQUEST_URI")
-		item, err := a.find(r, uri)
+		item, err := a.lookup(r, uri)
 		if err != nil {
-			r.Note(a.told(err))
+			r.Note(a.wrapError(err))
 		}
 		if err != nil || !item.Found {
 			next(r)
 			return
 		}
 		path, _ := r.Var("PATH_INFO")
-		p := reply{contentType: "text/html"}
+		p := itemResponse{contentType: "text/html"}
 		if t := types.Of(path); t != "" {
 			p.contentType = t
 		}
@@ -147,32 +147,32 @@ type CheckOption struct {
 
 // Validate checks c against the configured caches and returns all errors, joined.
 func (c Config) CheckWith(specs []Spec) error {
-	m := &menu{specs: specs}
-	var mistakes []error
+	m := &actionBuilders{specs: specs}
+	var errs []error
 	for _, p := range c.Presets {
 		if _, ok := m.find(p.Cache); !ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: %w", p.Where, m.nameless(p.Cache)))
+			errs = append(errs, fmt.Errorf("%s: add-cache-item: %w", p.Where, m.unknownCacheError(p.Cache)))
 		}
 		if p.Key == "" || p.Value == "" {
-			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
+			errs = append(errs, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
 		}
 	}
 	if c.Check != nil {
 		if _, ok := m.find(c.Check.Cache); !ok {
-			mistakes = append(mistakes, fmt.Errorf("%s: check-cache: %w", c.Check.Where, m.nameless(c.Check.Cache)))
+			errs = append(errs, fmt.Errorf("%s: check-cache: %w", c.Check.Where, m.unknownCacheError(c.Check.Cache)))
 		}
 	}
-	return errors.Join(mistakes...)
+	return errors.Join(errs...)
 }
 
 // Load adds the presets to their caches. It continues after an error and returns all errors, joined.
 func (c Config) Load(ctx context.Context, caches Caches) error {
-	var mistakes []error
+	var errs []error
 	for _, p := range c.Presets {
 		err := caches.Set(ctx, p.Cache, p.Key, []byte(p.Value), 0)
 		if err != nil && !errors.Is(err, ErrExists) {
-			mistakes = append(mistakes, fmt.Errorf("%s: add-cache-item: %w", p.Where, err))
+			errs = append(errs, fmt.Errorf("%s: add-cache-item: %w", p.Where, err))
 		}
 	}
-	return errors.Join(mistakes...)
+	return errors.Join(errs...)
 }

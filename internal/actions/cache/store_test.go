@@ -17,34 +17,34 @@ import (
 
 // cachingRouter returns a Router with cache: and cachestore: rules. Its handler serves a body whose length is given by
 // the path.
-func pages(t *testing.T, caches Caches, most int) *router.Router {
+func cachingRouter(t *testing.T, caches Caches, maxValueBytes int) *router.Router {
 	t.Helper()
-	specs := []Spec{{Name: "c", Most: most}}
-	menu := router.Core().With(Menu(caches, specs))
-	menu.Handler = func(r *router.Request) {
+	specs := []Spec{{Name: "c", Most: maxValueBytes}}
+	registry := router.Core().With(Menu(caches, specs))
+	registry.Handler = func(r *router.Request) {
 		n := int(router.Number(strings.TrimPrefix(r.HTTP.URL.Path, "/")))
 		r.Header().Set("X-Made", "now")
 		for range n {
 			r.WriteString("x")
 		}
 	}
-	site, err := router.Compile([]router.Rule{
+	rt, err := router.Compile([]router.Rule{
 		{Table: "route", Kind: router.Run, Action: "cache:key=${PATH_INFO}"},
 		{Table: "route", Kind: router.Run, Action: "cachestore:key=${PATH_INFO},gzip=z${PATH_INFO}"},
-	}, menu, quiet)
+	}, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return site
+	return rt
 }
 
-func TestStoreUpToTheBlocksize(t *testing.T) {
-	caches := newMemory(nil)
-	site := pages(t, caches, 1000)
+func TestStoreSkipsBodyOverBlocksize(t *testing.T) {
+	caches := newFakeBackend(nil)
+	rt := cachingRouter(t, caches, 1000)
 	for n, kept := range map[int]bool{1: true, 999: true, 1000: true, 1001: false, 50000: false} {
 		for _, want := range []string{"now", map[bool]string{true: "", false: "now"}[kept]} {
 			w := httptest.NewRecorder()
-			site.ServeHTTP(w, httptest.NewRequest("GET", fmt.Sprint("/", n), nil))
+			rt.ServeHTTP(w, httptest.NewRequest("GET", fmt.Sprint("/", n), nil))
 			if w.Body.Len() != n || w.Header().Get("X-Made") != want {
 				t.Errorf("a body of %d bytes came with %d, X-Made: %q, want %q", n, w.Body.Len(), w.Header().Get("X-Made"), want)
 			}
@@ -61,49 +61,49 @@ func TestStoreUpToTheBlocksize(t *testing.T) {
 
 // The body is stored even if the client disconnects right after the response, and a slow cache blocks only until the
 // timeout.
-func TestStoreWhenTheClientIsGone(t *testing.T) {
+func TestStoreAfterClientDisconnects(t *testing.T) {
 	for _, spec := range []Spec{{Name: "c"}, {Name: "c", Node: true}} {
 		synctest.Test(t, func(t *testing.T) {
-			caches, began := newMemory(nil), time.Now()
-			ctx, leave := context.WithCancel(t.Context())
-			menu := router.Core().With(Menu(caches, []Spec{spec}))
-			menu.Handler = func(r *router.Request) {
+			caches, start := newFakeBackend(nil), time.Now()
+			ctx, disconnect := context.WithCancel(t.Context())
+			registry := router.Core().With(Menu(caches, []Spec{spec}))
+			registry.Handler = func(r *router.Request) {
 				r.WriteString("whole")
-				leave()
+				disconnect()
 			}
-			site, err := router.Compile([]router.Rule{
+			rt, err := router.Compile([]router.Rule{
 				{Table: "route", Kind: router.Run, Action: "cachestore:key=page"},
 				{Table: "route", Kind: router.Run, Action: "cachestore:key=slow"},
-			}, menu, quiet)
+			}, registry, discardLogger)
 			if err != nil {
 				t.Fatal(err)
 			}
-			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
+			rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
 			if got := string(caches.items["c\x00page"].Bytes); got != "whole" {
 				t.Errorf("%+v keeps %q", spec, got)
 			}
-			if d := time.Since(began); d != deadline {
-				t.Errorf("%+v: a slow cache was waited for %v, want %v", spec, d, deadline)
+			if d := time.Since(start); d != defaultTimeout {
+				t.Errorf("%+v: a slow cache was waited for %v, want %v", spec, d, defaultTimeout)
 			}
 		})
 	}
 }
 
 // fakeGzipFilter sets Content-Encoding: gzip when the body starts, without changing the body.
-type coder struct{ *router.Outlet }
+type fakeGzipFilter struct{ *router.Outlet }
 
-func (c coder) begin() *router.Outlet {
+func (c fakeGzipFilter) begin() *router.Outlet {
 	c.Header().Set("Content-Encoding", "gzip")
 	return c.Outlet
 }
 
-func (c coder) Write(p []byte) (int, error) { return c.begin().Write(p) }
-func (c coder) Flush() error                { return c.begin().Flush() }
-func (c coder) Close() error                { return nil }
+func (c fakeGzipFilter) Write(p []byte) (int, error) { return c.begin().Write(p) }
+func (c fakeGzipFilter) Flush() error                { return c.begin().Flush() }
+func (c fakeGzipFilter) Close() error                { return nil }
 
 // Cached items are served regardless of Accept-Encoding, so an encoded body is stored only if the rule declares that
 // encoding.
-func TestStoreByCoding(t *testing.T) {
+func TestStoreRequiresMatchingEncoding(t *testing.T) {
 	for name, tt := range map[string]struct {
 		coding string // Content-Encoding set by the handler
 		rules  []string
@@ -118,15 +118,15 @@ func TestStoreByCoding(t *testing.T) {
 		"another value":                   {"gzip", []string{"cachestore:key=k,value=fixed"}, "fixed"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			caches := newMemory(nil)
-			menu := router.Core().With(Menu(caches, []Spec{{Name: "c"}}))
-			menu.Actions["code"] = func(string, *router.Scope) (router.Action, error) {
+			caches := newFakeBackend(nil)
+			registry := router.Core().With(Menu(caches, []Spec{{Name: "c"}}))
+			registry.Actions["code"] = func(string, *router.Scope) (router.Action, error) {
 				return func(r *router.Request) router.Verdict {
-					r.AddFilter(func(out *router.Outlet) router.Filter { return coder{out} })
+					r.AddFilter(func(out *router.Outlet) router.Filter { return fakeGzipFilter{out} })
 					return router.Next
 				}, nil
 			}
-			menu.Handler = func(r *router.Request) {
+			registry.Handler = func(r *router.Request) {
 				if tt.coding != "" {
 					r.Header().Set("Content-Encoding", tt.coding)
 				}
@@ -137,11 +137,11 @@ func TestStoreByCoding(t *testing.T) {
 			for _, action := range tt.rules {
 				rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action})
 			}
-			site, err := router.Compile(rules, menu, quiet)
+			rt, err := router.Compile(rules, registry, discardLogger)
 			if err != nil {
 				t.Fatal(err)
 			}
-			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+			rt.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
 			if got := string(caches.items["c\x00k"].Bytes); got != tt.want {
 				t.Errorf("%q is kept, want %q", got, tt.want)
 			}
@@ -149,32 +149,32 @@ func TestStoreByCoding(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
-	caches := newMemory(nil)
+func TestCheckCacheServesItemsAfterRules(t *testing.T) {
+	caches := newFakeBackend(nil)
 	specs := []Spec{{Name: "one"}, {Name: "two"}}
 	cfg := Config{Presets: []Preset{{Key: "/page.css?a", Value: "a{}"}, {Cache: "two", Key: "/two", Value: "two"}, {Key: "/deny", Value: "secret"}, {Key: "/down", Value: "x"}}}
 	if err := cfg.CheckWith(specs); err != nil {
 		t.Fatal(err)
 	}
-	if err := cfg.Load(t.Context(), named{caches}); err != nil {
+	if err := cfg.Load(t.Context(), defaultCacheBackend{caches}); err != nil {
 		t.Fatal(err)
 	}
-	if err := cfg.Load(t.Context(), named{caches}); err != nil {
+	if err := cfg.Load(t.Context(), defaultCacheBackend{caches}); err != nil {
 		t.Errorf("Load with existing keys: %v", err)
 	}
 	for cache, want := range map[string]string{"": "200 text/css a{}", "two": "404 text/plain Not Found"} {
-		menu := router.Core().With(Menu(caches, specs))
+		registry := router.Core().With(Menu(caches, specs))
 		var err error
-		if menu.Handler, err = Check(caches, specs, menu.Types, cache, router.NotFound); err != nil {
+		if registry.Handler, err = Check(caches, specs, registry.Types, cache, router.NotFound); err != nil {
 			t.Fatal(err)
 		}
-		site, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Match, Test: "^/deny", Action: "return:403"}}, menu, quiet)
+		rt, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Match, Test: "^/deny", Action: "return:403"}}, registry, discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
 		ask := func(method, target string) string {
 			w := httptest.NewRecorder()
-			site.ServeHTTP(w, httptest.NewRequest(method, target, nil))
+			rt.ServeHTTP(w, httptest.NewRequest(method, target, nil))
 			return fmt.Sprintf("%d %s %s", w.Code, w.Header().Get("Content-Type"), w.Body)
 		}
 		if got := ask("GET", "/page.css?a"); got != want {
@@ -195,16 +195,16 @@ func TestCheck(t *testing.T) {
 }
 
 // defaultCacheBackend maps the empty cache name to the first cache, as the node does.
-type named struct{ *memory }
+type defaultCacheBackend struct{ *fakeBackend }
 
-func (n named) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
+func (n defaultCacheBackend) Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error {
 	if cache == "" {
 		cache = "one"
 	}
-	return n.memory.Set(ctx, cache, key, value, expires)
+	return n.fakeBackend.Set(ctx, cache, key, value, expires)
 }
 
-func TestPresetMistakes(t *testing.T) {
+func TestValidateRejectsInvalidPresets(t *testing.T) {
 	cfg := Config{
 		Presets: []Preset{{Cache: "nosuch", Key: "k", Value: "v", Where: "app.ini:3"}, {Key: "", Value: "v", Where: "app.ini:4"}, {Key: "k", Where: "app.ini:5"}},
 		Check:   &CheckOption{Cache: "nosuch", Where: "app.ini:6"},
@@ -217,7 +217,7 @@ func TestPresetMistakes(t *testing.T) {
 	}
 }
 
-func TestStoreMistakes(t *testing.T) {
+func TestStoreRejectsInvalidArguments(t *testing.T) {
 	for args, want := range map[string]string{
 		"expires=1":                        "missing key=",
 		"key=k,status=gone":                "status=gone",
@@ -227,7 +227,7 @@ func TestStoreMistakes(t *testing.T) {
 		"key=k,expirse=3":                  "did you mean expires=?",
 		"key=k,gzip=z,content_encoding=br": "gzip= requires an unencoded body",
 	} {
-		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "cachestore:" + args}}, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), quiet)
+		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "cachestore:" + args}}, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("cachestore:%s = %v, want ...%s", args, err, want)
 		}

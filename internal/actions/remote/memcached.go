@@ -9,15 +9,15 @@ import (
 )
 
 // memcachedProtocol implements the memcached text protocol (doc/protocol.txt in the memcached sources).
-type memcached struct{}
+type memcachedProtocol struct{}
 
 // maxKeyLen is memcached's limit on the length of a key, in bytes.
-const longestKey = 250
+const maxKeyLen = 250
 
 // checkKey rejects keys with spaces or control characters, which would allow command injection.
-func (memcached) check(key string) error {
-	if key == "" || len(key) > longestKey {
-		return fmt.Errorf("invalid key length %d; memcached accepts 1 to %d bytes", len(key), longestKey)
+func (memcachedProtocol) checkKey(key string) error {
+	if key == "" || len(key) > maxKeyLen {
+		return fmt.Errorf("invalid key length %d; memcached accepts 1 to %d bytes", len(key), maxKeyLen)
 	}
 	for i := range len(key) {
 		if key[i] <= ' ' || key[i] == 0x7f {
@@ -27,11 +27,11 @@ func (memcached) check(key string) error {
 	return nil
 }
 
-func (memcached) get(c *conn, key string) (int64, error) {
+func (memcachedProtocol) get(c *conn, key string) (int64, error) {
 	if _, err := c.Write([]byte("get " + key + "\r\n")); err != nil {
 		return 0, err
 	}
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
@@ -49,9 +49,9 @@ func (memcached) get(c *conn, key string) (int64, error) {
 	return size, nil
 }
 
-func (memcached) end(c *conn) error {
+func (memcachedProtocol) readTrailer(c *conn) error {
 	for _, want := range []string{"", "END"} {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil {
 			return err
 		}
@@ -64,17 +64,17 @@ func (memcached) end(c *conn) error {
 
 // maxRelativeExpiry is the largest expiry, in seconds, that memcached treats as a duration. Larger values are Unix
 // timestamps.
-const relativeMost = 30 * 24 * 60 * 60
+const maxRelativeExpiry = 30 * 24 * 60 * 60
 
-func (memcached) put(c *conn, key string, value []byte, expires int64) error {
-	if expires > relativeMost {
+func (memcachedProtocol) put(c *conn, key string, value []byte, expires int64) error {
+	if expires > maxRelativeExpiry {
 		expires += time.Now().Unix()
 	}
-	head := fmt.Sprintf("set %s 0 %d %d\r\n", key, expires, len(value))
-	if _, err := c.Write(append(append([]byte(head), value...), '\r', '\n')); err != nil {
+	header := fmt.Sprintf("set %s 0 %d %d\r\n", key, expires, len(value))
+	if _, err := c.Write(append(append([]byte(header), value...), '\r', '\n')); err != nil {
 		return err
 	}
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return err
 	}

@@ -7,16 +7,16 @@ import (
 )
 
 // redisProtocol implements RESP, the Redis protocol. Its strings are length-prefixed, so any non-empty key is safe.
-type redis struct{}
+type redisProtocol struct{}
 
-func (redis) check(key string) error {
+func (redisProtocol) checkKey(key string) error {
 	if key == "" {
 		return errors.New("the key is empty")
 	}
 	return nil
 }
 
-func command(words ...string) []byte {
+func encodeCommand(words ...string) []byte {
 	out := fmt.Appendf(nil, "*%d\r\n", len(words))
 	for _, word := range words {
 		out = fmt.Appendf(out, "$%d\r\n%s\r\n", len(word), word)
@@ -24,11 +24,11 @@ func command(words ...string) []byte {
 	return out
 }
 
-func (redis) get(c *conn, key string) (int64, error) {
-	if _, err := c.Write(command("GET", key)); err != nil {
+func (redisProtocol) get(c *conn, key string) (int64, error) {
+	if _, err := c.Write(encodeCommand("GET", key)); err != nil {
 		return 0, err
 	}
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
@@ -43,8 +43,8 @@ func (redis) get(c *conn, key string) (int64, error) {
 	return 0, fmt.Errorf("unexpected redis reply %q", line)
 }
 
-func (redis) end(c *conn) error {
-	line, err := c.line()
+func (redisProtocol) readTrailer(c *conn) error {
+	line, err := c.readLine()
 	if err == nil && line != "" {
 		err = fmt.Errorf("unexpected redis reply %q after the value", line)
 	}
@@ -52,15 +52,15 @@ func (redis) end(c *conn) error {
 }
 
 // put sets the value and the expiry in one command, so that a failure cannot leave an item without an expiry.
-func (redis) put(c *conn, key string, value []byte, expires int64) error {
+func (redisProtocol) put(c *conn, key string, value []byte, expires int64) error {
 	words := []string{"SET", key, string(value)}
 	if expires > 0 {
 		words = append(words, "EX", strconv.FormatInt(expires, 10))
 	}
-	if _, err := c.Write(command(words...)); err != nil {
+	if _, err := c.Write(encodeCommand(words...)); err != nil {
 		return err
 	}
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return err
 	}

@@ -21,23 +21,23 @@ import (
 )
 
 const (
-	deadline    = 2 * time.Second  // for the start of a reply, and for each further read
-	retryAfter  = time.Second      // Retry-After delay sent when the server is unavailable
-	largest     = 64 << 20         // max bytes of a value that is read
-	largestPut  = 16 << 20         // max bytes of a body that is stored
-	keepIdle    = 16               // max idle connections per rule
-	idleTimeout = 30 * time.Second // how long an idle connection stays reusable
-	longestLine = 4 << 10          // max bytes of a reply line
+	defaultTimeout = 2 * time.Second  // for the start of a reply, and for each further read
+	retryAfter     = time.Second      // Retry-After delay sent when the server is unavailable
+	maxValueBytes  = 64 << 20         // max bytes of a value that is read
+	maxStoreBytes  = 16 << 20         // max bytes of a body that is stored
+	maxIdleConns   = 16               // max idle connections per rule
+	idleTimeout    = 30 * time.Second // how long an idle connection stays reusable
+	maxLineBytes   = 4 << 10          // max bytes of a reply line
 )
 
 // cacheProtocol is the wire protocol of one type of cache server.
-type protocol interface {
+type cacheProtocol interface {
 	// checkKey returns an error if the server does not accept key.
-	check(key string) error
+	checkKey(key string) error
 	// get requests an item and reads the reply up to the start of the value. A negative size means a miss.
 	get(c *conn, key string) (size int64, err error)
 	// readTrailer reads the rest of the reply after the value.
-	end(c *conn) error
+	readTrailer(c *conn) error
 	// put stores an item. expires is in seconds; 0 means no expiry.
 	put(c *conn, key string, value []byte, expires int64) error
 }
@@ -45,7 +45,7 @@ type protocol interface {
 // Registry returns the memcached and redis actions.
 func Menu() router.Menu {
 	actions := map[string]router.Builder{}
-	for name, p := range map[string]protocol{"memcached": memcached{}, "redis": redis{}} {
+	for name, p := range map[string]cacheProtocol{"memcached": memcachedProtocol{}, "redis": redisProtocol{}} {
 		actions[name] = fetch(p, router.Break)
 		actions[name+"-continue"] = fetch(p, router.Next)
 		actions[name+"store"] = store(p)
@@ -56,17 +56,17 @@ func Menu() router.Menu {
 
 // serverClient is one rule's client for a cache server. It holds the arguments common to the fetch and store actions,
 // and a pool of idle connections.
-type target struct {
-	what   string
-	addr   router.Text
-	key    router.Text
-	closed bool
-	wait   time.Duration
-	idle   chan *conn // nil if the address depends on the request
+type serverClient struct {
+	action     string
+	addr       router.Text
+	key        router.Text
+	failClosed bool
+	timeout    time.Duration
+	idle       chan *conn // nil if the address depends on the request
 }
 
-func (t *target) read(keys map[string]string, s *router.Scope) error {
-	t.what, t.addr, t.key, t.wait = s.Action, s.Text(keys["addr"]), s.Text(keys["key"]), deadline
+func (t *serverClient) parseArgs(keys map[string]string, s *router.Scope) error {
+	t.action, t.addr, t.key, t.timeout = s.Action, s.Text(keys["addr"]), s.Text(keys["key"]), defaultTimeout
 	switch {
 	case keys["addr"] == "":
 		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
@@ -77,12 +77,12 @@ func (t *target) read(keys map[string]string, s *router.Scope) error {
 		if _, err := network(addr); err != nil {
 			return err
 		}
-		t.idle = make(chan *conn, keepIdle)
+		t.idle = make(chan *conn, maxIdleConns)
 	}
 	switch keys["unavailable"] {
 	case "", "open":
 	case "closed":
-		t.closed = true
+		t.failClosed = true
 	default:
 		return fmt.Errorf("unavailable=%s: expected open or closed", keys["unavailable"])
 	}
@@ -91,7 +91,7 @@ func (t *target) read(keys map[string]string, s *router.Scope) error {
 		if err != nil || d <= 0 {
 			return fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
-		t.wait = d
+		t.timeout = d
 	}
 	return nil
 }
@@ -110,20 +110,20 @@ func network(addr string) (string, error) {
 // conn is a connection to a cache server.
 type conn struct {
 	net.Conn
-	r    *bufio.Reader
-	used bool // taken from the idle pool
-	told bool // the server has replied during the current operation
-	idle time.Time
+	r         *bufio.Reader
+	reused    bool // taken from the idle pool
+	replied   bool // the server has replied during the current operation
+	idleSince time.Time
 }
 
 // readLine reads one line and strips the line ending.
-func (c *conn) line() (string, error) {
+func (c *conn) readLine() (string, error) {
 	var text []byte
-	for len(text) < longestLine {
+	for len(text) < maxLineBytes {
 		part, err := c.r.ReadSlice('\n')
 		text = append(text, part...)
 		if err == nil {
-			c.told = true
+			c.replied = true
 			return strings.TrimRight(string(text), "\r\n"), nil
 		}
 		if !errors.Is(err, bufio.ErrBufferFull) {
@@ -135,19 +135,19 @@ func (c *conn) line() (string, error) {
 
 // withConn calls do with a connection. If the server had closed a pooled connection, withConn retries on another, so do
 // must be idempotent. do reports whether the connection can be reused.
-func (t *target) with(ctx context.Context, r *router.Request, do func(c *conn) (again bool, err error)) error {
+func (t *serverClient) withConn(ctx context.Context, r *router.Request, do func(c *conn) (reusable bool, err error)) error {
 	for {
 		c, err := t.connect(ctx, r)
 		if err != nil {
 			return err
 		}
 		stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
-		c.SetDeadline(time.Now().Add(t.wait))
-		c.told = false
-		again, err := do(c)
+		c.SetDeadline(time.Now().Add(t.timeout))
+		c.replied = false
+		reusable, err := do(c)
 		stopped := stop()
-		if again && stopped && err == nil && t.idle != nil && c.r.Buffered() == 0 {
-			c.used, c.idle = true, time.Now()
+		if reusable && stopped && err == nil && t.idle != nil && c.r.Buffered() == 0 {
+			c.reused, c.idleSince = true, time.Now()
 			select {
 			case t.idle <- c:
 				return nil
@@ -155,7 +155,7 @@ func (t *target) with(ctx context.Context, r *router.Request, do func(c *conn) (
 			}
 		}
 		c.Close()
-		if err != nil && c.used && !c.told && isCut(err) && ctx.Err() == nil {
+		if err != nil && c.reused && !c.replied && isConnClosed(err) && ctx.Err() == nil {
 			continue
 		}
 		return err
@@ -163,16 +163,16 @@ func (t *target) with(ctx context.Context, r *router.Request, do func(c *conn) (
 }
 
 // isConnClosed reports whether err means that the peer closed the connection, as happens after a server restart.
-func isCut(err error) bool {
+func isConnClosed(err error) bool {
 	var op *net.OpError
 	return errors.Is(err, io.EOF) || errors.As(err, &op) && !op.Timeout()
 }
 
-func (t *target) connect(ctx context.Context, r *router.Request) (*conn, error) {
+func (t *serverClient) connect(ctx context.Context, r *router.Request) (*conn, error) {
 	for {
 		select {
 		case c := <-t.idle:
-			if time.Since(c.idle) < idleTimeout {
+			if time.Since(c.idleSince) < idleTimeout {
 				return c, nil
 			}
 			c.Close()
@@ -184,7 +184,7 @@ func (t *target) connect(ctx context.Context, r *router.Request) (*conn, error) 
 		if err != nil {
 			return nil, err
 		}
-		d := net.Dialer{Timeout: t.wait}
+		d := net.Dialer{Timeout: t.timeout}
 		raw, err := d.DialContext(ctx, kind, addr)
 		if err != nil {
 			return nil, err
@@ -194,14 +194,14 @@ func (t *target) connect(ctx context.Context, r *router.Request) (*conn, error) 
 }
 
 // fetch builds memcached:, redis: and their -continue forms, which respond with the cached item if it exists.
-func fetch(p protocol, then router.Verdict) router.Builder {
+func fetch(p cacheProtocol, then router.Verdict) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		keys, err := s.Keys(args, "addr", "key", "content_type", "content_encoding", "type", "no_offload", "unavailable", "deadline")
 		if err != nil {
 			return nil, err
 		}
-		f := &fetcher{protocol: p, then: then, contentType: cmp.Or(keys["content_type"], "text/html"), encoding: keys["content_encoding"]}
-		if err := f.target.read(keys, s); err != nil {
+		f := &fetchAction{cacheProtocol: p, then: then, contentType: cmp.Or(keys["content_type"], "text/html"), encoding: keys["content_encoding"]}
+		if err := f.serverClient.parseArgs(keys, s); err != nil {
 			return nil, err
 		}
 		return f.run, nil
@@ -209,79 +209,79 @@ func fetch(p protocol, then router.Verdict) router.Builder {
 }
 
 // fetchAction is a compiled memcached: or redis: action.
-type fetcher struct {
-	target
-	protocol
+type fetchAction struct {
+	serverClient
+	cacheProtocol
 	then        router.Verdict
 	contentType string
 	encoding    string
 }
 
-func (f *fetcher) run(r *router.Request) router.Verdict {
+func (f *fetchAction) run(r *router.Request) router.Verdict {
 	key := f.key.Expand(r)
-	if f.check(key) != nil {
+	if f.checkKey(key) != nil {
 		return router.Next // an invalid key is a miss
 	}
 	found := false
-	err := f.with(r.Context(), r, func(c *conn) (again bool, err error) {
+	err := f.withConn(r.Context(), r, func(c *conn) (reusable bool, err error) {
 		size, err := f.get(c, key)
 		switch {
 		case err != nil:
 			return false, err
 		case size < 0:
 			return true, nil
-		case size > largest:
-			return false, fmt.Errorf("item size %d exceeds the limit of %d bytes", size, largest)
+		case size > maxValueBytes:
+			return false, fmt.Errorf("item size %d exceeds the limit of %d bytes", size, maxValueBytes)
 		}
 		found = true
 		f.send(r, c, size)
-		return true, f.end(c)
+		return true, f.readTrailer(c)
 	})
 	switch {
 	case found && err != nil:
-		r.Note(f.told(err)) // the response is complete; only the server connection is lost
+		r.Note(f.wrapError(err)) // the response is complete; only the server connection is lost
 		return f.then
 	case found:
 		return f.then
 	case err == nil:
 		return router.Next
-	case f.closed:
-		return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: f.told(err)})
+	case f.failClosed:
+		return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: f.wrapError(err)})
 	}
-	r.Note(f.told(err))
+	r.Note(f.wrapError(err))
 	return router.Next
 }
 
-func (t *target) told(err error) error { return fmt.Errorf("%s: %w", t.what, err) }
+func (t *serverClient) wrapError(err error) error { return fmt.Errorf("%s: %w", t.action, err) }
 
 // send streams the item to the client without buffering it. If the item is truncated, send aborts the client's
 // connection, so that the response does not appear complete.
-func (f *fetcher) send(r *router.Request, c *conn, size int64) {
+func (f *fetchAction) send(r *router.Request, c *conn, size int64) {
 	r.Head(http.StatusOK, "")
-	head := r.Header()
-	head.Set("Content-Type", f.contentType)
-	head.Set("Content-Length", strconv.FormatInt(size, 10))
+	header := r.Header()
+	header.Set("Content-Type", f.contentType)
+	header.Set("Content-Length", strconv.FormatInt(size, 10))
 	if f.encoding != "" {
-		head.Set("Content-Encoding", f.encoding)
+		header.Set("Content-Encoding", f.encoding)
 	}
 	if size == 0 {
 		return
 	}
-	if _, err := io.CopyN(struct{ io.Writer }{r}, &patient{c, f.wait}, size); err != nil {
+	if _, err := io.CopyN(struct{ io.Writer }{r}, &timeoutReader{c, f.timeout}, size); err != nil {
 		c.Close()
-		r.Abort(f.told(err))
+		r.Abort(f.wrapError(err))
 	}
 }
 
 // timeoutReader renews the read deadline before each network read.
-type patient struct {
+type timeoutReader struct {
 	*conn
-	wait time.Duration
+	timeout time.Duration
 }
 
-func (p *patient) Read(b []byte) (int, error) {
+func (p *timeoutReader) Read(b []byte) (int, error) {
 	if p.r.Buffered() == 0 {
-		p.SetReadDeadline(time.Now().Add(p.wait))
+		p.SetReadDeadline(time.Now().Add(p.timeout))
 	}
 	return p.r.Read(b)
 }
@@ -289,14 +289,14 @@ func (p *patient) Read(b []byte) (int, error) {
 // store builds memcachedstore: and redisstore:, which store the body of a 200 response after it has been sent
 // completely. A body whose Content-Encoding differs from the rule's is skipped, because the fetch actions would serve
 // it with the wrong header. A storage error is only logged, because the client already has its response.
-func store(p protocol) router.Builder {
+func store(p cacheProtocol) router.Builder {
 	return func(args string, s *router.Scope) (router.Action, error) {
 		keys, err := s.Keys(args, "addr", "key", "expires", "content_encoding", "deadline")
 		if err != nil {
 			return nil, err
 		}
-		t := &target{}
-		if err := t.read(keys, s); err != nil {
+		t := &serverClient{}
+		if err := t.parseArgs(keys, s); err != nil {
 			return nil, err
 		}
 		expires, err := strconv.ParseInt(cmp.Or(keys["expires"], "0"), 10, 32)
@@ -305,24 +305,24 @@ func store(p protocol) router.Builder {
 		}
 		return func(r *router.Request) router.Verdict {
 			key := t.key.Expand(r)
-			if err := p.check(key); err != nil {
-				r.Note(t.told(err))
+			if err := p.checkKey(key); err != nil {
+				r.Note(t.wrapError(err))
 				return router.Next
 			}
 			coding := r.Coding()
-			r.Collect(largestPut, func(body []byte) error {
+			r.Collect(maxStoreBytes, func(body []byte) error {
 				if r.Status() != http.StatusOK || len(body) == 0 || coding() != keys["content_encoding"] {
 					return nil
 				}
 				// The client may disconnect as soon as it has the response, so ignore cancellation.
-				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), t.wait)
+				ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), t.timeout)
 				defer cancel()
-				err := t.with(ctx, r, func(c *conn) (bool, error) {
+				err := t.withConn(ctx, r, func(c *conn) (bool, error) {
 					err := p.put(c, key, body, expires)
 					return err == nil, err
 				})
 				if err != nil {
-					r.Note(t.told(err))
+					r.Note(t.wrapError(err))
 				}
 				return nil
 			})

@@ -21,7 +21,7 @@ import (
 )
 
 // startServer starts a real memcached or Redis server on a Unix socket and returns its address.
-func server(t *testing.T, name string) string {
+func startServer(t *testing.T, name string) string {
 	t.Helper()
 	program := map[string]string{"memcached": "memcached", "redis": "redis-server"}[name]
 	testenv.Program(t, program)
@@ -35,7 +35,7 @@ func server(t *testing.T, name string) string {
 		"memcached": {"-s", socket, "-U", "0", "-u", "root", "-I", "2m"},
 		"redis":     {"--port", "0", "--unixsocket", socket, "--save", "", "--appendonly", "no", "--dir", dir},
 	}[name]
-	start(t, program, args...)
+	startProcess(t, program, args...)
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		c, err := net.Dial("unix", socket)
 		if err == nil {
@@ -51,9 +51,9 @@ func server(t *testing.T, name string) string {
 func TestRealServers(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
+			addr := startServer(t, name)
 			var log strings.Builder
-			s := site(t, &log,
+			s := newTestRouter(t, &log,
 				"^/get "+name+":addr="+addr+",key=${qs[k]},content_type=text/x-item,deadline=30s",
 				"^/more "+name+"-continue:addr="+addr+",key=${qs[k]},deadline=30s",
 				"^/more send:+more",
@@ -98,10 +98,10 @@ func TestRealServers(t *testing.T) {
 
 // Cached items are served regardless of Accept-Encoding, so an encoded body is stored only if the rule declares that
 // encoding.
-func TestStoreByCoding(t *testing.T) {
-	addr := server(t, "memcached")
-	menu := router.Core().With(Menu())
-	menu.Handler = func(r *router.Request) {
+func TestStoreRequiresMatchingEncoding(t *testing.T) {
+	addr := startServer(t, "memcached")
+	registry := router.Core().With(Menu())
+	registry.Handler = func(r *router.Request) {
 		r.Header().Set("Content-Encoding", "gzip")
 		r.WriteString("zipped")
 	}
@@ -110,7 +110,7 @@ func TestStoreByCoding(t *testing.T) {
 		{Table: "route", Kind: router.Match, Test: "^/get/", Action: "return:404"},
 		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=a,deadline=30s,addr=" + addr},
 		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=b,deadline=30s,content_encoding=gzip,addr=" + addr},
-	}, menu, slog.New(slog.DiscardHandler))
+	}, registry, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,32 +122,32 @@ func TestStoreByCoding(t *testing.T) {
 	}
 }
 
-func TestStoreWhenTheClientIsGone(t *testing.T) {
+func TestStoreAfterClientDisconnects(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
-		addr := server(t, name)
-		ctx, leave := context.WithCancel(t.Context())
-		menu := router.Core().With(Menu())
-		menu.Handler = func(r *router.Request) {
+		addr := startServer(t, name)
+		ctx, disconnect := context.WithCancel(t.Context())
+		registry := router.Core().With(Menu())
+		registry.Handler = func(r *router.Request) {
 			r.WriteString("whole")
-			leave()
+			disconnect()
 		}
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=page,deadline=30s", Where: "app.ini:1"}}
-		s, err := router.Compile(rules, menu, slog.New(slog.DiscardHandler))
+		s, err := router.Compile(rules, registry, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil).WithContext(ctx))
-		if got := get(site(t, io.Discard, "^/ "+name+":addr="+addr+",key=page,deadline=30s"), "/"); got != "200 text/html whole" {
+		if got := get(newTestRouter(t, io.Discard, "^/ "+name+":addr="+addr+",key=page,deadline=30s"), "/"); got != "200 text/html whole" {
 			t.Errorf("%s: the page: got %q", name, got)
 		}
 	}
 }
 
-func TestManyAtOnce(t *testing.T) {
+func TestConcurrentStoreAndFetch(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
-			s := site(t, io.Discard,
+			addr := startServer(t, name)
+			s := newTestRouter(t, io.Discard,
 				"^/get "+name+":addr="+addr+",key=${qs[k]},deadline=30s",
 				"^/put "+name+"store:addr="+addr+",key=${qs[k]},deadline=30s",
 				"^/put clearheaders:200 OK", "^/put send:<${qs[k]}>", "^/put break:")
@@ -170,14 +170,14 @@ func TestManyAtOnce(t *testing.T) {
 }
 
 // A large item is streamed. An item that the server rejects as too large is logged and does not affect the response.
-func TestLarge(t *testing.T) {
+func TestLargeItems(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		t.Run(name, func(t *testing.T) {
-			addr := server(t, name)
+			addr := startServer(t, name)
 			var log strings.Builder
-			menu := router.Core().With(Menu())
+			registry := router.Core().With(Menu())
 			body := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
-			menu.Handler = func(r *router.Request) {
+			registry.Handler = func(r *router.Request) {
 				r.Head(200, "")
 				r.WriteString(body)
 				if r.HTTP.URL.Path == "/huge" {
@@ -188,7 +188,7 @@ func TestLarge(t *testing.T) {
 				{Table: "route", Kind: router.Match, Test: "^/get", Action: name + ":addr=" + addr + ",key=${qs[k]},deadline=30s"},
 				{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=${qs[k]},deadline=30s"},
 			}
-			s, err := router.Compile(rules, menu, slog.New(slog.NewTextHandler(&log, nil)))
+			s, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(&log, nil)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -207,10 +207,10 @@ func TestLarge(t *testing.T) {
 }
 
 // A client cannot inject cache server commands through a key.
-func TestInjection(t *testing.T) {
+func TestKeyCannotInjectCommands(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
-		addr := server(t, name)
-		s := site(t, io.Discard, "(?s)^/(.*)$ "+name+":addr="+addr+",key=$1,deadline=30s", "^/x$ "+name+"store:addr="+addr+",key=victim,deadline=30s", "^ clearheaders:200 OK", "^ send:kept", "^ break:")
+		addr := startServer(t, name)
+		s := newTestRouter(t, io.Discard, "(?s)^/(.*)$ "+name+":addr="+addr+",key=$1,deadline=30s", "^/x$ "+name+"store:addr="+addr+",key=victim,deadline=30s", "^ clearheaders:200 OK", "^ send:kept", "^ break:")
 		get(s, "/x")
 		for _, path := range []string{"/a%0d%0aflush_all", "/a%0d%0aFLUSHALL", "/a%20victim", "/a%00b"} {
 			get(s, path)

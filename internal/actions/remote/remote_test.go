@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-func start(t *testing.T, program string, args ...string) {
+func startProcess(t *testing.T, program string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(program, args...)
 	if err := cmd.Start(); err != nil {
@@ -29,7 +29,7 @@ func start(t *testing.T, program string, args ...string) {
 }
 
 // newTestRouter compiles "PATTERN ACTION" lines as route rules.
-func site(t *testing.T, log io.Writer, lines ...string) *router.Router {
+func newTestRouter(t *testing.T, log io.Writer, lines ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
 	for _, line := range lines {
@@ -51,7 +51,7 @@ func get(s *router.Router, target string) string {
 
 // startFakeServer starts a server that sends a fixed reply and then closes the connection or hangs. It returns the
 // address.
-func fake(t *testing.T, answer string, hang bool) string {
+func startFakeServer(t *testing.T, reply string, hang bool) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -68,7 +68,7 @@ func fake(t *testing.T, answer string, hang bool) string {
 			wg.Go(func() {
 				defer c.Close()
 				bufio.NewReader(c).ReadString('\n')
-				io.WriteString(c, answer)
+				io.WriteString(c, reply)
 				if hang {
 					<-stop
 				}
@@ -83,10 +83,10 @@ func fake(t *testing.T, answer string, hang bool) string {
 	return l.Addr().String()
 }
 
-func TestBadServers(t *testing.T) {
+func TestFaultyServerIsMissOr503(t *testing.T) {
 	for _, tt := range []struct {
-		name, protocol, answer string
-		hang                   bool
+		name, protocol, reply string
+		hang                  bool
 	}{
 		{"closes", "memcached", "", false},
 		{"hangs", "memcached", "", true},
@@ -103,9 +103,9 @@ func TestBadServers(t *testing.T) {
 		{"non-numeric size", "redis", "$x\r\n", false},
 		{"size too large", "redis", "$99999999999\r\n", false},
 	} {
-		addr := fake(t, tt.answer, tt.hang)
+		addr := startFakeServer(t, tt.reply, tt.hang)
 		begin := time.Now()
-		s := site(t, io.Discard, "^/open "+tt.protocol+":addr="+addr+",key=k,deadline=100ms", "^/closed "+tt.protocol+":addr="+addr+",key=k,deadline=100ms,unavailable=closed")
+		s := newTestRouter(t, io.Discard, "^/open "+tt.protocol+":addr="+addr+",key=k,deadline=100ms", "^/closed "+tt.protocol+":addr="+addr+",key=k,deadline=100ms,unavailable=closed")
 		if got := get(s, "/open"); got != "404 text/plain Not Found" {
 			t.Errorf("%s, %s: response %q, want a cache miss", tt.protocol, tt.name, got)
 		}
@@ -119,9 +119,9 @@ func TestBadServers(t *testing.T) {
 }
 
 // A truncated item must not reach the client as a complete response.
-func TestCutItem(t *testing.T) {
-	for protocol, answer := range map[string]string{"memcached": "VALUE k 0 100000\r\nabc", "redis": "$100000\r\nabc"} {
-		s := site(t, io.Discard, "^ "+protocol+":addr="+fake(t, answer, false)+",key=k,deadline=30s")
+func TestTruncatedItemAbortsResponse(t *testing.T) {
+	for protocol, reply := range map[string]string{"memcached": "VALUE k 0 100000\r\nabc", "redis": "$100000\r\nabc"} {
+		s := newTestRouter(t, io.Discard, "^ "+protocol+":addr="+startFakeServer(t, reply, false)+",key=k,deadline=30s")
 		web := httptest.NewServer(s)
 		resp, err := web.Client().Get(web.URL)
 		if err == nil {
@@ -136,9 +136,9 @@ func TestCutItem(t *testing.T) {
 }
 
 // If the server has closed a pooled connection, the request is retried on a new one.
-func TestRestart(t *testing.T) {
+func TestClosedPooledConnectionIsRetried(t *testing.T) {
 	var mu sync.Mutex
-	asked := 0
+	requests := 0
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -152,13 +152,13 @@ func TestRestart(t *testing.T) {
 			}
 			bufio.NewReader(c).ReadString('\n') // serve one request per connection
 			mu.Lock()
-			asked++
+			requests++
 			mu.Unlock()
 			io.WriteString(c, "VALUE k 0 1\r\nv\r\nEND\r\n")
 			c.Close()
 		}
 	}()
-	s := site(t, io.Discard, "^ memcached:addr="+l.Addr().String()+",key=k,deadline=30s")
+	s := newTestRouter(t, io.Discard, "^ memcached:addr="+l.Addr().String()+",key=k,deadline=30s")
 	for range 3 {
 		if got := get(s, "/"); got != "200 text/html v" {
 			t.Fatalf("response %q, want the item", got)
@@ -166,12 +166,12 @@ func TestRestart(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if asked != 3 {
-		t.Errorf("server received %d requests, want 3", asked)
+	if requests != 3 {
+		t.Errorf("server received %d requests, want 3", requests)
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestCompileRejectsInvalidArguments(t *testing.T) {
 	for action, want := range map[string]string{
 		"memcached:key=k":                                 "missing addr=",
 		"redis:addr=127.0.0.1:1":                          "missing key=",
@@ -190,24 +190,24 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-func FuzzAnswers(f *testing.F) {
+func FuzzReplies(f *testing.F) {
 	for _, seed := range []string{"VALUE k 0 3\r\nabc\r\nEND\r\n", "END\r\n", "$3\r\nabc\r\n", "$-1\r\n", "-ERR\r\n"} {
 		f.Add(seed)
 	}
-	f.Fuzz(func(t *testing.T, answer string) {
-		for _, p := range []protocol{memcached{}, redis{}} {
+	f.Fuzz(func(t *testing.T, reply string) {
+		for _, p := range []cacheProtocol{memcachedProtocol{}, redisProtocol{}} {
 			here, there := net.Pipe()
 			go func() {
 				io.Copy(io.Discard, there)
 			}()
 			go func() {
-				io.WriteString(there, answer)
+				io.WriteString(there, reply)
 				there.Close()
 			}()
 			c := &conn{Conn: here, r: bufio.NewReader(here)}
 			size, err := p.get(c, "k")
 			if err == nil && size < -1 {
-				t.Errorf("%q is an item of %d bytes", answer, size)
+				t.Errorf("%q is an item of %d bytes", reply, size)
 			}
 			here.Close()
 		}

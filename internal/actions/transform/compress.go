@@ -23,7 +23,7 @@ type encoder interface {
 }
 
 // contentCoding is a compression format with a pool of encoders, which are expensive to allocate.
-type coding struct {
+type contentCoding struct {
 	name string
 	pool sync.Pool
 }
@@ -35,8 +35,8 @@ const (
 	zstdWindow    = 1 << 20 // bytes of memory per response; clients must support up to 8 MiB (RFC 9659)
 )
 
-func newCodings() map[string]*coding {
-	return map[string]*coding{
+func newCodings() map[string]*contentCoding {
+	return map[string]*contentCoding{
 		"gzip": {name: "gzip", pool: sync.Pool{New: func() any { return encoder(gzip.NewWriter(nil)) }}},
 		"br": {name: "br", pool: sync.Pool{New: func() any {
 			return encoder(brotli.NewWriterOptions(nil, brotli.WriterOptions{Quality: brotliQuality, LGWin: brotliWindow}))
@@ -65,7 +65,7 @@ func compress(names ...string) router.Builder {
 		if s.Action == "compress" && args != "" {
 			names = strings.Split(args, ",")
 		}
-		var offers []*coding
+		var offers []*contentCoding
 		for _, name := range names {
 			c := codings()[strings.TrimSpace(name)]
 			if c == nil {
@@ -74,7 +74,7 @@ func compress(names ...string) router.Builder {
 			offers = append(offers, c)
 		}
 		return func(r *router.Request) router.Verdict {
-			r.AddFilter(func(out *router.Outlet) router.Filter { return &compressor{out: out, offers: offers} })
+			r.AddFilter(func(out *router.Outlet) router.Filter { return &compressFilter{out: out, offers: offers} })
 			return router.Next
 		}, nil
 	}
@@ -82,22 +82,22 @@ func compress(names ...string) router.Builder {
 
 // compressFilter compresses the response body. It chooses the coding at the first write, when the response headers are
 // known.
-type compressor struct {
-	out    *router.Outlet
-	offers []*coding
-	begun  bool
-	coding *coding // nil if the body is passed through uncompressed
-	w      encoder
+type compressFilter struct {
+	out     *router.Outlet
+	offers  []*contentCoding
+	started bool
+	coding  *contentCoding // nil if the body is passed through uncompressed
+	w       encoder
 }
 
-func (c *compressor) begin() {
-	c.begun = true
-	head := c.out.Header()
-	if !c.out.HeadOpen() || !compressible(c.out.Status(), head) {
+func (c *compressFilter) begin() {
+	c.started = true
+	header := c.out.Header()
+	if !c.out.HeadOpen() || !compressible(c.out.Status(), header) {
 		return
 	}
-	if !slices.ContainsFunc(head["Vary"], func(v string) bool { return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding") }) {
-		head["Vary"] = append(head["Vary"], "Accept-Encoding")
+	if !slices.ContainsFunc(header["Vary"], func(v string) bool { return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding") }) {
+		header["Vary"] = append(header["Vary"], "Accept-Encoding")
 	}
 	accepted, given := c.out.Request().Var("HTTP_ACCEPT_ENCODING")
 	best := 0
@@ -107,17 +107,17 @@ func (c *compressor) begin() {
 		}
 	}
 	if !given {
-		c.coding = c.unasked()
+		c.coding = c.defaultCoding()
 	}
 	if c.coding == nil {
 		return
 	}
-	head["Content-Encoding"] = []string{c.coding.name}
-	delete(head, "Content-Length")
-	delete(head, "Accept-Ranges")
+	header["Content-Encoding"] = []string{c.coding.name}
+	delete(header, "Content-Length")
+	delete(header, "Accept-Ranges")
 	c.out.ForceLength(-1)
-	if tag := head.Get("Etag"); tag != "" && !strings.HasPrefix(tag, "W/") {
-		head["Etag"] = []string{"W/" + tag} // weak ETag: same content, different bytes
+	if tag := header.Get("Etag"); tag != "" && !strings.HasPrefix(tag, "W/") {
+		header["Etag"] = []string{"W/" + tag} // weak ETag: same content, different bytes
 	}
 	c.w = c.coding.pool.Get().(encoder)
 	c.w.Reset(c.out)
@@ -125,7 +125,7 @@ func (c *compressor) begin() {
 
 // defaultCoding returns the coding for a client that sent no Accept-Encoding: gzip if it is offered, because all
 // clients support it, and otherwise nil.
-func (c *compressor) unasked() *coding {
+func (c *compressFilter) defaultCoding() *contentCoding {
 	for _, offer := range c.offers {
 		if offer.name == "gzip" {
 			return offer
@@ -136,16 +136,16 @@ func (c *compressor) unasked() *coding {
 
 // compressible reports whether a response may be compressed. It excludes responses that have no body, are already
 // encoded, are partial, or have Cache-Control: no-transform.
-func compressible(status int, head http.Header) bool {
-	return bodyAllowed(status) && status != http.StatusPartialContent && head.Get("Content-Encoding") == "" &&
-		!strings.Contains(head.Get("Cache-Control"), "no-transform")
+func compressible(status int, header http.Header) bool {
+	return bodyAllowed(status) && status != http.StatusPartialContent && header.Get("Content-Encoding") == "" &&
+		!strings.Contains(header.Get("Cache-Control"), "no-transform")
 }
 
-func (c *compressor) Write(p []byte) (int, error) {
+func (c *compressFilter) Write(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil // keep an empty body empty
 	}
-	if !c.begun {
+	if !c.started {
 		c.begin()
 	}
 	if c.w == nil {
@@ -154,19 +154,19 @@ func (c *compressor) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
-func (c *compressor) Flush() error {
+func (c *compressFilter) Flush() error {
 	if c.w != nil {
 		if err := c.w.Flush(); err != nil {
 			return err
 		}
 	}
-	if !c.begun && c.out.HeadOpen() {
+	if !c.started && c.out.HeadOpen() {
 		c.begin() // the flush sends the headers
 	}
 	return c.out.Flush()
 }
 
-func (c *compressor) Close() error {
+func (c *compressFilter) Close() error {
 	if c.w == nil {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (c *compressor) Close() error {
 }
 
 // Discard returns the encoder to its pool.
-func (c *compressor) Discard() {
+func (c *compressFilter) Discard() {
 	if c.w != nil {
 		c.w.Reset(io.Discard)
 		c.coding.pool.Put(c.w)

@@ -2,4 +2,4 @@
 
 package transform
 
-const giant = 1 << 30
+const largeBodySize = 1 << 30

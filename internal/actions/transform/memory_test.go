@@ -12,11 +12,11 @@ import (
 )
 
 // The streaming filters use constant memory for a body of any length.
-func TestConstantMemory(t *testing.T) {
-	piece := bytes.Repeat([]byte("a line of a long report, and one more\n"), 32<<10/38)
+func TestStreamingFiltersUseConstantMemory(t *testing.T) {
+	buf := bytes.Repeat([]byte("a line of a long report, and one more\n"), 32<<10/38)
 	handler := func(r *router.Request) {
-		for sent := 0; sent < giant; sent += len(piece) {
-			if _, err := r.Write(piece); err != nil {
+		for sent := 0; sent < largeBodySize; sent += len(buf) {
+			if _, err := r.Write(buf); err != nil {
 				return
 			}
 		}
@@ -26,7 +26,7 @@ func TestConstantMemory(t *testing.T) {
 		for _, rule := range rules {
 			lines = append(lines, "route-run = "+rule)
 		}
-		server := httptest.NewServer(site(t, 0, handler, lines...))
+		server := httptest.NewServer(newTestRouter(t, 0, handler, lines...))
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
@@ -44,7 +44,7 @@ func TestConstantMemory(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		server.Close()
 		grown := after.TotalAlloc - before.TotalAlloc
-		t.Logf("%v: %d bytes sent as %d, %d KiB allocated in all", rules, giant, n, grown>>10)
+		t.Logf("%v: %d bytes sent as %d, %d KiB allocated in all", rules, largeBodySize, n, grown>>10)
 		if err != nil || n == 0 || grown > 24<<20 {
 			t.Errorf("%v: %d bytes, %v; %d MiB were allocated for one response, want less than 24", rules, n, err, grown>>20)
 		}
@@ -52,8 +52,8 @@ func TestConstantMemory(t *testing.T) {
 }
 
 // Each encoder must be small, because slow clients keep many in use at once.
-func TestMemoryOfEncoders(t *testing.T) {
-	piece := bytes.Repeat([]byte("a line of a report\n"), 32<<10/19)
+func TestEncoderMemoryIsBounded(t *testing.T) {
+	buf := bytes.Repeat([]byte("a line of a report\n"), 32<<10/19)
 	for name, c := range newCodings() {
 		var before, after runtime.MemStats
 		runtime.GC()
@@ -63,7 +63,7 @@ func TestMemoryOfEncoders(t *testing.T) {
 			all[i] = c.pool.New().(encoder)
 			all[i].Reset(io.Discard)
 			for range 100 {
-				all[i].Write(piece)
+				all[i].Write(buf)
 			}
 		}
 		runtime.GC()
@@ -79,22 +79,22 @@ func BenchmarkFilters(b *testing.B) {
 	body := bytes.Repeat([]byte("a line of a report\n"), 4096/19)
 	for _, rule := range []string{"donotlog:", "toupper:", "chunked:", "fixcl:", "gzip:", "zstd:", "brotli:"} {
 		b.Run(rule, func(b *testing.B) {
-			h := site(b, 0, func(r *router.Request) { r.Write(body) }, "route-run = clearheaders:200 OK", "route-run = "+rule)
+			h := newTestRouter(b, 0, func(r *router.Request) { r.Write(body) }, "route-run = clearheaders:200 OK", "route-run = "+rule)
 			req := httptest.NewRequest("GET", "/", nil)
 			req.Header.Set("Accept-Encoding", "gzip, zstd, br")
-			w := &nowhere{head: http.Header{}}
+			w := &discardWriter{header: http.Header{}}
 			b.ReportAllocs()
 			b.SetBytes(int64(len(body)))
 			for b.Loop() {
-				clear(w.head)
+				clear(w.header)
 				h.ServeHTTP(w, req)
 			}
 		})
 	}
 }
 
-type nowhere struct{ head http.Header }
+type discardWriter struct{ header http.Header }
 
-func (n *nowhere) Header() http.Header         { return n.head }
-func (n *nowhere) Write(p []byte) (int, error) { return len(p), nil }
-func (n *nowhere) WriteHeader(int)             {}
+func (n *discardWriter) Header() http.Header         { return n.header }
+func (n *discardWriter) Write(p []byte) (int, error) { return len(p), nil }
+func (n *discardWriter) WriteHeader(int)             {}

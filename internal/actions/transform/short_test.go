@@ -2,4 +2,4 @@
 
 package transform
 
-const giant = 48 << 20
+const largeBodySize = 48 << 20

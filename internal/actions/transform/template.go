@@ -8,17 +8,17 @@ import (
 )
 
 // template builds template:, which expands capture groups and variables in the response body.
-func template(room *router.Room, limit int) router.Builder {
+func template(budget *router.Room, limit int) router.Builder {
 	tooLong := fmt.Errorf("template: response body is larger than %d bytes", limit)
 	return func(_ string, s *router.Scope) (router.Action, error) {
 		prepare := s.Template()
 		return func(r *router.Request) router.Verdict {
 			expand := prepare(r)
-			r.Hold(room, func(out *router.Outlet, body []byte) error {
+			r.Hold(budget, func(out *router.Outlet, body []byte) error {
 				text := expand(string(body))
 				switch {
 				case !out.HeadOpen() || out.Header()["Content-Length"] == nil:
-				case headAlone(out, body):
+				case isEmptyHeadResponse(out, body):
 					delete(out.Header(), "Content-Length") // the length is that of the unexpanded body
 				default:
 					out.Header()["Content-Length"] = []string{strconv.Itoa(len(text))}

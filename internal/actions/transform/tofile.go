@@ -36,29 +36,29 @@ func toFile(args string, s *router.Scope) (router.Action, error) {
 		}
 		coding := r.Coding()
 		r.AddFilter(func(out *router.Outlet) router.Filter {
-			return &keeper{out: out, name: name, fits: func() bool { return coding() == keys["content_encoding"] }}
+			return &fileFilter{out: out, name: name, encodingMatches: func() bool { return coding() == keys["content_encoding"] }}
 		})
 		return router.Next
 	}, nil
 }
 
 // fileFilter copies the body to a temporary file in the target directory, and renames it when the body is complete.
-type keeper struct {
-	out    *router.Outlet
-	name   string
-	fits   func() bool // reports whether the body has the required Content-Encoding
-	file   *os.File
-	failed bool
+type fileFilter struct {
+	out             *router.Outlet
+	name            string
+	encodingMatches func() bool // reports whether the body has the required Content-Encoding
+	file            *os.File
+	failed          bool
 }
 
-func (k *keeper) Write(p []byte) (int, error) {
-	if len(p) > 0 && !k.failed && k.out.Status() == http.StatusOK && k.fits() {
-		k.keep(p)
+func (k *fileFilter) Write(p []byte) (int, error) {
+	if len(p) > 0 && !k.failed && k.out.Status() == http.StatusOK && k.encodingMatches() {
+		k.writeFile(p)
 	}
 	return k.out.Write(p)
 }
 
-func (k *keeper) keep(p []byte) {
+func (k *fileFilter) writeFile(p []byte) {
 	var err error
 	if k.file == nil {
 		k.file, err = os.CreateTemp(filepath.Dir(k.name), "."+filepath.Base(k.name)+".*")
@@ -66,11 +66,11 @@ func (k *keeper) keep(p []byte) {
 	if err == nil {
 		_, err = k.file.Write(p)
 	}
-	k.check(err)
+	k.abandonOnError(err)
 }
 
 // abandonOnError logs a non-nil err and stops writing the file. The client's response is not affected.
-func (k *keeper) check(err error) {
+func (k *fileFilter) abandonOnError(err error) {
 	if err == nil {
 		return
 	}
@@ -79,9 +79,9 @@ func (k *keeper) check(err error) {
 	k.Discard()
 }
 
-func (k *keeper) Flush() error { return k.out.Flush() }
+func (k *fileFilter) Flush() error { return k.out.Flush() }
 
-func (k *keeper) Close() error {
+func (k *fileFilter) Close() error {
 	if k.file == nil {
 		return nil
 	}
@@ -96,12 +96,12 @@ func (k *keeper) Close() error {
 	if err == nil {
 		k.file = nil
 	}
-	k.check(err)
+	k.abandonOnError(err)
 	return nil
 }
 
 // Discard removes the incomplete temporary file.
-func (k *keeper) Discard() {
+func (k *fileFilter) Discard() {
 	if k.file != nil {
 		k.file.Close()
 		os.Remove(k.file.Name()) // on error, only a hidden file is left behind

@@ -17,7 +17,7 @@ import (
 const DefaultLimit = 16 << 20
 
 // maxTotalBuffered is the limit for all buffered bodies together, in bytes. A larger per-body limit overrides it.
-const mostHeld = 256 << 20
+const maxTotalBuffered = 256 << 20
 
 // Registry returns the transformation actions. limit is the maximum number of bytes that fixcl, forcecl and template
 // buffer per response; 0 means DefaultLimit. For a larger body, fixcl and forcecl stream it without setting
@@ -27,15 +27,15 @@ func Menu(limit int) router.Menu {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
-	room := router.NewRoom(limit, mostHeld)
+	budget := router.NewRoom(limit, maxTotalBuffered)
 	return router.Menu{Actions: map[string]router.Builder{
-		"toupper":  filter(toUpper),
-		"chunked":  filter(chunk),
-		"flush":    filter(flushEach),
-		"offload":  filter(nil), // no-op: the kernel already sends files directly where possible
-		"fixcl":    fixLength(room, false),
-		"forcecl":  fixLength(room, true),
-		"template": template(room, limit),
+		"toupper":  filterAction(toUpper),
+		"chunked":  filterAction(chunk),
+		"flush":    filterAction(flushEach),
+		"offload":  filterAction(nil), // no-op: the kernel already sends files directly where possible
+		"fixcl":    fixLength(budget, false),
+		"forcecl":  fixLength(budget, true),
+		"template": template(budget, limit),
 		"tofile":   toFile,
 		"to-file":  toFile,
 
@@ -47,7 +47,7 @@ func Menu(limit int) router.Menu {
 }
 
 // filterAction builds an action without arguments that adds a filter.
-func filter(build func(*router.Outlet) router.Filter) router.Builder {
+func filterAction(build func(*router.Outlet) router.Filter) router.Builder {
 	return func(string, *router.Scope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
 			if build != nil {
@@ -59,23 +59,23 @@ func filter(build func(*router.Outlet) router.Filter) router.Builder {
 }
 
 // upperFilter converts ASCII letters to upper case.
-type upper struct{ out *router.Outlet }
+type upperFilter struct{ out *router.Outlet }
 
-func toUpper(out *router.Outlet) router.Filter { return upper{out} }
+func toUpper(out *router.Outlet) router.Filter { return upperFilter{out} }
 
-var pieces = sync.Pool{New: func() any { return new([4 << 10]byte) }}
+var chunkBuffers = sync.Pool{New: func() any { return new([4 << 10]byte) }}
 
-func (u upper) Write(p []byte) (int, error) {
-	piece := pieces.Get().(*[4 << 10]byte)
-	defer pieces.Put(piece)
+func (u upperFilter) Write(p []byte) (int, error) {
+	buf := chunkBuffers.Get().(*[4 << 10]byte)
+	defer chunkBuffers.Put(buf)
 	for done := 0; done < len(p); {
-		n := copy(piece[:], p[done:])
-		for i, c := range piece[:n] {
+		n := copy(buf[:], p[done:])
+		for i, c := range buf[:n] {
 			if c >= 'a' && c <= 'z' {
-				piece[i] = c - 'a' + 'A'
+				buf[i] = c - 'a' + 'A'
 			}
 		}
-		if _, err := u.out.Write(piece[:n]); err != nil {
+		if _, err := u.out.Write(buf[:n]); err != nil {
 			return done, err
 		}
 		done += n
@@ -83,51 +83,51 @@ func (u upper) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (u upper) Flush() error { return u.out.Flush() }
-func (u upper) Close() error { return nil }
+func (u upperFilter) Flush() error { return u.out.Flush() }
+func (u upperFilter) Close() error { return nil }
 
 // chunkedFilter sets the headers that force chunked transfer encoding. net/http does the framing.
-type chunker struct {
-	out   *router.Outlet
-	begun bool
+type chunkedFilter struct {
+	out     *router.Outlet
+	started bool
 }
 
-func chunk(out *router.Outlet) router.Filter { return &chunker{out: out} }
+func chunk(out *router.Outlet) router.Filter { return &chunkedFilter{out: out} }
 
-func (c *chunker) begin() {
-	if c.begun {
+func (c *chunkedFilter) begin() {
+	if c.started {
 		return
 	}
-	c.begun = true
+	c.started = true
 	if req := c.out.Request().HTTP; c.out.HeadOpen() && req.ProtoMajor == 1 && req.ProtoMinor == 1 {
-		head := c.out.Header()
-		delete(head, "Content-Length")
-		head["Transfer-Encoding"] = []string{"chunked"}
+		header := c.out.Header()
+		delete(header, "Content-Length")
+		header["Transfer-Encoding"] = []string{"chunked"}
 		c.out.ForceLength(-1)
 	}
 }
 
-func (c *chunker) Write(p []byte) (int, error) {
+func (c *chunkedFilter) Write(p []byte) (int, error) {
 	c.begin()
 	return c.out.Write(p)
 }
 
-func (c *chunker) Flush() error {
+func (c *chunkedFilter) Flush() error {
 	c.begin()
 	return c.out.Flush()
 }
 
-func (c *chunker) Close() error {
+func (c *chunkedFilter) Close() error {
 	c.begin()
 	return nil
 }
 
 // flushFilter flushes after every write.
-type flusher struct{ out *router.Outlet }
+type flushFilter struct{ out *router.Outlet }
 
-func flushEach(out *router.Outlet) router.Filter { return flusher{out} }
+func flushEach(out *router.Outlet) router.Filter { return flushFilter{out} }
 
-func (f flusher) Write(p []byte) (int, error) {
+func (f flushFilter) Write(p []byte) (int, error) {
 	n, err := f.out.Write(p)
 	if err != nil {
 		return n, err
@@ -135,14 +135,14 @@ func (f flusher) Write(p []byte) (int, error) {
 	return n, f.out.Flush()
 }
 
-func (f flusher) Flush() error { return f.out.Flush() }
-func (f flusher) Close() error { return nil }
+func (f flushFilter) Flush() error { return f.out.Flush() }
+func (f flushFilter) Close() error { return nil }
 
 // fixLength builds fixcl: and forcecl:, which buffer the body to set Content-Length. Only forcecl: overrides
 // delheader:Content-Length.
-func fixLength(room *router.Room, force bool) router.Builder {
+func fixLength(budget *router.Room, force bool) router.Builder {
 	done := func(out *router.Outlet, body []byte) error {
-		if out.HeadOpen() && bodyAllowed(out.Status()) && !headAlone(out, body) {
+		if out.HeadOpen() && bodyAllowed(out.Status()) && !isEmptyHeadResponse(out, body) {
 			delete(out.Header(), "Transfer-Encoding")
 			out.Header()["Content-Length"] = []string{strconv.Itoa(len(body))}
 			if force {
@@ -154,7 +154,7 @@ func fixLength(room *router.Room, force bool) router.Builder {
 	}
 	return func(string, *router.Scope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
-			r.Hold(room, done, nil)
+			r.Hold(budget, done, nil)
 			return router.Next
 		}, nil
 	}
@@ -162,7 +162,7 @@ func fixLength(room *router.Room, force bool) router.Builder {
 
 // isEmptyHeadResponse reports whether this is a response to HEAD without a body, from which the content length cannot
 // be computed.
-func headAlone(out *router.Outlet, body []byte) bool {
+func isEmptyHeadResponse(out *router.Outlet, body []byte) bool {
 	return len(body) == 0 && out.Request().HTTP.Method == http.MethodHead
 }
 

@@ -20,10 +20,10 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
 // newTestRouter compiles "OPTION = VALUE" rules with the given handler.
-func site(t testing.TB, limit int, handler func(*router.Request), lines ...string) *router.Router {
+func newTestRouter(t testing.TB, limit int, handler func(*router.Request), lines ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
 	for i, line := range lines {
@@ -36,16 +36,16 @@ func site(t testing.TB, limit int, handler func(*router.Request), lines ...strin
 		}
 		rules = append(rules, rule)
 	}
-	menu := router.Core().With(Menu(limit))
-	menu.Handler = handler
-	compiled, err := router.Compile(rules, menu, quiet)
+	registry := router.Core().With(Menu(limit))
+	registry.Handler = handler
+	compiled, err := router.Compile(rules, registry, discardLogger)
 	if err != nil {
 		t.Fatalf("Compile(%q): %v", lines, err)
 	}
 	return compiled
 }
 
-func ask(h http.Handler, method, target string, headers ...string) *httptest.ResponseRecorder {
+func sendRequest(h http.Handler, method, target string, headers ...string) *httptest.ResponseRecorder {
 	req := httptest.NewRequest(method, target, nil)
 	for i := 0; i+1 < len(headers); i += 2 {
 		req.Header.Set(headers[i], headers[i+1])
@@ -56,7 +56,7 @@ func ask(h http.Handler, method, target string, headers ...string) *httptest.Res
 }
 
 // chunksHandler returns a handler that writes each of the texts separately.
-func piecesOf(status int, texts ...string) func(*router.Request) {
+func chunksHandler(status int, texts ...string) func(*router.Request) {
 	return func(r *router.Request) {
 		r.Head(status, "")
 		r.Header().Set("Content-Type", "text/plain")
@@ -92,7 +92,7 @@ func decoded(t *testing.T, w *httptest.ResponseRecorder) string {
 	return string(all)
 }
 
-func TestBodies(t *testing.T) {
+func TestFiltersTransformBodyAndLength(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rules []string
 		want  string
@@ -114,7 +114,7 @@ func TestBodies(t *testing.T) {
 		"a rule's response is transformed": {[]string{"route-run = toupper:", "route-run = return:403"}, "FORBIDDEN", "9"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := ask(site(t, 0, piecesOf(200, "hello ", "${X}", "", " world"), tt.rules...), "GET", "/page")
+			got := sendRequest(newTestRouter(t, 0, chunksHandler(200, "hello ", "${X}", "", " world"), tt.rules...), "GET", "/page")
 			if body, size := got.Body.String(), got.Header().Get("Content-Length"); body != tt.want || size != tt.size {
 				t.Errorf("body %q of length %q, want %q of %q", body, size, tt.want, tt.size)
 			}
@@ -144,7 +144,7 @@ func TestCompression(t *testing.T) {
 		"empty Accept-Encoding":             {"compress:", "", "", "Accept-Encoding"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := site(t, 0, func(r *router.Request) {
+			h := newTestRouter(t, 0, func(r *router.Request) {
 				r.Head(200, "")
 				r.Header().Set("Content-Length", "30000")
 				r.Header().Set("Etag", `"tag"`)
@@ -156,27 +156,27 @@ func TestCompression(t *testing.T) {
 			if tt.accept != "-" {
 				headers = []string{"Accept-Encoding", tt.accept}
 			}
-			got := ask(h, "GET", "/", headers...)
-			head := got.Header()
+			got := sendRequest(h, "GET", "/", headers...)
+			header := got.Header()
 			size := got.Body.Len()
 			if body := decoded(t, got); body != strings.Repeat("0123456789", 3000) {
 				t.Errorf("%d bytes decoded, want 30000", len(body))
 			}
-			if head.Get("Content-Encoding") != tt.want || head.Get("Vary") != tt.vary {
-				t.Errorf("headers %v, want encoding %q", head, tt.want)
+			if header.Get("Content-Encoding") != tt.want || header.Get("Vary") != tt.vary {
+				t.Errorf("headers %v, want encoding %q", header, tt.want)
 			}
-			if tt.want != "" && (head["Content-Length"] != nil || head.Get("Etag") != `W/"tag"` || size > 3000) {
-				t.Errorf("headers %v with %d bytes, want a compressed body, no Content-Length and a weak ETag", head, size)
+			if tt.want != "" && (header["Content-Length"] != nil || header.Get("Etag") != `W/"tag"` || size > 3000) {
+				t.Errorf("headers %v with %d bytes, want a compressed body, no Content-Length and a weak ETag", header, size)
 			}
-			if tt.want == "" && (head.Get("Content-Length") != "30000" || head.Get("Etag") != `"tag"`) {
-				t.Errorf("headers %v, want it untouched", head)
+			if tt.want == "" && (header.Get("Content-Length") != "30000" || header.Get("Etag") != `"tag"`) {
+				t.Errorf("headers %v, want it untouched", header)
 			}
 		})
 	}
 }
 
 // Encoded, partial, no-transform and empty responses are not compressed.
-func TestNotCompressed(t *testing.T) {
+func TestIncompressibleResponsesAreUnchanged(t *testing.T) {
 	for name, handler := range map[string]func(*router.Request){
 		"encoded already": func(r *router.Request) {
 			r.Head(200, "")
@@ -192,7 +192,7 @@ func TestNotCompressed(t *testing.T) {
 		"no body":      func(r *router.Request) { r.Head(200, ""); io.WriteString(r, "") },
 		"not modified": func(r *router.Request) { r.Head(304, "") },
 	} {
-		got := ask(site(t, 0, handler, "route-run = gzip:"), "GET", "/", "Accept-Encoding", "gzip")
+		got := sendRequest(newTestRouter(t, 0, handler, "route-run = gzip:"), "GET", "/", "Accept-Encoding", "gzip")
 		if coding, body := got.Header().Get("Content-Encoding"), got.Body.String(); coding == "gzip" || body != "x" && body != "" {
 			t.Errorf("%s: encoding %q, body %q", name, coding, body)
 		}
@@ -200,20 +200,20 @@ func TestNotCompressed(t *testing.T) {
 }
 
 // fixcl: after gzip: sets Content-Length to the compressed size.
-func TestOrderAroundCompression(t *testing.T) {
-	got := ask(site(t, 0, piecesOf(200, strings.Repeat("a", 5000)), "route-run = gzip:", "route-run = fixcl:"), "GET", "/")
+func TestFixclAfterGzipSetsCompressedLength(t *testing.T) {
+	got := sendRequest(newTestRouter(t, 0, chunksHandler(200, strings.Repeat("a", 5000)), "route-run = gzip:", "route-run = fixcl:"), "GET", "/")
 	if size := got.Header().Get("Content-Length"); size != fmt.Sprint(got.Body.Len()) || got.Body.Len() > 500 {
 		t.Errorf("Content-Length %s for %d bytes", size, got.Body.Len())
 	}
 }
 
-func TestLimit(t *testing.T) {
+func TestBodyOverBufferLimit(t *testing.T) {
 	long := strings.Repeat("x", 200)
-	got := ask(site(t, 100, piecesOf(200, long[:90], long[90:]), "route-run = chunked:", "route-run = fixcl:"), "GET", "/")
+	got := sendRequest(newTestRouter(t, 100, chunksHandler(200, long[:90], long[90:]), "route-run = chunked:", "route-run = fixcl:"), "GET", "/")
 	if got.Body.String() != long || got.Header()["Content-Length"] != nil {
 		t.Errorf("fixcl beyond its limit: %d bytes, headers %v", got.Body.Len(), got.Header())
 	}
-	got = ask(site(t, 100, piecesOf(200, long[:90], long[90:]), "route-run = template:"), "GET", "/")
+	got = sendRequest(newTestRouter(t, 100, chunksHandler(200, long[:90], long[90:]), "route-run = template:"), "GET", "/")
 	if got.Code != 500 || strings.Contains(got.Body.String(), "x") {
 		t.Errorf("template beyond its limit: %d %q, want 500", got.Code, got.Body)
 	}
@@ -228,14 +228,14 @@ func TestToFile(t *testing.T) {
 		want    string // "-" means that no file is expected
 		status  int
 	}{
-		"200":            {piecesOf(200, "one ", "two"), "/a", "one two", 200},
-		"again":          {piecesOf(200, "new"), "/a2", "new", 200},
-		"404":            {piecesOf(404, "no"), "/b", "-", 404},
-		"empty":          {piecesOf(200, ""), "/c", "-", 200},
-		"path traversal": {piecesOf(200, "no"), "/?../../d", "-", 404},
-		"aborted":        {func(r *router.Request) { piecesOf(200, "half")(r); r.Abort(errors.New("lost")) }, "/e", "-", 200},
-		"a panic":        {func(r *router.Request) { piecesOf(200, "half")(r); panic("bug") }, "/f", "-", 200},
-		"no such dir":    {piecesOf(200, "sent all the same"), "/none/x", "-", 200},
+		"200":            {chunksHandler(200, "one ", "two"), "/a", "one two", 200},
+		"again":          {chunksHandler(200, "new"), "/a2", "new", 200},
+		"404":            {chunksHandler(404, "no"), "/b", "-", 404},
+		"empty":          {chunksHandler(200, ""), "/c", "-", 200},
+		"path traversal": {chunksHandler(200, "no"), "/?../../d", "-", 404},
+		"aborted":        {func(r *router.Request) { chunksHandler(200, "half")(r); r.Abort(errors.New("lost")) }, "/e", "-", 200},
+		"a panic":        {func(r *router.Request) { chunksHandler(200, "half")(r); panic("bug") }, "/f", "-", 200},
+		"no such dir":    {chunksHandler(200, "sent all the same"), "/none/x", "-", 200},
 	} {
 		t.Run(name, func(t *testing.T) {
 			func() {
@@ -244,7 +244,7 @@ func TestToFile(t *testing.T) {
 						t.Errorf("panic %v", p)
 					}
 				}()
-				if got := ask(site(t, 0, tt.handler, rule), "GET", tt.target); got.Code != tt.status {
+				if got := sendRequest(newTestRouter(t, 0, tt.handler, rule), "GET", tt.target); got.Code != tt.status {
 					t.Errorf("status %d, want %d", got.Code, tt.status)
 				}
 			}()
@@ -268,7 +268,7 @@ func TestToFile(t *testing.T) {
 }
 
 // Readers of the file cannot know its encoding, so an encoded body is saved only if the rule declares that encoding.
-func TestToFileByCoding(t *testing.T) {
+func TestToFileRequiresMatchingEncoding(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rules  []string
 		server string // Content-Encoding set by the handler
@@ -287,7 +287,7 @@ func TestToFileByCoding(t *testing.T) {
 			for _, action := range tt.rules {
 				rules = append(rules, "route-run = "+strings.Replace(action, "%s", file, 1))
 			}
-			ask(site(t, 0, func(r *router.Request) {
+			sendRequest(newTestRouter(t, 0, func(r *router.Request) {
 				if tt.server != "" {
 					r.Header().Set("Content-Encoding", tt.server)
 				}
@@ -304,30 +304,30 @@ func TestToFileByCoding(t *testing.T) {
 
 // A response written by an error rule passes through the filters like any other.
 func TestErrorRulesPassFilters(t *testing.T) {
-	h := site(t, 0, piecesOf(404, "no"), "route-run = toupper:", "route-run = fixcl:", "error-route-run = send:page", "error-route-run = break:")
-	if got := ask(h, "GET", "/"); got.Code != 404 || got.Body.String() != "PAGE" || got.Header().Get("Content-Length") != "4" {
+	h := newTestRouter(t, 0, chunksHandler(404, "no"), "route-run = toupper:", "route-run = fixcl:", "error-route-run = send:page", "error-route-run = break:")
+	if got := sendRequest(h, "GET", "/"); got.Code != 404 || got.Body.String() != "PAGE" || got.Header().Get("Content-Length") != "4" {
 		t.Errorf("response %d %v %q, want 404 PAGE", got.Code, got.Header(), got.Body)
 	}
 }
 
 // If a handler aborts while the body is buffered, the client still gets a complete error response.
-func TestAbortWhileHeld(t *testing.T) {
-	h := site(t, 0, func(r *router.Request) {
-		piecesOf(200, "half")(r)
+func TestAbortWhileBufferingSendsErrorResponse(t *testing.T) {
+	h := newTestRouter(t, 0, func(r *router.Request) {
+		chunksHandler(200, "half")(r)
 		r.Abort(&router.Error{Status: 502, Err: errors.New("lost")})
 	}, "route-run = fixcl:")
-	if got := ask(h, "GET", "/"); got.Code != 502 || got.Body.String() != "Bad Gateway" {
+	if got := sendRequest(h, "GET", "/"); got.Code != 502 || got.Body.String() != "Bad Gateway" {
 		t.Errorf("response %d %q, want 502", got.Code, got.Body)
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestCompileRejectsInvalidArguments(t *testing.T) {
 	for action, want := range map[string]string{
 		"tofile:":       "missing filename=",
 		"compress:lzw":  `unknown content coding "lzw"`,
 		"tofile:mode=1": "missing filename=",
 	} {
-		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "a.ini:1"}}, router.Core().With(Menu(0)), quiet)
+		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "a.ini:1"}}, router.Core().With(Menu(0)), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%s) = %v, want it to say %q", action, err, want)
 		}
@@ -340,7 +340,7 @@ func FuzzRoundTrip(f *testing.F) {
 	f.Add(bytes.Repeat([]byte("ab"), 5000), uint8(77), uint8(2))
 	f.Fuzz(func(t *testing.T, body []byte, step, which uint8) {
 		rule := []string{"gzip:", "brotli:", "zstd:", "compress:"}[which%4]
-		h := site(t, 0, func(r *router.Request) {
+		h := newTestRouter(t, 0, func(r *router.Request) {
 			for rest := body; len(rest) > 0; {
 				n := min(len(rest), int(step)+1)
 				r.Write(rest[:n])
@@ -350,14 +350,14 @@ func FuzzRoundTrip(f *testing.F) {
 				}
 			}
 		}, "route-run = clearheaders:200", "route-run = "+rule)
-		if got := decoded(t, ask(h, "GET", "/", "Accept-Encoding", "br, zstd, gzip")); got != string(body) {
+		if got := decoded(t, sendRequest(h, "GET", "/", "Accept-Encoding", "br, zstd, gzip")); got != string(body) {
 			t.Errorf("%d bytes came out, want %d", len(got), len(body))
 		}
 	})
 }
 
 // A response to HEAD has a Content-Length but no body, so the filters must not recompute the length.
-func TestLengthOfHeads(t *testing.T) {
+func TestContentLengthOfHeadResponse(t *testing.T) {
 	for _, tt := range []struct{ rule, text, want string }{
 		{"fixcl:", "", "5"},
 		{"forcecl:", "", "5"},
@@ -365,12 +365,12 @@ func TestLengthOfHeads(t *testing.T) {
 		{"fixcl:", "more", "4"},
 		{"template:", "more", "4"},
 	} {
-		site := site(t, 0, func(r *router.Request) {
+		site := newTestRouter(t, 0, func(r *router.Request) {
 			r.Head(200, "")
 			r.Header().Set("Content-Length", "5")
 			io.WriteString(r, tt.text)
 		}, "route-run = "+tt.rule)
-		if got := ask(site, "HEAD", "/").Header().Get("Content-Length"); got != tt.want {
+		if got := sendRequest(site, "HEAD", "/").Header().Get("Content-Length"); got != tt.want {
 			t.Errorf("%s of %q: HEAD response has Content-Length %q, want %q", tt.rule, tt.text, got, tt.want)
 		}
 	}

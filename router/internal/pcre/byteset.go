@@ -15,7 +15,7 @@ func (s byteSet) without(c byte) byteSet {
 	return s
 }
 
-func (s byteSet) and(more byteSet) byteSet {
+func (s byteSet) union(more byteSet) byteSet {
 	for c := range s {
 		s[c] = s[c] || more[c]
 	}
@@ -88,7 +88,7 @@ func posixSet(name string) (byteSet, bool) {
 	graph := byteSet{}.with('!', '~')
 	switch name {
 	case "alpha":
-		return lower.and(upper), true
+		return lower.union(upper), true
 	case "lower":
 		return lower, true
 	case "upper":
@@ -96,7 +96,7 @@ func posixSet(name string) (byteSet, bool) {
 	case "digit":
 		return digitBytes(), true
 	case "alnum":
-		return lower.and(upper).and(digitBytes()), true
+		return lower.union(upper).union(digitBytes()), true
 	case "word":
 		return wordBytes(), true
 	case "space":
@@ -112,7 +112,7 @@ func posixSet(name string) (byteSet, bool) {
 	case "print":
 		return graph.with(' ', ' '), true
 	case "punct":
-		return graph.minus(lower.and(upper).and(digitBytes())), true
+		return graph.minus(lower.union(upper).union(digitBytes())), true
 	case "ascii":
 		return byteSet{}.with(0, 127), true
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // class parses a character class: [...].
-func (p *patternParser) class(fold bool) (*node, error) {
+func (p *patternParser) class(fold bool) (*syntaxNode, error) {
 	p.pos++
 	var set byteSet
 	not := p.accept("^")
@@ -31,18 +31,18 @@ func (p *patternParser) class(fold bool) (*node, error) {
 			if not {
 				set = set.inverted()
 			}
-			return &node{kind: kindSet, set: set}, nil
+			return &syntaxNode{kind: kindSet, set: set}, nil
 		}
-		more, from, single, err := p.member()
+		more, from, single, err := p.classMember()
 		if err != nil {
 			return nil, err
 		}
 		if !single || !p.rangeFollows() {
-			set = set.and(more)
+			set = set.union(more)
 			continue
 		}
 		p.pos++
-		_, to, single, err := p.member()
+		_, to, single, err := p.classMember()
 		switch {
 		case err != nil:
 			return nil, err
@@ -62,7 +62,7 @@ func (p *patternParser) rangeFollows() bool {
 }
 
 // classMember parses one member of a character class: a set, or a single byte that may start a range.
-func (p *patternParser) member() (set byteSet, c byte, single bool, err error) {
+func (p *patternParser) classMember() (set byteSet, c byte, single bool, err error) {
 	one := func(c byte) (byteSet, byte, bool, error) { return byteSet{}.with(c, c), c, true, nil }
 	rest := p.src[p.pos:]
 	switch {
@@ -120,7 +120,7 @@ func posixName(text string) (string, bool) {
 }
 
 // escape parses a backslash escape outside a character class.
-func (p *patternParser) escape(fold bool) (*node, error) {
+func (p *patternParser) escape(fold bool) (*syntaxNode, error) {
 	p.pos++
 	if p.pos == len(p.src) {
 		return nil, errors.New(`trailing backslash`)
@@ -128,12 +128,12 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 	c := p.src[p.pos]
 	if set, ok := classEscape(c); ok {
 		p.pos++
-		return &node{kind: kindSet, set: set}, nil
+		return &syntaxNode{kind: kindSet, set: set}, nil
 	}
-	kinds := map[byte]nodeKind{'A': kindStart, 'G': kindStart, 'Z': kindDollar, 'z': kindEnd, 'b': kindEdge, 'B': kindNoEdge}
+	kinds := map[byte]nodeKind{'A': kindStart, 'G': kindStart, 'Z': kindDollar, 'z': kindEnd, 'b': kindWordBoundary, 'B': kindNotWordBoundary}
 	if kind, ok := kinds[c]; ok {
 		p.pos++
-		return &node{kind: kind}, nil
+		return &syntaxNode{kind: kind}, nil
 	}
 	switch c {
 	case 'Q':
@@ -145,10 +145,10 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 		return nil, nil
 	case 'N':
 		p.pos++
-		return &node{kind: kindSet, set: everyByte().without('\n')}, nil
+		return &syntaxNode{kind: kindSet, set: everyByte().without('\n')}, nil
 	case 'C':
 		p.pos++
-		return &node{kind: kindSet, set: everyByte()}, nil
+		return &syntaxNode{kind: kindSet, set: everyByte()}, nil
 	case 'R':
 		p.pos++
 		return anyNewline(), nil
@@ -160,7 +160,7 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 		digits := p.src[p.pos : p.pos+len(p.src[p.pos:])-len(strings.TrimLeft(p.src[p.pos:], "0123456789"))]
 		if n, err := strconv.Atoi(digits); err == nil && (n < 10 || n <= p.groups) {
 			p.pos += len(digits)
-			return p.numbered(n, fold), nil
+			return p.numberedBackref(n, fold), nil
 		}
 	}
 	b, ok, err := p.byteEscape()
@@ -174,20 +174,20 @@ func (p *patternParser) escape(fold bool) (*node, error) {
 }
 
 // anyNewline returns the syntax tree of \R, which matches any newline sequence.
-func anyNewline() *node {
-	crlf := &node{kind: kindSequence, kids: []*node{byteNode('\r', false), byteNode('\n', false)}}
-	single := &node{kind: kindSet, set: byteSet{}.with('\n', '\r').with(0x85, 0x85)}
-	return &node{kind: kindAtomic, kids: []*node{{kind: kindChoice, kids: []*node{crlf, single}}}}
+func anyNewline() *syntaxNode {
+	crlf := &syntaxNode{kind: kindSequence, children: []*syntaxNode{byteNode('\r', false), byteNode('\n', false)}}
+	single := &syntaxNode{kind: kindSet, set: byteSet{}.with('\n', '\r').with(0x85, 0x85)}
+	return &syntaxNode{kind: kindAtomic, children: []*syntaxNode{{kind: kindAlternation, children: []*syntaxNode{crlf, single}}}}
 }
 
-func (p *patternParser) numbered(n int, fold bool) *node {
-	back := p.back("", fold)
+func (p *patternParser) numberedBackref(n int, fold bool) *syntaxNode {
+	back := p.backref("", fold)
 	back.n = n
 	return back
 }
 
 // reference parses the backreferences \g1, \g{1}, \g{-1}, \g{name}, \k<name>, \k'name' and \k{name}.
-func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
+func (p *patternParser) reference(letter byte, fold bool) (*syntaxNode, error) {
 	ends := map[byte]byte{'{': '}', '<': '>', '\'': '\''}
 	if p.pos == len(p.src) {
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
@@ -196,12 +196,12 @@ func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
 	switch {
 	case letter == 'g' && !ok && p.src[p.pos] >= '1' && p.src[p.pos] <= '9':
 		p.pos++
-		return p.numbered(int(p.src[p.pos-1]-'0'), fold), nil
+		return p.numberedBackref(int(p.src[p.pos-1]-'0'), fold), nil
 	case !ok, letter == 'g' && end != '}':
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
 	p.pos++
-	name, err := p.until(end)
+	name, err := p.readUntil(end)
 	if err != nil {
 		return nil, err
 	}
@@ -209,12 +209,12 @@ func (p *patternParser) reference(letter byte, fold bool) (*node, error) {
 		if n < 0 {
 			n += p.groups + 1
 		}
-		return p.numbered(n, fold), nil
+		return p.numberedBackref(n, fold), nil
 	}
 	if name == "" {
 		return nil, fmt.Errorf(`\%c needs a group name or number`, letter)
 	}
-	return p.back(name, fold), nil
+	return p.backref(name, fold), nil
 }
 
 // byteEscape parses an escape that denotes a single byte. The backslash is already consumed.
@@ -263,15 +263,15 @@ func (p *patternParser) byteEscape() (c byte, ok bool, err error) {
 }
 
 // number parses a numeric escape of up to maxDigits digits, or {digits}.
-func (p *patternParser) number(base, most int) (byte, bool, error) {
+func (p *patternParser) number(base, maxDigits int) (byte, bool, error) {
 	var digits string
 	if p.accept("{") {
 		var err error
-		if digits, err = p.until('}'); err != nil {
+		if digits, err = p.readUntil('}'); err != nil {
 			return 0, false, err
 		}
 	} else {
-		for len(digits) < most && p.pos < len(p.src) && isDigit(p.src[p.pos], base) {
+		for len(digits) < maxDigits && p.pos < len(p.src) && isDigit(p.src[p.pos], base) {
 			digits += p.src[p.pos : p.pos+1]
 			p.pos++
 		}

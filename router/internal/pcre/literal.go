@@ -4,27 +4,27 @@ import "strings"
 
 // literalPattern is a fixed string with optional anchors, such as ^/api/, \.php$ or ^/$. Most patterns in real
 // configurations have this form, and are matched without a regexp engine.
-type literal struct {
+type literalPattern struct {
 	text  string
 	start bool // anchored at the start of the text
 	end   nodeKind
 }
 
 // literalOf returns p as a literalPattern, or nil if it is not one.
-func literalOf(p *pattern) *literal {
-	kids := []*node{p.root}
+func literalOf(p *pattern) *literalPattern {
+	children := []*syntaxNode{p.root}
 	if p.root.kind == kindSequence {
-		kids = p.root.kids
+		children = p.root.children
 	}
-	l := &literal{end: kindSet}
-	if len(kids) > 0 && kids[0].kind == kindStart {
-		l.start, kids = true, kids[1:]
+	l := &literalPattern{end: kindSet}
+	if len(children) > 0 && children[0].kind == kindStart {
+		l.start, children = true, children[1:]
 	}
-	if n := len(kids); n > 0 && (kids[n-1].kind == kindEnd || kids[n-1].kind == kindDollar) {
-		l.end, kids = kids[n-1].kind, kids[:n-1]
+	if n := len(children); n > 0 && (children[n-1].kind == kindEnd || children[n-1].kind == kindDollar) {
+		l.end, children = children[n-1].kind, children[:n-1]
 	}
 	var text strings.Builder
-	for _, n := range kids {
+	for _, n := range children {
 		c, one := n.set.single()
 		if n.kind != kindSet || !one {
 			return nil
@@ -36,17 +36,17 @@ func literalOf(p *pattern) *literal {
 }
 
 // index returns the position of the first match in text, or -1.
-func (l *literal) index(text string) int {
+func (l *literalPattern) index(text string) int {
 	if l.end == kindDollar && strings.HasSuffix(text, "\n") {
-		if at := l.within(text[:len(text)-1]); at >= 0 {
+		if at := l.indexStrict(text[:len(text)-1]); at >= 0 {
 			return at
 		}
 	}
-	return l.within(text)
+	return l.indexStrict(text)
 }
 
 // indexStrict is like index, but does not let $ match before a final newline.
-func (l *literal) within(text string) int {
+func (l *literalPattern) indexStrict(text string) int {
 	at := 0
 	switch {
 	case l.end != kindSet:

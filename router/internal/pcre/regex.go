@@ -32,11 +32,11 @@ var ErrTimeout = errors.New("regular expression match timed out")
 // backtracking (lookaround, backreferences or atomic groups), or the text ends in a newline and the pattern has an
 // anchor that is sensitive to it.
 type Regexp struct {
-	source  string
-	literal *literal        // nil unless the pattern is a literal string
-	linear  *regexp.Regexp  // nil if package regexp cannot express the pattern
-	greedy  *regexp2.Regexp // nil if backtracking is never needed
-	newline bool            // text with a final newline needs the backtracking engine
+	source      string
+	literal     *literalPattern // nil unless the pattern is a literal string
+	linear      *regexp.Regexp  // nil if package regexp cannot express the pattern
+	backtracker *regexp2.Regexp // nil if backtracking is never needed
+	newline     bool            // text with a final newline needs the backtracking engine
 }
 
 // Compile parses a pattern in PCRE syntax. Unsupported constructs are an error.
@@ -48,7 +48,7 @@ func Compile(source string) (*Regexp, error) {
 	if l := literalOf(p); l != nil {
 		return &Regexp{source: source, literal: l}, nil
 	}
-	simple, full := dialect{re2: true}, dialect{}
+	simple, full := patternWriter{re2: true}, patternWriter{}
 	simple.write(p.root)
 	full.write(p.root)
 	x := &Regexp{source: source, newline: full.newline}
@@ -56,11 +56,11 @@ func Compile(source string) (*Regexp, error) {
 		x.linear, _ = regexp.Compile(simple.out.String()) // fails for repeat counts above 1000
 	}
 	if x.linear == nil || x.newline {
-		x.greedy, err = regexp2.Compile(full.out.String(), regexp2.None)
+		x.backtracker, err = regexp2.Compile(full.out.String(), regexp2.None)
 		if err != nil {
 			return nil, fmt.Errorf("unsupported pattern: %w", err)
 		}
-		x.greedy.MatchTimeout = regexTimeout
+		x.backtracker.MatchTimeout = regexTimeout
 	}
 	return x, nil
 }
@@ -88,17 +88,17 @@ func (x *Regexp) Match(text string, w Scratch) (bool, error) {
 		return x.literal.index(text) >= 0, nil
 	}
 	if x.backtracks(text) {
-		runes := w.privateRunes(text)
-		return patiently(func() (bool, error) { return x.greedy.MatchRunes(runes) })
+		runes := w.transcodeRunes(text)
+		return retryOnTimeout(func() (bool, error) { return x.backtracker.MatchRunes(runes) })
 	}
 	if isASCII(text) {
 		return x.linear.MatchString(text), nil
 	}
-	return x.linear.Match(w.privateBytes(text)), nil
+	return x.linear.Match(w.transcodeBytes(text)), nil
 }
 
 // retryOnTimeout calls search up to regexAttempts times, to distinguish a slow pattern from a busy machine.
-func patiently[T any](search func() (T, error)) (found T, err error) {
+func retryOnTimeout[T any](search func() (T, error)) (found T, err error) {
 	for range regexAttempts {
 		if found, err = search(); err == nil {
 			return found, nil
@@ -117,8 +117,8 @@ func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 		return nil, nil
 	}
 	if x.backtracks(text) {
-		runes := w.privateRunes(text)
-		m, err := patiently(func() (*regexp2.Match, error) { return x.greedy.FindRunesMatch(runes) })
+		runes := w.transcodeRunes(text)
+		m, err := retryOnTimeout(func() (*regexp2.Match, error) { return x.backtracker.FindRunesMatch(runes) })
 		if m == nil || err != nil {
 			return nil, err
 		}
@@ -135,7 +135,7 @@ func (x *Regexp) FindSubmatchIndex(text string, w Scratch) ([]int, error) {
 	if isASCII(text) {
 		return x.linear.FindStringSubmatchIndex(text), nil
 	}
-	mapped := w.privateBytes(text)
+	mapped := w.transcodeBytes(text)
 	at := x.linear.FindSubmatchIndex(mapped)
 	for i, n := range at {
 		if n > 0 {
@@ -155,18 +155,18 @@ func isASCII(text string) bool {
 }
 
 // transcodeBytes returns text as UTF-8, with each byte mapped by byteToRune.
-func (w Scratch) privateBytes(text string) []byte {
+func (w Scratch) transcodeBytes(text string) []byte {
 	start := len(*w.Bytes)
 	for i := range len(text) {
-		*w.Bytes = utf8.AppendRune(*w.Bytes, private(text[i]))
+		*w.Bytes = utf8.AppendRune(*w.Bytes, byteToRune(text[i]))
 	}
 	return (*w.Bytes)[start:]
 }
 
-func (w Scratch) privateRunes(text string) []rune {
+func (w Scratch) transcodeRunes(text string) []rune {
 	runes := (*w.Runes)[:0]
 	for i := range len(text) {
-		runes = append(runes, private(text[i]))
+		runes = append(runes, byteToRune(text[i]))
 	}
 	*w.Runes = runes
 	return runes

@@ -11,7 +11,7 @@ import (
 
 // matchGroups returns the match and its groups. It fails the test if the engine that Compile chose disagrees with the
 // backtracking engine.
-func groupsOf(t *testing.T, source, text string) []string {
+func matchGroups(t *testing.T, source, text string) []string {
 	t.Helper()
 	x, err := Compile(source)
 	if err != nil {
@@ -25,7 +25,7 @@ func groupsOf(t *testing.T, source, text string) []string {
 	if err != nil || is != (at != nil) {
 		t.Errorf("match(%q, %q) = %v, %v, but FindSubmatchIndex returned %v", source, text, is, err, at)
 	}
-	if other := backtracking(t, source); x.linear != nil || x.literal != nil {
+	if other := compileBacktracking(t, source); x.linear != nil || x.literal != nil {
 		again, err := other.FindSubmatchIndex(text, NewScratch())
 		if err != nil || !slices.Equal(at, again) {
 			t.Errorf("%q on %q: engines disagree: %v and %v (%v)", source, text, at, again, err)
@@ -46,23 +46,23 @@ func groupsOf(t *testing.T, source, text string) []string {
 }
 
 // compileBacktracking compiles a pattern for the backtracking engine only.
-func backtracking(t testing.TB, source string) *Regexp {
+func compileBacktracking(t testing.TB, source string) *Regexp {
 	t.Helper()
 	p, err := parsePattern(source)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var d dialect
+	var d patternWriter
 	d.write(p.root)
 	greedy, err := regexp2.Compile(d.out.String(), regexp2.None)
 	if err != nil {
 		t.Fatalf("%q is %q: %v", source, d.out.String(), err)
 	}
 	greedy.MatchTimeout = regexTimeout
-	return &Regexp{source: source, greedy: greedy}
+	return &Regexp{source: source, backtracker: greedy}
 }
 
-var no = []string(nil)
+var noMatch = []string(nil)
 
 // regexTable lists patterns and inputs with the expected match and groups.
 var regexTable = []struct {
@@ -70,13 +70,13 @@ var regexTable = []struct {
 	want          []string
 }{
 	{"mid", "/a/mid/b", []string{"mid"}},
-	{"^/abc", "/ABC", no},
+	{"^/abc", "/ABC", noMatch},
 	{"(?i)^/abc", "/ABC", []string{"/ABC"}},
 	{"a(?i)b|c", "aB", []string{"aB"}},
 	{"a(?i)b|c", "C", []string{"C"}},
-	{"(?i:a)b", "AB", no},
-	{"(?i)é", "É", no}, // matching is by byte, so only ASCII letters fold
-	{"^.$", "é", no},
+	{"(?i:a)b", "AB", noMatch},
+	{"(?i)é", "É", noMatch}, // matching is by byte, so only ASCII letters fold
+	{"^.$", "é", noMatch},
 	{"^..$", "é", []string{"é"}},
 	{"^(.)(.)$", "é", []string{"é", "\xc3", "\xa9"}},
 	{`[\x80-\xff]+`, "aéb", []string{"é"}},
@@ -86,30 +86,30 @@ var regexTable = []struct {
 
 	{"^/private$", "/private", []string{"/private"}},
 	{"^/private$", "/private\n", []string{"/private"}},
-	{"^/private$", "/private\n\n", no},
-	{`^/private\z`, "/private\n", no},
+	{"^/private$", "/private\n\n", noMatch},
+	{`^/private\z`, "/private\n", noMatch},
 	{`^/private\Z`, "/private\n", []string{"/private"}},
 	{"^/(.*)$", "/x\n", []string{"/x", "x"}},
 	{"(a$)", "a\n", []string{"a", "a"}},
 	{`a$\n`, "a\n", []string{"a\n"}},
-	{"a.b", "a\nb", no},
+	{"a.b", "a\nb", noMatch},
 	{"(?s)a.b", "a\nb", []string{"a\nb"}},
 	{"a(?s:.)b", "a\nb", []string{"a\nb"}},
 	{"(?m)^b$", "a\nb\nc", []string{"b"}},
 	{"(?m)^", "a\n", []string{""}},
-	{"b(?m)^$", "b\n", no},
+	{"b(?m)^$", "b\n", noMatch},
 	{`(?x) a \ b # comment` + "\nc", "a bc", []string{"a bc"}},
 
-	{"^/(?!admin)", "/admin", no},
+	{"^/(?!admin)", "/admin", noMatch},
 	{"^/(?!admin)", "/user", []string{"/"}},
 	{`^/(.)\1`, "/aab", []string{"/aa", "a"}},
-	{`^/(.)\1`, "/abb", no},
+	{`^/(.)\1`, "/abb", noMatch},
 	{`(?i)(a)\1`, "xAa", []string{"Aa", "A"}},
 	{"(?<=b)a", "aba", []string{"a"}},
-	{"(?<!b)a$", "aba", no},
-	{"(?>a+)ab", "aaab", no},
+	{"(?<!b)a$", "aba", noMatch},
+	{"(?>a+)ab", "aaab", noMatch},
 	{"a++b", "aaab", []string{"aaab"}},
-	{"a*+a", "aaa", no},
+	{"a*+a", "aaa", noMatch},
 	{"(?<y>a)(b)(?P<z>c)", "abc", []string{"abc", "a", "b", "c"}},
 	{`(?<y>a)\k<y>(?P=y)\g{y}\g1\g{-1}\k{y}\k'y'`, "aaaaaaaa", []string{"aaaaaaaa", "a"}},
 	{"(a)|(b)", "b", []string{"b", "", "b"}},
@@ -141,20 +141,20 @@ var regexTable = []struct {
 	{"(?i)[^a]", "Aab", []string{"b"}},
 	{`[\d-z]+`, "5-z", []string{"5-z"}},
 	{`[\b]`, "\b", []string{"\b"}},
-	{`[^\x00-\xff]`, "abc", no},
+	{`[^\x00-\xff]`, "abc", noMatch},
 	{`[\Q]-\E]+`, "]-", []string{"]-"}},
 	{`^.*curl/([0-9]+).*`, "x curl/8.1", []string{"x curl/8.1", "8"}},
 }
 
 func TestRegex(t *testing.T) {
 	for _, tt := range regexTable {
-		if got := groupsOf(t, tt.pattern, tt.text); !slices.Equal(got, tt.want) {
+		if got := matchGroups(t, tt.pattern, tt.text); !slices.Equal(got, tt.want) {
 			t.Errorf("%q on %q = %q, want %q", tt.pattern, tt.text, got, tt.want)
 		}
 	}
 }
 
-func TestRegexMistakes(t *testing.T) {
+func TestCompileRejectsInvalidPatterns(t *testing.T) {
 	for pattern, want := range map[string]string{
 		"(a":                       "missing closing )",
 		"a)":                       "unmatched )",
@@ -239,7 +239,7 @@ func FuzzRegex(f *testing.F) {
 		if err != nil || x.linear == nil && x.literal == nil {
 			return
 		}
-		again, err := backtracking(t, source).Match(text, NewScratch())
+		again, err := compileBacktracking(t, source).Match(text, NewScratch())
 		if err == nil && is != again {
 			t.Errorf("%q on %q: engines disagree: %v and %v", source, text, is, again)
 		}

@@ -1,0 +1,210 @@
+package router
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// accessLogFormat is a compiled log-format: literal text with %(name) fields.
+type accessLogFormat []logPart
+
+// logPart is one element of an accessLogFormat: literal text or a request field.
+type logPart struct {
+	text  string
+	field func(r *Request, took time.Duration) string
+}
+
+// parseLogFormat compiles a log-format string. As in uWSGI, an unknown field name refers to a variable set by logvar:,
+// and an unset field is logged as "-". Everything outside %(...) is literal text.
+func parseLogFormat(format string) (accessLogFormat, error) {
+	var line accessLogFormat
+	for rest := format; rest != ""; {
+		text, name, found := strings.Cut(rest, "%(")
+		if text != "" {
+			line = append(line, logPart{text: text})
+		}
+		if !found {
+			break
+		}
+		name, rest, found = strings.Cut(name, ")")
+		if !found {
+			return nil, fmt.Errorf("missing ) after %%(%s", name)
+		}
+		line = append(line, logPart{field: logField(name)})
+	}
+	return line, nil
+}
+
+// DefaultLogFormat is uWSGI's default access log format.
+const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(vars) vars in %(pktsize) bytes} [%(ctime)] %(method) %(uri) => " +
+	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on core %(core))"
+
+// matches reports whether the request should be written to the access log.
+func (o LogOnly) matches(r *Request) bool {
+	status := r.Status()
+	return !o.Quiet || o.Refused && status >= 400 && status < 500 || o.Failed && status >= 500 ||
+		o.Empty && r.size == 0 || o.Big > 0 && r.size >= o.Big || o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan
+}
+
+func (l accessLogFormat) format(r *Request) string {
+	took := time.Since(r.started)
+	var out strings.Builder
+	for _, part := range l {
+		text := part.text
+		if part.field != nil {
+			text = part.field(r, took)
+		}
+		out.WriteString(OneLine(text))
+	}
+	return out.String()
+}
+
+// SanitizeLine replaces ASCII control characters in text with spaces. This prevents injection of log lines, HTTP
+// headers and terminal escape sequences.
+func OneLine(text string) string {
+	control := func(c byte) bool { return c < ' ' || c == 0x7f }
+	clean := []byte(nil)
+	for i := range len(text) {
+		if !control(text[i]) {
+			continue
+		}
+		if clean == nil {
+			clean = []byte(text)
+		}
+		clean[i] = ' '
+	}
+	if clean == nil {
+		return text
+	}
+	return string(clean)
+}
+
+// logFields implements the fields of uWSGI's log-format that apply to cohort. The worker and core fields are constants.
+var logFields = map[string]func(r *Request, took time.Duration) string{
+	"uri":     logVariable("REQUEST_URI"),
+	"method":  logVariable("REQUEST_METHOD"),
+	"user":    logVariable("REMOTE_USER"),
+	"addr":    clientAddr,
+	"host":    logVariable("HTTP_HOST"),
+	"proto":   logVariable("SERVER_PROTOCOL"),
+	"uagent":  logVariable("HTTP_USER_AGENT"),
+	"referer": logVariable("HTTP_REFERER"),
+	"status":  func(r *Request, _ time.Duration) string { return strconv.Itoa(r.Status()) },
+	"micros":  func(_ *Request, took time.Duration) string { return strconv.FormatInt(took.Microseconds(), 10) },
+	"msecs":   func(_ *Request, took time.Duration) string { return strconv.FormatInt(took.Milliseconds(), 10) },
+	"secs":    func(_ *Request, took time.Duration) string { return strconv.FormatFloat(took.Seconds(), 'f', 3, 64) },
+	"tmicros": func(r *Request, _ time.Duration) string { return strconv.FormatInt(r.started.UnixMicro(), 10) },
+	"tmsecs":  func(r *Request, _ time.Duration) string { return strconv.FormatInt(r.started.UnixMilli(), 10) },
+	"time":    func(r *Request, _ time.Duration) string { return strconv.FormatInt(r.started.Unix(), 10) },
+	"unix":    func(*Request, time.Duration) string { return strconv.FormatInt(time.Now().Unix(), 10) },
+	"epoch":   func(*Request, time.Duration) string { return strconv.FormatInt(time.Now().Unix(), 10) },
+	"ctime":   func(r *Request, _ time.Duration) string { return r.started.Format(time.ANSIC) },
+	"ltime":   func(r *Request, _ time.Duration) string { return r.started.Format("02/Jan/2006:15:04:05 -0700") },
+	"ftime":   func(r *Request, _ time.Duration) string { return r.started.Format(time.RFC3339) },
+	"rsize":   func(r *Request, _ time.Duration) string { return strconv.FormatInt(r.size, 10) },
+	"size": func(r *Request, _ time.Duration) string {
+		return strconv.FormatInt(r.size+int64(headerSize(r.w.Header())), 10)
+	},
+	"cl":       func(r *Request, _ time.Duration) string { return strconv.FormatInt(max(r.HTTP.ContentLength, 0), 10) },
+	"vars":     func(r *Request, _ time.Duration) string { return strconv.Itoa(len(r.HTTP.Header) + len(r.vars)) },
+	"pktsize":  func(r *Request, _ time.Duration) string { return strconv.Itoa(headerSize(r.HTTP.Header)) },
+	"hsize":    func(r *Request, _ time.Duration) string { return strconv.Itoa(headerSize(r.w.Header())) },
+	"headers":  func(r *Request, _ time.Duration) string { return strconv.Itoa(len(r.w.Header())) },
+	"pid":      func(*Request, time.Duration) string { return strconv.Itoa(os.Getpid()) },
+	"wid":      func(*Request, time.Duration) string { return "1" },
+	"switches": func(*Request, time.Duration) string { return "0" },
+	"core":     func(*Request, time.Duration) string { return "0" },
+	"vsz":      func(*Request, time.Duration) string { return strconv.Itoa(Memory(0)) },
+	"rss":      func(*Request, time.Duration) string { return strconv.Itoa(Memory(1)) },
+	"vszM":     func(*Request, time.Duration) string { return strconv.Itoa(Memory(0) >> 20) },
+	"rssM":     func(*Request, time.Duration) string { return strconv.Itoa(Memory(1) >> 20) },
+	"rerr":     func(r *Request, _ time.Duration) string { return errorCount(r.status == http.StatusRequestTimeout) },
+	"werr":     func(r *Request, _ time.Duration) string { return errorCount(r.clientGone) },
+	"ioerr": func(r *Request, _ time.Duration) string {
+		return errorCount(r.clientGone || r.status == http.StatusRequestTimeout)
+	},
+	"modifier1": func(r *Request, _ time.Duration) string { return strconv.Itoa(int(r.Modifier1)) },
+	"modifier2": func(r *Request, _ time.Duration) string { return strconv.Itoa(int(r.Modifier2)) },
+}
+
+// headerSize returns the size of the headers in bytes, excluding the request or status line.
+func headerSize(header http.Header) int {
+	n := 0
+	for name, lines := range header {
+		for _, line := range lines {
+			n += len(name) + len(": ") + len(line) + len("\r\n")
+		}
+	}
+	return n
+}
+
+// ProcessMemory returns a field of /proc/self/statm in bytes: field 0 is the virtual size of this process and field 1
+// its resident set size. It returns 0 if the file cannot be read.
+func Memory(field int) int {
+	text, _ := os.ReadFile("/proc/self/statm") // on error the result is 0
+	fields := strings.Fields(string(text))
+	if len(fields) <= field {
+		return 0
+	}
+	pages, _ := strconv.Atoi(fields[field])
+	return pages * os.Getpagesize()
+}
+
+// errorCount formats an error counter of the access log. An error ends the request, so the count is 0 or 1.
+func errorCount(failed bool) string {
+	if failed {
+		return "1"
+	}
+	return "0"
+}
+
+// clientAddr returns the client address for the access log, preferring X-Forwarded-For if log-x-forwarded-for is set.
+func clientAddr(r *Request, _ time.Duration) string {
+	if r.router.logFilter.Forwarded {
+		if addr, _ := r.Var("HTTP_X_FORWARDED_FOR"); addr != "" {
+			return addr
+		}
+	}
+	addr, _ := r.Var("REMOTE_ADDR")
+	return addr
+}
+
+func logField(name string) func(r *Request, took time.Duration) string {
+	if fact := logFields[name]; fact != nil {
+		return fact
+	}
+	if name, ok := strings.CutPrefix(name, "var."); ok {
+		return logVariable(name)
+	}
+	if name, ok := strings.CutPrefix(name, "metric."); ok {
+		return func(r *Request, _ time.Duration) string {
+			if m, ok := r.router.metrics.Metric(name); ok {
+				return strconv.FormatInt(m.Value(), 10)
+			}
+			return "0" // some of uWSGI's built-in metrics do not exist in cohort
+		}
+	}
+	return func(r *Request, _ time.Duration) string {
+		for i := len(r.logVars) - 1; i >= 0; i-- {
+			if r.logVars[i].name == name {
+				return r.logVars[i].value
+			}
+		}
+		return "-"
+	}
+}
+
+func logVariable(name string) func(r *Request, took time.Duration) string {
+	base := baseVar(name)
+	return func(r *Request, _ time.Duration) string {
+		value, ok := r.lookup(name, base)
+		if !ok || value == "" {
+			return "-"
+		}
+		return value
+	}
+}

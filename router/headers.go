@@ -1,0 +1,106 @@
+package router
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// addHeader builds addheader:Name: value, which appends a response header.
+func addHeader(args string, s *Scope) (Action, error) {
+	if !strings.Contains(args, ":") {
+		return nil, fmt.Errorf("%q has no colon; expected Name: value", args)
+	}
+	name, value, _ := strings.Cut(args, ":")
+	nameText, valueText := s.Text(name), s.Text(strings.TrimLeft(value, " \t"))
+	if constant, ok := nameText.Constant(); ok && !isToken(constant) {
+		return nil, fmt.Errorf("%q is not a header name", constant)
+	}
+	return func(r *Request) Verdict {
+		name := nameText.Expand(r)
+		if !isToken(name) {
+			return r.Fail(fmt.Errorf("addheader: %q is not a header name", name))
+		}
+		r.AddHeader(name, valueText.Expand(r))
+		return Next
+	}, nil
+}
+
+// isToken reports whether name is a valid header name (RFC 9110, section 5.6.2).
+func isToken(name string) bool {
+	for _, c := range []byte(name) {
+		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
+		if !letter && !strings.ContainsRune("!#$%&'*+-.^_`|~", rune(c)) {
+			return false
+		}
+	}
+	return name != ""
+}
+
+// delHeader builds delheader:NAME, which removes a response header whether it is set before or after this rule. Headers
+// queued by addheader: are kept.
+func delHeader(args string, s *Scope) (Action, error) {
+	text := s.Text(args)
+	return func(r *Request) Verdict {
+		r.dropped = append(r.dropped, text.Expand(r))
+		return Next
+	}, nil
+}
+
+// clearHeaders builds clearheaders:STATUS, which starts a new response with that status.
+func clearHeaders(args string, s *Scope) (Action, error) {
+	text := s.Text(args)
+	if constant, ok := text.Constant(); ok {
+		status, phrase, err := ParseStatus(constant)
+		if err != nil {
+			return nil, err
+		}
+		return func(r *Request) Verdict {
+			r.Head(status, phrase)
+			return Next
+		}, nil
+	}
+	return func(r *Request) Verdict {
+		status, phrase, err := ParseStatus(text.Expand(r))
+		if err != nil {
+			return r.Fail(fmt.Errorf("clearheaders: %w", err))
+		}
+		r.Head(status, phrase)
+		return Next
+	}, nil
+}
+
+// disableHeaders builds disableheaders:, which removes all response headers except those that HTTP requires. uWSGI also
+// omits the status line, which produces invalid HTTP.
+func disableHeaders(string, *Scope) (Action, error) {
+	return func(r *Request) Verdict {
+		r.headersDisabled = true
+		return Next
+	}, nil
+}
+
+func sendText(end string) Builder {
+	return func(args string, s *Scope) (Action, error) {
+		text := s.Text(args + end)
+		return func(r *Request) Verdict {
+			r.WriteString(text.Expand(r)) // a write error means that the client disconnected
+			return Next
+		}, nil
+	}
+}
+
+func redirect(status int, body string) Builder {
+	return func(args string, s *Scope) (Action, error) {
+		if args == "" {
+			return nil, errors.New("missing URL")
+		}
+		url := s.Text(args)
+		return func(r *Request) Verdict {
+			to := url.Expand(r)
+			r.Head(status, "")
+			r.Header().Set("Location", to)
+			r.WriteString(body) // a write error means that the client disconnected
+			return Break
+		}, nil
+	}
+}

@@ -1,0 +1,43 @@
+package router
+
+import (
+	"fmt"
+
+	"github.com/cohortd/cohort/router/internal/pcre"
+)
+
+// CompileRegexp compiles a regular expression in the PCRE syntax that rules use, and returns a match function that is
+// safe for concurrent use. A match that times out returns false. The error quotes source.
+func Expression(source string) (matches func(text string) bool, err error) {
+	x, err := pcre.Compile(source)
+	if err != nil {
+		return nil, fmt.Errorf("regular expression %q: %w", source, err)
+	}
+	return func(text string) bool {
+		is, err := x.Match(text, pcre.NewScratch())
+		return is && err == nil
+	}, nil
+}
+
+// CompileMatcher is like CompileRegexp, but its error does not quote source.
+func Matcher(source string) (func(text string) bool, error) {
+	x, err := pcre.Compile(source)
+	if err != nil {
+		return nil, err
+	}
+	return func(text string) bool {
+		found, err := x.Match(text, pcre.NewScratch())
+		return found && err == nil
+	}, nil
+}
+
+// matchRegexp reports whether text matches x. If groups is set, it saves the capture groups for the running rule.
+func (r *Request) matchRegexp(x *pcre.Regexp, text string, groups bool) (bool, error) {
+	w := pcre.Scratch{Bytes: &r.scratch, Runes: &r.runes}
+	if !groups {
+		return x.Match(text, w)
+	}
+	at, err := x.FindSubmatchIndex(text, w)
+	r.match = regexpMatch{text, at}
+	return at != nil, err
+}

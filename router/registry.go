@@ -1,0 +1,192 @@
+package router
+
+import "maps"
+
+// An Action is the part of a rule that runs when the rule's test passes. It may modify the request or write a response,
+// and its Verdict decides what runs next. An Action is called concurrently for different requests.
+type Action func(*Request) Verdict
+
+// A Condition is the test of a route-if or route-if-not rule. An error fails the request in both cases; it is never
+// treated as false. A Condition is called concurrently for different requests.
+type Condition func(*Request) (bool, error)
+
+// A VarFunc computes the value of a ${name[arg]} variable for a request. It is called concurrently for different
+// requests.
+type Var func(*Request) string
+
+// An ActionBuilder compiles one use of an action, written "name:args" in a rule. It is called once per rule with the
+// text after the colon. An error is reported as a configuration error with the rule's file and line.
+type (
+	// A ConditionBuilder compiles one use of a condition, written "name:args" in a route-if or route-if-not rule. It is
+	// called like an [ActionBuilder].
+	Builder func(args string, s *Scope) (Action, error)
+	// A VarBuilder compiles one use of a variable, written ${name[arg]}. It reports an invalid arg with
+	// [RuleScope.AddError].
+	ConditionBuilder func(args string, s *Scope) (Condition, error)
+	VarBuilder       func(arg string, s *Scope) Var
+)
+
+// A Registry holds the actions, conditions and variables that rules can use, by name, and the handler for requests that
+// no rule responds to. The zero value is an empty registry.
+type Menu struct {
+	Actions    map[string]Builder
+	Conditions map[string]ConditionBuilder
+	Vars       map[string]VarBuilder // used as ${name[arg]}
+	Types      Types                 // content types by file extension
+	Handler    func(*Request)        // serves requests that pass the route chain; nil means NotFound
+
+	Troubled func(*Request, Trouble) // if not nil, called once for each request that fails with a server-side error
+
+	Modifier1, Modifier2 uint8 // default uWSGI modifiers, for requests whose rules set none
+}
+
+// With returns a new Registry with the entries of both registries. If both define a name, or both set Handler or
+// OnError, the argument takes precedence. The default modifiers come from the registry that provides Handler.
+func (reg Menu) With(other Menu) Menu {
+	reg.Actions = merged(reg.Actions, other.Actions)
+	reg.Conditions = merged(reg.Conditions, other.Conditions)
+	reg.Vars = merged(reg.Vars, other.Vars)
+	reg.Types = merged(reg.Types, other.Types)
+	if other.Handler != nil {
+		reg.Handler, reg.Modifier1, reg.Modifier2 = other.Handler, other.Modifier1, other.Modifier2
+	}
+	if other.Troubled != nil {
+		reg.Troubled = other.Troubled
+	}
+	return reg
+}
+
+func merged[M ~map[string]V, V any](a, b M) M {
+	all := make(M, len(a)+len(b))
+	maps.Copy(all, a)
+	maps.Copy(all, b)
+	return all
+}
+
+// Builtins returns a new Registry with the actions, conditions and variables that depend on no other component: those
+// of uWSGI's core and of its redirect and rewrite plugins.
+func Core() Menu {
+	return Menu{
+		Actions: map[string]Builder{
+			"last":              verdictAction(Continue),
+			"continue":          verdictAction(Continue),
+			"break":             breakAction,
+			"return":            returnStatus,
+			"break-with-status": returnStatus,
+			"goto":              gotoAction,
+			"log":               logText,
+			"logvar":            logVar,
+			"donotlog":          doNotLog,
+			"donotcount":        doNotCount,
+			"donotoffload":      verdictAction(Next), // cohort has no offload threads
+			"harakiri":          harakiri,
+			"chdir":             changeDir,
+			"setmodifier1":      setModifier(modifier1),
+			"setmodifier2":      setModifier(modifier2),
+			"setprocname":       noopAction("requests do not run in separate processes"),
+			"signal":            noopAction("cohort has no uWSGI workers to signal; use a metric or the admin API"),
+
+			"addheader":      addHeader,
+			"delheader":      delHeader,
+			"remheader":      delHeader,
+			"clearheaders":   clearHeaders,
+			"resetheaders":   clearHeaders,
+			"disableheaders": disableHeaders,
+			"send":           sendText(""),
+			"send-crnl":      sendText("\r\n"),
+
+			"redirect":           redirect(302, "Moved"),
+			"redirect-302":       redirect(302, "Moved"),
+			"redirect-permanent": redirect(301, "Moved Permanently"),
+			"redirect-301":       redirect(301, "Moved Permanently"),
+			"rewrite":            rewrite(Next),
+			"rewrite-last":       rewrite(Continue),
+
+			"addvar":        addVar,
+			"setmethod":     setVar("REQUEST_METHOD"),
+			"seturi":        setVar("REQUEST_URI"),
+			"setpathinfo":   setVar("PATH_INFO"),
+			"setscriptname": setVar("SCRIPT_NAME"),
+			"setdocroot":    setVar("DOCUMENT_ROOT"),
+			"setscheme":     setVar("UWSGI_SCHEME"),
+			"setremoteaddr": setVar("REMOTE_ADDR"),
+			"setapp":        setVar("UWSGI_APPID"),
+			"sethome":       setVar("UWSGI_HOME"),
+			"setfile":       setVar("UWSGI_HOME"), // uWSGI sets the same variable for sethome and setfile (core/routing.c)
+			"setuser":       setUser,
+			"fixpathinfo":   fixPathInfo,
+
+			"+": arithmeticAction(func(a, b int64) int64 { return a + b }),
+			"-": arithmeticAction(func(a, b int64) int64 { return a - b }),
+			"*": arithmeticAction(func(a, b int64) int64 { return a * b }),
+			"/": arithmeticAction(divide),
+
+			"hash":   hashItem,
+			"access": hostsAccess,
+
+			"goon":         unsupportedAction("not supported; to continue after a failure, use the -next form of the action, such as basicauth-next"),
+			"call":         unsupportedAction(noInterpreter),
+			"rpc":          unsupportedAction(noInterpreter),
+			"rpcret":       unsupportedAction(noInterpreter),
+			"rpcblob":      unsupportedAction(noInterpreter),
+			"rpcnext":      unsupportedAction(noInterpreter),
+			"rpcraw":       unsupportedAction(noInterpreter),
+			"rpcvar":       unsupportedAction(noInterpreter),
+			"symcall":      unsupportedAction(noInterpreter),
+			"symcall-next": unsupportedAction(noInterpreter),
+			"gridfs":       unsupportedAction("MongoDB GridFS is not supported; serve it through an HTTP gateway and use http:"),
+			"xslt":         unsupportedAction("XSLT is not supported; transform the XML in an application and use http: or cgi:"),
+			"toxslt":       unsupportedAction("XSLT is not supported; transform the XML in an application and use http: or cgi:"),
+			"ssi":          unsupportedAction("server-side includes are not supported; use template: to expand variables in a response body"),
+		},
+		Conditions: map[string]ConditionBuilder{
+			"equal":      compareText(func(a, b string) bool { return a == b }),
+			"isequal":    compareText(func(a, b string) bool { return a == b }),
+			"eq":         compareText(func(a, b string) bool { return a == b }),
+			"==":         compareText(func(a, b string) bool { return a == b }),
+			"startswith": compareText(startsWith),
+			"endswith":   compareText(endsWith),
+			"contains":   compareText(contains),
+			"contain":    compareText(contains),
+			"regexp":     regexpCondition,
+			"re":         regexpCondition,
+			"empty":      isEmpty,
+
+			"ishigher":      compareNumbers(func(a, b int64) bool { return a > b }),
+			">":             compareNumbers(func(a, b int64) bool { return a > b }),
+			"ishigherequal": compareNumbers(func(a, b int64) bool { return a >= b }),
+			">=":            compareNumbers(func(a, b int64) bool { return a >= b }),
+			"islower":       compareNumbers(func(a, b int64) bool { return a < b }),
+			"<":             compareNumbers(func(a, b int64) bool { return a < b }),
+			"islowerequal":  compareNumbers(func(a, b int64) bool { return a <= b }),
+			"<=":            compareNumbers(func(a, b int64) bool { return a <= b }),
+
+			"ipv4in": ipv4.inNetwork,
+			"ipv6in": ipv6.inNetwork,
+
+			"exists": fileCondition(exists),
+			"isfile": fileCondition(isFile),
+			"isdir":  fileCondition(isDir),
+			"islink": fileCondition(isLink),
+			"isexec": fileCondition(isExec),
+		},
+		Vars: map[string]VarBuilder{
+			"cookie":   cookieVar,
+			"qs":       queryVar,
+			"mime":     mimeVar,
+			"time":     timeVar,
+			"httptime": httpTimeVar,
+			"base64":   encodedVar(base64Text),
+			"hex":      encodedVar(hexText),
+			"upper":    encodedVar(upperText),
+			"lower":    encodedVar(lowerText),
+			"uwsgi":    uwsgiVar,
+			"math":     mathVar,
+			"xattr":    xattrVar,
+			"xattr2":   xattrVar2,
+		},
+		Types: builtinTypes(),
+	}.With(MetricMenu(NewMetrics(nil, nil)))
+}
+
+const noInterpreter = "not supported, because cohort has no embedded interpreter; run the code as a separate process (attach-daemon) and use http:, or use cgi:"

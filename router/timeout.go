@@ -1,0 +1,133 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// requestTimeout is the timeout state of a request.
+type requestTimeout struct {
+	at     time.Time // zero means no deadline
+	option string    // name of the option that set the timeout, for the log
+	limit  time.Duration
+	ctx    *deadlineContext // nil until a timeout is first set
+}
+
+// SetTimeout sets the request's context to expire d from now, replacing any earlier timeout; 0 removes the timeout.
+// Code that obtained r.HTTP or its context before the first timeout was set is not affected.
+func (r *Request) Deadline(d time.Duration) { r.setTimeout(d, "harakiri") }
+
+// LimitTimeout is like SetTimeout, but only ever shortens the remaining time, and does nothing if d is 0. option names
+// the setting in the log message if the timeout expires.
+func (r *Request) Bound(d time.Duration, option string) {
+	if d > 0 && (r.timeout.at.IsZero() || time.Until(r.timeout.at) > d) {
+		r.setTimeout(d, option)
+	}
+}
+
+func (r *Request) setTimeout(d time.Duration, option string) {
+	parent := r.HTTP.Context()
+	switch {
+	case r.timeout.ctx != nil:
+		parent = r.timeout.ctx.Context
+	case d == 0:
+		return
+	}
+	r.timeout.at, r.timeout.option, r.timeout.limit = time.Time{}, option, d
+	if d > 0 {
+		r.timeout.at = time.Now().Add(d)
+	}
+	if r.timeout.ctx == nil || !r.timeout.ctx.setDeadline(r.timeout.at) {
+		r.timeout.ctx = newDeadlineContext(parent, r.timeout.at) // first timeout, or the previous context has already expired
+		r.HTTP = r.HTTP.WithContext(r.timeout.ctx)
+	}
+	if body, ok := r.HTTP.Body.(interface{ Until(time.Time) }); ok {
+		body.Until(r.timeout.at)
+	}
+}
+
+// timeoutError returns an error that names the expired timeout, or nil if the request has not timed out.
+func (r *Request) timeoutError() error {
+	if r.timeout.at.IsZero() || time.Now().Before(r.timeout.at) {
+		return nil
+	}
+	return fmt.Errorf("timeout of %s exceeded (%s)", r.timeout.limit, r.timeout.option)
+}
+
+// deadlineContext is a context whose deadline can be changed, so that operations in progress observe the new deadline.
+type deadlineContext struct {
+	context.Context // the request's original context, canceled when the client disconnects
+	done            chan struct{}
+	timer           *time.Timer
+	unwatch         func() bool
+
+	mu  sync.Mutex
+	at  time.Time // zero means no deadline
+	err error
+}
+
+func newDeadlineContext(ctx context.Context, at time.Time) *deadlineContext {
+	t := &deadlineContext{Context: ctx, done: make(chan struct{})}
+	t.timer = time.AfterFunc(time.Hour, t.onTimer)
+	t.setDeadline(at)
+	t.unwatch = context.AfterFunc(ctx, func() { t.Err() })
+	return t
+}
+
+// setDeadline changes the deadline. It returns false if the context is already done.
+func (t *deadlineContext) setDeadline(at time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.at = at; at.IsZero() {
+		t.timer.Stop()
+	} else {
+		t.timer.Reset(time.Until(at))
+	}
+	return t.err == nil
+}
+
+func (t *deadlineContext) onTimer() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.at.IsZero() && !time.Now().Before(t.at) { // the deadline may have changed just as the timer fired
+		t.cancelLocked(context.DeadlineExceeded)
+	}
+}
+
+func (t *deadlineContext) cancel() {
+	t.unwatch()
+	t.timer.Stop()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cancelLocked(context.Canceled)
+}
+
+// cancelLocked marks the context as done with err. The caller must hold mu.
+func (t *deadlineContext) cancelLocked(err error) {
+	if t.err == nil {
+		t.err = err
+		close(t.done)
+	}
+}
+
+// Deadline implements context.Context.
+func (t *deadlineContext) Deadline() (time.Time, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.at, !t.at.IsZero()
+}
+
+// Done implements context.Context.
+func (t *deadlineContext) Done() <-chan struct{} { return t.done }
+
+// Err implements context.Context.
+func (t *deadlineContext) Err() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err := t.Context.Err(); err != nil {
+		t.cancelLocked(err)
+	}
+	return t.err
+}

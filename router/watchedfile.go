@@ -1,0 +1,74 @@
+package router
+
+import (
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// WatchedFile caches the parsed contents of a file, such as an access list, and reloads them on the first use after the
+// file changes. It is safe for concurrent use.
+type Watched[T any] struct {
+	path  string
+	parse func(text []byte) (T, error)
+
+	mu    sync.Mutex
+	stamp fileStamp
+	value T
+	err   error
+}
+
+// fileStamp is the file metadata that is compared to detect a change.
+type fileStamp struct {
+	read       bool
+	dev, inode uint64
+	size       int64
+	changed    unix.Timespec
+	recent     bool // changed so recently that another change could have the same timestamp
+}
+
+// WatchFile returns a WatchedFile for path. The file is not read until the first call to Value. parse runs on the
+// goroutine that calls Value; calls are serialized.
+func Watch[T any](path string, parse func(text []byte) (T, error)) *Watched[T] {
+	return &Watched[T]{path: path, parse: parse}
+}
+
+// Value returns the parsed contents of the file, reloading it if it has changed. The error comes from the file system
+// or from parse.
+func (w *Watched[T]) Value() (T, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now, err := stampOf(w.path)
+	if err != nil {
+		w.stamp = fileStamp{}
+		var none T
+		return none, err
+	}
+	if now != w.stamp || now.recent {
+		w.stamp = now
+		w.value, w.err = w.load()
+	}
+	return w.value, w.err
+}
+
+func (w *Watched[T]) load() (T, error) {
+	text, err := os.ReadFile(w.path)
+	if err != nil {
+		var none T
+		return none, err
+	}
+	return w.parse(text)
+}
+
+func stampOf(path string) (fileStamp, error) {
+	var st unix.Stat_t
+	if err := unix.Stat(path, &st); err != nil {
+		return fileStamp{}, &os.PathError{Op: "stat", Path: path, Err: err}
+	}
+	// File timestamps have a granularity of a few milliseconds. A second write of the same size within one tick is
+	// undetectable, so recently changed files are always reloaded.
+	age := time.Since(time.Unix(st.Ctim.Unix()))
+	return fileStamp{true, uint64(st.Dev), st.Ino, st.Size, st.Ctim, age < 100*time.Millisecond}, nil
+}
