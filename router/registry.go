@@ -16,15 +16,15 @@ type Var func(*Request) string
 
 // An ActionBuilder compiles one use of an action, written "name:args" in a rule. It is called once per rule with the
 // text after the colon. An error is reported as a configuration error with the rule's file and line.
-type (
-	// A ConditionBuilder compiles one use of a condition, written "name:args" in a route-if or route-if-not rule. It is
-	// called like an [ActionBuilder].
-	Builder func(args string, s *Scope) (Action, error)
-	// A VarBuilder compiles one use of a variable, written ${name[arg]}. It reports an invalid arg with
-	// [RuleScope.AddError].
-	ConditionBuilder func(args string, s *Scope) (Condition, error)
-	VarBuilder       func(arg string, s *Scope) Var
-)
+type Builder func(args string, s *Scope) (Action, error)
+
+// A ConditionBuilder compiles one use of a condition, written "name:args" in a route-if or route-if-not rule. It is
+// called like an [ActionBuilder].
+type ConditionBuilder func(args string, s *Scope) (Condition, error)
+
+// A VarBuilder compiles one use of a variable, written ${name[arg]}. It reports an invalid arg with
+// [RuleScope.AddError].
+type VarBuilder func(arg string, s *Scope) Var
 
 // A Registry holds the actions, conditions and variables that rules can use, by name, and the handler for requests that
 // no rule responds to. The zero value is an empty registry.

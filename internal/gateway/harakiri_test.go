@@ -51,8 +51,8 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 		actions                  []string
 		wantLog                  string
 	}{
-		"harakiri":      {short, long, long, []string{"http:%s", "proxy:%s", "httpdumb:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s", "cgi:" + script}, "the 100ms of harakiri are over"},
-		"http-harakiri": {long, short, long, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "the 100ms of http-harakiri are over"},
+		"harakiri":      {short, long, long, []string{"http:%s", "proxy:%s", "httpdumb:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s", "cgi:" + script}, "timeout of 100ms exceeded (harakiri)"},
+		"http-harakiri": {long, short, long, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "timeout of 100ms exceeded (http-harakiri)"},
 		"http-timeout":  {0, 0, short, []string{"http:%s", "proxy:%s", "uwsgi:%s,0,0", "fcgi:%s", "scgi:%s"}, "http-timeout exceeded (100ms)"},
 		"rule override": {short, 0, long, []string{"harakiri:60"}, ""},
 	} {
@@ -117,7 +117,7 @@ func TestHarakiriAppliesWhileReadingBody(t *testing.T) {
 		if err != nil || resp.StatusCode != 408 && resp.StatusCode != 504 {
 			t.Errorf("%s: %v, %v, want 408 or 504", framing, resp, err)
 		}
-		if !strings.Contains(log.String(), "of harakiri are over") {
+		if !strings.Contains(log.String(), "exceeded (harakiri)") {
 			t.Errorf("%s: log: %s", framing, log)
 		}
 		close(stop)

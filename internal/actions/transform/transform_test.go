@@ -235,7 +235,7 @@ func TestToFile(t *testing.T) {
 		"path traversal": {chunksHandler(200, "no"), "/?../../d", "-", 404},
 		"aborted":        {func(r *router.Request) { chunksHandler(200, "half")(r); r.Abort(errors.New("lost")) }, "/e", "-", 200},
 		"a panic":        {func(r *router.Request) { chunksHandler(200, "half")(r); panic("bug") }, "/f", "-", 200},
-		"no such dir":    {chunksHandler(200, "sent all the same"), "/none/x", "-", 200},
+		"no such dir":    {chunksHandler(200, "still sent"), "/none/x", "-", 200},
 	} {
 		t.Run(name, func(t *testing.T) {
 			func() {
@@ -275,7 +275,7 @@ func TestToFileRequiresMatchingEncoding(t *testing.T) {
 		want   string
 	}{
 		"plain":                           {[]string{"tofile:filename=%s"}, "", "body"},
-		"a server that compresses":        {[]string{"tofile:filename=%s"}, "br", ""},
+		"compressed by the handler":       {[]string{"tofile:filename=%s"}, "br", ""},
 		"compressed by an earlier filter": {[]string{"gzip:", "tofile:filename=%s"}, "", ""},
 		"compressed by a later filter":    {[]string{"tofile:filename=%s", "gzip:"}, "", "body"},
 		"encoding matches rule":           {[]string{"tofile:filename=%s,content_encoding=br"}, "br", "body"},
