@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestErrorTracker runs the shipped example before a server that is dead. However often clients ask for it, the tracker is
-// told once, and then how often it was.
+// TestAirbrakeExampleReportsErrorOnce runs examples/airbrake.ini with an unreachable upstream. The error tracker
+// receives one notice for the first failed request and then a count of the repeats.
 func TestErrorTracker(t *testing.T) {
 	type told struct {
 		Errors []struct {
@@ -35,7 +35,7 @@ func TestErrorTracker(t *testing.T) {
 		var n told
 		if err := json.NewDecoder(r.Body).Decode(&n); err != nil || len(n.Errors) != 1 || len(n.Errors[0].Backtrace) == 0 ||
 			r.URL.Path != "/api/v3/projects/1/notices" || r.Header.Get("Authorization") != "Bearer 0123456789abcdef0123456789abcdef" {
-			t.Errorf("the tracker was asked for %s with %+v (%v)", r.URL, n, err)
+			t.Errorf("unexpected tracker request: %s with %+v (%v)", r.URL, n, err)
 			http.Error(w, "no", http.StatusBadRequest)
 			return
 		}
@@ -52,34 +52,34 @@ func TestErrorTracker(t *testing.T) {
 	const times = 5
 	for range times {
 		if status := get(c.nodes[0].http); status != http.StatusBadGateway {
-			t.Fatalf("a dead server is a %d, want 502", status)
+			t.Fatalf("status with an unreachable upstream = %d, want 502", status)
 		}
 	}
-	until(t, "the tracker is told", func() bool { return len(seen()) >= 1 })
+	until(t, "the tracker receives a notice", func() bool { return len(seen()) >= 1 })
 	n := seen()[0]
 	if n.Errors[0].Type != "5xx" || !strings.HasPrefix(n.Errors[0].Message, "502 Bad Gateway: ") || n.Context.URL != "http://"+c.nodes[0].http+"/" || n.Context.Hostname != "n1" || n.Context.Environment != "production" {
-		t.Errorf("the notice is %+v", n)
+		t.Errorf("unexpected notice: %+v", n)
 	}
-	until(t, "the tracker is told how often", func() bool {
+	until(t, "the tracker receives the repeat count", func() bool {
 		total := 0
 		for _, n := range seen() {
 			more := 1
 			if _, counted, ok := strings.Cut(n.Errors[0].Message, "(repeated "); ok {
-				fmt.Sscan(counted, &more) // "once" leaves it as it is
+				fmt.Sscan(counted, &more) // "repeated once" does not parse, which leaves the count at 1
 			}
 			total += more
 		}
 		return total == times
 	})
 	before := len(seen())
-	if before > 3 { // two would do, if this machine was not slow
-		t.Errorf("the tracker was told %d times", before)
+	if before > 3 { // two notices are expected; a slow machine may send a third
+		t.Errorf("the tracker received %d notices, want at most 3", before)
 	}
 	if out, code := c.cohort("alarm", "test", "errors", "--data", c.nodes[0].data); code != 0 || len(seen()) != before+1 {
-		t.Errorf("the test of the alarm ends with %d, and the tracker was told %d times: %s", code, len(seen())-before, out)
+		t.Errorf("cohort alarm test exited with %d and sent %d notices: %s", code, len(seen())-before, out)
 	}
 	c.nodes[0].stop()
 	if all := seen(); len(all) != before+1 {
-		t.Errorf("at the end the tracker was told %+v", all[before+1:])
+		t.Errorf("unexpected notices during shutdown: %+v", all[before+1:])
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The ten lines of examples/hello are a whole node.
+// TestHelloExampleServesAndStops checks that the minimal program in examples/hello runs a complete node.
 func TestSmallestProgram(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -34,7 +34,7 @@ func TestSmallestProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill()
-	waitFor(t, log, "it answers", func() bool {
+	waitFor(t, log, "the node responds", func() bool {
 		res, err := http.Get("http://" + addr + "/hello/world")
 		if err != nil {
 			return false
@@ -45,12 +45,12 @@ func TestSmallestProgram(t *testing.T) {
 	})
 	cmd.Process.Signal(syscall.SIGTERM)
 	if err := cmd.Wait(); err != nil {
-		t.Errorf("after SIGTERM it ends with %v, want 0\n%s", err, log.tail(4000))
+		t.Errorf("exit after SIGTERM: %v, want exit code 0\n%s", err, log.tail(4000))
 	}
 }
 
-// The program of examples/shop runs as it stands. Importing the package is enough for its guardians: what it runs as lord is
-// gone after kill -9, and nothing of main ran twice.
+// TestShopExampleEmbedsNode runs examples/shop unmodified. Importing the cohort package must be enough for guardians to
+// work: the lord's daemon exits after kill -9 of the node, and main runs in only one process.
 func TestGoProgramWithANodeInside(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -68,7 +68,7 @@ func TestGoProgramWithANodeInside(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	dead := func() { cmd.Process.Kill(); cmd.Wait() } // a second time does nothing
+	dead := func() { cmd.Process.Kill(); cmd.Wait() } // safe to call twice
 	defer dead()
 
 	ask := func(password string) (int, string) {
@@ -83,23 +83,23 @@ func TestGoProgramWithANodeInside(t *testing.T) {
 		return res.StatusCode, string(body)
 	}
 	var pid int
-	waitFor(t, log, "the daemon of the lord runs, and so does the function", func() bool {
+	waitFor(t, log, "the lord's daemon and lord function run", func() bool {
 		text, _ := os.ReadFile(filepath.Join(dir, "pid"))
 		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 		return pid > 0 && strings.Contains(log.tail(1<<20), "orders so far")
 	})
-	waitFor(t, log, "the node answers", func() bool { status, _ := ask("guess"); return status == http.StatusUnauthorized })
+	waitFor(t, log, "the node responds", func() bool { status, _ := ask("guess"); return status == http.StatusUnauthorized })
 	if status, body := ask("secret"); status != http.StatusOK || body != "order 1 is for alice\n" {
-		t.Errorf("the answer is %d %q, want the first order of alice", status, body)
+		t.Errorf("response = %d %q, want alice's first order", status, body)
 	}
 	for range 5 {
 		ask("secret")
 	}
 	if status, _ := ask("secret"); status != http.StatusTooManyRequests {
-		t.Errorf("after 5 orders the answer is %d, want 429", status)
+		t.Errorf("status after 5 orders = %d, want 429", status)
 	}
 	dead()
-	waitFor(t, log, "the guardian ends the daemon", func() bool { return syscall.Kill(pid, 0) != nil })
+	waitFor(t, log, "the guardian kills the daemon", func() bool { return syscall.Kill(pid, 0) != nil })
 	if n := strings.Count(log.tail(1<<20), "orders so far"); n != 1 {
 		t.Errorf("main ran in %d processes, want 1", n)
 	}
@@ -109,13 +109,13 @@ func waitFor(t *testing.T, log *logBuffer, what string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(patience); !holds(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within %s: %s\n%s", patience, what, log.tail(4000))
+			t.Fatalf("timed out after %s waiting for: %s\n%s", patience, what, log.tail(4000))
 		}
 	}
 }
 
-// Programs beside the node, one of them uWSGI itself. Whoever asks while one of them is started again has to wait, and gets
-// an answer.
+// TestManagedAppsHoldRequestsDuringRestart runs managed applications, one of which is uWSGI. A request that arrives
+// while an application restarts waits and then succeeds.
 func TestProgramsBesideTheNode(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "uwsgi")
@@ -146,11 +146,11 @@ http-timeout = 15
 		body, _ := io.ReadAll(res.Body)
 		return strconv.Itoa(res.StatusCode) + " " + strings.TrimSpace(string(body))
 	}
-	waitFor(t, n.log, "the node answers", func() bool { return strings.HasPrefix(ask("/"), "404") })
+	waitFor(t, n.log, "the node responds", func() bool { return strings.HasPrefix(ask("/"), "404") })
 	for _, again := range []bool{false, true} {
 		for path, want := range map[string]string{"/hello/a": "200 /hello/a is for None", "/peer/answer": "200 from uWSGI"} {
 			if got := ask(path); got != want {
-				t.Errorf("started again: %t: %s is answered %q, want %q", again, path, got, want)
+				t.Errorf("restarted=%t: GET %s = %q, want %q", again, path, got, want)
 			}
 		}
 		if again {
@@ -162,19 +162,20 @@ http-timeout = 15
 		}
 		for _, d := range s.Daemons {
 			if d.PID > 0 && d.Name != "dead" {
-				syscall.Kill(-d.PID, syscall.SIGKILL) // its socket stays behind
-				waitFor(t, n.log, "all of it is gone", func() bool { return syscall.Kill(-d.PID, 0) != nil })
+				syscall.Kill(-d.PID, syscall.SIGKILL) // leaves a stale socket file
+				waitFor(t, n.log, "the process group exits", func() bool { return syscall.Kill(-d.PID, 0) != nil })
 			}
 		}
 	}
 	if got := ask("/dead"); got != "502 Bad Gateway" {
-		t.Errorf("a program that never listens is answered %q, want 502", got)
+		t.Errorf("response for an application that never listens = %q, want 502", got)
 	}
-	waitFor(t, n.log, "the log has the reason", func() bool { return strings.Contains(n.log.tail(1<<20), "no application worker became ready in time") })
+	waitFor(t, n.log, "the node logs the reason", func() bool { return strings.Contains(n.log.tail(1<<20), "no application worker became ready in time") })
 	n.stop()
 }
 
-// slowApp is an application that answers 503 until it has read its data, and then with a name of its own and its version.
+// slowApp is a Python application that returns 503 for its first two seconds, and then a unique process name and its
+// version.
 const slowApp = `import http.server, os, socketserver, sys, time, uuid
 born, name = time.monotonic(), uuid.uuid4()
 class App(http.server.BaseHTTPRequestHandler):
@@ -190,8 +191,8 @@ server = type("Server", (socketserver.ThreadingMixIn, socketserver.UnixStreamSer
 server(os.environ["COHORT_SOCKET"], App).serve_forever()
 `
 
-// Two processes of an application, which listen before they are ready: no request fails while one
-// of them is killed, while both are exchanged since a file was touched, and while both are since the ini has another command.
+// TestAppWorkersAreReplacedWithoutFailedRequests runs two workers that listen before they are ready. No request may
+// fail while one worker is killed, while a touch file replaces both, or while a reload changes their command.
 func TestProcessesOfAnApplication(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "python3")
@@ -204,7 +205,7 @@ disable-logging = true
 	write(t, filepath.Join(c.dir, "release"), "1")
 	c.startAll()
 	n := c.nodes[0]
-	// two waits until two processes answer, of which wanted is true, and no other.
+	// two waits until exactly two workers respond and both satisfy wanted.
 	two := func(what string, wanted func(name, version string) bool) map[string]bool {
 		t.Helper()
 		seen := map[string]bool{}
@@ -224,7 +225,7 @@ disable-logging = true
 		})
 		return seen
 	}
-	first := two("both answer", func(string, string) bool { return true })
+	first := two("both workers respond", func(string, string) bool { return true })
 	load := startFlood(n.http, "/", 6, false)
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 2 {
@@ -232,15 +233,15 @@ disable-logging = true
 	}
 	syscall.Kill(-s.Daemons[0].PID, syscall.SIGKILL)
 	var second map[string]bool
-	waitFor(t, n.log, "another process takes the place of the killed one", func() bool {
-		second = two("both answer", func(string, string) bool { return true })
+	waitFor(t, n.log, "the killed worker is replaced", func() bool {
+		second = two("both workers respond", func(string, string) bool { return true })
 		return !maps.Equal(first, second)
 	})
 	write(t, filepath.Join(c.dir, "release"), "2")
-	two("both are exchanged", func(name, _ string) bool { return !first[name] && !second[name] })
+	two("both workers are replaced", func(name, _ string) bool { return !first[name] && !second[name] })
 	write(t, c.file, strings.ReplaceAll(ini, "VERSION", "two"))
 	n.signal(syscall.SIGHUP)
-	two("both run as the ini has it now", func(_, version string) bool { return version == "two" })
+	two("both workers run the new command", func(_, version string) bool { return version == "two" })
 	load.stop()
 	if load.failed.Load() > 0 {
 		t.Errorf("%d of %d requests failed, the first with %s\n%s", load.failed.Load(), load.failed.Load()+load.answered.Load(), *load.first.Load(), n.log.tail(4000))
@@ -248,7 +249,7 @@ disable-logging = true
 	n.stop()
 }
 
-// hoarder writes down each message, and dies of one.
+// muleScript is a Python mule that appends each message to a file and exits on the message "die".
 const hoarder = `import os, socket
 while True:
     with socket.socket(socket.AF_UNIX) as s:
@@ -261,8 +262,8 @@ while True:
         os._exit(1)
 `
 
-// A farm gets each message once, although the node reads its ini anew and becomes another program meanwhile, and a message
-// of which a process dies kills no other one.
+// TestMuleFarmDeliversEachMessageOnce checks that a farm receives each message exactly once across reloads, and that a
+// message which crashes one mule is not redelivered to another.
 func TestFarmOfPrograms(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "python3")
@@ -293,12 +294,12 @@ disable-logging = true
 		}
 		res.Body.Close()
 		if res.StatusCode != http.StatusOK {
-			t.Fatalf("%s is answered %s", message, res.Status)
+			t.Fatalf("status for message %s = %s, want 200", message, res.Status)
 		}
 	}
 	slices.Sort(want)
 	var got []string
-	waitFor(t, n.log, "all messages are there", func() bool {
+	waitFor(t, n.log, "all messages are delivered", func() bool {
 		text, _ := os.ReadFile(filepath.Join(c.dir, "got"))
 		got = strings.Fields(string(text))
 		return len(got) >= len(want)
@@ -310,8 +311,8 @@ disable-logging = true
 	n.stop()
 }
 
-// shipped is what a newcomer does with the examples of uWSGI 1.9.9, each of which runs as it stands, and what he sees. node
-// is the log of the node.
+// exampleScripts holds, for each uWSGI 1.9.9 example file, the shell commands that a new user would run before and
+// after starting the node, and their expected output. The file "node" is the node's log.
 var shipped = map[string]struct{ before, then, want string }{
 	"limiter.ini": {
 		"", `
@@ -362,13 +363,13 @@ http.server.HTTPServer(("127.0.0.1", 3000), Tracker).handle_request()' 2>/dev/nu
 	},
 }
 
-// The examples of the release run word for word, in a network of their own: they name ports.
+// TestExampleFilesRunUnmodified runs each example in its own network namespace, because the examples use fixed ports.
 func TestExamplesAsTheyStand(t *testing.T) {
 	testenv.Program(t, "memcached")
 	testenv.Program(t, "curl")
 	testenv.Program(t, "python3")
 	if said, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		testenv.Missing(t, "no network of one's own: "+string(said))
+		testenv.Missing(t, "cannot create a network namespace: "+string(said))
 	}
 	examples, err := filepath.Abs("../examples")
 	if err != nil {
@@ -385,14 +386,14 @@ func TestExamplesAsTheyStand(t *testing.T) {
 			out, err := cmd.Output()
 			if err != nil || string(out) != tt.want {
 				log, _ := os.ReadFile(filepath.Join(dir, "node"))
-				t.Errorf("%v, printed %q, want %q; the log of the node:\n%s", err, out, tt.want, log)
+				t.Errorf("%v, printed %q, want %q; node log:\n%s", err, out, tt.want, log)
 			}
 		})
 	}
 }
 
-// More can be said of a daemon than its command: who it is, where it begins and what it finds there, which file brings a new
-// process, and that the node does not go on without it.
+// TestDaemonOptions checks the per-daemon settings: user and group, working directory, environment, touch file and
+// pidfile, and that the node shuts down when a control daemon exits.
 func TestDaemonsByKeys(t *testing.T) {
 	t.Parallel()
 	c := newCrew(t, 1, `[uwsgi]
@@ -411,7 +412,7 @@ attach-control-daemon = until test -e end; do sleep 0.05; done
 		text, _ := os.ReadFile(filepath.Join(c.dir, "work", "said"))
 		return string(text)
 	}
-	waitFor(t, n.log, "the daemon has what it was given", func() bool { return said() == "ann it 1\n" })
+	waitFor(t, n.log, "the daemon runs with its environment, group and directory", func() bool { return said() == "ann it 1\n" })
 	c.ready()
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 3 {
@@ -419,16 +420,16 @@ attach-control-daemon = until test -e end; do sleep 0.05; done
 	}
 	pid, err := os.ReadFile(filepath.Join(c.dir, "named.pid"))
 	if err != nil || strings.TrimSpace(string(pid)) != strconv.Itoa(s.Daemons[1].PID) {
-		t.Errorf("the pidfile has %q, %v; the daemon is %d", pid, err, s.Daemons[1].PID)
+		t.Errorf("pidfile contains %q (%v), want %d", pid, err, s.Daemons[1].PID)
 	}
 	write(t, filepath.Join(c.dir, "release"), "2")
-	waitFor(t, n.log, "a new process", func() bool { return said() == "ann it 1\nann it 1\n" })
+	waitFor(t, n.log, "the daemon restarts", func() bool { return said() == "ann it 1\nann it 1\n" })
 	if !n.running() {
-		t.Fatal("the node ended with a daemon that was exchanged")
+		t.Fatal("the node exited when a daemon was restarted")
 	}
 	write(t, filepath.Join(c.dir, "end"), "")
-	waitFor(t, n.log, "the node ends with the daemon that it needs", func() bool { return !n.running() })
+	waitFor(t, n.log, "the node exits after its control daemon", func() bool { return !n.running() })
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {
-		t.Errorf("it ended with %d, want 0", code)
+		t.Errorf("exit code = %d, want 0", code)
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestBooksOfUWSGI is the file that uWSGI shows for its plugin webdav, but for paths and names: with it a client that
-// knows the server's name finds the books of its user, and makes one. With uWSGI it found every directory, and could
-// not store twice.
+// TestUWSGICardDAVConfigWorksWithVdirsyncer runs the configuration that uWSGI documents for its webdav plugin, with
+// other paths and names. A client that knows only the server address discovers its user's address books and creates
+// one. Against uWSGI the client discovered every directory and could not store a card twice.
 func TestBooksOfUWSGI(t *testing.T) {
 	t.Parallel()
 	vdirsyncer := testenv.Program(t, "vdirsyncer")
@@ -66,18 +66,18 @@ password = "secret"
 	}
 	run("discover")
 	card := filepath.Join(work, "here", "people", "bob.vcf")
-	for _, name := range []string{"Bob", "Bobby"} { // stored, then changed
+	for _, name := range []string{"Bob", "Bobby"} { // create, then update
 		write(t, card, "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:bob\r\nFN:"+name+"\r\nEND:VCARD\r\n")
 		run("sync")
 		stored, err := filepath.Glob(filepath.Join(dir, "principals", "users", "ann", "people", "*.vcf"))
 		if err != nil || len(stored) != 1 {
-			t.Fatalf("stored are %q, %v", stored, err)
+			t.Fatalf("stored cards = %q (%v), want one", stored, err)
 		}
 		if data, err := os.ReadFile(stored[0]); err != nil || !strings.Contains(string(data), "FN:"+name+"\r\n") {
-			t.Errorf("stored is %q, %v, want %s", data, err, name)
+			t.Errorf("stored card = %q (%v), want the name %s", data, err, name)
 		}
 	}
 	if top, err := os.ReadDir(dir); err != nil || len(top) != 1 {
-		t.Errorf("in the share are %v, %v, want the principals alone", top, err)
+		t.Errorf("share contains %v (%v), want only principals", top, err)
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A cluster takes over the cache of a uWSGI that still runs, once, with its numbers as numbers.
+// TestCacheSyncImportsFromUWSGIOnce checks that a cluster imports the cache of a running uWSGI exactly once and keeps
+// counters numeric.
 func TestCacheOfUWSGITakenOver(t *testing.T) {
 	t.Parallel()
 	program := testenv.Program(t, "uwsgi")
@@ -32,25 +33,25 @@ func TestCacheOfUWSGITakenOver(t *testing.T) {
 		}
 		return err == nil && res.StatusCode == http.StatusOK
 	}
-	waitFor(t, log, "uWSGI answers", inc)
+	waitFor(t, log, "uWSGI responds", inc)
 	inc()
 
 	c := newCrew(t, 2, "[uwsgi]\ncache-sync = "+socket+"\ncache-sync = "+dead+",other\ncache2 = name=c,items=1000\ncache2 = name=other,items=10\n", nil)
 	c.startAll()
 	for _, n := range c.nodes {
-		waitFor(t, n.log, n.name+" has the cache", func() bool {
+		waitFor(t, n.log, n.name+" has the imported counter", func() bool {
 			a, err := n.cache(api.CacheRequest{Verb: "get", Cache: "c", Key: "n"})
 			return err == nil && a.Number != nil && *a.Number == 2
 		})
-		waitFor(t, n.log, n.name+" has all of it", func() bool {
+		waitFor(t, n.log, n.name+" has the imported text item", func() bool {
 			a, err := n.cache(api.CacheRequest{Verb: "get", Cache: "c", Key: "hello"})
 			return err == nil && string(a.Value) == "world"
 		})
-		waitFor(t, n.log, n.name+" goes on without a server that is dead", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
+		waitFor(t, n.log, n.name+" becomes ready despite the unreachable server", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
 	}
 	said := c.nodes[0].log.tail(1<<20) + c.nodes[1].log.tail(1<<20)
 	if took := strings.Count(said, "imported cache"); took != 1 || !strings.Contains(said, "failed to import cache") {
-		t.Errorf("%d nodes took the cache over, want one, and one that tells of the dead server:\n%s", took, said)
+		t.Errorf("%d nodes imported the cache, want one, and a log message about the unreachable server:\n%s", took, said)
 	}
 
 	n := c.nodes[0]
@@ -60,8 +61,8 @@ func TestCacheOfUWSGITakenOver(t *testing.T) {
 	n.stop()
 	n.log = nil
 	n.start()
-	waitFor(t, n.log, "it is back", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
+	waitFor(t, n.log, "the node restarts", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
 	if a, err := n.cache(api.CacheRequest{Verb: "get", Cache: "c", Key: "hello"}); err != nil || a.Found {
-		t.Errorf("after the next start a deleted item is %+v, %v, want it gone", a, err)
+		t.Errorf("deleted item after a restart = %+v (%v), want not found", a, err)
 	}
 }

@@ -16,13 +16,14 @@ import (
 	"github.com/cohortd/cohort/node"
 )
 
-// keys are derived once and outside of every bubble: the derivation is slow on purpose.
+// clusterKeys derives the cluster keys once, because key derivation is deliberately slow. Call it first outside any
+// synctest bubble.
 var keys = sync.OnceValues(func() (*cluster.Keys, error) {
 	return cluster.DeriveKeys("a secret of the tests, long enough", "", "cohort")
 })
 
-// startShipped runs the limiter as it is shipped on nodes of a network in memory, each with the lines that
-// differ from node to node, and gives what answers on each of them.
+// startLimiterExample runs examples/limiter.ini on n nodes connected by an in-memory network, and returns the HTTP
+// handler of each node.
 func startShipped(t *testing.T, n int) []http.Handler {
 	t.Helper()
 	k, err := keys()
@@ -47,7 +48,7 @@ func startShipped(t *testing.T, n int) []http.Handler {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg.Gateway.Listen = nil // a bubble bears no real sockets
+		cfg.Gateway.Listen = nil // real sockets do not work in a synctest bubble
 		member, err := node.New(cfg, node.Deps{
 			Network: net.Host(cfg.Node, ip), Clock: memnet.NewClock(1, time.Duration(i)*time.Hour), Keys: k,
 			ID: cluster.NewIdentity("", 1), Memory: true,
@@ -64,15 +65,15 @@ func startShipped(t *testing.T, n int) []http.Handler {
 		started = append(started, up)
 		handlers = append(handlers, member.Handler())
 	}
-	for _, up := range started { // before that nobody may ask
+	for _, up := range started { // a handler must not be called before its node is ready
 		<-up
 	}
 	return handlers
 }
 
-// TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes asks nodes that share the shipped file in turn, with the
-// 30 seconds that it names: 11 requests pass, as on one uWSGI, and the next one when the window is over,
-// although blocked requests come all the time.
+// TestLimiterExampleIsClusterWide sends requests round-robin to 1, 3 and 5 nodes in virtual time. As on a single uWSGI,
+// 11 requests are allowed, and the next one is allowed when the 30 s window expires, even though blocked requests keep
+// arriving.
 func TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes(t *testing.T) {
 	if _, err := keys(); err != nil {
 		t.Fatal(err)
@@ -92,10 +93,10 @@ func TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes(t *testing.T) {
 				}
 				for ready := time.Now().Add(20 * time.Second); ask("192.0.2.9") != http.StatusOK; time.Sleep(100 * time.Millisecond) {
 					if time.Now().After(ready) {
-						t.Fatal("no node lets a request pass after 20s")
+						t.Fatal("no request was allowed within 20s")
 					}
 				}
-				time.Sleep(5 * time.Second) // until all have joined
+				time.Sleep(5 * time.Second) // let all nodes join
 				began := time.Now()
 				for i := range 20 {
 					want := http.StatusOK
@@ -103,20 +104,20 @@ func TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes(t *testing.T) {
 						want = http.StatusServiceUnavailable
 					}
 					if got := ask("192.0.2.1"); got != want {
-						t.Errorf("request %d of an address: %d, want %d", i+1, got, want)
+						t.Errorf("request %d from one address: status %d, want %d", i+1, got, want)
 					}
 				}
 				if got := ask("192.0.2.2"); got != http.StatusOK {
-					t.Errorf("the first request of another address: %d, want 200", got)
+					t.Errorf("first request from another address: status %d, want 200", got)
 				}
 				for ask("192.0.2.1") != http.StatusOK {
 					if time.Since(began) > 33*time.Second {
-						t.Fatal("no request passes 33s after the first")
+						t.Fatal("requests are still blocked 33s after the first")
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
 				if passed := time.Since(began); passed < 29*time.Second {
-					t.Errorf("a request passes %v after the first, inside the window of 30s", passed)
+					t.Errorf("a request was allowed %v after the first, inside the 30s window", passed)
 				}
 			})
 		})

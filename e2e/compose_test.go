@@ -18,11 +18,11 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// takeover bounds how long a legion may be without a lord when a machine dies: the granter's wait, an
-// election, and a second.
+// maxFailover is the longest that a legion may be without a lord after a machine fails: the lease wait, one raft
+// election and one second of slack.
 const takeover = 5100*time.Millisecond + 1500*time.Millisecond + time.Second
 
-// first is the node with the highest valor. It takes over if another node was elected before it started.
+// preferredLord is the node with the highest valor. It takes over if another node was elected before it started.
 const first = "n1"
 
 // TestComposeLimitAndFailover is the container test of the CI run: one limit over three containers, then the lord is killed.
@@ -42,11 +42,11 @@ func composeUpAndKillLord(t *testing.T) (*containers, uint64) {
 		c.compose("down", "-v", "--timeout", "5")
 	})
 	c.must("up", "-d", "--build")
-	c.wait(90*time.Second, "three nodes, one lord, its memcached", func() bool { return c.lord() == first && c.healthy() == 3 && c.daemon(first) })
+	c.wait(90*time.Second, "three healthy nodes, one lord and its memcached", func() bool { return c.lord() == first && c.healthy() == 3 && c.daemon(first) })
 	c.oneDaemon(first)
 	flooded := time.Now()
 
-	c.step("one limit over three nodes", func(t *testing.T) {
+	c.step("the limit is shared by three nodes", func(t *testing.T) {
 		if passed, blocked := c.flood(10); passed != 10 || blocked != 20 {
 			t.Errorf("30 requests over three nodes: %d passed and %d were blocked, want 10 and 20", passed, blocked)
 		}
@@ -57,17 +57,17 @@ func composeUpAndKillLord(t *testing.T) (*containers, uint64) {
 	c.step("the lord's container is killed", func(t *testing.T) {
 		c.must("kill", first)
 		others := without(first)
-		took := c.wait(takeover, "another lord with its memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
-		t.Logf("machine death: lord and daemon elsewhere after %s", took.Round(10*time.Millisecond))
+		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		t.Logf("container killed: failover took %s", took.Round(10*time.Millisecond))
 		c.oneDaemon(c.lord(others...), others...)
-		if _, blocked := c.floodOn(others, 4); blocked == 0 && time.Since(flooded) < 25*time.Second { // the window has 30
-			t.Error("after the lord's death no request was blocked, want the limit to hold on")
+		if _, blocked := c.floodOn(others, 4); blocked == 0 && time.Since(flooded) < 25*time.Second { // the limit window is 30 s
+			t.Error("no request was blocked after the lord was killed, want the limit to persist")
 		}
 		if got := c.cache(others[0], "inc", "visits"); got != "2" {
 			t.Errorf("visits = %s, want 2", got)
 		}
 		c.must("start", first)
-		c.wait(60*time.Second, "the killed node back", func() bool { return c.healthy() == 3 && c.lord() != "" })
+		c.wait(60*time.Second, "the killed node rejoins", func() bool { return c.healthy() == 3 && c.lord() != "" })
 	})
 
 	return c, epoch
@@ -78,46 +78,46 @@ func TestCompose(t *testing.T) {
 	c, epoch := composeUpAndKillLord(t)
 
 	c.step("the lord is disconnected from the network", func(t *testing.T) {
-		// The strongest node takes over again once it has been eligible for the preempt delay.
-		c.wait(60*time.Second, "the strongest node lord again", func() bool { return c.lord() == first })
+		// The node with the highest valor takes over again once it has been eligible for the preempt delay.
+		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == first })
 		others := without(first)
 		name := c.id(first)
 		c.docker("network", "disconnect", c.project+"_default", name)
-		took := c.wait(takeover, "another lord with its memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
-		t.Logf("cut off: lord and daemon elsewhere after %s", took.Round(10*time.Millisecond))
+		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		t.Logf("partition: failover took %s", took.Round(10*time.Millisecond))
 		c.oneDaemon(c.lord(others...))
 		out, code := c.exec(first, "cohort", "cache", "inc", "visits", "--data", "/data")
 		if code != 4 {
-			t.Errorf("a write on the cut-off node ended with %d (%s), want 4", code, out)
+			t.Errorf("a write on the partitioned node exited with %d (%s), want 4", code, out)
 		}
 		if out, code := c.exec(first, "sh", "-c", c.docker("inspect", "--format", "{{index .Config.Healthcheck.Test 1}}", name)); code != 0 {
-			t.Errorf("the cut-off node is not healthy: %d (%s)", code, out)
+			t.Errorf("health check on the partitioned node exited with %d (%s)", code, out)
 		}
 		c.docker("network", "connect", "--alias", first, c.project+"_default", name)
-		c.wait(60*time.Second, "the cut-off node back", func() bool { return c.knows(3) && c.healthy() == 3 })
+		c.wait(60*time.Second, "the partitioned node rejoins", func() bool { return c.knows(3) && c.healthy() == 3 })
 		if got := c.cache(first, "get", "visits"); got != "2" {
 			t.Errorf("visits = %s after the refused write, want 2", got)
 		}
 	})
 
 	c.step("the lord's container is paused", func(t *testing.T) {
-		c.wait(60*time.Second, "the strongest node lord again", func() bool { return c.lord() == first })
+		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == first })
 		others := without(first)
 		name := c.id(first)
 		c.docker("pause", name)
-		took := c.wait(takeover, "another lord with its memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
-		t.Logf("paused: lord and daemon elsewhere after %s", took.Round(10*time.Millisecond))
+		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		t.Logf("pause: failover took %s", took.Round(10*time.Millisecond))
 		c.docker("unpause", name)
-		gone := c.wait(time.Second, "the paused node's memcached gone", func() bool { return !c.daemon(first) })
-		t.Logf("paused: the old daemon was gone %s after it could run again", gone.Round(10*time.Millisecond))
+		gone := c.wait(time.Second, "the paused node's memcached exits", func() bool { return !c.daemon(first) })
+		t.Logf("pause: the old daemon exited %s after the container resumed", gone.Round(10*time.Millisecond))
 		c.oneDaemon(c.lord(others...))
-		c.wait(60*time.Second, "the paused node back", func() bool { return c.knows(3) && c.healthy() == 3 })
+		c.wait(60*time.Second, "the paused node rejoins", func() bool { return c.knows(3) && c.healthy() == 3 })
 	})
 
-	c.step("all are stopped and started", func(t *testing.T) {
+	c.step("all containers are restarted", func(t *testing.T) {
 		c.must("stop", "--timeout", "30")
 		c.must("start")
-		c.wait(90*time.Second, "all back", func() bool { return c.healthy() == 3 && c.lord() == first && c.daemon(first) })
+		c.wait(90*time.Second, "all nodes are healthy again", func() bool { return c.healthy() == 3 && c.lord() == first && c.daemon(first) })
 		c.oneDaemon(first)
 		if got := c.cache("n3", "inc", "visits"); got != "3" {
 			t.Errorf("visits = %s, want 3", got)
@@ -125,7 +125,7 @@ func TestCompose(t *testing.T) {
 		if now := c.status("n1").Legions[0].Epoch; now <= epoch {
 			t.Errorf("epoch %d, want more than %d", now, epoch)
 		}
-		// The window of the flood may have ended by now: what holds is that never more than ten pass in one.
+		// The earlier window may have expired by now, so check only that at most ten requests are allowed.
 		if passed, _ := c.flood(10); passed > 10 {
 			t.Errorf("%d of 30 requests passed, want at most 10", passed)
 		}
@@ -141,7 +141,7 @@ func without(name string) []string {
 type containers struct {
 	t       *testing.T
 	project string
-	http    map[string]string // port on this machine, by node
+	http    map[string]string // host port by node name
 }
 
 func (c *containers) compose(args ...string) string {
@@ -184,21 +184,22 @@ func (c *containers) exec(node string, args ...string) (string, int) {
 		return "not running", -1
 	}
 	cmd := exec.Command("docker", append([]string{"exec", strings.TrimSpace(string(id))}, args...)...)
-	out, _ := cmd.CombinedOutput() // its exit code is what we look at
+	out, _ := cmd.CombinedOutput() // the exit code is read from ProcessState
 	return strings.TrimSpace(string(out)), cmd.ProcessState.ExitCode()
 }
 
 func (c *containers) status(node string) api.Status {
 	var s api.Status
 	out, _ := c.exec(node, "cohort", "status", "--json", "--data", "/data")
-	// Without a lord the text of the error follows the object.
+	// If there is no lord, an error message follows the JSON object.
 	if err := json.NewDecoder(strings.NewReader(out)).Decode(&s); err != nil {
 		return api.Status{}
 	}
 	return s
 }
 
-// lord is the one of nodes (all of them, when none is named) that says it is lord; two are an error.
+// lord returns the node that reports being lord, among the given nodes or, by default, all nodes. It returns "" unless
+// there is exactly one.
 func (c *containers) lord(nodes ...string) string {
 	if nodes == nil {
 		nodes = allNodes
@@ -215,7 +216,7 @@ func (c *containers) lord(nodes ...string) string {
 	return ""
 }
 
-// knows says that every node sees n members alive.
+// allSeeMembers reports whether every node sees n live members.
 func (c *containers) knows(n int) bool {
 	for _, name := range allNodes {
 		alive := 0
@@ -231,13 +232,14 @@ func (c *containers) knows(n int) bool {
 	return true
 }
 
-// step does one thing to the cluster. No node may end by itself meanwhile: compose would start it again, and nobody notice.
+// step runs a subtest and then checks that no container restarted. Compose restarts a crashed node automatically, which
+// would hide the crash.
 func (c *containers) step(what string, do func(t *testing.T)) {
 	c.t.Run(what, func(t *testing.T) {
 		do(t)
 		for _, n := range allNodes {
 			if again := c.docker("inspect", "--format", "{{.RestartCount}}", c.id(n)); again != "0" {
-				t.Errorf("%s ended by itself %s times", n, again)
+				t.Errorf("%s exited unexpectedly %s times", n, again)
 			}
 		}
 	})
@@ -248,7 +250,7 @@ func (c *containers) healthy() int {
 	return len(strings.Fields(out))
 }
 
-// daemon says whether memcached runs in a node's container, by the container's own process table.
+// runsDaemon reports whether the process table of the node's container includes memcached.
 func (c *containers) daemon(node string) bool {
 	out, err := exec.Command("docker", "top", c.id(node), "-eo", "pid,args").CombinedOutput()
 	return err == nil && strings.Contains(string(out), "memcached -p")
@@ -266,19 +268,19 @@ func (c *containers) oneDaemon(lord string, nodes ...string) {
 	}
 }
 
-// cache does one cache operation on a node, through its own command line.
+// cache runs "cohort cache" in the node's container and returns its output.
 func (c *containers) cache(node string, args ...string) string {
 	c.t.Helper()
 	out, code := c.exec(node, append(append([]string{"cohort", "cache"}, args...), "--data", "/data")...)
 	if code != 0 {
-		c.t.Errorf("cohort cache %q on %s ended with %d: %s", args, node, code, out)
+		c.t.Errorf("cohort cache %q on %s exited with %d: %s", args, node, code, out)
 	}
 	return out
 }
 
 func (c *containers) flood(each int) (passed, blocked int) { return c.floodOn(allNodes, each) }
 
-// floodOn asks each of the nodes each times, in turn.
+// sendRequestsTo sends the given number of requests to each node, round-robin, and counts the allowed and blocked ones.
 func (c *containers) floodOn(nodes []string, each int) (passed, blocked int) {
 	c.t.Helper()
 	for range each {
@@ -295,14 +297,15 @@ func (c *containers) floodOn(nodes []string, each int) (passed, blocked int) {
 			case http.StatusServiceUnavailable:
 				blocked++
 			default:
-				c.t.Errorf("GET on %s answered %s", n, resp.Status)
+				c.t.Errorf("GET on %s returned %s", n, resp.Status)
 			}
 		}
 	}
 	return passed, blocked
 }
 
-// wait looks until ok. It is in time if the look that found it so began in time: docker takes long to answer.
+// wait polls ok until it returns true, and returns when that poll started. Only the start of the poll must be within
+// the timeout, because docker commands are slow.
 func (c *containers) wait(most time.Duration, what string, ok func() bool) (looked time.Duration) {
 	c.t.Helper()
 	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
@@ -311,7 +314,7 @@ func (c *containers) wait(most time.Duration, what string, ok func() bool) (look
 			return looked
 		}
 		if looked > most {
-			c.t.Fatalf("not within %s: %s", most, what)
+			c.t.Fatalf("timed out after %s waiting for: %s", most, what)
 		}
 	}
 }

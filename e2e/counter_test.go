@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// counting answers every request with a number of its own, as long as it takes.
+// counterConfig increments a counter for every request, with a generous deadline, and returns the new value in X-N.
 const counting = `[cohort]
 cache2 = name=c,items=1000
 route-run = cacheinc:key=n,var=N,deadline=60s
@@ -27,9 +27,9 @@ route-run = addheader:X-N: ${N}
 route-run = return:200
 `
 
-// TestACounterUnderFire has 256 callers on three nodes increment one counter while the node that leads the caches
-// is killed, frozen and killed again. No acknowledged increment is lost, none counts twice, and what was told
-// is in the order of real time.
+// TestCounterIsLinearizableUnderLeaderFaults has 256 clients increment one counter on three nodes while the cache
+// leader is killed, paused and killed again. No acknowledged increment may be lost or applied twice, and the returned
+// values must respect real-time order.
 func TestACounterUnderFire(t *testing.T) {
 	total, callers, faults := 20_000, 256, []func(*fight){(*fight).kill}
 	if long {
@@ -53,26 +53,28 @@ func TestACounterUnderFire(t *testing.T) {
 		until(t, fmt.Sprintf("%d increments", share), func() bool { return f.done.Load() >= share })
 		fault(f)
 		if f.done.Load() >= int64(total) {
-			t.Errorf("all increments were made before fault %d was over; it has shown nothing", i+1)
+			t.Errorf("all increments finished before fault %d did, so the fault was not tested", i+1)
 		}
 	}
 	running.Wait()
-	t.Logf("%d increments in %s, the leader killed in %d of %d faults", total, time.Since(began).Round(time.Millisecond), f.killed, len(faults))
+	t.Logf("%d increments in %s; the leader was killed in %d of %d faults", total, time.Since(began).Round(time.Millisecond), f.killed, len(faults))
 	a, err := c.nodes[0].cache(api.CacheRequest{Verb: "get", Key: "n"})
 	if err != nil || a.Number == nil {
-		t.Fatalf("the counter is %+v, %v", a, err)
+		t.Fatalf("get counter = %+v, %v", a, err)
 	}
 	f.check(total, *a.Number)
 }
 
-// increment is one that was acknowledged.
+// ackedIncrement records one acknowledged increment: its result, when it was sent and received, and the node that
+// served it.
 type increment struct {
 	value      int64
 	asked, got time.Time
 	by         string
 }
 
-// fight is what the callers were told by each node, and what was done to the nodes.
+// counterWorkload runs concurrent increments against a cluster and records the results per node and the injected
+// faults.
 type fight struct {
 	*crew
 	done   atomic.Int64
@@ -80,14 +82,14 @@ type fight struct {
 
 	mu     sync.Mutex
 	told   [][]increment
-	doubts []int // increments that were sent and not acknowledged
+	doubts []int // increments that were sent but not acknowledged, per node
 }
 
-// call makes a share of the increments on one node. A node that takes no connection is waited for: what was not sent
-// is no increment.
+// runClient sends share increments to one node. It retries dial errors without counting them, because no request was
+// sent.
 func (f *fight) call(node, share int) {
 	p := f.nodes[node]
-	client := http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{}} // with connections of its own
+	client := http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{}} // a separate connection pool per client
 	defer client.CloseIdleConnections()
 	for share > 0 {
 		asked := time.Now()
@@ -107,12 +109,13 @@ func (f *fight) call(node, share int) {
 		}
 		f.mu.Unlock()
 		if err != nil {
-			time.Sleep(100 * time.Millisecond) // a dying process takes connections to its end
+			time.Sleep(100 * time.Millisecond) // a dying process keeps accepting connections until it exits
 		}
 	}
 }
 
-// count asks once. POST, since a client sends a GET again by itself when its connection breaks.
+// postIncrement sends one increment and returns the new value. It uses POST because net/http retries a GET on a broken
+// connection.
 func count(client *http.Client, addr string) (int64, error) {
 	req, err := http.NewRequestWithContext(context.Background(), http.MethodPost, "http://"+addr+"/", nil)
 	if err != nil {
@@ -131,11 +134,11 @@ func count(client *http.Client, addr string) (int64, error) {
 
 func (c *crew) cacheLeader() (p *proc) {
 	c.t.Helper()
-	until(c.t, "the caches have a leader", func() bool { p = c.leader("cache"); return p != nil })
+	until(c.t, "the cache group has a leader", func() bool { p = c.leader("cache"); return p != nil })
 	return p
 }
 
-// kill is kill -9 of the leader, which comes back a second later.
+// killLeader kills the cache leader with SIGKILL and restarts it a second later.
 func (f *fight) kill() {
 	p := f.cacheLeader()
 	p.kill()
@@ -145,7 +148,7 @@ func (f *fight) kill() {
 	f.ready()
 }
 
-// freeze stops the leader for long enough that another one is elected, and lets it go on.
+// pauseLeader stops the cache leader long enough for another to be elected, and then resumes it.
 func (f *fight) freeze() {
 	p := f.cacheLeader()
 	p.signal(syscall.SIGSTOP)
@@ -160,28 +163,28 @@ func (f *fight) check(total int, final int64) {
 	var all []increment
 	doubts := 0
 	for i, told := range f.told {
-		t.Logf("%s: %d acknowledged, %d not", f.nodes[i].name, len(told), f.doubts[i])
+		t.Logf("%s: %d acknowledged, %d unacknowledged", f.nodes[i].name, len(told), f.doubts[i])
 		all = append(all, told...)
 		doubts += f.doubts[i]
 		if len(told) < total/4 {
-			t.Errorf("%s answered %d of %d increments, want a quarter at least", f.nodes[i].name, len(told), total)
+			t.Errorf("%s acknowledged %d of %d increments, want at least a quarter", f.nodes[i].name, len(told), total)
 		}
 	}
 	if n := int64(len(all)); final < n || final > n+int64(doubts) {
-		t.Errorf("the counter holds %d after %d acknowledged increments and %d others", final, n, doubts)
+		t.Errorf("counter = %d after %d acknowledged and %d unacknowledged increments", final, n, doubts)
 	}
 	if doubts > 256*f.killed || doubts > total/100 {
 		t.Errorf("%d increments were not acknowledged; want 256 at most for each of %d kills, and at most one in 100 of %d", doubts, f.killed, total)
 	}
 	slices.SortFunc(all, func(a, b increment) int { return int(a.value - b.value) })
-	var first time.Time // answer to any greater number
+	var first time.Time // earliest response with a greater value
 	for i := len(all) - 1; i >= 0; i-- {
 		now := all[i]
 		if i > 0 && all[i-1].value == now.value {
-			t.Errorf("%s and %s were both told %d", all[i-1].by, now.by, now.value)
+			t.Errorf("%s and %s both returned %d", all[i-1].by, now.by, now.value)
 		}
 		if !first.IsZero() && first.Before(now.asked) {
-			t.Errorf("%s was told %d, although a greater number had been given out before it asked", now.by, now.value)
+			t.Errorf("%s returned %d although a greater value was returned before the request was sent", now.by, now.value)
 		}
 		if first.IsZero() || now.got.Before(first) {
 			first = now.got

@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// shareOfThree is three nodes that serve one directory.
+// startSharedDAVCluster starts three nodes that serve the same directory over WebDAV.
 func shareOfThree(t *testing.T) *crew {
 	c := newCrew(t, 3, fmt.Sprintf("[cohort]\nwebdav-mount = /dav=%s\nwebdav-sync = none\nhttp-socket-modifier1 = 35\n", t.TempDir()), nil)
 	c.startAll()
@@ -27,8 +27,8 @@ func shareOfThree(t *testing.T) *crew {
 	return c
 }
 
-// inTurns is a proxy that sends each request to another node than the one before, and again when that one cannot answer now:
-// the clients of these tests take 503 for the end.
+// startRoundRobinProxy starts a proxy that sends each request to the next node and returns its URL. The proxy retries
+// on 503, because the WebDAV clients in these tests treat that status as fatal.
 func (c *crew) inTurns() (address string) {
 	var turn atomic.Int64
 	again := func(r *http.Request) (answer *http.Response, err error) {
@@ -50,7 +50,7 @@ func (c *crew) inTurns() (address string) {
 		}
 	}
 	proxy := &httputil.ReverseProxy{ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), Transport: roundTripper(again), Rewrite: func(r *httputil.ProxyRequest) {
-		r.Out.URL.Scheme, r.Out.Host = "http", r.In.Host // Destination names it, too
+		r.Out.URL.Scheme, r.Out.Host = "http", r.In.Host // must match the host in the Destination header
 	}}
 	server := httptest.NewServer(proxy)
 	c.t.Cleanup(server.Close)
@@ -61,13 +61,14 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// Three nodes, of which another one answers each request, are one server: litmus finds nothing wrong with it.
+// TestLitmusPassesAcrossThreeNodes checks that three nodes behind a round-robin proxy behave as one WebDAV server.
 func TestShareOverThreeNodes(t *testing.T) {
 	t.Parallel()
 	litmus(t, shareOfThree(t).inTurns()+"/dav/")
 }
 
-// TestOneWinsOnThreeNodes: of eight clients that want the same at once, from all nodes, one gets it.
+// TestConcurrentCreateAndLockHaveOneWinner sends the same conditional PUT or LOCK from eight clients to all nodes at
+// once. Exactly one must succeed.
 func TestOneWinsOnThreeNodes(t *testing.T) {
 	t.Parallel()
 	c := shareOfThree(t)
@@ -89,7 +90,7 @@ func TestOneWinsOnThreeNodes(t *testing.T) {
 		}
 		clients.Wait()
 		if n := count[0].Load(); n != 1 {
-			t.Errorf("%s %s: %d of 8 clients won", method, path, n)
+			t.Errorf("%s %s: %d of 8 clients succeeded, want 1", method, path, n)
 		}
 	}
 	for round := range 200 {
@@ -99,19 +100,19 @@ func TestOneWinsOnThreeNodes(t *testing.T) {
 	}
 }
 
-// exclusive is what a client sends that wants to be the only one to write.
+// exclusiveLockBody returns the body of a LOCK request for an exclusive write lock.
 func exclusive(owner string) string {
 	return `<D:lockinfo xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype>` + owner + `</D:lockinfo>`
 }
 
-// TestLocksOutliveNodes kills the node that leads, again and again, while clients lock files, write them and give them back: no
-// lock is lost, none is granted twice, and nobody writes what another one has locked.
+// TestDAVLocksSurviveLeaderKills repeatedly kills the raft leader while clients lock, write and unlock files. No lock
+// may be lost or granted twice, and no client may write a file that another has locked.
 func TestLocksOutliveNodes(t *testing.T) {
 	t.Parallel()
 	c := shareOfThree(t)
 	var over atomic.Bool
 	var clients sync.WaitGroup
-	var holders [2]atomic.Int32 // of each file, as clients know
+	var holders [2]atomic.Int32 // clients that believe they hold the lock, per file
 	var locked atomic.Int32
 	for who := range 6 {
 		clients.Go(func() {
@@ -119,19 +120,19 @@ func TestLocksOutliveNodes(t *testing.T) {
 			for !over.Load() {
 				token := c.lock(who, path)
 				if n := holder.Add(1); n > 1 {
-					t.Errorf("%s is locked by %d at once", path, n)
+					t.Errorf("%s is locked by %d clients at once", path, n)
 				}
 				locked.Add(1)
 				for range 3 {
 					if status := c.insist(who, "PUT", path, "x", "If", "("+token+")"); status != http.StatusNoContent {
-						t.Errorf("PUT of who has locked %s: status %d", path, status)
+						t.Errorf("PUT %s by the lock holder: status %d", path, status)
 					}
 					if status := c.insist(who+1, "PUT", path, "y"); status != http.StatusLocked {
-						t.Errorf("PUT of another one than who has locked %s: status %d", path, status)
+						t.Errorf("PUT %s without the lock token: status %d", path, status)
 					}
 				}
 				holder.Add(-1)
-				c.insist(who, "UNLOCK", path, "", "Lock-Token", token) // a second one, when an answer was lost, finds nothing
+				c.insist(who, "UNLOCK", path, "", "Lock-Token", token) // the status is ignored: a retry after a lost response finds no lock
 			}
 		})
 	}
@@ -140,11 +141,11 @@ func TestLocksOutliveNodes(t *testing.T) {
 		until(t, what, func() bool { return locked.Load() > before+10 })
 	}
 	for range 2 {
-		progress("clients lock")
+		progress("clients acquire locks")
 		var leader *proc
-		until(t, "somebody leads", func() bool { leader = c.leader("cache"); return leader != nil })
+		until(t, "the cache group has a leader", func() bool { leader = c.leader("cache"); return leader != nil })
 		leader.kill()
-		progress("clients lock without the node")
+		progress("clients acquire locks after the leader is killed")
 		leader.start()
 		c.ready()
 	}
@@ -153,14 +154,15 @@ func TestLocksOutliveNodes(t *testing.T) {
 	t.Logf("%d locks", locked.Load())
 }
 
-// lock tries until it has a lock. When a node dies with the answer, the lock may have been granted: then the others tell of it.
+// acquireLock retries LOCK until it succeeds and returns the lock token. If a node dies before it responds, the lock
+// may have been granted; the token is then recovered from another node with PROPFIND.
 func (c *crew) lock(who int, path string) (token string) {
 	lost := ""
 	for i := 0; ; i++ {
 		owner := fmt.Sprintf("<D:owner>client %d, try %d</D:owner>", who, i)
 		answer, _, err := c.nodes[(who+i)%3].ask("LOCK", path, "", exclusive(owner))
 		switch {
-		case errors.Is(err, syscall.ECONNREFUSED): // nobody has heard of it
+		case errors.Is(err, syscall.ECONNREFUSED): // the request was never sent
 		case err != nil:
 			lost = owner
 		case answer.StatusCode == http.StatusOK || answer.StatusCode == http.StatusCreated:
@@ -179,13 +181,13 @@ func (c *crew) lock(who int, path string) (token string) {
 	}
 }
 
-// insist asks one node after the other until one of them can answer.
+// sendWithFailover tries the nodes in turn until one returns a status other than 503.
 func (c *crew) insist(first int, method, path, body string, head ...string) (status int) {
 	for i := first; ; i++ {
 		answer, _, err := c.nodes[i%3].ask(method, path, "", body, head...)
 		if err == nil && answer.StatusCode != http.StatusServiceUnavailable {
 			return answer.StatusCode
 		}
-		time.Sleep(20 * time.Millisecond) // a node that is down refuses at once
+		time.Sleep(20 * time.Millisecond) // avoid spinning: a node that is down refuses connections immediately
 	}
 }

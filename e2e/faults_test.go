@@ -20,20 +20,21 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// trouble is something that happens to the lord, n1.
+// faultScenario describes a fault that is injected into the lord, n1, and the expected outcome.
 type trouble struct {
 	name  string
-	short bool   // tested without `make e2e` too
-	there string // how long daemons of two lords lived when it was done to uWSGI
+	short bool   // also runs without the long build tag
+	there string // how long daemons of two lords overlapped in the same scenario on uWSGI
 	setup setup
-	first func(f *field)               // before it is looked at who rules
-	blow  func(f *field) (heal func()) // heal may be nil
-	most  bound                        // until daemons of another epoch run; none: nothing is asked
-	same  bool                         // no other epoch may begin
-	hold  time.Duration                // from the blow until it is healed; 20 s. The short form heals once others rule
+	first func(f *field)               // optional; runs before the initial lord is recorded
+	blow  func(f *field) (heal func()) // injects the fault; heal may be nil
+	most  bound                        // limit until daemons of a new epoch run; zero means no failover is required
+	same  bool                         // the epoch must not change
+	hold  time.Duration                // time until the fault is healed; default 20 s. Short runs heal soon after the failover
 
-	// What the promise excepts: programs that stand still may live beside others, and act for a moment when they go on;
-	// programs outside of a pid namespace that nobody is left to end go on until this long after it was healed.
+	// Exceptions to the no-overlap guarantee. With paused set, paused daemons may coexist with those of a new epoch and
+	// may run for resumeGrace after they resume. Orphans outside a PID namespace, which no process is left to kill, may
+	// run until orphanLimit after the fault is healed.
 	still  bool
 	thawed time.Duration
 	orphan bound
@@ -44,29 +45,29 @@ var troubles = []trouble{
 	{name: "guardian killed", short: true, setup: crowded, blow: killGuardian, most: afterTicket},
 	{name: "node and guardian killed", short: true, setup: crowded, blow: killBoth, most: afterLease, orphan: afterSweep},
 	{name: "node and guardian killed, no pid namespace", short: true, setup: noSpace, blow: killBoth, most: afterLease, orphan: afterSweep},
-	{name: "node killed and started at once", short: true, blow: restartNode, most: afterStart},
+	{name: "node killed and restarted immediately", short: true, blow: restartNode, most: afterStart},
 
 	{name: "node stopped", short: true, setup: crowded, blow: stopNode, most: afterLease},
 	{name: "guardian stopped", short: true, blow: stopGuardian, most: afterLease},
-	{name: "guardian stopped, node cut off", setup: wired, blow: both(stopGuardian, cutOff), most: afterLease},
+	{name: "guardian stopped, node partitioned", setup: wired, blow: both(stopGuardian, cutOff), most: afterLease},
 	{name: "node and guardian stopped", short: true, blow: both(stopGuardian, stopNode), most: afterLease, orphan: afterSweep},
 	{name: "node and guardian stopped, no pid namespace", setup: noSpace, blow: both(stopGuardian, stopNode), most: afterLease, orphan: afterSweep},
 	{name: "node, guardian and daemons stopped", blow: stopAll, most: afterLease, still: true, thawed: thaw},
 	{name: "frozen by cgroup v2", short: true, setup: groupV2, blow: freezeGroup("cgroup.freeze", "1", "0"), most: afterLease, still: true, thawed: thaw},
 	{name: "frozen by cgroup v1", setup: groupV1, blow: freezeGroup("freezer.state", "FROZEN", "THAWED"), most: afterLease, still: true, thawed: thaw},
 
-	{name: "cut off", short: true, setup: wired, blow: cutOff, most: afterLease},
-	{name: "hears all, nobody hears it", short: true, setup: wired, blow: cutOneWay(0, 1), most: afterLease},
-	{name: "hears nobody, all hear it", short: true, setup: wired, blow: cutOneWay(1, 0), most: afterOneWay},
-	{name: "cut until after the soft deadline", setup: wired, blow: cutTooLong, most: afterLease},
+	{name: "full partition", short: true, setup: wired, blow: cutOff, most: afterLease},
+	{name: "outbound packets dropped", short: true, setup: wired, blow: cutOneWay(0, 1), most: afterLease},
+	{name: "inbound packets dropped", short: true, setup: wired, blow: cutOneWay(1, 0), most: afterOneWay},
+	{name: "partition until after the soft deadline", setup: wired, blow: cutTooLong, most: afterLease},
 	{name: "20 % of all packets lost", short: true, setup: wired, blow: everyLink(fault{lose: 0.2})},
-	{name: "all packets 100 ms late", short: true, setup: wired, blow: everyLink(fault{late: 100 * time.Millisecond}), same: true},
+	{name: "all packets delayed by 100 ms", short: true, setup: wired, blow: everyLink(fault{late: 100 * time.Millisecond}), same: true},
 
 	{name: "boot clocks days apart, node killed", setup: otherClocks, blow: killNode, most: afterTicket},
 	{name: "boot clocks days apart, node stopped", setup: otherClocks, blow: stopNode, most: afterLease},
 }
 
-// thaw is from when all go on to the last beat of what must not.
+// resumeGracePeriod is how long a paused daemon of an old epoch may keep writing heartbeats after it resumes.
 const thaw = 50 * time.Millisecond
 
 var (
@@ -78,8 +79,9 @@ var (
 	otherClocks = setup{begin: daysApart}
 )
 
-// TestTroubles does to the lord what happens to machines, with daemons of every kind running, and looks at their beats:
-// no two epochs at once, epochs that grow, nothing left in the end, and another lord within its time.
+// TestLordFaultsNeverOverlapEpochs injects machine and network faults into the lord while daemons of every kind run. It
+// checks from their heartbeats that epochs never overlap and only increase, that no process is left at the end, and
+// that failover meets its time limit.
 func TestTroubles(t *testing.T) { runTroubles(t, troubles) }
 
 func runTroubles(t *testing.T, all []trouble) {
@@ -87,12 +89,12 @@ func runTroubles(t *testing.T, all []trouble) {
 	var table []string
 	t.Cleanup(func() {
 		slices.Sort(table)
-		t.Logf("what was done to the lord | next epoch's daemons after | nothing ran for | overlap\n%s", strings.Join(table, "\n"))
+		t.Logf("fault | failover time | downtime | overlap\n%s", strings.Join(table, "\n"))
 	})
 	for _, x := range all {
 		t.Run(x.name, func(t *testing.T) {
 			if !x.short && !long {
-				t.Skip("long: make e2e")
+				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
 			line := x.happens(t)
@@ -106,7 +108,7 @@ func runTroubles(t *testing.T, all []trouble) {
 	}
 }
 
-// happens gives a line for the table.
+// run executes the scenario and returns its row of the result table.
 func (x trouble) happens(t *testing.T) string {
 	f := newField(t, x.setup)
 	lord := f.nodes[0]
@@ -116,19 +118,19 @@ func (x trouble) happens(t *testing.T) string {
 	old := f.rules(lord)
 	isolated := f.isolated(old)
 	if x.orphan.work > 0 && x.setup.ini != noSpace.ini && !isolated && mayIsolate() {
-		t.Error("the daemons are not in a pid namespace of their own, although one can be made here")
+		t.Error("the daemons are not in their own PID namespace, although this machine supports one")
 	}
 	at := heartbeat.Now()
 	heal := x.blow(f)
-	old, _ = f.watch.newestBefore(at) // on a machine that stood still it may not be the same any more
+	old, _ = f.watch.newestBefore(at) // the epoch may have changed if the machine stalled
 	began := time.Duration(0)
 	if x.most.work > 0 {
 		_, began = f.next(old)
 		if took, most := began-at, x.most.during(at, began); took > most {
-			t.Errorf("the next daemons ran after %v on a machine %.1f times slower than idle, want at most %v", took, slowness(at, began), most)
+			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, slowness(at, began), most)
 		}
 		if heal != nil {
-			until(t, "everything runs", func() bool {
+			until(t, "all daemons of the new epoch run", func() bool {
 				newest, _ := f.watch.newest()
 				return f.runs(newest)
 			})
@@ -144,8 +146,8 @@ func (x trouble) happens(t *testing.T) string {
 	default:
 		hold = min(hold, 10*time.Second)
 	}
-	time.Sleep(hold - (heartbeat.Now() - at))       // part of what is done to it
-	for x.same && !f.same(old, at) && !t.Failed() { // the machine stood still: it has to hold for as long another time
+	time.Sleep(hold - (heartbeat.Now() - at))       // keep the fault in place
+	for x.same && !f.same(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
 		at = heartbeat.Now()
 		old, _ = f.watch.newest()
 		time.Sleep(hold)
@@ -157,23 +159,23 @@ func (x trouble) happens(t *testing.T) string {
 	f.rules(lord)
 	var except []uint64
 	if x.orphan.work > 0 && !isolated {
-		last := max(f.watch.lastOf(old, heartbeat.Now()), healed) // they may have ended before
+		last := max(f.watch.lastOf(old, heartbeat.Now()), healed) // the daemons may have exited earlier
 		if most := x.orphan.during(healed, last); last > healed+most {
-			t.Errorf("daemons of the old epoch beat until %v after the node was back, want at most %v", last-healed, most)
+			t.Errorf("daemons of the old epoch ran until %v after the node recovered, want at most %v", last-healed, most)
 		}
 		except = append(except, old)
 	}
 	thawed := bound{work: x.thawed}
-	if !isolated { // then somebody has to find them first
+	if !isolated { // without a PID namespace the processes must be found before they can be killed
 		thawed.work *= 4
 	}
 	v := f.finish(x.still, thawed.on(slowness(healed-time.Second, healed+time.Second)), except...)
 	overlap := "0"
 	switch {
 	case v.acting.Length() > 0:
-		overlap = "acted " + v.acting.Length().Round(time.Millisecond).String()
+		overlap = "active " + v.acting.Length().Round(time.Millisecond).String()
 	case x.still && v.living.Length() > 0:
-		overlap = "0 (stood still " + v.living.Length().Round(time.Millisecond).String() + ")"
+		overlap = "0 (paused " + v.living.Length().Round(time.Millisecond).String() + ")"
 	}
 	if began == 0 {
 		return fmt.Sprintf("%s | - | - | %s", x.name, overlap)
@@ -181,14 +183,14 @@ func (x trouble) happens(t *testing.T) string {
 	return fmt.Sprintf("%s | %v | %v | %s", x.name, (began - at).Round(10*time.Millisecond), (began - f.watch.lastOf(old, began)).Round(10*time.Millisecond), overlap)
 }
 
-// mayIsolate says whether pid namespaces can be made here.
+// canCreatePIDNamespace reports whether this process may create PID namespaces.
 func mayIsolate() bool {
-	cmd := exec.Command(beatd) // says how it wants to be called, and ends
+	cmd := exec.Command(beatd) // without arguments it prints its usage and exits
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
 	if err := cmd.Start(); err != nil {
 		return false
 	}
-	_ = cmd.Wait() // as an error
+	_ = cmd.Wait() // the usage error is expected
 	return true
 }
 
@@ -211,7 +213,7 @@ func killBoth(f *field) func() {
 
 func restartNode(f *field) func() {
 	f.nodes[0].kill()
-	time.Sleep(100 * time.Millisecond) // its guardian is still at it
+	time.Sleep(100 * time.Millisecond) // restart while the old guardian is still stopping daemons
 	f.nodes[0].start()
 	return nil
 }
@@ -244,7 +246,8 @@ func cutOff(f *field) func() {
 	return func() { f.wire.set(fault{}, everybody, everybody) }
 }
 
-// cutTooLong has renewals come back while what ignores SIGTERM has still to be killed.
+// partitionPastSoftDeadline partitions the lord so that lease renewals resume after SIGTERM was sent but before the
+// daemons that ignore it are killed.
 func cutTooLong(f *field) func() {
 	heal := cutOff(f)
 	time.Sleep(4 * time.Second)
@@ -252,7 +255,7 @@ func cutTooLong(f *field) func() {
 	return nil
 }
 
-// cutOneWay cuts what goes from the lord (0) to the others (1), or the other way round.
+// partitionOneWay drops packets in one direction between the lord (0) and the other nodes (1).
 func cutOneWay(from, to int) func(f *field) func() {
 	ends := [][]int{lordOnly, theOthers}
 	return func(f *field) func() {
@@ -268,7 +271,8 @@ func everyLink(x fault) func(f *field) func() {
 	}
 }
 
-// daysApart has each machine count its monotonic and its boot time from another moment, as machines do.
+// offsetBootClocks runs n2 and n3 in time namespaces, so that each node's monotonic and boot clocks have a different
+// origin, as on separate machines.
 func daysApart(f *field) {
 	testenv.Program(f.t, "unshare")
 	for i, p := range f.nodes[1:] {
@@ -276,20 +280,20 @@ func daysApart(f *field) {
 	}
 }
 
-// intoGroup puts the lord into a cgroup of its own, in the hierarchy that is mounted with this type or option.
+// putLordInCgroup creates a cgroup for the lord in the hierarchy whose file system type or mount option is kind.
 func (f *field) intoGroup(kind string) {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	for line := range strings.Lines(string(mounts)) {
-		m := strings.Fields(line) // device, point, type, options
+		m := strings.Fields(line) // device, mount point, type, options
 		if m[2] != kind && !(m[2] == "cgroup" && slices.Contains(strings.Split(m[3], ","), kind)) {
 			continue
 		}
 		group := filepath.Join(m[1], fmt.Sprintf("e2e-%d-%d", os.Getpid(), time.Now().UnixNano()))
 		if err := os.Mkdir(group, 0o755); err != nil {
-			testenv.Missing(f.t, fmt.Sprintf("no cgroup can be made here: %v", err))
+			testenv.Missing(f.t, fmt.Sprintf("cannot create a cgroup: %v", err))
 		}
 		f.t.Cleanup(func() { removeGroup(group) })
 		f.nodes[0].group = group
@@ -298,13 +302,13 @@ func (f *field) intoGroup(kind string) {
 	testenv.Missing(f.t, "no "+kind+" hierarchy is mounted here")
 }
 
-// removeGroup removes a cgroup and those in it.
+// removeCgroup removes a cgroup and its descendants.
 func removeGroup(dir string) {
 	below, _ := filepath.Glob(dir + "/*/cgroup.procs")
 	for _, path := range below {
 		removeGroup(filepath.Dir(path))
 	}
-	_ = os.Remove(dir) // refused while something lives in it, which the test has then said
+	_ = os.Remove(dir) // fails if processes remain, which the test has already reported
 }
 
 func freezeGroup(file, on, off string) func(f *field) func() {

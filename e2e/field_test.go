@@ -20,17 +20,17 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// bound is until when something must have happened: what is waited for on purpose, and what is left to be done by
-// processors that others may keep busy.
+// timeBound is a time limit in two parts: wait is deliberate waiting, such as a timeout, and work is CPU-bound time
+// that grows on a busy machine.
 type bound struct{ wait, work time.Duration }
 
-// on is the bound on a machine that is this much slower than one with nothing else to do.
+// scaled returns the limit for a machine that is slower than an idle one by the given factor.
 func (b bound) on(slowness float64) time.Duration {
 	return b.wait + time.Duration(float64(b.work)*slowness)
 }
 
-// during is the bound on this machine as it was in that time: slower than one with nothing else to do, and once held up for so long
-// that a process was missed for it, perhaps the one that led the others: then they elect another one first.
+// during returns the limit adjusted for the load and stalls measured between from and to. A stall of more than 500 ms
+// can make the raft leader appear dead, so it adds the time of one election.
 func (b bound) during(from, to time.Duration) time.Duration {
 	most, stall := b.on(slowness(from, to)), stalled(from, to)
 	if stall > 500*time.Millisecond {
@@ -39,39 +39,40 @@ func (b bound) during(from, to time.Duration) time.Duration {
 	return most + max(stall-200*time.Millisecond, 0)
 }
 
-// What is asked of the default times. The wait is for what ignores SIGTERM, or for a lease to end on the slowest clock;
-// the work is an election, which takes 1.5 s in 99 of 100 cases, and the start of everything.
+// Failover limits with the default timing. The wait part covers the stop grace period of daemons that ignore SIGTERM,
+// or lease expiry on the slowest clock. The work part covers an election (1.5 s at the 99th percentile) and starting
+// the daemons.
 var (
 	afterTicket = bound{500 * time.Millisecond, 1500 * time.Millisecond}
-	afterStart  = bound{1000 * time.Millisecond, 2500 * time.Millisecond} // and a node starts before
+	afterStart  = bound{1000 * time.Millisecond, 2500 * time.Millisecond} // includes a node start
 	afterLease  = bound{5100 * time.Millisecond, 2500 * time.Millisecond}
-	afterOneWay = bound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that is heard and does not hear goes on for L - G
-	afterSweep  = bound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts, or goes on, and ends what it finds
+	afterOneWay = bound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that can send but not receive continues for the lease minus the grace period
+	afterSweep  = bound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts or resumes, and kills leftover processes
 )
 
-// field is a crew of three with one legion, l, of which n1 is the natural lord, under the eyes of a watch. The lord
-// runs daemons of all kinds at once.
+// faultCluster is a three-node cluster for fault injection, observed by a safetyChecker. It has one legion, "l", in
+// which n1 has the highest valor. By default the lord runs every kind of beatd daemon.
 type field struct {
 	*crew
 	watch *watch
-	wire  *wire          // nil: on the machine's own network
-	want  map[string]int // what shall beat where the lord is, by kind
+	wire  *wire          // nil means the host network
+	want  map[string]int // processes expected to write heartbeats on the lord, by kind
 }
 
-// setup is what a field may have besides.
+// clusterSetup holds the options of a faultCluster.
 type setup struct {
-	wired bool                 // a network of its own
-	run   []string             // what beatd is told, with the kind first, instead of the daemons of all kinds
-	ini   string               // more lines; BEATD is the program with its board
-	want  map[string]int       // what shall beat, if that is not to be seen from run
-	args  func(i int) []string // more options of node i
-	begin func(f *field)       // before anything is started
+	wired bool                 // connect the nodes through a virtualNetwork
+	run   []string             // beatd arguments for each daemon, kind first; replaces the default daemons
+	ini   string               // extra configuration; BEATD expands to the beatd command and its board
+	want  map[string]int       // expected heartbeats by kind, if run does not imply them
+	args  func(i int) []string // extra command-line options for node i
+	begin func(f *field)       // runs before the nodes start
 
-	crowded bool // in the long form the crowd is 200
-	anyLord bool // n1 is not waited for to rule
+	crowded bool // with the long tag, run 200 child processes instead of 20
+	anyLord bool // do not wait for n1 to become lord
 }
 
-// crowds is who has a crowd of 200: two of them beside each other leave the nodes no processor, and with it no lease.
+// manyChildrenMu serializes tests that run 200 child processes. Two at once starve the nodes of CPU, so leases expire.
 var crowds sync.Mutex
 
 func newField(t *testing.T, s setup) *field {
@@ -80,7 +81,7 @@ func newField(t *testing.T, s setup) *field {
 		crowds.Lock()
 		t.Cleanup(crowds.Unlock)
 	}
-	memory := memoryDir(t) // first, so that it goes last
+	memory := memoryDir(t) // created first, so that it is removed last
 	f := &field{want: maps.Clone(s.want)}
 	f.crew = newCrew(t, 3, "", func(i int) []string {
 		args := []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i), "--legion-preempt-delay", "l 0"}
@@ -114,7 +115,7 @@ func newField(t *testing.T, s setup) *field {
 	return f
 }
 
-// write writes the ini, and settles what shall beat.
+// writeConfig writes the configuration file and computes the expected heartbeats.
 func (f *field) write(s setup) {
 	crowd := 20
 	if long && s.crowded {
@@ -136,11 +137,11 @@ func (f *field) write(s setup) {
 	write(f.t, f.file, strings.ReplaceAll(ini, "BEATD", beatd+" "+f.watch.path))
 }
 
-// rules waits until a node is lord in the newest epoch, and all that it shall run beats and nothing else does.
+// awaitLord waits until p is lord of the newest epoch and all expected daemons write heartbeats. It returns the epoch.
 func (f *field) rules(p *proc) uint64 {
 	f.t.Helper()
 	var epoch uint64
-	until(f.t, p.name+" rules and runs everything", func() bool {
+	until(f.t, p.name+" is lord and runs all daemons", func() bool {
 		s, ok := f.watch.view(p.name, heartbeat.Now()-time.Second)
 		if !ok || len(s.Legions) == 0 || !s.Legions[0].IsLord {
 			return false
@@ -152,7 +153,7 @@ func (f *field) rules(p *proc) uint64 {
 	return epoch
 }
 
-// runs says that everything of an epoch runs.
+// allDaemonsRun reports whether all expected daemons of the epoch are writing heartbeats.
 func (f *field) runs(epoch uint64) bool {
 	got := f.watch.beating(epoch)
 	for kind, n := range f.want {
@@ -163,7 +164,8 @@ func (f *field) runs(epoch uint64) bool {
 	return true
 }
 
-// next waits until an epoch after the given one runs something, and says when that began.
+// awaitNextEpoch waits for a heartbeat from an epoch greater than after, and returns that epoch and its first heartbeat
+// time.
 func (f *field) next(after uint64) (epoch uint64, began time.Duration) {
 	f.t.Helper()
 	until(f.t, fmt.Sprintf("daemons of an epoch after %d", after), func() bool {
@@ -173,7 +175,8 @@ func (f *field) next(after uint64) (epoch uint64, began time.Duration) {
 	return epoch, began
 }
 
-// same says that no epoch has begun since at, and whether that is so; of a machine that stood still it only tells.
+// checkEpochUnchanged reports whether epoch is still the newest. A change fails the test unless the machine stalled
+// since at, in which case it is only logged.
 func (f *field) same(epoch uint64, at time.Duration) bool {
 	f.t.Helper()
 	now, _ := f.watch.newest()
@@ -181,15 +184,15 @@ func (f *field) same(epoch uint64, at time.Duration) bool {
 		return true
 	}
 	stall := stalled(at, heartbeat.Now())
-	if stall > 200*time.Millisecond { // a renewal is half a dozen such stretches of work, in turn, in three processes
-		f.t.Logf("epoch %d followed %d while the machine stood still for %v", now, epoch, stall)
+	if stall > 200*time.Millisecond { // a lease renewal takes about six such work periods in sequence, across three processes
+		f.t.Logf("epoch %d replaced %d during a machine stall of %v", now, epoch, stall)
 	} else {
-		f.t.Errorf("epoch %d began, want %d to go on; work of 10 ms took at most %v", now, epoch, stall)
+		f.t.Errorf("epoch changed to %d, want %d; the longest machine stall was %v", now, epoch, stall)
 	}
 	return false
 }
 
-// guardian is the pid of the guardian that a node runs for the legion.
+// guardianPID waits for the node's legion guardian and returns its PID.
 func (f *field) guardian(p *proc) int {
 	f.t.Helper()
 	guardian := 0
@@ -222,7 +225,7 @@ func childrenOf(parent int) []int {
 	return out
 }
 
-// tree is a node and everything below it.
+// processTree returns the PIDs of root and all its descendants.
 func tree(root int) []int {
 	out := []int{root}
 	for i := 0; i < len(out); i++ {
@@ -231,7 +234,7 @@ func tree(root int) []int {
 	return out
 }
 
-// isolated says whether the daemons of an epoch live in a pid namespace of their own.
+// inPIDNamespace reports whether the daemons of an epoch run in their own PID namespace.
 func (f *field) isolated(epoch uint64) bool {
 	for _, s := range f.watch.board.Spans() {
 		if s.Epoch != epoch {
@@ -254,8 +257,9 @@ func (f *field) send(sig syscall.Signal, pids ...int) {
 	}
 }
 
-// finish stops all nodes and has the checker speak. still: programs may have stood still while others lived; thawed:
-// and acted for this long when they went on; except: epochs that are judged apart.
+// stopAndVerify stops all nodes and reports every violation that the checker found. If paused is set, paused processes
+// may have coexisted with another epoch. Active overlaps shorter than resumeGrace are tolerated. The epochs in except
+// are ignored, because the caller checks them separately.
 func (f *field) finish(still bool, thawed time.Duration, except ...uint64) verdict {
 	f.t.Helper()
 	for _, p := range slices.Backward(f.nodes) {
@@ -264,15 +268,15 @@ func (f *field) finish(still bool, thawed time.Duration, except ...uint64) verdi
 		}
 	}
 	if left := f.watch.left(); len(left) > 0 {
-		f.t.Errorf("all nodes have stopped and %d of what they ran live on: %v", len(left), sorted(left))
+		f.t.Errorf("%d daemon processes survived the shutdown of all nodes: %v", len(left), sorted(left))
 	}
 	if left := f.marked(); len(left) > 0 {
-		f.t.Errorf("all nodes have stopped and left %v", left)
+		f.t.Errorf("processes left after all nodes stopped: %v", left)
 	}
 	f.watch.end()
 	v := f.watch.judge(except...)
 	for _, w := range v.wrong {
-		if strings.HasPrefix(w, "two epochs acted") && v.acting.Length() < thawed {
+		if strings.HasPrefix(w, "two epochs were active") && v.acting.Length() < thawed {
 			continue
 		}
 		f.t.Error(w)
@@ -285,7 +289,7 @@ func (f *field) finish(still bool, thawed time.Duration, except ...uint64) verdi
 	return v
 }
 
-// do does one cache operation on a node.
+// cacheOp runs one cache operation on a node.
 func (f *field) do(p *proc, verb, key string) (api.CacheAnswer, error) {
 	return p.cache(api.CacheRequest{Verb: verb, Key: key})
 }

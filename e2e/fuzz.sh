@@ -7,20 +7,20 @@
 # an equivalent seed with a comment.
 set -eu
 
-# Called by this script itself: one target.
+# Internal mode: the script calls itself with -one to run a single target.
 if [ "${1-}" = -one ]; then
 	time=$2 package=$3 target=$4
-	said=$(mktemp)
-	trap 'rm -f "$said"' EXIT
-	# An input that is new is made smaller in fifty tries, not for a minute: that would be all the time there is.
-	if go test -run '^$' -fuzz "^$target\$" -fuzztime "$time" -fuzzminimizetime 50x -parallel 1 "$package" >"$said" 2>&1 ||
-		# Not a finding: the time was over while go test itself was still at work (golang.org/issue/48591).
-		{ grep -q '^ *context deadline exceeded' "$said" && ! grep -q 'Failing input\|seed corpus\|panic' "$said"; }; then
-		echo "ok	$package $target: $(grep execs "$said" | tail -n 1 | sed 's/.*execs: //')"
+	output=$(mktemp)
+	trap 'rm -f "$output"' EXIT
+	# Minimize a new input for 50 iterations; the default of one minute would use up the fuzz time.
+	if go test -run '^$' -fuzz "^$target\$" -fuzztime "$time" -fuzzminimizetime 50x -parallel 1 "$package" >"$output" 2>&1 ||
+		# Not a failure: the fuzz time expired while go test was still running (golang.org/issue/48591).
+		{ grep -q '^ *context deadline exceeded' "$output" && ! grep -q 'Failing input\|seed corpus\|panic' "$output"; }; then
+		echo "ok	$package $target: $(grep execs "$output" | tail -n 1 | sed 's/.*execs: //')"
 		exit
 	fi
 	echo "FAIL	$package $target"
-	cat "$said"
+	cat "$output"
 	exit 1
 fi
 
@@ -30,7 +30,7 @@ time=${1:-10s}
 targets=$(mktemp)
 trap 'rm -f "$targets"' EXIT
 for package in $(go list "$@"); do
-	listed=$(go test -run '^$' -list '^Fuzz' "$package") || { echo "$listed"; exit 1; } # it does not build
+	listed=$(go test -run '^$' -list '^Fuzz' "$package") || { echo "$listed"; exit 1; } # build error
 	echo "$listed" | sed -n "s|^Fuzz|$package &|p"
 done >"$targets"
-xargs -P "$(nproc)" -L 1 sh "$0" -one "$time" <"$targets" || { echo "something was found: see FAIL above"; exit 1; }
+xargs -P "$(nproc)" -L 1 sh "$0" -one "$time" <"$targets" || { echo "fuzzing failed; see FAIL above"; exit 1; }

@@ -18,12 +18,12 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// TestKilledInAHook kills the lord's process in the middle of a hook, which beats and ignores SIGTERM. No other epoch
-// begins before the hook is gone, and what the lord hook did is undone once.
+// TestLordKilledDuringHook kills the lord while it runs a hook that writes heartbeats and ignores SIGTERM. No new epoch
+// may start before the hook has exited, and the unlord hook must run exactly once.
 func TestKilledInAHook(t *testing.T) {
 	for name, tt := range map[string]struct {
 		setup setup
-		enter func(f *field, epoch uint64) // until the hook runs
+		enter func(f *field, epoch uint64) // returns when the hook is running
 	}{
 		"lord": {setup{
 			ini:  "legion-lord = l cmd:BEATD deaf\nlegion-unlord = l cmd:echo $COHORT_EPOCH >> undone\n",
@@ -36,13 +36,13 @@ func TestKilledInAHook(t *testing.T) {
 			if err := drain.Start(); err != nil {
 				f.t.Fatal(err)
 			}
-			f.t.Cleanup(func() { _ = drain.Wait() }) // fails with the node
+			f.t.Cleanup(func() { _ = drain.Wait() }) // fails when the node is killed
 			until(f.t, "the unlord hook runs", func() bool { return f.watch.beating(epoch)["deaf"] == 1 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name != "lord" && !long {
-				t.Skip("long: make e2e")
+				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
 			f := newField(t, tt.setup)
@@ -52,23 +52,24 @@ func TestKilledInAHook(t *testing.T) {
 			f.nodes[0].kill()
 			_, began := f.next(epoch)
 			if took, most := began-at, afterLease.during(at, began); took > most {
-				t.Errorf("the next lord's first program ran after %v, want at most %v", took, most)
+				t.Errorf("the next lord's first process started after %v, want at most %v", took, most)
 			}
 			f.nodes[0].start()
 			f.rules(f.nodes[0])
 			if n := f.undone()[epoch]; n != 1 {
-				t.Errorf("epoch %d was undone %d times, want once", epoch, n)
+				t.Errorf("the unlord hook of epoch %d ran %d times, want once", epoch, n)
 			}
-			for _, p := range f.nodes { // the lord would wait for its hook
+			for _, p := range f.nodes { // a graceful stop would wait for the lord hook
 				f.send(syscall.SIGKILL, p.cmd.Process.Pid)
 			}
-			until(t, "nothing is left", func() bool { return len(f.watch.left())+len(f.marked()) == 0 })
+			until(t, "all processes exit", func() bool { return len(f.watch.left())+len(f.marked()) == 0 })
 			f.finish(false, 0)
 		})
 	}
 }
 
-// TestLordWhoseUndoFails: what its lord hook did may be there still, so the lease has to run out, also when the node is back before.
+// TestFailedUnlordHookDelaysFailoverUntilLeaseExpires checks that the lease is not released early when the unlord hook
+// fails, even if the node restarts, because the effects of the lord hook may still be in place.
 func TestLordWhoseUndoFails(t *testing.T) {
 	t.Parallel()
 	f := newField(t, setup{ini: "legion-unlord = l cmd:false\n", run: []string{"obey"}})
@@ -80,14 +81,15 @@ func TestLordWhoseUndoFails(t *testing.T) {
 	}
 	f.nodes[0].kill()
 	f.nodes[0].start()
-	left := s.Legions[0].ValidFor + 1500*time.Millisecond // it is valid until the soft deadline
+	left := s.Legions[0].ValidFor + 1500*time.Millisecond // ValidFor only counts to the soft deadline
 	if _, began := f.next(epoch); began-at < left {
-		t.Errorf("the next lord's first program ran after %v, and the lease had %v left", began-at, left)
+		t.Errorf("the next lord's first process started after %v, but the lease had %v left", began-at, left)
 	}
 	f.finish(false, 0)
 }
 
-// TestKilledInAHookOfAMember: hooks that every member runs end with its process, and so does what they put into the background.
+// TestMemberHookExitsWithKilledNode checks that a hook that runs on every member, and its background children, exit
+// when the node is killed.
 func TestKilledInAHookOfAMember(t *testing.T) {
 	t.Parallel()
 	f := newField(t, setup{ini: "legion-hook-timeout = 25s\nlegion-setup = l cmd:sleep 3600 & echo $! $$ > hook-$COHORT_NODE; exec sleep 3600\n", run: []string{"obey"}})
@@ -103,14 +105,14 @@ func TestKilledInAHookOfAMember(t *testing.T) {
 	})
 	gone := func(pid int) bool { return syscall.Kill(pid, 0) != nil }
 	if slices.ContainsFunc(pids, gone) {
-		t.Fatal("its time was over before the node was killed")
+		t.Fatal("the hook timed out before the node was killed")
 	}
 	f.nodes[2].kill()
-	until(t, "nothing of it is left", func() bool { return !slices.ContainsFunc(pids, func(pid int) bool { return !gone(pid) }) })
+	until(t, "the hook and its child exit", func() bool { return !slices.ContainsFunc(pids, func(pid int) bool { return !gone(pid) }) })
 	f.finish(false, 0)
 }
 
-// undone counts how often the unlord hook of each epoch has run, from the lines that it wrote.
+// unlordRuns returns how often the unlord hook ran for each epoch, from the file that the hook appends to.
 func (f *field) undone() map[uint64]int {
 	f.t.Helper()
 	text, err := os.ReadFile(filepath.Join(f.dir, "undone"))
@@ -128,7 +130,8 @@ func (f *field) undone() map[uint64]int {
 	return out
 }
 
-// TestSlowLordHook: who is in its lord hook is lord, nobody else enters one, and the daemons wait for its end.
+// TestSlowLordHookKeepsLease checks that a node remains the only lord while its lord hook runs, and that daemons start
+// only after the hook exits.
 func TestSlowLordHook(t *testing.T) {
 	t.Parallel()
 	takes := 8 * time.Second // longer than a lease
@@ -152,29 +155,29 @@ func TestSlowLordHook(t *testing.T) {
 			daemon = s
 		}
 	}
-	least := takes - time.Second - stalled(at, heartbeat.Now()) // the time of who ends it goes on in a stall
+	least := takes - time.Second - stalled(at, heartbeat.Now()) // the timeout that kills the hook keeps running during a stall
 	if daemon.First <= hook.Last || hook.Last-hook.First < least {
-		t.Errorf("the hook ran %v and the daemon began %v after its end, want %v and after it", hook.Last-hook.First, daemon.First-hook.Last, least)
+		t.Errorf("the hook ran for %v and the daemon started %v after it, want at least %v and a later start", hook.Last-hook.First, daemon.First-hook.Last, least)
 	}
 	f.finish(false, 0)
 }
 
-// TestFailingLordHook: a lord whose hook fails stands back, the next one rules; once the hook is repaired it is what it
-// was, a member that may rule.
+// TestFailingLordHookYieldsToNextNode checks that a lord whose hook fails steps down in favor of the next node, and
+// becomes eligible again once the hook succeeds.
 func TestFailingLordHook(t *testing.T) {
 	if !long {
-		t.Skip("long: make e2e")
+		t.Skip("long test; run make e2e")
 	}
 	t.Parallel()
 	f := newField(t, setup{
 		ini: "legion-lord = l cmd:test ! -e broken-$COHORT_NODE\nlegion-death-on-lord-error = l 2s\n", run: []string{"obey"},
-		begin: func(f *field) { write(f.t, filepath.Join(f.dir, "broken-n2"), "") }, // also when it is not the strongest
+		begin: func(f *field) { write(f.t, filepath.Join(f.dir, "broken-n2"), "") }, // the rule also applies to a node without the highest valor
 	})
 	n1, n3 := f.nodes[0], f.nodes[2]
 	broken := filepath.Join(f.dir, "broken-n1")
 	write(t, broken, "")
 	if out, code := f.cohort("step-down", "l", "--data", n1.data); code != 0 {
-		t.Fatalf("step-down ended with %d: %s", code, out)
+		t.Fatalf("step-down exited with %d: %s", code, out)
 	}
 	f.rules(n3)
 	if err := os.Remove(broken); err != nil {
@@ -191,8 +194,8 @@ func TestFailingLordHook(t *testing.T) {
 	f.finish(false, 0)
 }
 
-// TestVotesWhileItCleansUp: a node that is back counts for the majority at once, however long the unlord hook takes that its last
-// life has left to it.
+// TestRestartedNodeVotesDuringSweep checks that a restarted node counts toward the quorum immediately, even while it
+// runs a slow unlord hook left over from its previous run.
 func TestVotesWhileItCleansUp(t *testing.T) {
 	t.Parallel()
 	c := newCrew(t, 3, "", func(i int) []string {
@@ -203,18 +206,18 @@ func TestVotesWhileItCleansUp(t *testing.T) {
 	c.startAll()
 	c.ready()
 	lord := c.nodes[0]
-	until(t, "the strongest rules", func() bool { return c.lord() == lord && len(c.daemons()) == 1 })
+	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord && len(c.daemons()) == 1 })
 	guardians := childrenOf(lord.cmd.Process.Pid)
 	c.nodes[2].kill()
 	lord.kill()
 	for _, pid := range guardians {
-		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
+		_ = syscall.Kill(pid, syscall.SIGKILL) // it may already have exited
 	}
 	lord.start()
-	until(t, "two of three count", func() bool {
+	until(t, "two of three nodes commit a write", func() bool {
 		_, err := c.nodes[1].cache(api.CacheRequest{Verb: "inc", Key: "n"})
 		return err == nil
 	})
 	write(t, done, "")
-	until(t, "a lord rules", func() bool { return c.lord() != nil && len(c.daemons()) == 1 })
+	until(t, "a lord runs the daemon", func() bool { return c.lord() != nil && len(c.daemons()) == 1 })
 }

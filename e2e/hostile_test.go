@@ -15,9 +15,9 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// TestHostilePackets sends nodes 10,000 datagrams a second of whatever a stranger on the wire can make, records what
-// nodes say to each other and sends it again, at once, after restarts and after a change of lord. Nothing of it changes
-// who is lord or who is a member, and it does not keep another from taking over.
+// TestForgedAndReplayedPacketsHaveNoEffect floods the nodes with 10,000 forged datagrams per second, and replays
+// recorded traffic immediately, after restarts and after a change of lord. Neither the lord nor the membership may
+// change, and failover must still work.
 func TestHostilePackets(t *testing.T) {
 	t.Parallel()
 	f := newField(t, setup{wired: true, run: []string{"obey", "deaf"}})
@@ -27,17 +27,17 @@ func TestHostilePackets(t *testing.T) {
 		during = 30 * time.Second
 	}
 
-	// What is recorded first also says that n1 is draining and that n2 rules: believed again, it would be so.
+	// The first recording says that n1 is draining and n2 is lord, so accepting a replay would have a visible effect.
 	f.wire.record(true)
 	goOn := drain(f)
 	f.rules(n2)
-	time.Sleep(2 * time.Second) // announcements, probes, exchanges of state
+	time.Sleep(2 * time.Second) // capture announcements, probes and state exchanges
 	kept := f.wire.record(false)
 	goOn()
 	f.rules(n1)
 	kept = append(kept, f.wire.record(true)...)
 	if len(kept) < 100 {
-		t.Fatalf("%d packets between the nodes, want more to send again", len(kept))
+		t.Fatalf("recorded only %d packets, want at least 100 to replay", len(kept))
 	}
 	at := heartbeat.Now()
 	epoch := f.rules(n1)
@@ -46,18 +46,18 @@ func TestHostilePackets(t *testing.T) {
 	sent := f.flood(during, kept)
 	t.Logf("%d packets in %v", sent, during)
 	if sent < int(during/time.Second)*5000 {
-		t.Errorf("%d packets in %v are too few to call it a flood", sent, during)
+		t.Errorf("sent only %d packets in %v, too few for a flood", sent, during)
 	}
 	f.unchanged("junk and replays", at, epoch, members)
 
-	// From here on every node has been somebody else before: what was recorded is of boots that are dead.
-	n2.stop() // its farewell is on the record too
+	// Restart the nodes, so that the recorded packets belong to previous incarnations.
+	n2.stop() // also records its leave message
 	n2.start()
-	f.ready() // with two of three gone, n1 would not rule on for long
+	f.ready() // n1 would lose its lease with two of three nodes down
 	n3.kill()
 	n3.start()
 	f.ready()
-	until(t, "three members, two of new boots", func() bool {
+	until(t, "two members have new incarnations", func() bool {
 		now := f.members()
 		return now[1].boot > members[1].boot && now[2].boot > members[2].boot
 	})
@@ -86,7 +86,7 @@ func TestHostilePackets(t *testing.T) {
 	n1.kill()
 	_, began := f.next(epoch)
 	if took, most := began-at, afterTicket.during(at, began); took > most {
-		t.Errorf("a lord dies in the flood: the next daemons ran after %v, want at most %v", took, most)
+		t.Errorf("failover during the flood took %v, want at most %v", took, most)
 	}
 	flooding.Wait()
 	n1.start()
@@ -94,8 +94,8 @@ func TestHostilePackets(t *testing.T) {
 	f.finish(false, 0)
 }
 
-// flood sends 10,000 packets a second to all nodes: a third are bytes without any sense, a third recorded ones with a bit
-// flipped, a third recorded ones as they were. It says how many it sent.
+// floodPackets sends 10,000 packets per second to the nodes and returns the number sent. One third are random bytes,
+// one third are recorded packets with a flipped bit, and one third are exact replays.
 func (f *field) flood(during time.Duration, kept [][]byte) int {
 	rng := rand.New(rand.NewPCG(1, 2))
 	began, sent := time.Now(), 0
@@ -124,7 +124,7 @@ func (f *field) flood(during time.Duration, kept [][]byte) int {
 	return sent
 }
 
-// datagram is a copy of what a UDP packet carries; empty for other packets.
+// udpPayload returns a copy of the payload of a UDP packet, or nil for other protocols.
 func datagram(packet []byte) []byte {
 	head := int(packet[0]&15) * 4
 	if packet[9] != syscall.IPPROTO_UDP || len(packet) < head+8 {
@@ -133,7 +133,7 @@ func datagram(packet []byte) []byte {
 	return slices.Clone(packet[head+8:])
 }
 
-// replayAll sends everything again, in its order and then in another one.
+// replayAll replays all packets twice: in their original order and shuffled.
 func (f *field) replayAll(kept [][]byte) {
 	for range 2 {
 		for i, packet := range kept {
@@ -145,22 +145,22 @@ func (f *field) replayAll(kept [][]byte) {
 		kept = slices.Clone(kept)
 		rand.New(rand.NewPCG(3, 4)).Shuffle(len(kept), func(i, j int) { kept[i], kept[j] = kept[j], kept[i] })
 	}
-	time.Sleep(3 * time.Second) // what it has done may take an exchange of state to be seen
+	time.Sleep(3 * time.Second) // an effect may only become visible after a state exchange
 }
 
-// member is what the others must go on believing of a node.
+// memberState is the part of a member's status that forged packets must not change.
 type member struct {
 	name, id, role string
 	alive          bool
 	boot           uint32
 }
 
-// members is what n1 says of each node; nothing of those it does not know.
+// members returns n1's view of each node. The entry of an unknown or dead node is zero.
 func (f *field) members() [3]member {
 	f.t.Helper()
 	var out [3]member
 	var s api.Status
-	until(f.t, "n1 says who is here", func() (ok bool) {
+	until(f.t, "n1 returns its status", func() (ok bool) {
 		var err error
 		s, err = f.nodes[0].status()
 		return err == nil
@@ -175,12 +175,12 @@ func (f *field) members() [3]member {
 	return out
 }
 
-// unchanged says that since at nothing has come of what was sent.
+// checkUnchanged fails the test if the epoch or the membership changed since at.
 func (f *field) unchanged(by string, at time.Duration, epoch uint64, members [3]member) {
 	f.t.Helper()
 	f.same(epoch, at)
 	now := f.members()
-	for tries := 0; now != members && tries < 50; tries++ { // who stood still is missed for a moment; what a replay does, stays
+	for tries := 0; now != members && tries < 50; tries++ { // a stalled node is suspected only briefly; the effect of a replay would persist
 		time.Sleep(100 * time.Millisecond)
 		now = f.members()
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// example reads one of the shipped examples without its own listening line: each node here has an address
-// of its own.
+// exampleConfig returns a file from examples/ with the given old, new string pairs replaced. It removes http-socket
+// lines, because each test node has its own address.
 func example(t *testing.T, name string, replace ...string) string {
 	t.Helper()
 	b, err := os.ReadFile("../examples/" + name)
@@ -28,7 +28,7 @@ func example(t *testing.T, name string, replace ...string) string {
 	}
 	for i := 0; i < len(replace); i += 2 {
 		if !strings.Contains(string(b), replace[i]) {
-			t.Fatalf("examples/%s has no %q, in whose place %q was to be", name, replace[i], replace[i+1])
+			t.Fatalf("examples/%s does not contain %q, to be replaced by %q", name, replace[i], replace[i+1])
 		}
 	}
 	var lines []string
@@ -40,7 +40,7 @@ func example(t *testing.T, name string, replace ...string) string {
 	return strings.Join(lines, "\n")
 }
 
-// get asks once, on a connection of its own, and gives the status; 0 when there was no answer.
+// getStatus sends one GET request on a new connection and returns the status code, or 0 if the request failed.
 func get(addr string) int {
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	resp, err := client.Get("http://" + addr + "/")
@@ -51,10 +51,11 @@ func get(addr string) int {
 	return resp.StatusCode
 }
 
-// TestLimiterExample asks three nodes in turn: what passes and what is blocked is what one real uWSGI does
-// with the same file, request by request; and the window ends although only blocked requests come.
+// TestLimiterExampleMatchesUWSGI sends requests round-robin to three nodes and to one real uWSGI with the same
+// configuration. Both must allow and block the same requests, and the window must expire even though only blocked
+// requests arrive.
 func TestLimiterExample(t *testing.T) {
-	const window = 10 * time.Second // the example has 30 s; the long test keeps them
+	const window = 10 * time.Second // the example uses 30 s, which the long test keeps
 	expires := "expires=10"
 	if long {
 		expires = "expires=30"
@@ -71,25 +72,25 @@ func TestLimiterExample(t *testing.T) {
 		p := c.nodes[i%3]
 		want := get(peer)
 		if got := get(p.http); pass(got) != pass(want) || pass(got) != (i < 11) {
-			t.Errorf("request %d: %s answered %d and one uWSGI %d; want the first 11 to pass on both", i+1, p.name, got, want)
+			t.Errorf("request %d: %s returned %d and uWSGI %d; want both to allow only the first 11", i+1, p.name, got, want)
 		}
 	}
 	if took := time.Since(began); took > window && !long {
-		t.Fatalf("the 20 requests took %s, more than the window: this machine is too slow to tell anything", took)
+		t.Fatalf("20 requests took %s, longer than the window; this machine is too slow for the test", took)
 	}
 	i := 0
-	until(t, "a request passes after the window", func() bool {
+	until(t, "a request is allowed after the window", func() bool {
 		i++
 		return pass(get(c.nodes[i%3].http))
 	})
 	if waited := time.Since(began); !long && waited < window-time.Second {
-		t.Errorf("a request passed %s after the first one, inside the window of %s", waited, window)
+		t.Errorf("a request was allowed %s after the first, inside the window of %s", waited, window)
 	}
 }
 
 func pass(status int) bool { return status == http.StatusOK }
 
-// startUWSGI runs a real uWSGI with the routing lines of ini and gives its address.
+// startUWSGI runs a real uWSGI with the routing and cache lines of ini, and returns its address.
 func startUWSGI(t *testing.T, ini string) string {
 	t.Helper()
 	path := testenv.Program(t, "uwsgi")
@@ -121,7 +122,7 @@ func startUWSGI(t *testing.T, ini string) string {
 	return addr
 }
 
-// oneStep counts and tests in one operation, so it is exact however many ask at once.
+// atomicLimitConfig increments and reads the counter in one operation, so the limit is exact under any concurrency.
 const oneStep = `[cohort]
 cache2 = name=limiter,items=1000,blocksize=8
 route = ^/(\w*) cacheinc:key=limit-$1,expires=60,var=N,deadline=60s
@@ -129,9 +130,8 @@ route-if = >:${N};%d break:503
 route-run = return:200
 `
 
-// TestOneStepLimit floods three nodes with 64 clients: exactly the limit passes. In every second run the
-// leader of the cache group is killed in the middle: then a request may be lost with the node, and what
-// passes may not exceed the limit.
+// TestAtomicLimitIsExact sends requests from 64 clients to three nodes and checks that exactly the limit is allowed.
+// Every second run kills the cache leader midway. Requests may then fail, but the limit must never be exceeded.
 func TestOneStepLimit(t *testing.T) {
 	const limit, clients = 500, 64
 	c := newCrew(t, 3, fmt.Sprintf(oneStep, limit), nil)
@@ -148,13 +148,13 @@ func TestOneStepLimit(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range clients {
 			wg.Go(func() {
-				client := http.Client{Timeout: 90 * time.Second, Transport: &http.Transport{}} // with connections of its own
+				client := http.Client{Timeout: 90 * time.Second, Transport: &http.Transport{}} // a separate connection pool per client
 				defer client.CloseIdleConnections()
 				for j := range 20 {
 					p := c.nodes[(i+j)%3]
 					resp, err := client.Get(fmt.Sprintf("http://%s/run%d", p.http, run))
 					if err != nil {
-						failed.Add(1) // the killed node's; whether it counted is unknown
+						failed.Add(1) // sent to the killed node; it may or may not have been counted
 						continue
 					}
 					resp.Body.Close()
@@ -164,13 +164,13 @@ func TestOneStepLimit(t *testing.T) {
 					case http.StatusServiceUnavailable:
 						blocked.Add(1)
 					default:
-						t.Errorf("a request was answered %s", resp.Status)
+						t.Errorf("unexpected status %s", resp.Status)
 					}
 				}
 			})
 		}
 		if killing {
-			until(t, "the flood is under way", func() bool { return passed.Load() > limit/10 })
+			until(t, "the load has started", func() bool { return passed.Load() > limit/10 })
 			leader.kill()
 		}
 		wg.Wait()

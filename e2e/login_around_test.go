@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// TestNoWayAroundLogins: a file behind a login is read by nobody without one, however its path is spelt, by whatever method and
-// version, whatever else the request says.
+// TestAuthCannotBeBypassed checks that an unauthenticated client cannot read a protected file with any path encoding,
+// method, HTTP version or header.
 func TestNoWayAroundLogins(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Mkdir(filepath.Join(dir, "secret"), 0o755); err != nil {
@@ -36,14 +36,14 @@ func TestNoWayAroundLogins(t *testing.T) {
 		fmt.Fprintf(c, "%s\r\nHost: localhost\r\nConnection: close\r\n%s\r\n", line, head)
 		answer, err := io.ReadAll(c)
 		if err != nil && len(answer) == 0 {
-			t.Errorf("%q is not answered: %v", line, err)
+			t.Errorf("no response to %q: %v", line, err)
 		}
 		return string(answer)
 	}
 	const alice = "Authorization: Basic YWxpY2U6d29uZGVybGFuZA==\r\n"
 	for _, path := range []string{"/secret/file", "/dav/secret/file", "//secret//file"} {
 		if got := ask("GET "+path+" HTTP/1.1", alice); !strings.HasSuffix(got, inside) {
-			t.Errorf("alice gets %q of %s", got, path)
+			t.Errorf("authenticated response = %q for %s", got, path)
 		}
 	}
 	var lines []string
@@ -60,7 +60,7 @@ func TestNoWayAroundLogins(t *testing.T) {
 	}
 	for _, line := range lines {
 		if got := ask(line, ""); strings.Contains(got, inside) || strings.Contains(line, " /secret/file HTTP/1") && !strings.Contains(got, " 401 ") {
-			t.Errorf("%s is answered %q", line, got)
+			t.Errorf("%s returned %q", line, got)
 		}
 	}
 	for _, head := range []string{
@@ -69,7 +69,7 @@ func TestNoWayAroundLogins(t *testing.T) {
 		"Authorization: Basic YWxpY2U6\r\n", "Authorization: Basic YWxpY2U=\r\n", "Authorization: Basic YWxpY2U6d29uZGVybGFuZA==, Basic eDp5\r\n", "Authorization: Negotiate YWxpY2U6d29uZGVybGFuZA==\r\n",
 	} {
 		if got := ask("GET /secret/file HTTP/1.1", head); strings.Contains(got, inside) {
-			t.Errorf("with %q it is answered %q", head, got)
+			t.Errorf("request with header %q returned %q", head, got)
 		}
 	}
 }

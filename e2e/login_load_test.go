@@ -33,11 +33,11 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// atOnce is how many logins are under way together.
+// concurrentLogins is the number of logins in flight at once.
 const atOnce = 10_000
 
-// TestManyLoginsAtOnce: ten thousand clients log in at once, each over its own connection, and all come in. Others are served
-// meanwhile as beside any other crowd.
+// TestLoginBurstDoesNotDelayOtherRequests logs in 10,000 clients at once, each on its own connection. All logins must
+// succeed, and must not delay other requests much more than an unauthenticated burst of the same size does.
 func TestManyLoginsAtOnce(t *testing.T) {
 	t.Run("basic", func(t *testing.T) {
 		const users = 100
@@ -57,9 +57,9 @@ func TestManyLoginsAtOnce(t *testing.T) {
 			status, _ := v.get("/login", fmt.Sprint("user", i), fmt.Sprint("password ", i))
 			return status
 		}
-		for i := range users { // more new ones at once than hashes may wait would be answered 503
+		for i := range users { // warm the credential cache; uncached logins beyond the hash queue limit would get 503
 			if got := login(i); got != http.StatusOK {
-				t.Fatalf("user%d is answered %d", i, got)
+				t.Fatalf("login of user%d: status %d", i, got)
 			}
 		}
 		v.storm(again(login))
@@ -75,7 +75,7 @@ func TestManyLoginsAtOnce(t *testing.T) {
 				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
-			until(t, "a login comes in", func() bool { return login(0) == http.StatusOK })
+			until(t, "a login succeeds", func() bool { return login(0) == http.StatusOK })
 			v.storm(again(login))
 		})
 	}
@@ -84,19 +84,20 @@ func TestManyLoginsAtOnce(t *testing.T) {
 		v := loginCrew(t, "route = ^/login spnego:HTTP@localhost,keytab="+kdc.Path("http.keytab")+"\n")
 		var headers []string
 		v.storm(func() func(int) int {
-			headers = tickets(t, kdc) // each counts once
+			headers = tickets(t, kdc) // each token is valid only once
 			return func(i int) int {
 				status, _ := v.present("/login", headers[i])
 				return status
 			}
 		})
 		if got, _ := v.present("/login", headers[0]); got != http.StatusUnauthorized {
-			t.Errorf("a token that was there before is answered %d", got)
+			t.Errorf("replayed token: status %d, want 401", got)
 		}
 	})
 }
 
-// tickets are headers for atOnce logins of alice: one ticket of a real KDC, with a proof of its own for each (RFC 4121, 4.1).
+// negotiateHeaders returns concurrentLogins Authorization headers for alice. They share one ticket from a real KDC,
+// each with its own authenticator (RFC 4121, section 4.1).
 func tickets(t *testing.T, kdc *testservers.KDC) []string {
 	t.Helper()
 	kdc.Run("", "kvno", "HTTP/localhost")
@@ -107,7 +108,7 @@ func tickets(t *testing.T, kdc *testservers.KDC) []string {
 	granted, ok := cache.GetEntry(types.NewPrincipalName(nametype.KRB_NT_SRV_HST, "HTTP/localhost"))
 	var ticket messages.Ticket
 	if err := ticket.Unmarshal(granted.Ticket); !ok || err != nil {
-		t.Fatalf("there is no ticket: %v", err)
+		t.Fatalf("read service ticket: %v", err)
 	}
 	all := make([]string, atOnce)
 	for i := range all {
@@ -134,14 +135,14 @@ func tickets(t *testing.T, kdc *testservers.KDC) []string {
 	return all
 }
 
-// again is for logins that count each time.
+// reusableLogin adapts a login whose credentials can be reused to the argument of checkLoginBurst.
 func again(login func(i int) (status int)) func() func(int) int {
 	return func() func(int) int { return login }
 }
 
-// storm has atOnce clients log in, each round by a login of next. It compares what others wait meanwhile who need no login with what they wait beside as many
-// clients that need none either: on a busy machine both take longer. Who is held up by logins is so each time, and the machine is
-// not.
+// checkLoginBurst compares the latency of unauthenticated requests during a burst of logins with their latency during
+// an unauthenticated burst of the same size. Each round gets its login function from next. One good round is enough:
+// delay caused by logins appears in every round, whereas machine noise does not.
 func (v *visitor) storm(next func() (login func(i int) (status int))) {
 	v.t.Helper()
 	const rounds, most = 5, 10
@@ -150,20 +151,21 @@ func (v *visitor) storm(next func() (login func(i int) (status int))) {
 		status, _ := v.get("/free", "", "")
 		return status
 	}
-	v.crowd(free) // so that all are connected
+	v.crowd(free) // open all connections
 	for range rounds {
 		login := next()
 		without, with := v.beside(func() { v.crowd(free) }), v.beside(func() { v.crowd(login) })
-		v.t.Logf("others beside %d logins: %v; beside as many who need none: %v", atOnce, with, without)
+		v.t.Logf("latency during %d logins: %v; during as many unauthenticated requests: %v", atOnce, with, without)
 		if with.p99 <= most*without.p99 {
 			return
 		}
 	}
-	v.t.Errorf("%d times others waited more than %d times as long beside logins as beside other requests", rounds, most)
+	v.t.Errorf("in all %d rounds, p99 latency during logins was more than %d times the baseline", rounds, most)
 }
 
-// connect has v make atOnce connections and keep them. Each is new to the node when it has answered on it: more at a time than
-// the kernel's queue holds may wait for a minute.
+// throttleDials makes the client keep concurrentLogins connections but open at most 100 at a time. A dial completes
+// only after the node has served a request on the connection, because connections that overflow the listen backlog can
+// stall for a minute.
 func (v *visitor) connect() {
 	turns := make(chan struct{}, 100)
 	transport := v.http.Transport.(*http.Transport)
@@ -185,7 +187,7 @@ func (v *visitor) connect() {
 	}
 }
 
-// crowd has atOnce clients ask at once. All must be let in.
+// burst sends concurrentLogins requests at once and expects status 200 for each.
 func (v *visitor) crowd(ask func(i int) (status int)) {
 	v.t.Helper()
 	var answers [600]atomic.Int64
@@ -196,12 +198,12 @@ func (v *visitor) crowd(ask func(i int) (status int)) {
 	clients.Wait()
 	for status := range answers {
 		if n := answers[status].Load(); n > 0 && status != http.StatusOK {
-			v.t.Errorf("%d requests are answered %d", n, status)
+			v.t.Errorf("%d requests returned status %d", n, status)
 		}
 	}
 }
 
-// waits are how long requests took.
+// latencySummary holds the count, median and 99th percentile of request latencies.
 type waits struct {
 	n           int
 	median, p99 time.Duration
@@ -209,31 +211,31 @@ type waits struct {
 
 func (w waits) String() string { return fmt.Sprintf("%d, median %v, p99 %v", w.n, w.median, w.p99) }
 
-// beside has a process of its own ask for /free, one request after the other, until do has ended: all must be answered.
+// measureLatencyDuring requests /free sequentially from a curl process while do runs. Every request must succeed.
 func (v *visitor) beside(do func()) waits {
 	v.t.Helper()
 	cmd := exec.Command(testenv.Program(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
 	var out bytes.Buffer
-	cmd.Stderr = &out // which curl does not hold back
+	cmd.Stderr = &out // curl does not buffer stderr
 	if err := cmd.Start(); err != nil {
 		v.t.Fatal(err)
 	}
 	do()
-	cmd.Process.Signal(os.Interrupt) // it may have ended
-	cmd.Wait()                       // by the signal
+	cmd.Process.Signal(os.Interrupt) // it may already have exited
+	cmd.Wait()                       // the signal error is expected
 	var all []time.Duration
 	for line := range strings.Lines(out.String()) {
 		var status int
 		var seconds float64
 		if _, err := fmt.Sscanf(line, "%d %g\n", &status, &seconds); err != nil {
-			continue // the last one may be half a line
+			continue // the last line may be incomplete
 		}
 		if all = append(all, time.Duration(seconds*float64(time.Second))); status != http.StatusOK {
-			v.t.Errorf("a request that needs no login is answered %d", status)
+			v.t.Errorf("unauthenticated request: status %d", status)
 		}
 	}
 	if len(all) == 0 {
-		v.t.Fatal("no request that needs no login is answered")
+		v.t.Fatal("no unauthenticated request completed")
 	}
 	slices.Sort(all)
 	return waits{len(all), all[len(all)/2], all[len(all)*99/100]}

@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// TestLoginServersComeAndGo: the log and cohort status tell of a server that goes down, and of its return, once each and not with
-// every login.
+// TestAuthServerOutageIsReportedOnce checks that the log and the status report an authentication server's outage and
+// recovery once each, not once per login.
 func TestLoginServersComeAndGo(t *testing.T) {
 	for name, tt := range map[string]struct {
 		program, action string
@@ -39,35 +39,35 @@ func TestLoginServersComeAndGo(t *testing.T) {
 				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
-			until(t, "a login comes in", func() bool { return login() == http.StatusOK })
+			until(t, "a login succeeds", func() bool { return login() == http.StatusOK })
 			told := func(what string) int { return strings.Count(v.node.log.String(), what) }
 			known := func() api.AuthServer {
 				t.Helper()
 				s, err := v.node.status()
 				if err != nil || len(s.Auth) != 1 || len(s.Auth[0].Servers) != 1 {
-					t.Fatalf("the status has no server: %+v, %v", s.Auth, err)
+					t.Fatalf("status does not list one auth server: %+v, %v", s.Auth, err)
 				}
 				return s.Auth[0].Servers[0]
 			}
-			was := told("a login server is down") // it may have been late
+			was := told("a login server is down") // the server may have been slow to start
 
 			server.Kill()
 			for range 20 {
 				if got := login(); got != http.StatusServiceUnavailable {
-					t.Errorf("without a server a login is answered %d", got)
+					t.Errorf("login with the server down: status %d, want 503", got)
 				}
 			}
 			if s := known(); s.Down == "" || s.Since.IsZero() {
-				t.Errorf("the status has %+v of a server that is gone", s)
+				t.Errorf("status of a stopped server = %+v", s)
 			}
 			testservers.Run(t, again, nil)
-			until(t, "a login comes in again", func() bool { return login() == http.StatusOK })
+			until(t, "a login succeeds again", func() bool { return login() == http.StatusOK })
 			if s := known(); s.Down != "" || s.Since.IsZero() {
-				t.Errorf("the status has %+v of a server that is back", s)
+				t.Errorf("status of a recovered server = %+v", s)
 			}
-			until(t, "the log tells of it", func() bool { return told("a login server is back") > was })
+			until(t, "the recovery is logged", func() bool { return told("a login server is back") > was })
 			if down, back := told("a login server is down")-was, told("a login server is back")-was; down != 1 || back != 1 {
-				t.Errorf("the log tells %d times that the server is down, and %d times that it is back", down, back)
+				t.Errorf("logged %d outages and %d recoveries, want one of each", down, back)
 			}
 		})
 	}

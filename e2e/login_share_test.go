@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// serve starts a server of another maker, and ends it with the test.
+// startAuthServer starts a third-party server for the duration of the test and returns its address.
 func serve(t *testing.T, program string, prepare func(dir, addr string) (*exec.Cmd, error)) (addr string) {
 	t.Helper()
 	testenv.Program(t, program)
@@ -29,8 +29,8 @@ func serve(t *testing.T, program string, prepare func(dir, addr string) (*exec.C
 	return addr
 }
 
-// TestExamplesOfLogins: a share behind each of the four ways to log in, as uWSGI 1.9.9 announced them, but for names and secrets. Who
-// has the right password, or a ticket, reads and writes; nobody else does anything.
+// TestAuthExamplesProtectShare protects a WebDAV share with each of the four authentication methods, configured as in
+// the uWSGI 1.9.9 release notes except for names and secrets. Only a client with a valid password or ticket has access.
 func TestExamplesOfLogins(t *testing.T) {
 	kdc := testservers.StartKDC(t, "aes256-cts-hmac-sha1-96")
 	for name, action := range map[string]string{
@@ -50,28 +50,29 @@ func TestExamplesOfLogins(t *testing.T) {
 				t.Fatal(err)
 			}
 			ask := asker(t, name, kdc, "http://localhost:"+port)
-			until(t, "a login comes in", func() bool { return ask("good", "PROPFIND", "/", "") == http.StatusMultiStatus })
-			for _, who := range []string{"nobody", "bad"} {
+			until(t, "a login succeeds", func() bool { return ask("good", "PROPFIND", "/", "") == http.StatusMultiStatus })
+			for _, who := range []string{"none", "bad"} {
 				for _, method := range []string{"PROPFIND", "GET", "PUT", "MKCOL", "DELETE", "OPTIONS"} {
 					if got := ask(who, method, "/a", "x"); got != http.StatusUnauthorized {
-						t.Errorf("%s by %s is answered %d, want 401", method, who, got)
+						t.Errorf("%s with credentials %s: status %d, want 401", method, who, got)
 					}
 				}
 			}
 			if got := ask("good", "PUT", "/card.vcf", "BEGIN:VCARD"); got != http.StatusCreated {
-				t.Errorf("PUT is answered %d", got)
+				t.Errorf("PUT: status %d, want 201", got)
 			}
 			if got := ask("good", "GET", "/card.vcf", ""); got != http.StatusOK {
-				t.Errorf("GET is answered %d", got)
+				t.Errorf("GET: status %d, want 200", got)
 			}
 			if text, err := os.ReadFile(filepath.Join(dir, "card.vcf")); err != nil || string(text) != "BEGIN:VCARD" {
-				t.Errorf("the share holds %q, %v", text, err)
+				t.Errorf("stored file = %q, %v", text, err)
 			}
 		})
 	}
 }
 
-// asker gives the status of what curl asks, as who can log in, as who cannot, or as nobody.
+// curlRequester returns a function that sends a request with curl and returns its status. The first argument of that
+// function selects the credentials: "good", "bad" or "none".
 func asker(t *testing.T, back string, kdc *testservers.KDC, url string) func(who, method, path, body string) int {
 	testenv.Program(t, "curl")
 	return func(who, method, path, body string) (status int) {

@@ -18,12 +18,12 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// visitor asks one node over connections that are kept.
+// loginClient sends HTTP requests to one node over keep-alive connections.
 type visitor struct {
 	t    *testing.T
 	addr string
 	http http.Client
-	node *proc // of loginCrew
+	node *proc // set by startLoginNode
 }
 
 func newVisitor(t *testing.T, addr string) *visitor {
@@ -32,7 +32,8 @@ func newVisitor(t *testing.T, addr string) *visitor {
 	return &visitor{t: t, addr: addr, http: http.Client{Transport: transport, Timeout: time.Minute}}
 }
 
-// get is the status of an answer, and how long it took; 0 if there was none.
+// get sends a GET request, with Basic authentication if user is set. It returns the status, or 0 on failure, and the
+// latency.
 func (v *visitor) get(path, user, password string) (status int, took time.Duration) {
 	header := ""
 	if user != "" {
@@ -41,7 +42,7 @@ func (v *visitor) get(path, user, password string) (status int, took time.Durati
 	return v.present(path, header)
 }
 
-// present is get with an Authorization header.
+// getWithAuthorization is like get but takes the value of the Authorization header.
 func (v *visitor) present(path, header string) (status int, took time.Duration) {
 	req, err := http.NewRequest(http.MethodGet, "http://"+v.addr+path, nil)
 	if err != nil {
@@ -61,14 +62,14 @@ func (v *visitor) present(path, header string) (status int, took time.Duration) 
 	return resp.StatusCode, time.Since(began)
 }
 
-// p99 is how long the slowest but a few of n answers took, one after the other.
+// p99 sends n sequential requests and returns their 99th percentile latency.
 func (v *visitor) p99(n int, path, user, password string) time.Duration {
 	v.t.Helper()
 	var all []time.Duration
 	for range n {
 		status, took := v.get(path, user, password)
 		if status != http.StatusOK {
-			v.t.Errorf("%s is answered %d", path, status)
+			v.t.Errorf("GET %s: status %d, want 200", path, status)
 		}
 		all = append(all, took)
 	}
@@ -76,7 +77,7 @@ func (v *visitor) p99(n int, path, user, password string) time.Duration {
 	return all[n*99/100]
 }
 
-// loginCrew is one node with these rules.
+// startLoginNode starts one node with the given routing rules and returns a client for it.
 func loginCrew(t *testing.T, rules string) *visitor {
 	c := newCrew(t, 1, "[cohort]\ndisable-logging = true\n"+rules+"route-run = return:200\n", nil)
 	c.startAll()
@@ -86,8 +87,8 @@ func loginCrew(t *testing.T, rules string) *visitor {
 	return v
 }
 
-// TestSlowLoginsHoldUpNobody: hundreds of logins wait for a server that says nothing, and other requests do not notice. uWSGI's
-// waited for as long as the logins did.
+// TestSlowLoginsDoNotBlockOtherRequests checks that hundreds of logins waiting for an unresponsive RADIUS server do not
+// delay other requests. In uWSGI, other requests waited as long as the logins.
 func TestSlowLoginsHoldUpNobody(t *testing.T) {
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -110,7 +111,7 @@ func TestSlowLoginsHoldUpNobody(t *testing.T) {
 		})
 	}
 	packet := make([]byte, 4096)
-	for range n { // each login has asked the server
+	for range n { // wait until every login has reached the server
 		if _, _, err := silent.ReadFrom(packet); err != nil {
 			t.Fatal(err)
 		}
@@ -119,19 +120,19 @@ func TestSlowLoginsHoldUpNobody(t *testing.T) {
 	waiting := pending.Load()
 	t.Logf("p99 %v, and %v while %d logins waited", before, during, waiting)
 	if waiting < n/2 {
-		t.Errorf("%d logins wait: there is nothing to see", waiting)
+		t.Errorf("only %d logins were pending, too few for the test", waiting)
 	}
 	if during > timeout/10 {
-		t.Errorf("other requests take up to %v while logins wait", during)
+		t.Errorf("p99 of other requests = %v while logins are pending", during)
 	}
 	logins.Wait()
 	if unavailable.Load() != n {
-		t.Errorf("%d of %d logins were answered 503", unavailable.Load(), n)
+		t.Errorf("%d of %d logins returned 503, want all", unavailable.Load(), n)
 	}
 }
 
-// TestGuessesHoldUpNobody: somebody guesses passwords as fast as they are answered. Who is known comes in at once, since the
-// hashes of guesses are computed one on each core, and so does who needs no password.
+// TestPasswordGuessingDoesNotBlockOtherRequests checks that cached logins and unauthenticated requests stay fast during
+// a brute-force attack, because at most one password hash per core is computed at a time.
 func TestGuessesHoldUpNobody(t *testing.T) {
 	hash, err := bcrypt.GenerateFromPassword([]byte("wonderland"), 10)
 	if err != nil {
@@ -144,7 +145,7 @@ func TestGuessesHoldUpNobody(t *testing.T) {
 	write(t, file, "alice:"+string(hash)+"\n")
 	v := loginCrew(t, "route = ^/login basicauth:R,"+file+";throttle=off\n")
 	if status, _ := v.get("/login", "alice", "wonderland"); status != http.StatusOK {
-		t.Fatalf("a good login is answered %d", status)
+		t.Fatalf("valid login: status %d, want 200", status)
 	}
 	const guessers = 64
 	var guessing sync.WaitGroup
@@ -161,15 +162,15 @@ func TestGuessesHoldUpNobody(t *testing.T) {
 			}
 		})
 	}
-	until(t, "guesses are answered", func() bool { return guesses.Load() > 10 })
+	until(t, "the node responds to guesses", func() bool { return guesses.Load() > 10 })
 	known, free := v.p99(200, "/login", "alice", "wonderland"), v.p99(200, "/free", "", "")
 	stop.Store(true)
 	guessing.Wait()
-	t.Logf("a hash takes %v; while %d guesses were answered p99 of who is known %v, of other requests %v", one, guesses.Load(), known, free)
+	t.Logf("one hash takes %v; during %d guesses, p99 was %v for cached logins and %v for other requests", one, guesses.Load(), known, free)
 	if most := one * guessers / 4; known > most || free > most {
-		t.Errorf("who is known waits up to %v, others %v; %d hashes in a queue take %v", known, free, guessers, one*guessers)
+		t.Errorf("p99 = %v for cached logins and %v for other requests; %d queued hashes take %v", known, free, guessers, one*guessers)
 	}
 	if in.Load() > 0 {
-		t.Errorf("%d guesses got in", in.Load())
+		t.Errorf("%d wrong passwords were accepted", in.Load())
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// loggers are the options of request logs as people collect them: lines in JSON, routes that look ahead, several loggers.
-// uWSGI finds those with names only among the loggers of its own lines.
+// requestLogConfig is a typical request log setup: JSON lines, log routes with lookahead, and several loggers. Named
+// loggers use the logger option, because uWSGI looks up names only among those.
 const loggers = `[uwsgi]
 plugin = logfile,cgi
 http-socket-modifier1 = 9
@@ -34,14 +34,14 @@ log-req-encoder = prefix:ones ***
 log-req-encoder = format:ones <${msg}> ${msgnl}
 `
 
-// The same options give the same lines as with uWSGI.
+// TestRequestLogsMatchUWSGI checks that the same options produce the same request log lines as in uWSGI.
 func TestRequestLogsAsUWSGI(t *testing.T) {
 	t.Parallel()
 	program := testenv.Program(t, "uwsgi")
 	dir, web := t.TempDir(), testenv.Addr(t)
 	c := newCrew(t, 1, loggers, nil)
 	write(t, filepath.Join(dir, "uwsgi.ini"), loggers)
-	for _, dir := range []string{dir, c.dir} { // uWSGI logs no request that a rule has answered
+	for _, dir := range []string{dir, c.dir} { // use CGI, because uWSGI does not log requests that a routing rule handles
 		if err := os.WriteFile(filepath.Join(dir, "hello.sh"), []byte("#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\nhello'\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -57,13 +57,13 @@ func TestRequestLogsAsUWSGI(t *testing.T) {
 	c.startAll()
 	now := regexp.MustCompile(`\d{10,}|\d{4}-\d\d-\d\d`)
 	lines := func(dir, name string) string {
-		text, _ := os.ReadFile(filepath.Join(dir, name)) // not there yet
+		text, _ := os.ReadFile(filepath.Join(dir, name)) // the file may not exist yet
 		all := strings.SplitAfter(now.ReplaceAllString(string(text), "NOW"), "\n")
-		slices.Sort(all) // a line may be written after that of the next request
+		slices.Sort(all) // lines may be written out of request order
 		return strings.Join(all, "")
 	}
 	for _, addr := range []string{web, c.nodes[0].http} {
-		waitFor(t, log, addr+" answers", func() bool {
+		waitFor(t, log, addr+" responds", func() bool {
 			res, err := http.Get("http://" + addr + "/first")
 			if err == nil {
 				res.Body.Close()
@@ -84,10 +84,10 @@ func TestRequestLogsAsUWSGI(t *testing.T) {
 		var theirs, ours string
 		t.Cleanup(func() {
 			if t.Failed() {
-				t.Logf("%s of uWSGI:\n%s\nours:\n%s", name, theirs, ours)
+				t.Logf("%s from uWSGI:\n%s\nfrom cohort:\n%s", name, theirs, ours)
 			}
 		})
-		waitFor(t, log, fmt.Sprintf("%s is the same, with %d lines", name, want), func() bool {
+		waitFor(t, log, fmt.Sprintf("%s matches and has %d lines", name, want), func() bool {
 			theirs, ours = lines(dir, name), lines(c.dir, name)
 			return theirs == ours && strings.Count(theirs, "\n") == want
 		})

@@ -17,8 +17,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// legionCrew runs the shipped legion example on three nodes of valor 30, 20 and 10. All three would start
-// their memcacheds on the same ports and pidfile, so a second copy could not even come up unnoticed.
+// startLegionExample runs examples/legion.ini on three nodes with valor 30, 20 and 10. All nodes use the same memcached
+// ports and pidfile, so a second copy could not start unnoticed.
 func legionCrew(t *testing.T) *crew {
 	testenv.Program(t, "memcached")
 	dir := t.TempDir()
@@ -33,7 +33,7 @@ func legionCrew(t *testing.T) *crew {
 	return c
 }
 
-// settled waits until lord runs both daemons and nobody else runs any.
+// awaitMemcachedsOn waits until both memcached daemons run on lord and none on another node.
 func (c *crew) settled(lord *proc) {
 	c.t.Helper()
 	until(c.t, "two memcacheds on "+lord.name+" and none elsewhere", func() bool {
@@ -48,26 +48,26 @@ func (c *crew) memcacheds() []marked {
 	})
 }
 
-// TestLegionExample: two memcacheds on the lord and none elsewhere; the lord is killed, stopped and
-// drained, and each time they run on the next node, one copy each, with no orphan.
+// TestLegionExampleMovesDaemonsWithLord kills, stops and drains the lord in turn. Each time, both memcached daemons
+// must move to the next node, with one copy each and no orphans.
 func TestLegionExample(t *testing.T) {
 	c := legionCrew(t)
 	stop := c.watchSpans()
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	c.waitLord()
-	until(t, "the strongest rules", func() bool { return c.lord() == n1 })
+	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == n1 })
 	c.settled(n1)
 	first := c.epoch(n1)
 
 	n1.kill()
 	c.settled(n2)
 	if now := c.epoch(n2); now <= first {
-		t.Errorf("epoch %d after the lord's death, want more than %d", now, first)
+		t.Errorf("epoch %d after the lord was killed, want more than %d", now, first)
 	}
 
 	n1.start()
 	c.ready()
-	until(t, "the strongest rules again", func() bool { return c.lord() == n1 })
+	until(t, "the node with the highest valor is lord again", func() bool { return c.lord() == n1 })
 	c.settled(n1)
 
 	n1.stop()
@@ -77,20 +77,20 @@ func TestLegionExample(t *testing.T) {
 	c.settled(n2)
 
 	if out, code := c.cohort("drain", "--data", n2.data); code != 0 {
-		t.Errorf("drain ended with %d: %s", code, out)
+		t.Errorf("drain exited with %d: %s", code, out)
 	}
-	until(t, "the drained lord's successor", func() bool { return c.lord() == n3 })
+	until(t, "n3 replaces the drained lord", func() bool { return c.lord() == n3 })
 	c.settled(n3)
 
 	if out, code := c.cohort("drain", "--off", "--data", n2.data); code != 0 {
-		t.Errorf("drain --off ended with %d: %s", code, out)
+		t.Errorf("drain --off exited with %d: %s", code, out)
 	}
-	until(t, "the stronger rules again", func() bool { return c.lord() == n2 })
+	until(t, "n2 is lord again", func() bool { return c.lord() == n2 })
 	c.settled(n2)
 	if out, code := c.cohort("step-down", "legion1", "--data", n2.data); code != 0 {
-		t.Errorf("step-down ended with %d: %s", code, out)
+		t.Errorf("step-down exited with %d: %s", code, out)
 	}
-	until(t, "the next best rules", func() bool { return c.lord() == n3 })
+	until(t, "n3 is lord after the step-down", func() bool { return c.lord() == n3 })
 	stop()
 	for _, p := range []*proc{n2, n3} {
 		p.stop()
@@ -109,9 +109,9 @@ func (c *crew) epoch(p *proc) uint64 {
 	return s.Legions[0].Epoch
 }
 
-// TestFailover measures kill -9 of the lord's process until its daemons run elsewhere, with the leader of
-// the control group elsewhere and on the lord itself. Two seconds is the bound; the times are for
-// docs/failover.md.
+// TestFailoverTimeAfterKill measures the time from kill -9 of the lord until its daemons run on another node, with the
+// raft leader of the control group on the lord and elsewhere. The limit is two seconds. docs/failover.md quotes the
+// results.
 func TestFailover(t *testing.T) {
 	c := legionCrew(t)
 	stop := c.watchSpans()
@@ -125,7 +125,7 @@ func TestFailover(t *testing.T) {
 		for range rounds {
 			lord := c.nodes[0]
 			c.ready()
-			until(t, "the strongest rules", func() bool { return c.lord() == lord })
+			until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 			c.settled(lord)
 			c.placeLeader(lord, onLord)
 			lord.kill()
@@ -148,8 +148,8 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// placeLeader sees to it that the control group's leader is on the lord, or is not. A node moves that
-// leadership off itself by and by when it is lord, so to have it there one kills whoever else has it.
+// placeLeader waits until the raft leader of the control group is on the lord, or is not. A lord eventually transfers
+// that leadership away, so to move it there placeLeader restarts whichever other node leads.
 func (c *crew) placeLeader(lord *proc, on bool) {
 	c.t.Helper()
 	until(c.t, fmt.Sprintf("the control leader on the lord: %t", on), func() bool {
@@ -167,28 +167,28 @@ func (c *crew) placeLeader(lord *proc, on bool) {
 	})
 }
 
-// TestStoppedLord: a lord that stands still loses its daemons before another gets them, and its lordship
-// for good.
+// TestPausedLordLosesDaemonsBeforeFailover checks that the daemons of a lord stopped by SIGSTOP exit before another
+// node starts them, and that the old epoch never resumes.
 func TestStoppedLord(t *testing.T) {
 	c := legionCrew(t)
 	stop := c.watchSpans()
 	n1, n2 := c.nodes[0], c.nodes[1]
-	until(t, "the strongest rules", func() bool { return c.lord() == n1 })
+	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == n1 })
 	c.settled(n1)
 	n1.signal(syscall.SIGSTOP)
-	until(t, "the next rules", func() bool {
+	until(t, "n2 is lord", func() bool {
 		s, err := n2.status()
 		return err == nil && s.Legions[0].IsLord
 	})
 	c.settled(n2)
 	n1.signal(syscall.SIGCONT)
-	until(t, "the strongest rules again", func() bool { return c.lord() == n1 })
+	until(t, "the node with the highest valor is lord again", func() bool { return c.lord() == n1 })
 	c.settled(n1)
 	stop()
 }
 
-// TestWrongLegionSecret: a node that has the cluster's secret but not the legion's never becomes lord, and
-// its vote does not count.
+// TestWrongLegionSecretExcludesNode checks that a node with the right cluster secret but the wrong legion secret never
+// becomes lord, and that its vote does not count.
 func TestWrongLegionSecret(t *testing.T) {
 	c := newCrew(t, 3, "[cohort]\n", func(i int) []string {
 		secret := "right"
@@ -199,12 +199,12 @@ func TestWrongLegionSecret(t *testing.T) {
 	})
 	c.startAll()
 	c.ready()
-	until(t, "the strongest with the right secret rules", func() bool { return c.lord() == c.nodes[1] })
+	until(t, "the best node with the right secret is lord", func() bool { return c.lord() == c.nodes[1] })
 	until(t, "the lord counts 2 votes of 2 members", func() bool {
 		s, err := c.nodes[1].status()
 		return err == nil && s.Legions[0].Votes == 2 && len(s.Legions[0].Members) == 2
 	})
-	// With only one of the two right ones left the quorum of 2 is not met, whatever the third one says.
+	// With one valid member left, the quorum of 2 cannot be met regardless of the third node's vote.
 	c.nodes[1].kill()
 	n3, n1 := c.nodes[2], c.nodes[0]
 	began := time.Now()
@@ -218,8 +218,8 @@ func TestWrongLegionSecret(t *testing.T) {
 	})
 }
 
-// TestRestart stops all nodes and starts them on other ports: identities, counters and growing epochs are
-// kept. Then one loses its data: it comes back as somebody new, and nothing acknowledged is lost.
+// TestClusterRestartKeepsState restarts all nodes on new ports and checks that identities and counters persist and that
+// epochs increase. It then wipes one node, which must rejoin with a new identity without losing acknowledged writes.
 func TestRestart(t *testing.T) {
 	c := newCrew(t, 3, "[cohort]\ncache2 = name=c,items=100\n", func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
@@ -251,7 +251,7 @@ func TestRestart(t *testing.T) {
 	c.ready()
 	for _, p := range c.nodes {
 		if s, err := p.status(); err != nil || s.ID != ids[p.name] || s.Boot != 2 {
-			t.Errorf("%s is %s in boot %d (%v), want %s in boot 2", p.name, s.ID, s.Boot, err, ids[p.name])
+			t.Errorf("%s has ID %s and incarnation %d (%v), want %s and incarnation 2", p.name, s.ID, s.Boot, err, ids[p.name])
 		}
 	}
 	c.wantVisits(30)
@@ -266,7 +266,7 @@ func TestRestart(t *testing.T) {
 	}
 	lost.start()
 	c.ready()
-	until(t, "the new identity votes and the old one is gone", func() bool {
+	until(t, "the new identity replaces the old one as a voter", func() bool {
 		s, err := c.nodes[0].status()
 		if err != nil {
 			return false
@@ -282,7 +282,7 @@ func TestRestart(t *testing.T) {
 		t.Errorf("%s came back as %s (%v), want a new identity", lost.name, s.ID, err)
 	}
 	c.wantVisits(30)
-	// The new voter carries weight: with another one gone the two go on.
+	// The new voter counts toward the quorum: writes succeed with another node down.
 	c.nodes[0].kill()
 	if _, err := lost.cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
 		t.Errorf("a write with the new voter and one other: %v", err)
@@ -299,8 +299,8 @@ func (c *crew) wantVisits(n int64) {
 	}
 }
 
-// TestMinority: the side without a majority has no lord and takes no write, and says so within its
-// deadline, with the exit code a script can act on.
+// TestMinorityHasNoLordAndRejectsWrites checks that a node without a quorum is not lord, and fails writes within its
+// deadline with exit code 4.
 func TestMinority(t *testing.T) {
 	c := newCrew(t, 3, "[cohort]\ncache2 = name=c,items=100\nroute-run = cacheinc:key=n\nroute-run = return:200\n", func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
@@ -311,7 +311,7 @@ func TestMinority(t *testing.T) {
 	left := c.nodes[0]
 	c.nodes[1].kill()
 	c.nodes[2].kill()
-	until(t, "the last node is no lord", func() bool {
+	until(t, "the remaining node is not lord", func() bool {
 		s, err := left.status()
 		return err == nil && !s.Legions[0].IsLord && s.Legions[0].ValidFor == 0
 	})
@@ -322,12 +322,12 @@ func TestMinority(t *testing.T) {
 	}
 	ended := heartbeat.Now()
 	if took, most := ended-began, (bound{5500 * time.Millisecond, 1500 * time.Millisecond}).during(began, ended); took > most {
-		t.Errorf("the answer took %s, want at most %s", took, most)
+		t.Errorf("the command took %s, want at most %s", took, most)
 	}
 	if _, code := c.cohort("status", "--data", left.data); code != 4 {
 		t.Errorf("cohort status without a quorum = %d, want 4", code)
 	}
 	if got := get(left.http); got != 503 {
-		t.Errorf("a request that counts answered %d without a quorum, want 503", got)
+		t.Errorf("request that increments a counter without a quorum: status %d, want 503", got)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// TestNoise loads every core and the disk of the nodes' data, and nothing may come of it: the lord rules on, with
-// the epoch it had. Ten minutes in `make e2e`, a taste of it otherwise.
+// TestLordSurvivesCPUAndDiskLoad saturates every core and the data disk, and checks that the lord keeps its epoch. It
+// runs for ten minutes with the long tag and for 20 seconds otherwise.
 func TestNoise(t *testing.T) {
 	during := 20 * time.Second
 	if long {
@@ -23,13 +23,13 @@ func TestNoise(t *testing.T) {
 	}
 	c := newCrew(t, 3, "[cohort]\nlegion = noise 10 bf-cbc:abc\nlegion-attach-daemon = noise sleep 3600\n", nil)
 	for _, p := range c.nodes {
-		p.data = filepath.Join(c.dir, p.name) // on the disk, which is a part of the noise
+		p.data = filepath.Join(c.dir, p.name) // use the disk that is under load
 	}
 	c.startAll()
 	c.ready()
 	lord := c.waitLord()
 	before := c.reign(lord)
-	time.Sleep(3 * time.Second) // what a new cluster still has to settle
+	time.Sleep(3 * time.Second) // let the new cluster stabilize
 	for range runtime.NumCPU() {
 		noise(t, "while :; do :; done")
 	}
@@ -38,20 +38,21 @@ func TestNoise(t *testing.T) {
 	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		began := heartbeat.Now()
 		now := c.reign(lord)
-		if stall := stalledLord(looked, heartbeat.Now()); now != before && stall > 500*time.Millisecond { // that is not our noise
-			t.Logf("%+v followed %+v while the machine stood still for %v", now, before, stall)
+		if stall := stalledLord(looked, heartbeat.Now()); now != before && stall > 500*time.Millisecond { // a stall this long is not caused by the test's load
+			t.Logf("%+v replaced %+v during a machine stall of %v", now, before, stall)
 			lord = c.waitLord()
 			before = c.reign(lord)
 		} else if now != before {
-			t.Fatalf("after %v of noise: %+v, want %+v as before", during-time.Until(end), now, before)
+			t.Fatalf("after %v of load: %+v, want %+v as before", during-time.Until(end), now, before)
 		}
 		looked = heartbeat.Now()
 		slowest = max(slowest, looked-began)
 	}
-	t.Logf("%v of noise on %d cores and the disk: no lordship lost; slowest answer to status %v", during, runtime.NumCPU(), slowest.Round(time.Millisecond))
+	t.Logf("%v of load on %d cores and the disk: lease never lost; slowest status request %v", during, runtime.NumCPU(), slowest.Round(time.Millisecond))
 }
 
-// reign is what must not change: who rules, in which epoch, and how often lordship was lost on this node.
+// lordState is the part of a node's status that load must not change: whether it is lord, its epoch, and how often it
+// lost the lease.
 type reign struct {
 	lord  bool
 	epoch uint64
@@ -61,7 +62,7 @@ type reign struct {
 func (c *crew) reign(p *proc) reign {
 	c.t.Helper()
 	var s api.Status
-	until(c.t, p.name+" tells its status", func() (ok bool) {
+	until(c.t, p.name+" returns its status", func() (ok bool) {
 		var err error
 		s, err = p.status()
 		return err == nil
@@ -75,7 +76,7 @@ func (c *crew) reign(p *proc) reign {
 	return r
 }
 
-// noise runs a shell command until the test is over.
+// runBackgroundLoad runs a shell command until the test finishes.
 func noise(t *testing.T, command string) {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// The pages name tests as their proof, so each of these has to be there.
+// TestDocsNameExistingTests checks that every test name cited in a Markdown file exists.
 func TestPagesNameTestsThatExist(t *testing.T) {
 	there := map[string]bool{}
 	walk(t, "_test.go", func(text string) {
@@ -22,16 +22,16 @@ func TestPagesNameTestsThatExist(t *testing.T) {
 		for _, name := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(text, -1) {
 			named++
 			if !there[name] {
-				t.Errorf("a page names %s, which is not there", name)
+				t.Errorf("the documentation names %s, which does not exist", name)
 			}
 		}
 	})
 	if named < 50 {
-		t.Errorf("the pages name %d tests: they were not found", named)
+		t.Errorf("found only %d test names in the documentation, want at least 50", named)
 	}
 }
 
-// walk calls do with the text of each file of the tree whose name ends so.
+// forEachFile calls do with the contents of each file in the repository whose name has the given suffix.
 func walk(t *testing.T, ending string, do func(text string)) {
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ending) {
@@ -46,7 +46,8 @@ func walk(t *testing.T, ending string, do func(text string)) {
 	}
 }
 
-// Each line of the release 1.9.9 has a test that shows what became of it, or is open and says so.
+// TestParityTableCoversReleaseNotes checks that docs/parity.md has a row for each item of the uWSGI 1.9.9 release
+// notes, and that each row names a test or is marked open.
 func TestEachLineOfTheReleaseIsShown(t *testing.T) {
 	page, err := os.ReadFile("../docs/parity.md")
 	if err != nil {
@@ -62,10 +63,10 @@ func TestEachLineOfTheReleaseIsShown(t *testing.T) {
 		}
 		rows++
 		if !strings.Contains(cells[2], "Test") && !strings.HasPrefix(cells[1], "open") {
-			t.Errorf("nothing shows this, and it does not say that it is open: %s", line)
+			t.Errorf("row names no test and is not marked open: %s", line)
 		}
 	}
-	if want := 30; rows != want { // one change, nine mended bugs, twenty new things
-		t.Errorf("the table has %d rows, and the release %d lines", rows, want)
+	if want := 30; rows != want { // one change, nine bug fixes and twenty features
+		t.Errorf("the table has %d rows, want %d, one per release note", rows, want)
 	}
 }

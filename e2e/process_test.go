@@ -25,7 +25,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// binary is cohort as it is shipped, and beatd what the tests have it run; both are built once for all tests.
+// binary and beatd are the paths of the cohort binary and the heartbeat daemon. TestMain builds both.
 var binary, beatd string
 
 func TestMain(m *testing.M) {
@@ -45,31 +45,31 @@ func TestMain(m *testing.M) {
 		}
 		flag.Parse()
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
-			_ = f.Value.Set("4") // crews mostly wait for leases to end, whatever the number of cores
+			_ = f.Value.Set("4") // the tests mostly wait for leases to expire, so the core count is irrelevant
 		}
 		return m.Run()
 	}())
 }
 
-// proc is one node as a real process.
+// nodeProcess is one cohort node that runs as a real process.
 type proc struct {
-	name, data, gossip, http string       // http may be empty: it serves none
-	args                     []string     // options after the file
-	under                    []string     // a command that runs the node, if it is not run directly
-	port                     netNamespace // nil: on the machine's own network
-	group                    string       // directory of a cgroup it is put into; empty: none
-	binary                   string       // of this node, if it is another one
+	name, data, gossip, http string       // an empty http means no HTTP listener
+	args                     []string     // options after the configuration file
+	under                    []string     // optional wrapper command, such as unshare
+	port                     netNamespace // nil means the host network
+	group                    string       // cgroup directory to run in; empty means none
+	binary                   string       // overrides the default binary
 	crew                     *crew
 	cmd                      *exec.Cmd
-	done                     chan struct{} // closed when the process is gone
+	done                     chan struct{} // closed when the process has exited
 	log                      *logBuffer
 }
 
 // netNamespace runs a function inside a network namespace.
 type netNamespace interface{ inside(func() error) error }
 
-// crew is a few nodes that form one cluster, with the mark by which all processes they ever started are
-// found again.
+// testCluster is a cluster of real node processes. An environment tag identifies every process that they start,
+// directly or indirectly.
 type crew struct {
 	t     *testing.T
 	dir   string
@@ -78,7 +78,8 @@ type crew struct {
 	nodes []*proc
 }
 
-// newCrew writes the ini and prepares n nodes; nothing runs yet. extra gives further options for node i.
+// newTestCluster writes the configuration and prepares n nodes without starting them. If extra is not nil, it returns
+// additional options for node i.
 func newCrew(t *testing.T, n int, ini string, extra func(i int) []string) *crew {
 	t.Helper()
 	testenv.DependOnSources(t)
@@ -124,7 +125,7 @@ func (c *crew) startAll() {
 	}
 }
 
-// start runs the node; its addresses are as its fields say at this moment.
+// start starts the node with the current values of its address fields.
 func (p *proc) start() {
 	p.crew.t.Helper()
 	var join []string
@@ -146,7 +147,7 @@ func (p *proc) start() {
 		p.log = &logBuffer{}
 	}
 	cmd.Stdout, cmd.Stderr = p.log, p.log
-	cmd.WaitDelay = time.Second // a daemon that outlived the node would hold the pipe
+	cmd.WaitDelay = time.Second // a daemon that outlives the node would keep the pipe open
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	start := cmd.Start
 	if p.port != nil {
@@ -164,7 +165,7 @@ func (p *proc) start() {
 	p.cmd, p.done = cmd, done
 	go func() {
 		defer close(done)
-		_ = cmd.Wait() // how it ended is checked where it matters
+		_ = cmd.Wait() // callers check ProcessState
 	}()
 }
 
@@ -175,14 +176,14 @@ func (p *proc) signal(sig syscall.Signal) {
 	}
 }
 
-// kill is kill -9 of the node's process alone: its guardians and daemons are left to see for themselves.
+// kill sends SIGKILL to the node process only, not to its guardians and daemons, and waits for it to exit.
 func (p *proc) kill() {
 	p.crew.t.Helper()
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
-// stop is a clean stop, which must end within 30 s.
+// stop sends SIGTERM and expects exit code 0 within 30 s.
 func (p *proc) stop() {
 	p.crew.t.Helper()
 	p.signal(syscall.SIGTERM)
@@ -192,7 +193,7 @@ func (p *proc) stop() {
 		p.crew.t.Fatalf("%s did not stop within 30 s of SIGTERM", p.name)
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-		p.crew.t.Errorf("%s ended with %d after SIGTERM, want 0", p.name, code)
+		p.crew.t.Errorf("%s exited with %d after SIGTERM, want 0", p.name, code)
 	}
 }
 
@@ -220,7 +221,7 @@ func (p *proc) cache(r api.CacheRequest) (api.CacheAnswer, error) {
 	return api.NewClient(p.data).Cache(ctx, r)
 }
 
-// cohort runs the binary as a user would and gives what it printed and its exit code.
+// cohort runs a cohort command and returns its combined output and exit code.
 func (c *crew) cohort(args ...string) (string, int) {
 	c.t.Helper()
 	cmd := exec.Command(binary, args...)
@@ -232,21 +233,21 @@ func (c *crew) cohort(args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// patience is far more than anything takes: how long something may take is asked by those who measure it.
+// waitTimeout is a generous limit for polling. Tests that assert timing use a timeBound instead.
 const patience = 2 * time.Minute
 
-// until polls until something is true.
+// waitUntil polls ok until it returns true, and fails the test after waitTimeout.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within %s: %s", patience, what)
+			t.Fatalf("timed out after %s waiting for: %s", patience, what)
 		}
 	}
 }
 
-// ready waits until every running node knows every running node, each group has a leader and every cache
-// is defined.
+// awaitReady waits until every running node knows all members, sees a leader in both raft groups and accepts HTTP
+// connections.
 func (c *crew) ready() {
 	c.t.Helper()
 	until(c.t, "all nodes ready", func() bool {
@@ -276,7 +277,7 @@ func (c *crew) ready() {
 	})
 }
 
-// lord is the node that says it is lord of the first legion, or nil; two are an error whatever happens.
+// lord returns the node that reports being lord of the first legion, or nil. Two simultaneous lords fail the test.
 func (c *crew) lord() *proc {
 	c.t.Helper()
 	var lord *proc
@@ -287,7 +288,7 @@ func (c *crew) lord() *proc {
 		s, err := p.status()
 		if err == nil && len(s.Legions) > 0 && s.Legions[0].IsLord {
 			if lord != nil {
-				// Two answers are not of one moment: the first may have handed over in between.
+				// The two status calls were not simultaneous, so the first lord may have handed over in between.
 				if again, err := lord.status(); err == nil && again.Legions[0].IsLord {
 					c.t.Errorf("two lords: %s and %s", lord.name, p.name)
 				}
@@ -301,11 +302,11 @@ func (c *crew) lord() *proc {
 func (c *crew) waitLord() *proc {
 	c.t.Helper()
 	var lord *proc
-	until(c.t, "a lord", func() bool { lord = c.lord(); return lord != nil })
+	until(c.t, "a node is lord", func() bool { lord = c.lord(); return lord != nil })
 	return lord
 }
 
-// leader is the node that leads a raft group, as the others see it.
+// leader returns the running node that some node reports as the leader of a raft group, or nil.
 func (c *crew) leader(group string) *proc {
 	for _, p := range c.nodes {
 		if !p.running() {
@@ -329,8 +330,8 @@ func (c *crew) leader(group string) *proc {
 	return nil
 }
 
-// marked lists the live processes this crew started, directly or not, by their environment and, since guardians have one
-// of their own, by their directory.
+// processes returns the live processes that the cluster started, directly or indirectly. It finds them by environment
+// tag or, because guardians have their own environment, by working directory.
 func (c *crew) marked() []marked {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -372,13 +373,13 @@ func (c *crew) marked() []marked {
 	return out
 }
 
-// marked is one process of a crew; epoch and node are set for what a legion runs.
+// clusterProcess describes one process of a testCluster. The epoch and node are set for processes that a legion runs.
 type marked struct {
 	pid                  int
 	command, epoch, node string
 }
 
-// daemons are the marked processes that a legion runs, without the guardians.
+// daemons returns the processes that a legion runs, excluding guardians.
 func (c *crew) daemons() []marked {
 	var out []marked
 	for _, m := range c.marked() {
@@ -396,15 +397,15 @@ func (c *crew) killMarked() {
 			return
 		}
 		for _, m := range all {
-			_ = syscall.Kill(m.pid, syscall.SIGKILL) // may be gone by itself
+			_ = syscall.Kill(m.pid, syscall.SIGKILL) // it may already have exited
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 	c.t.Errorf("processes that cannot be killed: %v", c.marked())
 }
 
-// watchSpans looks at the live daemons again and again until the returned function is called, which fails
-// the test if daemons of two epochs were ever alive at once.
+// watchEpochOverlap polls the live daemons until stop is called. stop fails the test if daemons of two epochs were ever
+// alive at the same time.
 func (c *crew) watchSpans() (stop func()) {
 	c.t.Helper()
 	quit, gone := make(chan struct{}), make(chan struct{})
@@ -412,8 +413,8 @@ func (c *crew) watchSpans() (stop func()) {
 	go func() {
 		defer close(gone)
 		for {
-			// A process that was seen first may have ended before the last one was seen, and begun: who is there at
-			// a second look was there all the time.
+			// A scan of /proc is not atomic: one process may exit before another starts. Only processes that also
+			// appear in a second scan were certainly alive together.
 			first := c.daemons()
 			epochs := map[string]string{}
 			for _, m := range first {
@@ -447,7 +448,7 @@ func (c *crew) watchSpans() (stop func()) {
 	})
 }
 
-// logBuffer keeps the last megabytes of what a node wrote.
+// logBuffer keeps the last few megabytes of a process's output. It is safe for concurrent use.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -468,7 +469,7 @@ func (b *logBuffer) String() string {
 	return b.buf.String()
 }
 
-// tail is the end of it, without what daemons said: of some that is a lot.
+// tail returns the last n bytes of the log, omitting daemon output, which can be large.
 func (b *logBuffer) tail(n int) string {
 	var kept strings.Builder
 	for line := range strings.Lines(b.String()) {
@@ -480,8 +481,8 @@ func (b *logBuffer) tail(n int) string {
 	return s[max(0, len(s)-n):]
 }
 
-// memoryDir is where nodes keep their data whose disk is not what is tried: others at work on the same one would cost
-// elections. Where there is little memory it is a directory as any.
+// memoryDir returns a temporary directory in /dev/shm, so that unrelated disk load cannot trigger raft elections. If
+// less than 1 GiB is free there, it returns an ordinary temporary directory.
 func memoryDir(t *testing.T) string {
 	t.Helper()
 	var fs unix.Statfs_t

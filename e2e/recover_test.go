@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// recoveryCrew is three nodes with a daemon on the lord, n1 at first, and 30 visits.
+// startRecoveryCluster starts three nodes with n1 as lord, one legion daemon, and the counter "visits" at 30.
 func recoveryCrew(t *testing.T) *crew {
 	t.Helper()
 	c := newCrew(t, 3, "[cohort]\ncache2 = name=c,items=100\nlegion-quorum = l 1\nlegion-attach-daemon = l sleep 1000\n", func(i int) []string {
@@ -27,7 +27,7 @@ func recoveryCrew(t *testing.T) *crew {
 	})
 	c.startAll()
 	c.ready()
-	until(t, "n1 rules", func() bool { return c.lord() == c.nodes[0] })
+	until(t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	for i := range 30 {
 		if _, err := c.nodes[i%3].cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
 			t.Fatal(err)
@@ -36,7 +36,7 @@ func recoveryCrew(t *testing.T) *crew {
 	return c
 }
 
-// wants runs cohort and wants this exit code, and the text in what it says.
+// expectCommand runs cohort with args and checks its exit code and that its output contains text.
 func (c *crew) wants(code int, text string, args ...string) {
 	c.t.Helper()
 	if out, got := c.cohort(args...); got != code || !strings.Contains(out, text) {
@@ -44,15 +44,15 @@ func (c *crew) wants(code int, text string, args ...string) {
 	}
 }
 
-// goesOn starts a node that holds the only state there is, and then the others with empty disks: nothing is granted for
-// W, the epoch is greater than before, and what was counted is there.
+// checkRebuildFrom starts the only node that has data, and then the others with empty data directories. It checks that
+// no lease is granted before the lease wait has passed, that the epoch increases, and that the counter is intact.
 func (c *crew) goesOn(first *proc, epoch uint64, others ...*proc) {
 	c.t.Helper()
 	started := time.Now()
 	first.start()
 	c.waitLord()
 	if took, least := time.Since(started), lord.Defaults().Wait(); took < least {
-		c.t.Errorf("%s ruled %v after its start, want at least %v", first.name, took, least)
+		c.t.Errorf("%s became lord %v after it started, want at least %v", first.name, took, least)
 	}
 	for _, p := range others {
 		if err := os.RemoveAll(p.data); err != nil {
@@ -65,14 +65,15 @@ func (c *crew) goesOn(first *proc, epoch uint64, others ...*proc) {
 		s, err := first.status()
 		return err == nil && len(s.Groups) == 2 && len(s.Groups[0].Voters) == 3 && len(s.Groups[1].Voters) == 3
 	})
-	until(c.t, "n1 rules", func() bool { return c.lord() == c.nodes[0] })
+	until(c.t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	if now := c.epoch(c.nodes[0]); now <= epoch {
 		c.t.Errorf("epoch %d, want more than %d", now, epoch)
 	}
 	c.wantVisits(30)
 }
 
-// TestLostQuorum: two of three machines are lost for good. The third goes on alone, and new ones join it.
+// TestRecoverAfterQuorumLoss loses two of three nodes permanently, recovers the third as a single-node cluster, and
+// joins new nodes to it.
 func TestLostQuorum(t *testing.T) {
 	c := recoveryCrew(t)
 	stop := c.watchSpans()
@@ -81,7 +82,7 @@ func TestLostQuorum(t *testing.T) {
 	c.wants(1, "in use", "recover", "--data", n3.data, "--yes")
 	n1.kill()
 	n2.kill()
-	c.wants(4, "quorum", "cache", "inc", "other", "--data", n3.data) // which may count after the recovery
+	c.wants(4, "quorum", "cache", "inc", "other", "--data", n3.data) // the failed write may still commit after the recovery
 	n3.kill()
 	c.wants(0, "voters n1 n2 n3", "recover", "--data", n3.data)
 	c.wants(0, "voters n3\n", "recover", "--data", n3.data, "--yes")
@@ -89,7 +90,8 @@ func TestLostQuorum(t *testing.T) {
 	stop()
 }
 
-// A node of before that comes back with its old data is refused, and cannot bring anything back: it is told why.
+// TestStaleNodeIsRejectedAfterRecovery checks that a node that returns with its pre-recovery data is rejected, cannot
+// restore old state, and logs the reason.
 func TestOldNodeAfterRecovery(t *testing.T) {
 	c := recoveryCrew(t)
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -101,7 +103,7 @@ func TestOldNodeAfterRecovery(t *testing.T) {
 	c.waitLord()
 	n1.start()
 	for _, p := range []*proc{n1, n3} {
-		until(t, p.name+" says why the other is refused", func() bool {
+		until(t, p.name+" logs why the peer is rejected", func() bool {
 			return strings.Contains(p.log.String(), "after a recovery, every node except the recovered one")
 		})
 	}
@@ -113,7 +115,7 @@ func TestOldNodeAfterRecovery(t *testing.T) {
 	}
 }
 
-// TestBackup: everything is lost but a file.
+// TestRestoreFromBackup rebuilds a cluster from a backup file after all data directories are lost.
 func TestBackup(t *testing.T) {
 	c := recoveryCrew(t)
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -145,14 +147,15 @@ func TestBackup(t *testing.T) {
 	c.goesOn(n2, epoch, n1, n3)
 }
 
-// TestRecoverForTheNodesUser: root recovers a node that runs as somebody else, who must be able to read its data again.
+// TestRecoverAsRootKeepsFileOwner checks that when root recovers the data directory of another user, all files still
+// belong to that user.
 func TestRecoverForTheNodesUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "only root can write for others")
+		testenv.Missing(t, "changing file ownership requires root")
 		return
 	}
 	const nobody = 65534
-	dir, err := os.MkdirTemp("", "cohort-theirs-") // t.TempDir is in one that only root may enter
+	dir, err := os.MkdirTemp("", "cohort-theirs-") // only root can enter the parent of t.TempDir
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestReload: a lord that many clients ask is told again and again to read its ini anew. Nobody is refused, nothing that was
-// answered is lost, and neither the daemons nor the other nodes notice. An ini with a mistake changes nothing.
+// TestReloadUnderLoadLosesNothing repeatedly reloads a lord under HTTP load. No request may fail, no acknowledged write
+// may be lost, and the daemons and other nodes must be unaffected. An invalid configuration changes nothing.
 func TestReload(t *testing.T) {
 	c := upgradeCrew(t, 3)
 	const ini = upgradeIni + "disable-logging = true\n"
@@ -39,7 +39,7 @@ func TestReload(t *testing.T) {
 		if err != nil && !c.excused(began, err) {
 			t.Fatalf("%s: %v", when, err)
 		} else if err != nil {
-			until(t, "the strongest rules", func() bool { return c.lord() == lord })
+			until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 			before, lasted = c.whole(lord), false
 		}
 		began = heartbeat.Now()
@@ -47,7 +47,7 @@ func TestReload(t *testing.T) {
 	hangUp := func(programs int) {
 		t.Helper()
 		lord.signal(syscall.SIGHUP)
-		until(t, "the ini was read again", func() bool {
+		until(t, "the reload completes", func() bool {
 			s, err := lord.status()
 			return err == nil && s.Upgrade != nil && s.Upgrade.Count == programs && s.Upgrade.Ready
 		})
@@ -68,56 +68,57 @@ func TestReload(t *testing.T) {
 		}
 		return s.Legions[0].Members[i].Scroll
 	}
-	until(t, "the others are told the scroll of the newer ini", func() bool { return scroll() == "later" })
+	until(t, "the node announces the new scroll", func() bool { return scroll() == "later" })
 
 	write(t, c.file, ini+"no-such-option = 1\n")
 	lord.signal(syscall.SIGHUP)
 	line := "node.ini:" + strconv.Itoa(strings.Count(ini, "\n")+1)
-	until(t, "the log says what is wrong", func() bool {
+	until(t, "the configuration error is logged", func() bool {
 		log := lord.log.String()
 		return strings.Contains(log, "failed to reload configuration") && strings.Contains(log, "nothing was changed") && strings.Contains(log, line)
 	})
 	after := c.whole(lord)
-	if stays("after an ini with a mistake", after); after.Upgrade.Count != 2 || scroll() != "later" {
-		t.Errorf("after an ini with a mistake: %+v, scroll %q", after.Upgrade, scroll())
+	if stays("after an invalid configuration", after); after.Upgrade.Count != 2 || scroll() != "later" {
+		t.Errorf("after an invalid configuration: %+v, scroll %q", after.Upgrade, scroll())
 	}
 
-	// Some at once: those that come while one program makes way for the other are about an ini that is read after them.
+	// Send a burst of signals. A signal that arrives during the handoff can be merged into it, because the
+	// configuration is read afterwards.
 	write(t, c.file, ini)
 	for range 20 {
 		lord.signal(syscall.SIGHUP)
-		time.Sleep(20 * time.Millisecond) // on which nothing depends: somewhere in it
+		time.Sleep(20 * time.Millisecond) // spreads the signals over the reload; the exact delay is irrelevant
 	}
-	until(t, "the last ini counts", func() bool { return scroll() == "" })
+	until(t, "the last configuration is in effect", func() bool { return scroll() == "" })
 	load.stop()
 	if load.failed.Load() > 0 {
 		t.Errorf("%d of %d requests failed, the first with %s", load.failed.Load(), load.failed.Load()+load.answered.Load(), *load.first.Load())
 	}
 	if got, want := c.number("asked"), load.answered.Load(); got != want {
-		t.Errorf("the counter holds %d, want the %d that were answered", got, want)
+		t.Errorf("counter = %d, want %d, one per successful request", got, want)
 	}
-	stays("in the end", c.whole(lord))
-	until(t, "it has the children that it had", func() bool { return len(lord.children()) == guardians })
+	stays("at the end", c.whole(lord))
+	until(t, "the node has its original number of children", func() bool { return len(lord.children()) == guardians })
 	if now := c.nodes[1].counter("legion.l.lord_changes"); now != changes && lasted {
-		t.Errorf("%s saw %d changes of the lord", c.nodes[1].name, now-changes)
+		t.Errorf("%s saw %d lord changes", c.nodes[1].name, now-changes)
 	}
 }
 
-// TestWrk: wrk keeps its connections, sends the next request the moment it has an answer, and repeats none. It has no error
-// to tell of while the node reads its ini anew and becomes another program.
+// TestWrkSeesNoErrorsDuringReloadAndUpgrade runs wrk across reloads and upgrades. wrk is a strict client: it keeps
+// connections open, sends the next request immediately and never retries.
 func TestWrk(t *testing.T) {
 	wrk := testenv.Program(t, "wrk")
 	c := upgradeCrew(t, 1)
 	n := c.nodes[0]
 	write(t, c.file, upgradeIni+"disable-logging = true\n")
 	if res, err := http.Get("http://" + n.http + "/wrk"); err == nil {
-		res.Body.Close() // the counter is there from now on
+		res.Body.Close() // the request creates the counter
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	began := heartbeat.Now()
 	load := exec.CommandContext(ctx, wrk, "-c", "20", "-t", "2", "-d", "5m", "--timeout", "30s", "http://"+n.http+"/wrk")
-	load.Cancel = func() error { return load.Process.Signal(os.Interrupt) } // it prints what it has seen
+	load.Cancel = func() error { return load.Process.Signal(os.Interrupt) } // wrk prints its report on SIGINT
 	var out strings.Builder
 	load.Stdout, load.WaitDelay = &out, 30*time.Second
 	if err := load.Start(); err != nil {
@@ -125,29 +126,31 @@ func TestWrk(t *testing.T) {
 	}
 	for i := range 10 {
 		was := c.number("wrk")
-		until(t, "wrk asks", func() bool { return c.number("wrk") > was+100 })
+		until(t, "wrk sends requests", func() bool { return c.number("wrk") > was+100 })
 		if i%2 == 0 {
 			n.signal(syscall.SIGHUP)
 		} else if _, said, code := n.upgrade(binary); code != 0 {
-			t.Fatalf("upgrade ended with %d: %s", code, said)
+			t.Fatalf("upgrade exited with %d: %s", code, said)
 		}
-		until(t, "the next program runs", func() bool {
+		until(t, "the new binary is ready", func() bool {
 			s, err := n.status()
 			return err == nil && s.Upgrade != nil && s.Upgrade.Count == i+1 && s.Upgrade.Ready
 		})
 	}
 	stop()
-	load.Wait() //nolint:errcheck // it was interrupted
+	load.Wait() //nolint:errcheck // wrk was interrupted
 	said := out.String()
 	if stall := stalled(began, heartbeat.Now()); stall > 150*time.Millisecond && strings.Contains(said, "Socket errors") {
-		// wrk may have been kept from asking for longer than a program that leaves waits for the next request.
-		t.Logf("work of 10 ms took %v, and wrk says\n%s", stall, said)
+		// The stall may have delayed wrk for longer than the previous binary waits for the next request on a
+		// connection.
+		t.Logf("the machine stalled for %v; wrk output:\n%s", stall, said)
 	} else if !strings.Contains(said, "requests in") || strings.Contains(said, "Socket errors") || strings.Contains(said, "Non-2xx") {
-		t.Errorf("wrk says\n%s", said)
+		t.Errorf("wrk reported errors:\n%s", said)
 	}
 }
 
-// TestSecretsAreChanged: in three rounds over all nodes, as docs/running.md has it, and nothing stops.
+// TestClusterSecretRotation rotates the cluster secret in three rounds of reloads, as docs/running.md describes, and
+// checks that nothing is interrupted.
 func TestSecretsAreChanged(t *testing.T) {
 	const two = "the second secret of this cluster"
 	c := upgradeCrew(t, 3)
@@ -169,7 +172,7 @@ func TestSecretsAreChanged(t *testing.T) {
 			after := c.whole(c.nodes[0])
 			err := same(before, after)
 			if code != 0 {
-				err = fmt.Errorf("reload ended with %d: %s", code, out)
+				err = fmt.Errorf("reload exited with %d: %s", code, out)
 			}
 			if err != nil && !c.excused(at, err) {
 				t.Fatalf("round %d, %s: %v", i+1, p.name, err)
@@ -180,17 +183,18 @@ func TestSecretsAreChanged(t *testing.T) {
 	}
 	for _, p := range c.nodes {
 		if log := p.log.String(); strings.Contains(log, "wrong secret") || strings.Contains(log, "different cluster-secret") {
-			t.Errorf("%s refused somebody", p.name)
+			t.Errorf("%s rejected a peer", p.name)
 		}
 	}
 }
 
-// TestSignals: what else signals ask of a node.
+// TestStatusDrainAndQuitSignals checks that SIGUSR1 logs the status, SIGTSTP toggles draining, and SIGQUIT dumps the
+// goroutines and exits.
 func TestSignals(t *testing.T) {
 	c := upgradeCrew(t, 1)
 	p := c.nodes[0]
 	p.signal(syscall.SIGUSR1)
-	until(t, "the status is in the log", func() bool {
+	until(t, "the status is logged", func() bool {
 		return strings.Contains(p.log.String(), `msg=status line="legion l`)
 	})
 	for _, drained := range []bool{true, false} {
@@ -203,7 +207,7 @@ func TestSignals(t *testing.T) {
 	p.signal(syscall.SIGQUIT)
 	<-p.done
 	if log := p.log.String(); p.cmd.ProcessState.ExitCode() != 2 || !strings.Contains(log, "SIGQUIT: quit") || !strings.Contains(log, "goroutine ") {
-		t.Errorf("after SIGQUIT it ended with %v, and the log has no goroutines", p.cmd.ProcessState)
+		t.Errorf("after SIGQUIT: %v, want exit code 2 and a goroutine dump in the log", p.cmd.ProcessState)
 	}
-	until(t, "nothing is left", func() bool { return len(c.marked()) == 0 })
+	until(t, "all processes exit", func() bool { return len(c.marked()) == 0 })
 }

@@ -19,14 +19,15 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// tally is increments of one counter: what was answered counts for certain, what failed may have.
+// incrementTally records the results of increments of one counter. An acknowledged increment was applied; a failed one
+// may have been.
 type tally struct {
 	mu             sync.Mutex
 	answers        map[int64]bool
 	twice, unknown int
 }
 
-// count has every node asked to increment n again and again until the returned function is called.
+// startIncrements increments the counter "n" on each of the nodes in a loop until stop is called.
 func (f *field) count(nodes ...*proc) (stop func() *tally) {
 	t := &tally{answers: map[int64]bool{}}
 	quit := make(chan struct{})
@@ -61,35 +62,35 @@ func (t *tally) note(a api.CacheAnswer, err error) {
 			t.twice++
 		}
 		t.answers[*a.Number] = true
-	case errors.As(err, &known) && known.Kind == api.Unreachable: // nothing was sent
+	case errors.As(err, &known) && known.Kind == api.Unreachable: // the request was never sent
 	default:
 		t.unknown++
 	}
 }
 
-// check compares what was answered with what every node says in the end.
+// check compares the recorded results with the final counter value on every node.
 func (t *tally) check(f *field) {
 	f.t.Helper()
 	acknowledged := int64(len(t.answers))
 	f.t.Logf("%d increments acknowledged, %d of unknown outcome", acknowledged, t.unknown)
 	if t.twice > 0 {
-		f.t.Errorf("%d increments were answered with a number that another one had got", t.twice)
+		f.t.Errorf("%d increments returned a duplicate value", t.twice)
 	}
 	for _, p := range f.nodes {
 		a, err := f.do(p, "get", "n")
 		if err != nil || a.Number == nil || *a.Number < acknowledged || *a.Number > acknowledged+int64(t.unknown) {
-			f.t.Errorf("%s says %v (%v), want from %d to %d", p.name, a.Number, err, acknowledged, acknowledged+int64(t.unknown))
+			f.t.Errorf("counter on %s = %v (%v), want %d to %d", p.name, a.Number, err, acknowledged, acknowledged+int64(t.unknown))
 		}
 	}
 }
 
-// TestFullDisk fills the disk of one node, the lord or another: it says so and leaves, the others go on, nothing that
-// was acknowledged is lost, and when there is room again it comes back.
+// TestFullDiskStopsOnlyThatNode fills the disk of the lord or of another node. That node must exit with code 1, the
+// others must continue without losing acknowledged writes, and the node must rejoin once space is free.
 func TestFullDisk(t *testing.T) {
-	for name, full := range map[string]int{"the lord's": 0, "another one's": 2} {
+	for name, full := range map[string]int{"lord node": 0, "other node": 2} {
 		t.Run(name, func(t *testing.T) {
 			if full != 0 && !long {
-				t.Skip("long: make e2e")
+				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
 			f := newField(t, setup{begin: func(f *field) { f.smallDisk(f.nodes[full], 32<<20) }})
@@ -99,22 +100,22 @@ func TestFullDisk(t *testing.T) {
 			filler := filepath.Join(p.data, "filler")
 			at := heartbeat.Now()
 			fill(t, filler)
-			until(t, "the node with the full disk ends", func() bool {
+			until(t, "the node with the full disk exits", func() bool {
 				if _, err := f.nodes[1].cache(api.CacheRequest{Verb: "update", Key: "much", Value: make([]byte, 60<<10)}); err != nil {
-					t.Logf("a large write: %v", err) // the leader of the group may be the one that ends
+					t.Logf("a large write: %v", err) // the exiting node may be the raft leader
 				}
 				return !p.running()
 			})
 			if code := p.cmd.ProcessState.ExitCode(); code != 1 {
-				t.Errorf("%s ended with %d, want 1", p.name, code)
+				t.Errorf("%s exited with %d, want 1", p.name, code)
 			}
 			if full == 0 {
 				_, began := f.next(old)
 				if took, most := began-at, afterLease.during(at, began); took > most {
-					t.Errorf("the next daemons ran after %v, want at most %v", took, most)
+					t.Errorf("failover took %v, want at most %v", took, most)
 				}
 			}
-			until(t, "the others take writes", func() bool {
+			until(t, "the other nodes accept writes", func() bool {
 				_, err := f.do(f.nodes[1], "inc", "n2")
 				return err == nil
 			})
@@ -130,13 +131,13 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// smallDisk gives a node's data a disk of its own.
+// mountSmallDisk mounts a tmpfs of size bytes on the node's data directory.
 func (f *field) smallDisk(p *proc, size int) {
 	if err := os.Mkdir(p.data, 0o700); err != nil {
 		f.t.Fatal(err)
 	}
 	if err := unix.Mount("e2e", p.data, "tmpfs", 0, "size="+strconv.Itoa(size)+",mode=700"); err != nil {
-		testenv.Missing(f.t, "a disk cannot be mounted here, which takes root and CAP_SYS_ADMIN: "+err.Error())
+		testenv.Missing(f.t, "cannot mount a tmpfs (requires root and CAP_SYS_ADMIN): "+err.Error())
 	}
 	f.t.Cleanup(func() {
 		f.killMarked()
@@ -163,8 +164,8 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// TestNoDescriptors takes all descriptors from the lord that it does not have yet. It rules on with those it has; when
-// its guardian dies then, another node rules, because it cannot start a new one.
+// TestLordSurvivesDescriptorExhaustion prevents the lord from opening new file descriptors. It must remain lord with
+// those it has. When its guardian is then killed, it cannot start a new one, so another node must take over.
 func TestNoDescriptors(t *testing.T) {
 	t.Parallel()
 	f := newField(t, setup{})
@@ -177,7 +178,7 @@ func TestNoDescriptors(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := uint64(0)
-	for ruled := false; !ruled && !t.Failed(); { // once lordship is lost, it can have no other guardian either
+	for ruled := false; !ruled && !t.Failed(); { // retry after a machine stall: without descriptors, a node that lost the lease cannot start a new guardian
 		limitFiles(t, pid, was)
 		old = f.rules(lord)
 		at := heartbeat.Now()
@@ -189,11 +190,11 @@ func TestNoDescriptors(t *testing.T) {
 	f.send(syscall.SIGKILL, f.guardian(lord))
 	epoch, began := f.next(old)
 	if took, most := began-at, afterLease.during(at, began); took > most {
-		t.Errorf("the next daemons ran after %v, want at most %v", took, most)
+		t.Errorf("failover took %v, want at most %v", took, most)
 	}
-	until(t, "another node rules", func() bool {
+	until(t, "another node is lord", func() bool {
 		s, ok := f.watch.view("n2", heartbeat.Now()-time.Second)
-		return ok && s.Legions[0].IsLord && s.Legions[0].Epoch >= epoch // n3 may have come first
+		return ok && s.Legions[0].IsLord && s.Legions[0].Epoch >= epoch // n3 may have been lord first
 	})
 	limitFiles(t, pid, was)
 	f.rules(lord)
@@ -201,7 +202,8 @@ func TestNoDescriptors(t *testing.T) {
 	f.finish(false, 0)
 }
 
-// limitFiles sets how many descriptors a process may have, but for 0, and gives what it was.
+// setFileLimit sets the soft RLIMIT_NOFILE of a process and returns the previous value. If n is 0, it only reads the
+// limit.
 func limitFiles(t *testing.T, pid int, n uint64) uint64 {
 	t.Helper()
 	var was unix.Rlimit

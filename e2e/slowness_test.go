@@ -14,24 +14,25 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// samples tell how long a little work took, so that a bound on work can be told from a busy machine.
+// loadSamples records how long a fixed amount of work took, so that time limits can be adjusted for a busy machine.
 var samples struct {
 	sync.Mutex
 	all []sample
 }
 
+// loadSample is one measurement of scheduling delay.
 type sample struct {
-	from, to  time.Duration // of the boot clock: it begins where the one before has ended
-	wall, cpu time.Duration // of the work
-	overslept time.Duration // the most by which a sleep before the work was too long
+	from, to  time.Duration // boot clock interval; each starts where the previous one stopped
+	wall, cpu time.Duration // wall and CPU time of the work
+	overslept time.Duration // longest overrun of a sleep before the work
 }
 
 // The sampler runs for the lifetime of the test binary.
 func init() { go measureSlowness() }
 
-// measureSlowness works for 10 ms, four times a second, and notes how long it was kept from it. The work is longer than
-// the kernel's time slices: a shorter one would be let through at once however many wait. In between it sleeps a little at
-// a time, so that it notes too when the machine stands still then.
+// sampleLoad does 10 ms of CPU work four times per second and records how long it took. The work exceeds a scheduler
+// time slice, because shorter work would run immediately regardless of load. In between, it sleeps in short steps to
+// detect machine stalls.
 func measureSlowness() {
 	runtime.LockOSThread()
 	for from := heartbeat.Now(); ; {
@@ -43,7 +44,7 @@ func measureSlowness() {
 			last = now
 		}
 		wall, cpu := heartbeat.Now(), threadTime()
-		for threadTime()-cpu < 10*time.Millisecond { //nolint:revive // asking is the work
+		for threadTime()-cpu < 10*time.Millisecond { //nolint:revive // reading the clock is the work
 		}
 		s.to, s.cpu = heartbeat.Now(), threadTime()-cpu
 		s.wall, from = s.to-wall, s.to
@@ -55,7 +56,8 @@ func measureSlowness() {
 
 const nap = 25 * time.Millisecond
 
-// samplesOf are those of a time. It waits for the last one: a test goes on at the end of a stall that is not noted yet.
+// samplesBetween returns the samples that overlap an interval. It waits for the last one, because a test can resume
+// after a stall before the sampler has recorded it.
 func samplesOf(from, to time.Duration) (out []sample) {
 	for {
 		samples.Lock()
@@ -70,12 +72,12 @@ func samplesOf(from, to time.Duration) (out []sample) {
 
 func threadTime() time.Duration {
 	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // Linux has it
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // cannot fail on Linux
 	return time.Duration(ts.Nano())
 }
 
-// stalled is the longest that work of 10 ms took in a time, or that a sleep was too long. Where that is much of what a lease
-// leaves for renewals, a lordship may be lost, and nobody is to blame for it.
+// longestStall returns the longest duration of 10 ms of work, or the longest sleep overrun, in an interval. A stall
+// that uses much of the lease renewal margin can cost the lease without any bug in cohort.
 func stalled(from, to time.Duration) (longest time.Duration) {
 	for _, s := range samplesOf(from, to) {
 		longest = max(longest, s.wall, s.overslept)
@@ -83,12 +85,13 @@ func stalled(from, to time.Duration) (longest time.Duration) {
 	return longest
 }
 
-// stalledLord is the longest stall that may have ended a lordship in a time: it does so when the lease is over.
+// longestLeaseStall is like longestStall but starts one lease period earlier, because a stall causes a lease loss only
+// when the lease expires.
 func stalledLord(from, to time.Duration) time.Duration {
 	return stalled(from-lord.Defaults().Lease, to)
 }
 
-// slowness is how many times longer work took in a time than it would have on a machine with nothing else to do.
+// slowdown returns the ratio of wall time to CPU time in an interval: 1 on an idle machine, more on a busy one.
 func slowness(from, to time.Duration) float64 {
 	var wall, cpu time.Duration
 	for _, s := range samplesOf(from, to) {

@@ -22,7 +22,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// shopOf starts an application in a real uWSGI that answers with its name.
+// startUWSGIApp starts a real uWSGI whose application responds with name. The returned function signals it and waits
+// for it to exit.
 func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop func(syscall.Signal)) {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,7 +32,7 @@ func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop fun
 	}
 	cmd := exec.Command(testenv.Program(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", testenv.Addr(t)}, args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // no Pdeathsig: it means the thread, and some tests end theirs
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // no Pdeathsig: it fires when the parent thread exits, and some tests terminate threads
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -40,17 +41,18 @@ func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop fun
 	return func(s syscall.Signal) {
 		pid := cmd.Process.Pid
 		if s == syscall.SIGKILL {
-			pid = -pid // and its workers
+			pid = -pid // also kill its workers
 		}
 		syscall.Kill(pid, s)
 		ended()
 	}
 }
 
-// cutOffAnswer is what asked gives for an answer that has begun and does not end.
-const cutOffAnswer = "cut off"
+// truncatedResponse is what getForHost returns when a response body is incomplete.
+const cutOffAnswer = "truncated response"
 
-// asked is what a host answers; empty where there is no good answer.
+// getForHost returns the body of a GET request with the given Host header, or "" if the request fails or the status is
+// not 200.
 func asked(addr, host string) string {
 	req, err := http.NewRequest(http.MethodGet, "http://"+addr+"/", nil)
 	if err != nil {
@@ -72,8 +74,8 @@ func asked(addr, host string) string {
 	return string(text)
 }
 
-// Applications in real uWSGIs announce themselves, share the requests for their host, and come and go without one that fails:
-// killed, stopped, and while the node becomes another program.
+// TestUWSGISubscribersShareRequests subscribes real uWSGI instances to a node, which balances the requests for their
+// host. No request may fail while subscribers are killed or stopped, or while the node reloads.
 func TestApplicationsAnnounceThemselves(t *testing.T) {
 	t.Parallel()
 	router, log := testenv.Addr(t), &logBuffer{}
@@ -82,19 +84,19 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
 	if got := asked(n.http, "shop.org"); got != "" {
-		t.Errorf("before there is a server the answer is %q", got)
+		t.Errorf("response without subscribers = %q, want a failure", got)
 	}
 	subscribe := "server=" + router + ",key=shop.org,modifier1=9"
 	shopOf(t, log, "a", "--subscribe2", subscribe)
 	stopB := shopOf(t, log, "b", "--subscribe2", subscribe)
 	stopC := shopOf(t, log, "c", "--subscribe2", subscribe)
 	seen := map[string]bool{}
-	waitFor(t, log, "all three answer", func() bool {
+	waitFor(t, log, "all three subscribers respond", func() bool {
 		seen[asked(n.http, "shop.org:8080")] = true
 		return seen["a"] && seen["b"] && seen["c"]
 	})
 	if got := asked(n.http, "nobody.org"); got == "" {
-		t.Error("the servers of the fallback do not answer for other hosts")
+		t.Error("the fallback subscribers do not serve unknown hosts")
 	}
 
 	var good, bad, half atomic.Int64
@@ -111,7 +113,7 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 				switch asked(n.http, "shop.org") {
 				case "":
 					bad.Add(1)
-				case cutOffAnswer: // nobody can take back what the dead one had begun to say
+				case cutOffAnswer: // a response that has started cannot be retried
 					half.Add(1)
 				default:
 					good.Add(1)
@@ -121,21 +123,22 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 	}
 	stopB(syscall.SIGKILL)
 	stopC(syscall.SIGTERM)
-	waitFor(t, n.log, "who stops says so", func() bool { return strings.Contains(n.log.tail(1<<20), "unsubscribed=true") })
+	waitFor(t, n.log, "the stopped instance unsubscribes", func() bool { return strings.Contains(n.log.tail(1<<20), "unsubscribed=true") })
 	if out, err := exec.Command(binary, "reload", "--data", n.data).CombinedOutput(); err != nil {
 		t.Errorf("reload: %v\n%s", err, out)
 	}
 	after := good.Load()
-	waitFor(t, n.log, "it goes on after the reload", func() bool { return good.Load() > after+20 })
+	waitFor(t, n.log, "requests succeed after the reload", func() bool { return good.Load() > after+20 })
 	close(done)
 	clients.Wait()
-	if bad.Load() > 0 || half.Load() > 8 { // what four clients had asked of the two that ended
-		t.Errorf("%d requests failed, %d were cut off, %d were not", bad.Load(), half.Load(), good.Load())
+	if bad.Load() > 0 || half.Load() > 8 { // at most one request per client for each of the two stopped instances
+		t.Errorf("%d requests failed, %d were truncated, %d succeeded", bad.Load(), half.Load(), good.Load())
 	}
 	t.Logf("%d requests", good.Load())
 }
 
-// Who has no key for a host gets none of its requests.
+// TestUnsignedSubscriptionIsRejected checks that a subscriber without the private key for a host receives none of its
+// requests.
 func TestAnnouncementsAreSigned(t *testing.T) {
 	t.Parallel()
 	router, log, dir := testenv.Addr(t), &logBuffer{}, t.TempDir()
@@ -155,17 +158,17 @@ func TestAnnouncementsAreSigned(t *testing.T) {
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
 	shopOf(t, log, "thief", "--subscribe2", "server="+router+",key=shop.org,modifier1=9")
-	waitFor(t, n.log, "it is refused", func() bool { return strings.Contains(n.log.tail(1<<20), "packet has no signature") })
+	waitFor(t, n.log, "the unsigned subscription is rejected", func() bool { return strings.Contains(n.log.tail(1<<20), "packet has no signature") })
 	shopOf(t, log, "owner", "--subscribe-to", router+":shop.org,9,SHA1:"+private)
-	waitFor(t, log, "the owner answers", func() bool { return asked(n.http, "shop.org") == "owner" })
+	waitFor(t, log, "the signed subscriber responds", func() bool { return asked(n.http, "shop.org") == "owner" })
 	for range 20 {
 		if got := asked(n.http, "shop.org"); got != "owner" {
-			t.Fatalf("the answer is %q", got)
+			t.Fatalf("response = %q, want owner", got)
 		}
 	}
 }
 
-// A node announces itself to the router of a real uWSGI, and says when it goes.
+// TestNodeSubscribesToUWSGIRouter checks that a node subscribes to a real uWSGI router and unsubscribes on shutdown.
 func TestNodeAnnouncesItself(t *testing.T) {
 	t.Parallel()
 	web, router, log := testenv.Addr(t), testenv.Addr(t), &logBuffer{}
@@ -180,9 +183,9 @@ func TestNodeAnnouncesItself(t *testing.T) {
 
 	ini := "[uwsgi]\nsocket = " + testenv.Addr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
 	c := newCrew(t, 1, ini, nil)
-	c.nodes[0].http = "" // it would take the place of socket
+	c.nodes[0].http = "" // --http-socket would override the socket option
 	c.startAll()
-	waitFor(t, log, "uWSGI passes requests on", func() bool { return asked(web, "shop.org") != "" })
+	waitFor(t, log, "uWSGI forwards requests", func() bool { return asked(web, "shop.org") != "" })
 	c.nodes[0].stop()
-	waitFor(t, log, "uWSGI has heard that it goes", func() bool { return strings.Contains(log.tail(1<<20), "marking") })
+	waitFor(t, log, "uWSGI receives the unsubscription", func() bool { return strings.Contains(log.tail(1<<20), "marking") })
 }

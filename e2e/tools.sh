@@ -67,7 +67,7 @@ fi
 echo "installing:$need"
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
-# Services must not start: the tests run their own, on ports of their own.
+# Prevent the packages from starting services; the tests start their own instances on free ports.
 printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
 trap 'rm -f /usr/sbin/policy-rc.d' EXIT

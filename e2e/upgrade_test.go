@@ -26,7 +26,7 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// upgraded is what `cohort upgrade --json` prints.
+// upgradeResult is the output of `cohort upgrade --json`.
 type upgraded struct {
 	From    string
 	To      string
@@ -38,7 +38,7 @@ type upgraded struct {
 	Changed []string
 }
 
-// upgrade puts a program in the place of the node's.
+// upgrade runs `cohort upgrade` to replace the node's binary with program.
 func (p *proc) upgrade(program string) (u upgraded, out string, code int) {
 	p.crew.t.Helper()
 	cmd := exec.Command(binary, "upgrade", "--json", "--data", p.data, "--binary", program)
@@ -47,11 +47,12 @@ func (p *proc) upgrade(program string) (u upgraded, out string, code int) {
 	if _, isExit := cmd.Run().(*exec.ExitError); !isExit && cmd.ProcessState == nil {
 		p.crew.t.Fatal("cannot run cohort upgrade")
 	}
-	_ = json.Unmarshal([]byte(text.String()), &u) // a refusal prints none
+	_ = json.Unmarshal([]byte(text.String()), &u) // a refused upgrade prints no JSON
 	return u, text.String() + errs.String(), cmd.ProcessState.ExitCode()
 }
 
-// build makes a program of this repository, with variables set by the linker.
+// buildBinary builds a main package of this repository. Each element of set is a name=value pair for the linker's -X
+// flag.
 func build(t *testing.T, pkg string, set ...string) string {
 	t.Helper()
 	out := filepath.Join(t.TempDir(), filepath.Base(pkg))
@@ -72,7 +73,7 @@ func imposter(t *testing.T, mode string) string {
 	return build(t, "./testdata/imposter", "main.mode="+mode, "main.real="+binary)
 }
 
-// upgradeIni has a legion with two daemons, one daemon of no legion, and a rule that counts.
+// upgradeIni configures two legion daemons, one plain daemon, and a rule that counts requests by path.
 const upgradeIni = `[cohort]
 cache2 = name=c,items=1000
 legion-preempt-delay = l 0
@@ -90,12 +91,12 @@ func upgradeCrew(t *testing.T, n int) *crew {
 	})
 	c.startAll()
 	c.ready()
-	until(t, "the strongest rules", func() bool { return c.lord() == c.nodes[0] })
+	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == c.nodes[0] })
 	c.whole(c.nodes[0])
 	return c
 }
 
-// whole waits until a lord runs all of its daemons, and the status says so.
+// awaitAllDaemons waits until the lord's status shows all three daemons running, and returns that status.
 func (c *crew) whole(lord *proc) (s api.Status) {
 	c.t.Helper()
 	until(c.t, "three daemons run on "+lord.name, func() (all bool) {
@@ -105,7 +106,8 @@ func (c *crew) whole(lord *proc) (s api.Status) {
 	return s
 }
 
-// anyWhole is whole for whoever rules: a stronger node that comes back takes over at once.
+// awaitAllDaemonsOnAnyLord is like awaitAllDaemons for the current lord, which changes as soon as a node with higher
+// valor returns.
 func (c *crew) anyWhole() (s api.Status) {
 	c.t.Helper()
 	until(c.t, "three daemons run on a lord", func() (all bool) {
@@ -122,10 +124,10 @@ func (p *proc) runsAll() (api.Status, bool) {
 	return s, err == nil && len(s.Daemons) == 3 && !slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.State != "running" })
 }
 
-// children are the processes that the node has started, by pid, with their command lines; Z is behind that of one that is over.
+// children returns the command lines of the node's child processes by PID. A zombie has the suffix " Z".
 func (p *proc) children() map[int]string {
 	out := map[int]string{}
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.cmd.Process.Pid)) // the pattern is well formed
+	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.cmd.Process.Pid)) // the pattern is valid
 	for _, list := range lists {
 		b, _ := os.ReadFile(list)
 		for _, word := range strings.Fields(string(b)) {
@@ -141,7 +143,8 @@ func (p *proc) children() map[int]string {
 	return out
 }
 
-// same says what of two states of a node differs that an upgrade has to keep.
+// checkPreserved returns an error if two statuses differ in anything that an upgrade must preserve: lord, epoch, PID,
+// incarnation and daemons.
 func same(before, after api.Status) error {
 	pids := func(s api.Status) (all []string) {
 		for _, d := range s.Daemons {
@@ -152,29 +155,29 @@ func same(before, after api.Status) error {
 	}
 	a, b := before.Legions[0], after.Legions[0]
 	if a.Epoch != b.Epoch || a.Lord != b.Lord || before.PID != after.PID || before.Boot != after.Boot || !slices.Equal(pids(before), pids(after)) {
-		return fmt.Errorf("epoch %d of %s, process %d, start %d, daemons %q; want epoch %d of %s, process %d, start %d, daemons %q",
+		return fmt.Errorf("epoch %d of %s, pid %d, incarnation %d, daemons %q; want epoch %d of %s, pid %d, incarnation %d, daemons %q",
 			b.Epoch, b.Lord, after.PID, after.Boot, pids(after), a.Epoch, a.Lord, before.PID, before.Boot, pids(before))
 	}
 	return nil
 }
 
-// excused says whether a lordship may have ended since then because the machine stood still for seconds, and tells of it. Then it
-// is the next one that has to last.
+// excusedByStall reports whether a machine stall since the given time can explain a lost lease, and logs the error if
+// so. The caller then continues with the next epoch.
 func (c *crew) excused(since time.Duration, why error) bool {
 	stall := stalledLord(since, heartbeat.Now())
 	if stall < 500*time.Millisecond {
 		return false
 	}
-	c.t.Logf("work of 10 ms took %v, and %v", stall, why)
+	c.t.Logf("ignored after a machine stall of %v: %v", stall, why)
 	return true
 }
 
-// flood asks again and again; nothing but 200 may come, and every answer is counted.
+// httpLoad sends requests in a loop and counts the responses. Any result other than status 200 is a failure.
 type flood struct {
 	answered atomic.Int64
 	failed   atomic.Int64
 	longest  atomic.Int64
-	first    atomic.Pointer[string] // failure
+	first    atomic.Pointer[string] // describes the first failure
 	stop     func()
 }
 
@@ -212,8 +215,8 @@ func startFlood(addr, path string, clients int, keepAlive bool) *flood {
 	return f
 }
 
-// TestUpgrade: ten programs one after the other on a lord that many clients ask. Nobody is refused, nothing that was
-// answered is lost, and neither the daemons nor the other nodes notice.
+// TestUpgradeUnderLoadLosesNothing upgrades a lord ten times under HTTP load. No request may fail, no acknowledged
+// write may be lost, and the daemons and other nodes must be unaffected.
 func TestUpgrade(t *testing.T) {
 	c := upgradeCrew(t, 3)
 	lord := c.nodes[0]
@@ -237,54 +240,54 @@ func TestUpgrade(t *testing.T) {
 		after, err := lord.status()
 		switch {
 		case code != 0 || len(u.Lost) > 0 || len(u.Legions) != 1 || u.Daemons != 3 || u.PID != before.PID:
-			err = fmt.Errorf("upgrade %d ended with %d: %s", i, code, out)
+			err = fmt.Errorf("upgrade %d exited with %d: %s", i, code, out)
 		case err == nil:
 			err = same(before, after)
 		}
 		if err != nil && !c.excused(began, err) {
 			t.Fatalf("after upgrade %d: %v", i, err)
 		} else if err != nil {
-			until(t, "the strongest rules", func() bool { return c.lord() == lord })
+			until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 			before, lasted = c.whole(lord), false
 		}
 		if i == 0 && lasted && (u.To != "next" || after.Version != "next") {
 			t.Errorf("version %q (%q), want next", after.Version, u.To)
 		}
 	}
-	time.Sleep(time.Second) // on which nothing depends: some more requests
+	time.Sleep(time.Second) // send some more requests; the exact duration is irrelevant
 	single.stop()
 	kept.stop()
 	spans()
-	for name, f := range map[string]*flood{"connection for each request": single, "kept connections": kept} {
+	for name, f := range map[string]*flood{"one connection per request": single, "keep-alive connections": kept} {
 		if f.failed.Load() > 0 {
 			t.Errorf("%s: %d of %d requests failed, the first with %s", name, f.failed.Load(), f.failed.Load()+f.answered.Load(), *f.first.Load())
 		}
 		took := time.Duration(f.longest.Load())
 		t.Logf("%s: %d requests, the longest took %s", name, f.answered.Load(), took.Round(time.Millisecond))
-		if most := afterTicket.during(at, heartbeat.Now()); took > most { // what a rule waits that says nothing
+		if most := afterTicket.during(at, heartbeat.Now()); took > most { // the default deadline of a routing rule
 			t.Errorf("%s: a request took %s, want at most %s", name, took, most)
 		}
 	}
 	if got, want := c.number("single"), single.answered.Load(); got != want {
-		t.Errorf("the counter holds %d, want the %d that were answered", got, want)
+		t.Errorf("counter = %d, want %d, one per successful request", got, want)
 	}
-	// A request on a kept connection may be sent again by its client when the connection is closed under it.
+	// A client may retry a request when its keep-alive connection is closed, so the counter can be higher.
 	if got, want := c.number("kept"), kept.answered.Load(); got < want {
-		t.Errorf("the counter holds %d, and %d were answered", got, want)
+		t.Errorf("counter = %d, want at least %d, one per successful request", got, want)
 	}
 	for p, was := range changes {
 		if now := p.counter("legion.l.lord_changes"); now != was && lasted {
-			t.Errorf("%s saw %d changes of the lord", p.name, now-was)
+			t.Errorf("%s saw %d lord changes", p.name, now-was)
 		}
 	}
 	if now := lord.children(); fmt.Sprint(now) != fmt.Sprint(guardians) && lasted {
 		t.Errorf("children %v, want %v", now, guardians)
 	}
 	slices.Sort(gaps)
-	t.Logf("without a program: median %s, maximum %s of %d; lease without a renewal, at most: %s", gaps[5].Round(time.Millisecond),
+	t.Logf("upgrade gap: median %s, maximum %s of %d; longest time between lease renewals: %s", gaps[5].Round(time.Millisecond),
 		gaps[9].Round(time.Millisecond), len(gaps), longest(lord.log.String()))
 
-	// The last program is a node as any other: it hands over, and leaves nothing.
+	// The upgraded node must still shut down normally: it hands over the lease and leaves no process behind.
 	lord.stop()
 	c.whole(c.nodes[1])
 	for _, p := range c.nodes[1:] {
@@ -295,7 +298,7 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// longest is the greatest time between two renewals around an upgrade, as the log has it.
+// longestRenewalGap returns the longest logged time between two lease renewals across an upgrade.
 func longest(log string) (most time.Duration) {
 	for _, m := range regexp.MustCompile(`since_last=(\S+)`).FindAllStringSubmatch(log, -1) {
 		if d, err := time.ParseDuration(m[1]); err == nil {
@@ -316,7 +319,7 @@ func (p *proc) counter(name string) uint64 {
 
 func (c *crew) number(key string) (n int64) {
 	c.t.Helper()
-	until(c.t, "the counter "+key, func() bool { // there is no answer while one program makes way for another
+	until(c.t, "the counter "+key, func() bool { // requests fail during a handoff
 		a, err := c.nodes[0].cache(api.CacheRequest{Verb: "get", Key: key})
 		if err != nil || a.Number == nil {
 			return false
@@ -327,7 +330,8 @@ func (c *crew) number(key string) (n int64) {
 	return n
 }
 
-// TestUpgradeRefused: what is no cohort, or reads no handoff like ours, or would not start with this ini, changes nothing.
+// TestRefusedUpgradeChangesNothing tries binaries that are not cohort, that use another handoff format, or that would
+// reject the configuration.
 func TestUpgradeRefused(t *testing.T) {
 	c := upgradeCrew(t, 1)
 	p := c.nodes[0]
@@ -336,14 +340,14 @@ func TestUpgradeRefused(t *testing.T) {
 		t.Helper()
 		_, out, code := p.upgrade(program)
 		if code != 1 || !strings.Contains(out, want) || !strings.Contains(out, "nothing was changed") {
-			t.Errorf("upgrade to %s ended with %d: %s; want 1, and %q", program, code, out, want)
+			t.Errorf("upgrade to %s exited with %d: %s; want 1 and %q", program, code, out, want)
 		}
 		after, err := p.status()
 		if err == nil {
 			err = same(before, after)
 		}
 		if err != nil || after.Upgrade != nil {
-			t.Errorf("upgrade to %s was refused, and after it: %v, %+v", program, err, after.Upgrade)
+			t.Errorf("state changed after the refused upgrade to %s: %v, %+v", program, err, after.Upgrade)
 		}
 	}
 	text := filepath.Join(c.dir, "text")
@@ -360,22 +364,22 @@ func TestUpgradeRefused(t *testing.T) {
 	try(binary, "requires a restart")
 	write(t, c.file, upgradeIni)
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
-		t.Errorf("in the end upgrade ended with %d: %s", code, out)
+		t.Errorf("the final upgrade exited with %d: %s", code, out)
 	}
 }
 
-// TestUpgradeCannotTakeOver: the new program cannot read what the old one left. It is a new boot; what the old one ran
-// is over before anything of another epoch is.
+// TestUpgradeWithCorruptHandoffRestarts checks that a new binary that cannot read the handoff starts a new incarnation,
+// and that the old daemons exit before those of another epoch start.
 func TestUpgradeCannotTakeOver(t *testing.T) {
 	c := upgradeCrew(t, 3)
 	lord := c.nodes[0]
 	spans := c.watchSpans()
 	for _, mode := range []string{"lost", "cut", "changed", "version", "unsealed", "another"} {
-		until(t, "the strongest rules", func() bool { return c.lord() == lord })
+		until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 		before := c.whole(lord)
 		u, out, code := lord.upgrade(imposter(t, mode))
-		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not resume") {
-			t.Errorf("%s: upgrade ended with %d: %s; want 1 and a new start", mode, code, out)
+		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not take over") {
+			t.Errorf("%s: upgrade exited with %d: %s; want 1 and a new incarnation", mode, code, out)
 		}
 		c.ready()
 		if now := c.anyWhole(); now.Legions[0].Epoch <= before.Legions[0].Epoch {
@@ -384,18 +388,18 @@ func TestUpgradeCannotTakeOver(t *testing.T) {
 		after, err := lord.status()
 		for _, d := range after.Daemons {
 			if slices.ContainsFunc(before.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && d.PID != 0 }) {
-				t.Errorf("%s: the status still shows %s of the earlier boot, process %d", mode, d.Name, d.PID)
+				t.Errorf("%s: the status still shows %s of the previous incarnation, pid %d", mode, d.Name, d.PID)
 			}
 		}
 		if err != nil || after.Boot != before.Boot+1 || after.Upgrade != nil {
-			t.Errorf("%s: start %d, upgrade %+v (%v); want start %d and none", mode, after.Boot, after.Upgrade, err, before.Boot+1)
+			t.Errorf("%s: incarnation %d, upgrade %+v (%v); want incarnation %d and no upgrade", mode, after.Boot, after.Upgrade, err, before.Boot+1)
 		}
 		for _, d := range before.Daemons {
 			if syscall.Kill(d.PID, 0) == nil {
-				t.Errorf("%s: %s of the earlier boot lives", mode, d.Name)
+				t.Errorf("%s: %s of the previous incarnation is still running", mode, d.Name)
 			}
 		}
-		until(t, "no child is left unburied", func() bool {
+		until(t, "all zombie children are reaped", func() bool {
 			for _, line := range lord.children() {
 				if strings.HasSuffix(line, " Z") {
 					return false
@@ -407,7 +411,8 @@ func TestUpgradeCannotTakeOver(t *testing.T) {
 	spans()
 }
 
-// TestUpgradeToOneThatDies is as kill -9: the guardians clean up, another node takes over at once.
+// TestUpgradeToCrashingBinaryFailsOver checks that a crash of the new binary is handled like kill -9: the guardians
+// clean up and another node takes over immediately.
 func TestUpgradeToOneThatDies(t *testing.T) {
 	c := upgradeCrew(t, 3)
 	lord := c.nodes[0]
@@ -421,17 +426,18 @@ func TestUpgradeToOneThatDies(t *testing.T) {
 	}()
 	<-lord.done
 	c.whole(c.nodes[1])
-	t.Logf("daemons on the next node %s after it was asked for", time.Since(began).Round(time.Millisecond))
+	t.Logf("daemons ran on the next node %s after the upgrade request", time.Since(began).Round(time.Millisecond))
 	lord.start()
 	if code := <-done; code != 1 {
-		t.Errorf("upgrade ended with %d, want 1", code)
+		t.Errorf("upgrade exited with %d, want 1", code)
 	}
 	c.ready()
-	until(t, "the strongest rules again", func() bool { return c.lord() == lord })
+	until(t, "the node with the highest valor is lord again", func() bool { return c.lord() == lord })
 	spans()
 }
 
-// TestUpgradeToOneThatHangs: nobody answers and nothing is closed, so only the lease tells.
+// TestUpgradeToHangingBinaryFailsOver upgrades to a binary that neither responds nor closes its descriptors, so only
+// lease expiry can trigger the failover.
 func TestUpgradeToOneThatHangs(t *testing.T) {
 	c := upgradeCrew(t, 3)
 	lord := c.nodes[0]
@@ -439,45 +445,46 @@ func TestUpgradeToOneThatHangs(t *testing.T) {
 	if _, err := api.NewClient(lord.data).Upgrade(t.Context(), api.UpgradeRequest{Binary: imposter(t, "hang")}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the next rules", func() bool {
+	until(t, "n2 is lord", func() bool {
 		s, err := c.nodes[1].status()
 		return err == nil && s.Legions[0].IsLord
 	})
 	c.whole(c.nodes[1])
 	lord.kill()
-	until(t, "nothing of the dead node is left", func() bool {
+	until(t, "all processes of the killed node exit", func() bool {
 		return !slices.ContainsFunc(c.marked(), func(m marked) bool { return m.node == lord.name })
 	})
 	spans()
 }
 
-// TestUpgradeThatCannotBegin: the program that was asked cannot be run any more when it comes to that. The one that runs
-// goes on by itself, with all that it had.
+// TestFailedExecKeepsPreviousBinary makes the new binary non-executable after it passed the checks. The previous binary
+// must continue with all its state.
 func TestUpgradeThatCannotBegin(t *testing.T) {
 	c := upgradeCrew(t, 1)
 	p := c.nodes[0]
 	before := c.whole(p)
 	u, out, code := p.upgrade(imposter(t, "vanish"))
 	if code != 1 || u.Daemons != 3 || len(u.Legions) != 1 || len(u.Lost) != 1 || !strings.Contains(out, "could not be started") {
-		t.Errorf("upgrade ended with %d: %s; want 1, and all kept by the old program", code, out)
+		t.Errorf("upgrade exited with %d: %s; want 1, with all state kept by the previous binary", code, out)
 	}
 	after, err := p.status()
 	if err == nil {
 		err = same(before, after)
 	}
 	if err != nil || !strings.Contains(p.log.String(), "permission denied") {
-		t.Errorf("after it: %v; or the log does not say why", err)
+		t.Errorf("after the failed upgrade: %v; want unchanged state and the reason in the log", err)
 	}
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
-		t.Errorf("the next upgrade ended with %d: %s", code, out)
+		t.Errorf("the next upgrade exited with %d: %s", code, out)
 	}
 }
 
-// TestUpgradeReadsTheIni: what is the same goes on; what changed ends in good order and begins anew.
+// TestUpgradeAppliesConfigChanges checks that unchanged daemons and listeners survive an upgrade, and that changed ones
+// are stopped gracefully and started again.
 func TestUpgradeReadsTheIni(t *testing.T) {
 	c := newCrew(t, 1, upgradeIni, func(int) []string { return []string{"--legion", "l 30 bf-cbc:abc"} })
 	p := c.nodes[0]
-	p.http = "" // on the command line it would win over the file
+	p.http = "" // the command-line option would override the file
 	c.startAll()
 	c.ready()
 	c.waitLord()
@@ -495,7 +502,7 @@ func TestUpgradeReadsTheIni(t *testing.T) {
 	socket := filepath.Join(c.dir, "http.sock")
 	write(t, c.file, upgradeIni+"http-socket = "+socket+"\nattach-daemon = sleep 987654\n")
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
-		t.Fatalf("with one daemon more upgrade ended with %d: %s", code, out)
+		t.Fatalf("upgrade with an added daemon exited with %d: %s", code, out)
 	}
 	until(t, "the new daemon runs", func() bool { s, err := p.status(); return err == nil && pid(s, "sleep 987654") != 0 })
 	if got := getUnix(socket); got != 200 {
@@ -504,29 +511,29 @@ func TestUpgradeReadsTheIni(t *testing.T) {
 
 	write(t, c.file, strings.ReplaceAll(upgradeIni, "sleep 987651", "sleep 987659")+"http-socket = "+socket+"\n")
 	u, out, code := p.upgrade(binary)
-	if code != 0 || len(u.Lost) > 0 || len(u.Changed) != 4 { // the epoch, its two daemons, and the one that is gone
-		t.Errorf("with another daemon of the legion upgrade ended with %d: %s", code, out)
+	if code != 0 || len(u.Lost) > 0 || len(u.Changed) != 4 { // the epoch, its two daemons, and the removed daemon
+		t.Errorf("upgrade with a changed legion daemon exited with %d: %s", code, out)
 	}
 	after := c.anyWhole()
 	if after.Legions[0].Epoch <= before.Legions[0].Epoch || pid(after, "sleep 987653") != pid(before, "sleep 987653") || pid(after, "sleep 987659") == 0 {
 		t.Errorf("epoch %d after %d, daemons %+v", after.Legions[0].Epoch, before.Legions[0].Epoch, after.Daemons)
 	}
 	if got := getUnix(socket); got != 200 {
-		t.Errorf("on the socket that stayed: %d, want 200", got)
+		t.Errorf("on the unchanged socket: %d, want 200", got)
 	}
 
 	write(t, c.file, upgradeIni)
 	if u, out, code := p.upgrade(binary); code != 0 || len(u.Lost) > 0 || len(u.Changed) == 0 {
-		t.Errorf("back to the first ini upgrade ended with %d: %s", code, out)
+		t.Errorf("upgrade to the original configuration exited with %d: %s", code, out)
 	}
 	if _, err := os.Stat(socket); !os.IsNotExist(err) {
-		t.Errorf("the socket that is not listened on any more is there: %v", err)
+		t.Errorf("the file of the removed listener still exists: %v", err)
 	}
 	c.anyWhole()
 	spans()
 	p.stop()
 	if left := c.marked(); len(left) > 0 {
-		t.Errorf("stopped, and left %v", left)
+		t.Errorf("processes left after shutdown: %v", left)
 	}
 }
 
@@ -545,7 +552,7 @@ func getUnix(path string) int {
 	return resp.StatusCode
 }
 
-// TestUpgradeAndStop: who is told to stop in the middle of an upgrade stops, whichever program it is by then.
+// TestSIGTERMDuringUpgradeStopsNode checks that the node exits regardless of which binary receives the signal.
 func TestUpgradeAndStop(t *testing.T) {
 	c := upgradeCrew(t, 1)
 	p := c.nodes[0]
@@ -559,23 +566,23 @@ func TestUpgradeAndStop(t *testing.T) {
 		until(t, "an upgrade begins", func() bool {
 			return strings.Count(p.log.String(), "upgrading to new binary") > i
 		})
-		time.Sleep(time.Duration(i) * 30 * time.Millisecond) // on which nothing depends: somewhere in it
+		time.Sleep(time.Duration(i) * 30 * time.Millisecond) // each round hits a different phase of the upgrade
 		p.signal(syscall.SIGTERM)
 		select {
 		case <-p.done:
 		case <-time.After(30 * time.Second):
-			t.Fatalf("round %d: it did not stop", i)
+			t.Fatalf("round %d: the node did not exit", i)
 		}
-		// Before the new program has said what it wants, a signal ends it as it ends any process: then the guardians clean up.
+		// Until the new binary installs its signal handlers, SIGTERM kills it. The guardians then clean up.
 		if state := p.cmd.ProcessState; state.ExitCode() != 0 && state.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
-			t.Errorf("round %d: it ended with %v", i, state)
+			t.Errorf("round %d: the node exited with %v", i, state)
 		}
-		until(t, "nothing is left", func() bool {
+		until(t, "all processes exit", func() bool {
 			return !slices.ContainsFunc(c.marked(), func(m marked) bool { return !strings.Contains(m.command, "upgrade") })
 		})
 		p.start()
 		c.ready()
-		until(t, "it rules again", func() bool { return c.lord() == p })
-		<-done // it may have taken the restarted node for one that lost everything
+		until(t, "the node is lord again", func() bool { return c.lord() == p })
+		<-done // the result is ignored: the command may report the restarted node as a failed upgrade
 	}
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// A wall clock of its own for each node: the machine has one for all, and setting that would hit everything else on it.
-// So cohort is built once more, with a standard library whose time.Now adds what stands in a file beside the binary.
-// Timers, and everything else that counts on, are as they were; so they are when a real clock is set.
+// These constants patch package time so that each node can have its own wall clock, because setting the system clock
+// would affect the whole machine. The patched time.Now adds an offset that it reads from a file next to the binary.
+// Timers and monotonic clocks are unaffected, as with a real clock step.
 const (
 	nowAsItIs  = "sec, nsec, mono := runtimeNow()\n\tif mono == 0 {"
 	nowStepped = "sec, nsec, mono := runtimeNow()\n\tsec += wallStep()\n\tif mono == 0 {"
@@ -59,7 +59,7 @@ func wallStep() int64 {
 `
 )
 
-// steppable is cohort with a wall clock that can be set.
+// offsetClockBinary builds, once, a cohort binary whose wall clock can be offset, and returns its path.
 var steppable = sync.OnceValues(func() (path string, err error) {
 	dir := filepath.Dir(beatd)
 	root, err := exec.Command("go", "env", "GOROOT").Output()
@@ -72,7 +72,7 @@ var steppable = sync.OnceValues(func() (path string, err error) {
 		return "", err
 	}
 	if strings.Count(string(text), nowAsItIs) != 1 {
-		return "", fmt.Errorf("%s does not look as it did in Go 1.26", source)
+		return "", fmt.Errorf("cannot patch %s: time.Now differs from Go 1.26", source)
 	}
 	replace := map[string]string{source: filepath.Join(dir, "time.go"), filepath.Join(filepath.Dir(source), "step.go"): filepath.Join(dir, "step.go")}
 	overlay, err := json.Marshal(map[string]any{"Replace": replace})
@@ -90,12 +90,12 @@ var steppable = sync.OnceValues(func() (path string, err error) {
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-overlay", filepath.Join(dir, "overlay.json"), "-o", path, "../cmd/cohort")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if said, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build a cohort whose wall clock can be set: %w\n%s", err, said)
+		return "", fmt.Errorf("build cohort with an adjustable wall clock: %w\n%s", err, said)
 	}
 	return path, nil
 })
 
-// ownWall gives each node a wall clock of its own.
+// useSeparateWallClocks gives each node its own copy of the patched binary, and thus its own wall clock.
 func ownWall(f *field) {
 	path, err := steppable()
 	if err != nil {
@@ -115,7 +115,7 @@ func ownWall(f *field) {
 	}
 }
 
-// setWall sets a node's wall clock to this much beside the machine's, in the moment it returns.
+// setClockOffset offsets the node's wall clock from the system clock. It takes effect immediately.
 func (p *proc) setWall(by time.Duration) {
 	p.crew.t.Helper()
 	file, err := os.OpenFile(p.binary+".wall", os.O_CREATE|os.O_WRONLY, 0o600)
@@ -128,7 +128,7 @@ func (p *proc) setWall(by time.Duration) {
 	}
 }
 
-// stepWall sets the wall clock of one node while everything runs.
+// stepWallClock returns a fault that steps the wall clock of one running node.
 func stepWall(node int, by time.Duration) func(f *field) func() {
 	return func(f *field) func() {
 		p := f.nodes[node]
@@ -140,7 +140,7 @@ func stepWall(node int, by time.Duration) func(f *field) func() {
 		resp.Body.Close()
 		date, err := http.ParseTime(resp.Header.Get("Date"))
 		if off := time.Until(date) - by; err != nil || off.Abs() > time.Minute/2 {
-			f.t.Fatalf("%s says it is %v (%v), want %v beside %v: its clock was not set", p.name, date, err, by, time.Now())
+			f.t.Fatalf("%s reports the time %v (%v), want an offset of %v from %v: the clock step had no effect", p.name, date, err, by, time.Now())
 		}
 		return func() { p.setWall(0) }
 	}

@@ -23,17 +23,17 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// watch is the checker: it knows from beats and from the kernel alone who ran when, and from what nodes answered who
-// was lord when. It never reads a log.
+// safetyChecker detects overlapping epochs and lords. It learns which processes ran when from heartbeats and pidfds,
+// and which node was lord when from status responses. It never relies on logs.
 type watch struct {
 	t     *testing.T
-	path  string // of the board
+	path  string // path of the heartbeat board
 	board *heartbeat.Board
 
 	mu       sync.Mutex
-	held     map[process]int // pidfds of all that ever beat, -1 if it was dead when we looked
-	together []together      // who was seen alive beside whom
-	views    map[string]view // what each node last answered
+	held     map[process]int // pidfd of every process that wrote a heartbeat; -1 if it had already exited
+	together []together      // processes of different epochs that were seen alive together
+	views    map[string]view // latest status of each node
 	claims   map[claim]heartbeat.Span
 
 	stop    chan struct{}
@@ -46,7 +46,7 @@ type process struct {
 	epoch uint64
 }
 
-// together are two that were alive at once.
+// coexistingPair is a process of an older epoch that was still alive when a process of a newer epoch started.
 type together struct {
 	old   process
 	young heartbeat.Span
@@ -62,7 +62,8 @@ type claim struct {
 	epoch uint64
 }
 
-// newWatch makes a board and looks at it until the test is over. data names the nodes to ask, by their directories.
+// newSafetyChecker creates a heartbeat board and monitors it until the test finishes. It also polls the status of the
+// nodes whose data directories are given.
 func newWatch(t *testing.T, data ...string) *watch {
 	t.Helper()
 	w := &watch{
@@ -96,7 +97,7 @@ func (w *watch) close() {
 	}
 }
 
-// end ends looking and asking.
+// stopPolling stops the checker's goroutines and waits for them.
 func (w *watch) end() {
 	select {
 	case <-w.stop:
@@ -106,13 +107,13 @@ func (w *watch) end() {
 	w.running.Wait()
 }
 
-// look takes hold of everything that begins to beat, and then looks whether anything of an older epoch still lives: a
-// beat may be missing because nobody let it be written, a process may not.
+// pollBoard opens a pidfd for each new process on the board and checks whether a process of an older epoch is still
+// alive. Heartbeats alone would miss a process that is alive but not scheduled.
 func (w *watch) look() {
 	seen := 0
 	for {
 		if n := w.board.Count(); n != seen {
-			for _, s := range w.board.Since(max(0, seen-512)) { // some may not have been complete when we last looked
+			for _, s := range w.board.Since(max(0, seen-512)) { // reread recent entries, which may have been incomplete at the last poll
 				w.hold(s)
 			}
 			seen = n
@@ -134,7 +135,7 @@ func (w *watch) hold(s heartbeat.Span) {
 	}
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == nil {
-		if start, e := heartbeat.StartOf(s.PID); e != nil || start != s.Start { // somebody else by now
+		if start, e := heartbeat.StartOf(s.PID); e != nil || start != s.Start { // the PID was reused
 			unix.Close(fd)
 			err = unix.ESRCH
 		}
@@ -150,7 +151,7 @@ func (w *watch) hold(s heartbeat.Span) {
 	w.held[p] = fd
 }
 
-// isRunning says whether the process behind a pidfd has not ended.
+// isRunning reports whether the process that a pidfd refers to has not exited.
 func isRunning(fd int) bool {
 	if fd < 0 {
 		return false
@@ -160,7 +161,7 @@ func isRunning(fd int) bool {
 	return err == nil && n == 0
 }
 
-// left is everything that ever beat and still lives.
+// survivors returns the processes that wrote a heartbeat and are still alive.
 func (w *watch) left() []process {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -173,7 +174,7 @@ func (w *watch) left() []process {
 	return out
 }
 
-// ask asks one node again and again who it thinks it is.
+// pollStatus requests a node's status every 100 ms until the checker stops.
 func (w *watch) ask(dir string) {
 	client := api.NewClient(dir)
 	for {
@@ -192,8 +193,8 @@ func (w *watch) ask(dir string) {
 	}
 }
 
-// answered notes that a node was lord. An epoch that was lost is never had again, so who claims it twice was lord all
-// the time between the first answer and the last question.
+// recordStatus stores a status response and any claim to be lord. A lost epoch is never regained, so a node that claims
+// one twice was lord from the first response until the last request.
 func (w *watch) answered(node string, s api.Status, asked, at time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -212,7 +213,7 @@ func (w *watch) answered(node string, s api.Status, asked, at time.Duration) {
 	}
 }
 
-// view is what a node answered last, and nothing when that was before a moment.
+// latestStatus returns a node's latest status, and whether it was requested at or after since.
 func (w *watch) view(node string, since time.Duration) (api.Status, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -220,10 +221,10 @@ func (w *watch) view(node string, since time.Duration) (api.Status, bool) {
 	return v.Status, ok && v.asked >= since
 }
 
-// newest is the greatest epoch that has run anything, and when it began to.
+// newestEpoch returns the greatest epoch that wrote a heartbeat, and the time of its first one.
 func (w *watch) newest() (epoch uint64, began time.Duration) { return w.newestBefore(heartbeat.Now()) }
 
-// newestBefore is the same as it was at a time.
+// newestEpochAt is like newestEpoch but ignores processes that started after at.
 func (w *watch) newestBefore(at time.Duration) (epoch uint64, began time.Duration) {
 	for _, s := range w.board.Spans() {
 		if s.First <= at && (s.Epoch > epoch || s.Epoch == epoch && s.First < began) {
@@ -233,7 +234,7 @@ func (w *watch) newestBefore(at time.Duration) (epoch uint64, began time.Duratio
 	return epoch, began
 }
 
-// beating is what beats in an epoch now, by kind.
+// activeByKind counts, by kind, the processes of an epoch that wrote a heartbeat in the last 200 ms.
 func (w *watch) beating(epoch uint64) map[string]int {
 	out := map[string]int{}
 	now := heartbeat.Now()
@@ -245,7 +246,7 @@ func (w *watch) beating(epoch uint64) map[string]int {
 	return out
 }
 
-// lastOf is the last beat of an epoch and of those before it, up to a time.
+// lastHeartbeat returns the time of the last heartbeat, no later than until, of the given epoch or an earlier one.
 func (w *watch) lastOf(epoch uint64, until time.Duration) time.Duration {
 	last := time.Duration(0)
 	for _, s := range w.board.Spans() {
@@ -256,15 +257,15 @@ func (w *watch) lastOf(epoch uint64, until time.Duration) time.Duration {
 	return last
 }
 
-// verdict is what the checker has to say in the end.
+// safetyReport is the result of a safetyChecker.
 type verdict struct {
-	acting heartbeat.Overlap // the worst time in which two epochs acted, whatever was excepted
-	living heartbeat.Overlap // the same, with programs that stood still counted as alive
-	wrong  []string          // all complaints, save those about programs that stood still
-	still  []string          // and those
+	acting heartbeat.Overlap // longest overlap of heartbeats from two epochs, including excepted epochs
+	living heartbeat.Overlap // the same, counting paused processes as alive
+	wrong  []string          // violations that do not depend on paused processes
+	still  []string          // violations that count paused processes as alive
 }
 
-// judge looks at everything that was written down so far, but for the epochs that are excepted.
+// report evaluates everything recorded so far, ignoring violations by the epochs in except.
 func (w *watch) judge(except ...uint64) verdict {
 	spans := w.board.Spans()
 	w.mu.Lock()
@@ -280,15 +281,15 @@ func (w *watch) judge(except ...uint64) verdict {
 			*to = append(*to, fmt.Sprintf("%s, %d times; worst: %v", what, len(all), heartbeat.Longest(all)))
 		}
 	}
-	complain(&v.wrong, "two epochs acted at once", heartbeat.Overlaps(spans))
-	complain(&v.still, "two epochs lived at once", heartbeat.Overlaps(heartbeat.Lives(spans)))
+	complain(&v.wrong, "two epochs were active at once", heartbeat.Overlaps(spans))
+	complain(&v.still, "two epochs were alive at once", heartbeat.Overlaps(heartbeat.Lives(spans)))
 	if len(met) > 0 {
-		v.still = append(v.still, fmt.Sprintf("pid %d of epoch %d was alive when %v had begun, and %d more of the kind",
+		v.still = append(v.still, fmt.Sprintf("pid %d of epoch %d was alive when %v started (%d more such cases)",
 			met[0].old.pid, met[0].old.epoch, met[0].young, len(met)-1))
 	}
 	complain(&v.wrong, "two copies of a daemon in one epoch", heartbeat.Copies(spans))
 	if back := heartbeat.Backwards(spans); len(back) > 0 {
-		v.wrong = append(v.wrong, "epochs that do not grow: "+back[0])
+		v.wrong = append(v.wrong, "epoch decreased: "+back[0])
 	}
 	claims := []heartbeat.Span{}
 	for _, c := range w.claims {
@@ -298,23 +299,24 @@ func (w *watch) judge(except ...uint64) verdict {
 	holders := map[uint64]string{}
 	for c := range w.claims {
 		if other, ok := holders[c.epoch]; ok {
-			v.wrong = append(v.wrong, fmt.Sprintf("epoch %d was %s's and %s's", c.epoch, other, c.node))
+			v.wrong = append(v.wrong, fmt.Sprintf("epoch %d was claimed by both %s and %s", c.epoch, other, c.node))
 		}
 		holders[c.epoch] = c.node
 	}
 	if w.board.Count() >= 1<<15 {
-		v.wrong = append(v.wrong, "the board is full: what came later is not known")
+		v.wrong = append(v.wrong, "the heartbeat board is full; later events were not recorded")
 	}
 	return v
 }
 
-// TestTheCheckerNotices shows the checker what must never happen, done by real programs without any node.
+// TestSafetyCheckerDetectsViolations produces each violation with real processes, without a node, and checks that it is
+// reported.
 func TestTheCheckerNotices(t *testing.T) {
 	for name, tt := range map[string]struct {
 		do    func(w *watch)
-		wrong string // a part of the complaint; empty: it must not complain
+		wrong string // substring of the expected violation; empty means none
 	}{
-		"one after the other": {func(w *watch) {
+		"sequential epochs": {func(w *watch) {
 			w.beatd(1, "obey").end()
 			w.beatd(2, "obey").end()
 		}, ""},
@@ -322,25 +324,25 @@ func TestTheCheckerNotices(t *testing.T) {
 			first := w.beatd(1, "obey")
 			w.beatd(2, "obey").beside(1).end()
 			first.end()
-		}, "two epochs acted at once"},
-		"a program that got away": {func(w *watch) {
+		}, "two epochs were active at once"},
+		"detached child survives": {func(w *watch) {
 			w.beatd(1, "away").end()
 			w.beatd(2, "obey").beside(1).end()
-		}, "two epochs acted at once"},
-		"a child of a crowd": {func(w *watch) {
+		}, "two epochs were active at once"},
+		"one of many children survives": {func(w *watch) {
 			w.beatd(1, "crowd", "20").end()
 			w.beatd(2, "obey").beside(1).end()
-		}, "two epochs acted at once"},
+		}, "two epochs were active at once"},
 		"two copies": {func(w *watch) {
 			first, second := w.beatd(1, "obey"), w.beatd(1, "obey")
-			until(w.t, "both beat", func() bool { return len(heartbeat.Copies(w.board.Spans())) > 0 })
+			until(w.t, "both copies write heartbeats", func() bool { return len(heartbeat.Copies(w.board.Spans())) > 0 })
 			second.end()
 			first.end()
 		}, "two copies of a daemon"},
-		"an older epoch again": {func(w *watch) {
+		"older epoch returns": {func(w *watch) {
 			w.beatd(2, "obey").end()
 			w.beatd(1, "obey").end()
-		}, "epochs that do not grow"},
+		}, "epoch decreased"},
 		"two lords": {func(w *watch) {
 			for _, at := range []time.Duration{1, 3, 5} {
 				for i, node := range []string{"n1", "n2"} {
@@ -349,7 +351,7 @@ func TestTheCheckerNotices(t *testing.T) {
 				}
 			}
 		}, "two lords at once"},
-		"lords in turn": {func(w *watch) {
+		"sequential lords": {func(w *watch) {
 			for i, node := range []string{"n1", "n2", "n1"} {
 				s := api.Status{Legions: []api.Legion{{IsLord: true, Epoch: uint64(i + 1)}}}
 				for at := range time.Duration(3) {
@@ -357,12 +359,12 @@ func TestTheCheckerNotices(t *testing.T) {
 				}
 			}
 		}, ""},
-		"one epoch of two lords": {func(w *watch) {
+		"two lords in one epoch": {func(w *watch) {
 			for i, node := range []string{"n1", "n2"} {
 				w.answered(node, api.Status{Legions: []api.Legion{{IsLord: true, Epoch: 1}}}, time.Duration(i), time.Duration(i))
 			}
 		}, "epoch 1 was"},
-		"one that stands still": {func(w *watch) {
+		"paused process": {func(w *watch) {
 			first := w.beatd(1, "obey")
 			first.signal(syscall.SIGSTOP)
 			time.Sleep(300 * time.Millisecond)
@@ -377,20 +379,20 @@ func TestTheCheckerNotices(t *testing.T) {
 			v := w.judge()
 			got := strings.Join(append(v.wrong, v.still...), "\n")
 			if tt.wrong == "" && got != "" || !strings.Contains(got, tt.wrong) {
-				t.Errorf("it says %q, want %q", got, tt.wrong)
+				t.Errorf("violations = %q, want %q", got, tt.wrong)
 			}
-			if tt.wrong != "" && name == "one that stands still" && strings.Contains(strings.Join(v.wrong, ""), "acted") {
-				t.Errorf("who stands still does not act: %q", v.wrong)
+			if tt.wrong != "" && name == "paused process" && strings.Contains(strings.Join(v.wrong, ""), "were active") {
+				t.Errorf("a paused process was reported as active: %q", v.wrong)
 			}
 			for _, p := range w.left() {
 				_ = syscall.Kill(p.pid, syscall.SIGKILL)
 			}
-			until(t, "nothing of it lives", func() bool { return len(w.left()) == 0 })
+			until(t, "all processes exit", func() bool { return len(w.left()) == 0 })
 		})
 	}
 }
 
-// loose is a program that beats without a node.
+// standaloneBeatd is a beatd process that the test starts directly, without a node.
 type loose struct {
 	w   *watch
 	cmd *exec.Cmd
@@ -407,7 +409,7 @@ func (w *watch) beatd(epoch uint64, args ...string) loose {
 	n := 1
 	switch args[0] {
 	case "obey":
-	case "crowd": // all of them, or some begin after the test has looked for what is left
+	case "crowd": // wait for every child, or some would start after the test has killed the survivors
 		children, err := strconv.Atoi(args[1])
 		if err != nil {
 			w.t.Fatal(err)
@@ -416,8 +418,8 @@ func (w *watch) beatd(epoch uint64, args ...string) loose {
 	default:
 		n = 2
 	}
-	until(w.t, "it beats", func() bool { return w.board.Count() >= before+n })
-	time.Sleep(20 * time.Millisecond) // some beats, and a look
+	until(w.t, "beatd writes heartbeats", func() bool { return w.board.Count() >= before+n })
+	time.Sleep(20 * time.Millisecond) // allow a few heartbeats and one poll
 	return loose{w, cmd}
 }
 
@@ -428,20 +430,21 @@ func (l loose) signal(sig syscall.Signal) {
 	}
 }
 
-// beside waits until an older epoch has beaten while this program lives, which on a busy machine may take a while.
+// awaitOverlapWith waits until an older epoch writes a heartbeat while this process runs, which can take a while on a
+// busy machine.
 func (l loose) beside(epoch uint64) loose {
 	l.w.t.Helper()
 	_, began := l.w.newest()
-	until(l.w.t, "the older epoch beats, too", func() bool { return l.w.lastOf(epoch, heartbeat.Now()) > began })
+	until(l.w.t, "the older epoch also writes a heartbeat", func() bool { return l.w.lastOf(epoch, heartbeat.Now()) > began })
 	return l
 }
 
 func (l loose) end() {
 	l.signal(syscall.SIGTERM)
-	_ = l.cmd.Wait() // by a signal
+	_ = l.cmd.Wait() // the signal error is expected
 }
 
-// sorted is a list of processes as people read it.
+// sortProcesses sorts ps by epoch and PID, and returns it.
 func sorted(ps []process) []process {
 	slices.SortFunc(ps, func(a, b process) int { return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.pid, b.pid)) })
 	return ps

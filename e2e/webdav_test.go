@@ -17,8 +17,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// TestShare is a share behind a rule that asks who clients are: without a login nobody reads or changes anything,
-// with one litmus finds nothing wrong, and a lock outlives the node.
+// TestAuthenticatedShare checks a WebDAV share behind basicauth: unauthenticated requests are rejected, litmus passes
+// with credentials, and a lock survives kill -9 of the node.
 func TestShare(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -39,7 +39,7 @@ route = ^/dav setmodifier1:35
 		}
 	}
 	if data, err := os.ReadFile(filepath.Join(dir, "a")); err != nil || string(data) != "A" {
-		t.Errorf("changed without a login: %q, %v", data, err)
+		t.Errorf("file changed without authentication: %q, %v", data, err)
 	}
 	t.Run("litmus", func(t *testing.T) { litmus(t, "http://"+n.http+"/dav/", "ann", "secret") })
 
@@ -51,7 +51,7 @@ route = ^/dav setmodifier1:35
 		t.Errorf("GET: status %d, %d bytes", status, len(got))
 	}
 	if status, got := n.dav("GET", "/dav/big", "ann", "", "Range", "bytes=-16"); status != http.StatusPartialContent || got != "0123456789abcdef" {
-		t.Errorf("GET of a part: %d %q", status, got)
+		t.Errorf("range GET: %d %q", status, got)
 	}
 
 	const lock = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`
@@ -69,8 +69,8 @@ route = ^/dav setmodifier1:35
 	}
 }
 
-// TestShareQuota is a share with little room: a stream is cut where it ends, the old file stays, and a node that is killed
-// knows afterwards what is used.
+// TestShareQuotaIsEnforcedAcrossRestart checks that a streamed upload is aborted at the quota, that the previous file
+// is kept, and that usage is still correct after the node is killed.
 func TestShareQuota(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -86,7 +86,7 @@ http-socket-modifier1 = 35
 		t.Fatalf("PUT: %d %s", status, said)
 	}
 	for range 2 {
-		r, err := http.NewRequest("PUT", "http://"+n.http+"/dav/f", io.MultiReader(strings.NewReader(strings.Repeat("y", 100<<10)))) // in chunks
+		r, err := http.NewRequest("PUT", "http://"+n.http+"/dav/f", io.MultiReader(strings.NewReader(strings.Repeat("y", 100<<10)))) // MultiReader hides the length, which forces chunked encoding
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -94,17 +94,17 @@ http-socket-modifier1 = 35
 		if err != nil {
 			t.Fatal(err)
 		}
-		said, _ := io.ReadAll(answer.Body) // for the message
+		said, _ := io.ReadAll(answer.Body) // the body is checked below
 		answer.Body.Close()
 		if answer.StatusCode != http.StatusInsufficientStorage || !strings.Contains(string(said), "quota-not-exceeded") {
-			t.Errorf("PUT of more than there is room for: %s %s", answer.Status, said)
+			t.Errorf("PUT over the quota: %s %s", answer.Status, said)
 		}
 		if data, err := os.ReadFile(filepath.Join(dir, "f")); err != nil || string(data) != strings.Repeat("x", 40<<10) {
 			t.Errorf("the old file has %d bytes, %v", len(data), err)
 		}
 		const quota = `<propfind xmlns="DAV:"><prop><quota-available-bytes/><quota-used-bytes/></prop></propfind>`
 		if _, said := n.dav("PROPFIND", "/dav/", "", quota, "Depth", "0"); !strings.Contains(said, ">24576<") || !strings.Contains(said, ">40960<") {
-			t.Errorf("of 64K 40K are used: %s", said)
+			t.Errorf("want 40K used and 24K available: %s", said)
 		}
 		n.kill()
 		n.start()
@@ -112,7 +112,7 @@ http-socket-modifier1 = 35
 	}
 }
 
-// litmus runs all five suites, 104 tests, of which none may fail, be left out, or draw a warning.
+// runLitmus runs all five litmus suites (104 tests). A failure, skipped test or warning fails the test.
 func litmus(t *testing.T, url string, login ...string) {
 	cmd := exec.Command(testenv.Program(t, "litmus"), append([]string{url}, login...)...)
 	cmd.Dir = t.TempDir()
@@ -123,7 +123,8 @@ func litmus(t *testing.T, url string, login ...string) {
 	}
 }
 
-// dav sends a request of a user, whose password is secret; what comes is the status and the body.
+// dav sends a WebDAV request and returns the status and body. If user is set, it authenticates with the password
+// "secret". The headers are name, value pairs.
 func (p *proc) dav(method, path, user, body string, head ...string) (status int, said string) {
 	p.crew.t.Helper()
 	answer, said, err := p.ask(method, path, user, body, head...)
@@ -134,7 +135,7 @@ func (p *proc) dav(method, path, user, body string, head ...string) (status int,
 	return answer.StatusCode, said
 }
 
-// ask is dav for a node that may die meanwhile.
+// tryDAV is like dav but returns transport errors, for a node that may be killed.
 func (p *proc) ask(method, path, user, body string, head ...string) (answer *http.Response, said string, err error) {
 	r, err := http.NewRequest(method, "http://"+p.http+path, strings.NewReader(body))
 	if err != nil {
@@ -146,8 +147,8 @@ func (p *proc) ask(method, path, user, body string, head ...string) (answer *htt
 	for i := 0; i < len(head); i += 2 {
 		r.Header.Set(head[i], head[i+1])
 	}
-	// A connection of its own: where others close those that wait, one that has just been answered may be closed with its
-	// answer unheard.
+	// Use a separate transport. Parallel tests close the idle connections of the default one, which can lose a response
+	// that has just arrived.
 	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	if answer, err = client.Do(r); err != nil {
 		return nil, "", err

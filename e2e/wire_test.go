@@ -18,22 +18,22 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// wire is a network of a crew's own: each node lives in a network namespace whose only way out ends here, in a program
-// that hands every packet on, late, not at all, or once more. So one direction can be cut alone, no kernel needs a
-// module for it, and whatever was on the wire can be kept and sent again.
+// virtualNetwork is a user-space network for fault injection. Each node runs in a network namespace whose only route is
+// a TUN device, and the test forwards, delays, drops, records or replays each packet. This allows one-way partitions
+// and needs no traffic-control kernel module.
 type wire struct {
 	t     *testing.T
 	ports []*wirePort
 
 	mu     sync.Mutex
-	faults map[[2]int]fault // by sender and receiver
-	kept   [][]byte         // what was delivered while keep was set
+	faults map[[2]int]fault // by sender and receiver index
+	kept   [][]byte         // packets delivered while recording
 	keep   bool
 }
 
-// fault is what happens to packets of one direction.
+// linkFault describes the packet loss and delay in one direction of a link.
 type fault struct {
-	lose float64 // this part of them
+	lose float64 // fraction of packets to drop, from 0 to 1
 	late time.Duration
 }
 
@@ -43,7 +43,7 @@ type wirePort struct {
 	addr netip.Addr
 	ns   int
 	tun  *os.File
-	out  []chan delayed // by sender
+	out  []chan delayed // delivery queue per sender
 }
 
 type delayed struct {
@@ -51,7 +51,7 @@ type delayed struct {
 	due    time.Time
 }
 
-// newWire makes n network namespaces with addresses 10.77.0.1 and so on.
+// newVirtualNetwork creates n network namespaces with addresses from 10.77.0.1 upward.
 func newWire(t *testing.T, n int) *wire {
 	t.Helper()
 	needDevice(t, "/dev/net/tun")
@@ -59,7 +59,7 @@ func newWire(t *testing.T, n int) *wire {
 	for i := range n {
 		p := &wirePort{addr: netip.AddrFrom4([4]byte{10, 77, 0, byte(i + 1)})}
 		if err := p.open(); err != nil {
-			t.Fatalf("a network of its own for node %d, which takes root, CAP_NET_ADMIN and CAP_SYS_ADMIN: %v", i+1, err)
+			t.Fatalf("create network namespace for node %d (requires root, CAP_NET_ADMIN and CAP_SYS_ADMIN): %v", i+1, err)
 		}
 		for range n {
 			p.out = append(p.out, make(chan delayed, 4096))
@@ -85,7 +85,7 @@ func newWire(t *testing.T, n int) *wire {
 	return w
 }
 
-// needDevice fails in CI and skips elsewhere when a device cannot be used.
+// requireDevice skips the test, or fails it in CI, if the device cannot be opened.
 func needDevice(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -95,7 +95,7 @@ func needDevice(t *testing.T, path string) {
 	f.Close()
 }
 
-// open makes the namespace and its end of the wire. The thread that has been in it is thrown away.
+// open creates the namespace and its TUN device on a dedicated thread, which is then discarded.
 func (p *wirePort) open() error {
 	failed := make(chan error)
 	go func() {
@@ -156,11 +156,11 @@ func (p *wirePort) openHere() error {
 	return nil
 }
 
-// inside calls f on a thread that is in the namespace: what f starts is born there.
+// inside calls f on a thread in the namespace, so that the processes that f starts inherit the namespace.
 func (p *wirePort) inside(f func() error) error {
 	failed := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with this goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
 		if err := unix.Setns(p.ns, unix.CLONE_NEWNET); err != nil {
 			failed <- os.NewSyscallError("setns", err)
 			return
@@ -170,13 +170,13 @@ func (p *wirePort) inside(f func() error) error {
 	return <-failed
 }
 
-// carry takes what one node sends to where it belongs.
+// forward routes the packets that one node sends until its TUN device is closed.
 func (w *wire) carry(from int) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := w.ports[from].tun.Read(buf)
 		if err != nil {
-			return // closed
+			return // the device was closed
 		}
 		if n < 20 || buf[0]>>4 != 4 {
 			continue
@@ -200,7 +200,7 @@ func (w *wire) send(from, to int, packet []byte) {
 	}
 	select {
 	case w.ports[to].out[from] <- delayed{packet, time.Now().Add(f.late)}:
-	default: // as a full queue anywhere
+	default: // the queue is full; drop the packet as a router would
 	}
 }
 
@@ -209,14 +209,14 @@ func (p *wirePort) deliver(packets <-chan delayed, stop <-chan struct{}) {
 		select {
 		case d := <-packets:
 			time.Sleep(time.Until(d.due))
-			p.tun.Write(d.packet) //nolint:errcheck // a packet may be lost
+			p.tun.Write(d.packet) //nolint:errcheck // packet loss is acceptable
 		case <-stop:
 			return
 		}
 	}
 }
 
-// set has every packet from one of a node to one of another meet with f; the zero fault heals.
+// setFault applies f to every link from a node in from to a node in to. The zero linkFault heals the links.
 func (w *wire) set(f fault, from, to []int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -227,7 +227,7 @@ func (w *wire) set(f fault, from, to []int) {
 	}
 }
 
-// record keeps the first 5000 packets that are delivered from now on; what was kept until now is given back.
+// record turns recording on or off and returns the packets recorded so far. Each recording keeps at most 5000 packets.
 func (w *wire) record(on bool) [][]byte {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -236,15 +236,15 @@ func (w *wire) record(on bool) [][]byte {
 	return kept
 }
 
-// replay delivers a packet once more, whatever is cut.
+// replay delivers a packet again, ignoring link faults.
 func (w *wire) replay(packet []byte) {
-	w.ports[packet[19]-1].tun.Write(packet) //nolint:errcheck // a packet may be lost
+	w.ports[packet[19]-1].tun.Write(packet) //nolint:errcheck // packet loss is acceptable
 }
 
-// outsider is an address on the wire that is no node's.
+// nonMemberAddr is an address on the virtual network that belongs to no node.
 var outsider = netip.AddrFrom4([4]byte{10, 77, 0, 99})
 
-// inject sends a datagram to a node's port in the name of from.
+// inject sends a UDP datagram with the forged source address from to a node's port.
 func (w *wire) inject(from netip.Addr, to int, port uint16, payload []byte) {
 	b := make([]byte, 28, 28+len(payload))
 	b[0], b[8], b[9] = 0x45, 64, unix.IPPROTO_UDP
@@ -259,6 +259,6 @@ func (w *wire) inject(from netip.Addr, to int, port uint16, payload []byte) {
 	bytesof.BigEndian.PutUint16(b[10:], ^uint16(sum>>16+sum))
 	bytesof.BigEndian.PutUint16(b[20:], 40000)
 	bytesof.BigEndian.PutUint16(b[22:], port)
-	bytesof.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // no checksum: IPv4 allows that
+	bytesof.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
 	w.replay(append(b, payload...))
 }

@@ -23,7 +23,7 @@ import (
 
 var authorization = "Basic " + base64.StdEncoding.EncodeToString([]byte(testservers.User+":"+testservers.Password))
 
-// rememberedLogin compares a request whose login is remembered with one whose bcrypt hash of cost 10 is computed.
+// benchCachedLogin compares a login served from the credential cache with one that computes a bcrypt hash of cost 10.
 func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error) {
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
@@ -57,7 +57,7 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 			req.Header.Set("Authorization", authorization)
 			w := &status{header: http.Header{}}
 			if site.ServeHTTP(w, req); w.code != http.StatusNoContent {
-				return fmt.Errorf("a login is answered %d", w.code)
+				return fmt.Errorf("login returned status %d", w.code)
 			}
 			return nil
 		}, nil
@@ -74,13 +74,13 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, 0, err
 		}
-		fmt.Printf("  remembered %v | bcrypt %v\n", a, b)
+		fmt.Printf("  cached %v | bcrypt %v\n", a, b)
 		ratios = append(ratios, float64(b)/float64(a))
 	}
 	return ratios, 10_000, nil
 }
 
-// status keeps the status of an answer and nothing else.
+// statusRecorder is an http.ResponseWriter that keeps the status code and discards the body.
 type status struct {
 	header http.Header
 	code   int
@@ -90,7 +90,7 @@ func (s *status) Header() http.Header         { return s.header }
 func (s *status) WriteHeader(code int)        { s.code = code }
 func (s *status) Write(b []byte) (int, error) { return len(b), nil }
 
-// perOp is how long one takes, as the mean of a cell.
+// meanOpTime calls do repeatedly for the given duration and returns the mean time per call.
 func perOp(cell time.Duration, do func() error) (time.Duration, error) {
 	if err := do(); err != nil {
 		return 0, err
@@ -104,8 +104,8 @@ func perOp(cell time.Duration, do func() error) (time.Duration, error) {
 	return time.Since(began) / time.Duration(n), nil
 }
 
-// logins compares how many logins a second ours and uWSGI's plugin do on the same server, none remembered. Only those
-// count that come in: uWSGI's RADIUS refuses half of all good ones.
+// benchLogins compares the uncached login rate of cohort and of uWSGI's plugin against the same server. Only successful
+// logins count, because uWSGI's RADIUS plugin rejects half of the valid ones.
 func logins(action func(addr string) string, serve func(dir, addr string) (*exec.Cmd, error), plugins string) func(int, time.Duration) ([]float64, float64, error) {
 	return func(rounds int, cell time.Duration) ([]float64, float64, error) {
 		dir, remove, err := siteDir()
@@ -134,7 +134,7 @@ func logins(action func(addr string) string, serve func(dir, addr string) (*exec
 	}
 }
 
-// cacheOff is the key by which no login is remembered, in the form of the rule.
+// cacheOff returns the suffix that disables the credential cache, in the syntax of the given rule.
 func cacheOff(rule string) string {
 	if strings.Contains(rule, "radius:") {
 		return ",cache=0,message_authenticator=auto"
@@ -142,7 +142,7 @@ func cacheOff(rule string) string {
 	return ";cache=0"
 }
 
-// comesIn waits until a login comes in.
+// waitForLogin waits up to 20 s for a login to succeed.
 func comesIn(url string) error {
 	req, err := http.NewRequest(http.MethodGet, url, nil)
 	if err != nil {
@@ -159,7 +159,7 @@ func comesIn(url string) error {
 			err = errors.New(resp.Status)
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("no login comes in: %w", err)
+			return fmt.Errorf("no login succeeded: %w", err)
 		}
 	}
 }
@@ -169,7 +169,7 @@ var (
 	refused  = regexp.MustCompile(`Non-2xx or 3xx responses: (\d+)`)
 )
 
-// comingIn is how many logins come in a second, from 64 connections.
+// loginRate returns the successful logins per second over 64 connections.
 func comingIn(url string, cell time.Duration) (float64, error) {
 	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(cell.Seconds())))+"s", "--timeout", "10s", "-H", "Authorization: "+authorization, url).CombinedOutput()
 	m := answered.FindSubmatch(out)

@@ -16,13 +16,13 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// cohort is three real nodes, and clients that speak the port's own frames over TLS.
+// cohortCluster is three real nodes and the clients that call them with the cluster protocol over TLS.
 type cohort struct {
 	dir   string
 	addrs []string
 	cmds  []*exec.Cmd
 	peers []*cluster.Peer
-	seq   []atomic.Uint64 // of each client
+	seq   []atomic.Uint64 // last sequence number per client
 }
 
 const benchSecret = "this secret is for the benchmark on loopback only"
@@ -81,10 +81,10 @@ func (c *cohort) ready(ctx context.Context) error {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	return fmt.Errorf("three nodes did not come together; their logs are in %s", c.dir)
+	return fmt.Errorf("the three nodes did not form a cluster; their logs are in %s", c.dir)
 }
 
-// connect opens n connections, spread over the three nodes, each a client of its own.
+// connect opens n client connections, distributed over the three nodes.
 func (c *cohort) connect(ctx context.Context, n int) error {
 	keys, err := cluster.DeriveKeys(benchSecret, "", "cohort")
 	if err != nil {
@@ -101,15 +101,15 @@ func (c *cohort) connect(ctx context.Context, n int) error {
 	return nil
 }
 
-// What a node takes a forwarded chunk under (node/wiring.go), and the flag with which one that does not
-// lead passes it on.
+// Values of the cluster protocol: the frame kind of a forwarded batch (see node/wiring.go), and the flag that lets a
+// follower relay it to the leader.
 const (
 	applyFrame cluster.FrameKind = 20
 	relay                        = 1
-	noLeader                     = 1 // the first byte of an answer by who cannot pass it on now
+	noLeader                     = 1 // first byte of the reply when the node has no leader to relay to
 )
 
-// inc adds one to a number, by caller i, and waits until it is agreed.
+// inc increments a counter as client i and waits for the commit.
 func (c *cohort) inc(ctx context.Context, i int, key string) error {
 	client := fmt.Sprintf("bench-%d", i)
 	chunk := op.Bytes(op.ChunkHead([]byte{relay}, client, c.seq[i].Add(1), 1), cache.Math("bench", key, cache.Inc, 1, 0))
@@ -118,13 +118,13 @@ func (c *cohort) inc(ctx context.Context, i int, key string) error {
 		if err != nil {
 			return err
 		}
-		if len(b) == 2 && b[0] == noLeader { // an election: the same chunk again, which is applied once
+		if len(b) == 2 && b[0] == noLeader { // an election is in progress; retrying is safe because the batch is deduplicated
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
 		r, ok := op.ParseResults(nil, b[min(1, len(b)):], 1)
 		if !ok || len(r) != 1 || r[0].Code != op.OK {
-			return fmt.Errorf("the node answered % x", b)
+			return fmt.Errorf("unexpected reply % x", b)
 		}
 		return nil
 	}

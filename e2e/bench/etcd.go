@@ -21,7 +21,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// etcd is three etcd nodes with TLS between them, each with its data on this disk, fsync on.
+// etcdCluster is three etcd nodes with peer TLS, data on the local disk and fsync enabled.
 type etcd struct {
 	endpoints []string
 	clients   []*clientv3.Client
@@ -55,7 +55,7 @@ func startEtcd(ctx context.Context, dir string) (*etcd, error) {
 	return e, nil
 }
 
-// connect opens n clients, each with a connection of its own, spread over the three nodes.
+// connect opens n clients, each with its own connection, distributed over the three nodes.
 func (e *etcd) connect(ctx context.Context, n int) error {
 	for i := range n {
 		c, err := clientv3.New(clientv3.Config{
@@ -72,12 +72,12 @@ func (e *etcd) connect(ctx context.Context, n int) error {
 		if _, err := e.clients[0].Put(ready, "ready", "1"); err == nil {
 			return nil
 		} else if ready.Err() != nil {
-			return fmt.Errorf("etcd does not answer: %w", err)
+			return fmt.Errorf("etcd is not responding: %w", err)
 		}
 	}
 }
 
-// put is one strict write of 8 bytes by caller i.
+// put commits one 8-byte write as client i.
 func (e *etcd) put(ctx context.Context, i int, key string) error {
 	_, err := e.clients[i%len(e.clients)].Put(ctx, key, "12345678")
 	return err
@@ -102,7 +102,7 @@ func freeAddr() string {
 	return l.Addr().String()
 }
 
-// writeCerts makes a CA and one certificate that all three nodes share.
+// writeCerts writes a CA and one certificate that all three nodes share.
 func writeCerts(dir string) error {
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -15,21 +15,22 @@ import (
 	"time"
 )
 
-// site is a server of HTTP that is compared with ours: how to start it on an address, with a directory that has
-// the files 4k and 3, called after their sizes.
+// httpServer describes how to start an HTTP server under test. Its directory contains the files "4k" and "3", named
+// after their sizes.
 type site struct {
 	name string
-	path string // what is asked for
+	path string // request path
 	run  func(dir, addr string) (*exec.Cmd, error)
 }
 
-// web loads ours and a peer in turn with wrk, 64 connections that are kept, one thread, and compares the requests a second.
+// benchThroughput compares the requests per second of two servers, using wrk with one thread and 64 keep-alive
+// connections.
 func web(ours, peer site, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
 	return loaded(ours, peer, goal, func(url string, _ int, cell time.Duration) (float64, error) { return wrk(url, cell) })
 }
 
-// webCost is web for the requests that a server answers in a second of processor time: what a machine of its own can take,
-// where the client beside it is not the bound.
+// benchCPUEfficiency is like benchThroughput but compares requests per second of server CPU time. This estimates
+// throughput on a dedicated machine, where the load generator does not compete for CPU.
 func webCost(ours, peer site, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
 	return loaded(ours, peer, goal, func(url string, pid int, cell time.Duration) (float64, error) {
 		before, began := processorTime(pid), time.Now()
@@ -52,14 +53,14 @@ func loaded(
 	}
 }
 
-// siteDir has the files that sites serve.
+// makeDocRoot creates a temporary directory with the files that the servers serve.
 func siteDir() (dir string, remove func(), err error) {
 	dir, err = os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
 		return "", nil, err
 	}
 	remove = func() { os.RemoveAll(dir) }
-	err = errors.Join(os.Chmod(dir, 0o755), // for nginx's workers
+	err = errors.Join(os.Chmod(dir, 0o755), // nginx workers run as another user
 		os.WriteFile(filepath.Join(dir, "4k"), []byte(strings.Repeat("x", 4096)), 0o644),
 		os.WriteFile(filepath.Join(dir, "3"), []byte("ok\n"), 0o644))
 	if err != nil {
@@ -68,7 +69,8 @@ func siteDir() (dir string, remove func(), err error) {
 	return dir, remove, err
 }
 
-// inTurn starts ours and its peer, and gives for each round the ratio of what rate says of their URLs and processes.
+// compareServers starts both servers, measures them alternately with rate, and returns the ratio of the first to the
+// second for each round.
 func inTurn(dir string, pair []site, rounds int, rate func(url string, pid int) (float64, error)) (ratios []float64, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -95,14 +97,14 @@ func inTurn(dir string, pair []site, rounds int, rate func(url string, pid int) 
 	return ratios, nil
 }
 
-// start runs the server until stop, and waits until it answers connections.
+// start starts the server and waits until it accepts connections. It runs until stop is called.
 func (s site) start(ctx context.Context, dir string) (url string, pid int, stop func(), err error) {
 	addr := freeAddr()
 	cmd, err := s.run(dir, addr)
 	if err != nil {
 		return "", 0, nil, err
 	}
-	log, err := os.Create(filepath.Join(dir, s.name+".log")) // and not a pipe, which this process would have to read
+	log, err := os.Create(filepath.Join(dir, s.name+".log")) // a file, because reading a pipe would cost this process CPU time
 	if err != nil {
 		return "", 0, nil, err
 	}
@@ -115,7 +117,7 @@ func (s site) start(ctx context.Context, dir string) (url string, pid int, stop 
 	stop = func() {
 		cmd.Process.Signal(os.Interrupt)
 		time.AfterFunc(5*time.Second, func() { cmd.Process.Kill() })
-		cmd.Wait() // how it ends does not matter
+		cmd.Wait() // the exit status is irrelevant
 	}
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
 		c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
@@ -126,27 +128,27 @@ func (s site) start(ctx context.Context, dir string) (url string, pid int, stop 
 		if time.Now().After(deadline) {
 			stop()
 			said, _ := os.ReadFile(log.Name())
-			return "", 0, nil, fmt.Errorf("%s does not listen: %w\n%s", s.name, err, said)
+			return "", 0, nil, fmt.Errorf("%s is not listening: %w\n%s", s.name, err, said)
 		}
 	}
 }
 
-// processorTime is what a process and those below it have used so far (proc(5), stat), to a hundredth of a second.
+// cpuTime returns the CPU time used by a process and its descendants, with a resolution of 10 ms (see stat in proc(5)).
 func processorTime(pid int) time.Duration {
 	var ticks int
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return 0 // it has ended
+		return 0 // the process has exited
 	}
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	for _, f := range fields[11:13] { // utime, stime
-		n, _ := strconv.Atoi(f) // the kernel writes numbers
+		n, _ := strconv.Atoi(f) // the fields are always numeric
 		ticks += n
 	}
 	all := time.Duration(ticks) * time.Second / 100
 	children, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
 	for _, file := range children {
-		list, _ := os.ReadFile(file) // a thread may have ended
+		list, _ := os.ReadFile(file) // the thread may have exited
 		for _, child := range strings.Fields(string(list)) {
 			id, _ := strconv.Atoi(child)
 			all += processorTime(id)
@@ -157,7 +159,7 @@ func processorTime(pid int) time.Duration {
 
 var perSecond = regexp.MustCompile(`Requests/sec:\s+([\d.]+)`)
 
-// wrk gives the requests that were answered in a second. One that failed spoils the cell.
+// wrk runs wrk and returns the requests per second. Any failed request is an error.
 func wrk(url string, cell time.Duration) (float64, error) {
 	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(cell.Seconds())))+"s", url).CombinedOutput()
 	if err != nil {
@@ -170,7 +172,7 @@ func wrk(url string, cell time.Duration) (float64, error) {
 	return strconv.ParseFloat(string(m[1]), 64)
 }
 
-// cohortSite is our binary with further lines in its ini; DIR stands for the directory of the file.
+// cohortServer describes a cohort node with extra configuration lines, in which DIR expands to the document root.
 func cohortSite(name, path string, lines ...string) site {
 	return site{name, path, func(dir, addr string) (*exec.Cmd, error) {
 		binary := filepath.Join(dir, "cohort")
@@ -214,7 +216,7 @@ var (
 	uwsgiCountOnly = uwsgiSite("return:200")
 )
 
-// oursCounts and uwsgiSite count in a cache of their own node before they answer.
+// Configuration that increments a counter in a node-local cache for each request. uwsgiServer uses the same rule.
 const (
 	count      = "route = ^/lim cacheinc:key=x,value=1,name=lim,expires=0"
 	oursCounts = "cache2 = name=lim,items=100000,blocksize=64,scope=node\n" + count

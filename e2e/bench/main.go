@@ -1,8 +1,8 @@
-// Command bench measures cohort beside the named peer, in the same run and in turn, and prints ratios.
+// Command bench measures cohort against other products in the same run and prints the ratios.
 //
-// Absolute figures say more of the machine than of the program. Rounds go A B A B, each ratio is of one
-// round, and the median of the rounds is what counts. A peer that cannot be run is reported as missing,
-// never as passed; the exit code is 1 when a goal is missed.
+// Absolute numbers mostly reflect the machine. The two sides therefore alternate, each round yields one ratio, and the
+// median is compared with the goal. A product that cannot be run is reported as missing, never as passed. The exit code
+// is 1 if a goal is missed.
 package main
 
 import (
@@ -23,38 +23,38 @@ import (
 )
 
 func main() {
-	rounds := flag.Int("rounds", 5, "rounds of each pair")
-	cell := flag.Duration("cell", 2*time.Second, "how long each side is loaded in a round")
-	only := flag.String("only", "", "regular expression: the comparisons to run")
+	rounds := flag.Int("rounds", 5, "number of rounds per comparison")
+	cell := flag.Duration("cell", 2*time.Second, "duration of the load on each side per round")
+	only := flag.String("only", "", "run only the comparisons that match this regular expression")
 	flag.Parse()
-	load, _ := os.ReadFile("/proc/loadavg") // only told
+	load, _ := os.ReadFile("/proc/loadavg") // informational only
 	fmt.Printf("load average before: %s", load)
 	missed := false
 	for _, b := range []struct {
 		name string
 		run  func(rounds int, cell time.Duration) (ratios []float64, goal float64, err error)
 	}{
-		{"packed against one op an entry, 1024 callers, bolt", packed},
-		{"strict increments, 3 nodes with TLS, against etcd 3.4 with peer TLS, 64 connections, bolt", func(r int, c time.Duration) ([]float64, float64, error) {
+		{"batched writes against one operation per raft entry, 1024 callers, bolt", packed},
+		{"committed increments, 3 nodes with TLS, against etcd 3.4 with peer TLS, 64 connections, bolt", func(r int, c time.Duration) ([]float64, float64, error) {
 			return strict(r, c, 64, false)
 		}},
 		{"the same on raft-wal", func(r int, c time.Duration) ([]float64, float64, error) { return strict(r, c, 64, true) }},
-		{"strict increments against etcd, 1024 connections, bolt (reported)", func(r int, c time.Duration) ([]float64, float64, error) {
+		{"committed increments against etcd, 1024 connections, bolt (no goal)", func(r int, c time.Duration) ([]float64, float64, error) {
 			return strict(r, c, 1024, false)
 		}},
 		{"4 KiB file against nginx, 64 connections", web(ourFile, nginxFile, 0.55)},
 		{"4 KiB file against caddy, 64 connections", web(ourFile, caddyFile, 1.6)},
-		{"count in a cache of this node, then a file of 3 bytes, against uWSGI's cacheinc behind its http router", web(ourCount, uwsgiCount, 4)},
-		{"the same, requests in a second of the server's processor time", webCost(ourCount, uwsgiCount, 4)},
-		{"the same, then answer 200 without a file (reported)", web(ourCountOnly, uwsgiCountOnly, 0)},
-		{"the bound of this machine: nginx, which answers 200 and counts nothing, against the same uWSGI (reported)", web(nginxPlain, uwsgiCountOnly, 0)},
-		{"a login that is remembered against bcrypt of cost 10", rememberedLogin},
-		{"logins against a RADIUS server, uWSGI's router_radius on the same", logins(radiusAction, testservers.FreeRADIUS, "router_radius")},
-		{"logins against an LDAP server, uWSGI's ldap plugin on the same", logins(ldapAction, testservers.OpenLDAP, "ldap")},
-		{"a share's 1,000 files listed, against apache's mod_dav", listing(1000, 1/1.2)},
-		{"a share's 20,000 files listed, against apache's mod_dav", listing(20_000, 1)},
-		{"a gigabyte put into a share against copying it from a connection into a file", upload},
-		{"ten rules that do not match against none", web(ourTenRules, ourPlain, 0.95)},
+		{"node-local counter and a 3-byte file, against uWSGI's cacheinc behind its http router", web(ourCount, uwsgiCount, 4)},
+		{"the same, in requests per second of server CPU time", webCost(ourCount, uwsgiCount, 4)},
+		{"the same, returning 200 without a file (no goal)", web(ourCountOnly, uwsgiCountOnly, 0)},
+		{"machine limit: nginx returning 200 without a counter, against the same uWSGI (no goal)", web(nginxPlain, uwsgiCountOnly, 0)},
+		{"cached login against bcrypt of cost 10", rememberedLogin},
+		{"RADIUS logins against uWSGI's router_radius", logins(radiusAction, testservers.FreeRADIUS, "router_radius")},
+		{"LDAP logins against uWSGI's ldap plugin", logins(ldapAction, testservers.OpenLDAP, "ldap")},
+		{"WebDAV listing of 1,000 files against Apache mod_dav", listing(1000, 1/1.2)},
+		{"WebDAV listing of 20,000 files against Apache mod_dav", listing(20_000, 1)},
+		{"WebDAV PUT of 1 GiB against copying from a connection to a file", upload},
+		{"ten non-matching rules against no rules", web(ourTenRules, ourPlain, 0.95)},
 	} {
 		if wanted, err := regexp.MatchString(*only, b.name); err != nil || !wanted {
 			continue
@@ -82,7 +82,7 @@ func main() {
 	}
 }
 
-// packed runs the benchmark of package cachefsm, which compares the two over real files and TCP.
+// benchBatching runs the cachefsm benchmark that compares batched and unbatched writes over real files and TCP.
 func packed(rounds int, _ time.Duration) ([]float64, float64, error) {
 	var ratios []float64
 	for range rounds {
@@ -106,8 +106,8 @@ func packed(rounds int, _ time.Duration) ([]float64, float64, error) {
 	return ratios, 10, nil
 }
 
-// strict loads three cohort nodes and three etcd nodes in turn, from n connections with one operation under
-// way on each.
+// benchCommittedWrites alternately loads three cohort nodes and three etcd nodes from n connections, each with one
+// operation in flight.
 func strict(rounds int, cell time.Duration, n int, wal bool) ([]float64, float64, error) {
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
@@ -143,16 +143,16 @@ func strict(rounds int, cell time.Duration, n int, wal bool) ([]float64, float64
 		b := drive(ctx, cell, n, keys, peer.put)
 		fmt.Printf("  cohort %s | etcd %s\n", a, b)
 		if a.failed+b.failed > 0 {
-			return nil, 0, fmt.Errorf("operations failed: %d of ours, %d of etcd's", a.failed, b.failed)
+			return nil, 0, fmt.Errorf("failed operations: %d on cohort, %d on etcd", a.failed, b.failed)
 		}
 		ratios = append(ratios, a.rate/b.rate)
 	}
 	return ratios, goal, nil
 }
 
-// figures are what one cell came to.
+// loadResult holds the throughput, latency and failure count of one measurement.
 type figures struct {
-	rate     float64 // operations a second
+	rate     float64 // operations per second
 	p50, p99 time.Duration
 	failed   int64
 }
@@ -163,7 +163,7 @@ func (f figures) String() string {
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// drive has n callers do one operation after the other for the length of a cell.
+// runLoad runs n concurrent callers, each calling do in a loop for the given duration.
 func drive(ctx context.Context, cell time.Duration, n int, keys []string, do func(ctx context.Context, caller int, key string) error) figures {
 	ctx, cancel := context.WithTimeout(ctx, cell+10*time.Second)
 	defer cancel()

@@ -28,7 +28,7 @@ var (
 	}}
 )
 
-// listing lists a collection of n files with four properties of each, one request after the other.
+// benchListing compares sequential PROPFIND requests for four properties on a collection of n files.
 func listing(n int, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
 	return func(rounds int, cell time.Duration) ([]float64, float64, error) {
 		dir, remove, err := siteDir()
@@ -51,7 +51,7 @@ func listing(n int, goal float64) func(rounds int, cell time.Duration) ([]float6
 
 const fourProperties = `<D:propfind xmlns:D="DAV:"><D:prop><D:resourcetype/><D:getcontentlength/><D:getlastmodified/><D:getetag/></D:prop></D:propfind>`
 
-// listed gives the listings in a second.
+// listingRate returns the PROPFIND requests completed per second.
 func listed(url string, n int, cell time.Duration) (float64, error) {
 	var first time.Duration
 	count, began := 0, time.Now()
@@ -77,11 +77,11 @@ func listed(url string, n int, cell time.Duration) (float64, error) {
 	return float64(count) / time.Since(began).Seconds(), nil
 }
 
-// uploadSize is that of what is put.
+// uploadSize is the size of the uploaded file in bytes.
 const uploadSize = 1 << 30
 
-// upload compares a PUT of a gigabyte with the least that can be done with as many bytes that come over a connection: they
-// are copied into a file. Neither waits for the disk.
+// benchUpload compares a 1 GiB PUT with the minimum possible work: copying as many bytes from a connection to a file.
+// Neither side calls fsync.
 func upload(rounds int, _ time.Duration) ([]float64, float64, error) {
 	dir, remove, err := siteDir()
 	if err != nil {
@@ -100,7 +100,7 @@ func upload(rounds int, _ time.Duration) ([]float64, float64, error) {
 	defer stop()
 	var ratios []float64
 	for range rounds {
-		for _, old := range []string{"big", "copied"} { // neither side is to give back a gigabyte while the clock runs
+		for _, old := range []string{"big", "copied"} { // delete old files outside the measured time
 			if err := os.RemoveAll(filepath.Join(dir, "share", old)); err != nil {
 				return nil, 0, err
 			}
@@ -169,7 +169,7 @@ func copyBig(name string) (time.Duration, error) {
 	return took, errors.Join(err, <-sent, out.Close(), os.Remove(name))
 }
 
-// zeros is a reader of nothing but zeros, without an end.
+// zeroReader is an endless stream of zero bytes.
 type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// script is one case: files, a configuration, requests and what they give.
+// testCase is a parsed .case file: a configuration, files, requests and expected results.
 type script struct {
 	name     string
 	keys     map[string]string
@@ -31,7 +31,7 @@ type file struct {
 type request struct {
 	wait   time.Duration
 	repeat int
-	parts  []part // what goes on the wire
+	parts  []part // the bytes to send, with optional pauses
 	checks []check
 }
 
@@ -40,7 +40,7 @@ type part struct {
 	pause time.Duration
 }
 
-// check is one line of what is expected. The value is unquoted.
+// expectation is one line of an expect or after section. The value is unquoted.
 type check struct{ kind, key, value string }
 
 func readScript(path string) (*script, error) {
@@ -64,7 +64,7 @@ func readScript(path string) (*script, error) {
 	return s, nil
 }
 
-// section takes the words of a section's first line, and what follows it.
+// parseSection adds a section to the case, given the words of its header line and its body.
 func (s *script) section(words []string, body string) (err error) {
 	options := map[string]string{}
 	for _, word := range words[1:] {
@@ -107,7 +107,7 @@ func (s *script) section(words []string, body string) (err error) {
 	case "after":
 		s.after, err = readChecks(body)
 	default:
-		err = fmt.Errorf("there is no such section")
+		err = fmt.Errorf("unknown section")
 	}
 	return err
 }
@@ -137,11 +137,11 @@ func fileData(body string, options map[string]string) ([]byte, error) {
 		n, err := strconv.Atoi(options["count"])
 		return bytes.Repeat([]byte(text), n), err
 	default:
-		return nil, fmt.Errorf("there is no encoding %q", encoding)
+		return nil, fmt.Errorf("unknown encoding %q", encoding)
 	}
 }
 
-// wire is what a request section sends.
+// parseRequestParts converts the body of a request section to the bytes to send.
 func wire(body string) (parts []part, err error) {
 	if !strings.HasPrefix(body, `"`) {
 		head, rest, _ := strings.Cut(body, "\n\n")
@@ -181,7 +181,7 @@ func readChecks(body string) (checks []check, err error) {
 		}
 		m := checkLine.FindStringSubmatch(line)
 		if m == nil {
-			return nil, fmt.Errorf("%q expects nothing that is known", line)
+			return nil, fmt.Errorf("unknown expectation %q", line)
 		}
 		c := check{m[1], m[2], m[3]}
 		if strings.HasPrefix(c.value, `"`) {

@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The control: what the cases say of uWSGI is so.
+// TestUWSGI is the control: it checks that the real uWSGI behaves as the cases expect.
 func TestUWSGI(t *testing.T) {
 	uwsgi := testenv.Program(t, "uwsgi")
 	each(t, func(t *testing.T, s *script) {

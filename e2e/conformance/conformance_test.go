@@ -19,10 +19,10 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// mostExcepted is how many cases may be called wrong for a product.
+// maxExceptions is the number of cases in which cohort may deliberately differ from uWSGI.
 const mostExcepted = 6
 
-// cohort is cohort as it is shipped.
+// cohort is the path of the binary that TestMain builds.
 var cohort string
 
 func TestMain(m *testing.M) {
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 		}
 		flag.Parse()
 		if f := flag.Lookup("test.parallel"); f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
-			_ = f.Value.Set("8") // servers mostly wait
+			_ = f.Value.Set("8") // the servers are mostly idle
 		}
 		return m.Run()
 	}())
@@ -51,15 +51,15 @@ func TestCohort(t *testing.T) {
 	excepted := exceptions(t)
 	each(t, func(t *testing.T, s *script) {
 		if s.keys["quirk"] != "" {
-			t.Skip("uWSGI is odd here: ", s.keys["quirk"])
+			t.Skip("uWSGI quirk: ", s.keys["quirk"])
 		}
 		wrong := s.play(t, cohort, "run", "{ini}", "--data", "{dir}/data")
 		why, is := excepted[s.name]
 		switch {
 		case is && len(wrong) == 0:
-			t.Errorf("%s passes: take it off the list (%s)", s.name, why)
+			t.Errorf("%s passes; remove it from the exceptions in docs/parity.md (%s)", s.name, why)
 		case is:
-			t.Skip("not followed: ", why)
+			t.Skip("documented exception: ", why)
 		}
 		for _, w := range wrong {
 			t.Error(w)
@@ -67,7 +67,7 @@ func TestCohort(t *testing.T) {
 	})
 }
 
-// each runs all cases side by side.
+// forEachCase runs a parallel subtest for each case file.
 func each(t *testing.T, run func(*testing.T, *script)) {
 	paths, err := filepath.Glob("cases/*.case")
 	if err != nil || len(paths) == 0 {
@@ -85,7 +85,7 @@ func each(t *testing.T, run func(*testing.T, *script)) {
 	}
 }
 
-// exceptions are the rows of docs/parity.md under "Conformance exceptions", each with its reason.
+// documentedExceptions returns the reason for each case listed under "Conformance exceptions" in docs/parity.md.
 func exceptions(t *testing.T) map[string]string {
 	page, err := os.ReadFile("../../docs/parity.md")
 	if err != nil {
@@ -93,17 +93,17 @@ func exceptions(t *testing.T) map[string]string {
 	}
 	_, section, found := strings.Cut(string(page), "\n## Conformance exceptions\n")
 	if !found {
-		t.Fatal("docs/parity.md does not say which cases are not followed")
+		t.Fatal("docs/parity.md has no \"Conformance exceptions\" section")
 	}
 	section, _, _ = strings.Cut(section, "\n## ")
 	rows := map[string]string{}
 	for _, m := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (.+) \\|$").FindAllStringSubmatch(section, -1) {
 		if rows[m[1]] = m[2]; !fileExists(filepath.Join("cases", m[1]+".case")) {
-			t.Errorf("docs/parity.md does not follow the case %s, which there is none of", m[1])
+			t.Errorf("docs/parity.md lists an exception for the unknown case %s", m[1])
 		}
 	}
 	if len(rows) > mostExcepted {
-		t.Errorf("%d cases are not followed, which is more than %d", len(rows), mostExcepted)
+		t.Errorf("%d exceptions, want at most %d", len(rows), mostExcepted)
 	}
 	return rows
 }
@@ -113,7 +113,8 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// play runs the case against a command, in which {ini} and {dir} stand for the case's, and says what is wrong.
+// run runs the case against a server command and returns the mismatches. In args, {ini} and {dir} expand to the case's
+// configuration file and directory.
 func (s *script) play(t *testing.T, bin string, args ...string) (wrong []string) {
 	dir := t.TempDir()
 	port := strconv.Itoa(testenv.Port(t))
@@ -125,19 +126,19 @@ func (s *script) play(t *testing.T, bin string, args ...string) (wrong []string)
 	v := &verdict{dir: dir, expand: expand, anyVersion: bin == cohort, server: start(t, dir, bin, args...)}
 	if s.keys["start"] == "fail" {
 		if !until(patience, v.server.gone) || v.server.cmd.ProcessState.ExitCode() == 0 {
-			v.fail("it does not refuse the configuration")
+			v.fail("the server did not reject the configuration")
 		}
 	} else {
 		v.requests(s, "127.0.0.1:"+port)
 	}
 	v.compare(s.after, &response{}, 0)
 	if len(v.wrong) > 0 {
-		t.Logf("log of the server:\n%.4000s", v.server.said(0))
+		t.Logf("server log:\n%.4000s", v.server.said(0))
 	}
 	return v.wrong
 }
 
-// write puts the files of the case into dir, and gives the path of the configuration.
+// writeFiles writes the case's files to dir and returns the path of the configuration.
 func (s *script) write(t *testing.T, dir string, expand *strings.Replacer) string {
 	name := s.keys["ini-name"]
 	if name == "" {
@@ -165,7 +166,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// verdict collects what is wrong with a server.
+// caseRunner runs one case against a server and collects the mismatches.
 type verdict struct {
 	*server
 	dir        string
@@ -178,7 +179,7 @@ func (v *verdict) fail(format string, args ...any) {
 	v.wrong = append(v.wrong, fmt.Sprintf(format, args...))
 }
 
-// requests sends all requests of the case.
+// sendRequests sends the case's requests and checks each response.
 func (v *verdict) requests(s *script, addr string) {
 	listens := func() bool {
 		conn, err := net.Dial("tcp", addr)
@@ -188,11 +189,11 @@ func (v *verdict) requests(s *script, addr string) {
 		return err == nil || v.gone()
 	}
 	if !until(patience, listens) || v.gone() {
-		v.fail("it does not listen")
+		v.fail("the server is not listening")
 		return
 	}
 	for i, q := range s.requests {
-		time.Sleep(q.wait) // until something expires in a process that has no other clock
+		time.Sleep(q.wait) // expiry in another process needs real time
 		said := len(v.said(0))
 		var r *response
 		for range q.repeat {
@@ -206,14 +207,14 @@ func (v *verdict) requests(s *script, addr string) {
 	}
 }
 
-// compare holds an answer, and the log and files behind it, against what is expected.
+// compare checks a response, the log from logOffset onward, and the files against the expectations.
 func (v *verdict) compare(checks []check, r *response, said int) {
 	has := func(kind string) bool {
 		return slices.ContainsFunc(checks, func(c check) bool { return c.kind == kind })
 	}
 	body, err := r.decoded(has("raw"), has("gunzip"))
 	if err != nil || r.err != nil {
-		v.fail("the answer cannot be read: %v %v", r.err, err)
+		v.fail("read response: %v %v", r.err, err)
 	}
 	for _, c := range checks {
 		value := v.expand.Replace(c.value)
@@ -236,11 +237,11 @@ func (v *verdict) compare(checks []check, r *response, said int) {
 			}
 		case "bodylen":
 			if strconv.Itoa(len(body)) != value {
-				v.fail("%d bytes of body, want %s", len(body), value)
+				v.fail("body length is %d, want %s", len(body), value)
 			}
 		case "bodysha256":
 			if sum := sha256.Sum256(body); hex.EncodeToString(sum[:]) != value {
-				v.fail("the body of %d bytes is another one", len(body))
+				v.fail("SHA-256 mismatch for the body of %d bytes", len(body))
 			}
 		case "log", "log~", "nolog":
 			v.compareLog(c.kind, value, said)
@@ -259,17 +260,17 @@ func (v *verdict) compareLog(kind, value string, said int) {
 	}
 	if kind == "nolog" {
 		if until(100*time.Millisecond, seen) {
-			v.fail("the log has %q", value)
+			v.fail("the log unexpectedly contains %q", value)
 		}
 	} else if !until(patience, seen) {
-		v.fail("the log lacks %q", value)
+		v.fail("the log does not contain %q", value)
 	}
 }
 
 func (v *verdict) compareFile(kind, path, value string) {
 	if kind == "nofile" {
 		if fileExists(path) {
-			v.fail("file %s is there", path)
+			v.fail("file %s unexpectedly exists", path)
 		}
 		return
 	}
@@ -283,7 +284,7 @@ func (v *verdict) compareFile(kind, path, value string) {
 	}
 }
 
-// like compares a text with a value, which is a regular expression where the kind ends in ~.
+// matches reports whether text equals value or, if kind ends in ~, matches it as a regular expression.
 func like(kind, text, value string) bool {
 	if strings.HasSuffix(kind, "~") {
 		return regexp.MustCompile("(?s)" + value).MatchString(text)

@@ -1,34 +1,35 @@
-// Package conformance compares cohort with uWSGI, request by request: each file in cases is a configuration, requests,
-// and what the real uWSGI 2.0.21 answered. The test (go test -tags integration ./e2e/conformance) runs each against the
-// cohort binary, and against uwsgi itself as a control.
+// Package conformance compares cohort with uWSGI, request by request. Each file in cases holds a configuration,
+// requests, and the responses of the real uWSGI 2.0.21. The tests run each case against the cohort binary and, with
+// -tags integration, against uwsgi as a control.
 //
-// A case begins with "key: value" lines:
+// A case starts with "key: value" lines:
 //
-//	title, feature     what it shows
-//	quirk              why uWSGI is odd here; such a case is for uwsgi alone
-//	start: fail        the server must refuse the configuration
-//	ini-name           path of the configuration; ini-suffix is put behind it on the command line
+//	title, feature     what the case tests
+//	quirk              a uWSGI oddity that cohort does not copy; the case runs only against uwsgi
+//	start: fail        the server must reject the configuration
+//	ini-name           path of the configuration; ini-suffix is appended to it on the command line
 //
-// Then come sections, each begun by a line "--- KIND ...". Blank lines at their end are layout.
+// Sections follow, each introduced by a line "--- KIND ...". Trailing blank lines are ignored.
 //
 //	--- ini                                the configuration
 //	--- file PATH [mode=0755] [newline=no] [encoding=gzip|repeat] [count=N]
 //	--- link PATH to=TARGET
-//	--- request [wait=4s] [repeat=N]       lines of a request, a blank one, its body; or quoted Go strings, "..." xN to
-//	                                       repeat one, and "pause 150ms". Each request has a connection of its own
-//	--- expect                             of the last request
-//	--- after                              of the whole log, and of files
+//	--- request [wait=4s] [repeat=N]       request line and headers, a blank line, and the body; or quoted Go strings,
+//	                                       "..." xN to repeat one, and "pause 150ms". Each request uses a new connection
+//	--- expect                             expectations for the preceding request
+//	--- after                              expectations for the whole log and for files
 //
-// {dir} {port} {port2} (nobody listens there) {backend} (HTTP) and {ubackend} (the uwsgi protocol) are put in everywhere.
-// Files are of 2020-01-01 00:00:00 UTC. What is expected is one line each:
+// The placeholders {dir}, {port}, {port2} (a port with no listener), {backend} (an HTTP upstream) and {ubackend} (a
+// uwsgi upstream) are expanded everywhere. Files have the modification time 2020-01-01 00:00:00 UTC. Each expectation
+// is one line:
 //
-//	status: HTTP/1.1 200 OK                "none" is a connection closed without a byte, "headerless" bytes that are no HTTP
+//	status: HTTP/1.1 200 OK                "none" means closed without a response; "headerless" means not HTTP
 //	header NAME: value, header~ NAME: regexp, noheader NAME, ignore NAME
 //	body: "quoted", body~: regexp, bodylen: N, bodysha256: HEX
-//	gunzip                                 of the body, before it is compared
-//	raw                                    chunks are left as they are
-//	log: text, log~: regexp, nolog: text   since the request began
+//	gunzip                                 decompress the body before comparing it
+//	raw                                    do not decode chunked encoding
+//	log: text, log~: regexp, nolog: text   the log since the request started
 //	file PATH: "quoted", file~ PATH: regexp, nofile PATH
 //
-// cohort speaks HTTP/1.1 whatever the client's minor version, so versions are compared for uwsgi only.
+// cohort responds with HTTP/1.1 regardless of the client's minor version, so versions are compared only for uwsgi.
 package conformance

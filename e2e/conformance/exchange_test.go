@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	patience = 30 * time.Second       // for a server to begin, each answer, and what stands in logs and files behind it
-	oneLook  = 250 * time.Millisecond // for what a server sends behind a whole answer, and should not
+	patience = 30 * time.Second       // limit for server startup, each response, and expected log lines and files
+	oneLook  = 250 * time.Millisecond // how long to wait for unexpected bytes after a complete response
 )
 
-// response is an answer as it came.
+// response is an HTTP response as received, without decoding.
 type response struct {
-	status string // the first line; "none" or "headerless" where there is no head
+	status string // the status line, or "none" or "headerless" if there is none
 	header textproto.MIMEHeader
 	body   []byte
 	err    error
 }
 
-// exchange sends a request on a connection of its own, and reads until the server has nothing more to say.
+// roundTrip sends a request on a new connection and reads until the server stops sending.
 func exchange(addr string, q *request, expand *strings.Replacer) *response {
 	conn, err := net.DialTimeout("tcp", addr, patience)
 	if err != nil {
@@ -41,7 +41,7 @@ func exchange(addr string, q *request, expand *strings.Replacer) *response {
 		for _, p := range q.parts {
 			time.Sleep(p.pause)
 			if _, err := io.WriteString(conn, expand.Replace(p.data)); err != nil {
-				return // it has answered without reading all
+				return // the server responded without reading the whole request
 			}
 		}
 	}()
@@ -61,13 +61,13 @@ func exchange(addr string, q *request, expand *strings.Replacer) *response {
 		}
 		if whole {
 			<-sent
-			conn.(*net.TCPConn).CloseWrite() // a server that keeps the connection closes it now
+			conn.(*net.TCPConn).CloseWrite() // makes a keep-alive server close the connection
 			conn.SetReadDeadline(time.Now().Add(oneLook))
 		}
 	}
 }
 
-// parse takes what has come so far apart, and says whether it is a whole answer.
+// parse parses the bytes received so far and reports whether they form a complete response.
 func (r *response) parse(raw []byte, head bool) (whole bool) {
 	for strings.HasPrefix(string(raw), "HTTP/1.1 100 ") {
 		_, rest, ok := bytes.Cut(raw, []byte("\r\n\r\n"))
@@ -109,7 +109,7 @@ func (r *response) chunked() bool {
 	return strings.EqualFold(r.header.Get("Transfer-Encoding"), "chunked")
 }
 
-// decoded is the body as it was meant.
+// decodedBody returns the body with chunked encoding removed, unless raw is set, and decompressed if unzip is set.
 func (r *response) decoded(raw, unzip bool) ([]byte, error) {
 	body := io.Reader(bytes.NewReader(r.body))
 	if r.chunked() && !raw {

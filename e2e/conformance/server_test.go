@@ -18,14 +18,14 @@ import (
 	"time"
 )
 
-// server is one process that serves one case.
+// serverProcess is the cohort or uWSGI process that serves one case.
 type server struct {
 	cmd  *exec.Cmd
 	log  string
-	done chan struct{} // closed when it is gone
+	done chan struct{} // closed when the process has exited
 }
 
-// start runs a command in dir until the test ends.
+// startServer runs a command in dir until the test finishes.
 func start(t *testing.T, dir, bin string, args ...string) *server {
 	s := &server{cmd: exec.Command(bin, args...), log: filepath.Join(dir, "server.log"), done: make(chan struct{})}
 	log, err := os.Create(s.log)
@@ -41,10 +41,10 @@ func start(t *testing.T, dir, bin string, args ...string) *server {
 	}
 	go func() {
 		defer close(s.done)
-		_ = s.cmd.Wait() // how it ended is checked where it matters
+		_ = s.cmd.Wait() // callers check ProcessState
 	}()
 	t.Cleanup(func() {
-		_ = syscall.Kill(-s.cmd.Process.Pid, syscall.SIGKILL) // nothing of it is to be kept
+		_ = syscall.Kill(-s.cmd.Process.Pid, syscall.SIGKILL) // no state needs to be saved
 		<-s.done
 	})
 	return s
@@ -59,13 +59,13 @@ func (s *server) gone() bool {
 	}
 }
 
-// said is the log from a place on.
+// logFrom returns the server's log from the given byte offset.
 func (s *server) said(from int) string {
 	log, _ := os.ReadFile(s.log)
 	return string(log[min(from, len(log)):])
 }
 
-// until polls until it is so, and says whether it was in time.
+// waitUntil polls ok and reports whether it returned true within the timeout.
 func until(most time.Duration, ok func() bool) bool {
 	for end := time.Now().Add(most); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -75,7 +75,7 @@ func until(most time.Duration, ok func() bool) bool {
 	return true
 }
 
-// serve answers on an address of its own until the test ends.
+// startBackend serves connections with handle until the test finishes, and returns the listen address.
 func serve(t *testing.T, answer func(net.Conn, *bufio.Reader)) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -98,8 +98,8 @@ func serve(t *testing.T, answer func(net.Conn, *bufio.Reader)) string {
 	return l.Addr().String()
 }
 
-// httpBackend answers with what it was asked. /b/status/NNN sets the status, /b/big gives 200,000 bytes, /b/chunked
-// chunks, /b/close nothing.
+// httpBackend echoes the request in its response. /b/status/NNN sets the status, /b/big returns 200,000 bytes,
+// /b/chunked uses chunked encoding, and /b/close closes the connection without a response.
 func httpBackend(c net.Conn, in *bufio.Reader) {
 	var lines []string
 	length := 0
@@ -142,8 +142,7 @@ func httpBackend(c net.Conn, in *bufio.Reader) {
 	fmt.Fprintf(c, "HTTP/1.0 %s\r\nContent-Type: text/plain\r\nX-Backend: yes\r\nContent-Length: %d\r\n\r\n%s", status, len(out), out)
 }
 
-// uwsgiBackend speaks the uwsgi protocol, and answers with the modifiers, the variables that do not depend on the
-// machine, and the body.
+// uwsgiBackend serves the uwsgi protocol. It echoes the modifiers, the machine-independent variables and the body.
 func uwsgiBackend(c net.Conn, in *bufio.Reader) {
 	var head [4]byte
 	if _, err := io.ReadFull(in, head[:]); err != nil {
@@ -162,7 +161,7 @@ func uwsgiBackend(c net.Conn, in *bufio.Reader) {
 	}
 	for len(packet) > 0 {
 		name := text()
-		vars[name] = text() // the last one counts
+		vars[name] = text() // the last value wins
 	}
 	length, _ := strconv.Atoi(vars["CONTENT_LENGTH"])
 	body := make([]byte, length)

@@ -1,8 +1,8 @@
-// Package heartbeat is how tests know who ran when. Programs that a legion runs write down that they live, every
-// millisecond, into a file in memory that the test maps too; nothing a node says or logs is asked. What is judged is
-// decided here, by functions of what was written.
+// Package heartbeat records which processes ran when, so that tests can detect overlapping epochs without trusting a
+// node's status or log. Each test daemon writes a timestamp every millisecond to a shared memory-mapped file, the
+// [Board]. Pure functions then analyze the recorded spans.
 //
-// All times are CLOCK_BOOTTIME of the machine, also of who lives in a time namespace.
+// All times are the host's CLOCK_BOOTTIME, even for a process in a time namespace.
 package heartbeat
 
 import (
@@ -23,11 +23,12 @@ const (
 	entries = 1 << 15
 	header  = 64
 
-	// pause is how long nothing may be heard of a program before it counts as having stood still.
+	// pauseThreshold is the longest gap between heartbeats that does not count as a pause.
 	pause = 250 * time.Millisecond
 )
 
-// entry is one stretch of time in which a process lived without a pause. Everything but last is written before first.
+// boardEntry is one period in which a process ran without a pause. The writer stores first last, so a non-zero first
+// means that the entry is complete.
 type entry struct {
 	epoch uint64
 	pid   uint64
@@ -38,10 +39,10 @@ type entry struct {
 	_     [8]byte
 }
 
-// Board is what the beats are written on.
+// Board is a memory-mapped file in which processes record heartbeats. Several processes may use it concurrently.
 type Board struct{ mem []byte }
 
-// Create makes an empty board in the file path, which should lie in memory.
+// Create creates and maps an empty board at path, which should be on a memory file system.
 func Create(path string) (*Board, error) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return nil, err
@@ -52,7 +53,7 @@ func Create(path string) (*Board, error) {
 	return Open(path)
 }
 
-// Open maps a board that was made.
+// Open maps an existing board.
 func Open(path string) (*Board, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -66,7 +67,7 @@ func Open(path string) (*Board, error) {
 	return &Board{mem}, nil
 }
 
-// Close unmaps it.
+// Close unmaps the board.
 func (b *Board) Close() error { return unix.Munmap(b.mem) }
 
 func (b *Board) taken() *atomic.Int64 { return (*atomic.Int64)(unsafe.Pointer(&b.mem[0])) }
@@ -75,17 +76,17 @@ func (b *Board) entry(i int64) *entry {
 	return (*entry)(unsafe.Pointer(&b.mem[header+i*int64(unsafe.Sizeof(entry{}))]))
 }
 
-// Pulse is one process's.
+// Recorder writes the heartbeats of one process. It is not safe for concurrent use.
 type Pulse struct {
 	board *Board
-	own   entry // as it is written anew after a pause
+	own   entry // identity that is copied into each new entry
 	at    *entry
 	last  time.Duration
-	ahead time.Duration // of this process's boot clock to the machine's
+	ahead time.Duration // offset of this process's boot clock from the host's
 }
 
-// Begin prepares to beat as one of what an epoch runs. Of a kind there may be one in each epoch; when it begins with a
-// plus sign, any number.
+// NewRecorder returns a Recorder for the calling process. Each epoch may have only one live process of a kind, unless
+// the kind starts with a plus sign.
 func (b *Board) Begin(epoch uint64, kind string) (*Pulse, error) {
 	pid, start, err := self()
 	if err != nil {
@@ -97,13 +98,13 @@ func (b *Board) Begin(epoch uint64, kind string) (*Pulse, error) {
 	return p, nil
 }
 
-// Beat says that this process lives now.
+// Beat records that the process is running now. It returns an error if the board is full.
 func (p *Pulse) Beat() error {
 	now := Now() - p.ahead
 	if p.at == nil || now-p.last > pause {
 		i := p.board.taken().Add(1) - 1
 		if i >= entries {
-			return errors.New("the board is full")
+			return errors.New("heartbeat board is full")
 		}
 		p.at = p.board.entry(i)
 		p.at.epoch, p.at.pid, p.at.start, p.at.kind = p.own.epoch, p.own.pid, p.own.start, p.own.kind
@@ -115,14 +116,15 @@ func (p *Pulse) Beat() error {
 	return nil
 }
 
-// Now is CLOCK_BOOTTIME as this process has it.
+// Now returns CLOCK_BOOTTIME as the calling process sees it.
 func Now() time.Duration {
 	var ts unix.Timespec
-	unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) //nolint:errcheck // Linux has it
+	unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) //nolint:errcheck // cannot fail on Linux
 	return time.Duration(ts.Nano())
 }
 
-// self is how others see this process: in a pid namespace its own idea of its pid is another one, but /proc is theirs.
+// hostIdentity returns this process's PID and start time as the host sees them. In a PID namespace getpid differs, but
+// /proc is still the host's.
 func self() (pid, start uint64, err error) {
 	link, err := os.Readlink("/proc/self")
 	if err != nil {
@@ -135,7 +137,7 @@ func self() (pid, start uint64, err error) {
 	return pid, start, err
 }
 
-// StartOf is when a process was started, in ticks: together with the pid it tells it from every other one.
+// StartTime returns a process's start time in clock ticks. Together with the PID it identifies the process uniquely.
 func StartOf(pid int) (uint64, error) {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -148,9 +150,9 @@ func StartOf(pid int) (uint64, error) {
 	return strconv.ParseUint(string(fields[19]), 10, 64)
 }
 
-// ahead is how far a time namespace puts this process's boot clock ahead.
+// bootClockOffset returns the boot clock offset of this process's time namespace.
 func ahead() time.Duration {
-	text, _ := os.ReadFile("/proc/self/timens_offsets") // older kernels have none
+	text, _ := os.ReadFile("/proc/self/timens_offsets") // the file does not exist on older kernels
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
 		if len(f) != 3 || f[0] != "boottime" {

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// Span is a time in which somebody of an epoch is known to have lived.
+// Span is a period in which a process of an epoch is known to have been running.
 type Span struct {
 	Epoch       uint64
 	PID         int
-	Start       uint64 // with PID, which process
+	Start       uint64 // process start time; with PID it identifies the process
 	Kind        string
 	First, Last time.Duration
 }
@@ -23,13 +23,13 @@ func (s Span) String() string {
 	return fmt.Sprintf("%s of epoch %d (pid %d)", s.Kind, s.Epoch, s.PID)
 }
 
-// Spans is what is on the board: the stretches in which a process beat without a pause.
+// Spans returns all recorded periods in which a process wrote heartbeats without a pause.
 func (b *Board) Spans() []Span { return b.Since(0) }
 
-// Count is how many stretches have begun.
+// Count returns the number of spans that have been started.
 func (b *Board) Count() int { return int(min(b.taken().Load(), entries)) }
 
-// Since is Spans without the first n that have begun. One that is being written just now may be missing.
+// Since is like Spans but skips the first n. A span that is still being created may be missing.
 func (b *Board) Since(n int) []Span {
 	var out []Span
 	for i := n; i < b.Count(); i++ {
@@ -47,7 +47,8 @@ func (b *Board) Since(n int) []Span {
 	return out
 }
 
-// Lives joins the stretches of each process, pauses included: as long as it could have acted had it been let.
+// Lifetimes merges the spans of each process, including its pauses, into the period in which it could have acted. The
+// result is sorted by start time.
 func Lives(spans []Span) []Span {
 	type process struct {
 		epoch uint64
@@ -69,25 +70,27 @@ func byFirst(a, b Span) int {
 	return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.PID, b.PID))
 }
 
-// Overlap is a time in which two lived that must not.
+// Overlap is a period shared by two spans that should be mutually exclusive.
 type Overlap struct {
 	A, B     Span
 	From, To time.Duration
 }
 
-// Length is how long it lasted.
+// Length returns the duration of the overlap.
 func (o Overlap) Length() time.Duration { return o.To - o.From }
 
 func (o Overlap) String() string {
 	return fmt.Sprintf("%v and %v for %v", o.A, o.B, o.Length().Round(10*time.Microsecond))
 }
 
-// Overlaps finds spans of different epochs that share a moment: of each span the worst one with an earlier span.
+// Overlaps finds spans of different epochs that share an instant. For each span it returns the longest overlap with an
+// earlier span.
 func Overlaps(spans []Span) []Overlap {
 	return overlaps(spans, func(s Span) (among, who string) { return "", fmt.Sprint(s.Epoch) })
 }
 
-// Copies finds processes of one epoch and one kind that lived at once.
+// Duplicates finds processes of the same epoch and kind that were alive at the same time. Kinds that start with a plus
+// sign are exempt.
 func Copies(spans []Span) []Overlap {
 	spans = slices.DeleteFunc(Lives(spans), func(s Span) bool { return strings.HasPrefix(s.Kind, "+") })
 	return overlaps(spans, func(s Span) (among, who string) {
@@ -95,9 +98,9 @@ func Copies(spans []Span) []Overlap {
 	})
 }
 
-// overlaps compares each span with those before it of the same group that are somebody else's.
+// overlaps compares each span with the earlier spans of the same group that have a different owner.
 func overlaps(spans []Span, of func(Span) (among, who string)) []Overlap {
-	longest := map[string]map[string]Span{} // by group and who: what lasted longest so far
+	longest := map[string]map[string]Span{} // by group and owner: the span with the latest end so far
 	var out []Overlap
 	for _, s := range slices.SortedFunc(slices.Values(spans), byFirst) {
 		among, who := of(s)
@@ -125,7 +128,7 @@ func overlaps(spans []Span, of func(Span) (among, who string)) []Overlap {
 	return out
 }
 
-// Longest is the worst of them; the zero value when there is none.
+// Longest returns the longest overlap, or the zero value if there is none.
 func Longest(all []Overlap) Overlap {
 	var worst Overlap
 	for _, o := range all {
@@ -136,13 +139,13 @@ func Longest(all []Overlap) Overlap {
 	return worst
 }
 
-// Backwards finds processes that began after one of a greater epoch had begun.
+// EpochRegressions describes each process that started after a process of a greater epoch.
 func Backwards(spans []Span) []string {
 	var greatest Span
 	var out []string
 	for _, s := range Lives(spans) {
 		if s.Epoch < greatest.Epoch {
-			out = append(out, fmt.Sprintf("%v began %v after %v", s, s.First-greatest.First, greatest))
+			out = append(out, fmt.Sprintf("%v started %v after %v", s, s.First-greatest.First, greatest))
 		}
 		if s.Epoch > greatest.Epoch {
 			greatest = s

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// beat is the daemon: it says on the board that it lives. It ends by SIGTERM, as daemons do.
+// runDaemon writes a heartbeat every millisecond until a signal such as SIGTERM kills the process.
 func beat(path string) error {
 	board, err := heartbeat.Open(path)
 	if err != nil {
@@ -28,7 +28,7 @@ func beat(path string) error {
 
 func alive(s heartbeat.Span) bool { return heartbeat.Now()-s.Last < 100*time.Millisecond }
 
-// settled waits until exactly one daemon has lived for two seconds.
+// waitForSingleDaemon waits until exactly one daemon is alive and has run for two seconds.
 func settled(board *heartbeat.Board) (heartbeat.Span, error) {
 	for end := heartbeat.Now() + patience; heartbeat.Now() < end; time.Sleep(20 * time.Millisecond) {
 		var living []heartbeat.Span
@@ -41,10 +41,10 @@ func settled(board *heartbeat.Board) (heartbeat.Span, error) {
 			return living[0], nil
 		}
 	}
-	return heartbeat.Span{}, errors.New("no daemon came up, or more than one")
+	return heartbeat.Span{}, errors.New("timed out waiting for exactly one daemon")
 }
 
-// another is the daemon that began after a moment, if there is one.
+// findSuccessor returns a daemon other than first that started after the given time, or nil.
 func another(board *heartbeat.Board, first heartbeat.Span, after time.Duration) *heartbeat.Span {
 	for _, s := range heartbeat.Lives(board.Spans()) {
 		if s.PID != first.PID && s.First > after {
@@ -54,7 +54,7 @@ func another(board *heartbeat.Board, first heartbeat.Span, after time.Duration) 
 	return nil
 }
 
-// finding is a row of the table.
+// trialResult is one row of the table: failover time, overlap, and leftover daemons.
 type finding struct{ after, both, left string }
 
 func findings(board *heartbeat.Board, first heartbeat.Span, next *heartbeat.Span, at time.Duration) finding {
@@ -70,14 +70,14 @@ func findings(board *heartbeat.Board, first heartbeat.Span, next *heartbeat.Span
 			f.both = fmt.Sprintf("%.2f s", both.Seconds())
 		}
 		if alive(s) {
-			f.both += " and on"
+			f.both += " and continuing"
 			f.left = "1"
 		}
 	}
 	return f
 }
 
-// killAll ends every daemon that a trial left behind.
+// killAll kills every daemon that a trial left behind.
 func killAll(board string) {
 	procs, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, p := range procs {

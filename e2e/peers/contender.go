@@ -13,14 +13,14 @@ import (
 	"time"
 )
 
-// contender is one process of a peer: a node, or a program that waits for the lock.
+// contender is one process of a product: a node, or a client that waits for the lock.
 type contender struct {
 	cmd  *exec.Cmd
 	log  string
 	gone chan struct{}
 }
 
-// contend starts a process in a session of its own; all it writes goes to a file.
+// startContender starts a process in its own session, with its output in a log file.
 func contend(dir, name string, command ...string) (*contender, error) {
 	log, err := os.Create(filepath.Join(dir, name+".log"))
 	if err != nil {
@@ -34,13 +34,13 @@ func contend(dir, name string, command ...string) (*contender, error) {
 		return nil, err
 	}
 	go func() {
-		_ = c.cmd.Wait() // how it ended does not matter
+		_ = c.cmd.Wait() // the exit status is irrelevant
 		close(c.gone)
 	}()
 	return c, nil
 }
 
-// end asks a process to end, and kills it when it does not.
+// stop sends SIGINT, and kills the process group if the process has not exited after 10 s.
 func (c *contender) end() {
 	pid := c.cmd.Process.Pid
 	_ = syscall.Kill(pid, syscall.SIGCONT)
@@ -53,7 +53,7 @@ func (c *contender) end() {
 	}
 }
 
-// tails is the end of every log, for errors.
+// logTails returns the last lines of every contender's log, for error messages.
 func tails(all []*contender) string {
 	var b strings.Builder
 	for _, c := range all {
@@ -64,7 +64,7 @@ func tails(all []*contender) string {
 	return b.String()
 }
 
-// holderOf is the contender above a daemon in the tree of processes.
+// holderOf returns the PID of the contender that is an ancestor of the daemon.
 func holderOf(pid int, all []*contender) (int, error) {
 	for up := pid; up > 1; up = parent(up) {
 		for _, c := range all {
@@ -81,7 +81,7 @@ func parent(pid int) int {
 	if err != nil {
 		return 0
 	}
-	_, rest, _ := strings.Cut(string(b), ") ") // the name may hold anything
+	_, rest, _ := strings.Cut(string(b), ") ") // the command name may contain spaces
 	fields := strings.Fields(rest)
 	if len(fields) < 2 {
 		return 0
@@ -90,7 +90,7 @@ func parent(pid int) int {
 	return up
 }
 
-// waitForPort waits until somebody listens.
+// waitForPort waits up to 10 s until addr accepts connections.
 func waitForPort(addr string) error {
 	for range 200 {
 		c, err := net.Dial("tcp", addr)
@@ -99,5 +99,5 @@ func waitForPort(addr string) error {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	return fmt.Errorf("nobody listens at %s", addr)
+	return fmt.Errorf("timed out waiting for a listener on %s", addr)
 }

@@ -1,12 +1,11 @@
-// Peers does to the programs that people use for "run this exactly once" what the tests do to cohort, and
-// prints what happened as the table of docs/failover.md. Everything is the peer's own: its default times, its
-// documented configuration.
+// Command peers runs the same fault scenarios against cohort and other products that run a singleton daemon, and prints
+// the comparison table for docs/failover.md. Each product uses its default timing and documented configuration.
 //
 //	go run ./e2e/peers [-peers cohort,uwsgi,etcdctl,consul] [-stall 30s]
 //
-// Three contenders each run the same daemon, which writes a beat every millisecond. The process that holds the
-// lordship or the lock is killed, stopped for a while, or asked to end; when the next daemon began and how long
-// both lived is read from the beats, not from anybody's log.
+// Three contenders compete to run a daemon that writes a heartbeat every millisecond. The process that holds the lease
+// or lock is killed, paused or shut down. The failover time and the overlap of daemons are measured from the
+// heartbeats, not from logs.
 package main
 
 import (
@@ -28,9 +27,9 @@ func main() {
 		os.Exit(1)
 	}
 	var (
-		only   = flag.String("peers", "cohort,uwsgi,etcdctl,consul", "which of them")
-		stall  = flag.Duration("stall", 30*time.Second, "how long a stopped holder stands still")
-		cohort = flag.String("cohort", "", "the binary; built from this tree if empty")
+		only   = flag.String("peers", "cohort,uwsgi,etcdctl,consul", "comma-separated products to measure")
+		stall  = flag.Duration("stall", 30*time.Second, "how long the lock holder is paused")
+		cohort = flag.String("cohort", "", "path of the cohort binary; built from this tree if empty")
 	)
 	flag.Parse()
 	if err := run(strings.Split(*only, ","), *stall, *cohort); err != nil {
@@ -49,7 +48,7 @@ func run(only []string, stall time.Duration, binary string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	fmt.Printf("| what | holder | next daemon after | both alive | daemons left by the first |\n|---|---|---|---|---|\n")
+	fmt.Printf("| fault | product | failover time | overlap | leftover daemons |\n|---|---|---|---|---|\n")
 	for _, p := range peers(binary) {
 		if !slices.Contains(only, p.name) {
 			continue
@@ -74,11 +73,11 @@ func run(only []string, stall time.Duration, binary string) error {
 	return nil
 }
 
-// blow is what befalls the process that holds.
+// processFault is a fault that is injected into the process that holds the lock.
 type blow struct {
 	name   string
 	strike func(pid int)
-	heal   func(pid int) // after stall; nil if there is nothing to heal
+	heal   func(pid int) // called after stall; nil if the fault is permanent
 	stall  time.Duration
 }
 
@@ -87,14 +86,14 @@ func blows(stall time.Duration) []blow {
 	return []blow{
 		{"kill -9", send(syscall.SIGKILL), nil, 0},
 		{fmt.Sprintf("SIGSTOP for %v", stall), send(syscall.SIGSTOP), send(syscall.SIGCONT), stall},
-		{"asked to end", send(syscall.SIGINT), nil, 0},
+		{"graceful shutdown", send(syscall.SIGINT), nil, 0},
 	}
 }
 
-// patience is how long a peer may take to come up, and how long the next daemon is waited for.
+// waitTimeout limits the wait for a product to start and for the next daemon to run.
 const patience = 90 * time.Second
 
-// trial is one blow to one peer.
+// runTrial injects one fault into one product and measures the result.
 func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	path := filepath.Join(dir, "beats")
 	board, err := heartbeat.Create(path)
@@ -120,7 +119,7 @@ func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	if err != nil {
 		return f, err
 	}
-	time.Sleep(3 * time.Second) // whatever is still being settled
+	time.Sleep(3 * time.Second) // let the cluster stabilize
 	at := heartbeat.Now()
 	b.strike(holder)
 	var next *heartbeat.Span
@@ -139,5 +138,5 @@ func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	return findings(board, first, next, at), nil
 }
 
-// afterwards is how long both are watched when the next daemon runs and nothing is wrong any more.
+// observationPeriod is how long the daemons are observed after the failover and after the fault is healed.
 const afterwards = 15 * time.Second

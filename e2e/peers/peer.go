@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// peer is a program, or a way to use one, that runs a daemon on one of three contenders.
+// product is a program under comparison that runs a daemon on one of three contenders.
 type peer struct {
 	name  string
 	find  func() (version string, err error)
@@ -27,7 +27,7 @@ func peers(cohort string) []peer {
 	}
 }
 
-// version asks a program for its version, so the table says what was measured.
+// version returns a function that queries a program's version for the table.
 func version(program string, args ...string) func() (string, error) {
 	return func() (string, error) {
 		out, err := exec.Command(program, args...).Output()
@@ -60,7 +60,7 @@ func buildCohort(binary *string) error {
 	return nil
 }
 
-// ports are free ones on the loopback.
+// freeAddrs returns n free loopback addresses.
 func ports(n int) (all []string) {
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -73,7 +73,7 @@ func ports(n int) (all []string) {
 	return all
 }
 
-// three starts three contenders.
+// startThree starts three contenders.
 func three(start func(i int) (*contender, error)) (all []*contender, err error) {
 	for i := range 3 {
 		c, err := start(i)
@@ -113,8 +113,8 @@ legion-attach-daemon = trial %s
 	})
 }
 
-// startUWSGI starts three nodes with uWSGI's default times, and a quorum of two. aes-256-cbc because OpenSSL 3 has no
-// Blowfish.
+// startUWSGI starts three nodes with uWSGI's default timing and a quorum of two. It uses aes-256-cbc because OpenSSL 3
+// does not enable Blowfish.
 func startUWSGI(dir string, daemon []string) ([]*contender, error) {
 	at := ports(3)
 	return three(func(i int) (*contender, error) {
@@ -139,8 +139,8 @@ legion-attach-daemon = trial %s
 	})
 }
 
-// startEtcd starts one server, as its own contender at the end, and three programs that want the lock, with the
-// default time to live.
+// startEtcd starts one etcd server and three "etcdctl lock" clients with the default TTL. The server is the last
+// element of the result.
 func startEtcd(dir string, daemon []string) ([]*contender, error) {
 	at := ports(2)
 	server, err := contend(dir, "etcd", "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", "http://"+at[0],
@@ -157,7 +157,7 @@ func startEtcd(dir string, daemon []string) ([]*contender, error) {
 	return append(all, server), err
 }
 
-// startConsul starts one server in development mode and three programs that want the lock, with the defaults.
+// startConsul starts one Consul server in development mode and three "consul lock" clients with default settings.
 func startConsul(dir string, daemon []string) ([]*contender, error) {
 	at := ports(2)
 	_, http, _ := net.SplitHostPort(at[0])

@@ -8,13 +8,14 @@ import (
 	"testing"
 )
 
-// The table can still be made: cohort's own rows of it, which need no other program.
+// TestCohortRowsShowNoOverlap checks that the command still works, using only cohort's rows, which need no other
+// product.
 func TestOwnRows(t *testing.T) {
 	out, err := exec.Command("go", "run", ".", "-peers", "cohort", "-stall", "7s").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	if n := strings.Count(string(out), " s | 0 | 0 |\n"); n != 3 {
-		t.Errorf("%d of three blows were followed by another daemon, with none of the first beside it:\n%s", n, out)
+		t.Errorf("%d of 3 faults led to a failover without overlap:\n%s", n, out)
 	}
 }

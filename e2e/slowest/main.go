@@ -1,6 +1,6 @@
-// Command slowest reads what `go test -json` says and prints it for people: what failed in full, of the rest what the
-// tests measured, and in the end the slowest tests and, without the logs between, what the failed ones complained of. It
-// fails if a test did.
+// Command slowest summarizes the output of `go test -json`. It prints the full output of failed tests and only the
+// logged measurements of the others, followed by the slowest tests and a recap of the failures without process logs. It
+// exits with code 1 if a test failed.
 //
 //	go test -json ./... | go run ./e2e/slowest [-n 10]
 package main
@@ -17,14 +17,14 @@ import (
 	"strings"
 )
 
-// event is one line of test2json; see go doc test2json.
+// testEvent is one line of test2json output; see go doc test2json.
 type event struct {
 	Action, Package, Test, Output string
 	Elapsed                       float64 // seconds
 }
 
 func main() {
-	n := flag.Int("n", 10, "how many of the slowest to name")
+	n := flag.Int("n", 10, "number of slowest tests to list")
 	flag.Parse()
 	failed, err := report(os.Stdin, os.Stdout, *n)
 	if err != nil {
@@ -36,7 +36,7 @@ func main() {
 }
 
 func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
-	said := map[string][]string{} // by test, until it has ended
+	said := map[string][]string{} // output of each running test
 	var ended []event
 	var complaints []string
 	lines := bufio.NewScanner(in)
@@ -44,7 +44,7 @@ func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
 	for lines.Scan() {
 		var e event
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
-			fmt.Fprintln(out, lines.Text()) // go's own complaints are not JSON
+			fmt.Fprintln(out, lines.Text()) // errors from the go command are not JSON
 			continue
 		}
 		name := e.Package + " " + e.Test
@@ -68,27 +68,27 @@ func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
 			}
 		}
 	}
-	for _, rest := range said { // of tests that never ended
+	for _, rest := range said { // tests that never finished
 		failed = true
 		tell(out, rest, true)
 	}
 	slices.SortFunc(ended, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
 	if len(ended) == 0 {
-		fmt.Fprintln(out, "no test has run")
+		fmt.Fprintln(out, "no tests ran")
 		return true, lines.Err()
 	}
-	fmt.Fprintln(out, "the slowest tests:")
+	fmt.Fprintln(out, "slowest tests:")
 	for _, e := range ended[:min(n, len(ended))] {
 		fmt.Fprintf(out, "%7.1f s  %s\n", e.Elapsed, e.Test)
 	}
 	if len(complaints) > 0 {
-		fmt.Fprintf(out, "what failed:\n%s", strings.Join(complaints, ""))
+		fmt.Fprintf(out, "failures:\n%s", strings.Join(complaints, ""))
 	}
 	return failed, lines.Err()
 }
 
-// tell prints all that a test said, or only what it measured: of most tests that is nothing. What a node or a script
-// logged in a test that passed is of no interest.
+// printOutput prints all output of a test or, unless all is set, only its own messages. Node and script logs of a
+// passing test are omitted.
 func tell(out io.Writer, said []string, all bool) {
 	if !all {
 		said = measured(said)
@@ -98,10 +98,10 @@ func tell(out io.Writer, said []string, all bool) {
 	}
 }
 
-// measured is what a test logged itself, without lines of a program's log, and its last line; nothing if it logged
-// nothing.
+// testMessages returns the lines that a test logged itself, and its result line, without the log lines of other
+// programs. It returns nil if the test logged nothing.
 func measured(said []string) (out []string) {
-	const inner = "        " // further lines of what was logged
+	const inner = "        " // indentation of continuation lines
 	own, any := false, false
 	for _, line := range said {
 		if !strings.HasPrefix(line, inner) {

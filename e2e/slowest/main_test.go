@@ -21,26 +21,26 @@ func TestReport(t *testing.T) {
 		failed bool
 		out    string
 	}{
-		"passing": {passing, false, "    a_test.go:1: measured 5 s\n--- PASS: TestA (5.00s)\nok  \tp\t13s\nthe slowest tests:\n    7.0 s  TestB\n    5.0 s  TestA\n"},
+		"passing": {passing, false, "    a_test.go:1: measured 5 s\n--- PASS: TestA (5.00s)\nok  \tp\t13s\nslowest tests:\n    7.0 s  TestB\n    5.0 s  TestA\n"},
 		"failing": {
 			`{"Action":"output","Package":"p","Test":"TestA","Output":"what it printed\n"}
 {"Action":"fail","Package":"p","Test":"TestA","Elapsed":5}
-`, true, "what it printed\nthe slowest tests:\n    5.0 s  TestA\n",
+`, true, "what it printed\nslowest tests:\n    5.0 s  TestA\n",
 		},
-		"complaining": {
+		"failure recap": {
 			`{"Action":"output","Package":"p","Test":"TestA","Output":"    a_test.go:1: want 1\n"}
 {"Action":"output","Package":"p","Test":"TestA","Output":"    a_test.go:2: time=1 level=INFO\n"}
 {"Action":"output","Package":"p","Test":"TestA","Output":"--- FAIL: TestA (5.00s)\n"}
 {"Action":"fail","Package":"p","Test":"TestA","Elapsed":5}
-`, true, "    a_test.go:1: want 1\n    a_test.go:2: time=1 level=INFO\n--- FAIL: TestA (5.00s)\nthe slowest tests:\n    5.0 s  TestA\n" +
-				"what failed:\n    a_test.go:1: want 1\n--- FAIL: TestA (5.00s)\n",
+`, true, "    a_test.go:1: want 1\n    a_test.go:2: time=1 level=INFO\n--- FAIL: TestA (5.00s)\nslowest tests:\n    5.0 s  TestA\n" +
+				"failures:\n    a_test.go:1: want 1\n--- FAIL: TestA (5.00s)\n",
 		},
 		"does not build": {`{"Action":"build-output","Output":"x.go:1: no\n"}
 {"Action":"build-fail"}
-`, true, "x.go:1: no\nno test has run\n"},
-		"never ended": {`{"Action":"output","Package":"p","Test":"TestA","Output":"panic: no\n"}
-`, true, "panic: no\nno test has run\n"},
-		"not JSON": {"go: no\n", true, "go: no\nno test has run\n"},
+`, true, "x.go:1: no\nno tests ran\n"},
+		"unfinished test": {`{"Action":"output","Package":"p","Test":"TestA","Output":"panic: no\n"}
+`, true, "panic: no\nno tests ran\n"},
+		"not JSON": {"go: no\n", true, "go: no\nno tests ran\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder

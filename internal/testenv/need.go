@@ -1,5 +1,6 @@
-// Package testenv is what tests do that want something of the machine: a program, root, a terminal. Where it is missing they
-// are left out, with the reason, but never in CI, where nothing may be left out unseen.
+// Package testenv provides test helpers that depend on the machine: external programs, free ports, built binaries and
+// golden files. A test whose requirement is missing is skipped with the reason. If the CI environment variable is set
+// it fails instead, so that CI never skips a test silently.
 package testenv
 
 import (
@@ -8,7 +9,8 @@ import (
 	"testing"
 )
 
-// Program is the path of the first of these that is installed, in the path or in /usr/sbin, where Debian keeps servers.
+// RequireProgram returns the path of the first of names that is found in PATH or in /usr/sbin, where Debian installs
+// servers. If there is none, it calls [SkipOrFail].
 func Program(t testing.TB, names ...string) string {
 	t.Helper()
 	for _, name := range names {
@@ -22,7 +24,8 @@ func Program(t testing.TB, names ...string) string {
 	return ""
 }
 
-// Missing ends a test that cannot be done here.
+// SkipOrFail stops a test whose requirement is missing. It skips the test, or fails it if the CI environment variable
+// is set.
 func Missing(t testing.TB, why string) {
 	t.Helper()
 	if os.Getenv("CI") != "" {

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// Example is the line of a page of docs/ that begins so and stands in backticks, for a test that runs it. Of each pair in
-// fill the first is exchanged for the second: the page's addresses and files for those that are here. All must be there.
+// DocExample returns an example from a page in docs/, so that a test can run it. The example is the code span at the
+// start of a line that begins with prefix. The replacements are old, new pairs that substitute the test's addresses and
+// files. The test fails if the example or an old string is not found.
 func Example(t testing.TB, page, begins string, fill ...string) string {
 	t.Helper()
 	root, err := ModuleRoot()
@@ -21,13 +22,13 @@ func Example(t testing.TB, page, begins string, fill ...string) string {
 	}
 	_, example, ok := strings.Cut("\n"+string(text), "\n`"+begins)
 	if !ok {
-		t.Fatalf("%s has no line that begins with `%s", page, begins)
+		t.Fatalf("%s has no line that starts with `%s", page, begins)
 	}
 	example, _, _ = strings.Cut(example, "`")
 	example = begins + example
 	for i := 0; i+1 < len(fill); i += 2 {
 		if !strings.Contains(example, fill[i]) {
-			t.Errorf("%s: the example %s has no %s", page, example, fill[i])
+			t.Errorf("%s: example %s does not contain %s", page, example, fill[i])
 		}
 		example = strings.ReplaceAll(example, fill[i], fill[i+1])
 	}

@@ -8,16 +8,16 @@ import (
 	"testing"
 )
 
-// Port is one that nobody uses with TCP or UDP on any address, for a server that a test is about to start. It lies below those
-// that the kernel gives to clients (net.ipv4.ip_local_port_range), and is this test's until its end: no other test, of
-// whatever process, gets it.
+// FreePort reserves a port that is free for TCP and UDP on all addresses, for a server that the test is about to start.
+// The port is below the default ephemeral range (net.ipv4.ip_local_port_range). Until the test finishes, no other
+// caller of FreePort in any process receives it.
 func Port(t testing.TB) int {
 	t.Helper()
-	syscall.ForkLock.RLock() // a program that is forked meanwhile would go on listening until it runs
+	syscall.ForkLock.RLock() // a concurrently forked child would hold the probe sockets open until it calls exec
 	defer syscall.ForkLock.RUnlock()
 	for range 10_000 {
 		port := 12_000 + rand.IntN(20_000)
-		// The name of a socket without a file, which is gone with its process.
+		// An abstract Unix socket serves as a cross-process lock that the kernel releases on exit.
 		claim, err := net.Listen("unix", fmt.Sprintf("@cohort-test-port-%d", port))
 		if err != nil {
 			continue
@@ -47,7 +47,7 @@ func isFree(port int) bool {
 	return true
 }
 
-// Addr is a Port of 127.0.0.1.
+// FreeAddr returns an address on 127.0.0.1 with a port from [FreePort].
 func Addr(t testing.TB) string {
 	t.Helper()
 	return fmt.Sprintf("127.0.0.1:%d", Port(t))

@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Told is what happens in a directory: what is opened, it itself without a name, and what gets its name.
+// WatchDir watches dir with inotify and returns a function that lists the events since its previous call. An event is
+// "open FILE" when a file is opened (FILE is empty for dir itself), or "name FILE" when a file is renamed to FILE.
 func Told(t testing.TB, dir string) func() []string {
 	t.Helper()
 	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)

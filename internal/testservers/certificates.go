@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// Certificates writes ca.pem, and certificates of that authority with their keys for a server on 127.0.0.1 and for a client:
-// server.pem, server.key, client.pem, client.key. stranger.pem is an authority that nobody knows.
+// Certificates writes test certificates to dir: the CA ca.pem, and, signed by it, server.pem and server.key for
+// 127.0.0.1 and client.pem and client.key. It also writes stranger.pem, an unrelated CA that no server trusts.
 func Certificates(dir string) error {
 	ca, err := newCertificate(dir, "ca", nil)
 	if err != nil {
@@ -33,7 +33,7 @@ type certificate struct {
 	key *ecdsa.PrivateKey
 }
 
-// newCertificate writes NAME.pem and NAME.key; without a parent it is an authority.
+// newCertificate writes NAME.pem and NAME.key. With a nil parent it creates a self-signed CA.
 func newCertificate(dir, name string, parent *certificate) (*certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

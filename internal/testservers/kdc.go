@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// clientConfiguration is for the programs of MIT. Names of hosts are taken as they are.
+// clientConfiguration is the krb5.conf template for the MIT Kerberos tools. It disables host name canonicalization.
 const clientConfiguration = `[libdefaults]
 	default_realm = TEST.LOCAL
 	dns_lookup_kdc = false
@@ -49,15 +49,16 @@ const serverConfiguration = `[kdcdefaults]
 	kdc = FILE:DIR/kdc.log
 `
 
-// KDC is a real one, of MIT, for the realm TEST.LOCAL with the users alice and bob.
+// KDC is a real MIT Kerberos key distribution center for the realm TEST.LOCAL, with the users alice and bob.
 type KDC struct {
 	t      testing.TB
 	dir    string
-	Env    []string // of programs that know it
+	Env    []string // environment that points Kerberos programs at this KDC
 	server *Process
 }
 
-// StartKDC starts one from nothing, with keys of this encryption type.
+// StartKDC creates a realm with keys of the given encryption type, starts its KDC and logs in as alice. The KDC stops
+// when the test finishes.
 func StartKDC(t testing.TB, enctype string) *KDC {
 	t.Helper()
 	k := &KDC{t: t, dir: t.TempDir()}
@@ -81,17 +82,17 @@ func StartKDC(t testing.TB, enctype string) *KDC {
 	return k
 }
 
-// Path is a file of its directory.
+// Path returns the path of a file in the KDC's directory.
 func (k *KDC) Path(name string) string { return filepath.Join(k.dir, name) }
 
-// Command is a program that knows this KDC.
+// Command returns a command whose environment points at this KDC.
 func (k *KDC) Command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(testenv.Program(k.t, name), args...)
 	cmd.Env, cmd.Dir = k.Env, k.dir
 	return cmd
 }
 
-// Run runs a program to its end, and gives what it says.
+// Run runs a program with the given standard input and returns its combined output. An error fails the test.
 func (k *KDC) Run(input, name string, args ...string) string {
 	k.t.Helper()
 	cmd := k.Command(name, args...)
@@ -103,27 +104,27 @@ func (k *KDC) Run(input, name string, args ...string) string {
 	return string(out)
 }
 
-// Admin has kadmin do something.
+// Admin runs commands in kadmin.local.
 func (k *KDC) Admin(commands ...string) {
 	k.t.Helper()
 	k.Run(strings.Join(commands, "\n")+"\n", "kadmin.local", "-r", "TEST.LOCAL")
 }
 
-// Start starts the server, and returns when it answers.
+// Start starts the KDC process and waits until it is ready.
 func (k *KDC) Start() {
 	k.t.Helper()
 	log := k.Path("kdc.log")
-	os.Remove(log) // of an earlier one
+	os.Remove(log) // discard the ready message of a previous run
 	k.server = Run(k.t, k.Command("krb5kdc", "-n", "-r", "TEST.LOCAL"), func() bool {
 		text, _ := os.ReadFile(log)
 		return bytes.Contains(text, []byte("commencing operation"))
 	}, log)
 }
 
-// Stop ends the server without a word.
+// Stop kills the KDC process.
 func (k *KDC) Stop() { k.server.Kill() }
 
-// Login gets a user's first ticket.
+// Login obtains a ticket-granting ticket for user with kinit.
 func (k *KDC) Login(user, password string) {
 	k.t.Helper()
 	k.Run(password+"\n", "kinit", user+"@TEST.LOCAL")

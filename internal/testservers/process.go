@@ -9,14 +9,15 @@ import (
 	"time"
 )
 
-// Process is a server that a test has started.
+// Process is a server process started by a test.
 type Process struct {
 	cmd  *exec.Cmd
-	gone chan struct{} // closed when the process has ended
+	gone chan struct{} // closed when the process has exited
 }
 
-// Run starts a server and returns when it is ready; without ready, at once. It ends with the test. If it does not get that
-// far, what it has said and the files of log are told.
+// Run starts a server and waits until ready returns true; with a nil ready it returns immediately. The server is killed
+// when the test finishes. If it exits early or is not ready within 30 s, the test fails with its output and the
+// contents of the log files.
 func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process {
 	t.Helper()
 	var said bytes.Buffer
@@ -26,7 +27,7 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 	}
 	p := &Process{cmd, make(chan struct{})}
 	go func() {
-		cmd.Wait() // how it ends is seen by who waits for it
+		cmd.Wait() // an early exit is detected through the channel
 		close(p.gone)
 	}()
 	t.Cleanup(p.Kill)
@@ -34,7 +35,7 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 		why := ""
 		select {
 		case <-p.gone:
-			why = "has ended"
+			why = "exited early"
 		default:
 			if time.Now().After(deadline) {
 				why = "is not ready"
@@ -52,11 +53,11 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 	return p
 }
 
-// Kill ends the server without a word.
+// Kill sends SIGKILL to the server and waits for it to exit.
 func (p *Process) Kill() {
-	p.cmd.Process.Kill() // it may have ended
+	p.cmd.Process.Kill() // it may already have exited
 	<-p.gone
 }
 
-// Signal sends it a signal.
-func (p *Process) Signal(sig os.Signal) { p.cmd.Process.Signal(sig) } // it may have ended
+// Signal sends sig to the server.
+func (p *Process) Signal(sig os.Signal) { p.cmd.Process.Signal(sig) } // it may already have exited

@@ -1,5 +1,5 @@
-// Package testservers starts real servers of other makers from nothing, for tests and benchmarks: each in a directory of its own,
-// and on an address that it is given. They know one user.
+// Package testservers configures and starts real third-party servers (FreeRADIUS, OpenLDAP and MIT Kerberos) for tests
+// and benchmarks. Each server runs in its own directory and has the same test user.
 package testservers
 
 import (
@@ -12,20 +12,21 @@ import (
 	"strings"
 )
 
-// The one login that all of them know.
+// User and Password are the credentials that every server accepts.
 const User, Password = "alice", "wonderland"
 
-// Secret is what the RADIUS server has for its clients.
+// Secret is the RADIUS shared secret.
 const Secret = "a secret of more than 16 bytes"
 
-// Names of the directory, and the account that may search it.
+// The base DN of the LDAP directory, and the account that may search it.
 const (
 	Base         = "dc=example,dc=org"
 	Root         = "cn=root," + Base
 	RootPassword = "rootpw"
 )
 
-// FreeRADIUS is a real one, which signs no answers, as uWSGI needs it. The command is still to be started.
+// FreeRADIUS writes a FreeRADIUS configuration to dir and returns the unstarted command. For compatibility with uWSGI,
+// the server does not add a Message-Authenticator to its replies.
 func FreeRADIUS(dir, addr string) (*exec.Cmd, error) {
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -84,8 +85,8 @@ server default {
 	return exec.Command("/usr/sbin/freeradius", "-f", "-l", "stdout", "-d", dir), err
 }
 
-// RADIUSOverTLS is what a configuration of FreeRADIUS has in addition for clients over TLS, with the Certificates of DIR, on the
-// port TLS.
+// RADIUSOverTLS is the FreeRADIUS configuration fragment for RADIUS over TLS. Replace DIR with the directory written by
+// [Certificates] and TLS with the port.
 const RADIUSOverTLS = `clients radsec {
 	client here {
 		ipaddr = 127.0.0.0/8
@@ -115,13 +116,14 @@ listen {
 }
 `
 
-// FreeRADIUSOverTLS is FreeRADIUS that also takes requests over TLS, from clients with a certificate of DIR/ca.pem.
+// FreeRADIUSOverTLS is like [FreeRADIUS] but also accepts TLS connections from clients with a certificate signed by
+// ca.pem in dir.
 func FreeRADIUSOverTLS(dir, addr string) (*exec.Cmd, error) {
 	cmd, err := FreeRADIUS(dir, addr)
 	if err != nil {
 		return nil, err
 	}
-	_, port, _ := net.SplitHostPort(addr) // it had one a line ago
+	_, port, _ := net.SplitHostPort(addr) // FreeRADIUS has validated addr
 	path := filepath.Join(dir, "radiusd.conf")
 	conf, err := os.ReadFile(path)
 	if err != nil {
@@ -131,7 +133,7 @@ func FreeRADIUSOverTLS(dir, addr string) (*exec.Cmd, error) {
 	return cmd, errors.Join(os.WriteFile(path, conf, 0o600), Certificates(dir))
 }
 
-// OpenLDAP is a real slapd. The command is still to be started.
+// OpenLDAP writes a slapd configuration and database to dir and returns the unstarted command.
 func OpenLDAP(dir, addr string) (*exec.Cmd, error) {
 	conf := strings.ReplaceAll(`include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema

@@ -1,5 +1,5 @@
-// Command beatd is what the tests have a legion run: it beats on a board, and is as hard to get rid of as it is told
-// to be.
+// Command beatd is the daemon that end-to-end tests run under a legion. It writes heartbeats to a board. KIND selects
+// how it resists being stopped.
 //
 //	beatd BOARD KIND [N]
 package main
@@ -22,7 +22,7 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail(fmt.Errorf("want BOARD KIND, not %q", os.Args))
+		fail(fmt.Errorf("usage: beatd BOARD KIND [N]; got %q", os.Args))
 	}
 	board, err := heartbeat.Open(os.Args[1])
 	fail(err)
@@ -35,12 +35,12 @@ func main() {
 	every := time.Millisecond
 	kind := os.Args[2]
 	switch kind {
-	case "obey": // ends with SIGTERM
+	case "obey": // exits on SIGTERM
 	case "deaf":
 		ignore()
-	case "away": // leaves a child behind in a session of its own, without a parent, a terminal or an open pipe
+	case "away": // leaves an orphan in its own session, with no terminal or open pipe
 		fail(fork("+away", nil))
-	case "hold": // the same, and the child keeps our output open
+	case "hold": // the same, but the orphan keeps the output pipe open
 		fail(fork("+hold", os.Stdout))
 	case "crowd":
 		n, err := strconv.Atoi(last)
@@ -48,27 +48,27 @@ func main() {
 		for range n {
 			fail(child("+crowd", os.Stdout).Start())
 		}
-	case "flood": // says more than anybody wants to hear
+	case "flood": // writes large amounts of output
 		go func() {
 			text := []byte(strings.Repeat(strings.Repeat("flood ", 20)+"\n", 500))
 			for {
-				os.Stdout.Write(text) //nolint:errcheck // whoever reads may be gone
+				os.Stdout.Write(text) //nolint:errcheck // the reader may have exited
 				time.Sleep(time.Second)
 			}
 		}()
-	case "pidfile": // goes to the background
+	case "pidfile": // forks into the background
 		c := child("behind", nil)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		fail(c.Start())
 		fail(os.WriteFile(last, []byte(strconv.Itoa(c.Process.Pid)+"\n"), 0o600))
 		return
-	case "middle": // dies at once, so that its child has no parent
+	case "middle": // exits immediately, which orphans its child
 		c := child(last, os.Stdout)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		fail(c.Start())
 		return
 	case "+crowd":
-		every = 20 * time.Millisecond // there are many
+		every = 20 * time.Millisecond // saves CPU, because there are many
 		ignore()
 	case "+away", "+hold":
 		ignore()
@@ -81,16 +81,16 @@ func main() {
 	}
 }
 
-// sleep is time.Sleep for a quarter of the processor's time, without Go's scheduler: hundreds of programs do this a thousand
-// times a second, beside the nodes that they test.
+// sleep calls nanosleep directly, which takes a quarter of the CPU time of time.Sleep. Hundreds of these processes
+// sleep up to a thousand times per second on the same machine as the nodes under test.
 func sleep(d time.Duration) {
 	ts := unix.NsecToTimespec(int64(d))
-	unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&ts)), 0, 0) //nolint:errcheck // woken early, it beats early
+	unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&ts)), 0, 0) //nolint:errcheck // an early wakeup only causes an early heartbeat
 }
 
 func ignore() { signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT) }
 
-// fork leaves a process of a kind behind whose parent is dead.
+// startOrphan starts a process of the given kind by double fork, so that its parent has exited.
 func fork(kind string, out *os.File) error {
 	c := child("middle", out)
 	c.Args = append(c.Args, kind)

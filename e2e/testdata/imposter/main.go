@@ -1,5 +1,5 @@
-// Command imposter is a program that a node should not be upgraded to, in one way or another. What it is not bad at it
-// leaves to the real one.
+// Command imposter is a faulty upgrade target. Its mode selects the fault; everything else is delegated to a real
+// cohort binary.
 package main
 
 import (
@@ -19,8 +19,8 @@ import (
 
 // Set by the linker.
 var (
-	mode string // see main
-	real string // path of a cohort
+	mode string // selects the fault; see main and corruptHandoff
+	real string // path of a real cohort binary
 )
 
 const env = "COHORT_HANDOFF"
@@ -37,7 +37,7 @@ func main() {
 	case mode == "format" && verb == "version":
 		fmt.Println(`{"version":"from the future","handoff":99}`)
 		return
-	case mode == "vanish" && verb == "check": // right for now, and in a moment nobody may run it
+	case mode == "vanish" && verb == "check": // passes the check, but is no longer executable afterwards
 		self, err := os.Executable()
 		check(err)
 		check(os.Chmod(self, 0))
@@ -47,7 +47,7 @@ func main() {
 	case verb != "run":
 	case mode == "die":
 		os.Exit(3)
-	case mode == "hang": // holds everything open, and does nothing with it
+	case mode == "hang": // keeps all inherited descriptors open and does nothing
 		time.Sleep(time.Hour)
 	default:
 		os.Setenv(env, spoil(os.Getenv(env)))
@@ -57,7 +57,7 @@ func main() {
 	os.Exit(1)
 }
 
-// spoil makes something of a handoff that is not one any more.
+// corruptHandoff damages the handoff according to mode and returns the new value of COHORT_HANDOFF.
 func spoil(value string) string {
 	pid, number, _ := strings.Cut(value, ":")
 	fd, err := strconv.Atoi(number)
@@ -79,7 +79,7 @@ func spoil(value string) string {
 		b = append([]byte("cohort handoff 99"), b[strings.IndexByte(string(b), '\n'):]...)
 	case "unsealed":
 		seals = 0
-	case "another": // whole and sealed, but of another node
+	case "another": // valid and sealed, but from another node
 		head, rest, _ := bytes.Cut(b, []byte("\n"))
 		var content map[string]json.RawMessage
 		check(json.Unmarshal(rest[sha256.Size:], &content))
