@@ -16,8 +16,8 @@ import (
 
 // TestAirbrakeExampleReportsErrorOnce runs examples/airbrake.ini with an unreachable upstream. The error tracker
 // receives one notice for the first failed request and then a count of the repeats.
-func TestErrorTracker(t *testing.T) {
-	type told struct {
+func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
+	type notice struct {
 		Errors []struct {
 			Type, Message string
 			Backtrace     []struct{ File string }
@@ -25,14 +25,14 @@ func TestErrorTracker(t *testing.T) {
 		Context struct{ URL, Hostname, Environment string }
 	}
 	var mu sync.Mutex
-	var notices []told
-	seen := func() []told {
+	var notices []notice
+	seen := func() []notice {
 		mu.Lock()
 		defer mu.Unlock()
 		return notices
 	}
 	tracker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var n told
+		var n notice
 		if err := json.NewDecoder(r.Body).Decode(&n); err != nil || len(n.Errors) != 1 || len(n.Errors[0].Backtrace) == 0 ||
 			r.URL.Path != "/api/v3/projects/1/notices" || r.Header.Get("Authorization") != "Bearer 0123456789abcdef0123456789abcdef" {
 			t.Errorf("unexpected tracker request: %s with %+v (%v)", r.URL, n, err)
@@ -46,21 +46,21 @@ func TestErrorTracker(t *testing.T) {
 	}))
 	defer tracker.Close()
 
-	c := newCrew(t, 1, example(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.Addr(t)), nil)
+	c := newTestCluster(t, 1, exampleConfig(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.Addr(t)), nil)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	const times = 5
 	for range times {
-		if status := get(c.nodes[0].http); status != http.StatusBadGateway {
+		if status := getStatus(c.nodes[0].http); status != http.StatusBadGateway {
 			t.Fatalf("status with an unreachable upstream = %d, want 502", status)
 		}
 	}
-	until(t, "the tracker receives a notice", func() bool { return len(seen()) >= 1 })
+	waitUntil(t, "the tracker receives a notice", func() bool { return len(seen()) >= 1 })
 	n := seen()[0]
 	if n.Errors[0].Type != "5xx" || !strings.HasPrefix(n.Errors[0].Message, "502 Bad Gateway: ") || n.Context.URL != "http://"+c.nodes[0].http+"/" || n.Context.Hostname != "n1" || n.Context.Environment != "production" {
 		t.Errorf("unexpected notice: %+v", n)
 	}
-	until(t, "the tracker receives the repeat count", func() bool {
+	waitUntil(t, "the tracker receives the repeat count", func() bool {
 		total := 0
 		for _, n := range seen() {
 			more := 1

@@ -21,11 +21,11 @@ import (
 )
 
 // TestHelloExampleServesAndStops checks that the minimal program in examples/hello runs a complete node.
-func TestSmallestProgram(t *testing.T) {
+func TestHelloExampleServesAndStops(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	if said, err := exec.Command("go", "build", "-o", dir+"/hello", "../examples/hello").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+	if output, err := exec.Command("go", "build", "-o", dir+"/hello", "../examples/hello").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, output)
 	}
 	addr, log := testenv.Addr(t), &logBuffer{}
 	cmd := exec.Command(dir+"/hello", "--http-socket", addr)
@@ -51,12 +51,12 @@ func TestSmallestProgram(t *testing.T) {
 
 // TestShopExampleEmbedsNode runs examples/shop unmodified. Importing the cohort package must be enough for guardians to
 // work: the lord's daemon exits after kill -9 of the node, and main runs in only one process.
-func TestGoProgramWithANodeInside(t *testing.T) {
+func TestShopExampleEmbedsNode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	shop := filepath.Join(dir, "shop")
-	if said, err := exec.Command("go", "build", "-o", shop, "../examples/shop").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+	if output, err := exec.Command("go", "build", "-o", shop, "../examples/shop").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, output)
 	}
 	addr, log := testenv.Addr(t), &logBuffer{}
 	ini, err := filepath.Abs("../examples/shop/shop.ini")
@@ -68,10 +68,10 @@ func TestGoProgramWithANodeInside(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	dead := func() { cmd.Process.Kill(); cmd.Wait() } // safe to call twice
-	defer dead()
+	kill := func() { cmd.Process.Kill(); cmd.Wait() } // safe to call twice
+	defer kill()
 
-	ask := func(password string) (int, string) {
+	request := func(password string) (int, string) {
 		req, _ := http.NewRequest("GET", "http://"+addr+"/shop", nil)
 		req.SetBasicAuth("alice", password)
 		res, err := http.DefaultClient.Do(req)
@@ -88,39 +88,39 @@ func TestGoProgramWithANodeInside(t *testing.T) {
 		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 		return pid > 0 && strings.Contains(log.tail(1<<20), "orders so far")
 	})
-	waitFor(t, log, "the node responds", func() bool { status, _ := ask("guess"); return status == http.StatusUnauthorized })
-	if status, body := ask("secret"); status != http.StatusOK || body != "order 1 is for alice\n" {
+	waitFor(t, log, "the node responds", func() bool { status, _ := request("guess"); return status == http.StatusUnauthorized })
+	if status, body := request("secret"); status != http.StatusOK || body != "order 1 is for alice\n" {
 		t.Errorf("response = %d %q, want alice's first order", status, body)
 	}
 	for range 5 {
-		ask("secret")
+		request("secret")
 	}
-	if status, _ := ask("secret"); status != http.StatusTooManyRequests {
+	if status, _ := request("secret"); status != http.StatusTooManyRequests {
 		t.Errorf("status after 5 orders = %d, want 429", status)
 	}
-	dead()
+	kill()
 	waitFor(t, log, "the guardian kills the daemon", func() bool { return syscall.Kill(pid, 0) != nil })
 	if n := strings.Count(log.tail(1<<20), "orders so far"); n != 1 {
 		t.Errorf("main ran in %d processes, want 1", n)
 	}
 }
 
-func waitFor(t *testing.T, log *logBuffer, what string, holds func() bool) {
+func waitFor(t *testing.T, log *logBuffer, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !holds(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !cond(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("timed out after %s waiting for: %s\n%s", patience, what, log.tail(4000))
+			t.Fatalf("timed out after %s waiting for: %s\n%s", waitTimeout, what, log.tail(4000))
 		}
 	}
 }
 
 // TestManagedAppsHoldRequestsDuringRestart runs managed applications, one of which is uWSGI. A request that arrives
 // while an application restarts waits and then succeeds.
-func TestProgramsBesideTheNode(t *testing.T) {
+func TestManagedAppsHoldRequestsDuringRestart(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "uwsgi")
 	testenv.Program(t, "python3")
-	c := newCrew(t, 1, `[uwsgi]
+	c := newTestCluster(t, 1, `[uwsgi]
 cache2 = name=c,items=10
 app = name=own,cmd=python3 hello.py,mount=/hello
 app = name=peer,cmd=uwsgi --socket %(sock) --die-on-term --plugin router_static --route-run file:filename=answer,proto=uwsgi,mount=/peer
@@ -133,11 +133,11 @@ http-timeout = 15
 	}
 	_, program, _ := strings.Cut(string(page), "```python hello.py\n")
 	program, _, _ = strings.Cut(program, "```")
-	write(t, filepath.Join(c.dir, "hello.py"), program)
-	write(t, filepath.Join(c.dir, "answer"), "from uWSGI")
+	writeFile(t, filepath.Join(c.dir, "hello.py"), program)
+	writeFile(t, filepath.Join(c.dir, "answer"), "from uWSGI")
 	c.startAll()
 	n := c.nodes[0]
-	ask := func(path string) string {
+	request := func(path string) string {
 		res, err := http.Get("http://" + n.http + path)
 		if err != nil {
 			return err.Error()
@@ -146,14 +146,14 @@ http-timeout = 15
 		body, _ := io.ReadAll(res.Body)
 		return strconv.Itoa(res.StatusCode) + " " + strings.TrimSpace(string(body))
 	}
-	waitFor(t, n.log, "the node responds", func() bool { return strings.HasPrefix(ask("/"), "404") })
-	for _, again := range []bool{false, true} {
+	waitFor(t, n.log, "the node responds", func() bool { return strings.HasPrefix(request("/"), "404") })
+	for _, restarted := range []bool{false, true} {
 		for path, want := range map[string]string{"/hello/a": "200 /hello/a is for None", "/peer/answer": "200 from uWSGI"} {
-			if got := ask(path); got != want {
-				t.Errorf("restarted=%t: GET %s = %q, want %q", again, path, got, want)
+			if got := request(path); got != want {
+				t.Errorf("restarted=%t: GET %s = %q, want %q", restarted, path, got, want)
 			}
 		}
-		if again {
+		if restarted {
 			break
 		}
 		s, err := n.status()
@@ -167,7 +167,7 @@ http-timeout = 15
 			}
 		}
 	}
-	if got := ask("/dead"); got != "502 Bad Gateway" {
+	if got := request("/dead"); got != "502 Bad Gateway" {
 		t.Errorf("response for an application that never listens = %q, want 502", got)
 	}
 	waitFor(t, n.log, "the node logs the reason", func() bool { return strings.Contains(n.log.tail(1<<20), "no application worker became ready in time") })
@@ -193,16 +193,16 @@ server(os.environ["COHORT_SOCKET"], App).serve_forever()
 
 // TestAppWorkersAreReplacedWithoutFailedRequests runs two workers that listen before they are ready. No request may
 // fail while one worker is killed, while a touch file replaces both, or while a reload changes their command.
-func TestProcessesOfAnApplication(t *testing.T) {
+func TestAppWorkersAreReplacedWithoutFailedRequests(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "python3")
 	const ini = `[uwsgi]
 app = name=slow,cmd=python3 slow.py VERSION,ready=/,instances=2,touch=release
 disable-logging = true
 `
-	c := newCrew(t, 1, strings.ReplaceAll(ini, "VERSION", "one"), nil)
-	write(t, filepath.Join(c.dir, "slow.py"), slowApp)
-	write(t, filepath.Join(c.dir, "release"), "1")
+	c := newTestCluster(t, 1, strings.ReplaceAll(ini, "VERSION", "one"), nil)
+	writeFile(t, filepath.Join(c.dir, "slow.py"), slowApp)
+	writeFile(t, filepath.Join(c.dir, "release"), "1")
 	c.startAll()
 	n := c.nodes[0]
 	// two waits until exactly two workers respond and both satisfy wanted.
@@ -226,7 +226,7 @@ disable-logging = true
 		return seen
 	}
 	first := two("both workers respond", func(string, string) bool { return true })
-	load := startFlood(n.http, "/", 6, false)
+	load := startHTTPLoad(n.http, "/", 6, false)
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 2 {
 		t.Fatalf("%v, daemons %+v, want 2", err, s.Daemons)
@@ -237,20 +237,20 @@ disable-logging = true
 		second = two("both workers respond", func(string, string) bool { return true })
 		return !maps.Equal(first, second)
 	})
-	write(t, filepath.Join(c.dir, "release"), "2")
+	writeFile(t, filepath.Join(c.dir, "release"), "2")
 	two("both workers are replaced", func(name, _ string) bool { return !first[name] && !second[name] })
-	write(t, c.file, strings.ReplaceAll(ini, "VERSION", "two"))
+	writeFile(t, c.file, strings.ReplaceAll(ini, "VERSION", "two"))
 	n.signal(syscall.SIGHUP)
 	two("both workers run the new command", func(_, version string) bool { return version == "two" })
 	load.stop()
 	if load.failed.Load() > 0 {
-		t.Errorf("%d of %d requests failed, the first with %s\n%s", load.failed.Load(), load.failed.Load()+load.answered.Load(), *load.first.Load(), n.log.tail(4000))
+		t.Errorf("%d of %d requests failed, the first with %s\n%s", load.failed.Load(), load.failed.Load()+load.succeeded.Load(), *load.firstFailure.Load(), n.log.tail(4000))
 	}
 	n.stop()
 }
 
 // muleScript is a Python mule that appends each message to a file and exits on the message "die".
-const hoarder = `import os, socket
+const muleScript = `import os, socket
 while True:
     with socket.socket(socket.AF_UNIX) as s:
         s.connect(os.environ["COHORT_SOCKET"])
@@ -264,18 +264,18 @@ while True:
 
 // TestMuleFarmDeliversEachMessageOnce checks that a farm receives each message exactly once across reloads, and that a
 // message which crashes one mule is not redelivered to another.
-func TestFarmOfPrograms(t *testing.T) {
+func TestMuleFarmDeliversEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	testenv.Program(t, "python3")
-	c := newCrew(t, 1, `[uwsgi]
-mule = name=farm,cmd=python3 hoarder.py,instances=3,queue=1000
+	c := newTestCluster(t, 1, `[uwsgi]
+mule = name=farm,cmd=python3 mule.py,instances=3,queue=1000
 route = ^/(\w+)$ mule:farm $1
 route-run = return:200
 disable-logging = true
 `, nil)
-	write(t, filepath.Join(c.dir, "hoarder.py"), hoarder)
+	writeFile(t, filepath.Join(c.dir, "mule.py"), muleScript)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	n := c.nodes[0]
 	want := []string{"die"}
 	for i := range 300 {
@@ -313,13 +313,13 @@ disable-logging = true
 
 // exampleScripts holds, for each uWSGI 1.9.9 example file, the shell commands that a new user would run before and
 // after starting the node, and their expected output. The file "node" is the node's log.
-var shipped = map[string]struct{ before, then, want string }{
+var exampleScripts = map[string]struct{ before, then, want string }{
 	"limiter.ini": {
 		"", `
-		ask() { curl -s -o /dev/null -w '%{http_code}\n' http://127.0.0.1:8080/; }
-		until ask | grep -q 200; do sleep 0.1; done
-		for i in 2 3 4 5 6 7 8 9 10 11; do ask; done | uniq
-		ask`, "200\n503\n",
+		request() { curl -s -o /dev/null -w '%{http_code}\n' http://127.0.0.1:8080/; }
+		until request | grep -q 200; do sleep 0.1; done
+		for i in 2 3 4 5 6 7 8 9 10 11; do request; done | uniq
+		request`, "200\n503\n",
 	},
 	"legion.ini": {
 		"", `
@@ -331,11 +331,11 @@ var shipped = map[string]struct{ before, then, want string }{
 	},
 	"carddav.ini": {
 		"mkdir books", `
-		ask() { curl -s -o /dev/null -w '%{http_code}\n' "$@"; }
-		until ask http://127.0.0.1:8080/ | grep -q 401; do sleep 0.1; done
+		request() { curl -s -o /dev/null -w '%{http_code}\n' "$@"; }
+		until request http://127.0.0.1:8080/ | grep -q 401; do sleep 0.1; done
 		echo BEGIN:VCARD > card
-		ask -T card http://127.0.0.1:8080/ann.vcf
-		ask -u ann:secret -T card http://127.0.0.1:8080/ann.vcf
+		request -T card http://127.0.0.1:8080/ann.vcf
+		request -u ann:secret -T card http://127.0.0.1:8080/ann.vcf
 		cat books/ann.vcf`, "401\n201\nBEGIN:VCARD\n",
 	},
 	"touch-exec.ini": {
@@ -352,30 +352,30 @@ var shipped = map[string]struct{ before, then, want string }{
 import http.server
 class Tracker(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        print(self.path, b"502 Bad Gateway" in self.rfile.read(int(self.headers["Content-Length"])), file=open("told", "w"))
+        print(self.path, b"502 Bad Gateway" in self.rfile.read(int(self.headers["Content-Length"])), file=open("notice", "w"))
         self.send_response(201)
         self.end_headers()
 http.server.HTTPServer(("127.0.0.1", 3000), Tracker).handle_request()' 2>/dev/null &
 		tracker=$!
 		until curl -s http://127.0.0.1:8080/ | grep -q 'Bad Gateway'; do sleep 0.1; done
 		wait $tracker
-		cat told`, "/api/v3/projects/1/notices True\n",
+		cat notice`, "/api/v3/projects/1/notices True\n",
 	},
 }
 
 // TestExampleFilesRunUnmodified runs each example in its own network namespace, because the examples use fixed ports.
-func TestExamplesAsTheyStand(t *testing.T) {
+func TestExampleFilesRunUnmodified(t *testing.T) {
 	testenv.Program(t, "memcached")
 	testenv.Program(t, "curl")
 	testenv.Program(t, "python3")
-	if said, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		testenv.Missing(t, "cannot create a network namespace: "+string(said))
+	if output, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
+		testenv.Missing(t, "cannot create a network namespace: "+string(output))
 	}
 	examples, err := filepath.Abs("../examples")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, tt := range shipped {
+	for name, tt := range exampleScripts {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -394,26 +394,26 @@ func TestExamplesAsTheyStand(t *testing.T) {
 
 // TestDaemonOptions checks the per-daemon settings: user and group, working directory, environment, touch file and
 // pidfile, and that the node shuts down when a control daemon exits.
-func TestDaemonsByKeys(t *testing.T) {
+func TestDaemonOptions(t *testing.T) {
 	t.Parallel()
-	c := newCrew(t, 1, `[uwsgi]
-attach-daemon2 = cmd=sh said.sh,name=kept,uid=0,gid=1,chdir=work,env=WHO=ann;WHAT=it,touch=release
+	c := newTestCluster(t, 1, `[uwsgi]
+attach-daemon2 = cmd=sh env.sh,name=kept,uid=0,gid=1,chdir=work,env=WHO=ann;WHAT=it,touch=release
 smart-attach-daemon2 = named.pid exec sleep 1000
 attach-control-daemon = until test -e end; do sleep 0.05; done
 `, nil)
 	if err := os.Mkdir(filepath.Join(c.dir, "work"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(c.dir, "work", "said.sh"), "echo $WHO $WHAT $(id -g) >> said\nexec sleep 1000\n")
-	write(t, filepath.Join(c.dir, "release"), "1")
+	writeFile(t, filepath.Join(c.dir, "work", "env.sh"), "echo $WHO $WHAT $(id -g) >> output\nexec sleep 1000\n")
+	writeFile(t, filepath.Join(c.dir, "release"), "1")
 	c.startAll()
 	n := c.nodes[0]
-	said := func() string {
-		text, _ := os.ReadFile(filepath.Join(c.dir, "work", "said"))
+	output := func() string {
+		text, _ := os.ReadFile(filepath.Join(c.dir, "work", "output"))
 		return string(text)
 	}
-	waitFor(t, n.log, "the daemon runs with its environment, group and directory", func() bool { return said() == "ann it 1\n" })
-	c.ready()
+	waitFor(t, n.log, "the daemon runs with its environment, group and directory", func() bool { return output() == "ann it 1\n" })
+	c.awaitReady()
 	s, err := n.status()
 	if err != nil || len(s.Daemons) != 3 {
 		t.Fatalf("%v, daemons %+v, want 3", err, s.Daemons)
@@ -422,12 +422,12 @@ attach-control-daemon = until test -e end; do sleep 0.05; done
 	if err != nil || strings.TrimSpace(string(pid)) != strconv.Itoa(s.Daemons[1].PID) {
 		t.Errorf("pidfile contains %q (%v), want %d", pid, err, s.Daemons[1].PID)
 	}
-	write(t, filepath.Join(c.dir, "release"), "2")
-	waitFor(t, n.log, "the daemon restarts", func() bool { return said() == "ann it 1\nann it 1\n" })
+	writeFile(t, filepath.Join(c.dir, "release"), "2")
+	waitFor(t, n.log, "the daemon restarts", func() bool { return output() == "ann it 1\nann it 1\n" })
 	if !n.running() {
 		t.Fatal("the node exited when a daemon was restarted")
 	}
-	write(t, filepath.Join(c.dir, "end"), "")
+	writeFile(t, filepath.Join(c.dir, "end"), "")
 	waitFor(t, n.log, "the node exits after its control daemon", func() bool { return !n.running() })
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {
 		t.Errorf("exit code = %d, want 0", code)

@@ -14,7 +14,7 @@ import (
 
 // TestCacheSyncImportsFromUWSGIOnce checks that a cluster imports the cache of a running uWSGI exactly once and keeps
 // counters numeric.
-func TestCacheOfUWSGITakenOver(t *testing.T) {
+func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 	t.Parallel()
 	program := testenv.Program(t, "uwsgi")
 	socket, web, dead := testenv.Addr(t), testenv.Addr(t), testenv.Addr(t)
@@ -36,7 +36,7 @@ func TestCacheOfUWSGITakenOver(t *testing.T) {
 	waitFor(t, log, "uWSGI responds", inc)
 	inc()
 
-	c := newCrew(t, 2, "[uwsgi]\ncache-sync = "+socket+"\ncache-sync = "+dead+",other\ncache2 = name=c,items=1000\ncache2 = name=other,items=10\n", nil)
+	c := newTestCluster(t, 2, "[uwsgi]\ncache-sync = "+socket+"\ncache-sync = "+dead+",other\ncache2 = name=c,items=1000\ncache2 = name=other,items=10\n", nil)
 	c.startAll()
 	for _, n := range c.nodes {
 		waitFor(t, n.log, n.name+" has the imported counter", func() bool {
@@ -49,9 +49,9 @@ func TestCacheOfUWSGITakenOver(t *testing.T) {
 		})
 		waitFor(t, n.log, n.name+" becomes ready despite the unreachable server", func() bool { return strings.Contains(n.log.tail(1<<20), "node ready") })
 	}
-	said := c.nodes[0].log.tail(1<<20) + c.nodes[1].log.tail(1<<20)
-	if took := strings.Count(said, "imported cache"); took != 1 || !strings.Contains(said, "failed to import cache") {
-		t.Errorf("%d nodes imported the cache, want one, and a log message about the unreachable server:\n%s", took, said)
+	output := c.nodes[0].log.tail(1<<20) + c.nodes[1].log.tail(1<<20)
+	if took := strings.Count(output, "imported cache"); took != 1 || !strings.Contains(output, "failed to import cache") {
+		t.Errorf("%d nodes imported the cache, want one, and a log message about the unreachable server:\n%s", took, output)
 	}
 
 	n := c.nodes[0]

@@ -18,15 +18,15 @@ import (
 
 // clusterKeys derives the cluster keys once, because key derivation is deliberately slow. Call it first outside any
 // synctest bubble.
-var keys = sync.OnceValues(func() (*cluster.Keys, error) {
+var clusterKeys = sync.OnceValues(func() (*cluster.Keys, error) {
 	return cluster.DeriveKeys("a secret of the tests, long enough", "", "cohort")
 })
 
 // startLimiterExample runs examples/limiter.ini on n nodes connected by an in-memory network, and returns the HTTP
 // handler of each node.
-func startShipped(t *testing.T, n int) []http.Handler {
+func startLimiterExample(t *testing.T, n int) []http.Handler {
 	t.Helper()
-	k, err := keys()
+	k, err := clusterKeys()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,49 +74,49 @@ func startShipped(t *testing.T, n int) []http.Handler {
 // TestLimiterExampleIsClusterWide sends requests round-robin to 1, 3 and 5 nodes in virtual time. As on a single uWSGI,
 // 11 requests are allowed, and the next one is allowed when the 30 s window expires, even though blocked requests keep
 // arriving.
-func TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes(t *testing.T) {
-	if _, err := keys(); err != nil {
+func TestLimiterExampleIsClusterWide(t *testing.T) {
+	if _, err := clusterKeys(); err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range []int{1, 3, 5} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				nodes := startShipped(t, n)
-				asked := 0
-				ask := func(addr string) int {
-					answer := httptest.NewRecorder()
+				nodes := startLimiterExample(t, n)
+				requests := 0
+				request := func(addr string) int {
+					resp := httptest.NewRecorder()
 					r := httptest.NewRequest(http.MethodGet, "/", nil)
 					r.RemoteAddr = addr + ":4711"
-					nodes[asked%n].ServeHTTP(answer, r)
-					asked++
-					return answer.Code
+					nodes[requests%n].ServeHTTP(resp, r)
+					requests++
+					return resp.Code
 				}
-				for ready := time.Now().Add(20 * time.Second); ask("192.0.2.9") != http.StatusOK; time.Sleep(100 * time.Millisecond) {
+				for ready := time.Now().Add(20 * time.Second); request("192.0.2.9") != http.StatusOK; time.Sleep(100 * time.Millisecond) {
 					if time.Now().After(ready) {
 						t.Fatal("no request was allowed within 20s")
 					}
 				}
 				time.Sleep(5 * time.Second) // let all nodes join
-				began := time.Now()
+				start := time.Now()
 				for i := range 20 {
 					want := http.StatusOK
 					if i >= 11 {
 						want = http.StatusServiceUnavailable
 					}
-					if got := ask("192.0.2.1"); got != want {
+					if got := request("192.0.2.1"); got != want {
 						t.Errorf("request %d from one address: status %d, want %d", i+1, got, want)
 					}
 				}
-				if got := ask("192.0.2.2"); got != http.StatusOK {
+				if got := request("192.0.2.2"); got != http.StatusOK {
 					t.Errorf("first request from another address: status %d, want 200", got)
 				}
-				for ask("192.0.2.1") != http.StatusOK {
-					if time.Since(began) > 33*time.Second {
+				for request("192.0.2.1") != http.StatusOK {
+					if time.Since(start) > 33*time.Second {
 						t.Fatal("requests are still blocked 33s after the first")
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
-				if passed := time.Since(began); passed < 29*time.Second {
+				if passed := time.Since(start); passed < 29*time.Second {
 					t.Errorf("a request was allowed %v after the first, inside the 30s window", passed)
 				}
 			})

@@ -20,18 +20,18 @@ import (
 
 // maxFailover is the longest that a legion may be without a lord after a machine fails: the lease wait, one raft
 // election and one second of slack.
-const takeover = 5100*time.Millisecond + 1500*time.Millisecond + time.Second
+const maxFailover = 5100*time.Millisecond + 1500*time.Millisecond + time.Second
 
 // preferredLord is the node with the highest valor. It takes over if another node was elected before it started.
-const first = "n1"
+const preferredLord = "n1"
 
 // TestComposeLimitAndFailover is the container test of the CI run: one limit over three containers, then the lord is killed.
 func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
 
 // composeUpAndKillLord starts the shipped docker-compose.yml, checks the limit, and kills and restarts the lord's
 // container. It returns the running containers and the first lord's epoch.
-func composeUpAndKillLord(t *testing.T) (*containers, uint64) {
-	c := &containers{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
+func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
+	c := &composeProject{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
 	for _, n := range allNodes {
 		c.http[n] = strconv.Itoa(testenv.Port(t))
 	}
@@ -42,31 +42,31 @@ func composeUpAndKillLord(t *testing.T) (*containers, uint64) {
 		c.compose("down", "-v", "--timeout", "5")
 	})
 	c.must("up", "-d", "--build")
-	c.wait(90*time.Second, "three healthy nodes, one lord and its memcached", func() bool { return c.lord() == first && c.healthy() == 3 && c.daemon(first) })
-	c.oneDaemon(first)
+	c.wait(90*time.Second, "three healthy nodes, one lord and its memcached", func() bool { return c.lord() == preferredLord && c.healthy() == 3 && c.runsDaemon(preferredLord) })
+	c.checkSingleDaemon(preferredLord)
 	flooded := time.Now()
 
 	c.step("the limit is shared by three nodes", func(t *testing.T) {
-		if passed, blocked := c.flood(10); passed != 10 || blocked != 20 {
+		if passed, blocked := c.sendRequests(10); passed != 10 || blocked != 20 {
 			t.Errorf("30 requests over three nodes: %d passed and %d were blocked, want 10 and 20", passed, blocked)
 		}
 	})
-	c.cache(first, "inc", "visits")
-	epoch := c.status(first).Legions[0].Epoch
+	c.cache(preferredLord, "inc", "visits")
+	epoch := c.status(preferredLord).Legions[0].Epoch
 
 	c.step("the lord's container is killed", func(t *testing.T) {
-		c.must("kill", first)
-		others := without(first)
-		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		c.must("kill", preferredLord)
+		others := nodesExcept(preferredLord)
+		took := c.wait(maxFailover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.runsDaemon(c.lord(others...)) })
 		t.Logf("container killed: failover took %s", took.Round(10*time.Millisecond))
-		c.oneDaemon(c.lord(others...), others...)
-		if _, blocked := c.floodOn(others, 4); blocked == 0 && time.Since(flooded) < 25*time.Second { // the limit window is 30 s
+		c.checkSingleDaemon(c.lord(others...), others...)
+		if _, blocked := c.sendRequestsTo(others, 4); blocked == 0 && time.Since(flooded) < 25*time.Second { // the limit window is 30 s
 			t.Error("no request was blocked after the lord was killed, want the limit to persist")
 		}
 		if got := c.cache(others[0], "inc", "visits"); got != "2" {
 			t.Errorf("visits = %s, want 2", got)
 		}
-		c.must("start", first)
+		c.must("start", preferredLord)
 		c.wait(60*time.Second, "the killed node rejoins", func() bool { return c.healthy() == 3 && c.lord() != "" })
 	})
 
@@ -79,46 +79,46 @@ func TestCompose(t *testing.T) {
 
 	c.step("the lord is disconnected from the network", func(t *testing.T) {
 		// The node with the highest valor takes over again once it has been eligible for the preempt delay.
-		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == first })
-		others := without(first)
-		name := c.id(first)
+		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == preferredLord })
+		others := nodesExcept(preferredLord)
+		name := c.id(preferredLord)
 		c.docker("network", "disconnect", c.project+"_default", name)
-		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		took := c.wait(maxFailover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.runsDaemon(c.lord(others...)) })
 		t.Logf("partition: failover took %s", took.Round(10*time.Millisecond))
-		c.oneDaemon(c.lord(others...))
-		out, code := c.exec(first, "cohort", "cache", "inc", "visits", "--data", "/data")
+		c.checkSingleDaemon(c.lord(others...))
+		out, code := c.exec(preferredLord, "cohort", "cache", "inc", "visits", "--data", "/data")
 		if code != 4 {
 			t.Errorf("a write on the partitioned node exited with %d (%s), want 4", code, out)
 		}
-		if out, code := c.exec(first, "sh", "-c", c.docker("inspect", "--format", "{{index .Config.Healthcheck.Test 1}}", name)); code != 0 {
+		if out, code := c.exec(preferredLord, "sh", "-c", c.docker("inspect", "--format", "{{index .Config.Healthcheck.Test 1}}", name)); code != 0 {
 			t.Errorf("health check on the partitioned node exited with %d (%s)", code, out)
 		}
-		c.docker("network", "connect", "--alias", first, c.project+"_default", name)
-		c.wait(60*time.Second, "the partitioned node rejoins", func() bool { return c.knows(3) && c.healthy() == 3 })
-		if got := c.cache(first, "get", "visits"); got != "2" {
+		c.docker("network", "connect", "--alias", preferredLord, c.project+"_default", name)
+		c.wait(60*time.Second, "the partitioned node rejoins", func() bool { return c.allSeeMembers(3) && c.healthy() == 3 })
+		if got := c.cache(preferredLord, "get", "visits"); got != "2" {
 			t.Errorf("visits = %s after the refused write, want 2", got)
 		}
 	})
 
 	c.step("the lord's container is paused", func(t *testing.T) {
-		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == first })
-		others := without(first)
-		name := c.id(first)
+		c.wait(60*time.Second, "the node with the highest valor is lord again", func() bool { return c.lord() == preferredLord })
+		others := nodesExcept(preferredLord)
+		name := c.id(preferredLord)
 		c.docker("pause", name)
-		took := c.wait(takeover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.daemon(c.lord(others...)) })
+		took := c.wait(maxFailover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.runsDaemon(c.lord(others...)) })
 		t.Logf("pause: failover took %s", took.Round(10*time.Millisecond))
 		c.docker("unpause", name)
-		gone := c.wait(time.Second, "the paused node's memcached exits", func() bool { return !c.daemon(first) })
+		gone := c.wait(time.Second, "the paused node's memcached exits", func() bool { return !c.runsDaemon(preferredLord) })
 		t.Logf("pause: the old daemon exited %s after the container resumed", gone.Round(10*time.Millisecond))
-		c.oneDaemon(c.lord(others...))
-		c.wait(60*time.Second, "the paused node rejoins", func() bool { return c.knows(3) && c.healthy() == 3 })
+		c.checkSingleDaemon(c.lord(others...))
+		c.wait(60*time.Second, "the paused node rejoins", func() bool { return c.allSeeMembers(3) && c.healthy() == 3 })
 	})
 
 	c.step("all containers are restarted", func(t *testing.T) {
 		c.must("stop", "--timeout", "30")
 		c.must("start")
-		c.wait(90*time.Second, "all nodes are healthy again", func() bool { return c.healthy() == 3 && c.lord() == first && c.daemon(first) })
-		c.oneDaemon(first)
+		c.wait(90*time.Second, "all nodes are healthy again", func() bool { return c.healthy() == 3 && c.lord() == preferredLord && c.runsDaemon(preferredLord) })
+		c.checkSingleDaemon(preferredLord)
 		if got := c.cache("n3", "inc", "visits"); got != "3" {
 			t.Errorf("visits = %s, want 3", got)
 		}
@@ -126,7 +126,7 @@ func TestCompose(t *testing.T) {
 			t.Errorf("epoch %d, want more than %d", now, epoch)
 		}
 		// The earlier window may have expired by now, so check only that at most ten requests are allowed.
-		if passed, _ := c.flood(10); passed > 10 {
+		if passed, _ := c.sendRequests(10); passed > 10 {
 			t.Errorf("%d of 30 requests passed, want at most 10", passed)
 		}
 	})
@@ -134,17 +134,17 @@ func TestCompose(t *testing.T) {
 
 var allNodes = []string{"n1", "n2", "n3"}
 
-func without(name string) []string {
+func nodesExcept(name string) []string {
 	return slices.DeleteFunc(slices.Clone(allNodes), func(n string) bool { return n == name })
 }
 
-type containers struct {
+type composeProject struct {
 	t       *testing.T
 	project string
 	http    map[string]string // host port by node name
 }
 
-func (c *containers) compose(args ...string) string {
+func (c *composeProject) compose(args ...string) string {
 	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", "../docker-compose.yml"}, args...)...)
 	cmd.Env = os.Environ()
 	for n, port := range c.http {
@@ -157,14 +157,14 @@ func (c *containers) compose(args ...string) string {
 	return string(out)
 }
 
-func (c *containers) must(args ...string) {
+func (c *composeProject) must(args ...string) {
 	c.t.Helper()
 	if out := c.compose(args...); strings.Contains(out, "\nFAILED: ") {
 		c.t.Fatalf("docker-compose %q: %s", args, out)
 	}
 }
 
-func (c *containers) docker(args ...string) string {
+func (c *composeProject) docker(args ...string) string {
 	c.t.Helper()
 	out, err := exec.Command("docker", args...).CombinedOutput()
 	if err != nil {
@@ -173,12 +173,12 @@ func (c *containers) docker(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func (c *containers) id(node string) string {
+func (c *composeProject) id(node string) string {
 	c.t.Helper()
 	return c.docker("ps", "-q", "--filter", "label=com.docker.compose.project="+c.project, "--filter", "label=com.docker.compose.service="+node)
 }
 
-func (c *containers) exec(node string, args ...string) (string, int) {
+func (c *composeProject) exec(node string, args ...string) (string, int) {
 	id, err := exec.Command("docker", "ps", "-q", "--filter", "label=com.docker.compose.project="+c.project, "--filter", "label=com.docker.compose.service="+node).Output()
 	if err != nil || len(id) == 0 {
 		return "not running", -1
@@ -188,7 +188,7 @@ func (c *containers) exec(node string, args ...string) (string, int) {
 	return strings.TrimSpace(string(out)), cmd.ProcessState.ExitCode()
 }
 
-func (c *containers) status(node string) api.Status {
+func (c *composeProject) status(node string) api.Status {
 	var s api.Status
 	out, _ := c.exec(node, "cohort", "status", "--json", "--data", "/data")
 	// If there is no lord, an error message follows the JSON object.
@@ -200,7 +200,7 @@ func (c *containers) status(node string) api.Status {
 
 // lord returns the node that reports being lord, among the given nodes or, by default, all nodes. It returns "" unless
 // there is exactly one.
-func (c *containers) lord(nodes ...string) string {
+func (c *composeProject) lord(nodes ...string) string {
 	if nodes == nil {
 		nodes = allNodes
 	}
@@ -217,7 +217,7 @@ func (c *containers) lord(nodes ...string) string {
 }
 
 // allSeeMembers reports whether every node sees n live members.
-func (c *containers) knows(n int) bool {
+func (c *composeProject) allSeeMembers(n int) bool {
 	for _, name := range allNodes {
 		alive := 0
 		for _, m := range c.status(name).Members {
@@ -234,7 +234,7 @@ func (c *containers) knows(n int) bool {
 
 // step runs a subtest and then checks that no container restarted. Compose restarts a crashed node automatically, which
 // would hide the crash.
-func (c *containers) step(what string, do func(t *testing.T)) {
+func (c *composeProject) step(what string, do func(t *testing.T)) {
 	c.t.Run(what, func(t *testing.T) {
 		do(t)
 		for _, n := range allNodes {
@@ -245,31 +245,31 @@ func (c *containers) step(what string, do func(t *testing.T)) {
 	})
 }
 
-func (c *containers) healthy() int {
+func (c *composeProject) healthy() int {
 	out := c.docker("ps", "--filter", "label=com.docker.compose.project="+c.project, "--filter", "health=healthy", "-q")
 	return len(strings.Fields(out))
 }
 
 // runsDaemon reports whether the process table of the node's container includes memcached.
-func (c *containers) daemon(node string) bool {
+func (c *composeProject) runsDaemon(node string) bool {
 	out, err := exec.Command("docker", "top", c.id(node), "-eo", "pid,args").CombinedOutput()
 	return err == nil && strings.Contains(string(out), "memcached -p")
 }
 
-func (c *containers) oneDaemon(lord string, nodes ...string) {
+func (c *composeProject) checkSingleDaemon(lord string, nodes ...string) {
 	c.t.Helper()
 	if nodes == nil {
 		nodes = allNodes
 	}
 	for _, n := range nodes {
-		if got, want := c.daemon(n), n == lord; got != want {
+		if got, want := c.runsDaemon(n), n == lord; got != want {
 			c.t.Errorf("memcached runs on %s: %t, want %t (the lord is %s)", n, got, want, lord)
 		}
 	}
 }
 
 // cache runs "cohort cache" in the node's container and returns its output.
-func (c *containers) cache(node string, args ...string) string {
+func (c *composeProject) cache(node string, args ...string) string {
 	c.t.Helper()
 	out, code := c.exec(node, append(append([]string{"cohort", "cache"}, args...), "--data", "/data")...)
 	if code != 0 {
@@ -278,10 +278,12 @@ func (c *containers) cache(node string, args ...string) string {
 	return out
 }
 
-func (c *containers) flood(each int) (passed, blocked int) { return c.floodOn(allNodes, each) }
+func (c *composeProject) sendRequests(each int) (passed, blocked int) {
+	return c.sendRequestsTo(allNodes, each)
+}
 
 // sendRequestsTo sends the given number of requests to each node, round-robin, and counts the allowed and blocked ones.
-func (c *containers) floodOn(nodes []string, each int) (passed, blocked int) {
+func (c *composeProject) sendRequestsTo(nodes []string, each int) (passed, blocked int) {
 	c.t.Helper()
 	for range each {
 		for _, n := range nodes {
@@ -306,15 +308,15 @@ func (c *containers) floodOn(nodes []string, each int) (passed, blocked int) {
 
 // wait polls ok until it returns true, and returns when that poll started. Only the start of the poll must be within
 // the timeout, because docker commands are slow.
-func (c *containers) wait(most time.Duration, what string, ok func() bool) (looked time.Duration) {
+func (c *composeProject) wait(timeout time.Duration, what string, ok func() bool) (elapsed time.Duration) {
 	c.t.Helper()
-	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
-		looked = time.Since(began)
-		if ok() && looked <= most {
-			return looked
+	for start := time.Now(); ; time.Sleep(50 * time.Millisecond) {
+		elapsed = time.Since(start)
+		if ok() && elapsed <= timeout {
+			return elapsed
 		}
-		if looked > most {
-			c.t.Fatalf("timed out after %s waiting for: %s", most, what)
+		if elapsed > timeout {
+			c.t.Fatalf("timed out after %s waiting for: %s", timeout, what)
 		}
 	}
 }

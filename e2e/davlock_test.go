@@ -20,36 +20,36 @@ import (
 )
 
 // startSharedDAVCluster starts three nodes that serve the same directory over WebDAV.
-func shareOfThree(t *testing.T) *crew {
-	c := newCrew(t, 3, fmt.Sprintf("[cohort]\nwebdav-mount = /dav=%s\nwebdav-sync = none\nhttp-socket-modifier1 = 35\n", t.TempDir()), nil)
+func startSharedDAVCluster(t *testing.T) *testCluster {
+	c := newTestCluster(t, 3, fmt.Sprintf("[cohort]\nwebdav-mount = /dav=%s\nwebdav-sync = none\nhttp-socket-modifier1 = 35\n", t.TempDir()), nil)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	return c
 }
 
 // startRoundRobinProxy starts a proxy that sends each request to the next node and returns its URL. The proxy retries
 // on 503, because the WebDAV clients in these tests treat that status as fatal.
-func (c *crew) inTurns() (address string) {
+func (c *testCluster) startRoundRobinProxy() (address string) {
 	var turn atomic.Int64
-	again := func(r *http.Request) (answer *http.Response, err error) {
+	retry := func(r *http.Request) (resp *http.Response, err error) {
 		var body []byte
 		if r.Body != nil {
 			if body, err = io.ReadAll(r.Body); err != nil {
 				return nil, err
 			}
 		}
-		for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+		for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
 			r.URL.Host = c.nodes[turn.Add(1)%3].http
 			if body != nil {
 				r.Body = io.NopCloser(bytes.NewReader(body))
 			}
-			if answer, err = http.DefaultTransport.RoundTrip(r); err != nil || answer.StatusCode != http.StatusServiceUnavailable || time.Now().After(end) {
-				return answer, err
+			if resp, err = http.DefaultTransport.RoundTrip(r); err != nil || resp.StatusCode != http.StatusServiceUnavailable || time.Now().After(end) {
+				return resp, err
 			}
-			answer.Body.Close()
+			resp.Body.Close()
 		}
 	}
-	proxy := &httputil.ReverseProxy{ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), Transport: roundTripper(again), Rewrite: func(r *httputil.ProxyRequest) {
+	proxy := &httputil.ReverseProxy{ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), Transport: roundTripper(retry), Rewrite: func(r *httputil.ProxyRequest) {
 		r.Out.URL.Scheme, r.Out.Host = "http", r.In.Host // must match the host in the Destination header
 	}}
 	server := httptest.NewServer(proxy)
@@ -62,23 +62,23 @@ type roundTripper func(*http.Request) (*http.Response, error)
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // TestLitmusPassesAcrossThreeNodes checks that three nodes behind a round-robin proxy behave as one WebDAV server.
-func TestShareOverThreeNodes(t *testing.T) {
+func TestLitmusPassesAcrossThreeNodes(t *testing.T) {
 	t.Parallel()
-	litmus(t, shareOfThree(t).inTurns()+"/dav/")
+	runLitmus(t, startSharedDAVCluster(t).startRoundRobinProxy()+"/dav/")
 }
 
 // TestConcurrentCreateAndLockHaveOneWinner sends the same conditional PUT or LOCK from eight clients to all nodes at
 // once. Exactly one must succeed.
-func TestOneWinsOnThreeNodes(t *testing.T) {
+func TestConcurrentCreateAndLockHaveOneWinner(t *testing.T) {
 	t.Parallel()
-	c := shareOfThree(t)
-	race := func(won, lost int, method, path, body string, head ...string) {
+	c := startSharedDAVCluster(t)
+	race := func(won, lost int, method, path, body string, headers ...string) {
 		t.Helper()
 		var count [2]atomic.Int32
 		var clients sync.WaitGroup
-		for who := range 8 {
+		for client := range 8 {
 			clients.Go(func() {
-				switch status := c.insist(who, method, path, body, head...); status {
+				switch status := c.sendWithFailover(client, method, path, body, headers...); status {
 				case won:
 					count[0].Add(1)
 				case lost:
@@ -96,58 +96,58 @@ func TestOneWinsOnThreeNodes(t *testing.T) {
 	for round := range 200 {
 		path := fmt.Sprint("/dav/f", round)
 		race(http.StatusCreated, http.StatusPreconditionFailed, "PUT", path, "x", "If-None-Match", "*")
-		race(http.StatusOK, http.StatusLocked, "LOCK", path, exclusive("<D:owner>me</D:owner>"))
+		race(http.StatusOK, http.StatusLocked, "LOCK", path, exclusiveLockBody("<D:owner>me</D:owner>"))
 	}
 }
 
 // exclusiveLockBody returns the body of a LOCK request for an exclusive write lock.
-func exclusive(owner string) string {
+func exclusiveLockBody(owner string) string {
 	return `<D:lockinfo xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype>` + owner + `</D:lockinfo>`
 }
 
 // TestDAVLocksSurviveLeaderKills repeatedly kills the raft leader while clients lock, write and unlock files. No lock
 // may be lost or granted twice, and no client may write a file that another has locked.
-func TestLocksOutliveNodes(t *testing.T) {
+func TestDAVLocksSurviveLeaderKills(t *testing.T) {
 	t.Parallel()
-	c := shareOfThree(t)
+	c := startSharedDAVCluster(t)
 	var over atomic.Bool
 	var clients sync.WaitGroup
 	var holders [2]atomic.Int32 // clients that believe they hold the lock, per file
 	var locked atomic.Int32
-	for who := range 6 {
+	for client := range 6 {
 		clients.Go(func() {
-			path, holder := fmt.Sprint("/dav/f", who%2), &holders[who%2]
+			path, holder := fmt.Sprint("/dav/f", client%2), &holders[client%2]
 			for !over.Load() {
-				token := c.lock(who, path)
+				token := c.acquireLock(client, path)
 				if n := holder.Add(1); n > 1 {
 					t.Errorf("%s is locked by %d clients at once", path, n)
 				}
 				locked.Add(1)
 				for range 3 {
-					if status := c.insist(who, "PUT", path, "x", "If", "("+token+")"); status != http.StatusNoContent {
+					if status := c.sendWithFailover(client, "PUT", path, "x", "If", "("+token+")"); status != http.StatusNoContent {
 						t.Errorf("PUT %s by the lock holder: status %d", path, status)
 					}
-					if status := c.insist(who+1, "PUT", path, "y"); status != http.StatusLocked {
+					if status := c.sendWithFailover(client+1, "PUT", path, "y"); status != http.StatusLocked {
 						t.Errorf("PUT %s without the lock token: status %d", path, status)
 					}
 				}
 				holder.Add(-1)
-				c.insist(who, "UNLOCK", path, "", "Lock-Token", token) // the status is ignored: a retry after a lost response finds no lock
+				c.sendWithFailover(client, "UNLOCK", path, "", "Lock-Token", token) // the status is ignored: a retry after a lost response finds no lock
 			}
 		})
 	}
 	progress := func(what string) {
 		before := locked.Load()
-		until(t, what, func() bool { return locked.Load() > before+10 })
+		waitUntil(t, what, func() bool { return locked.Load() > before+10 })
 	}
 	for range 2 {
 		progress("clients acquire locks")
-		var leader *proc
-		until(t, "the cache group has a leader", func() bool { leader = c.leader("cache"); return leader != nil })
+		var leader *nodeProcess
+		waitUntil(t, "the cache group has a leader", func() bool { leader = c.leader("cache"); return leader != nil })
 		leader.kill()
 		progress("clients acquire locks after the leader is killed")
 		leader.start()
-		c.ready()
+		c.awaitReady()
 	}
 	over.Store(true)
 	clients.Wait()
@@ -156,22 +156,22 @@ func TestLocksOutliveNodes(t *testing.T) {
 
 // acquireLock retries LOCK until it succeeds and returns the lock token. If a node dies before it responds, the lock
 // may have been granted; the token is then recovered from another node with PROPFIND.
-func (c *crew) lock(who int, path string) (token string) {
+func (c *testCluster) acquireLock(client int, path string) (token string) {
 	lost := ""
 	for i := 0; ; i++ {
-		owner := fmt.Sprintf("<D:owner>client %d, try %d</D:owner>", who, i)
-		answer, _, err := c.nodes[(who+i)%3].ask("LOCK", path, "", exclusive(owner))
+		owner := fmt.Sprintf("<D:owner>client %d, try %d</D:owner>", client, i)
+		resp, _, err := c.nodes[(client+i)%3].tryDAV("LOCK", path, "", exclusiveLockBody(owner))
 		switch {
 		case errors.Is(err, syscall.ECONNREFUSED): // the request was never sent
 		case err != nil:
 			lost = owner
-		case answer.StatusCode == http.StatusOK || answer.StatusCode == http.StatusCreated:
-			return answer.Header.Get("Lock-Token")
-		case answer.StatusCode != http.StatusLocked && answer.StatusCode != http.StatusServiceUnavailable:
-			c.t.Errorf("LOCK %s: %s", path, answer.Status)
+		case resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusCreated:
+			return resp.Header.Get("Lock-Token")
+		case resp.StatusCode != http.StatusLocked && resp.StatusCode != http.StatusServiceUnavailable:
+			c.t.Errorf("LOCK %s: %s", path, resp.Status)
 		case lost != "":
-			_, said, _ := c.nodes[(who+i)%3].ask("PROPFIND", path, "", "", "Depth", "0")
-			if _, mine, ok := strings.Cut(said, lost); ok {
+			_, output, _ := c.nodes[(client+i)%3].tryDAV("PROPFIND", path, "", "", "Depth", "0")
+			if _, mine, ok := strings.Cut(output, lost); ok {
 				_, token, _ = strings.Cut(mine, "<D:locktoken><D:href>")
 				token, _, _ = strings.Cut(token, "<")
 				return "<" + token + ">"
@@ -182,11 +182,11 @@ func (c *crew) lock(who int, path string) (token string) {
 }
 
 // sendWithFailover tries the nodes in turn until one returns a status other than 503.
-func (c *crew) insist(first int, method, path, body string, head ...string) (status int) {
+func (c *testCluster) sendWithFailover(first int, method, path, body string, headers ...string) (status int) {
 	for i := first; ; i++ {
-		answer, _, err := c.nodes[i%3].ask(method, path, "", body, head...)
-		if err == nil && answer.StatusCode != http.StatusServiceUnavailable {
-			return answer.StatusCode
+		resp, _, err := c.nodes[i%3].tryDAV(method, path, "", body, headers...)
+		if err == nil && resp.StatusCode != http.StatusServiceUnavailable {
+			return resp.StatusCode
 		}
 		time.Sleep(20 * time.Millisecond) // avoid spinning: a node that is down refuses connections immediately
 	}

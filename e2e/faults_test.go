@@ -21,70 +21,70 @@ import (
 )
 
 // faultScenario describes a fault that is injected into the lord, n1, and the expected outcome.
-type trouble struct {
-	name  string
-	short bool   // also runs without the long build tag
-	there string // how long daemons of two lords overlapped in the same scenario on uWSGI
-	setup setup
-	first func(f *field)               // optional; runs before the initial lord is recorded
-	blow  func(f *field) (heal func()) // injects the fault; heal may be nil
-	most  bound                        // limit until daemons of a new epoch run; zero means no failover is required
-	same  bool                         // the epoch must not change
-	hold  time.Duration                // time until the fault is healed; default 20 s. Short runs heal soon after the failover
+type faultScenario struct {
+	name         string
+	short        bool   // also runs without the long build tag
+	uwsgiOverlap string // how long daemons of two lords overlapped in the same scenario on uWSGI
+	setup        clusterSetup
+	prepare      func(f *faultCluster)               // optional; runs before the initial lord is recorded
+	inject       func(f *faultCluster) (heal func()) // injects the fault; heal may be nil
+	maxFailover  timeBound                           // limit until daemons of a new epoch run; zero means no failover is required
+	keepsEpoch   bool                                // the epoch must not change
+	duration     time.Duration                       // time until the fault is healed; default 20 s. Short runs heal soon after the failover
 
 	// Exceptions to the no-overlap guarantee. With paused set, paused daemons may coexist with those of a new epoch and
 	// may run for resumeGrace after they resume. Orphans outside a PID namespace, which no process is left to kill, may
 	// run until orphanLimit after the fault is healed.
-	still  bool
-	thawed time.Duration
-	orphan bound
+	paused      bool
+	resumeGrace time.Duration
+	orphanLimit timeBound
 }
 
-var troubles = []trouble{
-	{name: "node killed", short: true, setup: crowded, blow: killNode, most: afterTicket},
-	{name: "guardian killed", short: true, setup: crowded, blow: killGuardian, most: afterTicket},
-	{name: "node and guardian killed", short: true, setup: crowded, blow: killBoth, most: afterLease, orphan: afterSweep},
-	{name: "node and guardian killed, no pid namespace", short: true, setup: noSpace, blow: killBoth, most: afterLease, orphan: afterSweep},
-	{name: "node killed and restarted immediately", short: true, blow: restartNode, most: afterStart},
+var faultScenarios = []faultScenario{
+	{name: "node killed", short: true, setup: manyChildrenSetup, inject: killNode, maxFailover: releaseFailoverBound},
+	{name: "guardian killed", short: true, setup: manyChildrenSetup, inject: killGuardian, maxFailover: releaseFailoverBound},
+	{name: "node and guardian killed", short: true, setup: manyChildrenSetup, inject: killNodeAndGuardian, maxFailover: leaseFailoverBound, orphanLimit: sweepBound},
+	{name: "node and guardian killed, no pid namespace", short: true, setup: noPIDNamespaceSetup, inject: killNodeAndGuardian, maxFailover: leaseFailoverBound, orphanLimit: sweepBound},
+	{name: "node killed and restarted immediately", short: true, inject: restartNode, maxFailover: restartFailoverBound},
 
-	{name: "node stopped", short: true, setup: crowded, blow: stopNode, most: afterLease},
-	{name: "guardian stopped", short: true, blow: stopGuardian, most: afterLease},
-	{name: "guardian stopped, node partitioned", setup: wired, blow: both(stopGuardian, cutOff), most: afterLease},
-	{name: "node and guardian stopped", short: true, blow: both(stopGuardian, stopNode), most: afterLease, orphan: afterSweep},
-	{name: "node and guardian stopped, no pid namespace", setup: noSpace, blow: both(stopGuardian, stopNode), most: afterLease, orphan: afterSweep},
-	{name: "node, guardian and daemons stopped", blow: stopAll, most: afterLease, still: true, thawed: thaw},
-	{name: "frozen by cgroup v2", short: true, setup: groupV2, blow: freezeGroup("cgroup.freeze", "1", "0"), most: afterLease, still: true, thawed: thaw},
-	{name: "frozen by cgroup v1", setup: groupV1, blow: freezeGroup("freezer.state", "FROZEN", "THAWED"), most: afterLease, still: true, thawed: thaw},
+	{name: "node stopped", short: true, setup: manyChildrenSetup, inject: stopNode, maxFailover: leaseFailoverBound},
+	{name: "guardian stopped", short: true, inject: stopGuardian, maxFailover: leaseFailoverBound},
+	{name: "guardian stopped, node partitioned", setup: virtualNetworkSetup, inject: combineFaults(stopGuardian, partitionLord), maxFailover: leaseFailoverBound},
+	{name: "node and guardian stopped", short: true, inject: combineFaults(stopGuardian, stopNode), maxFailover: leaseFailoverBound, orphanLimit: sweepBound},
+	{name: "node and guardian stopped, no pid namespace", setup: noPIDNamespaceSetup, inject: combineFaults(stopGuardian, stopNode), maxFailover: leaseFailoverBound, orphanLimit: sweepBound},
+	{name: "node, guardian and daemons stopped", inject: stopAll, maxFailover: leaseFailoverBound, paused: true, resumeGrace: resumeGracePeriod},
+	{name: "frozen by cgroup v2", short: true, setup: cgroupV2Setup, inject: freezeCgroup("cgroup.freeze", "1", "0"), maxFailover: leaseFailoverBound, paused: true, resumeGrace: resumeGracePeriod},
+	{name: "frozen by cgroup v1", setup: cgroupV1Setup, inject: freezeCgroup("freezer.state", "FROZEN", "THAWED"), maxFailover: leaseFailoverBound, paused: true, resumeGrace: resumeGracePeriod},
 
-	{name: "full partition", short: true, setup: wired, blow: cutOff, most: afterLease},
-	{name: "outbound packets dropped", short: true, setup: wired, blow: cutOneWay(0, 1), most: afterLease},
-	{name: "inbound packets dropped", short: true, setup: wired, blow: cutOneWay(1, 0), most: afterOneWay},
-	{name: "partition until after the soft deadline", setup: wired, blow: cutTooLong, most: afterLease},
-	{name: "20 % of all packets lost", short: true, setup: wired, blow: everyLink(fault{lose: 0.2})},
-	{name: "all packets delayed by 100 ms", short: true, setup: wired, blow: everyLink(fault{late: 100 * time.Millisecond}), same: true},
+	{name: "full partition", short: true, setup: virtualNetworkSetup, inject: partitionLord, maxFailover: leaseFailoverBound},
+	{name: "outbound packets dropped", short: true, setup: virtualNetworkSetup, inject: partitionOneWay(0, 1), maxFailover: leaseFailoverBound},
+	{name: "inbound packets dropped", short: true, setup: virtualNetworkSetup, inject: partitionOneWay(1, 0), maxFailover: oneWayFailoverBound},
+	{name: "partition until after the soft deadline", setup: virtualNetworkSetup, inject: partitionPastSoftDeadline, maxFailover: leaseFailoverBound},
+	{name: "20 % of all packets lost", short: true, setup: virtualNetworkSetup, inject: degradeAllLinks(linkFault{loss: 0.2})},
+	{name: "all packets delayed by 100 ms", short: true, setup: virtualNetworkSetup, inject: degradeAllLinks(linkFault{delay: 100 * time.Millisecond}), keepsEpoch: true},
 
-	{name: "boot clocks days apart, node killed", setup: otherClocks, blow: killNode, most: afterTicket},
-	{name: "boot clocks days apart, node stopped", setup: otherClocks, blow: stopNode, most: afterLease},
+	{name: "boot clocks days apart, node killed", setup: bootClockSetup, inject: killNode, maxFailover: releaseFailoverBound},
+	{name: "boot clocks days apart, node stopped", setup: bootClockSetup, inject: stopNode, maxFailover: leaseFailoverBound},
 }
 
 // resumeGracePeriod is how long a paused daemon of an old epoch may keep writing heartbeats after it resumes.
-const thaw = 50 * time.Millisecond
+const resumeGracePeriod = 50 * time.Millisecond
 
 var (
-	wired       = setup{wired: true}
-	crowded     = setup{crowded: true}
-	noSpace     = setup{ini: "daemon-pid-namespace = off\n"}
-	groupV1     = setup{begin: func(f *field) { f.intoGroup("freezer") }}
-	groupV2     = setup{begin: func(f *field) { f.intoGroup("cgroup2") }}
-	otherClocks = setup{begin: daysApart}
+	virtualNetworkSetup = clusterSetup{virtualNetwork: true}
+	manyChildrenSetup   = clusterSetup{manyChildren: true}
+	noPIDNamespaceSetup = clusterSetup{ini: "daemon-pid-namespace = off\n"}
+	cgroupV1Setup       = clusterSetup{beforeStart: func(f *faultCluster) { f.putLordInCgroup("freezer") }}
+	cgroupV2Setup       = clusterSetup{beforeStart: func(f *faultCluster) { f.putLordInCgroup("cgroup2") }}
+	bootClockSetup      = clusterSetup{beforeStart: offsetBootClocks}
 )
 
 // TestLordFaultsNeverOverlapEpochs injects machine and network faults into the lord while daemons of every kind run. It
 // checks from their heartbeats that epochs never overlap and only increase, that no process is left at the end, and
 // that failover meets its time limit.
-func TestTroubles(t *testing.T) { runTroubles(t, troubles) }
+func TestLordFaultsNeverOverlapEpochs(t *testing.T) { runFaultScenarios(t, faultScenarios) }
 
-func runTroubles(t *testing.T, all []trouble) {
+func runFaultScenarios(t *testing.T, all []faultScenario) {
 	var mu sync.Mutex
 	var table []string
 	t.Cleanup(func() {
@@ -97,9 +97,9 @@ func runTroubles(t *testing.T, all []trouble) {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
-			line := x.happens(t)
-			if x.there != "" {
-				line += " | uWSGI: " + x.there
+			line := x.run(t)
+			if x.uwsgiOverlap != "" {
+				line += " | uWSGI: " + x.uwsgiOverlap
 			}
 			mu.Lock()
 			table = append(table, line)
@@ -109,82 +109,82 @@ func runTroubles(t *testing.T, all []trouble) {
 }
 
 // run executes the scenario and returns its row of the result table.
-func (x trouble) happens(t *testing.T) string {
-	f := newField(t, x.setup)
+func (x faultScenario) run(t *testing.T) string {
+	f := newFaultCluster(t, x.setup)
 	lord := f.nodes[0]
-	if x.first != nil {
-		x.first(f)
+	if x.prepare != nil {
+		x.prepare(f)
 	}
-	old := f.rules(lord)
-	isolated := f.isolated(old)
-	if x.orphan.work > 0 && x.setup.ini != noSpace.ini && !isolated && mayIsolate() {
+	old := f.awaitLord(lord)
+	isolated := f.inPIDNamespace(old)
+	if x.orphanLimit.work > 0 && x.setup.ini != noPIDNamespaceSetup.ini && !isolated && canCreatePIDNamespace() {
 		t.Error("the daemons are not in their own PID namespace, although this machine supports one")
 	}
 	at := heartbeat.Now()
-	heal := x.blow(f)
-	old, _ = f.watch.newestBefore(at) // the epoch may have changed if the machine stalled
-	began := time.Duration(0)
-	if x.most.work > 0 {
-		_, began = f.next(old)
-		if took, most := began-at, x.most.during(at, began); took > most {
-			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, slowness(at, began), most)
+	heal := x.inject(f)
+	old, _ = f.checker.newestEpochAt(at) // the epoch may have changed if the machine stalled
+	start := time.Duration(0)
+	if x.maxFailover.work > 0 {
+		_, start = f.awaitNextEpoch(old)
+		if took, limit := start-at, x.maxFailover.during(at, start); took > limit {
+			t.Errorf("failover took %v on a machine %.1f times slower than idle, want at most %v", took, slowdown(at, start), limit)
 		}
 		if heal != nil {
-			until(t, "all daemons of the new epoch run", func() bool {
-				newest, _ := f.watch.newest()
-				return f.runs(newest)
+			waitUntil(t, "all daemons of the new epoch run", func() bool {
+				newest, _ := f.checker.newestEpoch()
+				return f.allDaemonsRun(newest)
 			})
 		}
 	}
-	hold := cmp.Or(x.hold, 20*time.Second)
+	duration := cmp.Or(x.duration, 20*time.Second)
 	switch {
 	case heal == nil:
-		hold = 0
+		duration = 0
 	case long:
-	case began > 0:
-		hold = began - at + 2*time.Second
+	case start > 0:
+		duration = start - at + 2*time.Second
 	default:
-		hold = min(hold, 10*time.Second)
+		duration = min(duration, 10*time.Second)
 	}
-	time.Sleep(hold - (heartbeat.Now() - at))       // keep the fault in place
-	for x.same && !f.same(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
+	time.Sleep(duration - (heartbeat.Now() - at))                        // keep the fault in place
+	for x.keepsEpoch && !f.checkEpochUnchanged(old, at) && !t.Failed() { // the machine stalled and the epoch changed; observe another full period
 		at = heartbeat.Now()
-		old, _ = f.watch.newest()
-		time.Sleep(hold)
+		old, _ = f.checker.newestEpoch()
+		time.Sleep(duration)
 	}
 	healed := heartbeat.Now()
 	if heal != nil {
 		heal()
 	}
-	f.rules(lord)
+	f.awaitLord(lord)
 	var except []uint64
-	if x.orphan.work > 0 && !isolated {
-		last := max(f.watch.lastOf(old, heartbeat.Now()), healed) // the daemons may have exited earlier
-		if most := x.orphan.during(healed, last); last > healed+most {
-			t.Errorf("daemons of the old epoch ran until %v after the node recovered, want at most %v", last-healed, most)
+	if x.orphanLimit.work > 0 && !isolated {
+		last := max(f.checker.lastHeartbeat(old, heartbeat.Now()), healed) // the daemons may have exited earlier
+		if limit := x.orphanLimit.during(healed, last); last > healed+limit {
+			t.Errorf("daemons of the old epoch ran until %v after the node recovered, want at most %v", last-healed, limit)
 		}
 		except = append(except, old)
 	}
-	thawed := bound{work: x.thawed}
+	resumeGrace := timeBound{work: x.resumeGrace}
 	if !isolated { // without a PID namespace the processes must be found before they can be killed
-		thawed.work *= 4
+		resumeGrace.work *= 4
 	}
-	v := f.finish(x.still, thawed.on(slowness(healed-time.Second, healed+time.Second)), except...)
+	v := f.stopAndVerify(x.paused, resumeGrace.scaled(slowdown(healed-time.Second, healed+time.Second)), except...)
 	overlap := "0"
 	switch {
-	case v.acting.Length() > 0:
-		overlap = "active " + v.acting.Length().Round(time.Millisecond).String()
-	case x.still && v.living.Length() > 0:
-		overlap = "0 (paused " + v.living.Length().Round(time.Millisecond).String() + ")"
+	case v.activeOverlap.Length() > 0:
+		overlap = "active " + v.activeOverlap.Length().Round(time.Millisecond).String()
+	case x.paused && v.lifetimeOverlap.Length() > 0:
+		overlap = "0 (paused " + v.lifetimeOverlap.Length().Round(time.Millisecond).String() + ")"
 	}
-	if began == 0 {
+	if start == 0 {
 		return fmt.Sprintf("%s | - | - | %s", x.name, overlap)
 	}
-	return fmt.Sprintf("%s | %v | %v | %s", x.name, (began - at).Round(10*time.Millisecond), (began - f.watch.lastOf(old, began)).Round(10*time.Millisecond), overlap)
+	return fmt.Sprintf("%s | %v | %v | %s", x.name, (start - at).Round(10*time.Millisecond), (start - f.checker.lastHeartbeat(old, start)).Round(10*time.Millisecond), overlap)
 }
 
 // canCreatePIDNamespace reports whether this process may create PID namespaces.
-func mayIsolate() bool {
+func canCreatePIDNamespace() bool {
 	cmd := exec.Command(beatd) // without arguments it prints its usage and exits
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
 	if err := cmd.Start(); err != nil {
@@ -194,94 +194,94 @@ func mayIsolate() bool {
 	return true
 }
 
-func killNode(f *field) func() {
+func killNode(f *faultCluster) func() {
 	f.nodes[0].kill()
 	return f.nodes[0].start
 }
 
-func killGuardian(f *field) func() {
-	f.send(syscall.SIGKILL, f.guardian(f.nodes[0]))
+func killGuardian(f *faultCluster) func() {
+	f.sendSignal(syscall.SIGKILL, f.guardianPID(f.nodes[0]))
 	return nil
 }
 
-func killBoth(f *field) func() {
-	guardian := f.guardian(f.nodes[0])
-	f.send(syscall.SIGKILL, f.nodes[0].cmd.Process.Pid, guardian)
+func killNodeAndGuardian(f *faultCluster) func() {
+	guardian := f.guardianPID(f.nodes[0])
+	f.sendSignal(syscall.SIGKILL, f.nodes[0].cmd.Process.Pid, guardian)
 	<-f.nodes[0].done
 	return f.nodes[0].start
 }
 
-func restartNode(f *field) func() {
+func restartNode(f *faultCluster) func() {
 	f.nodes[0].kill()
 	time.Sleep(100 * time.Millisecond) // restart while the old guardian is still stopping daemons
 	f.nodes[0].start()
 	return nil
 }
 
-func stopNode(f *field) func()     { return f.freeze(f.nodes[0].cmd.Process.Pid) }
-func stopGuardian(f *field) func() { return f.freeze(f.guardian(f.nodes[0])) }
-func stopAll(f *field) func()      { return f.freeze(tree(f.nodes[0].cmd.Process.Pid)...) }
+func stopNode(f *faultCluster) func()     { return f.freeze(f.nodes[0].cmd.Process.Pid) }
+func stopGuardian(f *faultCluster) func() { return f.freeze(f.guardianPID(f.nodes[0])) }
+func stopAll(f *faultCluster) func()      { return f.freeze(processTree(f.nodes[0].cmd.Process.Pid)...) }
 
-func (f *field) freeze(pids ...int) func() {
-	f.send(syscall.SIGSTOP, pids...)
-	return func() { f.send(syscall.SIGCONT, pids...) }
+func (f *faultCluster) freeze(pids ...int) func() {
+	f.sendSignal(syscall.SIGSTOP, pids...)
+	return func() { f.sendSignal(syscall.SIGCONT, pids...) }
 }
 
-func both(one, other func(f *field) func()) func(f *field) func() {
-	return func(f *field) func() {
+func combineFaults(one, other func(f *faultCluster) func()) func(f *faultCluster) func() {
+	return func(f *faultCluster) func() {
 		heal, healOther := one(f), other(f)
 		return func() { heal(); healOther() }
 	}
 }
 
 var (
-	lordOnly  = []int{0}
-	theOthers = []int{1, 2}
-	everybody = []int{0, 1, 2}
+	lordOnly   = []int{0}
+	nonLords   = []int{1, 2}
+	allIndexes = []int{0, 1, 2}
 )
 
-func cutOff(f *field) func() {
-	f.wire.set(cut, lordOnly, theOthers)
-	f.wire.set(cut, theOthers, lordOnly)
-	return func() { f.wire.set(fault{}, everybody, everybody) }
+func partitionLord(f *faultCluster) func() {
+	f.network.setFault(dropAll, lordOnly, nonLords)
+	f.network.setFault(dropAll, nonLords, lordOnly)
+	return func() { f.network.setFault(linkFault{}, allIndexes, allIndexes) }
 }
 
 // partitionPastSoftDeadline partitions the lord so that lease renewals resume after SIGTERM was sent but before the
 // daemons that ignore it are killed.
-func cutTooLong(f *field) func() {
-	heal := cutOff(f)
+func partitionPastSoftDeadline(f *faultCluster) func() {
+	heal := partitionLord(f)
 	time.Sleep(4 * time.Second)
 	heal()
 	return nil
 }
 
 // partitionOneWay drops packets in one direction between the lord (0) and the other nodes (1).
-func cutOneWay(from, to int) func(f *field) func() {
-	ends := [][]int{lordOnly, theOthers}
-	return func(f *field) func() {
-		f.wire.set(cut, ends[from], ends[to])
-		return func() { f.wire.set(fault{}, everybody, everybody) }
+func partitionOneWay(from, to int) func(f *faultCluster) func() {
+	ends := [][]int{lordOnly, nonLords}
+	return func(f *faultCluster) func() {
+		f.network.setFault(dropAll, ends[from], ends[to])
+		return func() { f.network.setFault(linkFault{}, allIndexes, allIndexes) }
 	}
 }
 
-func everyLink(x fault) func(f *field) func() {
-	return func(f *field) func() {
-		f.wire.set(x, everybody, everybody)
-		return func() { f.wire.set(fault{}, everybody, everybody) }
+func degradeAllLinks(x linkFault) func(f *faultCluster) func() {
+	return func(f *faultCluster) func() {
+		f.network.setFault(x, allIndexes, allIndexes)
+		return func() { f.network.setFault(linkFault{}, allIndexes, allIndexes) }
 	}
 }
 
 // offsetBootClocks runs n2 and n3 in time namespaces, so that each node's monotonic and boot clocks have a different
 // origin, as on separate machines.
-func daysApart(f *field) {
+func offsetBootClocks(f *faultCluster) {
 	testenv.Program(f.t, "unshare")
 	for i, p := range f.nodes[1:] {
-		p.under = []string{"unshare", "-T", "--boottime", strconv.Itoa((i + 1) * 86400), "--monotonic", strconv.Itoa((i + 1) * 40000)}
+		p.wrapper = []string{"unshare", "-T", "--boottime", strconv.Itoa((i + 1) * 86400), "--monotonic", strconv.Itoa((i + 1) * 40000)}
 	}
 }
 
 // putLordInCgroup creates a cgroup for the lord in the hierarchy whose file system type or mount option is kind.
-func (f *field) intoGroup(kind string) {
+func (f *faultCluster) putLordInCgroup(kind string) {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		f.t.Fatal(err)
@@ -295,26 +295,26 @@ func (f *field) intoGroup(kind string) {
 		if err := os.Mkdir(group, 0o755); err != nil {
 			testenv.Missing(f.t, fmt.Sprintf("cannot create a cgroup: %v", err))
 		}
-		f.t.Cleanup(func() { removeGroup(group) })
-		f.nodes[0].group = group
+		f.t.Cleanup(func() { removeCgroup(group) })
+		f.nodes[0].cgroup = group
 		return
 	}
 	testenv.Missing(f.t, "no "+kind+" hierarchy is mounted here")
 }
 
 // removeCgroup removes a cgroup and its descendants.
-func removeGroup(dir string) {
+func removeCgroup(dir string) {
 	below, _ := filepath.Glob(dir + "/*/cgroup.procs")
 	for _, path := range below {
-		removeGroup(filepath.Dir(path))
+		removeCgroup(filepath.Dir(path))
 	}
 	_ = os.Remove(dir) // fails if processes remain, which the test has already reported
 }
 
-func freezeGroup(file, on, off string) func(f *field) func() {
-	return func(f *field) func() {
+func freezeCgroup(file, on, off string) func(f *faultCluster) func() {
+	return func(f *faultCluster) func() {
 		set := func(value string) {
-			if err := os.WriteFile(filepath.Join(f.nodes[0].group, file), []byte(value), 0); err != nil {
+			if err := os.WriteFile(filepath.Join(f.nodes[0].cgroup, file), []byte(value), 0); err != nil {
 				f.t.Fatal(err)
 			}
 		}

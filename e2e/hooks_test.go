@@ -20,24 +20,24 @@ import (
 
 // TestLordKilledDuringHook kills the lord while it runs a hook that writes heartbeats and ignores SIGTERM. No new epoch
 // may start before the hook has exited, and the unlord hook must run exactly once.
-func TestKilledInAHook(t *testing.T) {
+func TestLordKilledDuringHook(t *testing.T) {
 	for name, tt := range map[string]struct {
-		setup setup
-		enter func(f *field, epoch uint64) // returns when the hook is running
+		setup clusterSetup
+		enter func(f *faultCluster, epoch uint64) // returns when the hook is running
 	}{
-		"lord": {setup{
-			ini:  "legion-lord = l cmd:BEATD deaf\nlegion-unlord = l cmd:echo $COHORT_EPOCH >> undone\n",
-			want: map[string]int{"deaf": 1},
-		}, func(*field, uint64) {}},
-		"unlord": {setup{
-			ini: "legion-unlord = l cmd:timeout -s KILL 2 BEATD deaf; echo $COHORT_EPOCH >> undone\n", run: []string{"obey"},
-		}, func(f *field, epoch uint64) {
+		"lord": {clusterSetup{
+			ini:  "legion-lord = l cmd:BEATD no-term\nlegion-unlord = l cmd:echo $COHORT_EPOCH >> undone\n",
+			want: map[string]int{"no-term": 1},
+		}, func(*faultCluster, uint64) {}},
+		"unlord": {clusterSetup{
+			ini: "legion-unlord = l cmd:timeout -s KILL 2 BEATD no-term; echo $COHORT_EPOCH >> undone\n", run: []string{"plain"},
+		}, func(f *faultCluster, epoch uint64) {
 			drain := exec.Command(binary, "drain", "--data", f.nodes[0].data)
 			if err := drain.Start(); err != nil {
 				f.t.Fatal(err)
 			}
 			f.t.Cleanup(func() { _ = drain.Wait() }) // fails when the node is killed
-			until(f.t, "the unlord hook runs", func() bool { return f.watch.beating(epoch)["deaf"] == 1 })
+			waitUntil(f.t, "the unlord hook runs", func() bool { return f.checker.activeByKind(epoch)["no-term"] == 1 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -45,35 +45,35 @@ func TestKilledInAHook(t *testing.T) {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
-			f := newField(t, tt.setup)
-			epoch := f.rules(f.nodes[0])
+			f := newFaultCluster(t, tt.setup)
+			epoch := f.awaitLord(f.nodes[0])
 			tt.enter(f, epoch)
 			at := heartbeat.Now()
 			f.nodes[0].kill()
-			_, began := f.next(epoch)
-			if took, most := began-at, afterLease.during(at, began); took > most {
-				t.Errorf("the next lord's first process started after %v, want at most %v", took, most)
+			_, start := f.awaitNextEpoch(epoch)
+			if took, limit := start-at, leaseFailoverBound.during(at, start); took > limit {
+				t.Errorf("the next lord's first process started after %v, want at most %v", took, limit)
 			}
 			f.nodes[0].start()
-			f.rules(f.nodes[0])
-			if n := f.undone()[epoch]; n != 1 {
+			f.awaitLord(f.nodes[0])
+			if n := f.unlordRuns()[epoch]; n != 1 {
 				t.Errorf("the unlord hook of epoch %d ran %d times, want once", epoch, n)
 			}
 			for _, p := range f.nodes { // a graceful stop would wait for the lord hook
-				f.send(syscall.SIGKILL, p.cmd.Process.Pid)
+				f.sendSignal(syscall.SIGKILL, p.cmd.Process.Pid)
 			}
-			until(t, "all processes exit", func() bool { return len(f.watch.left())+len(f.marked()) == 0 })
-			f.finish(false, 0)
+			waitUntil(t, "all processes exit", func() bool { return len(f.checker.survivors())+len(f.processes()) == 0 })
+			f.stopAndVerify(false, 0)
 		})
 	}
 }
 
 // TestFailedUnlordHookDelaysFailoverUntilLeaseExpires checks that the lease is not released early when the unlord hook
 // fails, even if the node restarts, because the effects of the lord hook may still be in place.
-func TestLordWhoseUndoFails(t *testing.T) {
+func TestFailedUnlordHookDelaysFailoverUntilLeaseExpires(t *testing.T) {
 	t.Parallel()
-	f := newField(t, setup{ini: "legion-unlord = l cmd:false\n", run: []string{"obey"}})
-	epoch := f.rules(f.nodes[0])
+	f := newFaultCluster(t, clusterSetup{ini: "legion-unlord = l cmd:false\n", run: []string{"plain"}})
+	epoch := f.awaitLord(f.nodes[0])
 	at := heartbeat.Now()
 	s, err := f.nodes[0].status()
 	if err != nil {
@@ -82,19 +82,19 @@ func TestLordWhoseUndoFails(t *testing.T) {
 	f.nodes[0].kill()
 	f.nodes[0].start()
 	left := s.Legions[0].ValidFor + 1500*time.Millisecond // ValidFor only counts to the soft deadline
-	if _, began := f.next(epoch); began-at < left {
-		t.Errorf("the next lord's first process started after %v, but the lease had %v left", began-at, left)
+	if _, start := f.awaitNextEpoch(epoch); start-at < left {
+		t.Errorf("the next lord's first process started after %v, but the lease had %v left", start-at, left)
 	}
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }
 
 // TestMemberHookExitsWithKilledNode checks that a hook that runs on every member, and its background children, exit
 // when the node is killed.
-func TestKilledInAHookOfAMember(t *testing.T) {
+func TestMemberHookExitsWithKilledNode(t *testing.T) {
 	t.Parallel()
-	f := newField(t, setup{ini: "legion-hook-timeout = 25s\nlegion-setup = l cmd:sleep 3600 & echo $! $$ > hook-$COHORT_NODE; exec sleep 3600\n", run: []string{"obey"}})
+	f := newFaultCluster(t, clusterSetup{ini: "legion-hook-timeout = 25s\nlegion-setup = l cmd:sleep 3600 & echo $! $$ > hook-$COHORT_NODE; exec sleep 3600\n", run: []string{"plain"}})
 	var pids []int
-	until(t, "the hook runs", func() bool {
+	waitUntil(t, "the hook runs", func() bool {
 		text, err := os.ReadFile(filepath.Join(f.dir, "hook-n3"))
 		pids = nil
 		for _, word := range strings.Fields(string(text)) {
@@ -108,12 +108,12 @@ func TestKilledInAHookOfAMember(t *testing.T) {
 		t.Fatal("the hook timed out before the node was killed")
 	}
 	f.nodes[2].kill()
-	until(t, "the hook and its child exit", func() bool { return !slices.ContainsFunc(pids, func(pid int) bool { return !gone(pid) }) })
-	f.finish(false, 0)
+	waitUntil(t, "the hook and its child exit", func() bool { return !slices.ContainsFunc(pids, func(pid int) bool { return !gone(pid) }) })
+	f.stopAndVerify(false, 0)
 }
 
 // unlordRuns returns how often the unlord hook ran for each epoch, from the file that the hook appends to.
-func (f *field) undone() map[uint64]int {
+func (f *faultCluster) unlordRuns() map[uint64]int {
 	f.t.Helper()
 	text, err := os.ReadFile(filepath.Join(f.dir, "undone"))
 	if err != nil && !os.IsNotExist(err) {
@@ -132,81 +132,81 @@ func (f *field) undone() map[uint64]int {
 
 // TestSlowLordHookKeepsLease checks that a node remains the only lord while its lord hook runs, and that daemons start
 // only after the hook exits.
-func TestSlowLordHook(t *testing.T) {
+func TestSlowLordHookKeepsLease(t *testing.T) {
 	t.Parallel()
 	takes := 8 * time.Second // longer than a lease
 	if long {
 		takes = 25 * time.Second
 	}
-	f := newField(t, setup{
-		ini:  fmt.Sprintf("legion-attach-daemon = l BEATD obey\nlegion-lord = l cmd:timeout -s KILL %d BEATD deaf; true\n", takes/time.Second),
-		want: map[string]int{"deaf": 1},
+	f := newFaultCluster(t, clusterSetup{
+		ini:  fmt.Sprintf("legion-attach-daemon = l BEATD plain\nlegion-lord = l cmd:timeout -s KILL %d BEATD no-term; true\n", takes/time.Second),
+		want: map[string]int{"no-term": 1},
 	})
 	at := heartbeat.Now()
-	epoch := f.rules(f.nodes[0])
-	until(t, "the daemon runs", func() bool { return f.watch.beating(epoch)["obey"] == 1 })
-	f.same(epoch, at)
+	epoch := f.awaitLord(f.nodes[0])
+	waitUntil(t, "the daemon runs", func() bool { return f.checker.activeByKind(epoch)["plain"] == 1 })
+	f.checkEpochUnchanged(epoch, at)
 	var hook, daemon heartbeat.Span
-	for _, s := range heartbeat.Lives(f.watch.board.Spans()) {
+	for _, s := range heartbeat.Lifetimes(f.checker.board.Spans()) {
 		switch {
-		case s.Epoch == epoch && s.Kind == "deaf":
+		case s.Epoch == epoch && s.Kind == "no-term":
 			hook = s
-		case s.Epoch == epoch && s.Kind == "obey":
+		case s.Epoch == epoch && s.Kind == "plain":
 			daemon = s
 		}
 	}
-	least := takes - time.Second - stalled(at, heartbeat.Now()) // the timeout that kills the hook keeps running during a stall
+	least := takes - time.Second - longestStall(at, heartbeat.Now()) // the timeout that kills the hook keeps running during a stall
 	if daemon.First <= hook.Last || hook.Last-hook.First < least {
 		t.Errorf("the hook ran for %v and the daemon started %v after it, want at least %v and a later start", hook.Last-hook.First, daemon.First-hook.Last, least)
 	}
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }
 
 // TestFailingLordHookYieldsToNextNode checks that a lord whose hook fails steps down in favor of the next node, and
 // becomes eligible again once the hook succeeds.
-func TestFailingLordHook(t *testing.T) {
+func TestFailingLordHookYieldsToNextNode(t *testing.T) {
 	if !long {
 		t.Skip("long test; run make e2e")
 	}
 	t.Parallel()
-	f := newField(t, setup{
-		ini: "legion-lord = l cmd:test ! -e broken-$COHORT_NODE\nlegion-death-on-lord-error = l 2s\n", run: []string{"obey"},
-		begin: func(f *field) { write(f.t, filepath.Join(f.dir, "broken-n2"), "") }, // the rule also applies to a node without the highest valor
+	f := newFaultCluster(t, clusterSetup{
+		ini: "legion-lord = l cmd:test ! -e broken-$COHORT_NODE\nlegion-death-on-lord-error = l 2s\n", run: []string{"plain"},
+		beforeStart: func(f *faultCluster) { writeFile(f.t, filepath.Join(f.dir, "broken-n2"), "") }, // the rule also applies to a node without the highest valor
 	})
 	n1, n3 := f.nodes[0], f.nodes[2]
 	broken := filepath.Join(f.dir, "broken-n1")
-	write(t, broken, "")
+	writeFile(t, broken, "")
 	if out, code := f.cohort("step-down", "l", "--data", n1.data); code != 0 {
 		t.Fatalf("step-down exited with %d: %s", code, out)
 	}
-	f.rules(n3)
+	f.awaitLord(n3)
 	if err := os.Remove(broken); err != nil {
 		t.Fatal(err)
 	}
-	f.rules(n1)
+	f.awaitLord(n1)
 	n3.kill()
 	n3.start()
-	f.ready()
-	until(t, "three members again", func() bool {
+	f.awaitReady()
+	waitUntil(t, "three members again", func() bool {
 		s, err := n3.status()
 		return err == nil && len(s.Legions[0].Members) == 3 && s.Legions[0].Lord == "n1"
 	})
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }
 
 // TestRestartedNodeVotesDuringSweep checks that a restarted node counts toward the quorum immediately, even while it
 // runs a slow unlord hook left over from its previous run.
-func TestVotesWhileItCleansUp(t *testing.T) {
+func TestRestartedNodeVotesDuringSweep(t *testing.T) {
 	t.Parallel()
-	c := newCrew(t, 3, "", func(i int) []string {
+	c := newTestCluster(t, 3, "", func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	done := filepath.Join(c.dir, "done")
-	write(t, c.file, "[cohort]\ncache2 = name=c,items=10\nlegion-attach-daemon = l sleep 3600\nlegion-hook-timeout = 5m\nlegion-unlord = l cmd:until [ -e "+done+" ]; do sleep 0.1; done\n")
+	writeFile(t, c.file, "[cohort]\ncache2 = name=c,items=10\nlegion-attach-daemon = l sleep 3600\nlegion-hook-timeout = 5m\nlegion-unlord = l cmd:until [ -e "+done+" ]; do sleep 0.1; done\n")
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	lord := c.nodes[0]
-	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord && len(c.daemons()) == 1 })
+	waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord && len(c.daemons()) == 1 })
 	guardians := childrenOf(lord.cmd.Process.Pid)
 	c.nodes[2].kill()
 	lord.kill()
@@ -214,10 +214,10 @@ func TestVotesWhileItCleansUp(t *testing.T) {
 		_ = syscall.Kill(pid, syscall.SIGKILL) // it may already have exited
 	}
 	lord.start()
-	until(t, "two of three nodes commit a write", func() bool {
+	waitUntil(t, "two of three nodes commit a write", func() bool {
 		_, err := c.nodes[1].cache(api.CacheRequest{Verb: "inc", Key: "n"})
 		return err == nil
 	})
-	write(t, done, "")
-	until(t, "a lord runs the daemon", func() bool { return c.lord() != nil && len(c.daemons()) == 1 })
+	writeFile(t, done, "")
+	waitUntil(t, "a lord runs the daemon", func() bool { return c.lord() != nil && len(c.daemons()) == 1 })
 }

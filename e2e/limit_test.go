@@ -20,7 +20,7 @@ import (
 
 // exampleConfig returns a file from examples/ with the given old, new string pairs replaced. It removes http-socket
 // lines, because each test node has its own address.
-func example(t *testing.T, name string, replace ...string) string {
+func exampleConfig(t *testing.T, name string, replace ...string) string {
 	t.Helper()
 	b, err := os.ReadFile("../examples/" + name)
 	if err != nil {
@@ -41,7 +41,7 @@ func example(t *testing.T, name string, replace ...string) string {
 }
 
 // getStatus sends one GET request on a new connection and returns the status code, or 0 if the request failed.
-func get(addr string) int {
+func getStatus(addr string) int {
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	resp, err := client.Get("http://" + addr + "/")
 	if err != nil {
@@ -54,41 +54,41 @@ func get(addr string) int {
 // TestLimiterExampleMatchesUWSGI sends requests round-robin to three nodes and to one real uWSGI with the same
 // configuration. Both must allow and block the same requests, and the window must expire even though only blocked
 // requests arrive.
-func TestLimiterExample(t *testing.T) {
+func TestLimiterExampleMatchesUWSGI(t *testing.T) {
 	const window = 10 * time.Second // the example uses 30 s, which the long test keeps
 	expires := "expires=10"
 	if long {
 		expires = "expires=30"
 	}
-	ini := example(t, "limiter.ini", "expires=30", expires)
+	ini := exampleConfig(t, "limiter.ini", "expires=30", expires)
 	patient := strings.NewReplacer("as_num=1,", "as_num=1,deadline=30s,", expires, expires+",deadline=30s").Replace(ini)
-	c := newCrew(t, 3, patient, nil)
+	c := newTestCluster(t, 3, patient, nil)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	peer := startUWSGI(t, ini)
 
-	began := time.Now()
+	start := time.Now()
 	for i := range 20 {
 		p := c.nodes[i%3]
-		want := get(peer)
-		if got := get(p.http); pass(got) != pass(want) || pass(got) != (i < 11) {
+		want := getStatus(peer)
+		if got := getStatus(p.http); isAllowed(got) != isAllowed(want) || isAllowed(got) != (i < 11) {
 			t.Errorf("request %d: %s returned %d and uWSGI %d; want both to allow only the first 11", i+1, p.name, got, want)
 		}
 	}
-	if took := time.Since(began); took > window && !long {
+	if took := time.Since(start); took > window && !long {
 		t.Fatalf("20 requests took %s, longer than the window; this machine is too slow for the test", took)
 	}
 	i := 0
-	until(t, "a request is allowed after the window", func() bool {
+	waitUntil(t, "a request is allowed after the window", func() bool {
 		i++
-		return pass(get(c.nodes[i%3].http))
+		return isAllowed(getStatus(c.nodes[i%3].http))
 	})
-	if waited := time.Since(began); !long && waited < window-time.Second {
+	if waited := time.Since(start); !long && waited < window-time.Second {
 		t.Errorf("a request was allowed %s after the first, inside the window of %s", waited, window)
 	}
 }
 
-func pass(status int) bool { return status == http.StatusOK }
+func isAllowed(status int) bool { return status == http.StatusOK }
 
 // startUWSGI runs a real uWSGI with the routing and cache lines of ini, and returns its address.
 func startUWSGI(t *testing.T, ini string) string {
@@ -103,7 +103,7 @@ func startUWSGI(t *testing.T, ini string) string {
 		}
 	}
 	text := "[uwsgi]\nplugins = router_cache,notfound\nmaster = true\nhttp-socket = " + addr + "\n" + strings.Join(lines, "\n") + "\n"
-	write(t, dir+"/uwsgi.ini", text)
+	writeFile(t, dir+"/uwsgi.ini", text)
 	cmd := exec.Command(path, "--ini", dir+"/uwsgi.ini")
 	out := &logBuffer{}
 	cmd.Stdout, cmd.Stderr = out, out
@@ -118,12 +118,12 @@ func startUWSGI(t *testing.T, ini string) string {
 			t.Logf("uwsgi's log:\n%s", out.tail(4000))
 		}
 	})
-	until(t, "uwsgi listens", func() bool { return strings.Contains(out.String(), "spawned uWSGI") })
+	waitUntil(t, "uwsgi listens", func() bool { return strings.Contains(out.String(), "spawned uWSGI") })
 	return addr
 }
 
 // atomicLimitConfig increments and reads the counter in one operation, so the limit is exact under any concurrency.
-const oneStep = `[cohort]
+const atomicLimitConfig = `[cohort]
 cache2 = name=limiter,items=1000,blocksize=8
 route = ^/(\w*) cacheinc:key=limit-$1,expires=60,var=N,deadline=60s
 route-if = >:${N};%d break:503
@@ -132,11 +132,11 @@ route-run = return:200
 
 // TestAtomicLimitIsExact sends requests from 64 clients to three nodes and checks that exactly the limit is allowed.
 // Every second run kills the cache leader midway. Requests may then fail, but the limit must never be exceeded.
-func TestOneStepLimit(t *testing.T) {
+func TestAtomicLimitIsExact(t *testing.T) {
 	const limit, clients = 500, 64
-	c := newCrew(t, 3, fmt.Sprintf(oneStep, limit), nil)
+	c := newTestCluster(t, 3, fmt.Sprintf(atomicLimitConfig, limit), nil)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	runs := 4
 	if long {
 		runs = 20
@@ -170,7 +170,7 @@ func TestOneStepLimit(t *testing.T) {
 			})
 		}
 		if killing {
-			until(t, "the load has started", func() bool { return passed.Load() > limit/10 })
+			waitUntil(t, "the load has started", func() bool { return passed.Load() > limit/10 })
 			leader.kill()
 		}
 		wg.Wait()
@@ -189,13 +189,13 @@ func TestOneStepLimit(t *testing.T) {
 		}
 		if killing {
 			leader.start()
-			c.ready()
+			c.awaitReady()
 		}
 	}
 }
 
-func (c *crew) others(p *proc) []*proc {
-	var out []*proc
+func (c *testCluster) others(p *nodeProcess) []*nodeProcess {
+	var out []*nodeProcess
 	for _, o := range c.nodes {
 		if o != p && o.running() {
 			out = append(out, o)

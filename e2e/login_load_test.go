@@ -34,11 +34,11 @@ import (
 )
 
 // concurrentLogins is the number of logins in flight at once.
-const atOnce = 10_000
+const concurrentLogins = 10_000
 
 // TestLoginBurstDoesNotDelayOtherRequests logs in 10,000 clients at once, each on its own connection. All logins must
 // succeed, and must not delay other requests much more than an unauthenticated burst of the same size does.
-func TestManyLoginsAtOnce(t *testing.T) {
+func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 	t.Run("basic", func(t *testing.T) {
 		const users = 100
 		var lines strings.Builder
@@ -50,8 +50,8 @@ func TestManyLoginsAtOnce(t *testing.T) {
 			fmt.Fprintf(&lines, "user%d:%s\n", i, hash)
 		}
 		file := filepath.Join(t.TempDir(), "users")
-		write(t, file, lines.String())
-		v := loginCrew(t, "route = ^/login basicauth:R,"+file+"\n")
+		writeFile(t, file, lines.String())
+		v := startLoginNode(t, "route = ^/login basicauth:R,"+file+"\n")
 		login := func(i int) int {
 			i %= users
 			status, _ := v.get("/login", fmt.Sprint("user", i), fmt.Sprint("password ", i))
@@ -62,35 +62,35 @@ func TestManyLoginsAtOnce(t *testing.T) {
 				t.Fatalf("login of user%d: status %d", i, got)
 			}
 		}
-		v.storm(again(login))
+		v.checkLoginBurst(reusableLogin(login))
 	})
 	for name, action := range map[string]string{
-		"radius":   "radius:realm=R,server=" + serve(t, "freeradius", testservers.FreeRADIUS) + ",secret=" + testservers.Secret + ",message_authenticator=auto",
-		"ldapauth": "ldapauth:R,url=ldap://" + serve(t, "slapd", testservers.OpenLDAP) + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword,
+		"radius":   "radius:realm=R,server=" + startAuthServer(t, "freeradius", testservers.FreeRADIUS) + ",secret=" + testservers.Secret + ",message_authenticator=auto",
+		"ldapauth": "ldapauth:R,url=ldap://" + startAuthServer(t, "slapd", testservers.OpenLDAP) + ";basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword,
 	} {
 		t.Run(name, func(t *testing.T) {
 			separator := map[bool]string{true: ";", false: ","}[name == "ldapauth"]
-			v := loginCrew(t, "route = ^/login "+action+separator+"timeout=60"+separator+"cache=0\n")
+			v := startLoginNode(t, "route = ^/login "+action+separator+"timeout=60"+separator+"cache=0\n")
 			login := func(int) int {
 				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
-			until(t, "a login succeeds", func() bool { return login(0) == http.StatusOK })
-			v.storm(again(login))
+			waitUntil(t, "a login succeeds", func() bool { return login(0) == http.StatusOK })
+			v.checkLoginBurst(reusableLogin(login))
 		})
 	}
 	t.Run("spnego", func(t *testing.T) {
 		kdc := testservers.StartKDC(t, "aes256-cts-hmac-sha1-96")
-		v := loginCrew(t, "route = ^/login spnego:HTTP@localhost,keytab="+kdc.Path("http.keytab")+"\n")
+		v := startLoginNode(t, "route = ^/login spnego:HTTP@localhost,keytab="+kdc.Path("http.keytab")+"\n")
 		var headers []string
-		v.storm(func() func(int) int {
-			headers = tickets(t, kdc) // each token is valid only once
+		v.checkLoginBurst(func() func(int) int {
+			headers = negotiateHeaders(t, kdc) // each token is valid only once
 			return func(i int) int {
-				status, _ := v.present("/login", headers[i])
+				status, _ := v.getWithAuthorization("/login", headers[i])
 				return status
 			}
 		})
-		if got, _ := v.present("/login", headers[0]); got != http.StatusUnauthorized {
+		if got, _ := v.getWithAuthorization("/login", headers[0]); got != http.StatusUnauthorized {
 			t.Errorf("replayed token: status %d, want 401", got)
 		}
 	})
@@ -98,7 +98,7 @@ func TestManyLoginsAtOnce(t *testing.T) {
 
 // negotiateHeaders returns concurrentLogins Authorization headers for alice. They share one ticket from a real KDC,
 // each with its own authenticator (RFC 4121, section 4.1).
-func tickets(t *testing.T, kdc *testservers.KDC) []string {
+func negotiateHeaders(t *testing.T, kdc *testservers.KDC) []string {
 	t.Helper()
 	kdc.Run("", "kvno", "HTTP/localhost")
 	cache, err := credentials.LoadCCache(kdc.Path("tickets"))
@@ -110,14 +110,14 @@ func tickets(t *testing.T, kdc *testservers.KDC) []string {
 	if err := ticket.Unmarshal(granted.Ticket); !ok || err != nil {
 		t.Fatalf("read service ticket: %v", err)
 	}
-	all := make([]string, atOnce)
+	all := make([]string, concurrentLogins)
 	for i := range all {
-		proof, err := types.NewAuthenticator("TEST.LOCAL", types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, "alice"))
+		authenticator, err := types.NewAuthenticator("TEST.LOCAL", types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, "alice"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		proof.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: append([]byte{16}, make([]byte, 23)...)}
-		req, err := messages.NewAPReq(ticket, granted.Key, proof)
+		authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: append([]byte{16}, make([]byte, 23)...)}
+		req, err := messages.NewAPReq(ticket, granted.Key, authenticator)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -136,40 +136,40 @@ func tickets(t *testing.T, kdc *testservers.KDC) []string {
 }
 
 // reusableLogin adapts a login whose credentials can be reused to the argument of checkLoginBurst.
-func again(login func(i int) (status int)) func() func(int) int {
+func reusableLogin(login func(i int) (status int)) func() func(int) int {
 	return func() func(int) int { return login }
 }
 
 // checkLoginBurst compares the latency of unauthenticated requests during a burst of logins with their latency during
 // an unauthenticated burst of the same size. Each round gets its login function from next. One good round is enough:
 // delay caused by logins appears in every round, whereas machine noise does not.
-func (v *visitor) storm(next func() (login func(i int) (status int))) {
+func (v *loginClient) checkLoginBurst(next func() (login func(i int) (status int))) {
 	v.t.Helper()
-	const rounds, most = 5, 10
-	v.connect()
+	const rounds, limit = 5, 10
+	v.throttleDials()
 	free := func(int) int {
 		status, _ := v.get("/free", "", "")
 		return status
 	}
-	v.crowd(free) // open all connections
+	v.burst(free) // open all connections
 	for range rounds {
 		login := next()
-		without, with := v.beside(func() { v.crowd(free) }), v.beside(func() { v.crowd(login) })
-		v.t.Logf("latency during %d logins: %v; during as many unauthenticated requests: %v", atOnce, with, without)
-		if with.p99 <= most*without.p99 {
+		without, with := v.measureLatencyDuring(func() { v.burst(free) }), v.measureLatencyDuring(func() { v.burst(login) })
+		v.t.Logf("latency during %d logins: %v; during as many unauthenticated requests: %v", concurrentLogins, with, without)
+		if with.p99 <= limit*without.p99 {
 			return
 		}
 	}
-	v.t.Errorf("in all %d rounds, p99 latency during logins was more than %d times the baseline", rounds, most)
+	v.t.Errorf("in all %d rounds, p99 latency during logins was more than %d times the baseline", rounds, limit)
 }
 
 // throttleDials makes the client keep concurrentLogins connections but open at most 100 at a time. A dial completes
 // only after the node has served a request on the connection, because connections that overflow the listen backlog can
 // stall for a minute.
-func (v *visitor) connect() {
+func (v *loginClient) throttleDials() {
 	turns := make(chan struct{}, 100)
 	transport := v.http.Transport.(*http.Transport)
-	transport.MaxIdleConnsPerHost = atOnce
+	transport.MaxIdleConnsPerHost = concurrentLogins
 	transport.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		turns <- struct{}{}
 		defer func() { <-turns }()
@@ -178,8 +178,8 @@ func (v *visitor) connect() {
 			return nil, err
 		}
 		io.WriteString(c, "GET /free HTTP/1.1\r\nHost: localhost\r\n\r\n")
-		answer := bufio.NewReader(c)
-		resp, err := http.ReadResponse(answer, nil)
+		reader := bufio.NewReader(c)
+		resp, err := http.ReadResponse(reader, nil)
 		if err == nil {
 			_, err = io.Copy(io.Discard, resp.Body)
 		}
@@ -188,31 +188,33 @@ func (v *visitor) connect() {
 }
 
 // burst sends concurrentLogins requests at once and expects status 200 for each.
-func (v *visitor) crowd(ask func(i int) (status int)) {
+func (v *loginClient) burst(request func(i int) (status int)) {
 	v.t.Helper()
-	var answers [600]atomic.Int64
+	var statuses [600]atomic.Int64
 	var clients sync.WaitGroup
-	for i := range atOnce {
-		clients.Go(func() { answers[ask(i)].Add(1) })
+	for i := range concurrentLogins {
+		clients.Go(func() { statuses[request(i)].Add(1) })
 	}
 	clients.Wait()
-	for status := range answers {
-		if n := answers[status].Load(); n > 0 && status != http.StatusOK {
+	for status := range statuses {
+		if n := statuses[status].Load(); n > 0 && status != http.StatusOK {
 			v.t.Errorf("%d requests returned status %d", n, status)
 		}
 	}
 }
 
 // latencySummary holds the count, median and 99th percentile of request latencies.
-type waits struct {
+type latencySummary struct {
 	n           int
 	median, p99 time.Duration
 }
 
-func (w waits) String() string { return fmt.Sprintf("%d, median %v, p99 %v", w.n, w.median, w.p99) }
+func (w latencySummary) String() string {
+	return fmt.Sprintf("%d, median %v, p99 %v", w.n, w.median, w.p99)
+}
 
 // measureLatencyDuring requests /free sequentially from a curl process while do runs. Every request must succeed.
-func (v *visitor) beside(do func()) waits {
+func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
 	v.t.Helper()
 	cmd := exec.Command(testenv.Program(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
 	var out bytes.Buffer
@@ -238,5 +240,5 @@ func (v *visitor) beside(do func()) waits {
 		v.t.Fatal("no unauthenticated request completed")
 	}
 	slices.Sort(all)
-	return waits{len(all), all[len(all)/2], all[len(all)*99/100]}
+	return latencySummary{len(all), all[len(all)/2], all[len(all)*99/100]}
 }

@@ -16,7 +16,7 @@ import (
 
 // TestAuthServerOutageIsReportedOnce checks that the log and the status report an authentication server's outage and
 // recovery once each, not once per login.
-func TestLoginServersComeAndGo(t *testing.T) {
+func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 	for name, tt := range map[string]struct {
 		program, action string
 		prepare         func(dir, addr string) (*exec.Cmd, error)
@@ -32,16 +32,16 @@ func TestLoginServersComeAndGo(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			again := exec.Command(cmd.Path, cmd.Args[1:]...)
+			restart := exec.Command(cmd.Path, cmd.Args[1:]...)
 			server := testservers.Run(t, cmd, nil)
-			v := loginCrew(t, "route = ^/login "+strings.ReplaceAll(fmt.Sprintf(tt.action, addr), "DIR", dir)+"\n")
+			v := startLoginNode(t, "route = ^/login "+strings.ReplaceAll(fmt.Sprintf(tt.action, addr), "DIR", dir)+"\n")
 			login := func() int {
 				status, _ := v.get("/login", testservers.User, testservers.Password)
 				return status
 			}
-			until(t, "a login succeeds", func() bool { return login() == http.StatusOK })
-			told := func(what string) int { return strings.Count(v.node.log.String(), what) }
-			known := func() api.AuthServer {
+			waitUntil(t, "a login succeeds", func() bool { return login() == http.StatusOK })
+			countLogged := func(what string) int { return strings.Count(v.node.log.String(), what) }
+			serverStatus := func() api.AuthServer {
 				t.Helper()
 				s, err := v.node.status()
 				if err != nil || len(s.Auth) != 1 || len(s.Auth[0].Servers) != 1 {
@@ -49,7 +49,7 @@ func TestLoginServersComeAndGo(t *testing.T) {
 				}
 				return s.Auth[0].Servers[0]
 			}
-			was := told("a login server is down") // the server may have been slow to start
+			was := countLogged("a login server is down") // the server may have been slow to start
 
 			server.Kill()
 			for range 20 {
@@ -57,16 +57,16 @@ func TestLoginServersComeAndGo(t *testing.T) {
 					t.Errorf("login with the server down: status %d, want 503", got)
 				}
 			}
-			if s := known(); s.Down == "" || s.Since.IsZero() {
+			if s := serverStatus(); s.Down == "" || s.Since.IsZero() {
 				t.Errorf("status of a stopped server = %+v", s)
 			}
-			testservers.Run(t, again, nil)
-			until(t, "a login succeeds again", func() bool { return login() == http.StatusOK })
-			if s := known(); s.Down != "" || s.Since.IsZero() {
+			testservers.Run(t, restart, nil)
+			waitUntil(t, "a login succeeds again", func() bool { return login() == http.StatusOK })
+			if s := serverStatus(); s.Down != "" || s.Since.IsZero() {
 				t.Errorf("status of a recovered server = %+v", s)
 			}
-			until(t, "the recovery is logged", func() bool { return told("a login server is back") > was })
-			if down, back := told("a login server is down")-was, told("a login server is back")-was; down != 1 || back != 1 {
+			waitUntil(t, "the recovery is logged", func() bool { return countLogged("a login server is back") > was })
+			if down, back := countLogged("a login server is down")-was, countLogged("a login server is back")-was; down != 1 || back != 1 {
 				t.Errorf("logged %d outages and %d recoveries, want one of each", down, back)
 			}
 		})

@@ -19,31 +19,31 @@ import (
 )
 
 // loginClient sends HTTP requests to one node over keep-alive connections.
-type visitor struct {
+type loginClient struct {
 	t    *testing.T
 	addr string
 	http http.Client
-	node *proc // set by startLoginNode
+	node *nodeProcess // set by startLoginNode
 }
 
-func newVisitor(t *testing.T, addr string) *visitor {
+func newLoginClient(t *testing.T, addr string) *loginClient {
 	transport := &http.Transport{MaxIdleConnsPerHost: 1000, DisableCompression: true}
 	t.Cleanup(transport.CloseIdleConnections)
-	return &visitor{t: t, addr: addr, http: http.Client{Transport: transport, Timeout: time.Minute}}
+	return &loginClient{t: t, addr: addr, http: http.Client{Transport: transport, Timeout: time.Minute}}
 }
 
 // get sends a GET request, with Basic authentication if user is set. It returns the status, or 0 on failure, and the
 // latency.
-func (v *visitor) get(path, user, password string) (status int, took time.Duration) {
+func (v *loginClient) get(path, user, password string) (status int, took time.Duration) {
 	header := ""
 	if user != "" {
 		header = "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 	}
-	return v.present(path, header)
+	return v.getWithAuthorization(path, header)
 }
 
 // getWithAuthorization is like get but takes the value of the Authorization header.
-func (v *visitor) present(path, header string) (status int, took time.Duration) {
+func (v *loginClient) getWithAuthorization(path, header string) (status int, took time.Duration) {
 	req, err := http.NewRequest(http.MethodGet, "http://"+v.addr+path, nil)
 	if err != nil {
 		v.t.Error(err)
@@ -52,18 +52,18 @@ func (v *visitor) present(path, header string) (status int, took time.Duration) 
 	if header != "" {
 		req.Header.Set("Authorization", header)
 	}
-	began := time.Now()
+	start := time.Now()
 	resp, err := v.http.Do(req)
 	if err != nil {
-		return 0, time.Since(began)
+		return 0, time.Since(start)
 	}
 	io.Copy(io.Discard, resp.Body)
 	resp.Body.Close()
-	return resp.StatusCode, time.Since(began)
+	return resp.StatusCode, time.Since(start)
 }
 
 // p99 sends n sequential requests and returns their 99th percentile latency.
-func (v *visitor) p99(n int, path, user, password string) time.Duration {
+func (v *loginClient) p99(n int, path, user, password string) time.Duration {
 	v.t.Helper()
 	var all []time.Duration
 	for range n {
@@ -78,25 +78,25 @@ func (v *visitor) p99(n int, path, user, password string) time.Duration {
 }
 
 // startLoginNode starts one node with the given routing rules and returns a client for it.
-func loginCrew(t *testing.T, rules string) *visitor {
-	c := newCrew(t, 1, "[cohort]\ndisable-logging = true\n"+rules+"route-run = return:200\n", nil)
+func startLoginNode(t *testing.T, rules string) *loginClient {
+	c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\n"+rules+"route-run = return:200\n", nil)
 	c.startAll()
-	c.ready()
-	v := newVisitor(t, c.nodes[0].http)
+	c.awaitReady()
+	v := newLoginClient(t, c.nodes[0].http)
 	v.node = c.nodes[0]
 	return v
 }
 
 // TestSlowLoginsDoNotBlockOtherRequests checks that hundreds of logins waiting for an unresponsive RADIUS server do not
 // delay other requests. In uWSGI, other requests waited as long as the logins.
-func TestSlowLoginsHoldUpNobody(t *testing.T) {
+func TestSlowLoginsDoNotBlockOtherRequests(t *testing.T) {
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer silent.Close()
 	const timeout = 10 * time.Second
-	v := loginCrew(t, fmt.Sprintf("route = ^/login radius:realm=R,server=%s,secret=a secret of some length,timeout=%d,throttle=off\n", silent.LocalAddr(), timeout/time.Second))
+	v := startLoginNode(t, fmt.Sprintf("route = ^/login radius:realm=R,server=%s,secret=a secret of some length,timeout=%d,throttle=off\n", silent.LocalAddr(), timeout/time.Second))
 	before := v.p99(300, "/free", "", "")
 	const n = 300
 	var logins sync.WaitGroup
@@ -133,44 +133,44 @@ func TestSlowLoginsHoldUpNobody(t *testing.T) {
 
 // TestPasswordGuessingDoesNotBlockOtherRequests checks that cached logins and unauthenticated requests stay fast during
 // a brute-force attack, because at most one password hash per core is computed at a time.
-func TestGuessesHoldUpNobody(t *testing.T) {
+func TestPasswordGuessingDoesNotBlockOtherRequests(t *testing.T) {
 	hash, err := bcrypt.GenerateFromPassword([]byte("wonderland"), 10)
 	if err != nil {
 		t.Fatal(err)
 	}
-	began := time.Now()
+	start := time.Now()
 	_ = bcrypt.CompareHashAndPassword(hash, []byte("wonderland"))
-	one := time.Since(began)
+	one := time.Since(start)
 	file := filepath.Join(t.TempDir(), "users")
-	write(t, file, "alice:"+string(hash)+"\n")
-	v := loginCrew(t, "route = ^/login basicauth:R,"+file+";throttle=off\n")
+	writeFile(t, file, "alice:"+string(hash)+"\n")
+	v := startLoginNode(t, "route = ^/login basicauth:R,"+file+";throttle=off\n")
 	if status, _ := v.get("/login", "alice", "wonderland"); status != http.StatusOK {
 		t.Fatalf("valid login: status %d, want 200", status)
 	}
 	const guessers = 64
 	var guessing sync.WaitGroup
 	var stop atomic.Bool
-	var guesses, in atomic.Int64
+	var guesses, accepted atomic.Int64
 	for g := range guessers {
 		guessing.Go(func() {
 			for i := 0; !stop.Load(); i++ {
 				status, _ := v.get("/login", "alice", fmt.Sprintf("guess %d %d", g, i))
 				guesses.Add(1)
 				if status == http.StatusOK {
-					in.Add(1)
+					accepted.Add(1)
 				}
 			}
 		})
 	}
-	until(t, "the node responds to guesses", func() bool { return guesses.Load() > 10 })
+	waitUntil(t, "the node responds to guesses", func() bool { return guesses.Load() > 10 })
 	known, free := v.p99(200, "/login", "alice", "wonderland"), v.p99(200, "/free", "", "")
 	stop.Store(true)
 	guessing.Wait()
 	t.Logf("one hash takes %v; during %d guesses, p99 was %v for cached logins and %v for other requests", one, guesses.Load(), known, free)
-	if most := one * guessers / 4; known > most || free > most {
+	if limit := one * guessers / 4; known > limit || free > limit {
 		t.Errorf("p99 = %v for cached logins and %v for other requests; %d queued hashes take %v", known, free, guessers, one*guessers)
 	}
-	if in.Load() > 0 {
-		t.Errorf("%d wrong passwords were accepted", in.Load())
+	if accepted.Load() > 0 {
+		t.Errorf("%d wrong passwords were accepted", accepted.Load())
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 // requestLogConfig is a typical request log setup: JSON lines, log routes with lookahead, and several loggers. Named
 // loggers use the logger option, because uWSGI looks up names only among those.
-const loggers = `[uwsgi]
+const requestLogConfig = `[uwsgi]
 plugin = logfile,cgi
 http-socket-modifier1 = 9
 cgi = hello.sh
@@ -35,12 +35,12 @@ log-req-encoder = format:ones <${msg}> ${msgnl}
 `
 
 // TestRequestLogsMatchUWSGI checks that the same options produce the same request log lines as in uWSGI.
-func TestRequestLogsAsUWSGI(t *testing.T) {
+func TestRequestLogsMatchUWSGI(t *testing.T) {
 	t.Parallel()
 	program := testenv.Program(t, "uwsgi")
 	dir, web := t.TempDir(), testenv.Addr(t)
-	c := newCrew(t, 1, loggers, nil)
-	write(t, filepath.Join(dir, "uwsgi.ini"), loggers)
+	c := newTestCluster(t, 1, requestLogConfig, nil)
+	writeFile(t, filepath.Join(dir, "uwsgi.ini"), requestLogConfig)
 	for _, dir := range []string{dir, c.dir} { // use CGI, because uWSGI does not log requests that a routing rule handles
 		if err := os.WriteFile(filepath.Join(dir, "hello.sh"), []byte("#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\nhello'\n"), 0o700); err != nil {
 			t.Fatal(err)

@@ -52,14 +52,14 @@ func TestMain(m *testing.M) {
 }
 
 // nodeProcess is one cohort node that runs as a real process.
-type proc struct {
+type nodeProcess struct {
 	name, data, gossip, http string       // an empty http means no HTTP listener
 	args                     []string     // options after the configuration file
-	under                    []string     // optional wrapper command, such as unshare
+	wrapper                  []string     // optional wrapper command, such as unshare
 	port                     netNamespace // nil means the host network
-	group                    string       // cgroup directory to run in; empty means none
+	cgroup                   string       // cgroup directory to run in; empty means none
 	binary                   string       // overrides the default binary
-	crew                     *crew
+	cluster                  *testCluster
 	cmd                      *exec.Cmd
 	done                     chan struct{} // closed when the process has exited
 	log                      *logBuffer
@@ -70,27 +70,27 @@ type netNamespace interface{ inside(func() error) error }
 
 // testCluster is a cluster of real node processes. An environment tag identifies every process that they start,
 // directly or indirectly.
-type crew struct {
-	t     *testing.T
-	dir   string
-	file  string
-	mark  string
-	nodes []*proc
+type testCluster struct {
+	t      *testing.T
+	dir    string
+	file   string
+	envTag string
+	nodes  []*nodeProcess
 }
 
 // newTestCluster writes the configuration and prepares n nodes without starting them. If extra is not nil, it returns
 // additional options for node i.
-func newCrew(t *testing.T, n int, ini string, extra func(i int) []string) *crew {
+func newTestCluster(t *testing.T, n int, ini string, extra func(i int) []string) *testCluster {
 	t.Helper()
 	testenv.DependOnSources(t)
-	c := &crew{t: t, dir: t.TempDir()}
-	c.mark = "E2E_CREW=" + filepath.Base(filepath.Dir(c.dir)) + "-" + strconv.Itoa(os.Getpid())
+	c := &testCluster{t: t, dir: t.TempDir()}
+	c.envTag = "E2E_CLUSTER=" + filepath.Base(filepath.Dir(c.dir)) + "-" + strconv.Itoa(os.Getpid())
 	c.file = filepath.Join(c.dir, "node.ini")
-	write(t, c.file, ini)
-	write(t, filepath.Join(c.dir, "secret"), strings.Repeat("0123456789abcdef", 4))
+	writeFile(t, c.file, ini)
+	writeFile(t, filepath.Join(c.dir, "secret"), strings.Repeat("0123456789abcdef", 4))
 	memory := memoryDir(t)
 	for i := range n {
-		p := &proc{name: fmt.Sprintf("n%d", i+1), crew: c}
+		p := &nodeProcess{name: fmt.Sprintf("n%d", i+1), cluster: c}
 		p.data = filepath.Join(memory, p.name)
 		p.gossip, p.http = testenv.Addr(t), testenv.Addr(t)
 		if extra != nil {
@@ -106,19 +106,19 @@ func newCrew(t *testing.T, n int, ini string, extra func(i int) []string) *crew 
 				}
 			}
 		}
-		c.killMarked()
+		c.killProcesses()
 	})
 	return c
 }
 
-func write(t *testing.T, path, text string) {
+func writeFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (c *crew) startAll() {
+func (c *testCluster) startAll() {
 	c.t.Helper()
 	for _, p := range c.nodes {
 		p.start()
@@ -126,23 +126,23 @@ func (c *crew) startAll() {
 }
 
 // start starts the node with the current values of its address fields.
-func (p *proc) start() {
-	p.crew.t.Helper()
+func (p *nodeProcess) start() {
+	p.cluster.t.Helper()
 	var join []string
-	for _, o := range p.crew.nodes {
+	for _, o := range p.cluster.nodes {
 		join = append(join, o.gossip)
 	}
 	args := append([]string{
-		"run", p.crew.file, "--node", p.name, "--data", p.data, "--cluster", p.gossip, "--cluster-join", strings.Join(join, ","),
-		"--cluster-expect", strconv.Itoa(len(p.crew.nodes)), "--cluster-secret-file", filepath.Join(p.crew.dir, "secret"),
+		"run", p.cluster.file, "--node", p.name, "--data", p.data, "--cluster", p.gossip, "--cluster-join", strings.Join(join, ","),
+		"--cluster-expect", strconv.Itoa(len(p.cluster.nodes)), "--cluster-secret-file", filepath.Join(p.cluster.dir, "secret"),
 	}, p.args...)
 	if p.http != "" {
 		args = append(args, "--http-socket", p.http)
 	}
-	args = append(append(slices.Clone(p.under), cmp.Or(p.binary, binary)), args...)
+	args = append(append(slices.Clone(p.wrapper), cmp.Or(p.binary, binary)), args...)
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), p.crew.mark)
-	cmd.Dir = p.crew.dir
+	cmd.Env = append(os.Environ(), p.cluster.envTag)
+	cmd.Dir = p.cluster.dir
 	if p.log == nil {
 		p.log = &logBuffer{}
 	}
@@ -154,11 +154,11 @@ func (p *proc) start() {
 		start = func() error { return p.port.inside(cmd.Start) }
 	}
 	if err := start(); err != nil {
-		p.crew.t.Fatal(err)
+		p.cluster.t.Fatal(err)
 	}
-	if p.group != "" {
-		if err := os.WriteFile(filepath.Join(p.group, "cgroup.procs"), []byte(strconv.Itoa(cmd.Process.Pid)), 0); err != nil {
-			p.crew.t.Fatal(err)
+	if p.cgroup != "" {
+		if err := os.WriteFile(filepath.Join(p.cgroup, "cgroup.procs"), []byte(strconv.Itoa(cmd.Process.Pid)), 0); err != nil {
+			p.cluster.t.Fatal(err)
 		}
 	}
 	done := make(chan struct{})
@@ -169,35 +169,35 @@ func (p *proc) start() {
 	}()
 }
 
-func (p *proc) signal(sig syscall.Signal) {
-	p.crew.t.Helper()
+func (p *nodeProcess) signal(sig syscall.Signal) {
+	p.cluster.t.Helper()
 	if err := p.cmd.Process.Signal(sig); err != nil {
-		p.crew.t.Fatalf("signal %s: %v", p.name, err)
+		p.cluster.t.Fatalf("signal %s: %v", p.name, err)
 	}
 }
 
 // kill sends SIGKILL to the node process only, not to its guardians and daemons, and waits for it to exit.
-func (p *proc) kill() {
-	p.crew.t.Helper()
+func (p *nodeProcess) kill() {
+	p.cluster.t.Helper()
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
 // stop sends SIGTERM and expects exit code 0 within 30 s.
-func (p *proc) stop() {
-	p.crew.t.Helper()
+func (p *nodeProcess) stop() {
+	p.cluster.t.Helper()
 	p.signal(syscall.SIGTERM)
 	select {
 	case <-p.done:
 	case <-time.After(30 * time.Second):
-		p.crew.t.Fatalf("%s did not stop within 30 s of SIGTERM", p.name)
+		p.cluster.t.Fatalf("%s did not stop within 30 s of SIGTERM", p.name)
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-		p.crew.t.Errorf("%s exited with %d after SIGTERM, want 0", p.name, code)
+		p.cluster.t.Errorf("%s exited with %d after SIGTERM, want 0", p.name, code)
 	}
 }
 
-func (p *proc) running() bool {
+func (p *nodeProcess) running() bool {
 	if p.done == nil {
 		return false
 	}
@@ -209,20 +209,20 @@ func (p *proc) running() bool {
 	}
 }
 
-func (p *proc) status() (api.Status, error) {
+func (p *nodeProcess) status() (api.Status, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	return api.NewClient(p.data).Status(ctx)
 }
 
-func (p *proc) cache(r api.CacheRequest) (api.CacheAnswer, error) {
+func (p *nodeProcess) cache(r api.CacheRequest) (api.CacheAnswer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	return api.NewClient(p.data).Cache(ctx, r)
 }
 
 // cohort runs a cohort command and returns its combined output and exit code.
-func (c *crew) cohort(args ...string) (string, int) {
+func (c *testCluster) cohort(args ...string) (string, int) {
 	c.t.Helper()
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = c.dir
@@ -234,23 +234,23 @@ func (c *crew) cohort(args ...string) (string, int) {
 }
 
 // waitTimeout is a generous limit for polling. Tests that assert timing use a timeBound instead.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // waitUntil polls ok until it returns true, and fails the test after waitTimeout.
-func until(t *testing.T, what string, ok func() bool) {
+func waitUntil(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("timed out after %s waiting for: %s", patience, what)
+			t.Fatalf("timed out after %s waiting for: %s", waitTimeout, what)
 		}
 	}
 }
 
 // awaitReady waits until every running node knows all members, sees a leader in both raft groups and accepts HTTP
 // connections.
-func (c *crew) ready() {
+func (c *testCluster) awaitReady() {
 	c.t.Helper()
-	until(c.t, "all nodes ready", func() bool {
+	waitUntil(c.t, "all nodes ready", func() bool {
 		for _, p := range c.nodes {
 			if !p.running() {
 				continue
@@ -278,9 +278,9 @@ func (c *crew) ready() {
 }
 
 // lord returns the node that reports being lord of the first legion, or nil. Two simultaneous lords fail the test.
-func (c *crew) lord() *proc {
+func (c *testCluster) lord() *nodeProcess {
 	c.t.Helper()
-	var lord *proc
+	var lord *nodeProcess
 	for _, p := range c.nodes {
 		if !p.running() {
 			continue
@@ -299,15 +299,15 @@ func (c *crew) lord() *proc {
 	return lord
 }
 
-func (c *crew) waitLord() *proc {
+func (c *testCluster) waitLord() *nodeProcess {
 	c.t.Helper()
-	var lord *proc
-	until(c.t, "a node is lord", func() bool { lord = c.lord(); return lord != nil })
+	var lord *nodeProcess
+	waitUntil(c.t, "a node is lord", func() bool { lord = c.lord(); return lord != nil })
 	return lord
 }
 
 // leader returns the running node that some node reports as the leader of a raft group, or nil.
-func (c *crew) leader(group string) *proc {
+func (c *testCluster) leader(group string) *nodeProcess {
 	for _, p := range c.nodes {
 		if !p.running() {
 			continue
@@ -332,12 +332,12 @@ func (c *crew) leader(group string) *proc {
 
 // processes returns the live processes that the cluster started, directly or indirectly. It finds them by environment
 // tag or, because guardians have their own environment, by working directory.
-func (c *crew) marked() []marked {
+func (c *testCluster) processes() []clusterProcess {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	var out []marked
+	var out []clusterProcess
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
@@ -348,7 +348,7 @@ func (c *crew) marked() []marked {
 			continue
 		}
 		cwd, _ := os.Readlink(filepath.Join("/proc", e.Name(), "cwd"))
-		if !bytes.Contains(env, []byte(c.mark+"\x00")) && cwd != c.dir {
+		if !bytes.Contains(env, []byte(c.envTag+"\x00")) && cwd != c.dir {
 			continue
 		}
 		stat, err := os.ReadFile(filepath.Join("/proc", e.Name(), "stat"))
@@ -359,7 +359,7 @@ func (c *crew) marked() []marked {
 		if err != nil || len(line) == 0 {
 			continue
 		}
-		m := marked{pid: pid, command: strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")}
+		m := clusterProcess{pid: pid, command: strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")}
 		for _, kv := range strings.Split(string(env), "\x00") {
 			if v, ok := strings.CutPrefix(kv, "COHORT_EPOCH="); ok {
 				m.epoch = v
@@ -374,15 +374,15 @@ func (c *crew) marked() []marked {
 }
 
 // clusterProcess describes one process of a testCluster. The epoch and node are set for processes that a legion runs.
-type marked struct {
+type clusterProcess struct {
 	pid                  int
 	command, epoch, node string
 }
 
 // daemons returns the processes that a legion runs, excluding guardians.
-func (c *crew) daemons() []marked {
-	var out []marked
-	for _, m := range c.marked() {
+func (c *testCluster) daemons() []clusterProcess {
+	var out []clusterProcess
+	for _, m := range c.processes() {
 		if m.epoch != "" && !strings.HasPrefix(m.command, binary) && !strings.Contains(m.command, "guardian") {
 			out = append(out, m)
 		}
@@ -390,9 +390,9 @@ func (c *crew) daemons() []marked {
 	return out
 }
 
-func (c *crew) killMarked() {
-	for end := time.Now().Add(patience); time.Now().Before(end); {
-		all := c.marked()
+func (c *testCluster) killProcesses() {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); {
+		all := c.processes()
 		if len(all) == 0 {
 			return
 		}
@@ -401,12 +401,12 @@ func (c *crew) killMarked() {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	c.t.Errorf("processes that cannot be killed: %v", c.marked())
+	c.t.Errorf("processes that cannot be killed: %v", c.processes())
 }
 
 // watchEpochOverlap polls the live daemons until stop is called. stop fails the test if daemons of two epochs were ever
 // alive at the same time.
-func (c *crew) watchSpans() (stop func()) {
+func (c *testCluster) watchEpochOverlap() (stop func()) {
 	c.t.Helper()
 	quit, gone := make(chan struct{}), make(chan struct{})
 	var both []string

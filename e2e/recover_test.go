@@ -20,14 +20,14 @@ import (
 )
 
 // startRecoveryCluster starts three nodes with n1 as lord, one legion daemon, and the counter "visits" at 30.
-func recoveryCrew(t *testing.T) *crew {
+func startRecoveryCluster(t *testing.T) *testCluster {
 	t.Helper()
-	c := newCrew(t, 3, "[cohort]\ncache2 = name=c,items=100\nlegion-quorum = l 1\nlegion-attach-daemon = l sleep 1000\n", func(i int) []string {
+	c := newTestCluster(t, 3, "[cohort]\ncache2 = name=c,items=100\nlegion-quorum = l 1\nlegion-attach-daemon = l sleep 1000\n", func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.startAll()
-	c.ready()
-	until(t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
+	c.awaitReady()
+	waitUntil(t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	for i := range 30 {
 		if _, err := c.nodes[i%3].cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
 			t.Fatal(err)
@@ -37,7 +37,7 @@ func recoveryCrew(t *testing.T) *crew {
 }
 
 // expectCommand runs cohort with args and checks its exit code and that its output contains text.
-func (c *crew) wants(code int, text string, args ...string) {
+func (c *testCluster) expectCommand(code int, text string, args ...string) {
 	c.t.Helper()
 	if out, got := c.cohort(args...); got != code || !strings.Contains(out, text) {
 		c.t.Errorf("cohort %s = %d, %q; want %d and %q", strings.Join(args, " "), got, out, code, text)
@@ -46,7 +46,7 @@ func (c *crew) wants(code int, text string, args ...string) {
 
 // checkRebuildFrom starts the only node that has data, and then the others with empty data directories. It checks that
 // no lease is granted before the lease wait has passed, that the epoch increases, and that the counter is intact.
-func (c *crew) goesOn(first *proc, epoch uint64, others ...*proc) {
+func (c *testCluster) checkRebuildFrom(first *nodeProcess, epoch uint64, others ...*nodeProcess) {
 	c.t.Helper()
 	started := time.Now()
 	first.start()
@@ -60,12 +60,12 @@ func (c *crew) goesOn(first *proc, epoch uint64, others ...*proc) {
 		}
 		p.start()
 	}
-	c.ready()
-	until(c.t, "three voters", func() bool {
+	c.awaitReady()
+	waitUntil(c.t, "three voters", func() bool {
 		s, err := first.status()
 		return err == nil && len(s.Groups) == 2 && len(s.Groups[0].Voters) == 3 && len(s.Groups[1].Voters) == 3
 	})
-	until(c.t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
+	waitUntil(c.t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	if now := c.epoch(c.nodes[0]); now <= epoch {
 		c.t.Errorf("epoch %d, want more than %d", now, epoch)
 	}
@@ -74,36 +74,36 @@ func (c *crew) goesOn(first *proc, epoch uint64, others ...*proc) {
 
 // TestRecoverAfterQuorumLoss loses two of three nodes permanently, recovers the third as a single-node cluster, and
 // joins new nodes to it.
-func TestLostQuorum(t *testing.T) {
-	c := recoveryCrew(t)
-	stop := c.watchSpans()
+func TestRecoverAfterQuorumLoss(t *testing.T) {
+	c := startRecoveryCluster(t)
+	stop := c.watchEpochOverlap()
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	epoch := c.epoch(n1)
-	c.wants(1, "in use", "recover", "--data", n3.data, "--yes")
+	c.expectCommand(1, "in use", "recover", "--data", n3.data, "--yes")
 	n1.kill()
 	n2.kill()
-	c.wants(4, "quorum", "cache", "inc", "other", "--data", n3.data) // the failed write may still commit after the recovery
+	c.expectCommand(4, "quorum", "cache", "inc", "other", "--data", n3.data) // the failed write may still commit after the recovery
 	n3.kill()
-	c.wants(0, "voters n1 n2 n3", "recover", "--data", n3.data)
-	c.wants(0, "voters n3\n", "recover", "--data", n3.data, "--yes")
-	c.goesOn(n3, epoch, n1, n2)
+	c.expectCommand(0, "voters n1 n2 n3", "recover", "--data", n3.data)
+	c.expectCommand(0, "voters n3\n", "recover", "--data", n3.data, "--yes")
+	c.checkRebuildFrom(n3, epoch, n1, n2)
 	stop()
 }
 
 // TestStaleNodeIsRejectedAfterRecovery checks that a node that returns with its pre-recovery data is rejected, cannot
 // restore old state, and logs the reason.
-func TestOldNodeAfterRecovery(t *testing.T) {
-	c := recoveryCrew(t)
+func TestStaleNodeIsRejectedAfterRecovery(t *testing.T) {
+	c := startRecoveryCluster(t)
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	n1.kill()
 	n2.kill()
 	n3.kill()
-	c.wants(0, "recovered", "recover", "--data", n3.data, "--yes")
+	c.expectCommand(0, "recovered", "recover", "--data", n3.data, "--yes")
 	n3.start()
 	c.waitLord()
 	n1.start()
-	for _, p := range []*proc{n1, n3} {
-		until(t, p.name+" logs why the peer is rejected", func() bool {
+	for _, p := range []*nodeProcess{n1, n3} {
+		waitUntil(t, p.name+" logs why the peer is rejected", func() bool {
 			return strings.Contains(p.log.String(), "after a recovery, every node except the recovered one")
 		})
 	}
@@ -116,19 +116,19 @@ func TestOldNodeAfterRecovery(t *testing.T) {
 }
 
 // TestRestoreFromBackup rebuilds a cluster from a backup file after all data directories are lost.
-func TestBackup(t *testing.T) {
-	c := recoveryCrew(t)
+func TestRestoreFromBackup(t *testing.T) {
+	c := startRecoveryCluster(t)
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	epoch := c.epoch(n1)
 	file := filepath.Join(c.dir, "backup.tar")
-	c.wants(0, "bytes from node n2", "backup", file, "--data", n2.data)
-	c.wants(1, "already exists", "backup", file, "--data", n2.data)
+	c.expectCommand(0, "bytes, of node n2", "backup", file, "--data", n2.data)
+	c.expectCommand(1, "there already", "backup", file, "--data", n2.data)
 	n1.kill()
 	n3.kill()
-	c.wants(4, "--stale", "backup", file+".2", "--data", n2.data)
-	c.wants(0, "from node n2", "backup", file+".2", "--stale", "--data", n2.data)
+	c.expectCommand(4, "--stale", "backup", file+".2", "--data", n2.data)
+	c.expectCommand(0, "of node n2", "backup", file+".2", "--stale", "--data", n2.data)
 	n2.kill()
-	c.wants(1, "not empty", "restore", file, "--data", n2.data)
+	c.expectCommand(1, "not empty", "restore", file, "--data", n2.data)
 	for _, p := range c.nodes {
 		if err := os.RemoveAll(p.data); err != nil {
 			t.Fatal(err)
@@ -139,40 +139,40 @@ func TestBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	bad[bytes.Index(bad, []byte("visits"))] ^= 1
-	write(t, file+".bad", string(bad))
-	c.wants(1, "SHA-256", "restore", file+".bad", "--data", n2.data)
-	write(t, file+".bad", string(bad[:len(bad)/3]))
-	c.wants(1, "cohort: ", "restore", file+".bad", "--data", n2.data)
-	c.wants(0, "restored from the backup of node n2", "restore", file, "--data", n2.data)
-	c.goesOn(n2, epoch, n1, n3)
+	writeFile(t, file+".bad", string(bad))
+	c.expectCommand(1, "SHA-256", "restore", file+".bad", "--data", n2.data)
+	writeFile(t, file+".bad", string(bad[:len(bad)/3]))
+	c.expectCommand(1, "cohort: ", "restore", file+".bad", "--data", n2.data)
+	c.expectCommand(0, "restored from what node n2 had", "restore", file, "--data", n2.data)
+	c.checkRebuildFrom(n2, epoch, n1, n3)
 }
 
 // TestRecoverAsRootKeepsFileOwner checks that when root recovers the data directory of another user, all files still
 // belong to that user.
-func TestRecoverForTheNodesUser(t *testing.T) {
+func TestRecoverAsRootKeepsFileOwner(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Missing(t, "changing file ownership requires root")
 		return
 	}
-	const nobody = 65534
+	const otherUID = 65534
 	dir, err := os.MkdirTemp("", "cohort-theirs-") // only root can enter the parent of t.TempDir
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c := newCrew(t, 1, "[cohort]\n", nil)
+	c := newTestCluster(t, 1, "[cohort]\n", nil)
 	n := c.nodes[0]
 	n.data = filepath.Join(dir, "data")
 	n.start()
-	c.ready()
+	c.awaitReady()
 	n.stop()
 	owners := func(change bool) (others []string) {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || change {
-				return errors.Join(err, os.Chown(path, nobody, nobody))
+				return errors.Join(err, os.Chown(path, otherUID, otherUID))
 			}
 			info, err := os.Stat(path)
-			if err == nil && info.Sys().(*syscall.Stat_t).Uid != nobody {
+			if err == nil && info.Sys().(*syscall.Stat_t).Uid != otherUID {
 				others = append(others, path)
 			}
 			return err
@@ -183,7 +183,7 @@ func TestRecoverForTheNodesUser(t *testing.T) {
 		return others
 	}
 	owners(true)
-	c.wants(0, "recovered", "recover", "--data", n.data, "--yes")
+	c.expectCommand(0, "recovered", "recover", "--data", n.data, "--yes")
 	if others := owners(false); len(others) > 0 {
 		t.Errorf("%v do not belong to the node's user", others)
 	}

@@ -21,22 +21,22 @@ import (
 
 // incrementTally records the results of increments of one counter. An acknowledged increment was applied; a failed one
 // may have been.
-type tally struct {
-	mu             sync.Mutex
-	answers        map[int64]bool
-	twice, unknown int
+type incrementTally struct {
+	mu                  sync.Mutex
+	values              map[int64]bool
+	duplicates, unknown int
 }
 
 // startIncrements increments the counter "n" on each of the nodes in a loop until stop is called.
-func (f *field) count(nodes ...*proc) (stop func() *tally) {
-	t := &tally{answers: map[int64]bool{}}
+func (f *faultCluster) startIncrements(nodes ...*nodeProcess) (stop func() *incrementTally) {
+	t := &incrementTally{values: map[int64]bool{}}
 	quit := make(chan struct{})
 	var callers sync.WaitGroup
 	for _, p := range nodes {
 		callers.Go(func() {
 			for {
-				a, err := f.do(p, "inc", "n")
-				t.note(a, err)
+				a, err := f.cacheOp(p, "inc", "n")
+				t.record(a, err)
 				select {
 				case <-quit:
 					return
@@ -45,23 +45,23 @@ func (f *field) count(nodes ...*proc) (stop func() *tally) {
 			}
 		})
 	}
-	return func() *tally {
+	return func() *incrementTally {
 		close(quit)
 		callers.Wait()
 		return t
 	}
 }
 
-func (t *tally) note(a api.CacheAnswer, err error) {
+func (t *incrementTally) record(a api.CacheAnswer, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var known *api.Error
 	switch {
 	case err == nil && a.Number != nil:
-		if t.answers[*a.Number] {
-			t.twice++
+		if t.values[*a.Number] {
+			t.duplicates++
 		}
-		t.answers[*a.Number] = true
+		t.values[*a.Number] = true
 	case errors.As(err, &known) && known.Kind == api.Unreachable: // the request was never sent
 	default:
 		t.unknown++
@@ -69,15 +69,15 @@ func (t *tally) note(a api.CacheAnswer, err error) {
 }
 
 // check compares the recorded results with the final counter value on every node.
-func (t *tally) check(f *field) {
+func (t *incrementTally) check(f *faultCluster) {
 	f.t.Helper()
-	acknowledged := int64(len(t.answers))
+	acknowledged := int64(len(t.values))
 	f.t.Logf("%d increments acknowledged, %d of unknown outcome", acknowledged, t.unknown)
-	if t.twice > 0 {
-		f.t.Errorf("%d increments returned a duplicate value", t.twice)
+	if t.duplicates > 0 {
+		f.t.Errorf("%d increments returned a duplicate value", t.duplicates)
 	}
 	for _, p := range f.nodes {
-		a, err := f.do(p, "get", "n")
+		a, err := f.cacheOp(p, "get", "n")
 		if err != nil || a.Number == nil || *a.Number < acknowledged || *a.Number > acknowledged+int64(t.unknown) {
 			f.t.Errorf("counter on %s = %v (%v), want %d to %d", p.name, a.Number, err, acknowledged, acknowledged+int64(t.unknown))
 		}
@@ -86,21 +86,21 @@ func (t *tally) check(f *field) {
 
 // TestFullDiskStopsOnlyThatNode fills the disk of the lord or of another node. That node must exit with code 1, the
 // others must continue without losing acknowledged writes, and the node must rejoin once space is free.
-func TestFullDisk(t *testing.T) {
+func TestFullDiskStopsOnlyThatNode(t *testing.T) {
 	for name, full := range map[string]int{"lord node": 0, "other node": 2} {
 		t.Run(name, func(t *testing.T) {
 			if full != 0 && !long {
 				t.Skip("long test; run make e2e")
 			}
 			t.Parallel()
-			f := newField(t, setup{begin: func(f *field) { f.smallDisk(f.nodes[full], 32<<20) }})
+			f := newFaultCluster(t, clusterSetup{beforeStart: func(f *faultCluster) { f.mountSmallDisk(f.nodes[full], 32<<20) }})
 			p := f.nodes[full]
-			old := f.rules(f.nodes[0])
-			stop := f.count(f.nodes...)
+			old := f.awaitLord(f.nodes[0])
+			stop := f.startIncrements(f.nodes...)
 			filler := filepath.Join(p.data, "filler")
 			at := heartbeat.Now()
-			fill(t, filler)
-			until(t, "the node with the full disk exits", func() bool {
+			fillDisk(t, filler)
+			waitUntil(t, "the node with the full disk exits", func() bool {
 				if _, err := f.nodes[1].cache(api.CacheRequest{Verb: "update", Key: "much", Value: make([]byte, 60<<10)}); err != nil {
 					t.Logf("a large write: %v", err) // the exiting node may be the raft leader
 				}
@@ -110,29 +110,29 @@ func TestFullDisk(t *testing.T) {
 				t.Errorf("%s exited with %d, want 1", p.name, code)
 			}
 			if full == 0 {
-				_, began := f.next(old)
-				if took, most := began-at, afterLease.during(at, began); took > most {
-					t.Errorf("failover took %v, want at most %v", took, most)
+				_, start := f.awaitNextEpoch(old)
+				if took, limit := start-at, leaseFailoverBound.during(at, start); took > limit {
+					t.Errorf("failover took %v, want at most %v", took, limit)
 				}
 			}
-			until(t, "the other nodes accept writes", func() bool {
-				_, err := f.do(f.nodes[1], "inc", "n2")
+			waitUntil(t, "the other nodes accept writes", func() bool {
+				_, err := f.cacheOp(f.nodes[1], "inc", "n2")
 				return err == nil
 			})
 			if err := os.Remove(filler); err != nil {
 				t.Fatal(err)
 			}
 			p.start()
-			f.ready()
-			f.rules(f.nodes[0])
+			f.awaitReady()
+			f.awaitLord(f.nodes[0])
 			stop().check(f)
-			f.finish(false, 0)
+			f.stopAndVerify(false, 0)
 		})
 	}
 }
 
 // mountSmallDisk mounts a tmpfs of size bytes on the node's data directory.
-func (f *field) smallDisk(p *proc, size int) {
+func (f *faultCluster) mountSmallDisk(p *nodeProcess, size int) {
 	if err := os.Mkdir(p.data, 0o700); err != nil {
 		f.t.Fatal(err)
 	}
@@ -140,14 +140,14 @@ func (f *field) smallDisk(p *proc, size int) {
 		testenv.Missing(f.t, "cannot mount a tmpfs (requires root and CAP_SYS_ADMIN): "+err.Error())
 	}
 	f.t.Cleanup(func() {
-		f.killMarked()
+		f.killProcesses()
 		if err := unix.Unmount(p.data, 0); err != nil {
 			f.t.Errorf("unmount %s: %v", p.data, err)
 		}
 	})
 }
 
-func fill(t *testing.T, path string) {
+func fillDisk(t *testing.T, path string) {
 	t.Helper()
 	file, err := os.Create(path)
 	if err != nil {
@@ -166,45 +166,45 @@ func fill(t *testing.T, path string) {
 
 // TestLordSurvivesDescriptorExhaustion prevents the lord from opening new file descriptors. It must remain lord with
 // those it has. When its guardian is then killed, it cannot start a new one, so another node must take over.
-func TestNoDescriptors(t *testing.T) {
+func TestLordSurvivesDescriptorExhaustion(t *testing.T) {
 	t.Parallel()
-	f := newField(t, setup{})
+	f := newFaultCluster(t, clusterSetup{})
 	lord := f.nodes[0]
-	stop := f.count(f.nodes[1:]...)
+	stop := f.startIncrements(f.nodes[1:]...)
 	pid := lord.cmd.Process.Pid
-	was := limitFiles(t, pid, 0)
+	was := setFileLimit(t, pid, 0)
 	open, err := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/fd")
 	if err != nil {
 		t.Fatal(err)
 	}
 	old := uint64(0)
 	for ruled := false; !ruled && !t.Failed(); { // retry after a machine stall: without descriptors, a node that lost the lease cannot start a new guardian
-		limitFiles(t, pid, was)
-		old = f.rules(lord)
+		setFileLimit(t, pid, was)
+		old = f.awaitLord(lord)
 		at := heartbeat.Now()
-		limitFiles(t, pid, uint64(len(open)/2))
+		setFileLimit(t, pid, uint64(len(open)/2))
 		time.Sleep(7 * time.Second) // longer than a lease
-		ruled = f.same(old, at)
+		ruled = f.checkEpochUnchanged(old, at)
 	}
 	at := heartbeat.Now()
-	f.send(syscall.SIGKILL, f.guardian(lord))
-	epoch, began := f.next(old)
-	if took, most := began-at, afterLease.during(at, began); took > most {
-		t.Errorf("failover took %v, want at most %v", took, most)
+	f.sendSignal(syscall.SIGKILL, f.guardianPID(lord))
+	epoch, start := f.awaitNextEpoch(old)
+	if took, limit := start-at, leaseFailoverBound.during(at, start); took > limit {
+		t.Errorf("failover took %v, want at most %v", took, limit)
 	}
-	until(t, "another node is lord", func() bool {
-		s, ok := f.watch.view("n2", heartbeat.Now()-time.Second)
+	waitUntil(t, "another node is lord", func() bool {
+		s, ok := f.checker.latestStatus("n2", heartbeat.Now()-time.Second)
 		return ok && s.Legions[0].IsLord && s.Legions[0].Epoch >= epoch // n3 may have been lord first
 	})
-	limitFiles(t, pid, was)
-	f.rules(lord)
+	setFileLimit(t, pid, was)
+	f.awaitLord(lord)
 	stop().check(f)
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }
 
 // setFileLimit sets the soft RLIMIT_NOFILE of a process and returns the previous value. If n is 0, it only reads the
 // limit.
-func limitFiles(t *testing.T, pid int, n uint64) uint64 {
+func setFileLimit(t *testing.T, pid int, n uint64) uint64 {
 	t.Helper()
 	var was unix.Rlimit
 	err := unix.Prlimit(pid, unix.RLIMIT_NOFILE, nil, &was)

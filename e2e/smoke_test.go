@@ -12,7 +12,7 @@ import (
 // also passes on a busy machine.
 func TestSmokeLimitAndLordFailover(t *testing.T) {
 	const limit = 10
-	c := newCrew(t, 3, fmt.Sprintf(`[cohort]
+	c := newTestCluster(t, 3, fmt.Sprintf(`[cohort]
 legion = web 100 bf-cbc:smoke-test-secret
 legion-attach-daemon = web exec sleep 3600
 cache2 = name=limiter,items=100,blocksize=8
@@ -21,11 +21,11 @@ route-if = >:${N};%d break:429
 route-run = return:200
 `, limit), nil)
 	c.startAll()
-	c.ready()
-	defer c.watchSpans()()
+	c.awaitReady()
+	defer c.watchEpochOverlap()()
 
 	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
-	status := func(p *proc) int {
+	status := func(p *nodeProcess) int {
 		resp, err := client.Get("http://" + p.http + "/")
 		if err != nil {
 			t.Fatal(err)
@@ -43,15 +43,15 @@ route-run = return:200
 		}
 	}
 
-	var lord *proc
+	var lord *nodeProcess
 	runsOnLord := func() bool {
 		lord = c.lord()
 		running := c.daemons()
-		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m marked) bool { return m.node != lord.name })
+		return lord != nil && len(running) > 0 && !slices.ContainsFunc(running, func(m clusterProcess) bool { return m.node != lord.name })
 	}
-	until(t, "the daemon runs on the lord only", runsOnLord)
+	waitUntil(t, "the daemon runs on the lord only", runsOnLord)
 	lord.kill()
-	until(t, "the daemon runs on the next lord only", runsOnLord)
+	waitUntil(t, "the daemon runs on the next lord only", runsOnLord)
 
 	if got := status(lord); got != http.StatusTooManyRequests {
 		t.Errorf("after the failover: status %d, want 429", got)

@@ -24,7 +24,7 @@ import (
 
 // startUWSGIApp starts a real uWSGI whose application responds with name. The returned function signals it and waits
 // for it to exit.
-func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop func(syscall.Signal)) {
+func startUWSGIApp(t *testing.T, log *logBuffer, name string, args ...string) (stop func(syscall.Signal)) {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "app.sh"), fmt.Appendf(nil, "#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\n%s'\n", name), 0o700); err != nil {
@@ -49,11 +49,11 @@ func shopOf(t *testing.T, log *logBuffer, name string, args ...string) (stop fun
 }
 
 // truncatedResponse is what getForHost returns when a response body is incomplete.
-const cutOffAnswer = "truncated response"
+const truncatedResponse = "truncated response"
 
 // getForHost returns the body of a GET request with the given Host header, or "" if the request fails or the status is
 // not 200.
-func asked(addr, host string) string {
+func getForHost(addr, host string) string {
 	req, err := http.NewRequest(http.MethodGet, "http://"+addr+"/", nil)
 	if err != nil {
 		return ""
@@ -69,33 +69,33 @@ func asked(addr, host string) string {
 	case res.StatusCode != http.StatusOK:
 		return ""
 	case err != nil:
-		return cutOffAnswer
+		return truncatedResponse
 	}
 	return string(text)
 }
 
 // TestUWSGISubscribersShareRequests subscribes real uWSGI instances to a node, which balances the requests for their
 // host. No request may fail while subscribers are killed or stopped, or while the node reloads.
-func TestApplicationsAnnounceThemselves(t *testing.T) {
+func TestUWSGISubscribersShareRequests(t *testing.T) {
 	t.Parallel()
 	router, log := testenv.Addr(t), &logBuffer{}
-	c := newCrew(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nhttp-subscription-fallback-key = shop.org\n", nil)
+	c := newTestCluster(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nhttp-subscription-fallback-key = shop.org\n", nil)
 	c.startAll()
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
-	if got := asked(n.http, "shop.org"); got != "" {
+	if got := getForHost(n.http, "shop.org"); got != "" {
 		t.Errorf("response without subscribers = %q, want a failure", got)
 	}
 	subscribe := "server=" + router + ",key=shop.org,modifier1=9"
-	shopOf(t, log, "a", "--subscribe2", subscribe)
-	stopB := shopOf(t, log, "b", "--subscribe2", subscribe)
-	stopC := shopOf(t, log, "c", "--subscribe2", subscribe)
+	startUWSGIApp(t, log, "a", "--subscribe2", subscribe)
+	stopB := startUWSGIApp(t, log, "b", "--subscribe2", subscribe)
+	stopC := startUWSGIApp(t, log, "c", "--subscribe2", subscribe)
 	seen := map[string]bool{}
 	waitFor(t, log, "all three subscribers respond", func() bool {
-		seen[asked(n.http, "shop.org:8080")] = true
+		seen[getForHost(n.http, "shop.org:8080")] = true
 		return seen["a"] && seen["b"] && seen["c"]
 	})
-	if got := asked(n.http, "nobody.org"); got == "" {
+	if got := getForHost(n.http, "nobody.org"); got == "" {
 		t.Error("the fallback subscribers do not serve unknown hosts")
 	}
 
@@ -110,10 +110,10 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 					return
 				default:
 				}
-				switch asked(n.http, "shop.org") {
+				switch getForHost(n.http, "shop.org") {
 				case "":
 					bad.Add(1)
-				case cutOffAnswer: // a response that has started cannot be retried
+				case truncatedResponse: // a response that has started cannot be retried
 					half.Add(1)
 				default:
 					good.Add(1)
@@ -139,7 +139,7 @@ func TestApplicationsAnnounceThemselves(t *testing.T) {
 
 // TestUnsignedSubscriptionIsRejected checks that a subscriber without the private key for a host receives none of its
 // requests.
-func TestAnnouncementsAreSigned(t *testing.T) {
+func TestUnsignedSubscriptionIsRejected(t *testing.T) {
 	t.Parallel()
 	router, log, dir := testenv.Addr(t), &logBuffer{}, t.TempDir()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -151,25 +151,25 @@ func TestAnnouncementsAreSigned(t *testing.T) {
 		t.Fatal(err)
 	}
 	private := filepath.Join(dir, "private")
-	write(t, private, string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
-	write(t, filepath.Join(dir, "shop.org.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})))
-	c := newCrew(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nsubscriptions-sign-check = SHA1:"+dir+"\n", nil)
+	writeFile(t, private, string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+	writeFile(t, filepath.Join(dir, "shop.org.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})))
+	c := newTestCluster(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nsubscriptions-sign-check = SHA1:"+dir+"\n", nil)
 	c.startAll()
 	n := c.nodes[0]
 	waitFor(t, n.log, "the node listens", func() bool { return strings.Contains(n.log.tail(1<<20), "listening for subscriptions") })
-	shopOf(t, log, "thief", "--subscribe2", "server="+router+",key=shop.org,modifier1=9")
+	startUWSGIApp(t, log, "thief", "--subscribe2", "server="+router+",key=shop.org,modifier1=9")
 	waitFor(t, n.log, "the unsigned subscription is rejected", func() bool { return strings.Contains(n.log.tail(1<<20), "packet has no signature") })
-	shopOf(t, log, "owner", "--subscribe-to", router+":shop.org,9,SHA1:"+private)
-	waitFor(t, log, "the signed subscriber responds", func() bool { return asked(n.http, "shop.org") == "owner" })
+	startUWSGIApp(t, log, "owner", "--subscribe-to", router+":shop.org,9,SHA1:"+private)
+	waitFor(t, log, "the signed subscriber responds", func() bool { return getForHost(n.http, "shop.org") == "owner" })
 	for range 20 {
-		if got := asked(n.http, "shop.org"); got != "owner" {
+		if got := getForHost(n.http, "shop.org"); got != "owner" {
 			t.Fatalf("response = %q, want owner", got)
 		}
 	}
 }
 
 // TestNodeSubscribesToUWSGIRouter checks that a node subscribes to a real uWSGI router and unsubscribes on shutdown.
-func TestNodeAnnouncesItself(t *testing.T) {
+func TestNodeSubscribesToUWSGIRouter(t *testing.T) {
 	t.Parallel()
 	web, router, log := testenv.Addr(t), testenv.Addr(t), &logBuffer{}
 	peer := exec.Command(testenv.Program(t, "uwsgi"), "--plugin", "http", "--http", web, "--http-subscription-server", router, "--master", "--die-on-term")
@@ -182,10 +182,10 @@ func TestNodeAnnouncesItself(t *testing.T) {
 	waitFor(t, log, "uWSGI listens", func() bool { return strings.Contains(log.tail(1<<20), "spawned uWSGI http 1") })
 
 	ini := "[uwsgi]\nsocket = " + testenv.Addr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
-	c := newCrew(t, 1, ini, nil)
+	c := newTestCluster(t, 1, ini, nil)
 	c.nodes[0].http = "" // --http-socket would override the socket option
 	c.startAll()
-	waitFor(t, log, "uWSGI forwards requests", func() bool { return asked(web, "shop.org") != "" })
+	waitFor(t, log, "uWSGI forwards requests", func() bool { return getForHost(web, "shop.org") != "" })
 	c.nodes[0].stop()
 	waitFor(t, log, "uWSGI receives the unsubscription", func() bool { return strings.Contains(log.tail(1<<20), "marking") })
 }

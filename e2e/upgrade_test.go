@@ -27,7 +27,7 @@ import (
 )
 
 // upgradeResult is the output of `cohort upgrade --json`.
-type upgraded struct {
+type upgradeResult struct {
 	From    string
 	To      string
 	PID     int
@@ -39,13 +39,13 @@ type upgraded struct {
 }
 
 // upgrade runs `cohort upgrade` to replace the node's binary with program.
-func (p *proc) upgrade(program string) (u upgraded, out string, code int) {
-	p.crew.t.Helper()
+func (p *nodeProcess) upgrade(program string) (u upgradeResult, out string, code int) {
+	p.cluster.t.Helper()
 	cmd := exec.Command(binary, "upgrade", "--json", "--data", p.data, "--binary", program)
 	var text, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &text, &errs
 	if _, isExit := cmd.Run().(*exec.ExitError); !isExit && cmd.ProcessState == nil {
-		p.crew.t.Fatal("cannot run cohort upgrade")
+		p.cluster.t.Fatal("cannot run cohort upgrade")
 	}
 	_ = json.Unmarshal([]byte(text.String()), &u) // a refused upgrade prints no JSON
 	return u, text.String() + errs.String(), cmd.ProcessState.ExitCode()
@@ -53,7 +53,7 @@ func (p *proc) upgrade(program string) (u upgraded, out string, code int) {
 
 // buildBinary builds a main package of this repository. Each element of set is a name=value pair for the linker's -X
 // flag.
-func build(t *testing.T, pkg string, set ...string) string {
+func buildBinary(t *testing.T, pkg string, set ...string) string {
 	t.Helper()
 	out := filepath.Join(t.TempDir(), filepath.Base(pkg))
 	flags := "-s -w"
@@ -62,15 +62,15 @@ func build(t *testing.T, pkg string, set ...string) string {
 	}
 	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", flags, "-o", out, pkg)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if said, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", pkg, err, said)
+	if output, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", pkg, err, output)
 	}
 	return out
 }
 
-func imposter(t *testing.T, mode string) string {
+func buildImposter(t *testing.T, mode string) string {
 	t.Helper()
-	return build(t, "./testdata/imposter", "main.mode="+mode, "main.real="+binary)
+	return buildBinary(t, "./testdata/imposter", "main.mode="+mode, "main.real="+binary)
 }
 
 // upgradeIni configures two legion daemons, one plain daemon, and a rule that counts requests by path.
@@ -84,23 +84,23 @@ route = ^/(\w+)$ cacheinc:key=$1,deadline=15s
 route-run = return:200
 `
 
-func upgradeCrew(t *testing.T, n int) *crew {
+func startUpgradeCluster(t *testing.T, n int) *testCluster {
 	t.Helper()
-	c := newCrew(t, n, upgradeIni, func(i int) []string {
+	c := newTestCluster(t, n, upgradeIni, func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.startAll()
-	c.ready()
-	until(t, "the node with the highest valor is lord", func() bool { return c.lord() == c.nodes[0] })
-	c.whole(c.nodes[0])
+	c.awaitReady()
+	waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == c.nodes[0] })
+	c.awaitAllDaemons(c.nodes[0])
 	return c
 }
 
 // awaitAllDaemons waits until the lord's status shows all three daemons running, and returns that status.
-func (c *crew) whole(lord *proc) (s api.Status) {
+func (c *testCluster) awaitAllDaemons(lord *nodeProcess) (s api.Status) {
 	c.t.Helper()
-	until(c.t, "three daemons run on "+lord.name, func() (all bool) {
-		s, all = lord.runsAll()
+	waitUntil(c.t, "three daemons run on "+lord.name, func() (all bool) {
+		s, all = lord.runsAllDaemons()
 		return all
 	})
 	return s
@@ -108,24 +108,24 @@ func (c *crew) whole(lord *proc) (s api.Status) {
 
 // awaitAllDaemonsOnAnyLord is like awaitAllDaemons for the current lord, which changes as soon as a node with higher
 // valor returns.
-func (c *crew) anyWhole() (s api.Status) {
+func (c *testCluster) awaitAllDaemonsOnAnyLord() (s api.Status) {
 	c.t.Helper()
-	until(c.t, "three daemons run on a lord", func() (all bool) {
+	waitUntil(c.t, "three daemons run on a lord", func() (all bool) {
 		if lord := c.lord(); lord != nil {
-			s, all = lord.runsAll()
+			s, all = lord.runsAllDaemons()
 		}
 		return all && s.Legions[0].IsLord
 	})
 	return s
 }
 
-func (p *proc) runsAll() (api.Status, bool) {
+func (p *nodeProcess) runsAllDaemons() (api.Status, bool) {
 	s, err := p.status()
 	return s, err == nil && len(s.Daemons) == 3 && !slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.State != "running" })
 }
 
 // children returns the command lines of the node's child processes by PID. A zombie has the suffix " Z".
-func (p *proc) children() map[int]string {
+func (p *nodeProcess) children() map[int]string {
 	out := map[int]string{}
 	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.cmd.Process.Pid)) // the pattern is valid
 	for _, list := range lists {
@@ -145,7 +145,7 @@ func (p *proc) children() map[int]string {
 
 // checkPreserved returns an error if two statuses differ in anything that an upgrade must preserve: lord, epoch, PID,
 // incarnation and daemons.
-func same(before, after api.Status) error {
+func checkPreserved(before, after api.Status) error {
 	pids := func(s api.Status) (all []string) {
 		for _, d := range s.Daemons {
 			all = append(all, fmt.Sprintf("%s %d %d %d", d.Name, d.PID, d.Epoch, d.Restarts))
@@ -163,26 +163,26 @@ func same(before, after api.Status) error {
 
 // excusedByStall reports whether a machine stall since the given time can explain a lost lease, and logs the error if
 // so. The caller then continues with the next epoch.
-func (c *crew) excused(since time.Duration, why error) bool {
-	stall := stalledLord(since, heartbeat.Now())
+func (c *testCluster) excusedByStall(since time.Duration, cause error) bool {
+	stall := longestLeaseStall(since, heartbeat.Now())
 	if stall < 500*time.Millisecond {
 		return false
 	}
-	c.t.Logf("ignored after a machine stall of %v: %v", stall, why)
+	c.t.Logf("ignored after a machine stall of %v: %v", stall, cause)
 	return true
 }
 
 // httpLoad sends requests in a loop and counts the responses. Any result other than status 200 is a failure.
-type flood struct {
-	answered atomic.Int64
-	failed   atomic.Int64
-	longest  atomic.Int64
-	first    atomic.Pointer[string] // describes the first failure
-	stop     func()
+type httpLoad struct {
+	succeeded    atomic.Int64
+	failed       atomic.Int64
+	longest      atomic.Int64
+	firstFailure atomic.Pointer[string] // describes the first failure
+	stop         func()
 }
 
-func startFlood(addr, path string, clients int, keepAlive bool) *flood {
-	f := &flood{}
+func startHTTPLoad(addr, path string, clients int, keepAlive bool) *httpLoad {
+	f := &httpLoad{}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	f.stop = func() { cancel(); wg.Wait() }
@@ -190,7 +190,7 @@ func startFlood(addr, path string, clients int, keepAlive bool) *flood {
 		wg.Go(func() {
 			client := http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DisableKeepAlives: !keepAlive}}
 			for ctx.Err() == nil {
-				began := time.Now()
+				start := time.Now()
 				status, err := 0, error(nil)
 				resp, err := client.Get("http://" + addr + path)
 				if err == nil {
@@ -198,14 +198,14 @@ func startFlood(addr, path string, clients int, keepAlive bool) *flood {
 					resp.Body.Close()
 					status = resp.StatusCode
 				}
-				if took := int64(time.Since(began)); took > f.longest.Load() {
+				if took := int64(time.Since(start)); took > f.longest.Load() {
 					f.longest.Store(took)
 				}
 				if err == nil && status == http.StatusOK {
-					f.answered.Add(1)
+					f.succeeded.Add(1)
 				} else {
 					text := fmt.Sprintf("%d, %v", status, err)
-					f.first.CompareAndSwap(nil, &text)
+					f.firstFailure.CompareAndSwap(nil, &text)
 					f.failed.Add(1)
 				}
 				time.Sleep(5 * time.Millisecond)
@@ -217,24 +217,24 @@ func startFlood(addr, path string, clients int, keepAlive bool) *flood {
 
 // TestUpgradeUnderLoadLosesNothing upgrades a lord ten times under HTTP load. No request may fail, no acknowledged
 // write may be lost, and the daemons and other nodes must be unaffected.
-func TestUpgrade(t *testing.T) {
-	c := upgradeCrew(t, 3)
+func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
+	c := startUpgradeCluster(t, 3)
 	lord := c.nodes[0]
-	next := build(t, "../cmd/cohort", "main.version=next")
-	spans := c.watchSpans()
-	before := c.whole(lord)
+	next := buildBinary(t, "../cmd/cohort", "main.version=next")
+	spans := c.watchEpochOverlap()
+	before := c.awaitAllDaemons(lord)
 	guardians := lord.children()
-	changes := map[*proc]uint64{}
+	changes := map[*nodeProcess]uint64{}
 	for _, p := range c.nodes[1:] {
 		changes[p] = p.counter("legion.l.lord_changes")
 	}
 	at := heartbeat.Now()
-	single := startFlood(lord.http, "/single", 6, false)
-	kept := startFlood(lord.http, "/kept", 3, true)
+	single := startHTTPLoad(lord.http, "/single", 6, false)
+	kept := startHTTPLoad(lord.http, "/kept", 3, true)
 	var gaps []time.Duration
 	lasted := true
 	for i := range 10 {
-		began := heartbeat.Now()
+		start := heartbeat.Now()
 		u, out, code := lord.upgrade([]string{next, binary}[i%2])
 		gaps = append(gaps, u.Gap)
 		after, err := lord.status()
@@ -242,13 +242,13 @@ func TestUpgrade(t *testing.T) {
 		case code != 0 || len(u.Lost) > 0 || len(u.Legions) != 1 || u.Daemons != 3 || u.PID != before.PID:
 			err = fmt.Errorf("upgrade %d exited with %d: %s", i, code, out)
 		case err == nil:
-			err = same(before, after)
+			err = checkPreserved(before, after)
 		}
-		if err != nil && !c.excused(began, err) {
+		if err != nil && !c.excusedByStall(start, err) {
 			t.Fatalf("after upgrade %d: %v", i, err)
 		} else if err != nil {
-			until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
-			before, lasted = c.whole(lord), false
+			waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
+			before, lasted = c.awaitAllDaemons(lord), false
 		}
 		if i == 0 && lasted && (u.To != "next" || after.Version != "next") {
 			t.Errorf("version %q (%q), want next", after.Version, u.To)
@@ -258,21 +258,21 @@ func TestUpgrade(t *testing.T) {
 	single.stop()
 	kept.stop()
 	spans()
-	for name, f := range map[string]*flood{"one connection per request": single, "keep-alive connections": kept} {
+	for name, f := range map[string]*httpLoad{"one connection per request": single, "keep-alive connections": kept} {
 		if f.failed.Load() > 0 {
-			t.Errorf("%s: %d of %d requests failed, the first with %s", name, f.failed.Load(), f.failed.Load()+f.answered.Load(), *f.first.Load())
+			t.Errorf("%s: %d of %d requests failed, the first with %s", name, f.failed.Load(), f.failed.Load()+f.succeeded.Load(), *f.firstFailure.Load())
 		}
 		took := time.Duration(f.longest.Load())
-		t.Logf("%s: %d requests, the longest took %s", name, f.answered.Load(), took.Round(time.Millisecond))
-		if most := afterTicket.during(at, heartbeat.Now()); took > most { // the default deadline of a routing rule
-			t.Errorf("%s: a request took %s, want at most %s", name, took, most)
+		t.Logf("%s: %d requests, the longest took %s", name, f.succeeded.Load(), took.Round(time.Millisecond))
+		if limit := releaseFailoverBound.during(at, heartbeat.Now()); took > limit { // the default deadline of a routing rule
+			t.Errorf("%s: a request took %s, want at most %s", name, took, limit)
 		}
 	}
-	if got, want := c.number("single"), single.answered.Load(); got != want {
+	if got, want := c.cacheCounter("single"), single.succeeded.Load(); got != want {
 		t.Errorf("counter = %d, want %d, one per successful request", got, want)
 	}
 	// A client may retry a request when its keep-alive connection is closed, so the counter can be higher.
-	if got, want := c.number("kept"), kept.answered.Load(); got < want {
+	if got, want := c.cacheCounter("kept"), kept.succeeded.Load(); got < want {
 		t.Errorf("counter = %d, want at least %d, one per successful request", got, want)
 	}
 	for p, was := range changes {
@@ -285,41 +285,41 @@ func TestUpgrade(t *testing.T) {
 	}
 	slices.Sort(gaps)
 	t.Logf("upgrade gap: median %s, maximum %s of %d; longest time between lease renewals: %s", gaps[5].Round(time.Millisecond),
-		gaps[9].Round(time.Millisecond), len(gaps), longest(lord.log.String()))
+		gaps[9].Round(time.Millisecond), len(gaps), longestRenewalGap(lord.log.String()))
 
 	// The upgraded node must still shut down normally: it hands over the lease and leaves no process behind.
 	lord.stop()
-	c.whole(c.nodes[1])
+	c.awaitAllDaemons(c.nodes[1])
 	for _, p := range c.nodes[1:] {
 		p.stop()
 	}
-	if left := c.marked(); len(left) > 0 {
+	if left := c.processes(); len(left) > 0 {
 		t.Errorf("all nodes stopped and left %v", left)
 	}
 }
 
 // longestRenewalGap returns the longest logged time between two lease renewals across an upgrade.
-func longest(log string) (most time.Duration) {
+func longestRenewalGap(log string) (longest time.Duration) {
 	for _, m := range regexp.MustCompile(`since_last=(\S+)`).FindAllStringSubmatch(log, -1) {
 		if d, err := time.ParseDuration(m[1]); err == nil {
-			most = max(most, d)
+			longest = max(longest, d)
 		}
 	}
-	return most.Round(time.Millisecond)
+	return longest.Round(time.Millisecond)
 }
 
-func (p *proc) counter(name string) uint64 {
+func (p *nodeProcess) counter(name string) uint64 {
 	s, err := p.status()
 	i := slices.IndexFunc(s.Counters, func(c api.Counter) bool { return c.Name == name })
 	if err != nil || i < 0 {
-		p.crew.t.Fatalf("%s has no counter %s: %v", p.name, name, err)
+		p.cluster.t.Fatalf("%s has no counter %s: %v", p.name, name, err)
 	}
 	return s.Counters[i].Value
 }
 
-func (c *crew) number(key string) (n int64) {
+func (c *testCluster) cacheCounter(key string) (n int64) {
 	c.t.Helper()
-	until(c.t, "the counter "+key, func() bool { // requests fail during a handoff
+	waitUntil(c.t, "the counter "+key, func() bool { // requests fail during a handoff
 		a, err := c.nodes[0].cache(api.CacheRequest{Verb: "get", Key: key})
 		if err != nil || a.Number == nil {
 			return false
@@ -332,10 +332,10 @@ func (c *crew) number(key string) (n int64) {
 
 // TestRefusedUpgradeChangesNothing tries binaries that are not cohort, that use another handoff format, or that would
 // reject the configuration.
-func TestUpgradeRefused(t *testing.T) {
-	c := upgradeCrew(t, 1)
+func TestRefusedUpgradeChangesNothing(t *testing.T) {
+	c := startUpgradeCluster(t, 1)
 	p := c.nodes[0]
-	before := c.whole(p)
+	before := c.awaitAllDaemons(p)
 	try := func(program, want string) {
 		t.Helper()
 		_, out, code := p.upgrade(program)
@@ -344,25 +344,25 @@ func TestUpgradeRefused(t *testing.T) {
 		}
 		after, err := p.status()
 		if err == nil {
-			err = same(before, after)
+			err = checkPreserved(before, after)
 		}
 		if err != nil || after.Upgrade != nil {
 			t.Errorf("state changed after the refused upgrade to %s: %v, %+v", program, err, after.Upgrade)
 		}
 	}
 	text := filepath.Join(c.dir, "text")
-	write(t, text, "no program\n")
+	writeFile(t, text, "no program\n")
 	try(filepath.Join(c.dir, "missing"), "no such file")
 	try(text, "permission denied")
 	try("/bin/true", "is not a cohort binary")
 	try("/bin/false", "exit status 1")
-	try(imposter(t, "stranger"), "is not a cohort binary")
-	try(imposter(t, "format"), "format 99")
-	write(t, c.file, upgradeIni+"no-such-option = 1\n")
+	try(buildImposter(t, "not-cohort"), "is not a cohort binary")
+	try(buildImposter(t, "format"), "format 99")
+	writeFile(t, c.file, upgradeIni+"no-such-option = 1\n")
 	try(binary, "no-such-option")
-	write(t, c.file, upgradeIni+"cluster-advertise = 127.0.0.2:7400\n")
+	writeFile(t, c.file, upgradeIni+"cluster-advertise = 127.0.0.2:7400\n")
 	try(binary, "requires a restart")
-	write(t, c.file, upgradeIni)
+	writeFile(t, c.file, upgradeIni)
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
 		t.Errorf("the final upgrade exited with %d: %s", code, out)
 	}
@@ -370,19 +370,19 @@ func TestUpgradeRefused(t *testing.T) {
 
 // TestUpgradeWithCorruptHandoffRestarts checks that a new binary that cannot read the handoff starts a new incarnation,
 // and that the old daemons exit before those of another epoch start.
-func TestUpgradeCannotTakeOver(t *testing.T) {
-	c := upgradeCrew(t, 3)
+func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
+	c := startUpgradeCluster(t, 3)
 	lord := c.nodes[0]
-	spans := c.watchSpans()
-	for _, mode := range []string{"lost", "cut", "changed", "version", "unsealed", "another"} {
-		until(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
-		before := c.whole(lord)
-		u, out, code := lord.upgrade(imposter(t, mode))
+	spans := c.watchEpochOverlap()
+	for _, mode := range []string{"lost", "truncated", "changed", "version", "unsealed", "another"} {
+		waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
+		before := c.awaitAllDaemons(lord)
+		u, out, code := lord.upgrade(buildImposter(t, mode))
 		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not take over") {
 			t.Errorf("%s: upgrade exited with %d: %s; want 1 and a new incarnation", mode, code, out)
 		}
-		c.ready()
-		if now := c.anyWhole(); now.Legions[0].Epoch <= before.Legions[0].Epoch {
+		c.awaitReady()
+		if now := c.awaitAllDaemonsOnAnyLord(); now.Legions[0].Epoch <= before.Legions[0].Epoch {
 			t.Errorf("%s: epoch %d after %d", mode, now.Legions[0].Epoch, before.Legions[0].Epoch)
 		}
 		after, err := lord.status()
@@ -399,7 +399,7 @@ func TestUpgradeCannotTakeOver(t *testing.T) {
 				t.Errorf("%s: %s of the previous incarnation is still running", mode, d.Name)
 			}
 		}
-		until(t, "all zombie children are reaped", func() bool {
+		waitUntil(t, "all zombie children are reaped", func() bool {
 			for _, line := range lord.children() {
 				if strings.HasSuffix(line, " Z") {
 					return false
@@ -413,63 +413,63 @@ func TestUpgradeCannotTakeOver(t *testing.T) {
 
 // TestUpgradeToCrashingBinaryFailsOver checks that a crash of the new binary is handled like kill -9: the guardians
 // clean up and another node takes over immediately.
-func TestUpgradeToOneThatDies(t *testing.T) {
-	c := upgradeCrew(t, 3)
+func TestUpgradeToCrashingBinaryFailsOver(t *testing.T) {
+	c := startUpgradeCluster(t, 3)
 	lord := c.nodes[0]
-	spans := c.watchSpans()
-	dies := imposter(t, "die")
-	began := time.Now()
+	spans := c.watchEpochOverlap()
+	dies := buildImposter(t, "die")
+	start := time.Now()
 	done := make(chan int, 1)
 	go func() {
 		_, _, code := lord.upgrade(dies)
 		done <- code
 	}()
 	<-lord.done
-	c.whole(c.nodes[1])
-	t.Logf("daemons ran on the next node %s after the upgrade request", time.Since(began).Round(time.Millisecond))
+	c.awaitAllDaemons(c.nodes[1])
+	t.Logf("daemons ran on the next node %s after the upgrade request", time.Since(start).Round(time.Millisecond))
 	lord.start()
 	if code := <-done; code != 1 {
 		t.Errorf("upgrade exited with %d, want 1", code)
 	}
-	c.ready()
-	until(t, "the node with the highest valor is lord again", func() bool { return c.lord() == lord })
+	c.awaitReady()
+	waitUntil(t, "the node with the highest valor is lord again", func() bool { return c.lord() == lord })
 	spans()
 }
 
 // TestUpgradeToHangingBinaryFailsOver upgrades to a binary that neither responds nor closes its descriptors, so only
 // lease expiry can trigger the failover.
-func TestUpgradeToOneThatHangs(t *testing.T) {
-	c := upgradeCrew(t, 3)
+func TestUpgradeToHangingBinaryFailsOver(t *testing.T) {
+	c := startUpgradeCluster(t, 3)
 	lord := c.nodes[0]
-	spans := c.watchSpans()
-	if _, err := api.NewClient(lord.data).Upgrade(t.Context(), api.UpgradeRequest{Binary: imposter(t, "hang")}); err != nil {
+	spans := c.watchEpochOverlap()
+	if _, err := api.NewClient(lord.data).Upgrade(t.Context(), api.UpgradeRequest{Binary: buildImposter(t, "hang")}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "n2 is lord", func() bool {
+	waitUntil(t, "n2 is lord", func() bool {
 		s, err := c.nodes[1].status()
 		return err == nil && s.Legions[0].IsLord
 	})
-	c.whole(c.nodes[1])
+	c.awaitAllDaemons(c.nodes[1])
 	lord.kill()
-	until(t, "all processes of the killed node exit", func() bool {
-		return !slices.ContainsFunc(c.marked(), func(m marked) bool { return m.node == lord.name })
+	waitUntil(t, "all processes of the killed node exit", func() bool {
+		return !slices.ContainsFunc(c.processes(), func(m clusterProcess) bool { return m.node == lord.name })
 	})
 	spans()
 }
 
 // TestFailedExecKeepsPreviousBinary makes the new binary non-executable after it passed the checks. The previous binary
 // must continue with all its state.
-func TestUpgradeThatCannotBegin(t *testing.T) {
-	c := upgradeCrew(t, 1)
+func TestFailedExecKeepsPreviousBinary(t *testing.T) {
+	c := startUpgradeCluster(t, 1)
 	p := c.nodes[0]
-	before := c.whole(p)
-	u, out, code := p.upgrade(imposter(t, "vanish"))
+	before := c.awaitAllDaemons(p)
+	u, out, code := p.upgrade(buildImposter(t, "vanish"))
 	if code != 1 || u.Daemons != 3 || len(u.Legions) != 1 || len(u.Lost) != 1 || !strings.Contains(out, "could not be started") {
 		t.Errorf("upgrade exited with %d: %s; want 1, with all state kept by the previous binary", code, out)
 	}
 	after, err := p.status()
 	if err == nil {
-		err = same(before, after)
+		err = checkPreserved(before, after)
 	}
 	if err != nil || !strings.Contains(p.log.String(), "permission denied") {
 		t.Errorf("after the failed upgrade: %v; want unchanged state and the reason in the log", err)
@@ -481,14 +481,14 @@ func TestUpgradeThatCannotBegin(t *testing.T) {
 
 // TestUpgradeAppliesConfigChanges checks that unchanged daemons and listeners survive an upgrade, and that changed ones
 // are stopped gracefully and started again.
-func TestUpgradeReadsTheIni(t *testing.T) {
-	c := newCrew(t, 1, upgradeIni, func(int) []string { return []string{"--legion", "l 30 bf-cbc:abc"} })
+func TestUpgradeAppliesConfigChanges(t *testing.T) {
+	c := newTestCluster(t, 1, upgradeIni, func(int) []string { return []string{"--legion", "l 30 bf-cbc:abc"} })
 	p := c.nodes[0]
 	p.http = "" // the command-line option would override the file
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	c.waitLord()
-	spans := c.watchSpans()
+	spans := c.watchEpochOverlap()
 	pid := func(s api.Status, command string) int {
 		for _, d := range s.Daemons {
 			if d.Command == command {
@@ -497,24 +497,24 @@ func TestUpgradeReadsTheIni(t *testing.T) {
 		}
 		return 0
 	}
-	before := c.whole(p)
+	before := c.awaitAllDaemons(p)
 
 	socket := filepath.Join(c.dir, "http.sock")
-	write(t, c.file, upgradeIni+"http-socket = "+socket+"\nattach-daemon = sleep 987654\n")
+	writeFile(t, c.file, upgradeIni+"http-socket = "+socket+"\nattach-daemon = sleep 987654\n")
 	if u, out, code := p.upgrade(binary); code != 0 || u.Daemons != 3 {
 		t.Fatalf("upgrade with an added daemon exited with %d: %s", code, out)
 	}
-	until(t, "the new daemon runs", func() bool { s, err := p.status(); return err == nil && pid(s, "sleep 987654") != 0 })
+	waitUntil(t, "the new daemon runs", func() bool { s, err := p.status(); return err == nil && pid(s, "sleep 987654") != 0 })
 	if got := getUnix(socket); got != 200 {
 		t.Errorf("on the new socket: %d, want 200", got)
 	}
 
-	write(t, c.file, strings.ReplaceAll(upgradeIni, "sleep 987651", "sleep 987659")+"http-socket = "+socket+"\n")
+	writeFile(t, c.file, strings.ReplaceAll(upgradeIni, "sleep 987651", "sleep 987659")+"http-socket = "+socket+"\n")
 	u, out, code := p.upgrade(binary)
 	if code != 0 || len(u.Lost) > 0 || len(u.Changed) != 4 { // the epoch, its two daemons, and the removed daemon
 		t.Errorf("upgrade with a changed legion daemon exited with %d: %s", code, out)
 	}
-	after := c.anyWhole()
+	after := c.awaitAllDaemonsOnAnyLord()
 	if after.Legions[0].Epoch <= before.Legions[0].Epoch || pid(after, "sleep 987653") != pid(before, "sleep 987653") || pid(after, "sleep 987659") == 0 {
 		t.Errorf("epoch %d after %d, daemons %+v", after.Legions[0].Epoch, before.Legions[0].Epoch, after.Daemons)
 	}
@@ -522,17 +522,17 @@ func TestUpgradeReadsTheIni(t *testing.T) {
 		t.Errorf("on the unchanged socket: %d, want 200", got)
 	}
 
-	write(t, c.file, upgradeIni)
+	writeFile(t, c.file, upgradeIni)
 	if u, out, code := p.upgrade(binary); code != 0 || len(u.Lost) > 0 || len(u.Changed) == 0 {
 		t.Errorf("upgrade to the original configuration exited with %d: %s", code, out)
 	}
 	if _, err := os.Stat(socket); !os.IsNotExist(err) {
 		t.Errorf("the file of the removed listener still exists: %v", err)
 	}
-	c.anyWhole()
+	c.awaitAllDaemonsOnAnyLord()
 	spans()
 	p.stop()
-	if left := c.marked(); len(left) > 0 {
+	if left := c.processes(); len(left) > 0 {
 		t.Errorf("processes left after shutdown: %v", left)
 	}
 }
@@ -553,17 +553,17 @@ func getUnix(path string) int {
 }
 
 // TestSIGTERMDuringUpgradeStopsNode checks that the node exits regardless of which binary receives the signal.
-func TestUpgradeAndStop(t *testing.T) {
-	c := upgradeCrew(t, 1)
+func TestSIGTERMDuringUpgradeStopsNode(t *testing.T) {
+	c := startUpgradeCluster(t, 1)
 	p := c.nodes[0]
 	for i := range 5 {
-		c.whole(p)
+		c.awaitAllDaemons(p)
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
 			p.upgrade(binary)
 		}()
-		until(t, "an upgrade begins", func() bool {
+		waitUntil(t, "an upgrade begins", func() bool {
 			return strings.Count(p.log.String(), "upgrading to new binary") > i
 		})
 		time.Sleep(time.Duration(i) * 30 * time.Millisecond) // each round hits a different phase of the upgrade
@@ -577,12 +577,12 @@ func TestUpgradeAndStop(t *testing.T) {
 		if state := p.cmd.ProcessState; state.ExitCode() != 0 && state.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
 			t.Errorf("round %d: the node exited with %v", i, state)
 		}
-		until(t, "all processes exit", func() bool {
-			return !slices.ContainsFunc(c.marked(), func(m marked) bool { return !strings.Contains(m.command, "upgrade") })
+		waitUntil(t, "all processes exit", func() bool {
+			return !slices.ContainsFunc(c.processes(), func(m clusterProcess) bool { return !strings.Contains(m.command, "upgrade") })
 		})
 		p.start()
-		c.ready()
-		until(t, "the node is lord again", func() bool { return c.lord() == p })
+		c.awaitReady()
+		waitUntil(t, "the node is lord again", func() bool { return c.lord() == p })
 		<-done // the result is ignored: the command may report the restarted node as a failed upgrade
 	}
 }

@@ -17,27 +17,27 @@ import (
 
 // uwsgiScenarios are faults that were also injected into three uWSGI 2.0.21 nodes, with how long daemons of two lords
 // overlapped there.
-var uwsgi = []trouble{
-	{name: "partition of 90 s, quorum 0", there: "76 s", setup: quorum(0), blow: cutOff, most: afterLease, hold: 90 * time.Second},
-	{name: "partition of 90 s, quorum 1", there: "76 s", setup: quorum(1), blow: cutOff, most: afterLease, hold: 90 * time.Second},
-	{name: "partition of 90 s, quorum 2", there: "0", setup: quorum(2), blow: cutOff, most: afterLease, hold: 90 * time.Second},
-	{name: "partition 9 s after a short one", there: "30 s", setup: quorum(2), first: cutShortly, blow: cutOff, most: afterLease, hold: 60 * time.Second},
-	{name: "outbound packets dropped", there: "until healed", setup: quorum(2), blow: cutOneWay(0, 1), most: afterLease, hold: 60 * time.Second},
-	{name: "SIGSTOP for 30 s, quorum 0", there: "13 s", setup: quorum(0), blow: stopNode, most: afterLease, hold: 30 * time.Second},
-	{name: "SIGSTOP for 30 s, quorum 2", there: "15 s, and lord again", setup: quorum(2), blow: stopNode, most: afterLease, hold: 30 * time.Second},
-	{name: "one junk byte every 0.9 s", there: "45 s", setup: quorum(0), blow: oneByte, same: true, hold: 60 * time.Second},
+var uwsgiScenarios = []faultScenario{
+	{name: "partition of 90 s, quorum 0", uwsgiOverlap: "76 s", setup: quorumSetup(0), inject: partitionLord, maxFailover: leaseFailoverBound, duration: 90 * time.Second},
+	{name: "partition of 90 s, quorum 1", uwsgiOverlap: "76 s", setup: quorumSetup(1), inject: partitionLord, maxFailover: leaseFailoverBound, duration: 90 * time.Second},
+	{name: "partition of 90 s, quorum 2", uwsgiOverlap: "0", setup: quorumSetup(2), inject: partitionLord, maxFailover: leaseFailoverBound, duration: 90 * time.Second},
+	{name: "partition 9 s after a short one", uwsgiOverlap: "30 s", setup: quorumSetup(2), prepare: partitionBriefly, inject: partitionLord, maxFailover: leaseFailoverBound, duration: 60 * time.Second},
+	{name: "outbound packets dropped", uwsgiOverlap: "until healed", setup: quorumSetup(2), inject: partitionOneWay(0, 1), maxFailover: leaseFailoverBound, duration: 60 * time.Second},
+	{name: "SIGSTOP for 30 s, quorum 0", uwsgiOverlap: "13 s", setup: quorumSetup(0), inject: stopNode, maxFailover: leaseFailoverBound, duration: 30 * time.Second},
+	{name: "SIGSTOP for 30 s, quorum 2", uwsgiOverlap: "15 s, and lord again", setup: quorumSetup(2), inject: stopNode, maxFailover: leaseFailoverBound, duration: 30 * time.Second},
+	{name: "one junk byte every 0.9 s", uwsgiOverlap: "45 s", setup: quorumSetup(0), inject: sendJunkBytes, keepsEpoch: true, duration: 60 * time.Second},
 
-	{name: "another node's clock an hour ahead", there: "forever", setup: walls, blow: stepWall(1, time.Hour), same: true},
-	{name: "the lord's clock 100 s back", there: "forever", setup: walls, blow: stepWall(0, -100*time.Second), same: true},
-	{name: "a third clock 40 s ahead", there: "0", setup: walls, blow: stepWall(2, 40*time.Second), same: true},
-	{name: "the lord's clock an hour ahead", there: "-", setup: walls, blow: stepWall(0, time.Hour), same: true},
-	{name: "the lord's clock an hour back", there: "-", setup: walls, blow: stepWall(0, -time.Hour), same: true},
+	{name: "another node's clock an hour ahead", uwsgiOverlap: "forever", setup: wallClockSetup, inject: stepWallClock(1, time.Hour), keepsEpoch: true},
+	{name: "the lord's clock 100 s back", uwsgiOverlap: "forever", setup: wallClockSetup, inject: stepWallClock(0, -100*time.Second), keepsEpoch: true},
+	{name: "a third clock 40 s ahead", uwsgiOverlap: "0", setup: wallClockSetup, inject: stepWallClock(2, 40*time.Second), keepsEpoch: true},
+	{name: "the lord's clock an hour ahead", uwsgiOverlap: "-", setup: wallClockSetup, inject: stepWallClock(0, time.Hour), keepsEpoch: true},
+	{name: "the lord's clock an hour back", uwsgiOverlap: "-", setup: wallClockSetup, inject: stepWallClock(0, -time.Hour), keepsEpoch: true},
 
-	{name: "daemon with a pidfile, node killed", short: true, there: "forever", setup: inBackground, blow: killNode, most: afterTicket},
-	{name: "daemon that ignores SIGTERM, lord drained", short: true, there: "forever", setup: setup{run: []string{"deaf"}}, blow: drain, most: afterTicket},
-	{name: "four forms of a command, node killed", short: true, there: "three forever", setup: fourForms, blow: killNode, most: afterTicket},
-	{name: "SIGINT of the lord", there: "0", blow: stopBy(syscall.SIGINT), most: afterTicket},
-	{name: "SIGTERM of the lord", there: "0, and it reloads", blow: stopBy(syscall.SIGTERM), most: afterTicket},
+	{name: "daemon with a pidfile, node killed", short: true, uwsgiOverlap: "forever", setup: pidfileDaemonSetup, inject: killNode, maxFailover: releaseFailoverBound},
+	{name: "daemon that ignores SIGTERM, lord drained", short: true, uwsgiOverlap: "forever", setup: clusterSetup{run: []string{"no-term"}}, inject: drain, maxFailover: releaseFailoverBound},
+	{name: "four forms of a command, node killed", short: true, uwsgiOverlap: "three forever", setup: commandFormsSetup, inject: killNode, maxFailover: releaseFailoverBound},
+	{name: "SIGINT of the lord", uwsgiOverlap: "0", inject: stopBy(syscall.SIGINT), maxFailover: releaseFailoverBound},
+	{name: "SIGTERM of the lord", uwsgiOverlap: "0, and it reloads", inject: stopBy(syscall.SIGTERM), maxFailover: releaseFailoverBound},
 }
 
 // TestUWSGISplitBrainScenarios runs uwsgiScenarios against cohort. Other failures observed in uWSGI have their own
@@ -45,27 +45,27 @@ var uwsgi = []trouble{
 // daemons (TestKilledDaemonsRestartInSameEpoch), foreign and stale pidfiles (TestForeignPidfileProcessIsNotKilled) and
 // the first start (TestColdStartTime). Two have no counterpart: SIGHUP, which is a reload in uWSGI, and its lost-quorum
 // warning, which suppresses the next one for a minute.
-func TestWhereUWSGIHasTwo(t *testing.T) { runTroubles(t, uwsgi) }
+func TestUWSGISplitBrainScenarios(t *testing.T) { runFaultScenarios(t, uwsgiScenarios) }
 
-func quorum(n int) setup {
-	return setup{wired: true, args: func(int) []string { return []string{"--legion-quorum", "l " + strconv.Itoa(n)} }}
+func quorumSetup(n int) clusterSetup {
+	return clusterSetup{virtualNetwork: true, args: func(int) []string { return []string{"--legion-quorum", "l " + strconv.Itoa(n)} }}
 }
 
-var walls = setup{begin: ownWall}
+var wallClockSetup = clusterSetup{beforeStart: useSeparateWallClocks}
 
 // partitionBriefly partitions the lord for too short a time to lose its lease, and then waits 9 s.
-func cutShortly(f *field) {
-	heal := cutOff(f)
+func partitionBriefly(f *faultCluster) {
+	heal := partitionLord(f)
 	time.Sleep(1500 * time.Millisecond)
 	heal()
 	time.Sleep(9 * time.Second)
 }
 
-func oneByte(f *field) func() {
+func sendJunkBytes(f *faultCluster) func() {
 	stop := make(chan struct{})
 	go func() {
 		for {
-			f.wire.inject(outsider, 0, 7400, []byte{'x'})
+			f.network.inject(nonMemberAddr, 0, 7400, []byte{'x'})
 			select {
 			case <-stop:
 				return
@@ -77,21 +77,21 @@ func oneByte(f *field) func() {
 }
 
 // pidfileDaemonSetup runs a daemon that forks into the background. All nodes use the same pidfile.
-var inBackground = setup{
+var pidfileDaemonSetup = clusterSetup{
 	ini:  "legion-smart-attach-daemon = l legion.pid BEATD pidfile legion.pid\n",
-	want: map[string]int{"behind": 1},
+	want: map[string]int{"background": 1},
 }
 
 // commandFormsSetup runs four forms of daemon command. uWSGI leaves three of them running when its master is killed.
-var fourForms = setup{
-	ini: "legion-attach-daemon = l exec BEATD obey\n" +
+var commandFormsSetup = clusterSetup{
+	ini: "legion-attach-daemon = l exec BEATD plain\n" +
 		"legion-attach-daemon = l BEATD first\n" +
 		"legion-attach-daemon = l BEATD second; true\n" +
 		"legion-attach-daemon = l exec setpriv --reuid=65534 --clear-groups BEATD other\n",
-	want: map[string]int{"obey": 1, "first": 1, "second": 1, "other": 1},
-	begin: func(f *field) {
+	want: map[string]int{"plain": 1, "first": 1, "second": 1, "other": 1},
+	beforeStart: func(f *faultCluster) {
 		testenv.Program(f.t, "setpriv")
-		for _, path := range []string{f.watch.path, f.dir, filepath.Dir(f.dir), filepath.Dir(beatd)} {
+		for _, path := range []string{f.checker.path, f.dir, filepath.Dir(f.dir), filepath.Dir(beatd)} {
 			if err := os.Chmod(path, 0o777); err != nil {
 				f.t.Fatal(err)
 			}
@@ -99,7 +99,7 @@ var fourForms = setup{
 	},
 }
 
-func drain(f *field) func() {
+func drain(f *faultCluster) func() {
 	if out, code := f.cohort("drain", "--data", f.nodes[0].data); code != 0 {
 		f.t.Errorf("drain exited with %d: %s", code, out)
 	}
@@ -110,8 +110,8 @@ func drain(f *field) func() {
 	}
 }
 
-func stopBy(sig syscall.Signal) func(f *field) func() {
-	return func(f *field) func() {
+func stopBy(sig syscall.Signal) func(f *faultCluster) func() {
+	return func(f *faultCluster) func() {
 		p := f.nodes[0]
 		p.signal(sig)
 		return func() {
@@ -126,39 +126,39 @@ func stopBy(sig syscall.Signal) func(f *field) func() {
 
 // TestKilledDaemonsRestartInSameEpoch checks that a killed daemon restarts promptly, including a background daemon that
 // is known only by its pidfile.
-func TestDaemonsComeBack(t *testing.T) {
+func TestKilledDaemonsRestartInSameEpoch(t *testing.T) {
 	t.Parallel()
-	s := inBackground
-	s.ini += "legion-attach-daemon = l BEATD obey\n"
-	s.want = map[string]int{"behind": 1, "obey": 1}
-	f := newField(t, s)
-	epoch := f.rules(f.nodes[0])
+	s := pidfileDaemonSetup
+	s.ini += "legion-attach-daemon = l BEATD plain\n"
+	s.want = map[string]int{"background": 1, "plain": 1}
+	f := newFaultCluster(t, s)
+	epoch := f.awaitLord(f.nodes[0])
 	for kind := range f.want { // uWSGI takes 0.3 s and 1.7 s
-		pid := f.pidOf(epoch, kind)
+		pid := f.newestPID(epoch, kind)
 		at := heartbeat.Now()
-		f.send(syscall.SIGKILL, pid)
-		until(t, "the restarted daemon writes heartbeats", func() bool { return f.pidOf(epoch, kind) != pid && f.runs(epoch) })
-		began := time.Duration(0)
-		for _, s := range f.watch.board.Spans() {
+		f.sendSignal(syscall.SIGKILL, pid)
+		waitUntil(t, "the restarted daemon writes heartbeats", func() bool { return f.newestPID(epoch, kind) != pid && f.allDaemonsRun(epoch) })
+		start := time.Duration(0)
+		for _, s := range f.checker.board.Spans() {
 			if s.Epoch == epoch && s.Kind == kind {
-				began = max(began, s.First)
+				start = max(start, s.First)
 			}
 		}
-		took, most := began-at, bound{200 * time.Millisecond, time.Second}.during(at, began)
+		took, limit := start-at, timeBound{200 * time.Millisecond, time.Second}.during(at, start)
 		t.Logf("%s: restarted after %v", kind, took.Round(time.Millisecond))
-		if took > most {
-			t.Errorf("%s restarted after %v, want at most %v", kind, took, most)
+		if took > limit {
+			t.Errorf("%s restarted after %v, want at most %v", kind, took, limit)
 		}
 	}
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }
 
 // newestPID returns the PID of the most recently started process of a kind in an epoch.
-func (f *field) pidOf(epoch uint64, kind string) int {
-	pid, began := 0, time.Duration(0)
-	for _, s := range f.watch.board.Spans() {
-		if s.Epoch == epoch && s.Kind == kind && s.First >= began {
-			pid, began = s.PID, s.First
+func (f *faultCluster) newestPID(epoch uint64, kind string) int {
+	pid, start := 0, time.Duration(0)
+	for _, s := range f.checker.board.Spans() {
+		if s.Epoch == epoch && s.Kind == kind && s.First >= start {
+			pid, start = s.PID, s.First
 		}
 	}
 	return pid
@@ -166,41 +166,41 @@ func (f *field) pidOf(epoch uint64, kind string) int {
 
 // TestForeignPidfileProcessIsNotKilled checks that a node does not kill the process named in a pidfile that it does not
 // own: another lord's daemon, or an unrelated process that reuses the PID.
-func TestPidfilesOfOthers(t *testing.T) {
+func TestForeignPidfileProcessIsNotKilled(t *testing.T) {
 	t.Parallel()
-	s := inBackground
+	s := pidfileDaemonSetup
 	s.args = func(int) []string { return []string{"--legion-preempt", "l no"} }
 	s.anyLord = true
-	f := newField(t, s)
+	f := newFaultCluster(t, s)
 	first := f.waitLord()
-	epoch := f.rules(first)
+	epoch := f.awaitLord(first)
 	first.kill()
-	epoch, _ = f.next(epoch)
-	until(t, "the new lord's daemon runs", func() bool { return f.runs(epoch) })
-	pid := f.pidOf(epoch, "behind")
+	epoch, _ = f.awaitNextEpoch(epoch)
+	waitUntil(t, "the new lord's daemon runs", func() bool { return f.allDaemonsRun(epoch) })
+	pid := f.newestPID(epoch, "background")
 	first.start() // it finds the pidfile of another node's live daemon
-	f.ready()
+	f.awaitReady()
 	time.Sleep(3 * time.Second)
-	until(t, "the daemon writes heartbeats", func() bool { return f.runs(epoch) })
-	if now := f.pidOf(epoch, "behind"); now != pid {
+	waitUntil(t, "the daemon writes heartbeats", func() bool { return f.allDaemonsRun(epoch) })
+	if now := f.newestPID(epoch, "background"); now != pid {
 		t.Errorf("daemon pid = %d, want %d as before", now, pid)
 	}
 	for _, p := range f.nodes {
 		p.stop()
 	}
 
-	stranger := exec.Command("sleep", "1000")
-	if err := stranger.Start(); err != nil {
+	unrelated := exec.Command("sleep", "1000")
+	if err := unrelated.Start(); err != nil {
 		t.Fatal(err)
 	}
 	gone := make(chan struct{})
-	go func() { defer close(gone); _ = stranger.Wait() }()
-	t.Cleanup(func() { _ = stranger.Process.Kill(); <-gone })
-	write(t, filepath.Join(f.dir, "legion.pid"), strconv.Itoa(stranger.Process.Pid)+"\n")
+	go func() { defer close(gone); _ = unrelated.Wait() }()
+	t.Cleanup(func() { _ = unrelated.Process.Kill(); <-gone })
+	writeFile(t, filepath.Join(f.dir, "legion.pid"), strconv.Itoa(unrelated.Process.Pid)+"\n")
 	f.startAll()
-	f.ready()
-	f.rules(f.waitLord())
-	f.finish(false, 0)
+	f.awaitReady()
+	f.awaitLord(f.waitLord())
+	f.stopAndVerify(false, 0)
 	select {
 	case <-gone:
 		t.Error("an unrelated process named in the pidfile was killed")
@@ -210,15 +210,15 @@ func TestPidfilesOfOthers(t *testing.T) {
 
 // TestColdStartTime measures the time from starting three empty nodes until the daemons run. uWSGI takes 9 s to elect a
 // lord and one more to start the daemons.
-func TestColdStart(t *testing.T) {
+func TestColdStartTime(t *testing.T) {
 	t.Parallel()
 	at := heartbeat.Now()
-	f := newField(t, setup{run: []string{"obey"}})
-	_, began := f.watch.newest()
-	took, most := began-at, bound{2 * time.Second, 5 * time.Second}.during(at, began)
+	f := newFaultCluster(t, clusterSetup{run: []string{"plain"}})
+	_, start := f.checker.newestEpoch()
+	took, limit := start-at, timeBound{2 * time.Second, 5 * time.Second}.during(at, start)
 	t.Logf("daemons ran %v after three nodes started", took.Round(10*time.Millisecond))
-	if took > most {
-		t.Errorf("daemons run after %v, want at most %v", took, most)
+	if took > limit {
+		t.Errorf("daemons run after %v, want at most %v", took, limit)
 	}
-	f.finish(false, 0)
+	f.stopAndVerify(false, 0)
 }

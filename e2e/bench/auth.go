@@ -24,7 +24,7 @@ import (
 var authorization = "Basic " + base64.StdEncoding.EncodeToString([]byte(testservers.User+":"+testservers.Password))
 
 // benchCachedLogin compares a login served from the credential cache with one that computes a bcrypt hash of cost 10.
-func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error) {
+func benchCachedLogin(rounds int, duration time.Duration) ([]float64, float64, error) {
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
 		return nil, 0, err
@@ -45,7 +45,7 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 			{Table: "route", Kind: router.Run, Action: "basicauth:R," + file + keys, Where: "bench.ini:1"},
 			{Table: "route", Kind: router.Run, Action: "return:204", Where: "bench.ini:2"},
 		}
-		site, err := router.Compile(rules, router.Core().With(auth.Basic(stack)), slog.New(slog.DiscardHandler))
+		httpServer, err := router.Compile(rules, router.Core().With(auth.Basic(stack)), slog.New(slog.DiscardHandler))
 		if err != nil {
 			return nil, err
 		}
@@ -55,8 +55,8 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 		}
 		return func() error {
 			req.Header.Set("Authorization", authorization)
-			w := &status{header: http.Header{}}
-			if site.ServeHTTP(w, req); w.code != http.StatusNoContent {
+			w := &statusRecorder{header: http.Header{}}
+			if httpServer.ServeHTTP(w, req); w.code != http.StatusNoContent {
 				return fmt.Errorf("login returned status %d", w.code)
 			}
 			return nil
@@ -69,8 +69,8 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 	}
 	var ratios []float64
 	for range rounds {
-		a, err1 := perOp(cell, remembered)
-		b, err2 := perOp(cell, computed)
+		a, err1 := meanOpTime(duration, remembered)
+		b, err2 := meanOpTime(duration, computed)
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, 0, err
 		}
@@ -81,34 +81,34 @@ func rememberedLogin(rounds int, cell time.Duration) ([]float64, float64, error)
 }
 
 // statusRecorder is an http.ResponseWriter that keeps the status code and discards the body.
-type status struct {
+type statusRecorder struct {
 	header http.Header
 	code   int
 }
 
-func (s *status) Header() http.Header         { return s.header }
-func (s *status) WriteHeader(code int)        { s.code = code }
-func (s *status) Write(b []byte) (int, error) { return len(b), nil }
+func (s *statusRecorder) Header() http.Header         { return s.header }
+func (s *statusRecorder) WriteHeader(code int)        { s.code = code }
+func (s *statusRecorder) Write(b []byte) (int, error) { return len(b), nil }
 
 // meanOpTime calls do repeatedly for the given duration and returns the mean time per call.
-func perOp(cell time.Duration, do func() error) (time.Duration, error) {
+func meanOpTime(duration time.Duration, do func() error) (time.Duration, error) {
 	if err := do(); err != nil {
 		return 0, err
 	}
-	n, began := 0, time.Now()
-	for ; time.Since(began) < cell; n++ {
+	n, started := 0, time.Now()
+	for ; time.Since(started) < duration; n++ {
 		if err := do(); err != nil {
 			return 0, err
 		}
 	}
-	return time.Since(began) / time.Duration(n), nil
+	return time.Since(started) / time.Duration(n), nil
 }
 
 // benchLogins compares the uncached login rate of cohort and of uWSGI's plugin against the same server. Only successful
 // logins count, because uWSGI's RADIUS plugin rejects half of the valid ones.
-func logins(action func(addr string) string, serve func(dir, addr string) (*exec.Cmd, error), plugins string) func(int, time.Duration) ([]float64, float64, error) {
-	return func(rounds int, cell time.Duration) ([]float64, float64, error) {
-		dir, remove, err := siteDir()
+func benchLogins(action func(addr string) string, serve func(dir, addr string) (*exec.Cmd, error), plugins string) func(int, time.Duration) ([]float64, float64, error) {
+	return func(rounds int, duration time.Duration) ([]float64, float64, error) {
+		dir, remove, err := makeDocRoot()
 		if err != nil {
 			return nil, 0, err
 		}
@@ -123,12 +123,12 @@ func logins(action func(addr string) string, serve func(dir, addr string) (*exec
 		}
 		defer func() { cmd.Process.Kill(); cmd.Wait() }()
 		rule := "route-run = " + action(server)
-		ours := cohortSite("cohort", "/", "auth-throttle = off", rule+cacheOff(rule), "route-run = return:200")
-		ratios, err := inTurn(dir, []site{ours, uwsgiLogin(plugins, rule)}, rounds, func(url string, _ int) (float64, error) {
-			if err := comesIn(url); err != nil {
+		ours := cohortServer("cohort", "/", "auth-throttle = off", rule+cacheOff(rule), "route-run = return:200")
+		ratios, err := compareServers(dir, []httpServer{ours, uwsgiLogin(plugins, rule)}, rounds, func(url string, _ int) (float64, error) {
+			if err := waitForLogin(url); err != nil {
 				return 0, err
 			}
-			return comingIn(url, cell)
+			return loginRate(url, duration)
 		})
 		return ratios, 2, err
 	}
@@ -143,7 +143,7 @@ func cacheOff(rule string) string {
 }
 
 // waitForLogin waits up to 20 s for a login to succeed.
-func comesIn(url string) error {
+func waitForLogin(url string) error {
 	req, err := http.NewRequest(http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -165,28 +165,28 @@ func comesIn(url string) error {
 }
 
 var (
-	answered = regexp.MustCompile(`(\d+) requests in ([\d.]+)(s|m)`)
-	refused  = regexp.MustCompile(`Non-2xx or 3xx responses: (\d+)`)
+	wrkRequests = regexp.MustCompile(`(\d+) requests in ([\d.]+)(s|m)`)
+	wrkFailures = regexp.MustCompile(`Non-2xx or 3xx responses: (\d+)`)
 )
 
 // loginRate returns the successful logins per second over 64 connections.
-func comingIn(url string, cell time.Duration) (float64, error) {
-	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(cell.Seconds())))+"s", "--timeout", "10s", "-H", "Authorization: "+authorization, url).CombinedOutput()
-	m := answered.FindSubmatch(out)
+func loginRate(url string, duration time.Duration) (float64, error) {
+	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(duration.Seconds())))+"s", "--timeout", "10s", "-H", "Authorization: "+authorization, url).CombinedOutput()
+	m := wrkRequests.FindSubmatch(out)
 	if err != nil || m == nil {
 		return 0, fmt.Errorf("wrk: %w: %s", err, out)
 	}
 	all, _ := strconv.ParseFloat(string(m[1]), 64)
 	took, _ := strconv.ParseFloat(string(m[2]), 64)
 	no := 0.0
-	if m := refused.FindSubmatch(out); m != nil {
+	if m := wrkFailures.FindSubmatch(out); m != nil {
 		no, _ = strconv.ParseFloat(string(m[1]), 64)
 	}
 	return (all - no) / took, nil
 }
 
-func uwsgiLogin(plugins, rule string) site {
-	return site{"uwsgi", "/", func(dir, addr string) (*exec.Cmd, error) {
+func uwsgiLogin(plugins, rule string) httpServer {
+	return httpServer{"uwsgi", "/", func(dir, addr string) (*exec.Cmd, error) {
 		ini := filepath.Join(dir, "uwsgi.ini")
 		text := "[uwsgi]\nplugins = http,notfound," + plugins + "\nhttp = " + addr + "\nhttp-keepalive = 1\nsocket = " + dir + "/uwsgi.sock\nmaster = true\nprocesses = 2\n" +
 			"disable-logging = true\n" + rule + "\nroute-run = return:200\n"

@@ -17,7 +17,7 @@ import (
 )
 
 // cohortCluster is three real nodes and the clients that call them with the cluster protocol over TLS.
-type cohort struct {
+type cohortCluster struct {
 	dir   string
 	addrs []string
 	cmds  []*exec.Cmd
@@ -27,8 +27,8 @@ type cohort struct {
 
 const benchSecret = "this secret is for the benchmark on loopback only"
 
-func startCohort(ctx context.Context, dir string, wal bool) (*cohort, error) {
-	c := &cohort{dir: dir}
+func startCohort(ctx context.Context, dir string, wal bool) (*cohortCluster, error) {
+	c := &cohortCluster{dir: dir}
 	binary := filepath.Join(dir, "cohort")
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
 	build.Dir, build.Env = "../..", append(os.Environ(), "CGO_ENABLED=0")
@@ -63,9 +63,9 @@ func startCohort(ctx context.Context, dir string, wal bool) (*cohort, error) {
 	return c, c.ready(ctx)
 }
 
-func (c *cohort) data(i int) string { return filepath.Join(c.dir, fmt.Sprintf("data%d", i)) }
+func (c *cohortCluster) data(i int) string { return filepath.Join(c.dir, fmt.Sprintf("data%d", i)) }
 
-func (c *cohort) ready(ctx context.Context) error {
+func (c *cohortCluster) ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -85,7 +85,7 @@ func (c *cohort) ready(ctx context.Context) error {
 }
 
 // connect opens n client connections, distributed over the three nodes.
-func (c *cohort) connect(ctx context.Context, n int) error {
+func (c *cohortCluster) connect(ctx context.Context, n int) error {
 	keys, err := cluster.DeriveKeys(benchSecret, "", "cohort")
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ const (
 )
 
 // inc increments a counter as client i and waits for the commit.
-func (c *cohort) inc(ctx context.Context, i int, key string) error {
+func (c *cohortCluster) inc(ctx context.Context, i int, key string) error {
 	client := fmt.Sprintf("bench-%d", i)
 	chunk := op.Bytes(op.ChunkHead([]byte{relay}, client, c.seq[i].Add(1), 1), cache.Math("bench", key, cache.Inc, 1, 0))
 	for {
@@ -130,7 +130,7 @@ func (c *cohort) inc(ctx context.Context, i int, key string) error {
 	}
 }
 
-func (c *cohort) stop() {
+func (c *cohortCluster) stop() {
 	for _, p := range c.peers {
 		p.Close()
 	}

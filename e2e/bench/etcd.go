@@ -22,17 +22,17 @@ import (
 )
 
 // etcdCluster is three etcd nodes with peer TLS, data on the local disk and fsync enabled.
-type etcd struct {
+type etcdCluster struct {
 	endpoints []string
 	clients   []*clientv3.Client
 	cmds      []*exec.Cmd
 }
 
-func startEtcd(ctx context.Context, dir string) (*etcd, error) {
+func startEtcd(ctx context.Context, dir string) (*etcdCluster, error) {
 	if err := writeCerts(dir); err != nil {
 		return nil, err
 	}
-	e := &etcd{}
+	e := &etcdCluster{}
 	var peers, initial []string
 	for i := range 3 {
 		e.endpoints = append(e.endpoints, "http://"+freeAddr())
@@ -56,7 +56,7 @@ func startEtcd(ctx context.Context, dir string) (*etcd, error) {
 }
 
 // connect opens n clients, each with its own connection, distributed over the three nodes.
-func (e *etcd) connect(ctx context.Context, n int) error {
+func (e *etcdCluster) connect(ctx context.Context, n int) error {
 	for i := range n {
 		c, err := clientv3.New(clientv3.Config{
 			Endpoints: []string{e.endpoints[i%3]}, DialTimeout: 10 * time.Second, Context: ctx, Logger: zap.NewNop(),
@@ -78,12 +78,12 @@ func (e *etcd) connect(ctx context.Context, n int) error {
 }
 
 // put commits one 8-byte write as client i.
-func (e *etcd) put(ctx context.Context, i int, key string) error {
+func (e *etcdCluster) put(ctx context.Context, i int, key string) error {
 	_, err := e.clients[i%len(e.clients)].Put(ctx, key, "12345678")
 	return err
 }
 
-func (e *etcd) stop() {
+func (e *etcdCluster) stop() {
 	for _, c := range e.clients {
 		c.Close()
 	}

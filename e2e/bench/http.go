@@ -17,7 +17,7 @@ import (
 
 // httpServer describes how to start an HTTP server under test. Its directory contains the files "4k" and "3", named
 // after their sizes.
-type site struct {
+type httpServer struct {
 	name string
 	path string // request path
 	run  func(dir, addr string) (*exec.Cmd, error)
@@ -25,36 +25,36 @@ type site struct {
 
 // benchThroughput compares the requests per second of two servers, using wrk with one thread and 64 keep-alive
 // connections.
-func web(ours, peer site, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
-	return loaded(ours, peer, goal, func(url string, _ int, cell time.Duration) (float64, error) { return wrk(url, cell) })
+func benchThroughput(ours, peer httpServer, goal float64) func(rounds int, duration time.Duration) ([]float64, float64, error) {
+	return benchServers(ours, peer, goal, func(url string, _ int, duration time.Duration) (float64, error) { return wrk(url, duration) })
 }
 
 // benchCPUEfficiency is like benchThroughput but compares requests per second of server CPU time. This estimates
 // throughput on a dedicated machine, where the load generator does not compete for CPU.
-func webCost(ours, peer site, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
-	return loaded(ours, peer, goal, func(url string, pid int, cell time.Duration) (float64, error) {
-		before, began := processorTime(pid), time.Now()
-		rate, err := wrk(url, cell)
-		return rate * time.Since(began).Seconds() / (processorTime(pid) - before).Seconds(), err
+func benchCPUEfficiency(ours, peer httpServer, goal float64) func(rounds int, duration time.Duration) ([]float64, float64, error) {
+	return benchServers(ours, peer, goal, func(url string, pid int, duration time.Duration) (float64, error) {
+		before, started := cpuTime(pid), time.Now()
+		rate, err := wrk(url, duration)
+		return rate * time.Since(started).Seconds() / (cpuTime(pid) - before).Seconds(), err
 	})
 }
 
-func loaded(
-	ours, peer site, goal float64, rate func(url string, pid int, cell time.Duration) (float64, error),
-) func(rounds int, cell time.Duration) ([]float64, float64, error) {
-	return func(rounds int, cell time.Duration) ([]float64, float64, error) {
-		dir, remove, err := siteDir()
+func benchServers(
+	ours, peer httpServer, goal float64, rate func(url string, pid int, duration time.Duration) (float64, error),
+) func(rounds int, duration time.Duration) ([]float64, float64, error) {
+	return func(rounds int, duration time.Duration) ([]float64, float64, error) {
+		dir, remove, err := makeDocRoot()
 		if err != nil {
 			return nil, 0, err
 		}
 		defer remove()
-		ratios, err := inTurn(dir, []site{ours, peer}, rounds, func(url string, pid int) (float64, error) { return rate(url, pid, cell) })
+		ratios, err := compareServers(dir, []httpServer{ours, peer}, rounds, func(url string, pid int) (float64, error) { return rate(url, pid, duration) })
 		return ratios, goal, err
 	}
 }
 
 // makeDocRoot creates a temporary directory with the files that the servers serve.
-func siteDir() (dir string, remove func(), err error) {
+func makeDocRoot() (dir string, remove func(), err error) {
 	dir, err = os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
 		return "", nil, err
@@ -71,7 +71,7 @@ func siteDir() (dir string, remove func(), err error) {
 
 // compareServers starts both servers, measures them alternately with rate, and returns the ratio of the first to the
 // second for each round.
-func inTurn(dir string, pair []site, rounds int, rate func(url string, pid int) (float64, error)) (ratios []float64, err error) {
+func compareServers(dir string, pair []httpServer, rounds int, rate func(url string, pid int) (float64, error)) (ratios []float64, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	var urls []string
@@ -98,7 +98,7 @@ func inTurn(dir string, pair []site, rounds int, rate func(url string, pid int) 
 }
 
 // start starts the server and waits until it accepts connections. It runs until stop is called.
-func (s site) start(ctx context.Context, dir string) (url string, pid int, stop func(), err error) {
+func (s httpServer) start(ctx context.Context, dir string) (url string, pid int, stop func(), err error) {
 	addr := freeAddr()
 	cmd, err := s.run(dir, addr)
 	if err != nil {
@@ -127,14 +127,14 @@ func (s site) start(ctx context.Context, dir string) (url string, pid int, stop 
 		}
 		if time.Now().After(deadline) {
 			stop()
-			said, _ := os.ReadFile(log.Name())
-			return "", 0, nil, fmt.Errorf("%s is not listening: %w\n%s", s.name, err, said)
+			output, _ := os.ReadFile(log.Name())
+			return "", 0, nil, fmt.Errorf("%s is not listening: %w\n%s", s.name, err, output)
 		}
 	}
 }
 
 // cpuTime returns the CPU time used by a process and its descendants, with a resolution of 10 ms (see stat in proc(5)).
-func processorTime(pid int) time.Duration {
+func cpuTime(pid int) time.Duration {
 	var ticks int
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -151,7 +151,7 @@ func processorTime(pid int) time.Duration {
 		list, _ := os.ReadFile(file) // the thread may have exited
 		for _, child := range strings.Fields(string(list)) {
 			id, _ := strconv.Atoi(child)
-			all += processorTime(id)
+			all += cpuTime(id)
 		}
 	}
 	return all
@@ -160,8 +160,8 @@ func processorTime(pid int) time.Duration {
 var perSecond = regexp.MustCompile(`Requests/sec:\s+([\d.]+)`)
 
 // wrk runs wrk and returns the requests per second. Any failed request is an error.
-func wrk(url string, cell time.Duration) (float64, error) {
-	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(cell.Seconds())))+"s", url).CombinedOutput()
+func wrk(url string, duration time.Duration) (float64, error) {
+	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(duration.Seconds())))+"s", url).CombinedOutput()
 	if err != nil {
 		return 0, fmt.Errorf("wrk: %w: %s", err, out)
 	}
@@ -173,8 +173,8 @@ func wrk(url string, cell time.Duration) (float64, error) {
 }
 
 // cohortServer describes a cohort node with extra configuration lines, in which DIR expands to the document root.
-func cohortSite(name, path string, lines ...string) site {
-	return site{name, path, func(dir, addr string) (*exec.Cmd, error) {
+func cohortServer(name, path string, lines ...string) httpServer {
+	return httpServer{name, path, func(dir, addr string) (*exec.Cmd, error) {
 		binary := filepath.Join(dir, "cohort")
 		if _, err := os.Stat(binary); err != nil {
 			build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
@@ -197,33 +197,33 @@ func cohortSite(name, path string, lines ...string) site {
 }
 
 var (
-	ourFile      = cohortSite("cohort", "/4k", "static-map = /=DIR")
-	ourCount     = cohortSite("cohort", "/lim", oursCounts, "route = ^/lim static:DIR/3")
-	ourCountOnly = cohortSite("cohort", "/lim", oursCounts, "route = ^/lim return:200")
-	ourPlain     = cohortSite("no rules", "/x", "route-run = return:200")
-	ourTenRules  = cohortSite("ten rules", "/x", "route = ^/a1 return:403", "route = ^/b2/ return:403", "route = \\.php$ return:403", "route-host = ^other return:403",
+	ourFile      = cohortServer("cohort", "/4k", "static-map = /=DIR")
+	ourCount     = cohortServer("cohort", "/lim", cohortCounterConfig, "route = ^/lim static:DIR/3")
+	ourCountOnly = cohortServer("cohort", "/lim", cohortCounterConfig, "route = ^/lim return:200")
+	ourPlain     = cohortServer("no rules", "/x", "route-run = return:200")
+	ourTenRules  = cohortServer("ten rules", "/x", "route = ^/a1 return:403", "route = ^/b2/ return:403", "route = \\.php$ return:403", "route-host = ^other return:403",
 		"route-user-agent = bot return:403", "route-if = equal:${REQUEST_METHOD};PUT return:403", "route-qs = (^|&)evil= return:403", "route = ^/c/(.*)/d$ rewrite:/$1",
 		"route-if = startswith:${PATH_INFO};/admin return:403", "route-remote-addr = ^10\\. return:403", "route-run = return:200")
 
-	nginxFile  = nginxSite("/4k", "root DIR;")
-	nginxPlain = nginxSite("/lim", "location / { return 200; }")
-	caddyFile  = site{"caddy", "/4k", func(dir, addr string) (*exec.Cmd, error) {
+	nginxFile  = nginxServer("/4k", "root DIR;")
+	nginxPlain = nginxServer("/lim", "location / { return 200; }")
+	caddyFile  = httpServer{"caddy", "/4k", func(dir, addr string) (*exec.Cmd, error) {
 		conf := filepath.Join(dir, "Caddyfile")
 		text := "{\n\tadmin off\n\tauto_https off\n}\nhttp://" + addr + " {\n\troot * " + dir + "\n\tfile_server\n}\n"
 		return exec.Command("caddy", "run", "--config", conf, "--adapter", "caddyfile"), os.WriteFile(conf, []byte(text), 0o644)
 	}}
-	uwsgiCount     = uwsgiSite("static:DIR/3")
-	uwsgiCountOnly = uwsgiSite("return:200")
+	uwsgiCount     = uwsgiServer("static:DIR/3")
+	uwsgiCountOnly = uwsgiServer("return:200")
 )
 
 // Configuration that increments a counter in a node-local cache for each request. uwsgiServer uses the same rule.
 const (
-	count      = "route = ^/lim cacheinc:key=x,value=1,name=lim,expires=0"
-	oursCounts = "cache2 = name=lim,items=100000,blocksize=64,scope=node\n" + count
+	counterRule         = "route = ^/lim cacheinc:key=x,value=1,name=lim,expires=0"
+	cohortCounterConfig = "cache2 = name=lim,items=100000,blocksize=64,scope=node\n" + counterRule
 )
 
-func nginxSite(path, server string) site {
-	return site{"nginx", path, func(dir, addr string) (*exec.Cmd, error) {
+func nginxServer(path, server string) httpServer {
+	return httpServer{"nginx", path, func(dir, addr string) (*exec.Cmd, error) {
 		conf := filepath.Join(dir, "nginx.conf")
 		text := "daemon off; worker_processes 2; pid DIR/nginx.pid; error_log DIR/nginx.log;\nevents { worker_connections 1024; }\n" +
 			"http { access_log off; keepalive_requests 100000000; sendfile on; tcp_nopush on; server { listen " + addr + "; " + server + " } }\n"
@@ -231,11 +231,11 @@ func nginxSite(path, server string) site {
 	}}
 }
 
-func uwsgiSite(answer string) site {
-	return site{"uwsgi", "/lim", func(dir, addr string) (*exec.Cmd, error) {
+func uwsgiServer(action string) httpServer {
+	return httpServer{"uwsgi", "/lim", func(dir, addr string) (*exec.Cmd, error) {
 		ini := filepath.Join(dir, "uwsgi.ini")
 		text := "[uwsgi]\nplugins = http,router_cache,router_static,notfound\nhttp = " + addr + "\nhttp-keepalive = 1\nsocket = " + dir + "/uwsgi.sock\nmaster = true\nprocesses = 2\n" +
-			"disable-logging = true\ncache2 = name=lim,items=100000,blocksize=64\n" + count + "\nroute = ^/lim " + answer + "\n"
+			"disable-logging = true\ncache2 = name=lim,items=100000,blocksize=64\n" + counterRule + "\nroute = ^/lim " + action + "\n"
 		return exec.Command("uwsgi", "--ini", ini), os.WriteFile(ini, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o644)
 	}}
 }

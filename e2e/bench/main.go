@@ -24,7 +24,7 @@ import (
 
 func main() {
 	rounds := flag.Int("rounds", 5, "number of rounds per comparison")
-	cell := flag.Duration("cell", 2*time.Second, "duration of the load on each side per round")
+	duration := flag.Duration("duration", 2*time.Second, "duration of the load on each side per round")
 	only := flag.String("only", "", "run only the comparisons that match this regular expression")
 	flag.Parse()
 	load, _ := os.ReadFile("/proc/loadavg") // informational only
@@ -32,35 +32,35 @@ func main() {
 	missed := false
 	for _, b := range []struct {
 		name string
-		run  func(rounds int, cell time.Duration) (ratios []float64, goal float64, err error)
+		run  func(rounds int, duration time.Duration) (ratios []float64, goal float64, err error)
 	}{
-		{"batched writes against one operation per raft entry, 1024 callers, bolt", packed},
+		{"batched writes against one operation per raft entry, 1024 callers, bolt", benchBatching},
 		{"committed increments, 3 nodes with TLS, against etcd 3.4 with peer TLS, 64 connections, bolt", func(r int, c time.Duration) ([]float64, float64, error) {
-			return strict(r, c, 64, false)
+			return benchCommittedWrites(r, c, 64, false)
 		}},
-		{"the same on raft-wal", func(r int, c time.Duration) ([]float64, float64, error) { return strict(r, c, 64, true) }},
+		{"the same on raft-wal", func(r int, c time.Duration) ([]float64, float64, error) { return benchCommittedWrites(r, c, 64, true) }},
 		{"committed increments against etcd, 1024 connections, bolt (no goal)", func(r int, c time.Duration) ([]float64, float64, error) {
-			return strict(r, c, 1024, false)
+			return benchCommittedWrites(r, c, 1024, false)
 		}},
-		{"4 KiB file against nginx, 64 connections", web(ourFile, nginxFile, 0.55)},
-		{"4 KiB file against caddy, 64 connections", web(ourFile, caddyFile, 1.6)},
-		{"node-local counter and a 3-byte file, against uWSGI's cacheinc behind its http router", web(ourCount, uwsgiCount, 4)},
-		{"the same, in requests per second of server CPU time", webCost(ourCount, uwsgiCount, 4)},
-		{"the same, returning 200 without a file (no goal)", web(ourCountOnly, uwsgiCountOnly, 0)},
-		{"machine limit: nginx returning 200 without a counter, against the same uWSGI (no goal)", web(nginxPlain, uwsgiCountOnly, 0)},
-		{"cached login against bcrypt of cost 10", rememberedLogin},
-		{"RADIUS logins against uWSGI's router_radius", logins(radiusAction, testservers.FreeRADIUS, "router_radius")},
-		{"LDAP logins against uWSGI's ldap plugin", logins(ldapAction, testservers.OpenLDAP, "ldap")},
-		{"WebDAV listing of 1,000 files against Apache mod_dav", listing(1000, 1/1.2)},
-		{"WebDAV listing of 20,000 files against Apache mod_dav", listing(20_000, 1)},
-		{"WebDAV PUT of 1 GiB against copying from a connection to a file", upload},
-		{"ten non-matching rules against no rules", web(ourTenRules, ourPlain, 0.95)},
+		{"4 KiB file against nginx, 64 connections", benchThroughput(ourFile, nginxFile, 0.55)},
+		{"4 KiB file against caddy, 64 connections", benchThroughput(ourFile, caddyFile, 1.6)},
+		{"node-local counter and a 3-byte file, against uWSGI's cacheinc behind its http router", benchThroughput(ourCount, uwsgiCount, 4)},
+		{"the same, in requests per second of server CPU time", benchCPUEfficiency(ourCount, uwsgiCount, 4)},
+		{"the same, returning 200 without a file (no goal)", benchThroughput(ourCountOnly, uwsgiCountOnly, 0)},
+		{"machine limit: nginx returning 200 without a counter, against the same uWSGI (no goal)", benchThroughput(nginxPlain, uwsgiCountOnly, 0)},
+		{"cached login against bcrypt of cost 10", benchCachedLogin},
+		{"RADIUS logins against uWSGI's router_radius", benchLogins(radiusAction, testservers.FreeRADIUS, "router_radius")},
+		{"LDAP logins against uWSGI's ldap plugin", benchLogins(ldapAction, testservers.OpenLDAP, "ldap")},
+		{"WebDAV listing of 1,000 files against Apache mod_dav", benchListing(1000, 1/1.2)},
+		{"WebDAV listing of 20,000 files against Apache mod_dav", benchListing(20_000, 1)},
+		{"WebDAV PUT of 1 GiB against copying from a connection to a file", benchUpload},
+		{"ten non-matching rules against no rules", benchThroughput(ourTenRules, ourPlain, 0.95)},
 	} {
 		if wanted, err := regexp.MatchString(*only, b.name); err != nil || !wanted {
 			continue
 		}
 		fmt.Printf("\n%s\n", b.name)
-		ratios, goal, err := b.run(*rounds, *cell)
+		ratios, goal, err := b.run(*rounds, *duration)
 		if err != nil {
 			fmt.Printf("  MISSING: %v\n", err)
 			missed = true
@@ -83,7 +83,7 @@ func main() {
 }
 
 // benchBatching runs the cachefsm benchmark that compares batched and unbatched writes over real files and TCP.
-func packed(rounds int, _ time.Duration) ([]float64, float64, error) {
+func benchBatching(rounds int, _ time.Duration) ([]float64, float64, error) {
 	var ratios []float64
 	for range rounds {
 		cmd := exec.Command("go", "test", "-run", "^$", "-bench", "^BenchmarkPackedOverSingle$", "-benchtime", "3x", "./cachefsm")
@@ -108,7 +108,7 @@ func packed(rounds int, _ time.Duration) ([]float64, float64, error) {
 
 // benchCommittedWrites alternately loads three cohort nodes and three etcd nodes from n connections, each with one
 // operation in flight.
-func strict(rounds int, cell time.Duration, n int, wal bool) ([]float64, float64, error) {
+func benchCommittedWrites(rounds int, duration time.Duration, n int, wal bool) ([]float64, float64, error) {
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
 		return nil, 0, err
@@ -139,8 +139,8 @@ func strict(rounds int, cell time.Duration, n int, wal bool) ([]float64, float64
 	goal := map[string]float64{"64 false": 1.5, "64 true": 1.5}[fmt.Sprintf("%d %t", n, wal)]
 	var ratios []float64
 	for range rounds {
-		a := drive(ctx, cell, n, keys, ours.inc)
-		b := drive(ctx, cell, n, keys, peer.put)
+		a := runLoad(ctx, duration, n, keys, ours.inc)
+		b := runLoad(ctx, duration, n, keys, peer.put)
 		fmt.Printf("  cohort %s | etcd %s\n", a, b)
 		if a.failed+b.failed > 0 {
 			return nil, 0, fmt.Errorf("failed operations: %d on cohort, %d on etcd", a.failed, b.failed)
@@ -151,29 +151,29 @@ func strict(rounds int, cell time.Duration, n int, wal bool) ([]float64, float64
 }
 
 // loadResult holds the throughput, latency and failure count of one measurement.
-type figures struct {
+type loadResult struct {
 	rate     float64 // operations per second
 	p50, p99 time.Duration
 	failed   int64
 }
 
-func (f figures) String() string {
+func (f loadResult) String() string {
 	return fmt.Sprintf("%.0f/s p50 %.1f ms p99 %.1f ms", f.rate, ms(f.p50), ms(f.p99))
 }
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 // runLoad runs n concurrent callers, each calling do in a loop for the given duration.
-func drive(ctx context.Context, cell time.Duration, n int, keys []string, do func(ctx context.Context, caller int, key string) error) figures {
-	ctx, cancel := context.WithTimeout(ctx, cell+10*time.Second)
+func runLoad(ctx context.Context, duration time.Duration, n int, keys []string, do func(ctx context.Context, caller int, key string) error) loadResult {
+	ctx, cancel := context.WithTimeout(ctx, duration+10*time.Second)
 	defer cancel()
 	var failed atomic.Int64
 	took := make([][]time.Duration, n)
-	began := time.Now()
+	started := time.Now()
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() {
-			for k := i; time.Since(began) < cell; k++ {
+			for k := i; time.Since(started) < duration; k++ {
 				at := time.Now()
 				if err := do(ctx, i, keys[k%len(keys)]); err != nil {
 					if failed.Add(1) == 1 {
@@ -186,13 +186,13 @@ func drive(ctx context.Context, cell time.Duration, n int, keys []string, do fun
 		})
 	}
 	wg.Wait()
-	lasted := time.Since(began)
+	lasted := time.Since(started)
 	all := slices.Concat(took...)
 	slices.Sort(all)
 	if len(all) == 0 {
-		return figures{failed: failed.Load()}
+		return loadResult{failed: failed.Load()}
 	}
-	return figures{
+	return loadResult{
 		rate: float64(len(all)) / lasted.Seconds(), p50: all[len(all)/2], p99: all[len(all)*99/100], failed: failed.Load(),
 	}
 }

@@ -15,9 +15,9 @@ import (
 )
 
 var (
-	ourShare = cohortSite("cohort", "/", "webdav-mount = /=DIR/share", "webdav-sync = none", "http-socket-modifier1 = 35")
+	ourShare = cohortServer("cohort", "/", "webdav-mount = /=DIR/share", "webdav-sync = none", "http-socket-modifier1 = 35")
 
-	apacheShare = site{"apache", "/", func(dir, addr string) (*exec.Cmd, error) {
+	apacheShare = httpServer{"apache", "/", func(dir, addr string) (*exec.Cmd, error) {
 		conf := filepath.Join(dir, "apache.conf")
 		text := "ServerRoot DIR\nPidFile DIR/apache.pid\nErrorLog DIR/apache.log\nServerName bench\nListen " + addr + "\nUser www-data\nGroup www-data\n"
 		for _, module := range []string{"mpm_event", "authz_core", "dav", "dav_fs"} {
@@ -29,9 +29,9 @@ var (
 )
 
 // benchListing compares sequential PROPFIND requests for four properties on a collection of n files.
-func listing(n int, goal float64) func(rounds int, cell time.Duration) ([]float64, float64, error) {
-	return func(rounds int, cell time.Duration) ([]float64, float64, error) {
-		dir, remove, err := siteDir()
+func benchListing(n int, goal float64) func(rounds int, duration time.Duration) ([]float64, float64, error) {
+	return func(rounds int, duration time.Duration) ([]float64, float64, error) {
+		dir, remove, err := makeDocRoot()
 		if err != nil {
 			return nil, 0, err
 		}
@@ -44,7 +44,7 @@ func listing(n int, goal float64) func(rounds int, cell time.Duration) ([]float6
 				return nil, 0, err
 			}
 		}
-		ratios, err := inTurn(dir, []site{ourShare, apacheShare}, rounds, func(url string, _ int) (float64, error) { return listed(url, n, cell) })
+		ratios, err := compareServers(dir, []httpServer{ourShare, apacheShare}, rounds, func(url string, _ int) (float64, error) { return listingRate(url, n, duration) })
 		return ratios, goal, err
 	}
 }
@@ -52,10 +52,10 @@ func listing(n int, goal float64) func(rounds int, cell time.Duration) ([]float6
 const fourProperties = `<D:propfind xmlns:D="DAV:"><D:prop><D:resourcetype/><D:getcontentlength/><D:getlastmodified/><D:getetag/></D:prop></D:propfind>`
 
 // listingRate returns the PROPFIND requests completed per second.
-func listed(url string, n int, cell time.Duration) (float64, error) {
+func listingRate(url string, n int, duration time.Duration) (float64, error) {
 	var first time.Duration
-	count, began := 0, time.Now()
-	for ; time.Since(began) < cell; count++ {
+	count, started := 0, time.Now()
+	for ; time.Since(started) < duration; count++ {
 		req, err := http.NewRequest("PROPFIND", url, strings.NewReader(fourProperties))
 		if err != nil {
 			return 0, err
@@ -67,14 +67,14 @@ func listed(url string, n int, cell time.Duration) (float64, error) {
 			return 0, err
 		}
 		first += time.Since(sent)
-		said, err := io.ReadAll(resp.Body)
+		output, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
-		if got := strings.Count(string(said), "</D:href>"); err != nil || got != n+1 {
+		if got := strings.Count(string(output), "</D:href>"); err != nil || got != n+1 {
 			return 0, fmt.Errorf("status %d, %d of %d entries, %w", resp.StatusCode, got, n+1, err)
 		}
 	}
 	fmt.Printf("  %s: first byte after %.1f ms\n", url, ms(first/time.Duration(count)))
-	return float64(count) / time.Since(began).Seconds(), nil
+	return float64(count) / time.Since(started).Seconds(), nil
 }
 
 // uploadSize is the size of the uploaded file in bytes.
@@ -82,8 +82,8 @@ const uploadSize = 1 << 30
 
 // benchUpload compares a 1 GiB PUT with the minimum possible work: copying as many bytes from a connection to a file.
 // Neither side calls fsync.
-func upload(rounds int, _ time.Duration) ([]float64, float64, error) {
-	dir, remove, err := siteDir()
+func benchUpload(rounds int, _ time.Duration) ([]float64, float64, error) {
+	dir, remove, err := makeDocRoot()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -122,8 +122,8 @@ func upload(rounds int, _ time.Duration) ([]float64, float64, error) {
 func mib(took time.Duration) float64 { return uploadSize / (1 << 20) / took.Seconds() }
 
 func putBig(url string) (time.Duration, error) {
-	began := time.Now()
-	req, err := http.NewRequest(http.MethodPut, url, io.LimitReader(zeros{}, uploadSize))
+	started := time.Now()
+	req, err := http.NewRequest(http.MethodPut, url, io.LimitReader(zeroReader{}, uploadSize))
 	if err != nil {
 		return 0, err
 	}
@@ -136,7 +136,7 @@ func putBig(url string) (time.Duration, error) {
 	if resp.StatusCode/100 != 2 {
 		return 0, fmt.Errorf("PUT: %s", resp.Status)
 	}
-	return time.Since(began), nil
+	return time.Since(started), nil
 }
 
 func copyBig(name string) (time.Duration, error) {
@@ -145,12 +145,12 @@ func copyBig(name string) (time.Duration, error) {
 		return 0, err
 	}
 	defer l.Close()
-	began := time.Now()
+	started := time.Now()
 	sent := make(chan error, 1)
 	go func() {
 		c, err := net.Dial("tcp", l.Addr().String())
 		if err == nil {
-			_, err = io.Copy(struct{ io.Writer }{c}, io.LimitReader(zeros{}, uploadSize))
+			_, err = io.Copy(struct{ io.Writer }{c}, io.LimitReader(zeroReader{}, uploadSize))
 			err = errors.Join(err, c.Close())
 		}
 		sent <- err
@@ -165,11 +165,11 @@ func copyBig(name string) (time.Duration, error) {
 		return 0, err
 	}
 	_, err = io.CopyBuffer(struct{ io.Writer }{out}, struct{ io.Reader }{in}, make([]byte, 128<<10))
-	took := time.Since(began)
+	took := time.Since(started)
 	return took, errors.Join(err, <-sent, out.Close(), os.Remove(name))
 }
 
 // zeroReader is an endless stream of zero bytes.
-type zeros struct{}
+type zeroReader struct{}
 
-func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
+func (zeroReader) Read(b []byte) (int, error) { clear(b); return len(b), nil }

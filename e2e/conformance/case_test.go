@@ -13,42 +13,42 @@ import (
 )
 
 // testCase is a parsed .case file: a configuration, files, requests and expected results.
-type script struct {
+type testCase struct {
 	name     string
 	keys     map[string]string
 	ini      string
-	files    []file
-	requests []*request
-	after    []check
+	files    []caseFile
+	requests []*caseRequest
+	after    []expectation
 }
 
-type file struct {
+type caseFile struct {
 	path, link string
 	data       []byte
 	mode       os.FileMode
 }
 
-type request struct {
+type caseRequest struct {
 	wait   time.Duration
 	repeat int
-	parts  []part // the bytes to send, with optional pauses
-	checks []check
+	parts  []requestPart // the bytes to send, with optional pauses
+	checks []expectation
 }
 
-type part struct {
+type requestPart struct {
 	data  string
 	pause time.Duration
 }
 
 // expectation is one line of an expect or after section. The value is unquoted.
-type check struct{ kind, key, value string }
+type expectation struct{ kind, key, value string }
 
-func readScript(path string) (*script, error) {
+func readCase(path string) (*testCase, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	s := &script{name: strings.TrimSuffix(filepath.Base(path), ".case"), keys: map[string]string{}}
+	s := &testCase{name: strings.TrimSuffix(filepath.Base(path), ".case"), keys: map[string]string{}}
 	sections := strings.Split("\n"+string(text), "\n--- ")
 	for line := range strings.Lines(sections[0]) {
 		if key, value, ok := strings.Cut(line, ":"); ok {
@@ -57,7 +57,7 @@ func readScript(path string) (*script, error) {
 	}
 	for _, section := range sections[1:] {
 		head, body, _ := strings.Cut(section, "\n")
-		if err := s.section(strings.Fields(head), strings.TrimRight(body, "\n")); err != nil {
+		if err := s.parseSection(strings.Fields(head), strings.TrimRight(body, "\n")); err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", path, head, err)
 		}
 	}
@@ -65,7 +65,7 @@ func readScript(path string) (*script, error) {
 }
 
 // parseSection adds a section to the case, given the words of its header line and its body.
-func (s *script) section(words []string, body string) (err error) {
+func (s *testCase) parseSection(words []string, body string) (err error) {
 	options := map[string]string{}
 	for _, word := range words[1:] {
 		if key, value, ok := strings.Cut(word, "="); ok {
@@ -76,9 +76,9 @@ func (s *script) section(words []string, body string) (err error) {
 	case "ini":
 		s.ini = body + "\n"
 	case "link":
-		s.files = append(s.files, file{path: words[1], link: options["to"]})
+		s.files = append(s.files, caseFile{path: words[1], link: options["to"]})
 	case "file":
-		f := file{path: words[1], mode: 0o644}
+		f := caseFile{path: words[1], mode: 0o644}
 		if mode, ok := options["mode"]; ok {
 			n, err := strconv.ParseUint(mode, 8, 32)
 			if err != nil {
@@ -89,7 +89,7 @@ func (s *script) section(words []string, body string) (err error) {
 		f.data, err = fileData(body, options)
 		s.files = append(s.files, f)
 	case "request":
-		r := &request{repeat: 1}
+		r := &caseRequest{repeat: 1}
 		if n, ok := options["repeat"]; ok {
 			if r.repeat, err = strconv.Atoi(n); err != nil {
 				return err
@@ -100,12 +100,12 @@ func (s *script) section(words []string, body string) (err error) {
 				return err
 			}
 		}
-		r.parts, err = wire(body)
+		r.parts, err = parseRequestParts(body)
 		s.requests = append(s.requests, r)
 	case "expect":
-		s.requests[len(s.requests)-1].checks, err = readChecks(body)
+		s.requests[len(s.requests)-1].checks, err = parseExpectations(body)
 	case "after":
-		s.after, err = readChecks(body)
+		s.after, err = parseExpectations(body)
 	default:
 		err = fmt.Errorf("unknown section")
 	}
@@ -142,10 +142,10 @@ func fileData(body string, options map[string]string) ([]byte, error) {
 }
 
 // parseRequestParts converts the body of a request section to the bytes to send.
-func wire(body string) (parts []part, err error) {
+func parseRequestParts(body string) (parts []requestPart, err error) {
 	if !strings.HasPrefix(body, `"`) {
 		head, rest, _ := strings.Cut(body, "\n\n")
-		return []part{{data: strings.ReplaceAll(head, "\n", "\r\n") + "\r\n\r\n" + rest}}, nil
+		return []requestPart{{data: strings.ReplaceAll(head, "\n", "\r\n") + "\r\n\r\n" + rest}}, nil
 	}
 	for line := range strings.SplitSeq(body, "\n") {
 		if pause, ok := strings.CutPrefix(line, "pause "); ok {
@@ -153,7 +153,7 @@ func wire(body string) (parts []part, err error) {
 			if err != nil {
 				return nil, err
 			}
-			parts = append(parts, part{pause: d})
+			parts = append(parts, requestPart{pause: d})
 			continue
 		}
 		times := 1
@@ -167,23 +167,23 @@ func wire(body string) (parts []part, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", line, err)
 		}
-		parts = append(parts, part{data: strings.Repeat(text, times)})
+		parts = append(parts, requestPart{data: strings.Repeat(text, times)})
 	}
 	return parts, nil
 }
 
-var checkLine = regexp.MustCompile(`^(status|header~?|noheader|ignore|body~?|bodylen|bodysha256|gunzip|raw|log~?|nolog|file~?|nofile)(?: ([^ :]+))?(?:: ?(.*))?$`)
+var expectationLine = regexp.MustCompile(`^(status|header~?|noheader|ignore|body~?|bodylen|bodysha256|gunzip|raw|log~?|nolog|file~?|nofile)(?: ([^ :]+))?(?:: ?(.*))?$`)
 
-func readChecks(body string) (checks []check, err error) {
+func parseExpectations(body string) (checks []expectation, err error) {
 	for line := range strings.SplitSeq(body, "\n") {
 		if line == "" {
 			continue
 		}
-		m := checkLine.FindStringSubmatch(line)
+		m := expectationLine.FindStringSubmatch(line)
 		if m == nil {
 			return nil, fmt.Errorf("unknown expectation %q", line)
 		}
-		c := check{m[1], m[2], m[3]}
+		c := expectation{m[1], m[2], m[3]}
 		if strings.HasPrefix(c.value, `"`) {
 			if c.value, err = strconv.Unquote(c.value); err != nil {
 				return nil, fmt.Errorf("%s: %w", line, err)

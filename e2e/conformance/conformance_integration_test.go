@@ -11,8 +11,8 @@ import (
 // TestUWSGI is the control: it checks that the real uWSGI behaves as the cases expect.
 func TestUWSGI(t *testing.T) {
 	uwsgi := testenv.Program(t, "uwsgi")
-	each(t, func(t *testing.T, s *script) {
-		for _, w := range s.play(t, uwsgi, "--ini", "{ini}") {
+	forEachCase(t, func(t *testing.T, s *testCase) {
+		for _, w := range s.run(t, uwsgi, "--ini", "{ini}") {
 			t.Error(w)
 		}
 	})

@@ -20,7 +20,7 @@ import (
 )
 
 // maxExceptions is the number of cases in which cohort may deliberately differ from uWSGI.
-const mostExcepted = 6
+const maxExceptions = 6
 
 // cohort is the path of the binary that TestMain builds.
 var cohort string
@@ -46,35 +46,35 @@ func TestMain(m *testing.M) {
 	}())
 }
 
-func TestCohort(t *testing.T) {
+func TestCohortMatchesUWSGI(t *testing.T) {
 	testenv.DependOnSources(t)
-	excepted := exceptions(t)
-	each(t, func(t *testing.T, s *script) {
+	excepted := documentedExceptions(t)
+	forEachCase(t, func(t *testing.T, s *testCase) {
 		if s.keys["quirk"] != "" {
 			t.Skip("uWSGI quirk: ", s.keys["quirk"])
 		}
-		wrong := s.play(t, cohort, "run", "{ini}", "--data", "{dir}/data")
-		why, is := excepted[s.name]
+		mismatches := s.run(t, cohort, "run", "{ini}", "--data", "{dir}/data")
+		reason, is := excepted[s.name]
 		switch {
-		case is && len(wrong) == 0:
-			t.Errorf("%s passes; remove it from the exceptions in docs/parity.md (%s)", s.name, why)
+		case is && len(mismatches) == 0:
+			t.Errorf("%s passes; remove it from the exceptions in docs/parity.md (%s)", s.name, reason)
 		case is:
-			t.Skip("documented exception: ", why)
+			t.Skip("documented exception: ", reason)
 		}
-		for _, w := range wrong {
+		for _, w := range mismatches {
 			t.Error(w)
 		}
 	})
 }
 
 // forEachCase runs a parallel subtest for each case file.
-func each(t *testing.T, run func(*testing.T, *script)) {
+func forEachCase(t *testing.T, run func(*testing.T, *testCase)) {
 	paths, err := filepath.Glob("cases/*.case")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no cases: %v", err)
 	}
 	for _, path := range paths {
-		s, err := readScript(path)
+		s, err := readCase(path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -86,7 +86,7 @@ func each(t *testing.T, run func(*testing.T, *script)) {
 }
 
 // documentedExceptions returns the reason for each case listed under "Conformance exceptions" in docs/parity.md.
-func exceptions(t *testing.T) map[string]string {
+func documentedExceptions(t *testing.T) map[string]string {
 	page, err := os.ReadFile("../../docs/parity.md")
 	if err != nil {
 		t.Fatal(err)
@@ -102,8 +102,8 @@ func exceptions(t *testing.T) map[string]string {
 			t.Errorf("docs/parity.md lists an exception for the unknown case %s", m[1])
 		}
 	}
-	if len(rows) > mostExcepted {
-		t.Errorf("%d exceptions, want at most %d", len(rows), mostExcepted)
+	if len(rows) > maxExceptions {
+		t.Errorf("%d exceptions, want at most %d", len(rows), maxExceptions)
 	}
 	return rows
 }
@@ -115,37 +115,37 @@ func fileExists(path string) bool {
 
 // run runs the case against a server command and returns the mismatches. In args, {ini} and {dir} expand to the case's
 // configuration file and directory.
-func (s *script) play(t *testing.T, bin string, args ...string) (wrong []string) {
+func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []string) {
 	dir := t.TempDir()
 	port := strconv.Itoa(testenv.Port(t))
-	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.Port(t)), "{backend}", serve(t, httpBackend), "{ubackend}", serve(t, uwsgiBackend))
-	ini := s.write(t, dir, expand)
+	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.Port(t)), "{backend}", startBackend(t, httpBackend), "{ubackend}", startBackend(t, uwsgiBackend))
+	ini := s.writeFiles(t, dir, expand)
 	for i := range args {
 		args[i] = strings.NewReplacer("{ini}", ini+s.keys["ini-suffix"], "{dir}", dir).Replace(args[i])
 	}
-	v := &verdict{dir: dir, expand: expand, anyVersion: bin == cohort, server: start(t, dir, bin, args...)}
+	v := &caseRunner{dir: dir, expand: expand, anyVersion: bin == cohort, serverProcess: startServer(t, dir, bin, args...)}
 	if s.keys["start"] == "fail" {
-		if !until(patience, v.server.gone) || v.server.cmd.ProcessState.ExitCode() == 0 {
+		if !waitUntil(waitTimeout, v.serverProcess.exited) || v.serverProcess.cmd.ProcessState.ExitCode() == 0 {
 			v.fail("the server did not reject the configuration")
 		}
 	} else {
-		v.requests(s, "127.0.0.1:"+port)
+		v.sendRequests(s, "127.0.0.1:"+port)
 	}
 	v.compare(s.after, &response{}, 0)
-	if len(v.wrong) > 0 {
-		t.Logf("server log:\n%.4000s", v.server.said(0))
+	if len(v.mismatches) > 0 {
+		t.Logf("server log:\n%.4000s", v.serverProcess.logFrom(0))
 	}
-	return v.wrong
+	return v.mismatches
 }
 
 // writeFiles writes the case's files to dir and returns the path of the configuration.
-func (s *script) write(t *testing.T, dir string, expand *strings.Replacer) string {
+func (s *testCase) writeFiles(t *testing.T, dir string, expand *strings.Replacer) string {
 	name := s.keys["ini-name"]
 	if name == "" {
 		name = "case.ini"
 	}
 	written := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
-	for _, f := range append(s.files, file{path: name, data: []byte(s.ini), mode: 0o644}) {
+	for _, f := range append(s.files, caseFile{path: name, data: []byte(s.ini), mode: 0o644}) {
 		path := filepath.Join(dir, f.path)
 		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		if f.link != "" {
@@ -167,52 +167,52 @@ func must(t *testing.T, err error) {
 }
 
 // caseRunner runs one case against a server and collects the mismatches.
-type verdict struct {
-	*server
+type caseRunner struct {
+	*serverProcess
 	dir        string
 	expand     *strings.Replacer
 	anyVersion bool
-	wrong      []string
+	mismatches []string
 }
 
-func (v *verdict) fail(format string, args ...any) {
-	v.wrong = append(v.wrong, fmt.Sprintf(format, args...))
+func (v *caseRunner) fail(format string, args ...any) {
+	v.mismatches = append(v.mismatches, fmt.Sprintf(format, args...))
 }
 
 // sendRequests sends the case's requests and checks each response.
-func (v *verdict) requests(s *script, addr string) {
+func (v *caseRunner) sendRequests(s *testCase, addr string) {
 	listens := func() bool {
 		conn, err := net.Dial("tcp", addr)
 		if err == nil {
 			conn.Close()
 		}
-		return err == nil || v.gone()
+		return err == nil || v.exited()
 	}
-	if !until(patience, listens) || v.gone() {
+	if !waitUntil(waitTimeout, listens) || v.exited() {
 		v.fail("the server is not listening")
 		return
 	}
 	for i, q := range s.requests {
 		time.Sleep(q.wait) // expiry in another process needs real time
-		said := len(v.said(0))
+		logOffset := len(v.logFrom(0))
 		var r *response
 		for range q.repeat {
-			r = exchange(addr, q, v.expand)
+			r = roundTrip(addr, q, v.expand)
 		}
-		had := len(v.wrong)
-		v.compare(q.checks, r, said)
-		for j := range v.wrong[had:] {
-			v.wrong[had+j] = fmt.Sprintf("request %d: %s", i+1, v.wrong[had+j])
+		had := len(v.mismatches)
+		v.compare(q.checks, r, logOffset)
+		for j := range v.mismatches[had:] {
+			v.mismatches[had+j] = fmt.Sprintf("request %d: %s", i+1, v.mismatches[had+j])
 		}
 	}
 }
 
 // compare checks a response, the log from logOffset onward, and the files against the expectations.
-func (v *verdict) compare(checks []check, r *response, said int) {
+func (v *caseRunner) compare(checks []expectation, r *response, logOffset int) {
 	has := func(kind string) bool {
-		return slices.ContainsFunc(checks, func(c check) bool { return c.kind == kind })
+		return slices.ContainsFunc(checks, func(c expectation) bool { return c.kind == kind })
 	}
-	body, err := r.decoded(has("raw"), has("gunzip"))
+	body, err := r.decodedBody(has("raw"), has("gunzip"))
 	if err != nil || r.err != nil {
 		v.fail("read response: %v %v", r.err, err)
 	}
@@ -224,7 +224,7 @@ func (v *verdict) compare(checks []check, r *response, said int) {
 				v.fail("status %q, want %q", got, value)
 			}
 		case "header", "header~":
-			if got := r.header.Values(c.key); !slices.ContainsFunc(got, func(line string) bool { return like(c.kind, line, value) }) {
+			if got := r.header.Values(c.key); !slices.ContainsFunc(got, func(line string) bool { return matches(c.kind, line, value) }) {
 				v.fail("header %s is %q, want %q", c.key, got, value)
 			}
 		case "noheader":
@@ -232,7 +232,7 @@ func (v *verdict) compare(checks []check, r *response, said int) {
 				v.fail("header %s is %q, want none", c.key, got)
 			}
 		case "body", "body~":
-			if !like(c.kind, string(body), value) {
+			if !matches(c.kind, string(body), value) {
 				v.fail("body is %.600q, want %.600q", body, value)
 			}
 		case "bodylen":
@@ -244,30 +244,30 @@ func (v *verdict) compare(checks []check, r *response, said int) {
 				v.fail("SHA-256 mismatch for the body of %d bytes", len(body))
 			}
 		case "log", "log~", "nolog":
-			v.compareLog(c.kind, value, said)
+			v.compareLog(c.kind, value, logOffset)
 		case "file", "file~", "nofile":
 			v.compareFile(c.kind, filepath.Join(v.dir, c.key), value)
 		}
 	}
 }
 
-func (v *verdict) compareLog(kind, value string, said int) {
+func (v *caseRunner) compareLog(kind, value string, logOffset int) {
 	seen := func() bool {
 		if kind == "log~" {
-			return regexp.MustCompile("(?m)" + value).MatchString(v.said(said))
+			return regexp.MustCompile("(?m)" + value).MatchString(v.logFrom(logOffset))
 		}
-		return strings.Contains(v.said(said), value)
+		return strings.Contains(v.logFrom(logOffset), value)
 	}
 	if kind == "nolog" {
-		if until(100*time.Millisecond, seen) {
+		if waitUntil(100*time.Millisecond, seen) {
 			v.fail("the log unexpectedly contains %q", value)
 		}
-	} else if !until(patience, seen) {
+	} else if !waitUntil(waitTimeout, seen) {
 		v.fail("the log does not contain %q", value)
 	}
 }
 
-func (v *verdict) compareFile(kind, path, value string) {
+func (v *caseRunner) compareFile(kind, path, value string) {
 	if kind == "nofile" {
 		if fileExists(path) {
 			v.fail("file %s unexpectedly exists", path)
@@ -277,15 +277,15 @@ func (v *verdict) compareFile(kind, path, value string) {
 	var got []byte
 	same := func() bool {
 		got, _ = os.ReadFile(path)
-		return like(kind, string(got), value)
+		return matches(kind, string(got), value)
 	}
-	if !until(patience, same) {
+	if !waitUntil(waitTimeout, same) {
 		v.fail("file %s is %.600q, want %.600q", path, got, value)
 	}
 }
 
 // matches reports whether text equals value or, if kind ends in ~, matches it as a regular expression.
-func like(kind, text, value string) bool {
+func matches(kind, text, value string) bool {
 	if strings.HasSuffix(kind, "~") {
 		return regexp.MustCompile("(?s)" + value).MatchString(text)
 	}

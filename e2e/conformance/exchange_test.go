@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	patience = 30 * time.Second       // limit for server startup, each response, and expected log lines and files
-	oneLook  = 250 * time.Millisecond // how long to wait for unexpected bytes after a complete response
+	waitTimeout      = 30 * time.Second       // limit for server startup, each response, and expected log lines and files
+	trailingDataWait = 250 * time.Millisecond // how long to wait for unexpected bytes after a complete response
 )
 
 // response is an HTTP response as received, without decoding.
@@ -29,8 +29,8 @@ type response struct {
 }
 
 // roundTrip sends a request on a new connection and reads until the server stops sending.
-func exchange(addr string, q *request, expand *strings.Replacer) *response {
-	conn, err := net.DialTimeout("tcp", addr, patience)
+func roundTrip(addr string, q *caseRequest, expand *strings.Replacer) *response {
+	conn, err := net.DialTimeout("tcp", addr, waitTimeout)
 	if err != nil {
 		return &response{err: err}
 	}
@@ -46,29 +46,29 @@ func exchange(addr string, q *request, expand *strings.Replacer) *response {
 		}
 	}()
 	r, raw := &response{}, []byte(nil)
-	conn.SetReadDeadline(time.Now().Add(patience))
+	conn.SetReadDeadline(time.Now().Add(waitTimeout))
 	for buf := make([]byte, 64<<10); ; {
 		n, err := conn.Read(buf)
 		raw = append(raw, buf[:n]...)
-		whole := r.parse(raw, strings.HasPrefix(q.parts[0].data, "HEAD "))
+		complete := r.parse(raw, strings.HasPrefix(q.parts[0].data, "HEAD "))
 		if err != nil {
-			if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !whole {
+			if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !complete {
 				r.err = err
 			}
 			conn.Close()
 			<-sent
 			return r
 		}
-		if whole {
+		if complete {
 			<-sent
 			conn.(*net.TCPConn).CloseWrite() // makes a keep-alive server close the connection
-			conn.SetReadDeadline(time.Now().Add(oneLook))
+			conn.SetReadDeadline(time.Now().Add(trailingDataWait))
 		}
 	}
 }
 
 // parse parses the bytes received so far and reports whether they form a complete response.
-func (r *response) parse(raw []byte, head bool) (whole bool) {
+func (r *response) parse(raw []byte, head bool) (complete bool) {
 	for strings.HasPrefix(string(raw), "HTTP/1.1 100 ") {
 		_, rest, ok := bytes.Cut(raw, []byte("\r\n\r\n"))
 		if !ok {
@@ -96,7 +96,7 @@ func (r *response) parse(raw []byte, head bool) (whole bool) {
 	case head || strings.Contains(r.status, " 304") || strings.Contains(r.status, " 204"):
 		return true
 	case r.chunked():
-		_, err := r.decoded(false, false)
+		_, err := r.decodedBody(false, false)
 		return err == nil
 	case length != "":
 		n, err := strconv.Atoi(length)
@@ -110,7 +110,7 @@ func (r *response) chunked() bool {
 }
 
 // decodedBody returns the body with chunked encoding removed, unless raw is set, and decompressed if unzip is set.
-func (r *response) decoded(raw, unzip bool) ([]byte, error) {
+func (r *response) decodedBody(raw, unzip bool) ([]byte, error) {
 	body := io.Reader(bytes.NewReader(r.body))
 	if r.chunked() && !raw {
 		body = httputil.NewChunkedReader(bufio.NewReader(body))

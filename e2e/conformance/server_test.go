@@ -19,15 +19,15 @@ import (
 )
 
 // serverProcess is the cohort or uWSGI process that serves one case.
-type server struct {
+type serverProcess struct {
 	cmd  *exec.Cmd
 	log  string
 	done chan struct{} // closed when the process has exited
 }
 
 // startServer runs a command in dir until the test finishes.
-func start(t *testing.T, dir, bin string, args ...string) *server {
-	s := &server{cmd: exec.Command(bin, args...), log: filepath.Join(dir, "server.log"), done: make(chan struct{})}
+func startServer(t *testing.T, dir, bin string, args ...string) *serverProcess {
+	s := &serverProcess{cmd: exec.Command(bin, args...), log: filepath.Join(dir, "server.log"), done: make(chan struct{})}
 	log, err := os.Create(s.log)
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func start(t *testing.T, dir, bin string, args ...string) *server {
 	return s
 }
 
-func (s *server) gone() bool {
+func (s *serverProcess) exited() bool {
 	select {
 	case <-s.done:
 		return true
@@ -60,14 +60,14 @@ func (s *server) gone() bool {
 }
 
 // logFrom returns the server's log from the given byte offset.
-func (s *server) said(from int) string {
+func (s *serverProcess) logFrom(from int) string {
 	log, _ := os.ReadFile(s.log)
 	return string(log[min(from, len(log)):])
 }
 
 // waitUntil polls ok and reports whether it returned true within the timeout.
-func until(most time.Duration, ok func() bool) bool {
-	for end := time.Now().Add(most); !ok(); time.Sleep(5 * time.Millisecond) {
+func waitUntil(timeout time.Duration, ok func() bool) bool {
+	for end := time.Now().Add(timeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			return false
 		}
@@ -76,7 +76,7 @@ func until(most time.Duration, ok func() bool) bool {
 }
 
 // startBackend serves connections with handle until the test finishes, and returns the listen address.
-func serve(t *testing.T, answer func(net.Conn, *bufio.Reader)) string {
+func startBackend(t *testing.T, handle func(net.Conn, *bufio.Reader)) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -90,8 +90,8 @@ func serve(t *testing.T, answer func(net.Conn, *bufio.Reader)) string {
 			}
 			go func() {
 				defer c.Close()
-				c.SetDeadline(time.Now().Add(2 * patience))
-				answer(c, bufio.NewReader(c))
+				c.SetDeadline(time.Now().Add(2 * waitTimeout))
+				handle(c, bufio.NewReader(c))
 			}()
 		}
 	}()

@@ -27,7 +27,7 @@ func (s Span) String() string {
 func (b *Board) Spans() []Span { return b.Since(0) }
 
 // Count returns the number of spans that have been started.
-func (b *Board) Count() int { return int(min(b.taken().Load(), entries)) }
+func (b *Board) Count() int { return int(min(b.entryCount().Load(), maxEntries)) }
 
 // Since is like Spans but skips the first n. A span that is still being created may be missing.
 func (b *Board) Since(n int) []Span {
@@ -49,7 +49,7 @@ func (b *Board) Since(n int) []Span {
 
 // Lifetimes merges the spans of each process, including its pauses, into the period in which it could have acted. The
 // result is sorted by start time.
-func Lives(spans []Span) []Span {
+func Lifetimes(spans []Span) []Span {
 	type process struct {
 		epoch uint64
 		pid   int
@@ -86,32 +86,32 @@ func (o Overlap) String() string {
 // Overlaps finds spans of different epochs that share an instant. For each span it returns the longest overlap with an
 // earlier span.
 func Overlaps(spans []Span) []Overlap {
-	return overlaps(spans, func(s Span) (among, who string) { return "", fmt.Sprint(s.Epoch) })
+	return overlaps(spans, func(s Span) (groupKey, owner string) { return "", fmt.Sprint(s.Epoch) })
 }
 
 // Duplicates finds processes of the same epoch and kind that were alive at the same time. Kinds that start with a plus
 // sign are exempt.
-func Copies(spans []Span) []Overlap {
-	spans = slices.DeleteFunc(Lives(spans), func(s Span) bool { return strings.HasPrefix(s.Kind, "+") })
-	return overlaps(spans, func(s Span) (among, who string) {
+func Duplicates(spans []Span) []Overlap {
+	spans = slices.DeleteFunc(Lifetimes(spans), func(s Span) bool { return strings.HasPrefix(s.Kind, "+") })
+	return overlaps(spans, func(s Span) (groupKey, owner string) {
 		return fmt.Sprint(s.Epoch, s.Kind), fmt.Sprint(s.PID, " ", s.Start)
 	})
 }
 
 // overlaps compares each span with the earlier spans of the same group that have a different owner.
-func overlaps(spans []Span, of func(Span) (among, who string)) []Overlap {
+func overlaps(spans []Span, of func(Span) (groupKey, owner string)) []Overlap {
 	longest := map[string]map[string]Span{} // by group and owner: the span with the latest end so far
 	var out []Overlap
 	for _, s := range slices.SortedFunc(slices.Values(spans), byFirst) {
-		among, who := of(s)
-		group := longest[among]
+		groupKey, owner := of(s)
+		group := longest[groupKey]
 		if group == nil {
 			group = map[string]Span{}
-			longest[among] = group
+			longest[groupKey] = group
 		}
 		var worst *Overlap
 		for other, l := range group {
-			if other == who || l.Last < s.First {
+			if other == owner || l.Last < s.First {
 				continue
 			}
 			if o := (Overlap{A: l, B: s, From: s.First, To: min(l.Last, s.Last)}); worst == nil || o.Length() > worst.Length() {
@@ -121,8 +121,8 @@ func overlaps(spans []Span, of func(Span) (among, who string)) []Overlap {
 		if worst != nil {
 			out = append(out, *worst)
 		}
-		if l, ok := group[who]; !ok || s.Last > l.Last {
-			group[who] = s
+		if l, ok := group[owner]; !ok || s.Last > l.Last {
+			group[owner] = s
 		}
 	}
 	return out
@@ -140,10 +140,10 @@ func Longest(all []Overlap) Overlap {
 }
 
 // EpochRegressions describes each process that started after a process of a greater epoch.
-func Backwards(spans []Span) []string {
+func EpochRegressions(spans []Span) []string {
 	var greatest Span
 	var out []string
-	for _, s := range Lives(spans) {
+	for _, s := range Lifetimes(spans) {
 		if s.Epoch < greatest.Epoch {
 			out = append(out, fmt.Sprintf("%v started %v after %v", s, s.First-greatest.First, greatest))
 		}

@@ -201,7 +201,7 @@ func ofTheLog() []mutant {
 		{
 			"no tick ends what expires, in a whole cluster",
 			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
-			suite{pkg: "./e2e", run: "TestTheShippedLimiterIsOneLimitOnAnyNumberOfNodes"},
+			suite{pkg: "./e2e", run: "TestLimiterExampleIsClusterWide"},
 		},
 		{
 			"a leader appends while leadership is handed over",

@@ -15,19 +15,19 @@ import (
 
 // contender is one process of a product: a node, or a client that waits for the lock.
 type contender struct {
-	cmd  *exec.Cmd
-	log  string
-	gone chan struct{}
+	cmd    *exec.Cmd
+	log    string
+	exited chan struct{}
 }
 
 // startContender starts a process in its own session, with its output in a log file.
-func contend(dir, name string, command ...string) (*contender, error) {
+func startContender(dir, name string, command ...string) (*contender, error) {
 	log, err := os.Create(filepath.Join(dir, name+".log"))
 	if err != nil {
 		return nil, err
 	}
 	defer log.Close()
-	c := &contender{cmd: exec.Command(command[0], command[1:]...), log: log.Name(), gone: make(chan struct{})}
+	c := &contender{cmd: exec.Command(command[0], command[1:]...), log: log.Name(), exited: make(chan struct{})}
 	c.cmd.Dir, c.cmd.Stdout, c.cmd.Stderr = dir, log, log
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := c.cmd.Start(); err != nil {
@@ -35,26 +35,26 @@ func contend(dir, name string, command ...string) (*contender, error) {
 	}
 	go func() {
 		_ = c.cmd.Wait() // the exit status is irrelevant
-		close(c.gone)
+		close(c.exited)
 	}()
 	return c, nil
 }
 
 // stop sends SIGINT, and kills the process group if the process has not exited after 10 s.
-func (c *contender) end() {
+func (c *contender) stop() {
 	pid := c.cmd.Process.Pid
 	_ = syscall.Kill(pid, syscall.SIGCONT)
 	_ = syscall.Kill(pid, syscall.SIGINT)
 	select {
-	case <-c.gone:
+	case <-c.exited:
 	case <-time.After(10 * time.Second):
 		_ = syscall.Kill(-pid, syscall.SIGKILL)
-		<-c.gone
+		<-c.exited
 	}
 }
 
 // logTails returns the last lines of every contender's log, for error messages.
-func tails(all []*contender) string {
+func logTails(all []*contender) string {
 	var b strings.Builder
 	for _, c := range all {
 		text, _ := os.ReadFile(c.log)
@@ -66,7 +66,7 @@ func tails(all []*contender) string {
 
 // holderOf returns the PID of the contender that is an ancestor of the daemon.
 func holderOf(pid int, all []*contender) (int, error) {
-	for up := pid; up > 1; up = parent(up) {
+	for up := pid; up > 1; up = parentPID(up) {
 		for _, c := range all {
 			if c.cmd.Process.Pid == up {
 				return up, nil
@@ -76,7 +76,7 @@ func holderOf(pid int, all []*contender) (int, error) {
 	return 0, fmt.Errorf("daemon %d belongs to none of the contenders", pid)
 }
 
-func parent(pid int) int {
+func parentPID(pid int) int {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0

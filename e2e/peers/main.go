@@ -23,7 +23,7 @@ import (
 
 func main() {
 	if len(os.Args) == 3 && os.Args[1] == "beat" {
-		fmt.Fprintln(os.Stderr, "beat:", beat(os.Args[2]))
+		fmt.Fprintln(os.Stderr, "beat:", runDaemon(os.Args[2]))
 		os.Exit(1)
 	}
 	var (
@@ -49,7 +49,7 @@ func run(only []string, stall time.Duration, binary string) error {
 	}
 	defer os.RemoveAll(dir)
 	fmt.Printf("| fault | product | failover time | overlap | leftover daemons |\n|---|---|---|---|---|\n")
-	for _, p := range peers(binary) {
+	for _, p := range products(binary) {
 		if !slices.Contains(only, p.name) {
 			continue
 		}
@@ -58,32 +58,32 @@ func run(only []string, stall time.Duration, binary string) error {
 			fmt.Printf("| | %s | not measured: %v | | |\n", p.name, err)
 			continue
 		}
-		for i, b := range blows(stall) {
+		for i, b := range processFaults(stall) {
 			w := filepath.Join(dir, fmt.Sprint(p.name, i))
 			if err := os.Mkdir(w, 0o755); err != nil {
 				return err
 			}
-			f, err := trial(p, b, w, self)
+			f, err := runTrial(p, b, w, self)
 			if err != nil {
 				return fmt.Errorf("%s, %s: %w", p.name, b.name, err)
 			}
-			fmt.Printf("| %s | %s %s | %s | %s | %s |\n", b.name, p.name, version, f.after, f.both, f.left)
+			fmt.Printf("| %s | %s %s | %s | %s | %s |\n", b.name, p.name, version, f.failover, f.overlap, f.leftover)
 		}
 	}
 	return nil
 }
 
 // processFault is a fault that is injected into the process that holds the lock.
-type blow struct {
+type processFault struct {
 	name   string
-	strike func(pid int)
+	inject func(pid int)
 	heal   func(pid int) // called after stall; nil if the fault is permanent
 	stall  time.Duration
 }
 
-func blows(stall time.Duration) []blow {
+func processFaults(stall time.Duration) []processFault {
 	send := func(s syscall.Signal) func(int) { return func(pid int) { _ = syscall.Kill(pid, s) } }
-	return []blow{
+	return []processFault{
 		{"kill -9", send(syscall.SIGKILL), nil, 0},
 		{fmt.Sprintf("SIGSTOP for %v", stall), send(syscall.SIGSTOP), send(syscall.SIGCONT), stall},
 		{"graceful shutdown", send(syscall.SIGINT), nil, 0},
@@ -91,10 +91,10 @@ func blows(stall time.Duration) []blow {
 }
 
 // waitTimeout limits the wait for a product to start and for the next daemon to run.
-const patience = 90 * time.Second
+const waitTimeout = 90 * time.Second
 
 // runTrial injects one fault into one product and measures the result.
-func trial(p peer, b blow, dir, self string) (f finding, err error) {
+func runTrial(p product, b processFault, dir, self string) (f trialResult, err error) {
 	path := filepath.Join(dir, "beats")
 	board, err := heartbeat.Create(path)
 	if err != nil {
@@ -104,16 +104,16 @@ func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	all, err := p.start(dir, []string{self, "beat", path})
 	defer func() {
 		for _, c := range all {
-			c.end()
+			c.stop()
 		}
 		killAll(path)
 	}()
 	if err != nil {
 		return f, err
 	}
-	first, err := settled(board)
+	first, err := waitForSingleDaemon(board)
 	if err != nil {
-		return f, fmt.Errorf("%w; %s", err, tails(all))
+		return f, fmt.Errorf("%w; %s", err, logTails(all))
 	}
 	holder, err := holderOf(first.PID, all)
 	if err != nil {
@@ -121,22 +121,22 @@ func trial(p peer, b blow, dir, self string) (f finding, err error) {
 	}
 	time.Sleep(3 * time.Second) // let the cluster stabilize
 	at := heartbeat.Now()
-	b.strike(holder)
+	b.inject(holder)
 	var next *heartbeat.Span
 	healed := b.heal == nil
-	for end := at + patience; heartbeat.Now() < end; time.Sleep(5 * time.Millisecond) {
+	for end := at + waitTimeout; heartbeat.Now() < end; time.Sleep(5 * time.Millisecond) {
 		if !healed && heartbeat.Now()-at > b.stall {
 			b.heal(holder)
 			healed = true
 		}
 		if next == nil {
-			if next = another(board, first, at); next != nil {
-				end = max(heartbeat.Now(), at+b.stall) + afterwards
+			if next = findSuccessor(board, first, at); next != nil {
+				end = max(heartbeat.Now(), at+b.stall) + observationPeriod
 			}
 		}
 	}
-	return findings(board, first, next, at), nil
+	return evaluateTrial(board, first, next, at), nil
 }
 
 // observationPeriod is how long the daemons are observed after the failover and after the fault is healed.
-const afterwards = 15 * time.Second
+const observationPeriod = 15 * time.Second

@@ -10,7 +10,7 @@ import (
 
 // TestCohortRowsShowNoOverlap checks that the command still works, using only cohort's rows, which need no other
 // product.
-func TestOwnRows(t *testing.T) {
+func TestCohortRowsShowNoOverlap(t *testing.T) {
 	out, err := exec.Command("go", "run", ".", "-peers", "cohort", "-stall", "7s").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)

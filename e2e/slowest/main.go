@@ -18,7 +18,7 @@ import (
 )
 
 // testEvent is one line of test2json output; see go doc test2json.
-type event struct {
+type testEvent struct {
 	Action, Package, Test, Output string
 	Elapsed                       float64 // seconds
 }
@@ -36,13 +36,13 @@ func main() {
 }
 
 func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
-	said := map[string][]string{} // output of each running test
-	var ended []event
-	var complaints []string
+	output := map[string][]string{} // output of each running test
+	var finished []testEvent
+	var failures []string
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
-		var e event
+		var e testEvent
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
 			fmt.Fprintln(out, lines.Text()) // errors from the go command are not JSON
 			continue
@@ -53,57 +53,57 @@ func report(in io.Reader, out io.Writer, n int) (failed bool, err error) {
 			if e.Test == "" {
 				fmt.Fprint(out, e.Output)
 			} else {
-				said[name] = append(said[name], e.Output)
+				output[name] = append(output[name], e.Output)
 			}
 		case "pass", "fail", "skip", "build-fail":
 			bad := strings.HasSuffix(e.Action, "fail")
 			failed = failed || bad
 			if e.Test != "" {
-				tell(out, said[name], bad)
+				printOutput(out, output[name], bad)
 				if bad {
-					complaints = append(complaints, measured(said[name])...)
+					failures = append(failures, testMessages(output[name])...)
 				}
-				delete(said, name)
-				ended = append(ended, e)
+				delete(output, name)
+				finished = append(finished, e)
 			}
 		}
 	}
-	for _, rest := range said { // tests that never finished
+	for _, rest := range output { // tests that never finished
 		failed = true
-		tell(out, rest, true)
+		printOutput(out, rest, true)
 	}
-	slices.SortFunc(ended, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
-	if len(ended) == 0 {
+	slices.SortFunc(finished, func(a, b testEvent) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
+	if len(finished) == 0 {
 		fmt.Fprintln(out, "no tests ran")
 		return true, lines.Err()
 	}
 	fmt.Fprintln(out, "slowest tests:")
-	for _, e := range ended[:min(n, len(ended))] {
+	for _, e := range finished[:min(n, len(finished))] {
 		fmt.Fprintf(out, "%7.1f s  %s\n", e.Elapsed, e.Test)
 	}
-	if len(complaints) > 0 {
-		fmt.Fprintf(out, "failures:\n%s", strings.Join(complaints, ""))
+	if len(failures) > 0 {
+		fmt.Fprintf(out, "failures:\n%s", strings.Join(failures, ""))
 	}
 	return failed, lines.Err()
 }
 
 // printOutput prints all output of a test or, unless all is set, only its own messages. Node and script logs of a
 // passing test are omitted.
-func tell(out io.Writer, said []string, all bool) {
+func printOutput(out io.Writer, output []string, all bool) {
 	if !all {
-		said = measured(said)
+		output = testMessages(output)
 	}
-	for _, line := range said {
+	for _, line := range output {
 		fmt.Fprint(out, line)
 	}
 }
 
 // testMessages returns the lines that a test logged itself, and its result line, without the log lines of other
 // programs. It returns nil if the test logged nothing.
-func measured(said []string) (out []string) {
+func testMessages(output []string) (out []string) {
 	const inner = "        " // indentation of continuation lines
 	own, any := false, false
-	for _, line := range said {
+	for _, line := range output {
 		if !strings.HasPrefix(line, inner) {
 			own = strings.HasPrefix(line, "    ") && strings.Contains(line, "_test.go:")
 		}

@@ -11,8 +11,8 @@ import (
 
 // Process is a server process started by a test.
 type Process struct {
-	cmd  *exec.Cmd
-	gone chan struct{} // closed when the process has exited
+	cmd    *exec.Cmd
+	exited chan struct{} // closed when the process has exited
 }
 
 // Run starts a server and waits until ready returns true; with a nil ready it returns immediately. The server is killed
@@ -20,34 +20,34 @@ type Process struct {
 // contents of the log files.
 func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process {
 	t.Helper()
-	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	p := &Process{cmd, make(chan struct{})}
 	go func() {
 		cmd.Wait() // an early exit is detected through the channel
-		close(p.gone)
+		close(p.exited)
 	}()
 	t.Cleanup(p.Kill)
 	for deadline := time.Now().Add(30 * time.Second); ready != nil && !ready(); time.Sleep(5 * time.Millisecond) {
-		why := ""
+		problem := ""
 		select {
-		case <-p.gone:
-			why = "exited early"
+		case <-p.exited:
+			problem = "exited early"
 		default:
 			if time.Now().After(deadline) {
-				why = "is not ready"
+				problem = "is not ready"
 				p.Kill()
 			}
 		}
-		if why != "" {
+		if problem != "" {
 			for _, path := range log {
 				text, _ := os.ReadFile(path)
-				fmt.Fprintf(&said, "%s", text)
+				fmt.Fprintf(&output, "%s", text)
 			}
-			t.Fatalf("%s %s:\n%s", cmd.Path, why, &said)
+			t.Fatalf("%s %s:\n%s", cmd.Path, problem, &output)
 		}
 	}
 	return p
@@ -56,7 +56,7 @@ func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process
 // Kill sends SIGKILL to the server and waits for it to exit.
 func (p *Process) Kill() {
 	p.cmd.Process.Kill() // it may already have exited
-	<-p.gone
+	<-p.exited
 }
 
 // Signal sends sig to the server.

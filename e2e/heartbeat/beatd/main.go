@@ -22,12 +22,12 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail(fmt.Errorf("usage: beatd BOARD KIND [N]; got %q", os.Args))
+		exitOnError(fmt.Errorf("usage: beatd BOARD KIND [N]; got %q", os.Args))
 	}
 	board, err := heartbeat.Open(os.Args[1])
-	fail(err)
+	exitOnError(err)
 	epoch, err := strconv.ParseUint(os.Getenv("COHORT_EPOCH"), 10, 64)
-	fail(err)
+	exitOnError(err)
 	last := ""
 	if len(os.Args) > 3 {
 		last = os.Args[3]
@@ -35,18 +35,18 @@ func main() {
 	every := time.Millisecond
 	kind := os.Args[2]
 	switch kind {
-	case "obey": // exits on SIGTERM
-	case "deaf":
-		ignore()
-	case "away": // leaves an orphan in its own session, with no terminal or open pipe
-		fail(fork("+away", nil))
-	case "hold": // the same, but the orphan keeps the output pipe open
-		fail(fork("+hold", os.Stdout))
-	case "crowd":
+	case "plain": // exits on SIGTERM
+	case "no-term":
+		ignoreSignals()
+	case "orphan": // leaves an orphan in its own session, with no terminal or open pipe
+		exitOnError(startOrphan("+orphan", nil))
+	case "orphan-pipe": // the same, but the orphan keeps the output pipe open
+		exitOnError(startOrphan("+orphan-pipe", os.Stdout))
+	case "children":
 		n, err := strconv.Atoi(last)
-		fail(err)
+		exitOnError(err)
 		for range n {
-			fail(child("+crowd", os.Stdout).Start())
+			exitOnError(childCommand("+child", os.Stdout).Start())
 		}
 	case "flood": // writes large amounts of output
 		go func() {
@@ -57,26 +57,26 @@ func main() {
 			}
 		}()
 	case "pidfile": // forks into the background
-		c := child("behind", nil)
+		c := childCommand("background", nil)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-		fail(c.Start())
-		fail(os.WriteFile(last, []byte(strconv.Itoa(c.Process.Pid)+"\n"), 0o600))
+		exitOnError(c.Start())
+		exitOnError(os.WriteFile(last, []byte(strconv.Itoa(c.Process.Pid)+"\n"), 0o600))
 		return
 	case "middle": // exits immediately, which orphans its child
-		c := child(last, os.Stdout)
+		c := childCommand(last, os.Stdout)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-		fail(c.Start())
+		exitOnError(c.Start())
 		return
-	case "+crowd":
+	case "+child":
 		every = 20 * time.Millisecond // saves CPU, because there are many
-		ignore()
-	case "+away", "+hold":
-		ignore()
+		ignoreSignals()
+	case "+orphan", "+orphan-pipe":
+		ignoreSignals()
 	}
-	p, err := board.Begin(epoch, kind)
-	fail(err)
+	p, err := board.NewRecorder(epoch, kind)
+	exitOnError(err)
 	for {
-		fail(p.Beat())
+		exitOnError(p.Beat())
 		sleep(every)
 	}
 }
@@ -88,17 +88,17 @@ func sleep(d time.Duration) {
 	unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&ts)), 0, 0) //nolint:errcheck // an early wakeup only causes an early heartbeat
 }
 
-func ignore() { signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT) }
+func ignoreSignals() { signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT) }
 
 // startOrphan starts a process of the given kind by double fork, so that its parent has exited.
-func fork(kind string, out *os.File) error {
-	c := child("middle", out)
+func startOrphan(kind string, out *os.File) error {
+	c := childCommand("middle", out)
 	c.Args = append(c.Args, kind)
 	c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return c.Run()
 }
 
-func child(kind string, out *os.File) *exec.Cmd {
+func childCommand(kind string, out *os.File) *exec.Cmd {
 	c := exec.Command("/proc/self/exe", os.Args[1], kind)
 	if out != nil {
 		c.Stdout, c.Stderr = out, out
@@ -106,7 +106,7 @@ func child(kind string, out *os.File) *exec.Cmd {
 	return c
 }
 
-func fail(err error) {
+func exitOnError(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "beatd:", err)
 		os.Exit(1)

@@ -31,7 +31,7 @@ func main() {
 		verb = os.Args[1]
 	}
 	switch {
-	case mode == "stranger":
+	case mode == "not-cohort":
 		fmt.Println("hello")
 		return
 	case mode == "format" && verb == "version":
@@ -50,7 +50,7 @@ func main() {
 	case mode == "hang": // keeps all inherited descriptors open and does nothing
 		time.Sleep(time.Hour)
 	default:
-		os.Setenv(env, spoil(os.Getenv(env)))
+		os.Setenv(env, corruptHandoff(os.Getenv(env)))
 	}
 	err := syscall.Exec(real, os.Args, os.Environ())
 	fmt.Fprintln(os.Stderr, "imposter:", err)
@@ -58,7 +58,7 @@ func main() {
 }
 
 // corruptHandoff damages the handoff according to mode and returns the new value of COHORT_HANDOFF.
-func spoil(value string) string {
+func corruptHandoff(value string) string {
 	pid, number, _ := strings.Cut(value, ":")
 	fd, err := strconv.Atoi(number)
 	check(err)
@@ -71,7 +71,7 @@ func spoil(value string) string {
 	switch mode {
 	case "lost":
 		return pid + ":4711"
-	case "cut":
+	case "truncated":
 		b = b[:len(b)/2]
 	case "changed":
 		b[len(b)/2] ^= 1

@@ -20,7 +20,7 @@ func Told(t testing.TB, dir string) func() []string {
 	if _, err := unix.InotifyAddWatch(fd, dir, unix.IN_OPEN|unix.IN_MOVED_TO); err != nil {
 		t.Fatal(err)
 	}
-	return func() (told []string) {
+	return func() (events []string) {
 		b := make([]byte, 4096)
 		n, _ := unix.Read(fd, b)
 		for b = b[:max(n, 0)]; len(b) > 0; {
@@ -29,9 +29,9 @@ func Told(t testing.TB, dir string) func() []string {
 			if binary.NativeEndian.Uint32(b[4:])&unix.IN_MOVED_TO != 0 {
 				what = "name "
 			}
-			told = append(told, what+strings.TrimRight(string(b[unix.SizeofInotifyEvent:end]), "\x00"))
+			events = append(events, what+strings.TrimRight(string(b[unix.SizeofInotifyEvent:end]), "\x00"))
 			b = b[end:]
 		}
-		return told
+		return events
 	}
 }

@@ -16,58 +16,58 @@ import (
 
 // TestLordSurvivesCPUAndDiskLoad saturates every core and the data disk, and checks that the lord keeps its epoch. It
 // runs for ten minutes with the long tag and for 20 seconds otherwise.
-func TestNoise(t *testing.T) {
+func TestLordSurvivesCPUAndDiskLoad(t *testing.T) {
 	during := 20 * time.Second
 	if long {
 		during = 10 * time.Minute
 	}
-	c := newCrew(t, 3, "[cohort]\nlegion = noise 10 bf-cbc:abc\nlegion-attach-daemon = noise sleep 3600\n", nil)
+	c := newTestCluster(t, 3, "[cohort]\nlegion = noise 10 bf-cbc:abc\nlegion-attach-daemon = noise sleep 3600\n", nil)
 	for _, p := range c.nodes {
 		p.data = filepath.Join(c.dir, p.name) // use the disk that is under load
 	}
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	lord := c.waitLord()
-	before := c.reign(lord)
+	before := c.lordState(lord)
 	time.Sleep(3 * time.Second) // let the new cluster stabilize
 	for range runtime.NumCPU() {
-		noise(t, "while :; do :; done")
+		runBackgroundLoad(t, "while :; do :; done")
 	}
-	noise(t, "while :; do dd if=/dev/zero of="+filepath.Join(c.dir, "noise")+" bs=1M count=64 conv=fsync 2>/dev/null; done")
-	slowest, looked := time.Duration(0), heartbeat.Now()
+	runBackgroundLoad(t, "while :; do dd if=/dev/zero of="+filepath.Join(c.dir, "noise")+" bs=1M count=64 conv=fsync 2>/dev/null; done")
+	slowest, lastPoll := time.Duration(0), heartbeat.Now()
 	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		began := heartbeat.Now()
-		now := c.reign(lord)
-		if stall := stalledLord(looked, heartbeat.Now()); now != before && stall > 500*time.Millisecond { // a stall this long is not caused by the test's load
+		start := heartbeat.Now()
+		now := c.lordState(lord)
+		if stall := longestLeaseStall(lastPoll, heartbeat.Now()); now != before && stall > 500*time.Millisecond { // a stall this long is not caused by the test's load
 			t.Logf("%+v replaced %+v during a machine stall of %v", now, before, stall)
 			lord = c.waitLord()
-			before = c.reign(lord)
+			before = c.lordState(lord)
 		} else if now != before {
 			t.Fatalf("after %v of load: %+v, want %+v as before", during-time.Until(end), now, before)
 		}
-		looked = heartbeat.Now()
-		slowest = max(slowest, looked-began)
+		lastPoll = heartbeat.Now()
+		slowest = max(slowest, lastPoll-start)
 	}
 	t.Logf("%v of load on %d cores and the disk: lease never lost; slowest status request %v", during, runtime.NumCPU(), slowest.Round(time.Millisecond))
 }
 
 // lordState is the part of a node's status that load must not change: whether it is lord, its epoch, and how often it
 // lost the lease.
-type reign struct {
+type lordState struct {
 	lord  bool
 	epoch uint64
 	lost  uint64
 }
 
-func (c *crew) reign(p *proc) reign {
+func (c *testCluster) lordState(p *nodeProcess) lordState {
 	c.t.Helper()
 	var s api.Status
-	until(c.t, p.name+" returns its status", func() (ok bool) {
+	waitUntil(c.t, p.name+" returns its status", func() (ok bool) {
 		var err error
 		s, err = p.status()
 		return err == nil
 	})
-	r := reign{lord: s.Legions[0].IsLord, epoch: s.Legions[0].Epoch}
+	r := lordState{lord: s.Legions[0].IsLord, epoch: s.Legions[0].Epoch}
 	for _, n := range s.Counters {
 		if n.Name == "legion.noise.lost" {
 			r.lost = n.Value
@@ -77,7 +77,7 @@ func (c *crew) reign(p *proc) reign {
 }
 
 // runBackgroundLoad runs a shell command until the test finishes.
-func noise(t *testing.T, command string) {
+func runBackgroundLoad(t *testing.T, command string) {
 	cmd := exec.Command("/bin/sh", "-c", command)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {

@@ -14,12 +14,12 @@ import (
 )
 
 // runDaemon writes a heartbeat every millisecond until a signal such as SIGTERM kills the process.
-func beat(path string) error {
+func runDaemon(path string) error {
 	board, err := heartbeat.Open(path)
 	if err != nil {
 		return err
 	}
-	pulse, err := board.Begin(0, "daemon")
+	pulse, err := board.NewRecorder(0, "daemon")
 	for ; err == nil; time.Sleep(time.Millisecond) {
 		err = pulse.Beat()
 	}
@@ -29,10 +29,10 @@ func beat(path string) error {
 func alive(s heartbeat.Span) bool { return heartbeat.Now()-s.Last < 100*time.Millisecond }
 
 // waitForSingleDaemon waits until exactly one daemon is alive and has run for two seconds.
-func settled(board *heartbeat.Board) (heartbeat.Span, error) {
-	for end := heartbeat.Now() + patience; heartbeat.Now() < end; time.Sleep(20 * time.Millisecond) {
+func waitForSingleDaemon(board *heartbeat.Board) (heartbeat.Span, error) {
+	for end := heartbeat.Now() + waitTimeout; heartbeat.Now() < end; time.Sleep(20 * time.Millisecond) {
 		var living []heartbeat.Span
-		for _, s := range heartbeat.Lives(board.Spans()) {
+		for _, s := range heartbeat.Lifetimes(board.Spans()) {
 			if alive(s) {
 				living = append(living, s)
 			}
@@ -45,8 +45,8 @@ func settled(board *heartbeat.Board) (heartbeat.Span, error) {
 }
 
 // findSuccessor returns a daemon other than first that started after the given time, or nil.
-func another(board *heartbeat.Board, first heartbeat.Span, after time.Duration) *heartbeat.Span {
-	for _, s := range heartbeat.Lives(board.Spans()) {
+func findSuccessor(board *heartbeat.Board, first heartbeat.Span, after time.Duration) *heartbeat.Span {
+	for _, s := range heartbeat.Lifetimes(board.Spans()) {
 		if s.PID != first.PID && s.First > after {
 			return &s
 		}
@@ -55,23 +55,23 @@ func another(board *heartbeat.Board, first heartbeat.Span, after time.Duration) 
 }
 
 // trialResult is one row of the table: failover time, overlap, and leftover daemons.
-type finding struct{ after, both, left string }
+type trialResult struct{ failover, overlap, leftover string }
 
-func findings(board *heartbeat.Board, first heartbeat.Span, next *heartbeat.Span, at time.Duration) finding {
+func evaluateTrial(board *heartbeat.Board, first heartbeat.Span, next *heartbeat.Span, at time.Duration) trialResult {
 	if next == nil {
-		return finding{after: fmt.Sprintf("never, in %v", patience), both: "-", left: "-"}
+		return trialResult{failover: fmt.Sprintf("never, in %v", waitTimeout), overlap: "-", leftover: "-"}
 	}
-	f := finding{after: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), both: "0", left: "0"}
-	for _, s := range heartbeat.Lives(board.Spans()) {
+	f := trialResult{failover: fmt.Sprintf("%.2f s", (next.First - at).Seconds()), overlap: "0", leftover: "0"}
+	for _, s := range heartbeat.Lifetimes(board.Spans()) {
 		if s.PID != first.PID {
 			continue
 		}
 		if both := s.Last - next.First; both > 0 {
-			f.both = fmt.Sprintf("%.2f s", both.Seconds())
+			f.overlap = fmt.Sprintf("%.2f s", both.Seconds())
 		}
 		if alive(s) {
-			f.both += " and continuing"
-			f.left = "1"
+			f.overlap += " and continuing"
+			f.leftover = "1"
 		}
 	}
 	return f

@@ -3,7 +3,7 @@
 package e2e
 
 import (
-	bytesof "encoding/binary"
+	encbinary "encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -21,55 +21,55 @@ import (
 // virtualNetwork is a user-space network for fault injection. Each node runs in a network namespace whose only route is
 // a TUN device, and the test forwards, delays, drops, records or replays each packet. This allows one-way partitions
 // and needs no traffic-control kernel module.
-type wire struct {
+type virtualNetwork struct {
 	t     *testing.T
-	ports []*wirePort
+	ports []*virtualPort
 
-	mu     sync.Mutex
-	faults map[[2]int]fault // by sender and receiver index
-	kept   [][]byte         // packets delivered while recording
-	keep   bool
+	mu        sync.Mutex
+	faults    map[[2]int]linkFault // by sender and receiver index
+	recorded  [][]byte             // packets delivered while recording
+	recording bool
 }
 
 // linkFault describes the packet loss and delay in one direction of a link.
-type fault struct {
-	lose float64 // fraction of packets to drop, from 0 to 1
-	late time.Duration
+type linkFault struct {
+	loss  float64 // fraction of packets to drop, from 0 to 1
+	delay time.Duration
 }
 
-var cut = fault{lose: 1}
+var dropAll = linkFault{loss: 1}
 
-type wirePort struct {
+type virtualPort struct {
 	addr netip.Addr
 	ns   int
 	tun  *os.File
-	out  []chan delayed // delivery queue per sender
+	out  []chan delayedPacket // delivery queue per sender
 }
 
-type delayed struct {
+type delayedPacket struct {
 	packet []byte
 	due    time.Time
 }
 
 // newVirtualNetwork creates n network namespaces with addresses from 10.77.0.1 upward.
-func newWire(t *testing.T, n int) *wire {
+func newVirtualNetwork(t *testing.T, n int) *virtualNetwork {
 	t.Helper()
-	needDevice(t, "/dev/net/tun")
-	w := &wire{t: t, faults: map[[2]int]fault{}}
+	requireDevice(t, "/dev/net/tun")
+	w := &virtualNetwork{t: t, faults: map[[2]int]linkFault{}}
 	for i := range n {
-		p := &wirePort{addr: netip.AddrFrom4([4]byte{10, 77, 0, byte(i + 1)})}
+		p := &virtualPort{addr: netip.AddrFrom4([4]byte{10, 77, 0, byte(i + 1)})}
 		if err := p.open(); err != nil {
 			t.Fatalf("create network namespace for node %d (requires root, CAP_NET_ADMIN and CAP_SYS_ADMIN): %v", i+1, err)
 		}
 		for range n {
-			p.out = append(p.out, make(chan delayed, 4096))
+			p.out = append(p.out, make(chan delayedPacket, 4096))
 		}
 		w.ports = append(w.ports, p)
 	}
 	var running sync.WaitGroup
 	stop := make(chan struct{})
 	for i, p := range w.ports {
-		running.Go(func() { w.carry(i) })
+		running.Go(func() { w.forward(i) })
 		for _, c := range p.out {
 			running.Go(func() { p.deliver(c, stop) })
 		}
@@ -86,7 +86,7 @@ func newWire(t *testing.T, n int) *wire {
 }
 
 // requireDevice skips the test, or fails it in CI, if the device cannot be opened.
-func needDevice(t *testing.T, path string) {
+func requireDevice(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -96,7 +96,7 @@ func needDevice(t *testing.T, path string) {
 }
 
 // open creates the namespace and its TUN device on a dedicated thread, which is then discarded.
-func (p *wirePort) open() error {
+func (p *virtualPort) open() error {
 	failed := make(chan error)
 	go func() {
 		runtime.LockOSThread()
@@ -105,7 +105,7 @@ func (p *wirePort) open() error {
 	return <-failed
 }
 
-func (p *wirePort) openHere() error {
+func (p *virtualPort) openHere() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
@@ -157,7 +157,7 @@ func (p *wirePort) openHere() error {
 }
 
 // inside calls f on a thread in the namespace, so that the processes that f starts inherit the namespace.
-func (p *wirePort) inside(f func() error) error {
+func (p *virtualPort) inside(f func() error) error {
 	failed := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
@@ -171,7 +171,7 @@ func (p *wirePort) inside(f func() error) error {
 }
 
 // forward routes the packets that one node sends until its TUN device is closed.
-func (w *wire) carry(from int) {
+func (w *virtualNetwork) forward(from int) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := w.ports[from].tun.Read(buf)
@@ -187,24 +187,24 @@ func (w *wire) carry(from int) {
 	}
 }
 
-func (w *wire) send(from, to int, packet []byte) {
+func (w *virtualNetwork) send(from, to int, packet []byte) {
 	w.mu.Lock()
 	f := w.faults[[2]int{from, to}]
-	lost := rand.Float64() < f.lose
-	if w.keep && !lost && len(w.kept) < 5000 {
-		w.kept = append(w.kept, packet)
+	lost := rand.Float64() < f.loss
+	if w.recording && !lost && len(w.recorded) < 5000 {
+		w.recorded = append(w.recorded, packet)
 	}
 	w.mu.Unlock()
 	if lost {
 		return
 	}
 	select {
-	case w.ports[to].out[from] <- delayed{packet, time.Now().Add(f.late)}:
+	case w.ports[to].out[from] <- delayedPacket{packet, time.Now().Add(f.delay)}:
 	default: // the queue is full; drop the packet as a router would
 	}
 }
 
-func (p *wirePort) deliver(packets <-chan delayed, stop <-chan struct{}) {
+func (p *virtualPort) deliver(packets <-chan delayedPacket, stop <-chan struct{}) {
 	for {
 		select {
 		case d := <-packets:
@@ -217,7 +217,7 @@ func (p *wirePort) deliver(packets <-chan delayed, stop <-chan struct{}) {
 }
 
 // setFault applies f to every link from a node in from to a node in to. The zero linkFault heals the links.
-func (w *wire) set(f fault, from, to []int) {
+func (w *virtualNetwork) setFault(f linkFault, from, to []int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, i := range from {
@@ -228,37 +228,37 @@ func (w *wire) set(f fault, from, to []int) {
 }
 
 // record turns recording on or off and returns the packets recorded so far. Each recording keeps at most 5000 packets.
-func (w *wire) record(on bool) [][]byte {
+func (w *virtualNetwork) record(on bool) [][]byte {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	kept := w.kept
-	w.keep, w.kept = on, nil
+	kept := w.recorded
+	w.recording, w.recorded = on, nil
 	return kept
 }
 
 // replay delivers a packet again, ignoring link faults.
-func (w *wire) replay(packet []byte) {
+func (w *virtualNetwork) replay(packet []byte) {
 	w.ports[packet[19]-1].tun.Write(packet) //nolint:errcheck // packet loss is acceptable
 }
 
 // nonMemberAddr is an address on the virtual network that belongs to no node.
-var outsider = netip.AddrFrom4([4]byte{10, 77, 0, 99})
+var nonMemberAddr = netip.AddrFrom4([4]byte{10, 77, 0, 99})
 
 // inject sends a UDP datagram with the forged source address from to a node's port.
-func (w *wire) inject(from netip.Addr, to int, port uint16, payload []byte) {
+func (w *virtualNetwork) inject(from netip.Addr, to int, port uint16, payload []byte) {
 	b := make([]byte, 28, 28+len(payload))
 	b[0], b[8], b[9] = 0x45, 64, unix.IPPROTO_UDP
-	bytesof.BigEndian.PutUint16(b[2:], uint16(28+len(payload)))
+	encbinary.BigEndian.PutUint16(b[2:], uint16(28+len(payload)))
 	copy(b[12:], from.AsSlice())
 	copy(b[16:], w.ports[to].addr.AsSlice())
 	var sum uint32
 	for i := 0; i < 20; i += 2 {
-		sum += uint32(bytesof.BigEndian.Uint16(b[i:]))
+		sum += uint32(encbinary.BigEndian.Uint16(b[i:]))
 	}
 	sum = sum>>16 + sum&0xffff
-	bytesof.BigEndian.PutUint16(b[10:], ^uint16(sum>>16+sum))
-	bytesof.BigEndian.PutUint16(b[20:], 40000)
-	bytesof.BigEndian.PutUint16(b[22:], port)
-	bytesof.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
+	encbinary.BigEndian.PutUint16(b[10:], ^uint16(sum>>16+sum))
+	encbinary.BigEndian.PutUint16(b[20:], 40000)
+	encbinary.BigEndian.PutUint16(b[22:], port)
+	encbinary.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
 	w.replay(append(b, payload...))
 }

@@ -15,17 +15,17 @@ import (
 
 // TestAuthCannotBeBypassed checks that an unauthenticated client cannot read a protected file with any path encoding,
 // method, HTTP version or header.
-func TestNoWayAroundLogins(t *testing.T) {
+func TestAuthCannotBeBypassed(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Mkdir(filepath.Join(dir, "secret"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	const inside = "only for alice"
-	write(t, filepath.Join(dir, "secret", "file"), inside)
-	write(t, filepath.Join(dir, "open"), "for everybody")
-	v := loginCrew(t, "static-map = /="+dir+"\nwebdav-mount = /dav="+dir+"\nroute = ^/(dav/)?secret basicauth:R,alice:wonderland\n"+
+	const secretText = "only for alice"
+	writeFile(t, filepath.Join(dir, "secret", "file"), secretText)
+	writeFile(t, filepath.Join(dir, "open"), "for everybody")
+	v := startLoginNode(t, "static-map = /="+dir+"\nwebdav-mount = /dav="+dir+"\nroute = ^/(dav/)?secret basicauth:R,alice:wonderland\n"+
 		"route = ^/dav setmodifier1:35\nroute = ^/dav last:\nroute = ^/(open|secret) last:\n")
-	ask := func(line, head string) string {
+	request := func(line, headers string) string {
 		t.Helper()
 		c, err := net.Dial("tcp", v.addr)
 		if err != nil {
@@ -33,16 +33,16 @@ func TestNoWayAroundLogins(t *testing.T) {
 		}
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(20 * time.Second))
-		fmt.Fprintf(c, "%s\r\nHost: localhost\r\nConnection: close\r\n%s\r\n", line, head)
-		answer, err := io.ReadAll(c)
-		if err != nil && len(answer) == 0 {
+		fmt.Fprintf(c, "%s\r\nHost: localhost\r\nConnection: close\r\n%s\r\n", line, headers)
+		resp, err := io.ReadAll(c)
+		if err != nil && len(resp) == 0 {
 			t.Errorf("no response to %q: %v", line, err)
 		}
-		return string(answer)
+		return string(resp)
 	}
 	const alice = "Authorization: Basic YWxpY2U6d29uZGVybGFuZA==\r\n"
 	for _, path := range []string{"/secret/file", "/dav/secret/file", "//secret//file"} {
-		if got := ask("GET "+path+" HTTP/1.1", alice); !strings.HasSuffix(got, inside) {
+		if got := request("GET "+path+" HTTP/1.1", alice); !strings.HasSuffix(got, secretText) {
 			t.Errorf("authenticated response = %q for %s", got, path)
 		}
 	}
@@ -59,17 +59,17 @@ func TestNoWayAroundLogins(t *testing.T) {
 		lines = append(lines, fmt.Sprintf(line, "/secret/file"), fmt.Sprintf(line, "/dav/secret/file"))
 	}
 	for _, line := range lines {
-		if got := ask(line, ""); strings.Contains(got, inside) || strings.Contains(line, " /secret/file HTTP/1") && !strings.Contains(got, " 401 ") {
+		if got := request(line, ""); strings.Contains(got, secretText) || strings.Contains(line, " /secret/file HTTP/1") && !strings.Contains(got, " 401 ") {
 			t.Errorf("%s returned %q", line, got)
 		}
 	}
-	for _, head := range []string{
+	for _, headers := range []string{
 		"Upgrade: websocket\r\n", "X-Original-URL: /open\r\n", "X-HTTP-Method-Override: GET\r\n", "REMOTE_USER: alice\r\n", "Remote-User: alice\r\n", "Expect: 100-continue\r\nContent-Length: 1\r\n",
 		strings.Replace(alice, "Auth", "Proxy-Auth", 1), "HTTP_" + strings.ToUpper(alice[:13]) + alice[13:], alice + "Authorization: Basic eDp5\r\n", alice + "authorization:\r\n", strings.Replace(alice, ":", " :", 1),
 		"Authorization: Basic YWxpY2U6\r\n", "Authorization: Basic YWxpY2U=\r\n", "Authorization: Basic YWxpY2U6d29uZGVybGFuZA==, Basic eDp5\r\n", "Authorization: Negotiate YWxpY2U6d29uZGVybGFuZA==\r\n",
 	} {
-		if got := ask("GET /secret/file HTTP/1.1", head); strings.Contains(got, inside) {
-			t.Errorf("request with header %q returned %q", head, got)
+		if got := request("GET /secret/file HTTP/1.1", headers); strings.Contains(got, secretText) {
+			t.Errorf("request with header %q returned %q", headers, got)
 		}
 	}
 }

@@ -26,10 +26,10 @@ func Program(t testing.TB, names ...string) string {
 
 // SkipOrFail stops a test whose requirement is missing. It skips the test, or fails it if the CI environment variable
 // is set.
-func Missing(t testing.TB, why string) {
+func Missing(t testing.TB, reason string) {
 	t.Helper()
 	if os.Getenv("CI") != "" {
-		t.Fatal(why)
+		t.Fatal(reason)
 	}
-	t.Skip(why)
+	t.Skip(reason)
 }

@@ -22,68 +22,68 @@ import (
 
 // timeBound is a time limit in two parts: wait is deliberate waiting, such as a timeout, and work is CPU-bound time
 // that grows on a busy machine.
-type bound struct{ wait, work time.Duration }
+type timeBound struct{ wait, work time.Duration }
 
 // scaled returns the limit for a machine that is slower than an idle one by the given factor.
-func (b bound) on(slowness float64) time.Duration {
+func (b timeBound) scaled(slowness float64) time.Duration {
 	return b.wait + time.Duration(float64(b.work)*slowness)
 }
 
 // during returns the limit adjusted for the load and stalls measured between from and to. A stall of more than 500 ms
 // can make the raft leader appear dead, so it adds the time of one election.
-func (b bound) during(from, to time.Duration) time.Duration {
-	most, stall := b.on(slowness(from, to)), stalled(from, to)
+func (b timeBound) during(from, to time.Duration) time.Duration {
+	limit, stall := b.scaled(slowdown(from, to)), longestStall(from, to)
 	if stall > 500*time.Millisecond {
-		most += 1500 * time.Millisecond
+		limit += 1500 * time.Millisecond
 	}
-	return most + max(stall-200*time.Millisecond, 0)
+	return limit + max(stall-200*time.Millisecond, 0)
 }
 
 // Failover limits with the default timing. The wait part covers the stop grace period of daemons that ignore SIGTERM,
 // or lease expiry on the slowest clock. The work part covers an election (1.5 s at the 99th percentile) and starting
 // the daemons.
 var (
-	afterTicket = bound{500 * time.Millisecond, 1500 * time.Millisecond}
-	afterStart  = bound{1000 * time.Millisecond, 2500 * time.Millisecond} // includes a node start
-	afterLease  = bound{5100 * time.Millisecond, 2500 * time.Millisecond}
-	afterOneWay = bound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that can send but not receive continues for the lease minus the grace period
-	afterSweep  = bound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts or resumes, and kills leftover processes
+	releaseFailoverBound = timeBound{500 * time.Millisecond, 1500 * time.Millisecond}
+	restartFailoverBound = timeBound{1000 * time.Millisecond, 2500 * time.Millisecond} // includes a node start
+	leaseFailoverBound   = timeBound{5100 * time.Millisecond, 2500 * time.Millisecond}
+	oneWayFailoverBound  = timeBound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that can send but not receive continues for the lease minus the grace period
+	sweepBound           = timeBound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts or resumes, and kills leftover processes
 )
 
 // faultCluster is a three-node cluster for fault injection, observed by a safetyChecker. It has one legion, "l", in
 // which n1 has the highest valor. By default the lord runs every kind of beatd daemon.
-type field struct {
-	*crew
-	watch *watch
-	wire  *wire          // nil means the host network
-	want  map[string]int // processes expected to write heartbeats on the lord, by kind
+type faultCluster struct {
+	*testCluster
+	checker *safetyChecker
+	network *virtualNetwork // nil means the host network
+	want    map[string]int  // processes expected to write heartbeats on the lord, by kind
 }
 
 // clusterSetup holds the options of a faultCluster.
-type setup struct {
-	wired bool                 // connect the nodes through a virtualNetwork
-	run   []string             // beatd arguments for each daemon, kind first; replaces the default daemons
-	ini   string               // extra configuration; BEATD expands to the beatd command and its board
-	want  map[string]int       // expected heartbeats by kind, if run does not imply them
-	args  func(i int) []string // extra command-line options for node i
-	begin func(f *field)       // runs before the nodes start
+type clusterSetup struct {
+	virtualNetwork bool                  // connect the nodes through a virtualNetwork
+	run            []string              // beatd arguments for each daemon, kind first; replaces the default daemons
+	ini            string                // extra configuration; BEATD expands to the beatd command and its board
+	want           map[string]int        // expected heartbeats by kind, if run does not imply them
+	args           func(i int) []string  // extra command-line options for node i
+	beforeStart    func(f *faultCluster) // runs before the nodes start
 
-	crowded bool // with the long tag, run 200 child processes instead of 20
-	anyLord bool // do not wait for n1 to become lord
+	manyChildren bool // with the long tag, run 200 child processes instead of 20
+	anyLord      bool // do not wait for n1 to become lord
 }
 
 // manyChildrenMu serializes tests that run 200 child processes. Two at once starve the nodes of CPU, so leases expire.
-var crowds sync.Mutex
+var manyChildrenMu sync.Mutex
 
-func newField(t *testing.T, s setup) *field {
+func newFaultCluster(t *testing.T, s clusterSetup) *faultCluster {
 	t.Helper()
-	if long && s.crowded {
-		crowds.Lock()
-		t.Cleanup(crowds.Unlock)
+	if long && s.manyChildren {
+		manyChildrenMu.Lock()
+		t.Cleanup(manyChildrenMu.Unlock)
 	}
 	memory := memoryDir(t) // created first, so that it is removed last
-	f := &field{want: maps.Clone(s.want)}
-	f.crew = newCrew(t, 3, "", func(i int) []string {
+	f := &faultCluster{want: maps.Clone(s.want)}
+	f.testCluster = newTestCluster(t, 3, "", func(i int) []string {
 		args := []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i), "--legion-preempt-delay", "l 0"}
 		if s.args != nil {
 			args = append(args, s.args(i)...)
@@ -96,34 +96,34 @@ func newField(t *testing.T, s setup) *field {
 		p.data = filepath.Join(memory, p.name)
 		dirs = append(dirs, p.data)
 	}
-	if s.wired {
-		f.wire = newWire(t, len(f.nodes))
+	if s.virtualNetwork {
+		f.network = newVirtualNetwork(t, len(f.nodes))
 		for i, p := range f.nodes {
-			p.port, p.gossip = f.wire.ports[i], f.wire.ports[i].addr.String()+":7400"
+			p.port, p.gossip = f.network.ports[i], f.network.ports[i].addr.String()+":7400"
 		}
 	}
-	f.watch = newWatch(t, dirs...)
-	f.write(s)
-	if s.begin != nil {
-		s.begin(f)
+	f.checker = newSafetyChecker(t, dirs...)
+	f.writeConfig(s)
+	if s.beforeStart != nil {
+		s.beforeStart(f)
 	}
 	f.startAll()
-	f.ready()
+	f.awaitReady()
 	if !s.anyLord {
-		f.rules(f.nodes[0])
+		f.awaitLord(f.nodes[0])
 	}
 	return f
 }
 
 // writeConfig writes the configuration file and computes the expected heartbeats.
-func (f *field) write(s setup) {
-	crowd := 20
-	if long && s.crowded {
-		crowd = 200
+func (f *faultCluster) writeConfig(s clusterSetup) {
+	children := 20
+	if long && s.manyChildren {
+		children = 200
 	}
 	if s.run == nil && s.want == nil {
-		s.run = []string{"obey", "deaf", "away", "hold", "flood", fmt.Sprintf("crowd %d", crowd)}
-		f.want = map[string]int{"+away": 1, "+hold": 1, "+crowd": crowd}
+		s.run = []string{"plain", "no-term", "orphan", "orphan-pipe", "flood", fmt.Sprintf("children %d", children)}
+		f.want = map[string]int{"+orphan": 1, "+orphan-pipe": 1, "+child": children}
 	}
 	if f.want == nil {
 		f.want = map[string]int{}
@@ -134,28 +134,28 @@ func (f *field) write(s setup) {
 		f.want[kind] = 1
 		ini += "legion-attach-daemon = l BEATD " + run + "\n"
 	}
-	write(f.t, f.file, strings.ReplaceAll(ini, "BEATD", beatd+" "+f.watch.path))
+	writeFile(f.t, f.file, strings.ReplaceAll(ini, "BEATD", beatd+" "+f.checker.path))
 }
 
 // awaitLord waits until p is lord of the newest epoch and all expected daemons write heartbeats. It returns the epoch.
-func (f *field) rules(p *proc) uint64 {
+func (f *faultCluster) awaitLord(p *nodeProcess) uint64 {
 	f.t.Helper()
 	var epoch uint64
-	until(f.t, p.name+" is lord and runs all daemons", func() bool {
-		s, ok := f.watch.view(p.name, heartbeat.Now()-time.Second)
+	waitUntil(f.t, p.name+" is lord and runs all daemons", func() bool {
+		s, ok := f.checker.latestStatus(p.name, heartbeat.Now()-time.Second)
 		if !ok || len(s.Legions) == 0 || !s.Legions[0].IsLord {
 			return false
 		}
 		epoch = s.Legions[0].Epoch
-		newest, _ := f.watch.newest()
-		return newest == epoch && f.runs(epoch)
+		newest, _ := f.checker.newestEpoch()
+		return newest == epoch && f.allDaemonsRun(epoch)
 	})
 	return epoch
 }
 
 // allDaemonsRun reports whether all expected daemons of the epoch are writing heartbeats.
-func (f *field) runs(epoch uint64) bool {
-	got := f.watch.beating(epoch)
+func (f *faultCluster) allDaemonsRun(epoch uint64) bool {
+	got := f.checker.activeByKind(epoch)
 	for kind, n := range f.want {
 		if got[kind] < n {
 			return false
@@ -166,24 +166,24 @@ func (f *field) runs(epoch uint64) bool {
 
 // awaitNextEpoch waits for a heartbeat from an epoch greater than after, and returns that epoch and its first heartbeat
 // time.
-func (f *field) next(after uint64) (epoch uint64, began time.Duration) {
+func (f *faultCluster) awaitNextEpoch(after uint64) (epoch uint64, start time.Duration) {
 	f.t.Helper()
-	until(f.t, fmt.Sprintf("daemons of an epoch after %d", after), func() bool {
-		epoch, began = f.watch.newest()
+	waitUntil(f.t, fmt.Sprintf("daemons of an epoch after %d", after), func() bool {
+		epoch, start = f.checker.newestEpoch()
 		return epoch > after
 	})
-	return epoch, began
+	return epoch, start
 }
 
 // checkEpochUnchanged reports whether epoch is still the newest. A change fails the test unless the machine stalled
 // since at, in which case it is only logged.
-func (f *field) same(epoch uint64, at time.Duration) bool {
+func (f *faultCluster) checkEpochUnchanged(epoch uint64, at time.Duration) bool {
 	f.t.Helper()
-	now, _ := f.watch.newest()
+	now, _ := f.checker.newestEpoch()
 	if now == epoch {
 		return true
 	}
-	stall := stalled(at, heartbeat.Now())
+	stall := longestStall(at, heartbeat.Now())
 	if stall > 200*time.Millisecond { // a lease renewal takes about six such work periods in sequence, across three processes
 		f.t.Logf("epoch %d replaced %d during a machine stall of %v", now, epoch, stall)
 	} else {
@@ -193,10 +193,10 @@ func (f *field) same(epoch uint64, at time.Duration) bool {
 }
 
 // guardianPID waits for the node's legion guardian and returns its PID.
-func (f *field) guardian(p *proc) int {
+func (f *faultCluster) guardianPID(p *nodeProcess) int {
 	f.t.Helper()
 	guardian := 0
-	until(f.t, p.name+" has a guardian", func() bool {
+	waitUntil(f.t, p.name+" has a guardian", func() bool {
 		for _, pid := range childrenOf(p.cmd.Process.Pid) {
 			line, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 			if bytes.HasPrefix(line, []byte("cohort-guardian\x00l\x00")) {
@@ -226,7 +226,7 @@ func childrenOf(parent int) []int {
 }
 
 // processTree returns the PIDs of root and all its descendants.
-func tree(root int) []int {
+func processTree(root int) []int {
 	out := []int{root}
 	for i := 0; i < len(out); i++ {
 		out = append(out, childrenOf(out[i])...)
@@ -235,8 +235,8 @@ func tree(root int) []int {
 }
 
 // inPIDNamespace reports whether the daemons of an epoch run in their own PID namespace.
-func (f *field) isolated(epoch uint64) bool {
-	for _, s := range f.watch.board.Spans() {
+func (f *faultCluster) inPIDNamespace(epoch uint64) bool {
+	for _, s := range f.checker.board.Spans() {
 		if s.Epoch != epoch {
 			continue
 		}
@@ -249,7 +249,7 @@ func (f *field) isolated(epoch uint64) bool {
 	return false
 }
 
-func (f *field) send(sig syscall.Signal, pids ...int) {
+func (f *faultCluster) sendSignal(sig syscall.Signal, pids ...int) {
 	for _, pid := range pids {
 		if err := syscall.Kill(pid, sig); err != nil && err != syscall.ESRCH {
 			f.t.Errorf("signal %v to %d: %v", sig, pid, err)
@@ -260,29 +260,29 @@ func (f *field) send(sig syscall.Signal, pids ...int) {
 // stopAndVerify stops all nodes and reports every violation that the checker found. If paused is set, paused processes
 // may have coexisted with another epoch. Active overlaps shorter than resumeGrace are tolerated. The epochs in except
 // are ignored, because the caller checks them separately.
-func (f *field) finish(still bool, thawed time.Duration, except ...uint64) verdict {
+func (f *faultCluster) stopAndVerify(paused bool, resumeGrace time.Duration, except ...uint64) safetyReport {
 	f.t.Helper()
 	for _, p := range slices.Backward(f.nodes) {
 		if p.running() {
 			p.stop()
 		}
 	}
-	if left := f.watch.left(); len(left) > 0 {
-		f.t.Errorf("%d daemon processes survived the shutdown of all nodes: %v", len(left), sorted(left))
+	if left := f.checker.survivors(); len(left) > 0 {
+		f.t.Errorf("%d daemon processes survived the shutdown of all nodes: %v", len(left), sortProcesses(left))
 	}
-	if left := f.marked(); len(left) > 0 {
+	if left := f.processes(); len(left) > 0 {
 		f.t.Errorf("processes left after all nodes stopped: %v", left)
 	}
-	f.watch.end()
-	v := f.watch.judge(except...)
-	for _, w := range v.wrong {
-		if strings.HasPrefix(w, "two epochs were active") && v.acting.Length() < thawed {
+	f.checker.stopPolling()
+	v := f.checker.report(except...)
+	for _, w := range v.violations {
+		if strings.HasPrefix(w, "two epochs were active") && v.activeOverlap.Length() < resumeGrace {
 			continue
 		}
 		f.t.Error(w)
 	}
-	if !still {
-		for _, w := range v.still {
+	if !paused {
+		for _, w := range v.pausedViolations {
 			f.t.Error(w)
 		}
 	}
@@ -290,6 +290,6 @@ func (f *field) finish(still bool, thawed time.Duration, except ...uint64) verdi
 }
 
 // cacheOp runs one cache operation on a node.
-func (f *field) do(p *proc, verb, key string) (api.CacheAnswer, error) {
+func (f *faultCluster) cacheOp(p *nodeProcess, verb, key string) (api.CacheAnswer, error) {
 	return p.cache(api.CacheRequest{Verb: verb, Key: key})
 }

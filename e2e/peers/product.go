@@ -10,14 +10,14 @@ import (
 )
 
 // product is a program under comparison that runs a daemon on one of three contenders.
-type peer struct {
+type product struct {
 	name  string
 	find  func() (version string, err error)
 	start func(dir string, daemon []string) ([]*contender, error)
 }
 
-func peers(cohort string) []peer {
-	return []peer{
+func products(cohort string) []product {
+	return []product{
 		{"cohort", func() (string, error) { return "", buildCohort(&cohort) }, func(dir string, daemon []string) ([]*contender, error) {
 			return startCohort(cohort, dir, daemon)
 		}},
@@ -61,7 +61,7 @@ func buildCohort(binary *string) error {
 }
 
 // freeAddrs returns n free loopback addresses.
-func ports(n int) (all []string) {
+func freeAddrs(n int) (all []string) {
 	for range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -74,7 +74,7 @@ func ports(n int) (all []string) {
 }
 
 // startThree starts three contenders.
-func three(start func(i int) (*contender, error)) (all []*contender, err error) {
+func startThree(start func(i int) (*contender, error)) (all []*contender, err error) {
 	for i := range 3 {
 		c, err := start(i)
 		if err != nil {
@@ -93,8 +93,8 @@ func startCohort(binary, dir string, daemon []string) ([]*contender, error) {
 	if err := os.WriteFile(filepath.Join(dir, "secret"), secret, 0o600); err != nil {
 		return nil, err
 	}
-	at := ports(3)
-	return three(func(i int) (*contender, error) {
+	at := freeAddrs(3)
+	return startThree(func(i int) (*contender, error) {
 		ini := filepath.Join(dir, fmt.Sprintf("n%d.ini", i))
 		text := fmt.Sprintf(`[cohort]
 node = n%d
@@ -109,15 +109,15 @@ legion-attach-daemon = trial %s
 		if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
 			return nil, err
 		}
-		return contend(dir, fmt.Sprint("cohort", i), binary, "run", ini)
+		return startContender(dir, fmt.Sprint("cohort", i), binary, "run", ini)
 	})
 }
 
 // startUWSGI starts three nodes with uWSGI's default timing and a quorum of two. It uses aes-256-cbc because OpenSSL 3
 // does not enable Blowfish.
 func startUWSGI(dir string, daemon []string) ([]*contender, error) {
-	at := ports(3)
-	return three(func(i int) (*contender, error) {
+	at := freeAddrs(3)
+	return startThree(func(i int) (*contender, error) {
 		var others strings.Builder
 		for j, addr := range at {
 			if j != i {
@@ -135,15 +135,15 @@ legion-attach-daemon = trial %s
 		if err := os.WriteFile(ini, []byte(text), 0o600); err != nil {
 			return nil, err
 		}
-		return contend(dir, fmt.Sprint("uwsgi", i), "uwsgi", "--ini", ini)
+		return startContender(dir, fmt.Sprint("uwsgi", i), "uwsgi", "--ini", ini)
 	})
 }
 
 // startEtcd starts one etcd server and three "etcdctl lock" clients with the default TTL. The server is the last
 // element of the result.
 func startEtcd(dir string, daemon []string) ([]*contender, error) {
-	at := ports(2)
-	server, err := contend(dir, "etcd", "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", "http://"+at[0],
+	at := freeAddrs(2)
+	server, err := startContender(dir, "etcd", "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--listen-client-urls", "http://"+at[0],
 		"--advertise-client-urls", "http://"+at[0], "--listen-peer-urls", "http://"+at[1])
 	if err != nil {
 		return nil, err
@@ -151,25 +151,25 @@ func startEtcd(dir string, daemon []string) ([]*contender, error) {
 	if err := waitForPort(at[0]); err != nil {
 		return []*contender{server}, err
 	}
-	all, err := three(func(i int) (*contender, error) {
-		return contend(dir, fmt.Sprint("etcdctl", i), append([]string{"etcdctl", "--endpoints=" + at[0], "lock", "trial"}, daemon...)...)
+	all, err := startThree(func(i int) (*contender, error) {
+		return startContender(dir, fmt.Sprint("etcdctl", i), append([]string{"etcdctl", "--endpoints=" + at[0], "lock", "trial"}, daemon...)...)
 	})
 	return append(all, server), err
 }
 
 // startConsul starts one Consul server in development mode and three "consul lock" clients with default settings.
 func startConsul(dir string, daemon []string) ([]*contender, error) {
-	at := ports(2)
+	at := freeAddrs(2)
 	_, http, _ := net.SplitHostPort(at[0])
-	server, err := contend(dir, "consul", "consul", "agent", "-dev", "-bind", "127.0.0.1", "-http-port", http, "-dns-port", "-1", "-grpc-port", "-1", "-grpc-tls-port", "-1")
+	server, err := startContender(dir, "consul", "consul", "agent", "-dev", "-bind", "127.0.0.1", "-http-port", http, "-dns-port", "-1", "-grpc-port", "-1", "-grpc-tls-port", "-1")
 	if err != nil {
 		return nil, err
 	}
 	if err := waitForPort(at[0]); err != nil {
 		return []*contender{server}, err
 	}
-	all, err := three(func(i int) (*contender, error) {
-		return contend(dir, fmt.Sprint("lock", i), append([]string{"consul", "lock", "-http-addr", at[0], "trial"}, strings.Join(daemon, " "))...)
+	all, err := startThree(func(i int) (*contender, error) {
+		return startContender(dir, fmt.Sprint("lock", i), append([]string{"consul", "lock", "-http-addr", at[0], "trial"}, strings.Join(daemon, " "))...)
 	})
 	return append(all, server), err
 }

@@ -3,7 +3,7 @@
 package e2e
 
 import (
-	bytesof "encoding/binary"
+	encbinary "encoding/binary"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -21,9 +21,9 @@ import (
 // would affect the whole machine. The patched time.Now adds an offset that it reads from a file next to the binary.
 // Timers and monotonic clocks are unaffected, as with a real clock step.
 const (
-	nowAsItIs  = "sec, nsec, mono := runtimeNow()\n\tif mono == 0 {"
-	nowStepped = "sec, nsec, mono := runtimeNow()\n\tsec += wallStep()\n\tif mono == 0 {"
-	stepSource = `package time
+	originalNowSource = "sec, nsec, mono := runtimeNow()\n\tif mono == 0 {"
+	patchedNowSource  = "sec, nsec, mono := runtimeNow()\n\tsec += wallStep()\n\tif mono == 0 {"
+	stepSource        = `package time
 
 import (
 	"syscall"
@@ -60,7 +60,7 @@ func wallStep() int64 {
 )
 
 // offsetClockBinary builds, once, a cohort binary whose wall clock can be offset, and returns its path.
-var steppable = sync.OnceValues(func() (path string, err error) {
+var offsetClockBinary = sync.OnceValues(func() (path string, err error) {
 	dir := filepath.Dir(beatd)
 	root, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
@@ -71,7 +71,7 @@ var steppable = sync.OnceValues(func() (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if strings.Count(string(text), nowAsItIs) != 1 {
+	if strings.Count(string(text), originalNowSource) != 1 {
 		return "", fmt.Errorf("cannot patch %s: time.Now differs from Go 1.26", source)
 	}
 	replace := map[string]string{source: filepath.Join(dir, "time.go"), filepath.Join(filepath.Dir(source), "step.go"): filepath.Join(dir, "step.go")}
@@ -80,7 +80,7 @@ var steppable = sync.OnceValues(func() (path string, err error) {
 		return "", err
 	}
 	for name, text := range map[string]string{
-		"time.go": strings.Replace(string(text), nowAsItIs, nowStepped, 1), "step.go": stepSource, "overlay.json": string(overlay),
+		"time.go": strings.Replace(string(text), originalNowSource, patchedNowSource, 1), "step.go": stepSource, "overlay.json": string(overlay),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			return "", err
@@ -89,15 +89,15 @@ var steppable = sync.OnceValues(func() (path string, err error) {
 	path = filepath.Join(dir, "cohort-steppable")
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-overlay", filepath.Join(dir, "overlay.json"), "-o", path, "../cmd/cohort")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if said, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build cohort with an adjustable wall clock: %w\n%s", err, said)
+	if output, err := build.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build cohort with an adjustable wall clock: %w\n%s", err, output)
 	}
 	return path, nil
 })
 
 // useSeparateWallClocks gives each node its own copy of the patched binary, and thus its own wall clock.
-func ownWall(f *field) {
-	path, err := steppable()
+func useSeparateWallClocks(f *faultCluster) {
+	path, err := offsetClockBinary()
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -111,28 +111,28 @@ func ownWall(f *field) {
 			f.t.Fatal(err)
 		}
 		p.http = testenv.Addr(f.t)
-		p.setWall(0)
+		p.setClockOffset(0)
 	}
 }
 
 // setClockOffset offsets the node's wall clock from the system clock. It takes effect immediately.
-func (p *proc) setWall(by time.Duration) {
-	p.crew.t.Helper()
+func (p *nodeProcess) setClockOffset(by time.Duration) {
+	p.cluster.t.Helper()
 	file, err := os.OpenFile(p.binary+".wall", os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
 		defer file.Close()
-		_, err = file.Write(bytesof.NativeEndian.AppendUint64(nil, uint64(by/time.Second)))
+		_, err = file.Write(encbinary.NativeEndian.AppendUint64(nil, uint64(by/time.Second)))
 	}
 	if err != nil {
-		p.crew.t.Fatal(err)
+		p.cluster.t.Fatal(err)
 	}
 }
 
 // stepWallClock returns a fault that steps the wall clock of one running node.
-func stepWall(node int, by time.Duration) func(f *field) func() {
-	return func(f *field) func() {
+func stepWallClock(node int, by time.Duration) func(f *faultCluster) func() {
+	return func(f *faultCluster) func() {
 		p := f.nodes[node]
-		p.setWall(by)
+		p.setClockOffset(by)
 		resp, err := http.Get("http://" + p.http + "/")
 		if err != nil {
 			f.t.Fatal(err)
@@ -142,6 +142,6 @@ func stepWall(node int, by time.Duration) func(f *field) func() {
 		if off := time.Until(date) - by; err != nil || off.Abs() > time.Minute/2 {
 			f.t.Fatalf("%s reports the time %v (%v), want an offset of %v from %v: the clock step had no effect", p.name, date, err, by, time.Now())
 		}
-		return func() { p.setWall(0) }
+		return func() { p.setClockOffset(0) }
 	}
 }

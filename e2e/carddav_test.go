@@ -16,11 +16,11 @@ import (
 // TestUWSGICardDAVConfigWorksWithVdirsyncer runs the configuration that uWSGI documents for its webdav plugin, with
 // other paths and names. A client that knows only the server address discovers its user's address books and creates
 // one. Against uWSGI the client discovered every directory and could not store a card twice.
-func TestBooksOfUWSGI(t *testing.T) {
+func TestUWSGICardDAVConfigWorksWithVdirsyncer(t *testing.T) {
 	t.Parallel()
 	vdirsyncer := testenv.Program(t, "vdirsyncer")
 	dir, work := t.TempDir(), t.TempDir()
-	c := newCrew(t, 1, fmt.Sprintf(`[uwsgi]
+	c := newTestCluster(t, 1, fmt.Sprintf(`[uwsgi]
 plugin = webdav
 http-socket-modifier1 = 35
 route-run = basicauth:Books,ann:secret
@@ -31,12 +31,12 @@ webdav-add-rtype-collection-prop = urn:ietf:params:xml:ns:carddav addressbook
 webdav-mount = %s
 `, dir), nil)
 	c.startAll()
-	c.ready()
+	c.awaitReady()
 	n := c.nodes[0]
 	if err := os.MkdirAll(filepath.Join(work, "here", "people"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(work, "config"), fmt.Sprintf(`[general]
+	writeFile(t, filepath.Join(work, "config"), fmt.Sprintf(`[general]
 status_path = "%[1]s/status"
 
 [pair both]
@@ -60,14 +60,14 @@ password = "secret"
 		cmd := exec.Command(vdirsyncer, "-c", filepath.Join(work, "config"), "-vDEBUG", command)
 		cmd.Env = append(os.Environ(), "HOME="+work, "LC_ALL=C.UTF-8")
 		cmd.Stdin = strings.NewReader(strings.Repeat("y\n", 20))
-		if said, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(said), "error:") {
-			t.Fatalf("vdirsyncer %s: %v:\n%s", command, err, said)
+		if output, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(output), "error:") {
+			t.Fatalf("vdirsyncer %s: %v:\n%s", command, err, output)
 		}
 	}
 	run("discover")
 	card := filepath.Join(work, "here", "people", "bob.vcf")
 	for _, name := range []string{"Bob", "Bobby"} { // create, then update
-		write(t, card, "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:bob\r\nFN:"+name+"\r\nEND:VCARD\r\n")
+		writeFile(t, card, "BEGIN:VCARD\r\nVERSION:3.0\r\nUID:bob\r\nFN:"+name+"\r\nEND:VCARD\r\n")
 		run("sync")
 		stored, err := filepath.Glob(filepath.Join(dir, "principals", "users", "ann", "people", "*.vcf"))
 		if err != nil || len(stored) != 1 {

@@ -18,9 +18,9 @@ import (
 // TestForgedAndReplayedPacketsHaveNoEffect floods the nodes with 10,000 forged datagrams per second, and replays
 // recorded traffic immediately, after restarts and after a change of lord. Neither the lord nor the membership may
 // change, and failover must still work.
-func TestHostilePackets(t *testing.T) {
+func TestForgedAndReplayedPacketsHaveNoEffect(t *testing.T) {
 	t.Parallel()
-	f := newField(t, setup{wired: true, run: []string{"obey", "deaf"}})
+	f := newFaultCluster(t, clusterSetup{virtualNetwork: true, run: []string{"plain", "no-term"}})
 	n1, n2, n3 := f.nodes[0], f.nodes[1], f.nodes[2]
 	during := 4 * time.Second
 	if long {
@@ -28,95 +28,95 @@ func TestHostilePackets(t *testing.T) {
 	}
 
 	// The first recording says that n1 is draining and n2 is lord, so accepting a replay would have a visible effect.
-	f.wire.record(true)
-	goOn := drain(f)
-	f.rules(n2)
+	f.network.record(true)
+	undrain := drain(f)
+	f.awaitLord(n2)
 	time.Sleep(2 * time.Second) // capture announcements, probes and state exchanges
-	kept := f.wire.record(false)
-	goOn()
-	f.rules(n1)
-	kept = append(kept, f.wire.record(true)...)
-	if len(kept) < 100 {
-		t.Fatalf("recorded only %d packets, want at least 100 to replay", len(kept))
+	recorded := f.network.record(false)
+	undrain()
+	f.awaitLord(n1)
+	recorded = append(recorded, f.network.record(true)...)
+	if len(recorded) < 100 {
+		t.Fatalf("recorded only %d packets, want at least 100 to replay", len(recorded))
 	}
 	at := heartbeat.Now()
-	epoch := f.rules(n1)
+	epoch := f.awaitLord(n1)
 	members := f.members()
 
-	sent := f.flood(during, kept)
+	sent := f.floodPackets(during, recorded)
 	t.Logf("%d packets in %v", sent, during)
 	if sent < int(during/time.Second)*5000 {
 		t.Errorf("sent only %d packets in %v, too few for a flood", sent, during)
 	}
-	f.unchanged("junk and replays", at, epoch, members)
+	f.checkUnchanged("junk and replays", at, epoch, members)
 
 	// Restart the nodes, so that the recorded packets belong to previous incarnations.
 	n2.stop() // also records its leave message
 	n2.start()
-	f.ready() // n1 would lose its lease with two of three nodes down
+	f.awaitReady() // n1 would lose its lease with two of three nodes down
 	n3.kill()
 	n3.start()
-	f.ready()
-	until(t, "two members have new incarnations", func() bool {
+	f.awaitReady()
+	waitUntil(t, "two members have new incarnations", func() bool {
 		now := f.members()
 		return now[1].boot > members[1].boot && now[2].boot > members[2].boot
 	})
-	kept = append(kept, f.wire.record(true)...)
+	recorded = append(recorded, f.network.record(true)...)
 	at = heartbeat.Now()
-	epoch = f.rules(n1)
+	epoch = f.awaitLord(n1)
 	members = f.members()
-	f.replayAll(kept)
-	f.unchanged("replays after restarts", at, epoch, members)
+	f.replayAll(recorded)
+	f.checkUnchanged("replays after restarts", at, epoch, members)
 
 	n1.kill()
-	f.rules(n2)
+	f.awaitLord(n2)
 	n1.start()
 	at = heartbeat.Now()
-	epoch = f.rules(n1)
-	f.ready()
-	kept = append(kept, f.wire.record(false)...)
+	epoch = f.awaitLord(n1)
+	f.awaitReady()
+	recorded = append(recorded, f.network.record(false)...)
 	members = f.members()
-	f.replayAll(kept)
-	f.unchanged("replays after changes of lord", at, epoch, members)
+	f.replayAll(recorded)
+	f.checkUnchanged("replays after changes of lord", at, epoch, members)
 
 	var flooding sync.WaitGroup
-	flooding.Go(func() { f.flood(3*time.Second, kept) })
+	flooding.Go(func() { f.floodPackets(3*time.Second, recorded) })
 	time.Sleep(500 * time.Millisecond)
 	at = heartbeat.Now()
 	n1.kill()
-	_, began := f.next(epoch)
-	if took, most := began-at, afterTicket.during(at, began); took > most {
-		t.Errorf("failover during the flood took %v, want at most %v", took, most)
+	_, start := f.awaitNextEpoch(epoch)
+	if took, limit := start-at, releaseFailoverBound.during(at, start); took > limit {
+		t.Errorf("failover during the flood took %v, want at most %v", took, limit)
 	}
 	flooding.Wait()
 	n1.start()
-	f.rules(n1)
-	f.finish(false, 0)
+	f.awaitLord(n1)
+	f.stopAndVerify(false, 0)
 }
 
 // floodPackets sends 10,000 packets per second to the nodes and returns the number sent. One third are random bytes,
 // one third are recorded packets with a flipped bit, and one third are exact replays.
-func (f *field) flood(during time.Duration, kept [][]byte) int {
+func (f *faultCluster) floodPackets(during time.Duration, recorded [][]byte) int {
 	rng := rand.New(rand.NewPCG(1, 2))
-	began, sent := time.Now(), 0
-	for time.Since(began) < during {
-		for due := int(time.Since(began) / (100 * time.Microsecond)); sent < due; sent++ {
-			to, old := rng.IntN(len(f.nodes)), kept[rng.IntN(len(kept))]
+	start, sent := time.Now(), 0
+	for time.Since(start) < during {
+		for due := int(time.Since(start) / (100 * time.Microsecond)); sent < due; sent++ {
+			to, old := rng.IntN(len(f.nodes)), recorded[rng.IntN(len(recorded))]
 			switch sent % 3 {
 			case 0:
 				junk := make([]byte, rng.IntN(1400))
 				for i := range junk {
 					junk[i] = byte(rng.Uint32())
 				}
-				from := []netip.Addr{outsider, f.wire.ports[(to+1)%3].addr}[rng.IntN(2)]
-				f.wire.inject(from, to, 7400, junk)
+				from := []netip.Addr{nonMemberAddr, f.network.ports[(to+1)%3].addr}[rng.IntN(2)]
+				f.network.inject(from, to, 7400, junk)
 			case 1:
-				if payload := datagram(old); len(payload) > 0 {
+				if payload := udpPayload(old); len(payload) > 0 {
 					payload[rng.IntN(len(payload))] ^= 1 << rng.IntN(8)
-					f.wire.inject(netip.AddrFrom4([4]byte(old[12:16])), int(old[19])-1, 7400, payload)
+					f.network.inject(netip.AddrFrom4([4]byte(old[12:16])), int(old[19])-1, 7400, payload)
 				}
 			case 2:
-				f.wire.replay(old)
+				f.network.replay(old)
 			}
 		}
 		time.Sleep(time.Millisecond)
@@ -125,42 +125,42 @@ func (f *field) flood(during time.Duration, kept [][]byte) int {
 }
 
 // udpPayload returns a copy of the payload of a UDP packet, or nil for other protocols.
-func datagram(packet []byte) []byte {
-	head := int(packet[0]&15) * 4
-	if packet[9] != syscall.IPPROTO_UDP || len(packet) < head+8 {
+func udpPayload(packet []byte) []byte {
+	headers := int(packet[0]&15) * 4
+	if packet[9] != syscall.IPPROTO_UDP || len(packet) < headers+8 {
 		return nil
 	}
-	return slices.Clone(packet[head+8:])
+	return slices.Clone(packet[headers+8:])
 }
 
 // replayAll replays all packets twice: in their original order and shuffled.
-func (f *field) replayAll(kept [][]byte) {
+func (f *faultCluster) replayAll(recorded [][]byte) {
 	for range 2 {
-		for i, packet := range kept {
-			f.wire.replay(packet)
+		for i, packet := range recorded {
+			f.network.replay(packet)
 			if i%50 == 0 {
 				time.Sleep(5 * time.Millisecond)
 			}
 		}
-		kept = slices.Clone(kept)
-		rand.New(rand.NewPCG(3, 4)).Shuffle(len(kept), func(i, j int) { kept[i], kept[j] = kept[j], kept[i] })
+		recorded = slices.Clone(recorded)
+		rand.New(rand.NewPCG(3, 4)).Shuffle(len(recorded), func(i, j int) { recorded[i], recorded[j] = recorded[j], recorded[i] })
 	}
 	time.Sleep(3 * time.Second) // an effect may only become visible after a state exchange
 }
 
 // memberState is the part of a member's status that forged packets must not change.
-type member struct {
+type memberState struct {
 	name, id, role string
 	alive          bool
 	boot           uint32
 }
 
 // members returns n1's view of each node. The entry of an unknown or dead node is zero.
-func (f *field) members() [3]member {
+func (f *faultCluster) members() [3]memberState {
 	f.t.Helper()
-	var out [3]member
+	var out [3]memberState
 	var s api.Status
-	until(f.t, "n1 returns its status", func() (ok bool) {
+	waitUntil(f.t, "n1 returns its status", func() (ok bool) {
 		var err error
 		s, err = f.nodes[0].status()
 		return err == nil
@@ -168,7 +168,7 @@ func (f *field) members() [3]member {
 	for _, m := range s.Members {
 		for i, p := range f.nodes {
 			if m.Name == p.name && m.Alive {
-				out[i] = member{m.Name, m.ID, m.Role, m.Alive, m.Boot}
+				out[i] = memberState{m.Name, m.ID, m.Role, m.Alive, m.Boot}
 			}
 		}
 	}
@@ -176,9 +176,9 @@ func (f *field) members() [3]member {
 }
 
 // checkUnchanged fails the test if the epoch or the membership changed since at.
-func (f *field) unchanged(by string, at time.Duration, epoch uint64, members [3]member) {
+func (f *faultCluster) checkUnchanged(by string, at time.Duration, epoch uint64, members [3]memberState) {
 	f.t.Helper()
-	f.same(epoch, at)
+	f.checkEpochUnchanged(epoch, at)
 	now := f.members()
 	for tries := 0; now != members && tries < 50; tries++ { // a stalled node is suspected only briefly; the effect of a replay would persist
 		time.Sleep(100 * time.Millisecond)

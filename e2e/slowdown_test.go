@@ -15,32 +15,32 @@ import (
 )
 
 // loadSamples records how long a fixed amount of work took, so that time limits can be adjusted for a busy machine.
-var samples struct {
+var loadSamples struct {
 	sync.Mutex
-	all []sample
+	all []loadSample
 }
 
 // loadSample is one measurement of scheduling delay.
-type sample struct {
+type loadSample struct {
 	from, to  time.Duration // boot clock interval; each starts where the previous one stopped
 	wall, cpu time.Duration // wall and CPU time of the work
 	overslept time.Duration // longest overrun of a sleep before the work
 }
 
 // The sampler runs for the lifetime of the test binary.
-func init() { go measureSlowness() }
+func init() { go sampleLoad() }
 
 // sampleLoad does 10 ms of CPU work four times per second and records how long it took. The work exceeds a scheduler
 // time slice, because shorter work would run immediately regardless of load. In between, it sleeps in short steps to
 // detect machine stalls.
-func measureSlowness() {
+func sampleLoad() {
 	runtime.LockOSThread()
 	for from := heartbeat.Now(); ; {
-		s := sample{from: from}
+		s := loadSample{from: from}
 		for last := from; last-from < 250*time.Millisecond; {
-			time.Sleep(nap)
+			time.Sleep(sleepStep)
 			now := heartbeat.Now()
-			s.overslept = max(s.overslept, now-last-nap)
+			s.overslept = max(s.overslept, now-last-sleepStep)
 			last = now
 		}
 		wall, cpu := heartbeat.Now(), threadTime()
@@ -48,25 +48,25 @@ func measureSlowness() {
 		}
 		s.to, s.cpu = heartbeat.Now(), threadTime()-cpu
 		s.wall, from = s.to-wall, s.to
-		samples.Lock()
-		samples.all = append(samples.all, s)
-		samples.Unlock()
+		loadSamples.Lock()
+		loadSamples.all = append(loadSamples.all, s)
+		loadSamples.Unlock()
 	}
 }
 
-const nap = 25 * time.Millisecond
+const sleepStep = 25 * time.Millisecond
 
 // samplesBetween returns the samples that overlap an interval. It waits for the last one, because a test can resume
 // after a stall before the sampler has recorded it.
-func samplesOf(from, to time.Duration) (out []sample) {
+func samplesBetween(from, to time.Duration) (out []loadSample) {
 	for {
-		samples.Lock()
-		all := samples.all
-		samples.Unlock()
+		loadSamples.Lock()
+		all := loadSamples.all
+		loadSamples.Unlock()
 		if len(all) > 0 && all[len(all)-1].to >= to {
-			return slices.DeleteFunc(slices.Clone(all), func(s sample) bool { return s.to < from || s.from > to })
+			return slices.DeleteFunc(slices.Clone(all), func(s loadSample) bool { return s.to < from || s.from > to })
 		}
-		time.Sleep(nap)
+		time.Sleep(sleepStep)
 	}
 }
 
@@ -78,8 +78,8 @@ func threadTime() time.Duration {
 
 // longestStall returns the longest duration of 10 ms of work, or the longest sleep overrun, in an interval. A stall
 // that uses much of the lease renewal margin can cost the lease without any bug in cohort.
-func stalled(from, to time.Duration) (longest time.Duration) {
-	for _, s := range samplesOf(from, to) {
+func longestStall(from, to time.Duration) (longest time.Duration) {
+	for _, s := range samplesBetween(from, to) {
 		longest = max(longest, s.wall, s.overslept)
 	}
 	return longest
@@ -87,14 +87,14 @@ func stalled(from, to time.Duration) (longest time.Duration) {
 
 // longestLeaseStall is like longestStall but starts one lease period earlier, because a stall causes a lease loss only
 // when the lease expires.
-func stalledLord(from, to time.Duration) time.Duration {
-	return stalled(from-lord.Defaults().Lease, to)
+func longestLeaseStall(from, to time.Duration) time.Duration {
+	return longestStall(from-lord.Defaults().Lease, to)
 }
 
 // slowdown returns the ratio of wall time to CPU time in an interval: 1 on an idle machine, more on a busy one.
-func slowness(from, to time.Duration) float64 {
+func slowdown(from, to time.Duration) float64 {
 	var wall, cpu time.Duration
-	for _, s := range samplesOf(from, to) {
+	for _, s := range samplesBetween(from, to) {
 		wall, cpu = wall+s.wall, cpu+s.cpu
 	}
 	return max(1, float64(wall)/float64(cpu))

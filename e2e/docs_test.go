@@ -10,18 +10,18 @@ import (
 )
 
 // TestDocsNameExistingTests checks that every test name cited in a Markdown file exists.
-func TestPagesNameTestsThatExist(t *testing.T) {
-	there := map[string]bool{}
-	walk(t, "_test.go", func(text string) {
+func TestDocsNameExistingTests(t *testing.T) {
+	exists := map[string]bool{}
+	forEachFile(t, "_test.go", func(text string) {
 		for _, m := range regexp.MustCompile(`(?m)^func (Test\w+)\(`).FindAllStringSubmatch(text, -1) {
-			there[m[1]] = true
+			exists[m[1]] = true
 		}
 	})
 	named := 0
-	walk(t, ".md", func(text string) {
+	forEachFile(t, ".md", func(text string) {
 		for _, name := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(text, -1) {
 			named++
-			if !there[name] {
+			if !exists[name] {
 				t.Errorf("the documentation names %s, which does not exist", name)
 			}
 		}
@@ -32,9 +32,9 @@ func TestPagesNameTestsThatExist(t *testing.T) {
 }
 
 // forEachFile calls do with the contents of each file in the repository whose name has the given suffix.
-func walk(t *testing.T, ending string, do func(text string)) {
+func forEachFile(t *testing.T, suffix string, do func(text string)) {
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || !strings.HasSuffix(path, ending) {
+		if err != nil || d.IsDir() || !strings.HasSuffix(path, suffix) {
 			return err
 		}
 		text, err := os.ReadFile(path)
@@ -48,7 +48,7 @@ func walk(t *testing.T, ending string, do func(text string)) {
 
 // TestParityTableCoversReleaseNotes checks that docs/parity.md has a row for each item of the uWSGI 1.9.9 release
 // notes, and that each row names a test or is marked open.
-func TestEachLineOfTheReleaseIsShown(t *testing.T) {
+func TestParityTableCoversReleaseNotes(t *testing.T) {
 	page, err := os.ReadFile("../docs/parity.md")
 	if err != nil {
 		t.Fatal(err)

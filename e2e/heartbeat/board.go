@@ -20,16 +20,16 @@ import (
 )
 
 const (
-	entries = 1 << 15
-	header  = 64
+	maxEntries = 1 << 15
+	headerSize = 64
 
 	// pauseThreshold is the longest gap between heartbeats that does not count as a pause.
-	pause = 250 * time.Millisecond
+	pauseThreshold = 250 * time.Millisecond
 )
 
 // boardEntry is one period in which a process ran without a pause. The writer stores first last, so a non-zero first
 // means that the entry is complete.
-type entry struct {
+type boardEntry struct {
 	epoch uint64
 	pid   uint64
 	start uint64
@@ -47,7 +47,7 @@ func Create(path string) (*Board, error) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return nil, err
 	}
-	if err := os.Truncate(path, header+entries*int64(unsafe.Sizeof(entry{}))); err != nil {
+	if err := os.Truncate(path, headerSize+maxEntries*int64(unsafe.Sizeof(boardEntry{}))); err != nil {
 		return nil, err
 	}
 	return Open(path)
@@ -60,7 +60,7 @@ func Open(path string) (*Board, error) {
 		return nil, err
 	}
 	defer f.Close()
-	mem, err := unix.Mmap(int(f.Fd()), 0, header+entries*int(unsafe.Sizeof(entry{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	mem, err := unix.Mmap(int(f.Fd()), 0, headerSize+maxEntries*int(unsafe.Sizeof(boardEntry{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("map %s: %w", path, err)
 	}
@@ -70,48 +70,48 @@ func Open(path string) (*Board, error) {
 // Close unmaps the board.
 func (b *Board) Close() error { return unix.Munmap(b.mem) }
 
-func (b *Board) taken() *atomic.Int64 { return (*atomic.Int64)(unsafe.Pointer(&b.mem[0])) }
+func (b *Board) entryCount() *atomic.Int64 { return (*atomic.Int64)(unsafe.Pointer(&b.mem[0])) }
 
-func (b *Board) entry(i int64) *entry {
-	return (*entry)(unsafe.Pointer(&b.mem[header+i*int64(unsafe.Sizeof(entry{}))]))
+func (b *Board) entry(i int64) *boardEntry {
+	return (*boardEntry)(unsafe.Pointer(&b.mem[headerSize+i*int64(unsafe.Sizeof(boardEntry{}))]))
 }
 
 // Recorder writes the heartbeats of one process. It is not safe for concurrent use.
-type Pulse struct {
-	board *Board
-	own   entry // identity that is copied into each new entry
-	at    *entry
-	last  time.Duration
-	ahead time.Duration // offset of this process's boot clock from the host's
+type Recorder struct {
+	board       *Board
+	identity    boardEntry // identity that is copied into each new entry
+	current     *boardEntry
+	last        time.Duration
+	clockOffset time.Duration // offset of this process's boot clock from the host's
 }
 
 // NewRecorder returns a Recorder for the calling process. Each epoch may have only one live process of a kind, unless
 // the kind starts with a plus sign.
-func (b *Board) Begin(epoch uint64, kind string) (*Pulse, error) {
-	pid, start, err := self()
+func (b *Board) NewRecorder(epoch uint64, kind string) (*Recorder, error) {
+	pid, start, err := hostIdentity()
 	if err != nil {
 		return nil, err
 	}
-	p := &Pulse{board: b, ahead: ahead()}
-	p.own.epoch, p.own.pid, p.own.start = epoch, pid, start
-	copy(p.own.kind[:], kind)
+	p := &Recorder{board: b, clockOffset: bootClockOffset()}
+	p.identity.epoch, p.identity.pid, p.identity.start = epoch, pid, start
+	copy(p.identity.kind[:], kind)
 	return p, nil
 }
 
 // Beat records that the process is running now. It returns an error if the board is full.
-func (p *Pulse) Beat() error {
-	now := Now() - p.ahead
-	if p.at == nil || now-p.last > pause {
-		i := p.board.taken().Add(1) - 1
-		if i >= entries {
+func (p *Recorder) Beat() error {
+	now := Now() - p.clockOffset
+	if p.current == nil || now-p.last > pauseThreshold {
+		i := p.board.entryCount().Add(1) - 1
+		if i >= maxEntries {
 			return errors.New("heartbeat board is full")
 		}
-		p.at = p.board.entry(i)
-		p.at.epoch, p.at.pid, p.at.start, p.at.kind = p.own.epoch, p.own.pid, p.own.start, p.own.kind
-		p.at.last.Store(int64(now))
-		p.at.first.Store(int64(now))
+		p.current = p.board.entry(i)
+		p.current.epoch, p.current.pid, p.current.start, p.current.kind = p.identity.epoch, p.identity.pid, p.identity.start, p.identity.kind
+		p.current.last.Store(int64(now))
+		p.current.first.Store(int64(now))
 	}
-	p.at.last.Store(int64(now))
+	p.current.last.Store(int64(now))
 	p.last = now
 	return nil
 }
@@ -125,7 +125,7 @@ func Now() time.Duration {
 
 // hostIdentity returns this process's PID and start time as the host sees them. In a PID namespace getpid differs, but
 // /proc is still the host's.
-func self() (pid, start uint64, err error) {
+func hostIdentity() (pid, start uint64, err error) {
 	link, err := os.Readlink("/proc/self")
 	if err != nil {
 		return 0, 0, err
@@ -133,12 +133,12 @@ func self() (pid, start uint64, err error) {
 	if pid, err = strconv.ParseUint(link, 10, 64); err != nil {
 		return 0, 0, err
 	}
-	start, err = StartOf(int(pid))
+	start, err = StartTime(int(pid))
 	return pid, start, err
 }
 
 // StartTime returns a process's start time in clock ticks. Together with the PID it identifies the process uniquely.
-func StartOf(pid int) (uint64, error) {
+func StartTime(pid int) (uint64, error) {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return 0, err
@@ -151,7 +151,7 @@ func StartOf(pid int) (uint64, error) {
 }
 
 // bootClockOffset returns the boot clock offset of this process's time namespace.
-func ahead() time.Duration {
+func bootClockOffset() time.Duration {
 	text, _ := os.ReadFile("/proc/self/timens_offsets") // the file does not exist on older kernels
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
