@@ -121,12 +121,12 @@ func TestRestoreFromBackup(t *testing.T) {
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
 	epoch := c.epoch(n1)
 	file := filepath.Join(c.dir, "backup.tar")
-	c.expectCommand(0, "bytes, of node n2", "backup", file, "--data", n2.data)
-	c.expectCommand(1, "there already", "backup", file, "--data", n2.data)
+	c.expectCommand(0, "bytes from node n2", "backup", file, "--data", n2.data)
+	c.expectCommand(1, "already exists", "backup", file, "--data", n2.data)
 	n1.kill()
 	n3.kill()
 	c.expectCommand(4, "--stale", "backup", file+".2", "--data", n2.data)
-	c.expectCommand(0, "of node n2", "backup", file+".2", "--stale", "--data", n2.data)
+	c.expectCommand(0, "from node n2", "backup", file+".2", "--stale", "--data", n2.data)
 	n2.kill()
 	c.expectCommand(1, "not empty", "restore", file, "--data", n2.data)
 	for _, p := range c.nodes {
@@ -143,7 +143,7 @@ func TestRestoreFromBackup(t *testing.T) {
 	c.expectCommand(1, "SHA-256", "restore", file+".bad", "--data", n2.data)
 	writeFile(t, file+".bad", string(bad[:len(bad)/3]))
 	c.expectCommand(1, "cohort: ", "restore", file+".bad", "--data", n2.data)
-	c.expectCommand(0, "restored from what node n2 had", "restore", file, "--data", n2.data)
+	c.expectCommand(0, "restored from the backup of node n2", "restore", file, "--data", n2.data)
 	c.checkRebuildFrom(n2, epoch, n1, n3)
 }
 

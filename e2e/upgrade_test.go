@@ -378,7 +378,7 @@ func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
 		waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
 		before := c.awaitAllDaemons(lord)
 		u, out, code := lord.upgrade(buildImposter(t, mode))
-		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not take over") {
+		if code != 1 || len(u.Lost) == 0 || u.PID != before.PID || !strings.Contains(out, "could not resume") {
 			t.Errorf("%s: upgrade exited with %d: %s; want 1 and a new incarnation", mode, code, out)
 		}
 		c.awaitReady()
