@@ -14,41 +14,41 @@ func guardianTest(run string) suite {
 	return suite{pkg: "./daemons/internal/guardian", run: run, flags: "-tags=integration"}
 }
 
-// ofTheGuardian are rules of the process that ends what a lord ran.
+// guardianMutants returns the mutants of the guardian, the watchdog process that kills a lord's daemons.
 func ofTheGuardian() []mutant {
 	return []mutant{
 		{
-			"R12: a lord's command that runs once has a guardian of its own",
+			"R12: a legion job runs under its own guardian instead of the lord's",
 			one("daemons/job.go", "	if j.Legion != \"\" {\n		return r.runAsLord(ctx, j)\n", "	if false {\n		return r.runAsLord(ctx, j)\n"),
 			daemonsTest("TestTicketIsSentAfterLastJobExits"),
 		},
 		{
-			"R13: main does not kill a guardian that is stopped",
+			"R13: the node does not kill a paused guardian",
 			one("daemons/monitor.go", "kill = left <= 0", "kill = false"),
 			daemonsTest("TestNodeKillsPausedGuardian"),
 		},
 		{
-			"R17: the first daemon's end sends the ticket",
+			"R17: the release ticket is sent when the first daemon exits",
 			one(phasesFile, "	case g.childless:\n		g.onAllReaped(now)\n", "	case g.childless || g.eof && len(g.daemons) > 1 && g.daemons[0].pid == 0:\n		g.onAllReaped(now)\n"),
 			daemonsTest("TestTicketIsSentAfterLastDaemonExits"),
 		},
 		{
-			"R18: a deadline of another epoch counts",
+			"R18: a deadline from another epoch is accepted",
 			one(controlFile, "if m.Epoch != g.assignment.Spec.Epoch || ended", "if ended"),
 			guardianTest("TestExtendIgnoresRenewalOfOtherEpoch"),
 		},
 		{
-			"R18: an older deadline counts",
+			"R18: an older deadline is accepted",
 			one(deadlineFile, "newer := since.Boot >= d.Since.Boot && since.Raw >= d.Since.Raw && since != d.Since", "newer := since != d.Since"),
 			suite{pkg: "./daemons/deadline", run: "TestExtendAcceptsOnlyNewerRenewals"},
 		},
 		{
-			"R18: programs are started however little time is left",
+			"R18: processes start regardless of the remaining lease time",
 			one(deadlineFile, "return d.Forever || d.Left(now) >= d.Timing.Soft+StartMargin", "return true"),
 			daemonsTest("TestNothingStartsWhenLeaseIsTooShort"),
 		},
 		{
-			"R18: the child does not look at the clock before it becomes the program",
+			"R18: the exec helper does not check the deadline before exec",
 			one("daemons/internal/guardian/exechelper.go", "return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge", "return false"),
 			guardianTest("TestExecHelperChecksDeadlineBeforeExec"),
 		},
@@ -62,42 +62,42 @@ func ofTheGuardian() []mutant {
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},
 		{
-			"R19: the guardian has no deadline",
+			"R19: the guardian ignores the lease deadline",
 			one(phasesFile, "	if g.deadline.Over(now) {\n		g.noTicket", "	if false {\n		g.noTicket"),
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},
 		{
-			"R21: the guardian ignores the end of its pipe",
+			"R21: the guardian ignores EOF on its control pipe",
 			one(phasesFile, "if g.eof && g.reason != deadline.Orphan && g.reason != deadline.Passed {", "if false {"),
 			daemonsTest("TestDaemonsExitWhenNodeIsKilled"),
 		},
 		{
-			"R24: the ticket is sent although the deadline has passed",
+			"R24: the release ticket is sent after the deadline",
 			one(phasesFile, "		g.noTicket = g.noTicket || !g.eof\n", ""),
 			daemonsTest("TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded"),
 		},
 		{
-			"R24: the ticket is sent although the hooks are not undone",
+			"R24: the release ticket is sent although the unlord hooks failed",
 			one(controlFile, "if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {", "if len(c.Ticket) > 0 && !g.noTicket {"),
 			daemonsTest("TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded"),
 		},
 		{
-			"R25: a ticket is sent once",
+			"R25: the release ticket is not retried",
 			one("daemons/internal/guardian/ticket.go", "				case <-time.After(ticketRetryInterval):\n", "				case <-time.After(ticketRetryInterval):\n					return\n"),
 			guardianTest("TestBroadcastTicket"),
 		},
 		{
-			"R30: a starting node does not sweep what lives",
+			"R30: the startup sweep does not kill leftover processes",
 			one("daemons/sweep.go", "	if n.KernelBootID == kernelBootID() {\n", "	if false {\n"),
 			daemonsTest("TestSweepKillsPausedGuardian"),
 		},
 		{
-			"R30: a starting node does not undo what older boots did",
+			"R30: the startup sweep does not run pending unlord hooks",
 			one("daemons/sweep.go", "	if len(n.UnlordHooks) > 0 {\n", "	if false {\n"),
 			daemonsTest("TestSweepCleansUpAfterNodeAndGuardianAreKilled"),
 		},
 		{
-			"R35: no kernel timer kills a stopped guardian",
+			"R35: no kernel timer kills a paused guardian",
 			one("daemons/internal/guardian/killtimer.go", "return t.set(max(d, time.Millisecond))", "return t.set(0)"),
 			daemonsTest("TestKillTimerFiresWhenNodeAndGuardianArePaused"),
 		},

@@ -1,7 +1,8 @@
 package main
 
-// simulated are the rules that the simulation of the lease takes away by itself, since no single line of the product
-// holds them, or what they guard against is the simulation's own. It must list them and find each.
+// simulatedRules returns the rules that the lease simulation disables internally, because no single source line
+// implements them or because the fault exists only in the simulation. The simulation must have a row for each and
+// detect its violation.
 func simulated() []string {
 	return []string{
 		"incarnation reused",                   // R2
@@ -22,7 +23,7 @@ func simulated() []string {
 		"no sweep",                             // R30
 		"granter waits half the lease",         // W
 		"guardian stalls up to 1.5 s, K 0.5 s", // S + Kd <= K
-		"kill takes 10 s",                      // and what the promise leaves out
+		"kill takes 10 s",                      // from here on: cases that the guarantee excludes
 		"main and guardian both stopped",
 		"main and guardian both killed",
 		"machine frozen",
@@ -46,311 +47,311 @@ func lordTest(run string) suite   { return suite{pkg: "./cachefsm/lord", run: ru
 func legionTest(run string) suite { return suite{pkg: "./legion", run: run} }
 func nodeTest(run string) suite   { return suite{pkg: "./node", run: run} }
 
-// simulation is the lease's simulation, which stops at the first bad seed of each size.
+// simulation selects the lease simulation, which stops at the first failing seed of each cluster size.
 func simulation(seeds string) suite {
 	return suite{pkg: "./legion", run: "TestSimulation", flags: "-sim.seeds=" + seeds}
 }
 
-// ofTheTable are rules of the replicated commands.
+// leaseFSMMutants returns the mutants of the replicated lease state machine and of job claims.
 func ofTheTable() []mutant {
 	return []mutant{
 		{
-			"R1: a grant of a legion that is held is taken",
+			"R1: a grant is accepted while the lease is held",
 			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.VacIndex != vacancyIndex {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R1: a grant of an older vacancy is taken",
+			"R1: a grant for an older vacancy is accepted",
 			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R2: any boot of the holder may renew, and a new boot takes its old epoch up",
+			"R2: any incarnation of the holder may renew, and a new incarnation resumes the old epoch",
 			append(one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
 				one(holdFile, "	if s.Boot != h.incarnation {\n", "	if false {\n")...),
 			simulation("60"),
 		},
 		{
-			"R2: any boot of the holder may renew",
+			"R2: any incarnation of the holder may renew",
 			one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R2: late copies of renewals lengthen the wait",
+			"R2: delayed duplicate renewals postpone expiry",
 			one(tableFile, "if one.Seq <= s.RenewSeq {", "if false {"),
 			legionTest("TestDuplicateRenewalsDoNotDelayExpiry"),
 		},
 		{
-			"R3a: what is only offered is handed over",
+			"R3a: a handover is accepted for a lease that is only offered",
 			one(tableFile, "if s.Phase != Held || s.Epoch != epoch {", "if s.Epoch != epoch {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R3b: who is revoked renews on",
+			"R3b: a revoked lease can be renewed",
 			one(tableFile, "one.Epoch) || s.Phase == Revoked {", "one.Epoch) {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R3c, R3d: a release or an expiry counts for whatever epoch there is",
+			"R3c, R3d: release and expiry ignore the epoch",
 			append(one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
 				one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex", "s.Phase == Vacant || epoch == 1<<63 || s.RenewIndex")...),
 			simulation("60"),
 		},
 		{
-			"R3c: a release of another epoch counts",
+			"R3c: a release for another epoch is accepted",
 			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != incarnation {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R3c: a release of another boot counts",
+			"R3c: a release from another incarnation is accepted",
 			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R3d: an expiry counts although a renewal came in between",
+			"R3d: an expiry is accepted despite a newer renewal",
 			one(tableFile, " || s.RenewIndex != renewIndex ||", " || renewIndex == 1<<63 ||"),
 			legionTest("TestStaleCommandsOfDeposedLeaderAreRefused"),
 		},
 		{
-			"R28: epochs of a new era are not greater",
+			"R28: epochs do not increase in a new era",
 			one(tableFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)", "index"),
 			lordTest("TestEpochsOfALaterEraAreGreater"),
 		},
 		{
-			"R28: a new era leaves the lord in place",
+			"R28: a new era does not revoke the lease",
 			one(tableFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
-			"R12: a job of a legion is allowed again for the same time",
+			"R12: the same scheduled run of a legion job can be claimed twice",
 			one("cachefsm/lord/claims.go", "if found || i == 0 && len(j.claims) >= maxClaims {", "if found && at > maxTime || i == 0 && len(j.claims) >= maxClaims {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
-			"R12: once a time of a job was taken back, those that are forgotten are allowed again",
+			"R12: unclaiming a run allows evicted runs to be claimed again",
 			one("cachefsm/lord/claims.go", "	case len(j.claims) >= truncatedClaims:\n		return until\n", ""),
 			lordTest("TestUnclaimDoesNotReopenEvictedTimes"),
 		},
 		{
-			"R12: who is lord no more is allowed to begin a job",
+			"R12: a former lord can claim a job run",
 			one("cachefsm/lord/claims.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
-			"R12: a lord begins jobs without asking the others",
+			"R12: a lord starts jobs without a committed claim",
 			one("node/crons.go", "	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))\n", "	var r op.Result\n	var err error\n"),
 			nodeTest("TestLegionCronJobsRunAtMostOnceAcrossFailovers"),
 		},
 		{
-			"R12: a lord that may begin a job no more keeps its time",
+			"R12: a run that can no longer start is not unclaimed",
 			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
 			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
-			"R12: a lord whose hooks fail keeps the times of jobs that waited for them",
+			"R12: runs that waited for a failed lord hook are not unclaimed",
 			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
 			suite{pkg: "./internal/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
 		},
 		{
-			"R16: a lord hook that failed and cannot be undone is told nobody",
+			"R16: a failed lord hook is not reported when the unlord hook also fails",
 			one("legion/holder.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
 			legionTest("TestNodeIsSuspendedWhenBothHooksFail"),
 		},
 		{
-			"R12: a lord that hears too late that it may begin a job keeps its time",
+			"R12: a run whose claim is confirmed too late is not unclaimed",
 			one("internal/cron/runner.go", "			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n", ""),
 			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
-			"R33: the lord outside of the cluster expires",
+			"R33: the lease of an external lord expires",
 			one(tableFile, "s.RenewIndex != renewIndex || s.Holder == External {", "s.RenewIndex != renewIndex {"),
 			lordTest("TestCommandPreconditions"),
 		},
 	}
 }
 
-// ofTheHolder are rules of the node that holds a lease.
+// holderMutants returns the mutants of the node that holds a lease.
 func ofTheHolder() []mutant {
 	return []mutant{
 		{
-			"R4: the lease is as long as the node's own default",
+			"R4: the holder uses its default lease timing instead of the grant's",
 			one(holdFile, "timing: s.Numbers, renewing: true", "timing: lord.Defaults(), renewing: true"),
 			legionTest("TestLeaseTimingComesFromGrant"),
 		},
 		{
-			"R5: the holder counts on one clock",
+			"R5: the holder's deadlines use only one clock",
 			one(renewFile, "return h.timing.Lease - now.Longest(h.leaseStart)", "return h.timing.Lease - (now.Boot - h.leaseStart.Boot)"),
 			legionTest("TestHolderDeadlinesUseFasterClock"),
 		},
 		{
-			"R5: lordship counts on one clock",
+			"R5: lease validity uses only one clock",
 			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Boot)"),
 			legionTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
-			"R7: a grant is a lordship",
+			"R7: a node becomes lord before its first renewal",
 			one(holdFile, "		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	return out\n}",
 				"		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = phaseLord, workloadStarting, now, 1\n"+
 					"	return append(out, holderAction{kind: doBecomeLord, epoch: h.epoch}, holderAction{kind: doStart, epoch: h.epoch, leaseStart: now})\n}"),
 			simulation("600"),
 		},
 		{
-			"R7: a first renewal that is confirmed late makes a lord",
+			"R7: a late reply to the first renewal makes the node lord",
 			one(renewFile, "h.leaseLeft(now) >= h.timing.Soft+acceptMargin", "h.leaseLeft(now) > 0"),
 			legionTest("TestHolderIsNotLordAfterLateFirstReply"),
 		},
 		{
-			"R8: a confirmation counts for the newest request",
+			"R8: any reply confirms the newest renewal",
 			one(renewFile, "at, known = r.at, true", "at, known = h.pending[len(h.pending)-1].at, true"),
 			legionTest("TestReplyConfirmsOnlyItsOwnRenewal"),
 		},
 		{
-			"R9: every renewal goes to the leader as known",
+			"R9: renewals are sent only to the known leader",
 			one(actFile, "if try%2 == 0 {", "if true {"),
 			legionTest("TestLordSurvivesPartitionFromLeaderOnly"),
 		},
 		{
-			"R10: lordship has no soft deadline",
+			"R10: lease validity ignores the soft deadline",
 			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - now.Longest(l.start)"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
-			"R10: lordship is a flag that somebody takes away later",
+			"R10: lease validity is a stored flag instead of a clock check",
 			one("legion/legion.go", "return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }", "return l.lease.Load() != nil }"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
-			"R11: a confirmation after the soft deadline brings the lordship back",
+			"R11: a renewal confirmed after the soft deadline revives the lease",
 			one(holdFile, "if left <= h.timing.Soft && (h.phase", "if left <= 0 && (h.phase"),
 			legionTest("TestHolderAbortsAtSoftDeadline"),
 		},
 		{
-			"R13: main does not kill at the kill time",
+			"R13: the node does not kill the workload at the kill deadline",
 			one(holdFile, "		out = append(out, holderAction{kind: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent.", "	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent."),
 			simulation("150"),
 		},
 		{
-			"R14: a renewal that is refused changes nothing",
+			"R14: a refused renewal is ignored",
 			one(renewFile, "return h.abortLostEpoch(\"a lease renewal was refused\", out)", "return out"),
 			legionTest("TestHolderAbortsWhenRenewalIsRefused"),
 		},
 		{
-			"R14: an entry that ends the epoch changes nothing",
+			"R14: a log entry that closes the epoch is ignored",
 			one(holdFile, "	case ended:\n", "	case ended && false:\n"),
 			legionTest("TestHolderAbortsWhenStateEndsEpoch"),
 		},
 		{
-			"R15: who stops to plan renews no more",
+			"R15: renewals stop during a graceful handover",
 			one(holdFile, "h.phase, h.graceful, h.reason = phaseStopping, true, reason", "h.phase, h.graceful, h.renewing, h.reason = phaseStopping, true, false, reason"),
 			legionTest("TestHandoverWaitsForDaemonExit"),
 		},
 		{
-			"R16: a failed unlord hook releases the epoch all the same",
+			"R16: the epoch is released although the unlord hook failed",
 			one(holdFile, "h.renewing, h.undone = false, o.Undone\n	if !o.Undone {", "h.renewing, h.undone = false, true\n	if false {"),
 			legionTest("TestFailedUnlordHookDelaysFailoverUntilExpiry"),
 		},
 		{
-			"R20: the end of the guardian is not the end of the lordship",
+			"R20: the node remains lord after its guardian exits",
 			append(one(holdFile, "return h.abort(lord.Lost, \"the guardian exited\", out)\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped."),
 				one(holdFile, "		out = h.abort(lord.Lost, \"the guardian exited\", out)\n", "")...),
 			legionTest("TestGuardianExitEndsEpoch"),
 		},
 		{
-			"R31: what an older boot holds is not released",
+			"R31: the lease of a previous incarnation is not released",
 			one(holdFile, "if h.swept && s.Boot>>32 < h.incarnation>>32 &&", "if false && s.Boot>>32 < h.incarnation>>32 &&"),
 			legionTest("TestRebootReleasesTheOldEpoch"),
 		},
 	}
 }
 
-// ofTheGranter are rules of who grants, and of who may be granted.
+// granterMutants returns the mutants of granting leases and of candidate eligibility.
 func ofTheGranter() []mutant {
 	return []mutant{
 		{
-			"R5: whoever grants counts on one clock",
+			"R5: the granter uses only one clock",
 			one(grantFile, "waited := now.Shortest(g.renewedAt)", "waited := now.Boot - g.renewedAt.Boot"),
 			legionTest("TestGranterUsesSlowerClock"),
 		},
 		{
-			"R6: renewals are not counted from when they were seen",
+			"R6: observing a renewal does not restart the expiry wait",
 			one(grantFile, "g.renewal, g.renewedAt = key, now", "g.renewal = key"),
 			simulation("60"),
 		},
 		{
-			"R6: whoever grants reads the clock before the table",
+			"R6: the granter reads the clock before the lease state",
 			append(one("legion/run.go", "	s := l.deps.State(l.cfg.Name)\n", "	now = l.deps.Clock.Now()\n	s := l.deps.State(l.cfg.Name)\n"),
 				one("legion/run.go", "	now = l.deps.Clock.Now()\n	for _, event", "	for _, event")...),
 			legionTest("TestReconcileReadsClockAfterState"),
 		},
 		{
-			"a node that has not read the log is made place for",
+			"a node that is behind on the log preempts the lord",
 			one(grantFile, "follows := best.Epoch >= s.Epoch", "follows := true"),
 			legionTest("TestGranterDecisions"),
 		},
 		{
-			"R26: a boot that is known dead is granted",
+			"R26: the lease is granted to an incarnation that is known to be dead",
 			one("legion/elect.go", "return !ok || incarnation != m.Boot", "return true || !ok || incarnation != m.Boot"),
 			legionTest("TestDeadIncarnationIsNotGranted"),
 		},
 		{
-			"R26: an offer that came to nothing is made again at once",
+			"R26: a missed offer is repeated immediately",
 			one(grantFile, "g.missed[s.Holder] = now", "_ = now"),
 			legionTest("TestMissedOfferExcludesNodeTemporarily"),
 		},
 		{
-			"R27: an offer that is not taken waits for a whole lease",
+			"R27: an unaccepted offer lasts a full lease period",
 			one(grantFile, "if waited >= s.Numbers.Offer {", "if expired {"),
 			legionTest("TestUnacceptedOfferGoesToNextCandidate"),
 		},
 		{
-			"R27: a lease is expired in half of its time",
+			"R27: a lease expires after half the wait",
 			one(grantFile, "waited > s.Numbers.Wait()", "2*waited > s.Numbers.Wait()"),
 			simulation("60"),
 		},
 		{
-			"R28: after a restore a lord is granted at once",
+			"R28: a lease is granted immediately after a restore",
 			one(grantFile, "|| g.inEraWait(now, s) {", "{"),
 			legionTest("TestNewEraDelaysGrantByExpiryWait"),
 		},
 		{
-			"R28: a recovery begins no era",
+			"R28: a recovery does not start a new era",
 			one("internal/backup/recovery.go", "r.control.Recover(id, eraCommand(at))", "r.control.Recover(id, nil)"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
-			"R28: a restore begins no era",
+			"R28: a restore does not start a new era",
 			one("internal/backup/recovery.go", "result.Cluster, eraCommand(at))", "result.Cluster, nil)"),
 			nodeTest("TestEachRestoreCreatesNewClusterAndEra"),
 		},
 		{
-			"a recovered cluster is the same one",
+			"a recovered cluster keeps its cluster ID",
 			one("internal/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
-			"the quorum is ignored",
+			"the legion quorum is ignored",
 			one(grantFile, "enough := g.best != \"\" && g.votes >= g.quorum", "enough := g.best != \"\""),
 			legionTest("TestNoLordBelowQuorum"),
 		},
 		{
-			"the quorum is ignored, in a whole cluster",
+			"the legion quorum is ignored (cluster test)",
 			one(grantFile, "enough := g.best != \"\" && g.votes >= g.quorum", "enough := g.best != \"\""),
 			nodeTest("TestNoLordBelowLegionQuorum"),
 		},
 		{
-			"an arbiter rules",
+			"an arbiter can become lord",
 			one("legion/elect.go", "|| m.Valor <= 0 ||", "||"),
 			legionTest("TestElectNeverPicksIneligibleMember"),
 		},
 		{
-			"equal valor takes over",
+			"a node with equal valor preempts the lord",
 			one(grantFile, "best.Valor > holder.Valor && follows", "best.Valor >= holder.Valor && follows"),
 			legionTest("TestEqualValorNeverPreempts"),
 		},
 	}
 }
 
-// ofSeals are rules of announcements and tickets.
+// sealMutants returns the mutants of the authentication of announcements and release tickets.
 func ofSeals() []mutant {
 	return []mutant{
 		{
@@ -359,32 +360,32 @@ func ofSeals() []mutant {
 			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
-			"announcements: the counter in the boot is ignored",
+			"announcements: the incarnation counter is ignored",
 			one(sealFile, "if incarnation != peer.incarnation && incarnation>>32 <= peer.incarnation>>32 {", "if false {"),
 			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
-			"announcements: the sequence is ignored",
+			"announcements: the sequence number is ignored",
 			one(sealFile, "if incarnation == peer.incarnation && seq <= peer.seq {", "if false {"),
 			legionTest("TestOpenerRejectsReplayedAndTamperedMessages"),
 		},
 		{
-			"announcements: another legion secret is a member's",
+			"announcements: a node with the wrong legion secret is a member",
 			one(sealFile, "prk, err := hkdf.Extract(sha256.New, []byte(secret), []byte(saltSecret))", "prk, err := hkdf.Extract(sha256.New, []byte(secret[:0]), []byte(saltSecret))"),
 			legionTest("TestNodeWithWrongSecretIsNotMember"),
 		},
 		{
-			"R23: the MAC of a ticket is not checked",
+			"R23: the MAC of a release ticket is not checked",
 			one("legion/ticket.go", "if hmac.Equal(t.mac(key, body), mac) {", "if hmac.Equal(t.mac(key, body), mac) || true {"),
 			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{
-			"R23: a ticket is taken while a link to its boot is up",
+			"R23: a release ticket is accepted while its incarnation is still connected",
 			one(ticketFile, "if t.Linked != nil && t.Linked(k.Node, k.Boot) {", "if false {"),
 			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{
-			"R32: a ticket of the leader's death waits for an election",
+			"R32: a release ticket from the dead raft leader does not trigger an election",
 			one(ticketFile, "wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })", ""),
 			legionTest("TestTicketTriggersElectionWhenLordWasLeader"),
 		},

@@ -2,41 +2,41 @@ package main
 
 const officeFile = "internal/webdav/lock/leasemanager.go"
 
-// ofTheLocks are rules of the locks that hold on every node.
+// davLockMutants returns the mutants of cluster-wide WebDAV locks.
 func ofTheLocks() []mutant {
 	return []mutant{
 		{
-			"locks: who writes looks on his own node",
+			"locks: a write checks only the local node's lock state",
 			one("internal/webdav/lock/cluster.go", "	if c.localCheck && claim.writes() {", "	if claim.writes() {"),
 			nodeTest("TestLockIsEnforcedOnAllNodesImmediately"),
 		},
 		{
-			"locks: a new leader does not wait for those who do not answer",
+			"locks: a new leader does not wait for the write leases of unreachable nodes",
 			one(officeFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
 			nodeTest("TestWriteLeaseIsLostBeforeItIsReassigned"),
 		},
 		{
-			"locks: a new leader does not ask who holds what",
+			"locks: a new leader does not recover existing write leases",
 			one(officeFile, "	o.recoverLeases()\n", ""),
 			nodeTest("TestWriteLeaseSurvivesLeaderFailure"),
 		},
 		{
-			"locks: what nobody gave back is given to others without a fence",
+			"locks: an unreleased write lease is reassigned without a new fencing token",
 			one(officeFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
 			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
-			"locks: a lock is granted whatever the fence",
+			"locks: the fencing token is not checked",
 			one("cachefsm/davlock/table.go", "	case fence != t.fence:\n		return op.Refused\n	case len", "	case fence < 0:\n		return op.Refused\n	case len"),
 			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{
-			"locks: they end by the clock of each node",
+			"locks: expiry uses each node's local clock",
 			one("cachefsm/davlock/table.go", "	t.logTime = max(t.logTime, at)", "	t.logTime = time.Duration(time.Now().UnixNano())"),
 			suite{pkg: "./cachefsm/davlock", run: "TestTableMatchesReferenceModel", flags: "-rapid.nofailfile"},
 		},
 		{
-			"locks: they are in no snapshot",
+			"locks: snapshots omit the locks",
 			one("cachefsm/multifsm.go", "		return second(w)", "		return second(io.Discard)"),
 			cacheTest("TestCombinedStateMachineSnapshotsAreCompatible"),
 		},

@@ -10,236 +10,236 @@ const (
 func cacheTest(run string) suite   { return suite{pkg: "./cachefsm", run: run} }
 func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run: run} }
 
-// ofTheLog are rules of what all nodes agree on.
+// raftMutants returns the mutants of raft replication.
 func ofTheLog() []mutant {
 	return []mutant{
 		{
-			"who comes back waits for the log as long as raft has it wait",
+			"a rejoining voter waits for raft's replication backoff",
 			one("cachefsm/transport.go", "if !ok || a.term != term", "if true || !ok || a.term != term"),
 			nodeTest("TestRejoinedVoterCatchesUpImmediately"),
 		},
 		{
-			"a member applies more than the leader has shown to be agreed on",
+			"a follower applies entries beyond those verified by the leader",
 			one("cachefsm/transport.go", "a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))", ""),
 			cacheTest("TestFollowerAppliesOnlyVerifiedEntries"),
 		},
 		{
-			"a copy of a node looks newer with each start",
+			"a cloned node appears newer with each restart",
 			one("internal/cluster/duplicate.go", "return errors.Join(found, c.id.uncountStart()) // a copy", "return found // a copy"),
 			clusterTest("TestRestartedCopyDoesNotAppearNewer"),
 		},
 		{
-			"a copy of a node releases what its original holds",
+			"a cloned node releases the lease of the original",
 			one(holdFile, " && s.Boot>>32 >= h.firstLocalIncarnation", ""),
 			legionTest("TestOldIncarnationEpochIsReleasedNotRenewed"),
 		},
 		{
-			"a leader whose disk hangs goes on leading",
+			"a leader with a stalled disk remains leader",
 			one("cachefsm/storage.go", "return since != 0 && ", "return false && "),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
-			"a broken connection costs a vote",
+			"a vote request is not retried on a broken connection",
 			one("cachefsm/transport.go", "retries < maxPooledConns", "retries < 0"),
 			cacheTest("TestVoteRequestIsRetriedAfterVoterRestart"),
 		},
 		{
-			"the log is shortened while a snapshot is on its way",
+			"the log is compacted during a snapshot transfer",
 			one("cachefsm/storage.go", "if to = min(to, d.firstNeededIndex()-1); to < from {", "if to < from {"),
 			cacheTest("TestCompactionWaitsForSlowSnapshotTransfer"),
 		},
 		{
-			"who sends a snapshot may fall silent",
+			"a stalled snapshot sender blocks the follower",
 			one("cachefsm/raft.go", "if g.layer != nil {\n		g.layer.closeInbound()", "if false {\n		g.layer.closeInbound()"),
 			cacheTest("TestFollowerVotesAfterSnapshotSenderFails"),
 		},
 		{
-			"elections have as much time on a slow disk as on a fast one",
+			"the election timeout is not adjusted for slow disks",
 			one("cachefsm/leader.go", "		g.adjustElectionTimeout()\n", ""),
 			cacheTest("TestElectionSucceedsOnSlowDisks"),
 		},
 		{
-			"a fresh read is a local one",
+			"a linearizable read is served from local state",
 			one("cachefsm/group.go", "if !linearizable || g.isStandaloneLeader() {", "if true {"),
 			cacheTest("TestLinearizableReadIsNeverStale"),
 		},
 		{
-			"a fresh read is a local one, under fire",
+			"a linearizable read is served from local state (chaos test)",
 			one("cachefsm/group.go", "if !linearizable || g.isStandaloneLeader() {", "if true {"),
 			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
 		},
 		{
-			"a fresh read asks nobody for the term",
+			"a linearizable read does not confirm leadership",
 			one(freshFile, "	g.readRounds.Add(1)\n", "	if g.readRounds.Add(1) > 0 {\n		return true\n	}\n"),
 			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
-			"a fresh read takes any answer for a yes",
+			"a linearizable read accepts confirmations from any term",
 			one(freshFile, "confirmed <- err == nil && a.term == v.term", "confirmed <- err == nil && a.term > 0"),
 			cacheTest("TestLinearizableReadFailsWhenVotersHaveNewerTerm"),
 		},
 		{
-			"a fresh read does not wait for a majority",
+			"a linearizable read does not wait for a majority",
 			one(freshFile, "missing := len(voters)/2 + 1", "missing := 1"),
 			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
-			"a new leader answers before it has what earlier ones acknowledged",
+			"a new leader serves reads before it applies earlier entries",
 			one("cachefsm/leader.go", "if err := g.raft.Barrier(g.o.Timeout).Error(); err != nil {", "if err := error(nil); err != nil {"),
 			cacheTest("TestNewLeaderAppliesEarlierEntriesBeforeReads"),
 		},
 		{
-			"a retry is applied again",
+			"a retry is applied twice",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
-			"a retry is applied again, under fire",
+			"a retry is applied twice (chaos test)",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
 		},
 		{
-			"a retry is applied again, in a whole cluster",
+			"a retry is applied twice (cluster test)",
 			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			nodeTest("TestRetriedIncrementIsAppliedOnce"),
 		},
 		{
-			"a retry after a snapshot is applied again",
+			"a retry is applied twice after a snapshot",
 			one(machineFile, "m.cluster, m.at, m.sessions = id, at, sessions", "m.cluster, m.at = id, at\n		_ = sessions"),
 			cacheTest("TestRetryIsDeduplicatedAfterSnapshotInstall"),
 		},
 		{
-			"a retry carries new numbers",
+			"a retry gets a new sequence number",
 			one(laneFile, "	if l.chunk != nil {\n		return\n	}\n	var body", "	var body"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
-			"a retry that is too old is applied",
+			"a retry older than the deduplication window is applied",
 			one(machineFile, "if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {", "if false {"),
 			cacheTest("TestSessionsDeduplicateRetries"),
 		},
 		{
-			"a retry is sent after a long sleep, and applied again",
+			"a retry is sent after a long suspend and applied twice",
 			one(laneFile, "l.isAbandoned() || l.retryExpired()", "l.isAbandoned()"),
 			cacheTest("TestNoRetryAfterLongSuspend"),
 		},
 		{
-			"what was never sent is answered",
+			"a withdrawn operation gets a result",
 			one("cachefsm/queue.go", "return b.err == nil && (b.withdrawn == nil || !b.withdrawn[i])", "return b.err == nil"),
 			cacheTest("TestWithdrawnOpHasNoResult"),
 		},
 		{
-			"what nobody agreed on outlives a snapshot",
+			"uncommitted entries survive a snapshot install",
 			one("cachefsm/storage.go", "	var last raft.Log\n", "	return false\n	var last raft.Log\n"),
 			cacheTest("TestSnapshotInstallDiscardsUncommittedEntries"),
 		},
 		{
-			"a snapshot that comes late takes away what was acknowledged",
+			"a delayed snapshot discards acknowledged entries",
 			one("cachefsm/storage.go", "	var last raft.Log\n", "	return true\n	var last raft.Log\n"),
 			cacheTest("TestDelayedSnapshotKeepsAcknowledgedEntries"),
 		},
 		{
-			"raft ends before those who wait for its answers",
+			"raft shuts down before pending futures complete",
 			one("cachefsm/group.go", "	g.waitForRaftFutures()\n	err = errors.Join(err, g.Close())\n", "	err = errors.Join(err, g.Close())\n	g.waitForRaftFutures()\n"),
 			cacheTest("TestShutdownWaitsForCommittedChange"),
 		},
 		{
-			"what is appended counts as agreed before it is",
+			"an appended entry is reported as committed too early",
 			one("cachefsm/entry.go", "	if err != nil || !ok {\n", "	if err != nil && !ok {\n		out, err, ok = &applyResult{}, nil, true\n	}\n	if err != nil || !ok {\n"),
 			cacheTest("TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum"),
 		},
 		{
-			"a minority takes writes",
+			"a minority accepts writes",
 			one(laneFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
 			cacheTest("TestMinorityHasNoLeader"),
 		},
 		{
-			"a minority takes writes, in a whole cluster",
+			"a minority accepts writes (cluster test)",
 			one(laneFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
 			nodeTest("TestMinorityRejectsWritesAfterRestart"),
 		},
 		{
-			"a change of members may cost the majority",
+			"a membership change may lose the quorum",
 			one("cachefsm/members.go", "return v > 0 && a >= v/2+1", "return v > 0 || a >= v/2+1"),
 			suite{pkg: "./cachefsm", run: "TestNextChangeIsSafe", flags: "-rapid.nofailfile"},
 		},
 		{
-			"names of members are not kept in the log",
+			"member names are not stored in the log",
 			one("cachefsm/raft.go", "return raft.ServerAddress(id + \" \" + name)", "_ = name\n	return raft.ServerAddress(id)"),
 			nodeTest("TestDiskLossDuringOutageRemovesOldVoter"),
 		},
 		{
-			"a write that failed is acknowledged",
+			"a failed disk write is acknowledged",
 			one("cachefsm/storage.go", "	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
 			cacheTest("TestLeaderWithFullDiskLosesNoAcknowledgedWrite"),
 		},
 		{
-			"a disk that failed is written to again",
+			"a failed disk is written to again",
 			one("cachefsm/storage.go", "	if d.isFailed() {\n		return d.err\n	}\n", ""),
 			cacheTest("TestStorageFailureIsPermanent"),
 		},
 		{
-			"the table's time is each leader's wall clock",
+			"the state machine's clock follows each leader's wall clock",
 			one("cachefsm/leader.go", "if v.stamp = g.fsm.time(); v.stamp == 0 {", "if true {"),
 			cacheTest("TestClockAdvancesAcrossLeaderChanges"),
 		},
 		{
-			"the table's time goes back",
+			"the state machine's clock can go back",
 			one(machineFile, "m.at = max(m.at, e.Stamp)", "m.at = e.Stamp"),
 			cacheTest("TestFSMClockNeverGoesBack"),
 		},
 		{
-			"each node expires by its own clock",
+			"each node expires items by its local clock",
 			one(machineFile, "		m.state.Advance(m.at)\n", "		m.state.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
 			cacheTest("TestApplyIgnoresLocalClock"),
 		},
 		{
-			"no tick ends what expires",
+			"items do not expire without writes",
 			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
 			cacheTest("TestTicksExpireCounterWithoutWrites"),
 		},
 		{
-			"no tick ends what expires, in a whole cluster",
+			"items do not expire without writes (cluster test)",
 			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
 			suite{pkg: "./e2e", run: "TestLimiterExampleIsClusterWide"},
 		},
 		{
-			"a leader appends while leadership is handed over",
+			"the leader appends entries during a leadership transfer",
 			one("cachefsm/transfer.go", "if !g.writes.paused.CompareAndSwap(false, true) {", "if false {"),
 			cacheTest("TestTransferUnderLoad"),
 		},
 		{
-			"two begin a cluster at once",
+			"two nodes bootstrap a cluster at once",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if len(voters) < expect {"),
 			cacheTest("TestShouldBootstrap"),
 		},
 		{
-			"a cluster begins with fewer nodes than it expects",
+			"a cluster bootstraps with fewer nodes than cluster-expect",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if voters[0] != self.ID {"),
 			nodeTest("TestNoBootstrapBelowClusterExpect"),
 		},
 	}
 }
 
-// minorityWrites has a node without a leader apply to its own table.
+// minorityWrites is code that makes a node without a leader apply writes to its local state machine.
 const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMember() {\n		l.g.fsm.mu.Lock()\n		defer l.g.fsm.mu.Unlock()\n" +
 	"		return l.g.fsm.state.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
 
-// ofTheCluster are rules of who may connect, and of what is believed.
+// clusterMutants returns the mutants of peer authentication, node identity and membership.
 func ofTheCluster() []mutant {
 	return []mutant{
 		{
-			"a data directory may be older than its node",
+			"a stale data directory is accepted",
 			one("internal/cluster/duplicate.go", "known >= c.id.Counter {", "known > 1<<31 {"),
 			clusterTest("TestStaleDataDirIsRejected"),
 		},
 		{
-			"who was lost a moment ago is looked for when the others are",
+			"a recently failed peer is retried only at the normal interval",
 			one("internal/cluster/join.go", "if c.hasNoLivePeer() || c.view.hasRecentFailure() {", "if false {"),
 			clusterTest("TestNodesRejoinQuicklyAfterShortOutage"),
 		},
 		{
-			"a start waits for those who do not answer",
+			"startup waits for unreachable peers",
 			one("internal/cluster/join.go", "results[i] == nil && !c.hasNoLivePeer() {", "results[i] == nil && c.resumeAddrs != nil {"),
 			clusterTest("TestReadyDoesNotWaitForUnreachablePeer"),
 		},
@@ -250,7 +250,7 @@ func ofTheCluster() []mutant {
 			clusterTest("TestPacketSeal"),
 		},
 		{
-			"packets are not sealed, on real sockets",
+			"packets are not sealed (real sockets)",
 			append(one(packetFile, "	return s.own.Seal(dst, nonce[:], content, dst[start:start+1+saltSize])\n", "	_ = start\n	return append(append(dst, content...), make([]byte, 16)...)\n"),
 				one(packetFile, "	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy", "	if len(packet) > 0 {\n		return append([]byte(nil), packet[packetHeaderLen:len(packet)-16]...), nil\n	}\n	salt := [saltSize]byte(packet[1:])\n	var nonce [12]byte\n	copy")...),
 			clusterTest("TestWrongSecretIsRejectedOnRealSockets"),
@@ -261,78 +261,78 @@ func ofTheCluster() []mutant {
 			clusterTest("TestPacketSeal"),
 		},
 		{
-			"any certificate is taken",
+			"any certificate is accepted",
 			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == \"\" {\n", "	if err != nil && false || certNodeID(certs[0]) == \"\" {\n"),
 			clusterTest("TestVerifyAcceptsOnlyClusterCertificates"),
 		},
 		{
-			"any certificate is taken, on real sockets",
+			"any certificate is accepted (real sockets)",
 			one("internal/cluster/cert.go", "	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == \"\" {\n", "	if err != nil && false || certNodeID(certs[0]) == \"\" {\n"),
 			clusterTest("TestServerVerifiesClientCertificate"),
 		},
 		{
-			"whoever answers at an address is taken for the node that was there",
+			"the node ID of a dialed peer is not verified",
 			one("internal/cluster/hello.go", "if want != \"\" && id != want {", "if false {"),
 			clusterTest("TestDialRejectsUnexpectedNodeID"),
 		},
 		{
-			"two nodes with one identity live on",
+			"two nodes with the same identity keep running",
 			one("internal/cluster/duplicate.go", "if found.Boot < c.id.Boot() && time.Since(since) > duplicateGracePeriod {", "if false {"),
 			clusterTest("TestLaterDuplicateExitsAfterPartitionHeals"),
 		},
 		{
-			"a node of another cluster is let in",
+			"a node of another cluster may join",
 			one("internal/cluster/hello.go", "{ return ours != \"\" && theirs != \"\" && ours != theirs }", "{ return false && ours != theirs }"),
 			clusterTest("TestClustersDoNotMergeThroughGossip"),
 		},
 		{
-			"R29: the counter of boots does not grow",
+			"R29: the incarnation counter does not increase",
 			one("internal/cluster/identity.go", "			i.Counter++\n", "			i.Counter = max(i.Counter, 1)\n"),
 			clusterTest("TestIdentityPersistsAcrossStarts"),
 		},
 		{
-			"two nodes use one data directory",
+			"two nodes can use one data directory",
 			one("internal/cluster/identity.go", "	if errors.Is(err, unix.EWOULDBLOCK) {\n", "	if err = nil; errors.Is(err, unix.EWOULDBLOCK) {\n"),
 			clusterTest("TestOpenIdentityErrors"),
 		},
 		{
-			"a secret that can be guessed is taken",
+			"a short cluster secret is accepted",
 			one("internal/cluster/config.go", "const minSecretLen = 32", "const minSecretLen = 1"),
 			clusterTest("TestConfigCheck"),
 		},
 	}
 }
 
-// ofTheDoors are rules of who is answered, and what.
+// requestMutants returns the mutants of rate limiting and request validation.
 func ofTheDoors() []mutant {
 	return []mutant{
 		{
-			"each node counts by itself",
+			"each node counts requests separately",
 			one("internal/cachesvc/service.go", "			if s.Node {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
 			nodeTest("TestRateLimitIsExactAcrossThreeNodes"),
 		},
 		{
-			"a rule that cannot count lets the request pass",
+			"a request is allowed when its counter cannot be updated",
 			one("internal/actions/cache/accessor.go", "	if a.failOpen {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
 			suite{pkg: "./internal/actions/cache", run: "TestFullCacheIsTemporaryError"},
 		},
 		{
-			"rules read what their own node has",
+			"rules read from the local replica by default",
 			one("internal/actions/cache/accessor.go", "fresh: true, timeout: defaultTimeout}", "fresh: false, timeout: defaultTimeout}"),
 			suite{pkg: "./internal/actions/cache", run: "TestReadsAreLinearizableByDefault"},
 		},
 		{
-			"anybody may ask the admin socket",
+			"any user may use the admin socket",
 			one("api/socket.go", "{ return peer == 0 || int64(peer) == int64(own) }", "{ return peer == 0 || int64(peer) >= 0 || own >= 0 }"),
 			suite{pkg: "./api", run: "TestIsAuthorizedUID"},
 		},
 		{
-			"a misspelt key of a request is ignored",
+			"unknown keys in an admin request are ignored",
 			one("api/server.go", "	d.DisallowUnknownFields()\n", ""),
 			suite{pkg: "./api", run: "TestHandlerRejectsInvalidRequests"},
 		},
 		{
-			"control bytes in a path are let pass",
+			"control characters in a path are accepted",
 			one("internal/gateway/gateway.go", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return true\n", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return false\n"),
 			suite{pkg: "./internal/gateway", run: "TestGatewayRejectsInvalidRequests"},
 		},

@@ -1,10 +1,10 @@
-// Mutants shows that the tests notice: it takes away one rule after the other and looks that the tests named for it
-// fail. The tree stays as it is; the compiler is shown a changed copy of a file in its place (go build -overlay).
+// Command mutants runs mutation tests. Each mutant disables one safety rule, and the tests named for it must then fail.
+// The source tree is not modified: the compiler receives changed copies of the files through go build -overlay.
 //
 //	go run ./e2e/mutants [-pkg DIR] [-run REGEXP] [-list] [-v]
 //
-// The same tests must pass without a change. A mutant that survives, that does not build, or whose line is not there
-// any more is an error: tests that cannot fail, and mutants that change nothing, prove nothing.
+// The same tests must pass without the mutation. It is an error if a mutant survives, does not build, or no longer
+// matches the source, because a test that cannot fail and a mutant that changes nothing prove nothing.
 package main
 
 import (
@@ -25,8 +25,8 @@ import (
 func main() {
 	only := flag.String("run", "", "only mutants whose rule matches this regular expression")
 	pkg := flag.String("pkg", "", "only mutants that change this package directory or one below it, such as ./legion")
-	list := flag.Bool("list", false, "print the mutants and the tests that must notice them")
-	verbose := flag.Bool("v", false, "print what the tests say")
+	list := flag.Bool("list", false, "print the mutants and the tests that must detect them")
+	verbose := flag.Bool("v", false, "print the test output")
 	flag.Parse()
 	if err := run(*only, *pkg, *list, *verbose); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
@@ -61,17 +61,17 @@ func run(only, pkg string, list, verbose bool) error {
 	defer os.RemoveAll(work)
 	bench := bench{root: root, work: work, verbose: verbose}
 	if bad := bench.unchanged(todo, only == "" && (pkg == "" || filepath.Clean(pkg) == "legion")); bad > 0 {
-		return fmt.Errorf("%d suites do not pass on the tree as it is; what they say of mutants would mean nothing", bad)
+		return fmt.Errorf("%d suites fail without any mutation; fix them first", bad)
 	}
 	bad := bench.all(todo)
 	fmt.Printf("%d mutants in %s\n", len(todo), time.Since(began).Round(time.Second))
 	if len(bad) > 0 {
-		return fmt.Errorf("not noticed, or not as they should be:\n\t%s", strings.Join(bad, "\n\t"))
+		return fmt.Errorf("surviving or invalid mutants:\n\t%s", strings.Join(bad, "\n\t"))
 	}
 	return nil
 }
 
-// moduleRoot is the directory of go.mod, from wherever this is run.
+// moduleRoot returns the nearest directory at or above the working directory that contains go.mod.
 func moduleRoot() (string, error) {
 	dir, err := os.Getwd()
 	for err == nil {
@@ -87,17 +87,17 @@ func moduleRoot() (string, error) {
 	return "", err
 }
 
-// bench runs tests with and without mutants.
+// testRunner runs tests with and without mutants.
 type bench struct {
 	root, work string
 	verbose    bool
-	mu         sync.Mutex // of the output
+	mu         sync.Mutex // serializes output
 }
 
-// unchanged runs every test that mutants name, and the rules that the lease's simulation takes away by itself, on
-// the tree as it is. It answers how many suites failed.
+// runBaseline runs every test that the mutants name on the unmodified tree, and returns the number of failed suites. If
+// withSimulated is set, it also runs the rules that the lease simulation disables internally.
 func (b *bench) unchanged(todo []mutant, switches bool) (bad int) {
-	wanted := map[suite][]string{} // without names: the names
+	wanted := map[suite][]string{} // test names by package and flags
 	for _, m := range todo {
 		key := suite{pkg: m.noticed.pkg, flags: m.noticed.flags}
 		wanted[key] = append(wanted[key], m.noticed.tests()...)
@@ -119,12 +119,12 @@ func (b *bench) unchanged(todo []mutant, switches bool) (bad int) {
 		mu.Lock()
 		bad++
 		mu.Unlock()
-		b.say("FAIL  unchanged, %s: %s\n%s", s.pkg, problem, r.tail(4000))
+		b.say("FAIL  baseline, %s: %s\n%s", s.pkg, problem, r.tail(4000))
 	})
 	return bad
 }
 
-// all tries each mutant and answers what is wrong with whom.
+// runMutants runs the mutants in parallel and returns a description of each one that was not killed.
 func (b *bench) all(todo []mutant) (bad []string) {
 	var mu sync.Mutex
 	parallel(todo, func(m mutant) {
@@ -140,7 +140,8 @@ func (b *bench) all(todo []mutant) (bad []string) {
 	return bad
 }
 
-// tries is how often a mutant has to survive. Some only do harm when processes die in one order and not in the other.
+// maxAttempts is how many runs a mutant must pass to count as survived. Some mutants cause a failure only when
+// processes exit in a particular order.
 const tries = 3
 
 func (b *bench) one(m mutant) (problem string) {
@@ -151,16 +152,16 @@ func (b *bench) one(m mutant) (problem string) {
 	}
 	r := b.test(m.noticed, overlay)
 	for try := 2; try <= tries && r.built == nil && r.failed == nil; try++ {
-		b.say("      %s: survived once more; try %d", m.rule, try)
+		b.say("      %s: survived; starting attempt %d", m.rule, try)
 		r = b.test(m.noticed, overlay)
 	}
 	switch {
 	case r.built != nil:
-		problem = fmt.Sprintf("it does not build: %v", r.built)
+		problem = fmt.Sprintf("build failed: %v", r.built)
 	case r.failed == nil:
-		problem = "it survived " + m.noticed.String()
+		problem = "survived " + m.noticed.String()
 	default:
-		b.say("ok    %s: noticed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
+		b.say("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
 		return ""
 	}
 	b.say("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
@@ -173,5 +174,5 @@ func (b *bench) say(format string, args ...any) {
 	fmt.Printf(format+"\n", args...)
 }
 
-// workers is how many tests run at once: most of them use one processor.
+// workers returns how many tests run at once. Most tests use one CPU.
 func workers() int { return max(runtime.GOMAXPROCS(0), 1) }

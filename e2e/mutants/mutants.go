@@ -2,7 +2,7 @@ package main
 
 import "slices"
 
-// mutants are all, in the order of the house.
+// mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
 		ofTheTable(), ofTheHolder(), ofTheGranter(), ofSeals(), ofTheGuardian(), ofTheLog(), ofTheCluster(), ofTheDoors(), ofTheLogins(),

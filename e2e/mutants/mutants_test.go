@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// Every mutant still changes what it is meant to change. Whether the tests notice shows in make mutants.
+// TestMutantsMatchSource checks that every mutant still applies and names existing tests. Run make mutants to check
+// that the tests detect them.
 func TestMutantsFitTheProduct(t *testing.T) {
 	root, err := moduleRoot()
 	if err != nil {
@@ -19,7 +20,7 @@ func TestMutantsFitTheProduct(t *testing.T) {
 	rules := map[string]bool{}
 	for _, m := range mutants() {
 		if rules[m.rule] {
-			t.Errorf("two mutants are called %q", m.rule)
+			t.Errorf("duplicate mutant name %q", m.rule)
 		}
 		rules[m.rule] = true
 		changed, err := m.apply(root)
@@ -28,7 +29,7 @@ func TestMutantsFitTheProduct(t *testing.T) {
 		}
 		for file, text := range changed {
 			if _, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution); err != nil {
-				t.Errorf("%s: what is left is no Go: %v", m.rule, err)
+				t.Errorf("%s: the mutated source does not parse: %v", m.rule, err)
 			}
 		}
 		for _, name := range m.noticed.tests() {
@@ -40,20 +41,20 @@ func TestMutantsFitTheProduct(t *testing.T) {
 	text := testsOf(t, filepath.Join(root, "legion"))
 	for _, rule := range simulated() {
 		if row := regexp.MustCompile(`\{"` + regexp.QuoteMeta(rule) + `", "[^"]*", (wantUnsafe|wantSlow), `); !row.MatchString(text) {
-			t.Errorf("the lease's simulation does not take %q away any more, or does not look for it", rule)
+			t.Errorf("the lease simulation has no row %q that expects a violation", rule)
 		}
 	}
 }
 
-// hasTest says whether a package has a test of that name.
+// hasTest reports whether the package in dir has a test with the given name.
 func hasTest(t *testing.T, dir, name string) bool {
 	t.Helper()
 	top, _, _ := strings.Cut(name, "/")
-	text := testsOf(t, dir) // a fuzz target is one, too, for its seeds
+	text := testsOf(t, dir) // a fuzz target also counts, because go test runs its seeds
 	return strings.Contains(text, "\nfunc "+top+"(t *testing.T)") || strings.Contains(text, "\nfunc "+top+"(f *testing.F)")
 }
 
-// testsOf is the text of all tests of a package.
+// readTestSources returns the concatenated test files of a package.
 func testsOf(t *testing.T, dir string) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
@@ -76,10 +77,10 @@ func TestBlame(t *testing.T) {
 		"=== RUN   TestA\n--- FAIL: TestA (0.00s)\nFAIL\n": "TestA",
 		"panic: test timed out after 4m0s\n":               "panic: test timed out",
 		"fatal error: all goroutines are asleep\nFAIL\n":   "fatal error: all goroutines are asleep",
-		"exit status 2\nFAIL\tx\n":                         "an exit before the end",
+		"exit status 2\nFAIL\tx\n":                         "unexpected exit",
 	} {
 		if got := blame(output); len(got) != 1 || got[0] != want {
-			t.Errorf("blame(%q) = %q, want %q", output, got, want)
+			t.Errorf("parseFailures(%q) = %q, want %q", output, got, want)
 		}
 	}
 }
@@ -97,7 +98,7 @@ func TestAMutantThatFitsNowhereIsAnError(t *testing.T) {
 	}
 	for old, ok := range map[string]bool{"one": true, "two": false, "three": false} {
 		if _, err := (mutant{edits: one("x.go", old, "new")}).apply(root); (err == nil) != ok {
-			t.Errorf("apply in place of %q: %v", old, err)
+			t.Errorf("apply with old text %q: %v", old, err)
 		}
 	}
 }

@@ -9,18 +9,18 @@ import (
 	"strings"
 )
 
-// mutant is one rule that is taken away.
+// mutant is a source change that disables one safety rule, with the tests that must detect it.
 type mutant struct {
 	rule    string
 	edits   []edit
 	noticed suite
 }
 
-// edit replaces the one place of a file that reads so.
+// sourceEdit replaces the single occurrence of old in a file with new.
 type edit struct{ file, old, new string }
 
-// apply is what a file reads like with a mutant's edits. A place that is not there, or not the only one, is an error:
-// else a change of the product would disable the mutant, and nobody would see.
+// apply returns the contents of the mutated files by path. The old text of each edit must occur exactly once; otherwise
+// a source change could silently disable the mutant.
 func (m mutant) apply(root string) (map[string]string, error) {
 	files := map[string]string{}
 	for _, e := range m.edits {
@@ -33,14 +33,14 @@ func (m mutant) apply(root string) (map[string]string, error) {
 			text = string(b)
 		}
 		if n := strings.Count(text, e.old); n != 1 || e.old == e.new {
-			return nil, fmt.Errorf("%s has %d places that read %q, want one: say anew what takes the rule away", e.file, n, e.old)
+			return nil, fmt.Errorf("%s has %d occurrences of %q, want one; update the mutant", e.file, n, e.old)
 		}
 		files[e.file] = strings.Replace(text, e.old, e.new, 1)
 	}
 	return files, nil
 }
 
-// overlay writes the changed files below work, and the file that shows them to the compiler.
+// overlay writes the mutated files below work and returns the path of the overlay file for go build.
 func (m mutant) overlay(root, work string) (string, error) {
 	files, err := m.apply(root)
 	if err != nil {

@@ -2,31 +2,31 @@ package main
 
 func sharesTest(run string) suite { return suite{pkg: "./internal/webdav", run: run, flags: "-short"} }
 
-// ofTheShares are rules of WebDAV: what clients' data hangs on.
+// webdavMutants returns the mutants of the WebDAV rules that protect client data.
 func ofTheShares() []mutant {
 	return []mutant{
 		{
-			"shares: conditions are not looked at once the body has come",
+			"shares: preconditions are not rechecked after the body is received",
 			one("internal/webdav/put.go", "release, old, err := c.acquireForPut(c.uidTargets(kind, c.name)...)", "release, old, err := func() {}, old, error(nil)"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),
 		},
 		{
-			"shares: writers do not wait for each other",
+			"shares: concurrent writes are not serialized",
 			one("internal/webdav/lock/reservation.go", "		if !h.busy(targets) {", "		if true {"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),
 		},
 		{
-			"shares: an upload that broke off is stored",
+			"shares: an interrupted upload is stored",
 			one("internal/webdav/put.go", "want >= 0 && want != n", "false"),
 			sharesTest("TestInterruptedUploadKeepsOldFile"),
 		},
 		{
-			"shares: MOVE does not look at its source first",
+			"shares: MOVE does not check its source first",
 			one("internal/webdav/copy.go", "	if t.source, err = t.t.lstat(t.name); err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles|TestRandomRequestsMatchModel"),
 		},
 		{
-			"shares: what was being replaced when a node died is not put back",
+			"shares: a replacement interrupted by a crash is not rolled back",
 			one("internal/webdav/sharefs.go", "			if old {", "			if false {"),
 			sharesTest("TestSweepRemovesOnlyOldTemporaryFiles"),
 		},
@@ -36,12 +36,12 @@ func ofTheShares() []mutant {
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles|TestRandomRequestsMatchModel"),
 		},
 		{
-			"shares: locks of members do not protect their collection",
+			"shares: a write to a collection ignores the locks of its members",
 			one("internal/webdav/lock/reservation.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
 			suite{pkg: "./internal/webdav/lock", run: "TestLocalMatchesReferenceModel", flags: "-rapid.nofailfile"},
 		},
 		{
-			"shares: a token of another user counts",
+			"shares: another user's lock token is accepted",
 			one("internal/webdav/lock/reservation.go", "l.Principal == c.Principal && slices.Contains", "slices.Contains"),
 			sharesTest("TestLockTokenWorksOnlyForOwner"),
 		},
@@ -51,52 +51,52 @@ func ofTheShares() []mutant {
 			sharesTest("TestPutKeepsModeAndProperties"),
 		},
 		{
-			"shares: a PROPPATCH that is refused in part is done in part",
+			"shares: a rejected PROPPATCH is partly applied",
 			one("internal/webdav/proppatch.go", "		c.writePatchResponse(info.IsDir(), patches, refused)\n		return nil\n", ""),
 			sharesTest("TestProppatchIsAtomic"),
 		},
 		{
-			"shares: names of the share's own are served",
+			"shares: reserved file names are served",
 			one("internal/webdav/names.go", "	return isReserved(segment) || s.cfg", "	return s.cfg"),
 			sharesTest("TestMaliciousPathsCannotEscapeShare|TestHTMLListingIsEscapedAndSorted"),
 		},
 		{
-			"shares: a fragment is a part of the path",
+			"shares: a URL fragment is treated as part of the path",
 			one("internal/webdav/names.go", ` || strings.Contains(lower, "#")`, ""),
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles"),
 		},
 		{
-			"shares: document types are read",
+			"shares: XML document type declarations are accepted",
 			one("internal/webdav/davxml/read.go", `		return errors.New("XML document type declarations are not allowed")`, "		return nil"),
 			sharesTest("TestMaliciousXMLIsRejected"),
 		},
 		{
-			"shares: every upload within a tick has one tag",
+			"shares: uploads within one second get the same ETag",
 			one("internal/webdav/put.go", "return time.Unix(int64(seconds), int64(now.Nanosecond()))", "return time.Unix(int64(seconds), 0)"),
 			sharesTest("TestEveryUploadGetsNewETag"),
 		},
 		{
-			"books: a UID can be there twice",
+			"CardDAV: duplicate UIDs are accepted",
 			one("internal/webdav/put.go", "	if err := c.checkUniqueUID(kind, c.name, uid, \"\"); err != nil {\n		return err\n	}\n", "	_ = uid\n"),
 			sharesTest("TestAddressBookEnforcesPreconditions"),
 		},
 		{
-			"books: writers of one UID do not wait for each other",
+			"CardDAV: concurrent writes of one UID are not serialized",
 			one("internal/webdav/objects.go", "	if k == nil {\n		return nil\n	}\n	return []lock.Target", "	if k != nil {\n		return nil\n	}\n	return []lock.Target"),
 			sharesTest("TestConcurrentPutsOfOneUIDHaveOneWinner"),
 		},
 		{
-			"books: what is gone is not told",
+			"CardDAV: sync does not report deletions",
 			one("internal/webdav/objectlist.go", "			changed = append(changed, objectVersion{base: prev.base})", "			changed = changed[:len(changed):len(changed)]"),
 			sharesTest("TestSyncCollectionReportsChanges|TestSyncFromAnyTokenConverges"),
 		},
 		{
-			"books: half an answer has the token of the whole",
+			"CardDAV: a truncated sync response carries the final token",
 			one("internal/webdav/sync.go", "		now = applyChanges(old, changed)\n", ""),
 			sharesTest("TestSyncCollectionReportsChanges|TestSyncFromAnyTokenConverges"),
 		},
 		{
-			"books: homes of others can be reached as a destination",
+			"CardDAV: another user's home is accepted as a destination",
 			one("internal/webdav/copy.go", "t.hidden(to)", "t.deniedName(to)"),
 			sharesTest("TestHomesArePrivate"),
 		},

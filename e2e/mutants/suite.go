@@ -12,26 +12,26 @@ import (
 	"time"
 )
 
-// suite is one call of go test.
+// testSuite describes one invocation of go test.
 type suite struct {
 	pkg   string
-	run   string // names of tests, with |
-	flags string // more of them
+	run   string // test names, separated by |
+	flags string // additional go test flags
 }
 
 func (s suite) String() string { return strings.TrimSpace(s.pkg + " " + s.run + " " + s.flags) }
 
 func (s suite) tests() []string { return strings.Split(s.run, "|") }
 
-// result is how it went.
+// testResult is the outcome of running a testSuite.
 type result struct {
 	output string
 	took   time.Duration
-	built  error    // why it does not build
-	failed []string // tests; a panic, a deadlock and a lack of time have names, too
+	built  error    // set if the tests could not be built or started
+	failed []string // failed tests, or the message of a panic, deadlock or timeout
 }
 
-// Without the line that was taken away things may hang; as they are they may be slow.
+// Timeouts for go test. A mutant may hang, so its timeout is short; the baseline runs many tests and may be slow.
 const limit, limitUnchanged = "2m", "10m"
 
 func (b *bench) test(s suite, overlay string) result {
@@ -44,7 +44,7 @@ func (b *bench) test(s suite, overlay string) result {
 	cmd := alone("go", args...)
 	cmd.Dir = b.root
 	cmd.Env = os.Environ()
-	if overlay != "" { // so that tests that build the program build the mutant
+	if overlay != "" { // GOFLAGS also applies the mutant to binaries that the tests build
 		cmd.Env = append(cmd.Env, "GOFLAGS="+strings.TrimSpace(os.Getenv("GOFLAGS")+" -overlay="+overlay))
 	}
 	began := time.Now()
@@ -66,8 +66,8 @@ func (b *bench) test(s suite, overlay string) result {
 	return r
 }
 
-// alone makes a command in a pid namespace of its own where that is allowed: a mutant that leaves guardians and daemons
-// behind must not leave them on the machine. The shell is there to reap them.
+// isolatedCommand returns a command that runs in its own PID namespace, if permitted, so that a mutant cannot leave
+// guardians or daemons on the machine. The shell runs as PID 1 and reaps orphans.
 func alone(name string, args ...string) *exec.Cmd {
 	space := []string{"--pid", "--fork", "--kill-child", "--mount-proc"}
 	if exec.Command("unshare", append(space, "true")...).Run() != nil {
@@ -76,7 +76,7 @@ func alone(name string, args ...string) *exec.Cmd {
 	return exec.Command("unshare", slices.Concat(space, []string{"sh", "-c", `"$@"; exit $?`, "sh", name}, args)...)
 }
 
-// anchored makes names of tests, and of those below them, a pattern that no longer name matches.
+// anchored converts test and subtest names to a -run pattern that matches exactly those names.
 func anchored(names string) string {
 	list := strings.Split(names, "|")
 	for i, name := range list {
@@ -90,28 +90,29 @@ func anchored(names string) string {
 
 var failLine = regexp.MustCompile(`(?m)^--- FAIL: (\S+)|^(panic: test timed out)|^(panic: .*)|^(fatal error: .*)`)
 
-// blame is who noticed.
+// parseFailures returns the failed tests, panics and fatal errors in the output of go test.
 func blame(output string) (who []string) {
 	for _, m := range failLine.FindAllStringSubmatch(output, -1) {
 		who = append(who, strings.TrimSpace(strings.Join(m[1:], "")))
 	}
 	if who == nil {
-		who = []string{"an exit before the end"}
+		who = []string{"unexpected exit"}
 	}
 	return who
 }
 
-// unsound says what is wrong with a run that should have passed, with each of these tests in it.
+// baselineProblem returns "" if the run passed and included each of the named tests, and otherwise describes the
+// problem.
 func (r result) unsound(names []string) string {
 	switch {
 	case r.built != nil:
-		return fmt.Sprintf("it does not build: %v", r.built)
+		return fmt.Sprintf("build failed: %v", r.built)
 	case r.failed != nil:
 		return "failed: " + strings.Join(r.failed, ", ")
 	}
 	for _, name := range names {
 		if !strings.Contains(r.output, "--- PASS: "+name+" ") {
-			return "there is no test " + name + ", or it was skipped"
+			return "test " + name + " does not exist or was skipped"
 		}
 	}
 	return ""
@@ -119,7 +120,7 @@ func (r result) unsound(names []string) string {
 
 func (r result) tail(n int) string { return r.output[max(0, len(r.output)-n):] }
 
-// parallel calls do for each, a few at a time.
+// parallel calls do for each element, with at most workers() calls at a time.
 func parallel[T any](all []T, do func(T)) {
 	var wg sync.WaitGroup
 	next := make(chan T)

@@ -1,4 +1,5 @@
-// Package e2e tests cohort as a whole: real processes, real clients, and the plan of the house.
+// Package e2e tests cohort as a whole, with real processes and real clients, and checks the import rules of the
+// repository.
 package e2e
 
 import (
@@ -15,16 +16,16 @@ import (
 
 const module = "github.com/cohortd/cohort"
 
-// floors is the plan of the house: each room, and the rooms below it that it may look into. Neighbours do
-// not know each other; node introduces them. A new folder starts here.
+// layers maps each package to the packages of this module that it may import. Components do not import each other; node
+// connects them. Every new package needs an entry.
 var floors = map[string][]string{
-	// Top: arguments, signals, exit codes.
+	// The command: arguments, signals and exit codes.
 	"cmd/cohort": {"node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
-	// A node inside a Go program; its tests put three into one.
+	// The embedding API. Its tests run three nodes in one process.
 	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock", "internal/procsetup"},
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
-	// The only package that knows all parts.
+	// The only package that imports every component.
 	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade"},
 	// Features that combine several components on behalf of node.
 	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
@@ -33,20 +34,20 @@ var floors = map[string][]string{
 	"internal/monitor":   {"daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
 	"internal/upgrade":   {"api", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
-	// Fills in each part's Config, and asks each part whether it makes sense.
+	// Fills in each component's Config and has the component validate it.
 	"internal/config":        {"internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static"},
 	"internal/config/syntax": {},
-	// The parts.
+	// The components.
 	"internal/alarm":   {"internal/alarm/report"},
 	"api":              {},
 	"internal/cluster": {"internal/atomicfile"},
 	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile"},
-	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // and its simulation keeps to daemons/deadline
+	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
 	"daemons":          {"daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
 	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
 	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
 	"internal/stats":   {},
-	// Below the parts.
+	// Packages that the components use.
 	"internal/alarm/report":         {},
 	"internal/actions/cache":        {"router"},
 	"internal/webdav/davxml":        {},
@@ -90,7 +91,7 @@ var floors = map[string][]string{
 	"internal/suggest":              {},
 	"internal/atomicfile":           {},
 	"internal/logger":               {},
-	// Beside the house.
+	// Tests and test support.
 	"e2e":                  {"internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "cachefsm/op", "api", "node", "internal/config", "internal/memnet", "e2e/heartbeat", "internal/clock"},
 	"internal/memnet":      {"internal/clock"},
 	"e2e/conformance":      {},
@@ -103,7 +104,7 @@ var floors = map[string][]string{
 	"e2e/heartbeat/beatd":  {"e2e/heartbeat"},
 }
 
-// outside says which one room a third-party package lives in.
+// thirdPartyOwners maps a third-party import prefix to the one package tree whose non-test code may import it.
 var outside = map[string]string{
 	"github.com/hashicorp/memberlist":      "internal/cluster",
 	"github.com/hashicorp/raft":            "cachefsm",
@@ -140,7 +141,7 @@ func TestFloors(t *testing.T) {
 			if path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata") {
 				return filepath.SkipDir
 			}
-			if path != root && exists(filepath.Join(path, "go.mod")) { // a module of its own
+			if path != root && exists(filepath.Join(path, "go.mod")) { // a separate module
 				return filepath.SkipDir
 			}
 			return nil
@@ -157,7 +158,7 @@ func TestFloors(t *testing.T) {
 	}
 	for room := range floors {
 		if !seen[room] {
-			t.Errorf("room %q is on the plan and has no Go file", room)
+			t.Errorf("package %q is listed in layers but has no Go files", room)
 		}
 	}
 }
@@ -165,7 +166,7 @@ func TestFloors(t *testing.T) {
 func checkFile(t *testing.T, path, room string) {
 	allowed, ok := floors[room]
 	if !ok {
-		t.Errorf("%s: room %q is not on the plan; add it to floors, below what may import it", path, room)
+		t.Errorf("%s: package %q is missing from layers; add it with the imports that it needs", path, room)
 		return
 	}
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
@@ -180,7 +181,7 @@ func checkFile(t *testing.T, path, room string) {
 		}
 		if inner, ok := strings.CutPrefix(what, module+"/"); ok {
 			if inner != room && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || room == "legion" && inner == "daemons/deadline")) {
-				t.Errorf("%s imports %s: %q may look into %q only", path, inner, room, allowed)
+				t.Errorf("%s imports %s: %q may import only %q", path, inner, room, allowed)
 			}
 			continue
 		}
@@ -189,7 +190,7 @@ func checkFile(t *testing.T, path, room string) {
 		}
 		for prefix, home := range outside {
 			if strings.HasPrefix(what, prefix) && room != home && !strings.HasPrefix(room, home+"/") && !test {
-				t.Errorf("%s imports %s, which lives in %q", path, what, home)
+				t.Errorf("%s imports %s, which only %q may import", path, what, home)
 			}
 		}
 	}
