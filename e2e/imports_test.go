@@ -18,7 +18,7 @@ const module = "github.com/cohortd/cohort"
 
 // layers maps each package to the packages of this module that it may import. Components do not import each other; node
 // connects them. Every new package needs an entry.
-var floors = map[string][]string{
+var layers = map[string][]string{
 	// The command: arguments, signals and exit codes.
 	"cmd/cohort": {"node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
 	// The embedding API. Its tests run three nodes in one process.
@@ -105,7 +105,7 @@ var floors = map[string][]string{
 }
 
 // thirdPartyOwners maps a third-party import prefix to the one package tree whose non-test code may import it.
-var outside = map[string]string{
+var thirdPartyOwners = map[string]string{
 	"github.com/hashicorp/memberlist":      "internal/cluster",
 	"github.com/hashicorp/raft":            "cachefsm",
 	"github.com/hashicorp/raft-boltdb":     "cachefsm",
@@ -130,7 +130,7 @@ var outside = map[string]string{
 	"github.com/rogpeppe/go-internal/test": "cmd/cohort",
 }
 
-func TestFloors(t *testing.T) {
+func TestImportsFollowLayers(t *testing.T) {
 	root := ".."
 	seen := map[string]bool{}
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -147,26 +147,26 @@ func TestFloors(t *testing.T) {
 			return nil
 		}
 		if strings.HasSuffix(path, ".go") {
-			room, _ := filepath.Rel(root, filepath.Dir(path))
-			seen[room] = true
-			checkFile(t, path, room)
+			pkg, _ := filepath.Rel(root, filepath.Dir(path))
+			seen[pkg] = true
+			checkImports(t, path, pkg)
 		}
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for room := range floors {
-		if !seen[room] {
-			t.Errorf("package %q is listed in layers but has no Go files", room)
+	for pkg := range layers {
+		if !seen[pkg] {
+			t.Errorf("package %q is listed in layers but has no Go files", pkg)
 		}
 	}
 }
 
-func checkFile(t *testing.T, path, room string) {
-	allowed, ok := floors[room]
+func checkImports(t *testing.T, path, pkg string) {
+	allowed, ok := layers[pkg]
 	if !ok {
-		t.Errorf("%s: package %q is missing from layers; add it with the imports that it needs", path, room)
+		t.Errorf("%s: package %q is missing from layers; add it with the imports that it needs", path, pkg)
 		return
 	}
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
@@ -175,22 +175,22 @@ func checkFile(t *testing.T, path, room string) {
 	}
 	test := strings.HasSuffix(path, "_test.go")
 	for _, imp := range file.Imports {
-		what, _ := strconv.Unquote(imp.Path.Value)
-		if what == module {
-			what += "/."
+		imported, _ := strconv.Unquote(imp.Path.Value)
+		if imported == module {
+			imported += "/."
 		}
-		if inner, ok := strings.CutPrefix(what, module+"/"); ok {
-			if inner != room && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || room == "legion" && inner == "daemons/deadline")) {
-				t.Errorf("%s imports %s: %q may import only %q", path, inner, room, allowed)
+		if inner, ok := strings.CutPrefix(imported, module+"/"); ok {
+			if inner != pkg && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || pkg == "legion" && inner == "daemons/deadline")) {
+				t.Errorf("%s imports %s: %q may import only %q", path, inner, pkg, allowed)
 			}
 			continue
 		}
-		if room == "." && what == "golang.org/x/net/webdav" {
+		if pkg == "." && imported == "golang.org/x/net/webdav" {
 			continue // its LockSystem is part of the public API
 		}
-		for prefix, home := range outside {
-			if strings.HasPrefix(what, prefix) && room != home && !strings.HasPrefix(room, home+"/") && !test {
-				t.Errorf("%s imports %s, which only %q may import", path, what, home)
+		for prefix, owner := range thirdPartyOwners {
+			if strings.HasPrefix(imported, prefix) && pkg != owner && !strings.HasPrefix(pkg, owner+"/") && !test {
+				t.Errorf("%s imports %s, which only %q may import", path, imported, owner)
 			}
 		}
 	}

@@ -22,7 +22,7 @@ func ldapTest(run string) suite {
 }
 
 // authMutants returns the mutants of authentication.
-func ofTheLogins() []mutant {
+func authMutants() []mutant {
 	return []mutant{
 		{
 			"an empty password is accepted",

@@ -1,18 +1,18 @@
 package main
 
 // gatewayMutants returns the mutants of client, reverse proxy and upstream handling.
-func ofTheGateway() []mutant {
-	noticed := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
+func gatewayMutants() []mutant {
+	gatewayTest := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
 			"a uwsgi packet value may contain a line break",
 			one("internal/gateway/packet.go", "strings.IndexFunc(value, isWrong) >= 0", "strings.IndexFunc(value, isWrong) == -2"),
-			noticed("TestUWSGIListenerTranslatesAndValidatesPackets"),
+			gatewayTest("TestUWSGIListenerTranslatesAndValidatesPackets"),
 		},
 		{
 			"a uwsgi packet may set hop-by-hop headers",
 			one("internal/gateway/packet.go", "case header == \"Expect\", slices.Contains(httpmsg.HopByHop, header):", "case header == \"Expect\", slices.Contains(httpmsg.HopByHop[:1], header):"),
-			noticed("TestUWSGIListenerTranslatesAndValidatesPackets"),
+			gatewayTest("TestUWSGIListenerTranslatesAndValidatesPackets"),
 		},
 		{
 			"REMOTE_USER from a reverse proxy is trusted despite auth rules",
@@ -22,7 +22,7 @@ func ofTheGateway() []mutant {
 		{
 			"a non-idempotent request is retried on another upstream",
 			one("internal/gateway/proxy/retry.go", "return !u.delivered || l != nil && isIdempotent(r)", "return true"),
-			noticed("TestRetryOnlyWhenSafe"),
+			gatewayTest("TestRetryOnlyWhenSafe"),
 		},
 		{
 			"subscription signatures are not verified",
@@ -37,12 +37,12 @@ func ofTheGateway() []mutant {
 		{
 			"a client certificate requirement is bypassed with another SNI name",
 			one("internal/gateway/sni.go", "return strings.HasPrefix(wanted, \"!\") && wanted != g.clientCAFor(negotiated, listenerTLS)", "return false && wanted != g.clientCAFor(negotiated, listenerTLS)"),
-			noticed("TestSNISelectsCertificateAndRejectsMisdirectedRequests"),
+			gatewayTest("TestSNISelectsCertificateAndRejectsMisdirectedRequests"),
 		},
 		{
 			"harakiri does not apply while the request body is read",
 			one("internal/gateway/spool/body.go", "if !b.deadline.IsZero() && b.deadline.Before(deadline) {", "if false {"),
-			noticed("TestHarakiriAppliesWhileReadingBody"),
+			gatewayTest("TestHarakiriAppliesWhileReadingBody"),
 		},
 		{
 			"a double slash bypasses a path rule",
@@ -52,7 +52,7 @@ func ofTheGateway() []mutant {
 		{
 			"http-to may forward to the node itself",
 			one("internal/gateway/proxy/proxy.go", "case isSelf(t.addrs[0]):", "case false:"),
-			noticed("TestHTTPToSkipsOwnAddress"),
+			gatewayTest("TestHTTPToSkipsOwnAddress"),
 		},
 	}
 }

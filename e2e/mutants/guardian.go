@@ -15,7 +15,7 @@ func guardianTest(run string) suite {
 }
 
 // guardianMutants returns the mutants of the guardian, the watchdog process that kills a lord's daemons.
-func ofTheGuardian() []mutant {
+func guardianMutants() []mutant {
 	return []mutant{
 		{
 			"R12: a legion job runs under its own guardian instead of the lord's",

@@ -3,7 +3,7 @@ package main
 // simulatedRules returns the rules that the lease simulation disables internally, because no single source line
 // implements them or because the fault exists only in the simulation. The simulation must have a row for each and
 // detect its violation.
-func simulated() []string {
+func simulatedRules() []string {
 	return []string{
 		"incarnation reused",                   // R2
 		"incarnation reused and no sweep",      // R2, R30
@@ -32,13 +32,13 @@ func simulated() []string {
 }
 
 const (
-	tableFile  = "cachefsm/lord/fsm.go"
-	holdFile   = "legion/holder.go"
-	renewFile  = "legion/renew.go"
-	grantFile  = "legion/granter.go"
-	actFile    = "legion/actions.go"
-	sealFile   = "legion/seal.go"
-	ticketFile = "legion/tickethandler.go"
+	leaseFSMFile = "cachefsm/lord/fsm.go"
+	holdFile     = "legion/holder.go"
+	renewFile    = "legion/renew.go"
+	grantFile    = "legion/granter.go"
+	actFile      = "legion/actions.go"
+	sealFile     = "legion/seal.go"
+	ticketFile   = "legion/tickethandler.go"
 )
 
 func one(file, old, new string) []edit { return []edit{{file, old, new}} }
@@ -53,16 +53,16 @@ func simulation(seeds string) suite {
 }
 
 // leaseFSMMutants returns the mutants of the replicated lease state machine and of job claims.
-func ofTheTable() []mutant {
+func leaseFSMMutants() []mutant {
 	return []mutant{
 		{
 			"R1: a grant is accepted while the lease is held",
-			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.VacIndex != vacancyIndex {"),
+			one(leaseFSMFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.VacIndex != vacancyIndex {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R1: a grant for an older vacancy is accepted",
-			one(tableFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
+			one(leaseFSMFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
@@ -78,48 +78,48 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R2: delayed duplicate renewals postpone expiry",
-			one(tableFile, "if one.Seq <= s.RenewSeq {", "if false {"),
+			one(leaseFSMFile, "if one.Seq <= s.RenewSeq {", "if false {"),
 			legionTest("TestDuplicateRenewalsDoNotDelayExpiry"),
 		},
 		{
 			"R3a: a handover is accepted for a lease that is only offered",
-			one(tableFile, "if s.Phase != Held || s.Epoch != epoch {", "if s.Epoch != epoch {"),
+			one(leaseFSMFile, "if s.Phase != Held || s.Epoch != epoch {", "if s.Epoch != epoch {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3b: a revoked lease can be renewed",
-			one(tableFile, "one.Epoch) || s.Phase == Revoked {", "one.Epoch) {"),
+			one(leaseFSMFile, "one.Epoch) || s.Phase == Revoked {", "one.Epoch) {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3c, R3d: release and expiry ignore the epoch",
-			append(one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
-				one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex", "s.Phase == Vacant || epoch == 1<<63 || s.RenewIndex")...),
+			append(one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
+				one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex", "s.Phase == Vacant || epoch == 1<<63 || s.RenewIndex")...),
 			simulation("60"),
 		},
 		{
 			"R3c: a release for another epoch is accepted",
-			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != incarnation {"),
+			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != incarnation {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3c: a release from another incarnation is accepted",
-			one(tableFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
+			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3d: an expiry is accepted despite a newer renewal",
-			one(tableFile, " || s.RenewIndex != renewIndex ||", " || renewIndex == 1<<63 ||"),
+			one(leaseFSMFile, " || s.RenewIndex != renewIndex ||", " || renewIndex == 1<<63 ||"),
 			legionTest("TestStaleCommandsOfDeposedLeaderAreRefused"),
 		},
 		{
 			"R28: epochs do not increase in a new era",
-			one(tableFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)", "index"),
+			one(leaseFSMFile, "max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)", "index"),
 			lordTest("TestEpochsOfALaterEraAreGreater"),
 		},
 		{
 			"R28: a new era does not revoke the lease",
-			one(tableFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
+			one(leaseFSMFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
@@ -164,14 +164,14 @@ func ofTheTable() []mutant {
 		},
 		{
 			"R33: the lease of an external lord expires",
-			one(tableFile, "s.RenewIndex != renewIndex || s.Holder == External {", "s.RenewIndex != renewIndex {"),
+			one(leaseFSMFile, "s.RenewIndex != renewIndex || s.Holder == External {", "s.RenewIndex != renewIndex {"),
 			lordTest("TestCommandPreconditions"),
 		},
 	}
 }
 
 // holderMutants returns the mutants of the node that holds a lease.
-func ofTheHolder() []mutant {
+func holderMutants() []mutant {
 	return []mutant{
 		{
 			"R4: the holder uses its default lease timing instead of the grant's",
@@ -265,7 +265,7 @@ func ofTheHolder() []mutant {
 }
 
 // granterMutants returns the mutants of granting leases and of candidate eligibility.
-func ofTheGranter() []mutant {
+func granterMutants() []mutant {
 	return []mutant{
 		{
 			"R5: the granter uses only one clock",
@@ -352,7 +352,7 @@ func ofTheGranter() []mutant {
 }
 
 // sealMutants returns the mutants of the authentication of announcements and release tickets.
-func ofSeals() []mutant {
+func sealMutants() []mutant {
 	return []mutant{
 		{
 			"announcements: the MAC is not checked",

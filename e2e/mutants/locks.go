@@ -1,9 +1,9 @@
 package main
 
-const officeFile = "internal/webdav/lock/leasemanager.go"
+const leaseManagerFile = "internal/webdav/lock/leasemanager.go"
 
 // davLockMutants returns the mutants of cluster-wide WebDAV locks.
-func ofTheLocks() []mutant {
+func davLockMutants() []mutant {
 	return []mutant{
 		{
 			"locks: a write checks only the local node's lock state",
@@ -12,17 +12,17 @@ func ofTheLocks() []mutant {
 		},
 		{
 			"locks: a new leader does not wait for the write leases of unreachable nodes",
-			one(officeFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
+			one(leaseManagerFile, "		case o.c.now()-o.startedAt >= revokeAfter:", "		default:"),
 			nodeTest("TestWriteLeaseIsLostBeforeItIsReassigned"),
 		},
 		{
 			"locks: a new leader does not recover existing write leases",
-			one(officeFile, "	o.recoverLeases()\n", ""),
+			one(leaseManagerFile, "	o.recoverLeases()\n", ""),
 			nodeTest("TestWriteLeaseSurvivesLeaderFailure"),
 		},
 		{
 			"locks: an unreleased write lease is reassigned without a new fencing token",
-			one(officeFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
+			one(leaseManagerFile, "len(expired) > 0 && o.advanceFence()", "len(expired) > 0"),
 			nodeTest("TestDelayedLockIsFencedOff"),
 		},
 		{

@@ -45,7 +45,7 @@ func run(only, pkg string, list, verbose bool) error {
 	}
 	if list {
 		for _, m := range todo {
-			fmt.Printf("%-90s %s\n", m.rule, m.noticed)
+			fmt.Printf("%-90s %s\n", m.rule, m.killedBy)
 		}
 		return nil
 	}
@@ -53,18 +53,18 @@ func run(only, pkg string, list, verbose bool) error {
 	if err != nil {
 		return err
 	}
-	began := time.Now()
+	start := time.Now()
 	work, err := os.MkdirTemp("", "mutants-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(work)
-	bench := bench{root: root, work: work, verbose: verbose}
-	if bad := bench.unchanged(todo, only == "" && (pkg == "" || filepath.Clean(pkg) == "legion")); bad > 0 {
+	runner := testRunner{root: root, work: work, verbose: verbose}
+	if bad := runner.runBaseline(todo, only == "" && (pkg == "" || filepath.Clean(pkg) == "legion")); bad > 0 {
 		return fmt.Errorf("%d suites fail without any mutation; fix them first", bad)
 	}
-	bad := bench.all(todo)
-	fmt.Printf("%d mutants in %s\n", len(todo), time.Since(began).Round(time.Second))
+	bad := runner.runMutants(todo)
+	fmt.Printf("%d mutants in %s\n", len(todo), time.Since(start).Round(time.Second))
 	if len(bad) > 0 {
 		return fmt.Errorf("surviving or invalid mutants:\n\t%s", strings.Join(bad, "\n\t"))
 	}
@@ -88,7 +88,7 @@ func moduleRoot() (string, error) {
 }
 
 // testRunner runs tests with and without mutants.
-type bench struct {
+type testRunner struct {
 	root, work string
 	verbose    bool
 	mu         sync.Mutex // serializes output
@@ -96,14 +96,14 @@ type bench struct {
 
 // runBaseline runs every test that the mutants name on the unmodified tree, and returns the number of failed suites. If
 // withSimulated is set, it also runs the rules that the lease simulation disables internally.
-func (b *bench) unchanged(todo []mutant, switches bool) (bad int) {
+func (b *testRunner) runBaseline(todo []mutant, withSimulated bool) (bad int) {
 	wanted := map[suite][]string{} // test names by package and flags
 	for _, m := range todo {
-		key := suite{pkg: m.noticed.pkg, flags: m.noticed.flags}
-		wanted[key] = append(wanted[key], m.noticed.tests()...)
+		key := suite{pkg: m.killedBy.pkg, flags: m.killedBy.flags}
+		wanted[key] = append(wanted[key], m.killedBy.tests()...)
 	}
-	if switches {
-		for _, rule := range simulated() {
+	if withSimulated {
+		for _, rule := range simulatedRules() {
 			wanted[suite{pkg: "./legion"}] = append(wanted[suite{pkg: "./legion"}], "TestSimulationFindsBrokenRules/"+strings.ReplaceAll(rule, " ", "_"))
 		}
 	}
@@ -112,23 +112,23 @@ func (b *bench) unchanged(todo []mutant, switches bool) (bad int) {
 		names := slices.Compact(slices.Sorted(slices.Values(wanted[s])))
 		s.run = strings.Join(names, "|")
 		r := b.test(s, "")
-		problem := r.unsound(names)
+		problem := r.baselineProblem(names)
 		if problem == "" {
 			return
 		}
 		mu.Lock()
 		bad++
 		mu.Unlock()
-		b.say("FAIL  baseline, %s: %s\n%s", s.pkg, problem, r.tail(4000))
+		b.logf("FAIL  baseline, %s: %s\n%s", s.pkg, problem, r.tail(4000))
 	})
 	return bad
 }
 
 // runMutants runs the mutants in parallel and returns a description of each one that was not killed.
-func (b *bench) all(todo []mutant) (bad []string) {
+func (b *testRunner) runMutants(todo []mutant) (bad []string) {
 	var mu sync.Mutex
 	parallel(todo, func(m mutant) {
-		problem := b.one(m)
+		problem := b.runMutant(m)
 		if problem == "" {
 			return
 		}
@@ -142,33 +142,33 @@ func (b *bench) all(todo []mutant) (bad []string) {
 
 // maxAttempts is how many runs a mutant must pass to count as survived. Some mutants cause a failure only when
 // processes exit in a particular order.
-const tries = 3
+const maxAttempts = 3
 
-func (b *bench) one(m mutant) (problem string) {
+func (b *testRunner) runMutant(m mutant) (problem string) {
 	overlay, err := m.overlay(b.root, b.work)
 	if err != nil {
-		b.say("FAIL  %s: %v", m.rule, err)
+		b.logf("FAIL  %s: %v", m.rule, err)
 		return err.Error()
 	}
-	r := b.test(m.noticed, overlay)
-	for try := 2; try <= tries && r.built == nil && r.failed == nil; try++ {
-		b.say("      %s: survived; starting attempt %d", m.rule, try)
-		r = b.test(m.noticed, overlay)
+	r := b.test(m.killedBy, overlay)
+	for try := 2; try <= maxAttempts && r.buildErr == nil && r.failed == nil; try++ {
+		b.logf("      %s: survived; starting attempt %d", m.rule, try)
+		r = b.test(m.killedBy, overlay)
 	}
 	switch {
-	case r.built != nil:
-		problem = fmt.Sprintf("build failed: %v", r.built)
+	case r.buildErr != nil:
+		problem = fmt.Sprintf("build failed: %v", r.buildErr)
 	case r.failed == nil:
-		problem = "survived " + m.noticed.String()
+		problem = "survived " + m.killedBy.String()
 	default:
-		b.say("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
+		b.logf("ok    %s: killed by %s in %s", m.rule, r.failed[0], r.took.Round(100*time.Millisecond))
 		return ""
 	}
-	b.say("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
+	b.logf("FAIL  %s: %s\n%s", m.rule, problem, r.tail(3000))
 	return problem
 }
 
-func (b *bench) say(format string, args ...any) {
+func (b *testRunner) logf(format string, args ...any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	fmt.Printf(format+"\n", args...)

@@ -5,7 +5,7 @@ import "slices"
 // mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
-		ofTheTable(), ofTheHolder(), ofTheGranter(), ofSeals(), ofTheGuardian(), ofTheLog(), ofTheCluster(), ofTheDoors(), ofTheLogins(),
-		ofTheGateway(), ofTheShares(), ofTheLocks(),
+		leaseFSMMutants(), holderMutants(), granterMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
+		gatewayMutants(), webdavMutants(), davLockMutants(),
 	)
 }

@@ -12,7 +12,7 @@ import (
 
 // TestMutantsMatchSource checks that every mutant still applies and names existing tests. Run make mutants to check
 // that the tests detect them.
-func TestMutantsFitTheProduct(t *testing.T) {
+func TestMutantsMatchSource(t *testing.T) {
 	root, err := moduleRoot()
 	if err != nil {
 		t.Fatal(err)
@@ -32,14 +32,14 @@ func TestMutantsFitTheProduct(t *testing.T) {
 				t.Errorf("%s: the mutated source does not parse: %v", m.rule, err)
 			}
 		}
-		for _, name := range m.noticed.tests() {
-			if !hasTest(t, filepath.Join(root, m.noticed.pkg), name) {
-				t.Errorf("%s: %s has no test %s", m.rule, m.noticed.pkg, name)
+		for _, name := range m.killedBy.tests() {
+			if !hasTest(t, filepath.Join(root, m.killedBy.pkg), name) {
+				t.Errorf("%s: %s has no test %s", m.rule, m.killedBy.pkg, name)
 			}
 		}
 	}
-	text := testsOf(t, filepath.Join(root, "legion"))
-	for _, rule := range simulated() {
+	text := readTestSources(t, filepath.Join(root, "legion"))
+	for _, rule := range simulatedRules() {
 		if row := regexp.MustCompile(`\{"` + regexp.QuoteMeta(rule) + `", "[^"]*", (wantUnsafe|wantSlow), `); !row.MatchString(text) {
 			t.Errorf("the lease simulation has no row %q that expects a violation", rule)
 		}
@@ -50,12 +50,12 @@ func TestMutantsFitTheProduct(t *testing.T) {
 func hasTest(t *testing.T, dir, name string) bool {
 	t.Helper()
 	top, _, _ := strings.Cut(name, "/")
-	text := testsOf(t, dir) // a fuzz target also counts, because go test runs its seeds
+	text := readTestSources(t, dir) // a fuzz target also counts, because go test runs its seeds
 	return strings.Contains(text, "\nfunc "+top+"(t *testing.T)") || strings.Contains(text, "\nfunc "+top+"(f *testing.F)")
 }
 
 // readTestSources returns the concatenated test files of a package.
-func testsOf(t *testing.T, dir string) string {
+func readTestSources(t *testing.T, dir string) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
@@ -72,14 +72,14 @@ func testsOf(t *testing.T, dir string) string {
 	return text.String()
 }
 
-func TestBlame(t *testing.T) {
+func TestParseFailures(t *testing.T) {
 	for output, want := range map[string]string{
 		"=== RUN   TestA\n--- FAIL: TestA (0.00s)\nFAIL\n": "TestA",
 		"panic: test timed out after 4m0s\n":               "panic: test timed out",
 		"fatal error: all goroutines are asleep\nFAIL\n":   "fatal error: all goroutines are asleep",
 		"exit status 2\nFAIL\tx\n":                         "unexpected exit",
 	} {
-		if got := blame(output); len(got) != 1 || got[0] != want {
+		if got := parseFailures(output); len(got) != 1 || got[0] != want {
 			t.Errorf("parseFailures(%q) = %q, want %q", output, got, want)
 		}
 	}
@@ -91,7 +91,7 @@ func TestAnchored(t *testing.T) {
 	}
 }
 
-func TestAMutantThatFitsNowhereIsAnError(t *testing.T) {
+func TestApplyRequiresExactlyOneMatch(t *testing.T) {
 	root := t.TempDir()
 	if err := os.WriteFile(filepath.Join(root, "x.go"), []byte("one two two"), 0o600); err != nil {
 		t.Fatal(err)

@@ -11,12 +11,12 @@ import (
 
 // mutant is a source change that disables one safety rule, with the tests that must detect it.
 type mutant struct {
-	rule    string
-	edits   []edit
-	noticed suite
+	rule     string
+	edits    []edit
+	killedBy suite
 }
 
-// sourceEdit replaces the single occurrence of old in a file with new.
+// edit replaces the single occurrence of old in a file with new.
 type edit struct{ file, old, new string }
 
 // apply returns the contents of the mutated files by path. The old text of each edit must occur exactly once; otherwise

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// testSuite describes one invocation of go test.
+// suite describes one invocation of go test.
 type suite struct {
 	pkg   string
 	run   string // test names, separated by |
@@ -23,57 +23,57 @@ func (s suite) String() string { return strings.TrimSpace(s.pkg + " " + s.run + 
 
 func (s suite) tests() []string { return strings.Split(s.run, "|") }
 
-// testResult is the outcome of running a testSuite.
-type result struct {
-	output string
-	took   time.Duration
-	built  error    // set if the tests could not be built or started
-	failed []string // failed tests, or the message of a panic, deadlock or timeout
+// testResult is the outcome of running a suite.
+type testResult struct {
+	output   string
+	took     time.Duration
+	buildErr error    // set if the tests could not be built or started
+	failed   []string // failed tests, or the message of a panic, deadlock or timeout
 }
 
 // Timeouts for go test. A mutant may hang, so its timeout is short; the baseline runs many tests and may be slow.
-const limit, limitUnchanged = "2m", "10m"
+const mutantTimeout, baselineTimeout = "2m", "10m"
 
-func (b *bench) test(s suite, overlay string) result {
-	within := limit
+func (b *testRunner) test(s suite, overlay string) testResult {
+	timeout := mutantTimeout
 	if overlay == "" {
-		within = limitUnchanged
+		timeout = baselineTimeout
 	}
-	args := []string{"test", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + within, "-run=" + anchored(s.run), s.pkg}
+	args := []string{"test", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + timeout, "-run=" + anchored(s.run), s.pkg}
 	args = append(args, strings.Fields(s.flags)...)
-	cmd := alone("go", args...)
+	cmd := isolatedCommand("go", args...)
 	cmd.Dir = b.root
 	cmd.Env = os.Environ()
 	if overlay != "" { // GOFLAGS also applies the mutant to binaries that the tests build
 		cmd.Env = append(cmd.Env, "GOFLAGS="+strings.TrimSpace(os.Getenv("GOFLAGS")+" -overlay="+overlay))
 	}
-	began := time.Now()
+	start := time.Now()
 	out, err := cmd.CombinedOutput()
-	r := result{output: string(out), took: time.Since(began)}
+	r := testResult{output: string(out), took: time.Since(start)}
 	if b.verbose {
-		b.say("%s\n%s", s, out)
+		b.logf("%s\n%s", s, out)
 	}
 	var exit *exec.ExitError
 	switch {
 	case err == nil:
 	case !errors.As(err, &exit):
-		r.built = err
+		r.buildErr = err
 	case strings.Contains(r.output, "[build failed]") || strings.Contains(r.output, "[setup failed]") || !strings.Contains(r.output, "FAIL"):
-		r.built = err
+		r.buildErr = err
 	default:
-		r.failed = blame(r.output)
+		r.failed = parseFailures(r.output)
 	}
 	return r
 }
 
 // isolatedCommand returns a command that runs in its own PID namespace, if permitted, so that a mutant cannot leave
 // guardians or daemons on the machine. The shell runs as PID 1 and reaps orphans.
-func alone(name string, args ...string) *exec.Cmd {
-	space := []string{"--pid", "--fork", "--kill-child", "--mount-proc"}
-	if exec.Command("unshare", append(space, "true")...).Run() != nil {
+func isolatedCommand(name string, args ...string) *exec.Cmd {
+	unshareArgs := []string{"--pid", "--fork", "--kill-child", "--mount-proc"}
+	if exec.Command("unshare", append(unshareArgs, "true")...).Run() != nil {
 		return exec.Command(name, args...)
 	}
-	return exec.Command("unshare", slices.Concat(space, []string{"sh", "-c", `"$@"; exit $?`, "sh", name}, args)...)
+	return exec.Command("unshare", slices.Concat(unshareArgs, []string{"sh", "-c", `"$@"; exit $?`, "sh", name}, args)...)
 }
 
 // anchored converts test and subtest names to a -run pattern that matches exactly those names.
@@ -91,22 +91,22 @@ func anchored(names string) string {
 var failLine = regexp.MustCompile(`(?m)^--- FAIL: (\S+)|^(panic: test timed out)|^(panic: .*)|^(fatal error: .*)`)
 
 // parseFailures returns the failed tests, panics and fatal errors in the output of go test.
-func blame(output string) (who []string) {
+func parseFailures(output string) (failures []string) {
 	for _, m := range failLine.FindAllStringSubmatch(output, -1) {
-		who = append(who, strings.TrimSpace(strings.Join(m[1:], "")))
+		failures = append(failures, strings.TrimSpace(strings.Join(m[1:], "")))
 	}
-	if who == nil {
-		who = []string{"unexpected exit"}
+	if failures == nil {
+		failures = []string{"unexpected exit"}
 	}
-	return who
+	return failures
 }
 
 // baselineProblem returns "" if the run passed and included each of the named tests, and otherwise describes the
 // problem.
-func (r result) unsound(names []string) string {
+func (r testResult) baselineProblem(names []string) string {
 	switch {
-	case r.built != nil:
-		return fmt.Sprintf("build failed: %v", r.built)
+	case r.buildErr != nil:
+		return fmt.Sprintf("build failed: %v", r.buildErr)
 	case r.failed != nil:
 		return "failed: " + strings.Join(r.failed, ", ")
 	}
@@ -118,7 +118,7 @@ func (r result) unsound(names []string) string {
 	return ""
 }
 
-func (r result) tail(n int) string { return r.output[max(0, len(r.output)-n):] }
+func (r testResult) tail(n int) string { return r.output[max(0, len(r.output)-n):] }
 
 // parallel calls do for each element, with at most workers() calls at a time.
 func parallel[T any](all []T, do func(T)) {

@@ -1,9 +1,9 @@
 package main
 
 const (
-	machineFile = "cachefsm/fsm.go"
-	laneFile    = "cachefsm/batcher.go"
-	freshFile   = "cachefsm/read.go"
+	fsmFile     = "cachefsm/fsm.go"
+	batcherFile = "cachefsm/batcher.go"
+	readFile    = "cachefsm/read.go"
 	packetFile  = "internal/cluster/packet.go"
 )
 
@@ -11,7 +11,7 @@ func cacheTest(run string) suite   { return suite{pkg: "./cachefsm", run: run} }
 func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run: run} }
 
 // raftMutants returns the mutants of raft replication.
-func ofTheLog() []mutant {
+func raftMutants() []mutant {
 	return []mutant{
 		{
 			"a rejoining voter waits for raft's replication backoff",
@@ -70,17 +70,17 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a linearizable read does not confirm leadership",
-			one(freshFile, "	g.readRounds.Add(1)\n", "	if g.readRounds.Add(1) > 0 {\n		return true\n	}\n"),
+			one(readFile, "	g.readRounds.Add(1)\n", "	if g.readRounds.Add(1) > 0 {\n		return true\n	}\n"),
 			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
 			"a linearizable read accepts confirmations from any term",
-			one(freshFile, "confirmed <- err == nil && a.term == v.term", "confirmed <- err == nil && a.term > 0"),
+			one(readFile, "confirmed <- err == nil && a.term == v.term", "confirmed <- err == nil && a.term > 0"),
 			cacheTest("TestLinearizableReadFailsWhenVotersHaveNewerTerm"),
 		},
 		{
 			"a linearizable read does not wait for a majority",
-			one(freshFile, "missing := len(voters)/2 + 1", "missing := 1"),
+			one(readFile, "missing := len(voters)/2 + 1", "missing := 1"),
 			cacheTest("TestPartitionedLeaderFailsLinearizableRead"),
 		},
 		{
@@ -90,37 +90,37 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a retry is applied twice",
-			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
 			"a retry is applied twice (chaos test)",
-			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
 		},
 		{
 			"a retry is applied twice (cluster test)",
-			one(machineFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
+			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
 			nodeTest("TestRetriedIncrementIsAppliedOnce"),
 		},
 		{
 			"a retry is applied twice after a snapshot",
-			one(machineFile, "m.cluster, m.at, m.sessions = id, at, sessions", "m.cluster, m.at = id, at\n		_ = sessions"),
+			one(fsmFile, "m.cluster, m.at, m.sessions = id, at, sessions", "m.cluster, m.at = id, at\n		_ = sessions"),
 			cacheTest("TestRetryIsDeduplicatedAfterSnapshotInstall"),
 		},
 		{
 			"a retry gets a new sequence number",
-			one(laneFile, "	if l.chunk != nil {\n		return\n	}\n	var body", "	var body"),
+			one(batcherFile, "	if l.chunk != nil {\n		return\n	}\n	var body", "	var body"),
 			cacheTest("TestRetryAfterLostReplyIsAppliedOnce"),
 		},
 		{
 			"a retry older than the deduplication window is applied",
-			one(machineFile, "if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {", "if false {"),
+			one(fsmFile, "if s.highestSeq >= dedupWindow && seq <= s.highestSeq-dedupWindow {", "if false {"),
 			cacheTest("TestSessionsDeduplicateRetries"),
 		},
 		{
 			"a retry is sent after a long suspend and applied twice",
-			one(laneFile, "l.isAbandoned() || l.retryExpired()", "l.isAbandoned()"),
+			one(batcherFile, "l.isAbandoned() || l.retryExpired()", "l.isAbandoned()"),
 			cacheTest("TestNoRetryAfterLongSuspend"),
 		},
 		{
@@ -150,12 +150,12 @@ func ofTheLog() []mutant {
 		},
 		{
 			"a minority accepts writes",
-			one(laneFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
+			one(batcherFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
 			cacheTest("TestMinorityHasNoLeader"),
 		},
 		{
 			"a minority accepts writes (cluster test)",
-			one(laneFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
+			one(batcherFile, "	b, i, err := l.q.join(ctx, o)\n", minorityWrites+"	b, i, err := l.q.join(ctx, o)\n"),
 			nodeTest("TestMinorityRejectsWritesAfterRestart"),
 		},
 		{
@@ -185,12 +185,12 @@ func ofTheLog() []mutant {
 		},
 		{
 			"the state machine's clock can go back",
-			one(machineFile, "m.at = max(m.at, e.Stamp)", "m.at = e.Stamp"),
+			one(fsmFile, "m.at = max(m.at, e.Stamp)", "m.at = e.Stamp"),
 			cacheTest("TestFSMClockNeverGoesBack"),
 		},
 		{
 			"each node expires items by its local clock",
-			one(machineFile, "		m.state.Advance(m.at)\n", "		m.state.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
+			one(fsmFile, "		m.state.Advance(m.at)\n", "		m.state.Advance(max(m.at, time.Duration(time.Now().UnixNano())))\n"),
 			cacheTest("TestApplyIgnoresLocalClock"),
 		},
 		{
@@ -226,7 +226,7 @@ const minorityWrites = "	if l.client != \"\" && l.g.Leader() == \"\" && l.g.isMe
 	"		return l.g.fsm.state.Apply(l.g.raft.AppliedIndex(), l.g.fsm.at, o), nil\n	}\n"
 
 // clusterMutants returns the mutants of peer authentication, node identity and membership.
-func ofTheCluster() []mutant {
+func clusterMutants() []mutant {
 	return []mutant{
 		{
 			"a stale data directory is accepted",
@@ -304,7 +304,7 @@ func ofTheCluster() []mutant {
 }
 
 // requestMutants returns the mutants of rate limiting and request validation.
-func ofTheDoors() []mutant {
+func requestMutants() []mutant {
 	return []mutant{
 		{
 			"each node counts requests separately",

@@ -3,7 +3,7 @@ package main
 func sharesTest(run string) suite { return suite{pkg: "./internal/webdav", run: run, flags: "-short"} }
 
 // webdavMutants returns the mutants of the WebDAV rules that protect client data.
-func ofTheShares() []mutant {
+func webdavMutants() []mutant {
 	return []mutant{
 		{
 			"shares: preconditions are not rechecked after the body is received",
